@@ -50,7 +50,7 @@ build: ## build dist/idempotency.wasm
 	@scripts/install-wasm.sh "$(TARGET_DIR)/wasm32-wasip1/optimized/idempotency.wasm" dist/idempotency.wasm
 
 .PHONY: native
-native: ## build dist/libidempotency.so: the filter as a native Envoy module (experimental, docs/native.md)
+native: ## build dist/libidempotency.so: the filter as a native Envoy module (experimental, docs/reference/native.md)
 	scripts/build-native.sh dist/libidempotency.so
 
 .PHONY: cli

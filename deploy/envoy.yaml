@@ -76,7 +76,7 @@ static_resources:
                     local: { filename: dist/idempotency.wasm }
                 configuration:
                   "@type": type.googleapis.com/google.protobuf.StringValue
-                  # docs/configuration.md describes every field; `idempotency validate` checks them.
+                  # docs/reference/settings.md describes every field; `idempotency validate` checks them.
                   value: |
                     {
                       "store": {
@@ -124,7 +124,7 @@ static_resources:
               domains: ["*"]
               routes:
               - match: { prefix: "/" }
-                # A route can choose its rule, or turn the filter off. Behind other filters, see "A changed route" in docs/limits.md.
+                # A route can choose its rule, or turn the filter off. Behind other filters, see "A changed route" in docs/reference/limits.md.
                 #   metadata: { filter_metadata: { idempotency: { rule: payments } } }      or { off: true }
                 route:
                   cluster: payments

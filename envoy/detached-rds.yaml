@@ -82,7 +82,7 @@ static_resources:
                     local: { filename: dist/idempotency.wasm }
                 configuration:
                   "@type": type.googleapis.com/google.protobuf.StringValue
-                  # docs/configuration.md describes every field; `idempotency validate` checks them.
+                  # docs/reference/settings.md describes every field; `idempotency validate` checks them.
                   value: |
                     {
                       "store": {

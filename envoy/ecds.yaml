@@ -3,7 +3,7 @@
 #
 #   make build && envoy -c envoy/ecds.yaml      (from the project's root: the paths are relative)
 #
-# docs/howto/recipes.md describes how to change it. With a control plane that serves the resource, replace
+# docs/deploy/envoy.md describes how to change it. With a control plane that serves the resource, replace
 # path_config_source with ads or api_config_source.
 #
 # The records are in this Envoy's memory (shared data). A restart forgets them, and retries then run again: envoy/redis.yaml keeps them.
@@ -87,7 +87,7 @@ static_resources:
               domains: ["*"]
               routes:
               - match: { prefix: "/" }
-                # A route can choose its rule, or turn the filter off. Behind other filters, see "A changed route" in docs/limits.md.
+                # A route can choose its rule, or turn the filter off. Behind other filters, see "A changed route" in docs/reference/limits.md.
                 #   metadata: { filter_metadata: { idempotency: { rule: payments } } }      or { off: true }
                 route:
                   cluster: payments

@@ -2,7 +2,7 @@
 #
 #   make build && envoy -c envoy/grpc.yaml      (from the project's root: the module's path is relative)
 #
-# Clients connect without TLS, and send the metadata idempotency-key and x-account-id. docs/grpc.md explains the rule.
+# Clients connect without TLS, and send the metadata idempotency-key and x-account-id. docs/guides/grpc.md explains the rule.
 #
 # The records are in this Envoy's memory (shared data). A restart forgets them, and retries then run again: envoy/redis.yaml keeps them.
 
@@ -81,7 +81,7 @@ static_resources:
                     local: { filename: dist/idempotency.wasm }
                 configuration:
                   "@type": type.googleapis.com/google.protobuf.StringValue
-                  # docs/configuration.md describes every field; `idempotency validate` checks them.
+                  # docs/reference/settings.md describes every field; `idempotency validate` checks them.
                   value: |
                     {
                       "store": {
@@ -146,7 +146,7 @@ static_resources:
               domains: ["*"]
               routes:
               - match: { prefix: "/" }
-                # A route can choose its rule, or turn the filter off. Behind other filters, see "A changed route" in docs/limits.md.
+                # A route can choose its rule, or turn the filter off. Behind other filters, see "A changed route" in docs/reference/limits.md.
                 #   metadata: { filter_metadata: { idempotency: { rule: payments } } }      or { off: true }
                 route:
                   cluster: payments

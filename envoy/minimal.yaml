@@ -1,7 +1,7 @@
 # The least that an Envoy (1.36 or newer) needs to protect POST /payments of a service on port 3000.
 #
 # It gives less than the other files here. A client that times out cancels its request, and its retry gets 424. The records, of 1.5 new
-# keys per second, are in this Envoy's memory: a restart forgets them, and retries then run again. docs/howto/envoy.md mends both.
+# keys per second, are in this Envoy's memory: a restart forgets them, and retries then run again. docs/deploy/envoy.md mends both.
 
 static_resources:
   listeners:

@@ -1,4 +1,4 @@
-# A static Envoy (1.39 or newer) with the filter as a native module, in front of one service. Experimental: docs/native.md says what it
+# A static Envoy (1.39 or newer) with the filter as a native module, in front of one service. Experimental: docs/reference/native.md says what it
 # does not have.
 #
 #   make native && ENVOY_DYNAMIC_MODULES_SEARCH_PATH=dist envoy -c envoy/native.yaml      (from the project's root)
@@ -115,7 +115,7 @@ static_resources:
               domains: ["*"]
               routes:
               - match: { prefix: "/" }
-                # A route can choose its rule, or turn the filter off. Behind other filters, see "A changed route" in docs/limits.md.
+                # A route can choose its rule, or turn the filter off. Behind other filters, see "A changed route" in docs/reference/limits.md.
                 #   metadata: { filter_metadata: { idempotency: { rule: payments } } }      or { off: true }
                 route:
                   cluster: payments

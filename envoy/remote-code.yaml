@@ -5,7 +5,7 @@
 #   make build && sha256sum dist/idempotency.wasm
 #
 # Envoy fetches it at its start, before the listener opens. If that fails or the digest differs, Envoy refuses every request,
-# whether a rule covers it or not, unless failure_policy is FAIL_OPEN. docs/howto/recipes.md describes monitoring
+# whether a rule covers it or not, unless failure_policy is FAIL_OPEN. docs/deploy/envoy.md describes monitoring
 # and recovery.
 #
 # The records are in this Envoy's memory (shared data). A restart forgets them, and retries then run again: envoy/redis.yaml keeps them.
@@ -95,7 +95,7 @@ static_resources:
                         retry_back_off: { base_interval: 1s, max_interval: 10s }
                 configuration:
                   "@type": type.googleapis.com/google.protobuf.StringValue
-                  # docs/configuration.md describes every field; `idempotency validate` checks them.
+                  # docs/reference/settings.md describes every field; `idempotency validate` checks them.
                   value: |
                     {
                       "store": {
@@ -144,7 +144,7 @@ static_resources:
               domains: ["*"]
               routes:
               - match: { prefix: "/" }
-                # A route can choose its rule, or turn the filter off. Behind other filters, see "A changed route" in docs/limits.md.
+                # A route can choose its rule, or turn the filter off. Behind other filters, see "A changed route" in docs/reference/limits.md.
                 #   metadata: { filter_metadata: { idempotency: { rule: payments } } }      or { off: true }
                 route:
                   cluster: payments

@@ -1,4 +1,4 @@
-# The benchmarks of dev/bench/: see docs/performance.md.
+# The benchmarks of dev/bench/: see docs/reference/benchmarks.md.
 
 ##@ Measure
 

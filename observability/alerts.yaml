@@ -1,4 +1,4 @@
-# Prometheus alert rules for the filter. The names are Envoy's, of /stats/prometheus; docs/observability.md says what each
+# Prometheus alert rules for the filter. The names are Envoy's, of /stats/prometheus; docs/operate/monitor.md says what each
 # metric counts. `runbook_url` is a path in this repository: `make dist RUNBOOKS=https://…` puts an address before it.
 #
 # `critical` says that a request may have run twice, or that requests are refused: look now. `warning`: look today.

@@ -5,7 +5,7 @@ body:
   - type: markdown
     attributes:
       value: |
-        If a request ran more often than `docs/guarantees.md` allows, a caller got another's response, or Envoy crashed,
+        If a request ran more often than `docs/reference/guarantees.md` allows, a caller got another's response, or Envoy crashed,
         report it privately as `SECURITY.md` says. Remove keys, credentials and personal data from all that you paste.
   - type: textarea
     id: behaviour

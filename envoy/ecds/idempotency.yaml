@@ -21,7 +21,7 @@ resources:
           local: { filename: dist/idempotency.wasm }
       configuration:
         "@type": type.googleapis.com/google.protobuf.StringValue
-        # docs/configuration.md describes every field; `idempotency validate` checks them.
+        # docs/reference/settings.md describes every field; `idempotency validate` checks them.
         value: |
           {
             "store": {

@@ -1,5 +1,5 @@
 # Envoy Gateway 1.10 or newer: the filter on a Redis that all proxy pods reach through an HTTP gateway, here Webdis.
-# docs/howto/envoy-gateway.md explains it.
+# docs/deploy/envoy-gateway.md explains it.
 #
 # Fill in REGISTRY, VERSION and sha256, the Service of Webdis, and the names of the Gateway (eg), its listener (http) and the
 # HTTPRoute (payments), all in the namespace default here.
@@ -51,7 +51,7 @@ spec:
         url: REGISTRY/envoy-idempotency:VERSION
         # The digest of the image, not of the module. The push prints it.
         sha256: "0000000000000000000000000000000000000000000000000000000000000000"
-    # docs/configuration.md describes every field.
+    # docs/reference/settings.md describes every field.
     config:
       store:
         redis:

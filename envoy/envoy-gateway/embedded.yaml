@@ -1,4 +1,4 @@
-# Envoy Gateway (Envoy 1.36 or newer): the filter on its embedded store. docs/howto/envoy-gateway.md explains it.
+# Envoy Gateway (Envoy 1.36 or newer): the filter on its embedded store. docs/deploy/envoy-gateway.md explains it.
 #
 # For one proxy pod: each pod has its own store, and a retry that reaches another pod runs again, also after a rollout. Use
 # redis.yaml for several pods.
@@ -50,7 +50,7 @@ spec:
         url: REGISTRY/envoy-idempotency:VERSION
         # The digest of the image, not of the module. The push prints it.
         sha256: "0000000000000000000000000000000000000000000000000000000000000000"
-    # docs/configuration.md describes every field.
+    # docs/reference/settings.md describes every field.
     config:
       store:
         shared_data: { max_records: 131072, max_bytes: 134217728 }

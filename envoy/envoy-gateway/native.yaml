@@ -1,4 +1,4 @@
-# Envoy Gateway 1.9 or newer (Envoy 1.39): the filter as a native module, on a Redis that all proxy pods share. docs/native.md
+# Envoy Gateway 1.9 or newer (Envoy 1.39): the filter as a native module, on a Redis that all proxy pods share. docs/reference/native.md
 # compares it with the Wasm module. It needs no EnvoyPatchPolicy.
 #
 # Fill in the image with the module, the address of Redis, the secret with its password, and the names of the Gateway (eg) and the
@@ -53,7 +53,7 @@ spec:
   dynamicModule:
   - name: idempotency
     filterName: idempotency
-    # docs/configuration.md describes every field.
+    # docs/reference/settings.md describes every field.
     config:
       store:
         redis: { url: "rediss://idempotency@redis.idempotency.svc.cluster.local:6379", password_env: REDIS_PASSWORD, key_prefix: "idem:", format: compact }

@@ -1,4 +1,4 @@
-# Envoy Gateway (Envoy 1.36 or newer): the filter on a Redis that all proxy pods share. docs/howto/envoy-gateway.md explains it.
+# Envoy Gateway (Envoy 1.36 or newer): the filter on a Redis that all proxy pods share. docs/deploy/envoy-gateway.md explains it.
 #
 # Fill in REGISTRY, VERSION and sha256, the address of Redis, and the names of the Gateway (eg), its listener (http) and the
 # HTTPRoute (payments), all in the namespace default here.
@@ -60,7 +60,7 @@ spec:
         url: REGISTRY/envoy-idempotency:VERSION
         # The digest of the image, not of the module. The push prints it.
         sha256: "0000000000000000000000000000000000000000000000000000000000000000"
-    # docs/configuration.md describes every field.
+    # docs/reference/settings.md describes every field.
     config:
       store:
         redis: { cluster: idempotency-redis-link, timeout: 250ms, key_prefix: "idem:", format: compact }

@@ -1,5 +1,5 @@
 # Istio 1.31 or newer (Envoy 1.39): the filter as a native module at the ingress gateway, on a Redis that all its pods share.
-# docs/native.md compares the native module with the Wasm module, and says how the file gets into the gateway's pods.
+# docs/reference/native.md compares the native module with the Wasm module, and says how the file gets into the gateway's pods.
 #
 # Fill in the address of Redis, the gateway of the VirtualService, and the hosts there and in the rule. gateway-drain.yaml
 # lets running requests finish when a pod stops.

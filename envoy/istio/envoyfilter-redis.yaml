@@ -1,4 +1,4 @@
-# Istio 1.28 or newer (Envoy 1.36): the filter at the ingress gateway, on a Redis that all its pods share. docs/howto/istio.md
+# Istio 1.28 or newer (Envoy 1.36): the filter at the ingress gateway, on a Redis that all its pods share. docs/deploy/istio.md
 # explains it.
 #
 # Fill in REGISTRY, VERSION and sha256, the address of Redis, the gateway of the VirtualService, and the hosts there and in the rule.
@@ -48,7 +48,7 @@ spec:
                   sha256: "0000000000000000000000000000000000000000000000000000000000000000"
             configuration:
               "@type": type.googleapis.com/google.protobuf.StringValue
-              # docs/configuration.md describes every field; `idempotency validate` checks them.
+              # docs/reference/settings.md describes every field; `idempotency validate` checks them.
               value: |
                 {
                   "store": {

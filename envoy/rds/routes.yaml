@@ -7,7 +7,7 @@ resources:
     domains: ["*"]
     routes:
     - match: { prefix: "/" }
-      # A route can choose its rule, or turn the filter off. Behind other filters, see "A changed route" in docs/limits.md.
+      # A route can choose its rule, or turn the filter off. Behind other filters, see "A changed route" in docs/reference/limits.md.
       #   metadata: { filter_metadata: { idempotency: { rule: payments } } }      or { off: true }
       route:
         cluster: payments

@@ -2,7 +2,7 @@
 #
 #   make build && envoy -c envoy/recipes/apis.yaml      (from the project's root: the module's path is relative)
 #
-# `idempotency init --recipe NAME` writes one of these rules with its comments. docs/howto/apis.md explains them.
+# `idempotency init --recipe NAME` writes one of these rules with its comments. docs/reference/recipes.md explains them.
 #
 # The records are in this Envoy's memory (shared data). A restart forgets them, and retries then run again: envoy/redis.yaml keeps them.
 
@@ -91,7 +91,7 @@ static_resources:
                     local: { filename: dist/idempotency.wasm }
                 configuration:
                   "@type": type.googleapis.com/google.protobuf.StringValue
-                  # docs/configuration.md describes every field; `idempotency validate` checks them.
+                  # docs/reference/settings.md describes every field; `idempotency validate` checks them.
                   value: |
                     {
                       "store": {

@@ -2,7 +2,7 @@
 #
 #   make build && envoy -c envoy/recipes/webhooks.yaml      (from the project's root: the module's path is relative)
 #
-# `idempotency init --recipe NAME` writes one of these rules with its comments. docs/howto/webhooks.md explains them.
+# `idempotency init --recipe NAME` writes one of these rules with its comments. docs/guides/webhooks.md explains them.
 # Each handler must check the sender's signature, and may run twice for an event whose outcome is unknown.
 # A restart empties the embedded store: to know events across restarts, take the store of envoy/redis.yaml.
 
@@ -81,7 +81,7 @@ static_resources:
                     local: { filename: dist/idempotency.wasm }
                 configuration:
                   "@type": type.googleapis.com/google.protobuf.StringValue
-                  # docs/configuration.md describes every field; `idempotency validate` checks them.
+                  # docs/reference/settings.md describes every field; `idempotency validate` checks them.
                   value: |
                     {
                       "store": {

@@ -1,4 +1,4 @@
-"""Serves payments.py on 127.0.0.1:PORT, with its table in payments.db. docs/partially-applied-handlers.md explains it."""
+"""Serves payments.py on 127.0.0.1:PORT, with its table in payments.db. docs/guides/partially-applied-handlers.md explains it."""
 
 import base64
 import hmac

@@ -1,4 +1,4 @@
-"""The Django shop of docs/howto/web-application.md, on port 8000. Each POST to /orders/ places an order.
+"""The Django shop of docs/guides/web-application.md, on port 8000. Each POST to /orders/ places an order.
 
 Log in as alice or bob, with the password `secret`. GET /count tells how many orders were placed since the start.
 Users and sessions are in shop.db in the current folder.

@@ -56,8 +56,8 @@ const CONTROL_HEADER: Text =
 const NOT_PROCESSED_HEADER: Text = Text::Header(&[(&[&HOP_BY_HOP, &REMOVED, &TAKEN], NO_OTHER_MEANING)]);
 
 settings! {
-    /// Lets the service decide about its record in a response header, see [The control header](control-header.md) and
-    /// [Partially applied handlers](partially-applied-handlers.md).
+    /// Lets the service decide about its record in a response header, see [The control header](reference/service-protocol.md) and
+    /// [Partially applied handlers](guides/partially-applied-handlers.md).
     ControlSettings: Any "an object such as {\"header\": \"x-idempotency-control\"}" {
         /// The header. The client never gets it.
         header: String [CONTROL_HEADER] = "x-idempotency-control";
@@ -70,7 +70,7 @@ settings! {
 
 settings! {
     /// A response header by which the service says "not processed": nothing is kept, and a retry runs again, see
-    /// [The control header](control-header.md).
+    /// [The control header](reference/service-protocol.md).
     NotProcessedSettings: Any "an object such as {\"header\": \"stripe-should-retry\", \"value\": \"true\"}" {
         /// The header.
         header: String [NOT_PROCESSED_HEADER] = required;

@@ -15,7 +15,7 @@ pub struct EventStreams {
 }
 
 settings! {
-    /// Keeps and replays [event streams](event-streams.md) (`text/event-stream`), up to `max_response_body_bytes`. They still reach the first client
+    /// Keeps and replays [event streams](guides/streams.md) (`text/event-stream`), up to `max_response_body_bytes`. They still reach the first client
     /// as they are written. A detached rule can't have it.
     EventStreamSettings: Any "an object such as {\"last_event\": \"data: [DONE]\"}, or {}" {
         /// The line with which the service ends a complete stream, such as `data: [DONE]`. The record is completed there, and

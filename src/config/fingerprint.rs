@@ -72,7 +72,7 @@ const POINTERS: Items<Pointer> = Items {
 
 settings! {
     /// What makes two requests the same request, beside their method, path and query, see
-    /// [Which requests are the same?](howto/same-request.md)
+    /// [Which requests are the same?](guides/keys.md#which-requests-are-the-same)
     FingerprintSettings: Any "an object with any of: authority, headers, body, previous" {
         authority: AuthorityPart = true;
         /// Request headers that count.
@@ -98,7 +98,7 @@ settings! {
     /// How bodies are compared.
     BodySettings {
         r#as: BodyForm = required;
-        /// The only values that count, as JSON pointers (RFC 6901) in which `*` stands for each member or item.
+        /// The only values that count, as JSON pointers (RFC 6901) in which `*` stands for each field or item.
         include: Vec<Pointer> [POINTERS];
         /// Values that do not count, such as the time of an attempt.
         exclude: Vec<Pointer> [POINTERS];

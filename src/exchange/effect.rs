@@ -202,7 +202,7 @@ impl Warning {
             }
             Self::LuaMissing => {
                 "a gRPC call got response-not-kept in place of its stored response, because the Lua filter for gRPC replays \
-                 is not right behind this filter: add it, see docs/grpc.md. The call did not run again"
+                 is not right behind this filter: add it, see docs/guides/grpc.md. The call did not run again"
             }
             Self::UnreadableRecord => {
                 "a record in the store is of an unknown format; the request was refused, because it may have run before"

@@ -8,7 +8,7 @@ use proxy_wasm::types::Action;
 use super::hostcalls::{self, Buffer, Map};
 use crate::worker::host::HostError;
 
-pub const WARNING: &str = "the role request_end_hold is deprecated: replace the link to Redis with the one in envoy/redis.yaml, which \
+pub const WARNING: &str = "the role request_end_hold is deprecated: replace the Redis listener with the one in envoy/redis.yaml, which \
     `idempotency envoy-snippet` prints";
 /// The filter state by which the first filter tells the second that it converts the stream.
 const IS_CONVERTED: &str = "idempotency_link_framing";

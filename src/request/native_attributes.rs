@@ -18,7 +18,7 @@ pub const CLAIMS_FORMAT: &str = "%DYNAMIC_METADATA(envoy.filters.http.jwt_authn)
 /// # Errors
 /// Returns a message for the operator.
 pub fn check_attributes(config: &Config) -> Result<(), String> {
-    const HOW: &str = "have Envoy's filter set_filter_state write it, as docs/native.md shows";
+    const HOW: &str = "have Envoy's filter set_filter_state write it, as docs/reference/native.md shows";
     if !config.execute_if.is_empty() {
         return Err(
             "execute_if: the native module can't tell listeners apart: give each one a filter of its own"

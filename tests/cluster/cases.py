@@ -81,7 +81,7 @@ class Cases(Namespace):
     def check_on_call(self):
         request = {"path": "/payments?status=500", "key": uuid.uuid4().hex, "body": '{"order_id": "ORD-42"}'}
         expect([self.send(**request)["status"] for _ in range(2)] == [500, 424], "the failed payment gave no 424")
-        find, resolve, console = (self.guide(name, "howto/resolve.md") for name in ["find", "resolve", "console"])
+        find, resolve, console = (self.guide(name, "operate/resolve.md") for name in ["find", "resolve", "console"])
         expect(self.run(find.replace("ORD-42", request["key"])).split()[0] == self.run(find).split()[0], "the key and the order name other records")
         self.check_console(console)
         self.run(find + resolve)
@@ -117,7 +117,7 @@ class Cases(Namespace):
         self.report("M5, an uninstall", "10 of 10 pass")
 
     def check_update(self, settle=lambda: None):
-        """Installs 0.4.0 with the values that it knows, updates it as docs/update.md says, and rolls back."""
+        """Installs 0.4.0 with the values that it knows, updates it as docs/operate/upgrade.md says, and rolls back."""
         values = (self.shell.folder / "values.yaml").read_text()
         self.shell.write("values.yaml", re.sub(r"(?m)^(detached:.*|routeTable:.*|module:\n  url: file.*)\n", "", values))
         released = f"--set registry={self.settings.registry}/released"

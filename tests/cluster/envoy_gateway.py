@@ -21,7 +21,7 @@ LIMIT = POLICY + "  rateLimit: { local: { rules: [ { clientSelectors: [ { header
 
 
 class EnvoyGateway(Cases):
-    page = "howto/envoy-gateway.md"
+    page = "deploy/envoy-gateway.md"
 
     def check(self):
         config = self.run(f"kubectl -n {SYSTEM} get configmap envoy-gateway-config -o yaml")

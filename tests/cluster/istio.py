@@ -40,7 +40,7 @@ spec:
 
 
 class Istio(Cases):
-    page = "howto/istio.md"
+    page = "deploy/istio.md"
     proxies = ""
 
     def follow_guide(self, values, pods):

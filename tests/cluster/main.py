@@ -29,7 +29,7 @@ def push(shell, folder, registry):
     """Pushes the images in `folder` as the manual does. Returns the chart, its version, and the digests of the module and the command."""
     [chart] = folder.glob("envoy-idempotency-*.tgz")
     version = chart.stem.removeprefix("envoy-idempotency-")
-    script = re.sub(r"\d+\.\d+\.\d+", version, block("reference/chart.md", "push"))
+    script = re.sub(r"\d+\.\d+\.\d+", version, block("start/install.md", "push"))
     shell.run(script.replace("registry.example", registry).replace("oci:dist/images", f"oci:{shlex.quote(str(folder))}"))
     digests = [json.loads((folder / image / "index.json").read_text())["manifests"][0]["digest"] for image in ["image", "command-image"]]
     return str(chart), version, *digests

@@ -6,7 +6,7 @@ use idempotency::config;
 use testkit::files::{files, read};
 
 /// In English and in German.
-const GUIDES: [&str; 2] = ["docs/clients.md", "docs/de/clients.md"];
+const GUIDES: [&str; 2] = ["docs/guides/clients.md", "docs/de/clients.md"];
 
 #[test]
 fn the_guides_name_the_filters_headers_and_no_others() {
@@ -36,7 +36,7 @@ fn the_guides_name_the_filters_headers_and_no_others() {
         let strange: Vec<&String> = told.iter().filter(|word| *word != to_services).collect();
         assert_eq!(strange, required.iter().collect::<Vec<_>>(), "{guide}");
     }
-    for page in ["docs/partially-applied-handlers.md", "docs/de/partially-applied-handlers.md"] {
+    for page in ["docs/guides/partially-applied-handlers.md", "docs/de/partially-applied-handlers.md"] {
         assert!(read(page).contains(to_services), "{page} doesn't name {to_services}");
     }
 }

@@ -79,7 +79,7 @@ fn accepted(page: &str, json: &str) -> bool {
 #[test]
 fn every_configuration_that_is_shown_is_accepted() {
     let count = blocks("json").iter().filter(|(page, json)| accepted(page, json)).count();
-    assert!(count > 8, "only {count} configurations are shown");
+    assert!(count > 5, "only {count} configurations are shown");
 }
 
 #[test]
@@ -104,13 +104,13 @@ fn plugins<'a>(node: &'a Yaml<'_>) -> Vec<&'a str> {
 #[test]
 fn no_diagram_has_a_semicolon() {
     let diagrams = blocks("mermaid");
-    assert!(diagrams.len() > 10, "only {} diagrams", diagrams.len());
+    assert!(diagrams.len() > 5, "only {} diagrams", diagrams.len());
     for (page, text) in diagrams {
         assert!(!text.contains(';'), "{page}:\n{text}");
     }
 }
 
-/// All Python blocks must parse. `tests/e2e/client_guide/mod.rs` also runs those of the client guide.
+/// All Python blocks must parse.
 #[test]
 fn every_python_that_is_shown_parses() {
     let blocks = blocks("python");

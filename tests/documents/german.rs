@@ -1,5 +1,7 @@
 //! A German page shows the code of its English one, which is the code that the tests run.
 
+use std::path::Path;
+
 use crate::page::{Page, pages};
 
 #[test]
@@ -12,8 +14,8 @@ fn each_german_page_has_the_code_of_its_original() {
     assert!(!german.is_empty());
     for page in german {
         let name = page.path.file_name().unwrap().to_str().unwrap();
-        let places = [format!("docs/{name}"), format!("docs/howto/{name}")];
-        let original = english.iter().find(|it| places.contains(&it.name().to_string())).unwrap();
+        let named = |folder| english.iter().find(|it| it.path == Path::new("docs").join(folder).join(name));
+        let original = ["start", "guides", "reference"].into_iter().find_map(named).unwrap();
         assert_eq!(code(&page), code(original), "{}", page.name());
     }
 }

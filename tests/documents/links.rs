@@ -8,6 +8,7 @@ use testkit::files::{files, project, read};
 use crate::page::{Page, pages};
 
 const CONTENTS: &str = "docs/SUMMARY.md";
+const CITED: &str = "tests/documents/cited.txt";
 
 #[test]
 fn every_link_and_anchor_leads_somewhere() {
@@ -25,6 +26,7 @@ fn every_link_and_anchor_leads_somewhere() {
             let (file, anchor) = link.split_once('#').map_or((link.as_str(), None), |(f, a)| (f, Some(a)));
             let target = if file.is_empty() { page.path.clone() } else { resolve(&page.path, file) };
             assert!(project(&target).exists(), "{here}: no such file");
+            assert!(!has_moved(&target), "{here}: it has moved");
             if let Some(anchor) = anchor {
                 let target = pages.iter().find(|page| page.path == target);
                 let known = target.unwrap_or_else(|| panic!("{here}: no page")).anchors();
@@ -37,11 +39,16 @@ fn every_link_and_anchor_leads_somewhere() {
 }
 
 #[test]
-fn the_contents_have_every_page() {
+fn the_contents_have_every_page_but_those_that_stay_for_a_release() {
     let contents = Page::parse(CONTENTS);
     let listed: BTreeSet<PathBuf> = contents.links.iter().map(|link| resolve(&contents.path, link)).collect();
     for page in files("docs", "md").iter().filter(|page| **page != contents.path) {
-        assert!(listed.contains(page), "{CONTENTS} lacks {}", page.display());
+        let is_cited = read(CITED).lines().any(|line| Path::new(line) == page);
+        assert!(
+            listed.contains(page) || (is_cited && has_moved(page)),
+            "{CONTENTS} lacks {}",
+            page.display()
+        );
     }
 }
 
@@ -50,16 +57,21 @@ fn what_the_releases_the_messages_and_the_shipped_files_cite_exists() {
     let citation = regex::Regex::new(r"\b(docs/[\w/-]+\.md)(?:#([\w-]+))?").unwrap();
     let folders = ["crates", "deploy", "envoy", "examples", "observability", "src"];
     let sources = folders.iter().flat_map(|folder| ["rs", "yaml", "py"].map(|kind| files(folder, kind)));
-    for source in sources.flatten().chain([PathBuf::from("tests/documents/cited.txt")]) {
+    for source in sources.flatten().chain([PathBuf::from(CITED)]) {
         for cited in citation.captures_iter(&read(&source)) {
             let here = format!("{}: {}", source.display(), &cited[0]);
             assert!(project(&cited[1]).exists(), "{here}");
+            assert!(source == Path::new(CITED) || !has_moved(Path::new(&cited[1])), "{here}: it has moved");
             assert!(
                 cited.get(2).is_none_or(|it| Page::parse(&cited[1]).anchors().contains(it.as_str())),
                 "{here}"
             );
         }
     }
+}
+
+fn has_moved(page: &Path) -> bool {
+    page.extension().is_some_and(|kind| kind == "md") && read(page).starts_with("# Moved\n")
 }
 
 /// Resolves `link` relative to `page`, removing `.` and `..`.

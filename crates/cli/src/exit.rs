@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use idempotency_manifest::InputError;
 use idempotency_records::ErrorKind;
 
-/// The exit code section of `--help`, also in docs/reference/commands.md.
+/// The exit code section of `--help`, also in docs/reference/cli.md.
 pub const HELP: &str = "Exit codes:\n  \
     0  success, possibly with warnings\n  \
     1  success, with findings: a wrong configuration, a refused request, a failed check or a missing record\n  \

@@ -43,7 +43,7 @@ pub struct RuleArgs {
     #[arg(long, help_heading = REQUESTS)]
     pub inline: bool,
     /// Protect unary gRPC calls too, with the key in the metadata idempotency-key. Calls that send a stream are refused.
-    /// Messages and JSON bodies are then compared by value, not by their bytes: docs/run.md#grpc.
+    /// Messages and JSON bodies are then compared by value, not by their bytes: docs/reference/run.md#grpc.
     #[arg(long, help_heading = REQUESTS)]
     pub grpc: bool,
 }
@@ -119,7 +119,7 @@ impl OnAbandoned {
 fn parse_label(text: &str) -> Result<LabelWord, &'static str> {
     let words = [LabelWord::Method, LabelWord::Path, LabelWord::Key, LabelWord::Caller, LabelWord::Error];
     words.into_iter().find(|word| label_name(*word) == text.trim()).ok_or(
-        "expected method, path, key, caller or error; a value such as an order id needs `labels` in a file: docs/labels.md",
+        "expected method, path, key, caller or error; a value such as an order id needs `labels` in a file: docs/operate/resolve.md#labels",
     )
 }
 
@@ -137,7 +137,7 @@ fn parse_prefix(text: &str) -> Result<String, &'static str> {
 fn parse_max_body(text: &str) -> Result<String, &'static str> {
     if parse_size(text)? > LONGEST_BODY {
         return Err(
-            "expected at most 16MiB, because Envoy holds the body; docs/configuration.md has \"unlimited\" for more",
+            "expected at most 16MiB, because Envoy holds the body; docs/reference/settings.md has \"unlimited\" for more",
         );
     }
     Ok(text.trim().to_owned())

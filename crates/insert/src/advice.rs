@@ -9,7 +9,7 @@ use crate::remark::Remark;
 pub fn on_rules(config: &Config, warnings: &mut Vec<Remark>) {
     if let Some(rate) = config.sustained_keys_per_100_seconds() {
         warnings.push(Remark::general(format!(
-            "shared data forgets its records at a restart, and each Envoy has its own, so retries then run again. It takes {}.{:02} \
+            "the embedded store forgets its records at a restart, and each Envoy has its own, so retries then run again. It takes {}.{:02} \
              new keys per second\n  -> add --redis HOST:PORT",
             rate / 100,
             rate % 100

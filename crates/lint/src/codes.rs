@@ -68,65 +68,65 @@ codes! {
         meaning: "With `--against`: a rule is removed, narrowed, off or in shadow mode, or such a rule takes \
             its requests. Retries of earlier requests run again.",
         remedy: "Keep an enforced rule for these requests, or \
-            [pause](operations.md#change-the-configuration).",
+            [pause](operate/upgrade.md#change-the-configuration).",
     }
     ChangedFingerprint = "changed-fingerprint" {
         meaning: "With `--against`: a rule has another `fingerprint`, or another order of its `headers`. \
             Retries of earlier requests get 422.",
-        remedy: "[Keep the old one in `previous`](howto/same-request.md#change-it-while-requests-run) until \
+        remedy: "[Keep the old one in `previous`](operate/upgrade.md#change-the-fingerprint) until \
             its records have expired.",
     }
     ChangedFormat = "changed-format" {
         meaning: "With `--against`: `store.redis.format` becomes `compact`. Versions 0.1.0 and 0.2.0 can't \
             read such records, and answer their retries with 503.",
-        remedy: "[Update every store service and filter first](operations.md#change-the-record-format).",
+        remedy: "[Update every store service and filter first](operate/upgrade.md#change-the-record-format).",
     }
     ChangedKey = "changed-key" {
         meaning: "With `--against`: a rule has another `header`, or a source of `key.from` is changed or \
             removed. Retries of earlier requests get 400, or run again.",
         remedy: "List both in `key.from`, and remove the old one when its last records have expired. If a \
-            request has different keys in them, [pause](operations.md#change-the-configuration).",
+            request has different keys in them, [pause](operate/upgrade.md#change-the-configuration).",
     }
     ChangedLimit = "changed-limit" {
         meaning: "With `--against`: a limit on keys, scopes or bodies is stricter, `key.from` has a new \
             source, or `mcp` is switched off. Retries of earlier requests may get 400 or 413, or no \
             response under their new JSON-RPC `id`.",
-        remedy: "[Change the clients first](operations.md#change-the-configuration), and wait until the \
+        remedy: "[Change the clients first](operate/upgrade.md#change-the-configuration), and wait until the \
             earlier records have expired.",
     }
     ChangedNamespace = "changed-namespace" {
         meaning: "With `--against`: requests get another `namespace`. Retries of earlier requests run again.",
-        remedy: "Use it on new paths or hosts only, or [pause](operations.md#change-the-configuration).",
+        remedy: "Use it on new paths or hosts only, or [pause](operate/upgrade.md#change-the-configuration).",
     }
     ChangedPolicy = "changed-policy" {
         meaning: "With `--against`: `on_abandoned: takeover`, `when_full: evict_completed` or `on_store_error: \
             allow` is new. In that event, retries of earlier requests run again.",
         remedy: "Keep the old setting, or accept the risk. For `on_abandoned`, \
-            [reconcile](operations.md#reconcile-failed-records) the abandoned records first.",
+            [reconcile](operate/resolve.md) the abandoned records first.",
     }
     ChangedProtect = "changed-protect" {
         meaning: "With `--against`: `protect` is removed or has another hash key, so retries of earlier \
             requests get 422; or a key of `protect.keys` is removed or replaced, so they get 409.",
-        remedy: "[Keep an old key](encryption.md#change-the-key) until its records have expired. Before you \
+        remedy: "[Keep an old key](deploy/encryption.md#change-the-key) until its records have expired. Before you \
             remove `protect` or change the hash key, remove `seal_with` and wait as long, or \
-            [pause](operations.md#change-the-configuration).",
+            [pause](operate/upgrade.md#change-the-configuration).",
     }
     ChangedRoute = "changed-route" {
         meaning: "With `--against`: a route's metadata or `route_metadata` changes. Retries of earlier \
             requests may get another rule, or none.",
-        remedy: "Give that rule the [same settings](operations.md#change-the-configuration) as the former \
+        remedy: "Give that rule the [same settings](operate/upgrade.md#change-the-configuration) as the former \
             one.",
     }
     ChangedScope = "changed-scope" {
         meaning: "With `--against`: requests get another `scope`, or its parts have another order. Retries of \
             earlier requests run again.",
         remedy: "Keep the order, which has no other effect. Use another scope on new paths or hosts only, or \
-            [pause](operations.md#change-the-configuration).",
+            [pause](operate/upgrade.md#change-the-configuration).",
     }
     ChangedStore = "changed-store" {
         meaning: "With `--against`: the records are in another place, such as another kind of store, Redis, \
             database, `run.store`, `key_prefix` or embedded table. Retries of earlier requests run again.",
-        remedy: "[Pause](operations.md#change-the-configuration) for the change. Another address of the same \
+        remedy: "[Pause](operate/upgrade.md#change-the-configuration) for the change. Another address of the same \
             Redis is safe.",
     }
     ClusterHeader = "cluster-header" {
@@ -136,19 +136,19 @@ codes! {
             `internal_only_headers`.",
     }
     Config = "config" {
-        meaning: "The filter's own message about a mistake in the plugin configuration. With an error, the \
+        meaning: "The filter's own message about the plugin configuration. With an error, the \
             filter doesn't load. A warning describes a risky choice.",
-        remedy: "Correct the [setting](configuration.md) that the message names. To accept a warning, give \
+        remedy: "Correct the [setting](reference/settings.md) that the message names. To accept a warning, give \
             `--allow` the name of the setting, such as `on_failure`.",
     }
     DirectCaller = "direct-caller" {
         meaning: "The service of a direct execution gets `x-envoy-internal: true`, Envoy's address in \
             `x-forwarded-for`, or a PROXY protocol header without the caller.",
-        remedy: "[Remove `x-envoy-internal`](detached.md#direct-execution) in the cluster's `http_filters`, \
+        remedy: "[Remove `x-envoy-internal`](reference/execution.md#direct-execution) in the cluster's `http_filters`, \
             and let the service read the caller from a header such as `x-envoy-external-address`.",
     }
     DirectFilters = "direct-filters" {
-        meaning: "A [direct execution](detached.md#direct-execution) would skip a later filter.",
+        meaning: "A [direct execution](reference/execution.md#direct-execution) would skip a later filter.",
         remedy: "Put that filter before the idempotency filter, or use `\"execution\": \"detached\"` with it \
             in the execution listener.",
     }
@@ -163,7 +163,7 @@ codes! {
             filter.",
     }
     DirectSkips = "direct-skips" {
-        meaning: "A [direct execution](detached.md#direct-execution) would skip a rewrite, a header change or \
+        meaning: "A [direct execution](reference/execution.md#direct-execution) would skip a rewrite, a header change or \
             a choice of the host.",
         remedy: "Remove that setting, or use `\"execution\": \"detached\"`, whose listener has the routes.",
     }
@@ -175,10 +175,10 @@ codes! {
     DirectUnchecked = "direct-unchecked" {
         meaning: "The routes or clusters of a direct rule are not in the file.",
         remedy: "Validate the whole configuration of Envoy, or compare it with [what a direct execution \
-            needs](detached.md#direct-execution).",
+            needs](reference/execution.md#direct-execution).",
     }
     Duplicate = "duplicate" {
-        meaning: "A note: [two resources](validate.md#files-as-one-set) have the same kind, namespace and \
+        meaning: "A note: [two resources](reference/checks.md#files-as-one-set) have the same kind, namespace and \
             name, and a cluster keeps only one.",
         remedy: "For an exact result, give only the files that are applied together.",
     }
@@ -200,7 +200,7 @@ codes! {
     }
     ExecuteContext = "execute-context" {
         meaning: "A route, a cluster or a filter of a detached request needs [what the execution listener \
-            lacks](detached.md#what-the-execution-listener-lacks): the client's connection, the metadata of \
+            lacks](reference/execution.md#what-the-execution-listener-lacks): the client's connection, the metadata of \
             earlier filters, or a header as the client sent it. The request could run as another caller.",
         remedy: "Let a filter in front of the idempotency filter put the value into a header, as \
             `claim_to_headers` of `jwt_authn` and `header_mutation` do. Or make the rule inline.",
@@ -272,7 +272,7 @@ codes! {
         remedy: "Set `explicit_http_config: { http2_protocol_options: {} }` in that cluster.",
     }
     GrpcLua = "grpc-lua" {
-        meaning: "The Wasm module has a rule with `grpc: protect`, and its [Lua filter](grpc.md) is missing, \
+        meaning: "The Wasm module has a rule with `grpc: protect`, and its [Lua filter](guides/grpc.md) is missing, \
             in front, disabled for a route, or skipped by a matcher. That is an error for a detached \
             rule, and a warning for an inline one or if the files can't show it. Another filter between \
             the two in a chain is an error for both, because a large replay could crash Envoy with a \
@@ -302,7 +302,7 @@ codes! {
     }
     IdleConnections = "idle-connections" {
         meaning: "The cluster of the service has no `idle_timeout`, so [the service closes idle connections \
-            first](limits.md#connections-to-the-service).",
+            first](reference/limits.md#connections-to-the-service).",
         remedy: "Set `common_http_protocol_options.idle_timeout` below the service's own.",
     }
     InternalListener = "internal-listener" {
@@ -311,7 +311,7 @@ codes! {
             `spec.bootstrap` of the `EnvoyProxy`, in Istio by a `BOOTSTRAP` patch.",
     }
     LinkDrained = "link-drained" {
-        meaning: "Draining the inbound listeners would also close the link.",
+        meaning: "Draining the inbound listeners would also close the Redis listener.",
         remedy: "Set `traffic_direction: INBOUND` only on the listeners that clients use.",
     }
     MatcherSkips = "matcher-skips" {
@@ -335,11 +335,11 @@ codes! {
     }
     NativeAttribute = "native-attribute" {
         meaning: "`scope` or `key.from` uses an attribute that the native module can't read.",
-        remedy: "Let the filter `set_filter_state` [write it into filter state](native.md).",
+        remedy: "Let the filter `set_filter_state` [write it into filter state](reference/native.md).",
     }
     NativeClaims = "native-claims" {
         meaning: "No filter copies the claims to where the native module reads them.",
-        remedy: "Put [`set_filter_state`](native.md) between `jwt_authn` and this filter.",
+        remedy: "Put [`set_filter_state`](reference/native.md) between `jwt_authn` and this filter.",
     }
     NoFilter = "no-filter" {
         meaning: "The set has no idempotency filter, or only a body reader. It is a warning if the set has one \
@@ -357,7 +357,7 @@ codes! {
             are too complex.",
         remedy: "Give `--against` the configuration that is running. Give a filter the name of the one that \
             it replaces, or compare the two alone. Compare complex rules with the [table of \
-            changes](operations.md#change-the-configuration) yourself.",
+            changes](operate/upgrade.md#change-the-configuration) yourself.",
     }
     NotInserted = "not-inserted" {
         meaning: "The mesh never inserts the filter: `mode: SERVER` on a gateway; a selector, `ports` or \
@@ -389,13 +389,13 @@ codes! {
             `mergeGateways`, move the settings into the `EnvoyProxy` of the class.",
     }
     ReaderBetween = "reader-between" {
-        meaning: "A filter between the [body reader](body-reader.md) and the filter changes or delays the \
+        meaning: "A filter between the [body reader](reference/execution.md#the-body-reader) and the filter changes or delays the \
             body, or holds the request. It is a warning if it only may, as Lua, Wasm and unknown \
             filters.",
         remedy: "Put that filter in front of the reader.",
     }
     ReaderMissing = "reader-missing" {
-        meaning: "A filter with `body_from: reader` needs a body and has no [body reader](body-reader.md). It \
+        meaning: "A filter with `body_from: reader` needs a body and has no [body reader](reference/execution.md#the-body-reader). It \
             is a warning if the reader may be in another file.",
         remedy: "Load the module once more right in front of the filter, with the configuration `{\"role\": \
             \"body_reader\"}`.",
@@ -412,39 +412,39 @@ codes! {
             matcher, or none.",
     }
     ReaderUnused = "reader-unused" {
-        meaning: "No filter uses a [body reader](body-reader.md), which protects nothing by itself.",
+        meaning: "No filter uses a [body reader](reference/execution.md#the-body-reader), which protects nothing by itself.",
         remedy: "Set `body_from: reader` in the filter behind it, or remove the reader.",
     }
     RedisCluster = "redis-cluster" {
         meaning: "`store.redis.cluster` doesn't exist, is no name that the mesh makes, is missing on the \
             waypoint, is in an `EnvoyProxy` that the Gateway doesn't use, or is the wrong kind of \
             cluster for the store.",
-        remedy: "Name the cluster of the link, the store service or the HTTP gateway, whichever the store \
+        remedy: "Name the cluster that leads to the Redis listener, the store service or the HTTP gateway, whichever the store \
             uses. In a mesh, write the whole name that the mesh makes, and give the filter's proxies \
             that cluster.",
     }
     RedisFailover = "redis-failover" {
-        meaning: "`redis_proxy` lacks the [settings for a failover](redis.md#failover-of-one-primary), so it \
+        meaning: "`redis_proxy` lacks the [settings for a failover](reference/redis.md#failover-of-one-primary), so it \
             stays with the former primary.",
         remedy: "Set `max_buffer_size_before_flush: 128` and `buffer_flush_timeout: 60s` in its `settings`.",
     }
     RedisLinkFraming = "redis-link-framing" {
-        meaning: "The cluster of the link lacks its framing filter.",
+        meaning: "The cluster that leads to the Redis listener lacks its framing filter.",
         remedy: "Take `http_filters` from the cluster `redis-link` in `envoy/redis.yaml`.",
     }
     RedisLinkListener = "redis-link-listener" {
         meaning: "`store.redis.cluster` doesn't lead to an internal listener with `redis_proxy`, although the \
-            store needs the link.",
-        remedy: "Compare the listener with `envoy/redis.yaml`, or print the link with `idempotency \
+            store needs one.",
+        remedy: "Compare the listener with `envoy/redis.yaml`, or print its parts with `idempotency \
             envoy-snippet`.",
     }
     RedisLinkOld = "redis-link-old" {
-        meaning: "The link uses the deprecated role `request_end_hold`.",
-        remedy: "Once every Envoy has a module newer than 0.1.0, replace the link with that of \
+        meaning: "The Redis listener uses the deprecated role `request_end_hold`.",
+        remedy: "Once every Envoy has a module newer than 0.1.0, replace the listener and its clusters with those of \
             `envoy/redis.yaml`.",
     }
     RedisLinkTcp = "redis-link-tcp" {
-        meaning: "The cluster of the link doesn't send the stream as TCP.",
+        meaning: "The cluster that leads to the Redis listener doesn't send the stream as TCP.",
         remedy: "Take `upstream_config` from the cluster `redis-link` in `envoy/redis.yaml`.",
     }
     RedisOpTimeout = "redis-op-timeout" {
@@ -454,12 +454,12 @@ codes! {
     RedisPassword = "redis-password" {
         meaning: "The password or user name for Redis ends with a newline or begins with a byte order mark, \
             which Envoy sends too. A file that can't be read is not checked. A variable is read from the \
-            command's environment, and gives only a warning.",
+            CLI's environment, and gives only a warning.",
         remedy: "Write the file with `printf %s`, not with `echo` or an editor. Set a variable without those \
             characters.",
     }
     RedisSocket = "redis-socket" {
-        meaning: "The link leads to an abstract Unix socket, which every local process can open.",
+        meaning: "The Redis listener is on an abstract Unix socket, which every local process can open.",
         remedy: "Use a socket with a path and the mode 0600.",
     }
     RedisUpstream = "redis-upstream" {
@@ -469,9 +469,9 @@ codes! {
     }
     RedisUrl = "redis-url" {
         meaning: "The way to Redis is that of the other module: `store.redis.url` is for the [native \
-            module](native.md), `store.redis.cluster` for the Wasm module.",
+            module](reference/native.md), `store.redis.cluster` for the Wasm module.",
         remedy: "Give the native module `store.redis.url`. Give the Wasm module `store.redis.cluster`, and \
-            the link.",
+            a Redis listener.",
     }
     RemoteModule = "remote-module" {
         meaning: "Envoy downloads the native module, and leaves the filter out if that fails.",
@@ -497,7 +497,7 @@ codes! {
         remedy: "Name one of the configuration's rules, or remove `route_metadata` from the configuration.",
     }
     RouteStale = "route-stale" {
-        meaning: "[Another filter can change the route](limits.md#other-filters-and-routes) after the route \
+        meaning: "[Another filter can change the route](reference/limits.md#other-filters-and-routes) after the route \
             has chosen a rule, or turned the filter off.",
         remedy: "For the Wasm module, put an `envoy.filters.http.header_mutation` without mutations right \
             before the idempotency filter. Select a route without protection by its path, or make sure \
@@ -545,20 +545,20 @@ codes! {
     StopIteration = "stop-iteration" {
         meaning: "A rule needs the request body, but there is neither `body_from: reader` nor \
             `allow_on_headers_stop_iteration`.",
-        remedy: "Use a [body reader](body-reader.md). In a file of Envoy 1.35 or later, you can set \
+        remedy: "Use a [body reader](reference/execution.md#the-body-reader). In a file of Envoy 1.35 or later, you can set \
             `allow_on_headers_stop_iteration: true` beside `vm_config` instead.",
     }
     StorePerPod = "store-per-pod" {
         meaning: "The proxies have several pods, and each has its own embedded store.",
-        remedy: "Keep the records in Redis, behind the [store service](store-service.md).",
+        remedy: "Keep the records in Redis, behind the [store service](deploy/store-service.md).",
     }
     StoreServiceHttp2 = "store-service-http2" {
-        meaning: "The cluster or the `Service` of the [store service](store-service.md) is not HTTP/2.",
+        meaning: "The cluster or the `Service` of the [store service](deploy/store-service.md) is not HTTP/2.",
         remedy: "Set `explicit_http_config: { http2_protocol_options: {} }` in the cluster, or mark the port \
             of the `Service` as HTTP/2.",
     }
     StoreServiceToken = "store-service-token" {
-        meaning: "A resource contains the value of the token for the [store service](store-service.md), with \
+        meaning: "A resource contains the value of the token for the [store service](deploy/store-service.md), with \
             which anybody can read and change all records.",
         remedy: "Give the proxy's container the variable from a Secret, and pass it on with `valueFrom: \
             HOST`, or in an `EnvoyFilter` with `host_env_keys`.",
@@ -580,7 +580,7 @@ codes! {
     }
     UnreadFile = "unread-file" {
         meaning: "A file in a folder, or one that a file refers to, can't be read, so it is not checked.",
-        remedy: "Make the file readable. For one that a file refers to, run the command where Envoy runs, or \
+        remedy: "Make the file readable. For one that a file refers to, run `validate` where Envoy runs, or \
             in a folder above the file.",
     }
     UpgradeFilters = "upgrade-filters" {

@@ -133,7 +133,7 @@ fn check(set: &Set, group: &Group, judgement: Option<&Judgement>) -> Report {
             Code::UnreadFile,
             ("", missing.node.span()),
             format!("{} can't be read, so what is in it is not checked", missing.path),
-            "run the command where Envoy runs, or in a folder above the file",
+            "run `validate` where Envoy runs, or in a folder above the file",
         );
         report.unchecked("files that can't be read");
     }

@@ -51,7 +51,7 @@ impl BlindSpot {
         }
     }
 
-    /// The object that docs/command.md describes.
+    /// The object that docs/reference/records.md describes.
     pub fn to_json(&self) -> Value {
         let (records, name) = match self {
             Self::Unlabelled { label: name, records } | Self::Sealed { key_id: name, records } => {
@@ -73,12 +73,17 @@ impl fmt::Display for BlindSpot {
             |count: &usize, kind: &str| format!("{count} {kind}record{}", if *count == 1 { "" } else { "s" });
         match self {
             Self::Unlabelled { label, records } => {
-                write!(f, "the {} of {}, where none is stored", plain::text(label), some(records, "open "))
+                write!(
+                    f,
+                    "the {} of {}, where none is stored",
+                    plain::text(label),
+                    some(records, "unresolved ")
+                )
             }
             Self::Sealed { key_id, records } => write!(
                 f,
-                "the labels of {}, sealed with the key {}, which is not at hand: the variable that `protect.keys` names for it is unset or wrong",
-                some(records, "open "),
+                "the labels of {}, encrypted with the key {}, which is not at hand: the variable that `protect.keys` names for it is unset or wrong",
+                some(records, "unresolved "),
                 plain::text(key_id)
             ),
             Self::Completed { were_read: true } => {
@@ -87,7 +92,7 @@ impl fmt::Display for BlindSpot {
             Self::Completed { were_read: false } => f.write_str("completed records, which have no labels"),
             Self::Unreadable { records } => f.write_str(&some(records, "unreadable ")),
             Self::Denied { records } => {
-                write!(f, "{} that the user needs the right +getrange to read", some(records, ""))
+                write!(f, "{} that the user needs the permission +getrange to read", some(records, ""))
             }
             Self::Moved { records } => {
                 write!(f, "{} that moved to another server meanwhile: search again", some(records, ""))

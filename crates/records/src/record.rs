@@ -14,7 +14,8 @@ use crate::labels::Labels;
 pub(crate) const FORMAT: &str = "1";
 
 /// Why a string is unreadable for a user who may read only hashes.
-pub const DENIED: &str = "it is not a hash, and the user needs the right +getrange to read compact records";
+pub const DENIED: &str =
+    "it is not a hash, and the user needs the permission +getrange to read compact records";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum State {

@@ -261,7 +261,7 @@ impl Peer {
             "the user or the password is refused: {LOGIN_ADVICE} ({said})"
         ),
         () if code == "NOPERM" => {
-            format!("the user may not do this: give it the rights that docs/redis.md#rights lists ({said})")
+            format!("the user may not do this: give it the permissions that docs/deploy/redis.md#permissions lists ({said})")
         }
         () if error.is_connection_refusal() => {
             format!("nothing accepts connections there: check the address in --redis or {URL}, and whether Redis runs")

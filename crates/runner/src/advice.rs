@@ -38,7 +38,7 @@ impl Advice {
             Self::KeepCookies => {
                 "a response has Set-Cookie, which its replay will lack, so a double click can leave a cart full. To keep it, give \
                  that path's rule `keep_response_headers: [set-cookie]`, and set `protect`, since a stored cookie can be a live \
-                 session: docs/howto/web-application.md"
+                 session: docs/guides/web-application.md"
             }
             Self::SetCors => {
                 "a page of another origin can't read an answer of the filter, so its `fetch` fails. If the page is yours, add \

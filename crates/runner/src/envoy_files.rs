@@ -179,7 +179,7 @@ fn system_roots() -> Result<String, Error> {
     let roots = rustls_native_certs::load_native_certs().certs;
     if roots.is_empty() {
         return Err(Error::usage(
-            "no certificate authority was found: install the package ca-certificates, or name a PEM file in SSL_CERT_FILE",
+            "no CA was found: install the package ca-certificates, or name a PEM file in SSL_CERT_FILE",
         ));
     }
     let pem = |der: &[u8]| {

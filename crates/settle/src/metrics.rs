@@ -62,7 +62,7 @@ impl Metrics {
             let age = oldest.map_or(0, |age| age.saturating_add(at.elapsed()).as_secs());
             gauge(
                 "oldest_open_record_age_seconds",
-                "The time since the claim of the oldest open record",
+                "The time since the claim of the oldest unresolved record",
                 age,
             );
         }

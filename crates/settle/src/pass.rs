@@ -22,7 +22,7 @@ pub struct Pass {
     began: Instant,
     worked: Duration,
     open: u64,
-    /// The age of the oldest open record, and when it had that age.
+    /// The age of the oldest unresolved record, and when it had that age.
     oldest: Option<(Duration, Instant)>,
 }
 

@@ -63,7 +63,7 @@ fn answer(reply: Reply, found: &Found, rule: Option<&Rc<Rule>>) -> Result<Answer
     if !found.labels.identify_request() {
         return Err(match found.labels.sealed_with() {
             Some(id) => {
-                format!("the record's labels are sealed with the key {id:?}, which can't open them here")
+                format!("the record's labels are encrypted with the key {id:?}, which can't open them here")
             }
             None => format!(
                 "a record of rule {name:?} lacks its key or its caller among its labels, so the answer may be another caller's"

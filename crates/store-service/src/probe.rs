@@ -82,7 +82,10 @@ fn log(condition: Condition) {
     const ADVICE: [(Cause, &str); 3] = [
         (Cause::ReadOnly, ": this address leads to a replica"),
         (Cause::NoReplicas, ": it has fewer replicas than --min-replicas or min-replicas-to-write demands"),
-        (Cause::NotAllowed, ": this user lacks a right that docs/redis.md lists, or access to --key-prefix"),
+        (
+            Cause::NotAllowed,
+            ": this user lacks a permission that docs/deploy/redis.md lists, or access to --key-prefix",
+        ),
     ];
     match condition {
         Condition::Works => log::info!("Redis answers"),

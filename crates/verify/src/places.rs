@@ -131,7 +131,7 @@ impl Places {
             in_query.iter().chain(&in_body).partition(|field| is_named(field));
         if options.key_field.is_some() && named.is_empty() {
             return Err(
-                "the request has no query parameter, form field or JSON member that --key-field names"
+                "the request has no query parameter, form field or JSON field that --key-field names"
                     .to_owned(),
             );
         }

@@ -1,7 +1,7 @@
 //! Every setting of the plugin configuration, once: its type, what is allowed, its default, its description.
 //!
 //! The loader reads and checks by this table, and the command makes the JSON Schema and the reference in
-//! `docs/configuration.md` of it. A comment on a setting or a word is its description there, as Markdown. The module
+//! `docs/reference/settings.md` of it. A comment on a setting or a word is its description there, as Markdown. The module
 //! that Envoy loads has no descriptions: only [`settings()`] returns them. Larger subjects, such as `scope` and
 //! `refusals`, have their part of the table in a file of their name.
 
@@ -36,7 +36,7 @@ words! {
     pub enum BodyFrom {
         /// From Envoy, which needs `allow_on_headers_stop_iteration`.
         Envoy = "envoy",
-        /// From a [body reader](body-reader.md) in front of the filter.
+        /// From a [body reader](reference/execution.md#the-body-reader) in front of the filter.
         Reader = "reader",
     }
 }
@@ -64,13 +64,13 @@ settings! {
         limits: LimitSettings = {};
         protect: ProtectSettings;
         /// Also sets outcome, rule, attempt, record, caller, trace and age of each request as filter states of their own, for
-        /// [traces and an audit trail](observability.md#metrics-by-rule-traces-and-audit-trail).
+        /// [traces and an audit trail](operate/monitor.md#metrics-by-rule-traces-and-audit-trail).
         log_fields: bool = false;
         /// Whether the filter reads `filter_metadata.idempotency` of each route. If no route has it, `false` saves a call to Envoy
         /// for each unsafe request.
         route_metadata: bool = true;
         metrics: MetricSettings = {};
-        /// The Envoy cluster of the execution listener, see [Detached execution](detached.md). It is required if the
+        /// The Envoy cluster of the execution listener, see [Detached execution](reference/execution.md). It is required if the
         /// `execution` of a rule is `"detached"`.
         execute_cluster: String [Text::Cluster];
         /// A request goes to the execution listener only if all of these hold, and runs inline otherwise. It is for a filter that
@@ -97,7 +97,7 @@ settings! {
         captured_bytes: u64 [WORKER_BYTES] = 67108864;
         /// The total memory of detached executions. Each takes its request body and `max_response_body_bytes`, and the
         /// largest that a rule allows must fit. From the default upwards, most of a response's part comes from
-        /// [a reserve](detached.md#memory). A request that finds no room is refused before it runs: 503
+        /// [a reserve](reference/execution.md#memory). A request that finds no room is refused before it runs: 503
         /// `execution-unavailable`.
         detached_bytes: u64 [WORKER_BYTES] = 67108864;
         /// The total size of the request bodies that wait for their claim. Envoy holds them. A request that finds no

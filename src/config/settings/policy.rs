@@ -75,9 +75,9 @@ words! {
     pub(in crate::config) enum ExecutionKind {
         /// Envoy, in the client's stream. When the client disconnects, Envoy also cancels the upstream request.
         Inline = "inline",
-        /// The filter, so that the request runs to its end, see [Detached execution](detached.md).
+        /// The filter, so that the request runs to its end, see [Detached execution](reference/execution.md).
         Detached = "detached",
-        /// The filter, straight to the route's cluster and without an execution listener, see [Direct execution](detached.md#direct-execution).
+        /// The filter, straight to the route's cluster and without an execution listener, see [Direct execution](reference/execution.md#direct-execution).
         DetachedDirect = "detached_direct",
     }
 

@@ -119,7 +119,7 @@ settings! {
         /// How long a protected call may stay open after its first whole message. Then it is refused as a streaming call.
         grpc_end_timeout: Duration [Span("1ms", LONGEST, "1s")] = "1s";
         event_streams: EventStreamSettings;
-        /// Whether requests are calls of the [Model Context Protocol](howto/apis.md#model-context-protocol). A replay then has the retry's
+        /// Whether requests are calls of the [Model Context Protocol](reference/recipes.md#model-context-protocol). A replay then has the retry's
         /// JSON-RPC `id`, and a response that asks for input releases the key.
         mcp: bool = false;
         /// What happens to covered requests that ask for another protocol, such as WebSocket.
@@ -182,7 +182,7 @@ settings! {
         /// How long the client of a detached execution waits: below `execute_timeout`. Then it gets 504, which tells it to retry
         /// with the same key, and the execution goes on. Without it, the client waits for the end.
         respond_timeout: Duration [Span("100ms", "1h", "10s")];
-        /// What is stored with a claim, so that a failed or abandoned record [says which request it was](labels.md). A completed
+        /// What is stored with a claim, so that a failed or abandoned record [says which request it was](operate/resolve.md#labels). A completed
         /// record drops it.
         labels: Vec<Label> [LABELS] = [];
         /// The header that marks a replay.
@@ -205,7 +205,7 @@ settings! {
         max_length: usize [1..=1024] = 255;
         format: KeyFormat = "any";
         syntax: KeySyntax = "lenient";
-        /// Where the key is, in place of `header`, see [the guide](howto/key-sources.md). The first of these that the request
+        /// Where the key is, in place of `header`, see [the guide](guides/keys.md). The first of these that the request
         /// has is the key. If it has several, they must be the same, except for a fallback: a later source with just some parts
         /// of an `all`.
         from: Vec<KeySource> [KEY_SOURCES];

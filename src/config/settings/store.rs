@@ -25,7 +25,7 @@ words! {
     }
 
     /// How new records are written. Both formats are always read. A running installation changes it in
-    /// [two steps](operations.md#change-the-record-format).
+    /// [two steps](operate/upgrade.md#change-the-record-format).
     pub enum RecordFormat {
         /// A Redis hash, which every version reads.
         Hash = "hash",
@@ -77,9 +77,9 @@ settings! {
 settings! {
     /// Records are in Redis, and all Envoys share them.
     RedisSettings: Any "an object such as {\"cluster\": \"redis-link\"}" {
-        /// The Envoy cluster of the link to Redis or of the `service`; not that of Redis itself. It is required, unless there is a `url`.
+        /// The Envoy cluster that leads to the Redis listener or to the `service`; not that of Redis itself. It is required, unless there is a `url`.
         cluster: String [Text::Cluster];
-        /// The address of Redis, such as `"rediss://user@redis.example.com:6379/0"`. Only the [native module](native.md) has a Redis
+        /// The address of Redis, such as `"rediss://user@redis.example.com:6379/0"`. Only the [native module](reference/native.md) has a Redis
         /// client of its own, and takes this in place of `cluster`.
         url: String [Text::Printable(1, 512)];
         /// In place of `url`: the addresses of some nodes of a Redis Cluster, which know the others, or of Sentinels.
@@ -115,7 +115,7 @@ settings! {
 }
 
 settings! {
-    /// `cluster` is an ordinary HTTP/2 cluster that leads to the [store service](store-service.md), and not to the link.
+    /// `cluster` is an ordinary HTTP/2 cluster that leads to the [store service](deploy/store-service.md), and not to the Redis listener.
     ServiceSettings: Any "an object such as {}" {
         /// The host name in requests to the service.
         authority: String [Text::Authority] = "idempotency-store";
@@ -125,7 +125,7 @@ settings! {
 }
 
 settings! {
-    /// `cluster` leads to an HTTP gateway in front of Redis, and not to the link, see
+    /// `cluster` leads to an HTTP gateway in front of Redis, and not to the Redis listener, see
     /// [HTTP gateways](reference/redis.md#http-gateways).
     GatewaySettings: Any "an object such as {\"dialect\": \"webdis\"}" {
         dialect: Dialect = required;

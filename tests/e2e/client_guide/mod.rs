@@ -18,16 +18,7 @@ use serde_json::{Value, json};
 use tokio::process::Command;
 
 use send::Failure;
-use testkit::envoy::config::repository;
 use testkit::*;
-
-/// The first block of this language in the reference's section of this name.
-fn code(section: &str, fence: &str) -> String {
-    let page = std::fs::read_to_string(repository().join("docs/reference/clients.md")).unwrap();
-    let section = page.split(&format!("\n### {section}\n")).nth(1).unwrap();
-    let block = section.split(&format!("\n```{fence}\n")).nth(1).unwrap();
-    format!("{}\n", block.split("\n```").next().unwrap())
-}
 
 fn example(file: &str) -> String {
     testkit::files::read(format!("examples/clients/{file}"))
@@ -368,7 +359,7 @@ enum Advice {
 }
 
 fn refusals() -> Vec<(String, u16, Advice)> {
-    let page = testkit::files::read("docs/reference/refusals.md");
+    let page = testkit::files::read("docs/reference/errors.md");
     let rows = page.lines().filter(|line| line.starts_with("| [`")).map(|row| {
         let cells: Vec<&str> = row.split('|').map(str::trim).collect();
         let kind = cells[1].split('`').nth(1).unwrap();

@@ -1,4 +1,4 @@
-"""Makes calls with an SDK's code of docs/reference/clients.md, and prints what came of each."""
+"""Makes calls with an SDK's example of examples/clients/, and prints what came of each."""
 
 import json
 import sys

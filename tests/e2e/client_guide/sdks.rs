@@ -10,8 +10,6 @@ use serde_json::{Value, json};
 use testkit::*;
 use tokio::process::Command;
 
-use super::code;
-
 const SDKS: [&str; 2] = ["stripe", "openai"];
 
 /// A call, and what must come of it.
@@ -153,7 +151,7 @@ async fn api(origin: &Origin) -> Envoy {
 async fn call(sdk: &str, envoy: &Envoy, cases: &[Case]) -> Vec<Value> {
     let packages = provided::installed(sdk).await;
     let folder = tempfile::tempdir().unwrap();
-    let example = format!("from intent import Unsettled\n{}", code(sdk, "python"));
+    let example = super::example(&format!("with_{sdk}.py"));
     let driver = include_str!("sdk_driver.py").to_owned();
     for (name, text) in
         [("intent.py", super::example("intent.py")), ("example.py", example), ("driver.py", driver)]

@@ -1,4 +1,4 @@
-//! The truth table of `docs/guarantees.md`: for each situation of the store and each event, what the retry gets and
+//! The truth table of `docs/reference/guarantees.md`: for each situation of the store and each event, what the retry gets and
 //! how often the upstream ran. What other files prove already is not here.
 
 use serde_json::{Value, json};

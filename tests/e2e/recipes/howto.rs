@@ -15,7 +15,8 @@ use testkit::*;
 /// The first YAML or JSON below a heading of these pages.
 fn recipe(heading: &str, language: &str) -> Value {
     let read = |page| std::fs::read_to_string(repository().join(page)).unwrap();
-    let text = ["docs/howto/recipes.md", "docs/howto/uploads.md", "docs/limits.md"].map(read).concat();
+    let text =
+        ["docs/deploy/envoy.md", "docs/guides/uploads.md", "docs/reference/limits.md"].map(read).concat();
     let (_, text) = text.split_once(&format!("# {heading}\n")).unwrap();
     let code = text.split(&format!("```{language}\n")).nth(1).unwrap().split("```").next().unwrap();
     serde_saphyr::from_str(code).unwrap()
@@ -112,7 +113,7 @@ async fn a_large_upload_is_known_by_its_digest() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_request_runs_after_a_402_or_419_that_the_rule_lists() {
     let plugin =
-        testkit::plugin_with(recipe("Statuses that mean \"not processed\"", "json")["defaults"].take());
+        testkit::plugin_with(json!({"release_statuses": [401, 402, 407, 408, 419, 421, 425, 429, 501, 503]}));
     let (envoy, origin) = Envoy::builder().plugin(plugin).with_origin().await;
     let (key, request) = new_payment("/purchases");
     for (status, runs) in [(402, 1), (419, 2), (201, 3), (201, 3)] {

@@ -23,7 +23,7 @@ async fn a_tool_runs_once_and_each_call_under_its_key_gets_the_result() {
     let (server, envoy) = tokio::join!(server, Envoy::shipped(bootstrap).start());
     let _server = server.unwrap();
 
-    let page = files::read("docs/howto/apis.md");
+    let page = files::read("docs/reference/recipes.md");
     let hook = page.split("```").find_map(|block| block.strip_prefix("python\n")).unwrap();
     let mut driver = python("mcp_driver.py").await;
     driver.arg(envoy.addr().to_string()).arg(hook);

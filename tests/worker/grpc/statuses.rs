@@ -51,7 +51,7 @@ fn check(rule: &Value, form: Form, trailers: &Lines<'_>, expected: &str) {
 
 #[test]
 fn a_call_that_grpcio_sheds_runs_on_its_retry_with_the_setting_that_the_page_shows() {
-    let page = testkit::files::read("docs/grpc.md");
+    let page = testkit::files::read("docs/reference/grpc.md");
     let setting = page.lines().find(|line| line.starts_with("grpc_release_statuses:")).unwrap();
     let shed = [("grpc-status", "8"), ("grpc-message", "Concurrent RPC limit exceeded!")];
     check(&json!({}), TrailersOnly, &shed, "failed.status");

@@ -154,7 +154,7 @@ fn a_handler_that_is_slower_than_its_sender_runs_once_if_the_rule_holds_the_body
 
 #[test]
 fn a_recipe_of_any_size_can_be_detached_as_the_page_shows() {
-    let page = testkit::files::read("docs/reference/senders.md");
+    let page = testkit::files::read("docs/reference/recipes.md");
     let block = page.split("```").find_map(|block| block.strip_prefix("yaml\n")).unwrap();
     let mut settings: serde_json::Value = serde_saphyr::from_str(block).unwrap();
     settings["max_request_body_bytes"] = json!("1MiB");

@@ -1,4 +1,4 @@
-//! How each sender delivers an event. `docs/reference/senders.md` names the sources, and what they leave open.
+//! How each sender delivers an event. `docs/reference/recipes.md` names the sources, and what they leave open.
 
 use std::time::Duration;
 

@@ -24,12 +24,12 @@ use crate::records::source::{self, Source};
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  \
     idempotency list --state failed,abandoned --newest\n  \
-    idempotency list eb19260d                   (digits from the access log, or from a refusal)\n  \
+    idempotency list eb19260d                   (a short ID from the access log)\n  \
     idempotency list --find ORD-42              (a label, a key, a caller or a request id)\n  \
     idempotency list --summary")]
 pub struct Args {
-    /// The first digits of a store key, as shown in the access log, or the `instance` of a refusal.
-    #[arg(value_name = "DIGITS", conflicts_with = "find")]
+    /// A record's short ID, as shown in the access log, or the `instance` of a refusal.
+    #[arg(value_name = "SHORT_ID", conflicts_with = "find")]
     digits: Option<String>,
     #[command(flatten)]
     find: find::Args,
@@ -66,7 +66,7 @@ pub struct Args {
     /// The value of `store.redis.key_prefix` [default: from --config, or idem:].
     #[arg(long, value_name = "TEXT")]
     key_prefix: Option<String>,
-    /// Read the store, its key_prefix and the keys of sealed labels from this configuration [default: idempotency.yaml, without --store or --redis].
+    /// Read the store, its key_prefix and the keys of encrypted labels from this configuration [default: idempotency.yaml, without --store or --redis].
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     #[command(flatten)]
@@ -125,7 +125,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     })?;
     if denied > 0 {
         output.warn(&format!(
-            "{denied} may be compact records, which the user needs the right +getrange to read"
+            "{denied} may be compact records, which the user needs the permission +getrange to read"
         ));
     }
     listing.print(args, &scanned, None, output);

@@ -92,7 +92,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     } else {
         let admin = admin.map(|address| format!("The metrics are at http://{address}/metrics\n"));
         format!(
-            "Asking {endpoint} about the open records in {}\n{}",
+            "Asking {endpoint} about the unresolved records in {}\n{}",
             source.store.name(),
             admin.unwrap_or_default()
         )

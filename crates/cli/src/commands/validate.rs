@@ -20,7 +20,7 @@ const STYLES: Styles = Styles { error: ERROR, warning: WARNING, good: GOOD, stro
 /// A file is a plugin configuration (JSON or YAML), or contains some: an Envoy bootstrap, xDS file or /config_dump, EnvoyFilter, WasmPlugin,
 /// TrafficExtension, EnvoyExtensionPolicy, EnvoyPatchPolicy, or a ConfigMap with one of them, with any number of
 /// documents. Kubernetes resources are compared across files. Files that an Envoy file refers to are read too. Each configuration is read by the filter's own loader.
-/// In a file of Envoy, the command also checks everything that the filter relies on: how it is loaded, the filters in front
+/// In Envoy's configuration, it also checks everything that the filter relies on: how it is loaded, the filters in front
 /// of it and behind it, the body reader, the way to Redis, the execution listener, and what copies requests. If a part is missing from the
 /// file, the finding is only a warning.
 #[derive(Debug, clap::Args)]

@@ -84,10 +84,7 @@ pub fn keys(lines: &str, source: &Source, output: &Output) -> Result<Keys, Failu
             None => keys.push(word.clone()),
             Some([one]) => keys.push(one.clone()),
             Some(all) => {
-                output.warn(&format!(
-                    "{word}: several records' keys begin with these digits: {}",
-                    all.join(", ")
-                ));
+                output.warn(&format!("{word}: several records have this short ID: {}", all.join(", ")));
                 ambiguous += 1;
             }
         }

@@ -22,7 +22,7 @@ pub fn print_json_line(output: &Output, json: &Value) {
     output.print(&plain::json(&format!("{json}\n")));
 }
 
-/// Formats a record as the JSON described in docs/command.md.
+/// Formats a record as the JSON described in docs/reference/records.md.
 pub fn to_json(found: &Found, show_body: bool) -> Value {
     let (lease, reason) = match &found.state {
         State::InFlight { remaining } => (json!(millis(*remaining)), None),
@@ -119,7 +119,7 @@ pub fn to_text(found: &Found, show_body: bool) -> String {
             }
             Ok(response) if response.seal.is_some() => {
                 let key = text(sealed_with(&response).unwrap_or_default().as_bytes());
-                line("response", &format!("{}, sealed with the key {key}: see --reveal", response.status));
+                line("response", &format!("{}, encrypted with the key {key}: see --reveal", response.status));
             }
             Ok(response) => {
                 for (name, value) in show_response::lines(&response) {
@@ -140,7 +140,7 @@ fn labels(found: &Found) -> Vec<String> {
     let labels = &found.labels;
     let names = labels.shown().into_iter().map(|(name, _)| name);
     let pairs = names.flat_map(|name| labels.texts(name).into_iter().map(move |value| pair(name, value)));
-    let sealed = labels.sealed_with().map(|id| format!("(sealed with the key {})", plain::text(id)));
+    let sealed = labels.sealed_with().map(|id| format!("(encrypted with the key {})", plain::text(id)));
     pairs.chain(sealed).collect()
 }
 

@@ -46,7 +46,7 @@ pub struct Args {
     /// The key header's value, as the client sent it.
     #[arg(long, value_name = "KEY", required_unless_present_any = ["redis_key", "record"])]
     key: Option<String>,
-    /// The record's key in the store (from `list`), or its first digits (from the access log); - reads several
+    /// The record's key in the store (from `list`), or its short ID (from the access log); - reads several
     /// from standard input, one per line, or the output of `list --json`.
     #[arg(long, value_name = "KEY", conflicts_with = "key")]
     redis_key: Option<String>,
@@ -223,9 +223,7 @@ fn complete(key: &str, source: &Source) -> Result<Option<String>, Failure> {
                 source.store.kind().noun()
             )))
         }
-        all => {
-            Err(Failure::usage(format!("several records' keys begin with these digits:\n{}", all.join("\n"))))
-        }
+        all => Err(Failure::usage(format!("several records have this short ID:\n{}", all.join("\n")))),
     }
 }
 

@@ -1,4 +1,4 @@
-//! Takes the steps of a page in a folder that stands for a clone, on free ports.
+//! Takes the steps of a page on free ports, in an empty folder or in a copy of the repository's examples.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt as _, symlink};
@@ -16,9 +16,10 @@ use crate::ports::Ports;
 use crate::steps::{Step, steps};
 use crate::terminal::Terminal;
 
-const COPIED: [&str; 4] = ["deploy", "envoy", "examples", "observability"];
+const COPIED: [&str; 2] = ["deploy", "examples"];
 const LISTEN: u16 = 10000;
 const POSTGRES: u16 = 5432;
+const SERVICE: u16 = 3000;
 
 /// The command, with a free port where it would take its default one.
 const COMMAND: &str = r#"#!/usr/bin/env bash
@@ -42,6 +43,9 @@ struct Reader {
     printed: String,
     ports: Ports,
     tools: Vec<String>,
+    needs_service: bool,
+    /// Where each terminal begins.
+    folder: PathBuf,
     postgres: Option<Postgres>,
     home: TempDir,
 }
@@ -69,17 +73,26 @@ impl Reader {
         // Under root, nginx has workers of another user.
         fs::set_permissions(home.path(), Permissions::from_mode(0o755)).unwrap();
         ports.reserve(LISTEN);
-        Self { servers: Vec::new(), printed: String::new(), ports, tools: Vec::new(), postgres: None, home }
+        let folder = home.path().join("empty");
+        fs::create_dir(&folder).unwrap();
+        let (servers, printed, tools) = Default::default();
+        Self { servers, printed, ports, tools, needs_service: false, folder, postgres: None, home }
     }
 
     async fn prepare(&mut self, step: &Step) {
         if let Step::Start { ports, .. } = step {
             ports.iter().for_each(|port| self.ports.reserve(*port));
         }
+        if let Step::In(folder) = step {
+            self.folder = self.clone_root().join(folder);
+        }
         let Step::Needs(names) = step else { return };
         for name in names {
             if let Ok(port) = name.parse() {
                 self.ports.reserve(port);
+            } else if name == "service" {
+                self.ports.reserve(SERVICE);
+                self.needs_service = true;
             } else if name == "postgres" {
                 self.ports.insert(POSTGRES, self.postgres.insert(Postgres::start()).addr().port());
             } else {
@@ -88,12 +101,16 @@ impl Reader {
         }
     }
 
-    fn install(&self) {
+    fn install(&mut self) {
         COPIED.iter().for_each(|folder| self.copy(Path::new(folder)));
-        self.save("../bin/idempotency", COMMAND);
         let programs = self.home.path().join("bin");
+        self.save(&programs.join("idempotency"), COMMAND);
         fs::set_permissions(programs.join("idempotency"), Permissions::from_mode(0o755)).unwrap();
         symlink(binary(), programs.join("envoy")).unwrap();
+        if self.needs_service {
+            let script = format!("python3 {}/examples/service.py", self.clone_root().display());
+            self.take(&Step::Start { ports: vec![SERVICE], script }).unwrap();
+        }
     }
 
     /// What is no text is left from somebody's try of an example.
@@ -101,20 +118,19 @@ impl Reader {
         if let Ok(entries) = fs::read_dir(project(path)) {
             entries.for_each(|entry| self.copy(&path.join(entry.unwrap().file_name())));
         } else if let Ok(text) = fs::read_to_string(project(path)) {
-            self.save(path, &text);
+            self.save(&self.clone_root().join(path), &text);
         }
     }
 
-    fn save(&self, file: impl AsRef<Path>, text: &str) {
-        let path = self.folder().join(file);
+    fn save(&self, path: &Path, text: &str) {
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(path, self.ports.replace(text)).unwrap();
     }
 
     fn take(&mut self, step: &Step) -> Result<(), String> {
         match step {
-            Step::Needs(_) => {}
-            Step::Save { file, text } => self.save(file, text),
+            Step::In(_) | Step::Needs(_) => {}
+            Step::Save { file, text } => self.save(&self.folder.join(file), text),
             Step::Shows { file, text } => {
                 let indented = |depth| -> String {
                     text.split_inclusive('\n').map(|line| " ".repeat(depth) + line).collect()
@@ -158,15 +174,16 @@ impl Reader {
         // A test that runs in the background inherits that Ctrl-C is ignored.
         let mut shell = Command::new("env");
         shell.args(["--default-signal=INT", "bash", "-e", "-c", &self.ports.replace(script)]);
-        shell.current_dir(self.folder()).env("TMPDIR", home).env("SESSION", home.join("session"));
+        shell.current_dir(&self.folder).env("TMPDIR", home).env("SESSION", home.join("session"));
         shell.env("PATH", path).env("PYTHONPATH", &tools).env("NODE_PATH", &tools);
         shell.env("REAL_COMMAND", env!("CARGO_BIN_EXE_idempotency")).env("ENVOY_PATH", binary());
+        shell.env("CHART", self.clone_root().join("deploy/helm/envoy-idempotency"));
         shell.env("no_proxy", "127.0.0.1,localhost").env("PYTHONUNBUFFERED", "1");
         shell.env_remove("IDEMPOTENCY_STORE_URL").env_remove("IDEMPOTENCY_REDIS_URL");
         Terminal::open(shell)
     }
 
-    fn folder(&self) -> PathBuf {
+    fn clone_root(&self) -> PathBuf {
         self.home.path().join("clone")
     }
 }

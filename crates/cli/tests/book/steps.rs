@@ -7,6 +7,8 @@ const FENCE: &str = "```";
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum Step {
+    /// The folder of the repository in which all terminals begin, in place of an empty one.
+    In(String),
     /// Servers, tools and further ports.
     Needs(Vec<String>),
     Save {
@@ -50,6 +52,7 @@ pub fn steps(page: &str) -> Vec<(usize, Step)> {
 fn parse(mark: &str, rest: &[&str]) -> Option<Step> {
     let words: Vec<&str> = mark.strip_suffix("-->")?.split_whitespace().collect();
     Some(match words[..] {
+        ["in", folder] => Step::In(folder.to_owned()),
         ["needs", ref names @ ..] => Step::Needs(names.iter().map(|&name| name.to_owned()).collect()),
         ["save", file] => Step::Save { file: file.to_owned(), text: block(rest)? },
         ["shows", file] => Step::Shows { file: file.to_owned(), text: block(rest)? },

@@ -30,6 +30,6 @@ fn the_snippet_has_the_store_service_and_the_reader_and_its_cluster_needs_http2(
         "\"cluster\": \"redis-link\"",
         "\"service\": {}, \"cluster\": \"redis-link\"",
     );
-    cases.add(link, &["error/redis-cluster is a link"]);
+    cases.add(link, &["error/redis-cluster leads to a Redis listener"]);
     cases.check();
 }

@@ -97,7 +97,7 @@ const OF_FILES: &[Case] = &[
     ("envoy-snippet native.yaml --redis redis.test:6379", "--redis has no effect"),
     ("envoy-snippet native.yaml --topology redis", "--topology has no effect"),
     ("envoy-snippet both.yaml --store-service store.test:9000", "store.test"),
-    ("envoy-snippet login.yaml", "the member `run` is left out"),
+    ("envoy-snippet login.yaml", "the field `run` is left out"),
     ("IDEMPOTENCY_REDIS_URL=REDIS envoy-snippet memory.yaml", "IDEMPOTENCY_REDIS_URL: has no effect"),
 ];
 

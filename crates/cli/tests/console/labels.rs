@@ -111,13 +111,16 @@ async fn a_search_says_where_it_could_not_look() {
         let keyless = with_keys(&[]).await;
         let page = keyless.search("order=A-17").await.expect(200, MAY_EXIST);
         let gaps = page.part("gaps");
-        for gap in ["the order of 2 open records", "1 open record, sealed with the key 2026-12", "completed"]
-        {
+        for gap in [
+            "the order of 2 unresolved records",
+            "1 unresolved record, encrypted with the key 2026-12",
+            "completed",
+        ] {
             assert!(gaps.contains(gap), "{gaps}");
         }
         assert!(!page.text().contains("No record"));
-        keyless.overview().await.expect(200, "labels sealed");
-        keyless.record(&sealed).await.expect(200, "Its labels are sealed with the key 2026-12");
+        keyless.overview().await.expect(200, "labels encrypted");
+        keyless.record(&sealed).await.expect(200, "Its labels are encrypted with the key 2026-12");
         keyless.record(&bare).await.expect(200, "status 500 It has no labels");
 
         let operator = with_keys(&["KEY_a"]).await;

@@ -122,7 +122,7 @@ async fn a_sealed_response_is_shown_and_written_only_with_its_key() {
         };
         let (keyless, other) = (with_keys(&[]).await, with_keys(&[("KEY_a", "c"), ("KEY_b", "b")]).await);
         for operator in [&OnCall::start(&redis.url(), &[]).await, &keyless, &other] {
-            let page = operator.record(&sealed).await.expect(200, "sealed with the key 2026-12");
+            let page = operator.record(&sealed).await.expect(200, "encrypted with the key 2026-12");
             assert!(!page.html.contains(CARD));
         }
         let failed = redis.failed(2);
@@ -134,7 +134,7 @@ async fn a_sealed_response_is_shown_and_written_only_with_its_key() {
         operator.record(&sealed).await.expect(200, CARD);
         assert!(operator.change(&failed, &RESOLVE).await.part("response").contains("{\"id\":\"pay-7\"}"));
         assert!(!redis.record(&failed).contains("pay-7"));
-        keyless.record(&failed).await.expect(200, "Status 201, sealed with the key 2026-12");
+        keyless.record(&failed).await.expect(200, "Status 201, encrypted with the key 2026-12");
         let life = Duration::from_millis(redis.command(&["PTTL", &failed]).parse().unwrap());
         assert!(life > LIFE, "it has the rule's record_ttl: {life:?}");
     }

@@ -1,4 +1,4 @@
-//! The example of docs/partially-applied-handlers.md, which is in examples/payments/, behind `idempotency run --settle`.
+//! The example of docs/guides/partially-applied-handlers.md, which is in examples/payments/, behind `idempotency run --settle`.
 
 mod moments;
 mod network;

@@ -47,7 +47,7 @@ fn a_sealed_response_is_shown_only_with_its_key() {
 
         let (url, file) = (redis.url(), config.file());
         let inspect = ["inspect", "--redis", &url, "--redis-key", &name, "--show-body"];
-        let closed = run(&inspect).expect(0, "200, sealed with the key 2026-12");
+        let closed = run(&inspect).expect(0, "200, encrypted with the key 2026-12");
         assert!(!closed.out.contains(CARD));
         let closed = run(&[&inspect[..], &["--json"]].concat()).json();
         assert_eq!(closed["response"], json!({"format": 1, "status": 200, "sealed_with": "2026-12"}));
@@ -72,7 +72,7 @@ fn a_response_given_by_an_operator_is_sealed_as_the_filters_own() {
         assert!(!redis.record(&name).contains(CARD));
         let is_compressed = redis.fields(&name)["response"].len() < long.len();
         assert_eq!(is_compressed, redis.format == RecordFormat::Compact);
-        run(&[&["inspect"], &record[..]].concat()).expect(0, "201, sealed with the key 2026-12");
+        run(&[&["inspect"], &record[..]].concat()).expect(0, "201, encrypted with the key 2026-12");
         let reveal = [&["inspect", "--reveal", "--show-body"], &record[..]].concat();
         with_keys(&reveal, &["KEY_a", "KEY_b"]).expect(0, &long).expect(0, "201, a body of 2700 bytes");
     }

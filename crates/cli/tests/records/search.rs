@@ -195,7 +195,7 @@ fn labels_are_shown_and_found(store: &Store<'_>) {
     for command in ["list", "inspect"] {
         store
             .run(&[command, "--find", "order=ORD-4"])
-            .expect(1, "not searched: the order of 1 open record, where none is stored")
+            .expect(1, "not searched: the order of 1 unresolved record, where none is stored")
             .expect(1, "not searched: completed records")
             .expect(1, "it may be among the others");
         let json = store.run(&[command, "--json", "--find", "order=ORD-4"]).expect(1, "error").json();
@@ -260,14 +260,16 @@ fn sealed_labels_need_their_key(store: &Store<'_>) {
     for command in commands {
         let command = [command, &["--config", &file]].concat();
         store.run_with_keys(&command, &["KEY_a"]).expect(0, "order=ORD-5").expect(0, "error=declined");
-        let closed = store.run_with_keys(&command, &["KEY_b"]).expect(0, "(sealed with the key 2026-12)");
+        let closed = store.run_with_keys(&command, &["KEY_b"]).expect(0, "(encrypted with the key 2026-12)");
         assert!(!closed.out.contains("ORD-5"), "{closed:#?}");
     }
     let json = store.run(&["inspect", &name, "--json"]).json();
     assert_eq!((&json["labels"], &json["labels_sealed_with"]), (&json!({}), &json!("2026-12")));
     let find = ["inspect", "--find", "ORD-5", "--config", &file];
     store.run_with_keys(&find, &["KEY_a"]).expect(0, &name);
-    store.run(&find).expect(1, "not searched: the labels of 1 open record, sealed with the key 2026-12");
+    store
+        .run(&find)
+        .expect(1, "not searched: the labels of 1 unresolved record, encrypted with the key 2026-12");
     let spots = blind_spots(&store.search(&["order=ORD-5"], &[]));
     assert!(spots.as_array().unwrap().contains(&json!(["sealed", "2026-12", 1])), "{spots}");
 }

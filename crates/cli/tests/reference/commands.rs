@@ -1,4 +1,4 @@
-//! docs/reference/commands.md, from the command's help.
+//! docs/reference/cli.md, from the command's help.
 
 use std::path::Path;
 use std::process::Command;
@@ -53,7 +53,7 @@ fn the_page_is_current() {
         ("exit-codes", exit_codes(&epilogue(&manuals.path().join("idempotency.1")))),
         ("subcommands", sections),
     ];
-    page::check("docs/reference/commands.md", entries.map(|(name, text)| (name.to_owned(), text)).into());
+    page::check("docs/reference/cli.md", entries.map(|(name, text)| (name.to_owned(), text)).into());
 }
 
 fn output(arguments: &[&str]) -> String {

@@ -1,4 +1,4 @@
-//! docs/configuration.md, from the loader's table of settings and from `examples.txt`.
+//! docs/reference/settings.md, from the loader's table of settings and from `examples.txt`.
 
 use idempotency::config::{Kind, Members, Setting, settings};
 use idempotency::http::header_names::{TABLE, Trait};
@@ -27,7 +27,7 @@ struct Documented<'a> {
 fn the_page_is_current() {
     let mut entries: Vec<Entry> = documented(&settings()).iter().map(section).collect();
     entries.push(("headers".to_owned(), headers()));
-    page::check("docs/configuration.md", entries);
+    page::check("docs/reference/settings.md", entries);
 }
 
 #[test]
@@ -133,7 +133,7 @@ fn section(Documented { path, setting, .. }: &Documented<'_>) -> Entry {
         (first, yaml) if first == path => format!("\n```yaml\n{yaml}\n```\n\n"),
         (first, _) => format!("- Example: see {}\n\n", link(first)),
     };
-    (path.clone(), text)
+    (path.clone(), page::relinked(&text))
 }
 
 fn link(path: &str) -> String {

@@ -9,8 +9,7 @@ fn the_page_is_current() {
     let entries = Code::ALL.iter().map(|code| {
         let remedy = format!("**Remedy:** {}", code.remedy());
         let text = format!("## `{code}`\n\n{}{}", paragraph(code.meaning()), paragraph(&remedy));
-        // The table's links are relative to docs/.
-        (code.name().to_owned(), text.replace("](", "](../"))
+        (code.name().to_owned(), page::relinked(&text))
     });
     page::check("docs/reference/findings.md", entries.collect());
 }

@@ -48,6 +48,11 @@ fn fill(page: &str, mut entries: Vec<Entry>) -> Result<String, String> {
     }
 }
 
+/// The code's links to other pages are relative to docs/, and these pages are in docs/reference/.
+pub fn relinked(text: &str) -> String {
+    text.replace("](", "](../").replace("](../#", "](#").replace("](../reference/", "](")
+}
+
 pub fn paragraph(text: &str) -> String {
     wrap("", text) + "\n"
 }

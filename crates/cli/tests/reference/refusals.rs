@@ -1,4 +1,4 @@
-//! docs/reference/refusals.md, from the replies that the filter builds.
+//! docs/reference/errors.md, from the replies that the filter builds.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use crate::page::{self, Entry, item, paragraph};
 fn the_page_is_current() {
     let mut entries: Vec<Entry> = problems().iter().map(section).collect();
     entries.extend([("index".to_owned(), index()), ("reasons".to_owned(), reasons())]);
-    page::check("docs/reference/refusals.md", entries);
+    page::check("docs/reference/errors.md", entries);
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! The steps of "Change the record format" in docs/operations.md, with Envoys of each release left on the same Redis.
+//! The steps of "Change the record format" in docs/operate/upgrade.md#change-the-configuration, with Envoys of each release left on the same Redis.
 
 use serde_json::{Value, json};
 use testkit::*;

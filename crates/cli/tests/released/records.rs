@@ -199,7 +199,7 @@ async fn assert_records_open(version: &'static str, name: &str, change: fn(Value
     assert!(assert_kept(version, &format!("{name}-read"), &[], observe).await > 200);
 }
 
-/// The list is that of docs/redis.md in 0.2.0.
+/// The list is that of docs/deploy/redis.md in 0.2.0.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_released_rights_of_a_redis_user_are_enough() {
     let (redis, origin) = (Redis::start().await, Origin::start().await);

@@ -242,7 +242,7 @@ async fn under_protect_labels_are_opened_and_the_answer_is_sealed() {
     });
     let settling = settling.await;
     settling.wait_metric("questions_total{outcome=\"completed\"}", 1).await;
-    settling.wait_output("not stored: the record's labels are sealed with the key \"2025-01\"").await;
+    settling.wait_output("not stored: the record's labels are encrypted with the key \"2025-01\"").await;
     assert!(settling.stop().await.contains("so the question lacks them"));
 
     assert_eq!(service.about(1)[0].body["data"]["labels"]["key"], "secret-key-1");

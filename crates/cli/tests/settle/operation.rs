@@ -152,7 +152,7 @@ async fn records_that_its_user_may_not_read_do_not_count_as_settled() {
     redis.command(&["ACL", "SETUSER", "default", "-getrange"]);
     let service = Service::start(|_, _| paid()).await;
     let settling = Settling::start(&redis.url(), &config, &service).await;
-    settling.wait_output("needs the right +getrange").await;
+    settling.wait_output("needs the permission +getrange").await;
     assert_eq!((settling.metric("store_up").await, settling.metric("open_records").await), (Some(0), None));
 }
 

@@ -41,7 +41,7 @@ impl Explanation {
     }
 }
 
-/// Turns `[body reader](body-reader.md)` into `body reader (docs/body-reader.md)`.
+/// Turns `[body reader](body-reader.md)` into `body reader (docs/reference/execution.md#the-body-reader)`.
 fn spell_out_links(markdown: &str) -> String {
     let (mut text, mut rest) = (String::new(), markdown);
     while let Some((head, tail)) = rest.split_once("](")

@@ -35,7 +35,7 @@ fn the_codes_are_sorted_and_each_has_its_own_sentences() {
 fn an_explanation_names_the_pages_that_it_links_to() {
     assert_eq!(
         explain("store-per-pod").unwrap().to_json()["remedy"],
-        "Keep the records in Redis, behind the store service (docs/store-service.md)."
+        "Keep the records in Redis, behind the store service (docs/deploy/store-service.md)."
     );
     for code in Code::ALL {
         let text = explain(code.name()).unwrap().to_text(&Styles::default());

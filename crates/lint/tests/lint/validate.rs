@@ -206,7 +206,7 @@ fn a_backend_of_envoy_gateway_needs_an_http_gateway_and_the_generated_name() {
 
 #[test]
 fn an_http_gateway_needs_an_http_cluster_and_not_the_link() {
-    for (cluster, code, says) in [("payments", 0, ""), ("redis-link", 1, "is a link")] {
+    for (cluster, code, says) in [("payments", 0, ""), ("redis-link", 1, "leads to a Redis listener")] {
         let store =
             format!(r#""cluster": "{cluster}", "gateway": {{"dialect": "webdis", "authority": "webdis"}}"#);
         let text = read("envoy/redis.yaml").replace(r#""cluster": "redis-link""#, &store);

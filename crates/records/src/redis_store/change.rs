@@ -16,7 +16,8 @@ const FENCE: &str = include_str!("../scripts/fence.lua");
 const FORGET: &str = include_str!("../scripts/forget.lua");
 const RESOLVE: &str = include_str!("../scripts/resolve.lua");
 
-const COMPACT_RIGHTS: &str = "to change a compact record, the user needs the rights +getrange +strlen +set";
+const COMPACT_RIGHTS: &str =
+    "to change a compact record, the user needs the permissions +getrange +strlen +set";
 
 pub fn apply(
     node: &mut Node,

@@ -30,7 +30,7 @@ options! {
         #[arg(long, value_name = "FILE", help_heading = RECORDS)]
         store_password_file: Option<PathBuf> = path(),
 
-        /// Beyond this size of a file or of PostgreSQL's table, new keys get 503 [default: 10GiB for a file].
+        /// Beyond this size of SQLite or of PostgreSQL's table, new keys get 503 [default: 10GiB for SQLite].
         #[arg(long, value_name = "SIZE", value_parser = parse_limit, help_heading = RECORDS)]
         store_limit: Option<String> = value(parse_limit).comment("Beyond this size, new keys get 503."),
 
@@ -56,7 +56,7 @@ options! {
         #[arg(long, value_name = "FILE", alias = "password-file", help_heading = REDIS)]
         redis_password_file: Option<PathBuf> = path(),
 
-        /// Trust only the certificate authorities in this PEM file.
+        /// Trust only the CAs in this PEM file.
         #[arg(long, value_name = "FILE", help_heading = REDIS)]
         redis_ca: Option<PathBuf> = path(),
 

@@ -30,7 +30,7 @@ const CONFLICTS: [SqlState; 4] = [
 ];
 
 pub const NO_PRIMARY_KEY: &str = "the table idempotency_v1.records has no primary key. If a restore is running, wait for its \
-                                  end, and otherwise see docs/databases.md#backup-and-restore";
+                                  end, and otherwise see docs/deploy/sql.md#backup-and-restore";
 
 pub struct Session {
     client: Client,

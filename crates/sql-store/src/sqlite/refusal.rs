@@ -47,7 +47,7 @@ pub fn is_damage(error: &rusqlite::Error) -> bool {
 }
 
 pub fn damaged(path: &Path) -> Error {
-    Error::unavailable(format!("{}: it is damaged: see docs/stores.md", path.display()))
+    Error::unavailable(format!("{}: it is damaged: see docs/operate/troubleshooting.md", path.display()))
 }
 
 pub fn empty(path: &Path) -> Error {

@@ -79,7 +79,7 @@ impl Served {
             }
             Some(_) => match self.check_header() {
                 Ok(has_log) if has_log || self.memory().clock.is_none() => return Ok(()),
-                _ => "it was overwritten or damaged while it was open: see docs/stores.md",
+                _ => "it was overwritten or damaged while it was open: see docs/operate/troubleshooting.md",
             },
         };
         Err(Error::unavailable(format!("{}: {why}", self.path.display())))

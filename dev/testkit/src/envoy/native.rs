@@ -133,7 +133,7 @@ mod tests {
 
     #[test]
     fn the_page_shows_the_claims_filter_that_the_tests_run() {
-        let page = crate::files::read("docs/native.md");
+        let page = crate::files::read("docs/reference/native.md");
         let blocks = page.split("```").filter_map(|block| block.strip_prefix("yaml\n"));
         let shown: Vec<Value> =
             blocks.filter(|block| block.contains("set_filter_state")).map(value_of).collect();

@@ -9,7 +9,7 @@ use testkit::envoy::config::{http_filter, lua};
 pub const AUTHORIZER: &str = "authorizer";
 pub const PROCESSOR: &str = "processor";
 
-/// Those that take parts of a response and pass them on later. In front of the module, docs/limits.md asks for `commit: after_response`.
+/// Those that take parts of a response and pass them on later. In front of the module, docs/reference/limits.md asks for `commit: after_response`.
 pub const DELAYING: [&str; 5] =
     ["ext_proc_streamed", "ext_proc_partial", "ext_proc_duplex", "bandwidth_limit", "fault"];
 

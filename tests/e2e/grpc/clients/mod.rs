@@ -47,7 +47,7 @@ struct User<'a> {
 
 /// The service config that the manual shows, for every method.
 fn retry_policy() -> Value {
-    let page = files::read("docs/grpc.md");
+    let page = files::read("docs/guides/grpc.md");
     let mut blocks = page.split("```").filter_map(|block| block.strip_prefix("json\n"));
     let mut config: Value = blocks.find(|block| block.contains("retryPolicy")).unwrap().parse().unwrap();
     config["methodConfig"][0]["name"] = json!([{}]);

@@ -33,8 +33,8 @@ pub struct Args {
     /// The kind of store; by default that of the configuration.
     #[arg(long, value_enum)]
     pub topology: Option<Topology>,
-    /// The address or URL of Redis or of its HTTP gateway; several for a Redis Cluster. It replaces a store in memory, and that of
-    /// the member `run` [default: 127.0.0.1:6379, for a configuration with store.redis].
+    /// The address or URL of Redis or of its HTTP gateway; several for a Redis Cluster. It replaces the embedded store, and that of the
+    /// field `run` [default: 127.0.0.1:6379, for a configuration with store.redis].
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
     pub redis: Vec<String>,
     /// The address of `idempotency serve-store`, for a configuration with store.redis.service.
@@ -43,7 +43,7 @@ pub struct Args {
     /// Connect to Redis with TLS.
     #[arg(long)]
     pub tls: bool,
-    /// The certificate authorities that Envoy trusts for Redis, and for an https:// service [default: /etc/ssl/certs/ca-certificates.crt].
+    /// The CAs that Envoy trusts for Redis, and for an https:// service [default: /etc/ssl/certs/ca-certificates.crt].
     #[arg(long, value_name = "FILE")]
     pub ca: Option<String>,
     /// A file that holds the password of Redis, without a line break.
@@ -52,10 +52,10 @@ pub struct Args {
     /// The user of Redis, together with --password-file.
     #[arg(long, value_name = "NAME", requires = "password_file")]
     pub user: Option<String>,
-    /// Has no effect: the link to Redis listens on no socket.
+    /// Has no effect: the Redis listener has no socket.
     #[arg(long, value_name = "PATH")]
     pub socket: Option<String>,
-    /// The path from which Envoy loads the module [default: the one beside this command, or in dist/].
+    /// The path from which Envoy loads the module [default: the one beside this program, or in dist/].
     #[arg(long, value_name = "FILE")]
     pub module: Option<String>,
     /// Also skip the filter for paths that no rule covers, not only for safe methods. Don't use it if routes name a rule in
@@ -81,7 +81,7 @@ pub struct Args {
 pub enum Build {
     /// The Wasm module.
     Wasm,
-    /// The native module, for Envoy 1.39 or newer: docs/native.md.
+    /// The native module, for Envoy 1.39 or newer: docs/reference/native.md.
     Native,
 }
 

@@ -89,7 +89,7 @@ fn load(args: &Args, output: &Output) -> Result<Loaded, Failure> {
         } else {
             ""
         };
-        eprintln!("note: the member `run` is left out: give the addresses as options{tokens}");
+        eprintln!("note: the field `run` is left out: give the addresses as options{tokens}");
         if is_on_database && !moves_to_redis {
             eprintln!("note: your own Envoy reaches a file or PostgreSQL through `serve-store --store`");
         }

@@ -17,7 +17,7 @@ pub fn of_unused_options(
     output: &Output,
 ) {
     if args.socket.is_some() {
-        output.warn("--socket has no effect: the link to Redis listens on no socket");
+        output.warn("--socket has no effect: the Redis listener has no socket");
     }
     let (has_address, has_login, has_tls) = match store {
         Some(Store::Link(link)) => (true, true, link.tls.is_some()),

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 /// Explain what the filter does with a request.
 ///
 /// Shows which rule covers the request and why the others don't, its key, scope and fingerprint, the name of its record,
-/// what the client gets for each state of that record, and what happens after each response of the service. The command
-/// sends nothing.
+/// what the client gets for each state of that record, and what happens after each response of the service. It sends
+/// nothing.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  \
     idempotency explain plugin.json --method POST --path /payments --authority api.example.com \\\n      \
@@ -14,7 +14,7 @@ use std::path::PathBuf;
     idempotency explain envoy.yaml --curl \"curl https://api.example.com/payments -H 'Idempotency-Key: order-1' -d amount=100\"\n  \
     idempotency explain plugin.json --path /shop.Payments/Create -H 'content-type: application/grpc' \\\n      \
     -H 'Idempotency-Key: order-1' --body call.bin\n\n\
-    Exit code 0: the request would be forwarded; 1: it would be refused; 2: wrong usage, or a configuration with mistakes.")]
+    Exit code 0: the request would be forwarded; 1: it would be refused; 2: wrong usage, or a configuration with errors.")]
 pub struct Args {
     /// A plugin configuration, or a file that contains one: see `validate` [default: idempotency.yaml].
     pub file: Option<PathBuf>,

@@ -57,7 +57,7 @@ pub struct Args {
     /// How long a retry gets the stored response, or the 424 of a failure [default: 24h, or the recipe's].
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, help_heading = "Records")]
     record_ttl: Option<Duration>,
-    /// How many new keys per second the store in memory must sustain [default: 10, or less if a recipe keeps them beyond a day].
+    /// How many new keys per second the embedded store must sustain [default: 10, or less if a recipe keeps them beyond a day].
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..), help_heading = "Records", conflicts_with_all = ["upstream", "store", "redis"])]
     rate: Option<u32>,
     #[command(flatten)]
@@ -84,7 +84,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     };
     if args.proxy.settle.is_some() {
         for gap in idempotency_settle::gaps(&config) {
-            output.warn(&format!("--settle: {gap}: see docs/labels.md. --labels method,path,key,caller adds them, unless the caller is a secret such as an API key"));
+            output.warn(&format!("--settle: {gap}: see docs/operate/resolve.md#labels. --labels method,path,key,caller adds them, unless the caller is a secret such as an API key"));
         }
     }
     output.warn_of(StoreArgs::unread_variables("init"));
@@ -120,7 +120,7 @@ fn from_recipes(args: &Args, rules: &mut Rules) -> Result<String, Failure> {
 /// Loads the text as `run` would. The files that it names may come later.
 fn check(name: &str, yaml: &str, output: &Output) -> Result<Config, Failure> {
     let wrong =
-        |why: String| Failure::usage(format!("these options give a configuration with a mistake: {why}"));
+        |why: String| Failure::usage(format!("these options give a configuration with an error: {why}"));
     let file = ConfigFile::parse(manifest::File { name: name.to_owned(), bytes: yaml.into() }, None)?;
     let settings = Settings::resolve(&Given::default(), file.run.as_ref(), Client::Envoy)?;
     output.warn_of(&settings.warnings);

@@ -30,7 +30,7 @@ const RULE_OPTIONS: [&str; 7] =
 /// if the client had given up on the first attempt. Ctrl-C lets running requests finish.
 ///
 /// Without --scope and --config, it uses the idempotency.yaml that `init` has written into the current folder. An option on
-/// the command line overrides the same one under `run` in a file, and none of its rules.
+/// the command line overrides the same one under `run` in that file, and none of its rules.
 #[derive(Debug, clap::Args)]
 #[command(
     mut_args = for_envoy,

@@ -50,7 +50,7 @@ pub fn risks(started: &Started<'_>) -> impl Iterator<Item = String> {
     of_redis.chain(of_database).map(|(name, risk)| format!("{WARNING_LABEL} {name}: {risk}"))
 }
 
-/// What a record takes in Redis with a response of 1 KiB that doesn't compress: see docs/performance.md.
+/// What a record takes in Redis with a response of 1 KiB that doesn't compress: see docs/reference/benchmarks.md.
 const fn redis_record_bytes(format: RecordFormat) -> f64 {
     match format {
         RecordFormat::Hash => 2300.0,

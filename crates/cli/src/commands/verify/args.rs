@@ -9,8 +9,7 @@ use reqwest::header::HeaderName;
 
 /// Test a running endpoint from outside, with a request of your own.
 ///
-/// Sends the request several times with fresh keys, and checks that each key runs once. The requests are real: the command
-/// states the most executions that it can cause, asks before it begins, and stops at the first double execution. It works
+/// Sends the request several times with fresh keys, and checks that each key runs once. The requests are real: it states the most executions that it can cause, asks before it begins, and stops at the first double execution. It works
 /// on any server that takes an idempotency key. A request with `content-type: application/grpc` is sent as a unary gRPC call.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  \
@@ -42,7 +41,7 @@ pub struct Args {
     /// The header that carries the key [default: Idempotency-Key, or one of the request such as X-Idempotency-Token].
     #[arg(long, value_name = "NAME")]
     pub key_header: Option<HeaderName>,
-    /// The query parameter, form field or JSON member that carries the key.
+    /// The query parameter, form field or JSON field that carries the key.
     #[arg(long, value_name = "NAME")]
     pub key_field: Option<String>,
     /// What differs for each execution: a JSON pointer into the response, such as /id, or a response header or trailer.

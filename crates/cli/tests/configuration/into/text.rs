@@ -74,7 +74,7 @@ fn every_line_stays_but_those_that_it_lists() {
         assert!(ended.err.contains(&said), "{said}\n{}", ended.err);
     }
     assert!(!ended.out.contains("normalize_path") && ended.err.contains("normalize_path is not set"));
-    assert!(ended.err.contains("shared data forgets its records at a restart"), "{}", ended.err);
+    assert!(ended.err.contains("the embedded store forgets its records at a restart"), "{}", ended.err);
     assert_eq!(filter_names(&ended.out, 0), ["cors", "jwt_authn", "idempotency", "router"]);
     assert_eq!(codes(&ended.out), ["path-normalization", "idle-connections"]);
     insert(RULES, &ended.out, &[]).expect(4, "has the idempotency filter already");

@@ -159,7 +159,7 @@ pub fn changes_are_fenced(address: &str) {
     };
     with_keys(&["resolve", "--yes", "--status", "201", "--data", "card 4111"]).expect(0, "Resolved");
     let sealed =
-        database.run(&["inspect", "--show-body", &name]).expect(0, "201, sealed with the key 2026-12");
+        database.run(&["inspect", "--show-body", &name]).expect(0, "201, encrypted with the key 2026-12");
     assert!(!sealed.out.contains("card 4111"));
     with_keys(&["inspect", "--reveal", "--show-body"]).expect(0, "card 4111");
 }

@@ -11,7 +11,7 @@ use crate::configuration::{Scratch, read};
 /// The command of the manual that begins so, for this server.
 fn of_manual(name: &str, postgres: &Postgres, dump: &str) -> std::process::Command {
     let manual =
-        read(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/databases.md")).replace("\\\n", "");
+        read(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/deploy/sql.md")).replace("\\\n", "");
     let line = manual.lines().find_map(|line| line.strip_prefix(&format!("{name} "))).unwrap();
     let word = |word: &str| match word {
         "backup.dump" => dump.to_owned(),

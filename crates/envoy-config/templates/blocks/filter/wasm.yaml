@@ -19,7 +19,7 @@ typed_config:
       {%- endif %}
     configuration:
       "@type": type.googleapis.com/google.protobuf.StringValue
-      # docs/configuration.md describes every field; `idempotency validate` checks them.
+      # docs/reference/settings.md describes every field; `idempotency validate` checks them.
       value: |
         {{ plugin.json|indent(8) }}
       {%- if let Some(notes) = plugin.notes %}

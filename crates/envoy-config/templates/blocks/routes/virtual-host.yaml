@@ -12,7 +12,7 @@
   {%- endif %}
   - match: { prefix: "/" }
     {%- if slow_route.is_none() %}
-    # A route can choose its rule, or turn the filter off. Behind other filters, see "A changed route" in docs/limits.md.
+    # A route can choose its rule, or turn the filter off. Behind other filters, see "A changed route" in docs/reference/limits.md.
     #   metadata: { filter_metadata: { idempotency: { rule: payments } } }      or { off: true }
     {%- endif %}
     route:

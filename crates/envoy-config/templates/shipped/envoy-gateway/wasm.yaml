@@ -65,7 +65,7 @@ spec:
         url: REGISTRY/envoy-idempotency:VERSION
         # The digest of the image, not of the module. The push prints it.
         sha256: "0000000000000000000000000000000000000000000000000000000000000000"
-    # docs/configuration.md describes every field.
+    # docs/reference/settings.md describes every field.
     config:
       {{ plugin|indent(6) }}
 ---

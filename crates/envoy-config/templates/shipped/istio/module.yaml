@@ -8,7 +8,7 @@ type: HTTP
 failStrategy: FAIL_RELOAD
 {%- match self %}
 {%- when Self::Filter(plugin) %}
-# docs/configuration.md describes every field.
+# docs/reference/settings.md describes every field.
 pluginConfig:
   body_from: reader
   {{ plugin|indent(2) }}

@@ -10,7 +10,7 @@ pub fn compare(old: Version<'_>, new: Version<'_>, life: &str) -> Vec<Change> {
         let change = Change::certain(
             Kind::HashKey,
             "protect",
-            "without protect, the sealed records can't be read, and their retries would get 422",
+            "without protect, the encrypted records can't be read, and their retries would get 422",
             format!("remove only seal_with, and the rest of protect {life} later"),
         );
         return vec![Change { is_certain: is_sealing, ..change }];
@@ -48,7 +48,7 @@ pub fn compare(old: Version<'_>, new: Version<'_>, life: &str) -> Vec<Change> {
             Kind::SealKey,
             "protect.keys",
             format!(
-                "protect: the key {} is gone, so the responses that it sealed can't be replayed{}",
+                "protect: the key {} is gone, so the responses that it encrypted can't be replayed{}",
                 key.id,
                 unless(is_certain)
             ),

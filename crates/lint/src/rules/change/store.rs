@@ -33,7 +33,7 @@ pub fn compare(old: Version<'_>, new: Version<'_>, life: &str) -> Vec<Change> {
                     Kind::Format,
                     "store.redis.format",
                     "a filter of version 0.2.0 or earlier on the same Redis can't read compact records, and refuses their retries with 503",
-                    "first update every store service and filter, and give the Redis user the rights for compact records",
+                    "first update every store service and filter, and give the Redis user the permissions for compact records",
                 ));
             }
             let prefix = (before.key_prefix != after.key_prefix).then_some(("store.redis.key_prefix", None));

@@ -13,7 +13,7 @@ pub const NEEDS_URL: &str =
     "store.redis.cluster is for the Wasm module: the native module connects to Redis itself";
 pub const NEEDS_URL_ADVICE: &str =
     "give store.redis.url, such as redis://10.0.0.1:6379, in place of store.redis.cluster";
-const SEE: &str = "see docs/native.md";
+const SEE: &str = "see docs/reference/native.md";
 
 pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
     if !filter.is_native {
@@ -32,7 +32,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
                 Code::NativeAttribute,
                 (&filter.path, filter.plugin.setting_span(index, setting)),
                 format!("the native module can't read {path} for {setting} of rule {}", rule.name),
-                "let the filter set_filter_state write it into filter state: docs/native.md shows how",
+                "let the filter set_filter_state write it into filter state: docs/reference/native.md shows how",
             );
         }
     }

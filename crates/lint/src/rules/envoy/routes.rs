@@ -183,7 +183,7 @@ impl<'a> Check<'a> {
                     "Envoy keeps idle connections to {name} for an hour: if the service closes one as a request arrives, it is \
                      unknown whether the request ran"
                 ),
-                "set common_http_protocol_options.idle_timeout below the service's own (docs/limits.md)",
+                "set common_http_protocol_options.idle_timeout below the service's own (docs/reference/limits.md)",
             );
         }
     }

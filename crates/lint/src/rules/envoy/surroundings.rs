@@ -105,7 +105,7 @@ fn check_stop_iteration(filter: &Filter, config: &Config, report: &mut Report) {
                 "allow_on_headers_stop_iteration is not true, so the filter can't hold a request for its body, which rule \
                  {name} needs: covered requests with a body are refused with 408"
             ),
-            "set allow_on_headers_stop_iteration: true beside vm_config (Envoy 1.35 or later), or use a body reader: docs/body-reader.md",
+            "set allow_on_headers_stop_iteration: true beside vm_config (Envoy 1.35 or later), or use a body reader: docs/reference/execution.md#the-body-reader",
         ),
         Host::Istio | Host::EnvoyGateway => report.error(
             Code::StopIteration,
@@ -115,7 +115,7 @@ fn check_stop_iteration(filter: &Filter, config: &Config, report: &mut Report) {
                  covered requests with a body are refused with 408"
             ),
             "set body_from: reader, and load the module once more in front of the filter, as a body reader with the configuration \
-             {\"role\": \"body_reader\"}: docs/body-reader.md",
+             {\"role\": \"body_reader\"}: docs/reference/execution.md#the-body-reader",
         ),
     }
 }

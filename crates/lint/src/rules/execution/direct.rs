@@ -18,7 +18,7 @@ use crate::rules::mesh::matches::{http_rule_may_take, istio_route_may_take};
 
 const USE_LISTENER: &str = "remove it, or use \"execution\": \"detached\", whose listener has the routes";
 const REMOVE_INTERNAL: &str =
-    "remove the header in the cluster's http_filters, as docs/detached.md#direct-execution shows";
+    "remove the header in the cluster's http_filters, as docs/reference/execution.md#direct-execution shows";
 
 pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
     let Some(index) = config.rules.iter().position(|rule| rule.is_direct && rule.mode != Mode::Off) else {
@@ -66,7 +66,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
             "{what}, so detached_direct is not fully checked: it skips rewrites, header changes and later filters, a \
              retry_policy of the cluster would run a request again, and the service gets x-envoy-internal: true unless its cluster removes that"
         ),
-        "validate the whole configuration of Envoy, or check it against docs/detached.md#direct-execution",
+        "validate the whole configuration of Envoy, or check it against docs/reference/execution.md#direct-execution",
     );
 }
 
@@ -142,7 +142,7 @@ impl Check<'_> {
                     Code::DirectUnchecked,
                     (&format!("{path}{host_path}"), span),
                     "the routes of a matcher are not fully checked for what detached_direct skips",
-                    "check them against docs/detached.md#direct-execution",
+                    "check them against docs/reference/execution.md#direct-execution",
                 );
             }
         }

@@ -9,7 +9,7 @@ use crate::model::istio::{EnvoyFilter, parse_outbound_cluster};
 use crate::model::kubernetes::Resource;
 use crate::report::Report;
 
-pub const USE_SERVICE: &str = "an ordinary cluster of the mesh reaches Redis with store.redis.service (docs/store-service.md) or store.redis.gateway; only a patch can add the link";
+pub const USE_SERVICE: &str = "an ordinary cluster of the mesh reaches Redis with store.redis.service (docs/deploy/store-service.md) or store.redis.gateway; only a patch can add the Redis listener";
 
 /// Checks the name of a store's cluster that is not in the file. Returns `false` if the mesh does not make that cluster.
 pub fn check_cluster(
@@ -49,7 +49,7 @@ fn check_backend(manifest: &Manifest, redis: &RedisConfig, at: (&str, Span), rep
         return false;
     }
     if redis.gateway.is_none() && redis.service.is_none() {
-        let message = "a cluster of spec.backends carries HTTP, and the link to Redis needs TCP";
+        let message = "a cluster of spec.backends carries HTTP, and Redis needs TCP";
         report.error(Code::RedisCluster, at, message, USE_SERVICE);
     } else if !backends.iter().any(|backend| backend.has_cluster(named)) {
         let clusters: Vec<String> = backends.iter().flat_map(Backend::clusters).collect();

@@ -80,7 +80,7 @@ pub fn check(several: Option<SeveralPods>, (filter, config): (&Filter, &Config),
             format!(
                 "{cause}, and each pod has its own embedded store: a retry that reaches another pod runs again"
             ),
-            "keep the records in Redis: docs/store-service.md",
+            "keep the records in Redis: docs/deploy/store-service.md",
         );
     }
 }

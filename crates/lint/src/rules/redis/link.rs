@@ -10,7 +10,7 @@ use crate::model::envoy::{
 use crate::report::Report;
 use crate::spelling::did_you_mean;
 
-const SEE: &str = "compare with envoy/redis.yaml, or print the link with `idempotency envoy-snippet`";
+const SEE: &str = "compare with envoy/redis.yaml, or print its parts with `idempotency envoy-snippet`";
 
 pub fn check(manifest: &Manifest, filter: &Filter, redis: &RedisConfig, report: &mut Report) {
     if filter.host == Host::None || filter.is_native || redis.service.is_some() {
@@ -23,7 +23,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, redis: &RedisConfig, report: 
             Code::RedisUrl,
             here,
             "store.redis.url is for the native module: the Wasm module has no Redis client",
-            format!("give store.redis.cluster, and the link; {SEE}"),
+            format!("give store.redis.cluster, and a Redis listener; {SEE}"),
         );
         return;
     }
@@ -39,7 +39,8 @@ pub fn check(manifest: &Manifest, filter: &Filter, redis: &RedisConfig, report: 
     };
     if redis.gateway.is_some() {
         if cluster.sends_tcp() {
-            let message = format!("{} is a link, but store.redis.gateway sends HTTP", redis.cluster);
+            let message =
+                format!("{} leads to a Redis listener, but store.redis.gateway sends HTTP", redis.cluster);
             report.error(
                 Code::RedisCluster,
                 here,
@@ -59,10 +60,10 @@ pub fn check(manifest: &Manifest, filter: &Filter, redis: &RedisConfig, report: 
             Code::RedisCluster,
             here,
             format!(
-                "{} is not the link's cluster: it takes HTTP, and leads to no internal listener",
+                "{} doesn't reach Redis: it takes HTTP, and leads to no internal listener",
                 redis.cluster
             ),
-            format!("name the link's cluster, whose endpoint is an envoy_internal_address; {SEE}"),
+            format!("name the cluster whose endpoint is an envoy_internal_address; {SEE}"),
         );
         return;
     };
@@ -76,7 +77,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, redis: &RedisConfig, report: 
     let Some(listener) = Listener::named(manifest, target) else {
         let meant = did_you_mean(target, Listener::all(manifest).map(Listener::name));
         let message = format!(
-            "the link's cluster leads to the internal listener {target}, which does not exist{meant}"
+            "the store's cluster leads to the internal listener {target}, which does not exist{meant}"
         );
         report.missing(manifest, Code::RedisLinkListener, at, message, SEE);
         return;
@@ -120,8 +121,8 @@ pub fn warn_of_old_link(manifest: &Manifest, report: &mut Report) {
         report.warn(
             Code::RedisLinkOld,
             (&filter.path, filter.plugin.span_at("role")),
-            "the role request_end_hold belongs to the link of version 0.1.0, which needs one more VM and a socket",
-            format!("replace the link once every Envoy has a newer module; {SEE}"),
+            "the role request_end_hold belongs to the Redis listener of version 0.1.0, which needs one more VM and a socket",
+            format!("replace that listener once every Envoy has a newer module; {SEE}"),
         );
     }
 }
@@ -146,7 +147,7 @@ fn check_old_link(
 ) {
     let at = (manager.path(), manager.span());
     if count_link_filters(manifest, manager) != 2 {
-        let message = "the link of version 0.1.0 needs two filters with the role request_end_hold";
+        let message = "the Redis listener of version 0.1.0 needs two filters with the role request_end_hold";
         report.error(Code::RedisLinkListener, at, message, SEE);
     }
     let hosts = manager.inline_routes().into_iter().flat_map(RouteTable::virtual_hosts);
@@ -163,7 +164,7 @@ fn check_old_link(
     match listener.and_then(|listener| Some((listener, listener.redis_proxy()?))) {
         Some((listener, proxy)) => check_proxy(manifest, listener.path(), proxy, redis, report),
         None => {
-            let message = "the link's route leads to no listener with redis_proxy";
+            let message = "the route to Redis leads to no listener with redis_proxy";
             report.missing(manifest, Code::RedisLinkListener, at, message, SEE);
         }
     }
@@ -176,7 +177,7 @@ fn check_transport(cluster: Cluster<'_>, report: &mut Report) {
         report.error(
             Code::RedisLinkTcp,
             (cluster.path(), cluster.upstream_span()),
-            "the link's cluster does not send the stream as TCP: redis_proxy gets HTTP",
+            "the store's cluster does not send the stream as TCP: redis_proxy gets HTTP",
             "take upstream_config from the cluster redis-link in envoy/redis.yaml",
         );
     }
@@ -187,7 +188,7 @@ fn check_transport(cluster: Cluster<'_>, report: &mut Report) {
         report.error(
             Code::RedisLinkFraming,
             (cluster.path(), span),
-            "the filters of the link's cluster are not the framing filter and the codec: the framing of gRPC reaches redis_proxy, or \
+            "the filters of the store's cluster are not the framing filter and the codec: the framing of gRPC reaches redis_proxy, or \
              another filter changes what it gets",
             "take http_filters from the cluster redis-link in envoy/redis.yaml",
         );
@@ -215,7 +216,7 @@ fn check_direction(listener: Listener<'_>, report: &mut Report) {
     report.warn(
         Code::LinkDrained,
         (listener.path(), is_inbound.span),
-        "the link's listener is INBOUND: a drain closes it, and what still runs can't be recorded",
+        "the Redis listener is INBOUND: a drain closes it, and what still runs can't be recorded",
         "set traffic_direction: INBOUND only on the listeners that clients use",
     );
 }

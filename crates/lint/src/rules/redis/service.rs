@@ -13,7 +13,8 @@ use crate::report::Report;
 use crate::rules::mesh::names as mesh;
 
 const HTTP2: Code = Code::StoreServiceHttp2;
-const SEE: &str = "name an HTTP/2 cluster that leads to `idempotency serve-store`: see docs/store-service.md";
+const SEE: &str =
+    "name an HTTP/2 cluster that leads to `idempotency serve-store`: see docs/deploy/store-service.md";
 
 pub fn check(manifest: &Manifest, filter: &Filter, redis: &RedisConfig, report: &mut Report) {
     let Some(service) = &redis.service else { return };
@@ -24,7 +25,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, redis: &RedisConfig, report: 
     let (name, here) = (&redis.cluster, (filter.path.as_str(), filter.plugin.span_at("store.redis.cluster")));
     match Cluster::named(manifest, name) {
         Some(cluster) if cluster.sends_tcp() => {
-            let message = format!("{name} is a link, but store.redis.service sends HTTP/2");
+            let message = format!("{name} leads to a Redis listener, but store.redis.service sends HTTP/2");
             report.error(Code::RedisCluster, here, message, SEE);
         }
         Some(cluster) if !cluster.can_speak_http2() => report.error(
