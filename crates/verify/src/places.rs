@@ -178,8 +178,8 @@ impl Places {
         if replaced.is_empty() {
             let such = self.doubt.as_ref().map(|place| format!(", such as {place},")).unwrap_or_default();
             format!(
-                "No key was found in the request.{added} A key in any other place{such} is sent as it is: name it with \
-                 --config, --key-header or --key-field."
+                "No key was found in the request.{added} A key in any other place{such} is sent as it is: name that place \
+                 with --key-header or --key-field, or in the rule of --config."
             )
         } else {
             format!("Fresh keys replace {}.{added} All else is sent as it is.", replaced.join(" and "))
