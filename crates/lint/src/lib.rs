@@ -88,11 +88,11 @@ impl Validation {
 
 /// Reads the files, and runs every rule on them.
 pub fn validate(options: &Options) -> Result<Validation, InputError> {
-    validate_with(options, &|_, _| None)
+    validate_with(options, &mut |_, _| None)
 }
 
 /// The same, with a judge of the files that `idempotency run` completes.
-pub fn validate_with(options: &Options, judge: &Judge<'_>) -> Result<Validation, InputError> {
+pub fn validate_with(options: &Options, judge: &mut Judge<'_>) -> Result<Validation, InputError> {
     let mut old = against::read(&options.against, &options.files, options.separately)?;
     let mut set = Set::read(&options.files, options.separately)?;
     if let Some(old) = &mut old {

@@ -7,13 +7,13 @@ use crate::codes::Code;
 use crate::report::{FilterSummary, Finding, Report};
 
 /// Says what `idempotency run` makes of a bare plugin configuration; `None` if the filter gets it as it is written.
-pub type Judge<'a> = dyn Fn(&File, &Plugin) -> Option<Judgement> + 'a;
+pub type Judge<'a> = dyn FnMut(&File, &Plugin) -> Option<Judgement> + 'a;
 
 /// The configuration that the filter gets with its warnings, or all mistakes.
 pub type Judgement = Result<(String, Vec<ConfigWarning>), Vec<ConfigError>>;
 
 /// Replaces each configuration that the judge completes. Returns the judgement of each group.
-pub fn complete(set: &mut Set, judge: &Judge<'_>) -> Vec<Option<Judgement>> {
+pub fn complete(set: &mut Set, judge: &mut Judge<'_>) -> Vec<Option<Judgement>> {
     let of_group = |group: &mut Group| {
         let plugin = &mut group.manifest.filters.first_mut().filter(|it| it.plugin.is_bare)?.plugin;
         let judgement = judge(set.files.get(*group.files.first()?)?, plugin)?;

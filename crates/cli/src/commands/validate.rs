@@ -1,6 +1,5 @@
 //! `idempotency validate`: checks a plugin configuration and the Envoy configuration around it.
 
-use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
@@ -99,10 +98,10 @@ fn check_files(args: &Args, output: &Output) -> Result<Exit, Failure> {
         is_store_given: store.is_named(),
     };
     // They are about the command line, so they are no findings that could fail a check of the file.
-    let warnings = RefCell::new(BTreeSet::new());
-    let is_store_used = Cell::new(false);
-    let validation = validate_with(&options, &|file, plugin| {
-        is_store_used.set(true);
+    let mut warnings = BTreeSet::new();
+    let mut is_store_used = false;
+    let validation = validate_with(&options, &mut |file, plugin| {
+        is_store_used = true;
         let settings = match RunMember::read(plugin, &file.name) {
             Ok(None) if !store.is_named() => return None,
             Ok(None) => Ok(of_flags.clone()),
@@ -110,12 +109,12 @@ fn check_files(args: &Args, output: &Output) -> Result<Exit, Failure> {
             Err(errors) => Err(errors),
         };
         Some(settings.and_then(|settings| {
-            warnings.borrow_mut().extend(settings.warnings.iter().cloned());
+            warnings.extend(settings.warnings.iter().cloned());
             settings.judge(plugin).map(|Completed { json, warnings, .. }| (json, warnings))
         }))
     })?;
-    output.warn_of(warnings.take());
-    if let Some(flag) = of_flags.store.named_by().filter(|_| !is_store_used.get()) {
+    output.warn_of(warnings);
+    if let Some(flag) = of_flags.store.named_by().filter(|_| !is_store_used) {
         output.warn(&format!("{flag} has no effect: a file of Envoy or of a mesh names its own store"));
     }
     if output.json {

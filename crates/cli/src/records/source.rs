@@ -82,12 +82,10 @@ impl Args {
                 ),
             ))
         };
-        if !settings.store.is_named() {
-            return Err(missing());
-        }
+        let store = settings.store.records(self.timeout)?.ok_or_else(missing)?;
         let rules =
             path.zip(file).map(|(path, file)| Rules::new(path.to_owned(), &file, &settings)).transpose()?;
-        Ok(Source { store: settings.store.records(self.timeout)?.ok_or_else(missing)?, settings, rules })
+        Ok(Source { settings, store, rules })
     }
 }
 

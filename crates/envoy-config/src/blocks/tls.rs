@@ -15,14 +15,12 @@ pub struct Tls {
     pub authorities: Scalar,
     /// The server's certificate must have one of these hosts.
     pub names: Vec<Socket>,
-    /// Envoy's own limit for a cluster is TLS 1.2.
-    pub allows_tls_1_3: bool,
     /// Whether the server may have any key that curl accepts. A build of Envoy for FIPS refuses that.
     pub allows_any_key: bool,
     pub client: Option<ClientCertificate>,
 }
 
-/// The kind of server, which decides the comments.
+/// The kind of server. It decides the comments, and a service may use TLS 1.3, beyond Envoy's own limit for a cluster.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Peer {
     Service,
@@ -43,7 +41,6 @@ impl Tls {
             server_name: servers.iter().find_map(Socket::server_name),
             authorities,
             names: servers.to_vec(),
-            allows_tls_1_3: !peer.is_store(),
             allows_any_key: false,
             client: None,
         }

@@ -14,7 +14,7 @@ transport_socket:
         ecdh_curves: [X25519, P-256, P-384, P-521]
         signature_algorithms: [ecdsa_secp256r1_sha256, rsa_pss_rsae_sha256, rsa_pkcs1_sha256, ecdsa_secp384r1_sha384, rsa_pss_rsae_sha384,
           rsa_pkcs1_sha384, ecdsa_secp521r1_sha512, rsa_pss_rsae_sha512, rsa_pkcs1_sha512, ed25519, rsa_pkcs1_sha1]
-      {%- else if allows_tls_1_3 %}
+      {%- else if !peer.is_store() %}
       tls_params: { tls_minimum_protocol_version: TLSv1_2, tls_maximum_protocol_version: TLSv1_3 }
       {%- else %}
       tls_params: { tls_minimum_protocol_version: TLSv1_2 }

@@ -79,7 +79,7 @@ impl Supervisor<'_> {
         let own = line.strip_prefix("wasm log").and_then(|rest| rest.split_once(": "));
         self.has_filter_run |= own.is_some();
         let message = own.map_or(line, |(_, own)| own);
-        if message.trim().is_empty() || self.expected_lines().any(|expected| expected == message) {
+        if message.trim().is_empty() || self.is_expected(message) {
             return;
         }
         match &mut self.held_log {
@@ -91,7 +91,7 @@ impl Supervisor<'_> {
 
     /// What the filter logs although nothing is wrong: the warnings that the runner reports itself, and that two filters may share
     /// a table. Here the second always replaces the first.
-    fn expected_lines(&self) -> impl Iterator<Item = String> {
+    fn is_expected(&self, message: &str) -> bool {
         let config = &self.plugin.config;
         let namespace = match &config.store {
             StoreConfig::SharedData(table) => Some(
@@ -102,7 +102,8 @@ impl Supervisor<'_> {
             ),
             StoreConfig::Redis(_) => None,
         };
-        config.warnings.iter().cloned().chain(namespace.as_deref().map(other_rules_warning))
+        config.warnings.iter().any(|warning| warning == message)
+            || namespace.is_some_and(|namespace| other_rules_warning(&namespace) == message)
     }
 
     /// Reports the warnings about the configuration in use, except for those that are `known`.
