@@ -74,7 +74,10 @@ lint-rest:
 	"$$(scripts/tool.sh ruff)/bin/ruff" check --no-cache crates deploy dev examples scripts tests
 	PYTHONPATH=$$(scripts/tool.sh mypy) python3 -m mypy --strict --cache-dir /dev/null scripts/book.py scripts/dist_*.py scripts/run.py examples/service.py examples/payments/*.py
 	PYTHONPATH=$$(scripts/tool.sh mypy) python3 -m mypy --strict --ignore-missing-imports --allow-untyped-decorators --cache-dir /dev/null \
-	    --follow-imports skip $(wildcard $(patsubst %,examples/%/*.py,grpc streams web webhooks)) examples/clients/pay.py examples/clients/with_*.py
+	    $(wildcard $(patsubst %,examples/%/*.py,grpc streams web webhooks))
+	@# They import intent.py, which is older than this check.
+	PYTHONPATH=$$(scripts/tool.sh mypy) python3 -m mypy --strict --ignore-missing-imports --follow-imports skip --cache-dir /dev/null \
+	    examples/clients/pay.py examples/clients/with_*.py
 	modules=$$(scripts/tool.sh eslint); NODE_PATH=$$modules "$$modules/.bin/eslint" eslint.config.cjs crates dev examples scripts tests
 
 .PHONY: lint-workflows
