@@ -79,7 +79,7 @@ fn accepted(page: &str, json: &str) -> bool {
 #[test]
 fn every_configuration_that_is_shown_is_accepted() {
     let count = blocks("json").iter().filter(|(page, json)| accepted(page, json)).count();
-    assert!(count > 5, "only {count} configurations are shown");
+    assert!(count > 7, "only {count} configurations are shown");
 }
 
 #[test]
@@ -104,7 +104,7 @@ fn plugins<'a>(node: &'a Yaml<'_>) -> Vec<&'a str> {
 #[test]
 fn no_diagram_has_a_semicolon() {
     let diagrams = blocks("mermaid");
-    assert!(diagrams.len() > 5, "only {} diagrams", diagrams.len());
+    assert!(diagrams.len() > 10, "only {} diagrams", diagrams.len());
     for (page, text) in diagrams {
         assert!(!text.contains(';'), "{page}:\n{text}");
     }
