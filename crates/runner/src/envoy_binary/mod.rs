@@ -55,13 +55,17 @@ fn place_in_cache() -> Option<PathBuf> {
 }
 
 /// Where the wheel's dependency puts it. `pipx` and `uv tool` add only this program to `PATH`, as a link.
-///
-/// In a shared folder such as `/tmp`, another user could have planted a file of that name.
 fn beside_this_program() -> Option<PathBuf> {
     let program = env::current_exe().ok()?.canonicalize().ok()?;
     let envoy = executable(&program.with_file_name("envoy"))?;
-    let has_same_owner = envoy.symlink_metadata().ok()?.uid() == program.metadata().ok()?.uid();
-    (has_same_owner && Version::from_binary(&envoy).ok()? == Version::from_number(PINNED)?).then_some(envoy)
+    is_installed_with(&envoy, &program).then_some(envoy)
+}
+
+/// In a shared folder such as `/tmp`, another user could have planted it. So only one of the same owner is asked for its version.
+fn is_installed_with(envoy: &Path, program: &Path) -> bool {
+    let owner = |file: &Path| file.symlink_metadata().ok().map(|metadata| metadata.uid());
+    owner(envoy).is_some_and(|uid| Some(uid) == owner(program))
+        && Version::from_binary(envoy).is_ok_and(|version| Some(version) == Version::from_number(PINNED))
 }
 
 fn from_path(notify: Notify<'_>) -> Option<PathBuf> {

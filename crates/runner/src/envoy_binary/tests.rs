@@ -3,6 +3,7 @@
 use std::fs;
 use std::io::{BufRead as _, BufReader, Cursor, Write as _};
 use std::net::TcpListener;
+use std::os::unix::fs::{PermissionsExt as _, chown};
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
@@ -13,6 +14,7 @@ use zip::write::SimpleFileOptions;
 
 use super::index::Index;
 use super::install::install;
+use super::is_installed_with;
 use super::version::Version;
 use super::wheel::{BINARY, PINNED, Wheel};
 
@@ -170,4 +172,22 @@ fn versions_are_compared_as_numbers() {
         assert_eq!(supported(version), Some(expected), "{version}");
     }
     assert_eq!(supported("unknown"), None);
+}
+
+#[test]
+fn an_envoy_beside_the_program_is_not_even_started_if_it_has_another_owner() {
+    let _turn = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
+    let folder = tempfile::tempdir().unwrap();
+    let [program, envoy, mark] =
+        ["idempotency", "envoy", "envoy.started"].map(|name| folder.path().join(name));
+    fs::write(&program, "").unwrap();
+    fs::write(&envoy, format!("{ENVOY}: >\"$0.started\"\n")).unwrap();
+    fs::set_permissions(&envoy, fs::Permissions::from_mode(0o755)).unwrap();
+    assert!(is_installed_with(&envoy, &program));
+    fs::remove_file(&mark).unwrap();
+
+    // Only root can give a file away, but every user finds one of root's.
+    let foreign = chown(&program, Some(65534), None).map_or(Path::new("/etc/passwd"), |()| &program);
+    assert!(!is_installed_with(&envoy, foreign));
+    assert!(!mark.exists());
 }
