@@ -23,6 +23,10 @@ mkdir "$work/files"
 cp "$dist"/idempotency.wasm "$dist"/*.tar.gz "$dist"/*.whl "$dist"/*.tgz "$work/files"
 (cd "$work/files" && sha256sum -- *) >"$work/SHA256SUMS"
 { cat "$dist/RELEASE-NOTES.md"; printf '\n### Images\n\nThe value %s of the chart is %s.\n\n' "\`registry\`" "\`$registry\`"; } >"$work/notes.md"
+if [ -n "${GITHUB_SERVER_URL:-}" ]; then
+    # The notes link to the manual by paths of the checkout.
+    sed -i "s|](docs/|]($GITHUB_SERVER_URL/${GH_REPO:?}/blob/$tag/docs/|g" "$work/notes.md"
+fi
 
 if [ -n "${REGISTRY_USER:-}" ]; then
     export REGISTRY_AUTH_FILE=$work/auth.json

@@ -9,23 +9,9 @@ use std::process::{Command, Output};
 use testkit::files::{project, read};
 use testkit::process::run;
 
-use super::release::packed;
+use super::release::packed_with_commands;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
-
-fn release(inputs: &Path) -> tempfile::TempDir {
-    for (name, text) in [
-        ("commands/idempotency-linux-x86_64", "\x7fELF"),
-        ("certifi/cacert.pem", "authorities"),
-        ("certifi-1.dist-info/licenses/LICENSE", "MPL"),
-    ] {
-        fs::create_dir_all(inputs.join(name).parent().unwrap()).unwrap();
-        fs::write(inputs.join(name), text).unwrap();
-    }
-    packed(|command| {
-        command.arg("--commands").arg(inputs.join("commands")).arg("--certifi").arg(inputs);
-    })
-}
 
 fn publish(release: &Path, tag: &str, seen: &Path) -> Output {
     Command::new(project("scripts/publish.sh"))
@@ -33,14 +19,15 @@ fn publish(release: &Path, tag: &str, seen: &Path) -> Output {
         .args([tag, "127.0.0.1:1/Team/Repo"])
         .env("PATH", format!("{}:{}", seen.display(), std::env::var("PATH").unwrap()))
         .envs([("GH_TOKEN", "the-token"), ("REGISTRY_USER", "ann")])
+        .envs([("GITHUB_SERVER_URL", "http://127.0.0.1:1"), ("GH_REPO", "Team/Repo")])
         .output()
         .unwrap()
 }
 
 #[test]
 fn only_the_unchanged_release_of_the_tag_is_pushed_and_attached_with_its_sums() {
-    let (inputs, seen) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let (release, seen, tag) = (release(inputs.path()), seen.path(), format!("v{VERSION}"));
+    let (release, seen) = (packed_with_commands("pack", ["x86_64"]), tempfile::tempdir().unwrap());
+    let (seen, tag) = (seen.path(), format!("v{VERSION}"));
     for program in ["gh", "skopeo"] {
         symlink(project("tests/publish-stand-in.sh"), seen.join(program)).unwrap();
     }
@@ -53,6 +40,8 @@ fn only_the_unchanged_release_of_the_tag_is_pushed_and_attached_with_its_sums() 
     let calls = read(seen.join("calls"));
     assert!(!calls.contains("the-token"), "{calls}");
     let notes = read(seen.join("attached/notes.md"));
+    let manual = format!("](http://127.0.0.1:1/Team/Repo/blob/{tag}/docs/");
+    assert!(notes.contains(&manual) && !notes.contains("](docs/"), "{notes}");
     for image in ["envoy-idempotency", "envoy-idempotency-command"] {
         let name = format!("127.0.0.1:1/team/repo/{image}:{VERSION}");
         assert!(calls.contains(&format!("docker://{name}\n")) && notes.contains(&name), "{calls}{notes}");

@@ -18,7 +18,7 @@ fn script(name: &str) -> Command {
 }
 
 /// A release of the module under test.
-pub(super) fn packed(change: impl FnOnce(&mut Command)) -> tempfile::TempDir {
+fn packed(change: impl FnOnce(&mut Command)) -> tempfile::TempDir {
     packed_by("pack", change)
 }
 
@@ -29,6 +29,27 @@ fn packed_by(action: &str, change: impl FnOnce(&mut Command)) -> tempfile::TempD
     change(&mut command);
     run(&mut command);
     out
+}
+
+/// The same with stand-ins for the CLI of each machine, and for the CAs of its image.
+pub(super) fn packed_with_commands<'a>(
+    action: &str,
+    machines: impl IntoIterator<Item = &'a str>,
+) -> tempfile::TempDir {
+    let inputs = tempfile::tempdir().unwrap();
+    let write = |name: &str, content: &str| {
+        let path = inputs.path().join(name);
+        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+        std::fs::write(path, content).unwrap();
+    };
+    for machine in machines {
+        write(&format!("commands/idempotency-linux-{machine}"), &format!("\x7fELF {machine}"));
+    }
+    write("certifi/cacert.pem", "authorities");
+    write("certifi-1.dist-info/licenses/LICENSE", "MPL");
+    packed_by(action, |command| {
+        command.arg("--commands").arg(inputs.path().join("commands")).arg("--certifi").arg(inputs.path());
+    })
 }
 
 fn digest(data: &[u8]) -> String {
@@ -120,20 +141,8 @@ fn make_images_packs_the_two_images_for_one_machine_and_the_chart_and_nothing_el
 
 /// Runs this action of `dist.py` with a stand-in for each machine's command, and returns what it has written.
 fn assert_images_and_chart(action: &str, machines: &[(&str, &str)]) -> tempfile::TempDir {
-    let inputs = tempfile::tempdir().unwrap();
-    let write = |name: &str, content: &str| {
-        let path = inputs.path().join(name);
-        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
-        std::fs::write(path, content).unwrap();
-    };
-    for (machine, _) in machines {
-        write(&format!("commands/idempotency-linux-{machine}"), &format!("\x7fELF {machine}"));
-    }
-    write("certifi/cacert.pem", "authorities");
-    write("certifi-1.dist-info/licenses/LICENSE", "MPL");
-    let out = packed_by(action, |command| {
-        command.arg("--commands").arg(inputs.path().join("commands")).arg("--certifi").arg(inputs.path());
-    });
+    let out = packed_with_commands(action, machines.iter().map(|(machine, _)| *machine));
+    let scratch = tempfile::tempdir().unwrap();
     let tagged =
         |image: &Path| json_of(&std::fs::read(image.join("index.json")).unwrap())["manifests"][0].take();
     let unpacked = |archive: &Path, name: &str| run(Command::new("tar").arg("-xzOf").arg(archive).arg(name));
@@ -149,7 +158,7 @@ fn assert_images_and_chart(action: &str, machines: &[(&str, &str)]) -> tempfile:
         assert_eq!(config["architecture"], architecture);
         assert_eq!(config["config"]["User"], "65532:65532");
         assert_eq!(config["config"]["Entrypoint"], json!(["/idempotency"]));
-        let layer = inputs.path().join("layer.tar.gz");
+        let layer = scratch.path().join("layer.tar.gz");
         std::fs::write(&layer, blob(&image, &manifest["layers"][0])).unwrap();
         assert_eq!(unpacked(&layer, "idempotency"), format!("\x7fELF {machine}"));
         assert_eq!(unpacked(&layer, "etc/ssl/certs/ca-certificates.crt"), "authorities");
