@@ -191,7 +191,8 @@ fn compare(mut contenders: Vec<Contender>, effort: Effort) -> Fallible<Value> {
     let mut rounds: Vec<Vec<Each>> = Vec::new();
     let mut rates: Vec<Vec<f64>> = vec![Vec::new(); contenders.len()];
     let mut order: Vec<usize> = (0..contenders.len()).collect();
-    for _ in 0..=effort.rounds {
+    for round in 0..=effort.rounds {
+        let is_warm_up = round == 0;
         let before: Vec<Spent> = contenders.iter().map(|it| (it.spent)()).collect();
         let (mut counts, end) =
             (vec![0; order.len()], Instant::now() + effort.time * u32::try_from(order.len())?);
@@ -201,8 +202,13 @@ fn compare(mut contenders: Vec<Contender>, effort: Effort) -> Fallible<Value> {
                 let begin = Instant::now();
                 let count = (contenders[at].turn)()?;
                 counts[at] += count;
-                rates[at].push(f64::from(u32::try_from(count)?) / begin.elapsed().as_secs_f64());
+                if !is_warm_up {
+                    rates[at].push(f64::from(u32::try_from(count)?) / begin.elapsed().as_secs_f64());
+                }
             }
+        }
+        if is_warm_up {
+            continue;
         }
         rounds.push(
             contenders
@@ -213,9 +219,7 @@ fn compare(mut contenders: Vec<Contender>, effort: Effort) -> Fallible<Value> {
                 .collect(),
         );
     }
-    // The first round is the warm-up.
-    let middle =
-        |figure: &dyn Fn(&[Each]) -> f64| median(rounds[1..].iter().map(|round| figure(round)).collect());
+    let middle = |figure: &dyn Fn(&[Each]) -> f64| median(rounds.iter().map(|round| figure(round)).collect());
     let heads = PARTS.map(|part| format!("{part:>11}")).concat();
     println!("\n  {:<18}{heads}   the last three, times those of", "cpu µs");
     let row = |(at, Contender { name, against, .. }): (usize, &Contender)| {
