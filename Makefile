@@ -11,7 +11,7 @@ export CARGO_TERM_COLOR ?= auto
 TARGET_DIR := $(or $(CARGO_TARGET_DIR),target)
 CLI_PROFILE ?= optimized
 WASM_BUILD := cargo build --profile optimized --lib --target wasm32-wasip1 --locked
-# The command embeds this file, so each target that builds the command depends on `build`.
+# The CLI embeds this file, so each target that builds the CLI depends on `build`.
 export IDEMPOTENCY_MODULE := $(CURDIR)/dist/idempotency.wasm
 
 # `make demo HOST=native` and `make e2e HOST=native` load the native module, HOST=mixed one of each. Some shells set HOST to the machine's name.
@@ -34,7 +34,7 @@ setup: ## install the wasm32-wasip1 target, and Envoy into .tools/ unless ENVOY_
 	echo "Envoy: $$envoy"
 
 .PHONY: run
-run: run-tools setup build ## show the filter in Envoy; PORT=… ONCE=1. UPSTREAM=HOST:PORT builds the command, and protects your service
+run: run-tools setup build ## show the filter in Envoy; PORT=… ONCE=1. UPSTREAM=HOST:PORT builds the CLI, and protects your service
 ifeq (,$(UPSTREAM)$(NATIVE_IF_ASKED))
 	@ENVOY_PATH=$$(scripts/tool.sh envoy) exec scripts/run.py
 else
@@ -54,7 +54,7 @@ native: ## build dist/libidempotency.so: the filter as a native Envoy module (ex
 	scripts/build-native.sh dist/libidempotency.so
 
 .PHONY: cli
-cli: build ## build dist/idempotency, the command; CLI_PROFILE=release as `cargo install` does
+cli: build ## build dist/idempotency, the CLI; CLI_PROFILE=release as `cargo install` does
 	cargo build --profile $(CLI_PROFILE) --locked --package idempotency-cli --target-dir "$(TARGET_DIR)"
 	@mkdir -p dist && install -m 0755 "$(TARGET_DIR)/$(CLI_PROFILE)/idempotency" dist/idempotency
 

@@ -2,8 +2,8 @@
 #
 #   make build && REDIS_PASSWORD=... envoy -c envoy/redis-tls.yaml     (from the project's root)
 #
-# Only the cluster `redis` at the end of this file differs; its three changes are numbered. The filter and the link need
-# no change. The Redis user needs these rights and no others:
+# Only the cluster `redis` at the end of this file differs; its three changes are numbered. The filter and the Redis
+# listener need no change. The Redis user needs these permissions and no others:
 #
 #   ACL SETUSER idempotency on >PASSWORD resetkeys ~idem:* resetchannels -@all
 #     +eval +evalsha +time +hmget +hget +exists +hset +hdel +del +pexpire +set +getrange +setrange +strlen

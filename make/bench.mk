@@ -2,7 +2,7 @@
 
 ##@ Measure
 
-# Only the sections `builds`, `console`, `mesh`, `run` and `verdicts` need the command, and they need no native module.
+# Only the sections `builds`, `console`, `mesh`, `run` and `verdicts` need the CLI, and they need no native module.
 comma := ,
 BENCH_SECTIONS = $(subst $(comma), ,$(or $(SECTIONS),mesh others))
 BENCH_NEEDS = $(if $(filter builds console mesh run verdicts,$(BENCH_SECTIONS)),cli) $(if $(filter-out builds console mesh run,$(BENCH_SECTIONS)),setup-webdis) \

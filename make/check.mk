@@ -15,7 +15,7 @@ $(CHECKED):
 endif
 endif
 
-# Clippy never runs the module in the command, so it doesn't wait for a new one.
+# Clippy never runs the module in the CLI, so it doesn't wait for a new one.
 EMPTY_MODULE := $(CURDIR)/target/empty.wasm
 ANY_MODULE = IDEMPOTENCY_MODULE="$(or $(wildcard $(IDEMPOTENCY_MODULE)),$(EMPTY_MODULE))"
 

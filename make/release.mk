@@ -21,11 +21,11 @@ images: image-tools build ## build the chart and its two images for this machine
 	scripts/dist.py images --wasm dist/idempotency.wasm --out dist/images --commands "$$commands" --certifi "$$certifi"
 
 .PHONY: install-test
-install-test: setup build ## install the command from the last commit with Cargo, and protect a service with it
+install-test: setup build ## install the CLI from the last commit with Cargo, and protect a service with it
 	@$(CARGO_TEST) --test installed -- cargo_install
 
 .PHONY: dist-test
-dist-test: setup ## check that dist/ is reproducible, and that its archive, wheel, image and commands work (as root on Debian)
+dist-test: setup ## check that dist/ is reproducible, and that its archive, wheel, image and CLI work (as root on Debian)
 	@[ -f dist/SHA256SUMS ] || { echo 'make: dist/ has no release: make dist' >&2; exit 1; }
 	@scripts/require.sh venv
 	@$(CARGO_TEST) --test installed -- _of_the_release

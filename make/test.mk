@@ -4,7 +4,7 @@
 WORKSPACE := --locked --workspace --features idempotency-native/test-hooks
 CARGO_TEST := cargo test $(WORKSPACE)
 
-# The test targets that need neither Envoy nor the command, and those of `make test`.
+# The test targets that need neither Envoy nor the CLI, and those of `make test`.
 LIBRARY_TESTS := complexity config corpus deploy documents layers observability project redis_store store_contract worker \
     lint manifest verify table redis replicas service sql_contract
 FIRST_TESTS := $(LIBRARY_TESTS) guarantees released
@@ -44,7 +44,7 @@ e2e-reader: setup setup-redis build build-test-hooks ## run some of them behind 
 	IDEMPOTENCY_BODY=reader-apart $(CARGO_TEST) --test e2e -- chaos::storm_on_redis
 
 .PHONY: cli-test
-cli-test: setup setup-redis setup-prometheus build build-test-hooks build-tests ## test the command, its libraries, and the fixtures of the releases; ARGS=… as for e2e
+cli-test: setup setup-redis setup-prometheus build build-test-hooks build-tests ## test the CLI, its libraries, and the fixtures of the releases; ARGS=… as for e2e
 	@$(WITH_NATIVE_HOOKS) $(CARGO_TEST) --no-fail-fast --lib --bin idempotency $(addprefix --test ,guarantees lint main manifest reference released verify) \
 	    -- $(or $(ARGS),--skip postgres:: --skip history::)
 	@$(if $(ARGS),,$(CARGO_TEST) --test main -- history:: --test-threads 1)

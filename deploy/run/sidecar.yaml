@@ -1,6 +1,6 @@
 # `idempotency run` in the pod of an application, for Kubernetes 1.30 or newer without a mesh.
 #
-# The release's image of the command has no Envoy, and no C library with which a downloaded one could start. So copy the command
+# The release's image of the CLI has no Envoy, and no C library with which a downloaded one could start. So copy the CLI
 # into Envoy's image, and push the result as registry.example/team/idempotency-run:
 #
 #   FROM envoyproxy/envoy:v1.40.2

@@ -16,8 +16,8 @@ spec:
   # Keeps the injector behind the filter, where its credential can't give all callers one scope.
   - { name: envoy.filters.http.credential_injector, after: envoy.filters.http.compressor }
   - { name: envoy.filters.http.wasm, after: envoy.filters.http.compressor }
-  # The link to Redis needs internal listeners. Without the runtime key, a pod that is stopping closes the link and refuses some
-  # requests with 503.
+  # The Redis listener is an internal one. Without the runtime key, a pod that is stopping closes its connections and refuses
+  # some requests with 503.
   bootstrap:
     type: Merge
     value: |
@@ -118,7 +118,7 @@ spec:
       jsonPath: "$..http2_protocol_options"
       path: /initial_stream_window_size
       value: 2097152
-  # The link to Redis, inside this Envoy.
+  # The Redis listener, inside this Envoy.
   - type: type.googleapis.com/envoy.config.listener.v3.Listener
     name: idempotency_redis_proxy
     operation:
@@ -126,7 +126,7 @@ spec:
       path: ""
       value:
         name: idempotency_redis_proxy
-        # A stopping pod waits for all connections, except those of listeners with `worker` in this name. The link's stay open.
+        # A stopping pod waits for all connections, except those of listeners with `worker` in this name. These stay open.
         stat_prefix: idempotency_worker_link
         internal_listener: {}
         filter_chains:

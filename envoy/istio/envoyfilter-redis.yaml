@@ -115,7 +115,7 @@ spec:
         typed_config:
           "@type": type.googleapis.com/envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager
           http2_protocol_options: { initial_stream_window_size: 2097152 }
-  # The link to Redis, inside this Envoy. Istio's bootstrap already enables internal listeners.
+  # The Redis listener, inside this Envoy. Istio's bootstrap already enables internal listeners.
   - applyTo: LISTENER
     match: { context: GATEWAY }
     patch:

@@ -11,7 +11,7 @@ spec:
           # Istio then kills Envoy, by default after 5 s. Keep it above the timeout of the routes.
           terminationDrainDuration: 25s
           runtimeValues:
-            # Otherwise a draining Envoy closes the link of envoyfilter-redis.yaml, and refuses some requests with 503.
+            # Otherwise a draining Envoy closes the Redis listener of envoyfilter-redis.yaml, and refuses some requests with 503.
             redis.drain_close_enabled: "0"
     spec:
       # Keep it above terminationDrainDuration.

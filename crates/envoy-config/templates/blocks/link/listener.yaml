@@ -1,6 +1,6 @@
 name: {{ link.platform.listener_prefix() }}redis_proxy
 {%- if let Platform::EnvoyGateway = link.platform %}
-# A stopping pod waits for all connections, except those of listeners with `worker` in this name. The link's stay open.
+# A stopping pod waits for all connections, except those of listeners with `worker` in this name. These stay open.
 stat_prefix: idempotency_worker_link
 {%- endif %}
 internal_listener: {}

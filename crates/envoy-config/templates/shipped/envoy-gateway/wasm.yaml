@@ -14,8 +14,8 @@ spec:
   - { name: envoy.filters.http.credential_injector, after: envoy.filters.http.compressor }
   - { name: envoy.filters.http.wasm, after: envoy.filters.http.compressor }
   {%- if let MeshStore::Link(_) = plugin.store %}
-  # The link to Redis needs internal listeners. Without the runtime key, a pod that is stopping closes the link and refuses some
-  # requests with 503.
+  # The Redis listener is an internal one. Without the runtime key, a pod that is stopping closes its connections and refuses
+  # some requests with 503.
   bootstrap:
     type: Merge
     value: |
@@ -111,7 +111,7 @@ spec:
       path: /initial_stream_window_size
       value: 2097152
   {%- if let MeshStore::Link(link) = plugin.store %}
-  # The link to Redis, inside this Envoy.
+  # The Redis listener, inside this Envoy.
   - type: type.googleapis.com/envoy.config.listener.v3.Listener
     name: idempotency_redis_proxy
     operation:
