@@ -91,7 +91,7 @@ overload: setup setup-redis build build-tests ## run the overload tests on both 
 compat: setup setup-redis build ## run the released versions beside today's module, and swap them for it
 	@scripts/require.sh postgres
 	@scripts/build-releases.sh
-	@$(CARGO_TEST) --test compat -- $(ARGS)
+	@$(WITH_LIFTOFF) $(CARGO_TEST) --test compat -- $(ARGS)
 
 ##@ Test for longer
 

@@ -39,7 +39,9 @@ async fn the_embedded_table_of_0_4_0_survives_the_swap() {
 }
 
 async fn assert_table_survives_the_swap(version: &'static str) {
-    let (mut envoy, origin) = with_module_of(version).drain_time_s(30).with_origin().await;
+    // A request runs while V8 compiles today's module, which on a busy machine outlasts a route's usual timeout.
+    let routes = vec![json!({"match": {"prefix": "/"}, "route": {"cluster": "origin", "timeout": "0s"}})];
+    let (mut envoy, origin) = with_module_of(version).routes(routes).drain_time_s(30).with_origin().await;
     origin
         .respond("/large", Reply::status(201).chunk(vec![b'x'; 200_000]))
         .respond("/fail", Reply::status(500));
