@@ -228,8 +228,8 @@ async fn sentinels_lead_to_the_new_primary() {
     })
     .await;
     let sentinel = Sentinel::of(&old).await;
-    // The first Sentinel is down.
-    let urls = [testkit::Port::new().addr(), sentinel.addr()].map(|addr| format!("redis://{addr}"));
+    let dead_sentinel = testkit::Port::new();
+    let urls = [dead_sentinel.addr(), sentinel.addr()].map(|addr| format!("redis://{addr}"));
     let client = open(&urls, Some(PRIMARY));
     until_done(&client, &["SET", "a", "1"]).await;
     old.kill();

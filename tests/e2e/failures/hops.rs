@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use testkit::*;
 
 /// An Envoy without the filter. The first part of a request's path chooses the format of its local replies.
-async fn sidecar(service: &RawOrigin) -> Envoy {
+async fn sidecar(service: &RawOrigin, nowhere: &Port) -> Envoy {
     let page = format!("<html><style>{}</style><p>%LOCAL_REPLY_BODY%</p></html>", "p{margin:0}".repeat(500));
     let formats = [
         ("/json", json!({"json_format": {"code": "%RESPONSE_CODE%", "message": "%LOCAL_REPLY_BODY%"}})),
@@ -27,7 +27,7 @@ async fn sidecar(service: &RawOrigin) -> Envoy {
         .without_filter()
         .origin_addr(service.addr())
         .routes([vec![closed], default_routes()].concat())
-        .extra_cluster(envoy::config::cluster("closed", Port::new().addr(), false))
+        .extra_cluster(envoy::config::cluster("closed", nowhere.addr(), false))
         .filters_before(vec![compressor])
         .hcm_patch(json!({"local_reply_config": {"mappers": mappers}}))
         .start()
@@ -41,28 +41,24 @@ fn plugins() -> [Value; 2] {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_request_that_a_second_envoy_lost_runs_once_whatever_the_format_of_its_error() {
-    let service = RawOrigin::start(RawReply::reset_before_response()).await;
-    let sidecar = sidecar(&service).await;
+    let (service, nowhere) = (RawOrigin::start(RawReply::reset_before_response()).await, Port::new());
+    let sidecar = sidecar(&service, &nowhere).await;
     for plugin in plugins() {
         let builder = Envoy::builder().plugin(plugin.clone()).origin_addr(sidecar.addr());
         let envoy = with_execution(builder, &default_routes()).start().await;
         for (path, encoding) in
             [("/json", None), ("/html", None), ("/details", None), ("/json", Some("gzip"))]
         {
-            let what = format!("{path} {encoding:?} {}", plugin["rules"][0]["execution"]);
             // A refused connection shows that nothing ran, so its retry is forwarded.
             for (suffix, retry_status, runs) in [("/lost", 424, 1), ("/closed", 503, 0)] {
+                let what = format!("{path}{suffix} {encoding:?} {}", plugin["rules"][0]["execution"]);
                 let (key, request) = new_payment(&format!("{path}{suffix}"));
                 let request = request.header("accept-encoding", encoding.unwrap_or("identity"));
                 let first = ask(&envoy, Protocol::Http1, &request).await;
                 assert_eq!((first.status, first.header("content-encoding")), (503, encoding), "{what}");
                 assert_ne!(first.header("content-type"), Some("text/plain"), "{what}");
                 let (retry, _) = ask_until_decided(&envoy, Protocol::Http1, &request).await;
-                assert_eq!(
-                    (retry.status, service.executions_of(&key)),
-                    (retry_status, runs),
-                    "{what} {suffix}"
-                );
+                assert_eq!((retry.status, service.executions_of(&key)), (retry_status, runs), "{what}");
             }
         }
         assert_eq!(envoy.metric("retained.intermediary").await, 4);
