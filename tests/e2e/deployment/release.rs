@@ -9,6 +9,7 @@ use sha2::{Digest, Sha256};
 
 use testkit::envoy::config::repository;
 use testkit::process::run;
+use testkit::scratch::Scratch;
 use testkit::*;
 
 fn script(name: &str) -> Command {
@@ -36,17 +37,13 @@ pub(super) fn packed_with_commands<'a>(
     action: &str,
     machines: impl IntoIterator<Item = &'a str>,
 ) -> tempfile::TempDir {
-    let inputs = tempfile::tempdir().unwrap();
-    let write = |name: &str, content: &str| {
-        let path = inputs.path().join(name);
-        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
-        std::fs::write(path, content).unwrap();
-    };
+    let inputs = Scratch::with_files(&[
+        ("certifi/cacert.pem", "authorities"),
+        ("certifi-1.dist-info/licenses/LICENSE", "MPL"),
+    ]);
     for machine in machines {
-        write(&format!("commands/idempotency-linux-{machine}"), &format!("\x7fELF {machine}"));
+        inputs.put(&format!("commands/idempotency-linux-{machine}"), &format!("\x7fELF {machine}"));
     }
-    write("certifi/cacert.pem", "authorities");
-    write("certifi-1.dist-info/licenses/LICENSE", "MPL");
     packed_by(action, |command| {
         command.arg("--commands").arg(inputs.path().join("commands")).arg("--certifi").arg(inputs.path());
     })
