@@ -192,7 +192,6 @@ fn compare(mut contenders: Vec<Contender>, effort: Effort) -> Fallible<Value> {
     let mut rates: Vec<Vec<f64>> = vec![Vec::new(); contenders.len()];
     let mut order: Vec<usize> = (0..contenders.len()).collect();
     for round in 0..=effort.rounds {
-        let is_warm_up = round == 0;
         let before: Vec<Spent> = contenders.iter().map(|it| (it.spent)()).collect();
         let (mut counts, end) =
             (vec![0; order.len()], Instant::now() + effort.time * u32::try_from(order.len())?);
@@ -202,12 +201,12 @@ fn compare(mut contenders: Vec<Contender>, effort: Effort) -> Fallible<Value> {
                 let begin = Instant::now();
                 let count = (contenders[at].turn)()?;
                 counts[at] += count;
-                if !is_warm_up {
-                    rates[at].push(f64::from(u32::try_from(count)?) / begin.elapsed().as_secs_f64());
-                }
+                rates[at].push(f64::from(u32::try_from(count)?) / begin.elapsed().as_secs_f64());
             }
         }
+        let is_warm_up = round == 0;
         if is_warm_up {
+            rates.iter_mut().for_each(Vec::clear);
             continue;
         }
         rounds.push(
