@@ -311,7 +311,8 @@ async fn the_guides_clients_run_an_intent_at_most_once() {
     let leave = async |language: &Language, path: &str, status: &str| {
         let path = format!("{path}/{}", language.name());
         let barrier = held(&path);
-        let intent = Intent { timeout: Duration::from_millis(700), ..Intent::new(envoy.addr(), &path) };
+        // The first try must reach the service before it times out, although all the programs start at once.
+        let intent = Intent { timeout: Duration::from_secs(4), ..Intent::new(envoy.addr(), &path) };
         let outcome = tokio::join!(language.send(&intent), async {
             // By then its first try is over.
             refused(&intent, status).await;
