@@ -12,18 +12,17 @@ use super::{BINARY, TOKEN};
 
 const REPLIES: &str = "commands_total{outcome=\"reply\"}";
 
-/// The cluster chooses at random, as a mesh's does, and never learns that an instance is gone.
+/// The cluster never learns that an instance is gone, so it keeps the default, round robin. A choice at random could hit the dead instance
+/// until a request's time is up.
 async fn envoy(origin: &Origin, name: &str, instances: &[SocketAddr]) -> Envoy {
     let mut plugin =
         on_service(plugin_with(json!({"max_response_body_bytes": 4 << 20})), name, Pace::PATIENT);
     plugin["store"]["redis"]["streams"] = json!(4);
-    let mut cluster = service_cluster(name, instances);
-    cluster["lb_policy"] = json!("LEAST_REQUEST");
     Envoy::builder()
         .native(false)
         .workers(1)
         .plugin(plugin)
-        .extra_cluster(cluster)
+        .extra_cluster(service_cluster(name, instances))
         .origin_addr(origin.addr())
         .start()
         .await
