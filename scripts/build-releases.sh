@@ -37,3 +37,4 @@ build 0.1.0 e680f9602931b311be79cf212ce89d52cf73508d release --features cli
 build 0.2.0 d6dc9c0b91cafef7f30b96975b71f0324981be50 release --package envoy-idempotency --package idempotency-cli
 build 0.3.0 c9d8ab6f44b8fa818f33f63327b0ce090fe42b10 release --package envoy-idempotency --package idempotency-cli
 build 0.4.0 b8c83e8da398c780b4afead4120d9b95ddc577b7 optimized --package envoy-idempotency --package idempotency-cli
+build 0.5.0 078e5c956595aa906236d4de61e404562224dbad optimized --package envoy-idempotency --package idempotency-cli

@@ -18,6 +18,7 @@ mod database;
 mod dump;
 mod fixture;
 mod interface;
+mod into;
 mod memory;
 mod program;
 mod records;

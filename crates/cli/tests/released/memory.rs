@@ -97,6 +97,11 @@ async fn the_table_and_the_outbox_of_0_4_0_open_whole_with_their_trailers() {
     open_whole_with_trailers("0.4.0").await;
 }
 
+#[tokio::test]
+async fn the_table_and_the_outbox_of_0_5_0_open_whole_with_their_trailers() {
+    open_whole_with_trailers("0.5.0").await;
+}
+
 async fn open_whole_with_trailers(version: &'static str) {
     let mut table = open_whole(version).await;
     for number in [6, 18, 30] {

@@ -12,7 +12,6 @@ use crate::fixture::{Facts, assert_kept, command, fixture_file};
 use crate::records::EXACT;
 use crate::serving::Serving;
 
-const VERSION: &str = "0.4.0";
 /// Each is the path and the key of a request, and says what its record holds.
 const CASES: [&str; 6] = ["completed", "large", "status", "resolved", "released", "abandoned"];
 
@@ -36,12 +35,12 @@ struct Site {
 }
 
 impl Site {
-    async fn new(store: &str) -> Self {
+    async fn new(version: &'static str, store: &str) -> Self {
         let init = async |build| {
             let line = "init --upstream http://127.0.0.1:3000 --labels method,path,key,caller,error -";
             command(build, Path::new("/"), line).text.into_bytes()
         };
-        let config = read(fixture_file(VERSION, "idempotency.yaml", init).await);
+        let config = read(fixture_file(version, "idempotency.yaml", init).await);
         let folder = tempfile::tempdir().unwrap();
         let with_short_lease = config.replace("\ndefaults:\n", "\ndefaults:\n  lock_ttl: 4s\n");
         std::fs::write(folder.path().join("idempotency.yaml"), with_short_lease).unwrap();
@@ -134,22 +133,31 @@ impl Site {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_file_of_0_4_0_is_read_as_it_read_it() {
+    assert_file_opens("0.4.0").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_file_of_0_5_0_is_read_as_it_read_it() {
+    assert_file_opens("0.5.0").await;
+}
+
+async fn assert_file_opens(version: &'static str) {
     const FILE: &str = "records.db";
     let record = async |build| {
-        let site = Site::new(FILE).await;
+        let site = Site::new(version, FILE).await;
         site.record(build).await;
         std::fs::read(site.folder.path().join(FILE)).unwrap()
     };
-    let released = fixture_file(VERSION, "records.sqlite", record).await;
+    let released = fixture_file(version, "records.sqlite", record).await;
     let observe = async |build| {
-        let site = Site::new(FILE).await;
+        let site = Site::new(version, FILE).await;
         let copy = site.folder.path().join(FILE);
         std::fs::copy(&released, &copy).unwrap();
         // On the machine that has recorded it, too, no time has passed in the file.
         rusqlite::Connection::open(copy).unwrap().execute_batch("UPDATE clock SET boot = 'another'").unwrap();
         site.observe(build).await
     };
-    assert!(assert_kept(VERSION, "sqlite-read", &[], observe).await > 100);
+    assert!(assert_kept(version, "sqlite-read", &[], observe).await > 100);
 }
 
 mod postgres {
@@ -160,18 +168,27 @@ mod postgres {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn the_dump_of_0_4_0_is_read_as_it_read_it() {
+        assert_dump_opens("0.4.0").await;
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn the_dump_of_0_5_0_is_read_as_it_read_it() {
+        assert_dump_opens("0.5.0").await;
+    }
+
+    async fn assert_dump_opens(version: &'static str) {
         let record = async |build| {
             let server = Postgres::start();
-            Site::new(&server.url()).await.record(build).await;
+            Site::new(version, &server.url()).await.record(build).await;
             server.dump().into_bytes()
         };
-        let dump = read(fixture_file(VERSION, "postgres.sql", record).await);
+        let dump = read(fixture_file(version, "postgres.sql", record).await);
         let observe = async |build| {
             let server = Postgres::start();
             server.restore(&dump);
             server.sql(REVIVE);
-            Site::new(&server.url()).await.observe(build).await
+            Site::new(version, &server.url()).await.observe(build).await
         };
-        assert!(assert_kept(VERSION, "postgres-read", &[], observe).await > 100);
+        assert!(assert_kept(version, "postgres-read", &[], observe).await > 100);
     }
 }

@@ -192,7 +192,9 @@ async fn settle_has_the_released_members_and_metrics() {
         settle.describe("settle", &mut facts).await;
         facts
     };
-    assert!(assert_kept("0.4.0", "settle", &[], observe).await > 5);
+    for version in &VERSIONS[3..] {
+        assert!(assert_kept(version, "settle", &[], observe).await > 5);
+    }
 }
 
 /// Adds the name and the labels of each series, and the type of each metric.

@@ -38,6 +38,11 @@ async fn the_embedded_table_of_0_4_0_survives_the_swap() {
     assert_table_survives_the_swap("0.4.0").await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_embedded_table_of_0_5_0_survives_the_swap() {
+    assert_table_survives_the_swap("0.5.0").await;
+}
+
 async fn assert_table_survives_the_swap(version: &'static str) {
     // A request runs while V8 compiles today's module, which on a busy machine outlasts a route's usual timeout.
     let routes = vec![json!({"match": {"prefix": "/"}, "route": {"cluster": "origin", "timeout": "0s"}})];
@@ -152,6 +157,9 @@ async fn todays_module_runs_in_the_released_files() {
         ("0.4.0", "envoy/embedded.yaml"),
         ("0.4.0", "envoy/least-privilege.yaml"),
         ("0.4.0", "envoy/detached.yaml"),
+        ("0.5.0", "envoy/embedded.yaml"),
+        ("0.5.0", "envoy/least-privilege.yaml"),
+        ("0.5.0", "envoy/detached.yaml"),
     ] {
         println!("{file} of {version}");
         let envoy = Envoy::shipped(bootstrap(version, file)).native(false).start().await;
