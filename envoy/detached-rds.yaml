@@ -138,6 +138,8 @@ static_resources:
 
   - name: idempotency_execute
     internal_listener: {}
+    # The filter has limited the size of a body. A retry or a transcoder needs all of it in the buffer.
+    per_connection_buffer_limit_bytes: 268435456
     filter_chains:
     - filters:
       - name: envoy.filters.network.http_connection_manager
@@ -151,8 +153,12 @@ static_resources:
           server_header_transformation: PASS_THROUGH
           # Keep it above every execute_timeout, as in the main listener.
           stream_idle_timeout: 130s
-          # The main listener has checked the number of headers, and the filter adds a few.
-          common_http_protocol_options: { max_headers_count: 1000 }
+          # It accepts all that the main listener has accepted, with the headers that filters have added since.
+          max_request_headers_kb: 8192
+          common_http_protocol_options: { max_headers_count: 10000 }
+          http_protocol_options: { enable_trailers: true, allow_custom_methods: true }
+          # A truncated response shows when its connection closes.
+          delayed_close_timeout: 0s
           access_log:
           - name: envoy.access_loggers.stdout
             typed_config:
@@ -170,6 +176,8 @@ static_resources:
                 request_mutations:
                 - remove: x-envoy-internal
                 response_mutations:
+                # With a length, HTTP/1.1 can't carry trailers. The client gets the length of the body.
+                - remove: content-length
                 - remove: x-idempotency-execution-details
                 - remove: x-idempotency-execution-attempts
                 - remove: x-idempotency-execution-redirected
@@ -186,10 +194,119 @@ static_resources:
                 - append:
                     append_action: OVERWRITE_IF_EXISTS_OR_ADD
                     header: { key: x-idempotency-execution-server, value: "%RESP(server)%" }
+                # What the retry guard knows of all attempts replaces what Envoy says of the last one.
+                - append:
+                    append_action: OVERWRITE_IF_EXISTS_OR_ADD
+                    header: { key: x-idempotency-execution-details, value: "%DYNAMIC_METADATA(idempotency_retry_guard:details)%" }
+                - append:
+                    append_action: OVERWRITE_IF_EXISTS_OR_ADD
+                    header: { key: x-idempotency-execution-attempts, value: "%DYNAMIC_METADATA(idempotency_retry_guard:attempts)%" }
           # The filters that are behind the idempotency filter in the main listener follow here, but never that filter itself.
+          # Every request here has a claim, so the retry guard applies to all.
+          - name: idempotency_claimed
+            typed_config:
+              "@type": type.googleapis.com/envoy.extensions.filters.http.set_filter_state.v3.Config
+              on_request_headers:
+              - object_key: wasm.idempotency.claimed
+                factory_key: envoy.string
+                format_string: { text_format_source: { inline_string: "true" } }
+          # These two tell the idempotency filter what the retry guard has seen of all attempts.
+          - name: idempotency_retry_report
+            typed_config:
+              "@type": type.googleapis.com/envoy.extensions.filters.http.lua.v3.Lua
+              default_source_code:
+                inline_string: |
+                  local GUARD = "idempotency_retry_guard"
+
+                  function envoy_on_response(handle)
+                    local headers = handle:headers()
+                    local ending = headers:get("x-idempotency-ending") or ""
+                    headers:remove("x-idempotency-ending")
+                    local metadata = handle:streamInfo():dynamicMetadata()
+                    local state = (metadata:get(GUARD) or {}).state
+                    if not state then return end
+
+                    if headers:get("x-envoy-ratelimited") == GUARD then headers:remove("x-envoy-ratelimited") end
+
+                    local sent, details = ending:match("^(%d+) (.*)$")
+                    local is_of_router = details:find("^upstream_") or details == "no_healthy_upstream" or details == "response_timeout"
+                    if sent == "0" and is_of_router then
+                      metadata:set(GUARD, "attempts", "0")
+                      metadata:set(GUARD, "details", "nothing_sent")
+                    elseif details == "via_upstream" or details:find("{remote_refused_stream_reset") or state == "safe_resets" then
+                      -- Only the last attempt can have run.
+                      metadata:set(GUARD, "attempts", "1")
+                    elseif not details:find("timeout$") then
+                      -- The details describe the last attempt, but an earlier one may have run.
+                      metadata:set(GUARD, "details", "upstream_reset")
+                    end
+                  end
+          - name: idempotency_ending
+            typed_config:
+              "@type": type.googleapis.com/envoy.extensions.filters.http.header_mutation.v3.HeaderMutation
+              mutations:
+                response_mutations:
+                - append:
+                    append_action: OVERWRITE_IF_EXISTS_OR_ADD
+                    header: { key: x-idempotency-ending, value: "%UPSTREAM_WIRE_BYTES_SENT% %RESPONSE_CODE_DETAILS%" }
           - name: envoy.filters.http.router
             typed_config:
               "@type": type.googleapis.com/envoy.extensions.filters.http.router.v3.Router
+              upstream_http_filters:
+              # The retry guard: once a byte of a claimed request has been sent, the router can't send it again. See
+              # docs/reference/execution.md#the-retry-guard.
+              - name: idempotency_bytes_sent
+                typed_config:
+                  "@type": type.googleapis.com/envoy.extensions.filters.http.header_mutation.v3.HeaderMutation
+                  mutations:
+                    request_mutations:
+                    - append:
+                        append_action: OVERWRITE_IF_EXISTS_OR_ADD
+                        header: { key: x-idempotency-sent, value: "%UPSTREAM_WIRE_BYTES_SENT%" }
+              - name: idempotency_retry_guard
+                typed_config:
+                  "@type": type.googleapis.com/envoy.extensions.filters.http.lua.v3.Lua
+                  default_source_code:
+                    inline_string: |
+                      local GUARD = "idempotency_retry_guard"
+
+                      local function is_claimed(handle)
+                        local state = handle:streamInfo():filterState()
+                        if state:get("wasm.idempotency.claimed") then return true end
+                        -- The module of 0.5.0 has only its log line.
+                        local line = state:get("wasm.idempotency") or ""
+                        return line:find("^executing") or line:find("^unprotected")
+                      end
+
+                      function envoy_on_request(handle)
+                        local sent = handle:headers():get("x-idempotency-sent")
+                        handle:headers():remove("x-idempotency-sent")
+                        if not is_claimed(handle) then return end
+
+                        -- A refused HTTP/2 stream has sent bytes too. A route that retries no other reset says so in its metadata.
+                        local metadata = handle:streamInfo():dynamicMetadata()
+                        local is_answered = (metadata:get(GUARD) or {}).state == "answered"
+                        if handle:metadata():get("only_safe_resets") == true and not is_answered then
+                          metadata:set(GUARD, "state", "safe_resets")
+                        elseif sent == "0" then
+                          metadata:set(GUARD, "state", "first_send")
+                        else
+                          handle:respond({ [":status"] = "502" }, "the request may have reached the service, and was not sent again")
+                        end
+                      end
+
+                      function envoy_on_response(handle)
+                        if not is_claimed(handle) then return end
+
+                        handle:streamInfo():dynamicMetadata():set(GUARD, "state", "answered")
+                        -- The router retries no response that has this header, so the client gets the service's own.
+                        if not handle:headers():get("x-envoy-ratelimited") then
+                          handle:headers():add("x-envoy-ratelimited", GUARD)
+                        end
+                      end
+              - name: envoy.filters.http.upstream_codec
+                typed_config:
+                  "@type": type.googleapis.com/envoy.extensions.filters.http.upstream_codec.v3.UpstreamCodec
           rds:
             route_config_name: payments
             config_source:
@@ -225,12 +342,12 @@ static_resources:
     circuit_breakers:
       thresholds:
       - { max_connections: 100000, max_pending_requests: 100000, max_requests: 100000 }
-    # HTTP/2 reports a truncated response at once; HTTP/1.1 only when the connection closes.
+    # Each request has a connection of its own. On a shared one, a malformed request or response would end all the others.
     typed_extension_protocol_options:
       envoy.extensions.upstreams.http.v3.HttpProtocolOptions:
         "@type": type.googleapis.com/envoy.extensions.upstreams.http.v3.HttpProtocolOptions
-        common_http_protocol_options: { max_headers_count: 1000 }
-        explicit_http_config: { http2_protocol_options: {} }
+        common_http_protocol_options: { max_requests_per_connection: 1, max_headers_count: 10000, max_response_headers_kb: 8192 }
+        explicit_http_config: { http_protocol_options: { enable_trailers: true } }
     load_assignment:
       cluster_name: idempotency-execute
       endpoints:

@@ -245,7 +245,7 @@ impl Warning {
             }
             Self::GrpcStatusMissing => {
                 "a detached gRPC call was answered without grpc-status, and counts as unknown: trailers are lost unless \
-                 execute_cluster and the service's cluster use HTTP/2"
+                 execute_cluster and its listener have enable_trailers, and the service's cluster uses HTTP/2"
             }
             Self::ExecutionTooLate => {
                 "this worker was replaced or blocked before it sent a detached request, which was not executed"

@@ -41,6 +41,7 @@ impl Request {
         cx.announce(&claim);
         // Later filters can tell by it that the request is covered.
         cx.publish_unfinished(&self.rule, &claim, protected);
+        cx.arm_retry_guard();
         if claim.attempt > 1 {
             cx.push(Effect::SetRequestHeader(ATTEMPT_HEADER, claim.attempt.to_string()));
         }

@@ -180,6 +180,8 @@ impl Handover {
         // The reply to a pending renewal goes to the pass that requested it.
         lease.renewal = None;
         cx.count(Counter::HandedOver);
+        // The next pass is a new stream, without the filter state of the first.
+        cx.arm_retry_guard();
         Box::new(Forwarded { lease, request_origin, started, protected, held_back: None, upload_until: None })
             .go_on(cx)
     }

@@ -3,6 +3,7 @@
 use crate::config::{Condition, Execution, Rule};
 use crate::http::header_names::{ATTEMPTS_HEADER, DETAILS_HEADER, REDIRECTED_HEADER, SERVICE_TIME_HEADER};
 use crate::http::headers::{HeaderBlock, RequestHead};
+use crate::http::portable::is_portable;
 use crate::request::policy::takes_detour;
 use crate::response::outcome::VIA_UPSTREAM;
 use crate::response::reply::fit_a_reply;
@@ -35,6 +36,9 @@ impl Target {
     }
 
     fn listener(conditions: &[Condition], head: &RequestHead<'_>) -> Option<Self> {
+        if !is_portable(head.headers) {
+            return None;
+        }
         if conditions.is_empty() {
             return Some(Self::Listener { route: None });
         }

@@ -7,4 +7,6 @@ pub mod headers;
 pub mod name_set;
 pub(crate) mod parameters;
 pub(crate) mod path;
+pub mod portable;
 pub mod protocol;
+pub mod retry_guard;

@@ -1,7 +1,7 @@
 //! Handles the callbacks of a stream that has an exchange.
 
 use super::entry::Entry;
-use super::host::{Action, Direction, HeaderMap, Host, StreamId, number};
+use super::host::{Action, Direction, HeaderMap, Host, HostError, StreamId, number};
 use super::services::WorkerRefs;
 use super::{ExchangeId, Worker};
 use crate::encoding::digits::parse_decimal;
@@ -10,6 +10,7 @@ use crate::http::grpc::is_ok;
 use crate::http::header_names::NEEDS_BODY;
 use crate::http::headers::HeaderBlock;
 use crate::http::protocol::is_grpc;
+use crate::http::retry_guard;
 use crate::metrics::Counter;
 use crate::response::outcome::{ClosingFacts, ResponseFacts, VIA_UPSTREAM};
 use crate::response::replay::are_remarks;
@@ -224,14 +225,30 @@ fn is_marked_by_router(headers: &HeaderBlock) -> bool {
     headers.first("x-envoy-upstream-service-time").is_some()
 }
 
-/// Reads `response.code_details` and `upstream.request_attempt_count`.
+/// Reads the response's code details, and the number of attempts.
 fn source<H: Host>(host: &H, stream: StreamId) -> (Vec<u8>, Option<u64>) {
-    let details = host.attribute(stream, &["response", "code_details"]);
-    match (details, host.attribute(stream, &["upstream", "request_attempt_count"])) {
-        (Ok(details), Ok(attempts)) => (details.unwrap_or_default(), attempts.as_deref().and_then(number)),
-        // A missing attribute doesn't prove that nothing ran.
-        (Err(_), _) | (_, Err(_)) => (b"not_reported".to_vec(), Some(u64::MAX)),
+    // A missing attribute doesn't prove that nothing ran.
+    read_source(host, stream).unwrap_or_else(|_| (b"not_reported".to_vec(), Some(u64::MAX)))
+}
+
+fn read_source<H: Host>(host: &H, stream: StreamId) -> Result<(Vec<u8>, Option<u64>), HostError> {
+    let mut details = host.attribute(stream, &["response", "code_details"])?.unwrap_or_default();
+    let count = host.attribute(stream, &["upstream", "request_attempt_count"])?;
+    let mut attempts = count.as_deref().and_then(number);
+
+    if details == VIA_UPSTREAM && attempts == Some(1) {
+        return Ok((details, attempts));
     }
+
+    // Envoy describes only the last attempt. The retry guard, if there is one, has seen all.
+    if let Some(reported) = host.attribute(stream, &retry_guard::DETAILS)? {
+        details = reported;
+    }
+    if let Some(reported) = host.attribute(stream, &retry_guard::ATTEMPTS)? {
+        attempts = Some(parse_decimal(&reported).unwrap_or(u64::MAX));
+    }
+
+    Ok((details, attempts))
 }
 
 /// Reads exactly `size` bytes of the request body.

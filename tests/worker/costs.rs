@@ -23,7 +23,7 @@ fn each_kind_of_request_makes_exactly_these_host_calls() {
     let known = [
         ("a safe request", [1, 1]),
         ("a request that no rule covers", [2, 1]),
-        ("a first execution", [20, 5]),
+        ("a first execution", [21, 5]),
         ("a replay", [13, 5]),
     ];
     assert_eq!(costs, known);
@@ -58,7 +58,7 @@ fn an_operation_in_redis_is_one_message_and_one_reply() {
     cost("warm", Some(200));
     assert_eq!(
         [cost("a", Some(200)), cost("a", None)],
-        [[26, 6], [16, 4]],
+        [[27, 6], [16, 4]],
         "a first execution, and a replay"
     );
 }

@@ -48,8 +48,8 @@ pub fn on_listener(
     if !table.is_some_and(|it| RouteTable::from(&it.node).lists_all_routes()) {
         warnings.push(Remark::at(
             manager.route_source_span().line,
-            "routes from RDS, from scopes or from a matcher are not changed, and keep their timeouts\n  -> see that none retries, \
-             hedges or mirrors a covered request, now or later",
+            "routes from RDS, from scopes or from a matcher are not changed, and keep their timeouts\n  -> see that none hedges or \
+             mirrors a covered request, or has retries that the retry guard doesn't cover, now or later",
         ));
     }
     let is_opaque = |filter: &HttpFilter<'_>| filter.package() == Some("ext_authz") || filter.may_reroute();

@@ -4,14 +4,13 @@ use envoy_configuration::blocks::{self, Execution, LogFormat};
 use envoy_configuration::snippet::Entries;
 use idempotency_manifest::edit::{Document, EditError, Part};
 
-use crate::Inserted;
 use crate::chain::FILTERS;
 use crate::remark::Error;
 use crate::routes::{Routes, TABLE};
+use crate::{Inserted, guard};
 
 /// The settings of a manager that act on the way to the service, or on what comes back from there.
-const COPIED: [&str; 7] = [
-    "max_request_headers_kb",
+const COPIED: [&str; 6] = [
     "scheme_header_transformation",
     "server_header_transformation",
     "local_reply_config",
@@ -73,12 +72,16 @@ fn listener(execution: &Execution, Copies { settings, mut filters }: Copies) -> 
     let mut document = Document::parse(execution.to_string().trim_end())?;
     let manager =
         document.root.find_mut("filter_chains[0].filters[0].typed_config").ok_or(EditError::Unfit(1))?;
-    let router = filters.pop();
-    if let Some((own, router)) =
-        manager.list_mut(FILTERS).pop().zip(router).filter(|(own, router)| *own != router)
-    {
-        own.replace(router);
+
+    if let Some(mut router) = filters.pop() {
+        guard::add_to_router(&mut router)?;
+
+        // An equal router of the template stays, because it has comments.
+        if let Some(own) = manager.list_mut(FILTERS).pop().filter(|own| **own != router) {
+            own.replace(router);
+        }
     }
+
     (1..).zip(filters).for_each(|(index, filter)| manager.insert(FILTERS, index, filter));
     settings.into_iter().for_each(|(name, value)| manager.set(name, value));
     document.into_part()

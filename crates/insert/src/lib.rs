@@ -4,7 +4,8 @@
 //! manager of the chosen listeners:
 //!
 //! 1. `chain` puts the filter at its place, and `limits` raises what is too low for it.
-//! 2. `routes` gives covered requests a route without retries, hedging and mirrors.
+//! 2. `guard` adds the retry guard. `route_plan` finds the retries, hedging and mirrors that it doesn't cover, and `routes` gives
+//!    covered requests a route without them.
 //! 3. `execution` makes an execution listener with a copy of those routes.
 //!
 //! `resources` then adds the listeners and clusters. Last, `verdict` validates the result: an error there is a refusal, with the
@@ -16,10 +17,12 @@ mod advice;
 mod chain;
 mod cors;
 mod execution;
+mod guard;
 mod limits;
 mod listeners;
 mod remark;
 mod resources;
+mod route_plan;
 mod routes;
 mod source;
 mod verdict;
@@ -32,6 +35,7 @@ use idempotency_manifest::{File, Manifest};
 
 use self::execution::Executions;
 pub use self::remark::{Error, Remark};
+use self::route_plan::Planner;
 use self::routes::Routes;
 
 /// What to add, and where.
@@ -87,9 +91,14 @@ fn protect(
     limits::raise(manager, config, &mut document.root, &mut result.changes)?;
     let part = remark::found(document.root.find_mut(manager.path()), manager.span())?;
     cors::allow_keys(config, part, &mut result.changes);
-    let routes = Routes::plan(manifest, manager, place, config);
+    let routes = Routes::new(&Planner::new(manifest, manager, place, config), config);
     let cluster = executions.serve(part, place, &routes, filter, result)?;
-    routes.split(part, &mut result.changes)?;
+    routes.change(part, result)?;
+    guard::add(part)?;
+    if let Some(router) = manager.http_filters().last() {
+        let message = "the router has the retry guard, so that no retry sends a covered request twice";
+        result.changes.push(Remark::at(router.span().line, message));
+    }
     chain::provide_claims(manager, config, part, &mut result.changes)?;
     chain::keep_own_replies(manager, part, &mut result.changes)?;
     chain::insert(part, place, filter, cluster.as_deref())?;

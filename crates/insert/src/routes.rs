@@ -1,25 +1,32 @@
-//! Splits the routes that would send a covered request twice.
+//! Changes the routes as `route_plan` has decided.
 //!
-//! A copy in front of such a route takes the rules' methods. A split by path would miss `/Payments`, which the filter covers too.
+//! A route that would send a covered request twice is split: a copy in front of it takes the rules' methods. A split by path would
+//! miss `/Payments`, which the filter covers too.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use envoy_configuration::blocks::Seconds;
-use envoy_configuration::{buffer_limit, largest_body, route_timeout};
-use idempotency::config::{Config, Rule, SAFE_METHODS, shown};
-use idempotency_lint::envoy::{ConnectionManager, RouteLevel};
-use idempotency_lint::overlap::{Overlap, RuleSet};
-use idempotency_lint::route_table::{self, VisitedRoute};
+use envoy_configuration::{buffer_limit, route_timeout};
+use idempotency::config::{Config, Mode, SAFE_METHODS, shown};
+use idempotency_lint::envoy::{RouteLevel, SAFE_RETRIES};
 use idempotency_manifest::edit::Part;
-use idempotency_manifest::{Manifest, Span};
 use serde_json::json;
 
-use crate::Inserted;
 use crate::remark::{Error, Remark, found};
+use crate::route_plan::{Fault, Plan, Planner, Resets, Takes};
+use crate::{Inserted, guard};
 
 pub const TABLE: &str = "route_config";
+const RETRY_POLICY: &str = "retry_policy";
 const NO_RETRIES: &str = "{ num_retries: 0 }";
+/// Headers override `num_retries`, but Envoy ignores them for a request that `retriable_request_headers` doesn't match.
+const NO_RETRIES_BY_HEADER: &str =
+    "{ num_retries: 0, retriable_request_headers: [{ name: ':method', present_match: false }] }";
+const NO_HEDGING: &str = "{ hedge_on_per_try_timeout: false }";
+/// An empty list would not override the mirrors of the virtual host.
+const NO_MIRRORS: &str =
+    "[{ cluster_header: x-idempotency-no-mirror, runtime_fraction: { default_value: { numerator: 0 } } }]";
 /// A dot segment, a backslash, or an escape of a dot, a slash, a backslash or another escape.
 const DETOUR: &str = r"[^?]*(/\.\.?([/;?]|$)|\\|%(2[5EFef]|5[Cc]|[25]?%)).*";
 
@@ -27,106 +34,48 @@ const DETOUR: &str = r"[^?]*(/\.\.?([/;?]|$)|\\|%(2[5EFef]|5[Cc]|[25]?%)).*";
 pub struct Routes {
     /// The last route comes first, so that no copy moves a route that is still to be changed.
     plans: Vec<Plan>,
-    /// The methods of the rules.
+    /// The routes that shadow rules take. They change once those rules are enforced.
+    shadow_plans: Vec<Plan>,
+    /// The methods of the enforced rules.
     methods: Vec<String>,
     buffer_limit: u64,
 }
 
-struct Plan {
-    /// The path of the virtual host, and the route's position in it.
-    place: (String, usize),
-    span: Span,
-    takes: Takes,
-    faults: Vec<Fault>,
-    /// The `execute_timeout` of each of the route's detached rules, with its name.
-    execute_timeouts: BTreeSet<(Duration, String)>,
-    /// In seconds.
-    own_timeout: f64,
-    /// Whether it has a time limit for each try.
-    limits_tries: bool,
-}
-
-/// Which covered requests a route can take.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Takes {
-    Methods,
-    /// Its metadata names a rule, which then covers every method that isn't safe.
-    UnsafeMethods,
-    /// Only those like `/static/../payments`, which run inline.
-    Detours,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Fault {
-    Retries,
-    Hedging,
-    Mirrors,
-    SmallBuffer,
-}
-
 impl Routes {
-    /// `place` is the filter's position in the chain. Routes from RDS stay as they are.
-    pub fn plan(manifest: &Manifest, manager: ConnectionManager<'_>, place: usize, config: &Config) -> Self {
-        let methods: BTreeSet<&String> =
-            config.active_rules().flat_map(|rule| &rule.matcher.methods).collect();
-        let methods = methods.into_iter().cloned().collect();
-        let mut routes = Self { plans: Vec::new(), methods, buffer_limit: buffer_limit(config) };
-        let Some(table) = manager.routes(manifest).filter(|_| !manager.uses_rds()) else { return routes };
-        let rules = RuleSet::new(config);
-        let is_rerouted = manager.http_filters().iter().skip(place).any(|filter| filter.may_reroute());
-        route_table::walk(&table.node, config, |visited| {
-            let plan = routes.plan_route(visited, config, &rules, is_rerouted);
-            routes.plans.extend(plan);
-        });
-        routes.plans.reverse();
-        routes
-    }
+    pub fn new(planner: &Planner<'_>, config: &Config) -> Self {
+        let mut plans = planner.plans(Mode::Enforce);
+        plans.reverse();
 
-    fn plan_route(
-        &self,
-        visited: &VisitedRoute<'_, '_>,
-        config: &Config,
-        rules: &RuleSet<'_>,
-        is_rerouted: bool,
-    ) -> Option<Plan> {
-        let (route, action) = (visited.route(), visited.route().action()?);
-        let (host, index) = visited.path.strip_prefix('.')?.strip_suffix(']')?.rsplit_once(".routes[")?;
-        let has_methods = self.methods.iter().any(|method| visited.has_method(method));
-        let is_covered = is_rerouted || visited.overlap(rules) != Overlap::No;
-        let takes = match (is_covered, route.named_rule()) {
-            (true, Some(_)) => Takes::UnsafeMethods,
-            (true, None) => Takes::Methods,
-            (false, None) if has_methods && visited.takes_detours(config) => Takes::Detours,
-            (false, _) => return None,
-        };
-        let meeting = |overlaps: fn(Overlap) -> bool| -> BTreeSet<_> {
-            let meets =
-                |rule: &&Rule| is_rerouted || overlaps(visited.find(rules, |it| it.name == rule.name).0);
-            let detached = config.rules_through_listener().filter(meets);
-            detached.filter_map(|rule| Some((rule.execute_timeout()?, rule.name.clone()))).collect()
-        };
-        // Another spelling of one rule's path must not shorten the time of the route's own rules.
-        let own = Some(meeting(|overlap| overlap == Overlap::Yes)).filter(|own| !own.is_empty());
-        Some(Plan {
-            place: (host.to_owned(), index.parse().ok()?),
-            span: route.span(),
-            takes,
-            faults: faults(visited, action.level(), config, takes),
-            execute_timeouts: own.unwrap_or_else(|| meeting(|overlap| overlap != Overlap::No)),
-            own_timeout: action.timeout_seconds().value,
-            limits_tries: [action.level(), visited.settings()[1]]
-                .iter()
-                .find_map(|it| it.retry_policy())
-                .is_some_and(|it| it.limits_tries()),
-        })
+        let methods: BTreeSet<&String> =
+            config.enforced_rules().flat_map(|rule| &rule.matcher.methods).collect();
+
+        Self {
+            plans,
+            shadow_plans: planner.plans(Mode::Shadow),
+            methods: methods.into_iter().cloned().collect(),
+            buffer_limit: buffer_limit(config),
+        }
     }
 
     /// Changes the table of the manager for clients.
-    pub fn split(&self, manager: &mut Part, changes: &mut Vec<Remark>) -> Result<(), Error> {
-        for plan in self.plans.iter().filter(|plan| !plan.faults.is_empty()) {
-            self.insert_copy(plan, found(manager.get_mut(TABLE), plan.span)?)?;
-            changes.push(Remark::at(plan.span.line, self.describe(plan)));
+    pub fn change(&self, manager: &mut Part, result: &mut Inserted) -> Result<(), Error> {
+        for plan in &self.plans {
+            let table = found(manager.get_mut(TABLE), plan.span)?;
+            self.apply(plan, found(table.find_mut(&plan.host), plan.span)?)?;
+
+            let changes = self.describe_split(plan).into_iter().chain(self.describe_resets(plan));
+            result.changes.extend(changes.map(|message| Remark::at(plan.span.line, message)));
         }
+
+        for plan in self.shadow_plans.iter().filter(|plan| !plan.faults.is_empty()) {
+            let message = format!(
+                "a rule in shadow mode leaves this route as it is, but once it is enforced, its requests must lose their {}\n  -> \
+                 generate the file again when you change the mode",
+                plan.losses()
+            );
+            result.warnings.push(Remark::at(plan.span.line, message));
+        }
+
         Ok(())
     }
 
@@ -134,66 +83,104 @@ impl Routes {
     pub fn adapt_to_execution(&self, table: &mut Part, result: &mut Inserted) -> Result<(), Error> {
         // The listener for clients has removed them, and its filters may have set them since.
         table.remove("internal_only_headers");
-        for plan in &self.plans {
-            if !plan.faults.is_empty() {
-                self.insert_copy(plan, table)?;
-            }
-            let Some(&(limit, _)) = plan.execute_timeouts.first() else { continue };
-            let (host, index) = &plan.place;
-            let action = found(table.find_mut(&format!("{host}.routes[{index}].route")), plan.span)?;
-            action.set("timeout", Part::parse(&Seconds::from(route_timeout(limit)).to_string())?);
-            if plan.limits_tries {
-                action.set("retry_policy", Part::parse(NO_RETRIES)?.copy());
-            }
-            action.remove("idle_timeout");
-            action.remove("max_stream_duration");
-            plan.tell_timeout(limit, result);
+
+        // These add no route, so they come first.
+        for plan in &self.shadow_plans {
+            limit_execution(plan, found(table.find_mut(&plan.host), plan.span)?)?;
         }
+
+        for plan in &self.plans {
+            let host = found(table.find_mut(&plan.host), plan.span)?;
+
+            if let Some(limit) = limit_execution(plan, host)? {
+                plan.tell_timeout(limit, result);
+            }
+            if let Resets::Narrowed { is_by_header, .. } = plan.resets {
+                let narrowed = narrowed_route(plan, host, is_by_header)?;
+                route_of(plan, host)?.replace(narrowed);
+            }
+
+            // Both tables must have the same routes.
+            self.apply(plan, host)?;
+        }
+
         Ok(())
     }
 
-    fn insert_copy(&self, plan: &Plan, table: &mut Part) -> Result<(), Error> {
-        let (host, index) = &plan.place;
-        let host = found(table.find_mut(host), plan.span)?;
-        let mut copy = found(host.find_mut(&format!("routes[{index}]")), plan.span)?.copy();
-        let condition = found(copy.get_mut("match"), plan.span)?;
-        for header in self.conditions(plan.takes) {
-            condition.push("headers", Part::parse(&header)?.copy());
+    fn apply(&self, plan: &Plan, host: &mut Part) -> Result<(), Error> {
+        if plan.resets == Resets::Marked {
+            guard::mark_only_safe_resets(route_of(plan, host)?)?;
         }
-        if plan.faults.contains(&Fault::SmallBuffer) {
-            copy.remove("per_request_buffer_limit_bytes");
-            copy.set(RouteLevel::BUFFER_LIMIT, Part::parse(&self.buffer_limit.to_string())?);
+
+        if !plan.faults.is_empty() {
+            let copy = self.without_faults(plan, host)?;
+            host.insert("routes", plan.index, copy);
         }
-        let action = found(copy.get_mut("route"), plan.span)?;
-        for (name, off) in plan.faults.iter().filter_map(|fault| fault.remedy()) {
-            action.set(name, Part::parse(off)?.copy());
+
+        if let Resets::Narrowed { inline_prefixes, is_by_header } = &plan.resets {
+            let narrowed = narrowed_route(plan, host, *is_by_header)?;
+
+            for prefix in inline_prefixes {
+                let mut conditions = self.conditions(plan.takes);
+                if !prefix.is_empty() {
+                    conditions
+                        .push(format!("{{ name: ':path', string_match: {{ prefix: {} }} }}", json!(prefix)));
+                }
+
+                let comment = "Added for the idempotency filter: the next route, with retries that suit a refused stream.";
+                let copy = with_conditions(plan, &narrowed, &conditions)?.with_comment(comment);
+                host.insert("routes", plan.index, copy);
+            }
         }
+
+        Ok(())
+    }
+
+    fn without_faults(&self, plan: &Plan, host: &mut Part) -> Result<Part, Error> {
+        let mut copy = with_conditions(plan, route_of(plan, host)?, &self.conditions(plan.takes))?;
+
+        for fault in &plan.faults {
+            let (name, value) = match fault {
+                Fault::Retries(_) => (RETRY_POLICY, plan.no_retries()),
+                Fault::Hedging => ("hedge_policy", NO_HEDGING),
+                Fault::Mirrors => ("request_mirror_policies", NO_MIRRORS),
+                Fault::SmallBuffer => {
+                    copy.remove("per_request_buffer_limit_bytes");
+                    copy.set(RouteLevel::BUFFER_LIMIT, Part::parse(&self.buffer_limit.to_string())?);
+                    continue;
+                }
+            };
+
+            // A setting of the action also overrides that of its virtual host.
+            found(copy.get_mut("route"), plan.span)?.set(name, Part::parse(value)?.copy());
+        }
+
         let comment =
             format!("Added for the idempotency filter: the next route without its {}.", plan.losses());
-        host.insert("routes", *index, copy.with_comment(&comment));
-        Ok(())
+        Ok(copy.with_comment(&comment))
     }
 
+    /// The header matchers by which a copy takes covered requests.
     fn conditions(&self, takes: Takes) -> Vec<String> {
-        let header = |name: &str, regex: &str, more: &str| {
-            format!(
-                "{{ name: '{name}', string_match: {{ safe_regex: {{ regex: {} }} }}{more} }}",
-                json!(regex)
-            )
-        };
         let escaped: Vec<String> = self.methods.iter().map(|method| escape(method)).collect();
         // The filter covers `post` too.
-        let of_rules = header(":method", &format!("(?i){}", escaped.join("|")), "");
+        let of_rules = regex_matcher(":method", &format!("(?i){}", escaped.join("|")), "");
+
         match takes {
             Takes::Methods => vec![of_rules],
-            Takes::UnsafeMethods => vec![header(":method", &SAFE_METHODS.join("|"), ", invert_match: true")],
-            Takes::Detours => vec![of_rules, header(":path", DETOUR, "")],
+            Takes::UnsafeMethods => {
+                vec![regex_matcher(":method", &SAFE_METHODS.join("|"), ", invert_match: true")]
+            }
+            Takes::Detours => vec![of_rules, regex_matcher(":path", DETOUR, "")],
         }
     }
 
-    fn describe(&self, plan: &Plan) -> String {
-        let (methods, losses) = (self.methods.join(" and "), plan.losses());
-        match plan.takes {
+    fn describe_split(&self, plan: &Plan) -> Option<String> {
+        let first_fault = plan.faults.first()?;
+        let methods = self.methods.join(" and ");
+        let losses = plan.losses();
+
+        let split = match plan.takes {
             Takes::Methods => format!(
                 "the route is split: its {methods} requests lose their {losses}, also those that no rule covers, since a split by path would miss other spellings of a covered one. Other methods keep them"
             ),
@@ -204,7 +191,44 @@ impl Routes {
                 "the route is split: {methods} requests lose their {losses} if their path has a dot segment or an escaped \
                  slash, which can lead to a rule"
             ),
+        };
+
+        Some(match first_fault {
+            Fault::Retries(gap) => {
+                format!("{split}. The retry guard doesn't cover these retries, because {}", gap.reason())
+            }
+            Fault::Hedging | Fault::Mirrors | Fault::SmallBuffer => split,
+        })
+    }
+
+    fn describe_resets(&self, plan: &Plan) -> Option<String> {
+        let Resets::Narrowed { inline_prefixes, is_by_header } = &plan.resets else {
+            let marked =
+                "the route's metadata lets the retry guard pass the retry of a refused HTTP/2 stream";
+            return (plan.resets == Resets::Marked).then(|| marked.to_owned());
+        };
+
+        let mut requests = Vec::new();
+        if !plan.execute_timeouts.is_empty() {
+            requests.push("detached requests".to_owned());
         }
+        for prefix in inline_prefixes {
+            let below = if prefix.is_empty() { String::new() } else { format!(" below {prefix}") };
+            requests.push(format!("{} requests{below}", self.methods.join(" and ")));
+        }
+        if requests.is_empty() {
+            return None;
+        }
+
+        let retried = if *is_by_header {
+            "not retried".to_owned()
+        } else {
+            format!("retried only on {}", SAFE_RETRIES.join(","))
+        };
+        Some(format!(
+            "{} are {retried}, since the retry guard can't tell a refused HTTP/2 stream from a request that ran",
+            requests.join(", and ")
+        ))
     }
 }
 
@@ -232,58 +256,78 @@ impl Plan {
         }
     }
 
+    const fn no_retries(&self) -> &'static str {
+        if self.has_retry_headers { NO_RETRIES_BY_HEADER } else { NO_RETRIES }
+    }
+
     fn losses(&self) -> String {
-        let name = |fault: &Fault| match fault {
-            Fault::Retries if self.limits_tries => "retries with their time limits",
-            Fault::Retries => "retries",
+        let names = self.faults.iter().map(|fault| match fault {
+            Fault::Retries(_) if self.limits_tries => "retries with their time limits",
+            Fault::Retries(_) => "retries",
             Fault::Hedging => "hedging",
             Fault::Mirrors => "mirrors",
             Fault::SmallBuffer => "small buffer",
-        };
-        self.faults.iter().map(name).collect::<Vec<_>>().join(" and ")
+        });
+
+        names.collect::<Vec<_>>().join(" and ")
     }
 }
 
-impl Fault {
-    /// The setting of the action that overrides its own, and that of its virtual host.
-    const fn remedy(self) -> Option<(&'static str, &'static str)> {
-        match self {
-            Self::Retries => Some(("retry_policy", NO_RETRIES)),
-            Self::Hedging => Some(("hedge_policy", "{ hedge_on_per_try_timeout: false }")),
-            // An empty list would not override anything.
-            Self::Mirrors => Some((
-                "request_mirror_policies",
-                "[{ cluster_header: x-idempotency-no-mirror, runtime_fraction: { default_value: { numerator: 0 } } }]",
-            )),
-            Self::SmallBuffer => None,
-        }
-    }
+fn route_of<'p>(plan: &Plan, host: &'p mut Part) -> Result<&'p mut Part, Error> {
+    Ok(found(host.find_mut(&format!("routes[{}]", plan.index)), plan.span)?)
 }
 
-fn faults(
-    visited: &VisitedRoute<'_, '_>,
-    action: RouteLevel<'_>,
-    config: &Config,
-    takes: Takes,
-) -> Vec<Fault> {
-    let [route, host, table] = visited.settings();
-    let levels = [action, host, table];
-    // A rule that distrusts retries records a failure after one, even if nothing ran.
-    let is_trusted = config.active_rules().all(|rule| rule.trust_route_retries);
-    let retries = levels.iter().find_map(|level| level.retry_policy()).is_some_and(|policy| {
-        let resends = policy.allows_retries() && !policy.retry_on().value.is_empty();
-        resends && (policy.limits_tries() || !is_trusted || !policy.unsafe_conditions().is_empty())
-    });
-    let hedges = levels.iter().find_map(|level| level.hedge_policy()).is_some_and(|it| it.sends_copies());
-    let buffer = [route, host].into_iter().find_map(RouteLevel::buffer_limit).and_then(|limit| limit.value);
-    let is_small = takes != Takes::Detours && buffer.is_some_and(|room| room < largest_body(config));
-    let all = [
-        (retries, Fault::Retries),
-        (hedges, Fault::Hedging),
-        (RouteLevel::mirrors_span(&levels).is_some(), Fault::Mirrors),
-        (is_small, Fault::SmallBuffer),
-    ];
-    all.into_iter().filter_map(|(applies, fault)| applies.then_some(fault)).collect()
+/// Gives a route of the execution listener the shortest `execute_timeout` of its rules, and returns that.
+fn limit_execution(plan: &Plan, host: &mut Part) -> Result<Option<Duration>, Error> {
+    let Some(&(limit, _)) = plan.execute_timeouts.first() else {
+        return Ok(None);
+    };
+
+    let action = found(route_of(plan, host)?.get_mut("route"), plan.span)?;
+    action.set("timeout", Part::parse(&Seconds::from(route_timeout(limit)).to_string())?);
+    if plan.limits_tries {
+        action.set(RETRY_POLICY, Part::parse(plan.no_retries())?.copy());
+    }
+    action.remove("idle_timeout");
+    action.remove("max_stream_duration");
+
+    Ok(Some(limit))
+}
+
+/// A copy of the route that retries no reset which may follow an execution.
+fn narrowed_route(plan: &Plan, host: &mut Part, is_by_header: bool) -> Result<Part, Error> {
+    let mut route = route_of(plan, host)?.copy();
+    let action = found(route.get_mut("route"), plan.span)?;
+
+    if is_by_header {
+        action.set(RETRY_POLICY, Part::parse(NO_RETRIES_BY_HEADER)?.copy());
+        return Ok(route);
+    }
+
+    let mut policy = found(action.get(RETRY_POLICY).or_else(|| host.get(RETRY_POLICY)), plan.span)?.copy();
+    policy.set("retry_on", Part::from_text(&SAFE_RETRIES.join(",")));
+    action.set(RETRY_POLICY, policy);
+
+    guard::mark_only_safe_resets(&mut route)?;
+    Ok(route)
+}
+
+fn with_conditions(plan: &Plan, route: &Part, header_matchers: &[String]) -> Result<Part, Error> {
+    let mut copy = route.copy();
+
+    let condition = found(copy.get_mut("match"), plan.span)?;
+    for matcher in header_matchers {
+        condition.push("headers", Part::parse(matcher)?.copy());
+    }
+
+    Ok(copy)
+}
+
+fn regex_matcher(header: &str, regex: &str, more_fields: &str) -> String {
+    format!(
+        "{{ name: '{header}', string_match: {{ safe_regex: {{ regex: {} }} }}{more_fields} }}",
+        json!(regex)
+    )
 }
 
 /// A method is a token, which may have characters such as `.` and `+`.

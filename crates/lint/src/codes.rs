@@ -211,9 +211,11 @@ codes! {
         remedy: "Put it in front of the idempotency filter, or into the execution listener too.",
     }
     ExecuteHttp2 = "execute-http2" {
-        meaning: "The cluster of the execution listener speaks HTTP/1.1, so it reports truncated responses \
-            late.",
-        remedy: "Set `explicit_http_config: { http2_protocol_options: {} }` in that cluster.",
+        meaning: "Detached requests share connections to the execution listener, as in the files of 0.5.0 and \
+            earlier. Over HTTP/2, one malformed request or response can then fail the running requests of all \
+            other callers.",
+        remedy: "Generate the listener and its cluster again, or take both from `envoy/detached.yaml`. The \
+            cluster needs HTTP/1.1 with `max_requests_per_connection: 1`.",
     }
     ExecuteListener = "execute-listener" {
         meaning: "`execute_cluster` doesn't lead to the execution listener.",
@@ -473,6 +475,13 @@ codes! {
         remedy: "Give the native module `store.redis.url`. Give the Wasm module `store.redis.cluster`, and \
             a Redis listener.",
     }
+    RefusedStreams = "refused-streams" {
+        meaning: "A route retries refused HTTP/2 streams, and [the retry guard](reference/execution.md#the-retry-guard) \
+            can't tell them from requests that ran. So it stops the retry, and the key is blocked. This is only a \
+            note if the route also retries on `5xx`, `gateway-error` or `reset`.",
+        remedy: "Retry on none of these three, and give the route the metadata `filter_metadata: { \
+            idempotency_retry_guard: { only_safe_resets: true } }`.",
+    }
     RemoteModule = "remote-module" {
         meaning: "Envoy downloads the native module, and leaves the filter out if that fails.",
         remedy: "Give Envoy the module as a file.",
@@ -484,10 +493,12 @@ codes! {
     }
     RouteRetries = "route-retries" {
         meaning: "Retries of a route, cluster, `VirtualService`, `HTTPRoute` or `BackendTrafficPolicy` may run \
-            a request twice, also those after a gRPC status such as `unavailable`. A mesh's route counts \
+            a request twice, also those after a gRPC status such as `unavailable`, and those that a route asks for \
+            by a header such as `x-envoy-retry-on`. Retries that [the retry guard](reference/execution.md#the-retry-guard) \
+            covers are not reported. A mesh's route counts \
             only if its gateways, hosts and paths can take covered requests; a Gateway of a \
             `VirtualService` that the set lacks is taken to be the filter's.",
-        remedy: "On covered routes, retry only on `connect-failure`, `refused-stream` and \
+        remedy: "Let `idempotency envoy-snippet --into` add the guard. Or, on covered routes, retry only on `connect-failure`, `refused-stream` and \
             `reset-before-request`, and remove `per_try_timeout`. Then set `trust_route_retries: true`. To keep \
             the retries of other methods, put a copy of the route for the rules' methods in front of it.",
     }

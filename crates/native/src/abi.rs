@@ -75,6 +75,7 @@ pub const STOP_AND_WATERMARK: u32 = 2;
 pub const STOP_ALL_AND_WATERMARK: u32 = 4;
 
 /// `envoy_dynamic_module_type_metadata_source`.
+pub const DYNAMIC_METADATA: u32 = 0;
 pub const ROUTE_METADATA: u32 = 1;
 
 /// `envoy_dynamic_module_type_filter_state_life_span`, which outlives an internal redirect, and `…_stream_sharing`.

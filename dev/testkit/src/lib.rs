@@ -28,7 +28,7 @@ use uuid::Uuid;
 
 pub use self::client::grpc;
 pub use self::command::{config_cases, console, findings, manifests, operator, scratch, verify};
-pub use self::envoy::{deployment, execution, link, native, shipped, table};
+pub use self::envoy::{deployment, execution, link, native, retrying_shop, shipped, table, unusual};
 pub use self::mesh::mesh_site;
 pub use self::net::{port, relay, tls, wire};
 pub use self::stores::{

@@ -172,7 +172,8 @@ settings! {
         /// How long a request waits if `in_flight` is `"wait"`: at least `store.redis.timeout`. Then it gets 409.
         wait_timeout: Duration [Span("100ms", "5m", "10s")] = "10s";
         /// Set it if retries below this filter resend only what never reached the upstream. The filter can't check that. Without
-        /// it, request headers by which a client makes Envoy retry (`x-envoy-retry-on`, …) are [removed](#headers).
+        /// it, request headers by which a client makes Envoy retry (`x-envoy-retry-on`, …) are [removed](#headers). Behind [the retry
+        /// guard](reference/execution.md#the-retry-guard), leave it off.
         trust_route_retries: bool = false;
         commit: Commit = "before_response_end";
         execution: ExecutionKind = "inline";

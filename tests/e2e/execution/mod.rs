@@ -1,5 +1,7 @@
 //! Detached execution.
 
+mod crowd;
 pub mod detached;
 pub mod detached_equivalence;
 mod direct;
+mod unusual;

@@ -97,7 +97,7 @@ fn a_chain_without_lua_is_an_error_only_if_it_is_certain_and_the_rule_is_detache
     cases.add(edit(&only_web, "HTTP1", "AUTO"), &["error/grpc-lua"]);
     cases.add(only_web, &[]);
     let native = bootstrap(&[], &["--host", "native"]).to_string();
-    assert!(!native.contains("Lua") && native.contains("payments-grpc"), "{native}");
+    assert!(!native.contains("idempotency-grpc") && native.contains("payments-grpc"), "{native}");
     assert!(
         !run(&["validate", &Scratch::new().put("native.json", &native)])
             .expect(0, "ok")
@@ -143,7 +143,8 @@ fn calls_need_http2_no_retry_on_their_status_and_their_translators_on_the_right_
         )
     };
     cases.add(http1(&inline, 1), &["error/grpc-http2 payments-grpc"]);
-    cases.add(http1(&detached, 2), &["error/grpc-http2 idempotency-execute", "warning/execute-http2"]);
+    cases
+        .add(http1(&detached, 2), &["error/grpc-http2 idempotency-execute speaks HTTP/1.1 without trailers"]);
     let following = |base: &Value| {
         edit(
             &base.to_string(),

@@ -3,6 +3,7 @@
 //! The findings of `validate` are tested in process, in crates/lint/tests.
 
 mod against;
+mod busy_table;
 mod curl;
 mod direct;
 mod explain;
@@ -21,6 +22,7 @@ mod snippet;
 mod spellings;
 mod store_choice;
 mod store_options;
+mod unusual;
 mod usage;
 mod validate;
 

@@ -15,3 +15,4 @@ mod helm_test;
 mod release;
 mod spellings;
 mod targets;
+mod unusual;

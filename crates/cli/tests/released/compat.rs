@@ -13,6 +13,8 @@ mod build;
 mod database;
 mod fleet;
 mod format;
+mod guard;
+mod hop;
 mod labels;
 mod swap;
 mod trailers;

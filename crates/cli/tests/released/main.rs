@@ -24,6 +24,7 @@ mod program;
 mod records;
 mod responses;
 mod serving;
+mod shared_connection;
 mod sql_records;
 mod subcommands;
 

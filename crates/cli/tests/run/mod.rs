@@ -21,4 +21,5 @@ pub mod running;
 pub mod sqlite;
 mod tls;
 mod uncovered;
+mod unusual;
 mod urls;

@@ -4,6 +4,7 @@ use std::fmt::Display;
 
 use askama::Template;
 
+use super::guard::RetryGuard;
 use super::routes::{Routes, VirtualHost};
 use super::scalar::{Scalar, Seconds};
 
@@ -18,6 +19,8 @@ pub struct Execution {
     pub idle_timeout: Seconds,
     pub log_format: LogFormat,
     pub routes: Routes,
+    /// Only routes that the user can't change do without it.
+    pub has_retry_guard: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -68,6 +71,7 @@ impl Default for Execution {
             idle_timeout: Seconds::Short(40.0),
             log_format: LogFormat::Text,
             routes: Routes::Repeated(VirtualHost::default()),
+            has_retry_guard: true,
         }
     }
 }

@@ -13,6 +13,7 @@
 mod bootstrap;
 mod execution;
 mod filter;
+mod guard;
 mod link;
 mod listener;
 mod routes;
@@ -28,6 +29,7 @@ pub use filter::{
     Code, Filter, FilterFile, HttpFilter, NativeFilter, NativeModule, Plugin, Skipping, Vm, WasmFilter,
     capabilities, lua_filter, lua_source,
 };
+pub use guard::RetryGuard;
 pub use link::{Link, Login, Password, Platform, Topology, framing};
 pub use listener::{Listener, LongestIdle};
 pub use routes::{Retries, RouteAction, Routes, RoutesFile, SlowRoute, Timeout, VirtualHost};

@@ -72,6 +72,7 @@ pub fn execution(run: &Run) -> Execution {
         idle_timeout: Seconds::Millis(run.idle_timeout),
         log_format: LogFormat::Json,
         routes: routes::from_file(EXECUTION, &run.paths.execution_routes),
+        has_retry_guard: false,
         ..Execution::default()
     }
 }

@@ -17,7 +17,7 @@ mod plugins;
 
 use std::fmt::Display;
 
-use crate::blocks::lua_source;
+use crate::blocks::{RetryGuard, lua_source};
 
 /// The path and the text of each shipped file.
 ///
@@ -48,6 +48,9 @@ pub fn shipped() -> Result<Vec<(&'static str, String)>, saphyr::ScanError> {
         file("envoy/envoy-gateway/redis.yaml", envoy_gateway::redis()),
         file("envoy/envoy-gateway/backends.yaml", envoy_gateway::backends()),
         file("deploy/helm/envoy-idempotency/files/grpc.lua", lua_source()),
+        file("deploy/helm/envoy-idempotency/files/retry-claimed.yaml", RetryGuard::claimed_filter()),
+        file("deploy/helm/envoy-idempotency/files/retry-guard.yaml", RetryGuard::upstream_filters()),
+        file("deploy/helm/envoy-idempotency/files/retry-report.yaml", RetryGuard::report_filters()),
         file("deploy/envoy.yaml", bootstraps::compose()),
         file("envoy/recipes/webhooks.yaml", bootstraps::webhooks()?),
         file("envoy/recipes/apis.yaml", bootstraps::apis()?),

@@ -1,5 +1,6 @@
 //! Reads the attributes that the worker names by their proxy-wasm paths.
 
+use idempotency::http::retry_guard;
 use idempotency::request::native_attributes::{CLAIMS_STATE, metadata_attribute};
 use idempotency::worker::host::{HeaderMap, Host as _, HostError, StreamId};
 
@@ -24,6 +25,19 @@ impl Envoy {
             ["filter_state", key] => {
                 // SAFETY: the stream is open, and `value` is writable.
                 value_of(|value| unsafe { abi::http_get_filter_state_bytes(filter, Buffer::of(key), value) })
+            }
+            ["metadata", "filter_metadata", namespace @ retry_guard::NAMESPACE, key] => {
+                let namespace = Buffer::of(namespace);
+                // SAFETY: the stream is open, and `value` is writable.
+                value_of(|value| unsafe {
+                    abi::http_get_metadata_string(
+                        filter,
+                        abi::DYNAMIC_METADATA,
+                        namespace,
+                        Buffer::of(key),
+                        value,
+                    )
+                })
             }
             ["metadata", ..] => {
                 let claims = self.attribute(id, &["filter_state", CLAIMS_STATE])?;

@@ -27,7 +27,7 @@
   {{- range .spec.ports }}
     {{- $isDeclared := regexMatch "^((http|http2|https|grpc|grpc-web|tcp|tls|mongo|mysql|redis|udp)(-|$)|kubernetes.io/h2c$)" (.appProtocol | default .name | default "" | lower) }}
     {{- if and (not $isDeclared) (eq (.protocol | default "TCP") "TCP") }}
-      {{- include "idempotency.refuseDetached" (list $service (printf "give its port %d an appProtocol that Istio knows, such as http. Without one, Istio would call the service over the HTTP/2 of the execution listener" (int .port))) }}
+      {{- include "idempotency.refuseDetached" (list $service (printf "give its port %d an appProtocol that Istio knows, such as http. Without one, Istio would call the service over the HTTP/1.1 of the execution listener" (int .port))) }}
     {{- end }}
   {{- end }}
 {{- end }}

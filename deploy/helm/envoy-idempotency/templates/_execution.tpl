@@ -30,9 +30,10 @@ circuit_breakers:
 typed_extension_protocol_options:
   envoy.extensions.upstreams.http.v3.HttpProtocolOptions:
     "@type": type.googleapis.com/envoy.extensions.upstreams.http.v3.HttpProtocolOptions
-    # A stopping pod of Envoy Gateway waits until these connections have closed.
-    common_http_protocol_options: { max_headers_count: 1000, idle_timeout: 5s }
-    explicit_http_config: { http2_protocol_options: {} }
+    # Each request has a connection of its own. On a shared one, a malformed request or response would end all the others.
+    # A stopping pod of Envoy Gateway waits until an unused connection has closed.
+    common_http_protocol_options: { max_requests_per_connection: 1, max_headers_count: 10000, max_response_headers_kb: 8192, idle_timeout: 5s }
+    explicit_http_config: { http_protocol_options: { enable_trailers: true } }
 load_assignment:
   cluster_name: {{ $name }}
   endpoints:
@@ -42,10 +43,31 @@ load_assignment:
           envoy_internal_address: { server_listener_name: {{ $name }} }
 {{- end }}
 
+{{/*
+The router's part of the retry guard. It can't tell a refused HTTP/2 stream from a request that ran. So where every rule vouches for
+the routes' retries, it counts no bytes, and stops only the retry of a response.
+*/}}
+{{- define "idempotency.retryGuard" -}}
+{{- $config := include "idempotency.filter" . | fromJson }}
+{{- $isTrusted := true }}
+{{- range $config.rules }}
+  {{- $isTrusted = and $isTrusted (dig "trust_route_retries" $config.defaults.trust_route_retries .) }}
+{{- end }}
+{{- $filters := .Files.Get "files/retry-guard.yaml" | trim }}
+{{- if $isTrusted }}
+  {{- $filters = replace "%UPSTREAM_WIRE_BYTES_SENT%" "0" $filters }}
+{{- end }}
+{{- $filters }}
+{{- end }}
+
 {{- define "idempotency.executionListener" -}}
 {{- $target := .Values.target -}}
+{{- /* A sidecar's route is the chart's own, and has no retries. */ -}}
+{{- $hasRetryGuard := ne $target "istio-sidecar" -}}
 name: {{ include "idempotency.execution" . }}
 internal_listener: {}
+# The filter has limited the size of a body. A retry needs all of it in the buffer.
+per_connection_buffer_limit_bytes: 268435456
 filter_chains:
 - filters:
   - name: envoy.filters.network.http_connection_manager
@@ -57,7 +79,12 @@ filter_chains:
       forward_client_cert_details: ALWAYS_FORWARD_ONLY
       # The filter ends an execution after execute_timeout.
       stream_idle_timeout: 0s
-      common_http_protocol_options: { max_headers_count: 1000 }
+      # It accepts all that the main listener has accepted, with the headers that filters have added since.
+      max_request_headers_kb: 8192
+      common_http_protocol_options: { max_headers_count: 10000 }
+      http_protocol_options: { enable_trailers: true, allow_custom_methods: true }
+      # A truncated response shows when its connection closes.
+      delayed_close_timeout: 0s
       {{- if eq $target "envoy-gateway" }}
       server_header_transformation: PASS_THROUGH
       {{- end }}
@@ -69,11 +96,21 @@ filter_chains:
             request_mutations:
             - remove: x-envoy-internal
             response_mutations:
+            # With a length, HTTP/1.1 can't carry trailers. The client gets the length of the body.
+            - remove: content-length
             {{- range $name, $value := dict "details" "%RESPONSE_CODE_DETAILS%" "attempts" "%UPSTREAM_REQUEST_ATTEMPT_COUNT%" "redirected" "%REQ(x-envoy-original-url)%" "server" "%RESP(server)%" }}
             - remove: x-idempotency-execution-{{ $name }}
             - append:
                 append_action: OVERWRITE_IF_EXISTS_OR_ADD
                 header: { key: x-idempotency-execution-{{ $name }}, value: {{ quote $value }} }
+            {{- end }}
+            {{- if $hasRetryGuard }}
+            # What the retry guard knows of all attempts replaces what Envoy says of the last one.
+            {{- range list "details" "attempts" }}
+            - append:
+                append_action: OVERWRITE_IF_EXISTS_OR_ADD
+                header: { key: x-idempotency-execution-{{ . }}, value: "%DYNAMIC_METADATA(idempotency_retry_guard:{{ . }})%" }
+            {{- end }}
             {{- end }}
       {{- if eq $target "istio-sidecar" }}
       # Istio's inbound cluster would take the address from the client's connection.
@@ -116,10 +153,20 @@ filter_chains:
       - name: envoy.filters.http.cors
         typed_config: { "@type": type.googleapis.com/envoy.extensions.filters.http.cors.v3.Cors }
       {{- end }}
+      {{- if $hasRetryGuard }}
+      {{- .Files.Get "files/retry-claimed.yaml" | trim | nindent 6 }}
+      {{- .Files.Get "files/retry-report.yaml" | trim | nindent 6 }}
+      {{- end }}
       - name: envoy.filters.http.router
         typed_config:
           "@type": type.googleapis.com/envoy.extensions.filters.http.router.v3.Router
           suppress_envoy_headers: {{ eq $target "envoy-gateway" }}
+          {{- if $hasRetryGuard }}
+          upstream_http_filters:
+          {{- include "idempotency.retryGuard" . | nindent 10 }}
+          - name: envoy.filters.http.upstream_codec
+            typed_config: { "@type": type.googleapis.com/envoy.extensions.filters.http.upstream_codec.v3.UpstreamCodec }
+          {{- end }}
       {{- if eq $target "istio-sidecar" }}
       # Istio's inbound route, for the port that the request came to.
       route_config:
@@ -168,7 +215,7 @@ filter_chains:
     value:
       metadata: { filter_metadata: { {{ $name }}: { execution: detached } } }
 {{- if not $isGateway }}
-# No Service declares the protocol of these ports, so Istio would pass on the HTTP/2 of the execution listener.
+# No Service declares the protocol of these ports, so Istio would pass on the HTTP/1.1 of the execution listener.
 - applyTo: HTTP_ROUTE
   match:
     context: SIDECAR_INBOUND

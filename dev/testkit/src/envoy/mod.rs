@@ -11,8 +11,10 @@ pub mod link;
 mod logs;
 pub mod native;
 mod reload;
+pub mod retrying_shop;
 pub mod shipped;
 pub mod table;
+pub mod unusual;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

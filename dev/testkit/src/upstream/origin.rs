@@ -87,6 +87,14 @@ impl Recorder {
         self.0.lock().unwrap().requests.iter().filter(|seen| seen.complete && which(seen)).count()
     }
 
+    /// The requests that [`Self::executions_of`] counts.
+    pub fn runs_of(&self, key: &str) -> Vec<Seen> {
+        let recorded = self.0.lock().unwrap();
+        let runs =
+            recorded.requests.iter().filter(|seen| seen.complete && seen.key() == Some(key.as_bytes()));
+        runs.cloned().collect()
+    }
+
     /// Executions with this raw Idempotency-Key value.
     pub fn executions_of(&self, key: &str) -> usize {
         self.executions(|seen| seen.key() == Some(key.as_bytes()))

@@ -129,7 +129,7 @@ async fn serve(stream: TcpStream, recorder: Recorder, answer: Arc<Mutex<Answer>>
 }
 
 /// Returns `None` if no readable request arrives.
-async fn read_request(connection: &mut H1) -> Option<Seen> {
+pub(crate) async fn read_request(connection: &mut H1) -> Option<Seen> {
     let (start, headers) = connection.read_request_head().await.ok()?;
     let mut start = start.split(' ').map(str::to_owned);
     let rest = connection.read_response().await;

@@ -1,7 +1,9 @@
 //! `envoy-snippet --into`, on the file of a shop with `jwt_authn`, CORS and `retry_on: 5xx`.
 
+mod retries;
 mod running;
 mod text;
+mod validating;
 
 use testkit::Wasm;
 

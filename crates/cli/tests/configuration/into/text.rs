@@ -27,10 +27,11 @@ fn manager(bootstrap: &Value, listener: usize) -> &Value {
     &bootstrap["static_resources"]["listeners"][listener]["filter_chains"][0]["filters"][0]["typed_config"]
 }
 
+/// The names of a listener's filters, without those of the retry guard.
 fn filter_names(bootstrap: &str, listener: usize) -> Vec<String> {
     let filters = manager(&value_of(bootstrap), listener)["http_filters"].clone();
     let name = |filter: &Value| filter["name"].as_str().unwrap().rsplit('.').next().unwrap().to_owned();
-    filters.as_array().unwrap().iter().map(name).collect()
+    filters.as_array().unwrap().iter().map(name).filter(|name| !name.starts_with("idempotency_")).collect()
 }
 
 fn with_filter(name: &str, kind: &str) -> String {
@@ -38,6 +39,74 @@ fn with_filter(name: &str, kind: &str) -> String {
         "{{ name: {name}, typed_config: {{ '@type': type.googleapis.com/envoy.extensions.filters.http.{kind} }} }}"
     );
     edit(SHOP, ROUTER, &format!("          - {filter}\n{ROUTER}"))
+}
+
+/// Gives the shop retries that the guard doesn't cover.
+fn with_try_limit(shop: &str) -> String {
+    edit(shop, "num_retries: 2", "num_retries: 2, per_try_timeout: 5s")
+}
+
+#[test]
+fn a_route_is_split_only_where_the_guard_is_not_certain_and_the_message_says_why() {
+    let on_route = |more: &str| edit(SHOP, LAST_ROUTE, &format!("{LAST_ROUTE}\n                {more}"));
+    let hedge_header =
+        "request_headers_to_add: [{ header: { key: x-envoy-hedge-on-per-try-timeout, value: 'true' } }]";
+    let own_filters = "typed_extension_protocol_options: { envoy.extensions.upstreams.http.v3.HttpProtocolOptions: { http_filters: [{ name: envoy.filters.http.upstream_codec }] } }";
+    let trusting = edit(RULES, "defaults:", "defaults:\n  trust_route_retries: true");
+
+    for (rules, shop, reason) in [
+        (RULES, with_try_limit(SHOP), "each try has a time limit"),
+        (RULES, on_route(hedge_header), "the route hedges"),
+        (
+            RULES,
+            edit(SHOP, "retry_on: 5xx", "retry_on: envoy-ratelimited"),
+            "envoy-ratelimited retries every",
+        ),
+        (RULES, edit(SHOP, "{ cluster: shop }", "{ cluster: from-cds }"), "the file doesn't show how"),
+        (
+            RULES,
+            edit(SHOP, "    load_assignment:", &format!("    {own_filters}\n    load_assignment:")),
+            "the route's cluster has http_filters",
+        ),
+        (RULES, format!("header_prefix: x-shop\n{SHOP}"), "the bootstrap has a header_prefix"),
+        (&trusting, SHOP.to_owned(), "a rule has trust_route_retries"),
+    ] {
+        let split = format!(
+            "line {}: the route is split: its PATCH and POST",
+            line_of(&shop, "- match: { prefix: / }")
+        );
+
+        insert(rules, &shop, &[]).expect(0, &split).expect(0, &format!("these retries, because {reason}"));
+    }
+
+    insert(RULES, &with_try_limit(SHOP), &[])
+        .expect(0, "with their time limits if their path has a dot segment");
+}
+
+#[test]
+fn the_guard_goes_in_front_of_the_routers_own_filters_however_the_router_is_written() {
+    let router_config = "\n            typed_config:\n              \"@type\": type.googleapis.com/envoy.extensions.filters.http.router.v3.Router";
+    let own_filters =
+        "\n              upstream_http_filters: [{ name: own }, { name: envoy.filters.http.upstream_codec }]";
+    let typed_struct = "\n            typed_config: { '@type': type.googleapis.com/xds.type.v3.TypedStruct, type_url: type.googleapis.com/envoy.extensions.filters.http.router.v3.Router }";
+    let guard = ["idempotency_bytes_sent", "idempotency_retry_guard"];
+
+    for (router, place, own) in [
+        (String::new(), "/typed_config", None),
+        (format!("{router_config}{own_filters}"), "/typed_config", Some("own")),
+        (typed_struct.to_owned(), "/typed_config/value", None),
+    ] {
+        let protected = value_of(&insert(RULES, &edit(SHOP, router_config, &router), &[]).expect(0, "").out);
+        let expected: Vec<_> =
+            guard.into_iter().chain(own).chain(["envoy.filters.http.upstream_codec"]).collect();
+
+        for listener in [0, 1] {
+            let router = manager(&protected, listener)["http_filters"].as_array().unwrap().last().unwrap();
+            let filters = router.pointer(place).unwrap()["upstream_http_filters"].as_array().unwrap();
+            let names: Vec<_> = filters.iter().map(|filter| filter["name"].as_str().unwrap()).collect();
+            assert_eq!(names, expected);
+        }
+    }
 }
 
 #[test]
@@ -55,14 +124,7 @@ fn every_line_stays_but_those_that_it_lists() {
         ("32768", "per_connection_buffer_limit_bytes is 2097152, not 32768"),
         ("10s", "stream_idle_timeout is 130s, not 10s"),
         ("local_reply_config", "local_reply_config has a first mapper"),
-        (
-            "prefix: /search",
-            "the route is split: PATCH and POST requests lose their retries if their path has a dot",
-        ),
-        (
-            "- match: { prefix: / }",
-            "the route is split: its PATCH and POST requests lose their retries, also those that no rule",
-        ),
+        (ROUTER, "the router has the retry guard"),
         (
             "- match: { prefix: / }",
             "a detached request has execute_timeout (2m) in place of the route's timeout (15s)",
@@ -73,6 +135,7 @@ fn every_line_stays_but_those_that_it_lists() {
         let said = format!("changed: envoy.yaml: line {}: {says}", line_of(SHOP, place));
         assert!(ended.err.contains(&said), "{said}\n{}", ended.err);
     }
+    assert!(!ended.err.contains("split"), "{}", ended.err);
     assert!(!ended.out.contains("normalize_path") && ended.err.contains("normalize_path is not set"));
     assert!(ended.err.contains("the embedded store forgets its records at a restart"), "{}", ended.err);
     assert_eq!(filter_names(&ended.out, 0), ["cors", "jwt_authn", "idempotency", "router"]);
@@ -151,8 +214,8 @@ fn a_rate_limit_keeps_its_one_count_and_the_transcoder_moves_with_the_execution(
     assert_eq!(filter_names(&ended.out, 0)[2..], ["idempotency", "limit", "router"]);
     assert!(!ended.out.contains("internal_listener"));
 
-    let ended =
-        insert(RULES, &with_filter("json", "grpc_json_transcoder.v3.GrpcJsonTranscoder"), &[]).expect(0, "");
+    let transcoding = with_filter("json", "grpc_json_transcoder.v3.GrpcJsonTranscoder");
+    let ended = insert(RULES, &with_try_limit(&transcoding), &[]).expect(0, "");
     assert_eq!(filter_names(&ended.out, 1), ["execution_report", "json", "router"]);
     // It changes the path, so any route can get the call.
     assert_eq!(ended.err.matches("also those that no rule covers").count(), 3, "{}", ended.err);
@@ -164,7 +227,7 @@ fn what_would_lose_its_meaning_is_refused_with_its_line_and_a_remedy() {
     let cluster =
         |more: &str| edit(SHOP, "    load_assignment:", &format!("    {more}\n    load_assignment:"));
     let claim = "request_headers_to_add: [{ header: { key: x-user, value: '%DYNAMIC_METADATA(envoy.filters.http.jwt_authn:jwt:sub)%' } }]";
-    let retries = "typed_extension_protocol_options: { envoy.extensions.upstreams.http.v3.HttpProtocolOptions: { retry_policy: { retry_on: reset } } }";
+    let retries = "typed_extension_protocol_options: { envoy.extensions.upstreams.http.v3.HttpProtocolOptions: { retry_policy: { retry_on: reset, per_try_timeout: 1s } } }";
     let upgrade =
         "upgrade_configs: [{ upgrade_type: websocket, filters: [{ name: envoy.filters.http.router }] }]";
     for (text, place, remedy) in [

@@ -6,7 +6,11 @@ internal_listener: {}
 # internal listeners.
 address:
   {{ self.endpoint() }}
+# Each running request has a connection here, which must not be refused for the clients' sake.
+ignore_global_conn_limit: true
 {%- endif %}
+# The filter has limited the size of a body. A retry or a transcoder needs all of it in the buffer.
+per_connection_buffer_limit_bytes: 268435456
 filter_chains:
 - filters:
   - name: envoy.filters.network.http_connection_manager
@@ -20,8 +24,12 @@ filter_chains:
       server_header_transformation: PASS_THROUGH
       # Keep it above every execute_timeout, as in the main listener.
       stream_idle_timeout: {{ idle_timeout }}
-      # The main listener has checked the number of headers, and the filter adds a few.
-      common_http_protocol_options: { max_headers_count: 1000 }
+      # It accepts all that the main listener has accepted, with the headers that filters have added since.
+      max_request_headers_kb: 8192
+      common_http_protocol_options: { max_headers_count: 10000 }
+      http_protocol_options: { enable_trailers: true, allow_custom_methods: true }
+      # A truncated response shows when its connection closes.
+      delayed_close_timeout: 0s
       {%- if !matches!(self.log_format, LogFormat::Off) %}
       access_log:
       - name: envoy.access_loggers.stdout
@@ -46,6 +54,8 @@ filter_chains:
             request_mutations:
             - remove: x-envoy-internal
             response_mutations:
+            # With a length, HTTP/1.1 can't carry trailers. The client gets the length of the body.
+            - remove: content-length
             - remove: x-idempotency-execution-details
             - remove: x-idempotency-execution-attempts
             - remove: x-idempotency-execution-redirected
@@ -62,8 +72,26 @@ filter_chains:
             - append:
                 append_action: OVERWRITE_IF_EXISTS_OR_ADD
                 header: { key: x-idempotency-execution-server, value: "%RESP(server)%" }
+            {%- if has_retry_guard %}
+            # What the retry guard knows of all attempts replaces what Envoy says of the last one.
+            - append:
+                append_action: OVERWRITE_IF_EXISTS_OR_ADD
+                header: { key: x-idempotency-execution-details, value: "%DYNAMIC_METADATA(idempotency_retry_guard:details)%" }
+            - append:
+                append_action: OVERWRITE_IF_EXISTS_OR_ADD
+                header: { key: x-idempotency-execution-attempts, value: "%DYNAMIC_METADATA(idempotency_retry_guard:attempts)%" }
+            {%- endif %}
       # The filters that are behind the idempotency filter in the main listener follow here, but never that filter itself.
+      {%- if has_retry_guard %}
+      {{ RetryGuard::claimed_filter()|indent(6) }}
+      {{ RetryGuard::report_filters()|indent(6) }}
+      {%- endif %}
       - name: envoy.filters.http.router
         typed_config:
           "@type": type.googleapis.com/envoy.extensions.filters.http.router.v3.Router
+          {%- if has_retry_guard %}
+          upstream_http_filters:
+          {{ RetryGuard::upstream_filters()|indent(10) }}
+          - {{ RetryGuard::codec()|indent(12) }}
+          {%- endif %}
       {{ routes|indent(6) }}

@@ -164,6 +164,33 @@ impl<'m> Cluster<'m> {
         }
     }
 
+    /// Whether each request has a connection of its own.
+    pub fn shares_no_connection(self) -> bool {
+        const LIMIT: &str = "max_requests_per_connection";
+        let in_options = self.http_options().and_then(|options| options.at(&[COMMON, LIMIT]));
+
+        in_options.or_else(|| self.0.node.get(LIMIT)).and_then(Node::integer) == Some(1)
+    }
+
+    /// Whether it passes on the trailers of a response.
+    pub fn keeps_trailers(self) -> bool {
+        const TRAILERS: [&str; 2] = ["http_protocol_options", "enable_trailers"];
+        let explicit = self.http_options().and_then(|options| options.get(EXPLICIT));
+
+        !self.speaks_only_http1() || explicit.unwrap_or(&self.0.node).at(&TRAILERS).is_some_and(Node::is_true)
+    }
+
+    /// Whether it sends over HTTP/1.1 or HTTP/2 by itself, where the retry guard is known to see the bytes.
+    pub fn counts_sent_bytes(self) -> bool {
+        let cluster = &self.0.node;
+        let kind = cluster.at(&["cluster_type", "name"]).and_then(Node::text).unwrap_or_default();
+        let is_made_of_others = kind.contains("aggregate") || kind.contains("composite");
+
+        !is_made_of_others
+            && cluster.get(UPSTREAM).is_none()
+            && !cluster.any(&|node| node.get("http3_protocol_options").is_some())
+    }
+
     pub fn follows_client_protocol(self) -> bool {
         self.has_http_option(&["use_downstream_protocol_config"])
     }

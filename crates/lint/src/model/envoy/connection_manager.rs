@@ -1,5 +1,6 @@
 //! An HTTP connection manager: its filters, its routes and its limits.
 
+use idempotency::config::Config;
 use idempotency_manifest::{Chain, Filter, Manifest, Node, Placed, Span};
 
 use super::http_filter::HttpFilter;
@@ -59,6 +60,15 @@ impl<'m> ConnectionManager<'m> {
 
     pub fn http_filters(self) -> Vec<HttpFilter<'m>> {
         HttpFilter::list(&self.0.manager)
+    }
+
+    /// The filters whose retry headers reach the router. The idempotency filter at `position` removes those of earlier filters, unless
+    /// a rule trusts the retries.
+    pub fn retry_header_sources(self, position: usize, config: &Config) -> Vec<HttpFilter<'m>> {
+        let is_trusting = config.enforced_rules().any(|rule| rule.trust_route_retries);
+        let first = if is_trusting { 0 } else { position };
+
+        self.http_filters().into_iter().skip(first).collect()
     }
 
     pub fn upgrades(self) -> impl Iterator<Item = Upgrade<'m>> {

@@ -1,5 +1,6 @@
 //! An HTTP filter of a connection manager or a cluster.
 
+use idempotency::http::retry_guard;
 use idempotency_manifest::{Node, Span};
 
 use super::matcher::Matcher;
@@ -26,6 +27,7 @@ const STATE_WRITERS: [&str; 4] =
 const ROUTER_STATE: [&str; 3] = ["envoy.network.", "envoy.router.", "envoy.upstream."];
 const DISCOVERY: &str = "config_discovery";
 const DISABLED: &str = "disabled";
+const UPSTREAM_FILTERS: &str = "upstream_http_filters";
 const PROVIDERS: &str = "providers";
 
 view! {
@@ -91,6 +93,7 @@ impl<'m> HttpFilter<'m> {
         let package = self.package().unwrap_or_default();
         let is_named = || self.0.any(&|node| node.text() == Some(key));
         key.strip_prefix("envoy.filters.http.") == Some(package)
+            || (key == retry_guard::NAMESPACE && self.is_of_retry_guard())
             || (STATE_WRITERS.contains(&package) && is_named())
             || ['"', '\''].iter().any(|quote| self.mentions(&format!(":set({quote}{key}{quote}")))
     }
@@ -147,6 +150,11 @@ impl<'m> HttpFilter<'m> {
 
     /// A filter that is discovered later may be of any kind.
     pub fn may_reroute(self) -> bool {
+        // The router's own filters run after the route is final.
+        if self.is_router() || self.is_of_retry_guard() {
+            return false;
+        }
+
         self.0.any(&|node| {
             node.flag("clear_route_cache")
                 || node.get(DISCOVERY).is_some()
@@ -159,9 +167,23 @@ impl<'m> HttpFilter<'m> {
         Matcher::from_extension(self.config()?)
     }
 
-    /// The router's settings that add filters of its own.
-    pub fn upstream_filters(self) -> Vec<(&'static str, Span)> {
-        self.config().map(|router| enabled_settings(router, &["upstream_http_filters"])).unwrap_or_default()
+    /// The router's own filters, of which the codec is the last.
+    pub fn upstream_filters(self) -> Vec<Self> {
+        let filters = self.config().map(|router| router.list(UPSTREAM_FILTERS)).unwrap_or_default();
+
+        filters.iter().map(Self).collect()
+    }
+
+    /// The router's own filters without the codec and the retry guard.
+    pub fn upstream_filters_of_user(self) -> Vec<Self> {
+        let mut filters = self.upstream_filters();
+        filters.retain(|filter| !filter.is_of_retry_guard() && !filter.is_extension("upstream_codec"));
+        filters
+    }
+
+    /// The setting that has the router's own filters, and its line.
+    pub fn upstream_filters_setting(self) -> Vec<(&'static str, Span)> {
+        self.config().map(|router| enabled_settings(router, &[UPSTREAM_FILTERS])).unwrap_or_default()
     }
 
     /// Whether it has the providers of `jwt_authn`.
@@ -258,7 +280,7 @@ impl<'m> HttpFilter<'m> {
         self.config().is_some_and(|config| config.any(&|node| node.get("remote_jwks").is_some()))
     }
 
-    fn setting(self, path: &[&str]) -> Option<&'m Node> {
+    pub(super) fn setting(self, path: &[&str]) -> Option<&'m Node> {
         self.config()?.at(path)
     }
 
@@ -275,6 +297,10 @@ impl<'m> HttpFilter<'m> {
 impl<'m> AddedHeader<'m> {
     pub fn name(self) -> Option<(&'m str, Span)> {
         text_with_span(self.0.at(&["header", "key"])?)
+    }
+
+    pub fn value(self) -> &'m str {
+        self.0.at(&["header", "value"]).and_then(Node::text).unwrap_or_default()
     }
 
     pub fn overwrites(self) -> bool {

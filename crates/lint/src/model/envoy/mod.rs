@@ -53,8 +53,10 @@ mod module;
 mod needs;
 mod redis;
 mod request_changes;
+mod retry_guard;
 mod route;
 mod route_condition;
+mod route_retries;
 
 use idempotency_manifest::{Node, Span};
 
@@ -70,10 +72,12 @@ pub use self::module::{ModuleLocation, ModuleSettings};
 pub use self::needs::{Need, Source, needs, routing_needs};
 pub use self::redis::{DataSource, RedisProxy};
 pub use self::request_changes::RequestChanges;
+pub use self::retry_guard::Guard;
 pub use self::route::{
     Destination, Levels, RetryPolicy, Route, RouteAction, RouteLevel, RouteTable, SAFE_RETRIES, VirtualHost,
 };
 pub use self::route_condition::{HeaderCondition, RouteCondition};
+pub use self::route_retries::{GuardGap, RefusedStreams, RetryHeader, RetryHeaderKind, RouteRetries};
 
 /// The field of a listener that limits a request over HTTP/1.
 pub const BUFFER: &str = "per_connection_buffer_limit_bytes";

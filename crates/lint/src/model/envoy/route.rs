@@ -1,6 +1,8 @@
 //! A route table and its parts.
 
 use envoy_configuration::ROUTE_SECONDS;
+use envoy_configuration::blocks::RetryGuard;
+use idempotency::http::retry_guard;
 use idempotency_manifest::{Node, Span};
 
 use super::route_condition::RouteCondition;
@@ -252,6 +254,13 @@ impl<'m> Route<'m> {
         self.0.get("metadata")?.at(&OWN_METADATA).map(RouteMetadata)
     }
 
+    /// Whether its metadata lets the retry guard pass the retry of a reset.
+    pub fn is_marked_for_safe_resets(self) -> bool {
+        let settings = self.0.at(&["metadata", "filter_metadata", retry_guard::NAMESPACE]);
+
+        settings.is_some_and(|settings| settings.flag(RetryGuard::ONLY_SAFE_RESETS))
+    }
+
     /// Whether its metadata switches the filter off.
     pub fn is_off(self) -> bool {
         self.metadata().is_some_and(RouteMetadata::is_off)
@@ -327,6 +336,13 @@ impl<'m> RouteAction<'m> {
             .filter_map(|it| it.cluster().value)
     }
 
+    /// Whether no header or plugin can choose a cluster that [`Self::clusters`] lacks.
+    pub fn names_all_clusters(self) -> bool {
+        let mut destinations = std::iter::once(self.destination()).chain(self.weighted_clusters());
+
+        destinations.all(|destination| destination.cluster_choices().is_empty())
+    }
+
     fn weighted(self) -> Option<&'m Node> {
         self.0.get("weighted_clusters")
     }
@@ -354,6 +370,10 @@ impl<'m> Destination<'m> {
 
 impl<'m> RouteLevel<'m> {
     pub const BUFFER_LIMIT: &'static str = "request_body_buffer_limit";
+
+    pub(super) const fn node(self) -> &'m Node {
+        self.0
+    }
 
     /// In bytes. The value is `None` if it is no number.
     pub fn buffer_limit(self) -> Option<Field<Option<u64>>> {
@@ -395,10 +415,25 @@ impl<'m> RetryPolicy<'m> {
         Field::new(self.0, &["retry_on"]).read(Node::text).or("")
     }
 
-    /// Those that can resend a request that the service has executed.
+    pub fn conditions(self) -> impl Iterator<Item = &'m str> {
+        self.retry_on().value.split(',').map(str::trim).filter(|condition| !condition.is_empty())
+    }
+
+    /// The conditions that can resend a request that the service has executed.
     pub fn unsafe_conditions(self) -> Vec<&'m str> {
-        let conditions = self.retry_on().value.split(',').map(str::trim);
-        conditions.filter(|one| !one.is_empty() && !SAFE_RETRIES.contains(one)).collect()
+        self.conditions().filter(|condition| !SAFE_RETRIES.contains(condition)).collect()
+    }
+
+    /// Whether it allows retries only for requests without a method. Envoy then also ignores the headers that ask for retries.
+    pub fn matches_no_request(self) -> bool {
+        let [matcher] = self.0.list("retriable_request_headers") else {
+            return false;
+        };
+
+        !self.allows_retries()
+            && matcher.text_field("name") == Some(":method")
+            && matcher.get("present_match").is_some_and(|is_present| is_present.to_json() == false)
+            && !matcher.flag("invert_match")
     }
 
     /// Whether it can end a try that is executing.

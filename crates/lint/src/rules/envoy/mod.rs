@@ -6,5 +6,6 @@ pub mod matcher;
 pub mod native;
 pub mod order;
 pub mod reroute;
+mod retries;
 pub mod routes;
 pub mod surroundings;

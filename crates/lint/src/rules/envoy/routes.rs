@@ -1,25 +1,26 @@
-//! Checks retries, hedging and mirroring, which copy a request behind the filter.
+//! Checks the routes that covered requests take.
 
-use idempotency::config::{Config, Mode};
+use idempotency::config::Config;
 use idempotency_manifest::{Chain, Filter, Manifest, Placed};
 
+use super::retries::RetryCheck;
 use crate::codes::Code;
-use crate::model::envoy::{
-    Cluster, ConnectionManager, HttpFilter, RetryPolicy, Route, RouteLevel, RouteTable,
-};
+use crate::model::envoy::{Cluster, ConnectionManager, HttpFilter, Route, RouteTable};
 use crate::model::istio::PatchContent;
 use crate::paths::overlap::{Overlap, RuleSet};
 use crate::paths::route_table::{self, VisitedRoute};
 use crate::report::Report;
-use crate::rules::resending::mirrored;
-
-const SAFE: &str = "allow only retry_on: connect-failure,refused-stream,reset-before-request on covered routes, and then set \
-                    trust_route_retries: true";
 
 pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
     let manager = ConnectionManager::containing(manifest, filter);
-    let rules = &RuleSet::new(config);
-    let check = Check::new(manifest, (filter, config), rules);
+    let check = Check {
+        manifest,
+        config,
+        entry: ConnectionManager::entry(manifest, filter),
+        rules: &RuleSet::new(config),
+        retries: RetryCheck::for_clients(manifest, filter, config),
+    };
+
     if let Some(table) = manager.and_then(|(manager, _)| manager.routes(manifest)) {
         check.table((&table.node).into(), &table.path, report);
     } else {
@@ -42,46 +43,56 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     }
 }
 
-/// Checks another table that the requests of these rules take.
-pub fn check_table(
+/// Checks a table of the execution listener, which the requests of these `rules` take.
+pub fn check_execution_table(
     manifest: &Manifest,
-    own: (&Filter, &Config),
+    (filter, config): (&Filter, &Config),
     rules: &RuleSet<'_>,
+    execution: ConnectionManager<'_>,
     table: &Placed,
     report: &mut Report,
 ) {
-    Check::new(manifest, own, rules).table((&table.node).into(), &table.path, report);
+    let check = Check {
+        manifest,
+        config,
+        entry: ConnectionManager::entry(manifest, filter),
+        rules,
+        retries: RetryCheck::for_executions(manifest, filter, config, execution),
+    };
+
+    let mut found = Report::default();
+    check.table((&table.node).into(), &table.path, &mut found);
+
+    // Where both listeners have the same routes, the user has one place to mend.
+    let main_table =
+        ConnectionManager::containing(manifest, filter).and_then(|(main, _)| main.routes(manifest));
+    let hosts = RouteTable::from(&table.node).hosts_as_json();
+    let is_copy = main_table.is_none_or(|main| RouteTable::from(&main.node).hosts_as_json() == hosts);
+
+    if is_copy {
+        found.findings.retain(|finding| {
+            !report
+                .findings
+                .iter()
+                .any(|known| known.code == finding.code && known.severity == finding.severity)
+        });
+    }
+
+    for finding in found.findings {
+        report.push(finding);
+    }
 }
 
 struct Check<'a> {
     manifest: &'a Manifest,
-    filter: &'a Filter,
+    config: &'a Config,
     /// The filter in its chain.
     entry: Option<HttpFilter<'a>>,
-    config: &'a Config,
     rules: &'a RuleSet<'a>,
-    /// The first rule that doesn't trust the retries of routes.
-    distrusting: Option<usize>,
+    retries: RetryCheck<'a>,
 }
 
-impl<'a> Check<'a> {
-    fn new(
-        manifest: &'a Manifest,
-        (filter, config): (&'a Filter, &'a Config),
-        rules: &'a RuleSet<'a>,
-    ) -> Self {
-        let distrusting =
-            config.rules.iter().position(|rule| rule.mode != Mode::Off && !rule.trust_route_retries);
-        Self {
-            manifest,
-            filter,
-            entry: ConnectionManager::entry(manifest, filter),
-            config,
-            rules,
-            distrusting,
-        }
-    }
-
+impl Check<'_> {
     /// Checks a table or a patch that is not tied to a chain.
     fn separate(&self, placed: &Placed, report: &mut Report) {
         let patch = PatchContent::new(&placed.node);
@@ -98,7 +109,7 @@ impl<'a> Check<'a> {
             };
             let route = Route::from(value);
             let action = route.action().map_or(route.level(), |action| action.level());
-            self.copies(&[action, route.level()], &placed.path, &overlap, report);
+            self.retries.patch(&[action, route.level()], &placed.path, &overlap, report);
         }
     }
 
@@ -116,10 +127,13 @@ impl<'a> Check<'a> {
             return;
         }
         let overlap = visited.overlap(self.rules);
-        if overlap != Overlap::No {
-            let [_, host, table] = visited.settings();
-            self.copies(&[action.level(), host, table], path, &overlap, report);
-            action.clusters().for_each(|name| self.cluster(name, &overlap, report));
+        if overlap == Overlap::No {
+            return;
+        }
+
+        self.retries.route(visited, path, self.rules, report);
+        for cluster in action.clusters().filter_map(|name| Cluster::named(self.manifest, name)) {
+            check_idle_connections(cluster, report);
         }
     }
 
@@ -145,82 +159,21 @@ impl<'a> Check<'a> {
             );
         }
     }
+}
 
-    /// The first of the `levels` that has a setting decides.
-    fn copies(&self, levels: &[RouteLevel<'_>], path: &str, overlap: &Overlap, report: &mut Report) {
-        if let Some(policy) = levels.iter().find_map(|level| level.retry_policy()) {
-            self.retries(policy, path, overlap, report);
-        }
-        if let Some(hedge) = levels.iter().find_map(|level| level.hedge_policy())
-            && hedge.sends_copies()
-        {
-            overlap.report(
-                report,
-                Code::Hedging,
-                (path, hedge.span()),
-                "hedging sends a second request while the first still runs: both execute under one claim",
-                "take hedge_policy out of covered routes",
-            );
-        }
-        if let Some(span) = RouteLevel::mirrors_span(levels) {
-            mirrored(path, span, report);
-        }
+fn check_idle_connections(cluster: Cluster<'_>, report: &mut Report) {
+    if cluster.has_explicit_http2() || cluster.has_idle_timeout() {
+        return;
     }
 
-    fn cluster(&self, name: &str, overlap: &Overlap, report: &mut Report) {
-        let Some(cluster) = Cluster::named(self.manifest, name) else { return };
-        if let Some(policy) = cluster.retry_policy() {
-            self.retries(policy, cluster.path(), overlap, report);
-        }
-        if let Some(span) = cluster.mirrors_span() {
-            mirrored(cluster.path(), span, report);
-        }
-        if !cluster.has_explicit_http2() && !cluster.has_idle_timeout() {
-            report.warn(
-                Code::IdleConnections,
-                (cluster.path(), cluster.connection_options_span()),
-                format!(
-                    "Envoy keeps idle connections to {name} for an hour: if the service closes one as a request arrives, it is \
-                     unknown whether the request ran"
-                ),
-                "set common_http_protocol_options.idle_timeout below the service's own (docs/reference/limits.md)",
-            );
-        }
-    }
-
-    fn retries(&self, policy: RetryPolicy<'_>, path: &str, overlap: &Overlap, report: &mut Report) {
-        let (retry_on, unsafe_ones) = (policy.retry_on(), policy.unsafe_conditions());
-        let (at, retry_on) = ((path, retry_on.span), retry_on.value);
-        let retries = policy.allows_retries();
-        if retries && !unsafe_ones.is_empty() {
-            overlap.report(
-                report,
-                Code::RouteRetries,
-                at,
-                format!(
-                    "retry_on: {} may send a request again that the service has executed",
-                    unsafe_ones.join(",")
-                ),
-                SAFE,
-            );
-        } else if let Some(rule) = self.distrusting.filter(|_| retries && !retry_on.is_empty()) {
-            report.warn(
-            Code::TrustRouteRetries,
-            (&self.filter.path, self.filter.plugin.setting_span(rule, "trust_route_retries")),
-            "these retries are safe, but a rule does not trust them: a failure after more than one attempt is retained although nothing ran",
-            "set trust_route_retries: true, and keep retry_on as it is",
-        );
-        }
-        if retries
-            && !retry_on.is_empty()
-            && let Some(span) = policy.per_try_timeout_span()
-        {
-            report.warn(
-            Code::RouteRetries,
-            (path, span),
-            "per_try_timeout gives up a try that may be executing; with retries of resets or hedging it is run again",
-            "take per_try_timeout out of covered routes",
-        );
-        }
-    }
+    report.warn(
+        Code::IdleConnections,
+        (cluster.path(), cluster.connection_options_span()),
+        format!(
+            "Envoy keeps idle connections to {} for an hour: if the service closes one as a request arrives, it is \
+             unknown whether the request ran",
+            cluster.name()
+        ),
+        "set common_http_protocol_options.idle_timeout below the service's own (docs/reference/limits.md)",
+    );
 }

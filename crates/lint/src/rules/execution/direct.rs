@@ -85,7 +85,11 @@ struct Check<'a> {
 impl Check<'_> {
     fn later_filters(&mut self, manager: ConnectionManager<'_>, place: usize) {
         let entries = manager.http_filters();
-        for later in entries.iter().skip(place + 1).filter(|entry| !entry.is_router()) {
+        for later in entries.iter().skip(place + 1) {
+            if later.is_router() || later.is_of_retry_guard() {
+                continue;
+            }
+
             let kind = later.kind();
             self.report.error(
                 Code::DirectFilters,
@@ -94,8 +98,10 @@ impl Check<'_> {
                 "put it before the idempotency filter, or use \"execution\": \"detached\" with it in the execution listener",
             );
         }
-        if let Some(router) = entries.last() {
-            self.skipped(router.upstream_filters(), manager.path());
+        if let Some(router) = entries.last()
+            && !router.upstream_filters_of_user().is_empty()
+        {
+            self.skipped(router.upstream_filters_setting(), manager.path());
         }
     }
 

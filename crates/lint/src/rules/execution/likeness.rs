@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::detour::Detour;
 use crate::codes::Code;
-use crate::model::envoy::{ConnectionManager, RouteTable};
+use crate::model::envoy::{ConnectionManager, HttpFilter, RouteTable};
 use crate::paths::overlap::Overlap;
 use crate::paths::trie::Hosts;
 use crate::report::Report;
@@ -89,10 +89,13 @@ pub fn check(detour: &Detour<'_>, report: &mut Report) {
 fn check_filters(detour: &Detour<'_>, main: ConnectionManager<'_>, report: &mut Report) {
     let own = detour.execution.http_filters();
     for later in detour.later_filters() {
-        let is_plain_router = later.is_router() && later.upstream_filters().is_empty();
-        // The Lua filter for gRPC, a body reader and the verdict of `run` serve the filter itself.
-        let is_ours = later.mentions(NEEDS_BODY) || later.mentions("body_reader") || later.writes_verdict();
-        if !is_plain_router && !is_ours && !own.iter().any(|filter| filter.has_config_of(later)) {
+        let is_plain_router = later.is_router() && later.upstream_filters_of_user().is_empty();
+        // The Lua filter for gRPC, a body reader, the retry guard and the verdict of `run` serve the filter itself.
+        let is_ours = later.mentions(NEEDS_BODY)
+            || later.mentions("body_reader")
+            || later.is_of_retry_guard()
+            || later.writes_verdict();
+        if !is_plain_router && !is_ours && !own.iter().any(|filter| does_the_same(*filter, later)) {
             report.error(
                 Code::ExecuteFilters,
                 (main.path(), later.span()),
@@ -104,6 +107,19 @@ fn check_filters(detour: &Detour<'_>, main: ConnectionManager<'_>, report: &mut 
             );
         }
     }
+}
+
+/// Two routers may differ in the retry guard.
+fn does_the_same(one: HttpFilter<'_>, other: HttpFilter<'_>) -> bool {
+    if !(one.is_router() && other.is_router()) {
+        return one.has_config_of(other);
+    }
+
+    let own_filters = one.upstream_filters_of_user();
+    let other_filters = other.upstream_filters_of_user();
+
+    own_filters.len() == other_filters.len()
+        && own_filters.iter().zip(other_filters).all(|(own, other)| own.has_config_of(other))
 }
 
 /// The ways of each virtual host, by its domains.

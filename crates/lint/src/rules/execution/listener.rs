@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use envoy_configuration::client_limit;
 use idempotency::config::{Config, InFlight, Rule};
+use idempotency::http::retry_guard;
 use idempotency_manifest::{Filter, Host, Manifest, Placed};
 
 use super::detour::Detour;
 use super::{choice, context, likeness};
 use crate::codes::Code;
-use crate::model::envoy::{Address, Cluster, ConnectionManager, Field, HttpFilter, Listener, RouteTable};
+use crate::model::envoy::{Address, Cluster, ConnectionManager, Field, HttpFilter, Listener};
 use crate::paths::route_table;
 use crate::report::Report;
 use crate::rules::envoy::routes;
@@ -64,11 +65,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     for table in &detour.tables {
         choice::check(&detour, table, report);
         check_route_timeouts(table, &detour, report);
-        let main_table = main.and_then(|main| main.routes(manifest));
-        let hosts = |table: &Placed| RouteTable::from(&table.node).hosts_as_json();
-        if main_table.is_some_and(|own| hosts(&own) != hosts(table)) {
-            routes::check_table(manifest, (filter, config), &detour.rules, table, report);
-        }
+        routes::check_execution_table(manifest, (filter, config), &detour.rules, manager, table, report);
     }
     check_idle(manager, longest, "Envoy then cancels the execution", report);
     likeness::check(&detour, report);
@@ -145,14 +142,17 @@ fn check_cluster(name: &str, cluster: Cluster<'_>, report: &mut Report) {
             "remove it: retries belong in the routes of the execution listener",
         );
     }
-    if !cluster.has_explicit_http2() && !cluster.has_legacy_http2() {
+    if !cluster.shares_no_connection() {
+        let harm = if cluster.speaks_only_http1() {
+            "a request that meets a closing connection has an unknown outcome"
+        } else {
+            "one malformed request or response can fail the running requests of all other callers"
+        };
         report.warn(
             Code::ExecuteHttp2,
-            (cluster.path(), cluster.protocol_span()),
-            format!(
-                "{name} speaks HTTP/1.1: a truncated response is detected only when its connection has closed"
-            ),
-            "set explicit_http_config: { http2_protocol_options: {} }",
+            (cluster.path(), cluster.connection_options_span()),
+            format!("the requests to {name} share connections: {harm}"),
+            "generate the execution listener and its cluster again, or take both from envoy/detached.yaml",
         );
     }
     let has_breakers = cluster.has_circuit_breakers();
@@ -181,7 +181,9 @@ fn check_chain(manifest: &Manifest, manager: ConnectionManager<'_>, report: &mut
     }
     let first = filters.first().copied();
     let mutation = first.filter(|entry| entry.is_header_mutation());
-    let added: Vec<_> = mutation.into_iter().flat_map(HttpFilter::added_response_headers).collect();
+    let mut added: Vec<_> = mutation.into_iter().flat_map(HttpFilter::added_response_headers).collect();
+    // The retry guard only corrects some values.
+    added.retain(|header| !header.value().contains(retry_guard::NAMESPACE));
     for name in REPORTED {
         let header = added.iter().find(|header| header.name().is_some_and(|(own, _)| own == name));
         if !header.is_some_and(|header| header.overwrites()) {

@@ -57,10 +57,18 @@ pub fn check_routes(
 
 pub fn check_execution(manifest: &Manifest, config: &Config, report: &mut Report) {
     let cluster = config.execute_cluster.as_deref().and_then(|name| Cluster::named(manifest, name));
-    if let Some(cluster) = cluster.filter(|cluster| cluster.speaks_only_http1())
+    if let Some(cluster) = cluster.filter(|cluster| !cluster.keeps_trailers())
         && config.rules_through_listener().any(|rule| rule.grpc_calls.is_some())
     {
-        warn_or_fail(cluster, &Overlap::Yes, report);
+        report.error(
+            CODE,
+            (cluster.path(), cluster.protocol_span()),
+            format!(
+                "{} speaks HTTP/1.1 without trailers, so the gRPC calls that go there fail",
+                cluster.name()
+            ),
+            "set enable_trailers: true in its http_protocol_options, and in those of the execution listener",
+        );
     }
 }
 

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::mesh::fields::{list, namespace, text};
+use crate::mesh::fields::{list, namespace, text, walk};
 use crate::mesh::kubernetes::{Cluster, host};
 use crate::mesh::workload::{Role, Workload};
 use crate::mesh::xds::service_cluster;
@@ -60,6 +60,20 @@ pub fn original_destination(cluster: &Cluster, workload: &Workload) -> Option<Va
             }],
         }})
     })
+}
+
+/// Behind iptables, the local address of a sidecar's connection is the pod's, and not that of the listener.
+pub fn restore_local_address(cluster: &Cluster, workload: &Workload, listener: &mut Value) {
+    if workload.role != Role::Sidecar {
+        return;
+    }
+
+    let pod = cluster.endpoints(&host(served(cluster, workload)))[0];
+    walk(listener, &mut |value| {
+        if *value == "%DOWNSTREAM_LOCAL_ADDRESS%" {
+            *value = json!(pod.to_string());
+        }
+    });
 }
 
 /// [Protocol]

@@ -3,8 +3,9 @@
 use serde_json::Value;
 
 use super::attachment::{attaches, is_in_root};
+use super::routes::table_name;
 use crate::mesh::configuration::Configuration;
-use crate::mesh::fields::{known, list, merge_messages, text, unknown};
+use crate::mesh::fields::{known, list, merge_messages, text, unknown, walk};
 use crate::mesh::kubernetes::Cluster;
 use crate::mesh::workload::{Role, Workload};
 use crate::mesh::xds::HCM;
@@ -25,7 +26,10 @@ pub fn attached<'a>(cluster: &'a Cluster, workload: &Workload) -> Vec<&'a Value>
 /// [Patches] An added listener gets no other patch, so only the first listener is changed.
 pub fn patch(configuration: &mut Configuration, role: Role, filters: &[&Value]) {
     for entry in filters.iter().flat_map(|filter| list(&filter["spec"]["configPatches"])) {
-        let place = known(&known(entry, "applyTo match patch")["match"], "context listener cluster");
+        let place = known(
+            &known(entry, "applyTo match patch")["match"],
+            "context listener cluster routeConfiguration",
+        );
         let network = &known(&known(&place["listener"], "filterChain")["filterChain"], "filter")["filter"];
         let neighbour = &known(&known(network, "name subFilter")["subFilter"], "name")["name"];
         let value = &known(&entry["patch"], "operation value")["value"];
@@ -46,6 +50,14 @@ pub fn patch(configuration: &mut Configuration, role: Role, filters: &[&Value]) 
                 }
             }
             ("LISTENER", "ADD") => configuration.listeners.push(value.clone()),
+            _ if place["context"] == "SIDECAR_OUTBOUND" => unknown("patch", entry),
+            ("HTTP_ROUTE", "MERGE") => {
+                merge_into_routes(configuration, role, &place["routeConfiguration"], value);
+            }
+            ("HTTP_FILTER", "INSERT_FIRST") if network["name"] == HCM && neighbour.is_null() => {
+                let filters = &mut connection_manager(configuration)["typed_config"]["http_filters"];
+                filters.as_array_mut().expect("filters").insert(0, value.clone());
+            }
             ("LISTENER", "MERGE") => merge_messages(&mut configuration.listeners[0], value),
             ("NETWORK_FILTER", "MERGE") if network["name"] == HCM => {
                 merge_messages(connection_manager(configuration), value);
@@ -62,6 +74,43 @@ pub fn patch(configuration: &mut Configuration, role: Role, filters: &[&Value]) 
             _ => unknown("patch", entry),
         }
     }
+
+    share_route_table(configuration, role);
+}
+
+/// Every route of the model has the action `ROUTE`.
+fn merge_into_routes(configuration: &mut Configuration, role: Role, place: &Value, value: &Value) {
+    let wanted = known(&known(&known(place, "name vhost")["vhost"], "route")["route"], "name action");
+    if !matches!(text(&wanted["action"]), "" | "ROUTE") {
+        unknown("action", &wanted["action"]);
+    }
+    if !place["name"].is_null() && place["name"] != table_name(role) {
+        return;
+    }
+
+    let hosts = &mut connection_manager(configuration)["typed_config"]["route_config"]["virtual_hosts"];
+    for host in hosts.as_array_mut().expect("hosts") {
+        for route in host["routes"].as_array_mut().expect("routes") {
+            if wanted["name"].is_null() || wanted["name"] == route["name"] {
+                merge_messages(route, value);
+            }
+        }
+    }
+}
+
+/// Stands for RDS: an added listener that asks for the table of the first one gets a copy.
+fn share_route_table(configuration: &mut Configuration, role: Role) {
+    let table = connection_manager(configuration)["typed_config"]["route_config"].clone();
+
+    for listener in &mut configuration.listeners[1..] {
+        walk(listener, &mut |settings| {
+            let Some(rds) = settings.as_object_mut().and_then(|fields| fields.remove("rds")) else { return };
+            if rds["route_config_name"] != table_name(role) {
+                unknown("route table", &rds);
+            }
+            settings["route_config"] = table.clone();
+        });
+    }
 }
 
 /// [Match]
@@ -69,6 +118,7 @@ fn is_in_context(context: &Value, role: Role) -> bool {
     match text(context) {
         "GATEWAY" => role == Role::Gateway,
         "SIDECAR_INBOUND" => role != Role::Gateway,
+        "SIDECAR_OUTBOUND" => role == Role::Sidecar,
         "WAYPOINT" => false,
         _ => unknown("context", context),
     }

@@ -31,6 +31,7 @@ pub fn translate(cluster: &Cluster, workload: &Workload) -> Configuration {
         shutdown: agent::shutdown(workload, &proxy_config),
     };
     envoy_filter::patch(&mut configuration, workload.role, &envoy_filters);
+    clusters::restore_local_address(cluster, workload, &mut configuration.listeners[0]);
     configuration.extensions.values_mut().for_each(|config| agent::download(cluster, config));
     configuration
 }

@@ -9,6 +9,11 @@ use crate::mesh::workload::{Role, Workload};
 
 const DEFAULT_RETRY_ON: &str = "connect-failure,refused-stream,unavailable,cancelled,retriable-status-codes";
 
+/// The name of the first listener's route table, whose port is 8080.
+pub fn table_name(role: Role) -> &'static str {
+    if role == Role::Gateway { "http.8080" } else { "inbound|8080||" }
+}
+
 /// [Hosts] [Retries]
 pub fn virtual_hosts(cluster: &Cluster, workload: &Workload) -> Vec<Value> {
     let services = cluster.all("VirtualService").map(|service| {
@@ -34,9 +39,8 @@ pub fn virtual_hosts(cluster: &Cluster, workload: &Workload) -> Vec<Value> {
     let of_sidecar = json!({"retryOn": "reset-before-request", "attempts": 2});
     let retries = retry_policy(if workload.role == Role::Sidecar { &of_sidecar } else { &Value::Null });
     let action = json!({"cluster": inbound(cluster, workload), "timeout": "0s", "retry_policy": retries});
-    vec![
-        json!({"name": "inbound", "domains": ["*"], "routes": [{"match": {"prefix": "/"}, "route": action}]}),
-    ]
+    let route = json!({"name": "default", "match": {"prefix": "/"}, "route": action});
+    vec![json!({"name": "inbound", "domains": ["*"], "routes": [route]})]
 }
 
 fn routes(http: &Value) -> Vec<Value> {

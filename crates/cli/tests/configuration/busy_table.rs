@@ -1,0 +1,103 @@
+//! The README's table, while other callers pay and one sends the unusual requests.
+
+use std::net::SocketAddr;
+
+use serde_json::{Value, json};
+use testkit::merge::value_of;
+use testkit::table::{SHORT_TIMES, Table};
+use testkit::{
+    Envoy, Origin, Protocol, Request, Wasm, all_at_once, move_cluster, send_once, unique_key, unusual,
+};
+
+use super::Scratch;
+use crate::records::command::run_in;
+use crate::run::running::Running;
+
+const SHOP: &str = include_str!("../released/0.5.0/into-source.yaml");
+const PAYERS: usize = 8;
+
+fn rules() -> String {
+    let defaults = "{ scope: [{ header: x-account-id }], execution: detached, execute_timeout: 1m, in_flight: wait, wait_timeout: 30s }";
+
+    format!("defaults: {defaults}\nrules:\n- {}\n- {{ name: all }}\n", SHORT_TIMES.join("\n- "))
+}
+
+/// Each row of the table meets a route that would retry it.
+fn retrying_routes() -> Value {
+    let retry_headers = json!([
+        {"header": {"key": "x-envoy-retry-on", "value": "5xx"}},
+        {"header": {"key": "x-envoy-max-retries", "value": "2"}},
+    ]);
+    let with_policy = |prefix: &str, policy: Value| json!({"match": {"prefix": prefix}, "route": {"cluster": "shop", "retry_policy": policy}});
+
+    json!([
+        {"match": {"prefix": "/fails"}, "route": {"cluster": "shop"}, "request_headers_to_add": retry_headers},
+        with_policy("/busy", json!({"retry_on": "retriable-status-codes", "retriable_status_codes": [429, 503]})),
+        with_policy("/hangs", json!({"retry_on": "5xx", "per_try_timeout": "0.1s"})),
+        with_policy("/resets", json!({"retry_on": "reset", "num_retries": 2})),
+        with_policy("/", json!({"retry_on": "5xx,retriable-4xx", "num_retries": 2})),
+    ])
+}
+
+async fn assert_table_holds_among_others(proxy: SocketAddr, origin: &Origin) {
+    let rows = async {
+        Table::new(&[proxy]).assert_rows_without_a_crash(origin).await;
+        unusual::send_requests(proxy).await;
+    };
+    let unusual_requests = async {
+        loop {
+            unusual::send_requests(proxy).await;
+        }
+    };
+    let payers = all_at_once((0..PAYERS).map(|payer| keep_paying(proxy, origin.clone(), payer)));
+
+    tokio::select! {
+        () = rows => {}
+        () = unusual_requests => {}
+        _ = payers => {}
+    }
+
+    assert!(origin.executions(|seen| seen.path == "/load") > PAYERS);
+}
+
+async fn keep_paying(proxy: SocketAddr, origin: Origin, payer: usize) {
+    loop {
+        let key = unique_key();
+        let request = Request::post("/load").account(format!("payer-{payer}")).key(&key).body("amount=1");
+
+        let first = send_once(proxy, Protocol::Http1, &request).await.unwrap();
+        let retry = send_once(proxy, Protocol::Http2, &request).await.unwrap();
+        assert!(first.ran() && retry.replays(&first), "{first:?} {retry:?}");
+        assert_eq!(origin.executions_of(&key), 1);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_table_holds_through_run() {
+    let origin = Origin::start().await;
+    let scratch = Scratch::new();
+    let config = scratch.put("idempotency.yaml", &rules());
+
+    let running = Running::start(&format!("http://{}", origin.addr()), &["--config", &config]).await;
+    assert_table_holds_among_others(running.addr, &origin).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_table_holds_in_a_users_file_whose_routes_retry() {
+    let origin = Origin::start().await;
+    let mut shop = value_of(SHOP);
+    move_cluster(&mut shop, "shop", origin.addr());
+    unusual::relax_listener(&mut shop);
+    let manager =
+        &mut shop["static_resources"]["listeners"][0]["filter_chains"][0]["filters"][0]["typed_config"];
+    manager["route_config"]["virtual_hosts"][0]["routes"] = retrying_routes();
+
+    let scratch = Scratch::with_files(&[("idempotency.yaml", &rules()), ("envoy.json", &shop.to_string())]);
+    let module = Wasm::Dist.path();
+    let line =
+        ["envoy-snippet", "idempotency.yaml", "--into", "envoy.json", "--module", module.to_str().unwrap()];
+    let protected = value_of(&run_in(scratch.path(), &line).expect(0, "").out);
+
+    let envoy = Envoy::shipped(protected).native(false).start().await;
+    assert_table_holds_among_others(envoy.addr(), &origin).await;
+}

@@ -1,0 +1,108 @@
+//! The retry guard on a real Envoy.
+
+use serde_json::{Value, json};
+use testkit::merge::value_of;
+use testkit::retrying_shop::{Module, RetryingShop};
+use testkit::{Envoy, Origin, Port, Protocol, Reply, Request, ask, move_cluster, new_payment, unique_key};
+
+use super::{edit, insert};
+
+/// A shop without authentication, whose one route retries.
+const PLAIN_SHOP: &str = include_str!("../../released/0.5.0/into-source.yaml");
+const INLINE_RULE: &str = "rules: [{ name: all, match: { path: { prefix: /payments } }, scope: shared }]";
+
+async fn assert_shop_is_protected(trusts_retries: bool, is_native: bool) {
+    let shop = RetryingShop::start(trusts_retries).await;
+    let protected = insert(&shop.rules(), &shop.bootstrap(), &[]).expect(0, "").out;
+
+    // With one worker, an ejection applies to the very next attempt.
+    let envoy = Envoy::shipped(value_of(&protected)).native(is_native).workers(1).start().await;
+    shop.assert_all(&envoy, Module::Today).await;
+}
+
+async fn start(rules: &str, bootstrap: &str, flags: &[&str], origin: &Origin) -> Envoy {
+    let mut protected: Value = value_of(&insert(rules, bootstrap, flags).expect(0, "").out);
+    move_cluster(&mut protected, "shop", origin.addr());
+
+    Envoy::shipped(protected).native(false).start().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_retry_runs_a_payment_twice_and_harmless_ones_stay() {
+    assert_shop_is_protected(false, false).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_retry_runs_a_payment_twice_under_rules_that_trust_the_routes() {
+    assert_shop_is_protected(true, false).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_retry_runs_a_payment_twice_with_the_native_module() {
+    assert_shop_is_protected(false, true).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_request_that_runs_without_its_store_is_not_retried() {
+    let origin = Origin::start().await;
+    let closed_redis = Port::new();
+    let rules = format!("on_store_error: allow\n{INLINE_RULE}");
+    let envoy = start(&rules, PLAIN_SHOP, &["--redis", &closed_redis.addr().to_string()], &origin).await;
+
+    origin.respond("/payments", Reply::status(500));
+    let (key, request) = new_payment("/payments");
+    let response = ask(&envoy, Protocol::Http1, &request).await;
+
+    assert_eq!(response.header("idempotency-protection"), Some("none"));
+    assert_eq!((response.status, origin.executions_of(&key)), (500, 1));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_shadow_rule_changes_no_route_and_stops_no_retry() {
+    let origin = Origin::start().await;
+    let rules = edit(INLINE_RULE, "scope:", "mode: shadow, scope:");
+    let shop = edit(PLAIN_SHOP, "retry_on: 5xx", "per_try_timeout: 10s, retry_on: 5xx");
+
+    let inserted = insert(&rules, &shop, &[]).expect(0, "generate the file again when you change the mode");
+    assert!(!inserted.err.contains("split"), "{}", inserted.err);
+
+    let envoy = start(&rules, &shop, &[], &origin).await;
+    origin.respond("/payments", Reply::status(500));
+    let (key, request) = new_payment("/payments");
+    let response = ask(&envoy, Protocol::Http1, &request).await;
+
+    assert_eq!((response.status, origin.executions_of(&key)), (500, 3));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_target_of_an_internal_redirect_is_not_retried() {
+    let origin = Origin::start().await;
+    let mut shop = value_of(PLAIN_SHOP);
+    let manager =
+        &mut shop["static_resources"]["listeners"][0]["filter_chains"][0]["filters"][0]["typed_config"];
+    for route in manager["route_config"]["virtual_hosts"][0]["routes"].as_array_mut().unwrap() {
+        route["route"]["internal_redirect_policy"] = json!({"redirect_response_codes": [307]});
+    }
+    let envoy = start(INLINE_RULE, &shop.to_string(), &[], &origin).await;
+
+    origin.respond("/payments/old", Reply::status(307).header("location", "http://shop.test/payments/new"));
+    origin.respond("/payments/new", Reply::status(500));
+    let request = Request::post("/payments/old").key(unique_key()).body("amount=1");
+    let response = ask(&envoy, Protocol::Http1, &request).await;
+
+    assert_eq!((response.status, origin.executions(|seen| seen.path == "/payments/new")), (500, 1));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_client_gains_nothing_by_the_headers_of_the_guard() {
+    let origin = Origin::start().await;
+    let envoy = start(INLINE_RULE, PLAIN_SHOP, &[], &origin).await;
+
+    origin.respond("/payments", Reply::hang_up());
+    let (key, request) = new_payment("/payments");
+    let request = request.header("x-idempotency-sent", "0").header("x-idempotency-sent", "0");
+    let first = ask(&envoy, Protocol::Http1, &request).await;
+    let retry = ask(&envoy, Protocol::Http1, &request).await;
+
+    assert_eq!((first.status, retry.status, origin.executions_of(&key)), (502, 424, 1));
+}

@@ -1,0 +1,31 @@
+//! The module of 0.5.0 runs in a file with today's retry guard, as during a rollout.
+
+use std::process::Command;
+
+use testkit::Envoy;
+use testkit::merge::value_of;
+use testkit::retrying_shop::{Module, RetryingShop};
+use testkit::scratch::Scratch;
+
+use crate::build::Build;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_retry_runs_a_payment_twice_with_the_module_of_0_5_0() {
+    for trusts_retries in [false, true] {
+        let shop = RetryingShop::start(trusts_retries).await;
+        let scratch =
+            Scratch::with_files(&[("rules.json", &shop.rules()), ("envoy.json", &shop.bootstrap())]);
+
+        let output = Command::new(env!("CARGO_BIN_EXE_idempotency"))
+            .args(["envoy-snippet", "rules.json", "--into", "envoy.json", "--module"])
+            .arg(Build::Released("0.5.0").module())
+            .current_dir(scratch.path())
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+
+        let protected = value_of(&String::from_utf8(output.stdout).unwrap());
+        let envoy = Envoy::shipped(protected).native(false).workers(1).start().await;
+        shop.assert_all(&envoy, Module::BeforeGuard).await;
+    }
+}

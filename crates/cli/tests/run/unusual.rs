@@ -1,0 +1,42 @@
+//! The table of unusual requests and responses, through `run`.
+
+use std::os::unix::process::CommandExt as _;
+use std::process::Command;
+
+use testkit::Protocol;
+use testkit::merge::value_of;
+use testkit::unusual::{RULES, Service, assert_like_plain_envoy};
+
+use super::running::Running;
+use crate::configuration::Scratch;
+
+/// `run` starts one worker for each processor that it may use.
+fn keep_on_one_processor(command: &mut Command) {
+    let set_affinity = || {
+        // SAFETY: all zeros are an empty set, and the call gets that set's size.
+        let result = unsafe {
+            let mut processors: libc::cpu_set_t = std::mem::zeroed();
+            libc::CPU_SET(libc::sched_getcpu().cast_unsigned() as usize, &mut processors);
+            libc::sched_setaffinity(0, size_of_val(&processors), &processors)
+        };
+        if result == 0 { Ok(()) } else { Err(std::io::Error::last_os_error()) }
+    };
+
+    // SAFETY: the closure only makes system calls.
+    unsafe { command.pre_exec(set_affinity) };
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_case_harms_another_payment() {
+    let service = Service::start(Protocol::Http1).await;
+    let scratch = Scratch::new();
+    let rules = scratch.put("idempotency.yaml", RULES);
+    let upstream = format!("http://{}", service.addr());
+    let running = Running::start_with(&upstream, &["--config", &rules], keep_on_one_processor).await;
+
+    let arguments = std::fs::read_to_string(running.envoy().join("cmdline")).unwrap();
+    assert!(arguments.contains("--concurrency\x001\0"), "{arguments}");
+
+    let bootstrap = std::fs::read_to_string(running.folder().unwrap().join("envoy.yaml")).unwrap();
+    assert_like_plain_envoy(running.addr, value_of(&bootstrap), &service).await;
+}

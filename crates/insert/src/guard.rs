@@ -1,0 +1,67 @@
+//! Adds the retry guard to a connection manager.
+
+use envoy_configuration::blocks::RetryGuard;
+use idempotency::http::retry_guard::NAMESPACE;
+use idempotency_manifest::edit::{EditError, Part};
+
+use crate::chain::FILTERS;
+
+const UPSTREAM_FILTERS: &str = "upstream_http_filters";
+const ROUTER_TYPE: &str = "type.googleapis.com/envoy.extensions.filters.http.router.v3.Router";
+
+/// Adds the guard to the router, which is the manager's last filter, and the guard's report in front of it.
+pub fn add(manager: &mut Part) -> Result<(), EditError> {
+    let mut filters = manager.list_mut(FILTERS);
+    let Some(router) = filters.pop() else {
+        return Ok(());
+    };
+    let router_position = filters.len();
+    add_to_router(router)?;
+
+    for filter in Part::parse_items(&RetryGuard::report_filters().to_string())?.into_iter().rev() {
+        manager.insert(FILTERS, router_position, filter);
+    }
+
+    Ok(())
+}
+
+/// Puts the guard in front of the router's own filters, if it has any.
+pub fn add_to_router(router: &mut Part) -> Result<(), EditError> {
+    let unfit = EditError::Unfit(router.line().unwrap_or(1));
+    if router.get("typed_config").is_none() {
+        router.set("typed_config", Part::parse(&format!("\"@type\": {ROUTER_TYPE}"))?.copy());
+    }
+
+    let mut config = router.get_mut("typed_config").ok_or(unfit)?;
+    // A `TypedStruct` has the fields under `value`.
+    if config.get("type_url").is_some() {
+        config = field_or_empty(config, "value")?;
+    }
+
+    if config.list_mut(UPSTREAM_FILTERS).is_empty() {
+        config.push(UPSTREAM_FILTERS, Part::parse(RetryGuard::codec())?);
+    }
+    for filter in Part::parse_items(&RetryGuard::upstream_filters().to_string())?.into_iter().rev() {
+        config.insert(UPSTREAM_FILTERS, 0, filter);
+    }
+
+    Ok(())
+}
+
+/// Lets the guard pass the retries of this route's resets.
+pub fn mark_only_safe_resets(route: &mut Part) -> Result<(), EditError> {
+    let namespaces = field_or_empty(field_or_empty(route, "metadata")?, "filter_metadata")?;
+    let settings = Part::parse(&format!("{{ {}: true }}", RetryGuard::ONLY_SAFE_RESETS))?;
+    namespaces.set(NAMESPACE, settings.copy());
+
+    Ok(())
+}
+
+fn field_or_empty<'p>(parent: &'p mut Part, name: &str) -> Result<&'p mut Part, EditError> {
+    let unfit = EditError::Unfit(parent.line().unwrap_or(1));
+    if parent.get(name).is_none() {
+        parent.set(name, Part::parse("{}")?.copy());
+    }
+
+    parent.get_mut(name).ok_or(unfit)
+}

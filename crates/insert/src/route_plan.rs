@@ -1,0 +1,253 @@
+//! Decides what must change on each route that a covered request can take.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use envoy_configuration::largest_body;
+use idempotency::config::{Config, Mode, Rule};
+use idempotency_lint::envoy::{
+    ConnectionManager, GuardGap, HttpFilter, RefusedStreams, RouteAction, RouteLevel, RouteRetries,
+};
+use idempotency_lint::overlap::{Overlap, RuleSet};
+use idempotency_lint::route_table::{self, VisitedRoute};
+use idempotency_manifest::{Manifest, Span};
+
+/// The changes of one route.
+pub struct Plan {
+    /// The path of the virtual host in the table.
+    pub host: String,
+    /// The route's position in that host.
+    pub index: usize,
+    pub span: Span,
+    pub takes: Takes,
+    /// What covered requests must not have. They get a copy of the route without it.
+    pub faults: Vec<Fault>,
+    pub resets: Resets,
+    /// The `execute_timeout` of each of the route's detached rules, with its name.
+    pub execute_timeouts: BTreeSet<(Duration, String)>,
+    /// In seconds.
+    pub own_timeout: f64,
+    /// Whether it has a time limit for each try.
+    pub limits_tries: bool,
+    /// Whether a header tells the router how to retry.
+    pub has_retry_headers: bool,
+}
+
+/// Which covered requests a route can take.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Takes {
+    Methods,
+    /// Its metadata names a rule, which then covers every method that isn't safe.
+    UnsafeMethods,
+    /// Only those like `/static/../payments`, which run inline.
+    Detours,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Fault {
+    Retries(GuardGap),
+    Hedging,
+    Mirrors,
+    SmallBuffer,
+}
+
+/// What a route needs so that a refused HTTP/2 stream is retried or released. The guard alone would block its key.
+#[derive(Clone, PartialEq, Eq)]
+pub enum Resets {
+    Unchanged,
+    /// It retries no reset that may follow an execution, which its metadata tells the guard.
+    Marked,
+    /// It does retry such resets, so covered requests get other retries: in the execution listener, and inline by a copy of the route
+    /// for each of these path prefixes.
+    Narrowed {
+        inline_prefixes: BTreeSet<String>,
+        is_by_header: bool,
+    },
+}
+
+/// Plans the routes of one connection manager.
+pub struct Planner<'m> {
+    manifest: &'m Manifest,
+    manager: ConnectionManager<'m>,
+    config: &'m Config,
+    rules: RuleSet<'m>,
+    header_sources: Vec<HttpFilter<'m>>,
+    /// Whether a filter behind ours can give a request any route.
+    is_rerouted: bool,
+}
+
+impl<'m> Planner<'m> {
+    /// `position` is that of the filter in the chain.
+    pub fn new(
+        manifest: &'m Manifest,
+        manager: ConnectionManager<'m>,
+        position: usize,
+        config: &'m Config,
+    ) -> Self {
+        Self {
+            manifest,
+            manager,
+            config,
+            rules: RuleSet::new(config),
+            header_sources: manager.retry_header_sources(position, config),
+            is_rerouted: manager.http_filters().iter().skip(position).any(|filter| filter.may_reroute()),
+        }
+    }
+
+    /// Plans the routes in their order, for the rules in this mode. Routes from RDS stay as they are.
+    pub fn plans(&self, mode: Mode) -> Vec<Plan> {
+        let Some(table) = self.manager.routes(self.manifest).filter(|_| !self.manager.uses_rds()) else {
+            return Vec::new();
+        };
+
+        let mut plans = Vec::new();
+        route_table::walk(&table.node, self.config, |visited| plans.extend(self.plan(visited, mode)));
+        plans
+    }
+
+    fn plan(&self, visited: &VisitedRoute<'_, '_>, mode: Mode) -> Option<Plan> {
+        let action = visited.route().action()?;
+        let retries = RouteRetries::of(self.manifest, &visited.levels, &self.header_sources)?;
+        let takes = self.takes(visited, mode)?;
+        let (host, index) = visited.path.strip_prefix('.')?.strip_suffix(']')?.rsplit_once(".routes[")?;
+
+        let faults = self.faults(visited, action, &retries, takes);
+        let loses_retries = faults.iter().any(|fault| matches!(fault, Fault::Retries(_)));
+        let resets = if loses_retries || takes == Takes::Detours {
+            Resets::Unchanged
+        } else {
+            self.resets(visited, &retries, takes)
+        };
+
+        Some(Plan {
+            host: host.to_owned(),
+            index: index.parse().ok()?,
+            span: visited.route().span(),
+            takes,
+            faults,
+            resets,
+            execute_timeouts: self.execute_timeouts(visited),
+            own_timeout: action.timeout_seconds().value,
+            limits_tries: retries.limits_tries(),
+            has_retry_headers: !retries.headers.is_empty(),
+        })
+    }
+
+    fn takes(&self, visited: &VisitedRoute<'_, '_>, mode: Mode) -> Option<Takes> {
+        let rules: Vec<&Rule> = self.config.active_rules().filter(|rule| rule.mode == mode).collect();
+        let is_covered = rules.iter().any(|rule| self.overlap(visited, rule) != Overlap::No);
+        let names_rule = visited.route().named_rule().is_some();
+
+        if is_covered {
+            return Some(if names_rule { Takes::UnsafeMethods } else { Takes::Methods });
+        }
+
+        let mut methods = rules.iter().flat_map(|rule| &rule.matcher.methods);
+        let has_methods = methods.any(|method| visited.has_method(method));
+        (!names_rule && has_methods && visited.takes_detours(self.config)).then_some(Takes::Detours)
+    }
+
+    fn overlap(&self, visited: &VisitedRoute<'_, '_>, rule: &Rule) -> Overlap {
+        if self.is_rerouted {
+            return Overlap::Yes;
+        }
+
+        let (overlap, _) = visited.find(&self.rules, |other| other.name == rule.name);
+        overlap
+    }
+
+    fn faults(
+        &self,
+        visited: &VisitedRoute<'_, '_>,
+        action: RouteAction<'_>,
+        retries: &RouteRetries<'_>,
+        takes: Takes,
+    ) -> Vec<Fault> {
+        let [route, host, table] = visited.settings();
+        let levels = [action.level(), host, table];
+        let mut faults = Vec::new();
+
+        if let Some(gap) = retries.guard_gap(self.config)
+            && self.needs_guard(retries)
+        {
+            faults.push(Fault::Retries(gap));
+        }
+
+        if levels.iter().find_map(|level| level.hedge_policy()).is_some_and(|policy| policy.sends_copies()) {
+            faults.push(Fault::Hedging);
+        }
+
+        if RouteLevel::mirrors_span(&levels).is_some() {
+            faults.push(Fault::Mirrors);
+        }
+
+        let buffer =
+            [route, host].into_iter().find_map(RouteLevel::buffer_limit).and_then(|limit| limit.value);
+        if takes != Takes::Detours && buffer.is_some_and(|bytes| bytes < largest_body(self.config)) {
+            faults.push(Fault::SmallBuffer);
+        }
+
+        faults
+    }
+
+    /// Whether the retries would harm a covered request without the guard.
+    fn needs_guard(&self, retries: &RouteRetries<'_>) -> bool {
+        if retries.conditions().is_empty() {
+            return false;
+        }
+
+        // A rule that distrusts retries records a failure after one, even if nothing ran.
+        let is_trusted = self.config.enforced_rules().all(|rule| rule.trust_route_retries);
+        !is_trusted || retries.limits_tries() || !retries.has_only_safe_conditions()
+    }
+
+    fn resets(&self, visited: &VisitedRoute<'_, '_>, retries: &RouteRetries<'_>, takes: Takes) -> Resets {
+        match retries.refused_streams() {
+            RefusedStreams::NotRetried => Resets::Unchanged,
+            RefusedStreams::RetriedAlone => Resets::Marked,
+            // No setting of a route overrides the policy of a cluster.
+            RefusedStreams::RetriedWithUnsafeResets if retries.has_cluster_policy() => Resets::Unchanged,
+            RefusedStreams::RetriedWithUnsafeResets => Resets::Narrowed {
+                inline_prefixes: self.inline_prefixes(visited, takes),
+                is_by_header: retries.has_header_for_unsafe_resets(),
+            },
+        }
+    }
+
+    /// How the paths of the route's inline rules begin. Other spellings of them still meet the guard on the route itself.
+    fn inline_prefixes(&self, visited: &VisitedRoute<'_, '_>, takes: Takes) -> BTreeSet<String> {
+        let mut prefixes = BTreeSet::new();
+
+        for rule in self.config.enforced_rules() {
+            if rule.execute_timeout().is_some() || self.overlap(visited, rule) == Overlap::No {
+                continue;
+            }
+
+            let has_any_path = takes == Takes::UnsafeMethods || self.is_rerouted;
+            let prefix = if has_any_path { "" } else { rule.matcher.path.beginning() };
+            prefixes.insert(prefix.to_owned());
+        }
+
+        prefixes
+    }
+
+    fn execute_timeouts(&self, visited: &VisitedRoute<'_, '_>) -> BTreeSet<(Duration, String)> {
+        let mut certain = BTreeSet::new();
+        let mut possible = BTreeSet::new();
+
+        for rule in self.config.rules_through_listener() {
+            let Some(timeout) = rule.execute_timeout() else {
+                continue;
+            };
+
+            match self.overlap(visited, rule) {
+                Overlap::Yes => certain.insert((timeout, rule.name.clone())),
+                Overlap::Maybe(_) => possible.insert((timeout, rule.name.clone())),
+                Overlap::No => continue,
+            };
+        }
+
+        // Another spelling of one rule's path must not shorten the time of the route's own rules.
+        if certain.is_empty() { possible } else { certain }
+    }
+}

@@ -1,0 +1,135 @@
+//! Recognises the retry guard. Only the filters that `envoy-snippet` writes count, with the same scripts.
+
+use envoy_configuration::blocks::RetryGuard;
+use idempotency::http::retry_guard::CLAIMED_STATE;
+use idempotency_manifest::Node;
+
+use super::connection_manager::ConnectionManager;
+use super::http_filter::HttpFilter;
+use super::route::Levels;
+
+/// One of the guard's filters.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum GuardPart {
+    /// Only an execution listener has it. In any other, the idempotency filter sets that state.
+    Claimed,
+    ReportScript,
+    Ending,
+    BytesSent,
+    GuardScript,
+}
+
+const BEFORE_ROUTER: [GuardPart; 2] = [GuardPart::ReportScript, GuardPart::Ending];
+const IN_ROUTER: [GuardPart; 2] = [GuardPart::BytesSent, GuardPart::GuardScript];
+
+/// The guard's filters in a connection manager.
+#[derive(Debug, Clone)]
+pub struct Guard<'m> {
+    filters: Vec<HttpFilter<'m>>,
+}
+
+impl<'m> Guard<'m> {
+    /// The guard of the manager that has the idempotency filter at `position`.
+    pub fn behind(manager: ConnectionManager<'m>, position: usize) -> Option<Self> {
+        Self::in_chain(manager.http_filters().get(position..)?)
+    }
+
+    /// The guard of an execution listener.
+    pub fn of_execution(manager: ConnectionManager<'m>) -> Option<Self> {
+        let chain = manager.http_filters();
+        let claimed = find_parts(&chain, &[GuardPart::Claimed])?;
+
+        let mut guard = Self::in_chain(&chain)?;
+        guard.filters.extend(claimed);
+        Some(guard)
+    }
+
+    fn in_chain(chain: &[HttpFilter<'m>]) -> Option<Self> {
+        let router = chain.last().filter(|last| last.is_router())?;
+
+        let mut filters = find_parts(chain, &BEFORE_ROUTER)?;
+        filters.extend(find_parts(&router.upstream_filters(), &IN_ROUTER)?);
+        Some(Self { filters })
+    }
+
+    /// Whether no level of a route turns one of its filters off, or gives it other settings.
+    pub fn applies_on(&self, levels: &Levels<'_>) -> bool {
+        let [route, ..] = levels;
+
+        self.filters.iter().all(|filter| {
+            filter.is_enabled(levels)
+                && filter.route_setting(levels).is_none()
+                && !filter.has_setting_below(route)
+        })
+    }
+}
+
+/// Whether a cluster's own `http_filters`, which replace those of the router, have the guard.
+pub fn is_guarded(upstream_filters: &[HttpFilter<'_>]) -> bool {
+    find_parts(upstream_filters, &IN_ROUTER).is_some()
+}
+
+/// The filters that are these parts, one right behind the other.
+fn find_parts<'m>(chain: &[HttpFilter<'m>], parts: &[GuardPart]) -> Option<Vec<HttpFilter<'m>>> {
+    let is_match = |filters: &&[HttpFilter<'m>]| {
+        filters.iter().zip(parts).all(|(filter, part)| filter.guard_part() == Some(*part))
+    };
+
+    chain.windows(parts.len()).find(is_match).map(<[_]>::to_vec)
+}
+
+impl<'m> HttpFilter<'m> {
+    /// Such a filter changes nothing that the service or the client sees, so most checks skip it.
+    pub fn is_of_retry_guard(self) -> bool {
+        self.guard_part().is_some()
+    }
+
+    fn guard_part(self) -> Option<GuardPart> {
+        match self.kind() {
+            "Lua" if self.has_script(RetryGuard::REPORT_SCRIPT) => Some(GuardPart::ReportScript),
+            "Lua" if self.has_script(RetryGuard::GUARD_SCRIPT) => Some(GuardPart::GuardScript),
+            "HeaderMutation" => match self.only_mutation()? {
+                ("request_mutations", "x-idempotency-sent", "%UPSTREAM_WIRE_BYTES_SENT%") => {
+                    Some(GuardPart::BytesSent)
+                }
+                (
+                    "response_mutations",
+                    "x-idempotency-ending",
+                    "%UPSTREAM_WIRE_BYTES_SENT% %RESPONSE_CODE_DETAILS%",
+                ) => Some(GuardPart::Ending),
+                _ => None,
+            },
+            _ if self.marks_as_claimed() => Some(GuardPart::Claimed),
+            _ => None,
+        }
+    }
+
+    fn has_script(self, script: &str) -> bool {
+        let source = self.setting(&["default_source_code", "inline_string"]).and_then(Node::text);
+
+        source.is_some_and(|source| source.trim() == script.trim())
+    }
+
+    fn marks_as_claimed(self) -> bool {
+        self.filter_state_formats(&format!("wasm.{CLAIMED_STATE}")).any(|value| value == "true")
+    }
+
+    /// The list, the header and the value of a `header_mutation` that overwrites one header, and does nothing else.
+    fn only_mutation(self) -> Option<(&'static str, &'m str, &'m str)> {
+        let mutations = self.setting(&["mutations"]).filter(|mutations| mutations.members().len() == 1)?;
+        let list = ["request_mutations", "response_mutations"]
+            .into_iter()
+            .find(|list| mutations.get(list).is_some())?;
+        let [mutation] = mutations.list(list) else {
+            return None;
+        };
+
+        let append = mutation.get("append")?;
+        if append.text_field("append_action") != Some("OVERWRITE_IF_EXISTS_OR_ADD") {
+            return None;
+        }
+
+        let header = append.get("header")?;
+        Some((list, header.text_field("key")?, header.text_field("value")?))
+    }
+}

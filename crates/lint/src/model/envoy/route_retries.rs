@@ -1,0 +1,277 @@
+//! All that makes Envoy's router send a request of one route again, and whether the retry guard is certain to stop it.
+
+use idempotency::config::Config;
+use idempotency_manifest::{Manifest, Node, Span};
+
+use super::cluster::Cluster;
+use super::http_filter::HttpFilter;
+use super::retry_guard::is_guarded;
+use super::route::{Levels, RetryPolicy, Route, RouteLevel, SAFE_RETRIES};
+use super::{find_all, text_with_span};
+
+/// The conditions under which the router retries a reset that may follow an execution.
+const UNSAFE_RESETS: [&str; 4] = ["5xx", "gateway-error", "reset", "http3-post-connect-failure"];
+/// The condition under which the router retries each response that the guard has marked.
+const RATE_LIMITED: &str = "envoy-ratelimited";
+
+/// The retries of a forwarding route.
+#[derive(Debug)]
+pub struct RouteRetries<'m> {
+    /// The policy of the route, or else that of its virtual host.
+    pub policy: Option<RetryPolicy<'m>>,
+    /// The headers that the route, or a filter, adds for the router.
+    pub headers: Vec<RetryHeader<'m>>,
+    has_hedge_policy: bool,
+    has_mirrors: bool,
+    has_header_prefix: bool,
+    /// `None` if the files don't show them all.
+    clusters: Option<Vec<Cluster<'m>>>,
+}
+
+/// A header such as `x-envoy-retry-on`.
+#[derive(Debug, Clone, Copy)]
+pub struct RetryHeader<'m> {
+    pub name: &'m str,
+    pub value: &'m str,
+    pub span: Span,
+    pub kind: RetryHeaderKind,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RetryHeaderKind {
+    Conditions,
+    MaxRetries,
+    PerTryTimeout,
+    Hedging,
+}
+
+/// Why the retry guard can't be relied on for a route.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum GuardGap {
+    TrustedRetries,
+    Hedging,
+    PerTryTimeout,
+    Mirrors,
+    RateLimitedCondition,
+    HeaderPrefix,
+    UnseenCluster,
+    ClusterFilters,
+    SecondFilter,
+    ChangedByRoute,
+    WronglyMarked,
+}
+
+/// What a route's retries do after an HTTP/2 stream was refused. The guard can't tell such a stream from one that ran.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RefusedStreams {
+    NotRetried,
+    /// They are retried, and no reset that may follow an execution is. So the guard may let them pass.
+    RetriedAlone,
+    RetriedWithUnsafeResets,
+}
+
+impl<'m> RouteRetries<'m> {
+    /// `filters` are those whose headers reach the router. Returns `None` for a route that forwards nothing.
+    pub fn of(manifest: &'m Manifest, levels: &Levels<'m>, filters: &[HttpFilter<'m>]) -> Option<Self> {
+        let [route, host, table] = levels.map(RouteLevel::from);
+        let action = Route::from(route.node()).action()?;
+        let policy_levels = [action.level(), host, table];
+
+        let mut header_levels = vec![route, host, table];
+        header_levels.extend(action.weighted_clusters().map(|cluster| cluster.level()));
+
+        let clusters: Option<Vec<_>> = action.clusters().map(|name| Cluster::named(manifest, name)).collect();
+        let hedge_policy = policy_levels.iter().find_map(|level| level.hedge_policy());
+
+        Some(Self {
+            policy: policy_levels.iter().find_map(|level| level.retry_policy()),
+            headers: retry_headers(manifest, &header_levels, filters),
+            has_hedge_policy: hedge_policy.is_some_and(|policy| policy.sends_copies()),
+            has_mirrors: RouteLevel::mirrors_span(&policy_levels).is_some(),
+            has_header_prefix: manifest.header_prefix.is_some(),
+            clusters: clusters.filter(|_| action.names_all_clusters()),
+        })
+    }
+
+    /// The conditions of the route's own policy and of the headers.
+    pub fn conditions(&self) -> Vec<&'m str> {
+        if self.is_switched_off() {
+            return Vec::new();
+        }
+
+        let mut conditions = Vec::new();
+        if let Some(policy) = self.policy
+            && (policy.allows_retries() || self.header(RetryHeaderKind::MaxRetries).is_some())
+        {
+            conditions.extend(policy.conditions());
+        }
+        conditions.extend(self.headers.iter().flat_map(RetryHeader::conditions));
+        conditions
+    }
+
+    /// Whether the route's policy rules out every retry, also one that a header asks for. That of a cluster would replace it.
+    pub fn is_switched_off(&self) -> bool {
+        self.policy.is_some_and(RetryPolicy::matches_no_request) && !self.has_cluster_policy()
+    }
+
+    pub fn has_cluster_policy(&self) -> bool {
+        self.cluster_policies().next().is_some()
+    }
+
+    pub fn header(&self, kind: RetryHeaderKind) -> Option<RetryHeader<'m>> {
+        self.headers.iter().copied().find(|header| header.kind == kind)
+    }
+
+    /// Whether the route's own policy, or a header, can end a try that is executing.
+    pub fn limits_tries(&self) -> bool {
+        self.policy.is_some_and(RetryPolicy::limits_tries)
+            || self.header(RetryHeaderKind::PerTryTimeout).is_some()
+    }
+
+    /// Whether the route's own settings retry only what has never reached the service.
+    pub fn has_only_safe_conditions(&self) -> bool {
+        self.conditions().iter().all(|condition| SAFE_RETRIES.contains(condition))
+    }
+
+    /// The first reason why a guard in the router may not cover these retries.
+    pub fn guard_gap(&self, config: &Config) -> Option<GuardGap> {
+        // The module of 0.5.0 then releases a key after a reset that is followed by no healthy host.
+        if config.enforced_rules().any(|rule| rule.trust_route_retries) {
+            return Some(GuardGap::TrustedRetries);
+        }
+        if self.has_hedge_policy || self.header(RetryHeaderKind::Hedging).is_some() {
+            return Some(GuardGap::Hedging);
+        }
+        if self.limits_tries() || self.cluster_policies().any(RetryPolicy::limits_tries) {
+            return Some(GuardGap::PerTryTimeout);
+        }
+        if self.has_mirrors {
+            return Some(GuardGap::Mirrors);
+        }
+        if self.all_conditions().contains(&RATE_LIMITED) {
+            return Some(GuardGap::RateLimitedCondition);
+        }
+        if self.has_header_prefix {
+            return Some(GuardGap::HeaderPrefix);
+        }
+
+        let Some(clusters) = &self.clusters else {
+            return Some(GuardGap::UnseenCluster);
+        };
+        clusters.iter().copied().find_map(cluster_gap)
+    }
+
+    pub fn refused_streams(&self) -> RefusedStreams {
+        let has_only_http1 = match &self.clusters {
+            Some(clusters) => clusters.iter().all(|cluster| cluster.speaks_only_http1()),
+            None => false,
+        };
+
+        if has_only_http1 {
+            RefusedStreams::NotRetried
+        } else if self.retries_unsafe_resets() {
+            RefusedStreams::RetriedWithUnsafeResets
+        } else if self.all_conditions().contains(&"refused-stream") {
+            RefusedStreams::RetriedAlone
+        } else {
+            RefusedStreams::NotRetried
+        }
+    }
+
+    pub fn retries_unsafe_resets(&self) -> bool {
+        self.all_conditions().into_iter().any(is_unsafe_reset)
+    }
+
+    /// Whether a header asks for the retry of such a reset, so that no change of the policy's conditions prevents it.
+    pub fn has_header_for_unsafe_resets(&self) -> bool {
+        self.headers.iter().flat_map(RetryHeader::conditions).any(is_unsafe_reset)
+    }
+
+    /// The conditions, with those of the clusters.
+    fn all_conditions(&self) -> Vec<&'m str> {
+        let mut conditions = self.conditions();
+        conditions.extend(self.cluster_policies().flat_map(RetryPolicy::conditions));
+        conditions
+    }
+
+    fn cluster_policies(&self) -> impl Iterator<Item = RetryPolicy<'m>> {
+        self.clusters.iter().flatten().filter_map(|cluster| cluster.retry_policy())
+    }
+}
+
+impl<'m> RetryHeader<'m> {
+    pub fn conditions(&self) -> Vec<&'m str> {
+        if self.kind != RetryHeaderKind::Conditions {
+            return Vec::new();
+        }
+
+        self.value.split(',').map(str::trim).filter(|condition| !condition.is_empty()).collect()
+    }
+
+    /// Reads a `HeaderValueOption`, as routes and `header_mutation` have it.
+    fn read(option: &'m Node, prefix: &str) -> Option<Self> {
+        let header = option.get("header")?;
+        let (name, span) = text_with_span(header.get("key")?)?;
+
+        let kind = match name.to_ascii_lowercase().strip_prefix(prefix)? {
+            "-retry-on" | "-retry-grpc-on" => RetryHeaderKind::Conditions,
+            "-max-retries" => RetryHeaderKind::MaxRetries,
+            "-upstream-rq-per-try-timeout-ms" => RetryHeaderKind::PerTryTimeout,
+            "-hedge-on-per-try-timeout" => RetryHeaderKind::Hedging,
+            _ => return None,
+        };
+
+        // A `raw_value` is encoded, so it stands for any conditions, as a format string does.
+        let value = header.text_field("value").unwrap_or("%unknown%");
+        Some(Self { name, value, span, kind })
+    }
+}
+
+impl GuardGap {
+    /// Completes "the retry guard doesn't cover it, because".
+    pub const fn reason(self) -> &'static str {
+        match self {
+            Self::TrustedRetries => "a rule has trust_route_retries",
+            Self::Hedging => "the route hedges",
+            Self::PerTryTimeout => "each try has a time limit",
+            Self::Mirrors => "the route has mirrors",
+            Self::RateLimitedCondition => "envoy-ratelimited retries every response that the guard has seen",
+            Self::HeaderPrefix => "the bootstrap has a header_prefix",
+            Self::UnseenCluster => "the file doesn't show how the route's cluster sends requests",
+            Self::ClusterFilters => "the route's cluster has http_filters, which replace those of the router",
+            Self::SecondFilter => "the chain has a second idempotency filter",
+            Self::ChangedByRoute => "the route has settings for the guard's filters",
+            Self::WronglyMarked => "the route's metadata says only_safe_resets",
+        }
+    }
+}
+
+/// A format string may become any condition.
+fn is_unsafe_reset(condition: &str) -> bool {
+    UNSAFE_RESETS.contains(&condition) || condition.contains('%')
+}
+
+fn cluster_gap(cluster: Cluster<'_>) -> Option<GuardGap> {
+    if !cluster.counts_sent_bytes() {
+        return Some(GuardGap::UnseenCluster);
+    }
+
+    let filters = cluster.http_filters();
+    (!filters.is_empty() && !is_guarded(&filters)).then_some(GuardGap::ClusterFilters)
+}
+
+fn retry_headers<'m>(
+    manifest: &Manifest,
+    levels: &[RouteLevel<'m>],
+    filters: &[HttpFilter<'m>],
+) -> Vec<RetryHeader<'m>> {
+    let prefix = manifest.header_prefix.as_ref().and_then(|prefix| prefix.node.text()).unwrap_or("x-envoy");
+
+    let mut sources: Vec<&Node> = filters.iter().map(|filter| filter.node()).collect();
+    for level in levels {
+        sources.extend(level.node().get("request_headers_to_add"));
+        sources.extend(filters.iter().filter_map(|filter| level.filter_setting(filter.name()?)));
+    }
+
+    find_all(sources, |option| RetryHeader::read(option, prefix))
+}

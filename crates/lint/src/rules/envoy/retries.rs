@@ -1,0 +1,288 @@
+//! Checks retries, hedging and mirrors, which copy a request behind the filter, unless the retry guard stops them.
+
+use idempotency::config::{Config, Mode, Rule};
+use idempotency_manifest::{Filter, Manifest, Span};
+
+use crate::codes::Code;
+use crate::model::envoy::{
+    Cluster, ConnectionManager, Guard, GuardGap, HttpFilter, RefusedStreams, RetryHeaderKind, RetryPolicy,
+    RouteLevel, RouteRetries, SAFE_RETRIES,
+};
+use crate::paths::overlap::{Overlap, RuleSet};
+use crate::paths::route_table::VisitedRoute;
+use crate::report::Report;
+use crate::rules::resending::mirrored;
+
+const ONLY_SAFE: &str = "allow only retry_on: connect-failure,refused-stream,reset-before-request on covered routes, and then set \
+                         trust_route_retries: true";
+const HEDGED: &str =
+    "hedging sends a second request while the first still runs: both execute under one claim";
+const NO_HEADER: &str = "take this header out of covered routes";
+
+/// The router of one connection manager.
+pub struct RetryCheck<'a> {
+    manifest: &'a Manifest,
+    filter: &'a Filter,
+    config: &'a Config,
+    guard: Option<Guard<'a>>,
+    /// The filters whose headers reach the router.
+    header_sources: Vec<HttpFilter<'a>>,
+    is_execution_listener: bool,
+}
+
+/// A setting that the guard doesn't cover.
+struct Uncovered<'a> {
+    path: &'a str,
+    overlap: &'a Overlap,
+    /// `None` if there is no guard.
+    gap: Option<GuardGap>,
+}
+
+impl<'a> RetryCheck<'a> {
+    pub fn for_clients(manifest: &'a Manifest, filter: &'a Filter, config: &'a Config) -> Self {
+        let mut guard = None;
+        let mut header_sources = Vec::new();
+
+        if let Some((manager, position)) = ConnectionManager::containing(manifest, filter) {
+            guard = Guard::behind(manager, position);
+            header_sources = manager.retry_header_sources(position, config);
+        }
+
+        Self { manifest, filter, config, guard, header_sources, is_execution_listener: false }
+    }
+
+    pub fn for_executions(
+        manifest: &'a Manifest,
+        filter: &'a Filter,
+        config: &'a Config,
+        execution: ConnectionManager<'a>,
+    ) -> Self {
+        Self {
+            manifest,
+            filter,
+            config,
+            guard: Guard::of_execution(execution),
+            header_sources: execution.http_filters(),
+            is_execution_listener: true,
+        }
+    }
+
+    /// Checks a route that requests of these rules may take.
+    pub fn route(
+        &self,
+        visited: &VisitedRoute<'_, '_>,
+        path: &str,
+        rules: &RuleSet<'_>,
+        report: &mut Report,
+    ) {
+        let Some(action) = visited.route().action() else {
+            return;
+        };
+        let Some(retries) = RouteRetries::of(self.manifest, &visited.levels, &self.header_sources) else {
+            return;
+        };
+
+        // `--into` leaves the routes of a shadow rule as they are, and it always adds the guard.
+        let (overlap, _) = visited.find(rules, |rule| self.guard.is_none() || rule.mode == Mode::Enforce);
+        if overlap == Overlap::No {
+            return;
+        }
+
+        let gap = self.guard.as_ref().and_then(|guard| self.gap(guard, visited, &retries));
+        let is_covered = self.guard.is_some() && gap.is_none();
+        let uncovered = Uncovered { path, overlap: &overlap, gap };
+
+        let [_, host, table] = visited.settings();
+        check_copies(&[action.level(), host, table], &uncovered, report);
+
+        if !is_covered && !retries.is_switched_off() {
+            let has_count_header = retries.header(RetryHeaderKind::MaxRetries).is_some();
+            if let Some(policy) = retries.policy.filter(|policy| policy.allows_retries() || has_count_header)
+            {
+                self.policy(policy, &uncovered, report);
+            }
+            self.headers(&retries, &uncovered, report);
+        }
+
+        for cluster in action.clusters().filter_map(|name| Cluster::named(self.manifest, name)) {
+            // A direct execution has a router of its own, without the guard.
+            let (direct, _) = visited.find(rules, |rule| rule.is_direct);
+            if !is_covered {
+                self.cluster_policy(cluster, &uncovered, report);
+            } else if direct != Overlap::No {
+                self.cluster_policy(cluster, &Uncovered { path, overlap: &direct, gap: None }, report);
+            }
+
+            if let Some(span) = cluster.mirrors_span() {
+                mirrored(cluster.path(), span, report);
+            }
+        }
+
+        let (usual, _) = visited.find(rules, |rule| self.usually_sends(rule));
+        if self.guard.is_some() && usual != Overlap::No && !visited.route().is_marked_for_safe_resets() {
+            check_refused_streams(&retries, (path, visited.route().span()), report);
+        }
+    }
+
+    /// Checks the settings that a patch merges into routes. The first of the `levels` that has a setting decides.
+    pub fn patch(&self, levels: &[RouteLevel<'_>], path: &str, overlap: &Overlap, report: &mut Report) {
+        let uncovered = Uncovered { path, overlap, gap: None };
+
+        if let Some(policy) = levels.iter().find_map(|level| level.retry_policy())
+            && policy.allows_retries()
+        {
+            self.policy(policy, &uncovered, report);
+        }
+        check_copies(levels, &uncovered, report);
+    }
+
+    fn gap(
+        &self,
+        guard: &Guard<'_>,
+        visited: &VisitedRoute<'_, '_>,
+        retries: &RouteRetries<'_>,
+    ) -> Option<GuardGap> {
+        if !guard.applies_on(&visited.levels) {
+            return Some(GuardGap::ChangedByRoute);
+        }
+        if visited.route().is_marked_for_safe_resets() && retries.retries_unsafe_resets() {
+            return Some(GuardGap::WronglyMarked);
+        }
+        // The module of 0.5.0 would overwrite the state by which the guard knows a claimed request.
+        if !self.is_execution_listener && self.has_second_filter() {
+            return Some(GuardGap::SecondFilter);
+        }
+
+        retries.guard_gap(self.config)
+    }
+
+    fn has_second_filter(&self) -> bool {
+        let Some((own_chain, _)) = self.filter.chain else {
+            return false;
+        };
+        let chains = self.manifest.filters.iter().filter_map(|filter| filter.chain);
+
+        chains.filter(|(chain, _)| *chain == own_chain).count() > 1
+    }
+
+    /// Whether this router sends the rule's requests, other than the few that can't be detached.
+    fn usually_sends(&self, rule: &Rule) -> bool {
+        rule.mode == Mode::Enforce && rule.execute_timeout().is_some() == self.is_execution_listener
+    }
+
+    fn cluster_policy(&self, cluster: Cluster<'_>, uncovered: &Uncovered<'_>, report: &mut Report) {
+        if let Some(policy) = cluster.retry_policy().filter(|policy| policy.allows_retries()) {
+            self.policy(policy, &Uncovered { path: cluster.path(), ..*uncovered }, report);
+        }
+    }
+
+    fn policy(&self, policy: RetryPolicy<'_>, uncovered: &Uncovered<'_>, report: &mut Report) {
+        let retry_on = policy.retry_on();
+        if retry_on.value.is_empty() {
+            return;
+        }
+
+        let unsafe_conditions = policy.unsafe_conditions();
+        if unsafe_conditions.is_empty() {
+            self.warn_of_distrust(report);
+        } else {
+            let setting = format!("retry_on: {}", unsafe_conditions.join(","));
+            uncovered.report_resending(&setting, retry_on.span, ONLY_SAFE, report);
+        }
+
+        if let Some(span) = policy.per_try_timeout_span() {
+            warn_of_try_limit("per_try_timeout", (uncovered.path, span), report);
+        }
+    }
+
+    fn headers(&self, retries: &RouteRetries<'_>, uncovered: &Uncovered<'_>, report: &mut Report) {
+        if retries.conditions().is_empty() {
+            return;
+        }
+
+        for header in &retries.headers {
+            let at = (uncovered.path, header.span);
+
+            match header.kind {
+                RetryHeaderKind::Conditions => {
+                    if header.conditions().iter().all(|condition| SAFE_RETRIES.contains(condition)) {
+                        self.warn_of_distrust(report);
+                    } else {
+                        let setting = format!("the header {}: {}", header.name, header.value);
+                        uncovered.report_resending(&setting, header.span, NO_HEADER, report);
+                    }
+                }
+                RetryHeaderKind::PerTryTimeout => warn_of_try_limit(header.name, at, report),
+                RetryHeaderKind::Hedging => {
+                    uncovered.overlap.report(report, Code::Hedging, at, HEDGED, NO_HEADER)
+                }
+                RetryHeaderKind::MaxRetries => {}
+            }
+        }
+    }
+
+    fn warn_of_distrust(&self, report: &mut Report) {
+        let is_distrusting = |rule: &Rule| rule.mode != Mode::Off && !rule.trust_route_retries;
+        let Some(index) = self.config.rules.iter().position(|rule| is_distrusting(rule)) else {
+            return;
+        };
+
+        report.warn(
+            Code::TrustRouteRetries,
+            (&self.filter.path, self.filter.plugin.setting_span(index, "trust_route_retries")),
+            "these retries are safe, but a rule does not trust them: a failure after more than one attempt is retained although nothing ran",
+            "set trust_route_retries: true, and keep retry_on as it is",
+        );
+    }
+}
+
+impl Uncovered<'_> {
+    fn report_resending(&self, setting: &str, span: Span, advice: &str, report: &mut Report) {
+        let mut message = format!("{setting} may send a request again that the service has executed");
+        if let Some(gap) = self.gap {
+            message = format!("{message}. The retry guard doesn't cover it, because {}", gap.reason());
+        }
+
+        self.overlap.report(report, Code::RouteRetries, (self.path, span), message, advice);
+    }
+}
+
+/// Checks hedging and mirrors. The first of the `levels` that has a setting decides.
+fn check_copies(levels: &[RouteLevel<'_>], uncovered: &Uncovered<'_>, report: &mut Report) {
+    if let Some(hedge) = levels.iter().find_map(|level| level.hedge_policy())
+        && hedge.sends_copies()
+    {
+        let advice = "take hedge_policy out of covered routes";
+        uncovered.overlap.report(report, Code::Hedging, (uncovered.path, hedge.span()), HEDGED, advice);
+    }
+
+    if let Some(span) = RouteLevel::mirrors_span(levels) {
+        mirrored(uncovered.path, span, report);
+    }
+}
+
+fn warn_of_try_limit(setting: &str, at: (&str, Span), report: &mut Report) {
+    report.warn(
+        Code::RouteRetries,
+        at,
+        format!("{setting} gives up a try that may be executing; with retries of resets or hedging it is run again"),
+        format!("take {setting} out of covered routes"),
+    );
+}
+
+fn check_refused_streams(retries: &RouteRetries<'_>, at: (&str, Span), report: &mut Report) {
+    const MESSAGE: &str =
+        "the retry guard stops the retry of a refused HTTP/2 stream: its key is blocked although nothing ran";
+    const MARK: &str = "give the route metadata: { filter_metadata: { idempotency_retry_guard: { only_safe_resets: true } } }";
+
+    match retries.refused_streams() {
+        RefusedStreams::NotRetried => {}
+        RefusedStreams::RetriedAlone => report.warn(Code::RefusedStreams, at, MESSAGE, MARK),
+        // `--into` puts a copy in front of such a route, which takes the usual spelling of a covered path.
+        RefusedStreams::RetriedWithUnsafeResets => {
+            let advice =
+                format!("replace 5xx, gateway-error and reset by {}, and {MARK}", SAFE_RETRIES.join(","));
+            report.note(Code::RefusedStreams, at, MESSAGE, advice);
+        }
+    }
+}
