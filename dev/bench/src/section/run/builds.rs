@@ -1,4 +1,4 @@
-//! Other builds of the command beside `dist/idempotency`: an earlier one under few connections, and static ones as the store service.
+//! Other builds of the command beside `dist/idempotency`: an earlier one under few connections and after `--into`, and static ones as the store service.
 
 use std::path::{Path, PathBuf};
 
@@ -11,7 +11,7 @@ use testkit::scratch::Scratch;
 use super::database::Database;
 use super::instance::{Instance, Rule};
 use super::served::Served;
-use super::{Contender, compare};
+use super::{Contender, compare, inserted};
 use crate::load::{Expected, Keys, Setting, Subject};
 use crate::turns::take_turns;
 use crate::{Bench, Fallible, text};
@@ -29,12 +29,14 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
         });
         [(name, own.clone())].into_iter().chain(given).collect()
     };
-    let on_sqlite = under_few_connections(bench, &builds("new", &[("old", "OLD_COMMAND")]))?;
+    let new_and_old = builds("new", &[("old", "OLD_COMMAND")]);
+    let on_sqlite = under_few_connections(bench, &new_and_old)?;
+    let uncovered = inserted::measure(bench, &new_and_old)?;
     let served = as_service(
         bench,
         &builds("glibc", &[("static", "STATIC_COMMAND"), ("old_static", "OLD_STATIC_COMMAND")]),
     )?;
-    Ok(json!({ "settings": [on_sqlite], "served": served }))
+    Ok(json!({ "settings": [on_sqlite], "uncovered_after_into": uncovered, "served": served }))
 }
 
 fn on_file(bench: &Bench, name: &str, command: &Path) -> Fallible<(Instance, Database)> {

@@ -3,6 +3,7 @@
 pub mod builds;
 mod by_hand;
 mod database;
+mod inserted;
 mod instance;
 mod served;
 mod spent;
