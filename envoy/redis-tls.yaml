@@ -225,6 +225,14 @@ static_resources:
                 inline_string: |
                   local GUARD = "idempotency_retry_guard"
 
+                  -- The router removes these headers before the guard runs.
+                  function envoy_on_request(handle)
+                    local headers = handle:headers()
+                    if headers:get("x-envoy-retry-on") or headers:get("x-envoy-hedge-on-per-try-timeout") then
+                      handle:streamInfo():dynamicMetadata():set(GUARD, "has_retry_header", true)
+                    end
+                  end
+
                   function envoy_on_response(handle)
                     local headers = handle:headers()
                     local ending = headers:get("x-idempotency-ending") or ""
@@ -292,8 +300,9 @@ static_resources:
 
                         -- A refused HTTP/2 stream has sent bytes too. A route that retries no other reset says so in its metadata.
                         local metadata = handle:streamInfo():dynamicMetadata()
-                        local is_answered = (metadata:get(GUARD) or {}).state == "answered"
-                        if handle:metadata():get("only_safe_resets") == true and not is_answered then
+                        local notes = metadata:get(GUARD) or {}
+                        local has_only_safe_resets = handle:metadata():get("only_safe_resets") == true and not notes.has_retry_header
+                        if has_only_safe_resets and notes.state ~= "answered" then
                           metadata:set(GUARD, "state", "safe_resets")
                         elseif sent == "0" then
                           metadata:set(GUARD, "state", "first_send")

@@ -49,7 +49,8 @@ pub fn on_listener(
         warnings.push(Remark::at(
             manager.route_source_span().line,
             "routes from RDS, from scopes or from a matcher are not changed, and keep their timeouts\n  -> see that none hedges or \
-             mirrors a covered request, or has retries that the retry guard doesn't cover, now or later",
+             mirrors a covered request, or has retries that the retry guard doesn't cover, now or later. One that retries \
+             refused HTTP/2 streams must tell the guard so: docs/reference/execution.md#refused-http2-streams",
         ));
     }
     let is_opaque = |filter: &HttpFilter<'_>| filter.package() == Some("ext_authz") || filter.may_reroute();

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use envoy_configuration::largest_body;
-use idempotency::config::{Config, Mode, Rule};
+use idempotency::config::{Config, Mode, PathMatcher, Rule};
 use idempotency_lint::envoy::{
     ConnectionManager, GuardGap, HttpFilter, RefusedStreams, RouteAction, RouteLevel, RouteRetries,
 };
@@ -224,7 +224,11 @@ impl<'m> Planner<'m> {
             }
 
             let has_any_path = takes == Takes::UnsafeMethods || self.is_rerouted;
-            let prefix = if has_any_path { "" } else { rule.matcher.path.beginning() };
+            let prefix = match &rule.matcher.path {
+                _ if has_any_path => "",
+                PathMatcher::Exact(path) | PathMatcher::Prefix(path) => path,
+                pattern @ (PathMatcher::Any | PathMatcher::Regex(_)) => pattern.beginning(),
+            };
             prefixes.insert(prefix.to_owned());
         }
 

@@ -212,9 +212,11 @@ impl Routes {
         if !plan.execute_timeouts.is_empty() {
             requests.push("detached requests".to_owned());
         }
-        for prefix in inline_prefixes {
-            let below = if prefix.is_empty() { String::new() } else { format!(" below {prefix}") };
-            requests.push(format!("{} requests{below}", self.methods.join(" and ")));
+        if inline_prefixes.contains("") {
+            requests.push(format!("{} requests", self.methods.join(" and ")));
+        } else if !inline_prefixes.is_empty() {
+            let prefixes = Vec::from_iter(inline_prefixes.iter().map(String::as_str)).join(" or ");
+            requests.push(format!("{} requests that begin with {prefixes}", self.methods.join(" and ")));
         }
         if requests.is_empty() {
             return None;

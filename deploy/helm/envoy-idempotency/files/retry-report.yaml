@@ -6,6 +6,14 @@
       inline_string: |
         local GUARD = "idempotency_retry_guard"
 
+        -- The router removes these headers before the guard runs.
+        function envoy_on_request(handle)
+          local headers = handle:headers()
+          if headers:get("x-envoy-retry-on") or headers:get("x-envoy-hedge-on-per-try-timeout") then
+            handle:streamInfo():dynamicMetadata():set(GUARD, "has_retry_header", true)
+          end
+        end
+
         function envoy_on_response(handle)
           local headers = handle:headers()
           local ending = headers:get("x-idempotency-ending") or ""

@@ -21,8 +21,8 @@ const RULES: [&str; 2] = ["inline", "detached"];
 /// The routes whose retries the guard covers. They stay as they are, unless a rule trusts them.
 const GUARDED_ROUTES: [&str; 3] = ["policy", "header", "weighted"];
 /// The routes that `--into` must split.
-const SPLIT_ROUTES: [&str; 6] =
-    ["per-try", "hedged", "rate-limited", "rate-limited-header", "own-filters", "mirrored"];
+const SPLIT_ROUTES: [&str; 7] =
+    ["per-try", "hedged", "rate-limited", "rate-limited-header", "computed", "own-filters", "mirrored"];
 
 /// Which module runs in the file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -224,7 +224,8 @@ impl RetryingShop {
     async fn assert_uncovered_requests_keep_their_retries(&self, envoy: &Envoy) {
         for route in GUARDED_ROUTES.into_iter().chain(["http2"]) {
             for behaviour in ["fails", "resets"] {
-                let (key, request) = new_payment(&format!("/other/{route}/{behaviour}"));
+                // The path begins like that of a rule.
+                let (key, request) = new_payment(&format!("/inlined/{route}/{behaviour}"));
                 assert_has_no_trace_of_the_guard(&ask(envoy, Protocol::Http1, &request).await);
 
                 let runs = if self.trusts_retries { 1 } else { 3 };
@@ -240,6 +241,7 @@ impl RetryingShop {
     /// Sends a payment and its retry. Returns their statuses, and how often the service ran.
     async fn pay_twice(&self, envoy: &Envoy, path: &str) -> ([u16; 2], usize) {
         let (key, request) = new_payment(path);
+        let request = request.header("x-condition", "envoy-ratelimited");
         let mut statuses = [0; 2];
 
         for status in &mut statuses {
@@ -327,6 +329,7 @@ fn routes() -> Vec<Value> {
             json!({"cluster": "shop"}),
             &[("x-envoy-retry-on", "envoy-ratelimited")],
         ),
+        route("computed", json!({"cluster": "shop"}), &[("x-envoy-retry-on", "%REQ(x-condition)%")]),
         route("own-filters", retrying("own-filters", "reset"), &retry_headers),
         route("mirrored", mirrored, &[]),
         route("http2", retrying("http2", "5xx"), &[]),

@@ -106,3 +106,31 @@ async fn a_client_gains_nothing_by_the_headers_of_the_guard() {
 
     assert_eq!((first.status, retry.status, origin.executions_of(&key)), (502, 424, 1));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_later_filter_cannot_use_the_exception_for_refused_streams() {
+    let origin = Origin::start().await;
+    let mut shop = value_of(&PLAIN_SHOP.replace("retry_on: 5xx", "retry_on: refused-stream"));
+    shop["static_resources"]["clusters"][0]["http2_protocol_options"] = json!({});
+    move_cluster(&mut shop, "shop", origin.addr());
+    let inserted =
+        insert(INLINE_RULE, &shop.to_string(), &[]).expect(0, "pass the retry of a refused HTTP/2 stream");
+
+    let script =
+        "function envoy_on_request(handle) handle:headers():replace('x-envoy-retry-on', 'reset') end";
+    let asking = json!({"name": "asking", "typed_config": {
+        "@type": "type.googleapis.com/envoy.extensions.filters.http.lua.v3.Lua",
+        "default_source_code": {"inline_string": script},
+    }});
+    let mut protected = value_of(&inserted.out);
+    let manager =
+        &mut protected["static_resources"]["listeners"][0]["filter_chains"][0]["filters"][0]["typed_config"];
+    manager["http_filters"].as_array_mut().unwrap().insert(1, asking);
+    let envoy = Envoy::shipped(protected).native(false).start().await;
+
+    origin.respond("/payments", Reply::hang_up());
+    let (key, request) = new_payment("/payments");
+    let response = ask(&envoy, Protocol::Http1, &request).await;
+
+    assert_eq!((response.status, origin.executions_of(&key)), (502, 1));
+}

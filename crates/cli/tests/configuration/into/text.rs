@@ -57,11 +57,7 @@ fn a_route_is_split_only_where_the_guard_is_not_certain_and_the_message_says_why
     for (rules, shop, reason) in [
         (RULES, with_try_limit(SHOP), "each try has a time limit"),
         (RULES, on_route(hedge_header), "the route hedges"),
-        (
-            RULES,
-            edit(SHOP, "retry_on: 5xx", "retry_on: envoy-ratelimited"),
-            "envoy-ratelimited retries every",
-        ),
+        (RULES, edit(SHOP, "retry_on: 5xx", "retry_on: envoy-ratelimited"), "envoy-ratelimited, which"),
         (RULES, edit(SHOP, "{ cluster: shop }", "{ cluster: from-cds }"), "the file doesn't show how"),
         (
             RULES,

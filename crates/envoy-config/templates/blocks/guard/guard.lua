@@ -15,8 +15,9 @@ function envoy_on_request(handle)
 
   -- A refused HTTP/2 stream has sent bytes too. A route that retries no other reset says so in its metadata.
   local metadata = handle:streamInfo():dynamicMetadata()
-  local is_answered = (metadata:get(GUARD) or {}).state == "answered"
-  if handle:metadata():get("only_safe_resets") == true and not is_answered then
+  local notes = metadata:get(GUARD) or {}
+  local has_only_safe_resets = handle:metadata():get("only_safe_resets") == true and not notes.has_retry_header
+  if has_only_safe_resets and notes.state ~= "answered" then
     metadata:set(GUARD, "state", "safe_resets")
   elseif sent == "0" then
     metadata:set(GUARD, "state", "first_send")

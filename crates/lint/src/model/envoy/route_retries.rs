@@ -148,7 +148,11 @@ impl<'m> RouteRetries<'m> {
         if self.has_mirrors {
             return Some(GuardGap::Mirrors);
         }
-        if self.all_conditions().contains(&RATE_LIMITED) {
+        if self
+            .all_conditions()
+            .into_iter()
+            .any(|condition| condition == RATE_LIMITED || is_format_string(condition))
+        {
             return Some(GuardGap::RateLimitedCondition);
         }
         if self.has_header_prefix {
@@ -235,7 +239,9 @@ impl GuardGap {
             Self::Hedging => "the route hedges",
             Self::PerTryTimeout => "each try has a time limit",
             Self::Mirrors => "the route has mirrors",
-            Self::RateLimitedCondition => "envoy-ratelimited retries every response that the guard has seen",
+            Self::RateLimitedCondition => {
+                "envoy-ratelimited, which a format string may become, retries every response that the guard has seen"
+            }
             Self::HeaderPrefix => "the bootstrap has a header_prefix",
             Self::UnseenCluster => "the file doesn't show how the route's cluster sends requests",
             Self::ClusterFilters => "the route's cluster has http_filters, which replace those of the router",
@@ -246,9 +252,13 @@ impl GuardGap {
     }
 }
 
-/// A format string may become any condition.
 fn is_unsafe_reset(condition: &str) -> bool {
-    UNSAFE_RESETS.contains(&condition) || condition.contains('%')
+    UNSAFE_RESETS.contains(&condition) || is_format_string(condition)
+}
+
+/// A format string may become any condition.
+fn is_format_string(condition: &str) -> bool {
+    condition.contains('%')
 }
 
 fn cluster_gap(cluster: Cluster<'_>) -> Option<GuardGap> {

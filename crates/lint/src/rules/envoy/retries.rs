@@ -184,7 +184,7 @@ impl<'a> RetryCheck<'a> {
 
         let unsafe_conditions = policy.unsafe_conditions();
         if unsafe_conditions.is_empty() {
-            self.warn_of_distrust(report);
+            self.warn_of_distrust(uncovered, report);
         } else {
             let setting = format!("retry_on: {}", unsafe_conditions.join(","));
             uncovered.report_resending(&setting, retry_on.span, ONLY_SAFE, report);
@@ -206,7 +206,7 @@ impl<'a> RetryCheck<'a> {
             match header.kind {
                 RetryHeaderKind::Conditions => {
                     if header.conditions().iter().all(|condition| SAFE_RETRIES.contains(condition)) {
-                        self.warn_of_distrust(report);
+                        self.warn_of_distrust(uncovered, report);
                     } else {
                         let setting = format!("the header {}: {}", header.name, header.value);
                         uncovered.report_resending(&setting, header.span, NO_HEADER, report);
@@ -221,17 +221,23 @@ impl<'a> RetryCheck<'a> {
         }
     }
 
-    fn warn_of_distrust(&self, report: &mut Report) {
+    fn warn_of_distrust(&self, uncovered: &Uncovered<'_>, report: &mut Report) {
         let is_distrusting = |rule: &Rule| rule.mode != Mode::Off && !rule.trust_route_retries;
         let Some(index) = self.config.rules.iter().position(|rule| is_distrusting(rule)) else {
             return;
         };
 
+        let advice = match uncovered.gap {
+            None | Some(GuardGap::TrustedRetries) => {
+                "set trust_route_retries: true, and keep retry_on as it is".to_owned()
+            }
+            Some(gap) => format!("let the retry guard cover them. It doesn't, because {}", gap.reason()),
+        };
         report.warn(
             Code::TrustRouteRetries,
             (&self.filter.path, self.filter.plugin.setting_span(index, "trust_route_retries")),
             "these retries are safe, but a rule does not trust them: a failure after more than one attempt is retained although nothing ran",
-            "set trust_route_retries: true, and keep retry_on as it is",
+            advice,
         );
     }
 }
@@ -282,7 +288,9 @@ fn check_refused_streams(retries: &RouteRetries<'_>, at: (&str, Span), report: &
         RefusedStreams::RetriedWithUnsafeResets => {
             let advice =
                 format!("replace 5xx, gateway-error and reset by {}, and {MARK}", SAFE_RETRIES.join(","));
-            report.note(Code::RefusedStreams, at, MESSAGE, advice);
+            let message =
+                format!("{MESSAGE}, unless its request takes a copy of this route with other retries");
+            report.note(Code::RefusedStreams, at, message, advice);
         }
     }
 }
