@@ -94,9 +94,17 @@ impl Cas for MemoryCas {
         if slots.get(name).map_or(Seen::Absent, Slot::seen) != seen {
             return Err(CasError::Lost);
         }
-        let cas = if let Seen::Version(version) = seen { version.wrapping_add(1) } else { 1 };
+        let cas = if let Seen::Version(version) = seen {
+            version.wrapping_add(1)
+        } else {
+            1
+        };
         let bytes = value.to_vec();
-        let slot = if bytes.is_empty() { Slot::Emptied { cas } } else { Slot::Present { bytes, cas } };
+        let slot = if bytes.is_empty() {
+            Slot::Emptied { cas }
+        } else {
+            Slot::Present { bytes, cas }
+        };
         slots.insert(name.to_owned(), slot);
         Ok(())
     }

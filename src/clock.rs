@@ -26,7 +26,11 @@ impl Timestamp {
     pub fn after(self, duration: Duration) -> Self {
         // `Duration::as_millis` needs 128 bits, which WebAssembly emulates.
         let whole = duration.as_secs().saturating_mul(1_000);
-        Self(self.0.saturating_add(whole).saturating_add(duration.subsec_millis().into()))
+        Self(
+            self.0
+                .saturating_add(whole)
+                .saturating_add(duration.subsec_millis().into()),
+        )
     }
 
     /// How long ago `earlier` was; zero if it is in the future.

@@ -241,7 +241,11 @@ pub fn names_by_rule(config: &Config) -> Vec<String> {
     let mut names = Vec::new();
     for rule in config.rules.iter().filter(|_| config.counts_by_rule) {
         for outcome in BY_RULE {
-            names.push(format!("by_rule.{}.{}", outcome.trim_end_matches('.'), rule.name));
+            names.push(format!(
+                "by_rule.{}.{}",
+                outcome.trim_end_matches('.'),
+                rule.name
+            ));
         }
     }
     names
@@ -268,10 +272,22 @@ impl<T: Copy> Ids<T> {
     pub fn define(config: &Config, define: impl Fn(Kind, &str) -> Option<T>) -> Self {
         let define = |kind, name: &str| define(kind, &format!("idempotency.{name}"));
         Self {
-            counters: Counter::ALL.iter().map(|each| define(Kind::Counter, each.name())).collect(),
-            by_rule: names_by_rule(config).iter().map(|name| define(Kind::Counter, name)).collect(),
-            gauges: Gauge::ALL.iter().map(|each| define(Kind::Gauge, each.name())).collect(),
-            histograms: Histogram::ALL.iter().map(|each| define(Kind::Histogram, each.name())).collect(),
+            counters: Counter::ALL
+                .iter()
+                .map(|each| define(Kind::Counter, each.name()))
+                .collect(),
+            by_rule: names_by_rule(config)
+                .iter()
+                .map(|name| define(Kind::Counter, name))
+                .collect(),
+            gauges: Gauge::ALL
+                .iter()
+                .map(|each| define(Kind::Gauge, each.name()))
+                .collect(),
+            histograms: Histogram::ALL
+                .iter()
+                .map(|each| define(Kind::Histogram, each.name()))
+                .collect(),
         }
     }
 

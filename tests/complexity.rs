@@ -62,22 +62,39 @@ fn assert_linear<I>(what: &str, start: usize, prepare: impl Fn(usize) -> I, work
             size *= 2;
             continue;
         }
-        println!("{what}: {shortest:?} at {size}, {longest:?} at {}: {ratio:.1} times", 4 * size);
-        assert!(ratio < BOUND, "{what}: {shortest:?} at {size}, {longest:?} at {}", 4 * size);
+        println!(
+            "{what}: {shortest:?} at {size}, {longest:?} at {}: {ratio:.1} times",
+            4 * size
+        );
+        assert!(
+            ratio < BOUND,
+            "{what}: {shortest:?} at {size}, {longest:?} at {}",
+            4 * size
+        );
         return;
     }
 }
 
 /// Returns this thread's CPU time.
 fn thread_time() -> Duration {
-    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+    let mut time = libc::timespec {
+        tv_sec: 0,
+        tv_nsec: 0,
+    };
     // SAFETY: `time` is valid for writes.
-    assert_eq!(unsafe { libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, &raw mut time) }, 0);
-    Duration::new(time.tv_sec.unsigned_abs(), u32::try_from(time.tv_nsec).unwrap())
+    assert_eq!(
+        unsafe { libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, &raw mut time) },
+        0
+    );
+    Duration::new(
+        time.tv_sec.unsigned_abs(),
+        u32::try_from(time.tv_nsec).unwrap(),
+    )
 }
 
 fn plugin(rule: &str) -> Config {
-    let json = format!(r#"{{"store": {{"shared_data": {{}}}}, "rules": [{{"name": "r", {rule}}}]}}"#);
+    let json =
+        format!(r#"{{"store": {{"shared_data": {{}}}}, "rules": [{{"name": "r", {rule}}}]}}"#);
     load(json.as_bytes()).unwrap_or_else(|errors| panic!("{errors}"))
 }
 
@@ -87,7 +104,11 @@ fn lines(count: usize, line: impl Fn(usize) -> (String, String)) -> HeaderBlock 
 
 #[test]
 fn the_key_header() {
-    let policy = KeyPolicy { max_length: usize::MAX, format: KeyFormat::Any, syntax: KeySyntax::Lenient };
+    let policy = KeyPolicy {
+        max_length: usize::MAX,
+        format: KeyFormat::Any,
+        syntax: KeySyntax::Lenient,
+    };
     for (what, piece) in [
         ("a key", "a"),
         ("a String", "\\\""),
@@ -96,7 +117,9 @@ fn the_key_header() {
         ("display strings", "\";a=%\"%c3%bc\";b=\""),
     ] {
         let prepare = |size: usize| format!("\"k{}\"", piece.repeat(size)).into_bytes();
-        assert_linear(what, 1_000, prepare, |line| drop(black_box(parse_key([line.as_slice()], &policy))));
+        assert_linear(what, 1_000, prepare, |line| {
+            drop(black_box(parse_key([line.as_slice()], &policy)))
+        });
     }
     assert_linear(
         "key lines",
@@ -114,7 +137,10 @@ fn requests() {
     );
     let rule = &config.rules[0];
     let take = |headers: &HeaderBlock| {
-        let head = RequestHead { headers, attributes: &NoAttributes };
+        let head = RequestHead {
+            headers,
+            attributes: &NoAttributes,
+        };
         let mut hasher = FingerprintHasher::start(rule, &head);
         hasher.update_body(b"x");
         black_box(hasher.finish());
@@ -130,30 +156,81 @@ fn requests() {
         ));
     };
     let target = |path: String| HeaderBlock::from_pairs([(":path", path)]);
-    assert_linear("one name", 1_000, |size| target(format!("/p?{}", "a=1&".repeat(size))), take);
-    let descending = |size: usize| (0..size).rev().map(|at| format!("n{at:07}=1&")).collect::<String>();
-    assert_linear("many names", 1_000, |size| target(format!("/p?{}", descending(size))), take);
-    assert_linear("empty pairs", 1_000, |size| target(format!("/p?{}", "&".repeat(size))), take);
-    assert_linear("a path that nearly matches", 300, |size| target(format!("/{}", "c".repeat(size))), take);
-    assert_linear("segments", 300, |size| target(format!("/{}e", "a/".repeat(size))), take);
-    assert_linear("lines", 300, |size| lines(size, |at| ("x-part".to_owned(), at.to_string())), take);
+    assert_linear(
+        "one name",
+        1_000,
+        |size| target(format!("/p?{}", "a=1&".repeat(size))),
+        take,
+    );
+    let descending = |size: usize| {
+        (0..size)
+            .rev()
+            .map(|at| format!("n{at:07}=1&"))
+            .collect::<String>()
+    };
+    assert_linear(
+        "many names",
+        1_000,
+        |size| target(format!("/p?{}", descending(size))),
+        take,
+    );
+    assert_linear(
+        "empty pairs",
+        1_000,
+        |size| target(format!("/p?{}", "&".repeat(size))),
+        take,
+    );
+    assert_linear(
+        "a path that nearly matches",
+        300,
+        |size| target(format!("/{}", "c".repeat(size))),
+        take,
+    );
+    assert_linear(
+        "segments",
+        300,
+        |size| target(format!("/{}e", "a/".repeat(size))),
+        take,
+    );
+    assert_linear(
+        "lines",
+        300,
+        |size| lines(size, |at| ("x-part".to_owned(), at.to_string())),
+        take,
+    );
     let scopes = |size| HeaderBlock::from_pairs([("x-account", "a".repeat(size))]);
     assert_linear("a scope", 10_000, scopes, take);
-    let options =
-        |size| HeaderBlock::from_pairs([("connection", "a,".repeat(size)), ("upgrade", "x".into())]);
+    let options = |size| {
+        HeaderBlock::from_pairs([("connection", "a,".repeat(size)), ("upgrade", "x".into())])
+    };
     assert_linear("connection options", 1_000, options, take);
-    let authority = |size| HeaderBlock::from_pairs([(":authority", format!("a{}", ":1".repeat(size)))]);
+    let authority =
+        |size| HeaderBlock::from_pairs([(":authority", format!("a{}", ":1".repeat(size)))]);
     assert_linear("an authority", 10_000, authority, take);
 }
 
 #[test]
 fn keys_in_bodies_without_a_canonical_form() {
-    let config = plugin(r#""scope": "shared", "key": {"from": [{"body": "/a/id"}, {"form": "id"}]}"#);
+    let config =
+        plugin(r#""scope": "shared", "key": {"from": [{"body": "/a/id"}, {"form": "id"}]}"#);
     let headers = HeaderBlock::from_pairs([("content-type", "application/x-www-form-urlencoded")]);
-    let head = RequestHead { headers: &headers, attributes: &NoAttributes };
-    for piece in ["[", "\"a\":{", "\"a\":{\"id\":1},", "\"\\n\":0,", "\\\"", "}{", "id=1&"] {
+    let head = RequestHead {
+        headers: &headers,
+        attributes: &NoAttributes,
+    };
+    for piece in [
+        "[",
+        "\"a\":{",
+        "\"a\":{\"id\":1},",
+        "\"\\n\":0,",
+        "\\\"",
+        "}{",
+        "id=1&",
+    ] {
         let prepare = |size: usize| format!("{{{}%", piece.repeat(size)).into_bytes();
-        assert_linear(piece, 1_000, prepare, |body| drop(black_box(read_key(&config.rules[0], &head, body))));
+        assert_linear(piece, 1_000, prepare, |body| {
+            drop(black_box(read_key(&config.rules[0], &head, body)))
+        });
     }
 }
 
@@ -162,22 +239,45 @@ fn grpc_messages() {
     let config = plugin(
         r#""scope": "shared", "grpc": "protect", "key": {"from": [{"protobuf": 3}]}, "fingerprint": {"body": {"as": "value"}}"#,
     );
-    let headers =
-        HeaderBlock::from_pairs([("content-type", "application/grpc"), ("grpc-encoding", "deflate")]);
+    let headers = HeaderBlock::from_pairs([
+        ("content-type", "application/grpc"),
+        ("grpc-encoding", "deflate"),
+    ]);
     let take = |body: &Vec<u8>| {
-        let head = RequestHead { headers: &headers, attributes: &NoAttributes };
+        let head = RequestHead {
+            headers: &headers,
+            attributes: &NoAttributes,
+        };
         let mut hasher = FingerprintHasher::start(&config.rules[0], &head);
         hasher.update_body(body);
         assert_eq!(hasher.finish().unfit, None);
     };
-    let entry = |key: usize, value: &[u8]| field(1, [field(1, key.to_string()), field(2, value)].concat());
-    let map = |size: usize| (0..size).flat_map(|key| entry(key * 7919 % size, b"")).collect::<Vec<_>>();
+    let entry =
+        |key: usize, value: &[u8]| field(1, [field(1, key.to_string()), field(2, value)].concat());
+    let map = |size: usize| {
+        (0..size)
+            .flat_map(|key| entry(key * 7919 % size, b""))
+            .collect::<Vec<_>>()
+    };
     assert_linear("map entries", 300, |size| frame(map(size)), take);
-    let nested =
-        |size| frame((0..size).fold(Vec::new(), |inner, _| [entry(1, &inner), entry(0, b"")].concat()));
+    let nested = |size| {
+        frame((0..size).fold(Vec::new(), |inner, _| {
+            [entry(1, &inner), entry(0, b"")].concat()
+        }))
+    };
     assert_linear("nested maps", 100, nested, take);
-    assert_linear("empty messages", 500, |size| frame(b"\x0a\0\x12\0".repeat(size)), take);
-    assert_linear("groups", 500, |size| frame(b"\x0b\x13\x14\x0c".repeat(size)), take);
+    assert_linear(
+        "empty messages",
+        500,
+        |size| frame(b"\x0a\0\x12\0".repeat(size)),
+        take,
+    );
+    assert_linear(
+        "groups",
+        500,
+        |size| frame(b"\x0b\x13\x14\x0c".repeat(size)),
+        take,
+    );
     let deflated = |size| {
         let digits: String = (0..size).map(|number: usize| number.to_string()).collect();
         let bytes = miniz_oxide::deflate::compress_to_vec_zlib(&field(1, digits), 1);
@@ -189,17 +289,29 @@ fn grpc_messages() {
 #[test]
 fn header_maps_and_response_heads() {
     let config = plugin(r#""scope": "shared", "keep_response_headers": ["set-cookie"]"#);
-    let bytes = |size| lines(size, |at| (format!("n{at}"), String::new())).as_bytes().to_vec();
+    let bytes = |size| {
+        lines(size, |at| (format!("n{at}"), String::new()))
+            .as_bytes()
+            .to_vec()
+    };
     assert_linear("a header map", 300, bytes, |bytes| {
         black_box(HeaderBlock::parse(bytes.clone()).is_ok());
     });
-    let keep = |headers: &HeaderBlock| _ = black_box(kept_headers(headers, &config.rules[0]).count());
-    assert_linear("a response's lines", 800, |size| lines(size, |at| (format!("n{at}"), "v".into())), keep);
+    let keep =
+        |headers: &HeaderBlock| _ = black_box(kept_headers(headers, &config.rules[0]).count());
+    assert_linear(
+        "a response's lines",
+        800,
+        |size| lines(size, |at| (format!("n{at}"), "v".into())),
+        keep,
+    );
     let named = |size: usize| {
         let options: Vec<String> = (0..size).map(|at| format!("m{at}")).collect();
         let options = [("connection".to_owned(), options.join(","))];
         HeaderBlock::from_pairs(
-            options.into_iter().chain((0..size).map(|at| (format!("n{at}"), String::new()))),
+            options
+                .into_iter()
+                .chain((0..size).map(|at| (format!("n{at}"), String::new()))),
         )
     };
     assert_linear("lines and connection options", 800, named, keep);
@@ -207,30 +319,49 @@ fn header_maps_and_response_heads() {
         let of = |value: &str| lines(size, |at| (format!("n{at:07}"), value.to_owned()));
         (of("own"), of("made"))
     };
-    assert_linear("a replay's head", 800, heads, |(own, made)| drop(black_box(put_right(own, made))));
+    assert_linear("a replay's head", 800, heads, |(own, made)| {
+        drop(black_box(put_right(own, made)))
+    });
 }
 
 #[test]
 fn kept_responses() {
     let encoded = |size: usize| {
         let name = b"n";
-        let mut encoder =
-            ResponseEncoder::begin(200, (0..size.min(60_000)).map(|_| (&name[..], &b"v"[..])), None).unwrap();
+        let mut encoder = ResponseEncoder::begin(
+            200,
+            (0..size.min(60_000)).map(|_| (&name[..], &b"v"[..])),
+            None,
+        )
+        .unwrap();
         (0..size).for_each(|_| encoder.push(b"chunk"));
         encoder.finish()
     };
-    assert_linear("decoding", 1_000, encoded, |bytes| _ = black_box(StoredResponse::decode(bytes).is_ok()));
-    assert_linear("encoding", 300, |size| size, |size| drop(black_box(encoded(*size))));
+    assert_linear("decoding", 1_000, encoded, |bytes| {
+        _ = black_box(StoredResponse::decode(bytes).is_ok())
+    });
+    assert_linear(
+        "encoding",
+        300,
+        |size| size,
+        |size| drop(black_box(encoded(*size))),
+    );
     let config = plugin(r#""scope": "shared""#);
     let rule = &config.rules[0];
-    let body =
-        |size| format!("upstream connect error or disconnect/reset before headers{}", ". ".repeat(size));
+    let body = |size| {
+        format!(
+            "upstream connect error or disconnect/reset before headers{}",
+            ". ".repeat(size)
+        )
+    };
     assert_linear(
         "a proxy's text",
         100_000,
         |size| vec![body(9); size / 100],
         |bodies| {
-            bodies.iter().for_each(|body| _ = black_box(upstream_outcome(rule, 500, None, body.as_bytes())));
+            bodies
+                .iter()
+                .for_each(|body| _ = black_box(upstream_outcome(rule, 500, None, body.as_bytes())));
         },
     );
 }
@@ -260,7 +391,13 @@ fn redis_answers() {
     assert_linear(
         "a long reply in many pieces",
         100_000,
-        |size| [format!("*2\r\n:1\r\n${}\r\n", size + 1).into_bytes(), vec![b'a'; size]].concat(),
+        |size| {
+            [
+                format!("*2\r\n:1\r\n${}\r\n", size + 1).into_bytes(),
+                vec![b'a'; size],
+            ]
+            .concat()
+        },
         |reply| {
             let mut context = Context::new(String::new(), SCRIPTS, Duration::from_secs(1));
             let (mut pipeline, now) = (Pipeline::default(), Timestamp::from_millis(1_000));
@@ -291,20 +428,50 @@ fn redis_answers() {
 
 #[test]
 fn configurations() {
-    let rules = |rules: &str| format!(r#"{{"store": {{"shared_data": {{}}}}, "rules": [{rules}]}}"#);
-    let rule = |settings: &str| rules(&format!(r#"{{"name": "r", "scope": "shared", {settings}}}"#));
+    let rules =
+        |rules: &str| format!(r#"{{"store": {{"shared_data": {{}}}}, "rules": [{rules}]}}"#);
+    let rule = |settings: &str| {
+        rules(&format!(
+            r#"{{"name": "r", "scope": "shared", {settings}}}"#
+        ))
+    };
     let strange = format!("\"{}#\": 1", "\\u00e9".repeat(10));
     let twice = r#""drop_response_headers": [ITEMS], "keep_response_headers": [ITEMS]"#;
     let exact = r#"{"name": "r#", "scope": "shared", "match": {"path": {"exact": "/#"}}}"#;
     let load_text = |json: &String| drop(black_box(load(json.as_bytes())));
     // The items replace ITEMS, and each item's index replaces its #.
     for (what, start, whole, item) in [
-        ("unknown members", 1_000, "{ITEMS}".to_owned(), r#""unknown#": #"#),
-        ("members of strange names", 100, "{ITEMS}".to_owned(), &strange),
-        ("header names", 1_000, rule(r#""drop_response_headers": [ITEMS]"#), r#""x-#""#),
+        (
+            "unknown members",
+            1_000,
+            "{ITEMS}".to_owned(),
+            r#""unknown#": #"#,
+        ),
+        (
+            "members of strange names",
+            100,
+            "{ITEMS}".to_owned(),
+            &strange,
+        ),
+        (
+            "header names",
+            1_000,
+            rule(r#""drop_response_headers": [ITEMS]"#),
+            r#""x-#""#,
+        ),
         ("header names twice", 1_000, rule(twice), r#""x-#""#),
-        ("scope parts", 1_000, rules(r#"{"name": "r", "scope": [ITEMS]}"#), r#"{"header": "x-#"}"#),
-        ("hosts", 1_000, rule(r#""match": {"hosts": [ITEMS]}"#), r#""h#.example""#),
+        (
+            "scope parts",
+            1_000,
+            rules(r#"{"name": "r", "scope": [ITEMS]}"#),
+            r#"{"header": "x-#"}"#,
+        ),
+        (
+            "hosts",
+            1_000,
+            rule(r#""match": {"hosts": [ITEMS]}"#),
+            r#""h#.example""#,
+        ),
         ("rules", 1_500, rules("ITEMS"), exact),
         (
             "rules with mistakes",
@@ -313,8 +480,17 @@ fn configurations() {
             r#"{"name": "r#", "scope": #, "nme": 1, "lock_ttl": #}"#,
         ),
     ] {
-        let items = |size: usize| (0..size).map(|at| item.replace('#', &at.to_string())).collect::<Vec<_>>();
-        assert_linear(what, start, |size| whole.replace("ITEMS", &items(size).join(",")), load_text);
+        let items = |size: usize| {
+            (0..size)
+                .map(|at| item.replace('#', &at.to_string()))
+                .collect::<Vec<_>>()
+        };
+        assert_linear(
+            what,
+            start,
+            |size| whole.replace("ITEMS", &items(size).join(",")),
+            load_text,
+        );
     }
     assert_linear("brackets", 300, |size| "[".repeat(size), load_text);
     assert_linear(
@@ -325,9 +501,13 @@ fn configurations() {
     );
     let tree = |size: usize| {
         let value = |at: usize| prost_types::Value {
-            kind: Some(prost_types::value::Kind::NumberValue(f64::from(u32::try_from(at).unwrap()))),
+            kind: Some(prost_types::value::Kind::NumberValue(f64::from(
+                u32::try_from(at).unwrap(),
+            ))),
         };
-        let fields = (0..size).map(|at| (format!("unknown{at}"), value(at))).collect();
+        let fields = (0..size)
+            .map(|at| (format!("unknown{at}"), value(at)))
+            .collect();
         prost_types::Struct { fields }.encode_to_vec()
     };
     let load_bytes = |bytes: &Vec<u8>| {
@@ -345,7 +525,12 @@ impl Store for Down {
         Err(StoreError::Unavailable)
     }
 
-    fn write(&mut self, _hold: &ClaimRef, _write: &Write, _now: Timestamp) -> Result<WriteReply, StoreError> {
+    fn write(
+        &mut self,
+        _hold: &ClaimRef,
+        _write: &Write,
+        _now: Timestamp,
+    ) -> Result<WriteReply, StoreError> {
         Err(StoreError::Unavailable)
     }
 }
@@ -357,7 +542,13 @@ fn outboxes() {
     let spilled = |size: usize| {
         let mut outbox = Outbox::new(1 << 20);
         for at in 0..size {
-            outbox.push(claim_ref(at as u64, 1), Write::Release, &config.rules[0], now, &mut |_| {});
+            outbox.push(
+                claim_ref(at as u64, 1),
+                Write::Release,
+                &config.rules[0],
+                now,
+                &mut |_| {},
+            );
         }
         outbox.spill(&[], u64::MAX, now).bytes
     };

@@ -19,7 +19,10 @@ use testkit::files::{project, read};
 
 fn names(folder: &Path) -> BTreeSet<String> {
     let stem = |path: PathBuf| path.file_stem().and_then(OsStr::to_str).unwrap().to_owned();
-    fs::read_dir(folder).unwrap().map(|entry| stem(entry.unwrap().path())).collect()
+    fs::read_dir(folder)
+        .unwrap()
+        .map(|entry| stem(entry.unwrap().path()))
+        .collect()
 }
 
 /// Each file is an input, except that a `.hex` file has one in each line.
@@ -28,7 +31,11 @@ fn inputs(target: &str) -> Vec<(PathBuf, Vec<u8>)> {
     for file in fs::read_dir(project("fuzz/corpus").join(target)).unwrap() {
         let path = file.unwrap().path();
         if path.extension().is_some_and(|extension| extension == "hex") {
-            inputs.extend(read(&path).lines().map(|line| (path.clone(), hex::decode(line).unwrap())));
+            inputs.extend(
+                read(&path)
+                    .lines()
+                    .map(|line| (path.clone(), hex::decode(line).unwrap())),
+            );
         } else {
             inputs.push((path.clone(), fs::read(path).unwrap()));
         }
@@ -43,7 +50,10 @@ fn every_property_has_its_target_and_its_corpus() {
     assert_eq!(names(&project("fuzz/corpus")), targets);
     for target in &targets {
         let text = read(format!("fuzz/fuzz_targets/{target}.rs"));
-        assert!(text.contains(&format!("properties::{target}(data)")), "{target}");
+        assert!(
+            text.contains(&format!("properties::{target}(data)")),
+            "{target}"
+        );
         assert!(inputs(target).len() >= 5, "{target}");
     }
 }
@@ -95,6 +105,12 @@ fn neighbours_of_the_corpus_keep_its_properties() {
 fn run(property: fn(&[u8]), bytes: &[u8], path: &Path) -> Option<String> {
     let panic = catch_unwind(AssertUnwindSafe(|| property(bytes))).err()?;
     let text = panic.downcast_ref::<String>().map(String::as_str);
-    let text = text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("a panic");
-    Some(format!("{}: {}\n  {text}", path.display(), bytes.escape_ascii()))
+    let text = text
+        .or_else(|| panic.downcast_ref::<&str>().copied())
+        .unwrap_or("a panic");
+    Some(format!(
+        "{}: {}\n  {text}",
+        path.display(),
+        bytes.escape_ascii()
+    ))
 }

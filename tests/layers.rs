@@ -1,6 +1,12 @@
 //! The modules of `src/` form layers, and so do the crates. No modules import each other in a circle.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing, missing_docs)]
+#![allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    clippy::panic,
+    clippy::indexing_slicing,
+    missing_docs
+)]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -14,8 +20,8 @@ use testkit::process;
 
 /// From the bottom up. A layer may import only those before it.
 const LAYERS: &[&str] = &[
-    "encoding", "clock", "cas", "http", "config", "request", "record", "quota", "response", "metrics",
-    "store", "exchange", "worker", "host",
+    "encoding", "clock", "cas", "http", "config", "request", "record", "quota", "response",
+    "metrics", "store", "exchange", "worker", "host",
 ];
 
 /// The folders of `crates/`, from the bottom up. A crate may depend only on the core, and on those before it.
@@ -53,7 +59,10 @@ struct Module {
 #[test]
 fn every_module_is_in_a_layer_and_imports_only_what_is_below_it() {
     let modules = modules("src");
-    let found: BTreeSet<&str> = modules.iter().map(|module| module.path[0].as_str()).collect();
+    let found: BTreeSet<&str> = modules
+        .iter()
+        .map(|module| module.path[0].as_str())
+        .collect();
     assert_eq!(found, LAYERS.iter().copied().collect());
 
     let height = |path: &ModulePath| LAYERS.iter().position(|layer| *layer == path[0]);
@@ -63,12 +72,20 @@ fn every_module_is_in_a_layer_and_imports_only_what_is_below_it() {
         for import in &module.imports {
             // A re-export of `lib.rs` has no height, and would hide the layer that it comes from.
             if height(import).is_none() || height(import) > height(&module.path) {
-                violations.push(format!("{} imports {}", module.file.display(), import.join("::")));
+                violations.push(format!(
+                    "{} imports {}",
+                    module.file.display(),
+                    import.join("::")
+                ));
             }
             downward += usize::from(height(import) < height(&module.path));
         }
     }
-    assert!(violations.is_empty(), "not from a lower layer:\n{}", violations.join("\n"));
+    assert!(
+        violations.is_empty(),
+        "not from a lower layer:\n{}",
+        violations.join("\n")
+    );
     assert!(downward > 100, "only {downward} imports were found");
 }
 
@@ -77,7 +94,11 @@ fn every_module_is_in_a_layer_and_imports_only_what_is_below_it() {
 #[test]
 fn no_modules_of_a_folder_import_each_other_in_a_circle() {
     let modules = modules("src");
-    assert!(modules.len() > 80, "only {} files were found", modules.len());
+    assert!(
+        modules.len() > 80,
+        "only {} files were found",
+        modules.len()
+    );
     let circles = imports_in_circles(&modules);
     assert!(circles.is_empty(), "circles:\n{}", circles.join("\n"));
 }
@@ -98,51 +119,103 @@ fn no_subcommand_is_imported_by_another_or_by_what_they_share() {
     let modules = modules("crates/cli/src");
     let subcommand = |path: &ModulePath| path.get(1).filter(|_| path[0] == "commands").cloned();
     assert_eq!(
-        modules.iter().filter_map(|module| subcommand(&module.path)).collect::<BTreeSet<_>>().len(),
+        modules
+            .iter()
+            .filter_map(|module| subcommand(&module.path))
+            .collect::<BTreeSet<_>>()
+            .len(),
         17
     );
     for module in &modules {
         for imported in module.imports.iter().filter_map(subcommand) {
-            assert_eq!(subcommand(&module.path), Some(imported), "{}", module.file.display());
+            assert_eq!(
+                subcommand(&module.path),
+                Some(imported),
+                "{}",
+                module.file.display()
+            );
         }
     }
 }
 
 #[test]
 fn every_crate_ships_and_depends_only_on_those_below_it() {
-    let arguments = ["metadata", "--format-version", "1", "--no-deps", "--offline"];
-    let printed = process::run(Command::new(env!("CARGO")).args(arguments).current_dir(project("")));
+    let arguments = [
+        "metadata",
+        "--format-version",
+        "1",
+        "--no-deps",
+        "--offline",
+    ];
+    let printed = process::run(
+        Command::new(env!("CARGO"))
+            .args(arguments)
+            .current_dir(project("")),
+    );
     let metadata: Value = serde_json::from_str(&printed).unwrap();
     let root = Path::new(metadata["workspace_root"].as_str().unwrap());
-    let folder = |path: &Value| Some(Path::new(path.as_str()?).strip_prefix(root).unwrap().to_owned());
-    let height = |folder: &Path| CRATES.iter().position(|name| folder == Path::new("crates").join(name));
+    let folder = |path: &Value| {
+        Some(
+            Path::new(path.as_str()?)
+                .strip_prefix(root)
+                .unwrap()
+                .to_owned(),
+        )
+    };
+    let height = |folder: &Path| {
+        CRATES
+            .iter()
+            .position(|name| folder == Path::new("crates").join(name))
+    };
     let (mut found, mut used) = (0, BTreeSet::from(["cli", "native"]));
     for package in metadata["packages"].as_array().unwrap() {
-        let own = folder(&package["manifest_path"]).unwrap().parent().unwrap().to_owned();
+        let own = folder(&package["manifest_path"])
+            .unwrap()
+            .parent()
+            .unwrap()
+            .to_owned();
         if !own.starts_with("crates") {
             continue;
         }
         let own_height = height(&own).unwrap_or_else(|| panic!("{} is in no layer", own.display()));
         found += 1;
-        let dependencies =
-            package["dependencies"].as_array().unwrap().iter().filter(|it| it["kind"] != "dev");
-        for other in dependencies.filter_map(|it| folder(&it["path"])).filter(|it| it != Path::new("")) {
+        let dependencies = package["dependencies"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .filter(|it| it["kind"] != "dev");
+        for other in dependencies
+            .filter_map(|it| folder(&it["path"]))
+            .filter(|it| it != Path::new(""))
+        {
             let lower = height(&other).filter(|height| *height < own_height);
             used.insert(
-                CRATES[lower.unwrap_or_else(|| panic!("{} needs {}", own.display(), other.display()))],
+                CRATES[lower
+                    .unwrap_or_else(|| panic!("{} needs {}", own.display(), other.display()))],
             );
         }
     }
-    assert_eq!((found, used), (CRATES.len(), CRATES.iter().copied().collect()));
+    assert_eq!(
+        (found, used),
+        (CRATES.len(), CRATES.iter().copied().collect())
+    );
 }
 
 fn imports_in_circles(modules: &[Module]) -> Vec<String> {
     let mut edges = BTreeMap::new();
     for module in modules {
         for import in &module.imports {
-            let shared = module.path.iter().zip(import).take_while(|(own, other)| own == other).count();
+            let shared = module
+                .path
+                .iter()
+                .zip(import)
+                .take_while(|(own, other)| own == other)
+                .count();
             if let (Some(from), Some(to)) = (module.path.get(..=shared), import.get(..=shared)) {
-                edges.insert((from, to), format!("{} imports {}", module.file.display(), import.join("::")));
+                edges.insert(
+                    (from, to),
+                    format!("{} imports {}", module.file.display(), import.join("::")),
+                );
             }
         }
     }
@@ -172,33 +245,55 @@ pub(crate) fn f() { crate::g::h(); }
 mod tests { use crate::test; }";
     let found = imports(code, &["x", "y", "z"].map(str::to_owned));
     let found: Vec<String> = found.iter().map(|path| path.join("::")).collect();
-    assert_eq!(found, ["x::y::z::i::*", "x::y::a", "x::y::a::B", "x::y::c", "x::e", "g::h"]);
+    assert_eq!(
+        found,
+        [
+            "x::y::z::i::*",
+            "x::y::a",
+            "x::y::a::B",
+            "x::y::c",
+            "x::e",
+            "g::h"
+        ]
+    );
 }
 
 /// All files of a crate's `src/`, except for its root and the unit tests.
 fn modules(src: &str) -> Vec<Module> {
     let mut files = files(src, "rs");
-    files.retain(|file| !["lib.rs", "main.rs", "tests.rs"].iter().any(|name| file.ends_with(name)));
+    files.retain(|file| {
+        !["lib.rs", "main.rs", "tests.rs"]
+            .iter()
+            .any(|name| file.ends_with(name))
+    });
     let module = |file: PathBuf| {
         let stem = file.strip_prefix(src).unwrap().with_extension("");
         let names = stem.iter().map(|name| name.to_str().unwrap().to_owned());
         let path: ModulePath = names.filter(|name| name != "mod").collect();
-        Module { imports: imports(&read(&file), &path), file, path }
+        Module {
+            imports: imports(&read(&file), &path),
+            file,
+            path,
+        }
     };
     files.into_iter().map(module).collect()
 }
 
 /// The paths in the code of `module` that begin with `crate` or `super`.
 fn imports(code: &str, module: &[String]) -> Vec<ModulePath> {
-    static TESTS: LazyLock<Regex> =
-        LazyLock::new(|| Regex::new(r"#\[cfg\(test\)\]\s*(#\[.*\]\s*)*(pub\S* )?mod \w+ \{").unwrap());
+    static TESTS: LazyLock<Regex> = LazyLock::new(|| {
+        Regex::new(r"#\[cfg\(test\)\]\s*(#\[.*\]\s*)*(pub\S* )?mod \w+ \{").unwrap()
+    });
     static INLINE_MODULE: LazyLock<Regex> =
         LazyLock::new(|| Regex::new(r"(?m)^(?:pub\S* )?mod (\w+) \{\n((?s:.*?))^\}").unwrap());
     static TOKEN: LazyLock<Regex> = LazyLock::new(|| Regex::new(r"//.*|as \w+|\w+|::|\S").unwrap());
 
     let code = TESTS.split(code).next().unwrap();
     let mut found = Vec::new();
-    for (_, [name, body]) in INLINE_MODULE.captures_iter(code).map(|found| found.extract()) {
+    for (_, [name, body]) in INLINE_MODULE
+        .captures_iter(code)
+        .map(|found| found.extract())
+    {
         found.extend(imports(body, &[module, &[name.to_owned()]].concat()));
     }
     let code = INLINE_MODULE.replace_all(code, "");
@@ -215,7 +310,11 @@ fn imports(code: &str, module: &[String]) -> Vec<ModulePath> {
 }
 
 /// Reads a path, or a group of paths in braces, relative to `path`. Returns the tokens after it.
-fn read_tree<'a>(tokens: &'a [&'a str], mut path: ModulePath, found: &mut Vec<ModulePath>) -> &'a [&'a str] {
+fn read_tree<'a>(
+    tokens: &'a [&'a str],
+    mut path: ModulePath,
+    found: &mut Vec<ModulePath>,
+) -> &'a [&'a str] {
     let (first, mut rest) = tokens.split_first().unwrap();
     match *first {
         "{" => {

@@ -1,6 +1,12 @@
 //! What `observability/` and its documents say agrees with the source, and with each other.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing, missing_docs)]
+#![allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    clippy::panic,
+    clippy::indexing_slicing,
+    missing_docs
+)]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -27,8 +33,9 @@ fn in_prometheus(name: &str) -> String {
 
 /// The names that a query may use.
 fn series() -> BTreeSet<String> {
-    let mut names: BTreeSet<String> =
-        ["success", "failure", "backoff"].map(|end| format!("envoy_wasm_idempotency_vm_reload_{end}")).into();
+    let mut names: BTreeSet<String> = ["success", "failure", "backoff"]
+        .map(|end| format!("envoy_wasm_idempotency_vm_reload_{end}"))
+        .into();
     names.insert("envoy_wasm_idempotency_vm_reload".to_owned());
     // Only the native module has this metric.
     names.insert(in_prometheus("panics"));
@@ -41,7 +48,9 @@ fn series() -> BTreeSet<String> {
     names.insert("idempotency_by_rule".to_owned());
     for (name, kind) in metrics() {
         if kind == "histogram" {
-            names.extend(["bucket", "sum", "count"].map(|end| format!("{}_{end}", in_prometheus(name))));
+            names.extend(
+                ["bucket", "sum", "count"].map(|end| format!("{}_{end}", in_prometheus(name))),
+            );
         } else {
             names.insert(in_prometheus(name));
         }
@@ -70,7 +79,10 @@ fn alerts() -> Vec<Alert> {
         .skip(1)
         .map(|text| {
             let after = |mark: &str| {
-                let rest = text.split_once(mark).unwrap_or_else(|| panic!("{mark} in {text}")).1;
+                let rest = text
+                    .split_once(mark)
+                    .unwrap_or_else(|| panic!("{mark} in {text}"))
+                    .1;
                 rest.split([' ', '\n', ',']).next().unwrap().to_owned()
             };
             Alert {
@@ -90,36 +102,77 @@ fn every_alert_has_its_runbook_and_its_row_and_asks_for_metrics_that_exist() {
     let (known, index) = (series(), read("docs/runbooks/README.md"));
     let mut pages = BTreeSet::from(["README.md".to_owned()]);
     for alert in alerts() {
-        let Alert { name, severity, runbook, text } = &alert;
+        let Alert {
+            name,
+            severity,
+            runbook,
+            text,
+        } = &alert;
         let page = read(&format!("docs/runbooks/{runbook}"));
-        assert!(page.contains(&format!("`{name}`")), "{runbook} does not name {name}");
-        for section in ["First command", "What it means", "What to check", "What to do", "What not to do"] {
+        assert!(
+            page.contains(&format!("`{name}`")),
+            "{runbook} does not name {name}"
+        );
+        for section in [
+            "First command",
+            "What it means",
+            "What to check",
+            "What to do",
+            "What not to do",
+        ] {
             let (_, rest) = page
                 .split_once(&format!("\n## {section}\n"))
                 .unwrap_or_else(|| panic!("{runbook}: {section}"));
-            assert!(rest.split("\n## ").next().unwrap().trim().len() > 40, "{runbook}: {section}");
+            assert!(
+                rest.split("\n## ").next().unwrap().trim().len() > 40,
+                "{runbook}: {section}"
+            );
         }
         let command = page.split("```sh\n").nth(1).unwrap();
-        assert!(["idempotency ", "redis-cli "].iter().any(|name| command.starts_with(name)), "{runbook}");
-        let row = index.lines().find(|line| line.starts_with(&format!("| `{name}` | {severity} |")));
-        assert!(row.is_some_and(|row| row.contains(&format!("({runbook})"))), "{name}");
-        assert!(["critical", "warning"].contains(&severity.as_str()), "{name}: {severity}");
+        assert!(
+            ["idempotency ", "redis-cli "]
+                .iter()
+                .any(|name| command.starts_with(name)),
+            "{runbook}"
+        );
+        let row = index
+            .lines()
+            .find(|line| line.starts_with(&format!("| `{name}` | {severity} |")));
+        assert!(
+            row.is_some_and(|row| row.contains(&format!("({runbook})"))),
+            "{name}"
+        );
+        assert!(
+            ["critical", "warning"].contains(&severity.as_str()),
+            "{name}: {severity}"
+        );
         let unknown: Vec<_> = names_in(text).difference(&known).cloned().collect();
         assert!(unknown.is_empty(), "{name}: {unknown:?}");
         pages.insert(runbook.clone());
     }
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/runbooks");
-    let there =
-        std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
+    let there = std::fs::read_dir(folder)
+        .unwrap()
+        .map(|entry| entry.unwrap().file_name().into_string().unwrap());
     assert_eq!(there.collect::<BTreeSet<_>>(), pages);
 }
 
 #[test]
 fn the_alert_on_failed_records_adds_up_every_reason() {
-    let alert = alerts().into_iter().find(|alert| alert.name == "IdempotencyFailedRecordsRising").unwrap();
-    for (name, _) in metrics().into_iter().filter(|(name, _)| name.starts_with("retained.")) {
+    let alert = alerts()
+        .into_iter()
+        .find(|alert| alert.name == "IdempotencyFailedRecordsRising")
+        .unwrap();
+    for (name, _) in metrics()
+        .into_iter()
+        .filter(|(name, _)| name.starts_with("retained."))
+    {
         let term = format!("increase({}[10m])", in_prometheus(name));
-        assert_eq!(alert.text.matches(&term).count(), 2, "{term}: in the share, and in the number");
+        assert_eq!(
+            alert.text.matches(&term).count(),
+            2,
+            "{term}: in the share, and in the number"
+        );
     }
 }
 
@@ -131,7 +184,10 @@ fn the_dashboard_is_tied_to_no_data_source_and_shows_every_metric() {
         "an import must not replace another's"
     );
     let variables = dashboard["templating"]["list"].as_array().unwrap();
-    assert_eq!((&variables[0]["name"], &variables[0]["type"]), (&"datasource".into(), &"datasource".into()));
+    assert_eq!(
+        (&variables[0]["name"], &variables[0]["type"]),
+        (&"datasource".into(), &"datasource".into())
+    );
     assert_eq!(variables[0]["query"], "prometheus");
 
     // Wherever a data source is named, it is the variable.
@@ -148,14 +204,23 @@ fn the_dashboard_is_tied_to_no_data_source_and_shows_every_metric() {
     let mut found = vec![];
     sources(&dashboard, &mut found);
     assert!(found.len() > 60);
-    assert!(found.iter().all(|source| source["uid"] == "${datasource}"), "{found:?}");
+    assert!(
+        found.iter().all(|source| source["uid"] == "${datasource}"),
+        "{found:?}"
+    );
 
     for variable in &variables[1..] {
         let names = names_in(variable["query"]["query"].as_str().unwrap());
-        assert!(!names.is_empty() && names.is_subset(&series()), "{variable}");
+        assert!(
+            !names.is_empty() && names.is_subset(&series()),
+            "{variable}"
+        );
     }
     let panels = dashboard["panels"].as_array().unwrap();
-    let ids: BTreeSet<u64> = panels.iter().map(|panel| panel["id"].as_u64().unwrap()).collect();
+    let ids: BTreeSet<u64> = panels
+        .iter()
+        .map(|panel| panel["id"].as_u64().unwrap())
+        .collect();
     assert_eq!(ids.len(), panels.len());
     let mut cells = BTreeSet::new();
     let (known, mut shown) = (series(), BTreeSet::new());
@@ -171,20 +236,39 @@ fn the_dashboard_is_tied_to_no_data_source_and_shows_every_metric() {
         for target in panel["targets"].as_array().into_iter().flatten() {
             let expr = target["expr"].as_str().unwrap();
             let names = names_in(expr);
-            assert!(!names.is_empty() && names.is_subset(&known), "{title}: {expr}");
-            let selectors = expr.matches("{job=~\"$job\",instance=~\"$instance\"").count();
+            assert!(
+                !names.is_empty() && names.is_subset(&known),
+                "{title}: {expr}"
+            );
+            let selectors = expr
+                .matches("{job=~\"$job\",instance=~\"$instance\"")
+                .count();
             assert_eq!(selectors, expr.matches('{').count(), "{title}: {expr}");
-            assert!(panel["description"].as_str().is_some_and(|text| text.len() > 10), "{title}");
+            assert!(
+                panel["description"]
+                    .as_str()
+                    .is_some_and(|text| text.len() > 10),
+                "{title}"
+            );
             shown.extend(names);
         }
         if panel["type"] != "row" {
             let runbook = panel["links"][0]["url"].as_str().unwrap();
-            assert!(Path::new(env!("CARGO_MANIFEST_DIR")).join(runbook).is_file(), "{title}: {runbook}");
+            assert!(
+                Path::new(env!("CARGO_MANIFEST_DIR"))
+                    .join(runbook)
+                    .is_file(),
+                "{title}: {runbook}"
+            );
         }
     }
     for (name, kind) in metrics() {
         let name = in_prometheus(name);
-        let name = if kind == "histogram" { format!("{name}_bucket") } else { name };
+        let name = if kind == "histogram" {
+            format!("{name}_bucket")
+        } else {
+            name
+        };
         assert!(shown.contains(&name), "{name} is on no panel");
     }
 }

@@ -10,28 +10,49 @@ use testkit::files::{files, project, read};
 
 #[test]
 fn make_names_all_missing_programs_before_it_builds_anything() {
-    let (bin, path) = (tempfile::tempdir().unwrap(), std::env::var_os("PATH").unwrap());
+    let (bin, path) = (
+        tempfile::tempdir().unwrap(),
+        std::env::var_os("PATH").unwrap(),
+    );
     for program in ["bash", "make", "sed"] {
-        let found = std::env::split_paths(&path).map(|folder| folder.join(program)).find(|it| it.is_file());
+        let found = std::env::split_paths(&path)
+            .map(|folder| folder.join(program))
+            .find(|it| it.is_file());
         std::os::unix::fs::symlink(found.unwrap(), bin.path().join(program)).unwrap();
     }
     for (target, missing) in [
         ("run", "cargo cc ar python3 pip\n"),
-        ("test", "cargo cc ar strip python3 pip redis-server openssl\n"),
+        (
+            "test",
+            "cargo cc ar strip python3 pip redis-server openssl\n",
+        ),
     ] {
         let mut make = Command::new(bin.path().join("make"));
-        let ended =
-            make.arg(target).current_dir(project("")).env_clear().env("PATH", bin.path()).output().unwrap();
+        let ended = make
+            .arg(target)
+            .current_dir(project(""))
+            .env_clear()
+            .env("PATH", bin.path())
+            .output()
+            .unwrap();
         let said = String::from_utf8(ended.stderr).unwrap();
-        assert!(!ended.status.success() && ended.stdout.is_empty(), "{target}");
-        assert!(said.starts_with(&format!("These programs are missing: {missing}")), "{target}: {said}");
+        assert!(
+            !ended.status.success() && ended.stdout.is_empty(),
+            "{target}"
+        );
+        assert!(
+            said.starts_with(&format!("These programs are missing: {missing}")),
+            "{target}: {said}"
+        );
     }
 }
 
 /// Cargo says nothing of a file that lacks its `mod`, and its tests would never run.
 #[test]
 fn each_file_with_a_test_is_a_target_or_a_module() {
-    let sources = ["src", "crates", "dev", "tests"].map(|folder| files(folder, "rs")).concat();
+    let sources = ["src", "crates", "dev", "tests"]
+        .map(|folder| files(folder, "rs"))
+        .concat();
     let mut declared = BTreeSet::new();
     for path in &sources {
         let (folder, text) = (path.parent().unwrap(), read(path));
@@ -43,9 +64,19 @@ fn each_file_with_a_test_is_a_target_or_a_module() {
         }
     }
     let is_target = |path: &Path| {
-        let (folder, name) = (path.parent().unwrap(), path.file_name().unwrap().to_str().unwrap());
-        let manifests = folder.ancestors().map(|folder| project(folder).join("Cargo.toml"));
-        let manifest = read(manifests.into_iter().find(|manifest| manifest.is_file()).unwrap());
+        let (folder, name) = (
+            path.parent().unwrap(),
+            path.file_name().unwrap().to_str().unwrap(),
+        );
+        let manifests = folder
+            .ancestors()
+            .map(|folder| project(folder).join("Cargo.toml"));
+        let manifest = read(
+            manifests
+                .into_iter()
+                .find(|manifest| manifest.is_file())
+                .unwrap(),
+        );
         folder.ends_with("tests")
             || ["main.rs", "lib.rs"].contains(&name)
             || manifest.contains(&format!("{name}\""))
@@ -61,6 +92,10 @@ fn each_file_with_a_test_is_a_target_or_a_module() {
         } else {
             path.with_extension("")
         };
-        assert!(declared.contains(&module) || is_target(path), "no `mod` names {}", path.display());
+        assert!(
+            declared.contains(&module) || is_target(path),
+            "no `mod` names {}",
+            path.display()
+        );
     }
 }

@@ -8,7 +8,13 @@ const TARGET: &str = "wasm32-wasip1";
 const PROFILE: &str = "optimized";
 
 /// What the module is made from, relative to the workspace.
-const SOURCES: [&str; 5] = ["src", "build.rs", "Cargo.toml", "Cargo.lock", ".cargo/config.toml"];
+const SOURCES: [&str; 5] = [
+    "src",
+    "build.rs",
+    "Cargo.toml",
+    "Cargo.lock",
+    ".cargo/config.toml",
+];
 
 /// Prefixes of the variables that are meant for the command's build. They would give another module than `make build`.
 const OUTER_BUILD: [&str; 10] = [
@@ -50,26 +56,43 @@ fn given(file: PathBuf) -> Result<PathBuf, String> {
     println!("cargo::rerun-if-changed={}", file.display());
     match fs::read(&file) {
         Ok(bytes) if bytes.starts_with(b"\0asm") => Ok(file),
-        Ok(_) => Err(format!("IDEMPOTENCY_MODULE: {} is not a Wasm module", file.display())),
+        Ok(_) => Err(format!(
+            "IDEMPOTENCY_MODULE: {} is not a Wasm module",
+            file.display()
+        )),
         Err(error) => Err(format!("IDEMPOTENCY_MODULE: {}: {error}", file.display())),
     }
 }
 
 fn build(workspace: &Path) -> Result<PathBuf, String> {
     for source in SOURCES {
-        println!("cargo::rerun-if-changed={}", workspace.join(source).display());
+        println!(
+            "cargo::rerun-if-changed={}",
+            workspace.join(source).display()
+        );
     }
     check_target()?;
     // The outer Cargo holds the lock of its own folders until this script has ended.
     let folder = from_cargo("OUT_DIR")?.join("module");
     let mut cargo = Command::new(from_cargo("CARGO")?);
     for (name, _) in env::vars_os() {
-        if OUTER_BUILD.iter().any(|prefix| name.as_encoded_bytes().starts_with(prefix.as_bytes())) {
+        if OUTER_BUILD
+            .iter()
+            .any(|prefix| name.as_encoded_bytes().starts_with(prefix.as_bytes()))
+        {
             cargo.env_remove(name);
         }
     }
     let status = cargo
-        .args(["build", "--profile", PROFILE, "--lib", "--locked", "--target", TARGET])
+        .args([
+            "build",
+            "--profile",
+            PROFILE,
+            "--lib",
+            "--locked",
+            "--target",
+            TARGET,
+        ])
         .env("CARGO_TARGET_DIR", &folder)
         .env("CARGO_BUILD_BUILD_DIR", &folder)
         // Cargo looks for .cargo/config.toml from here.
@@ -91,10 +114,14 @@ fn check_target() -> Result<(), String> {
     if Path::new(String::from_utf8_lossy(&printed.stdout).trim()).is_dir() {
         Ok(())
     } else {
-        Err(format!("the command contains a Wasm module: run `rustup target add {TARGET}`, then try again"))
+        Err(format!(
+            "the command contains a Wasm module: run `rustup target add {TARGET}`, then try again"
+        ))
     }
 }
 
 fn from_cargo(name: &str) -> Result<PathBuf, String> {
-    env::var_os(name).map(PathBuf::from).ok_or_else(|| format!("{name} is not set: build with Cargo"))
+    env::var_os(name)
+        .map(PathBuf::from)
+        .ok_or_else(|| format!("{name} is not set: build with Cargo"))
 }

@@ -2,8 +2,14 @@ use std::time::{Duration, Instant};
 
 use http::Response;
 
-const AGAIN: [&str; 6] =
-    ["in-flight", "store-unavailable", "store-full", "over-share", "execution-unavailable", "body-timeout"];
+const AGAIN: [&str; 6] = [
+    "in-flight",
+    "store-unavailable",
+    "store-full",
+    "over-share",
+    "execution-unavailable",
+    "body-timeout",
+];
 const REJECTED: [&str; 9] = [
     "missing-key",
     "invalid-key",
@@ -37,11 +43,18 @@ pub fn send<Body, Error>(
         // After an error the outcome is unknown; the next attempt finds out.
         if let Ok(answer) = post() {
             let status = answer.status().as_u16();
-            let field = |name| answer.headers().get(name).and_then(|value| value.to_str().ok());
+            let field = |name| {
+                answer
+                    .headers()
+                    .get(name)
+                    .and_then(|value| value.to_str().ok())
+            };
             let refusal = field("x-idempotency-refusal");
             why = refusal.map_or_else(|| format!("status {status}"), str::to_owned);
             match refusal {
-                Some(kind) if REJECTED.contains(&kind) && attempt == 0 => return Err(Failure::Rejected(why)),
+                Some(kind) if REJECTED.contains(&kind) && attempt == 0 => {
+                    return Err(Failure::Rejected(why));
+                }
                 Some(kind) if !AGAIN.contains(&kind) => return Err(Failure::Unsettled(why)),
                 // Says nothing about earlier attempts.
                 None if [401, 403, 407].contains(&status) && attempt > 0 => {
@@ -50,10 +63,13 @@ pub fn send<Body, Error>(
                 None if status < 500 && ![408, 425, 429].contains(&status) => return Ok(answer),
                 Some(_) | None => {}
             }
-            least = field("retry-after").and_then(|seconds| seconds.parse::<u16>().ok()).unwrap_or(0);
+            least = field("retry-after")
+                .and_then(|seconds| seconds.parse::<u16>().ok())
+                .unwrap_or(0);
         }
         let bound = f64::min(20.0, 0.5 * 2_f64.powi(attempt.min(10)));
-        let pause = Duration::from_secs(least.into()) + Duration::from_secs_f64(bound * fastrand::f64());
+        let pause =
+            Duration::from_secs(least.into()) + Duration::from_secs_f64(bound * fastrand::f64());
         if begin.elapsed() + pause > patience {
             return Err(Failure::Unsettled(why));
         }

@@ -19,7 +19,9 @@ impl Config {
         for warning in &self.warnings {
             log::warn!("{warning}");
         }
-        if let (Some(rate), Some(note)) = (self.sustained_keys_per_100_seconds(), self.capacity_note()) {
+        if let (Some(rate), Some(note)) =
+            (self.sustained_keys_per_100_seconds(), self.capacity_note())
+        {
             let (whole, hundredths) = (rate / 100, rate % 100);
             log::info!(
                 "the embedded store sustains {whole}.{hundredths:02} new keys per second (max_records / record_ttl) {note}"
@@ -35,7 +37,9 @@ impl Config {
     #[doc(hidden)]
     #[must_use]
     pub fn sustained_keys_per_100_seconds(&self) -> Option<u128> {
-        let StoreConfig::SharedData(store) = &self.store else { return None };
+        let StoreConfig::SharedData(store) = &self.store else {
+            return None;
+        };
         let keeping = self.rules.iter().filter(|rule| rule.mode != Mode::Off);
         let longest = keeping.map(|rule| rule.record_ttl).max()?;
         (u128::from(store.max_records) * 100_000).checked_div(longest.as_millis())
@@ -46,22 +50,38 @@ impl Config {
     #[doc(hidden)]
     #[must_use]
     pub fn sustained_response_bytes(&self) -> Option<u64> {
-        let StoreConfig::SharedData(store) = &self.store else { return None };
+        let StoreConfig::SharedData(store) = &self.store else {
+            return None;
+        };
         let per_record = store.max_bytes.checked_div(store.max_records.into())?;
         // A tenth is left for the uneven load of the table's parts.
-        Some((per_record.saturating_sub(LEAST_BYTES_PER_RECORD) / 10 * 9).saturating_sub(BYTES_PER_RESPONSE))
+        Some(
+            (per_record.saturating_sub(LEAST_BYTES_PER_RECORD) / 10 * 9)
+                .saturating_sub(BYTES_PER_RESPONSE),
+        )
     }
 
     /// Says under which conditions [`Self::sustained_keys_per_100_seconds`] holds. `None` if there is no such rate.
     #[doc(hidden)]
     #[must_use]
     pub fn capacity_note(&self) -> Option<String> {
-        let (rate, bytes) = (self.sustained_keys_per_100_seconds()?, self.sustained_response_bytes()?);
+        let (rate, bytes) = (
+            self.sustained_keys_per_100_seconds()?,
+            self.sustained_response_bytes()?,
+        );
         let mut note = format!("while responses average at most {bytes} bytes with their headers");
         if bytes < EXAMPLE_RESPONSE_BYTES {
             let stored = |bytes| u128::from(bytes + BYTES_PER_RESPONSE);
-            let rate = if bytes == 0 { 0 } else { rate * stored(bytes) / stored(EXAMPLE_RESPONSE_BYTES) };
-            note += &format!(", and {}.{:02} at {EXAMPLE_RESPONSE_BYTES} bytes", rate / 100, rate % 100);
+            let rate = if bytes == 0 {
+                0
+            } else {
+                rate * stored(bytes) / stored(EXAMPLE_RESPONSE_BYTES)
+            };
+            note += &format!(
+                ", and {}.{:02} at {EXAMPLE_RESPONSE_BYTES} bytes",
+                rate / 100,
+                rate % 100
+            );
         }
         Some(note + " (max_bytes); one of several callers gets three quarters of that")
     }

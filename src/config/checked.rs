@@ -14,8 +14,8 @@ use super::matcher::Matcher;
 use super::refusals::{Refusals, Statuses};
 use super::scope::Scope;
 use super::settings::{
-    BodyFrom, Commit, Dialect, InFlight, KeyPolicy, Limits, MissingKey, Mode, OnAbandoned, OnFailure,
-    OnStoreError, RecordFormat, SealKey, Unprotectable, WhenFull,
+    BodyFrom, Commit, Dialect, InFlight, KeyPolicy, Limits, MissingKey, Mode, OnAbandoned,
+    OnFailure, OnStoreError, RecordFormat, SealKey, Unprotectable, WhenFull,
 };
 use super::statuses::StatusRules;
 use crate::encoding::json_pointer::Pointer;
@@ -57,7 +57,10 @@ pub struct Config {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[allow(clippy::large_enum_variant, reason = "a worker has one, and a box would change a stable type")]
+#[allow(
+    clippy::large_enum_variant,
+    reason = "a worker has one, and a box would change a stable type"
+)]
 pub enum StoreConfig {
     /// Records in this Envoy process's shared data: lost on restart, shared by its workers.
     SharedData(SharedDataConfig),

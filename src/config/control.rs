@@ -47,13 +47,20 @@ const TAKEN: [&str; 13] = [
 ];
 
 /// The client never gets the control header, and it needs these.
-const FOR_THE_CLIENT: [&str; 4] =
-    ["retry-after", "www-authenticate", "x-should-retry", "stripe-should-retry"];
+const FOR_THE_CLIENT: [&str; 4] = [
+    "retry-after",
+    "www-authenticate",
+    "x-should-retry",
+    "stripe-should-retry",
+];
 
 const NO_OTHER_MEANING: &str = "a header that has no other meaning";
-const CONTROL_HEADER: Text =
-    Text::Header(&[(&[&HOP_BY_HOP, &REMOVED, &TAKEN, &FOR_THE_CLIENT], NO_OTHER_MEANING)]);
-const NOT_PROCESSED_HEADER: Text = Text::Header(&[(&[&HOP_BY_HOP, &REMOVED, &TAKEN], NO_OTHER_MEANING)]);
+const CONTROL_HEADER: Text = Text::Header(&[(
+    &[&HOP_BY_HOP, &REMOVED, &TAKEN, &FOR_THE_CLIENT],
+    NO_OTHER_MEANING,
+)]);
+const NOT_PROCESSED_HEADER: Text =
+    Text::Header(&[(&[&HOP_BY_HOP, &REMOVED, &TAKEN], NO_OTHER_MEANING)]);
 
 settings! {
     /// Lets the service decide about its record in a response header, see [The control header](reference/service-protocol.md) and
@@ -93,6 +100,9 @@ impl ControlSettings {
 impl NotProcessedSettings {
     /// Returns `None` if a setting is invalid.
     pub(super) fn checked(&self) -> Option<NotProcessed> {
-        Some(NotProcessed { header: self.header.value()?, value: self.value.value()? })
+        Some(NotProcessed {
+            header: self.header.value()?,
+            value: self.value.value()?,
+        })
     }
 }

@@ -21,7 +21,9 @@ impl Cors {
     /// Whether the value of a request's `Origin` header is listed. If so, it is short and in visible ASCII.
     #[must_use]
     pub fn allows(&self, origin: &[u8]) -> bool {
-        if !(1..=LONGEST_ALLOWED).contains(&origin.len()) || !origin.iter().all(u8::is_ascii_graphic) {
+        if !(1..=LONGEST_ALLOWED).contains(&origin.len())
+            || !origin.iter().all(u8::is_ascii_graphic)
+        {
             return false;
         }
         let origin = String::from_utf8_lossy(origin).to_ascii_lowercase();
@@ -29,7 +31,11 @@ impl Cors {
     }
 }
 
-const ORIGINS: Items<OriginPattern> = list((), 1, "a list of origins such as [\"https://shop.example\"]");
+const ORIGINS: Items<OriginPattern> = list(
+    (),
+    1,
+    "a list of origins such as [\"https://shop.example\"]",
+);
 
 settings! {
     /// Adds CORS headers to each response that the filter sends without any, such as a refusal or a resolution. It is for a service
@@ -45,7 +51,10 @@ settings! {
 impl CorsSettings {
     /// Returns `None` if a setting is invalid.
     pub(super) fn checked(&self) -> Option<Cors> {
-        Some(Cors { credentials: self.credentials.value()?, origins: self.origins.value()? })
+        Some(Cors {
+            credentials: self.credentials.value()?,
+            origins: self.origins.value()?,
+        })
     }
 }
 
@@ -63,9 +72,10 @@ impl OriginPattern {
         match self {
             Self::Any => true,
             Self::Exact(exact) => origin == exact,
-            Self::Subdomains(before, after) => {
-                origin.strip_prefix(before).and_then(|rest| rest.strip_suffix(after)).is_some_and(is_name)
-            }
+            Self::Subdomains(before, after) => origin
+                .strip_prefix(before)
+                .and_then(|rest| rest.strip_suffix(after))
+                .is_some_and(is_name),
         }
     }
 
@@ -75,7 +85,10 @@ impl OriginPattern {
         }
         let text = text.to_ascii_lowercase();
         let (scheme, authority) = text.split_once("://")?;
-        let (host, port) = match authority.rsplit_once(':').filter(|_| !authority.ends_with(']')) {
+        let (host, port) = match authority
+            .rsplit_once(':')
+            .filter(|_| !authority.ends_with(']'))
+        {
             Some((host, port)) if is_made_of(port, |c| c.is_ascii_digit()) => {
                 (host, Some(port.parse::<u16>().ok()?))
             }
@@ -93,15 +106,21 @@ impl OriginPattern {
             return is_name(parent)
                 .then(|| Self::Subdomains(format!("{scheme}://"), format!(".{parent}{port}")));
         }
-        let address = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
-        let is_address =
-            address.is_some_and(|address| is_made_of(address, |c| c.is_ascii_hexdigit() || c == ':'));
+        let address = host
+            .strip_prefix('[')
+            .and_then(|rest| rest.strip_suffix(']'));
+        let is_address = address
+            .is_some_and(|address| is_made_of(address, |c| c.is_ascii_hexdigit() || c == ':'));
         (is_address || is_name(host)).then(|| Self::Exact(format!("{scheme}://{host}{port}")))
     }
 }
 
 fn is_name(host: &str) -> bool {
-    host.split('.').all(|label| is_made_of(label, |c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_')))
+    host.split('.').all(|label| {
+        is_made_of(label, |c| {
+            c.is_ascii_alphanumeric() || matches!(c, '-' | '_')
+        })
+    })
 }
 
 fn is_made_of(text: &str, is_allowed: fn(char) -> bool) -> bool {
@@ -127,6 +146,10 @@ impl Value for OriginPattern {
     fn kind((): &()) -> Kind {
         let host = r"(\*\.)?[A-Za-z0-9_-]+(\.[A-Za-z0-9_-]+)*|\[[0-9A-Fa-f:]+\]";
         let pattern = format!(r"^(\*|[A-Za-z0-9+.-]+://({host})(:[0-9]+)?)$");
-        Kind::Text { pattern, allowed: Self::expected(&()), refused: Vec::new() }
+        Kind::Text {
+            pattern,
+            allowed: Self::expected(&()),
+            refused: Vec::new(),
+        }
     }
 }

@@ -38,7 +38,10 @@ impl Value for Condition {
 
     fn read(json: &Json, (): &(), path: &str, problems: &mut Problems) -> Option<Self> {
         let settings = ConditionSettings::read(json, &(), path, problems)?;
-        Some(Self { property: settings.property.value()?, equals: settings.equals.value()? })
+        Some(Self {
+            property: settings.property.value()?,
+            equals: settings.equals.value()?,
+        })
     }
 
     fn expected((): &()) -> String {

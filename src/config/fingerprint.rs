@@ -50,8 +50,14 @@ words! {
 const MOST_PREVIOUS: usize = 2;
 
 const FINGERPRINT_HEADER: Text = Text::Header(&[
-    (&[&REMOVED], "another header: this filter removes it from every request"),
-    (&[&HOP_BY_HOP], "a header that belongs to the request and not to its connection"),
+    (
+        &[&REMOVED],
+        "another header: this filter removes it from every request",
+    ),
+    (
+        &[&HOP_BY_HOP],
+        "a header that belongs to the request and not to its connection",
+    ),
 ]);
 
 const PREVIOUS: Items<FingerprintSpec> = Items {
@@ -108,8 +114,16 @@ settings! {
 impl FingerprintSettings {
     /// Returns the current and previous recipes, or `None` if a value is invalid.
     pub(super) fn checked(&self) -> Option<(FingerprintSpec, Vec<FingerprintSpec>)> {
-        let Self { authority, headers, body, previous } = self;
-        Some((FingerprintSpec::of(authority, headers, body)?, previous.value()?))
+        let Self {
+            authority,
+            headers,
+            body,
+            previous,
+        } = self;
+        Some((
+            FingerprintSpec::of(authority, headers, body)?,
+            previous.value()?,
+        ))
     }
 }
 
@@ -119,7 +133,11 @@ impl FingerprintSpec {
         headers: &Field<Vec<String>>,
         body: &Field<BodyPart>,
     ) -> Option<Self> {
-        Some(Self { authority: authority.value()?, headers: headers.value()?, body: body.value()? })
+        Some(Self {
+            authority: authority.value()?,
+            headers: headers.value()?,
+            body: body.value()?,
+        })
     }
 }
 
@@ -162,7 +180,10 @@ impl Value for AuthorityPart {
     }
 
     fn kind((): &()) -> Kind {
-        Kind::Either(Box::new(Kind::Boolean), Box::new(Kind::Words(vec![("host", "")])))
+        Kind::Either(
+            Box::new(Kind::Boolean),
+            Box::new(Kind::Words(vec![("host", "")])),
+        )
     }
 }
 
@@ -175,8 +196,14 @@ impl Value for BodyPart {
         if let Json::Bool(counts) = json {
             return Some(if *counts { Self::Bytes } else { Self::Ignored });
         }
-        let settings: BodySettings = read_group(json, Members::Any, &Self::expected(&()), path, problems)?;
-        for (one, at) in settings.include.given().into_iter().chain(settings.exclude.given()) {
+        let settings: BodySettings =
+            read_group(json, Members::Any, &Self::expected(&()), path, problems)?;
+        for (one, at) in settings
+            .include
+            .given()
+            .into_iter()
+            .chain(settings.exclude.given())
+        {
             for (index, pointer) in one.iter().enumerate() {
                 if let Some(other) = one.iter().take(index).find(|other| other.overlaps(pointer)) {
                     let [pointer, other] = [pointer, other].map(Pointer::as_str);
@@ -190,15 +217,22 @@ impl Value for BodyPart {
         let form = settings.r#as.value()?;
         match (form, settings.include.value(), settings.exclude.value()) {
             (BodyForm::Value, None, None) => Some(Self::Value(Selection::All)),
-            (BodyForm::Value, Some(included), None) => Some(Self::Value(Selection::Only(sorted(included)))),
-            (BodyForm::Value, None, Some(excluded)) => Some(Self::Value(Selection::AllBut(sorted(excluded)))),
+            (BodyForm::Value, Some(included), None) => {
+                Some(Self::Value(Selection::Only(sorted(included))))
+            }
+            (BodyForm::Value, None, Some(excluded)) => {
+                Some(Self::Value(Selection::AllBut(sorted(excluded))))
+            }
             (BodyForm::Bytes, None, None) => Some(Self::Bytes),
             (BodyForm::Value, Some(_), Some(_)) => {
                 problems.refuse(path, "got include and exclude, expected one of them");
                 None
             }
             (BodyForm::Bytes, _, _) => {
-                problems.refuse(path, "got include or exclude, expected them with \"as\": \"value\" only");
+                problems.refuse(
+                    path,
+                    "got include or exclude, expected them with \"as\": \"value\" only",
+                );
                 None
             }
         }
@@ -209,7 +243,10 @@ impl Value for BodyPart {
     }
 
     fn kind((): &()) -> Kind {
-        Kind::Either(Box::new(Kind::Boolean), Box::new(Kind::Object(BodySettings::settings(), Members::Any)))
+        Kind::Either(
+            Box::new(Kind::Boolean),
+            Box::new(Kind::Object(BodySettings::settings(), Members::Any)),
+        )
     }
 }
 
@@ -228,7 +265,9 @@ impl Value for Pointer {
             Some(text) => Self::parse(text).map_err(|why| format!("{expected}: {why}")),
             None => Err(expected),
         };
-        parsed.map_err(|expected| problems.refuse(path, got(json, &expected))).ok()
+        parsed
+            .map_err(|expected| problems.refuse(path, got(json, &expected)))
+            .ok()
     }
 
     fn expected((): &()) -> String {

@@ -24,7 +24,8 @@ words! {
 
 const NUMBERS: RangeInclusive<u64> = 0..=16;
 
-pub(super) const CODES: Items<Code> = list((), 0, "a list of gRPC statuses such as [\"NOT_FOUND\"]");
+pub(super) const CODES: Items<Code> =
+    list((), 0, "a list of gRPC statuses such as [\"NOT_FOUND\"]");
 
 /// How a rule with `"grpc": "protect"` treats unary calls.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -56,8 +57,9 @@ impl Value for Code {
     type Allowed = ();
 
     fn read(json: &Json, (): &(), path: &str, problems: &mut Problems) -> Option<Self> {
-        let by_number =
-            || u32::read(json, &NUMBERS, path, &mut Problems::default()).and_then(Self::from_number);
+        let by_number = || {
+            u32::read(json, &NUMBERS, path, &mut Problems::default()).and_then(Self::from_number)
+        };
         let code = json.text().and_then(Self::from_name).or_else(by_number);
         if code.is_none() {
             problems.refuse(path, got(json, &Self::expected(&())));
@@ -66,12 +68,18 @@ impl Value for Code {
     }
 
     fn expected((): &()) -> String {
-        format!("a gRPC status by its number or its name: {}", one_of(&Self::ALL.map(Self::name)))
+        format!(
+            "a gRPC status by its number or its name: {}",
+            one_of(&Self::ALL.map(Self::name))
+        )
     }
 
     fn kind((): &()) -> Kind {
         let either = |one, other| Kind::Either(Box::new(one), Box::new(other));
-        let names = Self::ALL.map(Self::name).join("|").replace("CANCELLED", "CANCELL?ED");
+        let names = Self::ALL
+            .map(Self::name)
+            .join("|")
+            .replace("CANCELLED", "CANCELL?ED");
         let spelled = Kind::Text {
             pattern: format!("^({})$", in_any_case(&names).replace('_', "[_-]?")),
             allowed: "the same in another case, such as \"NotFound\"".to_owned(),

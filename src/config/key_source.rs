@@ -30,9 +30,15 @@ pub enum KeyPart {
 }
 
 pub(super) const KEY_HEADER: Text = Text::Header(&[
-    (&[&REMOVED], "another header: this filter removes it from every request"),
     (
-        &[&HOP_BY_HOP, &["content-length", "host", "authorization", "cookie"]],
+        &[&REMOVED],
+        "another header: this filter removes it from every request",
+    ),
+    (
+        &[
+            &HOP_BY_HOP,
+            &["content-length", "host", "authorization", "cookie"],
+        ],
         "a header that clients set to a new value for each operation",
     ),
 ]);
@@ -93,7 +99,12 @@ macro_rules! key_part {
         header
             .or_else(|| settings.query.value().map(KeyPart::Query))
             .or_else(|| settings.body.value().map(KeyPart::Body))
-            .or_else(|| settings.form.get().map(|name| KeyPart::Body(Pointer::of_field(name))))
+            .or_else(|| {
+                settings
+                    .form
+                    .get()
+                    .map(|name| KeyPart::Body(Pointer::of_field(name)))
+            })
             .or_else(|| settings.property.value().map(KeyPart::Property))
             .or_else(|| settings.protobuf.value().map(KeyPart::Protobuf))
     }};
@@ -122,8 +133,14 @@ impl Value for KeySource {
         let settings = KeySourceSettings::read(json, &(), path, problems)?;
         let all = settings.all.value();
         let parts = all.or_else(|| Some(vec![key_part!(settings)?]))?;
-        if parts.iter().any(|part| matches!(part, KeyPart::Body(pointer) if pointer.names_several())) {
-            problems.refuse(path, "a key is one value, and \"*\" names several: write a name or an index");
+        if parts
+            .iter()
+            .any(|part| matches!(part, KeyPart::Body(pointer) if pointer.names_several()))
+        {
+            problems.refuse(
+                path,
+                "a key is one value, and \"*\" names several: write a name or an index",
+            );
         }
         Some(Self(parts))
     }

@@ -11,7 +11,9 @@ use super::scope::is_credential_attribute;
 
 const MOST_VALUES: usize = 4;
 /// The words of [`LabelWord`], and what the tools show beside the labels.
-const RESERVED: [&str; 8] = ["method", "path", "key", "caller", "error", "rule", "reason", "status"];
+const RESERVED: [&str; 8] = [
+    "method", "path", "key", "caller", "error", "rule", "reason", "status",
+];
 
 pub(super) const LABELS: Items<Label> = Items {
     of: (),
@@ -93,17 +95,33 @@ impl Labels {
     /// Whether a value is in the body, or in a call's message.
     #[must_use]
     pub fn reads_body(&self) -> bool {
-        self.values.iter().any(|value| matches!(value.from, KeyPart::Body(_) | KeyPart::Protobuf(_)))
+        self.values
+            .iter()
+            .any(|value| matches!(value.from, KeyPart::Body(_) | KeyPart::Protobuf(_)))
     }
 
     /// Refuses what only the whole list shows.
     pub(super) fn check(&self, at: &str, problems: &mut Problems) {
         if self.values.len() > MOST_VALUES {
-            problems.refuse(at, format!("got {} values, expected at most {MOST_VALUES}", self.values.len()));
+            problems.refuse(
+                at,
+                format!(
+                    "got {} values, expected at most {MOST_VALUES}",
+                    self.values.len()
+                ),
+            );
         }
         for (index, LabelValue { name, .. }) in self.values.iter().enumerate() {
-            if self.values.iter().take(index).any(|earlier| earlier.name == *name) {
-                problems.refuse(at, format!("got two labels named {}, expected one", quoted(name)));
+            if self
+                .values
+                .iter()
+                .take(index)
+                .any(|earlier| earlier.name == *name)
+            {
+                problems.refuse(
+                    at,
+                    format!("got two labels named {}, expected one", quoted(name)),
+                );
             }
         }
     }
@@ -119,24 +137,44 @@ impl Value for Label {
         let settings = LabelSettings::read(json, &(), path, problems)?;
         let ((name, name_at), (from, from_at)) = (settings.name.given()?, settings.from.given()?);
         if RESERVED.contains(&name.as_str()) {
-            problems
-                .refuse(name_at, format!("got {}, expected a name that has no other meaning", quoted(name)));
+            problems.refuse(
+                name_at,
+                format!(
+                    "got {}, expected a name that has no other meaning",
+                    quoted(name)
+                ),
+            );
         }
         if matches!(from, KeyPart::Body(pointer) if pointer.names_several()) {
-            problems
-                .refuse(from_at, "a label is one value, and \"*\" names several: write a name or an index");
+            problems.refuse(
+                from_at,
+                "a label is one value, and \"*\" names several: write a name or an index",
+            );
         }
         if matches!(from, KeyPart::Property(path) if is_credential_attribute(path)) {
-            problems.refuse(from_at, "got an attribute that holds credentials, which are never a label");
+            problems.refuse(
+                from_at,
+                "got an attribute that holds credentials, which are never a label",
+            );
         }
-        Some(Self::Value(LabelValue { name: name.clone(), from: from.clone() }))
+        Some(Self::Value(LabelValue {
+            name: name.clone(),
+            from: from.clone(),
+        }))
     }
 
     fn expected((): &()) -> String {
-        format!("{}, or {}", LabelWord::expected(&()), LabelSettings::expected(&()))
+        format!(
+            "{}, or {}",
+            LabelWord::expected(&()),
+            LabelSettings::expected(&())
+        )
     }
 
     fn kind((): &()) -> Kind {
-        Kind::Either(Box::new(LabelWord::kind(&())), Box::new(LabelSettings::kind(&())))
+        Kind::Either(
+            Box::new(LabelWord::kind(&())),
+            Box::new(LabelSettings::kind(&())),
+        )
     }
 }

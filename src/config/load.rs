@@ -28,11 +28,14 @@ pub fn load(bytes: &[u8]) -> Result<Config, ConfigErrors> {
 /// Those of [`load`].
 pub fn load_with_warnings(bytes: &[u8]) -> Result<(Config, Vec<ConfigWarning>), ConfigErrors> {
     let mut problems = Problems::default();
-    let tree = parse(bytes).map_err(|message| problems.refuse("", message)).ok();
+    let tree = parse(bytes)
+        .map_err(|message| problems.refuse("", message))
+        .ok();
     let config = tree.and_then(|tree| read(&tree, &mut problems));
     let warnings = problems.into_warnings()?;
     // Each failure should have reported its reason. This message is the fallback.
-    let mut config = config.ok_or_else(|| single_error("configuration", "refused for an unknown reason"))?;
+    let mut config =
+        config.ok_or_else(|| single_error("configuration", "refused for an unknown reason"))?;
     config.warnings = warnings.iter().map(ToString::to_string).collect();
     Ok((config, warnings))
 }
@@ -41,14 +44,20 @@ pub fn load_with_warnings(bytes: &[u8]) -> Result<(Config, Vec<ConfigWarning>), 
 /// refuses it.
 #[must_use]
 pub fn is_body_reader(bytes: &[u8]) -> bool {
-    let Ok(Json::Object(mut members)) = parse(bytes) else { return false };
+    let Ok(Json::Object(mut members)) = parse(bytes) else {
+        return false;
+    };
     members.retain(|(name, _)| name != "$schema");
     matches!(&*members, [(name, role)] if name == "role" && role.text() == Some("body_reader"))
 }
 
 fn single_error(path: &str, message: &str) -> ConfigErrors {
     let (path, message) = (path.to_owned(), message.to_owned());
-    ConfigErrors(vec![ConfigError { path, message, kind: ConfigErrorKind::Invalid }])
+    ConfigErrors(vec![ConfigError {
+        path,
+        message,
+        kind: ConfigErrorKind::Invalid,
+    }])
 }
 
 /// A protobuf Struct starts with a line feed, which JSON also allows, so JSON is tried first.

@@ -42,8 +42,13 @@ pub enum PathMatcher {
 impl PathMatcher {
     /// Matches case-sensitively, and with a final slash only if the pattern has one. Rules that are off use this.
     pub(crate) fn into_written(self) -> Self {
-        let Self::Regex(regex) = &self else { return self };
-        let pattern = regex.as_str().strip_prefix(BEGIN).and_then(|rest| rest.strip_suffix(END));
+        let Self::Regex(regex) = &self else {
+            return self;
+        };
+        let pattern = regex
+            .as_str()
+            .strip_prefix(BEGIN)
+            .and_then(|rest| rest.strip_suffix(END));
         let pattern = pattern.map(|pattern| pattern.strip_suffix(OPTIONAL).unwrap_or(pattern));
         match pattern.map(|pattern| compile(&format!("^(?:{pattern})$"))) {
             Some(Ok(regex)) => Self::Regex(regex),
@@ -57,10 +62,14 @@ impl PathMatcher {
     pub fn beginning(&self) -> &str {
         let pattern = match self {
             Self::Any => return "",
-            Self::Exact(path) | Self::Prefix(path) => return path.strip_suffix('/').unwrap_or(path),
+            Self::Exact(path) | Self::Prefix(path) => {
+                return path.strip_suffix('/').unwrap_or(path);
+            }
             Self::Regex(regex) => {
                 let text = regex.as_str();
-                text.strip_prefix(BEGIN).or(text.strip_prefix("^(?:")).unwrap_or_default()
+                text.strip_prefix(BEGIN)
+                    .or(text.strip_prefix("^(?:"))
+                    .unwrap_or_default()
             }
         };
         let is_literal = |byte: &u8| byte.is_ascii_alphanumeric() || b"/_-".contains(byte);
@@ -83,37 +92,55 @@ impl Value for HostPattern {
         if host == "*" {
             return Some(Self::Any);
         }
-        let (wildcard, rest) = host.strip_prefix("*.").map_or((false, host.as_str()), |rest| (true, rest));
+        let (wildcard, rest) = host
+            .strip_prefix("*.")
+            .map_or((false, host.as_str()), |rest| (true, rest));
         if is_authority(rest) && !(wildcard && rest.starts_with('[')) {
-            return Some(if wildcard { Self::Suffix(format!(".{rest}")) } else { Self::Exact(host) });
+            return Some(if wildcard {
+                Self::Suffix(format!(".{rest}"))
+            } else {
+                Self::Exact(host)
+            });
         }
         problems.refuse(path, got(json, &Self::expected(&())));
         None
     }
 
     fn expected((): &()) -> String {
-        "\"*\", \"*.example.com\", or a host such as \"api.example.com\" without scheme and path".to_owned()
+        "\"*\", \"*.example.com\", or a host such as \"api.example.com\" without scheme and path"
+            .to_owned()
     }
 
     fn kind((): &()) -> Kind {
-        let pattern =
-            r"^(\*|(\*\.)?[A-Za-z0-9_-]+(\.[A-Za-z0-9_-]+)*(:[0-9]{1,5})?|\[[0-9A-Fa-f:.]+\](:[0-9]{1,5})?)$";
-        Kind::Text { pattern: pattern.to_owned(), allowed: Self::expected(&()), refused: Vec::new() }
+        let pattern = r"^(\*|(\*\.)?[A-Za-z0-9_-]+(\.[A-Za-z0-9_-]+)*(:[0-9]{1,5})?|\[[0-9A-Fa-f:.]+\](:[0-9]{1,5})?)$";
+        Kind::Text {
+            pattern: pattern.to_owned(),
+            allowed: Self::expected(&()),
+            refused: Vec::new(),
+        }
     }
 }
 
 /// A host name or address, with or without a port.
 fn is_authority(text: &str) -> bool {
     if let Some(rest) = text.strip_prefix('[') {
-        let Some((address, port)) = rest.split_once(']') else { return false };
+        let Some((address, port)) = rest.split_once(']') else {
+            return false;
+        };
         let address = !address.is_empty()
-            && address.bytes().all(|byte| byte.is_ascii_hexdigit() || matches!(byte, b':' | b'.'));
+            && address
+                .bytes()
+                .all(|byte| byte.is_ascii_hexdigit() || matches!(byte, b':' | b'.'));
         return address && (port.is_empty() || port.strip_prefix(':').is_some_and(is_port));
     }
-    let (name, port) = text.split_once(':').map_or((text, None), |(name, port)| (name, Some(port)));
+    let (name, port) = text
+        .split_once(':')
+        .map_or((text, None), |(name, port)| (name, Some(port)));
     let label = |label: &str| {
         !label.is_empty()
-            && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'))
+            && label
+                .bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'))
     };
     name.split('.').all(label) && port.is_none_or(is_port)
 }
@@ -134,7 +161,9 @@ const END: &str = ")/?$";
 const OPTIONAL: &str = "{0,1}?";
 
 fn compile(pattern: &str) -> Result<Regex, regex_lite::Error> {
-    regex_lite::RegexBuilder::new(pattern).size_limit(COMPILED_SIZE).build()
+    regex_lite::RegexBuilder::new(pattern)
+        .size_limit(COMPILED_SIZE)
+        .build()
 }
 
 /// A pattern for whole paths.
@@ -142,7 +171,10 @@ impl Value for Regex {
     type Allowed = ();
 
     fn read(json: &Json, (): &(), path: &str, problems: &mut Problems) -> Option<Self> {
-        let Some(pattern) = json.text().filter(|text| (1..=LONGEST_PATTERN).contains(&text.len())) else {
+        let Some(pattern) = json
+            .text()
+            .filter(|text| (1..=LONGEST_PATTERN).contains(&text.len()))
+        else {
             problems.refuse(path, got(json, &Self::expected(&())));
             return None;
         };
@@ -150,14 +182,19 @@ impl Value for Regex {
         // Compile it alone first: `a)|(?:b` would be well-formed between the anchors, and escape them.
         match compile(pattern).and_then(|_| compile(&format!("{BEGIN}{pattern}{optional}{END}"))) {
             Ok(regex) => {
-                if pattern.starts_with(|c: char| c.is_alphanumeric() || c == '-') && !pattern.contains('|') {
+                if pattern.starts_with(|c: char| c.is_alphanumeric() || c == '-')
+                    && !pattern.contains('|')
+                {
                     problems.warn(path, "matches no path, since every path begins with \"/\"");
                 }
                 Some(regex)
             }
             Err(error) => {
                 let error = error.to_string().replace(char::is_control, " ");
-                problems.refuse(path, format!("{}: {error}", got(json, &Self::expected(&()))));
+                problems.refuse(
+                    path,
+                    format!("{}: {error}", got(json, &Self::expected(&()))),
+                );
                 None
             }
         }
@@ -169,7 +206,11 @@ impl Value for Regex {
 
     fn kind((): &()) -> Kind {
         let pattern = format!(r"^[\s\S]{{1,{LONGEST_PATTERN}}}$");
-        Kind::Text { pattern, allowed: Self::expected(&()), refused: Vec::new() }
+        Kind::Text {
+            pattern,
+            allowed: Self::expected(&()),
+            refused: Vec::new(),
+        }
     }
 }
 
@@ -202,7 +243,11 @@ mod tests {
         ] {
             let regex = regex(pattern).unwrap();
             assert!(regex.is_match(covered), "{pattern}");
-            assert_eq!(PathMatcher::Regex(regex).beginning(), beginning, "{pattern}");
+            assert_eq!(
+                PathMatcher::Regex(regex).beginning(),
+                beginning,
+                "{pattern}"
+            );
         }
         assert_eq!(PathMatcher::Prefix("/a/".to_owned()).beginning(), "/a");
     }
@@ -211,10 +256,19 @@ mod tests {
     fn hosts_are_lower_cased_and_only_a_leading_label_is_wild() {
         for (text, pattern) in [
             ("*", HostPattern::Any),
-            ("API.example.com", HostPattern::Exact("api.example.com".to_owned())),
-            ("localhost:8080", HostPattern::Exact("localhost:8080".to_owned())),
+            (
+                "API.example.com",
+                HostPattern::Exact("api.example.com".to_owned()),
+            ),
+            (
+                "localhost:8080",
+                HostPattern::Exact("localhost:8080".to_owned()),
+            ),
             ("[::1]:8443", HostPattern::Exact("[::1]:8443".to_owned())),
-            ("*.Example.com", HostPattern::Suffix(".example.com".to_owned())),
+            (
+                "*.Example.com",
+                HostPattern::Suffix(".example.com".to_owned()),
+            ),
         ] {
             assert_eq!(host(text), Some(pattern), "{text}");
         }

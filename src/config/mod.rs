@@ -28,8 +28,8 @@ mod template;
 mod warnings;
 
 pub use checked::{
-    Config, Execution, GatewayConfig, ProtectConfig, RedisConfig, Rule, ServerConfig, ServiceConfig,
-    SharedDataConfig, StoreConfig,
+    Config, Execution, GatewayConfig, ProtectConfig, RedisConfig, Rule, ServerConfig,
+    ServiceConfig, SharedDataConfig, StoreConfig,
 };
 pub use control::{Control, NotProcessed};
 pub use cors::Cors;

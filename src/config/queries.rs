@@ -10,17 +10,22 @@ use super::settings::Mode;
 impl Config {
     /// The rules that are not switched off.
     pub fn active_rules(&self) -> impl Iterator<Item = &Rule> {
-        self.rules.iter().map(|rule| &**rule).filter(|rule| rule.mode != Mode::Off)
+        self.rules
+            .iter()
+            .map(|rule| &**rule)
+            .filter(|rule| rule.mode != Mode::Off)
     }
 
     /// The rules that make records.
     pub fn enforced_rules(&self) -> impl Iterator<Item = &Rule> {
-        self.active_rules().filter(|rule| rule.mode == Mode::Enforce)
+        self.active_rules()
+            .filter(|rule| rule.mode == Mode::Enforce)
     }
 
     /// The active rules that need the execution listener.
     pub fn rules_through_listener(&self) -> impl Iterator<Item = &Rule> {
-        self.active_rules().filter(|rule| rule.execute_timeout().is_some() && !rule.is_direct)
+        self.active_rules()
+            .filter(|rule| rule.execute_timeout().is_some() && !rule.is_direct)
     }
 
     /// Whether an active rule has `"grpc": "protect"`.
@@ -53,8 +58,18 @@ impl Config {
             names.push(&protect.hash_key_env);
         }
         if let Some(redis) = self.redis() {
-            names.extend(redis.gateway.iter().filter_map(|gateway| gateway.token_env.as_deref()));
-            names.extend(redis.service.iter().filter_map(|service| service.token_env.as_deref()));
+            names.extend(
+                redis
+                    .gateway
+                    .iter()
+                    .filter_map(|gateway| gateway.token_env.as_deref()),
+            );
+            names.extend(
+                redis
+                    .service
+                    .iter()
+                    .filter_map(|service| service.token_env.as_deref()),
+            );
         }
         names
     }
@@ -74,7 +89,11 @@ impl Rule {
     /// The longest body that Envoy holds for this rule. One of any size passes without being held.
     #[must_use]
     pub const fn held_bytes(&self) -> u64 {
-        if self.takes_any_size() { 0 } else { self.max_request_body_bytes }
+        if self.takes_any_size() {
+            0
+        } else {
+            self.max_request_body_bytes
+        }
     }
 }
 
@@ -85,6 +104,9 @@ mod tests {
     #[test]
     fn the_constant_is_the_default_of_key_prefix() {
         let json = br#"{"store": {"redis": {"cluster": "c"}}, "rules": [{"name": "a", "scope": "shared"}]}"#;
-        assert_eq!(load(json).unwrap().redis().unwrap().key_prefix, DEFAULT_KEY_PREFIX);
+        assert_eq!(
+            load(json).unwrap().redis().unwrap().key_prefix,
+            DEFAULT_KEY_PREFIX
+        );
     }
 }

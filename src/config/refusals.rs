@@ -24,14 +24,19 @@ impl Refusals {
     /// The format of the refusal with this name, such as `in-flight`; `None` for problem details.
     #[must_use]
     pub fn format(&self, kind: &str) -> Option<&RefusalFormat> {
-        self.formats.get(&kind.replace('-', "_")).or_else(|| self.formats.get(DEFAULT))
+        self.formats
+            .get(&kind.replace('-', "_"))
+            .or_else(|| self.formats.get(DEFAULT))
     }
 
     /// The same, but with problem details for every refusal.
     #[doc(hidden)]
     #[must_use]
     pub fn without_formats(&self) -> Self {
-        Self { formats: Formats::default(), ..self.clone() }
+        Self {
+            formats: Formats::default(),
+            ..self.clone()
+        }
     }
 }
 
@@ -50,7 +55,11 @@ impl RefusalFormat {
     }
 
     /// The same for a request with this JSON-RPC `id`, which must be valid JSON.
-    pub(crate) fn render_for(&self, values: &RefusalValues<'_>, jsonrpc_id: Option<&str>) -> Vec<u8> {
+    pub(crate) fn render_for(
+        &self,
+        values: &RefusalValues<'_>,
+        jsonrpc_id: Option<&str>,
+    ) -> Vec<u8> {
         self.body.render(values, jsonrpc_id)
     }
 }
@@ -141,14 +150,16 @@ pub(super) struct Formats(Vec<(&'static str, Rc<RefusalFormat>)>);
 
 impl Formats {
     fn get(&self, name: &str) -> Option<&RefusalFormat> {
-        self.0.iter().find(|(known, _)| *known == name).map(|(_, format)| &**format)
+        self.0
+            .iter()
+            .find(|(known, _)| *known == name)
+            .map(|(_, format)| &**format)
     }
 }
 
 impl Value for Formats {
     type Allowed = ();
-    const ABOUT: &'static str =
-        "The API's own format for refusals, in place of problem details, see [Refusals](#refusals).";
+    const ABOUT: &'static str = "The API's own format for refusals, in place of problem details, see [Refusals](#refusals).";
 
     fn read(json: &Json, (): &(), path: &str, problems: &mut Problems) -> Option<Self> {
         let mut object = Object::begin(json, path, &Self::expected(&()), problems)?;
@@ -157,8 +168,10 @@ impl Value for Formats {
             field.read(&mut object, name, &(), problems);
             let mut settings = field.take()?;
             settings.complete();
-            let format =
-                RefusalFormat { content_type: settings.content_type.take()?, body: settings.body.take()? };
+            let format = RefusalFormat {
+                content_type: settings.content_type.take()?,
+                body: settings.body.take()?,
+            };
             Some((name, Rc::new(format)))
         });
         let formats = formats.collect();

@@ -54,7 +54,9 @@ impl ScopePart {
 }
 
 fn is_credential_header(name: &str) -> bool {
-    ["authorization", "proxy-authorization", "cookie"].iter().any(|known| known.eq_ignore_ascii_case(name))
+    ["authorization", "proxy-authorization", "cookie"]
+        .iter()
+        .any(|known| known.eq_ignore_ascii_case(name))
 }
 
 /// Whether the attribute is such a header of the request, or all of its headers.
@@ -83,9 +85,18 @@ words! {
 }
 
 const SCOPE_HEADER: Text = Text::Header(&[
-    (&[&REMOVED], "another header: this filter removes it from every request"),
-    (&[&["authorization"]], "a header whose value is one word: write {\"authorization\": true} instead"),
-    (&[&HOP_BY_HOP, &["content-length"]], "a header that says who the caller is"),
+    (
+        &[&REMOVED],
+        "another header: this filter removes it from every request",
+    ),
+    (
+        &[&["authorization"]],
+        "a header whose value is one word: write {\"authorization\": true} instead",
+    ),
+    (
+        &[&HOP_BY_HOP, &["content-length"]],
+        "a header that says who the caller is",
+    ),
 ]);
 
 pub(super) const ATTRIBUTE_PATH: Items<String> = Items {
@@ -126,16 +137,36 @@ const UNSTABLE: &[(&[&str], &str, &str)] = &[
         "the client's port is new with each connection",
         "{\"header\": \"x-envoy-external-address\"} for the address alone",
     ),
-    (&["connection.id", "connection_id"], "it is new with each connection", IDENTITY),
-    (&["connection.tls_version", "request.protocol"], "it can change with the connection", IDENTITY),
-    (&["request.id", "request.time", "request.duration"], "it is new with each request", IDENTITY),
-    (&["request.size", "request.total_size"], "it says nothing about the caller", IDENTITY),
+    (
+        &["connection.id", "connection_id"],
+        "it is new with each connection",
+        IDENTITY,
+    ),
+    (
+        &["connection.tls_version", "request.protocol"],
+        "it can change with the connection",
+        IDENTITY,
+    ),
+    (
+        &["request.id", "request.time", "request.duration"],
+        "it is new with each request",
+        IDENTITY,
+    ),
+    (
+        &["request.size", "request.total_size"],
+        "it says nothing about the caller",
+        IDENTITY,
+    ),
     (
         &["destination.address"],
         "it differs between Envoys",
         "{\"property\": [\"destination\", \"port\"]} for the port alone",
     ),
-    (&["response", "upstream"], "it is not known before the request is forwarded", IDENTITY),
+    (
+        &["response", "upstream"],
+        "it is not known before the request is forwarded",
+        IDENTITY,
+    ),
 ];
 
 const IDENTITY: &str =
@@ -149,8 +180,7 @@ const PARTS: Items<ScopePart> = Items {
     expected: "\"shared\" or a list of sources such as [{\"header\": \"x-account-id\"}]",
 };
 
-const SOURCES: &str =
-    "exactly one of: header, authorization, cookie, jwt_claim, peer_certificate, property, constant";
+const SOURCES: &str = "exactly one of: header, authorization, cookie, jwt_claim, peer_certificate, property, constant";
 
 impl Value for Scope {
     type Allowed = ();
@@ -173,7 +203,10 @@ impl Value for Scope {
 
     fn kind((): &()) -> Kind {
         let shared = Kind::Words(vec![("shared", "")]);
-        Kind::Either(Box::new(shared), Box::new(Vec::<ScopePart>::kind(&Items { least: 1, ..PARTS })))
+        Kind::Either(
+            Box::new(shared),
+            Box::new(Vec::<ScopePart>::kind(&Items { least: 1, ..PARTS })),
+        )
     }
 }
 
@@ -190,15 +223,23 @@ impl Value for ScopePart {
             [_] => {}
             _ => problems.refuse(
                 path,
-                format!("got {}, expected {SOURCES}: list them as separate parts", given.join(" and ")),
+                format!(
+                    "got {}, expected {SOURCES}: list them as separate parts",
+                    given.join(" and ")
+                ),
             ),
         }
-        match (source.jwt_claim.is_absent(), source.metadata_key.is_absent()) {
+        match (
+            source.jwt_claim.is_absent(),
+            source.metadata_key.is_absent(),
+        ) {
             (false, true) => problems.refuse_missing(
                 &format!("{path}.metadata_key"),
                 "missing, expected the name that payload_in_metadata of the jwt_authn filter gives",
             ),
-            (true, false) => problems.refuse(&format!("{path}.metadata_key"), "only goes with jwt_claim"),
+            (true, false) => {
+                problems.refuse(&format!("{path}.metadata_key"), "only goes with jwt_claim")
+            }
             (true, true) | (false, false) => {}
         }
         if let Some((names, at)) = source.property.given() {
@@ -225,16 +266,26 @@ impl Value for ScopePart {
     }
 
     fn kind((): &()) -> Kind {
-        Kind::Object(SourceSettings::settings(), Members::OneOrPair("jwt_claim", "metadata_key"))
+        Kind::Object(
+            SourceSettings::settings(),
+            Members::OneOrPair("jwt_claim", "metadata_key"),
+        )
     }
 }
 
 fn refuse_unstable(attribute: &str, path: &str, problems: &mut Problems) {
     let is_in = |listed: &&str| {
-        attribute.strip_prefix(*listed).is_some_and(|below| below.is_empty() || below.starts_with('.'))
+        attribute
+            .strip_prefix(*listed)
+            .is_some_and(|below| below.is_empty() || below.starts_with('.'))
     };
-    let header = attribute.strip_prefix("request.headers.").unwrap_or_default();
-    let found = if NEW_EACH_ATTEMPT.iter().any(|name| name.eq_ignore_ascii_case(header)) {
+    let header = attribute
+        .strip_prefix("request.headers.")
+        .unwrap_or_default();
+    let found = if NEW_EACH_ATTEMPT
+        .iter()
+        .any(|name| name.eq_ignore_ascii_case(header))
+    {
         Some(("it is new with each request", IDENTITY))
     } else {
         UNSTABLE
@@ -243,8 +294,10 @@ fn refuse_unstable(attribute: &str, path: &str, problems: &mut Problems) {
             .map(|(_, why, instead)| (*why, *instead))
     };
     if let Some((why, instead)) = found {
-        problems
-            .refuse(path, format!("got {attribute}, expected {instead}: {why}, and a retry would run again"));
+        problems.refuse(
+            path,
+            format!("got {attribute}, expected {instead}: {why}, and a retry would run again"),
+        );
     }
 }
 

@@ -37,7 +37,8 @@ impl StatusRules {
             singles
         };
         Self {
-            replay_classes: [1, 2, 3, 4, 5].map(|class| replay.contains(&ListedStatus::Class(class))),
+            replay_classes: [1, 2, 3, 4, 5]
+                .map(|class| replay.contains(&ListedStatus::Class(class))),
             replay: sorted(replay),
             release: sorted(release),
         }
@@ -51,7 +52,11 @@ impl StatusRules {
         let class = usize::from(status / 100).wrapping_sub(1);
         let replayed = self.replay.binary_search(&status).is_ok()
             || self.replay_classes.get(class).copied().unwrap_or(false);
-        if replayed { StatusMeaning::Replay } else { StatusMeaning::Failure }
+        if replayed {
+            StatusMeaning::Replay
+        } else {
+            StatusMeaning::Failure
+        }
     }
 }
 

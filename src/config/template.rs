@@ -89,11 +89,18 @@ impl Placeholder {
         let given = quoted(&format!("${{{name}}}"));
         Err(match nearest(name, &names) {
             Some(name) => format!("unknown placeholder {given}, did you mean \"${{{name}}}\"?"),
-            None => format!("unknown placeholder {given}, expected one of: {}", names.join(", ")),
+            None => format!(
+                "unknown placeholder {given}, expected one of: {}",
+                names.join(", ")
+            ),
         })
     }
 
-    fn text<'a>(self, values: &RefusalValues<'a>, jsonrpc_id: Option<&'a str>) -> Option<Cow<'a, str>> {
+    fn text<'a>(
+        self,
+        values: &RefusalValues<'a>,
+        jsonrpc_id: Option<&'a str>,
+    ) -> Option<Cow<'a, str>> {
         Some(match self {
             Self::Status => values.status.to_string().into(),
             Self::Refusal => values.refusal.into(),
@@ -115,7 +122,10 @@ impl Placeholder {
 /// `text` as it stands between the quotes of a JSON string.
 fn escaped(text: &str) -> String {
     let json = serde_json::to_string(text).unwrap_or_default();
-    json.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')).unwrap_or_default().to_owned()
+    json.strip_prefix('"')
+        .and_then(|rest| rest.strip_suffix('"'))
+        .unwrap_or_default()
+        .to_owned()
 }
 
 impl Value for Template {
@@ -125,9 +135,19 @@ impl Value for Template {
         let mut parser = Parser::default();
         parser.value(json, path, 0);
         if parser.bytes > MOST_BYTES {
-            parser.refuse(path, format!("got {} bytes of JSON, expected at most {MOST_BYTES}", parser.bytes));
+            parser.refuse(
+                path,
+                format!(
+                    "got {} bytes of JSON, expected at most {MOST_BYTES}",
+                    parser.bytes
+                ),
+            );
         }
-        let placeholders = parser.pieces.iter().filter(|piece| !matches!(piece, Piece::Literal(_))).count();
+        let placeholders = parser
+            .pieces
+            .iter()
+            .filter(|piece| !matches!(piece, Piece::Literal(_)))
+            .count();
         if placeholders > MOST_PLACEHOLDERS {
             parser.refuse(
                 path,
@@ -187,7 +207,10 @@ impl Parser {
                 }
             }
             Json::List(_) | Json::Object(_) if level == MOST_LEVELS => {
-                self.refuse(path, format!("nested too deeply, expected at most {MOST_LEVELS} levels"));
+                self.refuse(
+                    path,
+                    format!("nested too deeply, expected at most {MOST_LEVELS} levels"),
+                );
             }
             Json::List(items) => {
                 self.literal("[");
@@ -217,7 +240,10 @@ impl Parser {
     }
 
     fn string(&mut self, text: &str) -> Result<(), String> {
-        if let Some((name, "")) = text.strip_prefix("${").and_then(|rest| rest.split_once('}')) {
+        if let Some((name, "")) = text
+            .strip_prefix("${")
+            .and_then(|rest| rest.split_once('}'))
+        {
             self.pieces.push(Piece::Whole(Placeholder::named(name)?));
             return Ok(());
         }
@@ -248,8 +274,13 @@ impl Parser {
 /// Writes an integral value without a fraction: a `google.protobuf.Struct` has only doubles, and a typed client reads no `409.0`.
 fn number(value: f64) -> Option<String> {
     if value.fract() == 0.0 && value.abs() <= LAST_EXACT {
-        #[allow(clippy::cast_possible_truncation, reason = "it is integral and in range")]
+        #[allow(
+            clippy::cast_possible_truncation,
+            reason = "it is integral and in range"
+        )]
         return Some((value as i64).to_string());
     }
-    serde_json::to_string(&value).ok().filter(|_| value.is_finite())
+    serde_json::to_string(&value)
+        .ok()
+        .filter(|_| value.is_finite())
 }

@@ -9,8 +9,8 @@ use super::reader::problem::{ConfigWarning, Problems};
 use super::reader::value::{SizeLimit, shown};
 use super::scope::{CertificateField, Scope, ScopePart};
 use super::settings::{
-    Dialect, InFlight, LimitSettings, MissingKey, OnFailure, OnStoreError, ProtectSettings, RuleSettings,
-    SharedSettings, StoreSettings, in_rule,
+    Dialect, InFlight, LimitSettings, MissingKey, OnFailure, OnStoreError, ProtectSettings,
+    RuleSettings, SharedSettings, StoreSettings, in_rule,
 };
 use super::statuses::ListedStatus;
 use crate::encoding::json_pointer::Selection;
@@ -20,7 +20,14 @@ use crate::http::header_names::NEW_EACH_ATTEMPT;
 const ENVOYS_BUFFER: u64 = 1024 * 1024;
 
 /// Common field names for amounts and recipients.
-const MATTERS: [&[u8]; 6] = [b"amount", b"currency", b"total", b"quantity", b"to", b"account"];
+const MATTERS: [&[u8]; 6] = [
+    b"amount",
+    b"currency",
+    b"total",
+    b"quantity",
+    b"to",
+    b"account",
+];
 
 /// Many clients time out if a request waits longer than this for the store.
 const LONG_TIMEOUT: Duration = Duration::from_secs(2);
@@ -30,7 +37,10 @@ const LONG_TIMEOUT: Duration = Duration::from_secs(2);
 pub fn buffer_warning(path: &str) -> ConfigWarning {
     let message = "Envoy holds 1 MiB of a request by default: raise per_connection_buffer_limit_bytes, \
                    or request_body_buffer_limit of the route, above this value";
-    ConfigWarning { path: path.to_owned(), message: message.to_owned() }
+    ConfigWarning {
+        path: path.to_owned(),
+        message: message.to_owned(),
+    }
 }
 
 /// What messages call the store. The store service may lead to a database.
@@ -43,7 +53,9 @@ pub(super) fn warn_about_redis(
     on_store_error: &Field<OnStoreError>,
     problems: &mut Problems,
 ) {
-    let Some(redis) = store.redis.get() else { return };
+    let Some(redis) = store.redis.get() else {
+        return;
+    };
     let name = store_name(redis.service.given().is_some());
     if let Some((timeout, at)) = redis.timeout.given()
         && *timeout > LONG_TIMEOUT
@@ -81,17 +93,31 @@ pub(super) fn warn_about_keys(
     rules: &[RuleSettings],
     problems: &mut Problems,
 ) {
-    let Some((protect, at)) = protect.given() else { return };
-    let Some((keys, keys_at)) = protect.keys.given() else { return };
+    let Some((protect, at)) = protect.given() else {
+        return;
+    };
+    let Some((keys, keys_at)) = protect.keys.given() else {
+        return;
+    };
     let Some((sealing, _)) = protect.seal_with.given() else {
         return problems.warn(at, "new records are not protected without seal_with");
     };
     let lives = rules.iter().flat_map(|RuleSettings { shared, .. }| {
-        let extended = shared.control.get().and_then(|control| control.max_ttl.value());
-        [(shared.record_ttl.value(), "record_ttl"), (extended, "control.max_ttl")]
+        let extended = shared
+            .control
+            .get()
+            .and_then(|control| control.max_ttl.value());
+        [
+            (shared.record_ttl.value(), "record_ttl"),
+            (extended, "control.max_ttl"),
+        ]
     });
     let (longest, setting) = lives.max().unwrap_or((None, "record_ttl"));
-    for (index, _) in keys.iter().enumerate().filter(|(_, key)| key.id != *sealing) {
+    for (index, _) in keys
+        .iter()
+        .enumerate()
+        .filter(|(_, key)| key.id != *sealing)
+    {
         problems.warn(
             &format!("{keys_at}[{index}]"),
             format_args!(
@@ -104,7 +130,8 @@ pub(super) fn warn_about_keys(
 
 /// A timeout for waiting has no effect where no rule waits.
 pub(super) fn warn_about_waiting(rules: &[RuleSettings], problems: &mut Problems) {
-    let waits = |rule: &RuleSettings| matches!(rule.shared.in_flight.known(), Some((InFlight::Wait, _)));
+    let waits =
+        |rule: &RuleSettings| matches!(rule.shared.in_flight.known(), Some((InFlight::Wait, _)));
     let any_waits = rules.iter().any(waits);
     for rule in rules.iter().filter(|rule| !waits(rule)) {
         if let Some((_, at)) = rule.shared.wait_timeout.given()
@@ -121,7 +148,9 @@ pub(super) fn warn_about_rule(rule: &SharedSettings, problems: &mut Problems) {
     {
         problems.warn(
             at,
-            format_args!("{name} is usually new in each attempt, and every retry would then be a new key"),
+            format_args!(
+                "{name} is usually new in each attempt, and every retry would then be a new key"
+            ),
         );
     }
     if let (Some((timeout, at)), Some((deadline, _))) =
@@ -130,7 +159,8 @@ pub(super) fn warn_about_rule(rule: &SharedSettings, problems: &mut Problems) {
     {
         problems.warn(at, "has no effect above body_deadline");
     }
-    if let (Some((key, _)), Some((MissingKey::Pass, _))) = (rule.key.known(), rule.missing_key.known())
+    if let (Some((key, _)), Some((MissingKey::Pass, _))) =
+        (rule.key.known(), rule.missing_key.known())
         && let Some((sources, at)) = key.from.given()
         && sources
             .iter()
@@ -152,7 +182,10 @@ pub(super) fn warn_about_rule(rule: &SharedSettings, problems: &mut Problems) {
     warn_about_failed_ttl(rule, problems);
     warn_about_statuses(rule, problems);
     warn_about_last_event(rule, problems);
-    for (field, name) in [(&rule.on_failure, "on_failure"), (&rule.on_unknown, "on_unknown")] {
+    for (field, name) in [
+        (&rule.on_failure, "on_failure"),
+        (&rule.on_unknown, "on_unknown"),
+    ] {
         if let Some((OnFailure::Release, at)) = field.given() {
             problems.warn(
                 at,
@@ -166,8 +199,9 @@ pub(super) fn warn_about_rule(rule: &SharedSettings, problems: &mut Problems) {
 
 /// A client that may retry for `record_ttl` does so above all when it got no result.
 fn warn_about_failed_ttl(rule: &SharedSettings, problems: &mut Problems) {
-    let keeps_failures =
-        [&rule.on_failure, &rule.on_unknown].iter().any(|it| it.get() == Some(&OnFailure::Retain));
+    let keeps_failures = [&rule.on_failure, &rule.on_unknown]
+        .iter()
+        .any(|it| it.get() == Some(&OnFailure::Retain));
     if let (Some((record_ttl, at)), Some((failed_ttl, None))) =
         (rule.record_ttl.given(), rule.failed_ttl.known())
         && record_ttl > failed_ttl
@@ -185,21 +219,34 @@ fn warn_about_failed_ttl(rule: &SharedSettings, problems: &mut Problems) {
 }
 
 fn warn_about_scope(rule: &SharedSettings, problems: &mut Problems) {
-    let Some((scope, at)) = rule.scope.given() else { return };
+    let Some((scope, at)) = rule.scope.given() else {
+        return;
+    };
     let parts = match scope {
         Scope::Shared => &[][..],
         Scope::Parts(parts) => parts.as_slice(),
     };
-    if parts.iter().all(|part| matches!(part, ScopePart::Constant(_))) {
-        problems.warn(at, "all callers share their keys: one caller can receive another's response");
+    if parts
+        .iter()
+        .all(|part| matches!(part, ScopePart::Constant(_)))
+    {
+        problems.warn(
+            at,
+            "all callers share their keys: one caller can receive another's response",
+        );
     }
     let keeps_refusals = |status: &ListedStatus| match status {
         ListedStatus::Class(class) => *class == 4,
         ListedStatus::Single(status) => (400..500).contains(status),
     };
     if !parts.is_empty()
-        && parts.iter().all(|part| matches!(part, ScopePart::Constant(_)))
-        && rule.replay_statuses.known().is_some_and(|(statuses, _)| statuses.iter().any(keeps_refusals))
+        && parts
+            .iter()
+            .all(|part| matches!(part, ScopePart::Constant(_)))
+        && rule
+            .replay_statuses
+            .known()
+            .is_some_and(|(statuses, _)| statuses.iter().any(keeps_refusals))
     {
         problems.warn(
             at,
@@ -240,7 +287,9 @@ fn warn_about_scope(rule: &SharedSettings, problems: &mut Problems) {
 }
 
 fn warn_about_fingerprint(rule: &SharedSettings, problems: &mut Problems) {
-    let Some(fingerprint) = rule.fingerprint.get() else { return };
+    let Some(fingerprint) = rule.fingerprint.get() else {
+        return;
+    };
     let headers = fingerprint.headers.given();
     if let Some((BodyPart::Ignored, at)) = fingerprint.body.given()
         && !rule.protects_calls()
@@ -253,7 +302,10 @@ fn warn_about_fingerprint(rule: &SharedSettings, problems: &mut Problems) {
         );
     }
     if let Some((BodyPart::Value(Selection::AllBut(pointers)), at)) = fingerprint.body.given() {
-        for pointer in pointers.iter().filter(|pointer| MATTERS.contains(&pointer.last_name())) {
+        for pointer in pointers
+            .iter()
+            .filter(|pointer| MATTERS.contains(&pointer.last_name()))
+        {
             problems.warn(
                 at,
                 format_args!(
@@ -264,10 +316,15 @@ fn warn_about_fingerprint(rule: &SharedSettings, problems: &mut Problems) {
         }
     }
     let Some((names, at)) = headers else { return };
-    for name in names.iter().filter(|name| NEW_EACH_ATTEMPT.contains(&name.as_str())) {
+    for name in names
+        .iter()
+        .filter(|name| NEW_EACH_ATTEMPT.contains(&name.as_str()))
+    {
         problems.warn(
             at,
-            format_args!("{name} is usually new in each attempt, and every retry would then be a mismatch"),
+            format_args!(
+                "{name} is usually new in each attempt, and every retry would then be a mismatch"
+            ),
         );
     }
 }
@@ -279,8 +336,10 @@ fn warn_about_statuses(rule: &SharedSettings, problems: &mut Problems) {
             ListedStatus::Single(status) => (200..300).contains(status),
         };
         if !statuses.iter().any(success) {
-            problems
-                .warn(at, "no status of 2xx is replayed: a retry after a success is refused, or runs again");
+            problems.warn(
+                at,
+                "no status of 2xx is replayed: a retry after a success is refused, or runs again",
+            );
         }
     }
     if let Some((statuses, at)) = rule.release_statuses.given() {
@@ -288,7 +347,9 @@ fn warn_about_statuses(rule: &SharedSettings, problems: &mut Problems) {
             if let ListedStatus::Single(status @ ..400) = listed {
                 problems.warn(
                     at,
-                    format_args!("{status} would count as not processed, and a retry then runs again"),
+                    format_args!(
+                        "{status} would count as not processed, and a retry then runs again"
+                    ),
                 );
             }
         }
@@ -296,8 +357,13 @@ fn warn_about_statuses(rule: &SharedSettings, problems: &mut Problems) {
 }
 
 fn warn_about_last_event(rule: &SharedSettings, problems: &mut Problems) {
-    if let Some((line, at)) = rule.event_streams.get().and_then(|streams| streams.last_event.given())
-        && !["data:", "event:", "id:", ":"].iter().any(|field| line.starts_with(field))
+    if let Some((line, at)) = rule
+        .event_streams
+        .get()
+        .and_then(|streams| streams.last_event.given())
+        && !["data:", "event:", "id:", ":"]
+            .iter()
+            .any(|field| line.starts_with(field))
     {
         problems.warn(
             at,
@@ -307,7 +373,11 @@ fn warn_about_last_event(rule: &SharedSettings, problems: &mut Problems) {
 }
 
 /// Warns if a body limit exceeds the worker's whole budget.
-pub(super) fn warn_about_limits(limits: &LimitSettings, rules: &[RuleSettings], problems: &mut Problems) {
+pub(super) fn warn_about_limits(
+    limits: &LimitSettings,
+    rules: &[RuleSettings],
+    problems: &mut Problems,
+) {
     for rule in rules {
         let shared = &rule.shared;
         let request = match shared.max_request_body_bytes.known() {
@@ -315,7 +385,11 @@ pub(super) fn warn_about_limits(limits: &LimitSettings, rules: &[RuleSettings], 
             Some((SizeLimit::Unlimited, _)) | None => None,
         };
         for (body, limit, [message, place]) in [
-            (shared.max_response_body_bytes.known(), &limits.captured_bytes, ["response", "captured"]),
+            (
+                shared.max_response_body_bytes.known(),
+                &limits.captured_bytes,
+                ["response", "captured"],
+            ),
             (request, &limits.held_bytes, ["request", "held"]),
         ] {
             let (Some((body, body_at)), Some((limit, limit_at))) = (body, limit.known()) else {

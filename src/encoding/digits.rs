@@ -3,9 +3,15 @@
 /// Parses one or more decimal digits; `None` for other bytes and on overflow.
 pub fn parse_decimal(digits: &[u8]) -> Option<u64> {
     let add = |number: u64, digit: &u8| {
-        number.checked_mul(10)?.checked_add(char::from(*digit).to_digit(10)?.into())
+        number
+            .checked_mul(10)?
+            .checked_add(char::from(*digit).to_digit(10)?.into())
     };
-    if digits.is_empty() { None } else { digits.iter().try_fold(0, add) }
+    if digits.is_empty() {
+        None
+    } else {
+        digits.iter().try_fold(0, add)
+    }
 }
 
 #[cfg(test)]

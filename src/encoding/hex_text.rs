@@ -43,7 +43,9 @@ pub fn hex(bytes: &[u8]) -> String {
 /// Parses 32 bytes in the format of [`hex()`]. Upper-case digits are refused.
 #[must_use]
 pub fn parse_hex(digits: &[u8]) -> Option<[u8; 32]> {
-    FromHex::from_hex(digits).ok().filter(|_| digits.iter().all(is_lower_hex_digit))
+    FromHex::from_hex(digits)
+        .ok()
+        .filter(|_| digits.iter().all(is_lower_hex_digit))
 }
 
 pub(crate) fn is_lower_hex_digit(byte: &u8) -> bool {
@@ -75,7 +77,13 @@ mod tests {
     fn a_hash_is_parsed_only_as_it_is_written() {
         let digits = hex(&[0xab; 32]);
         assert_eq!(parse_hex(digits.as_bytes()), Some([0xab; 32]));
-        for other in [&digits.to_uppercase(), &digits[1..], &digits[2..], &format!("{digits}00"), ""] {
+        for other in [
+            &digits.to_uppercase(),
+            &digits[1..],
+            &digits[2..],
+            &format!("{digits}00"),
+            "",
+        ] {
             assert_eq!(parse_hex(other.as_bytes()), None, "{other}");
         }
     }

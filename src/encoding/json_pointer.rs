@@ -49,7 +49,9 @@ impl Pointer {
                 '~' => match chars.next() {
                     Some('0') => '~',
                     Some('1') => '/',
-                    Some(_) | None => return Err("write \"~\" as \"~0\", and \"/\" within a name as \"~1\""),
+                    Some(_) | None => {
+                        return Err("write \"~\" as \"~0\", and \"/\" within a name as \"~1\"");
+                    }
                 },
                 c => c,
             };
@@ -58,13 +60,19 @@ impl Pointer {
         if names.is_empty() {
             return Err(BEGIN);
         }
-        Ok(Self { text: text.to_owned(), segments: names.iter().map(|name| Segment::new(name)).collect() })
+        Ok(Self {
+            text: text.to_owned(),
+            segments: names.iter().map(|name| Segment::new(name)).collect(),
+        })
     }
 
     /// Points to the first value of the form field `name`.
     #[must_use]
     pub fn of_field(name: &str) -> Self {
-        Self { text: format!("{FIELD}{name}"), segments: vec![Segment::new(name), Segment::new("0")] }
+        Self {
+            text: format!("{FIELD}{name}"),
+            segments: vec![Segment::new(name), Segment::new("0")],
+        }
     }
 
     /// The name that [`Self::of_field`] was given.
@@ -100,18 +108,26 @@ impl Pointer {
     /// Returns the last segment that is neither an index nor `*`.
     #[must_use]
     pub fn last_name(&self) -> &[u8] {
-        let name = self.segments.iter().rev().find(|segment| segment.index.is_none() && !segment.is_each());
+        let name = self
+            .segments
+            .iter()
+            .rev()
+            .find(|segment| segment.index.is_none() && !segment.is_each());
         name.map_or(&[], |segment| &segment.name)
     }
 
     /// Whether the segment at `depth` matches `name`.
     pub(crate) fn has_name(&self, depth: usize, name: &[u8]) -> bool {
-        self.segments.get(depth).is_some_and(|segment| segment.name == name || segment.is_each())
+        self.segments
+            .get(depth)
+            .is_some_and(|segment| segment.name == name || segment.is_each())
     }
 
     /// Whether the segment at `depth` matches `index`.
     pub(crate) fn has_item(&self, depth: usize, index: usize) -> bool {
-        self.segments.get(depth).is_some_and(|segment| segment.index == Some(index) || segment.is_each())
+        self.segments
+            .get(depth)
+            .is_some_and(|segment| segment.index == Some(index) || segment.is_each())
     }
 }
 
@@ -119,7 +135,13 @@ impl Segment {
     fn new(text: &str) -> Self {
         let mut name = Vec::new();
         push_text(text, &mut name);
-        Self { name, index: text.parse().ok().filter(|index: &usize| index.to_string() == text) }
+        Self {
+            name,
+            index: text
+                .parse()
+                .ok()
+                .filter(|index: &usize| index.to_string() == text),
+        }
     }
 
     fn is_each(&self) -> bool {
@@ -137,13 +159,22 @@ mod tests {
 
     #[test]
     fn segments_are_decoded() {
-        let names = |text| pointer(text).segments.into_iter().map(|segment| segment.name).collect::<Vec<_>>();
+        let names = |text| {
+            pointer(text)
+                .segments
+                .into_iter()
+                .map(|segment| segment.name)
+                .collect::<Vec<_>>()
+        };
         assert_eq!(names("/a~1b/m~0n/~01/"), [&b"a/b"[..], b"m~n", b"~1", b""]);
         assert_eq!(names("/\""), [b"\\\""]);
         for text in ["", "a", "/~", "/~2", "/a~/b", "#/a"] {
             assert!(Pointer::parse(text).is_err(), "{text}");
         }
-        assert_eq!(Pointer::of_field("a/~b").segments, pointer("/a~1~0b/0").segments);
+        assert_eq!(
+            Pointer::of_field("a/~b").segments,
+            pointer("/a~1~0b/0").segments
+        );
     }
 
     #[test]
@@ -157,8 +188,16 @@ mod tests {
             ("/a", "/ab", false),
             ("/*/b", "/a/c", false),
         ] {
-            assert_eq!(pointer(one).overlaps(&pointer(other)), overlaps, "{one} {other}");
-            assert_eq!(pointer(other).overlaps(&pointer(one)), overlaps, "{other} {one}");
+            assert_eq!(
+                pointer(one).overlaps(&pointer(other)),
+                overlaps,
+                "{one} {other}"
+            );
+            assert_eq!(
+                pointer(other).overlaps(&pointer(one)),
+                overlaps,
+                "{other} {one}"
+            );
         }
     }
 

@@ -27,7 +27,10 @@ pub(crate) fn first_special(word: u64) -> u64 {
 /// Appends `text[start..end]`. V8 calls out of the module for variable-length copies, so short parts use a fixed-length copy and truncate.
 #[inline(always)]
 pub(crate) fn push_part(text: &[u8], start: usize, end: usize, out: &mut Vec<u8>) {
-    match text.get(start..).and_then(<[u8]>::first_chunk::<SHORT_PART>) {
+    match text
+        .get(start..)
+        .and_then(<[u8]>::first_chunk::<SHORT_PART>)
+    {
         Some(more) if end.wrapping_sub(start) <= more.len() => {
             let length = out.len() + (end - start);
             out.extend_from_slice(more);
@@ -47,7 +50,10 @@ pub(crate) fn plain_end(text: &[u8], mut at: usize) -> usize {
         }
         at += 8;
     }
-    while text.get(at).is_some_and(|byte| !matches!(byte, b'"' | b'\\' | 0..=0x1f)) {
+    while text
+        .get(at)
+        .is_some_and(|byte| !matches!(byte, b'"' | b'\\' | 0..=0x1f))
+    {
         at += 1;
     }
     at

@@ -14,12 +14,18 @@ pub(crate) fn find_members<const N: usize>(
     let mut rest = text.trim_ascii_start().strip_prefix(b"{")?;
     loop {
         let name = canonical_name(next_token(&mut rest)?)?;
-        rest = rest.trim_ascii_start().strip_prefix(b":")?.trim_ascii_start();
+        rest = rest
+            .trim_ascii_start()
+            .strip_prefix(b":")?
+            .trim_ascii_start();
         let start = text.len() - rest.len();
         if matches!(next_token(&mut rest)?, b"{" | b"[") {
             skip_container(&mut rest)?;
         }
-        if let Some((_, place)) = names.iter().zip(&mut found).find(|(sought, _)| *sought.as_bytes() == *name)
+        if let Some((_, place)) = names
+            .iter()
+            .zip(&mut found)
+            .find(|(sought, _)| *sought.as_bytes() == *name)
             && place.replace(start..text.len() - rest.len()).is_some()
         {
             return None;
@@ -39,7 +45,9 @@ pub(crate) fn next_token<'a>(text: &mut &'a [u8]) -> Option<&'a [u8]> {
     let length = match text.first()? {
         b'"' => string_length(text)?,
         first if is_mark(first) => 1,
-        _ => text.iter().position(|byte| is_mark(byte) || *byte == b'"' || byte.is_ascii_whitespace())?,
+        _ => text
+            .iter()
+            .position(|byte| is_mark(byte) || *byte == b'"' || byte.is_ascii_whitespace())?,
     };
     text.split_off(..length)
 }

@@ -29,7 +29,12 @@ impl<'a> LogEntry<'a> {
     /// The entry of a request that has no record.
     #[must_use]
     pub const fn without_key(outcome: LogOutcome<'a>, rule: Option<&'a str>) -> Self {
-        Self { outcome, rule, attempt: 0, key: None }
+        Self {
+            outcome,
+            rule,
+            attempt: 0,
+            key: None,
+        }
     }
 
     /// Passes the name and value of each filter state to `publish`: the line, and `with_fields` each of its parts.
@@ -42,16 +47,35 @@ impl<'a> LogEntry<'a> {
         let rule = self.rule.unwrap_or("-");
         let mut digits = itoa::Buffer::new();
         let attempt = digits.format(self.attempt);
-        let record = self.key.and_then(|key| key.bytes().first_chunk::<4>()).map(hex::encode);
+        let record = self
+            .key
+            .and_then(|key| key.bytes().first_chunk::<4>())
+            .map(hex::encode);
         let record = record.as_deref().unwrap_or("-");
-        publish(LOG_LINE, [group, word, " rule=", rule, " attempt=", attempt, " key=", record].concat());
+        publish(
+            LOG_LINE,
+            [
+                group,
+                word,
+                " rule=",
+                rule,
+                " attempt=",
+                attempt,
+                " key=",
+                record,
+            ]
+            .concat(),
+        );
         if with_fields {
             publish("idempotency.outcome", [group, word].concat());
             publish("idempotency.rule", rule.to_owned());
             publish("idempotency.attempt", attempt.to_owned());
             publish("idempotency.record", record.to_owned());
             if let Some(key) = self.key {
-                publish("idempotency.caller", format!("{:08x}", key.caller().number() >> 32));
+                publish(
+                    "idempotency.caller",
+                    format!("{:08x}", key.caller().number() >> 32),
+                );
             }
         }
     }

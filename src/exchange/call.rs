@@ -37,10 +37,13 @@ impl OpenCall {
         now: Timestamp,
     ) -> Result<(), (Problem, Counter)> {
         if self.size == self.start.len() as u64 {
-            self.start.extend(chunk.iter().take(PREFIX_BYTES - self.start.len()));
+            self.start
+                .extend(chunk.iter().take(PREFIX_BYTES - self.start.len()));
         }
         self.size = self.size.saturating_add(arrived as u64);
-        let Some(prefix) = announced(&self.start, rule)? else { return Ok(()) };
+        let Some(prefix) = announced(&self.start, rule)? else {
+            return Ok(());
+        };
         if prefix.is_whole_at(self.size).map_err(not_unary)? {
             self.whole_at.get_or_insert(now);
         }

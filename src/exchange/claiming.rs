@@ -74,9 +74,20 @@ fn look_for_redirect(
     cx: &mut StepContext<'_>,
 ) -> State {
     let key = request.key.of_redirect(fingerprint.bytes());
-    let claim = ClaimRef { key, owner: request.owner, fingerprint, attempt: 1 };
+    let claim = ClaimRef {
+        key,
+        owner: request.owner,
+        fingerprint,
+        attempt: 1,
+    };
     cx.push(Effect::Store(StoreOp::End(claim, Write::Release)));
-    State::Claiming(Box::new(Claiming::new(request, taken, fingerprint, None, cx)))
+    State::Claiming(Box::new(Claiming::new(
+        request,
+        taken,
+        fingerprint,
+        None,
+        cx,
+    )))
 }
 
 fn ask_as(
@@ -107,7 +118,12 @@ impl Waiting {
         if cx.now < self.poll_at {
             return State::Waiting(self);
         }
-        let Self { request, taken, wait, .. } = *self;
+        let Self {
+            request,
+            taken,
+            wait,
+            ..
+        } = *self;
         ask(request, taken, Some(wait), cx)
     }
 }
@@ -122,7 +138,16 @@ impl Claiming {
     ) -> Self {
         let (asked_at, is_closed, redirect_of) = (cx.now, false, None);
         let has_seen_record = wait.is_some();
-        Self { request, taken, fingerprint, asked_at, is_closed, wait, redirect_of, has_seen_record }
+        Self {
+            request,
+            taken,
+            fingerprint,
+            asked_at,
+            is_closed,
+            wait,
+            redirect_of,
+            has_seen_record,
+        }
     }
 
     /// Handles the result of the redirect lookup.
@@ -131,7 +156,13 @@ impl Claiming {
         answer: Result<WriteReply, StoreError>,
         cx: &mut StepContext<'_>,
     ) -> State {
-        let Self { mut request, taken, fingerprint, is_closed, .. } = self;
+        let Self {
+            mut request,
+            taken,
+            fingerprint,
+            is_closed,
+            ..
+        } = self;
         if is_closed {
             return State::Done;
         }
@@ -145,7 +176,11 @@ impl Claiming {
         State::Claiming(claiming)
     }
 
-    pub fn on_answered(self, answer: Result<ClaimReply, StoreError>, cx: &mut StepContext<'_>) -> State {
+    pub fn on_answered(
+        self,
+        answer: Result<ClaimReply, StoreError>,
+        cx: &mut StepContext<'_>,
+    ) -> State {
         if self.is_closed {
             return self.give_back(&answer, cx);
         }
@@ -169,7 +204,11 @@ impl Claiming {
             answer => answer,
         };
         let found = answer.as_ref().ok().and_then(ClaimReply::fingerprint);
-        let is_same = |found: &Fingerprint| taken.all().any(|plain| cx.env.protection.is_of(*found, plain));
+        let is_same = |found: &Fingerprint| {
+            taken
+                .all()
+                .any(|plain| cx.env.protection.is_of(*found, plain))
+        };
         let fingerprint = found.filter(is_same).unwrap_or(asked_as);
         if let Ok(ClaimReply::Abandoned { .. }) = answer
             && redirect_of.is_none()
@@ -181,17 +220,28 @@ impl Claiming {
             claiming.has_seen_record = true;
             return State::Claiming(claiming);
         }
-        let claim = |attempt| ClaimRef { key: request.key, owner: request.owner, fingerprint, attempt };
+        let claim = |attempt| ClaimRef {
+            key: request.key,
+            owner: request.owner,
+            fingerprint,
+            attempt,
+        };
         if let Some(key) = redirect_of {
             if let Ok(ClaimReply::Completed { response, .. }) = answer {
                 return request.answer_completed(&fingerprint, response, cx);
             }
             // The redirect has just expired, or can't be read yet.
-            cx.push(Effect::Outbox { claim: claim(1), write: Write::Release, rule: request.rule.clone() });
+            cx.push(Effect::Outbox {
+                claim: claim(1),
+                write: Write::Release,
+                rule: request.rule.clone(),
+            });
             let is_pending = matches!(answer, Ok(ClaimReply::InFlight { .. }));
             return request.refuse_mismatch(
                 &key,
-                answer.err().or(is_pending.then_some(StoreError::Unavailable)),
+                answer
+                    .err()
+                    .or(is_pending.then_some(StoreError::Unavailable)),
                 cx,
             );
         }
@@ -205,8 +255,14 @@ impl Claiming {
                 } else {
                     Ok(())
                 };
-                let Err(why) = counted else { return request.execute(claim, true, asked_at, cx) };
-                cx.push(Effect::Outbox { claim, write: Write::Release, rule: request.rule.clone() });
+                let Err(why) = counted else {
+                    return request.execute(claim, true, asked_at, cx);
+                };
+                cx.push(Effect::Outbox {
+                    claim,
+                    write: Write::Release,
+                    rule: request.rule.clone(),
+                });
                 cx.count(Counter::ReleasedNotSent);
                 match why {
                     QuotaError::Full => ("store_full", Problem::StoreFull, Counter::StoreFull),
@@ -222,17 +278,27 @@ impl Claiming {
                 return request.execute(claim, false, asked_at, cx);
             }
             Ok(
-                ClaimReply::InFlight { fingerprint: found, .. }
-                | ClaimReply::Abandoned { fingerprint: found, .. }
-                | ClaimReply::Completed { fingerprint: found, .. }
-                | ClaimReply::Failed { fingerprint: found, .. },
+                ClaimReply::InFlight {
+                    fingerprint: found, ..
+                }
+                | ClaimReply::Abandoned {
+                    fingerprint: found, ..
+                }
+                | ClaimReply::Completed {
+                    fingerprint: found, ..
+                }
+                | ClaimReply::Failed {
+                    fingerprint: found, ..
+                },
             ) if found != fingerprint => {
                 if taken.all().all(|plain| plain.is_by_another_recipe(&found)) {
                     cx.count(Counter::MismatchesRecipe);
                 }
                 return look_for_redirect(request, taken, asked_as, cx);
             }
-            Ok(ClaimReply::InFlight { elapsed, remaining, .. }) => {
+            Ok(ClaimReply::InFlight {
+                elapsed, remaining, ..
+            }) => {
                 let has_waited = wait.is_some();
                 if let Some(wait) = wait_on(&request.rule, request.key.caller(), wait, cx)
                     && request.hold_upload(WAITING_UPLOAD_BYTES, cx).is_ok()
@@ -241,19 +307,31 @@ impl Claiming {
                         cx.count(Counter::Waited);
                     }
                     let poll_at = cx.now.after(wait.pause).min(wait.until);
-                    return State::Waiting(Box::new(Waiting { request, taken, wait, poll_at }));
+                    return State::Waiting(Box::new(Waiting {
+                        request,
+                        taken,
+                        wait,
+                        poll_at,
+                    }));
                 }
                 if has_waited {
                     cx.count(Counter::WaitTimeouts);
                 }
-                let retry_after = retry_after_seconds(cx.env.usual_time(&request.rule), elapsed, remaining);
-                ("in_flight", Problem::InFlight { retry_after }, Counter::Conflicts)
+                let retry_after =
+                    retry_after_seconds(cx.env.usual_time(&request.rule), elapsed, remaining);
+                (
+                    "in_flight",
+                    Problem::InFlight { retry_after },
+                    Counter::Conflicts,
+                )
             }
             Ok(ClaimReply::Abandoned { request, .. }) => {
                 executed_as = request;
                 ("abandoned", Problem::Abandoned, Counter::FailedReplies)
             }
-            Ok(ClaimReply::Failed { reason, request, .. }) => {
+            Ok(ClaimReply::Failed {
+                reason, request, ..
+            }) => {
                 executed_as = request;
                 ("failed", Problem::Failed { reason }, Counter::FailedReplies)
             }
@@ -262,12 +340,18 @@ impl Claiming {
             }
             Err(StoreError::Full) => ("store_full", Problem::StoreFull, Counter::StoreFull),
             Err(StoreError::OverShare) => ("over_share", Problem::OverShare, Counter::OverShare),
-            Err(StoreError::Interrupted) => {
-                ("store_unavailable", Problem::StoreUnavailable, Counter::StoreErrors)
-            }
+            Err(StoreError::Interrupted) => (
+                "store_unavailable",
+                Problem::StoreUnavailable,
+                Counter::StoreErrors,
+            ),
             Err(StoreError::Unreadable) => {
                 cx.push(Effect::Warn(Warning::UnreadableRecord));
-                ("store_unreadable", Problem::StoreUnavailable, Counter::StoreErrors)
+                (
+                    "store_unreadable",
+                    Problem::StoreUnavailable,
+                    Counter::StoreErrors,
+                )
             }
             Err(StoreError::Unavailable) => {
                 // The store may have made the claim.
@@ -278,9 +362,17 @@ impl Claiming {
                 });
                 if has_seen_record && cx.env.config.on_store_error == OnStoreError::Allow {
                     cx.count(Counter::StoreErrors);
-                    ("in_flight", Problem::InFlight { retry_after: 1 }, Counter::Conflicts)
+                    (
+                        "in_flight",
+                        Problem::InFlight { retry_after: 1 },
+                        Counter::Conflicts,
+                    )
                 } else {
-                    ("store_unavailable", Problem::StoreUnavailable, Counter::StoreErrors)
+                    (
+                        "store_unavailable",
+                        Problem::StoreUnavailable,
+                        Counter::StoreErrors,
+                    )
                 }
             }
         };
@@ -292,7 +384,11 @@ impl Claiming {
 
     /// Releases the claim, since nothing was forwarded.
     fn give_back(self, answer: &Result<ClaimReply, StoreError>, cx: &mut StepContext<'_>) -> State {
-        let Self { request, fingerprint, .. } = self;
+        let Self {
+            request,
+            fingerprint,
+            ..
+        } = self;
         let attempt = match answer {
             Ok(ClaimReply::Claimed { attempt }) => *attempt,
             Err(StoreError::Unavailable) => 1,
@@ -303,12 +399,24 @@ impl Claiming {
                 | ClaimReply::Failed { .. },
             )
             | Err(
-                StoreError::Full | StoreError::OverShare | StoreError::Unreadable | StoreError::Interrupted,
+                StoreError::Full
+                | StoreError::OverShare
+                | StoreError::Unreadable
+                | StoreError::Interrupted,
             ) => return State::Done,
         };
         cx.count(Counter::ReleasedNotSent);
-        let claim = ClaimRef { key: request.key, owner: request.owner, fingerprint, attempt };
-        cx.push(Effect::Outbox { claim, write: Write::Release, rule: request.rule });
+        let claim = ClaimRef {
+            key: request.key,
+            owner: request.owner,
+            fingerprint,
+            attempt,
+        };
+        cx.push(Effect::Outbox {
+            claim,
+            write: Write::Release,
+            rule: request.rule,
+        });
         State::Done
     }
 }
@@ -323,19 +431,33 @@ fn wait_on(rule: &Rule, caller: Caller, wait: Option<Wait>, cx: &StepContext<'_>
         }),
         None => None,
         Some(wait) if cx.now >= wait.until => None,
-        Some(wait) => Some(Wait { pause: wait.pause.saturating_mul(2).min(LONGEST_POLL), ..wait }),
+        Some(wait) => Some(Wait {
+            pause: wait.pause.saturating_mul(2).min(LONGEST_POLL),
+            ..wait
+        }),
     }
 }
 
 impl Request {
     /// `error` comes from the redirect lookup. If that failed, a 422 could make the client pay again under a new key.
-    fn refuse_mismatch(&self, key: &StoreKey, error: Option<StoreError>, cx: &mut StepContext<'_>) -> State {
-        let (outcome, problem, counter) =
-            if matches!(error, Some(StoreError::Unavailable | StoreError::Interrupted)) {
-                ("store_unavailable", Problem::StoreUnavailable, Counter::StoreErrors)
-            } else {
-                ("mismatch", Problem::Mismatch, Counter::Mismatches)
-            };
+    fn refuse_mismatch(
+        &self,
+        key: &StoreKey,
+        error: Option<StoreError>,
+        cx: &mut StepContext<'_>,
+    ) -> State {
+        let (outcome, problem, counter) = if matches!(
+            error,
+            Some(StoreError::Unavailable | StoreError::Interrupted)
+        ) {
+            (
+                "store_unavailable",
+                Problem::StoreUnavailable,
+                Counter::StoreErrors,
+            )
+        } else {
+            ("mismatch", Problem::Mismatch, Counter::Mismatches)
+        };
         cx.count(counter);
         cx.publish(outcome, &self.rule, 0, key);
         cx.refuse_key(problem, &self.client_key, key)

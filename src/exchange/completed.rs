@@ -66,15 +66,25 @@ impl Request {
 }
 
 fn not_kept(status: u16, headers: &[(&[u8], &[u8])]) -> Problem {
-    let headers = headers.iter().map(|(name, value)| (name.to_vec(), value.to_vec())).collect();
-    Problem::ResponseNotKept { status, headers, end: ClaimEnd::Complete }
+    let headers = headers
+        .iter()
+        .map(|(name, value)| (name.to_vec(), value.to_vec()))
+        .collect();
+    Problem::ResponseNotKept {
+        status,
+        headers,
+        end: ClaimEnd::Complete,
+    }
 }
 
 /// Tells loggers and tracers which execution a replay comes from.
 fn publish_first_execution(stored: &StoredResponse<'_>, cx: &mut StepContext<'_>) {
     for (name, value) in &stored.headers {
         if *name == FIRST_TRACE {
-            cx.push(Effect::Publish("idempotency.trace", String::from_utf8_lossy(value).into_owned()));
+            cx.push(Effect::Publish(
+                "idempotency.trace",
+                String::from_utf8_lossy(value).into_owned(),
+            ));
         } else if let (FIRST_TIME, Some(time)) = (*name, parse_decimal(value)) {
             let age = cx.env.unix_seconds.saturating_sub(time);
             cx.push(Effect::Publish("idempotency.age", age.to_string()));

@@ -43,14 +43,23 @@ impl ControlGuard {
         if let Event::RequestHead { rule, head, .. } = event {
             // A service that echoes request headers would let the client speak for it.
             let mark = rule.not_processed.as_ref().map(|mark| &mark.header);
-            for name in self.header.iter().chain(mark).filter(|name| head.headers.first(name).is_some()) {
+            for name in self
+                .header
+                .iter()
+                .chain(mark)
+                .filter(|name| head.headers.first(name).is_some())
+            {
                 cx.push(Effect::RemoveRequestHeader(name.clone().into()));
             }
         }
         // Even if the lines don't show it: Envoy returns an empty map in place of one that is too large.
         if let Event::ResponseHead { end, .. } = event {
             self.has_seen_head = true;
-            let header = if self.is_in_trailers && !end { self.header.clone() } else { self.header.take() };
+            let header = if self.is_in_trailers && !end {
+                self.header.clone()
+            } else {
+                self.header.take()
+            };
             return header.map(Effect::RemoveResponseHeader);
         }
         self.header
@@ -61,7 +70,9 @@ impl ControlGuard {
 
 /// Counts and logs a control header that is not obeyed as it stands.
 pub(super) fn report_objection(verdict: &Verdict, rule: &Rule, cx: &mut StepContext<'_>) {
-    let Some(objection) = verdict.objection else { return };
+    let Some(objection) = verdict.objection else {
+        return;
+    };
     let (counter, warning) = match objection {
         Objection::Malformed => (Counter::ControlMalformed, Warning::ControlMalformed),
         Objection::ReleaseOfSuccess => (Counter::ControlOverruled, Warning::ControlReleasesSuccess),

@@ -155,7 +155,8 @@ pub enum Warning {
 }
 
 /// The log line for requests whose route names no rule of this configuration.
-pub const ROUTE_MISCONFIGURED: &str = "requests are refused, because their route's metadata names no rule";
+pub const ROUTE_MISCONFIGURED: &str =
+    "requests are refused, because their route's metadata names no rule";
 
 impl Warning {
     #[must_use]
@@ -219,7 +220,9 @@ impl Warning {
                 "limits.detached_bytes of this worker is used up: a request was refused before it ran. Each detached \
                  execution takes its body plus up to max_response_body_bytes"
             }
-            Self::RequestUnreadable => "Envoy could not provide a held request: it was refused before it ran",
+            Self::RequestUnreadable => {
+                "Envoy could not provide a held request: it was refused before it ran"
+            }
             Self::ExecuteClusterUnknown => {
                 "execute_cluster names no cluster of this Envoy: detached requests are refused before they run"
             }

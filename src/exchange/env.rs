@@ -105,8 +105,7 @@ impl ExchangeEnv {
 
     /// Compresses a response for the store, if the record format asks for it, and notes the work.
     pub(super) fn compress(&mut self, claim: &ClaimRef, encoded: Vec<u8>) -> Vec<u8> {
-        let is_compact =
-            matches!(&self.config.store, StoreConfig::Redis(redis) if redis.format == RecordFormat::Compact);
+        let is_compact = matches!(&self.config.store, StoreConfig::Redis(redis) if redis.format == RecordFormat::Compact);
         // A takeover may have found a hash, which earlier versions must be able to replay.
         if !is_compact || claim.attempt != 1 {
             return encoded;
@@ -148,13 +147,17 @@ impl ExchangeEnv {
 
     /// How long an execution under `rule` usually takes.
     pub(super) fn usual_time(&self, rule: &Rule) -> Duration {
-        let usual = self.index_of(rule).and_then(|index| self.usual_millis.get(index));
+        let usual = self
+            .index_of(rule)
+            .and_then(|index| self.usual_millis.get(index));
         Duration::from_millis(usual.copied().unwrap_or(FIRST_USUAL_MILLIS))
     }
 
     /// Adds `elapsed` to the rule's moving average, with weight 1/8.
     pub(super) fn learn_time(&mut self, rule: &Rule, elapsed: Duration) {
-        let usual = self.index_of(rule).and_then(|index| self.usual_millis.get_mut(index));
+        let usual = self
+            .index_of(rule)
+            .and_then(|index| self.usual_millis.get_mut(index));
         if let Some(usual) = usual {
             // Cap the sample so that one long stream doesn't skew the mean.
             let sample = u64::try_from(elapsed.min(LONGEST_SAMPLE).as_millis()).unwrap_or(0);
@@ -163,7 +166,10 @@ impl ExchangeEnv {
     }
 
     pub(super) fn index_of(&self, rule: &Rule) -> Option<usize> {
-        self.config.rules.iter().position(|candidate| std::ptr::eq(&**candidate, rule))
+        self.config
+            .rules
+            .iter()
+            .position(|candidate| std::ptr::eq(&**candidate, rule))
     }
 
     /// The time to store with a response, if the access log shows the age of replays.
@@ -175,6 +181,13 @@ impl ExchangeEnv {
 /// The limit of the held bodies. Those that a reader copies for detached executions are in the VM, where they have to fit.
 fn held_bytes(config: &Config) -> u64 {
     let keeps_copies = config.body_from == BodyFrom::Reader
-        && config.rules.iter().any(|rule| rule.execution != Execution::Inline);
-    if keeps_copies { config.limits.held_bytes.min(MOST_COPIED_BYTES) } else { config.limits.held_bytes }
+        && config
+            .rules
+            .iter()
+            .any(|rule| rule.execution != Execution::Inline);
+    if keeps_copies {
+        config.limits.held_bytes.min(MOST_COPIED_BYTES)
+    } else {
+        config.limits.held_bytes
+    }
 }

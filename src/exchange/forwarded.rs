@@ -43,13 +43,22 @@ impl Request {
         cx.publish_unfinished(&self.rule, &claim, protected);
         cx.arm_retry_guard();
         if claim.attempt > 1 {
-            cx.push(Effect::SetRequestHeader(ATTEMPT_HEADER, claim.attempt.to_string()));
+            cx.push(Effect::SetRequestHeader(
+                ATTEMPT_HEADER,
+                claim.attempt.to_string(),
+            ));
         }
         if !protected {
-            cx.push(Effect::SetRequestHeader(PROTECTION_HEADER, "none".to_owned()));
+            cx.push(Effect::SetRequestHeader(
+                PROTECTION_HEADER,
+                "none".to_owned(),
+            ));
         }
         State::Forwarded(Box::new(Forwarded {
-            upload_until: self.upload.and(self.rule.upload_deadline).map(|deadline| cx.now.after(deadline)),
+            upload_until: self
+                .upload
+                .and(self.rule.upload_deadline)
+                .map(|deadline| cx.now.after(deadline)),
             held_back: self.is_body_open.then_some(self.held),
             lease: Lease::new(self.client_key, claim, self.rule, self.provenance, asked_at),
             request_origin: self.origin,
@@ -60,13 +69,24 @@ impl Request {
 }
 
 impl Forwarded {
-    pub fn on_body(mut self: Box<Self>, arrived: usize, end: bool, cx: &mut StepContext<'_>) -> State {
+    pub fn on_body(
+        mut self: Box<Self>,
+        arrived: usize,
+        end: bool,
+        cx: &mut StepContext<'_>,
+    ) -> State {
         self.upload_until.take_if(|_| end);
-        let Some(held) = &mut self.held_back else { return State::Forwarded(self) };
+        let Some(held) = &mut self.held_back else {
+            return State::Forwarded(self);
+        };
         if let Err((problem, counter)) = hold(held, &self.lease.rule, arrived) {
             return self.give_back(problem, counter, cx);
         }
-        if self.held_back.take_if(|_| end).is_some() { self.go_on(cx) } else { State::Forwarded(self) }
+        if self.held_back.take_if(|_| end).is_some() {
+            self.go_on(cx)
+        } else {
+            State::Forwarded(self)
+        }
     }
 
     /// Resumes the request, unless another Envoy may have taken over by now.
@@ -91,9 +111,14 @@ impl Forwarded {
     /// Refuses a request of which no part was forwarded.
     fn give_back(self, problem: Problem, counter: Counter, cx: &mut StepContext<'_>) -> State {
         let word = format!("refused.{}", problem.kind());
-        let reply = cx.problem(problem, Some((&self.lease.client_key, &self.lease.claim.key)));
+        let reply = cx.problem(
+            problem,
+            Some((&self.lease.client_key, &self.lease.claim.key)),
+        );
         cx.count(counter);
-        let mut saving = self.lease.end(Outcome::NotSent, None, Delivery::NoClient, cx);
+        let mut saving = self
+            .lease
+            .end(Outcome::NotSent, None, Delivery::NoClient, cx);
         cx.publish(&word, &saving.rule, saving.claim.attempt, &saving.claim.key);
         saving.delivery = Delivery::Before(cx.deliver(reply));
         State::Saving(Box::new(saving))
@@ -109,19 +134,33 @@ impl Forwarded {
     /// Ends a request of which the upstream may have a part, so the outcome is unknown.
     fn abort(self, reason: Reason, cx: &mut StepContext<'_>) -> State {
         let reply = self.lease.refusal(Problem::NoAnswer { reason }, cx);
-        let mut saving = self.lease.end(Outcome::Failed(reason), None, Delivery::NoClient, cx);
+        let mut saving = self
+            .lease
+            .end(Outcome::Failed(reason), None, Delivery::NoClient, cx);
         saving.delivery = Delivery::Before(cx.deliver(reply));
         State::Saving(Box::new(saving))
     }
 
     pub fn on_closed(self, facts: &ClosingFacts<'_>, cx: &mut StepContext<'_>) -> State {
-        let Self { lease, request_origin, started, protected, held_back, .. } = self;
+        let Self {
+            lease,
+            request_origin,
+            started,
+            protected,
+            held_back,
+            ..
+        } = self;
         if held_back.is_some() {
             return lease.end_stream(Outcome::NotSent, None, false, cx);
         }
         let reason = closed_reason(facts, false);
         if reason == Reason::Redirected {
-            cx.push(Effect::HandOver(Handover { lease, request_origin, started, protected }));
+            cx.push(Effect::HandOver(Handover {
+                lease,
+                request_origin,
+                started,
+                protected,
+            }));
             return State::Done;
         }
         lease.end_stream(Outcome::Failed(reason), None, false, cx)

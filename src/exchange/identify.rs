@@ -44,10 +44,16 @@ impl Unread {
     pub fn identify(&self, rule: &Rule, found: &Found) -> Result<Identity, Unclaimed> {
         let key = self.head.key_with(rule, found);
         if key.is_err() && *found == Err(CanonicalizeError::InflatedTooLarge) {
-            return Err(Unclaimed::Refused(too_large(rule), Counter::RejectedTooLarge));
+            return Err(Unclaimed::Refused(
+                too_large(rule),
+                Counter::RejectedTooLarge,
+            ));
         }
         let client_key = require(rule, key)?;
-        Ok(Identity { key: StoreKey::under(rule, &self.scope, &client_key), client_key })
+        Ok(Identity {
+            key: StoreKey::under(rule, &self.scope, &client_key),
+            client_key,
+        })
     }
 }
 
@@ -58,7 +64,12 @@ pub(super) fn start_hasher(
     is_call: bool,
     unread: Option<&Unread>,
 ) -> FingerprintHasher {
-    FingerprintHasher::start_with(rule, head, is_call, unread.map(|unread| Rc::clone(&unread.head)))
+    FingerprintHasher::start_with(
+        rule,
+        head,
+        is_call,
+        unread.map(|unread| Rc::clone(&unread.head)),
+    )
 }
 
 /// Identifies caller and key. A key that may be in the body is a placeholder until the body is read.
@@ -68,7 +79,10 @@ pub(super) fn identify(
     is_call: bool,
     cx: &mut StepContext<'_>,
 ) -> Result<(Identity, Option<Unread>), Unclaimed> {
-    let required = rule.require_caller.then(|| caller(rule, head, cx)).transpose()?;
+    let required = rule
+        .require_caller
+        .then(|| caller(rule, head, cx))
+        .transpose()?;
     check_protocol(rule, head, is_call, cx)?;
     let mut values = None;
     let client_key = if rule.key_from.is_empty() {
@@ -87,30 +101,48 @@ pub(super) fn identify(
         scope.mark_as_only_one();
     }
     if head.headers.number("content-length").unwrap_or(0) > rule.max_request_body_bytes {
-        return Err(Unclaimed::Refused(too_large(rule), Counter::RejectedTooLarge));
+        return Err(Unclaimed::Refused(
+            too_large(rule),
+            Counter::RejectedTooLarge,
+        ));
     }
     let key = StoreKey::under(rule, &scope, &client_key);
-    Ok((Identity { client_key, key }, values.map(|head| Unread { scope, head })))
+    Ok((
+        Identity { client_key, key },
+        values.map(|head| Unread { scope, head }),
+    ))
 }
 
 /// Returns the request's scope.
-fn caller(rule: &Rule, head: &RequestHead<'_>, cx: &mut StepContext<'_>) -> Result<ScopeValues, Unclaimed> {
+fn caller(
+    rule: &Rule,
+    head: &RequestHead<'_>,
+    cx: &mut StepContext<'_>,
+) -> Result<ScopeValues, Unclaimed> {
     resolve_scope(rule, head).map_err(|error| {
         let of_token = rule.require_caller.then(|| token_failure(head)).flatten();
         // The token may be valid, and a client takes 401 for the end of its session.
         if of_token.as_deref() == Some(NO_KEYS) {
             cx.push(Effect::Warn(Warning::TokenKeysMissing));
-            return Unclaimed::Refused(Problem::ExecutionUnavailable, Counter::ExecutionUnavailable);
+            return Unclaimed::Refused(
+                Problem::ExecutionUnavailable,
+                Counter::ExecutionUnavailable,
+            );
         }
         // A client that isn't authenticated is no sign of a mistake in the configuration.
         let is_missing = error.fault == ScopeFault::Missing && !rule.require_caller;
         let is_no_scalar = error.fault == ScopeFault::NotAScalar;
         let warning = is_missing.then_some(Warning::ScopeMissing);
         if let Some(warning) = warning.or(is_no_scalar.then_some(Warning::ScopeNotAScalar)) {
-            cx.push(Effect::WarnOfRule(warning, format!("rule {}, {error}", rule.name)));
+            cx.push(Effect::WarnOfRule(
+                warning,
+                format!("rule {}, {error}", rule.name),
+            ));
         }
-        let why =
-            of_token.map_or_else(|| error.to_string(), |why| format!("the token was not accepted: {why}"));
+        let why = of_token.map_or_else(
+            || error.to_string(),
+            |why| format!("the token was not accepted: {why}"),
+        );
         let problem = if rule.require_caller {
             Problem::Unauthenticated { why }
         } else {
@@ -121,12 +153,17 @@ fn caller(rule: &Rule, head: &RequestHead<'_>, cx: &mut StepContext<'_>) -> Resu
 }
 
 /// Handles a request with a missing or invalid key.
-fn require(rule: &Rule, key: Result<Option<IdempotencyKey>, KeyError>) -> Result<IdempotencyKey, Unclaimed> {
+fn require(
+    rule: &Rule,
+    key: Result<Option<IdempotencyKey>, KeyError>,
+) -> Result<IdempotencyKey, Unclaimed> {
     match key {
         Ok(Some(key)) => Ok(key),
         Ok(None) if rule.missing_key == MissingKey::Pass => Err(Unclaimed::Passed(Bypass::NoKey)),
         Ok(None) => {
-            let problem = Problem::MissingKey { place: places(rule) };
+            let problem = Problem::MissingKey {
+                place: places(rule),
+            };
             Err(Unclaimed::Refused(problem, Counter::RejectedMissingKey))
         }
         Err(error) => Err(invalid(rule, error)),
@@ -134,8 +171,17 @@ fn require(rule: &Rule, key: Result<Option<IdempotencyKey>, KeyError>) -> Result
 }
 
 fn invalid(rule: &Rule, error: KeyError) -> Unclaimed {
-    let place = if rule.key_from.is_empty() { rule.header.clone() } else { places(rule) };
-    Unclaimed::Refused(Problem::InvalidKey { why: format!("{place}: {error}") }, Counter::RejectedInvalidKey)
+    let place = if rule.key_from.is_empty() {
+        rule.header.clone()
+    } else {
+        places(rule)
+    };
+    Unclaimed::Refused(
+        Problem::InvalidKey {
+            why: format!("{place}: {error}"),
+        },
+        Counter::RejectedInvalidKey,
+    )
 }
 
 /// Checks for gRPC, upgrades and ambiguous requests, which could evade the rule.
@@ -149,11 +195,17 @@ fn check_protocol(
         && !(bypass == Bypass::Grpc && is_call)
     {
         let (policy, (problem, counter)) = if bypass == Bypass::Upgrade {
-            (rule.upgrade, (Problem::UpgradeNotProtected, Counter::RejectedUpgrade))
+            (
+                rule.upgrade,
+                (Problem::UpgradeNotProtected, Counter::RejectedUpgrade),
+            )
         } else if rule.grpc_calls.is_some() {
             (rule.grpc, not_unary(CallError::Web))
         } else {
-            (rule.grpc, (Problem::GrpcNotProtected, Counter::RejectedGrpc))
+            (
+                rule.grpc,
+                (Problem::GrpcNotProtected, Counter::RejectedGrpc),
+            )
         };
         return Err(match policy {
             Unprotectable::Reject => Unclaimed::Refused(problem, counter),
@@ -169,24 +221,44 @@ fn check_protocol(
     } else {
         return Ok(());
     };
-    Err(Unclaimed::Refused(Problem::InvalidRequest { why }, Counter::RejectedInvalidRequest))
+    Err(Unclaimed::Refused(
+        Problem::InvalidRequest { why },
+        Counter::RejectedInvalidRequest,
+    ))
 }
 
 /// A request without a host is clear only if no rule depends on the host.
 fn has_unclear_host(rules: &[Rc<Rule>], head: &RequestHead<'_>) -> bool {
     let authority = head.authority();
-    let names_host = |rule: &Rc<Rule>| rule.matcher.hosts.iter().any(|host| *host != HostPattern::Any);
+    let names_host = |rule: &Rc<Rule>| {
+        rule.matcher
+            .hosts
+            .iter()
+            .any(|host| *host != HostPattern::Any)
+    };
     authority.is_ambiguous || authority.host.is_empty() && rules.iter().any(names_host)
 }
 
 pub(super) fn not_unary(error: CallError) -> (Problem, Counter) {
     if error.is_malformed() {
-        (Problem::InvalidRequest { why: error.to_string() }, Counter::RejectedInvalidRequest)
+        (
+            Problem::InvalidRequest {
+                why: error.to_string(),
+            },
+            Counter::RejectedInvalidRequest,
+        )
     } else {
-        (Problem::GrpcNotUnary { why: error.as_str() }, Counter::RejectedGrpc)
+        (
+            Problem::GrpcNotUnary {
+                why: error.as_str(),
+            },
+            Counter::RejectedGrpc,
+        )
     }
 }
 
 pub(super) const fn too_large(rule: &Rule) -> Problem {
-    Problem::PayloadTooLarge { limit: rule.max_request_body_bytes }
+    Problem::PayloadTooLarge {
+        limit: rule.max_request_body_bytes,
+    }
 }

@@ -62,7 +62,8 @@ impl Lease {
         asked_at: Timestamp,
     ) -> Self {
         let renew_at = asked_at.after(rule.lock_ttl / 3);
-        let (renewal, is_lost, ran_before, terms, error) = (None, false, None, RecordTerms::default(), None);
+        let (renewal, is_lost, ran_before, terms, error) =
+            (None, false, None, RecordTerms::default(), None);
         Self {
             client_key,
             claim,
@@ -96,14 +97,23 @@ impl Lease {
         report_objection(response.verdict(), &self.rule, cx);
         if self.rule.labels.has(LabelWord::Error) && cx.env.stores_labels(&self.rule) {
             let ClaimRef { key, owner, .. } = &self.claim;
-            let sealed = |json| cx.env.protection.seal_label(key, owner, LabelPart::Error, json).into();
+            let sealed = |json| {
+                cx.env
+                    .protection
+                    .seal_label(key, owner, LabelPart::Error, json)
+                    .into()
+            };
             self.error = response.error_label().map(sealed);
         }
     }
 
     /// The refusal for this execution's own client.
     pub fn refusal(&self, problem: Problem, cx: &StepContext<'_>) -> LocalReply {
-        cx.problem_about(&self.provenance.request, problem, (&self.client_key, &self.claim.key))
+        cx.problem_about(
+            &self.provenance.request,
+            problem,
+            (&self.client_key, &self.claim.key),
+        )
     }
 
     /// Asks for a renewal when a third of the lease is over.
@@ -112,11 +122,18 @@ impl Lease {
             return;
         }
         self.renewal = Some(cx.now);
-        let write = Write::Renew { lock_ttl: self.rule.lock_ttl, record_ttl: in_flight_ttl(&self.rule) };
+        let write = Write::Renew {
+            lock_ttl: self.rule.lock_ttl,
+            record_ttl: in_flight_ttl(&self.rule),
+        };
         cx.push(Effect::Store(StoreOp::Renew(self.claim, write)));
     }
 
-    pub fn on_renewed(&mut self, answer: &Result<WriteReply, StoreError>, cx: &mut StepContext<'_>) {
+    pub fn on_renewed(
+        &mut self,
+        answer: &Result<WriteReply, StoreError>,
+        cx: &mut StepContext<'_>,
+    ) {
         let asked_at = self.renewal.take().unwrap_or(self.asked_at);
         match answer {
             Ok(WriteReply::Applied | WriteReply::AppliedAsTombstone) => {
@@ -133,8 +150,9 @@ impl Lease {
                 cx.count(Counter::StoreErrors);
                 // Wait a quarter of the remaining lease, so that several retries fit.
                 let left = self.asked_at.after(self.rule.lock_ttl).since(cx.now);
-                self.renew_at =
-                    cx.now.after((left / 4).max((self.rule.lock_ttl / SHORTEST_PAUSE).min(LONGEST_PAUSE)));
+                self.renew_at = cx.now.after(
+                    (left / 4).max((self.rule.lock_ttl / SHORTEST_PAUSE).min(LONGEST_PAUSE)),
+                );
             }
         }
     }
@@ -165,9 +183,14 @@ impl Handover {
     pub fn end_unadopted(&self) -> (Write, Counter) {
         let rule = self.rule();
         match claim_end(rule, Outcome::Failed(Reason::Redirected)) {
-            ClaimEnd::Fail(reason) => {
-                (Write::Fail { reason, failed_ttl: rule.failed_ttl, error: None }, Counter::retained(reason))
-            }
+            ClaimEnd::Fail(reason) => (
+                Write::Fail {
+                    reason,
+                    failed_ttl: rule.failed_ttl,
+                    error: None,
+                },
+                Counter::retained(reason),
+            ),
             ClaimEnd::Release(released) => (Write::Release, Counter::released(released)),
             ClaimEnd::Complete => (Write::Release, Counter::UnexpectedEvents),
         }
@@ -175,14 +198,26 @@ impl Handover {
 
     /// Continues the claim in the next pass.
     pub(super) fn adopt(self, cx: &mut StepContext<'_>) -> State {
-        let Self { mut lease, request_origin, started, protected } = self;
+        let Self {
+            mut lease,
+            request_origin,
+            started,
+            protected,
+        } = self;
         lease.ran_before = Some(Reason::Redirected);
         // The reply to a pending renewal goes to the pass that requested it.
         lease.renewal = None;
         cx.count(Counter::HandedOver);
         // The next pass is a new stream, without the filter state of the first.
         cx.arm_retry_guard();
-        Box::new(Forwarded { lease, request_origin, started, protected, held_back: None, upload_until: None })
-            .go_on(cx)
+        Box::new(Forwarded {
+            lease,
+            request_origin,
+            started,
+            protected,
+            held_back: None,
+            upload_until: None,
+        })
+        .go_on(cx)
     }
 }

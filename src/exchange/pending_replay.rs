@@ -25,7 +25,10 @@ pub struct PendingReplay {
 
 impl PendingReplay {
     pub(super) fn of_execution(memory: &Rc<ExecutionMemory>) -> Self {
-        Self { execution: Some(Rc::clone(memory)), ..Self::default() }
+        Self {
+            execution: Some(Rc::clone(memory)),
+            ..Self::default()
+        }
     }
 
     /// The proxy has taken the messages.
@@ -39,7 +42,11 @@ impl Request {
         if reply.fallback.is_none() {
             cx.count(Counter::Replayed);
         } else {
-            let Ok(room) = cx.env.staged.reserve(self.key.caller(), reply.content.len() as u64) else {
+            let Ok(room) = cx
+                .env
+                .staged
+                .reserve(self.key.caller(), reply.content.len() as u64)
+            else {
                 cx.count(Counter::ReplayNoRoom);
                 cx.publish("replay_no_room", &self.rule, 0, &self.key);
                 // The call has run. The usual refusals for a lack of room say that nothing did.
@@ -57,7 +64,12 @@ impl Request {
         cx.count(Counter::Replayed);
         let if_sent = cx.effects.split_off(start);
         self.note_not_kept(cx);
-        PendingReplay { room: Some(room), execution: None, if_sent, if_refused: cx.effects.split_off(start) }
+        PendingReplay {
+            room: Some(room),
+            execution: None,
+            if_sent,
+            if_refused: cx.effects.split_off(start),
+        }
     }
 
     pub fn note_not_kept(&self, cx: &mut StepContext<'_>) {

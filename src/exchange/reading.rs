@@ -77,7 +77,10 @@ pub(super) fn on_head(
         return cx.refuse(problem, counter, Some(&rule));
     }
     let hasher = start_hasher(&rule, head, is_call, unread.as_ref());
-    let labels = cx.env.stores_labels(&rule).then(|| Box::new(LabelReader::start(&rule, head, is_call)));
+    let labels = cx
+        .env
+        .stores_labels(&rule)
+        .then(|| Box::new(LabelReader::start(&rule, head, is_call)));
     let request = Request {
         key,
         client_key,
@@ -100,8 +103,13 @@ pub(super) fn on_head(
     if end || !hasher.takes_body() {
         return claim(request, unread, hasher, labels, cx);
     }
-    let takes_whole_body = hasher.takes_whole_body() || labels.is_some() && request.rule.labels.reads_body();
-    let body = if takes_whole_body && call.is_none() { Body::Whole } else { Body::Bytes };
+    let takes_whole_body =
+        hasher.takes_whole_body() || labels.is_some() && request.rule.labels.reads_body();
+    let body = if takes_whole_body && call.is_none() {
+        Body::Whole
+    } else {
+        Body::Bytes
+    };
     let until = cx.now.after(request.rule.body_deadline);
     State::Reading(Box::new(Reading {
         body,
@@ -124,7 +132,10 @@ fn leave(why: Unclaimed, rule: &Rule, marks: HeadersToStrip, cx: &mut StepContex
             if let Some(counter) = Counter::bypassed(bypass) {
                 cx.count(counter);
             }
-            cx.log(&LogEntry::without_key(LogOutcome::Bypassed(bypass), Some(&rule.name)));
+            cx.log(&LogEntry::without_key(
+                LogOutcome::Bypassed(bypass),
+                Some(&rule.name),
+            ));
             State::Bypassed
         }
     }
@@ -151,22 +162,31 @@ fn claim(
     }
     match unread.map(|unread| unread.identify(&request.rule, &taken.found)) {
         None => {}
-        Some(Ok(Identity { client_key, key })) => (request.client_key, request.key) = (client_key, key),
+        Some(Ok(Identity { client_key, key })) => {
+            (request.client_key, request.key) = (client_key, key)
+        }
         Some(Err(why)) => return leave(why, &request.rule, request.marks.into_own(), cx),
     }
     if let Err(why) = request.hold_upload(PENDING_UPLOAD_BYTES, cx) {
         let (problem, counter) = StepContext::no_room(why);
         return cx.refuse(problem, counter, Some(&request.rule));
     }
-    if let Some(json) = labels.and_then(|labels| labels.finish(&request.rule, &request.client_key)) {
+    if let Some(json) = labels.and_then(|labels| labels.finish(&request.rule, &request.client_key))
+    {
         Rc::make_mut(&mut request.provenance).labels =
-            cx.env.protection.seal_label(&request.key, &request.owner, LabelPart::Request, json);
+            cx.env
+                .protection
+                .seal_label(&request.key, &request.owner, LabelPart::Request, json);
     }
     ask(request, taken, None, cx)
 }
 
 /// Reserves memory for a buffered body chunk, or returns the refusal.
-pub(super) fn hold(held: &mut Reservation, rule: &Rule, arrived: usize) -> Result<(), (Problem, Counter)> {
+pub(super) fn hold(
+    held: &mut Reservation,
+    rule: &Rule,
+    arrived: usize,
+) -> Result<(), (Problem, Counter)> {
     if held.bytes().saturating_add(arrived as u64) > rule.max_request_body_bytes {
         return Err((too_large(rule), Counter::RejectedTooLarge));
     }
@@ -176,13 +196,20 @@ pub(super) fn hold(held: &mut Reservation, rule: &Rule, arrived: usize) -> Resul
 impl Request {
     /// Reserves memory for the first `most` bytes of an upload, which Envoy buffers unseen. It fits an empty budget of any size.
     pub fn hold_upload(&mut self, most: u64, cx: &StepContext<'_>) -> Result<(), QuotaError> {
-        let Some(length) = self.upload else { return Ok(()) };
+        let Some(length) = self.upload else {
+            return Ok(());
+        };
         let bytes = length.min(most).min(cx.env.config.limits.held_bytes / 4);
         self.held.grow(bytes.saturating_sub(self.held.bytes()))
     }
 
     /// Accounts for an unhashed body chunk while the claim is pending. Returns the next state if the request is refused.
-    pub fn on_body(&mut self, arrived: usize, end: bool, cx: &mut StepContext<'_>) -> Option<State> {
+    pub fn on_body(
+        &mut self,
+        arrived: usize,
+        end: bool,
+        cx: &mut StepContext<'_>,
+    ) -> Option<State> {
         self.is_body_open = !end;
         // Don't send 413 yet: it implies that nothing ran, but an earlier attempt may have been forwarded
         // unbuffered.
@@ -215,7 +242,9 @@ impl Reading {
             return self.on_end(Cow::Borrowed(chunk), cx);
         }
         if let Some(call) = &mut self.call {
-            if let Err((problem, counter)) = call.on_part(chunk, arrived, &self.request.rule, cx.now) {
+            if let Err((problem, counter)) =
+                call.on_part(chunk, arrived, &self.request.rule, cx.now)
+            {
                 return cx.refuse(problem, counter, Some(&self.request.rule));
             }
             if call.has_prefix() {
@@ -249,12 +278,17 @@ impl Reading {
         }
         if let Some(Err(why)) = cx.refusal_context.mcp().map(|call| call.read_id(unhashed)) {
             let problem = Problem::InvalidRequest { why };
-            return cx.refuse(problem, Counter::RejectedInvalidRequest, Some(&self.request.rule));
+            return cx.refuse(
+                problem,
+                Counter::RejectedInvalidRequest,
+                Some(&self.request.rule),
+            );
         }
         self.hasher.update_body(unhashed);
         cx.env.add_work(self.hasher.inflated_bytes());
         if let Some(labels) = &mut self.labels {
-            cx.env.add_work(labels.read_body(&self.request.rule, unhashed));
+            cx.env
+                .add_work(labels.read_body(&self.request.rule, unhashed));
         }
         if let Cow::Owned(copy) = last {
             self.request.copy = self.request.target.is_some().then_some(copy);
@@ -273,7 +307,11 @@ impl Reading {
             return cx.refuse(problem, counter, Some(&self.request.rule));
         }
         self.body = Body::Whole;
-        if has_trailers { self.on_trailers(&body, cx) } else { self.on_end(Cow::Owned(body), cx) }
+        if has_trailers {
+            self.on_trailers(&body, cx)
+        } else {
+            self.on_end(Cow::Owned(body), cx)
+        }
     }
 
     pub fn on_reader_unavailable(&self, why: Warning, cx: &mut StepContext<'_>) -> State {
@@ -304,6 +342,10 @@ impl Reading {
         {
             cx.push(Effect::Warn(Warning::BodyStalled));
         }
-        cx.refuse(Problem::BodyTimeout, Counter::RejectedBodyTimeout, Some(&self.request.rule))
+        cx.refuse(
+            Problem::BodyTimeout,
+            Counter::RejectedBodyTimeout,
+            Some(&self.request.rule),
+        )
     }
 }

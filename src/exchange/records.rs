@@ -49,7 +49,12 @@ impl Records {
     /// Takes the counters of enforced records, of shadow records, and of bytes.
     #[must_use]
     pub fn new(enforced: Option<Usage>, shadow: Option<Usage>, bytes: Option<Usage>) -> Self {
-        Self { enforced, shadow, bytes, ..Self::default() }
+        Self {
+            enforced,
+            shadow,
+            bytes,
+            ..Self::default()
+        }
     }
 
     /// Also counts labels. A caller chooses their size, which can be several times that of the rest of a record.
@@ -86,13 +91,21 @@ impl Records {
         ttl: Duration,
         now: Timestamp,
     ) -> Vec<u8> {
-        let Some(usage) = &mut self.bytes else { return response };
-        let mut fits =
-            |kept: &Vec<u8>| usage.admit(Charge::of_ended(claim, kept.len() as u64, ttl, now), now).is_ok();
+        let Some(usage) = &mut self.bytes else {
+            return response;
+        };
+        let mut fits = |kept: &Vec<u8>| {
+            usage
+                .admit(Charge::of_ended(claim, kept.len() as u64, ttl, now), now)
+                .is_ok()
+        };
         if fits(&response) {
             return response;
         }
-        tombstone_of(&response).filter(fits).or_else(|| status_of(&response)).unwrap_or(response)
+        tombstone_of(&response)
+            .filter(fits)
+            .or_else(|| status_of(&response))
+            .unwrap_or(response)
     }
 
     /// Counts the record of a new claim.
@@ -106,32 +119,52 @@ impl Records {
         label_bytes: usize,
         now: Timestamp,
     ) -> Result<(), QuotaError> {
-        let Some(usage) = self.counter_of(rule.mode) else { return Ok(()) };
+        let Some(usage) = self.counter_of(rule.mode) else {
+            return Ok(());
+        };
         let charge = |amount| Charge::new(claim.key.caller(), amount, rule.record_ttl, now);
         usage.admit(charge(1), now)?;
         let bytes = label_bytes as u64;
         let admitted = match self.labels.as_mut().filter(|_| bytes > 0) {
-            Some(usage) => usage.admit(charge(bytes), now).map(|()| Some((charge(bytes), bytes))),
+            Some(usage) => usage
+                .admit(charge(bytes), now)
+                .map(|()| Some((charge(bytes), bytes))),
             None => Ok(None),
         };
         let labels = admitted.unwrap_or_default();
-        self.open.insert(claim.owner, Open { mode: rule.mode, record: charge(1), labels });
+        self.open.insert(
+            claim.owner,
+            Open {
+                mode: rule.mode,
+                record: charge(1),
+                labels,
+            },
+        );
         admitted.map(drop).inspect_err(|_| self.remove(claim, now))
     }
 
     /// Counts a claim's record for as long as its final `write` keeps it.
     pub(super) fn end(&mut self, claim: &ClaimRef, write: &Write, rule: &Rule, now: Timestamp) {
         let ttl = match write {
-            Write::Complete { record_ttl: ttl, .. } | Write::Fail { failed_ttl: ttl, .. } => *ttl,
+            Write::Complete {
+                record_ttl: ttl, ..
+            }
+            | Write::Fail {
+                failed_ttl: ttl, ..
+            } => *ttl,
             Write::Release => return self.remove(claim, now),
             Write::Renew { .. } => return,
         };
         let open = self.open.remove(&claim.owner);
         // The first attempt has counted the record of a takeover.
         if let (Some(usage), 1) = (self.counter_of(rule.mode), claim.attempt) {
-            usage.replace(open.as_ref().map(|open| open.record), Charge::of_ended(claim, 1, ttl, now));
+            usage.replace(
+                open.as_ref().map(|open| open.record),
+                Charge::of_ended(claim, 1, ttl, now),
+            );
         }
-        let Some((usage, (charge, bytes))) = self.labels.as_mut().zip(open.and_then(|open| open.labels))
+        let Some((usage, (charge, bytes))) =
+            self.labels.as_mut().zip(open.and_then(|open| open.labels))
         else {
             return;
         };
@@ -145,7 +178,14 @@ impl Records {
 
     /// Stops counting the record of a claim that is released.
     pub(super) fn remove(&mut self, claim: &ClaimRef, now: Timestamp) {
-        let Some(Open { mode, record, labels }) = self.open.remove(&claim.owner) else { return };
+        let Some(Open {
+            mode,
+            record,
+            labels,
+        }) = self.open.remove(&claim.owner)
+        else {
+            return;
+        };
         if let Some(usage) = self.counter_of(mode) {
             usage.give_back(record, now);
         }
@@ -162,6 +202,13 @@ impl Records {
     }
 
     fn counters(&mut self) -> impl Iterator<Item = &mut Usage> {
-        [&mut self.enforced, &mut self.shadow, &mut self.bytes, &mut self.labels].into_iter().flatten()
+        [
+            &mut self.enforced,
+            &mut self.shadow,
+            &mut self.bytes,
+            &mut self.labels,
+        ]
+        .into_iter()
+        .flatten()
     }
 }

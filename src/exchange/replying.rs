@@ -12,7 +12,12 @@ use crate::response::reply::LocalReply;
 
 impl StepContext<'_> {
     /// Refuses a request that has no key yet.
-    pub(super) fn refuse(&mut self, problem: Problem, counter: Counter, rule: Option<&Rule>) -> State {
+    pub(super) fn refuse(
+        &mut self,
+        problem: Problem,
+        counter: Counter,
+        rule: Option<&Rule>,
+    ) -> State {
         self.count(counter);
         self.log(&LogEntry::without_key(
             LogOutcome::Refused(problem.kind()),
@@ -23,7 +28,12 @@ impl StepContext<'_> {
     }
 
     /// Refuses a request with this key.
-    pub(super) fn refuse_key(&mut self, problem: Problem, key: &IdempotencyKey, record: &StoreKey) -> State {
+    pub(super) fn refuse_key(
+        &mut self,
+        problem: Problem,
+        key: &IdempotencyKey,
+        record: &StoreKey,
+    ) -> State {
         let reply = self.problem(problem, Some((key, record)));
         self.send(reply)
     }
@@ -36,7 +46,11 @@ impl StepContext<'_> {
         }
     }
 
-    pub(super) fn problem(&self, problem: Problem, key: Option<(&IdempotencyKey, &StoreKey)>) -> LocalReply {
+    pub(super) fn problem(
+        &self,
+        problem: Problem,
+        key: Option<(&IdempotencyKey, &StoreKey)>,
+    ) -> LocalReply {
         self.refusal_context.reply(&problem, &self.env.config, key)
     }
 
@@ -47,7 +61,8 @@ impl StepContext<'_> {
         problem: Problem,
         key: (&IdempotencyKey, &StoreKey),
     ) -> LocalReply {
-        self.refusal_context.reply_about(request_id, &problem, &self.env.config, Some(key))
+        self.refusal_context
+            .reply_about(request_id, &problem, &self.env.config, Some(key))
     }
 
     /// Adapts a replay, or the response of a detached execution, to the request's protocol. `end` is how the response's claim ends.
@@ -57,7 +72,8 @@ impl StepContext<'_> {
         end: ClaimEnd,
         key: (&IdempotencyKey, &StoreKey),
     ) -> Result<LocalReply, Problem> {
-        self.refusal_context.answer(reply, end, &self.env.config, key)
+        self.refusal_context
+            .answer(reply, end, &self.env.config, key)
     }
 
     pub(super) fn send(&mut self, reply: LocalReply) -> State {

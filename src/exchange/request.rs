@@ -59,6 +59,8 @@ impl HeadersToStrip {
 
     /// Removes only headers that are present, because any change makes Envoy recompute the route.
     pub fn remove(self, cx: &mut StepContext<'_>) {
-        self.0.into_iter().for_each(|name| cx.push(Effect::RemoveRequestHeader(name.into())));
+        self.0
+            .into_iter()
+            .for_each(|name| cx.push(Effect::RemoveRequestHeader(name.into())));
     }
 }

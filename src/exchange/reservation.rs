@@ -29,7 +29,11 @@ pub(super) struct ExecutionMemory {
 
 /// Returns the reserve of a worker with this `limits.detached_bytes`.
 pub(super) fn reserve_for(detached_bytes: u64) -> Rc<Budget> {
-    Budget::new(if detached_bytes >= RESERVE_FROM_BYTES { RESERVE_BYTES } else { 0 })
+    Budget::new(if detached_bytes >= RESERVE_FROM_BYTES {
+        RESERVE_BYTES
+    } else {
+        0
+    })
 }
 
 impl ExecutionMemory {
@@ -45,7 +49,11 @@ impl ExecutionMemory {
             .reserve(caller, response_bytes.saturating_sub(USUAL_RESPONSE_BYTES))
             .unwrap_or_else(|_| reserve.begin(caller));
         let bytes = request_bytes.saturating_add(response_bytes - reserved.bytes());
-        Ok(Self { request_bytes, own: detached.reserve(caller, bytes.max(LEAST_EXECUTION_BYTES))?, reserved })
+        Ok(Self {
+            request_bytes,
+            own: detached.reserve(caller, bytes.max(LEAST_EXECUTION_BYTES))?,
+            reserved,
+        })
     }
 
     /// Whether it covers a response of this size.
@@ -64,10 +72,13 @@ impl ExecutionMemory {
     }
 
     fn missing_for(&self, response_bytes: u64) -> u64 {
-        self.beyond_own(response_bytes).saturating_sub(self.reserved.bytes())
+        self.beyond_own(response_bytes)
+            .saturating_sub(self.reserved.bytes())
     }
 
     const fn beyond_own(&self, response_bytes: u64) -> u64 {
-        self.request_bytes.saturating_add(response_bytes).saturating_sub(self.own.bytes())
+        self.request_bytes
+            .saturating_add(response_bytes)
+            .saturating_sub(self.own.bytes())
     }
 }

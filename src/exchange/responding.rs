@@ -9,7 +9,9 @@ use crate::clock::Timestamp;
 use crate::config::Commit;
 use crate::http::headers::HeaderBlock;
 use crate::response::capture::{Capture, Purpose, ResponseHead};
-use crate::response::outcome::{ClosingFacts, Outcome, ResponseFacts, ResponseSource, response_source};
+use crate::response::outcome::{
+    ClosingFacts, Outcome, ResponseFacts, ResponseSource, response_source,
+};
 use crate::response::replay::PROTECTION_HEADER;
 use crate::response::verdict::{Verdict, is_sent_elsewhere};
 
@@ -45,10 +47,19 @@ impl Forwarded {
         end: bool,
         cx: &mut StepContext<'_>,
     ) -> State {
-        let Self { mut lease, request_origin, started, protected, .. } = self;
+        let Self {
+            mut lease,
+            request_origin,
+            started,
+            protected,
+            ..
+        } = self;
         lease.note_attempts(facts.attempts);
         if !protected {
-            cx.push(Effect::SetResponseHeader(PROTECTION_HEADER, b"none".to_vec()));
+            cx.push(Effect::SetResponseHeader(
+                PROTECTION_HEADER,
+                b"none".to_vec(),
+            ));
         }
         let source = response_source(facts, lease.rule.trust_route_retries);
         match source {
@@ -60,7 +71,9 @@ impl Forwarded {
                 return lease.end_stream(Outcome::Failed(reason), None, true, cx);
             }
         }
-        headers.into_iter().for_each(|headers| cx.watch_scope(&lease.rule, headers));
+        headers
+            .into_iter()
+            .for_each(|headers| cx.watch_scope(&lease.rule, headers));
         let purpose = Purpose::Keep {
             request_origin: request_origin.as_deref(),
             provenance: &lease.provenance,
@@ -68,17 +81,31 @@ impl Forwarded {
             room: Some(cx.env.captured.begin(lease.claim.key.caller())),
         };
         let is_from_upstream = source == ResponseSource::Upstream;
-        let head =
-            ResponseHead { status: facts.status, headers, end, is_from_upstream, is_from_listener: false };
+        let head = ResponseHead {
+            status: facts.status,
+            headers,
+            end,
+            is_from_upstream,
+            is_from_listener: false,
+        };
         let capture = Capture::start(head, &lease.rule, &lease.client_key, purpose);
         let responding = Responding::new(lease, started, capture);
-        if end { responding.finish(cx) } else { State::Responding(Box::new(responding)) }
+        if end {
+            responding.finish(cx)
+        } else {
+            State::Responding(Box::new(responding))
+        }
     }
 }
 
 impl Responding {
     pub const fn new(lease: Lease, started: Timestamp, capture: Capture) -> Self {
-        Self { lease, started, capture, last_frame: LastFrame::Expected }
+        Self {
+            lease,
+            started,
+            capture,
+            last_frame: LastFrame::Expected,
+        }
     }
 
     pub const fn is_holding(&self) -> bool {
@@ -140,7 +167,9 @@ impl Responding {
     }
 
     pub fn on_closed(mut self, facts: &ClosingFacts<'_>, cx: &mut StepContext<'_>) -> State {
-        let Some(outcome) = self.capture.on_closed(facts, &self.lease.rule) else { return self.finish(cx) };
+        let Some(outcome) = self.capture.on_closed(facts, &self.lease.rule) else {
+            return self.finish(cx);
+        };
         self.lease.note_response(&self.capture, cx);
         self.lease.end_stream(outcome, None, false, cx)
     }
@@ -149,8 +178,10 @@ impl Responding {
     pub fn finish(mut self, cx: &mut StepContext<'_>) -> State {
         self.capture.end(&self.lease.rule);
         self.lease.note_response(&self.capture, cx);
-        cx.env.learn_time(&self.lease.rule, cx.now.since(self.started));
+        cx.env
+            .learn_time(&self.lease.rule, cx.now.since(self.started));
         let outcome = self.capture.outcome();
-        self.lease.end_stream(outcome, self.capture.finish(), true, cx)
+        self.lease
+            .end_stream(outcome, self.capture.finish(), true, cx)
     }
 }

@@ -40,7 +40,10 @@ pub(super) enum Delivery {
     /// Envoy streams it, optionally holding its end until the record is written.
     Stream { holds_response: bool },
     /// The filter sends it once the record is written. Its body may be left to the write.
-    After { reply: LocalReply, is_body_in_write: bool },
+    After {
+        reply: LocalReply,
+        is_body_in_write: bool,
+    },
     /// The filter replied, and keeps its headers until Envoy builds the response.
     Before(Option<HeaderBlock>),
     /// The client is gone.
@@ -50,8 +53,12 @@ pub(super) enum Delivery {
 impl Delivery {
     pub const fn gate(&self) -> Gate {
         match self {
-            Self::Stream { holds_response: true } => Gate::HoldResponse,
-            Self::Stream { holds_response: false } => Gate::Pass,
+            Self::Stream {
+                holds_response: true,
+            } => Gate::HoldResponse,
+            Self::Stream {
+                holds_response: false,
+            } => Gate::Pass,
             // The client's own request is never forwarded after a detached execution.
             Self::After { .. } | Self::Before(_) | Self::NoClient => Gate::HoldRequest,
         }
@@ -74,7 +81,9 @@ impl Delivery {
 
     pub fn lose_client(&mut self) {
         *self = match self {
-            Self::Stream { .. } => Self::Stream { holds_response: false },
+            Self::Stream { .. } => Self::Stream {
+                holds_response: false,
+            },
             Self::After { .. } | Self::Before(_) | Self::NoClient => Self::NoClient,
         };
     }
@@ -89,7 +98,9 @@ impl Lease {
             (Outcome::NotSent | Outcome::NotProcessed | Outcome::SentElsewhere, Some(reason)) => {
                 Outcome::Failed(reason)
             }
-            (outcome, None) | (outcome @ (Outcome::Completed | Outcome::Failed(_)), Some(_)) => outcome,
+            (outcome, None) | (outcome @ (Outcome::Completed | Outcome::Failed(_)), Some(_)) => {
+                outcome
+            }
         }
     }
 
@@ -102,7 +113,12 @@ impl Lease {
         cx: &mut StepContext<'_>,
     ) -> State {
         let holds_response = has_response && self.rule.commit == Commit::BeforeResponseEnd;
-        State::Saving(Box::new(self.end(outcome, response, Delivery::Stream { holds_response }, cx)))
+        State::Saving(Box::new(self.end(
+            outcome,
+            response,
+            Delivery::Stream { holds_response },
+            cx,
+        )))
     }
 
     /// Sends the claim's final write, based on outcome and rule.
@@ -114,7 +130,13 @@ impl Lease {
         cx: &mut StepContext<'_>,
     ) -> Saving {
         let outcome = self.overall(outcome, response.is_some());
-        let Self { claim, rule, terms, error, .. } = self;
+        let Self {
+            claim,
+            rule,
+            terms,
+            error,
+            ..
+        } = self;
         if let Some(redirect) = response.take_if(|_| outcome == Outcome::SentElsewhere) {
             keep_redirect(&claim, redirect.encoded, &rule, cx);
         }
@@ -136,7 +158,11 @@ impl Lease {
             ClaimEnd::Fail(reason) => {
                 cx.count(Counter::retained(reason));
                 (
-                    Write::Fail { reason, failed_ttl: terms.failed_ttl(&rule, reason), error },
+                    Write::Fail {
+                        reason,
+                        failed_ttl: terms.failed_ttl(&rule, reason),
+                        error,
+                    },
                     format!("failed.{}", reason.as_str()).into(),
                 )
             }
@@ -149,7 +175,15 @@ impl Lease {
         cx.env.records.end(&claim, &write, &rule, cx.now);
         cx.publish(&word, &rule, claim.attempt, &claim.key);
         cx.push(Effect::Store(StoreOp::End(claim, write.clone())));
-        Saving { claim, rule, write, has_body, delivery, _captured: captured, room: None }
+        Saving {
+            claim,
+            rule,
+            write,
+            has_body,
+            delivery,
+            _captured: captured,
+            room: None,
+        }
     }
 }
 
@@ -158,16 +192,31 @@ fn keep_redirect(claim: &ClaimRef, redirect: Vec<u8>, rule: &Rc<Rule>, cx: &mut 
     let claim = claim.of_redirect();
     if cx.env.records.add(&claim, rule, 0, cx.now).is_ok() {
         let redirect = cx.env.compress(&claim, redirect);
-        let redirect = cx.env.records.fit(&claim, redirect, rule.record_ttl, cx.now);
+        let redirect = cx
+            .env
+            .records
+            .fit(&claim, redirect, rule.record_ttl, cx.now);
         let write = complete(&claim, redirect, rule.record_ttl, cx);
         cx.env.records.end(&claim, &write, rule, cx.now);
-        cx.push(Effect::Outbox { claim, write, rule: Rc::clone(rule) });
+        cx.push(Effect::Outbox {
+            claim,
+            write,
+            rule: Rc::clone(rule),
+        });
     }
 }
 
-fn complete(claim: &ClaimRef, encoded: Vec<u8>, record_ttl: Duration, cx: &StepContext<'_>) -> Write {
+fn complete(
+    claim: &ClaimRef,
+    encoded: Vec<u8>,
+    record_ttl: Duration,
+    cx: &StepContext<'_>,
+) -> Write {
     let response = Rc::from(cx.env.protection.seal(claim, encoded, cx.now));
-    Write::Complete { response, record_ttl }
+    Write::Complete {
+        response,
+        record_ttl,
+    }
 }
 
 fn bytes_of(write: &Write) -> u64 {
@@ -189,7 +238,11 @@ impl Saving {
         self.delivery = match reply {
             None => Delivery::NoClient,
             Some(reply) if self.rule.commit != Commit::BeforeResponseEnd => {
-                let waiting = if reply.fallback.is_some() { reply.content.len() as u64 } else { 0 };
+                let waiting = if reply.fallback.is_some() {
+                    reply.content.len() as u64
+                } else {
+                    0
+                };
                 room.shrink_to(held.saturating_add(waiting));
                 keep_room_for(&reply, Some(self.room.insert(Rc::new(room))), cx);
                 self.delivery = Delivery::Before(cx.deliver(reply));
@@ -208,7 +261,10 @@ impl Saving {
                     reply.content = Vec::new();
                 }
                 held = held.saturating_add(reply.content.len() as u64);
-                Delivery::After { reply, is_body_in_write }
+                Delivery::After {
+                    reply,
+                    is_body_in_write,
+                }
             }
         };
         room.shrink_to(held);
@@ -224,23 +280,43 @@ impl Saving {
         }
     }
 
-    pub fn on_saved(self, answer: Result<WriteReply, StoreError>, cx: &mut StepContext<'_>) -> State {
-        let Self { claim, rule, write, delivery, room, .. } = self;
+    pub fn on_saved(
+        self,
+        answer: Result<WriteReply, StoreError>,
+        cx: &mut StepContext<'_>,
+    ) -> State {
+        let Self {
+            claim,
+            rule,
+            write,
+            delivery,
+            room,
+            ..
+        } = self;
         match answer {
             Ok(WriteReply::Applied) => {}
             Ok(WriteReply::AppliedAsTombstone) => cx.count(Counter::Tombstones),
             Ok(WriteReply::Stale) => count_stale(&write, &mut |counter| cx.count(counter)),
             Err(_) => {
                 cx.count(Counter::StoreErrors);
-                cx.push(Effect::Outbox { claim, write: write.clone(), rule });
+                cx.push(Effect::Outbox {
+                    claim,
+                    write: write.clone(),
+                    rule,
+                });
             }
         }
         cx.push(Effect::ClaimEnded);
         match delivery {
             Delivery::Stream { .. } => State::Done,
-            Delivery::After { mut reply, is_body_in_write } => {
+            Delivery::After {
+                mut reply,
+                is_body_in_write,
+            } => {
                 if is_body_in_write && let Write::Complete { response, .. } = &write {
-                    let opened = cx.env.open(&claim.key, &claim.fingerprint, response.to_vec());
+                    let opened = cx
+                        .env
+                        .open(&claim.key, &claim.fingerprint, response.to_vec());
                     take_body(&mut reply, opened.unwrap_or_default());
                     if reply.body().is_empty() {
                         reply = not_kept(reply, cx);
@@ -258,15 +334,22 @@ impl Saving {
 /// gRPC messages wait in the worker until the proxy takes them, and stay in the `room` of their execution meanwhile.
 fn keep_room_for(reply: &LocalReply, room: Option<&Rc<ExecutionMemory>>, cx: &mut StepContext<'_>) {
     if let Some(room) = room.filter(|_| reply.fallback.is_some()) {
-        cx.push(Effect::PendingReplay(Box::new(PendingReplay::of_execution(room))));
+        cx.push(Effect::PendingReplay(Box::new(
+            PendingReplay::of_execution(room),
+        )));
     }
 }
 
 /// The refusal in place of a `reply` that has lost its body.
 fn not_kept(reply: LocalReply, cx: &StepContext<'_>) -> LocalReply {
-    let problem =
-        Problem::ResponseNotKept { status: reply.status, headers: Vec::new(), end: ClaimEnd::Complete };
-    reply.fallback.map_or_else(|| cx.problem(problem, None), |fallback| *fallback)
+    let problem = Problem::ResponseNotKept {
+        status: reply.status,
+        headers: Vec::new(),
+        end: ClaimEnd::Complete,
+    };
+    reply
+        .fallback
+        .map_or_else(|| cx.problem(problem, None), |fallback| *fallback)
 }
 
 /// Gives `reply` the body of the stored response `encoded`, without copying it.
@@ -277,7 +360,11 @@ fn take_body(reply: &mut LocalReply, mut encoded: Vec<u8>) {
 }
 
 /// Restores the filter's own headers in the response that Envoy built from them.
-pub(super) fn replace_head(own: Option<HeaderBlock>, made: Option<&HeaderBlock>, cx: &mut StepContext<'_>) {
+pub(super) fn replace_head(
+    own: Option<HeaderBlock>,
+    made: Option<&HeaderBlock>,
+    cx: &mut StepContext<'_>,
+) {
     if let Some(head) = own.zip(made).and_then(|(own, made)| put_right(&own, made)) {
         cx.push(Effect::ReplaceResponseHead(head));
     }

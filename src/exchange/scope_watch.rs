@@ -24,8 +24,15 @@ const ONE_TIME_PARAMETERS: [&[u8]; 2] = [b"signature=", b"nonce="];
 
 /// The claims that are new in each token, and the headers that are new in each request.
 const ONE_TIME_CLAIMS: [&str; 4] = ["jti", "iat", "nbf", "exp"];
-const ONE_TIME_HEADERS: [&str; 7] =
-    ["x-request-id", "x-correlation-id", "traceparent", "x-b3-traceid", "x-amzn-trace-id", "date", "dpop"];
+const ONE_TIME_HEADERS: [&str; 7] = [
+    "x-request-id",
+    "x-correlation-id",
+    "traceparent",
+    "x-b3-traceid",
+    "x-amzn-trace-id",
+    "date",
+    "dpop",
+];
 
 /// What a request has presented as its scope. No `Debug` output shows it.
 #[derive(Default)]
@@ -45,13 +52,15 @@ impl std::fmt::Debug for ScopeWatch {
 impl ScopeWatch {
     pub fn of(rule: &Rule, head: &RequestHead<'_>) -> Self {
         let mut watch = Self::default();
-        let Scope::Parts(parts) = &rule.scope else { return watch };
+        let Scope::Parts(parts) = &rule.scope else {
+            return watch;
+        };
         for part in parts {
             let doubt = match part {
                 ScopePart::Cookie(name) => {
-                    watch
-                        .cookies
-                        .extend(cookie_value(head, name).map(|value| (name.clone(), value.to_vec())));
+                    watch.cookies.extend(
+                        cookie_value(head, name).map(|value| (name.clone(), value.to_vec())),
+                    );
                     None
                 }
                 ScopePart::Authorization => head
@@ -59,13 +68,15 @@ impl ScopeWatch {
                     .first("authorization")
                     .is_some_and(is_for_one_request)
                     .then_some(Warning::CredentialsSigned),
-                ScopePart::Header(name) => {
-                    ONE_TIME_HEADERS.contains(&name.as_str()).then_some(Warning::ScopeOfOneRequest)
+                ScopePart::Header(name) => ONE_TIME_HEADERS
+                    .contains(&name.as_str())
+                    .then_some(Warning::ScopeOfOneRequest),
+                ScopePart::JwtClaim { claim, .. } => ONE_TIME_CLAIMS
+                    .contains(&claim.as_str())
+                    .then_some(Warning::ScopeOfOneRequest),
+                ScopePart::Property(_) | ScopePart::PeerCertificate(_) | ScopePart::Constant(_) => {
+                    None
                 }
-                ScopePart::JwtClaim { claim, .. } => {
-                    ONE_TIME_CLAIMS.contains(&claim.as_str()).then_some(Warning::ScopeOfOneRequest)
-                }
-                ScopePart::Property(_) | ScopePart::PeerCertificate(_) | ScopePart::Constant(_) => None,
             };
             watch.doubt = watch.doubt.or(doubt);
         }
@@ -75,18 +86,30 @@ impl ScopeWatch {
     /// The scope's cookie to which the response gives another value. A retry without the cookie gets 400, and doesn't run.
     fn rewritten_cookie(&self, response: &HeaderBlock) -> Option<&str> {
         let is_rewritten = |(name, sent): &&(String, Vec<u8>)| {
-            let last = response.lines("set-cookie").filter_map(|line| value_set(line, name)).last();
+            let last = response
+                .lines("set-cookie")
+                .filter_map(|line| value_set(line, name))
+                .last();
             last.is_some_and(|value| !value.is_empty() && value != sent)
         };
-        self.cookies.iter().find(is_rewritten).map(|(name, _)| name.as_str())
+        self.cookies
+            .iter()
+            .find(is_rewritten)
+            .map(|(name, _)| name.as_str())
     }
 }
 
 impl StepContext<'_> {
     /// Sees the head of the service's response to a covered request.
     pub(super) fn watch_scope(&mut self, rule: &Rule, response: &HeaderBlock) {
-        let (warning, place) = match (self.scope_watch.rewritten_cookie(response), self.scope_watch.doubt) {
-            (Some(name), _) => (Warning::CookieRewritten, format!("rule {}, cookie {name}", rule.name)),
+        let (warning, place) = match (
+            self.scope_watch.rewritten_cookie(response),
+            self.scope_watch.doubt,
+        ) {
+            (Some(name), _) => (
+                Warning::CookieRewritten,
+                format!("rule {}, cookie {name}", rule.name),
+            ),
             (None, Some(doubt)) => (doubt, format!("rule {}", rule.name)),
             (None, None) => return,
         };
@@ -100,21 +123,32 @@ fn value_set<'a>(line: &'a [u8], name: &str) -> Option<&'a [u8]> {
     let pair = line.split(|byte| *byte == b';').next()?;
     let after_name = trim_ows(pair).1.strip_prefix(name.as_bytes())?;
     let value = unquoted(trim_ows(trim_ows(after_name).1.strip_prefix(b"=")?).1);
-    Some(if has(line, b"max-age=0") || has(line, b"1970 00:00:0") { b"" } else { value })
+    Some(if has(line, b"max-age=0") || has(line, b"1970 00:00:0") {
+        b""
+    } else {
+        value
+    })
 }
 
 fn is_for_one_request(credentials: &[u8]) -> bool {
-    let begins = |word: &[u8]| credentials.get(..word.len()).is_some_and(|it| it.eq_ignore_ascii_case(word));
+    let begins = |word: &[u8]| {
+        credentials
+            .get(..word.len())
+            .is_some_and(|it| it.eq_ignore_ascii_case(word))
+    };
     // A bare API key has no scheme.
     !begins(b"bearer ")
         && !begins(b"basic ")
         && credentials.contains(&b' ')
         && (ONE_TIME_SCHEMES.into_iter().any(begins)
-            || ONE_TIME_PARAMETERS.into_iter().any(|word| has(credentials, word)))
+            || ONE_TIME_PARAMETERS
+                .into_iter()
+                .any(|word| has(credentials, word)))
 }
 
 fn has(text: &[u8], word: &[u8]) -> bool {
-    text.windows(word.len()).any(|it| it.eq_ignore_ascii_case(word))
+    text.windows(word.len())
+        .any(|it| it.eq_ignore_ascii_case(word))
 }
 
 #[cfg(test)]
@@ -123,7 +157,10 @@ mod tests {
 
     #[test]
     fn only_another_value_of_the_scopes_cookie_is_a_rewrite() {
-        let watch = ScopeWatch { cookies: vec![("sid".to_owned(), b"a".to_vec())], doubt: None };
+        let watch = ScopeWatch {
+            cookies: vec![("sid".to_owned(), b"a".to_vec())],
+            doubt: None,
+        };
         for (lines, is_rewritten) in [
             (&["sid=b; Path=/"][..], true),
             (&["theme=dark", " sid = \"b\""], true),
@@ -131,11 +168,18 @@ mod tests {
             (&["sid=\"a\""], false),
             (&["sid=b", "sid=a"], false),
             (&["sid=null; Max-Age=0"], false),
-            (&["sid=deleted; expires=Thu, 01-Jan-1970 00:00:01 GMT"], false),
+            (
+                &["sid=deleted; expires=Thu, 01-Jan-1970 00:00:01 GMT"],
+                false,
+            ),
             (&["sid2=b", "other=sid=b", "x=1; sid=b"], false),
         ] {
             let response = HeaderBlock::from_pairs(lines.iter().map(|line| ("set-cookie", *line)));
-            assert_eq!(watch.rewritten_cookie(&response).is_some(), is_rewritten, "{lines:?}");
+            assert_eq!(
+                watch.rewritten_cookie(&response).is_some(),
+                is_rewritten,
+                "{lines:?}"
+            );
         }
     }
 
@@ -150,9 +194,15 @@ mod tests {
         ] {
             assert!(is_for_one_request(signed.as_bytes()), "{signed}");
         }
-        for token in
-            ["Bearer nonce=", "basic YTpi", "Token abc", "OAuth abc", "DPoP abc", "aws0123", "Macaroon abc"]
-        {
+        for token in [
+            "Bearer nonce=",
+            "basic YTpi",
+            "Token abc",
+            "OAuth abc",
+            "DPoP abc",
+            "aws0123",
+            "Macaroon abc",
+        ] {
             assert!(!is_for_one_request(token.as_bytes()), "{token}");
         }
     }

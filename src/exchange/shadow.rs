@@ -63,8 +63,16 @@ pub(super) struct Shadow {
 
 #[derive(Debug)]
 enum Phase {
-    Hashing { hasher: FingerprintHasher, body: Vec<u8>, held: Reservation, call: Option<OpenCall> },
-    Asking { taken: RequestDigests, ended: Option<(Outcome, Kept)> },
+    Hashing {
+        hasher: FingerprintHasher,
+        body: Vec<u8>,
+        held: Reservation,
+        call: Option<OpenCall>,
+    },
+    Asking {
+        taken: RequestDigests,
+        ended: Option<(Outcome, Kept)>,
+    },
     Holding(Lease),
     Ending,
     Done,
@@ -107,7 +115,12 @@ impl Shadow {
             rule,
             owner,
             unread,
-            phase: Phase::Hashing { hasher, body: Vec::new(), held, call },
+            phase: Phase::Hashing {
+                hasher,
+                body: Vec::new(),
+                held,
+                call,
+            },
             spelling: Vec::new(),
             response: None,
             terms: RecordTerms::default(),
@@ -118,7 +131,11 @@ impl Shadow {
         Some(shadow)
     }
 
-    pub(super) fn on_event(mut self: Box<Self>, event: Event<'_>, cx: &mut StepContext<'_>) -> State {
+    pub(super) fn on_event(
+        mut self: Box<Self>,
+        event: Event<'_>,
+        cx: &mut StepContext<'_>,
+    ) -> State {
         match event {
             Event::RequestHead { .. }
             | Event::Adopted(_)
@@ -131,8 +148,16 @@ impl Shadow {
             Event::RequestBody { chunk, end, .. } => self.on_request_body(chunk, end, cx),
             Event::RequestTrailers { .. } => self.ask(cx),
             Event::StoreAnswered(answer) => self.on_store_answered(answer, cx),
-            Event::ResponseHead { facts, headers, end } => self.on_response_head(&facts, headers, end, cx),
-            Event::ResponseBody { chunk, skipped, end } => self.on_response_body(chunk, skipped, end, cx),
+            Event::ResponseHead {
+                facts,
+                headers,
+                end,
+            } => self.on_response_head(&facts, headers, end, cx),
+            Event::ResponseBody {
+                chunk,
+                skipped,
+                end,
+            } => self.on_response_body(chunk, skipped, end, cx),
             Event::ResponseTrailers { trailers, .. } => {
                 if let Some(capture) = &mut self.response {
                     capture.on_trailers(trailers, &self.rule);
@@ -142,14 +167,26 @@ impl Shadow {
             Event::Ticked => self.on_ticked(cx),
             Event::StreamClosed(facts) => self.on_closed(&facts, cx),
         }
-        if matches!(self.phase, Phase::Done) { State::Done } else { State::Shadow(self) }
+        if matches!(self.phase, Phase::Done) {
+            State::Done
+        } else {
+            State::Shadow(self)
+        }
     }
 
     pub(super) const fn needs(&self) -> Needs {
         let is_open = matches!(self.phase, Phase::Asking { .. } | Phase::Holding(_));
         Needs {
-            request: if matches!(self.phase, Phase::Hashing { .. }) { Body::Bytes } else { Body::Unseen },
-            response_head: if self.response.is_none() && is_open { Head::Source } else { Head::Unseen },
+            request: if matches!(self.phase, Phase::Hashing { .. }) {
+                Body::Bytes
+            } else {
+                Body::Unseen
+            },
+            response_head: if self.response.is_none() && is_open {
+                Head::Source
+            } else {
+                Head::Unseen
+            },
             end: is_open,
             response: match &self.response {
                 Some(capture) => Body::for_capture(capture),
@@ -160,10 +197,20 @@ impl Shadow {
     }
 
     fn on_request_body(&mut self, chunk: &[u8], end: bool, cx: &mut StepContext<'_>) {
-        let Phase::Hashing { hasher, body, held, call } = &mut self.phase else { return };
+        let Phase::Hashing {
+            hasher,
+            body,
+            held,
+            call,
+        } = &mut self.phase
+        else {
+            return;
+        };
         let has_room = held.grow(chunk.len() as u64).is_ok();
-        let is_no_unary_call =
-            call.as_mut().is_some_and(|call| call.on_part(chunk, chunk.len(), &self.rule, cx.now).is_err());
+        let is_no_unary_call = call.as_mut().is_some_and(|call| {
+            call.on_part(chunk, chunk.len(), &self.rule, cx.now)
+                .is_err()
+        });
         if !has_room || is_no_unary_call || held.bytes() > self.rule.max_request_body_bytes {
             cx.count(Counter::ShadowRejected);
             self.phase = Phase::Done;
@@ -182,7 +229,15 @@ impl Shadow {
 
     fn ask(&mut self, cx: &mut StepContext<'_>) {
         let phase = std::mem::replace(&mut self.phase, Phase::Done);
-        let Phase::Hashing { mut hasher, body, call, .. } = phase else { return };
+        let Phase::Hashing {
+            mut hasher,
+            body,
+            call,
+            ..
+        } = phase
+        else {
+            return;
+        };
         if call.is_some() && check_ended(&body, &self.rule).is_err() {
             return cx.count(Counter::ShadowRejected);
         }
@@ -195,9 +250,15 @@ impl Shadow {
         if taken.unfit.is_some() {
             cx.count(Counter::FingerprintFallback);
         }
-        match self.unread.take().map(|unread| unread.identify(&self.rule, &taken.found)) {
+        match self
+            .unread
+            .take()
+            .map(|unread| unread.identify(&self.rule, &taken.found))
+        {
             None => {}
-            Some(Ok(Identity { client_key, key })) => (self.client_key, self.key) = (client_key, key),
+            Some(Ok(Identity { client_key, key })) => {
+                (self.client_key, self.key) = (client_key, key)
+            }
             Some(Err(Unclaimed::Passed(_))) => return,
             Some(Err(Unclaimed::Refused(..))) => return cx.count(Counter::ShadowRejected),
         }
@@ -256,7 +317,12 @@ impl Shadow {
         let counter = match answer {
             Ok(ClaimReply::Claimed { attempt }) => {
                 let fingerprint = cx.env.protection.fingerprint(taken.current);
-                let claim = ClaimRef { key: self.key, owner: self.owner, fingerprint, attempt };
+                let claim = ClaimRef {
+                    key: self.key,
+                    owner: self.owner,
+                    fingerprint,
+                    attempt,
+                };
                 if attempt == 1 && cx.env.records.add(&claim, &self.rule, 0, cx.now).is_err() {
                     self.phase = Phase::Ending;
                     cx.push(Effect::Store(StoreOp::End(claim, Write::Release)));
@@ -276,17 +342,36 @@ impl Shadow {
                 return;
             }
             Ok(
-                ClaimReply::InFlight { fingerprint: found, .. }
-                | ClaimReply::Abandoned { fingerprint: found, .. }
-                | ClaimReply::Completed { fingerprint: found, .. }
-                | ClaimReply::Failed { fingerprint: found, .. },
-            ) if !taken.all().any(|plain| cx.env.protection.is_of(found, plain)) => Counter::ShadowMismatches,
+                ClaimReply::InFlight {
+                    fingerprint: found, ..
+                }
+                | ClaimReply::Abandoned {
+                    fingerprint: found, ..
+                }
+                | ClaimReply::Completed {
+                    fingerprint: found, ..
+                }
+                | ClaimReply::Failed {
+                    fingerprint: found, ..
+                },
+            ) if !taken
+                .all()
+                .any(|plain| cx.env.protection.is_of(found, plain)) =>
+            {
+                Counter::ShadowMismatches
+            }
             Ok(ClaimReply::InFlight { .. }) => Counter::ShadowConflicts,
-            Ok(ClaimReply::Abandoned { .. } | ClaimReply::Failed { .. }) => Counter::ShadowFailedReplies,
+            Ok(ClaimReply::Abandoned { .. } | ClaimReply::Failed { .. }) => {
+                Counter::ShadowFailedReplies
+            }
             Ok(ClaimReply::Completed { response, .. }) => {
                 match StoredResponse::decode(&cx.env.inflate(response).unwrap_or_default()) {
                     Ok(stored) => {
-                        if stored.headers.iter().any(|(_, spelling)| *spelling != self.spelling) {
+                        if stored
+                            .headers
+                            .iter()
+                            .any(|(_, spelling)| *spelling != self.spelling)
+                        {
                             cx.count(Counter::ShadowMismatchByBytesOnly);
                         }
                         if stored.body.is_some() {
@@ -334,8 +419,16 @@ impl Shadow {
         }
     }
 
-    fn on_response_body(&mut self, chunk: &[u8], skipped: usize, end: bool, cx: &mut StepContext<'_>) {
-        let Some(capture) = &mut self.response else { return };
+    fn on_response_body(
+        &mut self,
+        chunk: &[u8],
+        skipped: usize,
+        end: bool,
+        cx: &mut StepContext<'_>,
+    ) {
+        let Some(capture) = &mut self.response else {
+            return;
+        };
         capture.on_body(chunk, skipped, &self.rule);
         if end || capture.has_last_event() {
             self.on_response_end(cx);
@@ -343,10 +436,16 @@ impl Shadow {
     }
 
     fn on_response_end(&mut self, cx: &mut StepContext<'_>) {
-        let Some(mut capture) = self.response.take() else { return };
+        let Some(mut capture) = self.response.take() else {
+            return;
+        };
         capture.end(&self.rule);
         self.note_verdict(capture.verdict(), cx);
-        let kept = if capture.is_whole() { Kept::Whole } else { Kept::Tombstone };
+        let kept = if capture.is_whole() {
+            Kept::Whole
+        } else {
+            Kept::Tombstone
+        };
         self.end(capture.outcome(), kept(capture.verdict().status), cx);
     }
 
@@ -360,13 +459,17 @@ impl Shadow {
             Some(capture) => capture.on_closed(facts, &self.rule),
             None => Some(Outcome::Failed(closed_reason(facts, false))),
         };
-        let Some(outcome) = outcome else { return self.on_response_end(cx) };
+        let Some(outcome) = outcome else {
+            return self.on_response_end(cx);
+        };
         if let Some(capture) = self.response.take() {
             self.note_verdict(capture.verdict(), cx);
         }
         match &self.phase {
             Phase::Hashing { .. } => self.phase = Phase::Done,
-            Phase::Asking { ended: None, .. } | Phase::Holding(_) => self.end(outcome, Kept::Nothing, cx),
+            Phase::Asking { ended: None, .. } | Phase::Holding(_) => {
+                self.end(outcome, Kept::Nothing, cx)
+            }
             Phase::Asking { ended: Some(_), .. } | Phase::Ending | Phase::Done => {}
         }
     }
@@ -374,7 +477,9 @@ impl Shadow {
     fn on_ticked(&mut self, cx: &mut StepContext<'_>) {
         if let Phase::Holding(lease) = &mut self.phase {
             lease.renew_if_due(cx);
-        } else if let Phase::Hashing { call: Some(call), .. } = &self.phase
+        } else if let Phase::Hashing {
+            call: Some(call), ..
+        } = &self.phase
             && call.on_ticked(&self.rule, cx.now).is_err()
         {
             cx.count(Counter::ShadowRejected);
@@ -385,7 +490,10 @@ impl Shadow {
     fn end(&mut self, outcome: Outcome, kept: Kept, cx: &mut StepContext<'_>) {
         match std::mem::replace(&mut self.phase, Phase::Ending) {
             Phase::Asking { taken, .. } => {
-                self.phase = Phase::Asking { taken, ended: Some((outcome, kept)) };
+                self.phase = Phase::Asking {
+                    taken,
+                    ended: Some((outcome, kept)),
+                };
             }
             Phase::Holding(lease) => {
                 let write = match self.terms.claim_end(&self.rule, outcome) {
@@ -413,7 +521,9 @@ impl Shadow {
 fn encode(kept: Kept, spelling: &[u8]) -> Rc<[u8]> {
     let headers = Some((&b"spelling"[..], spelling)).filter(|_| !spelling.is_empty());
     let bytes = match kept {
-        Kept::Whole(status) => ResponseEncoder::begin(status, headers, None).map(ResponseEncoder::finish),
+        Kept::Whole(status) => {
+            ResponseEncoder::begin(status, headers, None).map(ResponseEncoder::finish)
+        }
         Kept::Tombstone(status) => ResponseEncoder::tombstone(status, headers),
         Kept::Nothing => None,
     };

@@ -62,7 +62,11 @@ pub enum Body {
 
 impl Body {
     pub(super) const fn for_capture(capture: &Capture) -> Self {
-        if capture.reads_body() { Self::Bytes } else { Self::Frames }
+        if capture.reads_body() {
+            Self::Bytes
+        } else {
+            Self::Frames
+        }
     }
 }
 
@@ -117,7 +121,10 @@ impl State {
 
     /// Whether the exchange ignores all events except the end of the stream.
     pub const fn is_inert(&self) -> bool {
-        matches!(self, Self::Idle | Self::Bypassed | Self::Replying(None) | Self::ClientGone | Self::Done)
+        matches!(
+            self,
+            Self::Idle | Self::Bypassed | Self::Replying(None) | Self::ClientGone | Self::Done
+        )
     }
 }
 
@@ -128,7 +135,8 @@ mod tests {
     use super::*;
     use crate::clock::Timestamp;
     use crate::exchange::{
-        Effect, Event, Exchange, ExchangeEnv, ExecutionAnswer, ExecutionResponse, StoreAnswer, StoreOp,
+        Effect, Event, Exchange, ExchangeEnv, ExecutionAnswer, ExecutionResponse, StoreAnswer,
+        StoreOp,
     };
     use crate::http::headers::HeaderBlock;
     use crate::record::Owner;
@@ -206,29 +214,51 @@ mod tests {
                 "| state | request's body | response's head | response's body | why the stream ended | holds |\n|---|---|---|---|---|---|\n",
             );
             for state in NAMES {
-                let rows = self.0.get(state).unwrap_or_else(|| panic!("{state} was never seen"));
+                let rows = self
+                    .0
+                    .get(state)
+                    .unwrap_or_else(|| panic!("{state} was never seen"));
                 let column = |index: usize| {
                     let values: BTreeSet<&str> = rows.iter().map(|row| row[index]).collect();
                     values.into_iter().rev().collect::<Vec<_>>().join(" or ")
                 };
-                text += &format!("| `{state}` | {} |\n", [0, 1, 2, 3, 4].map(column).join(" | "));
+                text += &format!(
+                    "| `{state}` | {} |\n",
+                    [0, 1, 2, 3, 4].map(column).join(" | ")
+                );
             }
             text
         }
     }
 
     /// Walks an exchange through a whole life; the store answers `claim` and takes every write.
-    fn walk(rule: &str, claim: Option<&ClaimReply>, status: u16, client_leaves: bool, seen: &mut Seen) {
+    fn walk(
+        rule: &str,
+        claim: Option<&ClaimReply>,
+        status: u16,
+        client_leaves: bool,
+        seen: &mut Seen,
+    ) {
         let has_key = !rule.contains("missing_key");
         let text = format!(
             r#"{{"store": {{"shared_data": {{}}}}, "execute_cluster": "executions", "rules": [{{"name": "r", "match": {{"methods": ["POST"]}},
                 "scope": [{{"constant": "a"}}] {rule}}}]}}"#
         );
-        let mut env = ExchangeEnv::new(crate::config::load(text.as_bytes()).unwrap(), Protection::default());
+        let mut env = ExchangeEnv::new(
+            crate::config::load(text.as_bytes()).unwrap(),
+            Protection::default(),
+        );
         let rule = env.config.rules[0].clone();
-        let request = if has_key { Request::new().line("idempotency-key", "k") } else { Request::new() };
-        let details =
-            if rule.mode == crate::config::Mode::Enforce { "x-idempotency-execution-details" } else { "x" };
+        let request = if has_key {
+            Request::new().line("idempotency-key", "k")
+        } else {
+            Request::new()
+        };
+        let details = if rule.mode == crate::config::Mode::Enforce {
+            "x-idempotency-execution-details"
+        } else {
+            "x"
+        };
         let status_text = status.to_string();
         let headers = HeaderBlock::from_pairs([
             (":status", status_text.as_str()),
@@ -236,20 +266,57 @@ mod tests {
             (details, "via_upstream"),
             ("x-idempotency-execution-attempts", "1"),
         ]);
-        let facts = || ResponseFacts { code_details: b"via_upstream", attempts: Some(1), status };
+        let facts = || ResponseFacts {
+            code_details: b"via_upstream",
+            attempts: Some(1),
+            status,
+        };
         let answer = || {
-            let (body, trailers) = (Some(b"paid".to_vec()), Some(HeaderBlock::from_pairs::<&str, &str>([])));
-            ExecutionAnswer::Answered(ExecutionResponse { headers: &headers, body, trailers })
+            let (body, trailers) = (
+                Some(b"paid".to_vec()),
+                Some(HeaderBlock::from_pairs::<&str, &str>([])),
+            );
+            ExecutionAnswer::Answered(ExecutionResponse {
+                headers: &headers,
+                body,
+                trailers,
+            })
         };
         let head = request.head();
-        let closed = || Event::StreamClosed(ClosingFacts { code_details: b"", flags: 0 });
+        let closed = || {
+            Event::StreamClosed(ClosingFacts {
+                code_details: b"",
+                flags: 0,
+            })
+        };
         let mut events: Vec<Event<'_>> = vec![
-            Event::RequestHead { rule, head: &head, end: false, owner: Owner::from_bytes([1; 16]) },
-            Event::RequestBody { chunk: b"pay", arrived: 3, end: true },
+            Event::RequestHead {
+                rule,
+                head: &head,
+                end: false,
+                owner: Owner::from_bytes([1; 16]),
+            },
+            Event::RequestBody {
+                chunk: b"pay",
+                arrived: 3,
+                end: true,
+            },
             Event::Executed(answer()),
-            Event::ResponseHead { facts: facts(), headers: Some(&headers), end: false },
-            Event::ResponseBody { chunk: b"paid", skipped: 0, end: false },
-            Event::ResponseBody { chunk: b"", skipped: 0, end: true },
+            Event::ResponseHead {
+                facts: facts(),
+                headers: Some(&headers),
+                end: false,
+            },
+            Event::ResponseBody {
+                chunk: b"paid",
+                skipped: 0,
+                end: false,
+            },
+            Event::ResponseBody {
+                chunk: b"",
+                skipped: 0,
+                end: true,
+            },
             closed(),
         ];
         if client_leaves {
@@ -260,23 +327,38 @@ mod tests {
         for event in events {
             let mut step = exchange.handle(event, Timestamp::from_millis(1), &mut env);
             seen.note(&exchange);
-            while let Some(op) = step
-                .effects
-                .into_iter()
-                .find_map(|effect| if let Effect::Store(op) = effect { Some(op) } else { None })
-            {
+            while let Some(op) = step.effects.into_iter().find_map(|effect| {
+                if let Effect::Store(op) = effect {
+                    Some(op)
+                } else {
+                    None
+                }
+            }) {
                 let answer = match (op, claim) {
                     (StoreOp::Claim(_), None) => break,
-                    (StoreOp::Claim(asked), Some(ClaimReply::InFlight { elapsed, remaining, .. })) => {
+                    (
+                        StoreOp::Claim(asked),
+                        Some(ClaimReply::InFlight {
+                            elapsed, remaining, ..
+                        }),
+                    ) => {
                         let fingerprint = asked.terms.fingerprint;
                         let (elapsed, remaining) = (*elapsed, *remaining);
-                        StoreAnswer::Claim(Ok(ClaimReply::InFlight { fingerprint, elapsed, remaining }))
+                        StoreAnswer::Claim(Ok(ClaimReply::InFlight {
+                            fingerprint,
+                            elapsed,
+                            remaining,
+                        }))
                     }
                     (StoreOp::Claim(_), Some(reply)) => StoreAnswer::Claim(Ok(reply.clone())),
                     (StoreOp::Renew(..), _) => StoreAnswer::Renew(Ok(WriteReply::Applied)),
                     (StoreOp::End(..), _) => StoreAnswer::End(Ok(WriteReply::Applied)),
                 };
-                step = exchange.handle(Event::StoreAnswered(answer), Timestamp::from_millis(1), &mut env);
+                step = exchange.handle(
+                    Event::StoreAnswered(answer),
+                    Timestamp::from_millis(1),
+                    &mut env,
+                );
                 seen.note(&exchange);
             }
         }
@@ -288,13 +370,20 @@ mod tests {
         let claimed = Some(&ClaimReply::Claimed { attempt: 1 });
         let (elapsed, remaining) = (std::time::Duration::ZERO, std::time::Duration::from_secs(1));
         let fingerprint = crate::request::fingerprint::Fingerprint::from_bytes([0; 32]);
-        let in_flight = ClaimReply::InFlight { fingerprint, elapsed, remaining };
+        let in_flight = ClaimReply::InFlight {
+            fingerprint,
+            elapsed,
+            remaining,
+        };
         let mut seen = Seen::default();
         for (rule, claim) in [
             ("", claimed),
             ("", None),
             ("", Some(&in_flight)),
-            (r#", "execution": "detached", "execute_timeout": "60s""#, claimed),
+            (
+                r#", "execution": "detached", "execute_timeout": "60s""#,
+                claimed,
+            ),
             (r#", "mode": "shadow""#, claimed),
             (r#", "in_flight": "wait""#, Some(&in_flight)),
             (r#", "missing_key": "pass""#, None),
@@ -305,9 +394,12 @@ mod tests {
                 walk(rule, claim, status, client_leaves, &mut seen);
             }
         }
-        let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/dev/architecture.md");
+        let path =
+            std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/dev/architecture.md");
         let page = std::fs::read_to_string(&path).unwrap();
-        let (before, rest) = page.split_once("| state |").expect("the table of the states");
+        let (before, rest) = page
+            .split_once("| state |")
+            .expect("the table of the states");
         let (_, after) = rest.split_once("\n\n").unwrap();
         let made = format!("{before}{}\n{after}", seen.table());
         if std::env::var_os("UPDATE_DOCUMENTS").is_some() {

@@ -1,7 +1,9 @@
 //! Where a detached execution goes, and what the response from there says about it.
 
 use crate::config::{Condition, Execution, Rule};
-use crate::http::header_names::{ATTEMPTS_HEADER, DETAILS_HEADER, REDIRECTED_HEADER, SERVICE_TIME_HEADER};
+use crate::http::header_names::{
+    ATTEMPTS_HEADER, DETAILS_HEADER, REDIRECTED_HEADER, SERVICE_TIME_HEADER,
+};
 use crate::http::headers::{HeaderBlock, RequestHead};
 use crate::http::portable::is_portable;
 use crate::request::policy::takes_detour;
@@ -19,7 +21,11 @@ pub enum Target {
 
 impl Target {
     /// Returns `None` for a request that has to run inline.
-    pub(super) fn of(rule: &Rule, conditions: &[Condition], head: &RequestHead<'_>) -> Option<Self> {
+    pub(super) fn of(
+        rule: &Rule,
+        conditions: &[Condition],
+        head: &RequestHead<'_>,
+    ) -> Option<Self> {
         if rule.execution == Execution::Inline || !fits_a_callout(head.headers) {
             return None;
         }
@@ -31,7 +37,10 @@ impl Target {
             return Self::listener(conditions, head);
         }
         // Without a cluster, Envoy answers by itself: with a redirect, a direct response or an error.
-        let name = head.attributes.attribute(&["xds", "cluster_name"]).filter(|name| !name.is_empty())?;
+        let name = head
+            .attributes
+            .attribute(&["xds", "cluster_name"])
+            .filter(|name| !name.is_empty())?;
         String::from_utf8(name).ok().map(Self::Cluster)
     }
 
@@ -45,19 +54,29 @@ impl Target {
         if !conditions.iter().all(|condition| holds(condition, head)) {
             return None;
         }
-        let name = head.attributes.attribute(&["xds", "route_name"]).unwrap_or_default();
-        Some(Self::Listener { route: Some(String::from_utf8(name).ok()?) })
+        let name = head
+            .attributes
+            .attribute(&["xds", "route_name"])
+            .unwrap_or_default();
+        Some(Self::Listener {
+            route: Some(String::from_utf8(name).ok()?),
+        })
     }
 }
 
 fn holds(condition: &Condition, head: &RequestHead<'_>) -> bool {
     let path: Vec<_> = condition.property.iter().map(String::as_str).collect();
-    head.attributes.attribute(&path).is_some_and(|value| value == condition.equals.as_bytes())
+    head.attributes
+        .attribute(&path)
+        .is_some_and(|value| value == condition.equals.as_bytes())
 }
 
 /// Whether the headers are UTF-8 and within the host's limits.
 fn fits_a_callout(headers: &HeaderBlock) -> bool {
-    headers.iter().all(|(_, value)| std::str::from_utf8(value).is_ok()) && fit_a_reply(headers.iter())
+    headers
+        .iter()
+        .all(|(_, value)| std::str::from_utf8(value).is_ok())
+        && fit_a_reply(headers.iter())
 }
 
 /// How an execution ended, according to the router that tried the service. A response of the callout's own router has none.
@@ -71,13 +90,17 @@ impl<'a> Report<'a> {
     pub fn of(rule: &Rule, headers: &'a HeaderBlock) -> Option<Self> {
         if rule.is_direct {
             // No listener has removed what the service sends under the names of the report, so those headers prove nothing.
-            return headers
-                .first(SERVICE_TIME_HEADER)
-                .map(|_| Self { code_details: VIA_UPSTREAM, attempts: Some(1) });
+            return headers.first(SERVICE_TIME_HEADER).map(|_| Self {
+                code_details: VIA_UPSTREAM,
+                attempts: Some(1),
+            });
         }
         let attempts = reported(headers, ATTEMPTS_HEADER)
             .and_then(|value| std::str::from_utf8(value).ok()?.parse().ok());
-        Some(Self { code_details: reported(headers, DETAILS_HEADER)?, attempts })
+        Some(Self {
+            code_details: reported(headers, DETAILS_HEADER)?,
+            attempts,
+        })
     }
 
     /// Whether the execution listener followed an internal redirect.
@@ -93,5 +116,7 @@ impl<'a> Report<'a> {
 
 /// Envoy writes a hyphen for a value that it doesn't have.
 fn reported<'a>(headers: &'a HeaderBlock, name: &str) -> Option<&'a [u8]> {
-    headers.first(name).filter(|value| !matches!(*value, b"" | b"-"))
+    headers
+        .first(name)
+        .filter(|value| !matches!(*value, b"" | b"-"))
 }

@@ -62,8 +62,9 @@ impl Envoy {
                 .map_err(|status| format!("the host gives no queue ({status:?})"))
         };
         let queue = register("")?;
-        let report_queue =
-            (config.body_from == BodyFrom::Reader).then(|| register(":reports")).transpose()?;
+        let report_queue = (config.body_from == BodyFrom::Reader)
+            .then(|| register(":reports"))
+            .transpose()?;
         let handover_state = format!("idempotency_handover_{name:032x}");
         declare_request_state(&handover_state);
         Ok(Self {
@@ -116,7 +117,12 @@ impl Envoy {
         match action {
             StreamAction::Reply(reply) => {
                 let status = u32::from(reply.status);
-                hostcalls::send_local_response(status, reply.code_details, &reply.headers, reply.body())
+                hostcalls::send_local_response(
+                    status,
+                    reply.code_details,
+                    &reply.headers,
+                    reply.body(),
+                )
             }
             StreamAction::Resume(held) => hostcalls::resume(u32::from(held == Direction::Response)),
             StreamAction::Reset => hostcalls::reset_response(),
@@ -179,7 +185,11 @@ impl Host for Envoy {
         HostCas
     }
 
-    fn open_table(&self, namespace: &str, settings: &SharedDataConfig) -> Result<Self::Table, String> {
+    fn open_table(
+        &self,
+        namespace: &str,
+        settings: &SharedDataConfig,
+    ) -> Result<Self::Table, String> {
         open_shared_table(self, namespace, settings)
     }
 
@@ -218,17 +228,18 @@ impl Host for Envoy {
         timeout: Duration,
     ) -> Result<CalloutId, CalloutError> {
         // A callout belongs to the context that host calls act on, and ends with it.
-        self.act_on(self.root).map_err(|_| CalloutError::Unreachable)?;
+        self.act_on(self.root)
+            .map_err(|_| CalloutError::Unreachable)?;
         let body = (!body.is_empty()).then_some(body);
-        sdk::dispatch_http_call(cluster, lines.to_vec(), body, Vec::new(), timeout).map(CalloutId).map_err(
-            |status| {
+        sdk::dispatch_http_call(cluster, lines.to_vec(), body, Vec::new(), timeout)
+            .map(CalloutId)
+            .map_err(|status| {
                 if status == Status::BadArgument {
                     CalloutError::UnknownCluster
                 } else {
                     CalloutError::Unreachable
                 }
-            },
-        )
+            })
     }
 
     fn answer_head(&self) -> Option<HeaderBlock> {
@@ -245,14 +256,17 @@ impl Host for Envoy {
 
     /// Opens a gRPC stream of raw bytes. The receiving listener strips the gRPC framing.
     fn open_pipe(&mut self, target: &PipeTarget) -> Result<PipeId, CalloutError> {
-        self.act_on(self.root).map_err(|_| CalloutError::Unreachable)?;
-        grpc_service::open_stream(target).map(PipeId).map_err(|status| {
-            if status == Status::ParseFailure {
-                CalloutError::UnknownCluster
-            } else {
-                CalloutError::Unreachable
-            }
-        })
+        self.act_on(self.root)
+            .map_err(|_| CalloutError::Unreachable)?;
+        grpc_service::open_stream(target)
+            .map(PipeId)
+            .map_err(|status| {
+                if status == Status::ParseFailure {
+                    CalloutError::UnknownCluster
+                } else {
+                    CalloutError::Unreachable
+                }
+            })
     }
 
     fn write_pipe(&mut self, PipeId(pipe): PipeId, bytes: &[u8]) {
@@ -282,9 +296,19 @@ impl Host for Envoy {
         block(map_of(map))
     }
 
-    fn body(&self, stream: StreamId, of: Direction, start: usize, size: usize) -> Result<Vec<u8>, HostError> {
+    fn body(
+        &self,
+        stream: StreamId,
+        of: Direction,
+        start: usize,
+        size: usize,
+    ) -> Result<Vec<u8>, HostError> {
         self.on(stream)?;
-        let buffer = if of == Direction::Request { Buffer::RequestBody } else { Buffer::ResponseBody };
+        let buffer = if of == Direction::Request {
+            Buffer::RequestBody
+        } else {
+            Buffer::ResponseBody
+        };
         hostcalls::buffer(buffer, start, size)
     }
 
@@ -315,7 +339,12 @@ impl Host for Envoy {
         hostcalls::set_header(map_of(map), name, value)
     }
 
-    fn remove_header(&mut self, stream: StreamId, map: HeaderMap, name: &str) -> Result<(), HostError> {
+    fn remove_header(
+        &mut self,
+        stream: StreamId,
+        map: HeaderMap,
+        name: &str,
+    ) -> Result<(), HostError> {
         self.on(stream)?;
         hostcalls::remove_header(map_of(map), name)
     }
@@ -339,12 +368,21 @@ impl Host for Envoy {
         self.act(stream, StreamAction::Reply(reply))
     }
 
-    fn replace_response_body(&mut self, stream: StreamId, size: usize, body: &[u8]) -> Result<(), HostError> {
+    fn replace_response_body(
+        &mut self,
+        stream: StreamId,
+        size: usize,
+        body: &[u8],
+    ) -> Result<(), HostError> {
         self.on(stream)?;
         hostcalls::splice(Buffer::ResponseBody, size, body)
     }
 
-    fn add_response_trailers(&mut self, stream: StreamId, trailers: &HeaderBlock) -> Result<(), HostError> {
+    fn add_response_trailers(
+        &mut self,
+        stream: StreamId,
+        trailers: &HeaderBlock,
+    ) -> Result<(), HostError> {
         self.on(stream)?;
         trailers
             .iter()
@@ -360,7 +398,10 @@ impl Host for Envoy {
     }
 
     fn count(&mut self, counter: Counter, many: u64) {
-        add(self.metrics.counter(counter), i64::try_from(many).unwrap_or(i64::MAX));
+        add(
+            self.metrics.counter(counter),
+            i64::try_from(many).unwrap_or(i64::MAX),
+        );
     }
 
     fn count_by_rule(&mut self, index: usize) {

@@ -6,16 +6,26 @@ use proxy_wasm::types::Status;
 use crate::worker::host::PipeTarget;
 
 pub fn open_stream(target: &PipeTarget) -> Result<u32, Status> {
-    let PipeTarget { cluster, authority, headers } = target;
+    let PipeTarget {
+        cluster,
+        authority,
+        headers,
+    } = target;
     // Envoy reads the upstream as an `envoy.config.core.v3.GrpcService`, or else as a cluster's name.
     let upstream = match authority {
-        Some(authority) => field(1, &[field(1, cluster.as_bytes()), field(2, authority.as_bytes())].concat()),
+        Some(authority) => field(
+            1,
+            &[field(1, cluster.as_bytes()), field(2, authority.as_bytes())].concat(),
+        ),
         None => cluster.clone().into_bytes(),
     };
     // SAFETY: a length from 128 on is not UTF-8, but the crate only passes the address and the length to the host. Its function can't
     // be avoided, because nothing else registers the stream for its callbacks.
     let upstream = unsafe { str::from_utf8_unchecked(&upstream) };
-    let headers = headers.iter().map(|(name, value)| (*name, value.as_bytes())).collect();
+    let headers = headers
+        .iter()
+        .map(|(name, value)| (*name, value.as_bytes()))
+        .collect();
     sdk::open_grpc_stream(upstream, "idempotency", "redis", headers)
 }
 

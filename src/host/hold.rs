@@ -17,7 +17,9 @@ const PREFIX_BYTES: usize = 5;
 
 /// Whether the plugin configuration is this role, which has no other field.
 pub fn is_asked_for(json: &[u8]) -> bool {
-    json.iter().filter(|byte| !byte.is_ascii_whitespace()).eq(br#"{"role":"request_end_hold"}"#)
+    json.iter()
+        .filter(|byte| !byte.is_ascii_whitespace())
+        .eq(br#"{"role":"request_end_hold"}"#)
 }
 
 /// One stream in one of the two filters.
@@ -32,8 +34,8 @@ pub struct Hold {
 
 impl Hold {
     pub fn on_request_headers(&mut self) -> Action {
-        let is_grpc =
-            hostcalls::header(Map::Request, "content-type").is_some_and(|kind| kind == b"application/grpc");
+        let is_grpc = hostcalls::header(Map::Request, "content-type")
+            .is_some_and(|kind| kind == b"application/grpc");
         self.converts = is_grpc
             && hostcalls::property(IS_CONVERTED) == Ok(None)
             && hostcalls::set_filter_state(IS_CONVERTED, b"1").is_ok();
@@ -45,12 +47,15 @@ impl Hold {
     pub fn on_request_body(&mut self, size: usize, end: bool) -> Action {
         if self.converts {
             let messages = hostcalls::buffer(Buffer::RequestBody, 0, size);
-            check(
-                messages
-                    .and_then(|bytes| hostcalls::splice(Buffer::RequestBody, size, &self.unframe(&bytes))),
-            );
+            check(messages.and_then(|bytes| {
+                hostcalls::splice(Buffer::RequestBody, size, &self.unframe(&bytes))
+            }));
         } else if end {
-            check(hostcalls::add_header(Map::RequestTrailers, "x-end", b"held"));
+            check(hostcalls::add_header(
+                Map::RequestTrailers,
+                "x-end",
+                b"held",
+            ));
         }
         Action::Continue
     }
@@ -68,8 +73,11 @@ impl Hold {
     fn unframe(&mut self, mut bytes: &[u8]) -> Vec<u8> {
         let mut plain = Vec::with_capacity(bytes.len());
         while !bytes.is_empty() {
-            let wanted =
-                if self.missing > 0 { self.missing } else { PREFIX_BYTES.saturating_sub(self.prefix.len()) };
+            let wanted = if self.missing > 0 {
+                self.missing
+            } else {
+                PREFIX_BYTES.saturating_sub(self.prefix.len())
+            };
             let (taken, rest) = bytes.split_at_checked(wanted).unwrap_or((bytes, &[]));
             bytes = rest;
             if self.missing > 0 {
@@ -89,6 +97,8 @@ impl Hold {
 
 fn check(result: Result<(), HostError>) {
     if let Err(HostError(status)) = result {
-        log::error!("request_end_hold: Envoy refuses a change to the stream to the store (status {status})");
+        log::error!(
+            "request_end_hold: Envoy refuses a change to the stream to the store (status {status})"
+        );
     }
 }

@@ -39,8 +39,13 @@ pub const fn of_body(action: Action) -> types::Action {
 
 // SAFETY: the linker resolves these to the crate's safe functions, which have this signature.
 unsafe extern "C" {
-    safe fn __real_proxy_on_request_headers(context: u32, lines: usize, end: bool) -> types::Action;
-    safe fn __real_proxy_on_response_headers(context: u32, lines: usize, end: bool) -> types::Action;
+    safe fn __real_proxy_on_request_headers(context: u32, lines: usize, end: bool)
+    -> types::Action;
+    safe fn __real_proxy_on_response_headers(
+        context: u32,
+        lines: usize,
+        end: bool,
+    ) -> types::Action;
     safe fn __real_proxy_on_response_body(context: u32, size: usize, end: bool) -> types::Action;
 }
 

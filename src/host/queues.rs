@@ -14,7 +14,11 @@ unsafe extern "C" {
 
 #[unsafe(no_mangle)]
 extern "C" fn __wrap_proxy_on_queue_ready(context: u32, queue: u32) {
-    if roots::has_ended(context) { discard_item(queue) } else { __real_proxy_on_queue_ready(context, queue) }
+    if roots::has_ended(context) {
+        discard_item(queue)
+    } else {
+        __real_proxy_on_queue_ready(context, queue)
+    }
 }
 
 /// Frees an item that no worker waits for. It may be a whole request body.

@@ -30,19 +30,36 @@ pub fn add(id: u32, name: &str, configuration: &[u8], worker: SharedWorker) {
     let mut key = DefaultHasher::new();
     (name, configuration).hash(&mut key);
     end(id);
-    ROOTS.with_borrow_mut(|roots| roots.push(Root { id, key: key.finish(), worker, is_draining: false }));
+    ROOTS.with_borrow_mut(|roots| {
+        roots.push(Root {
+            id,
+            key: key.finish(),
+            worker,
+            is_draining: false,
+        })
+    });
 }
 
 /// Lets the worker of a replaced root finish its exchanges. Returns `false` if it has none, or must end at once.
 pub fn drain(id: u32) -> bool {
     ROOTS.with_borrow_mut(|roots| {
-        let Some(key) = roots.iter().find(|root| root.id == id).map(|root| root.key) else { return false };
-        let is_vm_kept = roots.iter().any(|other| other.id != id && !other.is_draining);
-        let is_key_free = !roots.iter().any(|other| other.is_draining && other.key == key);
-        roots.iter_mut().find(|root| root.id == id).is_some_and(|root| {
-            root.is_draining = is_vm_kept && is_key_free && root.worker.borrow().exchanges() > 0;
-            root.is_draining
-        })
+        let Some(key) = roots.iter().find(|root| root.id == id).map(|root| root.key) else {
+            return false;
+        };
+        let is_vm_kept = roots
+            .iter()
+            .any(|other| other.id != id && !other.is_draining);
+        let is_key_free = !roots
+            .iter()
+            .any(|other| other.is_draining && other.key == key);
+        roots
+            .iter_mut()
+            .find(|root| root.id == id)
+            .is_some_and(|root| {
+                root.is_draining =
+                    is_vm_kept && is_key_free && root.worker.borrow().exchanges() > 0;
+                root.is_draining
+            })
     })
 }
 
@@ -53,8 +70,12 @@ pub fn has_ended(id: u32) -> bool {
 /// Ends the worker of this root, in a callback of that root. If no active root remains, the draining ones end too.
 pub fn end(id: u32) {
     let ended: Vec<Root> = ROOTS.with_borrow_mut(|roots| {
-        let is_vm_kept = roots.iter().any(|other| other.id != id && !other.is_draining);
-        roots.extract_if(.., |root| root.id == id || !is_vm_kept).collect()
+        let is_vm_kept = roots
+            .iter()
+            .any(|other| other.id != id && !other.is_draining);
+        roots
+            .extract_if(.., |root| root.id == id || !is_vm_kept)
+            .collect()
     });
     for root in ended {
         let worker = &mut *root.worker.borrow_mut();

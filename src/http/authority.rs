@@ -29,8 +29,17 @@ impl<'a> Authority<'a> {
             b':' => !is_literal,
             byte => matches!(byte, b'@' | b',' | b'/' | b'\\' | b'?' | b'#' | b'%' | b' '),
         });
-        let after_user = || authority.rsplit(|byte| *byte == b'@').next().unwrap_or_default();
-        let (host, port) = if is_ambiguous { split_port(after_user()) } else { (host, port) };
+        let after_user = || {
+            authority
+                .rsplit(|byte| *byte == b'@')
+                .next()
+                .unwrap_or_default()
+        };
+        let (host, port) = if is_ambiguous {
+            split_port(after_user())
+        } else {
+            (host, port)
+        };
         Self {
             is_ambiguous,
             host: host.strip_suffix(b".").unwrap_or(host),
@@ -61,9 +70,18 @@ impl<'a> Authority<'a> {
 #[doc(hidden)]
 #[must_use]
 pub fn split_port(authority: &[u8]) -> (&[u8], Option<&[u8]>) {
-    let digits = authority.iter().rev().take_while(|byte| byte.is_ascii_digit()).count();
-    let split = authority.len().checked_sub(digits).and_then(|end| authority.split_at_checked(end));
-    let Some((rest, port)) = split else { return (authority, None) };
+    let digits = authority
+        .iter()
+        .rev()
+        .take_while(|byte| byte.is_ascii_digit())
+        .count();
+    let split = authority
+        .len()
+        .checked_sub(digits)
+        .and_then(|end| authority.split_at_checked(end));
+    let Some((rest, port)) = split else {
+        return (authority, None);
+    };
     match rest.strip_suffix(b":") {
         Some(host) if host.ends_with(b"]") || !host.contains(&b':') => {
             let zeros = port.iter().take_while(|byte| **byte == b'0').count();
@@ -97,11 +115,24 @@ mod tests {
             ("http", "", ""),
         ] {
             let parsed = Authority::parse(authority.as_bytes(), scheme.as_bytes());
-            assert_eq!(parsed.normalized(), normalized.as_bytes(), "{scheme} {authority}");
+            assert_eq!(
+                parsed.normalized(),
+                normalized.as_bytes(),
+                "{scheme} {authority}"
+            );
             assert_eq!(parsed.is_ambiguous, authority.contains(['@', ',']));
         }
-        for authority in ["a.example:x", "a.example:80:80", "a%2eexample", "a.example/b", "[::1]:x"] {
-            assert!(Authority::parse(authority.as_bytes(), b"http").is_ambiguous, "{authority}");
+        for authority in [
+            "a.example:x",
+            "a.example:80:80",
+            "a%2eexample",
+            "a.example/b",
+            "[::1]:x",
+        ] {
+            assert!(
+                Authority::parse(authority.as_bytes(), b"http").is_ambiguous,
+                "{authority}"
+            );
         }
     }
 

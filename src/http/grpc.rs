@@ -26,8 +26,13 @@ pub fn is_ok(trailers: &HeaderBlock) -> bool {
 
 /// Returns the status of a response: that in its trailers, or else that in its head.
 #[must_use]
-pub fn response_status<'a>(headers: &'a HeaderBlock, trailers: Option<&'a HeaderBlock>) -> Option<&'a [u8]> {
-    trailers.and_then(|trailers| trailers.first(STATUS)).or_else(|| headers.first(STATUS))
+pub fn response_status<'a>(
+    headers: &'a HeaderBlock,
+    trailers: Option<&'a HeaderBlock>,
+) -> Option<&'a [u8]> {
+    trailers
+        .and_then(|trailers| trailers.first(STATUS))
+        .or_else(|| headers.first(STATUS))
 }
 
 /// Returns the `grpc-message` for a text. HTTP/2 allows no space at either end of a value.

@@ -57,23 +57,59 @@ pub struct Row {
     pub source: &'static str,
 }
 
-const fn row(names: &'static [&'static str], traits: &'static [Trait], source: &'static str) -> Row {
-    Row { names, traits, source }
+const fn row(
+    names: &'static [&'static str],
+    traits: &'static [Trait],
+    source: &'static str,
+) -> Row {
+    Row {
+        names,
+        traits,
+        source,
+    }
 }
 
 pub const TABLE: &[Row] = &[
     row(
-        &["connection", "keep-alive", "proxy-connection", "te", "trailer", "transfer-encoding", "upgrade"],
+        &[
+            "connection",
+            "keep-alive",
+            "proxy-connection",
+            "te",
+            "trailer",
+            "transfer-encoding",
+            "upgrade",
+        ],
         &[HopByHop],
         "RFC 9110 section 7.6.1",
     ),
-    row(&["content-length"], &[NotKept, NotExecuted], "RFC 9110 section 8.6"),
-    row(&["date"], &[NotKept, NewEachAttempt], "RFC 9110 section 6.6.1"),
+    row(
+        &["content-length"],
+        &[NotKept, NotExecuted],
+        "RFC 9110 section 8.6",
+    ),
+    row(
+        &["date"],
+        &[NotKept, NewEachAttempt],
+        "RFC 9110 section 6.6.1",
+    ),
     row(&["expect"], &[NotExecuted], "RFC 9110 section 10.1.1"),
-    row(&["retry-after", "server"], &[NotKept], "RFC 9110 section 10.2"),
+    row(
+        &["retry-after", "server"],
+        &[NotKept],
+        "RFC 9110 section 10.2",
+    ),
     row(&["www-authenticate"], &[NotKept], "RFC 9110 section 11.6.1"),
-    row(&["authentication-info"], &[NotKept], "RFC 9110 section 11.6.3"),
-    row(&["authentication-control"], &[NotKept], "RFC 8053 section 4"),
+    row(
+        &["authentication-info"],
+        &[NotKept],
+        "RFC 9110 section 11.6.3",
+    ),
+    row(
+        &["authentication-control"],
+        &[NotKept],
+        "RFC 8053 section 4",
+    ),
     row(&["replay-nonce"], &[NotKept], "RFC 8555 section 6.5.1"),
     row(&["dpop-nonce"], &[NotKept], "RFC 9449 section 8"),
     row(&["via"], &[NotKept], "RFC 9110 section 7.6.3"),
@@ -83,12 +119,36 @@ pub const TABLE: &[Row] = &[
     row(&["set-cookie"], &[NotKept], "RFC 6265 section 4.1"),
     row(&["alt-svc"], &[NotKept], "RFC 7838 section 3"),
     row(&["server-timing"], &[NotKept], "W3C Server Timing"),
-    row(&["traceparent", "tracestate"], &[NotKept, NewEachAttempt], "W3C Trace Context"),
-    row(&["ratelimit"], &[NotKeptPrefix], "draft-ietf-httpapi-ratelimit-headers"),
-    row(&["x-ratelimit-"], &[NotKeptPrefix], "Envoy, `enable_x_ratelimit_headers`"),
-    row(&["x-request-id"], &[NotKept, NewEachAttempt], "Envoy, `source/common/http/headers.h`"),
-    row(&["x-envoy-"], &[NotKeptPrefix], "Envoy, `source/common/http/headers.h`"),
-    row(&["x-envoy-internal"], &[NotExecuted], "Envoy, `source/common/http/conn_manager_utility.cc`"),
+    row(
+        &["traceparent", "tracestate"],
+        &[NotKept, NewEachAttempt],
+        "W3C Trace Context",
+    ),
+    row(
+        &["ratelimit"],
+        &[NotKeptPrefix],
+        "draft-ietf-httpapi-ratelimit-headers",
+    ),
+    row(
+        &["x-ratelimit-"],
+        &[NotKeptPrefix],
+        "Envoy, `enable_x_ratelimit_headers`",
+    ),
+    row(
+        &["x-request-id"],
+        &[NotKept, NewEachAttempt],
+        "Envoy, `source/common/http/headers.h`",
+    ),
+    row(
+        &["x-envoy-"],
+        &[NotKeptPrefix],
+        "Envoy, `source/common/http/headers.h`",
+    ),
+    row(
+        &["x-envoy-internal"],
+        &[NotExecuted],
+        "Envoy, `source/common/http/conn_manager_utility.cc`",
+    ),
     row(
         &["x-envoy-attempt-count"],
         &[NotExecuted, NewEachAttempt],
@@ -108,7 +168,10 @@ pub const TABLE: &[Row] = &[
         "Envoy, `source/common/router/router.cc`",
     ),
     row(
-        &["x-envoy-hedge-on-per-try-timeout", "x-envoy-upstream-rq-per-try-timeout-ms"],
+        &[
+            "x-envoy-hedge-on-per-try-timeout",
+            "x-envoy-upstream-rq-per-try-timeout-ms",
+        ],
         &[NotExecuted, Copies],
         "Envoy, `source/common/router/router.cc`",
     ),
@@ -131,9 +194,18 @@ pub const TABLE: &[Row] = &[
     ),
     row(&[ATTEMPT_HEADER], &[NotExecuted, Removed], "this filter"),
     row(&[ROUTE_HEADER], &[NotExecuted], "this filter"),
-    row(&[PROTECTION_HEADER, NEEDS_BODY], &[NotKept, NotExecuted, Removed], "this filter"),
     row(
-        &[DETAILS_HEADER, ATTEMPTS_HEADER, REDIRECTED_HEADER, SERVER_HEADER],
+        &[PROTECTION_HEADER, NEEDS_BODY],
+        &[NotKept, NotExecuted, Removed],
+        "this filter",
+    ),
+    row(
+        &[
+            DETAILS_HEADER,
+            ATTEMPTS_HEADER,
+            REDIRECTED_HEADER,
+            SERVER_HEADER,
+        ],
         &[NotExecuted],
         "`envoy/detached.yaml`",
     ),
@@ -181,11 +253,18 @@ const fn count(wanted: Trait) -> usize {
     count
 }
 
-#[allow(clippy::indexing_slicing, reason = "it runs in the compiler, which refuses an index out of bounds")]
+#[allow(
+    clippy::indexing_slicing,
+    reason = "it runs in the compiler, which refuses an index out of bounds"
+)]
 const fn names<const COUNT: usize>(wanted: Trait) -> [&'static str; COUNT] {
     let (mut rows, mut list, mut at) = (TABLE, [""; COUNT], 0);
     while let [row, rest @ ..] = rows {
-        let mut names = if has(row.traits, wanted) { row.names } else { &[] };
+        let mut names = if has(row.traits, wanted) {
+            row.names
+        } else {
+            &[]
+        };
         while let [name, others @ ..] = names {
             list[at] = name;
             at += 1;

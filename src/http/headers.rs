@@ -45,7 +45,11 @@ impl HeaderBlock {
         for _ in 0..len {
             names |= bit_of(pairs.next().ok_or(MalformedHeaders)?.0);
         }
-        if pairs.data.is_empty() { Ok(HeaderBlock { bytes, len, names }) } else { Err(MalformedHeaders) }
+        if pairs.data.is_empty() {
+            Ok(HeaderBlock { bytes, len, names })
+        } else {
+            Err(MalformedHeaders)
+        }
     }
 
     /// Builds a map, preserving order.
@@ -55,8 +59,14 @@ impl HeaderBlock {
         V: AsRef<[u8]>,
     {
         let pairs: Vec<(N, V)> = pairs.into_iter().collect();
-        let names = pairs.iter().fold(0, |names, (name, _)| names | bit_of(name.as_ref()));
-        HeaderBlock { bytes: serialize_pairs(&pairs), len: pairs.len(), names }
+        let names = pairs
+            .iter()
+            .fold(0, |names, (name, _)| names | bit_of(name.as_ref()));
+        HeaderBlock {
+            bytes: serialize_pairs(&pairs),
+            len: pairs.len(),
+            names,
+        }
     }
 
     /// Iterates over headers in order.
@@ -73,7 +83,11 @@ impl HeaderBlock {
     /// Returns the header's first value.
     #[must_use]
     pub fn first(&self, name: &str) -> Option<&[u8]> {
-        if self.names & bit_of(name.as_bytes()) == 0 { None } else { self.lines(name).next() }
+        if self.names & bit_of(name.as_bytes()) == 0 {
+            None
+        } else {
+            self.lines(name).next()
+        }
     }
 
     /// Returns the header's first value as a decimal number.
@@ -86,7 +100,10 @@ impl HeaderBlock {
     #[doc(hidden)]
     #[must_use]
     pub fn found(&self, list: &[&'static str]) -> Vec<&'static str> {
-        list.iter().copied().filter(|name| self.first(name).is_some()).collect()
+        list.iter()
+            .copied()
+            .filter(|name| self.first(name).is_some())
+            .collect()
     }
 
     /// Returns the number of headers, including pseudo-headers.
@@ -118,7 +135,10 @@ impl fmt::Debug for HeaderBlock {
 #[doc(hidden)]
 #[must_use]
 pub fn serialize_pairs<N: AsRef<[u8]>, V: AsRef<[u8]>>(pairs: &[(N, V)]) -> Vec<u8> {
-    let data: usize = pairs.iter().map(|(name, value)| name.as_ref().len() + value.as_ref().len() + 2).sum();
+    let data: usize = pairs
+        .iter()
+        .map(|(name, value)| name.as_ref().len() + value.as_ref().len() + 2)
+        .sum();
     let mut bytes = Vec::with_capacity(4 + SIZES * pairs.len() + data);
     bytes.extend_from_slice(&size(pairs.len()));
     for (name, value) in pairs {
@@ -202,12 +222,18 @@ impl<'a> Pairs<'a> {
             return bytes.is_empty().then(Self::default);
         };
         let (sizes, data) = rest.split_at_checked(read_size(*count).checked_mul(SIZES)?)?;
-        Some(Self { sizes: sizes.as_chunks().0.as_chunks().0, data })
+        Some(Self {
+            sizes: sizes.as_chunks().0.as_chunks().0,
+            data,
+        })
     }
 
     /// Advances to the next line with this name. The map must have been parsed.
     fn next_value(&mut self, name: &[u8]) -> Option<&'a [u8]> {
-        let Self { mut sizes, mut data } = *self;
+        let Self {
+            mut sizes,
+            mut data,
+        } = *self;
         loop {
             let [name_len, value_len] = sizes.split_off_first()?.map(read_size);
             let line = data.split_off(..name_len + value_len + 2)?;
@@ -224,8 +250,12 @@ impl<'a> Iterator for Pairs<'a> {
 
     fn next(&mut self) -> Option<Self::Item> {
         let [name_len, value_len] = self.sizes.split_off_first()?.map(read_size);
-        let (name, [0, rest @ ..]) = self.data.split_at_checked(name_len)? else { return None };
-        let (value, [0, rest @ ..]) = rest.split_at_checked(value_len)? else { return None };
+        let (name, [0, rest @ ..]) = self.data.split_at_checked(name_len)? else {
+            return None;
+        };
+        let (value, [0, rest @ ..]) = rest.split_at_checked(value_len)? else {
+            return None;
+        };
         self.data = rest;
         Some((name, value))
     }
@@ -253,7 +283,10 @@ mod tests {
     #[test]
     fn a_block_has_the_layout_of_the_abi() {
         let block = HeaderBlock::from_pairs([("a", "xy"), ("bc", "")]);
-        assert_eq!(block.as_bytes(), b"\x02\0\0\0\x01\0\0\0\x02\0\0\0\x02\0\0\0\0\0\0\0a\0xy\0bc\0\0");
+        assert_eq!(
+            block.as_bytes(),
+            b"\x02\0\0\0\x01\0\0\0\x02\0\0\0\x02\0\0\0\0\0\0\0a\0xy\0bc\0\0"
+        );
     }
 
     /// Every line is there, whatever the case of its name, and in order.
@@ -277,9 +310,15 @@ mod tests {
 
     #[test]
     fn blocks_whose_sizes_do_not_add_up_are_refused() {
-        let good = HeaderBlock::from_pairs([("a", "xy"), ("b", "z")]).as_bytes().to_vec();
+        let good = HeaderBlock::from_pairs([("a", "xy"), ("b", "z")])
+            .as_bytes()
+            .to_vec();
         for cut in 1..good.len() {
-            assert_eq!(HeaderBlock::parse(good[..cut].to_vec()), Err(MalformedHeaders), "cut at {cut}");
+            assert_eq!(
+                HeaderBlock::parse(good[..cut].to_vec()),
+                Err(MalformedHeaders),
+                "cut at {cut}"
+            );
         }
         let mut longer = good.clone();
         longer.push(0);
@@ -290,7 +329,11 @@ mod tests {
         for count in [3, 0x2000_0000, u32::MAX] {
             let mut more = good.clone();
             more[..4].copy_from_slice(&count.to_le_bytes());
-            assert_eq!(HeaderBlock::parse(more), Err(MalformedHeaders), "{count} pairs");
+            assert_eq!(
+                HeaderBlock::parse(more),
+                Err(MalformedHeaders),
+                "{count} pairs"
+            );
         }
         let mut huge = good;
         huge[4..8].copy_from_slice(&[0xff; 4]);
@@ -314,7 +357,10 @@ mod tests {
     fn a_head_without_pseudo_headers_is_empty_not_absent() {
         let request = crate::request::policy::fixture::Request::new();
         let headers = HeaderBlock::from_pairs([(":method", "POST")]);
-        let head = RequestHead { headers: &headers, ..request.head() };
+        let head = RequestHead {
+            headers: &headers,
+            ..request.head()
+        };
         assert_eq!(
             (head.method(), head.authority().host, head.path_and_query()),
             (&b"POST"[..], &b""[..], &b""[..])

@@ -23,12 +23,16 @@ impl<'a> NameSet<'a> {
         if self.0.len() <= Self::MAX_UNSORTED {
             return self.0.iter().any(|known| known.eq_ignore_ascii_case(name));
         }
-        self.0.binary_search_by(|probe| compare_names(probe, name)).is_ok()
+        self.0
+            .binary_search_by(|probe| compare_names(probe, name))
+            .is_ok()
     }
 }
 
 fn compare_names(a: &[u8], b: &[u8]) -> Ordering {
-    a.iter().map(u8::to_ascii_lowercase).cmp(b.iter().map(u8::to_ascii_lowercase))
+    a.iter()
+        .map(u8::to_ascii_lowercase)
+        .cmp(b.iter().map(u8::to_ascii_lowercase))
 }
 
 #[cfg(test)]

@@ -18,10 +18,18 @@ pub(crate) fn split_parameters(line: &[u8]) -> (Vec<u8>, Vec<Parameter>) {
             }
             _ => {
                 is_escaped = false;
-                if in_name { part.0.push(byte.to_ascii_lowercase()) } else { part.1.push(*byte) }
+                if in_name {
+                    part.0.push(byte.to_ascii_lowercase())
+                } else {
+                    part.1.push(*byte)
+                }
             }
         }
     }
-    let (value, _) = if parts.is_empty() { part } else { parts.remove(0) };
+    let (value, _) = if parts.is_empty() {
+        part
+    } else {
+        parts.remove(0)
+    };
     (value, parts)
 }

@@ -6,10 +6,15 @@ use crate::encoding::hex_text::{decode_byte, push_hex};
 
 /// Returns the interpretations a service might give a path.
 pub(crate) fn readings(path_and_query: &[u8]) -> impl Iterator<Item = Cow<'_, [u8]>> {
-    let (path, first) =
-        plain_path(path_and_query).map_or_else(|| (path_of(path_and_query), 0), |path| (path, AS_SENT));
-    (first..AS_SENT + 1)
-        .map(move |way| if way == AS_SENT { Cow::Borrowed(path) } else { Cow::Owned(read_path(path, way)) })
+    let (path, first) = plain_path(path_and_query)
+        .map_or_else(|| (path_of(path_and_query), 0), |path| (path, AS_SENT));
+    (first..AS_SENT + 1).map(move |way| {
+        if way == AS_SENT {
+            Cow::Borrowed(path)
+        } else {
+            Cow::Owned(read_path(path, way))
+        }
+    })
 }
 
 /// Returns the interpretations in which each segment stays at its place: no dot segment is resolved, and no slash unescaped.
@@ -19,7 +24,10 @@ pub(crate) fn readings_in_place(path_and_query: &[u8]) -> [Cow<'_, [u8]>; 2] {
 }
 
 pub(crate) fn path_of(path_and_query: &[u8]) -> &[u8] {
-    path_and_query.split(|byte| *byte == b'?').next().unwrap_or_default()
+    path_and_query
+        .split(|byte| *byte == b'?')
+        .next()
+        .unwrap_or_default()
 }
 
 /// Returns the path without the query, if it has only one reading.
@@ -46,7 +54,11 @@ fn read_path(path: &[u8], way: u8) -> Vec<u8> {
     let text = unescape(path, keeps_slashes);
     let mut plain = Vec::with_capacity(text.len() + 1);
     for segment in text.split(|byte| matches!(byte, b'/' | b'\\')) {
-        match segment.split(|byte| *byte == b';').next().unwrap_or_default() {
+        match segment
+            .split(|byte| *byte == b';')
+            .next()
+            .unwrap_or_default()
+        {
             b"" if !counts_empty => {}
             b"." if !keeps_dots => {}
             b".." if !keeps_dots => {
@@ -77,8 +89,13 @@ pub(crate) fn unescape(path: &[u8], keeps_slashes: bool) -> Vec<u8> {
         }
         // The escape may be escaped itself.
         while let Some([b'%', high, low]) = text.last_chunk() {
-            let Some(byte) = decode_byte([*high, *low]) else { break };
-            if !byte.is_ascii_graphic() || b"?#".contains(&byte) || keeps_slashes && b"/\\".contains(&byte) {
+            let Some(byte) = decode_byte([*high, *low]) else {
+                break;
+            };
+            if !byte.is_ascii_graphic()
+                || b"?#".contains(&byte)
+                || keeps_slashes && b"/\\".contains(&byte)
+            {
                 break;
             }
             text.truncate(text.len() - 3);

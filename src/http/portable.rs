@@ -26,27 +26,41 @@ pub fn is_portable(headers: &HeaderBlock) -> bool {
             return false;
         }
 
-        head_bytes = head_bytes.saturating_add(name.len()).saturating_add(value.len());
+        head_bytes = head_bytes
+            .saturating_add(name.len())
+            .saturating_add(value.len());
     }
 
-    head_bytes <= MAX_HEAD_BYTES && headers.len() <= MAX_HEADER_LINES && headers.first(":authority").is_some()
+    head_bytes <= MAX_HEAD_BYTES
+        && headers.len() <= MAX_HEADER_LINES
+        && headers.first(":authority").is_some()
 }
 
 fn is_authority(value: &[u8]) -> bool {
-    !value.is_empty() && value.iter().all(|byte| byte.is_ascii_alphanumeric() || b"-._~:[]".contains(byte))
+    !value.is_empty()
+        && value
+            .iter()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"-._~:[]".contains(byte))
 }
 
 fn is_origin_form(path: &[u8]) -> bool {
-    path.starts_with(b"/") && path.iter().all(|byte| byte.is_ascii_graphic() && *byte != b'#')
+    path.starts_with(b"/")
+        && path
+            .iter()
+            .all(|byte| byte.is_ascii_graphic() && *byte != b'#')
 }
 
 fn is_token(value: &[u8]) -> bool {
     !value.is_empty()
-        && value.iter().all(|byte| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(byte))
+        && value
+            .iter()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(byte))
 }
 
 fn is_field_value(value: &[u8]) -> bool {
-    let has_control = value.iter().any(|byte| byte.is_ascii_control() && *byte != b'\t');
+    let has_control = value
+        .iter()
+        .any(|byte| byte.is_ascii_control() && *byte != b'\t');
 
     !has_control && value.trim_ascii().len() == value.len()
 }
@@ -57,8 +71,12 @@ mod tests {
 
     /// A plain request in which this line replaces the one of its name.
     fn with_line(name: &str, value: &str) -> HeaderBlock {
-        let plain =
-            [(":method", "POST"), (":scheme", "https"), (":authority", "shop.test"), (":path", "/pay")];
+        let plain = [
+            (":method", "POST"),
+            (":scheme", "https"),
+            (":authority", "shop.test"),
+            (":path", "/pay"),
+        ];
         let others = plain.into_iter().filter(|(other, _)| *other != name);
 
         HeaderBlock::from_pairs(others.chain([(name, value)]))
@@ -114,6 +132,9 @@ mod tests {
             assert!(!is_portable(&with_line(name, value)), "{name}: {value:.20}");
         }
 
-        assert!(!is_portable(&HeaderBlock::from_pairs([(":method", "POST"), (":path", "/pay")])));
+        assert!(!is_portable(&HeaderBlock::from_pairs([
+            (":method", "POST"),
+            (":path", "/pay")
+        ])));
     }
 }

@@ -14,14 +14,17 @@ pub fn is_safe(method: &[u8]) -> bool {
 /// Whether the text can be a method or a header name (RFC 9110 section 5.6.2).
 pub(crate) fn is_token(text: &str) -> bool {
     !text.is_empty()
-        && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte))
+        && text
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte))
 }
 
 /// Whether a request asks for a tunnel or another protocol: CONNECT, extended CONNECT (RFC 8441 section 4), or
 /// Upgrade (RFC 9110 section 7.8), which counts only if Connection names it.
 pub(crate) fn is_upgrade(headers: &HeaderBlock) -> bool {
     let names_upgrade = |line: &[u8]| {
-        line.split(|byte| *byte == b',').any(|token| trim_ows(token).1.eq_ignore_ascii_case(b"upgrade"))
+        line.split(|byte| *byte == b',')
+            .any(|token| trim_ows(token).1.eq_ignore_ascii_case(b"upgrade"))
     };
     headers.first(":method") == Some(b"CONNECT")
         || headers.first(":protocol").is_some()
@@ -49,5 +52,7 @@ fn grpc_suffix(headers: &HeaderBlock) -> Option<&[u8]> {
 }
 
 fn is_web(suffix: &[u8]) -> bool {
-    suffix.get(..4).is_some_and(|web| web.eq_ignore_ascii_case(b"-web"))
+    suffix
+        .get(..4)
+        .is_some_and(|web| web.eq_ignore_ascii_case(b"-web"))
 }

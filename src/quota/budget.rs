@@ -31,7 +31,11 @@ pub type NoRoom = QuotaError;
 impl Budget {
     #[must_use]
     pub fn new(limit: u64) -> Rc<Self> {
-        Rc::new(Self { limit, taken: Cell::new(0), held: Cell::default() })
+        Rc::new(Self {
+            limit,
+            taken: Cell::new(0),
+            held: Cell::default(),
+        })
     }
 
     #[must_use]
@@ -47,7 +51,11 @@ impl Budget {
     /// Returns an empty reservation, which may grow.
     #[must_use]
     pub fn begin(self: &Rc<Self>, caller: Caller) -> Reservation {
-        Reservation { budget: Rc::clone(self), caller, bytes: 0 }
+        Reservation {
+            budget: Rc::clone(self),
+            caller,
+            bytes: 0,
+        }
     }
 
     /// Reserves `bytes` for a caller.
@@ -113,10 +121,17 @@ impl Reservation {
             return Ok(());
         }
         let callers = held.take();
-        let of_caller = callers.get(&self.caller.number()).copied().unwrap_or_default();
+        let of_caller = callers
+            .get(&self.caller.number())
+            .copied()
+            .unwrap_or_default();
         held.set(callers);
         if self.caller.excess(of_caller, free.saturating_mul(shares)) > 0 {
-            return Err(if is_heavy(of_caller, *limit) { QuotaError::OverShare } else { QuotaError::Full });
+            return Err(if is_heavy(of_caller, *limit) {
+                QuotaError::OverShare
+            } else {
+                QuotaError::Full
+            });
         }
         self.add(bytes);
         Ok(())

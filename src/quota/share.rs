@@ -29,7 +29,8 @@ impl Caller {
             Reach::Shared => TIMES_FREE_IF_SHARED,
             Reach::Caller | Reach::Everyone => return 0,
         };
-        held.saturating_sub(free.saturating_mul(times)).div_ceil(times + 1)
+        held.saturating_sub(free.saturating_mul(times))
+            .div_ceil(times + 1)
     }
 }
 
@@ -62,7 +63,10 @@ mod tests {
         for callers in [3, 10, 50] {
             let held = greedy(callers, 10_000);
             let free = 10_000 - held.iter().sum::<u64>();
-            assert!(free >= 10_000 / (3 * callers + 1) - callers, "{callers}: {free}");
+            assert!(
+                free >= 10_000 / (3 * callers + 1) - callers,
+                "{callers}: {free}"
+            );
         }
     }
 
@@ -71,7 +75,10 @@ mod tests {
         for (held, free) in [(100, 0), (100, 10), (751, 249), (7, 1)] {
             let excess = Caller::from_number(1).excess(held, free);
             assert!(excess > 0);
-            assert_eq!(Caller::from_number(1).excess(held - excess, free + excess), 0);
+            assert_eq!(
+                Caller::from_number(1).excess(held - excess, free + excess),
+                0
+            );
             assert!(Caller::from_number(1).excess(held - excess + 1, free + excess - 1) > 0);
             assert_eq!(Caller::UNKNOWN.excess(held, free), 0);
         }

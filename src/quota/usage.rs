@@ -99,14 +99,25 @@ impl Charge {
     pub fn new(caller: Caller, amount: u64, ttl: Duration, now: Timestamp) -> Self {
         let expires = now.after(ttl).as_millis();
         let length = ((expires - now.as_millis()) / PERIODS_PER_TTL).next_power_of_two();
-        Self { end: expires | (length - 1), caller, amount, witness: None }
+        Self {
+            end: expires | (length - 1),
+            caller,
+            amount,
+            witness: None,
+        }
     }
 
     /// Charges `amount` for a record that stays for `ttl`, and so can be a witness.
     #[must_use]
     pub fn of_ended(claim: &ClaimRef, amount: u64, ttl: Duration, now: Timestamp) -> Self {
-        let witness = Some(Witness { key: claim.key, owner: claim.owner });
-        Self { witness, ..Self::new(claim.key.caller(), amount, ttl, now) }
+        let witness = Some(Witness {
+            key: claim.key,
+            owner: claim.owner,
+        });
+        Self {
+            witness,
+            ..Self::new(claim.key.caller(), amount, ttl, now)
+        }
     }
 
     #[must_use]
@@ -120,7 +131,10 @@ impl Usage {
     #[must_use]
     pub fn new(shared: Box<dyn Cas>, store_name: &str, limit: u64) -> Self {
         let earlier_name = Some(["idem:usage:", store_name].concat());
-        Self { earlier_name, ..Self::of("bytes", shared, store_name, limit) }
+        Self {
+            earlier_name,
+            ..Self::of("bytes", shared, store_name, limit)
+        }
     }
 
     /// Counts up to `limit` of what `unit` names.
@@ -142,7 +156,8 @@ impl Usage {
 
     /// Counts `amount` for `ttl`. Returns `false` if it exceeds the limit or the caller's share.
     pub fn take(&mut self, caller: Caller, amount: u64, ttl: Duration, now: Timestamp) -> bool {
-        self.admit(Charge::new(caller, amount, ttl, now), now).is_ok()
+        self.admit(Charge::new(caller, amount, ttl, now), now)
+            .is_ok()
     }
 
     /// Counts a charge.
@@ -156,7 +171,8 @@ impl Usage {
             self.push(Change::Add(charge));
             return Ok(());
         }
-        self.synchronize(Some(charge), now).inspect_err(|_| self.doubt = self.doubt.max(Doubt::Refused))
+        self.synchronize(Some(charge), now)
+            .inspect_err(|_| self.doubt = self.doubt.max(Doubt::Refused))
     }
 
     /// Takes back a charge that has no witness.
@@ -194,13 +210,20 @@ impl Usage {
         if doubt == Doubt::None && self.total(now) < self.limit / 2 {
             return Vec::new();
         }
-        let all: Vec<_> = self.live_parts(now).filter_map(|part| part.witness).collect();
+        let all: Vec<_> = self
+            .live_parts(now)
+            .filter_map(|part| part.witness)
+            .collect();
         if doubt == Doubt::Lost {
             return all;
         }
         // A restart loses the oldest one. A single shard may have only others, so they take turns.
         self.searches = self.searches.wrapping_add(1);
-        let other = self.searches.checked_rem(all.len()).filter(|at| *at > 0).and_then(|at| all.get(at));
+        let other = self
+            .searches
+            .checked_rem(all.len())
+            .filter(|at| *at > 0)
+            .and_then(|at| all.get(at));
         all.first().into_iter().chain(other).copied().collect()
     }
 
@@ -222,17 +245,28 @@ impl Usage {
     }
 
     fn live_parts(&self, now: Timestamp) -> impl Iterator<Item = &Part> {
-        self.parts.iter().filter(move |part| part.end > now.as_millis())
+        self.parts
+            .iter()
+            .filter(move |part| part.end > now.as_millis())
     }
 
     fn total(&self, now: Timestamp) -> u64 {
-        self.live_parts(now).fold(0, |total, part| total.saturating_add(part.total))
+        self.live_parts(now)
+            .fold(0, |total, part| total.saturating_add(part.total))
     }
 
     /// Whether a charge has room in this worker's view.
-    fn check(&self, &Charge { caller, amount, .. }: &Charge, now: Timestamp) -> Result<(), QuotaError> {
+    fn check(
+        &self,
+        &Charge { caller, amount, .. }: &Charge,
+        now: Timestamp,
+    ) -> Result<(), QuotaError> {
         let total = self.total(now);
-        let left = self.limit.saturating_sub(total).checked_sub(amount).ok_or(QuotaError::Full)?;
+        let left = self
+            .limit
+            .saturating_sub(total)
+            .checked_sub(amount)
+            .ok_or(QuotaError::Full)?;
         // The share decides about the last unit of the charge.
         let is_within =
             |held: u64| caller.excess(held.saturating_add(amount.saturating_sub(1)), left + 1) == 0;
@@ -240,9 +274,11 @@ impl Usage {
         if is_within(total) {
             return Ok(());
         }
-        let own = self
-            .live_parts(now)
-            .filter_map(|part| part.callers.iter().find(|[hash, _]| *hash == caller.number()));
+        let own = self.live_parts(now).filter_map(|part| {
+            part.callers
+                .iter()
+                .find(|[hash, _]| *hash == caller.number())
+        });
         match own.fold(0_u64, |held, [_, amount]| held.saturating_add(*amount)) {
             held if held == 0 || is_within(held) => Ok(()),
             held if is_heavy(held, self.limit) => Err(QuotaError::OverShare),
@@ -253,7 +289,8 @@ impl Usage {
     /// Adds a charge to this worker's view if it has room.
     fn count(&mut self, charge: Option<Charge>, now: Timestamp) -> Result<(), QuotaError> {
         let Some(charge) = charge else { return Ok(()) };
-        self.check(&charge, now).map(|()| self.apply(Change::Add(charge)))
+        self.check(&charge, now)
+            .map(|()| self.apply(Change::Add(charge)))
     }
 
     /// Adds the batch and one more charge to the summary in one step, and returns whether that charge has room. If the host fails, the
@@ -262,11 +299,15 @@ impl Usage {
         let batch = std::mem::take(&mut self.batch);
         self.batch_amount = 0;
         for _ in 0..MAX_TRIES {
-            let Ok(slot) = self.shared.load(&self.name) else { break };
+            let Ok(slot) = self.shared.load(&self.name) else {
+                break;
+            };
             self.parts = match (&slot, &self.earlier_name) {
-                (Slot::Absent, Some(name)) => {
-                    self.shared.load(name).map(|earlier| decode(earlier.bytes(), false)).unwrap_or_default()
-                }
+                (Slot::Absent, Some(name)) => self
+                    .shared
+                    .load(name)
+                    .map(|earlier| decode(earlier.bytes(), false))
+                    .unwrap_or_default(),
                 _ => decode(slot.bytes(), true),
             };
             batch.iter().for_each(|change| self.apply(*change));
@@ -274,7 +315,10 @@ impl Usage {
             let counted = self.count(charge, now);
             let is_changed = counted.is_ok() || !batch.is_empty();
             if !is_changed
-                || self.shared.swap(&self.name, slot.seen(), &encode(&self.parts)) != Err(CasError::Lost)
+                || self
+                    .shared
+                    .swap(&self.name, slot.seen(), &encode(&self.parts))
+                    != Err(CasError::Lost)
             {
                 return counted;
             }
@@ -290,9 +334,15 @@ impl Usage {
         match change {
             Change::Add(charge) => {
                 let has_room = |part: &&mut Part| {
-                    charge.witness.is_none() || part.total.saturating_add(charge.amount) <= max_total
+                    charge.witness.is_none()
+                        || part.total.saturating_add(charge.amount) <= max_total
                 };
-                match self.parts.iter_mut().rfind(|part| is_for(part, &charge)).filter(has_room) {
+                match self
+                    .parts
+                    .iter_mut()
+                    .rfind(|part| is_for(part, &charge))
+                    .filter(has_room)
+                {
                     Some(part) => part.add(&charge),
                     None => self.parts.push(Part::of(&charge)),
                 }
@@ -309,23 +359,52 @@ impl Usage {
 }
 
 impl Part {
-    fn of(&Charge { end, caller, amount, witness }: &Charge) -> Self {
-        Self { end, total: amount, callers: vec![[caller.number(), amount]], witness }
+    fn of(
+        &Charge {
+            end,
+            caller,
+            amount,
+            witness,
+        }: &Charge,
+    ) -> Self {
+        Self {
+            end,
+            total: amount,
+            callers: vec![[caller.number(), amount]],
+            witness,
+        }
     }
 
     fn is_witnessed_by(&self, owner: Owner) -> bool {
         self.witness.is_some_and(|witness| witness.owner == owner)
     }
 
-    fn add(&mut self, &Charge { caller, amount, witness, .. }: &Charge) {
+    fn add(
+        &mut self,
+        &Charge {
+            caller,
+            amount,
+            witness,
+            ..
+        }: &Charge,
+    ) {
         self.total = self.total.saturating_add(amount);
         self.witness = witness;
-        match self.callers.iter_mut().find(|[hash, _]| *hash == caller.number()) {
+        match self
+            .callers
+            .iter_mut()
+            .find(|[hash, _]| *hash == caller.number())
+        {
             Some([_, held]) => *held = held.saturating_add(amount),
             None => self.callers.push([caller.number(), amount]),
         }
         if self.callers.len() > CALLERS {
-            let least = self.callers.iter().map(|[_, held]| *held).min().unwrap_or_default();
+            let least = self
+                .callers
+                .iter()
+                .map(|[_, held]| *held)
+                .min()
+                .unwrap_or_default();
             self.callers.retain_mut(|[_, held]| {
                 *held -= least;
                 *held > 0
@@ -346,21 +425,39 @@ impl Part {
     fn read(rest: &mut Reader<'_>, has_witness: bool) -> Option<Self> {
         let mut number = || rest.array().map(|bytes| u64::from_le_bytes(*bytes));
         let (end, total, count) = (number()?, number()?, number()?);
-        let callers = (0..count).map_while(|_| Some([number()?, number()?])).collect();
+        let callers = (0..count)
+            .map_while(|_| Some([number()?, number()?]))
+            .collect();
         let mut witness = None;
         if has_witness {
             let (key, owner) = (*rest.array()?, *rest.array()?);
-            witness = (key != [0; 32])
-                .then(|| Witness { key: StoreKey::from_bytes(key), owner: Owner::from_bytes(owner) });
+            witness = (key != [0; 32]).then(|| Witness {
+                key: StoreKey::from_bytes(key),
+                owner: Owner::from_bytes(owner),
+            });
         }
-        Some(Self { end, total, callers, witness })
+        Some(Self {
+            end,
+            total,
+            callers,
+            witness,
+        })
     }
 }
 
 fn encode(parts: &[Part]) -> Vec<u8> {
     let mut bytes = Vec::new();
-    for Part { end, total, callers, witness } in parts {
-        for number in [*end, *total, callers.len() as u64].iter().chain(callers.as_flattened()) {
+    for Part {
+        end,
+        total,
+        callers,
+        witness,
+    } in parts
+    {
+        for number in [*end, *total, callers.len() as u64]
+            .iter()
+            .chain(callers.as_flattened())
+        {
             bytes.extend_from_slice(&number.to_le_bytes());
         }
         bytes.extend(witness.map_or([0; 32], |witness| *witness.key.bytes()));

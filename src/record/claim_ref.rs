@@ -21,7 +21,11 @@ impl ClaimRef {
     #[must_use]
     pub fn of_redirect(&self) -> Self {
         let key = self.key.of_redirect(self.fingerprint.bytes());
-        Self { key, owner: Owner::from_bytes(key.tag()), ..*self }
+        Self {
+            key,
+            owner: Owner::from_bytes(key.tag()),
+            ..*self
+        }
     }
 
     /// Whether [`Self::of_redirect`] made it.

@@ -89,8 +89,14 @@ impl ResponseEncoder {
     #[must_use]
     pub fn to_tombstone(&self, keeps: impl Fn(&[u8]) -> bool) -> Vec<u8> {
         let head = self.bytes.get(..self.head).unwrap_or_default();
-        let Ok(response) = StoredResponse::decode(head) else { return Vec::new() };
-        let lines = response.headers.iter().copied().filter(|(name, _)| keeps(name));
+        let Ok(response) = StoredResponse::decode(head) else {
+            return Vec::new();
+        };
+        let lines = response
+            .headers
+            .iter()
+            .copied()
+            .filter(|(name, _)| keeps(name));
         Self::tombstone(response.status, lines).unwrap_or_default()
     }
 
@@ -224,13 +230,30 @@ pub fn is_sealed(encoded: &[u8]) -> bool {
 
 /// Returns the status, and the bytes that hold the origin or the seal, of an encoding of a known version. Does not validate it.
 pub(crate) fn status_and_origin(encoded: &[u8]) -> Option<(u16, &[u8])> {
-    let (&[FORMAT_VERSION | TRAILERS_VERSION, _, s0, s1, _, _, o0, o1, o2, o3, ..], rest) =
-        encoded.split_first_chunk::<FIXED>()?
+    let (
+        &[
+            FORMAT_VERSION | TRAILERS_VERSION,
+            _,
+            s0,
+            s1,
+            _,
+            _,
+            o0,
+            o1,
+            o2,
+            o3,
+            ..,
+        ],
+        rest,
+    ) = encoded.split_first_chunk::<FIXED>()?
     else {
         return None;
     };
     let length = u32::from_le_bytes([o0, o1, o2, o3]) as usize;
-    Some((u16::from_le_bytes([s0, s1]), rest.get(..length).unwrap_or(rest)))
+    Some((
+        u16::from_le_bytes([s0, s1]),
+        rest.get(..length).unwrap_or(rest),
+    ))
 }
 
 impl<'a> StoredResponse<'a> {
@@ -240,8 +263,12 @@ impl<'a> StoredResponse<'a> {
     /// [`DecodeError`] for anything that [`ResponseEncoder`] did not write.
     pub fn decode(bytes: &'a [u8]) -> Result<Self, DecodeError> {
         match bytes {
-            [FORMAT_VERSION, rest @ ..] => Self::read(Reader(rest), false).ok_or(DecodeError::Malformed),
-            [TRAILERS_VERSION, rest @ ..] => Self::read(Reader(rest), true).ok_or(DecodeError::Malformed),
+            [FORMAT_VERSION, rest @ ..] => {
+                Self::read(Reader(rest), false).ok_or(DecodeError::Malformed)
+            }
+            [TRAILERS_VERSION, rest @ ..] => {
+                Self::read(Reader(rest), true).ok_or(DecodeError::Malformed)
+            }
             [version, ..] => Err(DecodeError::Version(*version)),
             [] => Err(DecodeError::Malformed),
         }
@@ -266,7 +293,11 @@ impl<'a> StoredResponse<'a> {
         let origin = rest.take(origin_length as usize)?;
         let headers = read_fields(&mut rest, count)?;
         let body = rest.take(usize::try_from(body_length).ok()?)?;
-        let trailer_count = if has_trailers { u16::from_le_bytes(*rest.array()?) } else { 0 };
+        let trailer_count = if has_trailers {
+            u16::from_le_bytes(*rest.array()?)
+        } else {
+            0
+        };
         let trailers = read_fields(&mut rest, trailer_count)?;
         if !rest.0.is_empty() {
             return None;
@@ -303,10 +334,22 @@ mod tests {
     fn the_format_with_trailers_is_frozen() {
         let mut encoder = ResponseEncoder::begin(200, [(&b"h"[..], &b"1"[..])], None).unwrap();
         encoder.push(b"paid");
-        let bytes = encoder.finish_with_trailers([(&b"t"[..], &b"22"[..])]).unwrap();
+        let bytes = encoder
+            .finish_with_trailers([(&b"t"[..], &b"22"[..])])
+            .unwrap();
         let fixed = b"\x02\0\xc8\0\x01\0\0\0\0\0\x04\0\0\0\0\0\0\0";
-        assert_eq!(bytes, [fixed, &b"\x01\0\x01\0\0\0h1paid\x01\0\x01\0\x02\0\0\0t22"[..]].concat());
-        assert_eq!(&bytes[StoredResponse::decode(&bytes).unwrap().body_range(&bytes)], b"paid");
+        assert_eq!(
+            bytes,
+            [
+                fixed,
+                &b"\x01\0\x01\0\0\0h1paid\x01\0\x01\0\x02\0\0\0t22"[..]
+            ]
+            .concat()
+        );
+        assert_eq!(
+            &bytes[StoredResponse::decode(&bytes).unwrap().body_range(&bytes)],
+            b"paid"
+        );
     }
 
     #[test]

@@ -31,7 +31,8 @@ fn compressed(encoded: &[u8]) -> Option<Vec<u8>> {
     let [l0, l1, l2, l3] = u32::try_from(encoded.len()).ok()?.to_le_bytes();
     let head: [u8; HEAD] = [COMPRESSED_VERSION, 0, s0, s1, l0, l1, l2, l3];
     let block = lz4_flex::block::compress(encoded);
-    (HEAD + block.len() <= encoded.len() - encoded.len() / 8).then(|| [head.as_slice(), &block].concat())
+    (HEAD + block.len() <= encoded.len() - encoded.len() / 8)
+        .then(|| [head.as_slice(), &block].concat())
 }
 
 /// Returns what [`compress`] was given. An encoding of another version is returned unchanged.
@@ -39,7 +40,11 @@ fn compressed(encoded: &[u8]) -> Option<Vec<u8>> {
 /// # Errors
 /// [`DecodeError::Malformed`] if the encoding is damaged, or longer than [`MAX_INFLATED_BYTES`] when inflated.
 pub fn inflate(encoded: Vec<u8>) -> Result<Vec<u8>, DecodeError> {
-    if is_compressed(&encoded) { decompressed(&encoded).ok_or(DecodeError::Malformed) } else { Ok(encoded) }
+    if is_compressed(&encoded) {
+        decompressed(&encoded).ok_or(DecodeError::Malformed)
+    } else {
+        Ok(encoded)
+    }
 }
 
 /// Like [`inflate`], for borrowed bytes.
@@ -48,7 +53,9 @@ pub fn inflate(encoded: Vec<u8>) -> Result<Vec<u8>, DecodeError> {
 /// As [`inflate`].
 pub fn inflated(encoded: &[u8]) -> Result<Cow<'_, [u8]>, DecodeError> {
     if is_compressed(encoded) {
-        decompressed(encoded).map(Cow::Owned).ok_or(DecodeError::Malformed)
+        decompressed(encoded)
+            .map(Cow::Owned)
+            .ok_or(DecodeError::Malformed)
     } else {
         Ok(Cow::Borrowed(encoded))
     }
@@ -83,16 +90,23 @@ pub(crate) fn inflated_length(encoded: &[u8]) -> usize {
 
 /// Splits a compressed response into its status, its inflated length and its block.
 fn parts(encoded: &[u8]) -> Option<(u16, usize, &[u8])> {
-    let (&[COMPRESSED_VERSION, 0, s0, s1, l0, l1, l2, l3], block) = encoded.split_first_chunk::<HEAD>()?
+    let (&[COMPRESSED_VERSION, 0, s0, s1, l0, l1, l2, l3], block) =
+        encoded.split_first_chunk::<HEAD>()?
     else {
         return None;
     };
-    Some((u16::from_le_bytes([s0, s1]), u32::from_le_bytes([l0, l1, l2, l3]) as usize, block))
+    Some((
+        u16::from_le_bytes([s0, s1]),
+        u32::from_le_bytes([l0, l1, l2, l3]) as usize,
+        block,
+    ))
 }
 
 /// The status of an encoding of version 1 or 2 that is neither a tombstone nor sealed.
 fn whole_status(encoded: &[u8]) -> Option<u16> {
-    let &[FORMAT_VERSION | TRAILERS_VERSION, 0, s0, s1, ..] = encoded else { return None };
+    let &[FORMAT_VERSION | TRAILERS_VERSION, 0, s0, s1, ..] = encoded else {
+        return None;
+    };
     Some(u16::from_le_bytes([s0, s1]))
 }
 
@@ -110,7 +124,8 @@ mod tests {
     #[test]
     fn the_compressed_format_is_frozen() {
         let head = b"\x03\0\xc9\0\x6a\x02\0\0";
-        let block = b"\xff\x04\x01\0\xc9\0\0\0\0\0\0\0\x58\x02\0\0\0\0\0\0a\x01\0\xff\xff\x40\x60aaaaaa";
+        let block =
+            b"\xff\x04\x01\0\xc9\0\0\0\0\0\0\0\x58\x02\0\0\0\0\0\0a\x01\0\xff\xff\x40\x60aaaaaa";
         let whole = response(&[b'a'; 600]);
         assert_eq!(inflate([&head[..], block].concat()).as_ref(), Ok(&whole));
         // Which repeats the block uses is the library's choice.
@@ -119,18 +134,32 @@ mod tests {
 
     #[test]
     fn only_a_whole_response_of_a_middle_size_that_shrinks_is_compressed() {
-        for (length, expected) in [(511, false), (512, true), (256 << 10, true), ((256 << 10) + 1, false)] {
+        for (length, expected) in [
+            (511, false),
+            (512, true),
+            (256 << 10, true),
+            ((256 << 10) + 1, false),
+        ] {
             let whole = response(&vec![b'a'; length - EMPTY]);
             let stored = compress(whole.clone());
             assert_eq!(is_compressed(&stored), expected, "{length}");
             // Sealing takes anything shorter for a bare status.
-            assert!(stored.len() > EMPTY && inflate(stored) == Ok(whole), "{length}");
+            assert!(
+                stored.len() > EMPTY && inflate(stored) == Ok(whole),
+                "{length}"
+            );
         }
         let mut random = fastrand::Rng::with_seed(1);
-        let noise: Vec<u8> = std::iter::repeat_with(|| random.u8(..)).take(2000).collect();
+        let noise: Vec<u8> = std::iter::repeat_with(|| random.u8(..))
+            .take(2000)
+            .collect();
         let repeats = &[b'a'; 2000][..];
         let tombstone = ResponseEncoder::tombstone(201, [(&b"location"[..], repeats)]).unwrap();
-        for encoded in [response(&noise), tombstone, seal(201, b"id", repeats).unwrap()] {
+        for encoded in [
+            response(&noise),
+            tombstone,
+            seal(201, b"id", repeats).unwrap(),
+        ] {
             assert_eq!(compress(encoded.clone()), encoded);
         }
     }
@@ -139,8 +168,12 @@ mod tests {
     fn an_intact_block_is_not_inflated_beyond_the_limit() {
         for (length, is_inflated) in [(MAX_INFLATED_BYTES, true), (MAX_INFLATED_BYTES + 1, false)] {
             let block = lz4_flex::block::compress(&response(&vec![b'a'; length - EMPTY]));
-            let stored =
-                [&b"\x03\0\xc9\0"[..], &u32::try_from(length).unwrap().to_le_bytes(), &block].concat();
+            let stored = [
+                &b"\x03\0\xc9\0"[..],
+                &u32::try_from(length).unwrap().to_le_bytes(),
+                &block,
+            ]
+            .concat();
             assert_eq!(inflate(stored).is_ok(), is_inflated);
         }
     }

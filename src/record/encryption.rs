@@ -64,7 +64,10 @@ impl Protection {
     ///
     /// # Errors
     /// Names the variable that lacks a valid key.
-    pub fn load(config: &ProtectConfig, variable: impl Fn(&str) -> Option<String>) -> Result<Self, String> {
+    pub fn load(
+        config: &ProtectConfig,
+        variable: impl Fn(&str) -> Option<String>,
+    ) -> Result<Self, String> {
         let read = |name: &str| {
             variable(name).and_then(|text| parse_hex(text.trim_ascii().as_bytes())).ok_or_else(|| {
                 format!(
@@ -75,17 +78,30 @@ impl Protection {
         };
         let mut keys = Vec::with_capacity(config.keys.len());
         for key in &config.keys {
-            keys.push((key.id.clone(), XChaCha20Poly1305::new(&read(&key.env)?.into())));
+            keys.push((
+                key.id.clone(),
+                XChaCha20Poly1305::new(&read(&key.env)?.into()),
+            ));
         }
-        let seals_with = keys.iter().position(|(id, _)| Some(id) == config.seal_with.as_ref());
+        let seals_with = keys
+            .iter()
+            .position(|(id, _)| Some(id) == config.seal_with.as_ref());
         let hashing = <Hmac<Sha256> as KeyInit>::new_from_slice(&read(&config.hash_key_env)?).ok();
-        Ok(Self { keys, seals_with, hashing })
+        Ok(Self {
+            keys,
+            seals_with,
+            hashing,
+        })
     }
 
     /// Returns the fingerprint for a new record.
     #[must_use]
     pub fn fingerprint(&self, plain: Plain) -> Fingerprint {
-        if self.seals_with.is_some() { self.keyed(plain) } else { plain.as_hashed(*plain.bytes()) }
+        if self.seals_with.is_some() {
+            self.keyed(plain)
+        } else {
+            plain.as_hashed(*plain.bytes())
+        }
     }
 
     /// Whether `found` is the keyed or unkeyed fingerprint of `plain`.
@@ -97,7 +113,12 @@ impl Protection {
     /// A reader of the store could guess a small body from its plain hash.
     fn keyed(&self, plain: Plain) -> Fingerprint {
         plain.as_hashed(match &self.hashing {
-            Some(hashing) => hashing.clone().chain_update(plain.bytes()).finalize().into_bytes().into(),
+            Some(hashing) => hashing
+                .clone()
+                .chain_update(plain.bytes())
+                .finalize()
+                .into_bytes()
+                .into(),
             None => *plain.bytes(),
         })
     }
@@ -105,7 +126,9 @@ impl Protection {
     /// Seals an encoded response for the record of `claim`. The nonce is the claim's owner and the time: a claim ends once.
     #[must_use]
     pub fn seal(&self, claim: &ClaimRef, mut response: Vec<u8>, now: Timestamp) -> Vec<u8> {
-        let Some((id, key)) = self.seals_with.and_then(|at| self.keys.get(at)) else { return response };
+        let Some((id, key)) = self.seals_with.and_then(|at| self.keys.get(at)) else {
+            return response;
+        };
         // A bare status needs no encryption.
         if response.len() <= EMPTY {
             return response;
@@ -137,20 +160,31 @@ impl Protection {
     ) -> Result<Vec<u8>, OpenError> {
         let head = status_and_origin(&response);
         // The flag is not authenticated. A nonce ends with the high byte of a time, zero, which no `Origin` header can contain.
-        if !is_sealed(&response) && head.is_none_or(|(_, origin)| origin.get(NONCE - 1) != Some(&0)) {
+        if !is_sealed(&response) && head.is_none_or(|(_, origin)| origin.get(NONCE - 1) != Some(&0))
+        {
             return Ok(response);
         }
         let refused = head.map(|(status, _)| OpenError::Sealed { status });
-        let stored =
-            StoredResponse::decode(&response).map_err(|why| refused.unwrap_or(OpenError::Unreadable(why)))?;
-        let (status, text_at) = (stored.status, response.len() - stored.body.map_or(0, <[u8]>::len));
+        let stored = StoredResponse::decode(&response)
+            .map_err(|why| refused.unwrap_or(OpenError::Unreadable(why)))?;
+        let (status, text_at) = (
+            stored.status,
+            response.len() - stored.body.map_or(0, <[u8]>::len),
+        );
         let opener = stored.seal.and_then(|seal| {
             let (nonce, id) = seal.split_first_chunk::<NONCE>()?;
-            self.keys.iter().find(|(known, _)| known.as_bytes() == id).map(|(_, cipher)| (*nonce, cipher))
+            self.keys
+                .iter()
+                .find(|(known, _)| known.as_bytes() == id)
+                .map(|(_, cipher)| (*nonce, cipher))
         });
         let (nonce, cipher) = opener.ok_or(OpenError::Sealed { status })?;
         response.drain(..text_at);
-        match cipher.decrypt_in_place(&nonce.into(), &record(key, fingerprint, status), &mut response) {
+        match cipher.decrypt_in_place(
+            &nonce.into(),
+            &record(key, fingerprint, status),
+            &mut response,
+        ) {
             Ok(()) => Ok(response),
             Err(_) => Err(OpenError::Sealed { status }),
         }
@@ -158,12 +192,25 @@ impl Protection {
 
     /// Seals a label's JSON for the record under `key`. An `owner` must seal each part only once.
     #[must_use]
-    pub fn seal_label(&self, key: &StoreKey, owner: &Owner, part: LabelPart, json: String) -> String {
-        let Some((id, cipher)) = self.seals_with.and_then(|at| self.keys.get(at)) else { return json };
+    pub fn seal_label(
+        &self,
+        key: &StoreKey,
+        owner: &Owner,
+        part: LabelPart,
+        json: String,
+    ) -> String {
+        let Some((id, cipher)) = self.seals_with.and_then(|at| self.keys.get(at)) else {
+            return json;
+        };
         let mut text = json.into_bytes();
-        match cipher.encrypt_in_place(&label_nonce(owner.bytes(), part).into(), key.bytes(), &mut text) {
+        match cipher.encrypt_in_place(
+            &label_nonce(owner.bytes(), part).into(),
+            key.bytes(),
+            &mut text,
+        ) {
             Ok(()) => {
-                let encoded = BASE64_STANDARD_NO_PAD.encode([owner.bytes().as_slice(), &text].concat());
+                let encoded =
+                    BASE64_STANDARD_NO_PAD.encode([owner.bytes().as_slice(), &text].concat());
                 format!("{SEALED_LABEL}{id}:{encoded}")
             }
             Err(_) => String::new(),
@@ -173,13 +220,17 @@ impl Protection {
     /// Returns a stored label's JSON; `None` if its key is missing, it was changed, or it is another record's.
     #[must_use]
     pub fn open_label(&self, key: &StoreKey, part: LabelPart, stored: &str) -> Option<String> {
-        let Some(sealed) = stored.strip_prefix(SEALED_LABEL) else { return Some(stored.to_owned()) };
+        let Some(sealed) = stored.strip_prefix(SEALED_LABEL) else {
+            return Some(stored.to_owned());
+        };
         let (id, encoded) = sealed.rsplit_once(':')?;
         let (_, cipher) = self.keys.iter().find(|(known, _)| known == id)?;
         let bytes = BASE64_STANDARD_NO_PAD.decode(encoded).ok()?;
         let (owner, text) = bytes.split_first_chunk()?;
         let mut text = text.to_vec();
-        cipher.decrypt_in_place(&label_nonce(owner, part).into(), key.bytes(), &mut text).ok()?;
+        cipher
+            .decrypt_in_place(&label_nonce(owner, part).into(), key.bytes(), &mut text)
+            .ok()?;
         String::from_utf8(text).ok()
     }
 }
@@ -213,7 +264,13 @@ pub fn sealed_with(response: &StoredResponse<'_>) -> Option<String> {
 
 /// Returns the associated data that binds a seal to its record.
 fn record(key: &StoreKey, fingerprint: &Fingerprint, status: u16) -> Vec<u8> {
-    [&[FORMAT_VERSION], &status.to_le_bytes()[..], key.bytes(), fingerprint.bytes()].concat()
+    [
+        &[FORMAT_VERSION],
+        &status.to_le_bytes()[..],
+        key.bytes(),
+        fingerprint.bytes(),
+    ]
+    .concat()
 }
 
 #[cfg(test)]
@@ -224,7 +281,10 @@ mod tests {
 
     /// The key named `a` is 32 bytes 0x0a, and so on.
     fn protection(keys: &[&str], seal_with: Option<&str>) -> Protection {
-        let key = |id: &&str| SealKey { id: (*id).to_owned(), env: (*id).to_owned() };
+        let key = |id: &&str| SealKey {
+            id: (*id).to_owned(),
+            env: (*id).to_owned(),
+        };
         let config = ProtectConfig {
             keys: keys.iter().map(key).collect(),
             seal_with: seal_with.map(str::to_owned),
@@ -260,7 +320,10 @@ mod tests {
         assert_eq!(hex(claim_ref.fingerprint.bytes()), KEYED);
         let sealed = protection.seal(&claim_ref, response(), Timestamp::from_millis(5000));
         assert_eq!(hex(&sealed), SEALED);
-        assert_eq!(protection.open(&claim_ref.key, &claim_ref.fingerprint, sealed), Ok(response()));
+        assert_eq!(
+            protection.open(&claim_ref.key, &claim_ref.fingerprint, sealed),
+            Ok(response())
+        );
     }
 
     #[test]
@@ -270,9 +333,16 @@ mod tests {
         let sealed = protection.seal(&claim_ref, response(), Timestamp::from_millis(5000));
         let other = Fingerprint::from_bytes([2; 32]);
         let refused = Err(OpenError::Sealed { status: 201 });
-        assert_eq!(protection.open(&claim_ref.key, &other, sealed.clone()), refused);
         assert_eq!(
-            protection.open(&StoreKey::from_bytes([9; 32]), &claim_ref.fingerprint, sealed.clone()),
+            protection.open(&claim_ref.key, &other, sealed.clone()),
+            refused
+        );
+        assert_eq!(
+            protection.open(
+                &StoreKey::from_bytes([9; 32]),
+                &claim_ref.fingerprint,
+                sealed.clone()
+            ),
             refused
         );
         for at in 0..sealed.len() {
@@ -281,7 +351,10 @@ mod tests {
                 changed[at] ^= 1 << bit;
                 let opened = protection.open(&claim_ref.key, &claim_ref.fingerprint, changed);
                 let is_known = matches!(opened, Err(OpenError::Sealed { .. }));
-                assert!(opened.is_err() && is_known == (at > 0), "bit {bit} of byte {at}");
+                assert!(
+                    opened.is_err() && is_known == (at > 0),
+                    "bit {bit} of byte {at}"
+                );
             }
         }
     }
@@ -293,35 +366,65 @@ mod tests {
         let json = r#"{"key":"k-1"}"#;
         let sealed = sealing.seal_label(&key, &owner, LabelPart::Request, json.to_owned());
         // libsodium gives the same.
-        assert_eq!(sealed, "sealed:a:AwMDAwMDAwMDAwMDAwMDAwAXo+xMCk3gQSHMLT9BJRyyqtjS0yiSJn68kWk1");
+        assert_eq!(
+            sealed,
+            "sealed:a:AwMDAwMDAwMDAwMDAwMDAwAXo+xMCk3gQSHMLT9BJRyyqtjS0yiSJn68kWk1"
+        );
         assert_eq!(label_sealed_with(&sealed), Some("a"));
         assert_eq!(
-            protection(&["c", "a"], None).open_label(&key, LabelPart::Request, &sealed).unwrap(),
+            protection(&["c", "a"], None)
+                .open_label(&key, LabelPart::Request, &sealed)
+                .unwrap(),
             json
         );
         assert_eq!(sealing.open_label(&key, LabelPart::Error, &sealed), None);
-        assert_eq!(sealing.open_label(&StoreKey::from_bytes([9; 32]), LabelPart::Request, &sealed), None);
-        assert_eq!(protection(&["c"], None).open_label(&key, LabelPart::Request, &sealed), None);
-        assert_eq!(sealing.open_label(&key, LabelPart::Request, json).unwrap(), json);
+        assert_eq!(
+            sealing.open_label(&StoreKey::from_bytes([9; 32]), LabelPart::Request, &sealed),
+            None
+        );
+        assert_eq!(
+            protection(&["c"], None).open_label(&key, LabelPart::Request, &sealed),
+            None
+        );
+        assert_eq!(
+            sealing.open_label(&key, LabelPart::Request, json).unwrap(),
+            json
+        );
     }
 
     #[test]
     fn a_response_without_anything_to_hide_is_not_sealed() {
         let protection = protection(&["a"], Some("a"));
         let bare = ResponseEncoder::tombstone(204, []).unwrap();
-        assert_eq!(protection.seal(&claim_ref(&protection), bare.clone(), Timestamp::default()), bare);
+        assert_eq!(
+            protection.seal(&claim_ref(&protection), bare.clone(), Timestamp::default()),
+            bare
+        );
     }
 
     #[test]
     fn a_variable_without_a_key_is_named_and_nothing_of_its_value_is() {
         let config = ProtectConfig {
-            keys: vec![SealKey { id: "a".to_owned(), env: "KEY_A".to_owned() }],
+            keys: vec![SealKey {
+                id: "a".to_owned(),
+                env: "KEY_A".to_owned(),
+            }],
             seal_with: None,
             hash_key_env: "KEY_H".to_owned(),
         };
-        for value in ["", "s3cret", &"0".repeat(63), &"g".repeat(64), &"+1".repeat(32), &"0".repeat(66)] {
+        for value in [
+            "",
+            "s3cret",
+            &"0".repeat(63),
+            &"g".repeat(64),
+            &"+1".repeat(32),
+            &"0".repeat(66),
+        ] {
             let error = Protection::load(&config, |_| Some(value.to_owned())).unwrap_err();
-            assert!(error.contains("KEY_A") && (value.is_empty() || !error.contains(value)), "{error}");
+            assert!(
+                error.contains("KEY_A") && (value.is_empty() || !error.contains(value)),
+                "{error}"
+            );
         }
         assert!(Protection::load(&config, |_| None).is_err());
     }

@@ -50,7 +50,11 @@ impl Owner {
 
 impl fmt::Debug for Owner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Owner({:02x?}…)", self.0.first_chunk::<2>().unwrap_or(&[0, 0]))
+        write!(
+            f,
+            "Owner({:02x?}…)",
+            self.0.first_chunk::<2>().unwrap_or(&[0, 0])
+        )
     }
 }
 
@@ -121,13 +125,19 @@ impl Reason {
     /// The upstream's status, or 0.
     #[must_use]
     pub const fn status(self) -> u16 {
-        if let Self::Status(status) = self { status } else { 0 }
+        if let Self::Status(status) = self {
+            status
+        } else {
+            0
+        }
     }
 
     /// The reason with this [`code`](Self::code) and this [`status`](Self::status).
     #[must_use]
     pub fn from_code(code: u8, status: u16) -> Option<Self> {
-        std::iter::once(Self::Status(status)).chain(Self::ALL).find(|reason| reason.code() == code)
+        std::iter::once(Self::Status(status))
+            .chain(Self::ALL)
+            .find(|reason| reason.code() == code)
     }
 }
 
@@ -211,22 +221,30 @@ pub enum ClaimDecision {
 
 /// Decides a claim, given the stored record.
 #[must_use]
-pub fn decide_claim<R>(found: Option<&Record<R>>, terms: &ClaimTerms, now: Timestamp) -> ClaimDecision {
+pub fn decide_claim<R>(
+    found: Option<&Record<R>>,
+    terms: &ClaimTerms,
+    now: Timestamp,
+) -> ClaimDecision {
     let Some(record) = found.filter(|record| now < record.expires) else {
         return ClaimDecision::Take { attempt: 1 };
     };
     match &record.state {
-        RecordState::InFlight { .. } if record.owner == terms.owner => {
-            ClaimDecision::Own { attempt: record.attempt }
-        }
-        RecordState::InFlight { lease_until } if now < *lease_until => {
-            ClaimDecision::InFlight { elapsed: now.since(record.created), remaining: lease_until.since(now) }
-        }
+        RecordState::InFlight { .. } if record.owner == terms.owner => ClaimDecision::Own {
+            attempt: record.attempt,
+        },
+        RecordState::InFlight { lease_until } if now < *lease_until => ClaimDecision::InFlight {
+            elapsed: now.since(record.created),
+            remaining: lease_until.since(now),
+        },
         // A takeover runs the request again, so only the same request may do it: another one is a mismatch.
         RecordState::InFlight { .. }
-            if terms.on_abandoned == OnAbandoned::Takeover && record.fingerprint == terms.fingerprint =>
+            if terms.on_abandoned == OnAbandoned::Takeover
+                && record.fingerprint == terms.fingerprint =>
         {
-            ClaimDecision::Take { attempt: record.attempt.saturating_add(1) }
+            ClaimDecision::Take {
+                attempt: record.attempt.saturating_add(1),
+            }
         }
         RecordState::InFlight { .. } => ClaimDecision::Abandoned,
         RecordState::Completed { .. } => ClaimDecision::Completed,
@@ -239,7 +257,9 @@ pub fn decide_claim<R>(found: Option<&Record<R>>, terms: &ClaimTerms, now: Times
 pub fn in_flight_ttl(rule: &Rule) -> Duration {
     match rule.on_abandoned {
         OnAbandoned::Takeover => rule.record_ttl,
-        OnAbandoned::Retain => rule.record_ttl.max(rule.lock_ttl.saturating_add(rule.failed_ttl)),
+        OnAbandoned::Retain => rule
+            .record_ttl
+            .max(rule.lock_ttl.saturating_add(rule.failed_ttl)),
     }
 }
 
@@ -253,7 +273,9 @@ pub fn in_flight<R>(terms: &ClaimTerms, attempt: u32, now: Timestamp) -> Record<
         created: now,
         // The record outlives its lease, or a takeover could not tell the attempt.
         expires: now.after(terms.record_ttl.max(terms.lock_ttl)),
-        state: RecordState::InFlight { lease_until: now.after(terms.lock_ttl) },
+        state: RecordState::InFlight {
+            lease_until: now.after(terms.lock_ttl),
+        },
     }
 }
 
@@ -303,9 +325,13 @@ pub fn decide_write<R>(
         (RecordState::InFlight { .. }, _) => WriteDecision::Apply,
         (RecordState::Completed { .. }, WriteKind::Complete)
         | (RecordState::Failed { .. }, WriteKind::Fail) => WriteDecision::AlreadyApplied,
-        (RecordState::Completed { .. }, WriteKind::Renew | WriteKind::Fail | WriteKind::Release)
-        | (RecordState::Failed { .. }, WriteKind::Renew | WriteKind::Complete | WriteKind::Release) => {
-            WriteDecision::Stale
-        }
+        (
+            RecordState::Completed { .. },
+            WriteKind::Renew | WriteKind::Fail | WriteKind::Release,
+        )
+        | (
+            RecordState::Failed { .. },
+            WriteKind::Renew | WriteKind::Complete | WriteKind::Release,
+        ) => WriteDecision::Stale,
     }
 }

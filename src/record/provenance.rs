@@ -23,8 +23,17 @@ pub struct Provenance {
 /// Labels may hold a key or a caller.
 impl std::fmt::Debug for Provenance {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { rule, trace, request, labels } = self;
-        write!(f, "Provenance({rule:?}, {trace:?}, {request:?}, {} bytes of labels)", labels.len())
+        let Self {
+            rule,
+            trace,
+            request,
+            labels,
+        } = self;
+        write!(
+            f,
+            "Provenance({rule:?}, {trace:?}, {request:?}, {} bytes of labels)",
+            labels.len()
+        )
     }
 }
 
@@ -32,7 +41,9 @@ impl Provenance {
     /// The trace id is that of `traceparent` (W3C Trace Context section 3.2), or `x-b3-traceid`.
     #[must_use]
     pub fn new(rule: &str, headers: &HeaderBlock) -> Self {
-        let parent = headers.first("traceparent").and_then(|line| line.split(|byte| *byte == b'-').nth(1));
+        let parent = headers
+            .first("traceparent")
+            .and_then(|line| line.split(|byte| *byte == b'-').nth(1));
         Self {
             rule: rule.to_owned(),
             trace: identifier(parent.or_else(|| headers.first("x-b3-traceid"))),
@@ -44,9 +55,15 @@ impl Provenance {
 
 /// Clients choose these values, and they are shown on terminals and in logs.
 pub(crate) fn identifier(value: Option<&[u8]>) -> String {
-    let value = value.and_then(|value| std::str::from_utf8(value).ok()).unwrap_or_default();
+    let value = value
+        .and_then(|value| std::str::from_utf8(value).ok())
+        .unwrap_or_default();
     let is_identifier = value.len() <= LONGEST && value.bytes().all(|byte| byte.is_ascii_graphic());
-    if is_identifier { value.to_owned() } else { String::new() }
+    if is_identifier {
+        value.to_owned()
+    } else {
+        String::new()
+    }
 }
 
 #[cfg(test)]
@@ -56,16 +73,26 @@ mod tests {
     #[test]
     fn only_identifiers_are_taken_from_a_request() {
         let of = |lines: &[(&str, &str)]| {
-            let found = Provenance::new("payments", &HeaderBlock::from_pairs(lines.iter().copied()));
+            let found =
+                Provenance::new("payments", &HeaderBlock::from_pairs(lines.iter().copied()));
             assert_eq!(found.rule, "payments");
             (found.trace, found.request)
         };
         let trace = "4bf92f3577b34da6a3ce929d0e0e4736";
         let parent = format!("00-{trace}-00f067aa0ba902b7-01");
         let named = |trace: &str, request: &str| (trace.to_owned(), request.to_owned());
-        assert_eq!(of(&[("traceparent", &parent), ("x-request-id", "r-1")]), named(trace, "r-1"));
-        assert_eq!(of(&[("x-b3-traceid", "80f198ee56343ba8")]), named("80f198ee56343ba8", ""));
-        assert_eq!(of(&[("x-request-id", "a b"), ("traceparent", "none")]), named("", ""));
+        assert_eq!(
+            of(&[("traceparent", &parent), ("x-request-id", "r-1")]),
+            named(trace, "r-1")
+        );
+        assert_eq!(
+            of(&[("x-b3-traceid", "80f198ee56343ba8")]),
+            named("80f198ee56343ba8", "")
+        );
+        assert_eq!(
+            of(&[("x-request-id", "a b"), ("traceparent", "none")]),
+            named("", "")
+        );
         assert_eq!(of(&[("x-request-id", &"r".repeat(129))]), named("", ""));
     }
 }

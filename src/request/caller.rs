@@ -20,13 +20,19 @@ impl Caller {
 
     #[must_use]
     pub const fn of(scope: &ScopeValues) -> Self {
-        Self { number: scope.caller(), reach: scope.reach() }
+        Self {
+            number: scope.caller(),
+            reach: scope.reach(),
+        }
     }
 
     /// Restores a caller from its [`number`](Self::number).
     #[must_use]
     pub const fn from_number(number: u64) -> Self {
-        Self { number, reach: Reach::Caller }
+        Self {
+            number,
+            reach: Reach::Caller,
+        }
     }
 
     #[must_use]

@@ -7,13 +7,18 @@ use crate::request::key::KeyError;
 
 /// Whether the source has the header with an event's ID.
 pub(super) fn has_id(source: &KeySource) -> bool {
-    source.0.iter().any(|part| matches!(part, KeyPart::Header(name) if name == "ce-id"))
+    source
+        .0
+        .iter()
+        .any(|part| matches!(part, KeyPart::Header(name) if name == "ce-id"))
 }
 
 /// Whether the body is the event itself, rather than its data (section 3).
 pub(super) fn is_structured(headers: &HeaderBlock) -> bool {
     const BEGIN: &[u8] = b"application/cloudevents";
-    let begin = headers.first("content-type").and_then(|media_type| media_type.get(..BEGIN.len()));
+    let begin = headers
+        .first("content-type")
+        .and_then(|media_type| media_type.get(..BEGIN.len()));
     begin.is_some_and(|begin| begin.eq_ignore_ascii_case(BEGIN))
 }
 
@@ -30,5 +35,6 @@ pub(super) fn attribute(headers: &HeaderBlock, name: &str, error: KeyError) -> O
     // An ID may be any text. Elsewhere these are two lines that a proxy has joined.
     let is_list = name != "ce-id" && value.windows(2).any(|pair| pair == b", ");
     let is_attribute = is_unescaped || (is_punctuation && !value.starts_with(b"\""));
-    (name.starts_with("ce-") && is_attribute && !is_list).then(|| percent_encode(value, needs_escape))
+    (name.starts_with("ce-") && is_attribute && !is_list)
+        .then(|| percent_encode(value, needs_escape))
 }

@@ -12,11 +12,17 @@ pub(super) type Value = Result<Option<IdempotencyKey>, KeyError>;
 
 /// A head has nothing at a place in the body.
 pub(super) fn head_value(part: &KeyPart, rule: &Rule, head: &RequestHead<'_>) -> Value {
-    let checked =
-        |value: Option<Vec<u8>>| value.map(|value| IdempotencyKey::from_value(&value, &rule.key)).transpose();
+    let checked = |value: Option<Vec<u8>>| {
+        value
+            .map(|value| IdempotencyKey::from_value(&value, &rule.key))
+            .transpose()
+    };
     match part {
-        KeyPart::Header(name) => parse_key(head.headers.lines(name), &rule.key)
-            .or_else(|error| checked(Some(cloud_events::attribute(head.headers, name, error).ok_or(error)?))),
+        KeyPart::Header(name) => parse_key(head.headers.lines(name), &rule.key).or_else(|error| {
+            checked(Some(
+                cloud_events::attribute(head.headers, name, error).ok_or(error)?,
+            ))
+        }),
         KeyPart::Query(name) => query_value(head.path_and_query(), name).and_then(checked),
         KeyPart::Property(path) => {
             let path: Vec<&str> = path.iter().map(String::as_str).collect();
@@ -27,7 +33,10 @@ pub(super) fn head_value(part: &KeyPart, rule: &Rule, head: &RequestHead<'_>) ->
 }
 
 pub(super) fn query_value(target: &[u8], name: &str) -> Result<Option<Vec<u8>>, KeyError> {
-    let query = target.splitn(2, |byte| *byte == b'?').nth(1).unwrap_or_default();
+    let query = target
+        .splitn(2, |byte| *byte == b'?')
+        .nth(1)
+        .unwrap_or_default();
     let mut found = None;
     for pair in query.split(|byte| *byte == b'&') {
         let mut halves = pair.splitn(2, |byte| *byte == b'=').map(decode_form);
@@ -39,7 +48,9 @@ pub(super) fn query_value(target: &[u8], name: &str) -> Result<Option<Vec<u8>>, 
         }
     }
     // A value that can't be decoded is not an empty one, for which a fallback stands in.
-    found.map(|value| value.ok_or(KeyError::NotAText)).transpose()
+    found
+        .map(|value| value.ok_or(KeyError::NotAText))
+        .transpose()
 }
 
 /// Whether the canonical `json` says that there is no value.
@@ -67,14 +78,20 @@ fn json_value(json: &[u8]) -> Result<Vec<u8>, KeyError> {
     if !digits.is_empty() && digits.iter().all(u8::is_ascii_digit) {
         return Ok(json.to_vec());
     }
-    let text =
-        json.strip_prefix(b"\"").and_then(|text| text.strip_suffix(b"\"")).ok_or(KeyError::NotAText)?;
+    let text = json
+        .strip_prefix(b"\"")
+        .and_then(|text| text.strip_suffix(b"\""))
+        .ok_or(KeyError::NotAText)?;
     let mut value = Vec::with_capacity(text.len());
     let mut bytes = text.iter();
     while let Some(byte) = bytes.next() {
         // The canonical form escapes quotes, backslashes and control characters. The last are refused, however they are written.
         value.push(match byte {
-            b'\\' => bytes.next().copied().filter(|byte| *byte != b'u').unwrap_or_default(),
+            b'\\' => bytes
+                .next()
+                .copied()
+                .filter(|byte| *byte != b'u')
+                .unwrap_or_default(),
             byte => *byte,
         });
     }

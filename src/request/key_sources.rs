@@ -7,9 +7,13 @@ use crate::request::escape::Spelling;
 use crate::request::grpc::{MessageFormat, NO_STRING, is_call};
 use crate::request::key::{IdempotencyKey, KeyError};
 use crate::request::key_parts::{Value, body_value, head_value, is_blank};
-use crate::request::payload::{CanonicalizeError, Declared, Found, Selection, may_be_misread, search};
+use crate::request::payload::{
+    CanonicalizeError, Declared, Found, Selection, may_be_misread, search,
+};
 
-const NOT_A_STRING: KeyError = KeyError::UnreadableBody { why: CanonicalizeError::FieldType.as_str() };
+const NOT_A_STRING: KeyError = KeyError::UnreadableBody {
+    why: CanonicalizeError::FieldType.as_str(),
+};
 
 /// The values of all key parts outside the body, in order.
 #[derive(Debug, Clone)]
@@ -36,10 +40,15 @@ pub fn read_key(
     }
     if values.is_call {
         let message = MessageFormat::of(head.headers).open(body, rule, &mut 0);
-        return values.key_with(rule, &message.and_then(|message| message.strings(&key_fields(rule))));
+        return values.key_with(
+            rule,
+            &message.and_then(|message| message.strings(&key_fields(rule))),
+        );
     }
     let declared = Declared::of(head.headers);
-    let read = declared.kind().read(body, &Selection::Only(Vec::new()), &rule.key_pointers);
+    let read = declared
+        .kind()
+        .read(body, &Selection::Only(Vec::new()), &rule.key_pointers);
     let mut found = read.map(|read| read.found);
     values.search(rule, &declared, body, &mut found);
     values.key_with(rule, &found)
@@ -55,17 +64,29 @@ pub fn read_head(rule: &Rule, head: &RequestHead<'_>) -> Result<HeadValues, KeyE
 
 impl HeadValues {
     /// Like [`read_head`], for a caller that knows whether the request is a protected gRPC call.
-    pub(crate) fn read(rule: &Rule, head: &RequestHead<'_>, is_call: bool) -> Result<Self, KeyError> {
-        let mut read = Self { values: Vec::new(), is_body_data: false, is_call };
+    pub(crate) fn read(
+        rule: &Rule,
+        head: &RequestHead<'_>,
+        is_call: bool,
+    ) -> Result<Self, KeyError> {
+        let mut read = Self {
+            values: Vec::new(),
+            is_body_data: false,
+            is_call,
+        };
         for source in &rule.key_from {
             let first = read.values.len();
             let in_head = source.0.iter().filter(|part| !is_in_body(part, is_call));
-            read.values.extend(in_head.map(|part| head_value(part, rule, head)));
+            read.values
+                .extend(in_head.map(|part| head_value(part, rule, head)));
             let own = read.values.get(first..).unwrap_or_default();
             if own.len() < source.0.len() || own.contains(&Ok(None)) {
                 continue;
             }
-            if let Some(error) = own.iter().filter_map(|value| value.as_ref().err()).find(|e| is_ambiguous(e))
+            if let Some(error) = own
+                .iter()
+                .filter_map(|value| value.as_ref().err())
+                .find(|e| is_ambiguous(e))
             {
                 return Err(*error);
             }
@@ -77,41 +98,67 @@ impl HeadValues {
 
     /// Whether the key may be in this request's body.
     pub(crate) fn needs_body(&self, rule: &Rule) -> bool {
-        rule.key_from.iter().flat_map(|source| &source.0).any(|part| is_in_body(part, self.is_call))
+        rule.key_from
+            .iter()
+            .flat_map(|source| &source.0)
+            .any(|part| is_in_body(part, self.is_call))
     }
 
     /// Assembles the key. `body` has the JSON at each of the rule's pointers, or a call's string in each field, and may be empty.
     ///
     /// # Errors
     /// Fails if sources disagree, if one is ambiguous, or if one is invalid and no other has a key.
-    pub fn key(&self, rule: &Rule, body: &[Option<Vec<u8>>]) -> Result<Option<IdempotencyKey>, KeyError> {
+    pub fn key(
+        &self,
+        rule: &Rule,
+        body: &[Option<Vec<u8>>],
+    ) -> Result<Option<IdempotencyKey>, KeyError> {
         // Escaping comes last, so that it neither replaces nor contradicts another key.
         self.key_spelt(rule, body, Spelling::Plain)
-            .or_else(|error| self.key_spelt(rule, body, Spelling::Escaped).map_err(|_| error))
+            .or_else(|error| {
+                self.key_spelt(rule, body, Spelling::Escaped)
+                    .map_err(|_| error)
+            })
     }
 
     fn key_spelt(&self, rule: &Rule, body: &[Option<Vec<u8>>], spelling: Spelling) -> Value {
         let (mut in_head, mut in_body) = (self.values.iter().cloned(), body.iter());
         let (mut key, mut invalid, mut complete) = (None, None, None);
         for source in &rule.key_from {
-            let may_be_blank =
-                rule.key_from.iter().any(|other| is_fallback(other, source) || is_fallback(source, other));
-            let spelling = if source.0.len() > 1 { spelling } else { Spelling::Plain };
+            let may_be_blank = rule
+                .key_from
+                .iter()
+                .any(|other| is_fallback(other, source) || is_fallback(source, other));
+            let spelling = if source.0.len() > 1 {
+                spelling
+            } else {
+                Spelling::Plain
+            };
             let values = source.0.iter().map(|part| {
                 if !is_in_body(part, self.is_call) {
                     let value = in_head.next().unwrap_or(Ok(None));
-                    return if may_be_blank && value == Err(KeyError::Empty) { Ok(None) } else { value };
+                    return if may_be_blank && value == Err(KeyError::Empty) {
+                        Ok(None)
+                    } else {
+                        value
+                    };
                 }
-                let found = in_body.next().and_then(Option::as_ref).filter(|_| !self.is_data(source));
+                let found = in_body
+                    .next()
+                    .and_then(Option::as_ref)
+                    .filter(|_| !self.is_data(source));
                 if self.is_call {
                     if found.is_some_and(|text| text == NO_STRING) {
                         return Err(NOT_A_STRING);
                     }
                     let text = found.map(|text| spelling.apply(text.clone()));
-                    return text.map(|text| IdempotencyKey::from_value(&text, &rule.key)).transpose();
+                    return text
+                        .map(|text| IdempotencyKey::from_value(&text, &rule.key))
+                        .transpose();
                 }
                 let json = found.filter(|json| !(may_be_blank && is_blank(json)));
-                json.map(|json| body_value(json, source, rule, spelling)).transpose()
+                json.map(|json| body_value(json, source, rule, spelling))
+                    .transpose()
             });
             let value = join(values, spelling);
             if value == Ok(None) || complete.is_some_and(|earlier| is_fallback(source, earlier)) {
@@ -134,14 +181,23 @@ impl HeadValues {
     }
 
     /// Like [`Self::key`], for a body that may have been unreadable.
-    pub(crate) fn key_with(&self, rule: &Rule, found: &Found) -> Result<Option<IdempotencyKey>, KeyError> {
+    pub(crate) fn key_with(
+        &self,
+        rule: &Rule,
+        found: &Found,
+    ) -> Result<Option<IdempotencyKey>, KeyError> {
         let key = match found {
             // Each field may hold a key, so no fallback stands in for it: another attempt may be readable.
             Err(why) if self.is_call => {
                 let fields = vec![Some(NO_STRING.to_vec()); key_fields(rule).len()];
                 let unreadable = KeyError::UnreadableBody { why: why.as_str() };
-                self.key(rule, &fields)
-                    .map_err(|error| if error == NOT_A_STRING { unreadable } else { error })
+                self.key(rule, &fields).map_err(|error| {
+                    if error == NOT_A_STRING {
+                        unreadable
+                    } else {
+                        error
+                    }
+                })
             }
             Ok(_) | Err(_) => self.key(rule, found.as_deref().unwrap_or_default()),
         };
@@ -151,7 +207,9 @@ impl HeadValues {
                 Err(KeyError::UnreadableBody { why: why.as_str() })
             }
             // The service may read such a body, and its client relies on the key in it.
-            (Ok(None), Err(why)) if !matches!(why, CanonicalizeError::Kind | CanonicalizeError::Syntax) => {
+            (Ok(None), Err(why))
+                if !matches!(why, CanonicalizeError::Kind | CanonicalizeError::Syntax) =>
+            {
                 Err(KeyError::UnreadableBody { why: why.as_str() })
             }
             (key, _) => key,
@@ -163,12 +221,17 @@ impl HeadValues {
     /// The search comes last because store keys never change: it must neither replace nor contradict another key.
     pub(crate) fn search(&self, rule: &Rule, declared: &Declared, body: &[u8], found: &mut Found) {
         if (found.is_ok() && !may_be_misread(declared, body))
-            || matches!(self.key(rule, found.as_deref().unwrap_or_default()), Ok(Some(_)))
+            || matches!(
+                self.key(rule, found.as_deref().unwrap_or_default()),
+                Ok(Some(_))
+            )
         {
             return;
         }
         match search(declared, body, &rule.key_pointers) {
-            Some(hits) if self.key(rule, &hits.values) != Ok(None) || (hits.is_all && found.is_err()) => {
+            Some(hits)
+                if self.key(rule, &hits.values) != Ok(None) || (hits.is_all && found.is_err()) =>
+            {
                 let fault = hits.fault.filter(|_| self.key(rule, &hits.values).is_err());
                 *found = fault.map_or(Ok(hits.values), Err);
             }
@@ -185,11 +248,23 @@ impl HeadValues {
 /// Returns the numbers of the protobuf fields in `key.from`, in order.
 pub(super) fn key_fields(rule: &Rule) -> Vec<u32> {
     let parts = rule.key_from.iter().flat_map(|source| &source.0);
-    parts.filter_map(|part| if let KeyPart::Protobuf(number) = part { Some(*number) } else { None }).collect()
+    parts
+        .filter_map(|part| {
+            if let KeyPart::Protobuf(number) = part {
+                Some(*number)
+            } else {
+                None
+            }
+        })
+        .collect()
 }
 
 const fn is_in_body(part: &KeyPart, is_call: bool) -> bool {
-    if is_call { matches!(part, KeyPart::Protobuf(_)) } else { matches!(part, KeyPart::Body(_)) }
+    if is_call {
+        matches!(part, KeyPart::Protobuf(_))
+    } else {
+        matches!(part, KeyPart::Body(_))
+    }
 }
 
 /// Joins the values of one source. A source that lacks one doesn't apply, whatever the others are.
@@ -205,7 +280,11 @@ fn join(values: impl ExactSizeIterator<Item = Value>, spelling: Spelling) -> Val
         }
     }
     parts.extend(spelling.mark());
-    if is_complete { invalid.map_or_else(|| Ok(IdempotencyKey::join(parts)), Err) } else { Ok(None) }
+    if is_complete {
+        invalid.map_or_else(|| Ok(IdempotencyKey::join(parts)), Err)
+    } else {
+        Ok(None)
+    }
 }
 
 /// Whether `source` consists of some of the parts of `earlier`, and so stands in where the others are missing.
@@ -215,7 +294,10 @@ fn is_fallback(source: &KeySource, earlier: &KeySource) -> bool {
 
 /// Whether the source has the header with the ID of a message of Amazon SNS, whose body may be the publisher's own.
 fn has_sns_id(source: &KeySource) -> bool {
-    source.0.iter().any(|part| matches!(part, KeyPart::Header(name) if name == "x-amz-sns-message-id"))
+    source
+        .0
+        .iter()
+        .any(|part| matches!(part, KeyPart::Header(name) if name == "x-amz-sns-message-id"))
 }
 
 /// Whether one place has several keys, of which the service may take any.
@@ -243,7 +325,9 @@ pub fn places(rule: &Rule) -> String {
                     digits = number.to_string();
                     ("the protobuf field ", digits.as_str())
                 }
-                KeyPart::Property(path) => ("the attribute ", path.last().map_or("", String::as_str)),
+                KeyPart::Property(path) => {
+                    ("the attribute ", path.last().map_or("", String::as_str))
+                }
             };
             text += kind;
             text += name;
@@ -263,7 +347,10 @@ mod tests {
         let text = format!(
             r#"{{"store": {{"shared_data": {{}}}}, "rules": [{{"name": "r", "scope": "shared", "key": {{"max_length": 20, "from": {from}}}}}]}}"#
         );
-        let rule = load(text.as_bytes()).unwrap_or_else(|errors| panic!("{errors}")).rules.remove(0);
+        let rule = load(text.as_bytes())
+            .unwrap_or_else(|errors| panic!("{errors}"))
+            .rules
+            .remove(0);
         let key = read_key(&rule, &request.head(), body.as_bytes())?;
         Ok(key.map(|key| String::from_utf8(key.as_bytes().to_vec()).unwrap()))
     }
@@ -280,8 +367,7 @@ mod tests {
             .line("x-id", "\"h\"")
             .attribute(&["metadata", "id"], b"m")
             .attribute(&["metadata", "number"], &7.0_f64.to_le_bytes());
-        let body =
-            r#"{"id": "\u0062\"", "n": 12e1, "one": 1.0, "data": {"ids": [null, 1.5, "", "a b", "a\n"]}}"#;
+        let body = r#"{"id": "\u0062\"", "n": 12e1, "one": 1.0, "data": {"ids": [null, 1.5, "", "a b", "a\n"]}}"#;
         for (from, expected) in [
             (r#"[{"header": "x-id"}]"#, some("h")),
             (r#"[{"query": "a"}]"#, some("1")),
@@ -294,31 +380,59 @@ mod tests {
             (r#"[{"body": "/data/ids/0"}]"#, Err(KeyError::NotAText)),
             (r#"[{"body": "/data/ids/1"}]"#, Err(KeyError::NotAText)),
             (r#"[{"body": "/data/ids/2"}]"#, Err(KeyError::Empty)),
-            (r#"[{"body": "/data/ids/3"}]"#, Err(KeyError::Space { index: 1 })),
-            (r#"[{"body": "/data/ids/4"}]"#, Err(KeyError::ControlCharacter { index: 1 })),
+            (
+                r#"[{"body": "/data/ids/3"}]"#,
+                Err(KeyError::Space { index: 1 }),
+            ),
+            (
+                r#"[{"body": "/data/ids/4"}]"#,
+                Err(KeyError::ControlCharacter { index: 1 }),
+            ),
             (r#"[{"body": "/none"}]"#, Ok(None)),
             (r#"[{"property": ["metadata", "id"]}]"#, some("m")),
             (r#"[{"property": ["metadata", "number"]}]"#, some("7")),
             (r#"[{"property": ["metadata", "none"]}]"#, Ok(None)),
             (r#"[{"header": "x-none"}, {"query": "a"}]"#, some("1")),
             (r#"[{"query": "a"}, {"body": "/one"}]"#, some("1")),
-            (r#"[{"header": "x-id"}, {"query": "a"}]"#, Err(KeyError::SeveralKeys)),
-            (r#"[{"body": "/none"}, {"header": "x-id"}, {"body": "/n"}]"#, Err(KeyError::SeveralKeys)),
-            (r#"[{"all": [{"body": "/n"}, {"header": "x-id"}]}]"#, some("3:1201:h")),
-            (r#"[{"all": [{"body": "/n"}, {"header": "x-none"}]}]"#, Ok(None)),
+            (
+                r#"[{"header": "x-id"}, {"query": "a"}]"#,
+                Err(KeyError::SeveralKeys),
+            ),
+            (
+                r#"[{"body": "/none"}, {"header": "x-id"}, {"body": "/n"}]"#,
+                Err(KeyError::SeveralKeys),
+            ),
+            (
+                r#"[{"all": [{"body": "/n"}, {"header": "x-id"}]}]"#,
+                some("3:1201:h"),
+            ),
+            (
+                r#"[{"all": [{"body": "/n"}, {"header": "x-none"}]}]"#,
+                Ok(None),
+            ),
         ] {
             assert_eq!(key(from, &request, body), expected, "{from}");
         }
         assert_eq!(
-            key(r#"[{"query": "a"}]"#, &Request::new().target("/p?a=1&a=1"), ""),
+            key(
+                r#"[{"query": "a"}]"#,
+                &Request::new().target("/p?a=1&a=1"),
+                ""
+            ),
             Err(KeyError::SeveralLines)
         );
         assert_eq!(
             key(r#"[{"body": "/id"}]"#, &request, r#"{"id":"a","id":"b"}"#),
-            Err(KeyError::UnreadableBody { why: CanonicalizeError::RepeatedName.as_str() })
+            Err(KeyError::UnreadableBody {
+                why: CanonicalizeError::RepeatedName.as_str()
+            })
         );
         assert_eq!(
-            key(r#"[{"body": "/id"}]"#, &request, r#"{"id":"123456789012345678901"}"#),
+            key(
+                r#"[{"body": "/id"}]"#,
+                &request,
+                r#"{"id":"123456789012345678901"}"#
+            ),
             Err(KeyError::TooLong { max_length: 20 })
         );
     }
@@ -327,7 +441,13 @@ mod tests {
     fn values_that_are_the_key_together_do_not_run_into_each_other() {
         let of = |a: &str, b: &str| {
             let body = format!(r#"{{"a": "{a}", "b": "{b}"}}"#);
-            key(r#"[{"all": [{"body": "/a"}, {"body": "/b"}]}]"#, &Request::new(), &body).unwrap().unwrap()
+            key(
+                r#"[{"all": [{"body": "/a"}, {"body": "/b"}]}]"#,
+                &Request::new(),
+                &body,
+            )
+            .unwrap()
+            .unwrap()
         };
         assert_ne!(of("1", "11:1"), of("11", "1:1"));
         assert_ne!(of("ab", "c"), of("a", "bc"));

@@ -39,33 +39,58 @@ impl LabelReader {
     #[must_use]
     pub fn start(rule: &Rule, head: &RequestHead<'_>, is_call: bool) -> Self {
         let labels = &rule.labels;
-        let path = head.path_and_query().split(|byte| *byte == b'?').next().unwrap_or_default();
+        let path = head
+            .path_and_query()
+            .split(|byte| *byte == b'?')
+            .next()
+            .unwrap_or_default();
         let format = || match is_call {
             true => BodyFormat::Call(MessageFormat::of(head.headers)),
             false => BodyFormat::Declared(Declared::of(head.headers)),
         };
         Self {
             caller: caller(rule, head),
-            values: labels.values.iter().map(|value| head_value(&value.from, head)).collect(),
-            method: labels.has(LabelWord::Method).then(|| string(head.method(), MAX_VALUE_BYTES)).flatten(),
-            path: labels.has(LabelWord::Path).then(|| string(path, MAX_VALUE_BYTES)).flatten(),
+            values: labels
+                .values
+                .iter()
+                .map(|value| head_value(&value.from, head))
+                .collect(),
+            method: labels
+                .has(LabelWord::Method)
+                .then(|| string(head.method(), MAX_VALUE_BYTES))
+                .flatten(),
+            path: labels
+                .has(LabelWord::Path)
+                .then(|| string(path, MAX_VALUE_BYTES))
+                .flatten(),
             body: labels.reads_body().then(format),
         }
     }
 
     /// Reads the values in the whole body. Returns how many bytes of a message were inflated.
     pub fn read_body(&mut self, rule: &Rule, body: &[u8]) -> usize {
-        let places = rule.labels.values.iter().map(|value| &value.from).zip(&mut self.values);
+        let places = rule
+            .labels
+            .values
+            .iter()
+            .map(|value| &value.from)
+            .zip(&mut self.values);
         let mut inflated = 0;
         match &self.body {
             None => {}
             Some(BodyFormat::Declared(declared)) => {
                 let (pointers, slots): (Vec<_>, Vec<_>) = places
                     .filter_map(|(part, slot)| {
-                        if let KeyPart::Body(pointer) = part { Some((pointer.clone(), slot)) } else { None }
+                        if let KeyPart::Body(pointer) = part {
+                            Some((pointer.clone(), slot))
+                        } else {
+                            None
+                        }
                     })
                     .unzip();
-                let found = search(declared, body, &pointers).map(|hits| hits.values).unwrap_or_default();
+                let found = search(declared, body, &pointers)
+                    .map(|hits| hits.values)
+                    .unwrap_or_default();
                 slots
                     .into_iter()
                     .zip(found)
@@ -75,7 +100,10 @@ impl LabelReader {
                 let message = format.open(body, rule, &mut inflated);
                 for (part, slot) in places {
                     if let (KeyPart::Protobuf(number), Ok(message)) = (part, &message) {
-                        let text = message.strings(&[*number]).ok().and_then(|mut found| found.pop()?);
+                        let text = message
+                            .strings(&[*number])
+                            .ok()
+                            .and_then(|mut found| found.pop()?);
                         *slot = text.and_then(|text| string(&text, MAX_VALUE_BYTES));
                     }
                 }
@@ -87,13 +115,27 @@ impl LabelReader {
     /// Returns the JSON object; `None` if it would be empty. What identifies the request gets the room first.
     #[must_use]
     pub fn finish(self, rule: &Rule, key: &IdempotencyKey) -> Option<String> {
-        let key = rule.labels.has(LabelWord::Key).then(|| string(key.as_bytes(), usize::MAX)).flatten();
-        let values = rule.labels.values.iter().map(|value| value.name.as_str()).zip(self.values);
-        let members = [("key", key), ("caller", self.caller)].into_iter().chain(values);
+        let key = rule
+            .labels
+            .has(LabelWord::Key)
+            .then(|| string(key.as_bytes(), usize::MAX))
+            .flatten();
+        let values = rule
+            .labels
+            .values
+            .iter()
+            .map(|value| value.name.as_str())
+            .zip(self.values);
+        let members = [("key", key), ("caller", self.caller)]
+            .into_iter()
+            .chain(values);
         let mut object = String::new();
         for (name, json) in members.chain([("method", self.method), ("path", self.path)]) {
             let Some(json) = json else { continue };
-            let member = format!("{}\"{name}\":{json}", if object.is_empty() { '{' } else { ',' });
+            let member = format!(
+                "{}\"{name}\":{json}",
+                if object.is_empty() { '{' } else { ',' }
+            );
             if object.len() + member.len() < MAX_LABELS_BYTES {
                 object += &member;
             }
@@ -118,14 +160,20 @@ pub fn error_label(body: &[u8]) -> Option<String> {
         Err(error) if error.error_len().is_none() => start.utf8_chunks().next()?.valid(),
         Err(_) => return None,
     };
-    string(text.replace(char::is_control, " ").trim().as_bytes(), MAX_ERROR_BYTES)
+    string(
+        text.replace(char::is_control, " ").trim().as_bytes(),
+        MAX_ERROR_BYTES,
+    )
 }
 
 /// A string for one value of the scope, a list for several, and `null` beside a key that all callers share.
 fn caller(rule: &Rule, head: &RequestHead<'_>) -> Option<String> {
     let parts = match &rule.scope {
         Scope::Shared => Vec::new(),
-        Scope::Parts(parts) => parts.iter().filter(|part| !matches!(part, ScopePart::Constant(_))).collect(),
+        Scope::Parts(parts) => parts
+            .iter()
+            .filter(|part| !matches!(part, ScopePart::Constant(_)))
+            .collect(),
     };
     let is_wanted = rule.labels.has(LabelWord::Caller);
     if parts.is_empty() {
@@ -136,22 +184,36 @@ fn caller(rule: &Rule, head: &RequestHead<'_>) -> Option<String> {
     }
     let value = |part: &ScopePart| {
         let value = part_value(part, rule.max_scope_length, head)?;
-        string(&if matches!(part, ScopePart::Header(_)) { value } else { as_text(value) }, MAX_VALUE_BYTES)
+        string(
+            &if matches!(part, ScopePart::Header(_)) {
+                value
+            } else {
+                as_text(value)
+            },
+            MAX_VALUE_BYTES,
+        )
     };
     let values = parts.into_iter().map(value).collect::<Option<Vec<_>>>()?;
-    Some(if values.len() == 1 { values.concat() } else { format!("[{}]", values.join(",")) })
+    Some(if values.len() == 1 {
+        values.concat()
+    } else {
+        format!("[{}]", values.join(","))
+    })
 }
 
 fn head_value(part: &KeyPart, head: &RequestHead<'_>) -> Option<String> {
     let value = match part {
         KeyPart::Header(name) => {
             let mut lines = head.headers.lines(name);
-            trim_ows(lines.next().filter(|_| lines.next().is_none())?).1.to_vec()
+            trim_ows(lines.next().filter(|_| lines.next().is_none())?)
+                .1
+                .to_vec()
         }
         KeyPart::Query(name) => query_value(head.path_and_query(), name).ok()??,
-        KeyPart::Property(path) => {
-            as_text(head.attributes.attribute(&path.iter().map(String::as_str).collect::<Vec<_>>())?)
-        }
+        KeyPart::Property(path) => as_text(
+            head.attributes
+                .attribute(&path.iter().map(String::as_str).collect::<Vec<_>>())?,
+        ),
         KeyPart::Body(_) | KeyPart::Protobuf(_) => return None,
     };
     string(&value, MAX_VALUE_BYTES)
@@ -169,6 +231,10 @@ fn scalar(json: &[u8]) -> Option<String> {
 
 /// Returns the JSON string of a value that is text, and has 1 to `most` bytes.
 fn string(value: &[u8], most: usize) -> Option<String> {
-    let text = std::str::from_utf8(value).ok().filter(|text| (1..=most).contains(&text.len()))?;
-    serde_json::to_string(text).ok().filter(|_| !text.contains(char::is_control))
+    let text = std::str::from_utf8(value)
+        .ok()
+        .filter(|text| (1..=most).contains(&text.len()))?;
+    serde_json::to_string(text)
+        .ok()
+        .filter(|_| !text.contains(char::is_control))
 }

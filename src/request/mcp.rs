@@ -18,7 +18,10 @@ pub(crate) struct McpCall {
 
 impl McpCall {
     pub fn of(headers: &HeaderBlock) -> Self {
-        Self { has_session: headers.first(SESSION_ID).is_some(), id: OnceCell::new() }
+        Self {
+            has_session: headers.first(SESSION_ID).is_some(),
+            id: OnceCell::new(),
+        }
     }
 
     /// The JSON-RPC `id` as the client wrote it. A notification and a batch have none, nor has a request whose body is unread.
@@ -31,8 +34,13 @@ impl McpCall {
     /// # Errors
     /// Says why no answer could have this id.
     pub fn read_id(&self, body: &[u8]) -> Result<(), String> {
-        let Some([Some(place)]) = find_members(body, ["id"]) else { return Ok(()) };
-        let id = body.get(place).and_then(|id| str::from_utf8(id).ok()).filter(|id| is_id(id));
+        let Some([Some(place)]) = find_members(body, ["id"]) else {
+            return Ok(());
+        };
+        let id = body
+            .get(place)
+            .and_then(|id| str::from_utf8(id).ok())
+            .filter(|id| is_id(id));
         let id = id.ok_or_else(|| {
             format!("The JSON-RPC id must be a string or a number of at most {LONGEST_ID} bytes")
         })?;

@@ -18,7 +18,8 @@ pub const CLAIMS_FORMAT: &str = "%DYNAMIC_METADATA(envoy.filters.http.jwt_authn)
 /// # Errors
 /// Returns a message for the operator.
 pub fn check_attributes(config: &Config) -> Result<(), String> {
-    const HOW: &str = "have Envoy's filter set_filter_state write it, as docs/reference/native.md shows";
+    const HOW: &str =
+        "have Envoy's filter set_filter_state write it, as docs/reference/native.md shows";
     if !config.execute_if.is_empty() {
         return Err(
             "execute_if: the native module can't tell listeners apart: give each one a filter of its own"
@@ -28,10 +29,14 @@ pub fn check_attributes(config: &Config) -> Result<(), String> {
     for rule in &config.rules {
         let name = &rule.name;
         if let Some((setting, path)) = unreadable(rule) {
-            return Err(format!("rule {name}, {setting}: the native module can't read {path}: {HOW}"));
+            return Err(format!(
+                "rule {name}, {setting}: the native module can't read {path}: {HOW}"
+            ));
         }
         if needs_claims(rule) {
-            log::info!("rule {name} refuses requests without the filter state {CLAIMS_STATE}: {HOW}");
+            log::info!(
+                "rule {name} refuses requests without the filter state {CLAIMS_STATE}: {HOW}"
+            );
         }
     }
     Ok(())
@@ -45,11 +50,16 @@ pub fn unreadable(rule: &Rule) -> Option<(&'static str, String)> {
     }
     // JWT claims are not allowed: without their filter state a request would seem to have no key, and might run
     // unprotected.
-    rule.key_from.iter().flat_map(|source| &source.0).find_map(|part| {
-        let KeyPart::Property(path) = part else { return None };
-        let path: Vec<_> = path.iter().map(String::as_str).collect();
-        (!is_readable(&path)).then(|| ("key.from", path.join(".")))
-    })
+    rule.key_from
+        .iter()
+        .flat_map(|source| &source.0)
+        .find_map(|part| {
+            let KeyPart::Property(path) = part else {
+                return None;
+            };
+            let path: Vec<_> = path.iter().map(String::as_str).collect();
+            (!is_readable(&path)).then(|| ("key.from", path.join(".")))
+        })
 }
 
 /// Whether the rule needs [`CLAIMS_STATE`].
@@ -66,7 +76,10 @@ pub fn metadata_attribute(claims: &[u8], path: &[&str]) -> Option<Vec<u8>> {
     match path {
         ["metadata"] => Some(map_entry(JWT_AUTHN, &protobuf_struct(claims.as_object()?))),
         ["metadata", "filter_metadata", JWT_AUTHN, below @ ..] => {
-            match below.iter().try_fold(&claims, |value, name| value.get(name))? {
+            match below
+                .iter()
+                .try_fold(&claims, |value, name| value.get(name))?
+            {
                 Value::Null => None,
                 Value::String(text) => Some(text.clone().into_bytes()),
                 Value::Bool(is_true) => Some(vec![u8::from(*is_true)]),
@@ -96,10 +109,15 @@ fn is_readable(path: &[&str]) -> bool {
         path,
         [] | ["filter_state", _]
             | ["request", "headers", _]
-            | ["request", "path" | "url_path" | "host" | "scheme" | "method" | "query"]
+            | [
+                "request",
+                "path" | "url_path" | "host" | "scheme" | "method" | "query"
+            ]
             | [
                 "connection",
-                "subject_peer_certificate" | "uri_san_peer_certificate" | "sha256_peer_certificate_digest"
+                "subject_peer_certificate"
+                    | "uri_san_peer_certificate"
+                    | "sha256_peer_certificate_digest"
             ]
     )
 }

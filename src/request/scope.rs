@@ -147,18 +147,29 @@ impl ScopeFault {
 /// Returns the first missing or invalid part.
 pub fn resolve_scope(rule: &Rule, head: &RequestHead<'_>) -> Result<ScopeValues, ScopeError> {
     let parts = match &rule.scope {
-        Scope::Shared => return Ok(ScopeValues { framed: vec![0], caller: 1, reach: Reach::Shared }),
+        Scope::Shared => {
+            return Ok(ScopeValues {
+                framed: vec![0],
+                caller: 1,
+                reach: Reach::Shared,
+            });
+        }
         Scope::Parts(parts) => parts,
     };
-    let mut values =
-        ScopeValues { framed: Vec::with_capacity(USUAL_LENGTH), caller: 0, reach: Reach::Caller };
+    let mut values = ScopeValues {
+        framed: Vec::with_capacity(USUAL_LENGTH),
+        caller: 0,
+        reach: Reach::Caller,
+    };
     values.framed.push(1);
     values.framed.extend_from_slice(&frame_length(parts.len()));
     let mut caller = Sha256::new();
     for part in parts {
         let start = values.framed.len();
-        push_part(&mut values, part, rule.max_scope_length, head)
-            .map_err(|fault| ScopeError { part: label(part), fault })?;
+        push_part(&mut values, part, rule.max_scope_length, head).map_err(|fault| ScopeError {
+            part: label(part),
+            fault,
+        })?;
         // A client chooses the path, the host, and the case, spaces and padding of its token. None of them may give it a new share.
         if let Some(token) = credential(part, head) {
             let mut token = token.to_ascii_lowercase();
@@ -168,7 +179,10 @@ pub fn resolve_scope(rule: &Rule, head: &RequestHead<'_>) -> Result<ScopeValues,
             caller.update(values.framed.get(start..).unwrap_or_default());
         }
     }
-    values.caller = caller.finalize().first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes));
+    values.caller = caller
+        .finalize()
+        .first_chunk()
+        .map_or(0, |bytes| u64::from_le_bytes(*bytes));
     Ok(values)
 }
 
@@ -187,13 +201,18 @@ fn credential<'a>(part: &ScopePart, head: &RequestHead<'a>) -> Option<&'a [u8]> 
 
 /// Whether all requests of the active rules count as one caller's.
 pub(crate) fn have_one_caller(rules: &[Rc<Rule>]) -> bool {
-    let mut scopes = rules.iter().filter(|rule| rule.mode != Mode::Off).map(|rule| &rule.scope);
-    let Some(first) = scopes.next() else { return true };
+    let mut scopes = rules
+        .iter()
+        .filter(|rule| rule.mode != Mode::Off)
+        .map(|rule| &rule.scope);
+    let Some(first) = scopes.next() else {
+        return true;
+    };
     let names_no_caller = match first {
         Scope::Shared => true,
-        Scope::Parts(parts) => {
-            parts.iter().all(|part| matches!(part, ScopePart::Constant(_)) || is_of_request(part))
-        }
+        Scope::Parts(parts) => parts
+            .iter()
+            .all(|part| matches!(part, ScopePart::Constant(_)) || is_of_request(part)),
     };
     names_no_caller && scopes.all(|scope| scope == first)
 }
@@ -208,14 +227,24 @@ fn is_of_request(part: &ScopePart) -> bool {
 #[must_use]
 pub fn attribute_path(part: &ScopePart) -> Vec<&str> {
     match part {
-        ScopePart::JwtClaim { claim, metadata_key } => {
-            vec!["metadata", "filter_metadata", JWT_AUTHN, metadata_key, claim]
+        ScopePart::JwtClaim {
+            claim,
+            metadata_key,
+        } => {
+            vec![
+                "metadata",
+                "filter_metadata",
+                JWT_AUTHN,
+                metadata_key,
+                claim,
+            ]
         }
         ScopePart::PeerCertificate(field) => vec!["connection", certificate_property(*field)],
         ScopePart::Property(path) => path.iter().map(String::as_str).collect(),
-        ScopePart::Header(_) | ScopePart::Authorization | ScopePart::Cookie(_) | ScopePart::Constant(_) => {
-            Vec::new()
-        }
+        ScopePart::Header(_)
+        | ScopePart::Authorization
+        | ScopePart::Cookie(_)
+        | ScopePart::Constant(_) => Vec::new(),
     }
 }
 
@@ -234,7 +263,10 @@ fn push_part(
             push_source(values, 2, &[]);
             values.push_piece(authorization_value(head)?);
         }
-        ScopePart::JwtClaim { claim, metadata_key } => {
+        ScopePart::JwtClaim {
+            claim,
+            metadata_key,
+        } => {
             push_source(values, 3, &[metadata_key, claim]);
             values.push_piece(&attribute_value(head, part, max_length)?);
         }
@@ -243,7 +275,11 @@ fn push_part(
             values.push_piece(&attribute_value(head, part, max_length)?);
         }
         ScopePart::Property(path) => {
-            push_source(values, 5, &path.iter().map(String::as_str).collect::<Vec<_>>());
+            push_source(
+                values,
+                5,
+                &path.iter().map(String::as_str).collect::<Vec<_>>(),
+            );
             values.push_piece(&attribute_value(head, part, max_length)?);
         }
         ScopePart::Constant(value) => {
@@ -260,9 +296,15 @@ fn push_part(
 }
 
 /// The value of a part that is neither a constant nor a credential.
-pub(super) fn part_value(part: &ScopePart, max_length: usize, head: &RequestHead<'_>) -> Option<Vec<u8>> {
+pub(super) fn part_value(
+    part: &ScopePart,
+    max_length: usize,
+    head: &RequestHead<'_>,
+) -> Option<Vec<u8>> {
     match part {
-        ScopePart::Header(name) => header_value(head, name, max_length).ok().map(<[u8]>::to_vec),
+        ScopePart::Header(name) => header_value(head, name, max_length)
+            .ok()
+            .map(<[u8]>::to_vec),
         ScopePart::JwtClaim { .. } | ScopePart::PeerCertificate(_) | ScopePart::Property(_) => {
             attribute_value(head, part, max_length).ok()
         }
@@ -278,7 +320,11 @@ fn push_source(values: &mut ScopeValues, source: u8, names: &[&str]) {
     }
 }
 
-fn header_value<'a>(head: &RequestHead<'a>, name: &str, max_length: usize) -> Result<&'a [u8], ScopeFault> {
+fn header_value<'a>(
+    head: &RequestHead<'a>,
+    name: &str,
+    max_length: usize,
+) -> Result<&'a [u8], ScopeFault> {
     let value = check_length(the_one_line(head, name)?, max_length)?;
     for (index, byte) in value.iter().enumerate() {
         match byte {
@@ -293,7 +339,10 @@ fn header_value<'a>(head: &RequestHead<'a>, name: &str, max_length: usize) -> Re
 }
 
 fn authorization_value<'a>(head: &RequestHead<'a>) -> Result<&'a [u8], ScopeFault> {
-    let value = check_length(the_one_line(head, "authorization")?, MAX_AUTHORIZATION_LENGTH)?;
+    let value = check_length(
+        the_one_line(head, "authorization")?,
+        MAX_AUTHORIZATION_LENGTH,
+    )?;
     let find = |wanted: fn(&u8) -> bool| value.iter().position(wanted);
     if let Some(index) = find(u8::is_ascii_control) {
         return Err(ScopeFault::ControlCharacter { index });
@@ -301,7 +350,9 @@ fn authorization_value<'a>(head: &RequestHead<'a>) -> Result<&'a [u8], ScopeFaul
     // Envoy joins repeated Authorization lines with a comma. Credentials of one token can't hold one
     // (RFC 6750 section 2.1, RFC 7617 section 2); those with parameters, such as Digest, do.
     let scheme = value.split(|byte| *byte == b' ').next().unwrap_or_default();
-    if [&b"bearer"[..], b"basic"].iter().any(|one| scheme.eq_ignore_ascii_case(one))
+    if [&b"bearer"[..], b"basic"]
+        .iter()
+        .any(|one| scheme.eq_ignore_ascii_case(one))
         && let Some(index) = find(|byte| *byte == b',')
     {
         return Err(ScopeFault::List { index });
@@ -311,7 +362,10 @@ fn authorization_value<'a>(head: &RequestHead<'a>) -> Result<&'a [u8], ScopeFaul
 
 /// RFC 6265 section 4.2.1. Over HTTP/2, each cookie may have a line of its own (RFC 9113 section 8.2.3).
 pub(crate) fn cookie_value<'a>(head: &RequestHead<'a>, name: &str) -> Result<&'a [u8], ScopeFault> {
-    let pairs = head.headers.lines("cookie").flat_map(|line| line.split(|byte| *byte == b';'));
+    let pairs = head
+        .headers
+        .lines("cookie")
+        .flat_map(|line| line.split(|byte| *byte == b';'));
     let mut values = pairs.filter_map(|pair| {
         let after_name = trim_ows(pair).1.strip_prefix(name.as_bytes())?;
         Some(trim_ows(trim_ows(after_name).1.strip_prefix(b"=")?).1)
@@ -325,13 +379,24 @@ pub(crate) fn cookie_value<'a>(head: &RequestHead<'a>, name: &str) -> Result<&'a
 
 /// Services take the quotes off a cookie, so `""` is no session.
 pub(crate) fn unquoted(value: &[u8]) -> &[u8] {
-    value.strip_prefix(b"\"").and_then(|rest| rest.strip_suffix(b"\"")).unwrap_or(value)
+    value
+        .strip_prefix(b"\"")
+        .and_then(|rest| rest.strip_suffix(b"\""))
+        .unwrap_or(value)
 }
 
 /// Why `jwt_authn` has not accepted the request's token, if it has `failed_status_in_metadata: idempotency-failure`.
 pub(crate) fn token_failure(head: &RequestHead<'_>) -> Option<String> {
-    let path = ["metadata", "filter_metadata", JWT_AUTHN, "idempotency-failure", "message"];
-    String::from_utf8(head.attributes.attribute(&path)?).ok().filter(|why| !why.is_empty())
+    let path = [
+        "metadata",
+        "filter_metadata",
+        JWT_AUTHN,
+        "idempotency-failure",
+        "message",
+    ];
+    String::from_utf8(head.attributes.attribute(&path)?)
+        .ok()
+        .filter(|why| !why.is_empty())
 }
 
 fn the_one_line<'a>(head: &RequestHead<'a>, name: &str) -> Result<&'a [u8], ScopeFault> {
@@ -351,7 +416,10 @@ fn attribute_value(
     max_length: usize,
 ) -> Result<Vec<u8>, ScopeFault> {
     let path = attribute_path(part);
-    let value = head.attributes.attribute(&path).ok_or(ScopeFault::Missing)?;
+    let value = head
+        .attributes
+        .attribute(&path)
+        .ok_or(ScopeFault::Missing)?;
     let has_one_type = matches!(part, ScopePart::PeerCertificate(_)) || value.is_empty();
     if !has_one_type && !is_scalar(&value, &path, head) {
         return Err(ScopeFault::NotAScalar);
@@ -370,8 +438,12 @@ fn is_scalar(value: &[u8], path: &[&str], head: &RequestHead<'_>) -> bool {
     }
     // Only the full metadata reveals a value's type. Other attributes have fixed types.
     let mut split = path.splitn(2, |name| *name == "filter_metadata");
-    let (Some(root), Some(below)) = (split.next(), split.next()) else { return matches!(value.len(), 1 | 8) };
-    let Some(metadata) = head.attributes.attribute(root) else { return is_visible };
+    let (Some(root), Some(below)) = (split.next(), split.next()) else {
+        return matches!(value.len(), 1 | 8);
+    };
+    let Some(metadata) = head.attributes.attribute(root) else {
+        return is_visible;
+    };
     match metadata_value(&metadata, below) {
         Some(Json::Text(_) | Json::Bool(_)) => true,
         Some(Json::Float(number)) => number.fract() == 0.0 && number.abs() < FIRST_INEXACT,
@@ -422,7 +494,10 @@ mod tests {
     }
 
     fn claim(claim: &str) -> ScopePart {
-        ScopePart::JwtClaim { claim: claim.to_owned(), metadata_key: "payload".to_owned() }
+        ScopePart::JwtClaim {
+            claim: claim.to_owned(),
+            metadata_key: "payload".to_owned(),
+        }
     }
 
     fn property(path: &[&str]) -> ScopePart {
@@ -440,26 +515,48 @@ mod tests {
     }
 
     fn jwt_path(claim: &str) -> [&str; 5] {
-        ["metadata", "filter_metadata", "envoy.filters.http.jwt_authn", "payload", claim]
+        [
+            "metadata",
+            "filter_metadata",
+            "envoy.filters.http.jwt_authn",
+            "payload",
+            claim,
+        ]
     }
 
     /// See chuanghiduoc/nestjs-fastify-nx#168.
     #[test]
     fn the_same_subject_under_another_tenant_is_another_scope() {
         let parts = [claim("sub"), header("x-org")];
-        let request = |org| Request::new().attribute(&jwt_path("sub"), b"alice").line("x-org", org);
-        assert_ne!(resolve(&parts, &request("1")).unwrap(), resolve(&parts, &request("2")).unwrap());
+        let request = |org| {
+            Request::new()
+                .attribute(&jwt_path("sub"), b"alice")
+                .line("x-org", org)
+        };
+        assert_ne!(
+            resolve(&parts, &request("1")).unwrap(),
+            resolve(&parts, &request("2")).unwrap()
+        );
     }
 
     /// See RamaAditya49/titen#104.
     #[test]
     fn a_claim_survives_a_new_token_and_a_credential_does_not() {
-        let request =
-            |token| Request::new().attribute(&jwt_path("sub"), b"alice").line("authorization", token);
+        let request = |token| {
+            Request::new()
+                .attribute(&jwt_path("sub"), b"alice")
+                .line("authorization", token)
+        };
         let (old, new) = (request("Bearer old"), request("Bearer new"));
-        assert_eq!(resolve(&[claim("sub")], &old).unwrap(), resolve(&[claim("sub")], &new).unwrap());
+        assert_eq!(
+            resolve(&[claim("sub")], &old).unwrap(),
+            resolve(&[claim("sub")], &new).unwrap()
+        );
         let by_token = [ScopePart::Authorization];
-        assert_ne!(resolve(&by_token, &old).unwrap(), resolve(&by_token, &new).unwrap());
+        assert_ne!(
+            resolve(&by_token, &old).unwrap(),
+            resolve(&by_token, &new).unwrap()
+        );
     }
 
     #[test]
@@ -492,13 +589,18 @@ mod tests {
             vec![header("x-account-id"), header("x-user")],
             vec![header("x-user"), header("x-account-id")],
         ];
-        let mut scopes: Vec<_> =
-            sources.iter().map(|parts| resolve(parts, &request).unwrap().framed).collect();
+        let mut scopes: Vec<_> = sources
+            .iter()
+            .map(|parts| resolve(parts, &request).unwrap().framed)
+            .collect();
         let mut rule = fixture::rule();
         rule.scope = Scope::Shared;
         scopes.push(resolve_scope(&rule, &request.head()).unwrap().framed);
         for (at, one) in scopes.iter().enumerate() {
-            let begun: Vec<_> = scopes.iter().filter(|other| other.starts_with(one)).collect();
+            let begun: Vec<_> = scopes
+                .iter()
+                .filter(|other| other.starts_with(one))
+                .collect();
             assert_eq!(begun, [one], "number {at} begins another, or is one");
         }
     }
@@ -513,16 +615,25 @@ mod tests {
             property(&["connection", "id"]),
         ] {
             let request = Request::new().line("x-other", "alice");
-            assert_eq!(fault(part.clone(), &request), ScopeFault::Missing, "{part:?}");
+            assert_eq!(
+                fault(part.clone(), &request),
+                ScopeFault::Missing,
+                "{part:?}"
+            );
             let both = [ScopePart::Constant("tenant".to_owned()), part];
-            assert_eq!(resolve(&both, &request).unwrap_err().fault, ScopeFault::Missing);
+            assert_eq!(
+                resolve(&both, &request).unwrap_err().fault,
+                ScopeFault::Missing
+            );
         }
     }
 
     #[test]
     fn a_cookie_is_found_in_any_line_and_only_once() {
         let scope = |lines: &[&str]| {
-            let request = lines.iter().fold(Request::new(), |request, line| request.line("cookie", line));
+            let request = lines
+                .iter()
+                .fold(Request::new(), |request, line| request.line("cookie", line));
             resolve(&[ScopePart::Cookie("sid".to_owned())], &request).map_err(|error| error.fault)
         };
         let own = scope(&["sid=a=="]);
@@ -552,27 +663,48 @@ mod tests {
     #[test]
     fn an_empty_part_is_an_error() {
         for value in ["", " ", "\t "] {
-            let request = Request::new().line("x-account-id", value).line("authorization", value);
+            let request = Request::new()
+                .line("x-account-id", value)
+                .line("authorization", value);
             assert_eq!(fault(header("x-account-id"), &request), ScopeFault::Empty);
             assert_eq!(fault(ScopePart::Authorization, &request), ScopeFault::Empty);
         }
         let request = Request::new().attribute(&jwt_path("sub"), b"");
         assert_eq!(fault(claim("sub"), &request), ScopeFault::Empty);
-        assert_eq!(fault(ScopePart::Constant(String::new()), &request), ScopeFault::Empty);
+        assert_eq!(
+            fault(ScopePart::Constant(String::new()), &request),
+            ScopeFault::Empty
+        );
     }
 
     #[test]
     fn a_header_part_on_two_lines_is_an_error_however_it_arrives() {
         let account = header("x-account-id");
-        let two = Request::new().line("x-account-id", "a").line("X-Account-Id", "a");
+        let two = Request::new()
+            .line("x-account-id", "a")
+            .line("X-Account-Id", "a");
         assert_eq!(fault(account.clone(), &two), ScopeFault::SeveralLines);
         let joined = Request::new().line("x-account-id", "a,a");
-        assert_eq!(fault(account.clone(), &joined), ScopeFault::List { index: 1 });
-        let two = Request::new().line("authorization", "Bearer a").line("authorization", "Bearer b");
-        assert_eq!(fault(ScopePart::Authorization, &two), ScopeFault::SeveralLines);
+        assert_eq!(
+            fault(account.clone(), &joined),
+            ScopeFault::List { index: 1 }
+        );
+        let two = Request::new()
+            .line("authorization", "Bearer a")
+            .line("authorization", "Bearer b");
+        assert_eq!(
+            fault(ScopePart::Authorization, &two),
+            ScopeFault::SeveralLines
+        );
         for joined in ["Bearer a,Bearer b", "basic YQ==,x", "BEARER a, b"] {
             let request = Request::new().line("authorization", joined);
-            assert!(matches!(fault(ScopePart::Authorization, &request), ScopeFault::List { .. }), "{joined}");
+            assert!(
+                matches!(
+                    fault(ScopePart::Authorization, &request),
+                    ScopeFault::List { .. }
+                ),
+                "{joined}"
+            );
         }
     }
 
@@ -584,10 +716,16 @@ mod tests {
             ("\x7f", ScopeFault::ControlCharacter { index: 0 }),
             ("a\0", ScopeFault::ControlCharacter { index: 1 }),
         ] {
-            assert_eq!(fault(header("x"), &Request::new().line("x", value)), expected);
+            assert_eq!(
+                fault(header("x"), &Request::new().line("x", value)),
+                expected
+            );
         }
         let tab = Request::new().line("authorization", "Bearer\ta");
-        assert_eq!(fault(ScopePart::Authorization, &tab), ScopeFault::ControlCharacter { index: 6 });
+        assert_eq!(
+            fault(ScopePart::Authorization, &tab),
+            ScopeFault::ControlCharacter { index: 6 }
+        );
 
         let subject = ScopePart::PeerCertificate(CertificateField::Subject);
         let request = Request::new()
@@ -596,33 +734,65 @@ mod tests {
             .attribute(&["connection", "subject_peer_certificate"], b"CN=a b,O=c\n")
             .attribute(&["destination", "port"], &443_u64.to_le_bytes())
             .attribute(&["connection", "mtls"], &[0]);
-        let (port, mtls) = (property(&["destination", "port"]), property(&["connection", "mtls"]));
-        for part in [ScopePart::Authorization, header("x-latin1"), subject, port, mtls] {
-            assert!(resolve(std::slice::from_ref(&part), &request).is_ok(), "{part:?}");
+        let (port, mtls) = (
+            property(&["destination", "port"]),
+            property(&["connection", "mtls"]),
+        );
+        for part in [
+            ScopePart::Authorization,
+            header("x-latin1"),
+            subject,
+            port,
+            mtls,
+        ] {
+            assert!(
+                resolve(std::slice::from_ref(&part), &request).is_ok(),
+                "{part:?}"
+            );
         }
     }
 
     #[test]
     fn whitespace_around_a_header_is_no_part_of_the_scope() {
         let plain = resolve(&[header("x")], &Request::new().line("x", "alice")).unwrap();
-        assert_eq!(resolve(&[header("x")], &Request::new().line("x", " alice\t")).unwrap(), plain);
+        assert_eq!(
+            resolve(&[header("x")], &Request::new().line("x", " alice\t")).unwrap(),
+            plain
+        );
     }
 
     #[test]
     fn lengths_are_bounded() {
         let max_length = fixture::rule().max_scope_length;
         let (fits, long) = ("a".repeat(max_length), "a".repeat(max_length + 1));
-        let request =
-            |value: &str| Request::new().line("x", value).attribute(&jwt_path("sub"), value.as_bytes());
+        let request = |value: &str| {
+            Request::new()
+                .line("x", value)
+                .attribute(&jwt_path("sub"), value.as_bytes())
+        };
         for part in [header("x"), claim("sub")] {
             assert!(resolve(std::slice::from_ref(&part), &request(&fits)).is_ok());
-            assert_eq!(fault(part, &request(&long)), ScopeFault::TooLong { max_length });
+            assert_eq!(
+                fault(part, &request(&long)),
+                ScopeFault::TooLong { max_length }
+            );
         }
         let token = |length| Request::new().line("authorization", "a".repeat(length));
-        assert!(resolve(&[ScopePart::Authorization], &token(MAX_AUTHORIZATION_LENGTH)).is_ok());
+        assert!(
+            resolve(
+                &[ScopePart::Authorization],
+                &token(MAX_AUTHORIZATION_LENGTH)
+            )
+            .is_ok()
+        );
         assert_eq!(
-            fault(ScopePart::Authorization, &token(MAX_AUTHORIZATION_LENGTH + 1)),
-            ScopeFault::TooLong { max_length: MAX_AUTHORIZATION_LENGTH }
+            fault(
+                ScopePart::Authorization,
+                &token(MAX_AUTHORIZATION_LENGTH + 1)
+            ),
+            ScopeFault::TooLong {
+                max_length: MAX_AUTHORIZATION_LENGTH
+            }
         );
     }
 

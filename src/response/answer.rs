@@ -35,14 +35,22 @@ pub fn adapt(
         HeaderBlock::parse(reply.trailers.clone()).map(|trailers| Response { headers, trailers })
     });
     let Ok(response) = parsed else {
-        return Err(Problem::ResponseNotKept { status, headers: Vec::new(), end });
+        return Err(Problem::ResponseNotKept {
+            status,
+            headers: Vec::new(),
+            end,
+        });
     };
     let adapted = match call {
         None => response.for_http(reply),
         Some(call) if status == 200 && is_grpc(&response.headers) => response.for_grpc(reply, call),
         Some(call) => response.as_grpc_error(&reply, call),
     };
-    let not_kept = || Problem::ResponseNotKept { status, headers: response.pointers(), end };
+    let not_kept = || Problem::ResponseNotKept {
+        status,
+        headers: response.pointers(),
+        end,
+    };
     let reply = adapted.ok_or_else(not_kept)?;
     let fallback = (call.is_some() && !reply.body().is_empty()).then(not_kept);
     Ok((reply, fallback))
@@ -68,20 +76,29 @@ impl Response {
         if reply.body().is_empty() && reply.code_details == REPLAYED {
             return None;
         }
-        assemble(reply, self.headers.iter().collect(), &self.trailers.iter().collect::<Vec<_>>())
+        assemble(
+            reply,
+            self.headers.iter().collect(),
+            &self.trailers.iter().collect::<Vec<_>>(),
+        )
     }
 
     fn for_grpc(&self, reply: LocalReply, call: &GrpcCall) -> Option<LocalReply> {
         self.grpc_status()?;
-        let (status, mut headers): (Vec<_>, Vec<_>) =
-            self.headers.iter().partition(|(name, _)| OF_THE_STATUS.contains(name));
+        let (status, mut headers): (Vec<_>, Vec<_>) = self
+            .headers
+            .iter()
+            .partition(|(name, _)| OF_THE_STATUS.contains(name));
         let mut trailers: Vec<_> = self.trailers.iter().collect();
         if self.trailers.first(STATUS).is_none() {
             trailers.extend(status);
         }
         // The service chose the encoding of a first response for this very client.
         if reply.code_details == REPLAYED
-            && !self.headers.lines("grpc-encoding").all(|name| call.accepts(name))
+            && !self
+                .headers
+                .lines("grpc-encoding")
+                .all(|name| call.accepts(name))
         {
             if has_compressed_message(reply.body()) {
                 return None;
@@ -92,7 +109,11 @@ impl Response {
         // Without a message, the response is trailers-only.
         if reply.body().is_empty() {
             headers.retain(|(name, _)| *name != b"trailer");
-            headers.extend(trailers.drain(..).filter(|(name, _)| !OF_THE_BODY.contains(name)));
+            headers.extend(
+                trailers
+                    .drain(..)
+                    .filter(|(name, _)| !OF_THE_BODY.contains(name)),
+            );
         }
         assemble(reply, headers, &trailers)
     }
@@ -100,7 +121,9 @@ impl Response {
     /// Converts a response that is not gRPC to the error that a client makes of it. A success has no such form.
     fn as_grpc_error(&self, reply: &LocalReply, call: &GrpcCall) -> Option<LocalReply> {
         let fields = self.headers.iter().chain(self.trailers.iter());
-        let mut head: Vec<Field<'_>> = fields.filter(|(name, _)| !OF_THE_BODY.contains(name)).collect();
+        let mut head: Vec<Field<'_>> = fields
+            .filter(|(name, _)| !OF_THE_BODY.contains(name))
+            .collect();
         head.push((b"content-type", call.content_type()));
         let code = code_of_http(reply.status).number().to_string();
         let message = format!("The service answered with HTTP status {}", reply.status);
@@ -109,9 +132,13 @@ impl Response {
                 return None;
             }
             head.retain(|(name, _)| !OF_THE_STATUS.contains(name));
-            head.extend([(GRPC_STATUS, code.as_bytes()), (GRPC_MESSAGE, message.as_bytes())]);
+            head.extend([
+                (GRPC_STATUS, code.as_bytes()),
+                (GRPC_MESSAGE, message.as_bytes()),
+            ]);
         }
-        fit_a_reply(head.iter().copied()).then(|| LocalReply::new(200, &head, Vec::new(), reply.code_details))
+        fit_a_reply(head.iter().copied())
+            .then(|| LocalReply::new(200, &head, Vec::new(), reply.code_details))
     }
 }
 
@@ -123,8 +150,13 @@ fn assemble<'a>(
 ) -> Option<LocalReply> {
     // HTTP/1.1 has trailers only in a chunked response.
     headers.retain(|(name, _)| *name != b"content-length");
-    (fit_a_reply(headers.iter().copied()) && fit_a_reply(trailers.iter().copied()))
-        .then(|| LocalReply { headers: serialize_pairs(&headers), ..reply }.with_trailers(trailers))
+    (fit_a_reply(headers.iter().copied()) && fit_a_reply(trailers.iter().copied())).then(|| {
+        LocalReply {
+            headers: serialize_pairs(&headers),
+            ..reply
+        }
+        .with_trailers(trailers)
+    })
 }
 
 fn has_compressed_message(mut body: &[u8]) -> bool {
@@ -132,7 +164,9 @@ fn has_compressed_message(mut body: &[u8]) -> bool {
         if flag != 0 {
             return true;
         }
-        body = rest.get(u32::from_be_bytes(length) as usize..).unwrap_or_default();
+        body = rest
+            .get(u32::from_be_bytes(length) as usize..)
+            .unwrap_or_default();
     }
     false
 }

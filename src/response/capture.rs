@@ -70,12 +70,24 @@ impl Capture {
         client_key: &IdempotencyKey,
         purpose: Purpose<'_>,
     ) -> Self {
-        let ResponseHead { status, headers, end, is_from_upstream, is_from_listener } = head;
+        let ResponseHead {
+            status,
+            headers,
+            end,
+            is_from_upstream,
+            is_from_listener,
+        } = head;
         let first = |name| headers.and_then(|headers| headers.first(name));
         // A response without a body may still announce the length that another one would have (304, RFC 9110
         // section 8.6).
-        let announced = headers.filter(|_| !end).and_then(|headers| headers.number("content-length"));
-        let mark_of = if end { lone_head_refusal_mark } else { refusal_mark };
+        let announced = headers
+            .filter(|_| !end)
+            .and_then(|headers| headers.number("content-length"));
+        let mark_of = if end {
+            lone_head_refusal_mark
+        } else {
+            refusal_mark
+        };
         let refusal = headers.and_then(|headers| mark_of(headers, status, client_key));
         // The refusal of another instance of this filter is not the service's word.
         let is_services = is_from_upstream && refusal.is_none_or(|mark| mark == UNREADABLE);
@@ -83,27 +95,45 @@ impl Capture {
         let grpc_head = headers
             .filter(|_| is_grpc && status == 200)
             .map(|headers| GrpcHead::new(headers, rule, is_services, refusal.is_some()))
-            .map(|head| if is_from_listener { head.through_listener() } else { head });
+            .map(|head| {
+                if is_from_listener {
+                    head.through_listener()
+                } else {
+                    head
+                }
+            });
         let verdict = match headers.filter(|_| is_services) {
             // Any status may follow, so the response is captured.
-            _ if grpc_head.is_some() => Verdict::of_grpc(StatusMeaning::Replay, Reason::Truncated, true),
+            _ if grpc_head.is_some() => {
+                Verdict::of_grpc(StatusMeaning::Replay, Reason::Truncated, true)
+            }
             Some(headers) => Verdict::of_service(rule, status, headers),
             None => Verdict::of_status(rule, status),
         };
-        let is_stream = headers.is_some_and(is_event_stream) && verdict.meaning == StatusMeaning::Replay;
-        let last_event =
-            rule.event_streams.as_ref().filter(|_| is_stream).and_then(|it| it.last_event.as_deref());
+        let is_stream =
+            headers.is_some_and(is_event_stream) && verdict.meaning == StatusMeaning::Replay;
+        let last_event = rule
+            .event_streams
+            .as_ref()
+            .filter(|_| is_stream)
+            .and_then(|it| it.last_event.as_deref());
         let is_unsearchable = last_event.is_some() && headers.is_some_and(is_compressed);
-        let is_omitted =
-            verdict.omits_response || is_unsearchable || (is_stream && rule.event_streams.is_none());
+        let is_omitted = verdict.omits_response
+            || is_unsearchable
+            || (is_stream && rule.event_streams.is_none());
         let kept = match headers {
             _ if verdict.meaning != StatusMeaning::Replay => Kept::Nothing,
             Some(headers) if is_omitted => Kept::tombstone(status, headers, rule),
             None => Kept::Tombstone(ResponseEncoder::tombstone(status, []).unwrap_or_default()),
-            Some(headers) => {
-                Kept::begin(status, headers, announced, grpc_head.is_some() && !end, rule, purpose)
-                    .unwrap_or_else(|| Kept::tombstone(status, headers, rule))
-            }
+            Some(headers) => Kept::begin(
+                status,
+                headers,
+                announced,
+                grpc_head.is_some() && !end,
+                rule,
+                purpose,
+            )
+            .unwrap_or_else(|| Kept::tombstone(status, headers, rule)),
         };
         let mut capture = Self {
             verdict,
@@ -137,7 +167,10 @@ impl Capture {
 
     /// Returns the label `error` of a failure.
     pub fn error_label(&self) -> Option<String> {
-        let begun = self.telltale.as_deref().filter(|_| self.verdict.meaning != StatusMeaning::Replay)?;
+        let begun = self
+            .telltale
+            .as_deref()
+            .filter(|_| self.verdict.meaning != StatusMeaning::Replay)?;
         error_label(&readable(begun, MAX_ERROR_BYTES))
     }
 
@@ -164,7 +197,9 @@ impl Capture {
         let is_complete = match &self.last_event {
             Some(last_event) => last_event.is_reached(),
             // If the length differs from `content-length`, the capture is unreliable.
-            None => self.has_last_event() || self.announced.is_none_or(|length| length == self.received),
+            None => {
+                self.has_last_event() || self.announced.is_none_or(|length| length == self.received)
+            }
         };
         is_complete && matches!(self.kept, Kept::Whole { .. } | Kept::Measured)
     }
@@ -172,10 +207,15 @@ impl Capture {
     /// Takes a part of the body, of which `skipped` further bytes were not read.
     pub fn on_body(&mut self, chunk: &[u8], skipped: usize, rule: &Rule) {
         // No event can be recognised after a gap.
-        let has_gap =
-            skipped > 0 && (self.last_event.take().is_some() || matches!(self.kept, Kept::Whole { .. }));
-        let chunk = self.last_event.as_mut().map_or(chunk, |last_event| last_event.read(chunk));
-        self.received = self.received.saturating_add(chunk.len().saturating_add(skipped) as u64);
+        let has_gap = skipped > 0
+            && (self.last_event.take().is_some() || matches!(self.kept, Kept::Whole { .. }));
+        let chunk = self
+            .last_event
+            .as_mut()
+            .map_or(chunk, |last_event| last_event.read(chunk));
+        self.received = self
+            .received
+            .saturating_add(chunk.len().saturating_add(skipped) as u64);
         if !chunk.is_empty() {
             self.is_head_undecided = false;
         }
@@ -194,9 +234,18 @@ impl Capture {
 
     /// Takes the trailers; `None` if the host could not return them.
     pub fn on_trailers(&mut self, trailers: Option<&HeaderBlock>, rule: &Rule) {
-        let Some(trailers) = trailers else { return self.kept.drop_body() };
-        self.judge_grpc(Ending::Trailers { trailers, after_messages: self.received > 0 }, rule);
-        self.kept.add_trailers(trailers, self.received, self.is_grpc, rule);
+        let Some(trailers) = trailers else {
+            return self.kept.drop_body();
+        };
+        self.judge_grpc(
+            Ending::Trailers {
+                trailers,
+                after_messages: self.received > 0,
+            },
+            rule,
+        );
+        self.kept
+            .add_trailers(trailers, self.received, self.is_grpc, rule);
     }
 
     /// Notes that nothing more follows.
@@ -220,10 +269,15 @@ impl Capture {
 
     /// Decides the verdict of a gRPC response, if that is still open.
     fn judge_grpc(&mut self, ending: Ending<'_>, rule: &Rule) {
-        let Some(head) = self.grpc_head.take() else { return };
+        let Some(head) = self.grpc_head.take() else {
+            return;
+        };
         self.grpc_status = ending.lines().and_then(code_of);
         self.verdict = head.judge(ending, rule);
-        self.telltale = ending.lines().filter(|_| self.verdict.may_be_proxy_error).map(message_of);
+        self.telltale = ending
+            .lines()
+            .filter(|_| self.verdict.may_be_proxy_error)
+            .map(message_of);
         if self.verdict.meaning != StatusMeaning::Replay {
             self.kept = Kept::Nothing;
         } else if self.verdict.omits_response || self.grpc_status.is_none() {
@@ -233,10 +287,15 @@ impl Capture {
 
     /// Returns the outcome of a response that has ended.
     pub fn outcome(&self) -> Outcome {
-        if self.verdict.terms.stated.is_none() && self.mcp.as_deref().is_some_and(Progress::asks_for_retry) {
+        if self.verdict.terms.stated.is_none()
+            && self.mcp.as_deref().is_some_and(Progress::asks_for_retry)
+        {
             return Outcome::NotProcessed;
         }
-        self.verdict.outcome(self.refusal.as_deref(), self.telltale.as_deref().unwrap_or_default())
+        self.verdict.outcome(
+            self.refusal.as_deref(),
+            self.telltale.as_deref().unwrap_or_default(),
+        )
     }
 
     /// Returns the outcome of a response whose body could not be read, and so may be the error of a proxy that lost the request.
@@ -244,7 +303,11 @@ impl Capture {
         let outcome = self.outcome();
         let is_in_doubt =
             outcome == Outcome::NotProcessed && self.telltale.is_some() && self.refusal.is_none();
-        if is_in_doubt { Outcome::Failed(Reason::Intermediary) } else { outcome }
+        if is_in_doubt {
+            Outcome::Failed(Reason::Intermediary)
+        } else {
+            outcome
+        }
     }
 
     /// Returns the outcome of a response whose stream has closed early, or `None` if it counts as ended.
@@ -255,7 +318,8 @@ impl Capture {
             return self.verdict.terms.stated.is_none().then(|| self.outcome());
         }
         // To close the stream of an MCP call is to cancel it.
-        if self.verdict.terms.stated.is_none() && self.mcp.as_deref().is_some_and(Progress::lacks_last_event)
+        if self.verdict.terms.stated.is_none()
+            && self.mcp.as_deref().is_some_and(Progress::lacks_last_event)
         {
             return Some(Outcome::Failed(reason));
         }
@@ -281,7 +345,9 @@ impl Capture {
             StatusMeaning::Release | StatusMeaning::Failure => None,
             StatusMeaning::Replay => match self.outcome() {
                 // The service has responded, so its head decides the outcome, and only the body is lost.
-                Outcome::Completed if is_stated || (reason == Reason::ClientGone && !is_unfinished) => {
+                Outcome::Completed
+                    if is_stated || (reason == Reason::ClientGone && !is_unfinished) =>
+                {
                     self.kept.drop_body();
                     None
                 }
@@ -307,7 +373,9 @@ impl Capture {
 
     /// Whether the response may still turn out to be another Envoy's error for a lost request.
     fn is_undecided(&self) -> bool {
-        let Some(begun) = &self.telltale else { return false };
+        let Some(begun) = &self.telltale else {
+            return false;
+        };
         self.is_head_undecided
             || (self.may_report_loss && begun.len() < TELLTALE_BYTES)
             || (!begun.is_empty() && may_become_intermediary(begun))

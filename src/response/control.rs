@@ -35,13 +35,23 @@ impl Directives {
         let mut value = Vec::new();
         for (index, line) in lines.into_iter().enumerate() {
             let comma: &[u8] = if index == 0 { b"" } else { b"," };
-            if value.len().saturating_add(comma.len()).saturating_add(line.len()) > MAX_CONTROL_BYTES {
+            if value
+                .len()
+                .saturating_add(comma.len())
+                .saturating_add(line.len())
+                > MAX_CONTROL_BYTES
+            {
                 return Err(Malformed);
             }
             value.extend(comma.iter().chain(trim_ows(line).1));
         }
-        let Members { outcome, response, ttl } =
-            Parser::new(&value).parse_dictionary_with_visitor(Members::default()).map_err(|_| Malformed)?;
+        let Members {
+            outcome,
+            response,
+            ttl,
+        } = Parser::new(&value)
+            .parse_dictionary_with_visitor(Members::default())
+            .map_err(|_| Malformed)?;
         let outcome = outcome.read(|value| match value.as_token()?.as_str() {
             "complete" => Some(StatusMeaning::Replay),
             "fail" => Some(StatusMeaning::Failure),
@@ -50,7 +60,11 @@ impl Directives {
         })?;
         let omit = response.read(|value| (value.as_token()?.as_str() == "omit").then_some(()))?;
         let seconds = ttl.read(|value| u64::try_from(i64::from(value.as_integer()?)).ok())?;
-        Ok(Self { outcome, omits_response: omit.is_some(), ttl: seconds.map(Duration::from_secs) })
+        Ok(Self {
+            outcome,
+            omits_response: omit.is_some(),
+            ttl: seconds.map(Duration::from_secs),
+        })
     }
 }
 
@@ -71,7 +85,10 @@ enum Member<'a> {
 }
 
 impl<'a> Member<'a> {
-    fn read<T>(self, read: impl FnOnce(BareItemFromInput<'a>) -> Option<T>) -> Result<Option<T>, Malformed> {
+    fn read<T>(
+        self,
+        read: impl FnOnce(BareItemFromInput<'a>) -> Option<T>,
+    ) -> Result<Option<T>, Malformed> {
         match self {
             Self::Absent => Ok(None),
             Self::Item(value) => read(value).map(Some).ok_or(Malformed),
@@ -137,18 +154,44 @@ mod tests {
         ] {
             assert_eq!(parse(lines), Ok(all), "{lines}");
         }
-        assert_eq!([parse(""), parse("release")], [Ok(Directives::default()); 2]);
+        assert_eq!(
+            [parse(""), parse("release")],
+            [Ok(Directives::default()); 2]
+        );
     }
 
     #[test]
     fn one_mistake_makes_the_whole_header_malformed() {
         let long = format!("a={}", "b".repeat(MAX_CONTROL_BYTES));
-        let outcomes =
-            ["outcome", "outcome=Release", "outcome=\"release\"", "outcome=(release)", "Outcome=fail"];
-        let others = ["response=keep", "response", "ttl=-1", "ttl=1.5", "ttl=60s", "ttl=1000000000000000"];
-        for mistake in outcomes.into_iter().chain(others).chain(["", "a b", "a=\"", "ü", &long]) {
-            assert_eq!(parse(&format!("outcome=release\n{mistake}")), Err(Malformed), "{mistake}");
+        let outcomes = [
+            "outcome",
+            "outcome=Release",
+            "outcome=\"release\"",
+            "outcome=(release)",
+            "Outcome=fail",
+        ];
+        let others = [
+            "response=keep",
+            "response",
+            "ttl=-1",
+            "ttl=1.5",
+            "ttl=60s",
+            "ttl=1000000000000000",
+        ];
+        for mistake in outcomes
+            .into_iter()
+            .chain(others)
+            .chain(["", "a b", "a=\"", "ü", &long])
+        {
+            assert_eq!(
+                parse(&format!("outcome=release\n{mistake}")),
+                Err(Malformed),
+                "{mistake}"
+            );
         }
-        assert_eq!(Directives::parse(std::iter::repeat(&b""[..])), Err(Malformed));
+        assert_eq!(
+            Directives::parse(std::iter::repeat(&b""[..])),
+            Err(Malformed)
+        );
     }
 }

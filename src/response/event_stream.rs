@@ -7,13 +7,17 @@ const LINE_SLACK: usize = 3;
 
 pub(super) fn is_event_stream(headers: &HeaderBlock) -> bool {
     const EVENT_STREAM: &[u8] = b"text/event-stream";
-    let start = headers.first("content-type").and_then(|value| value.get(..EVENT_STREAM.len()));
+    let start = headers
+        .first("content-type")
+        .and_then(|value| value.get(..EVENT_STREAM.len()));
     start.is_some_and(|start| start.eq_ignore_ascii_case(EVENT_STREAM))
 }
 
 /// Whether the body has a content coding, which hides its events.
 pub(super) fn is_compressed(headers: &HeaderBlock) -> bool {
-    headers.lines("content-encoding").any(|coding| !coding.eq_ignore_ascii_case(b"identity"))
+    headers
+        .lines("content-encoding")
+        .any(|coding| !coding.eq_ignore_ascii_case(b"identity"))
 }
 
 /// Looks for the event that has the wanted line, and no other line of the same field.
@@ -38,7 +42,13 @@ enum Field {
 impl LastEvent {
     pub fn new(wanted: &str) -> Self {
         let wanted = wanted.as_bytes().into();
-        Self { wanted, line: Vec::new(), is_after_cr: false, field: Field::Absent, is_reached: false }
+        Self {
+            wanted,
+            line: Vec::new(),
+            is_after_cr: false,
+            field: Field::Absent,
+            is_reached: false,
+        }
     }
 
     pub const fn is_reached(&self) -> bool {
@@ -55,7 +65,8 @@ impl LastEvent {
                 _ if ends_crlf => {}
                 _ if self.is_reached => return chunk.get(..at).unwrap_or(chunk),
                 b'\r' | b'\n' if self.line.is_empty() => {
-                    self.is_reached = std::mem::replace(&mut self.field, Field::Absent) == Field::Wanted;
+                    self.is_reached =
+                        std::mem::replace(&mut self.field, Field::Absent) == Field::Wanted;
                 }
                 b'\r' | b'\n' => self.end_line(),
                 _ if self.line.len() < longest => self.line.push(byte),
@@ -77,7 +88,11 @@ impl LastEvent {
         let ((name, value), wanted) = (split(&self.line), split(&self.wanted));
         if name == wanted.0 {
             let is_wanted = self.field == Field::Absent && value == wanted.1;
-            self.field = if is_wanted { Field::Wanted } else { Field::Other };
+            self.field = if is_wanted {
+                Field::Wanted
+            } else {
+                Field::Other
+            };
         }
         self.line.clear();
     }
@@ -86,7 +101,10 @@ impl LastEvent {
 /// Splits a line into the name and the value of its field.
 pub(super) fn split(line: &[u8]) -> (&[u8], &[u8]) {
     let mut parts = line.splitn(2, |byte| *byte == b':');
-    let (name, value) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
+    let (name, value) = (
+        parts.next().unwrap_or_default(),
+        parts.next().unwrap_or_default(),
+    );
     (name, value.strip_prefix(b" ").unwrap_or(value))
 }
 
@@ -101,11 +119,23 @@ mod tests {
         for (wanted, stream) in [
             (DONE, "data: a\n\ndata: [DONE]\n\n|data: b\n\n"),
             (DONE, "data:[DONE]\n\n|"),
-            ("data:[DONE]", "\n: ping\nid: 7\ndata: [DONE]\nretry: 1\n\n|\n"),
-            ("event: stop", "event: stop\ndata: {\"a long\": \"text of any length\"}\n\n|"),
+            (
+                "data:[DONE]",
+                "\n: ping\nid: 7\ndata: [DONE]\nretry: 1\n\n|\n",
+            ),
+            (
+                "event: stop",
+                "event: stop\ndata: {\"a long\": \"text of any length\"}\n\n|",
+            ),
             (DONE, "data: [DONE]\n"),
-            (DONE, "data:  [DONE]\n\ndata: [DONE] \n\ndata: [DONE]and much more\n\n"),
-            (DONE, "data: say data: [DONE]\n\n: data: [DONE]\n\nmetadata: [DONE]\n\n"),
+            (
+                DONE,
+                "data:  [DONE]\n\ndata: [DONE] \n\ndata: [DONE]and much more\n\n",
+            ),
+            (
+                DONE,
+                "data: say data: [DONE]\n\n: data: [DONE]\n\nmetadata: [DONE]\n\n",
+            ),
             (DONE, "data: a\ndata: [DONE]\n\ndata: [DONE]\ndata\n\n"),
             ("data", "data: more\n\n"),
         ] {
@@ -114,10 +144,18 @@ mod tests {
                 let (expected, body) = (stream.split('|').next().unwrap(), stream.replace('|', ""));
                 for size in 1..=body.len() {
                     let mut last = LastEvent::new(wanted);
-                    let read: Vec<u8> =
-                        body.as_bytes().chunks(size).flat_map(|chunk| last.read(chunk)).copied().collect();
+                    let read: Vec<u8> = body
+                        .as_bytes()
+                        .chunks(size)
+                        .flat_map(|chunk| last.read(chunk))
+                        .copied()
+                        .collect();
                     let found = (last.is_reached(), read.as_slice());
-                    assert_eq!(found, (stream.contains('|'), expected.as_bytes()), "{stream:?} by {size}");
+                    assert_eq!(
+                        found,
+                        (stream.contains('|'), expected.as_bytes()),
+                        "{stream:?} by {size}"
+                    );
                 }
             }
         }

@@ -31,12 +31,19 @@ impl GrpcCall {
                 encodings.push(b',');
             }
         }
-        Some(Self { is_web: is_grpc_web(headers), encodings })
+        Some(Self {
+            is_web: is_grpc_web(headers),
+            encodings,
+        })
     }
 
     /// The `content-type` of an answer that the filter makes.
     pub const fn content_type(&self) -> &'static [u8] {
-        if self.is_web { b"application/grpc-web+proto" } else { b"application/grpc" }
+        if self.is_web {
+            b"application/grpc-web+proto"
+        } else {
+            b"application/grpc"
+        }
     }
 
     /// Whether the client can read messages in this `grpc-encoding`.
@@ -48,5 +55,7 @@ impl GrpcCall {
 }
 
 fn names_in(list: &[u8]) -> impl Iterator<Item = &[u8]> {
-    list.split(|byte| *byte == b',').map(<[u8]>::trim_ascii).filter(|name| !name.is_empty())
+    list.split(|byte| *byte == b',')
+        .map(<[u8]>::trim_ascii)
+        .filter(|name| !name.is_empty())
 }

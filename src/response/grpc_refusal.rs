@@ -30,11 +30,15 @@ impl Problem {
             | Self::InvalidScope { .. }
             | Self::InvalidRequest { .. }
             | Self::Mismatch => Code::InvalidArgument,
-            Self::ResponseNotKept { end: ClaimEnd::Complete, .. } => Code::AlreadyExists,
+            Self::ResponseNotKept {
+                end: ClaimEnd::Complete,
+                ..
+            } => Code::AlreadyExists,
             // These may have run, and the key may be free again, so they get a code that clients don't retry.
-            Self::Failed { .. } | Self::Abandoned | Self::NoAnswer { .. } | Self::ResponseNotKept { .. } => {
-                Code::FailedPrecondition
-            }
+            Self::Failed { .. }
+            | Self::Abandoned
+            | Self::NoAnswer { .. }
+            | Self::ResponseNotKept { .. } => Code::FailedPrecondition,
             Self::GrpcNotProtected | Self::GrpcNotUnary { .. } | Self::UpgradeNotProtected => {
                 Code::Unimplemented
             }
@@ -78,7 +82,10 @@ impl Problem {
             (GRPC_MESSAGE, encode_message(&message)),
             (GRPC_DETAILS, STANDARD_NO_PAD.encode(status)),
         ];
-        headers.extend(self.pushback_ms().map(|ms| (&b"grpc-retry-pushback-ms"[..], ms.to_string())));
+        headers.extend(
+            self.pushback_ms()
+                .map(|ms| (&b"grpc-retry-pushback-ms"[..], ms.to_string())),
+        );
         headers
     }
 }
@@ -100,7 +107,10 @@ fn rpc_status(code: Code, message: &str, error_info: &[u8]) -> Vec<u8> {
     let mut status = vec![CODE_TAG];
     push_varint(&mut status, code.number() as usize);
     status.extend(field(2, message));
-    status.extend(field(3, [field(1, ERROR_INFO), field(2, error_info)].concat()));
+    status.extend(field(
+        3,
+        [field(1, ERROR_INFO), field(2, error_info)].concat(),
+    ));
     status
 }
 

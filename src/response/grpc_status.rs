@@ -51,7 +51,9 @@ pub(super) fn code_of(lines: &HeaderBlock) -> Option<u32> {
 
 /// Returns the beginning of the decoded `grpc-message`, where Envoy puts the text of its own errors.
 pub(super) fn message_of(lines: &HeaderBlock) -> Vec<u8> {
-    let texts = lines.lines(MESSAGE).flat_map(|line| std::iter::once(b'\n').chain(percent_decode(line)));
+    let texts = lines
+        .lines(MESSAGE)
+        .flat_map(|line| std::iter::once(b'\n').chain(percent_decode(line)));
     texts.skip(1).take(TELLTALE_BYTES).collect()
 }
 
@@ -62,14 +64,22 @@ fn only<'a>(lines: &'a HeaderBlock, name: &str) -> Option<&'a [u8]> {
 impl<'a> Ending<'a> {
     pub const fn lines(self) -> Option<&'a HeaderBlock> {
         match self {
-            Self::TrailersOnly(lines) | Self::Trailers { trailers: lines, .. } => Some(lines),
+            Self::TrailersOnly(lines)
+            | Self::Trailers {
+                trailers: lines, ..
+            } => Some(lines),
             Self::Missing(_) => None,
         }
     }
 }
 
 impl GrpcHead {
-    pub fn new(headers: &HeaderBlock, rule: &Rule, is_services: bool, is_refusal_of_key: bool) -> Self {
+    pub fn new(
+        headers: &HeaderBlock,
+        rule: &Rule,
+        is_services: bool,
+        is_refusal_of_key: bool,
+    ) -> Self {
         let is_heard = is_services && (rule.control.is_some() || rule.not_processed.is_some());
         Self {
             directives: is_heard.then(|| HeaderBlock::from_pairs(directives(headers, rule))),
@@ -80,12 +90,17 @@ impl GrpcHead {
 
     /// The execution listener gives every response its own `server`.
     pub fn through_listener(self) -> Self {
-        Self { server_header: SERVER_HEADER, ..self }
+        Self {
+            server_header: SERVER_HEADER,
+            ..self
+        }
     }
 
     pub fn judge(&self, ending: Ending<'_>, rule: &Rule) -> Verdict {
         let code = ending.lines().and_then(code_of);
-        let meaning = code.map_or(StatusMeaning::Failure, |code| self.meaning(code, ending, rule));
+        let meaning = code.map_or(StatusMeaning::Failure, |code| {
+            self.meaning(code, ending, rule)
+        });
         let failure = match (code, ending) {
             (None, Ending::Missing(reason)) => reason,
             (None, Ending::TrailersOnly(_) | Ending::Trailers { .. }) => Reason::Truncated,
@@ -105,29 +120,46 @@ impl GrpcHead {
             let lines = of_head.iter().chain(of_trailers.into_iter().flatten());
             verdict.hear_service(rule, &HeaderBlock::from_pairs(lines));
         }
-        verdict.may_be_proxy_error =
-            !may_be_success && (meaning != StatusMeaning::Replay || verdict.meaning != StatusMeaning::Replay);
+        verdict.may_be_proxy_error = !may_be_success
+            && (meaning != StatusMeaning::Replay || verdict.meaning != StatusMeaning::Replay);
         verdict
     }
 
     fn meaning(&self, code: u32, ending: Ending<'_>, rule: &Rule) -> StatusMeaning {
-        let listed = rule.grpc_calls.as_ref().map_or(StatusMeaning::Failure, |calls| calls.meaning(code));
-        let has_run = matches!(ending, Ending::Trailers { after_messages: true, .. });
+        let listed = rule
+            .grpc_calls
+            .as_ref()
+            .map_or(StatusMeaning::Failure, |calls| calls.meaning(code));
+        let has_run = matches!(
+            ending,
+            Ending::Trailers {
+                after_messages: true,
+                ..
+            }
+        );
         match listed {
             StatusMeaning::Replay => StatusMeaning::Replay,
             // A handler that has sent a message was called, whatever error follows.
-            StatusMeaning::Release if has_run && code != Code::Ok.number() => StatusMeaning::Failure,
+            StatusMeaning::Release if has_run && code != Code::Ok.number() => {
+                StatusMeaning::Failure
+            }
             StatusMeaning::Release => StatusMeaning::Release,
-            StatusMeaning::Failure if self.proves_no_processing(code, ending) => StatusMeaning::Release,
+            StatusMeaning::Failure if self.proves_no_processing(code, ending) => {
+                StatusMeaning::Release
+            }
             StatusMeaning::Failure => StatusMeaning::Failure,
         }
     }
 
     /// Servers send these two statuses also during and after a handler, so they release a claim only with a proof.
     fn proves_no_processing(&self, code: u32, ending: Ending<'_>) -> bool {
-        let needs_proof = [Code::Unavailable, Code::ResourceExhausted].map(Code::number).contains(&code);
+        let needs_proof = [Code::Unavailable, Code::ResourceExhausted]
+            .map(Code::number)
+            .contains(&code);
         // Envoy's own errors are always trailers-only, and a head before the status comes from a handler.
-        let (Ending::TrailersOnly(lines), true) = (ending, needs_proof) else { return false };
+        let (Ending::TrailersOnly(lines), true) = (ending, needs_proof) else {
+            return false;
+        };
         let is_unsent = is_envoy(lines.first(self.server_header))
             && !is_passed_on_by_envoy(lines)
             && only(lines, MESSAGE).is_some()
@@ -139,9 +171,17 @@ impl GrpcHead {
 }
 
 /// Returns the lines that `control` and `not_processed` read.
-fn directives<'a>(lines: &'a HeaderBlock, rule: &'a Rule) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
+fn directives<'a>(
+    lines: &'a HeaderBlock,
+    rule: &'a Rule,
+) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
     let control = rule.control.as_ref().map(|control| control.header.as_str());
     let mark = rule.not_processed.as_ref().map(|mark| mark.header.as_str());
     let names = [control, mark, mark.and(Some(REFUSAL_HEADER))];
-    lines.iter().filter(move |(name, _)| names.iter().flatten().any(|known| known.as_bytes() == *name))
+    lines.iter().filter(move |(name, _)| {
+        names
+            .iter()
+            .flatten()
+            .any(|known| known.as_bytes() == *name)
+    })
 }

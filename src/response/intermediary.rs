@@ -10,11 +10,17 @@ use crate::http::headers::HeaderBlock;
 /// The number of body bytes that identify an intermediary's reply. An error page may have its styles before Envoy's text.
 pub const TELLTALE_BYTES: usize = 16 * 1024;
 
-pub(super) const ENVOY_RESET_TEXT: &[u8] = b"upstream connect error or disconnect/reset before headers";
+pub(super) const ENVOY_RESET_TEXT: &[u8] =
+    b"upstream connect error or disconnect/reset before headers";
 /// [`ENVOY_RESET_TEXT`] before and after its slash, which JSON and HTML may escape.
-const ENVOY_RESET_HALVES: (&[u8], &[u8]) = (b"upstream connect error or disconnect", b"reset before headers");
+const ENVOY_RESET_HALVES: (&[u8], &[u8]) = (
+    b"upstream connect error or disconnect",
+    b"reset before headers",
+);
 /// The slash and its escapes.
-const SLASHES: [&[u8]; 7] = [b"/", b"\\/", b"\\u002f", b"\\u002F", b"&#47;", b"&#x2f;", b"&#x2F;"];
+const SLASHES: [&[u8]; 7] = [
+    b"/", b"\\/", b"\\u002f", b"\\u002F", b"&#47;", b"&#x2f;", b"&#x2F;",
+];
 /// The first bytes of gzip without optional fields, as Envoy writes it, and the length of that header (RFC 1952 section 2.3).
 const GZIP_MAGIC: &[u8] = b"\x1f\x8b\x08\x00";
 const GZIP_HEADER_BYTES: usize = 10;
@@ -36,7 +42,10 @@ const ENVOY_NEVER_PROCESSED: [&[u8]; 6] = [
 
 /// Whether a body holds an upstream Envoy's error for a request which may have run.
 pub(super) fn is_intermediary_failure(body: &[u8]) -> bool {
-    reports_loss(&readable(body.get(..TELLTALE_BYTES).unwrap_or(body), TELLTALE_BYTES))
+    reports_loss(&readable(
+        body.get(..TELLTALE_BYTES).unwrap_or(body),
+        TELLTALE_BYTES,
+    ))
 }
 
 /// Returns the beginning of a body as it is, or its first `most` bytes if it is gzip.
@@ -46,7 +55,9 @@ pub(super) fn readable(body: &[u8], most: usize) -> Cow<'_, [u8]> {
     }
     let deflated = body.get(GZIP_HEADER_BYTES..).unwrap_or_default();
     // A stream that is cut off or too long still yields its beginning.
-    decompress_to_vec_with_limit(deflated, most).unwrap_or_else(|error| error.output).into()
+    decompress_to_vec_with_limit(deflated, most)
+        .unwrap_or_else(|error| error.output)
+        .into()
 }
 
 /// Whether a text reports a timeout, a retried reset, or a reset for a reason that proves nothing
@@ -54,22 +65,29 @@ pub(super) fn readable(body: &[u8], most: usize) -> Cow<'_, [u8]> {
 ///
 /// `local_reply_config` can put Envoy's message or its response code details anywhere in a text of any format.
 fn reports_loss(text: &[u8]) -> bool {
-    (0..text.len()).filter_map(|at| text.split_at_checked(at)).any(|(before, rest)| {
-        if let Some(rest) = rest.strip_prefix(ENVOY_RESET_HALVES.0) {
-            let rest = SLASHES
-                .iter()
-                .find_map(|slash| rest.strip_prefix(*slash)?.strip_prefix(ENVOY_RESET_HALVES.1));
-            // "retried and the latest reset reason: …" says nothing about the attempts before.
-            return !rest.is_some_and(proves_no_processing);
-        }
-        if let Some(reason) = rest.strip_prefix(EARLY_RESET) {
-            return !NEVER_PROCESSED.iter().any(|known| starts_with_word(reason, known));
-        }
-        // A service's own "upstream timeout" is not Envoy's "stream timeout".
-        !ends_within_word(before)
-            && (ENVOY_TIMEOUT_TEXTS.iter().any(|known| rest.starts_with(known))
-                || TIMEOUTS.iter().any(|known| starts_with_word(rest, known)))
-    })
+    (0..text.len())
+        .filter_map(|at| text.split_at_checked(at))
+        .any(|(before, rest)| {
+            if let Some(rest) = rest.strip_prefix(ENVOY_RESET_HALVES.0) {
+                let rest = SLASHES.iter().find_map(|slash| {
+                    rest.strip_prefix(*slash)?
+                        .strip_prefix(ENVOY_RESET_HALVES.1)
+                });
+                // "retried and the latest reset reason: …" says nothing about the attempts before.
+                return !rest.is_some_and(proves_no_processing);
+            }
+            if let Some(reason) = rest.strip_prefix(EARLY_RESET) {
+                return !NEVER_PROCESSED
+                    .iter()
+                    .any(|known| starts_with_word(reason, known));
+            }
+            // A service's own "upstream timeout" is not Envoy's "stream timeout".
+            !ends_within_word(before)
+                && (ENVOY_TIMEOUT_TEXTS
+                    .iter()
+                    .any(|known| rest.starts_with(known))
+                    || TIMEOUTS.iter().any(|known| starts_with_word(rest, known)))
+        })
 }
 
 const fn is_word_byte(byte: &u8) -> bool {
@@ -77,7 +95,8 @@ const fn is_word_byte(byte: &u8) -> bool {
 }
 
 fn starts_with_word(text: &[u8], word: &[u8]) -> bool {
-    text.strip_prefix(word).is_some_and(|after| !after.first().is_some_and(is_word_byte))
+    text.strip_prefix(word)
+        .is_some_and(|after| !after.first().is_some_and(is_word_byte))
 }
 
 /// Whether the text ends with a letter or digit that is not part of a JSON escape.
@@ -90,11 +109,16 @@ const fn ends_within_word(text: &[u8]) -> bool {
 
 /// Whether a body is an Envoy router error that proves the request was not processed.
 pub(super) fn is_never_processed(body: &[u8]) -> bool {
-    body == b"no healthy upstream" || body.strip_prefix(ENVOY_RESET_TEXT).is_some_and(proves_no_processing)
+    body == b"no healthy upstream"
+        || body
+            .strip_prefix(ENVOY_RESET_TEXT)
+            .is_some_and(proves_no_processing)
 }
 
 fn proves_no_processing(rest: &[u8]) -> bool {
-    let Some(reason) = rest.strip_prefix(ENVOY_RESET_REASON) else { return false };
+    let Some(reason) = rest.strip_prefix(ENVOY_RESET_REASON) else {
+        return false;
+    };
     ENVOY_NEVER_PROCESSED.iter().any(|known| {
         // Another word would make it another reason.
         reason
@@ -135,7 +159,10 @@ fn is_service_time(name: &[u8]) -> bool {
 ///
 /// Its router adds the service time before that header. Later routers overwrite the time where it stands, or append it to a reply that has none.
 pub(super) fn is_passed_on_by_envoy(headers: &HeaderBlock) -> bool {
-    headers.iter().take_while(|(name, _)| *name != b"server").any(|(name, _)| is_service_time(name))
+    headers
+        .iter()
+        .take_while(|(name, _)| *name != b"server")
+        .any(|(name, _)| is_service_time(name))
 }
 
 /// Marks a possible error of an upstream Envoy whose body is encoded and can't be inspected.
@@ -153,7 +180,9 @@ pub fn is_unreadable_text(headers: &HeaderBlock, status: u16) -> bool {
 /// Whether `body` is a prefix of an Envoy error message.
 #[must_use]
 pub fn may_become_intermediary(body: &[u8]) -> bool {
-    std::iter::once(&ENVOY_RESET_TEXT).chain(&ENVOY_TIMEOUT_TEXTS).any(|text| text.starts_with(body))
+    std::iter::once(&ENVOY_RESET_TEXT)
+        .chain(&ENVOY_TIMEOUT_TEXTS)
+        .any(|text| text.starts_with(body))
 }
 
 #[cfg(test)]
@@ -166,10 +195,19 @@ mod tests {
         for (report, is_lost) in [
             (format!("{reset} connection termination").as_str(), true),
             (&format!("{reset} overflow of another kind"), true),
-            (&format!("{reset} overflow, then {reset} remote reset"), true),
+            (
+                &format!("{reset} overflow, then {reset} remote reset"),
+                true,
+            ),
             (&format!("{reset} overflow"), false),
-            (&format!("{reset} remote connection failure, transport failure reason: TLS error"), false),
-            ("upstream_reset_before_response_started{connection_termination}", true),
+            (
+                &format!("{reset} remote connection failure, transport failure reason: TLS error"),
+                false,
+            ),
+            (
+                "upstream_reset_before_response_started{connection_termination}",
+                true,
+            ),
             (
                 "upstream_reset_before_response_started{remote_connection_failure|delayed_connect_error}",
                 false,
@@ -180,7 +218,12 @@ mod tests {
             ("response_timeout_ms is too low", false),
             ("no healthy upstream", false),
         ] {
-            for wrapper in ["{\"message\":\"@\"}", "<p> @ </p>", "\"Sorry.\\n@\\n\"", "\\u0022@\\u0022"] {
+            for wrapper in [
+                "{\"message\":\"@\"}",
+                "<p> @ </p>",
+                "\"Sorry.\\n@\\n\"",
+                "\\u0022@\\u0022",
+            ] {
                 for slash in SLASHES.map(|slash| std::str::from_utf8(slash).unwrap()) {
                     let body = wrapper.replace('@', &report.replace('/', slash));
                     assert_eq!(is_intermediary_failure(body.as_bytes()), is_lost, "{body}");
@@ -192,14 +235,26 @@ mod tests {
     #[test]
     fn only_the_beginning_of_a_body_is_searched_or_inflated() {
         let gzip = |text: &str| {
-            [GZIP_MAGIC, &[0; 6], &miniz_oxide::deflate::compress_to_vec(text.as_bytes(), 6), &[0; 8]]
-                .concat()
+            [
+                GZIP_MAGIC,
+                &[0; 6],
+                &miniz_oxide::deflate::compress_to_vec(text.as_bytes(), 6),
+                &[0; 8],
+            ]
+            .concat()
         };
         let report = "stream timeout";
-        for (before, is_found) in [(0, true), (TELLTALE_BYTES - report.len(), true), (TELLTALE_BYTES, false)]
-        {
+        for (before, is_found) in [
+            (0, true),
+            (TELLTALE_BYTES - report.len(), true),
+            (TELLTALE_BYTES, false),
+        ] {
             let body = [&" ".repeat(before), report, &" ".repeat(100_000)].concat();
-            assert_eq!(is_intermediary_failure(body.as_bytes()), is_found, "{before}");
+            assert_eq!(
+                is_intermediary_failure(body.as_bytes()),
+                is_found,
+                "{before}"
+            );
             assert_eq!(is_intermediary_failure(&gzip(&body)), is_found, "{before}");
         }
         assert!(!is_intermediary_failure(GZIP_MAGIC) && !is_intermediary_failure(&gzip("busy")));
@@ -207,17 +262,23 @@ mod tests {
 
     #[test]
     fn the_beginning_of_a_proxys_text_leaves_open_what_it_was() {
-        for body in
-            ["", "upstream", "upstream connect error or disconnect/reset before headers", "stream time"]
-        {
+        for body in [
+            "",
+            "upstream",
+            "upstream connect error or disconnect/reset before headers",
+            "stream time",
+        ] {
             assert!(may_become_intermediary(body.as_bytes()), "{body}");
         }
         for body in ["busy", "upstream is busy", "upstream request timeout!"] {
             assert!(!may_become_intermediary(body.as_bytes()), "{body}");
         }
-        let may_be =
-            |server: &str, kind: &str| may_be_intermediary(Some(server.as_bytes()), Some(kind.as_bytes()));
-        assert!(may_be("envoy", "text/plain") && may_be("istio-envoy", "text/plain; charset=utf-8"));
+        let may_be = |server: &str, kind: &str| {
+            may_be_intermediary(Some(server.as_bytes()), Some(kind.as_bytes()))
+        };
+        assert!(
+            may_be("envoy", "text/plain") && may_be("istio-envoy", "text/plain; charset=utf-8")
+        );
         assert!(!may_be("nginx", "text/plain") && !may_be("envoy", "application/json"));
         assert!(!may_be_intermediary(None, None));
     }

@@ -2,7 +2,8 @@
 
 use super::grpc_status::is_protected_grpc;
 use super::replay::{
-    FIRST_TIME, FIRST_TRACE, are_remarks, has_cors, is_kept_by_tombstones, kept_fields, tombstone_headers,
+    FIRST_TIME, FIRST_TRACE, are_remarks, has_cors, is_kept_by_tombstones, kept_fields,
+    tombstone_headers,
 };
 use super::reply::fit_a_reply;
 use crate::config::Rule;
@@ -18,7 +19,11 @@ const GROWTH: usize = 10;
 #[derive(Debug)]
 pub(super) enum Kept {
     /// The response is encoded as it arrives. Its `room` covers the encoder's capacity.
-    Whole { encoder: ResponseEncoder, room: Option<Reservation>, trailers: Option<HeaderBlock> },
+    Whole {
+        encoder: ResponseEncoder,
+        room: Option<Reservation>,
+        trailers: Option<HeaderBlock>,
+    },
     /// The response could be kept, and only its length is followed.
     Measured,
     /// A tombstone's encoding.
@@ -68,7 +73,13 @@ impl Kept {
         {
             return None;
         }
-        let Purpose::Keep { request_origin, provenance, logged_time, mut room } = purpose else {
+        let Purpose::Keep {
+            request_origin,
+            provenance,
+            logged_time,
+            mut room,
+        } = purpose
+        else {
             return Some(Self::Measured);
         };
         let time = logged_time.map(|time| time.to_string());
@@ -80,7 +91,11 @@ impl Kept {
         let mut encoder =
             ResponseEncoder::begin(status, lines, request_origin.filter(|_| has_cors(headers)))?;
         let body_bytes = usize::try_from(announced.unwrap_or(0)).ok()?;
-        grow(&mut encoder, &mut room, body_bytes).then_some(Self::Whole { encoder, room, trailers: None })
+        grow(&mut encoder, &mut room, body_bytes).then_some(Self::Whole {
+            encoder,
+            room,
+            trailers: None,
+        })
     }
 
     pub fn tombstone(status: u16, headers: &HeaderBlock, rule: &Rule) -> Self {
@@ -91,7 +106,11 @@ impl Kept {
 
     /// The body so far, unless a part of it is lost.
     pub fn body(&self) -> Option<&[u8]> {
-        if let Self::Whole { encoder, .. } = self { Some(encoder.body()) } else { None }
+        if let Self::Whole { encoder, .. } = self {
+            Some(encoder.body())
+        } else {
+            None
+        }
     }
 
     pub fn push(&mut self, chunk: &[u8]) {
@@ -99,7 +118,11 @@ impl Kept {
             let spare = encoder.body().len() / GROWTH;
             let has_room =
                 encoder.spare_bytes() >= chunk.len() || grow(encoder, room, chunk.len().max(spare));
-            if has_room { encoder.push(chunk) } else { self.drop_body() }
+            if has_room {
+                encoder.push(chunk)
+            } else {
+                self.drop_body()
+            }
         }
     }
 
@@ -109,7 +132,10 @@ impl Kept {
         if lines.is_empty() || are_remarks(all) {
             return;
         }
-        let size: u64 = lines.iter().map(|(name, value)| name.len() as u64 + value.len() as u64).sum();
+        let size: u64 = lines
+            .iter()
+            .map(|(name, value)| name.len() as u64 + value.len() as u64)
+            .sum();
         // Releases up to 0.3.0 can't send trailers that follow no body, and only gRPC has a form without them.
         if (body_bytes == 0 && !is_grpc)
             || body_bytes.saturating_add(size) > rule.max_response_body_bytes
@@ -117,7 +143,12 @@ impl Kept {
         {
             return self.drop_body();
         }
-        if let Self::Whole { encoder, room, trailers } = self {
+        if let Self::Whole {
+            encoder,
+            room,
+            trailers,
+        } = self
+        {
             // This serialization is a little longer than that in the record.
             let block = trailers.insert(HeaderBlock::from_pairs(lines));
             if !grow(encoder, room, block.as_bytes().len()) {
@@ -140,14 +171,30 @@ impl Kept {
     /// Returns the encoding to store. A gRPC response gets the format with trailers even if it has none.
     pub fn finish(self, status: u16, is_grpc: bool) -> Option<Captured> {
         match self {
-            Self::Whole { encoder, room, trailers: None } if !is_grpc => {
-                Some(Captured { encoded: encoder.finish(), room })
+            Self::Whole {
+                encoder,
+                room,
+                trailers: None,
+            } if !is_grpc => Some(Captured {
+                encoded: encoder.finish(),
+                room,
+            }),
+            Self::Whole {
+                encoder,
+                room,
+                trailers,
+            } => {
+                let encoded =
+                    encoder.finish_with_trailers(trailers.iter().flat_map(HeaderBlock::iter));
+                Some(Captured {
+                    encoded: encoded.or_else(|| ResponseEncoder::tombstone(status, []))?,
+                    room,
+                })
             }
-            Self::Whole { encoder, room, trailers } => {
-                let encoded = encoder.finish_with_trailers(trailers.iter().flat_map(HeaderBlock::iter));
-                Some(Captured { encoded: encoded.or_else(|| ResponseEncoder::tombstone(status, []))?, room })
-            }
-            Self::Tombstone(encoded) => Some(Captured { encoded, room: None }),
+            Self::Tombstone(encoded) => Some(Captured {
+                encoded,
+                room: None,
+            }),
             Self::Measured | Self::Nothing => None,
         }
     }
@@ -155,8 +202,12 @@ impl Kept {
 
 /// Gives the encoder space for `bytes` more, if its `room` can cover all that it then holds.
 fn grow(encoder: &mut ResponseEncoder, room: &mut Option<Reservation>, bytes: usize) -> bool {
-    let wanted = encoder.held_bytes().saturating_add(bytes.saturating_sub(encoder.spare_bytes())) as u64;
-    let has_room = room.as_mut().is_none_or(|room| room.grow(wanted.saturating_sub(room.bytes())).is_ok());
+    let wanted = encoder
+        .held_bytes()
+        .saturating_add(bytes.saturating_sub(encoder.spare_bytes())) as u64;
+    let has_room = room
+        .as_mut()
+        .is_none_or(|room| room.grow(wanted.saturating_sub(room.bytes())).is_ok());
     if has_room {
         encoder.reserve(bytes);
     }

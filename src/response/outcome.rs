@@ -66,7 +66,9 @@ pub fn upstream_outcome(rule: &Rule, status: u16, refusal: Option<&[u8]>, body: 
 #[must_use]
 pub fn grpc_outcome(rule: &Rule, code: Code) -> Outcome {
     let head = HeaderBlock::from_pairs([(STATUS, code.number().to_string())]);
-    GrpcHead::new(&head, rule, true, false).judge(Ending::TrailersOnly(&head), rule).outcome(None, &[])
+    GrpcHead::new(&head, rule, true, false)
+        .judge(Ending::TrailersOnly(&head), rule)
+        .outcome(None, &[])
 }
 
 impl Verdict {
@@ -90,7 +92,8 @@ impl Verdict {
         if self.is_sent_elsewhere {
             return Outcome::SentElsewhere;
         }
-        if self.may_be_proxy_error && (refusal == Some(UNREADABLE) || is_intermediary_failure(body)) {
+        if self.may_be_proxy_error && (refusal == Some(UNREADABLE) || is_intermediary_failure(body))
+        {
             return Outcome::Failed(Reason::Intermediary);
         }
         match self.meaning {
@@ -106,7 +109,9 @@ impl RecordTerms {
     #[must_use]
     pub fn claim_end(&self, rule: &Rule, outcome: Outcome) -> ClaimEnd {
         match (self.stated, outcome) {
-            (Some(StatusMeaning::Release), Outcome::NotProcessed) => ClaimEnd::Release(Released::Header),
+            (Some(StatusMeaning::Release), Outcome::NotProcessed) => {
+                ClaimEnd::Release(Released::Header)
+            }
             // No policy releases a request that is said to have run. What looks like a proxy's error may be the service quoting one.
             (Some(StatusMeaning::Replay | StatusMeaning::Failure), Outcome::Failed(reason)) => {
                 ClaimEnd::Fail(reason)
@@ -149,12 +154,20 @@ mod tests {
 
     #[test]
     fn a_proxys_own_text_behind_us_means_it_may_have_run() {
-        let lost = |rest: &str| format!("upstream connect error or disconnect/reset before headers{rest}");
-        let refused = "remote connection failure, transport failure reason: delayed connect error: 111";
+        let lost =
+            |rest: &str| format!("upstream connect error or disconnect/reset before headers{rest}");
+        let refused =
+            "remote connection failure, transport failure reason: delayed connect error: 111";
         for (body, expected) in [
-            (lost(". reset reason: connection termination").as_str(), true),
+            (
+                lost(". reset reason: connection termination").as_str(),
+                true,
+            ),
             (&lost(". reset reason: remote reset"), true),
-            (&lost(". retried and the latest reset reason: remote connection failure"), true),
+            (
+                &lost(". retried and the latest reset reason: remote connection failure"),
+                true,
+            ),
             (&lost(&format!(". reset reason: {refused}")), false),
             (&lost(". reset reason: overflow"), false),
             (&lost(". reset reason: overflowing"), true),
@@ -168,7 +181,11 @@ mod tests {
             ("", false),
         ] {
             let outcome = upstream_outcome(&fixture::rule(), 500, None, body.as_bytes());
-            let reason = if expected { Reason::Intermediary } else { Reason::Status(500) };
+            let reason = if expected {
+                Reason::Intermediary
+            } else {
+                Reason::Status(500)
+            };
             assert_eq!(outcome, Outcome::Failed(reason), "{body}");
         }
     }
@@ -187,7 +204,10 @@ mod tests {
         assert_eq!(outcome(429, None, ""), Outcome::NotProcessed);
         assert_eq!(outcome(503, None, "busy"), Outcome::NotProcessed);
         assert_eq!(outcome(500, None, ""), Outcome::Failed(Reason::Status(500)));
-        assert_eq!(outcome(504, None, "upstream request timeout"), Outcome::Failed(Reason::Intermediary));
+        assert_eq!(
+            outcome(504, None, "upstream request timeout"),
+            Outcome::Failed(Reason::Intermediary)
+        );
         assert_eq!(
             outcome(
                 503,
@@ -196,11 +216,26 @@ mod tests {
             ),
             Outcome::Failed(Reason::Intermediary)
         );
-        for refusal in ["in-flight", "store-unavailable", "store-full", "body-timeout"] {
-            assert_eq!(outcome(503, Some(refusal), ""), Outcome::NotProcessed, "{refusal}");
+        for refusal in [
+            "in-flight",
+            "store-unavailable",
+            "store-full",
+            "body-timeout",
+        ] {
+            assert_eq!(
+                outcome(503, Some(refusal), ""),
+                Outcome::NotProcessed,
+                "{refusal}"
+            );
         }
-        assert_eq!(outcome(424, Some("failed"), ""), Outcome::Failed(Reason::Intermediary));
-        assert_eq!(outcome(424, Some("abandoned"), ""), Outcome::Failed(Reason::Intermediary));
+        assert_eq!(
+            outcome(424, Some("failed"), ""),
+            Outcome::Failed(Reason::Intermediary)
+        );
+        assert_eq!(
+            outcome(424, Some("abandoned"), ""),
+            Outcome::Failed(Reason::Intermediary)
+        );
         assert_eq!(outcome(422, Some("mismatch"), ""), Outcome::Completed);
     }
 
@@ -208,16 +243,27 @@ mod tests {
     fn failures_by_status_and_unknown_outcomes_have_a_policy_each() {
         use OnFailure::{Release, Retain};
         for (on_failure, on_unknown) in [(Release, Retain), (Retain, Release)] {
-            let rule = Rule { on_failure, on_unknown, ..fixture::rule() };
+            let rule = Rule {
+                on_failure,
+                on_unknown,
+                ..fixture::rule()
+            };
             for reason in Reason::ALL.into_iter().chain([Reason::Status(500)]) {
-                let policy = if matches!(reason, Reason::Status(_)) { on_failure } else { on_unknown };
+                let policy = if matches!(reason, Reason::Status(_)) {
+                    on_failure
+                } else {
+                    on_unknown
+                };
                 let expected = match policy {
                     Release => ClaimEnd::Release(Released::Failure),
                     Retain => ClaimEnd::Fail(reason),
                 };
                 assert_eq!(claim_end(&rule, Outcome::Failed(reason)), expected);
             }
-            assert_eq!(claim_end(&rule, Outcome::NotSent), ClaimEnd::Release(Released::NotSent));
+            assert_eq!(
+                claim_end(&rule, Outcome::NotSent),
+                ClaimEnd::Release(Released::NotSent)
+            );
         }
     }
 }

@@ -17,7 +17,11 @@ pub const REFUSED_KEY_HEADER: &str = "x-idempotency-refused-key";
 
 /// Returns another hop's refusal mark for this key, or [`UNREADABLE`].
 #[must_use]
-pub fn refusal_mark<'a>(headers: &'a HeaderBlock, status: u16, key: &IdempotencyKey) -> Option<&'a [u8]> {
+pub fn refusal_mark<'a>(
+    headers: &'a HeaderBlock,
+    status: u16,
+    key: &IdempotencyKey,
+) -> Option<&'a [u8]> {
     if is_unreadable_text(headers, status) {
         return Some(UNREADABLE);
     }
@@ -31,9 +35,14 @@ pub(super) fn lone_head_refusal_mark<'a>(
     status: u16,
     key: &IdempotencyKey,
 ) -> Option<&'a [u8]> {
-    let is_grpc_error =
-        status == 200 && is_grpc(headers) && code_of(headers).is_some_and(|code| code != Code::Ok.number());
-    if is_grpc_error { mark_for_key(headers, key) } else { refusal_mark(headers, status, key) }
+    let is_grpc_error = status == 200
+        && is_grpc(headers)
+        && code_of(headers).is_some_and(|code| code != Code::Ok.number());
+    if is_grpc_error {
+        mark_for_key(headers, key)
+    } else {
+        refusal_mark(headers, status, key)
+    }
 }
 
 fn mark_for_key<'a>(headers: &'a HeaderBlock, key: &IdempotencyKey) -> Option<&'a [u8]> {
@@ -184,9 +193,11 @@ impl Problem {
             Self::Mismatch => statuses.mismatch,
             Self::Failed { .. } => statuses.failed,
             Self::Abandoned => statuses.abandoned,
-            Self::ResponseNotKept { status: ..300, end: ClaimEnd::Complete, .. } => {
-                statuses.response_not_kept
-            }
+            Self::ResponseNotKept {
+                status: ..300,
+                end: ClaimEnd::Complete,
+                ..
+            } => statuses.response_not_kept,
             // A success would tell a webhook's sender that an event is done which the service has turned down or sent elsewhere.
             Self::ResponseNotKept { .. } if statuses.response_not_kept < 400 => 409,
             Self::ResponseNotKept { .. } => statuses.response_not_kept,
@@ -195,7 +206,10 @@ impl Problem {
             Self::OverShare => statuses.over_share,
             Self::ExecutionUnavailable => statuses.execution_unavailable,
             // Match Envoy's own status.
-            Self::NoAnswer { reason: Reason::Timeout } | Self::StillRunning { .. } => 504,
+            Self::NoAnswer {
+                reason: Reason::Timeout,
+            }
+            | Self::StillRunning { .. } => 504,
             Self::NoAnswer { .. } => 502,
             Self::Misconfigured => 500,
         }
@@ -213,7 +227,10 @@ impl Problem {
             | Self::ExecutionUnavailable => true,
             Self::ResponseNotKept { end, .. } => matches!(end, ClaimEnd::Release(_)),
             Self::NoAnswer { reason } => rule.is_some_and(|rule| {
-                matches!(claim_end(rule, Outcome::Failed(*reason)), ClaimEnd::Release(_))
+                matches!(
+                    claim_end(rule, Outcome::Failed(*reason)),
+                    ClaimEnd::Release(_)
+                )
             }),
             Self::MissingKey { .. }
             | Self::InvalidKey { .. }
@@ -255,8 +272,10 @@ impl Problem {
 
     /// The status with which the service answered.
     pub(super) const fn original_status(&self) -> Option<u16> {
-        if let Self::ResponseNotKept { status, .. } | Self::Failed { reason: Reason::Status(status @ 1..) } =
-            self
+        if let Self::ResponseNotKept { status, .. }
+        | Self::Failed {
+            reason: Reason::Status(status @ 1..),
+        } = self
         {
             Some(*status)
         } else {
@@ -266,7 +285,9 @@ impl Problem {
 
     /// The gRPC status with which the service answered, if it is known.
     pub(super) fn original_code(&self) -> Option<Code> {
-        let Self::ResponseNotKept { headers, .. } = self else { return None };
+        let Self::ResponseNotKept { headers, .. } = self else {
+            return None;
+        };
         let (_, number) = headers.iter().find(|(name, _)| name == GRPC_STATUS)?;
         Code::from_number(parse_decimal(number)?.try_into().ok()?)
     }
@@ -280,8 +301,11 @@ pub fn retry_after_seconds(
     elapsed: std::time::Duration,
     remaining: std::time::Duration,
 ) -> u64 {
-    let millis =
-        usual.saturating_sub(elapsed).min(remaining).min(std::time::Duration::from_secs(30)).as_millis();
+    let millis = usual
+        .saturating_sub(elapsed)
+        .min(remaining)
+        .min(std::time::Duration::from_secs(30))
+        .as_millis();
     u64::try_from(millis.div_ceil(1000)).unwrap_or(30).max(1)
 }
 
@@ -299,6 +323,9 @@ mod tests {
         assert_eq!(retry_after_seconds(SECOND * 5, SECOND * 9, SECOND * 60), 1);
         assert_eq!(retry_after_seconds(SECOND * 50, SECOND, SECOND * 10), 10);
         assert_eq!(retry_after_seconds(SECOND * 500, SECOND, SECOND * 400), 30);
-        assert_eq!(retry_after_seconds(Duration::from_millis(2100), Duration::ZERO, SECOND * 60), 3);
+        assert_eq!(
+            retry_after_seconds(Duration::from_millis(2100), Duration::ZERO, SECOND * 60),
+            3
+        );
     }
 }

@@ -71,24 +71,42 @@ impl RefusalContext {
     #[must_use]
     pub fn new<O: AsRef<[u8]>>(rule: &Rc<Rule>, origin: impl FnOnce() -> Option<O>) -> Self {
         let origin = rule.refusals.cors.as_ref().and_then(|_| origin());
-        let origin =
-            origin.as_ref().map(O::as_ref).filter(|origin| (1..=LONGEST_ORIGIN).contains(&origin.len()));
-        Self { rule: Some(Rc::clone(rule)), origin: origin.map(Box::from), call: None, mcp: None }
+        let origin = origin
+            .as_ref()
+            .map(O::as_ref)
+            .filter(|origin| (1..=LONGEST_ORIGIN).contains(&origin.len()));
+        Self {
+            rule: Some(Rc::clone(rule)),
+            origin: origin.map(Box::from),
+            call: None,
+            mcp: None,
+        }
     }
 
     /// The context of a request whose head is readable.
     #[must_use]
     pub fn of_request(rule: &Rc<Rule>, headers: &HeaderBlock) -> Self {
-        let call = rule.grpc_calls.as_ref().and_then(|_| GrpcCall::of(headers)).map(Box::new);
+        let call = rule
+            .grpc_calls
+            .as_ref()
+            .and_then(|_| GrpcCall::of(headers))
+            .map(Box::new);
         let mcp = (rule.mcp && call.is_none()).then(|| Box::new(McpCall::of(headers)));
-        Self { call, mcp, ..Self::new(rule, || headers.first("origin")) }
+        Self {
+            call,
+            mcp,
+            ..Self::new(rule, || headers.first("origin"))
+        }
     }
 
     /// Gives refusals the gRPC form if that is the `content_type` of the request, for which [`Self::of_request`] is not possible.
     #[must_use]
     pub fn with_content_type(self, content_type: &[u8]) -> Self {
         let head = HeaderBlock::from_pairs([("content-type", content_type)]);
-        Self { call: GrpcCall::of(&head).map(Box::new), ..self }
+        Self {
+            call: GrpcCall::of(&head).map(Box::new),
+            ..self
+        }
     }
 
     /// Whether the request is a gRPC call under a rule that protects those.
@@ -120,14 +138,31 @@ impl RefusalContext {
 
     /// Adds CORS headers to a response without its own: a resolution, a replay for another origin, or an error of Envoy.
     fn make_readable(&self, reply: &mut LocalReply) {
-        let (Some(rule), Some(origin)) = (&self.rule, &self.origin) else { return };
-        let (Some(cors), Ok(own)) = (&rule.refusals.cors, HeaderBlock::parse(reply.headers.clone())) else {
+        let (Some(rule), Some(origin)) = (&self.rule, &self.origin) else {
+            return;
+        };
+        let (Some(cors), Ok(own)) = (
+            &rule.refusals.cors,
+            HeaderBlock::parse(reply.headers.clone()),
+        ) else {
             return;
         };
         if own.first("access-control-allow-origin").is_none() && cors.allows(origin) {
-            let usual = if self.is_grpc() { EXPOSED_OF_GRPC } else { EXPOSED };
-            let exposed = [rule.replay_header.to_ascii_lowercase().as_bytes(), b", ", usual].concat();
-            let mut pairs = own.iter().filter(|(name, _)| *name != ALLOW_CREDENTIALS).collect();
+            let usual = if self.is_grpc() {
+                EXPOSED_OF_GRPC
+            } else {
+                EXPOSED
+            };
+            let exposed = [
+                rule.replay_header.to_ascii_lowercase().as_bytes(),
+                b", ",
+                usual,
+            ]
+            .concat();
+            let mut pairs = own
+                .iter()
+                .filter(|(name, _)| *name != ALLOW_CREDENTIALS)
+                .collect();
             add_cors(&mut pairs, cors, origin, &exposed);
             reply.headers = serialize_pairs(&pairs);
         }
@@ -159,20 +194,37 @@ impl RefusalContext {
         let rule = self.rule.as_deref();
         let refusals = rule.map_or(&config.refusals, |rule| &rule.refusals);
         let should_retry = problem.should_retry(rule);
-        let instance =
-            key.map(|(_, record)| format!("urn:envoy-idempotency:records/{}", record.short_hex().as_str()));
+        let instance = key.map(|(_, record)| {
+            format!(
+                "urn:envoy-idempotency:records/{}",
+                record.short_hex().as_str()
+            )
+        });
         let type_uri = format!("{}{}", config.problem_type_base, problem.kind());
         let form = match &self.call {
             Some(call) => Form {
                 status: 200,
                 content_type: call.content_type(),
-                headers: problem.grpc_headers(should_retry, &type_uri, instance.as_deref(), request_id),
+                headers: problem.grpc_headers(
+                    should_retry,
+                    &type_uri,
+                    instance.as_deref(),
+                    request_id,
+                ),
                 content: Vec::new(),
                 exposed: EXPOSED_OF_GRPC,
             },
             None => {
                 let id = self.mcp().and_then(McpCall::id);
-                Form::of_http(problem, refusals, should_retry, &type_uri, instance.as_deref(), request_id, id)
+                Form::of_http(
+                    problem,
+                    refusals,
+                    should_retry,
+                    &type_uri,
+                    instance.as_deref(),
+                    request_id,
+                    id,
+                )
             }
         };
 
@@ -190,7 +242,11 @@ impl RefusalContext {
         if let Some(digits) = &refused {
             pairs.push((REFUSED_KEY_HEADER.as_bytes(), digits.as_str().as_bytes()));
         }
-        pairs.extend(form.headers.iter().map(|(name, value)| (*name, value.as_bytes())));
+        pairs.extend(
+            form.headers
+                .iter()
+                .map(|(name, value)| (*name, value.as_bytes())),
+        );
         if let Problem::ResponseNotKept { headers, .. } = problem {
             let pointers = headers.iter().filter(|(name, _)| name != GRPC_STATUS);
             pairs.extend(pointers.map(|(name, value)| (name.as_slice(), value.as_slice())));
@@ -231,10 +287,18 @@ impl<'a> Form<'a> {
             instance,
         };
         let (content_type, content) = match refusals.format(values.refusal) {
-            Some(format) => (format.content_type.as_str(), format.render_for(&values, jsonrpc_id)),
-            None => ("application/problem+json", problem_details(problem, type_uri, request_id, &values)),
+            Some(format) => (
+                format.content_type.as_str(),
+                format.render_for(&values, jsonrpc_id),
+            ),
+            None => (
+                "application/problem+json",
+                problem_details(problem, type_uri, request_id, &values),
+            ),
         };
-        let retry_after = values.retry_after.map(|seconds| (&b"retry-after"[..], seconds.to_string()));
+        let retry_after = values
+            .retry_after
+            .map(|seconds| (&b"retry-after"[..], seconds.to_string()));
         // RFC 9110 section 15.5.2
         let is_challenge = matches!(problem, Problem::Unauthenticated { .. });
         let challenge = is_challenge.then(|| (&b"www-authenticate"[..], "Bearer".to_owned()));
@@ -254,7 +318,15 @@ fn problem_details(
     request_id: Option<&str>,
     values: &RefusalValues<'_>,
 ) -> Vec<u8> {
-    let RefusalValues { status, refusal, title, detail, reason, instance, .. } = *values;
+    let RefusalValues {
+        status,
+        refusal,
+        title,
+        detail,
+        reason,
+        instance,
+        ..
+    } = *values;
     let error = (status >= 400).then(|| SdkError {
         r#type: problem.error_type(),
         code: refusal,
@@ -277,7 +349,12 @@ fn problem_details(
 }
 
 /// Lets the scripts of an allowed origin read the reply.
-fn add_cors<'a>(pairs: &mut Vec<(&'a [u8], &'a [u8])>, cors: &Cors, origin: &'a [u8], exposed: &'a [u8]) {
+fn add_cors<'a>(
+    pairs: &mut Vec<(&'a [u8], &'a [u8])>,
+    cors: &Cors,
+    origin: &'a [u8],
+    exposed: &'a [u8],
+) {
     if !cors.allows(origin) {
         return;
     }

@@ -6,7 +6,8 @@ use crate::record::Reason;
 
 const RETAINED: &str = "It may have taken effect and will not be executed again under this key. Find out what happened \
                         before you use a new key.";
-const RELEASED: &str = "It may have taken effect, and a retry with this key will be executed again.";
+const RELEASED: &str =
+    "It may have taken effect, and a retry with this key will be executed again.";
 
 impl Problem {
     /// A short summary, the same for every occurrence.
@@ -27,9 +28,13 @@ impl Problem {
             Self::InFlight { .. } => "A request with this idempotency key is still being executed",
             Self::StillRunning { .. } => "The request is still being executed",
             Self::Mismatch => "This idempotency key was used for a different request",
-            Self::Failed { .. } | Self::NoAnswer { .. } => "The request with this idempotency key failed",
+            Self::Failed { .. } | Self::NoAnswer { .. } => {
+                "The request with this idempotency key failed"
+            }
             Self::Abandoned => "The request with this idempotency key was abandoned",
-            Self::ResponseNotKept { .. } => "The request was executed, but its response was not kept",
+            Self::ResponseNotKept { .. } => {
+                "The request was executed, but its response was not kept"
+            }
             Self::StoreUnavailable => "The idempotency store is unavailable",
             Self::StoreFull => "The idempotency store is full",
             Self::OverShare => "This caller uses more than its share",
@@ -107,15 +112,25 @@ impl Problem {
 
     /// Like [`Self::detail`], for a gRPC call, where the HTTP status 200 says nothing.
     pub(super) fn grpc_detail(&self, should_retry: bool) -> String {
-        let Self::ResponseNotKept { status: 200, end, .. } = self else { return self.detail(should_retry) };
-        let code = self.original_code().map(|code| format!(" {code}")).unwrap_or_default();
+        let Self::ResponseNotKept {
+            status: 200, end, ..
+        } = self
+        else {
+            return self.detail(should_retry);
+        };
+        let code = self
+            .original_code()
+            .map(|code| format!(" {code}"))
+            .unwrap_or_default();
         not_kept(&format!("The service answered{code}"), *end, should_retry)
     }
 
     /// The class of the error, in the terms of Stripe's and OpenAI's APIs.
     pub(super) const fn error_type(&self) -> &'static str {
         match self {
-            Self::MissingKey { .. } | Self::InvalidKey { .. } | Self::Mismatch => "idempotency_error",
+            Self::MissingKey { .. } | Self::InvalidKey { .. } | Self::Mismatch => {
+                "idempotency_error"
+            }
             Self::InvalidScope { .. }
             | Self::Unauthenticated { .. }
             | Self::InvalidRequest { .. }

@@ -46,9 +46,9 @@ pub(super) fn kept_fields<'a>(
     rule: &'a Rule,
 ) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
     let hop_by_hop = HopByHop::of(fields);
-    fields
-        .iter()
-        .filter(move |(name, _)| (is_of_call && CALL_KEPT.contains(name)) || is_kept(name, &hop_by_hop, rule))
+    fields.iter().filter(move |(name, _)| {
+        (is_of_call && CALL_KEPT.contains(name)) || is_kept(name, &hop_by_hop, rule)
+    })
 }
 
 /// Returns the headers that a tombstone keeps.
@@ -74,15 +74,23 @@ pub fn tombstone_of(response: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// Returns the headers of a tombstone of `stored`, which include the status of a gRPC response.
-pub fn tombstone_fields<'a>(stored: &StoredResponse<'a>) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
+pub fn tombstone_fields<'a>(
+    stored: &StoredResponse<'a>,
+) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
     let headers = stored.headers.iter().copied();
     // Releases 0.1.0 and 0.2.0 send every header of a tombstone to the client, so that of an HTTP response has no such status.
     let is_of_call = || {
-        let content_type = stored.headers.iter().copied().find(|(name, _)| *name == b"content-type");
+        let content_type = stored
+            .headers
+            .iter()
+            .copied()
+            .find(|(name, _)| *name == b"content-type");
         stored.body.is_none() || is_grpc(&HeaderBlock::from_pairs(content_type))
     };
     let mut fields = stored.trailers.iter().copied().chain(headers.clone());
-    let grpc_status = fields.find(|(name, _)| *name == GRPC_STATUS).filter(|_| is_of_call());
+    let grpc_status = fields
+        .find(|(name, _)| *name == GRPC_STATUS)
+        .filter(|_| is_of_call());
     result_pointers(headers, grpc_status.map(|(_, status)| status))
 }
 
@@ -109,28 +117,39 @@ pub(crate) fn copy_result_pointers(
 #[must_use]
 pub fn with_grpc_status(tombstone: &[u8], code: u32) -> Option<Vec<u8>> {
     let (stored, code) = (StoredResponse::decode(tombstone).ok()?, code.to_string());
-    let others = stored.headers.iter().copied().filter(|(name, _)| *name != GRPC_STATUS);
-    ResponseEncoder::tombstone(stored.status, others.chain([(GRPC_STATUS, code.as_bytes())]))
+    let others = stored
+        .headers
+        .iter()
+        .copied()
+        .filter(|(name, _)| *name != GRPC_STATUS);
+    ResponseEncoder::tombstone(
+        stored.status,
+        others.chain([(GRPC_STATUS, code.as_bytes())]),
+    )
 }
 
 /// Reduces an encoded response to its status; `None` if it is unreadable.
 #[must_use]
 pub fn status_of(response: &[u8]) -> Option<Vec<u8>> {
-    let status =
-        compressed_status(response).or_else(|| Some(StoredResponse::decode(response).ok()?.status))?;
+    let status = compressed_status(response)
+        .or_else(|| Some(StoredResponse::decode(response).ok()?.status))?;
     ResponseEncoder::tombstone(status, [])
 }
 
 /// Whether all trailers are Envoy's own annotations, such as decompressor byte counts, which can be ignored.
 #[must_use]
 pub fn are_remarks(trailers: &HeaderBlock) -> bool {
-    trailers.iter().all(|(name, _)| name.starts_with(b"x-envoy-"))
+    trailers
+        .iter()
+        .all(|(name, _)| name.starts_with(b"x-envoy-"))
 }
 
 /// Whether any header depends on the request's `Origin`.
 #[must_use]
 pub fn has_cors(headers: &HeaderBlock) -> bool {
-    headers.iter().any(|(name, _)| name.starts_with(CORS_PREFIX))
+    headers
+        .iter()
+        .any(|(name, _)| name.starts_with(CORS_PREFIX))
 }
 
 /// The fields of a message that end at the next hop (RFC 9110 section 7.6.1).
@@ -161,7 +180,9 @@ pub fn is_execution_report(name: &[u8]) -> bool {
 /// Whether this is the rule's control header, which is neither stored nor sent to a client.
 #[must_use]
 pub fn is_control(name: &[u8], rule: &Rule) -> bool {
-    rule.control.as_ref().is_some_and(|control| control.header.as_bytes() == name)
+    rule.control
+        .as_ref()
+        .is_some_and(|control| control.header.as_bytes() == name)
 }
 
 fn is_kept(name: &[u8], hop_by_hop: &HopByHop<'_>, rule: &Rule) -> bool {
@@ -174,7 +195,9 @@ fn is_kept(name: &[u8], hop_by_hop: &HopByHop<'_>, rule: &Rule) -> bool {
     }
     if listed(&rule.drop_response_headers)
         || is_listed(&NOT_KEPT, name)
-        || NOT_KEPT_PREFIXES.iter().any(|prefix| name.starts_with(prefix.as_bytes()))
+        || NOT_KEPT_PREFIXES
+            .iter()
+            .any(|prefix| name.starts_with(prefix.as_bytes()))
         || name.eq_ignore_ascii_case(rule.replay_header.as_bytes())
     {
         return false;
@@ -216,19 +239,32 @@ pub fn replay(
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
+#[allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    clippy::panic,
+    clippy::indexing_slicing
+)]
 mod tests {
     use super::*;
 
     #[test]
     fn only_envoys_own_trailers_are_remarks() {
-        let remarks =
-            |names: &[&str]| are_remarks(&HeaderBlock::from_pairs(names.iter().map(|name| (*name, "1"))));
+        let remarks = |names: &[&str]| {
+            are_remarks(&HeaderBlock::from_pairs(
+                names.iter().map(|name| (*name, "1")),
+            ))
+        };
         assert!(remarks(&[
             "x-envoy-decompressor-gzip-compressed-bytes",
             "x-envoy-decompressor-gzip-uncompressed-bytes"
         ]));
-        for names in [&["x-sum"][..], &["x-envoy-a", "x-sum"], &["grpc-status"], &["x-env"]] {
+        for names in [
+            &["x-sum"][..],
+            &["x-envoy-a", "x-sum"],
+            &["grpc-status"],
+            &["x-env"],
+        ] {
             assert!(!remarks(names), "{names:?}");
         }
     }

@@ -32,12 +32,27 @@ impl LocalReply {
         code_details: &'static str,
     ) -> Self {
         let headers = serialize_pairs(headers);
-        Self { status, headers, content, body_at: 0, trailers: Vec::new(), code_details, fallback: None }
+        Self {
+            status,
+            headers,
+            content,
+            body_at: 0,
+            trailers: Vec::new(),
+            code_details,
+            fallback: None,
+        }
     }
 
     #[must_use]
     pub fn with_trailers(self, trailers: &[(&[u8], &[u8])]) -> Self {
-        Self { trailers: if trailers.is_empty() { Vec::new() } else { serialize_pairs(trailers) }, ..self }
+        Self {
+            trailers: if trailers.is_empty() {
+                Vec::new()
+            } else {
+                serialize_pairs(trailers)
+            },
+            ..self
+        }
     }
 
     #[must_use]
@@ -60,13 +75,16 @@ pub fn put_right(own: &HeaderBlock, made: &HeaderBlock) -> Option<Vec<u8>> {
     let names = NameSet::new(own.iter().map(|(name, _)| name).collect());
     // Envoy turns the body that `local_reply_config` gives a gRPC status into its message.
     let has_status = own.first(STATUS).is_some();
-    let is_own =
-        |name: &[u8]| name == b"content-type" || (has_status && name == b"grpc-message") || names.has(name);
+    let is_own = |name: &[u8]| {
+        name == b"content-type" || (has_status && name == b"grpc-message") || names.has(name)
+    };
     if made.iter().filter(|(name, _)| is_own(name)).eq(own.iter()) {
         return None;
     }
     let others = made.iter().filter(|(name, _)| !is_own(name));
-    Some(serialize_pairs(&others.chain(own.iter()).collect::<Vec<_>>()))
+    Some(serialize_pairs(
+        &others.chain(own.iter()).collect::<Vec<_>>(),
+    ))
 }
 
 /// Whether Envoy has turned a plain reply with the headers `own` into a gRPC status.
@@ -86,7 +104,10 @@ pub fn fit_a_reply<'a>(lines: impl IntoIterator<Item = (&'a [u8], &'a [u8])>) ->
     let (mut count, mut bytes) = (0_usize, 0_usize);
     for (name, value) in lines {
         count = count.saturating_add(1);
-        bytes = bytes.saturating_add(name.len()).saturating_add(value.len()).saturating_add(FRAMING);
+        bytes = bytes
+            .saturating_add(name.len())
+            .saturating_add(value.len())
+            .saturating_add(FRAMING);
     }
     count <= MOST_LINES && bytes <= MOST_BYTES
 }
@@ -98,8 +119,10 @@ mod tests {
     #[test]
     fn what_others_added_to_a_reply_goes_unless_the_filter_sends_that_name() {
         let put_right = |own: &[(&str, &str)], made: &[(&str, &str)]| {
-            let lines =
-                put_right(&HeaderBlock::from_pairs(own.to_vec()), &HeaderBlock::from_pairs(made.to_vec()))?;
+            let lines = put_right(
+                &HeaderBlock::from_pairs(own.to_vec()),
+                &HeaderBlock::from_pairs(made.to_vec()),
+            )?;
             let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
             let lines = HeaderBlock::parse(lines).unwrap();
             Some(
@@ -111,27 +134,52 @@ mod tests {
             )
         };
         let own = [("content-type", "a/b"), ("x", "1"), ("y", "1"), ("x", "2")];
-        let made =
-            [(":status", "201"), ("content-type", "a/b"), ("x", "1"), ("z", "0"), ("y", "1"), ("x", "2")];
+        let made = [
+            (":status", "201"),
+            ("content-type", "a/b"),
+            ("x", "1"),
+            ("z", "0"),
+            ("y", "1"),
+            ("x", "2"),
+        ];
         assert_eq!(put_right(&own, &made), None);
         assert_eq!(put_right(&[], &[(":status", "204"), ("z", "0")]), None);
-        let doubled = [(":status", "200"), ("x", "1"), ("z", "0"), ("content-length", "2"), ("x", "1")];
-        assert_eq!(put_right(&[("x", "1")], &doubled).unwrap(), ":status=200 z=0 content-length=2 x=1");
+        let doubled = [
+            (":status", "200"),
+            ("x", "1"),
+            ("z", "0"),
+            ("content-length", "2"),
+            ("x", "1"),
+        ];
+        assert_eq!(
+            put_right(&[("x", "1")], &doubled).unwrap(),
+            ":status=200 z=0 content-length=2 x=1"
+        );
         let joined = [(":status", "200"), ("cache-control", "private,no-store")];
         let no_store = [("cache-control", "no-store")];
-        assert_eq!(put_right(&no_store, &joined).unwrap(), ":status=200 cache-control=no-store");
+        assert_eq!(
+            put_right(&no_store, &joined).unwrap(),
+            ":status=200 cache-control=no-store"
+        );
         let invented = [(":status", "200"), ("content-type", "text/plain")];
         assert_eq!(put_right(&[], &invented).unwrap(), ":status=200");
         let removed = [(":status", "201")];
-        assert_eq!(put_right(&[("content-type", "a/b")], &removed).unwrap(), ":status=201 content-type=a/b");
+        assert_eq!(
+            put_right(&[("content-type", "a/b")], &removed).unwrap(),
+            ":status=201 content-type=a/b"
+        );
     }
 
     #[test]
     fn what_the_host_would_drop_does_not_fit() {
         let line = |length: usize| (b"n".as_slice(), vec![b'v'; length]);
-        for (count, length, fits) in
-            [(0, 0, true), (1000, 10, true), (1001, 0, false), (1, 1_000_000, true), (2, 600_000, false)]
-        {
+        for (count, length, fits) in [
+            (0, 0, true),
+            (1000, 10, true),
+            (1001, 0, false),
+            (1, 1_000_000, true),
+            (2, 600_000, false),
+        ] {
             let lines = vec![line(length); count];
             let lines = lines.iter().map(|(name, value)| (*name, value.as_slice()));
             assert_eq!(fit_a_reply(lines), fits, "{count} lines of {length} bytes");

@@ -5,7 +5,8 @@
 //! is a failure, since it proves nothing.
 
 use super::code_details::{
-    EARLY_RESET, LATE_RESET, NEVER_PROCESSED, NEVER_ROUTED, NOTHING_RAN, OWN_DETAILS, TIMEOUTS, VIA_UPSTREAM,
+    EARLY_RESET, LATE_RESET, NEVER_PROCESSED, NEVER_ROUTED, NOTHING_RAN, OWN_DETAILS, TIMEOUTS,
+    VIA_UPSTREAM,
 };
 use super::grpc_status::{code_of, message_of};
 use super::intermediary::{ENVOY_RESET_TEXT, ENVOY_TIMEOUT_TEXTS, is_never_processed};
@@ -75,9 +76,14 @@ pub fn response_source(facts: &ResponseFacts<'_>, trust_route_retries: bool) -> 
     let earlier_attempts_excluded = attempts <= 1 || trust_route_retries;
     if let Some(reason) = braced(details, EARLY_RESET) {
         // Without an attempt count, a reset proves nothing.
-        let proven =
-            facts.attempts.is_some() && earlier_attempts_excluded && NEVER_PROCESSED.contains(&reason);
-        return if proven { ResponseSource::NotSent } else { ResponseSource::Failed(Reason::Reset) };
+        let proven = facts.attempts.is_some()
+            && earlier_attempts_excluded
+            && NEVER_PROCESSED.contains(&reason);
+        return if proven {
+            ResponseSource::NotSent
+        } else {
+            ResponseSource::Failed(Reason::Reset)
+        };
     }
     if NEVER_ROUTED.contains(&details) {
         return if earlier_attempts_excluded {
@@ -112,8 +118,13 @@ pub fn execution_source(facts: &ExecutionFacts<'_>, trust_route_retries: bool) -
     let Some(code_details) = facts.code_details else {
         return match facts.status {
             503 if is_never_processed(facts.body) => ResponseSource::NotSent,
-            503 if facts.body.starts_with(ENVOY_RESET_TEXT) => ResponseSource::Failed(Reason::Reset),
-            504 if ENVOY_TIMEOUT_TEXTS.iter().any(|text| facts.body.starts_with(text)) => {
+            503 if facts.body.starts_with(ENVOY_RESET_TEXT) => {
+                ResponseSource::Failed(Reason::Reset)
+            }
+            504 if ENVOY_TIMEOUT_TEXTS
+                .iter()
+                .any(|text| facts.body.starts_with(text)) =>
+            {
                 ResponseSource::Failed(Reason::Timeout)
             }
             _ => ResponseSource::Failed(Reason::Replaced),
@@ -121,9 +132,17 @@ pub fn execution_source(facts: &ExecutionFacts<'_>, trust_route_retries: bool) -
     };
     if let Some(kind) = code_details.strip_prefix(OWN_DETAILS) {
         // An instance of this filter in the execution listener refused the request or reported its outcome.
-        return if NOTHING_RAN.contains(&kind) { ResponseSource::NotSent } else { ResponseSource::Upstream };
+        return if NOTHING_RAN.contains(&kind) {
+            ResponseSource::NotSent
+        } else {
+            ResponseSource::Upstream
+        };
     }
-    let facts = ResponseFacts { code_details, attempts: facts.attempts, status: facts.status };
+    let facts = ResponseFacts {
+        code_details,
+        attempts: facts.attempts,
+        status: facts.status,
+    };
     response_source(&facts, trust_route_retries)
 }
 
@@ -134,11 +153,25 @@ pub fn execution_source(facts: &ExecutionFacts<'_>, trust_route_retries: bool) -
 pub fn grpc_callout_source(head: &HeaderBlock) -> ResponseSource {
     let text = message_of(head);
     let status = match code_of(head).and_then(Code::from_number) {
-        Some(Code::Unavailable) if !ENVOY_TIMEOUT_TEXTS.iter().any(|known| text.starts_with(known)) => 503,
+        Some(Code::Unavailable)
+            if !ENVOY_TIMEOUT_TEXTS
+                .iter()
+                .any(|known| text.starts_with(known)) =>
+        {
+            503
+        }
         Some(Code::Unavailable | Code::DeadlineExceeded) => 504,
         Some(_) | None => 200,
     };
-    execution_source(&ExecutionFacts { code_details: None, attempts: None, status, body: &text }, false)
+    execution_source(
+        &ExecutionFacts {
+            code_details: None,
+            attempts: None,
+            status,
+            body: &text,
+        },
+        false,
+    )
 }
 
 /// Determines why a forwarded request's stream closed before the end of a response was seen.
@@ -180,10 +213,18 @@ mod tests {
     #[test]
     fn details_and_attempts_say_who_made_a_response() {
         use ResponseSource::{Failed, NotSent, Upstream};
-        let [reset, timeout, replaced] = [Reason::Reset, Reason::Timeout, Reason::Replaced].map(Failed);
+        let [reset, timeout, replaced] =
+            [Reason::Reset, Reason::Timeout, Reason::Replaced].map(Failed);
         let source = |details: &str, attempts, trust| {
             let details = details.replace('{', "upstream_reset_before_response_started{");
-            response_source(&ResponseFacts { code_details: details.as_bytes(), attempts, status: 503 }, trust)
+            response_source(
+                &ResponseFacts {
+                    code_details: details.as_bytes(),
+                    attempts,
+                    status: 503,
+                },
+                trust,
+            )
         };
         let connect = "{remote_connection_failure|delayed_connect_error:_111}";
         let refused = "{remote_refused_stream_reset}";
@@ -209,32 +250,76 @@ mod tests {
             ("lua_response", Some(1), false, replaced),
             ("never_heard_of", Some(1), false, replaced),
         ] {
-            assert_eq!(source(details, attempts, trust), expected, "{details} {attempts:?} {trust}");
+            assert_eq!(
+                source(details, attempts, trust),
+                expected,
+                "{details} {attempts:?} {trust}"
+            );
         }
         assert_ne!(source("", Some(1), false), Upstream);
         let unknown = "{remote_connection_failure_of_a_kind}";
-        for details in ["{connection_termination}", "{remote_reset}", "{protocol_error}", unknown] {
-            assert_eq!([false, true].map(|trust| source(details, Some(1), trust)), [reset; 2], "{details}");
+        for details in [
+            "{connection_termination}",
+            "{remote_reset}",
+            "{protocol_error}",
+            unknown,
+        ] {
+            assert_eq!(
+                [false, true].map(|trust| source(details, Some(1), trust)),
+                [reset; 2],
+                "{details}"
+            );
         }
-        for details in ["route_not_found", "no_healthy_upstream", "ext_authz_denied", "direct_response"] {
-            assert_eq!([None, Some(0)].map(|made| source(details, made, false)), [NotSent; 2], "{details}");
+        for details in [
+            "route_not_found",
+            "no_healthy_upstream",
+            "ext_authz_denied",
+            "direct_response",
+        ] {
+            assert_eq!(
+                [None, Some(0)].map(|made| source(details, made, false)),
+                [NotSent; 2],
+                "{details}"
+            );
         }
     }
 
     #[test]
     fn a_closed_stream_says_why() {
         let closed = |details: &str, flags, started| {
-            closed_reason(&ClosingFacts { code_details: details.as_bytes(), flags }, started)
+            closed_reason(
+                &ClosingFacts {
+                    code_details: details.as_bytes(),
+                    flags,
+                },
+                started,
+            )
         };
-        assert_eq!(closed("downstream_remote_disconnect", 0x4000, false), Reason::ClientGone);
-        assert_eq!(closed("http2.remote_reset", 0x4000, true), Reason::ClientGone);
+        assert_eq!(
+            closed("downstream_remote_disconnect", 0x4000, false),
+            Reason::ClientGone
+        );
+        assert_eq!(
+            closed("http2.remote_reset", 0x4000, true),
+            Reason::ClientGone
+        );
         assert_eq!(closed("http2.remote_reset", 0, false), Reason::ClientGone);
-        assert_eq!(closed("http2.remote_reset", 0x1000_0000, false), Reason::ClientGone);
+        assert_eq!(
+            closed("http2.remote_reset", 0x1000_0000, false),
+            Reason::ClientGone
+        );
         assert_eq!(closed("codec_error", 0x4_0000, false), Reason::ClientGone);
         assert_eq!(closed("max_duration_timeout", 0, false), Reason::Timeout);
-        assert_eq!(closed("upstream_max_stream_duration_reached", 0x8_0000, false), Reason::Timeout);
         assert_eq!(
-            closed("upstream_reset_after_response_started{connection_termination}", 0, true),
+            closed("upstream_max_stream_duration_reached", 0x8_0000, false),
+            Reason::Timeout
+        );
+        assert_eq!(
+            closed(
+                "upstream_reset_after_response_started{connection_termination}",
+                0,
+                true
+            ),
             Reason::Truncated
         );
         assert_eq!(closed("response_timeout", 0x4, false), Reason::Timeout);

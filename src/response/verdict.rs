@@ -97,7 +97,12 @@ impl Verdict {
 
     /// Applies what the service says with `not_processed` and `control`.
     pub(super) fn hear_service(&mut self, rule: &Rule, headers: &HeaderBlock) {
-        if !self.is_success && rule.not_processed.as_ref().is_some_and(|mark| has_mark(headers, mark)) {
+        if !self.is_success
+            && rule
+                .not_processed
+                .as_ref()
+                .is_some_and(|mark| has_mark(headers, mark))
+        {
             self.state(StatusMeaning::Release);
         }
         if let Some(control) = &rule.control {
@@ -178,7 +183,9 @@ impl RecordTerms {
     /// The life of a failed record. The service has a say in its own failure, but not in an unknown outcome.
     #[must_use]
     pub fn failed_ttl(&self, rule: &Rule, reason: Reason) -> Duration {
-        self.failed_ttl.filter(|_| matches!(reason, Reason::Status(_))).unwrap_or(rule.failed_ttl)
+        self.failed_ttl
+            .filter(|_| matches!(reason, Reason::Status(_)))
+            .unwrap_or(rule.failed_ttl)
     }
 }
 
@@ -194,5 +201,7 @@ pub fn is_sent_elsewhere(rule: &Rule, status: u16) -> bool {
 fn has_mark(headers: &HeaderBlock, mark: &NotProcessed) -> bool {
     headers.first(&mark.header).is_some()
         && headers.first(REFUSAL_HEADER).is_none()
-        && headers.lines(&mark.header).all(|line| trim_ows(line).1 == mark.value.as_bytes())
+        && headers
+            .lines(&mark.header)
+            .all(|line| trim_ows(line).1 == mark.value.as_bytes())
 }

@@ -122,7 +122,11 @@ pub enum ClaimReply {
         response: Vec<u8>,
     },
     /// An earlier request has failed.
-    Failed { fingerprint: Fingerprint, reason: Reason, request: String },
+    Failed {
+        fingerprint: Fingerprint,
+        reason: Reason,
+        request: String,
+    },
 }
 
 impl ClaimReply {
@@ -194,7 +198,12 @@ pub trait Store {
     ///
     /// # Errors
     /// Returns a [`StoreError`], such as `Full` if a lost record can't be recreated. The write may have been applied.
-    fn write(&mut self, claim: &ClaimRef, write: &Write, now: Timestamp) -> Result<WriteReply, StoreError>;
+    fn write(
+        &mut self,
+        claim: &ClaimRef,
+        write: &Write,
+        now: Timestamp,
+    ) -> Result<WriteReply, StoreError>;
 
     /// Returns the events since the last call.
     fn take_events(&mut self) -> StoreEvents {

@@ -17,22 +17,39 @@ pub fn changed<R>(
 ) -> Option<Record<R>> {
     let live = found.filter(|record| now < record.expires);
     match write {
-        Write::Renew { lock_ttl, record_ttl } => {
+        Write::Renew {
+            lock_ttl,
+            record_ttl,
+        } => {
             let renewed = re_created(claim, *lock_ttl, *record_ttl, now);
             Some(match live {
-                Some(record) => Record { expires: renewed.expires, state: renewed.state, ..record },
+                Some(record) => Record {
+                    expires: renewed.expires,
+                    state: renewed.state,
+                    ..record
+                },
                 None => renewed,
             })
         }
-        Write::Fail { reason, failed_ttl, .. } => {
-            let record = live.unwrap_or_else(|| re_created(claim, Duration::ZERO, *failed_ttl, now));
+        Write::Fail {
+            reason, failed_ttl, ..
+        } => {
+            let record =
+                live.unwrap_or_else(|| re_created(claim, Duration::ZERO, *failed_ttl, now));
             let state = RecordState::Failed { reason: *reason };
-            Some(Record { state, expires: now.after(*failed_ttl), ..record })
+            Some(Record {
+                state,
+                expires: now.after(*failed_ttl),
+                ..record
+            })
         }
         // An earlier attempt may have run: the next one has to know, so its record stays, without a lease.
         Write::Release => live
             .filter(|record| record.attempt > 1)
-            .map(|record| Record { state: RecordState::InFlight { lease_until: now }, ..record }),
+            .map(|record| Record {
+                state: RecordState::InFlight { lease_until: now },
+                ..record
+            }),
         // What is kept of a response is the store's choice: see [`completed`].
         Write::Complete { .. } => None,
     }
@@ -49,11 +66,20 @@ pub fn completed<R>(
 ) -> Record<R> {
     let live = found.filter(|record| now < record.expires);
     let record = live.unwrap_or_else(|| re_created(claim, Duration::ZERO, record_ttl, now));
-    Record { state: RecordState::Completed { response }, expires: now.after(record_ttl), ..record }
+    Record {
+        state: RecordState::Completed { response },
+        expires: now.after(record_ttl),
+        ..record
+    }
 }
 
 /// Recreates the claim's record if the store has lost it.
-fn re_created<R>(claim: &ClaimRef, lock_ttl: Duration, record_ttl: Duration, now: Timestamp) -> Record<R> {
+fn re_created<R>(
+    claim: &ClaimRef,
+    lock_ttl: Duration,
+    record_ttl: Duration,
+    now: Timestamp,
+) -> Record<R> {
     let terms = ClaimTerms {
         owner: claim.owner,
         fingerprint: claim.fingerprint,

@@ -84,10 +84,18 @@ impl DeferredWrites {
         act: impl FnOnce(&mut Outbox, &mut dyn FnMut(Counter)) -> T,
     ) -> T {
         let (before, releases) = (self.outbox.len(), self.outbox.releases());
-        let result = act(&mut self.outbox, &mut |counter| report(host, &mut self.warnings, counter, 1));
+        let result = act(&mut self.outbox, &mut |counter| {
+            report(host, &mut self.warnings, counter, 1)
+        });
         let shown = before.saturating_add(self.outbox.take_adopted_in_gauge());
-        host.shift(Gauge::Outbox, signed(self.outbox.len()).saturating_sub(signed(shown)));
-        host.shift(Gauge::OutboxReleases, signed(self.outbox.releases()).saturating_sub(signed(releases)));
+        host.shift(
+            Gauge::Outbox,
+            signed(self.outbox.len()).saturating_sub(signed(shown)),
+        );
+        host.shift(
+            Gauge::OutboxReleases,
+            signed(self.outbox.releases()).saturating_sub(signed(releases)),
+        );
         result
     }
 
@@ -100,14 +108,22 @@ impl DeferredWrites {
         rule: &Rc<Rule>,
         now: Timestamp,
     ) {
-        self.change(host, |outbox, count| outbox.push(claim, write, rule, now, count));
+        self.change(host, |outbox, count| {
+            outbox.push(claim, write, rule, now, count)
+        });
     }
 
     /// Keeps a claim for the next pass of its request.
     pub fn hand_over(&mut self, handover: Handover, now: Timestamp) {
         // The lease is not renewed meanwhile.
         let wait = HANDOVER_WAIT.min(handover.rule().lock_ttl / 3);
-        self.handovers.insert(*handover.claim().owner.bytes(), Waiting { handover, until: now.after(wait) });
+        self.handovers.insert(
+            *handover.claim().owner.bytes(),
+            Waiting {
+                handover,
+                until: now.after(wait),
+            },
+        );
     }
 
     pub fn has_handovers(&self) -> bool {
@@ -116,12 +132,18 @@ impl DeferredWrites {
 
     /// The claim that an earlier pass left under this owner.
     pub fn adopt(&mut self, owner: &[u8]) -> Option<Handover> {
-        Some(self.handovers.remove(<&[u8; 16]>::try_from(owner).ok()?)?.handover)
+        Some(
+            self.handovers
+                .remove(<&[u8; 16]>::try_from(owner).ok()?)?
+                .handover,
+        )
     }
 
     /// Ends up to `limit` claims that no pass adopted in time.
     pub fn expire_handovers<H: Host>(&mut self, host: &mut H, limit: usize, now: Timestamp) {
-        let expired = self.handovers.extract_if(.., |_, waiting| waiting.until <= now);
+        let expired = self
+            .handovers
+            .extract_if(.., |_, waiting| waiting.until <= now);
         for (_, Waiting { handover, .. }) in expired.take(limit).collect::<Vec<_>>() {
             let (write, counter) = handover.end_unadopted();
             host.count(counter, 1);
@@ -149,8 +171,16 @@ impl DeferredWrites {
             Backend::Embedded(store) => outbox.flush(store, now, count),
             Backend::Remote(remote) => {
                 for _ in 0..MAX_AT_ONCE {
-                    let Some((entry, claim, write)) = outbox.take_due(now) else { return false };
-                    remote.retry(entry, claim, write, outbox.renewal_of(entry).unwrap_or(now), now);
+                    let Some((entry, claim, write)) = outbox.take_due(now) else {
+                        return false;
+                    };
+                    remote.retry(
+                        entry,
+                        claim,
+                        write,
+                        outbox.renewal_of(entry).unwrap_or(now),
+                        now,
+                    );
                 }
                 true
             }
@@ -162,8 +192,12 @@ impl DeferredWrites {
 
     /// Moves up to `limit` writes of a spill to the outbox.
     fn adopt_writes<H: Host>(&mut self, host: &mut H, limit: usize, now: Timestamp) {
-        let Some((spill, offset)) = self.adopted.pop() else { return };
-        let next = self.change(host, |outbox, count| outbox.adopt_part(&spill, offset, limit, now, count));
+        let Some((spill, offset)) = self.adopted.pop() else {
+            return;
+        };
+        let next = self.change(host, |outbox, count| {
+            outbox.adopt_part(&spill, offset, limit, now, count)
+        });
         if let Some(next) = next {
             self.adopted.push((spill, next));
             host.wake();
@@ -171,9 +205,17 @@ impl DeferredWrites {
     }
 
     /// The remote store answered a write that [`Self::flush`] sent.
-    pub fn settle<H: Host>(&mut self, host: &mut H, entry: EntryId, answer: Answer, now: Timestamp) {
+    pub fn settle<H: Host>(
+        &mut self,
+        host: &mut H,
+        entry: EntryId,
+        answer: Answer,
+        now: Timestamp,
+    ) {
         let is_excused = matches!(answer, Answer::UploadInterrupted | Answer::NotSent);
-        self.change(host, |outbox, count| outbox.settle(entry, write_answer(answer), now, count));
+        self.change(host, |outbox, count| {
+            outbox.settle(entry, write_answer(answer), now, count)
+        });
         if is_excused {
             self.outbox.excuse(entry);
         }
@@ -193,7 +235,9 @@ impl DeferredWrites {
         self.next_look = now.after(LOOK_PAUSE);
         self.adopt_spill(host, &self.spill_name.clone(), now, &mut can_reach);
         if let (Some(spill_index), Backend::Remote(remote)) = (&mut self.spill_index, store) {
-            spill_index.check(&host.shared_data(), &self.spill_name, remote, now, || can_reach(host));
+            spill_index.check(&host.shared_data(), &self.spill_name, remote, now, || {
+                can_reach(host)
+            });
         }
     }
 
@@ -205,8 +249,10 @@ impl DeferredWrites {
         answer: Result<WriteReply, StoreError>,
         now: Timestamp,
     ) {
-        if let Some(name) =
-            self.spill_index.as_mut().and_then(|spill_index| spill_index.on_answer(index, answer))
+        if let Some(name) = self
+            .spill_index
+            .as_mut()
+            .and_then(|spill_index| spill_index.on_answer(index, answer))
         {
             self.adopt_spill(host, &name, now, &mut |_| true);
         }
@@ -222,7 +268,10 @@ impl DeferredWrites {
         let shared = host.shared_data();
         let Ok(slot) = shared.load(name) else { return };
         // Of two workers that see it, one empties it.
-        if !slot.bytes().is_empty() && can_reach(host) && shared.swap(name, slot.seen(), &[]).is_ok() {
+        if !slot.bytes().is_empty()
+            && can_reach(host)
+            && shared.swap(name, slot.seen(), &[]).is_ok()
+        {
             self.adopted.push((slot.into_bytes(), 0));
             self.announce(&shared, name, now);
         }
@@ -253,7 +302,12 @@ impl DeferredWrites {
             return;
         }
         if !self.spill(host, now) {
-            report(host, &mut self.warnings, Counter::OutboxDropped, self.outbox.len() as u64);
+            report(
+                host,
+                &mut self.warnings,
+                Counter::OutboxDropped,
+                self.outbox.len() as u64,
+            );
         }
         self.change(host, |outbox, _| outbox.clear());
     }
@@ -262,16 +316,26 @@ impl DeferredWrites {
     fn spill<H: Host>(&mut self, host: &mut H, now: Timestamp) -> bool {
         let shared = host.shared_data();
         for _ in 0..SPILL_TRIES {
-            let Ok(slot) = shared.load(&self.spill_name) else { return false };
+            let Ok(slot) = shared.load(&self.spill_name) else {
+                return false;
+            };
             let mut spill = self.outbox.spill(slot.bytes(), MAX_SPILL, now);
             // A drain must wait for these outcomes, so the gauge has them before another worker can take them.
             let outcomes = self.outbox.outcomes();
             spill.keep_in_gauge(outcomes);
             host.shift(Gauge::Outbox, signed(outcomes));
-            if shared.swap(&self.spill_name, slot.seen(), &spill.bytes).is_ok() {
+            if shared
+                .swap(&self.spill_name, slot.seen(), &spill.bytes)
+                .is_ok()
+            {
                 self.announce(&shared, &self.spill_name, now);
                 host.count(Counter::OutboxSpilled, spill.writes);
-                report(host, &mut self.warnings, Counter::Tombstones, spill.tombstones);
+                report(
+                    host,
+                    &mut self.warnings,
+                    Counter::Tombstones,
+                    spill.tombstones,
+                );
                 return true;
             }
             host.shift(Gauge::Outbox, -signed(outcomes));
@@ -287,8 +351,14 @@ fn signed(count: usize) -> i64 {
 /// Counts an event, and logs dropped data.
 fn report<H: Host>(host: &mut H, warnings: &mut Warnings, counter: Counter, many: u64) {
     const LOGGED: [(Counter, &str); 2] = [
-        (Counter::Tombstones, "outbox: a response has no room, so only its outcome is stored"),
-        (Counter::OutboxDropped, "outbox: a write was dropped, so its claim ends with its lease"),
+        (
+            Counter::Tombstones,
+            "outbox: a response has no room, so only its outcome is stored",
+        ),
+        (
+            Counter::OutboxDropped,
+            "outbox: a write was dropped, so its claim ends with its lease",
+        ),
     ];
     host.count(counter, many);
     for (logged, text) in LOGGED {

@@ -42,14 +42,31 @@ impl<'a, H: Host> Effects<'a, H> {
         now: Timestamp,
         replied: bool,
     ) -> Self {
-        Self { shared, id, stream, now, replied, sent: 0, staged: None, withheld: None, pending: None }
+        Self {
+            shared,
+            id,
+            stream,
+            now,
+            replied,
+            sent: 0,
+            staged: None,
+            withheld: None,
+            pending: None,
+        }
     }
 
     fn reply(&mut self, mut reply: LocalReply) {
         self.shared.effort.add_action(reply.body().len());
-        let pending = self.pending.take().map(|pending| *pending).unwrap_or_default();
+        let pending = self
+            .pending
+            .take()
+            .map(|pending| *pending)
+            .unwrap_or_default();
         if H::SENDS_WHOLE_REPLIES {
-            pending.if_sent.into_iter().for_each(|effect| self.apply(effect));
+            pending
+                .if_sent
+                .into_iter()
+                .for_each(|effect| self.apply(effect));
         } else if !reply.trailers.is_empty() {
             let (first, rest) = StagedReply::begin(reply, pending);
             (reply, self.staged) = (first, Some(Box::new(rest)));
@@ -70,15 +87,29 @@ impl<H: Host> Io for Effects<'_, H> {
         match effect {
             // `settle` passes these to `ask`.
             Effect::Store(_) => {}
-            Effect::Execute { target, timeout, before, attempt, protected, body } => {
+            Effect::Execute {
+                target,
+                timeout,
+                before,
+                attempt,
+                protected,
+                body,
+            } => {
                 let host = &self.shared.host;
-                let read = |stream| HeldRequest::read(host, stream, target, attempt, protected, body);
+                let read =
+                    |stream| HeldRequest::read(host, stream, target, attempt, protected, body);
                 let request = self.stream.and_then(read);
-                self.shared.executions.submit(self.id, request, timeout, before);
+                self.shared
+                    .executions
+                    .submit(self.id, request, timeout, before);
                 self.sent = self.sent.saturating_add(1);
                 self.shared.host.wake();
             }
-            Effect::Outbox { claim, write: Write::Release, .. } if matches!(&self.shared.store, Backend::Remote(remote) if remote.is_unclaimed(&claim.owner)) =>
+            Effect::Outbox {
+                claim,
+                write: Write::Release,
+                ..
+            } if matches!(&self.shared.store, Backend::Remote(remote) if remote.is_unclaimed(&claim.owner)) =>
                 {}
             Effect::Outbox { claim, write, rule } => {
                 let Services { deferred, host, .. } = &mut *self.shared;
@@ -104,19 +135,27 @@ impl<H: Host> Io for Effects<'_, H> {
             Effect::PendingReplay(pending) => self.pending = Some(pending),
             Effect::RemoveRequestHeader(name) => match &mut self.withheld {
                 Some(withheld) => withheld.push(name),
-                None => self.on_stream(|host, stream| host.remove_header(stream, HeaderMap::Request, &name)),
+                None => self.on_stream(|host, stream| {
+                    host.remove_header(stream, HeaderMap::Request, &name)
+                }),
             },
             Effect::RemoveResponseHeader(name) => {
-                self.on_stream(|host, stream| host.remove_header(stream, HeaderMap::Response, &name));
+                self.on_stream(|host, stream| {
+                    host.remove_header(stream, HeaderMap::Response, &name)
+                });
             }
             Effect::RemoveResponseTrailer(name) => {
-                self.on_stream(|host, stream| host.remove_header(stream, HeaderMap::ResponseTrailers, &name));
+                self.on_stream(|host, stream| {
+                    host.remove_header(stream, HeaderMap::ResponseTrailers, &name)
+                });
             }
             Effect::SetRequestHeader(name, value) => self.on_stream(|host, stream| {
                 host.set_header(stream, HeaderMap::Request, name, value.as_bytes())
             }),
             Effect::SetResponseHeader(name, value) => {
-                self.on_stream(|host, stream| host.set_header(stream, HeaderMap::Response, name, &value));
+                self.on_stream(|host, stream| {
+                    host.set_header(stream, HeaderMap::Response, name, &value)
+                });
             }
             Effect::ReplaceResponseHead(lines) => {
                 self.on_stream(|host, stream| host.replace_response_head(stream, &lines));
@@ -133,9 +172,15 @@ impl<H: Host> Io for Effects<'_, H> {
                 }
             }
             Effect::ClaimEnded => self.shared.host.shift(Gauge::InFlight, -1),
-            Effect::Warn(warning) => self.shared.warn(warning.as_str(), warning.as_str(), self.now),
+            Effect::Warn(warning) => self
+                .shared
+                .warn(warning.as_str(), warning.as_str(), self.now),
             Effect::WarnOfRule(warning, of) => {
-                self.shared.warn(warning.as_str(), &format!("{}: {of}", warning.as_str()), self.now);
+                self.shared.warn(
+                    warning.as_str(),
+                    &format!("{}: {of}", warning.as_str()),
+                    self.now,
+                );
             }
         }
     }
@@ -147,13 +192,18 @@ impl<H: Host> Io for Effects<'_, H> {
             Backend::Embedded(store) => {
                 let answer = match op {
                     StoreOp::Claim(claim) => StoreAnswer::Claim(store.claim(&claim, now)),
-                    StoreOp::Renew(claim, write) => StoreAnswer::Renew(store.write(&claim, &write, now)),
-                    StoreOp::End(claim, write) => StoreAnswer::End(store.write(&claim, &write, now)),
+                    StoreOp::Renew(claim, write) => {
+                        StoreAnswer::Renew(store.write(&claim, &write, now))
+                    }
+                    StoreOp::End(claim, write) => {
+                        StoreAnswer::End(store.write(&claim, &write, now))
+                    }
                 };
                 let events = store.take_events();
-                for (counter, many) in
-                    [(Counter::Evictions, events.evictions), (Counter::Tombstones, events.evicted_bodies)]
-                {
+                for (counter, many) in [
+                    (Counter::Evictions, events.evictions),
+                    (Counter::Tombstones, events.evicted_bodies),
+                ] {
                     if many > 0 {
                         host.count(counter, many);
                     }

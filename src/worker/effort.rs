@@ -46,6 +46,7 @@ impl Effort {
     }
 
     pub const fn is_spent(&self) -> bool {
-        self.actions.saturating_add(self.bytes / BYTES_PER_ACTION) >= MAX_ACTIONS || self.steps >= MAX_STEPS
+        self.actions.saturating_add(self.bytes / BYTES_PER_ACTION) >= MAX_ACTIONS
+            || self.steps >= MAX_STEPS
     }
 }

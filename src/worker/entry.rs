@@ -64,13 +64,23 @@ impl Entry {
     }
 
     /// Feeds an event in a callback of the stream's own: the returned [`Action`] releases what is no longer held.
-    pub fn feed<H: Host>(&mut self, event: Event<'_>, now: Timestamp, refs: &mut WorkerRefs<'_, H>) {
+    pub fn feed<H: Host>(
+        &mut self,
+        event: Event<'_>,
+        now: Timestamp,
+        refs: &mut WorkerRefs<'_, H>,
+    ) {
         let step = self.exchange.handle(event, now, refs.env);
         self.settle(step, now, refs);
     }
 
     pub fn settle<H: Host>(&mut self, step: Step, now: Timestamp, refs: &mut WorkerRefs<'_, H>) {
-        let Self { id, stream, replied, .. } = *self;
+        let Self {
+            id,
+            stream,
+            replied,
+            ..
+        } = *self;
         let mut effects = Effects::new(refs.shared, id, stream, now, replied);
         effects.withheld = self.withheld.take();
         exchange::settle(&mut self.exchange, step, now, refs.env, &mut effects);
@@ -80,11 +90,18 @@ impl Entry {
         }
         self.out = self.out.saturating_add(effects.sent);
         refs.shared.effort.add_bytes(refs.env.take_work());
-        refs.shared.effort.add_bytes(refs.shared.deferred.take_inflated_bytes());
+        refs.shared
+            .effort
+            .add_bytes(refs.shared.deferred.take_inflated_bytes());
     }
 
     /// Feeds an event in any other callback, and resumes what is no longer held.
-    pub fn feed_outside<H: Host>(&mut self, event: Event<'_>, now: Timestamp, refs: &mut WorkerRefs<'_, H>) {
+    pub fn feed_outside<H: Host>(
+        &mut self,
+        event: Event<'_>,
+        now: Timestamp,
+        refs: &mut WorkerRefs<'_, H>,
+    ) {
         refs.shared.effort.add_step();
         let before = self.exchange.needs().gate;
         self.feed(event, now, refs);
@@ -104,18 +121,30 @@ impl Entry {
     }
 
     /// Delivers the reply to a pending operation.
-    pub fn answer<H: Host>(&mut self, event: Event<'_>, now: Timestamp, refs: &mut WorkerRefs<'_, H>) {
+    pub fn answer<H: Host>(
+        &mut self,
+        event: Event<'_>,
+        now: Timestamp,
+        refs: &mut WorkerRefs<'_, H>,
+    ) {
         self.out = self.out.saturating_sub(1);
         self.feed_outside(event, now, refs);
     }
 
     /// The longest body that the exchange accepts from a reader; `None` unless it waits for one.
     pub fn awaits_reader<H: Host>(&self, refs: &WorkerRefs<'_, H>) -> Option<u64> {
-        self.exchange.awaited_bytes().filter(|_| refs.env.config.body_from == BodyFrom::Reader)
+        self.exchange
+            .awaited_bytes()
+            .filter(|_| refs.env.config.body_from == BodyFrom::Reader)
     }
 
     /// Asks a reader for the body if the exchange needs one, and refuses the request if none can provide it.
-    pub fn ask_for_body<H: Host>(&mut self, stream: StreamId, now: Timestamp, refs: &mut WorkerRefs<'_, H>) {
+    pub fn ask_for_body<H: Host>(
+        &mut self,
+        stream: StreamId,
+        now: Timestamp,
+        refs: &mut WorkerRefs<'_, H>,
+    ) {
         if let Some(max_bytes) = self.awaits_reader(refs)
             && let Some(queue) = refs.shared.host.report_queue()
             && let Err(why) = ask_reader(
@@ -134,13 +163,20 @@ impl Entry {
     }
 
     /// Delivers a reader's report, unless the request has ended meanwhile.
-    pub fn take_report<H: Host>(&mut self, mut report: Report, now: Timestamp, refs: &mut WorkerRefs<'_, H>) {
+    pub fn take_report<H: Host>(
+        &mut self,
+        mut report: Report,
+        now: Timestamp,
+        refs: &mut WorkerRefs<'_, H>,
+    ) {
         if self.stream.is_none() || self.awaits_reader(refs).is_none() {
             return;
         }
         refs.shared.effort.add_bytes(report.body.len());
-        let seen =
-            std::mem::replace(&mut self.request_seen, usize::try_from(report.size).unwrap_or(usize::MAX));
+        let seen = std::mem::replace(
+            &mut self.request_seen,
+            usize::try_from(report.size).unwrap_or(usize::MAX),
+        );
         self.reported = Some(self.request_seen);
         self.feed_outside(report.take_event(seen), now, refs);
     }
@@ -149,23 +185,46 @@ impl Entry {
     /// between the reader and this one has taken or changed it.
     pub fn check_resumed_body<H: Host>(&mut self, refs: &mut WorkerRefs<'_, H>) {
         if self.request_action() == Action::Continue
-            && self.reported.take().is_some_and(|size| size != self.request_shown)
+            && self
+                .reported
+                .take()
+                .is_some_and(|size| size != self.request_shown)
         {
             self.feed(Event::RequestAltered, refs.shared.host.now(), refs);
         }
     }
 
     /// Handles the head of a staged reply; `None` if the response is no such reply.
-    pub fn on_staged_head<H: Host>(&mut self, end: bool, refs: &mut WorkerRefs<'_, H>) -> Option<Action> {
+    pub fn on_staged_head<H: Host>(
+        &mut self,
+        end: bool,
+        refs: &mut WorkerRefs<'_, H>,
+    ) -> Option<Action> {
         let (staged, stream) = self.staged.as_mut().zip(self.stream)?;
         let (action, effects) = staged.on_head(&mut refs.shared.host, stream, end);
         let now = refs.shared.host.now();
         self.settle(Step { effects }, now, refs);
         // Without the lines, the exchange leaves the head as it is, but for the control header.
-        let facts = ResponseFacts { code_details: &[], attempts: None, status: 0 };
-        self.feed(Event::ResponseHead { facts, headers: None, end }, now, refs);
+        let facts = ResponseFacts {
+            code_details: &[],
+            attempts: None,
+            status: 0,
+        };
+        self.feed(
+            Event::ResponseHead {
+                facts,
+                headers: None,
+                end,
+            },
+            now,
+            refs,
+        );
         let lingers = self.linger(Action::Continue, &refs.shared.host, stream) == Action::PauseAll;
-        Some(if lingers { Action::PauseAll } else { self.resume_later(action, refs) })
+        Some(if lingers {
+            Action::PauseAll
+        } else {
+            self.resume_later(action, refs)
+        })
     }
 
     /// Handles the body of a staged reply; `None` if the response is no such reply.
@@ -175,18 +234,29 @@ impl Entry {
         end: bool,
         refs: &mut WorkerRefs<'_, H>,
     ) -> Option<Action> {
-        let action = self.staged.as_mut()?.on_body(&mut refs.shared.host, self.stream?, size, end);
+        let action = self
+            .staged
+            .as_mut()?
+            .on_body(&mut refs.shared.host, self.stream?, size, end);
         Some(self.resume_later(action, refs))
     }
 
     /// Handles the trailers of a staged reply; `None` if the response is no such reply.
     pub fn on_staged_trailers<H: Host>(&mut self, refs: &mut WorkerRefs<'_, H>) -> Option<Action> {
-        let action = self.staged.as_mut()?.on_trailers(&mut refs.shared.host, self.stream?);
+        let action = self
+            .staged
+            .as_mut()?
+            .on_trailers(&mut refs.shared.host, self.stream?);
         Some(self.resume_later(action, refs))
     }
 
     fn resume_later<H: Host>(&mut self, action: Action, refs: &mut WorkerRefs<'_, H>) -> Action {
-        if action != Action::Continue && self.staged.as_mut().is_some_and(|staged| staged.begin_pause()) {
+        if action != Action::Continue
+            && self
+                .staged
+                .as_mut()
+                .is_some_and(|staged| staged.begin_pause())
+        {
             refs.shared.paused_replies.push_back(self.id);
             refs.shared.host.wake();
         }
@@ -196,7 +266,9 @@ impl Entry {
     /// Resumes the filter's own reply.
     pub fn resume_reply<H: Host>(&mut self, shared: &mut Services<H>) {
         let Some(stream) = self.stream else { return };
-        shared.effort.add_action(self.staged.as_ref().map_or(0, |staged| staged.bytes()));
+        shared
+            .effort
+            .add_action(self.staged.as_ref().map_or(0, |staged| staged.bytes()));
         let resumed = match &mut self.staged {
             Some(staged) => staged.resume(&mut shared.host, stream),
             None => shared.host.resume(stream, Direction::Response),
@@ -206,11 +278,20 @@ impl Entry {
 
     /// Turns `action` for a response's head into a pause, if it is the filter's reply to an unfinished upload.
     pub fn linger<H: Host>(&mut self, action: Action, host: &H, stream: StreamId) -> Action {
-        let Some(size) = self.upload.take().filter(|_| self.replied && action == Action::Continue) else {
+        let Some(size) = self
+            .upload
+            .take()
+            .filter(|_| self.replied && action == Action::Continue)
+        else {
             return action;
         };
-        self.lingering = received(host, stream).and_then(|bytes| Lingering::begin(size, bytes, host.now()));
-        if self.lingering.is_some() { Action::PauseAll } else { action }
+        self.lingering =
+            received(host, stream).and_then(|bytes| Lingering::begin(size, bytes, host.now()));
+        if self.lingering.is_some() {
+            Action::PauseAll
+        } else {
+            action
+        }
     }
 
     pub fn end_lingering_if_due<H: Host>(&mut self, now: Timestamp, refs: &mut WorkerRefs<'_, H>) {
@@ -225,7 +306,8 @@ impl Entry {
 
     /// Reserves memory for a detached response body; returns `false` on failure.
     pub fn make_room(&mut self, bytes: usize) -> bool {
-        self.exchange.make_room(u64::try_from(bytes).unwrap_or(u64::MAX))
+        self.exchange
+            .make_room(u64::try_from(bytes).unwrap_or(u64::MAX))
     }
 
     pub fn running_since(&self) -> Option<Timestamp> {
@@ -245,7 +327,11 @@ impl Entry {
     pub const fn request_action(&self) -> Action {
         // Never forward the request after a local reply.
         let is_held = self.replied || matches!(self.exchange.needs().gate, Gate::HoldRequest);
-        if is_held { Action::Pause } else { Action::Continue }
+        if is_held {
+            Action::Pause
+        } else {
+            Action::Continue
+        }
     }
 
     pub const fn response_action(&self) -> Action {
@@ -264,7 +350,10 @@ impl Entry {
         let action = match self.response_action() {
             // After a pause that buffers and a resume, Envoy 1.36 keeps the next frame in its buffer for ever.
             Action::Pause if !end && !self.exchange.holds_last_frame() => Action::PauseStreaming,
-            action @ (Action::Continue | Action::Pause | Action::PauseAll | Action::PauseStreaming) => action,
+            action @ (Action::Continue
+            | Action::Pause
+            | Action::PauseAll
+            | Action::PauseStreaming) => action,
         };
         self.response_seen = if action == Action::Pause { size } else { 0 };
         action

@@ -66,7 +66,11 @@ impl Health {
             StoreConfig::Redis(redis) => redis.timeout,
             StoreConfig::SharedData(_) => Duration::ZERO,
         };
-        let leases = config.rules.iter().filter(|rule| rule.mode != Mode::Off).map(|rule| rule.lock_ttl);
+        let leases = config
+            .rules
+            .iter()
+            .filter(|rule| rule.mode != Mode::Off)
+            .map(|rule| rule.lock_ttl);
         // An active lease would have been renewed by then.
         let silence = leases.min().unwrap_or(Duration::MAX) / 5 * 2;
         Self {
@@ -93,14 +97,26 @@ impl Health {
 
     /// Records an operation's result.
     pub fn on_answer(&mut self, key: &StoreKey, sign: Sign, now: Timestamp) {
-        let Self { answers, probe, gap, silence, has_failed, .. } = self;
+        let Self {
+            answers,
+            probe,
+            gap,
+            silence,
+            has_failed,
+            ..
+        } = self;
         let is_current = answers.from <= now && now.since(answers.until) <= *gap;
         match sign {
             Sign::Wrote => {
-                *answers = Answers { from: if is_current { answers.from } else { now }, until: now };
+                *answers = Answers {
+                    from: if is_current { answers.from } else { now },
+                    until: now,
+                };
                 *probe = Some((*key, now.after(*silence)));
             }
-            Sign::Read if is_current => *probe = probe.or(Some((*key, answers.until.after(*silence)))),
+            Sign::Read if is_current => {
+                *probe = probe.or(Some((*key, answers.until.after(*silence))))
+            }
             // A retry may wait for its takeover, so the grace period has to begin soon.
             Sign::Read => *probe = Some((*key, now)),
             Sign::Failed => (*answers, *has_failed) = (Answers::NONE, true),
@@ -121,16 +137,26 @@ impl Health {
             return;
         }
         self.next_share = now.after(SHARE_PAUSE);
-        let Ok(slot) = shared.load(&self.name) else { return };
-        let theirs = slot.bytes().as_chunks::<8>().0.first_chunk().map(|moments| Answers::decode(*moments));
+        let Ok(slot) = shared.load(&self.name) else {
+            return;
+        };
+        let theirs = slot
+            .bytes()
+            .as_chunks::<8>()
+            .0
+            .first_chunk()
+            .map(|moments| Answers::decode(*moments));
         let is_current = |theirs: &Answers| now.since(theirs.until) <= self.gap;
-        self.has_failed |=
-            theirs.is_some_and(|theirs| theirs.until != Answers::NONE.until && !is_current(&theirs));
+        self.has_failed |= theirs
+            .is_some_and(|theirs| theirs.until != Answers::NONE.until && !is_current(&theirs));
         let theirs = theirs.filter(is_current).unwrap_or(Answers::NONE);
         if self.probe.is_none() {
             self.answers = theirs;
         }
-        let all = [self.answers.from.min(theirs.from), self.answers.until.max(theirs.until)];
+        let all = [
+            self.answers.from.min(theirs.from),
+            self.answers.until.max(theirs.until),
+        ];
         let all = all.map(|moment| moment.as_millis().to_le_bytes());
         if all.as_flattened() != slot.bytes() {
             // After a conflict, the next round shares it.
@@ -140,10 +166,16 @@ impl Health {
 }
 
 impl Answers {
-    const NONE: Self = Self { from: Timestamp::from_millis(u64::MAX), until: Timestamp::from_millis(0) };
+    const NONE: Self = Self {
+        from: Timestamp::from_millis(u64::MAX),
+        until: Timestamp::from_millis(0),
+    };
 
     fn decode([from, until]: [[u8; 8]; 2]) -> Self {
         let moment = |bytes| Timestamp::from_millis(u64::from_le_bytes(bytes));
-        Self { from: moment(from), until: moment(until) }
+        Self {
+            from: moment(from),
+            until: moment(until),
+        }
     }
 }

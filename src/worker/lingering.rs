@@ -24,8 +24,13 @@ pub fn size_of_upload(headers: &HeaderBlock) -> Option<u64> {
     if headers.first("expect").is_some() {
         return None;
     }
-    let body = headers.number("content-length").filter(|length| *length > SENT_AT_ONCE)?;
-    let head: usize = headers.iter().map(|(name, value)| name.len() + value.len()).sum();
+    let body = headers
+        .number("content-length")
+        .filter(|length| *length > SENT_AT_ONCE)?;
+    let head: usize = headers
+        .iter()
+        .map(|(name, value)| name.len() + value.len())
+        .sum();
     Some(body.saturating_add(head as u64))
 }
 
@@ -41,7 +46,12 @@ pub struct Lingering {
 impl Lingering {
     /// `None` if the request is complete.
     pub fn begin(size: u64, received: u64, now: Timestamp) -> Option<Self> {
-        (received < size).then(|| Self { size, received, progress_at: now, until: now.after(LONGEST_DELAY) })
+        (received < size).then(|| Self {
+            size,
+            received,
+            progress_at: now,
+            until: now.after(LONGEST_DELAY),
+        })
     }
 
     /// Notes the progress, and returns whether the reply is due.

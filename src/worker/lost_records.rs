@@ -47,7 +47,10 @@ impl LostRecords {
     /// Returns the record to look for, if a check is due.
     pub fn begin_check(&mut self, now: Timestamp) -> Option<Sample> {
         self.due.take_if(|due| now >= *due && !self.is_asking)?;
-        self.watched = self.watched.filter(|sample| now < sample.kept_until).or_else(|| self.latest.take());
+        self.watched = self
+            .watched
+            .filter(|sample| now < sample.kept_until)
+            .or_else(|| self.latest.take());
         self.is_asking = self.watched.is_some();
         self.watched
     }
@@ -59,7 +62,10 @@ impl LostRecords {
             Ok(WriteReply::Stale) => {
                 // The latest one may be of the same loss.
                 self.latest = None;
-                return self.watched.take().is_some_and(|sample| now < sample.kept_until);
+                return self
+                    .watched
+                    .take()
+                    .is_some_and(|sample| now < sample.kept_until);
             }
             Err(StoreError::Unavailable) => {}
             Ok(_) | Err(_) => self.watched = self.latest.take().or(self.watched),

@@ -25,9 +25,18 @@ impl<H: Host> Worker<H> {
             self.shared.flush_owed(is_reachable, now);
         }
         loop {
-            let Services { executions, host, effort, .. } = &mut self.shared;
+            let Services {
+                executions,
+                host,
+                effort,
+                ..
+            } = &mut self.shared;
             if let Some((id, why)) = executions.dispatch(host, effort, now) {
-                self.answer(id, Event::Executed(ExecutionAnswer::NotDispatched(why)), now);
+                self.answer(
+                    id,
+                    Event::Executed(ExecutionAnswer::NotDispatched(why)),
+                    now,
+                );
                 continue;
             }
             self.send(now, true);
@@ -46,7 +55,8 @@ impl<H: Host> Worker<H> {
     fn deliver_answers(&mut self, now: Timestamp) -> bool {
         let mut has_delivered = false;
         while !self.shared.effort.is_spent()
-            && let Some((ticket, answer)) = self.link.as_mut().and_then(|link| link.next_answer(now))
+            && let Some((ticket, answer)) =
+                self.link.as_mut().and_then(|link| link.next_answer(now))
         {
             self.shared.effort.add_step();
             self.receive(ticket, answer, now);
@@ -57,7 +67,9 @@ impl<H: Host> Worker<H> {
 
     /// Hands the operations on the remote store to the link. `may_open`: see [`Link::send`](super::redis_link::Link::send).
     fn send(&mut self, now: Timestamp, may_open: bool) {
-        let (Some(link), Backend::Remote(remote)) = (&mut self.link, &mut self.shared.store) else { return };
+        let (Some(link), Backend::Remote(remote)) = (&mut self.link, &mut self.shared.store) else {
+            return;
+        };
         while let Some(request) = remote.next_request() {
             link.submit(&self.shared.host, request);
         }
@@ -91,7 +103,8 @@ impl<H: Host> Worker<H> {
             }
         }
         for cause in link.take_causes() {
-            self.shared.warn(cause, &format!("{store}: operations failed: {cause}"), now);
+            self.shared
+                .warn(cause, &format!("{store}: operations failed: {cause}"), now);
         }
         self.show_risks(risks);
     }
@@ -100,7 +113,9 @@ impl<H: Host> Worker<H> {
         let shown = std::mem::replace(&mut self.risks_shown, risks);
         if shown != risks {
             for ((gauge, risk), shown) in RISK_GAUGES.into_iter().zip(risks).zip(shown) {
-                self.shared.host.shift(gauge, i64::from(risk) - i64::from(shown));
+                self.shared
+                    .host
+                    .shift(gauge, i64::from(risk) - i64::from(shown));
             }
         }
     }
@@ -113,8 +128,17 @@ impl<H: Host> Worker<H> {
 
     /// Delivers the reply to a pending operation.
     pub(super) fn answer(&mut self, id: ExchangeId, event: Event<'_>, now: Timestamp) {
-        let Some(entry) = self.exchanges.get_mut(&id) else { return };
-        entry.answer(event, now, &mut WorkerRefs { env: &mut self.env, shared: &mut self.shared });
+        let Some(entry) = self.exchanges.get_mut(&id) else {
+            return;
+        };
+        entry.answer(
+            event,
+            now,
+            &mut WorkerRefs {
+                env: &mut self.env,
+                shared: &mut self.shared,
+            },
+        );
         if entry.is_over() {
             self.exchanges.remove(&id);
         }

@@ -3,7 +3,9 @@
 use super::host::Host;
 use super::store::Backend;
 use crate::clock::Timestamp;
-use crate::config::{Config, LEAST_BYTES_PER_RECORD, Mode, RedisConfig, SharedDataConfig, StoreConfig};
+use crate::config::{
+    Config, LEAST_BYTES_PER_RECORD, Mode, RedisConfig, SharedDataConfig, StoreConfig,
+};
 use crate::exchange::{Records, ShadowTable};
 use crate::quota::usage::{Usage, Witness};
 
@@ -16,18 +18,29 @@ const BYTES_PER_LABEL_BYTE: u64 = 8;
 /// Opens the configured record and byte counters.
 pub fn count_records<H: Host>(host: &H, redis: &RedisConfig, store_name: &str) -> Records {
     let shared = || Box::new(host.shared_data());
-    let records = |unit| redis.max_records.map(|limit| Usage::of(unit, shared(), store_name, limit.into()));
-    let bytes = redis.max_bytes.map(|limit| Usage::new(shared(), store_name, limit));
+    let records = |unit| {
+        redis
+            .max_records
+            .map(|limit| Usage::of(unit, shared(), store_name, limit.into()))
+    };
+    let bytes = redis
+        .max_bytes
+        .map(|limit| Usage::new(shared(), store_name, limit));
     let labels = redis.max_bytes.filter(|_| redis.service.is_some());
-    let labels = labels.map(|limit| Usage::of("labels", shared(), store_name, limit / BYTES_PER_LABEL_BYTE));
+    let labels =
+        labels.map(|limit| Usage::of("labels", shared(), store_name, limit / BYTES_PER_LABEL_BYTE));
     Records::new(records("records"), records("shadow records"), bytes).with_labels(labels)
 }
 
 /// Shares the counts with the other workers, and checks that the store still has what they count.
 pub fn follow_store<T>(records: &mut Records, store: &mut Backend<T>, now: Timestamp) {
-    let Backend::Remote(remote) = store else { return };
+    let Backend::Remote(remote) = store else {
+        return;
+    };
     records.flush(now);
-    for Witness { key, owner } in records.follow_store(&std::mem::take(&mut remote.lost_witnesses), now) {
+    for Witness { key, owner } in
+        records.follow_store(&std::mem::take(&mut remote.lost_witnesses), now)
+    {
         remote.look_for_witness(key, owner, now);
     }
 }
@@ -38,12 +51,20 @@ pub fn open_shadow_table<H: Host>(
     config: &Config,
     namespace: &str,
 ) -> Result<Option<ShadowTable>, String> {
-    let StoreConfig::SharedData(settings) = &config.store else { return Ok(None) };
+    let StoreConfig::SharedData(settings) = &config.store else {
+        return Ok(None);
+    };
     if config.rules.iter().all(|rule| rule.mode != Mode::Shadow) {
         return Ok(None);
     }
     let max_bytes = u64::from(settings.max_records) * BYTES_PER_SHADOW_RECORD;
     let name = format!("{} shadow records of {namespace}", settings.max_records);
-    let table = host.open_table(&name, &SharedDataConfig { max_bytes, ..settings.clone() })?;
+    let table = host.open_table(
+        &name,
+        &SharedDataConfig {
+            max_bytes,
+            ..settings.clone()
+        },
+    )?;
     Ok(Some(ShadowTable(Box::new(table))))
 }

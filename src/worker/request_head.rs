@@ -15,7 +15,9 @@ use crate::http::authority::Authority;
 use crate::http::header_names::REMOVED;
 use crate::http::headers::{Attributes, HeaderBlock, RequestHead};
 use crate::metrics::Counter;
-use crate::request::policy::{Bypass, Coverage, RouteOverride, decide_coverage, is_safe, why_not_covered};
+use crate::request::policy::{
+    Bypass, Coverage, RouteOverride, decide_coverage, is_safe, why_not_covered,
+};
 use crate::response::refusal_reply::RefusalContext;
 
 struct StreamAttributes<'a, H>(&'a H, StreamId);
@@ -30,14 +32,23 @@ impl<H: Host> Worker<H> {
     /// Handles request headers. If no exchange is returned, the host can skip the stream's other callbacks.
     pub fn on_request_head(&mut self, stream: StreamId, end: bool) -> (Action, Option<ExchangeId>) {
         if let Some(handover) = self.shared.adopt(stream) {
-            return self.begin_with(stream, Exchange::default(), Event::Adopted(Box::new(handover)));
+            return self.begin_with(
+                stream,
+                Exchange::default(),
+                Event::Adopted(Box::new(handover)),
+            );
         }
         let host = &self.shared.host;
-        let single = |name| host.header(stream, HeaderMap::Request, name).unwrap_or_default();
+        let single = |name| {
+            host.header(stream, HeaderMap::Request, name)
+                .unwrap_or_default()
+        };
         // Envoy returns an empty map in place of one that is too large to serialize; single headers can still be
         // read.
-        let headers =
-            host.headers(stream, HeaderMap::Request).ok().filter(|all| all.first(":method").is_some());
+        let headers = host
+            .headers(stream, HeaderMap::Request)
+            .ok()
+            .filter(|all| all.first(":method").is_some());
         let line = |name| match &headers {
             Some(headers) => Cow::Borrowed(headers.first(name).unwrap_or_default()),
             None => Cow::Owned(single(name)),
@@ -46,19 +57,31 @@ impl<H: Host> Worker<H> {
         if is_safe(&method) {
             return self.bypass(stream, Bypass::SafeMethod, false, headers.as_ref(), false);
         }
-        let route =
-            if self.env.config.route_metadata { route_override(host, stream) } else { RouteOverride::None };
+        let route = if self.env.config.route_metadata {
+            route_override(host, stream)
+        } else {
+            RouteOverride::None
+        };
         self.do_routes_name_rules |= matches!(route, RouteOverride::Rule(_));
         // An earlier filter may have changed a header that selects routes. Any further change would then take the request to another route,
         // perhaps a covered one, so it stays as it is unless it gets a claim.
-        let keeps_route = H::REROUTES_ON_CHANGE && (route == RouteOverride::Off || self.do_routes_name_rules);
+        let keeps_route =
+            H::REROUTES_ON_CHANGE && (route == RouteOverride::Off || self.do_routes_name_rules);
         let (path, rules) = (line(":path"), &self.env.config.rules);
         let has_key = || {
             let keys = &self.env.config.key_headers;
-            headers.as_ref().is_some_and(|lines| keys.iter().any(|key| lines.first(key).is_some()))
+            headers
+                .as_ref()
+                .is_some_and(|lines| keys.iter().any(|key| lines.first(key).is_some()))
         };
         let Some(rules) = self.index.candidates(rules, &method, &path, &route) else {
-            return self.bypass(stream, Bypass::NotCovered, has_key(), headers.as_ref(), keeps_route);
+            return self.bypass(
+                stream,
+                Bypass::NotCovered,
+                has_key(),
+                headers.as_ref(),
+                keeps_route,
+            );
         };
         let (authority, scheme) = (line(":authority"), line(":scheme"));
         let authority = Authority::parse(&authority, &scheme);
@@ -72,16 +95,27 @@ impl<H: Host> Worker<H> {
                 return self.bypass(stream, bypass, has_key(), headers.as_ref(), keeps_route);
             }
             Coverage::Misconfigured => {
-                let route = self.shared.host.attribute(stream, &["xds", "route_name"]).ok().flatten();
-                let route =
-                    route.map_or_else(String::new, |name| String::from_utf8_lossy(&name).into_owned());
+                let route = self
+                    .shared
+                    .host
+                    .attribute(stream, &["xds", "route_name"])
+                    .ok()
+                    .flatten();
+                let route = route.map_or_else(String::new, |name| {
+                    String::from_utf8_lossy(&name).into_owned()
+                });
                 let now = self.shared.host.now();
                 self.shared.warn(
                     ROUTE_MISCONFIGURED,
                     &format!("{ROUTE_MISCONFIGURED}: route {route:?}"),
                     now,
                 );
-                let protects_calls = self.env.config.rules.iter().any(|rule| rule.grpc_calls.is_some());
+                let protects_calls = self
+                    .env
+                    .config
+                    .rules
+                    .iter()
+                    .any(|rule| rule.grpc_calls.is_some());
                 return self.refuse(
                     stream,
                     Event::RouteMisconfigured,
@@ -96,17 +130,34 @@ impl<H: Host> Worker<H> {
             }
             // A covered request that can't be read can't be claimed: it is not forwarded.
             self.shared.host.count(Counter::HostErrors, 1);
-            let origin = || self.shared.host.header(stream, HeaderMap::Request, "origin");
+            let origin = || {
+                self.shared
+                    .host
+                    .header(stream, HeaderMap::Request, "origin")
+            };
             let context = RefusalContext::new(&rule, origin);
-            return self.refuse(stream, Event::RequestUnreadable, context, rule.grpc_calls.is_some());
+            return self.refuse(
+                stream,
+                Event::RequestUnreadable,
+                context,
+                rule.grpc_calls.is_some(),
+            );
         };
         let now = self.shared.host.now();
         let mut exchange = Exchange::default();
         // The event reads the proxy's attributes, so its effects are carried out afterwards.
         let attributes = StreamAttributes(&self.shared.host, stream);
-        let head = RequestHead { headers, attributes: &attributes };
+        let head = RequestHead {
+            headers,
+            attributes: &attributes,
+        };
         let takes_any_size = rule.takes_any_size();
-        let event = Event::RequestHead { rule, head: &head, end, owner };
+        let event = Event::RequestHead {
+            rule,
+            head: &head,
+            end,
+            owner,
+        };
         let step = exchange.handle(event, now, &mut self.env);
         match self.begin(stream, exchange, step, keeps_route, now) {
             // The exchange then sees no part of the body before its claim, so it has none to hold back.
@@ -129,7 +180,10 @@ impl<H: Host> Worker<H> {
         protects_calls: bool,
     ) -> (Action, Option<ExchangeId>) {
         if protects_calls
-            && let Some(content_type) = self.shared.host.header(stream, HeaderMap::Request, "content-type")
+            && let Some(content_type) =
+                self.shared
+                    .host
+                    .header(stream, HeaderMap::Request, "content-type")
         {
             context = context.with_content_type(&content_type);
         }
@@ -160,7 +214,10 @@ impl<H: Host> Worker<H> {
         let id = ExchangeId(self.last_id);
         let mut entry = Entry::new(id, exchange, stream);
         entry.withheld = keeps_route.then(Vec::new);
-        let refs = &mut WorkerRefs { env: &mut self.env, shared: &mut self.shared };
+        let refs = &mut WorkerRefs {
+            env: &mut self.env,
+            shared: &mut self.shared,
+        };
         entry.settle(step, now, refs);
         entry.ask_for_body(stream, now, refs);
         let action = entry.request_action();
@@ -188,12 +245,22 @@ impl<H: Host> Worker<H> {
         let mut done = Ok(());
         if has_key {
             self.shared.host.count(Counter::BypassedKeyIgnored, 1);
-            done = self.shared.log(stream, &LogEntry::without_key(LogOutcome::Bypassed(bypass), None));
+            done = self.shared.log(
+                stream,
+                &LogEntry::without_key(LogOutcome::Bypassed(bypass), None),
+            );
         }
         // If the headers are unreadable, assume that all are present.
         let is_present = |name| headers.is_none_or(|lines| lines.first(name).is_some());
-        for name in REMOVED.into_iter().filter(|name| !keeps_route && is_present(name)) {
-            done = done.and(self.shared.host.remove_header(stream, HeaderMap::Request, name));
+        for name in REMOVED
+            .into_iter()
+            .filter(|name| !keeps_route && is_present(name))
+        {
+            done = done.and(
+                self.shared
+                    .host
+                    .remove_header(stream, HeaderMap::Request, name),
+            );
         }
         self.shared.note(done);
         (Action::Continue, None)

@@ -69,7 +69,11 @@ impl<H: Host> Services<H> {
             is_flush_due: false,
             paused_replies: VecDeque::new(),
             warnings: Warnings::default(),
-            store_name: store_name(env.config.redis().is_some_and(|redis| redis.service.is_some())),
+            store_name: store_name(
+                env.config
+                    .redis()
+                    .is_some_and(|redis| redis.service.is_some()),
+            ),
             log_fields: env.config.log_fields,
             owners: Vec::new(),
             detached: Rc::clone(&env.detached),
@@ -83,7 +87,15 @@ impl<H: Host> Services<H> {
 
     /// Shares store health with other workers, and probes an idle remote store.
     pub fn watch_store(&mut self, now: Timestamp) {
-        let Self { store: Backend::Remote(remote), owners, host, .. } = self else { return };
+        let Self {
+            store: Backend::Remote(remote),
+            owners,
+            host,
+            ..
+        } = self
+        else {
+            return;
+        };
         remote.health.share(&host.shared_data(), now);
         remote.probe(now, || take_owner(owners, host));
     }
@@ -126,7 +138,10 @@ impl<H: Host> Services<H> {
         let taken = self.detached.taken();
         let signed = |bytes| i64::try_from(bytes).unwrap_or(i64::MAX);
         let shown = std::mem::replace(&mut self.detached_shown, taken);
-        self.host.shift(Gauge::DetachedBytes, signed(taken).saturating_sub(signed(shown)));
+        self.host.shift(
+            Gauge::DetachedBytes,
+            signed(taken).saturating_sub(signed(shown)),
+        );
     }
 
     /// The claim that an earlier pass of this stream's request left.
@@ -138,7 +153,8 @@ impl<H: Host> Services<H> {
     }
 
     pub fn flush_owed(&mut self, is_reachable: bool, now: Timestamp) {
-        self.deferred.flush(&mut self.host, &mut self.store, is_reachable, now);
+        self.deferred
+            .flush(&mut self.host, &mut self.store, is_reachable, now);
         self.effort.add_bytes(self.deferred.take_inflated_bytes());
     }
 
@@ -149,9 +165,20 @@ impl<H: Host> Services<H> {
         answer: Answer,
         now: Timestamp,
     ) -> Option<(ExchangeId, StoreAnswer)> {
-        let Self { store: Backend::Remote(remote), host, deferred, .. } = self else { return None };
+        let Self {
+            store: Backend::Remote(remote),
+            host,
+            deferred,
+            ..
+        } = self
+        else {
+            return None;
+        };
         let Waiting { since, by, .. } = remote.take(ticket, &answer, now)?;
-        host.record(Histogram::StoreMillis, u64::try_from(now.since(since).as_millis()).unwrap_or(u64::MAX));
+        host.record(
+            Histogram::StoreMillis,
+            u64::try_from(now.since(since).as_millis()).unwrap_or(u64::MAX),
+        );
         match by {
             By::Outbox(entry) => {
                 deferred.settle(host, entry, answer, now);

@@ -39,7 +39,11 @@ struct Notice<'a> {
 
 impl SpillIndex {
     pub fn new(key_prefix: &str) -> Self {
-        Self { list_name: ["idem:spills:", key_prefix].concat(), checked: Seen::Absent, names: Vec::new() }
+        Self {
+            list_name: ["idem:spills:", key_prefix].concat(),
+            checked: Seen::Absent,
+            names: Vec::new(),
+        }
     }
 
     /// Updates the notice of a spill that has changed. An empty spill has none.
@@ -54,8 +58,12 @@ impl SpillIndex {
                 claims.extend_from_slice(claim.owner.bytes());
             }
             if !claims.is_empty() {
-                Notice { end: now.after(remaining).as_millis(), name: name.as_bytes(), claims: &claims }
-                    .write(&mut bytes);
+                Notice {
+                    end: now.after(remaining).as_millis(),
+                    name: name.as_bytes(),
+                    claims: &claims,
+                }
+                .write(&mut bytes);
             }
             other_notices(list.bytes(), name, now).for_each(|notice| notice.write(&mut bytes));
             if shared.swap(&self.list_name, list.seen(), &bytes) != Err(CasError::Lost) {
@@ -73,53 +81,85 @@ impl SpillIndex {
         now: Timestamp,
         mut can_reach: impl FnMut() -> bool,
     ) {
-        let Some(list) = shared.load(&self.list_name).ok().filter(|list| list.seen() != self.checked) else {
+        let Some(list) = shared
+            .load(&self.list_name)
+            .ok()
+            .filter(|list| list.seen() != self.checked)
+        else {
             return;
         };
         for Notice { name, claims, .. } in other_notices(list.bytes(), own_name, now) {
             if !can_reach() {
                 return;
             }
-            let index = self.names.iter().position(|known| known.as_bytes() == name).unwrap_or_else(|| {
-                self.names.push(String::from_utf8_lossy(name).into_owned());
-                self.names.len() - 1
-            });
+            let index = self
+                .names
+                .iter()
+                .position(|known| known.as_bytes() == name)
+                .unwrap_or_else(|| {
+                    self.names.push(String::from_utf8_lossy(name).into_owned());
+                    self.names.len() - 1
+                });
             let mut claims = Reader(claims);
             while let (Some(&key), Some(&owner)) = (claims.array(), claims.array()) {
-                store.look_for(StoreKey::from_bytes(key), Owner::from_bytes(owner), index, now);
+                store.look_for(
+                    StoreKey::from_bytes(key),
+                    Owner::from_bytes(owner),
+                    index,
+                    now,
+                );
             }
         }
         self.checked = list.seen();
     }
 
     /// Returns the name of the spill if the answer to a probe proves that it belongs to this store.
-    pub fn on_answer(&mut self, index: usize, answer: Result<WriteReply, StoreError>) -> Option<String> {
+    pub fn on_answer(
+        &mut self,
+        index: usize,
+        answer: Result<WriteReply, StoreError>,
+    ) -> Option<String> {
         if answer == Err(StoreError::Unavailable) {
             self.checked = Seen::Absent;
         }
-        self.names.get(index).filter(|_| answer == Ok(WriteReply::Applied)).cloned()
+        self.names
+            .get(index)
+            .filter(|_| answer == Ok(WriteReply::Applied))
+            .cloned()
     }
 }
 
 impl Notice<'_> {
     fn write(&self, out: &mut Vec<u8>) {
         let length = |part: &[u8]| u32::try_from(part.len()).unwrap_or(u32::MAX).to_le_bytes();
-        for part in
-            [&self.end.to_le_bytes()[..], &length(self.name), &length(self.claims), self.name, self.claims]
-        {
+        for part in [
+            &self.end.to_le_bytes()[..],
+            &length(self.name),
+            &length(self.claims),
+            self.name,
+            self.claims,
+        ] {
             out.extend_from_slice(part);
         }
     }
 }
 
 /// The notices that have not ended, except the one of this name.
-fn other_notices<'a>(list: &'a [u8], name: &'a str, now: Timestamp) -> impl Iterator<Item = Notice<'a>> {
+fn other_notices<'a>(
+    list: &'a [u8],
+    name: &'a str,
+    now: Timestamp,
+) -> impl Iterator<Item = Notice<'a>> {
     let mut list = Reader(list);
     let next = move || {
         let end = u64::from_le_bytes(*list.array()?);
         let [name, claims] =
             [*list.array()?, *list.array()?].map(|length| u32::from_le_bytes(length) as usize);
-        Some(Notice { end, name: list.take(name)?, claims: list.take(claims)? })
+        Some(Notice {
+            end,
+            name: list.take(name)?,
+            claims: list.take(claims)?,
+        })
     };
     std::iter::from_fn(next)
         .filter(move |notice| notice.end > now.as_millis() && notice.name != name.as_bytes())

@@ -67,21 +67,48 @@ impl StagedReply {
     /// Splits `reply` into the local reply to send now, and the rest.
     pub fn begin(mut reply: LocalReply, pending: PendingReplay) -> (LocalReply, Self) {
         let (first, body) = match &reply.fallback {
-            Some(fallback) => (marked(fallback, reply.code_details), Body::ForMessages(None)),
-            None if reply.body().is_empty() => {
-                (LocalReply { content: PLACEHOLDER.to_vec(), body_at: 0, ..reply.clone() }, Body::Discarded)
-            }
+            Some(fallback) => (
+                marked(fallback, reply.code_details),
+                Body::ForMessages(None),
+            ),
+            None if reply.body().is_empty() => (
+                LocalReply {
+                    content: PLACEHOLDER.to_vec(),
+                    body_at: 0,
+                    ..reply.clone()
+                },
+                Body::Discarded,
+            ),
             None => (
-                LocalReply { content: std::mem::take(&mut reply.content), ..reply.clone() },
-                Body::Own { missing: 0, was_resumed: false },
+                LocalReply {
+                    content: std::mem::take(&mut reply.content),
+                    ..reply.clone()
+                },
+                Body::Own {
+                    missing: 0,
+                    was_resumed: false,
+                },
             ),
         };
-        (first, Self { reply, pending, stage: Stage::AwaitsHead, body, is_paused: false })
+        (
+            first,
+            Self {
+                reply,
+                pending,
+                stage: Stage::AwaitsHead,
+                body,
+                is_paused: false,
+            },
+        )
     }
 
     /// The bytes that Envoy will copy at the next resume.
     pub fn bytes(&self) -> usize {
-        if matches!(self.body, Body::ForMessages(Some(_))) { self.reply.body().len() } else { 0 }
+        if matches!(self.body, Body::ForMessages(Some(_))) {
+            self.reply.body().len()
+        } else {
+            0
+        }
     }
 
     /// Notes a pause, and returns whether it needs a resume: one ends all that have begun before it.
@@ -90,35 +117,72 @@ impl StagedReply {
     }
 
     /// Handles the head that Envoy made of the local reply. Returns the action, and the effects that record what the client gets.
-    pub fn on_head(&mut self, host: &mut impl Host, stream: StreamId, end: bool) -> (Action, Vec<Effect>) {
-        let made = host.headers(stream, HeaderMap::Response).unwrap_or_default();
-        let replaced = self.head(&made, end).map_or(Ok(()), |head| host.replace_response_head(stream, &head));
-        self.advance(host, replaced, if end { Stage::Complete } else { Stage::AwaitsEnd });
+    pub fn on_head(
+        &mut self,
+        host: &mut impl Host,
+        stream: StreamId,
+        end: bool,
+    ) -> (Action, Vec<Effect>) {
+        let made = host
+            .headers(stream, HeaderMap::Response)
+            .unwrap_or_default();
+        let replaced = self
+            .head(&made, end)
+            .map_or(Ok(()), |head| host.replace_response_head(stream, &head));
+        self.advance(
+            host,
+            replaced,
+            if end {
+                Stage::Complete
+            } else {
+                Stage::AwaitsEnd
+            },
+        );
         if let Body::Own { missing, .. } = &mut self.body {
             *missing = made.number("content-length").unwrap_or(0);
         }
         let effects = if end && self.reply.fallback.is_some() {
             let mut effects = std::mem::take(&mut self.pending.if_refused);
-            effects.extend([Effect::Count(Counter::ReplayNeedsLua), Effect::Warn(Warning::LuaMissing)]);
+            effects.extend([
+                Effect::Count(Counter::ReplayNeedsLua),
+                Effect::Warn(Warning::LuaMissing),
+            ]);
             effects
         } else {
             std::mem::take(&mut self.pending.if_sent)
         };
         let pauses = self.has_failed() || (!end && self.body == Body::ForMessages(None));
-        (if pauses { Action::PauseAll } else { Action::Continue }, effects)
+        (
+            if pauses {
+                Action::PauseAll
+            } else {
+                Action::Continue
+            },
+            effects,
+        )
     }
 
     /// Keeps what routes and other filters have added to the head, unless the filter sends that name. `None` leaves the head as it is.
     fn head(&self, made: &HeaderBlock, end: bool) -> Option<Vec<u8>> {
         let fallback = self.reply.fallback.as_deref();
         let answer = fallback.filter(|_| end).unwrap_or(&self.reply);
-        let (own, sent) = (lines(&answer.headers), fallback.map(|fallback| lines(&fallback.headers)));
+        let (own, sent) = (
+            lines(&answer.headers),
+            fallback.map(|fallback| lines(&fallback.headers)),
+        );
         if end && fallback.is_none() && is_made_grpc(&own, made) {
             return None;
         }
-        let replaced = own.iter().chain(sent.iter().flat_map(HeaderBlock::iter)).map(|(name, _)| name);
-        let replaced =
-            NameSet::new(replaced.chain(OF_THE_BODY).chain([b":status", NEEDS_BODY.as_bytes()]).collect());
+        let replaced = own
+            .iter()
+            .chain(sent.iter().flat_map(HeaderBlock::iter))
+            .map(|(name, _)| name);
+        let replaced = NameSet::new(
+            replaced
+                .chain(OF_THE_BODY)
+                .chain([b":status", NEEDS_BODY.as_bytes()])
+                .collect(),
+        );
         let status = answer.status.to_string();
         // `local_reply_config` may have mapped the status, which is the reply's own unless the fallback was sent.
         let mapped = made.first(":status").filter(|_| fallback.is_none());
@@ -129,7 +193,13 @@ impl StagedReply {
     }
 
     /// Handles `size` bytes of the local reply's body.
-    pub fn on_body(&mut self, host: &mut impl Host, stream: StreamId, size: usize, end: bool) -> Action {
+    pub fn on_body(
+        &mut self,
+        host: &mut impl Host,
+        stream: StreamId,
+        size: usize,
+        end: bool,
+    ) -> Action {
         if self.stage == Stage::AwaitsEnd {
             self.take_frame(host, stream, size, end);
         }
@@ -137,12 +207,19 @@ impl StagedReply {
             self.add_trailers(host, stream);
         }
         let pauses = end || self.has_failed() || matches!(self.body, Body::ForMessages(_));
-        if pauses { Action::PauseStreaming } else { Action::Continue }
+        if pauses {
+            Action::PauseStreaming
+        } else {
+            Action::Continue
+        }
     }
 
     fn take_frame(&mut self, host: &mut impl Host, stream: StreamId, size: usize, end: bool) {
         match &mut self.body {
-            Body::Own { missing, was_resumed } => {
+            Body::Own {
+                missing,
+                was_resumed,
+            } => {
                 *missing = missing.saturating_sub(size as u64);
                 if end && *was_resumed && *missing > 0 {
                     self.stage = Stage::Broken;
@@ -161,7 +238,10 @@ impl StagedReply {
     /// Handles trailers that a filter behind this one has added to the local reply.
     pub fn on_trailers(&mut self, host: &mut impl Host, stream: StreamId) -> Action {
         let is_cut_short = match self.body {
-            Body::Own { missing, was_resumed } => was_resumed && missing > 0,
+            Body::Own {
+                missing,
+                was_resumed,
+            } => was_resumed && missing > 0,
             Body::ForMessages(place) => place.is_none(),
             Body::Discarded => false,
         };
@@ -169,7 +249,11 @@ impl StagedReply {
             self.stage = Stage::Broken;
         }
         self.add_trailers(host, stream);
-        if self.is_paused || self.has_failed() { Action::Pause } else { Action::Continue }
+        if self.is_paused || self.has_failed() {
+            Action::Pause
+        } else {
+            Action::Continue
+        }
     }
 
     const fn has_failed(&self) -> bool {
@@ -223,7 +307,10 @@ impl StagedReply {
 /// The fallback with the marker. Envoy turns its body into the `grpc-message` that it has anyway.
 fn marked(fallback: &LocalReply, code_details: &'static str) -> LocalReply {
     let own = lines(&fallback.headers);
-    let headers: Vec<_> = own.iter().chain([(NEEDS_BODY.as_bytes(), b"1".as_slice())]).collect();
+    let headers: Vec<_> = own
+        .iter()
+        .chain([(NEEDS_BODY.as_bytes(), b"1".as_slice())])
+        .collect();
     let body = own.first("grpc-message").unwrap_or_default().to_vec();
     LocalReply::new(fallback.status, &headers, body, code_details)
 }

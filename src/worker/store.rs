@@ -149,7 +149,14 @@ impl Remote {
                     OnAbandoned::Takeover => !self.health.may_take_over(now),
                     OnAbandoned::Retain => self.health.is_recovering(now),
                 };
-                (Operation::Claim(claim), if is_patient { Asked::PatientClaim } else { Asked::Claim })
+                (
+                    Operation::Claim(claim),
+                    if is_patient {
+                        Asked::PatientClaim
+                    } else {
+                        Asked::Claim
+                    },
+                )
             }
             StoreOp::Renew(claim, write) => (Operation::Write(claim, write), Asked::Renewal),
             StoreOp::End(claim, write) => (Operation::Write(claim, write), Asked::End),
@@ -166,7 +173,12 @@ impl Remote {
         wait_until: Timestamp,
         now: Timestamp,
     ) {
-        self.submit(Operation::Write(claim, write), By::Outbox(entry), wait_until, now);
+        self.submit(
+            Operation::Write(claim, write),
+            By::Outbox(entry),
+            wait_until,
+            now,
+        );
     }
 
     /// Probes the store if it has accepted no write for too long.
@@ -205,7 +217,8 @@ impl Remote {
         let ticket = Ticket(self.last_ticket);
         let (key, owner) = (*operation.store_key(), *operation.owner());
         let is_release = matches!(operation, Operation::Write(_, Write::Release));
-        let suspects_outage = matches!(operation, Operation::Claim(_)) && !self.health.may_take_over(now);
+        let suspects_outage =
+            matches!(operation, Operation::Claim(_)) && !self.health.may_take_over(now);
         // The outbox may repeat a completion long after it was applied.
         let kept_until =
             if let (Operation::Write(_, Write::Complete { record_ttl, .. }), By::Exchange { .. }) =
@@ -215,8 +228,24 @@ impl Remote {
             } else {
                 None
             };
-        self.waiting.insert(ticket, Waiting { key, owner, is_release, kept_until, since: now, by });
-        let request = Request { ticket, operation, asked_at: now, wait_until, suspects_outage };
+        self.waiting.insert(
+            ticket,
+            Waiting {
+                key,
+                owner,
+                is_release,
+                kept_until,
+                since: now,
+                by,
+            },
+        );
+        let request = Request {
+            ticket,
+            operation,
+            asked_at: now,
+            wait_until,
+            suspects_outage,
+        };
         match self.queues.get_mut(&queue_of(&owner)) {
             Some(queue) => queue.push_back(request),
             None => {
@@ -238,15 +267,26 @@ impl Remote {
     /// Finishes an operation, returns its requester and unblocks the owner's next one.
     pub fn take(&mut self, ticket: Ticket, answer: &Answer, now: Timestamp) -> Option<Waiting> {
         let waiting = self.waiting.remove(&ticket)?;
-        let is_claim = matches!(waiting.by, By::Exchange { asked: Asked::Claim | Asked::PatientClaim, .. });
+        let is_claim = matches!(
+            waiting.by,
+            By::Exchange {
+                asked: Asked::Claim | Asked::PatientClaim,
+                ..
+            }
+        );
         self.unclaimed = (is_claim && *answer == Answer::NotSent).then_some(waiting.owner);
         if let (By::Witness, Answer::Write(Ok(WriteReply::Stale))) = (&waiting.by, answer) {
             self.lost_witnesses.push(waiting.owner);
         }
         if let By::Exchange { .. } = waiting.by {
-            let kept_until =
-                waiting.kept_until.filter(|_| matches!(answer, Answer::Write(Ok(WriteReply::Applied))));
-            let sample = |kept_until| Sample { key: waiting.key, owner: waiting.owner, kept_until };
+            let kept_until = waiting
+                .kept_until
+                .filter(|_| matches!(answer, Answer::Write(Ok(WriteReply::Applied))));
+            let sample = |kept_until| Sample {
+                key: waiting.key,
+                owner: waiting.owner,
+                kept_until,
+            };
             self.lost_records.on_use(kept_until.map(sample), now);
         }
         let sign = match answer {
@@ -287,7 +327,10 @@ impl Remote {
 
 /// Returns an owner's 64-bit queue id. Colliding owners merely wait for each other.
 fn queue_of(owner: &Owner) -> u64 {
-    owner.bytes().first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes))
+    owner
+        .bytes()
+        .first_chunk()
+        .map_or(0, |bytes| u64::from_le_bytes(*bytes))
 }
 
 /// The answer to an exchange's operation. An answer of another kind is a store failure.
@@ -297,10 +340,16 @@ pub fn exchange_answer(asked: Asked, answer: Answer) -> StoreAnswer {
             Answer::Claim(Ok(ClaimReply::Abandoned { fingerprint, .. }))
                 if matches!(asked, Asked::PatientClaim) =>
             {
-                Ok(ClaimReply::InFlight { fingerprint, elapsed: Duration::ZERO, remaining: GRACE })
+                Ok(ClaimReply::InFlight {
+                    fingerprint,
+                    elapsed: Duration::ZERO,
+                    remaining: GRACE,
+                })
             }
             Answer::Claim(result) => result,
-            Answer::Write(_) | Answer::NotSent | Answer::UploadInterrupted => Err(StoreError::Unavailable),
+            Answer::Write(_) | Answer::NotSent | Answer::UploadInterrupted => {
+                Err(StoreError::Unavailable)
+            }
         }),
         Asked::Renewal => StoreAnswer::Renew(write_answer(answer)),
         Asked::End => StoreAnswer::End(write_answer(answer)),
@@ -311,6 +360,8 @@ pub fn exchange_answer(asked: Asked, answer: Answer) -> StoreAnswer {
 pub fn write_answer(answer: Answer) -> Result<WriteReply, StoreError> {
     match answer {
         Answer::Write(result) => result,
-        Answer::Claim(_) | Answer::NotSent | Answer::UploadInterrupted => Err(StoreError::Unavailable),
+        Answer::Claim(_) | Answer::NotSent | Answer::UploadInterrupted => {
+            Err(StoreError::Unavailable)
+        }
     }
 }

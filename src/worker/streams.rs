@@ -26,9 +26,20 @@ impl<H: Host> Worker<H> {
         otherwise: Action,
         act: impl FnOnce(&mut Entry, &mut WorkerRefs<'_, H>, StreamId) -> Action,
     ) -> Action {
-        let Some(entry) = self.exchanges.get_mut(&id) else { return otherwise };
-        let Some(stream) = entry.stream else { return otherwise };
-        let action = act(entry, &mut WorkerRefs { env: &mut self.env, shared: &mut self.shared }, stream);
+        let Some(entry) = self.exchanges.get_mut(&id) else {
+            return otherwise;
+        };
+        let Some(stream) = entry.stream else {
+            return otherwise;
+        };
+        let action = act(
+            entry,
+            &mut WorkerRefs {
+                env: &mut self.env,
+                shared: &mut self.shared,
+            },
+            stream,
+        );
         self.send_from_stream();
         action
     }
@@ -54,7 +65,11 @@ impl<H: Host> Worker<H> {
             };
             let chunk = request_body(host, stream, start, wanted);
             let event = match &chunk {
-                Some(chunk) => Event::RequestBody { chunk, arrived: fresh, end },
+                Some(chunk) => Event::RequestBody {
+                    chunk,
+                    arrived: fresh,
+                    end,
+                },
                 // A body that can't be read can't be compared: it is not forwarded.
                 None => {
                     host.count(Counter::HostErrors, 1);
@@ -83,7 +98,11 @@ impl<H: Host> Worker<H> {
                 };
                 let event = match &body {
                     Some(chunk) if has_remarks_only(host, stream, HeaderMap::RequestTrailers) => {
-                        Event::RequestBody { chunk, arrived: 0, end: true }
+                        Event::RequestBody {
+                            chunk,
+                            arrived: 0,
+                            end: true,
+                        }
                     }
                     Some(chunk) => Event::RequestTrailers { body: chunk },
                     None => Event::RequestUnreadable,
@@ -104,14 +123,23 @@ impl<H: Host> Worker<H> {
             if needs == Head::Unseen {
                 return entry.linger(Action::Continue, &refs.shared.host, stream);
             }
-            if entry.awaits_reader(refs).is_some() && source(&refs.shared.host, stream).0 == BUFFER_EXCEEDED {
+            if entry.awaits_reader(refs).is_some()
+                && source(&refs.shared.host, stream).0 == BUFFER_EXCEEDED
+            {
                 let (text, now) = (Warning::BufferTooSmall.as_str(), refs.shared.host.now());
                 refs.shared.warn(text, text, now);
             }
             let host = &refs.shared.host;
-            let headers =
-                if needs == Head::Arrival { None } else { host.headers(stream, HeaderMap::Response).ok() };
-            let status = if needs == Head::Source { status(host, stream, headers.as_ref()) } else { 0 };
+            let headers = if needs == Head::Arrival {
+                None
+            } else {
+                host.headers(stream, HeaderMap::Response).ok()
+            };
+            let status = if needs == Head::Source {
+                status(host, stream, headers.as_ref())
+            } else {
+                0
+            };
             let (code_details, attempts) = if needs != Head::Source {
                 Default::default()
             } else if let Some(headers) = &headers
@@ -123,11 +151,26 @@ impl<H: Host> Worker<H> {
             } else {
                 source(host, stream)
             };
-            let facts = ResponseFacts { code_details: &code_details, attempts, status };
+            let facts = ResponseFacts {
+                code_details: &code_details,
+                attempts,
+                status,
+            };
             let now = host.now();
-            entry.feed(Event::ResponseHead { facts, headers: headers.as_ref(), end }, now, refs);
+            entry.feed(
+                Event::ResponseHead {
+                    facts,
+                    headers: headers.as_ref(),
+                    end,
+                },
+                now,
+                refs,
+            );
             if headers.is_some_and(|lines| lines.first(NEEDS_BODY).is_some()) {
-                let removed = refs.shared.host.remove_header(stream, HeaderMap::Response, NEEDS_BODY);
+                let removed =
+                    refs.shared
+                        .host
+                        .remove_header(stream, HeaderMap::Response, NEEDS_BODY);
                 refs.shared.note(removed);
             }
             entry.linger(entry.response_action(), &refs.shared.host, stream)
@@ -147,13 +190,22 @@ impl<H: Host> Worker<H> {
             let host = &refs.shared.host;
             let fresh = size.saturating_sub(entry.response_seen);
             let chunk = if fresh > 0 && needs == Body::Bytes {
-                host.body(stream, Direction::Response, entry.response_seen, fresh).unwrap_or_default()
+                host.body(stream, Direction::Response, entry.response_seen, fresh)
+                    .unwrap_or_default()
             } else {
                 Vec::new()
             };
             let skipped = fresh.saturating_sub(chunk.len());
             let now = host.now();
-            entry.feed(Event::ResponseBody { chunk: &chunk, skipped, end }, now, refs);
+            entry.feed(
+                Event::ResponseBody {
+                    chunk: &chunk,
+                    skipped,
+                    end,
+                },
+                now,
+                refs,
+            );
             entry.response_body_action(size, end)
         })
     }
@@ -175,7 +227,14 @@ impl<H: Host> Worker<H> {
                     // Only the service's status can release a claim.
                     trailers = trailers.filter(|_| code_details == VIA_UPSTREAM);
                 }
-                entry.feed(Event::ResponseTrailers { trailers: trailers.as_ref(), attempts }, now, refs);
+                entry.feed(
+                    Event::ResponseTrailers {
+                        trailers: trailers.as_ref(),
+                        attempts,
+                    },
+                    now,
+                    refs,
+                );
             }
             entry.response_action()
         })
@@ -187,11 +246,22 @@ impl<H: Host> Worker<H> {
             if !entry.exchange.is_inert() {
                 let host = &refs.shared.host;
                 let is_asked = entry.exchange.needs().end;
-                let attribute =
-                    |path| if is_asked { host.attribute(stream, path).ok().flatten() } else { None };
+                let attribute = |path| {
+                    if is_asked {
+                        host.attribute(stream, path).ok().flatten()
+                    } else {
+                        None
+                    }
+                };
                 let code_details = attribute(&["response", "code_details"]).unwrap_or_default();
-                let flags = attribute(&["response", "flags"]).as_deref().and_then(number).unwrap_or(0);
-                let facts = ClosingFacts { code_details: &code_details, flags };
+                let flags = attribute(&["response", "flags"])
+                    .as_deref()
+                    .and_then(number)
+                    .unwrap_or(0);
+                let facts = ClosingFacts {
+                    code_details: &code_details,
+                    flags,
+                };
                 let now = host.now();
                 entry.feed(Event::StreamClosed(facts), now, refs);
             }
@@ -214,9 +284,14 @@ impl<H: Host> Worker<H> {
 fn status<H: Host>(host: &H, stream: StreamId, headers: Option<&HeaderBlock>) -> u16 {
     let status = match headers {
         Some(headers) => headers.number(":status"),
-        None => host.header(stream, HeaderMap::Response, ":status").as_deref().and_then(parse_decimal),
+        None => host
+            .header(stream, HeaderMap::Response, ":status")
+            .as_deref()
+            .and_then(parse_decimal),
     };
-    status.and_then(|status| status.try_into().ok()).unwrap_or(0)
+    status
+        .and_then(|status| status.try_into().ok())
+        .unwrap_or(0)
 }
 
 /// Whether the router marked the response as an upstream's. Local replies never get this header. With `suppress_envoy_headers`,
@@ -232,7 +307,9 @@ fn source<H: Host>(host: &H, stream: StreamId) -> (Vec<u8>, Option<u64>) {
 }
 
 fn read_source<H: Host>(host: &H, stream: StreamId) -> Result<(Vec<u8>, Option<u64>), HostError> {
-    let mut details = host.attribute(stream, &["response", "code_details"])?.unwrap_or_default();
+    let mut details = host
+        .attribute(stream, &["response", "code_details"])?
+        .unwrap_or_default();
     let count = host.attribute(stream, &["upstream", "request_attempt_count"])?;
     let mut attempts = count.as_deref().and_then(number);
 
@@ -256,10 +333,13 @@ fn request_body<H: Host>(host: &H, stream: StreamId, start: usize, size: usize) 
     if size == 0 {
         return Some(Vec::new());
     }
-    host.body(stream, Direction::Request, start, size).ok().filter(|body| body.len() == size)
+    host.body(stream, Direction::Request, start, size)
+        .ok()
+        .filter(|body| body.len() == size)
 }
 
 /// Whether the trailers are only Envoy's annotations.
 fn has_remarks_only<H: Host>(host: &H, stream: StreamId, trailers: HeaderMap) -> bool {
-    host.headers(stream, trailers).is_ok_and(|trailers| are_remarks(&trailers))
+    host.headers(stream, trailers)
+        .is_ok_and(|trailers| are_remarks(&trailers))
 }

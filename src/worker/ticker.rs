@@ -25,10 +25,19 @@ pub struct Ticker {
 impl Ticker {
     /// Uses a tenth of the shortest configured timeout.
     pub fn for_config(config: &Config) -> Self {
-        let leases = config.rules.iter().map(|rule| rule.lock_ttl.min(rule.body_timeout));
-        let call_ends = config.rules.iter().filter_map(|rule| Some(rule.grpc_calls.as_ref()?.end_timeout));
+        let leases = config
+            .rules
+            .iter()
+            .map(|rule| rule.lock_ttl.min(rule.body_timeout));
+        let call_ends = config
+            .rules
+            .iter()
+            .filter_map(|rule| Some(rule.grpc_calls.as_ref()?.end_timeout));
         let responses = config.rules.iter().filter_map(|rule| rule.respond_timeout);
-        let waits = config.rules.iter().any(|rule| rule.in_flight == InFlight::Wait);
+        let waits = config
+            .rules
+            .iter()
+            .any(|rule| rule.in_flight == InFlight::Wait);
         let store_timeout = match &config.store {
             StoreConfig::SharedData(_) => None,
             StoreConfig::Redis(settings) => Some(settings.timeout),
@@ -40,7 +49,11 @@ impl Ticker {
             .chain(waits.then_some(SHORTEST_WAIT))
             .min();
         let period = shortest.map_or(LONGEST, |time| (time / 10).clamp(SHORTEST, LONGEST));
-        Self { period, is_fast: false, quiet_ticks: 0 }
+        Self {
+            period,
+            is_fast: false,
+            quiet_ticks: 0,
+        }
     }
 
     /// Starts ticking at the idle rate.
@@ -60,7 +73,11 @@ impl Ticker {
 
     /// Slows down after enough idle ticks.
     pub fn on_tick<H: Host>(&mut self, host: &mut H, is_busy: bool) {
-        self.quiet_ticks = if is_busy { 0 } else { self.quiet_ticks.saturating_add(1) };
+        self.quiet_ticks = if is_busy {
+            0
+        } else {
+            self.quiet_ticks.saturating_add(1)
+        };
         if self.is_fast && self.quiet_ticks > QUIET_TICKS && host.set_tick(IDLE) {
             self.is_fast = false;
         }

@@ -14,7 +14,11 @@ pub struct Warnings(Vec<(&'static str, Timestamp)>);
 impl Warnings {
     /// Returns whether the warning may be logged now, and if so records the time.
     pub fn begin(&mut self, what: &'static str, now: Timestamp) -> bool {
-        if self.0.iter().any(|(warning, last)| *warning == what && now.since(*last) < PAUSE) {
+        if self
+            .0
+            .iter()
+            .any(|(warning, last)| *warning == what && now.since(*last) < PAUSE)
+        {
             return false;
         }
         self.0.retain(|(warning, _)| *warning != what);

@@ -23,21 +23,51 @@ fn with_body(body: &str) -> String {
 }
 
 fn rendered(config: &Config, values: &RefusalValues<'_>) -> String {
-    String::from_utf8(config.rules.first().unwrap().refusals.format("in-flight").unwrap().render(values))
-        .unwrap()
+    String::from_utf8(
+        config
+            .rules
+            .first()
+            .unwrap()
+            .refusals
+            .format("in-flight")
+            .unwrap()
+            .render(values),
+    )
+    .unwrap()
 }
 
 #[test]
 fn a_placeholder_is_a_value_alone_and_text_within_text() {
     for (body, expected) in [
-        (r#"["${status}", "${retry_after}", "${reason}", "${refusal}"]"#, r#"[409,2,null,"in-flight"]"#),
-        (r#""${status}${reason}: ${title} ${instance}""#, r#""409: T urn:i""#),
-        (r#"["${detail}", "${detail}!"]"#, r#"["say \"${title}\"\n","say \"${title}\"\n!"]"#),
-        (r#"["$${status}", "$$${a} $ {} $$", "$${${title}}"]"#, r#"["${status}","$${a} $ {} $$","${T}"]"#),
-        (r#"{"z": {}, "${a}\"": [], "b": [true, null, ""]}"#, r#"{"z":{},"${a}\"":[],"b":[true,null,""]}"#),
-        ("[1.0, -7, 0.25, 18446744073709551615]", "[1,-7,0.25,18446744073709551615]"),
+        (
+            r#"["${status}", "${retry_after}", "${reason}", "${refusal}"]"#,
+            r#"[409,2,null,"in-flight"]"#,
+        ),
+        (
+            r#""${status}${reason}: ${title} ${instance}""#,
+            r#""409: T urn:i""#,
+        ),
+        (
+            r#"["${detail}", "${detail}!"]"#,
+            r#"["say \"${title}\"\n","say \"${title}\"\n!"]"#,
+        ),
+        (
+            r#"["$${status}", "$$${a} $ {} $$", "$${${title}}"]"#,
+            r#"["${status}","$${a} $ {} $$","${T}"]"#,
+        ),
+        (
+            r#"{"z": {}, "${a}\"": [], "b": [true, null, ""]}"#,
+            r#"{"z":{},"${a}\"":[],"b":[true,null,""]}"#,
+        ),
+        (
+            "[1.0, -7, 0.25, 18446744073709551615]",
+            "[1,-7,0.25,18446744073709551615]",
+        ),
     ] {
-        assert_eq!(rendered(&load(with_body(body).as_bytes()).unwrap(), &VALUES), expected);
+        assert_eq!(
+            rendered(&load(with_body(body).as_bytes()).unwrap(), &VALUES),
+            expected
+        );
     }
 }
 
@@ -46,11 +76,21 @@ fn a_struct_gives_integers_and_one_order_of_members() {
     let tree = serde_json::from_str(&with_body(r#"{"a": 1, "c": [-40001, 1.5]}"#)).unwrap();
     let mut bytes = properties::encode_struct(tree);
     // The encoder sorts, and Envoy doesn't: rename the first member.
-    let name = bytes.windows(4).position(|field| field == b"\x0a\x01a\x12").unwrap() + 2;
+    let name = bytes
+        .windows(4)
+        .position(|field| field == b"\x0a\x01a\x12")
+        .unwrap()
+        + 2;
     bytes[name] = b'z';
-    assert_eq!(rendered(&load(&bytes).unwrap(), &VALUES), r#"{"c":[-40001,1.5],"z":1}"#);
+    assert_eq!(
+        rendered(&load(&bytes).unwrap(), &VALUES),
+        r#"{"c":[-40001,1.5],"z":1}"#
+    );
 
-    let number = bytes.windows(8).position(|bits| bits == 1.5_f64.to_le_bytes()).unwrap();
+    let number = bytes
+        .windows(8)
+        .position(|bits| bits == 1.5_f64.to_le_bytes())
+        .unwrap();
     bytes[number..number + 8].copy_from_slice(&f64::NAN.to_le_bytes());
     let message = "rules[0].refusals.default.body.c[1]: got NaN, expected a finite number";
     assert_eq!(load(&bytes).unwrap_err().to_string(), message);
@@ -59,14 +99,27 @@ fn a_struct_gives_integers_and_one_order_of_members() {
 #[test]
 fn a_body_may_reach_its_bounds() {
     let text = |part: &str, times| json!(part.repeat(times)).to_string();
-    for body in [text("a", 4094), text("${title}", 32), "[".repeat(16) + &"]".repeat(16)] {
+    for body in [
+        text("a", 4094),
+        text("${title}", 32),
+        "[".repeat(16) + &"]".repeat(16),
+    ] {
         load(with_body(&body).as_bytes()).unwrap();
     }
     for (body, message) in [
-        (text("a", 4095), "got 4097 bytes of JSON, expected at most 4096"),
-        (text("${title}", 33), "got 33 placeholders, expected at most 32"),
+        (
+            text("a", 4095),
+            "got 4097 bytes of JSON, expected at most 4096",
+        ),
+        (
+            text("${title}", 33),
+            "got 33 placeholders, expected at most 32",
+        ),
     ] {
-        assert_eq!(refusal(&with_body(&body)), format!("rules[0].refusals.default.body: {message}"));
+        assert_eq!(
+            refusal(&with_body(&body)),
+            format!("rules[0].refusals.default.body: {message}")
+        );
     }
 }
 
@@ -101,38 +154,77 @@ proptest! {
 #[test]
 fn the_nearest_level_gives_the_status_and_the_format() {
     let config = good("refusals_at_each_level");
-    let levels =
-        [&config.refusals, &config.rules[0].refusals, &config.rules[1].refusals, &config.rules[2].refusals];
+    let levels = [
+        &config.refusals,
+        &config.rules[0].refusals,
+        &config.rules[1].refusals,
+        &config.rules[2].refusals,
+    ];
     let statuses = |Refusals { statuses: it, .. }: &Refusals| {
         [it.mismatch, it.in_flight, it.failed, it.response_not_kept]
     };
-    let expected = [[400, 429, 500, 409], [400, 503, 500, 409], [412, 503, 500, 200], [400, 503, 500, 409]];
+    let expected = [
+        [400, 429, 500, 409],
+        [400, 503, 500, 409],
+        [412, 503, 500, 200],
+        [400, 503, 500, 409],
+    ];
     assert_eq!(levels.map(statuses), expected);
 
     let bodies = |refusals: &Refusals| {
-        let body =
-            |kind| serde_json::from_slice::<String>(&refusals.format(kind).unwrap().render(&VALUES)).unwrap();
+        let body = |kind| {
+            serde_json::from_slice::<String>(&refusals.format(kind).unwrap().render(&VALUES))
+                .unwrap()
+        };
         ["in-flight", "mismatch", "failed", "misconfigured"].map(body)
     };
     let expected = [
         ["top in flight", "top default", "top default", "top default"],
-        ["top in flight", "defaults mismatch", "defaults failed", "top default"],
-        ["top in flight", "defaults mismatch", "rule failed", "top default"],
+        [
+            "top in flight",
+            "defaults mismatch",
+            "defaults failed",
+            "top default",
+        ],
+        [
+            "top in flight",
+            "defaults mismatch",
+            "rule failed",
+            "top default",
+        ],
         ["rule default"; 4],
     ];
     assert_eq!(levels.map(bodies), expected);
-    let types = ["in-flight", "failed"].map(|kind| &config.refusals.format(kind).unwrap().content_type);
-    assert_eq!(types, ["application/vnd.api+json; charset=utf-8", "application/json"]);
+    let types =
+        ["in-flight", "failed"].map(|kind| &config.refusals.format(kind).unwrap().content_type);
+    assert_eq!(
+        types,
+        [
+            "application/vnd.api+json; charset=utf-8",
+            "application/json"
+        ]
+    );
 }
 
 #[test]
 fn every_refusal_with_a_status_can_have_a_format() {
     let settings = idempotency::config::settings();
     let names = |name| {
-        let setting = settings.iter().find(|setting| setting.name == name).unwrap();
-        setting.kind.settings().iter().map(|member| member.name).collect::<Vec<_>>()
+        let setting = settings
+            .iter()
+            .find(|setting| setting.name == name)
+            .unwrap();
+        setting
+            .kind
+            .settings()
+            .iter()
+            .map(|member| member.name)
+            .collect::<Vec<_>>()
     };
-    assert_eq!(names("refusals"), [vec!["default"], names("statuses"), vec!["misconfigured"]].concat());
+    assert_eq!(
+        names("refusals"),
+        [vec!["default"], names("statuses"), vec!["misconfigured"]].concat()
+    );
 }
 
 #[test]
@@ -140,9 +232,12 @@ fn only_a_listed_origin_is_allowed() {
     let config = good("cors");
     let [listed, any] = [0, 1].map(|index| config.rules[index].refusals.cors.as_ref().unwrap());
     assert_eq!((listed.credentials, any.credentials), (true, false));
-    for origin in
-        ["https://shop.example", "https://a.example.com", "https://a.B.example.com", "http://[::1]:3000"]
-    {
+    for origin in [
+        "https://shop.example",
+        "https://a.example.com",
+        "https://a.B.example.com",
+        "http://[::1]:3000",
+    ] {
         assert!(listed.allows(origin.as_bytes()), "{origin}");
     }
     for origin in [
@@ -158,7 +253,10 @@ fn only_a_listed_origin_is_allowed() {
         "https://other.test,https://a.example.com",
         "http://[::1]",
     ] {
-        assert!(!listed.allows(origin.as_bytes()) && any.allows(origin.as_bytes()), "{origin}");
+        assert!(
+            !listed.allows(origin.as_bytes()) && any.allows(origin.as_bytes()),
+            "{origin}"
+        );
     }
     for origin in ["", "https://a\r\nb", &"a".repeat(301)] {
         assert!(!any.allows(origin.as_bytes()), "{origin}");
@@ -169,19 +267,34 @@ fn only_a_listed_origin_is_allowed() {
 fn the_services_headers_arrive_in_lower_case() {
     let config = good("control");
     let max_ttl = Some(Duration::from_hours(168));
-    let control =
-        |header: &str, release_success| Some(Control { header: header.to_owned(), release_success, max_ttl });
-    assert_eq!(config.rules[0].control, control("x-idempotency-control", false));
+    let control = |header: &str, release_success| {
+        Some(Control {
+            header: header.to_owned(),
+            release_success,
+            max_ttl,
+        })
+    };
+    assert_eq!(
+        config.rules[0].control,
+        control("x-idempotency-control", false)
+    );
     assert_eq!(config.rules[1].control, control("x-outcome", true));
-    let expected = NotProcessed { header: "stripe-should-retry".to_owned(), value: "true".to_owned() };
+    let expected = NotProcessed {
+        header: "stripe-should-retry".to_owned(),
+        value: "true".to_owned(),
+    };
     assert_eq!(config.rules[1].not_processed, Some(expected));
 }
 
 #[test]
 fn an_object_that_only_a_rule_has_gets_its_built_in_defaults() {
-    let config = load(with_rule(r#""control": {}, "cors": {"origins": ["*"]}"#).as_bytes()).unwrap();
-    let expected =
-        Control { header: "x-idempotency-control".to_owned(), release_success: false, max_ttl: None };
+    let config =
+        load(with_rule(r#""control": {}, "cors": {"origins": ["*"]}"#).as_bytes()).unwrap();
+    let expected = Control {
+        header: "x-idempotency-control".to_owned(),
+        release_success: false,
+        max_ttl: None,
+    };
     assert_eq!(config.rules[0].control, Some(expected));
     assert!(!config.rules[0].refusals.cors.as_ref().unwrap().credentials);
 }

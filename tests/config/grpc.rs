@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use idempotency::config::{EventStreams, GrpcCalls, KeyPart, KeySource, StatusMeaning, Unprotectable};
+use idempotency::config::{
+    EventStreams, GrpcCalls, KeyPart, KeySource, StatusMeaning, Unprotectable,
+};
 use idempotency::http::grpc::Code;
 
 use super::good;
@@ -11,23 +13,48 @@ use super::good;
 fn a_setting_arrives_from_the_rule_or_from_defaults_and_the_rule_wins() {
     let calls = GrpcCalls {
         end_timeout: Duration::from_millis(250),
-        replay: vec![Code::Ok, Code::Cancelled, Code::NotFound, Code::Unauthenticated],
+        replay: vec![
+            Code::Ok,
+            Code::Cancelled,
+            Code::NotFound,
+            Code::Unauthenticated,
+        ],
         release: vec![Code::ResourceExhausted, Code::Unavailable],
     };
-    let streams = EventStreams { last_event: Some("data: [DONE]".to_owned()) };
+    let streams = EventStreams {
+        last_event: Some("data: [DONE]".to_owned()),
+    };
     for name in ["grpc_full", "grpc_full_in_defaults", "grpc_full_in_both"] {
         let config = good(name);
         let rule = &config.rules[0];
-        assert_eq!((rule.grpc, rule.grpc_calls.as_ref()), (Unprotectable::Reject, Some(&calls)), "{name}");
-        assert_eq!(rule.key_from, [KeySource(vec![KeyPart::Protobuf(7)])], "{name}");
+        assert_eq!(
+            (rule.grpc, rule.grpc_calls.as_ref()),
+            (Unprotectable::Reject, Some(&calls)),
+            "{name}"
+        );
+        assert_eq!(
+            rule.key_from,
+            [KeySource(vec![KeyPart::Protobuf(7)])],
+            "{name}"
+        );
         assert_eq!(rule.event_streams.as_ref(), Some(&streams), "{name}");
     }
 }
 
 #[test]
 fn a_rule_without_the_settings_has_neither_calls_nor_streams() {
-    assert_eq!((&good("minimal").rules[0].grpc_calls, &good("grpc").rules[3].grpc_calls), (&None, &None));
-    let streams: Vec<_> = good("event_streams").rules.iter().map(|rule| rule.event_streams.clone()).collect();
+    assert_eq!(
+        (
+            &good("minimal").rules[0].grpc_calls,
+            &good("grpc").rules[3].grpc_calls
+        ),
+        (&None, &None)
+    );
+    let streams: Vec<_> = good("event_streams")
+        .rules
+        .iter()
+        .map(|rule| rule.event_streams.clone())
+        .collect();
     assert_eq!(streams, [Some(EventStreams { last_event: None }), None]);
 }
 
@@ -37,8 +64,11 @@ fn a_status_that_is_written_in_one_list_leaves_the_default_of_the_other() {
     let lists = |rule: usize| {
         let calls = config.rules[rule].grpc_calls.as_ref().unwrap();
         assert_eq!(calls.end_timeout, Duration::from_secs(1));
-        [StatusMeaning::Replay, StatusMeaning::Release]
-            .map(|meaning| (0..100).filter(|code| calls.meaning(*code) == meaning).collect::<Vec<_>>())
+        [StatusMeaning::Replay, StatusMeaning::Release].map(|meaning| {
+            (0..100)
+                .filter(|code| calls.meaning(*code) == meaning)
+                .collect::<Vec<_>>()
+        })
     };
     assert_eq!(lists(0), [vec![0, 3, 5, 6, 7, 9, 10, 11], vec![12, 16]]);
     assert_eq!(lists(1), [vec![0, 3, 5, 6, 7, 9, 11], vec![10]]);

@@ -2,7 +2,11 @@
 //!
 //! The cases are the text files of this folder, in the format of [`testkit::config_cases`].
 
-#![allow(clippy::unwrap_used, clippy::panic, reason = "clippy.toml allows them only inside test functions")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::panic,
+    reason = "clippy.toml allows them only inside test functions"
+)]
 
 mod answers;
 mod grpc;
@@ -10,10 +14,11 @@ mod grpc;
 use std::time::Duration;
 
 use idempotency::config::{
-    AuthorityPart, BodyFrom, BodyPart, Commit, Config, Dialect, Execution, FingerprintSpec, GatewayConfig,
-    HostPattern, InFlight, KeyFormat, KeySyntax, MissingKey, Mode, OnAbandoned, OnFailure, OnStoreError,
-    PathMatcher, RecordFormat, RedisConfig, Rule, Scope, ScopePart, ServerConfig, ServiceConfig,
-    SharedDataConfig, StatusMeaning, Statuses, StoreConfig, Unprotectable, WhenFull, is_body_reader, load,
+    AuthorityPart, BodyFrom, BodyPart, Commit, Config, Dialect, Execution, FingerprintSpec,
+    GatewayConfig, HostPattern, InFlight, KeyFormat, KeySyntax, MissingKey, Mode, OnAbandoned,
+    OnFailure, OnStoreError, PathMatcher, RecordFormat, RedisConfig, Rule, Scope, ScopePart,
+    ServerConfig, ServiceConfig, SharedDataConfig, StatusMeaning, Statuses, StoreConfig,
+    Unprotectable, WhenFull, is_body_reader, load,
 };
 use testkit::config_cases;
 
@@ -23,7 +28,10 @@ fn good(name: &str) -> Config {
 }
 
 fn refusal(json: &str) -> String {
-    load(json.as_bytes()).map(|config| format!("{config:?}")).unwrap_err().to_string()
+    load(json.as_bytes())
+        .map(|config| format!("{config:?}"))
+        .unwrap_err()
+        .to_string()
 }
 
 /// A configuration whose only rule has these settings beside its name and scope.
@@ -61,7 +69,9 @@ fn every_good_file_is_accepted_with_its_warnings_and_no_others() {
 fn what_is_left_out_has_the_documented_default() {
     let config = good("minimal");
 
-    let StoreConfig::SharedData(store) = &config.store else { panic!("another store") };
+    let StoreConfig::SharedData(store) = &config.store else {
+        panic!("another store")
+    };
     let expected = SharedDataConfig {
         namespace: None,
         max_records: 131_072,
@@ -109,13 +119,25 @@ fn what_is_left_out_has_the_documented_default() {
     assert_eq!(rule.key.format, KeyFormat::Any);
     assert_eq!(rule.key.syntax, KeySyntax::Lenient);
     assert_eq!(rule.missing_key, MissingKey::Reject);
-    assert_eq!((rule.grpc, rule.upgrade), (Unprotectable::Reject, Unprotectable::Reject));
+    assert_eq!(
+        (rule.grpc, rule.upgrade),
+        (Unprotectable::Reject, Unprotectable::Reject)
+    );
     assert_eq!(rule.namespace, "");
-    assert_eq!(rule.scope, Scope::Parts(vec![ScopePart::Header("x-account-id".to_owned())]));
+    assert_eq!(
+        rule.scope,
+        Scope::Parts(vec![ScopePart::Header("x-account-id".to_owned())])
+    );
     assert_eq!(rule.max_scope_length, 255);
-    let recipe =
-        FingerprintSpec { authority: AuthorityPart::Whole, headers: Vec::new(), body: BodyPart::Bytes };
-    assert_eq!((&rule.fingerprint, &*rule.older_recipes), (&recipe, &[][..]));
+    let recipe = FingerprintSpec {
+        authority: AuthorityPart::Whole,
+        headers: Vec::new(),
+        body: BodyPart::Bytes,
+    };
+    assert_eq!(
+        (&rule.fingerprint, &*rule.older_recipes),
+        (&recipe, &[][..])
+    );
     assert_eq!(rule.body_timeout, Duration::from_secs(15));
     assert_eq!(rule.body_deadline, Duration::from_secs(60));
     assert_eq!(rule.max_request_body_bytes, 1_048_576);
@@ -136,7 +158,10 @@ fn what_is_left_out_has_the_documented_default() {
     ] {
         assert_eq!(rule.statuses.meaning(status), meaning, "{status}");
     }
-    assert_eq!(rule.statuses.release, [401, 407, 408, 421, 425, 429, 501, 503]);
+    assert_eq!(
+        rule.statuses.release,
+        [401, 407, 408, 421, 425, 429, 501, 503]
+    );
     assert_eq!(rule.on_failure, OnFailure::Retain);
     assert_eq!(rule.on_unknown, OnFailure::Retain);
     assert_eq!(rule.on_abandoned, OnAbandoned::Takeover);
@@ -152,7 +177,9 @@ fn what_is_left_out_has_the_documented_default() {
 fn every_setting_arrives_where_it_belongs() {
     let config = good("full");
 
-    let StoreConfig::SharedData(store) = &config.store else { panic!("another store") };
+    let StoreConfig::SharedData(store) = &config.store else {
+        panic!("another store")
+    };
     let expected = SharedDataConfig {
         namespace: Some("payments-1".to_owned()),
         max_records: 1000,
@@ -161,7 +188,10 @@ fn every_setting_arrives_where_it_belongs() {
     };
     assert_eq!(*store, expected);
     assert_eq!(config.on_store_error, OnStoreError::Allow);
-    assert_eq!(config.problem_type_base, "https://docs.example.com/problems#");
+    assert_eq!(
+        config.problem_type_base,
+        "https://docs.example.com/problems#"
+    );
     assert_eq!(config.limits.captured_bytes, 1_048_576);
     assert_eq!(config.limits.held_bytes, 2_097_152);
     assert_eq!(config.limits.waiters, 100);
@@ -189,8 +219,10 @@ fn every_setting_arrives_where_it_belongs() {
     let rule = &config.rules[0];
     assert_eq!(rule.name, "payments");
     assert_eq!(rule.matcher.methods, ["POST", "PUT", "DELETE"]);
-    let hosts =
-        [HostPattern::Exact("api.example.com".to_owned()), HostPattern::Suffix(".example.org".to_owned())];
+    let hosts = [
+        HostPattern::Exact("api.example.com".to_owned()),
+        HostPattern::Suffix(".example.org".to_owned()),
+    ];
     assert_eq!(rule.matcher.hosts, hosts);
     assert!(matches!(&rule.matcher.path, PathMatcher::Prefix(prefix) if prefix == "/api/"));
     assert_eq!(rule.mode, Mode::Off);
@@ -199,16 +231,24 @@ fn every_setting_arrives_where_it_belongs() {
     assert_eq!(rule.key.format, KeyFormat::Uuid);
     assert_eq!(rule.key.syntax, KeySyntax::Strict);
     assert_eq!(rule.missing_key, MissingKey::Pass);
-    assert_eq!((rule.grpc, rule.upgrade), (Unprotectable::Pass, Unprotectable::Pass));
+    assert_eq!(
+        (rule.grpc, rule.upgrade),
+        (Unprotectable::Pass, Unprotectable::Pass)
+    );
     assert_eq!(rule.namespace, "payments v1");
-    let Scope::Parts(parts) = &rule.scope else { panic!("shared") };
+    let Scope::Parts(parts) = &rule.scope else {
+        panic!("shared")
+    };
     assert_eq!(parts.len(), 5);
     assert_eq!(rule.max_scope_length, 100);
     assert_eq!(
         (rule.fingerprint.authority, &rule.fingerprint.body),
         (AuthorityPart::Ignored, &BodyPart::Ignored)
     );
-    assert_eq!(rule.fingerprint.headers, ["content-digest", "content-length"]);
+    assert_eq!(
+        rule.fingerprint.headers,
+        ["content-digest", "content-length"]
+    );
     assert_eq!(rule.body_timeout, Duration::from_millis(1500));
     assert_eq!(rule.body_deadline, Duration::from_secs(9));
     assert_eq!(rule.max_request_body_bytes, 1000);
@@ -216,7 +256,10 @@ fn every_setting_arrives_where_it_belongs() {
     assert_eq!(rule.lock_ttl, Duration::from_secs(30));
     assert_eq!(rule.record_ttl, Duration::from_secs(3600));
     assert_eq!(rule.failed_ttl, Duration::from_secs(60));
-    assert_eq!(rule.statuses.replay_classes, [false, true, false, false, true]);
+    assert_eq!(
+        rule.statuses.replay_classes,
+        [false, true, false, false, true]
+    );
     assert_eq!(rule.statuses.replay, [303, 404]);
     assert_eq!(rule.statuses.release, [429, 501]);
     assert_eq!(rule.on_failure, OnFailure::Retain);
@@ -284,16 +327,26 @@ fn a_server_is_named_by_its_url() {
         min_replicas: 0,
     };
     assert_eq!(redis("redis_server").server, Some(server));
-    let urls = ["redis://10.0.0.1:26379", "redis://10.0.0.2:26379"].map(str::to_owned).to_vec();
-    let server =
-        ServerConfig { urls, sentinel: Some("payments".to_owned()), password_env: None, min_replicas: 0 };
+    let urls = ["redis://10.0.0.1:26379", "redis://10.0.0.2:26379"]
+        .map(str::to_owned)
+        .to_vec();
+    let server = ServerConfig {
+        urls,
+        sentinel: Some("payments".to_owned()),
+        password_env: None,
+        min_replicas: 0,
+    };
     assert_eq!(redis("redis_sentinel").server, Some(server));
 }
 
 #[test]
 fn a_gateway_says_its_dialect_and_what_it_wants_to_hear() {
     let gateway = |name: &str| redis(name).gateway.expect("a gateway");
-    let webdis = GatewayConfig { dialect: Dialect::Webdis, authority: "redis".to_owned(), token_env: None };
+    let webdis = GatewayConfig {
+        dialect: Dialect::Webdis,
+        authority: "redis".to_owned(),
+        token_env: None,
+    };
     assert_eq!(gateway("redis_webdis"), webdis);
     let upstash = GatewayConfig {
         dialect: Dialect::UpstashResp2,
@@ -301,16 +354,25 @@ fn a_gateway_says_its_dialect_and_what_it_wants_to_hear() {
         token_env: Some("UPSTASH_REDIS_REST_TOKEN".to_owned()),
     };
     assert_eq!(gateway("redis_upstash"), upstash.clone());
-    let own =
-        GatewayConfig { dialect: Dialect::UpstashBase64, token_env: Some("TOKEN".to_owned()), ..upstash };
+    let own = GatewayConfig {
+        dialect: Dialect::UpstashBase64,
+        token_env: Some("TOKEN".to_owned()),
+        ..upstash
+    };
     assert_eq!(gateway("redis_upstash_base64"), own);
 }
 
 #[test]
 fn the_store_service_and_the_replicas_arrive_where_they_belong() {
-    let default = ServiceConfig { authority: "idempotency-store".to_owned(), token_env: None };
+    let default = ServiceConfig {
+        authority: "idempotency-store".to_owned(),
+        token_env: None,
+    };
     assert_eq!(redis("redis_service").service, Some(default));
-    let own = ServiceConfig { authority: "store.shop".to_owned(), token_env: Some("TOKEN".to_owned()) };
+    let own = ServiceConfig {
+        authority: "store.shop".to_owned(),
+        token_env: Some("TOKEN".to_owned()),
+    };
     assert_eq!(redis("redis_service_with_token").service, Some(own));
     assert_eq!(redis("redis_min_replicas").server.unwrap().min_replicas, 2);
 }
@@ -318,11 +380,19 @@ fn the_store_service_and_the_replicas_arrive_where_they_belong() {
 #[test]
 fn a_body_reader_has_its_role_and_nothing_else() {
     assert!(is_body_reader(br#" { "role": "body_reader" } "#));
-    for other in [r#"{"role": "reader"}"#, "{}", "", &config_cases::named("role_beside_settings").input] {
+    for other in [
+        r#"{"role": "reader"}"#,
+        "{}",
+        "",
+        &config_cases::named("role_beside_settings").input,
+    ] {
         assert!(!is_body_reader(other.as_bytes()), "{other}");
     }
     assert_eq!(
-        [good("minimal").body_from, good("body_from_reader").body_from],
+        [
+            good("minimal").body_from,
+            good("body_from_reader").body_from
+        ],
         [BodyFrom::Envoy, BodyFrom::Reader]
     );
 }
@@ -330,11 +400,20 @@ fn a_body_reader_has_its_role_and_nothing_else() {
 #[test]
 fn a_detached_rule_retains_what_was_abandoned_unless_it_says_otherwise() {
     let config = good("detached");
-    assert_eq!(config.execute_cluster.as_deref(), Some("idempotency-execute"));
+    assert_eq!(
+        config.execute_cluster.as_deref(),
+        Some("idempotency-execute")
+    );
     assert_eq!(config.limits.detached_bytes, 1_310_720);
     assert_eq!(config.statuses.execution_unavailable, 429);
-    let rules: Vec<_> = config.rules.iter().map(|rule| (rule.execution, rule.on_abandoned)).collect();
-    let detached = |millis| Execution::Detached { timeout: Duration::from_millis(millis) };
+    let rules: Vec<_> = config
+        .rules
+        .iter()
+        .map(|rule| (rule.execution, rule.on_abandoned))
+        .collect();
+    let detached = |millis| Execution::Detached {
+        timeout: Duration::from_millis(millis),
+    };
     let expected = [
         (detached(30_000), OnAbandoned::Retain),
         (detached(100), OnAbandoned::Takeover),
@@ -346,31 +425,53 @@ fn a_detached_rule_retains_what_was_abandoned_unless_it_says_otherwise() {
 #[test]
 fn camel_case_doubles_and_settings_in_defaults_mean_the_same() {
     for name in ["full_camel_case", "full_doubles", "full_in_defaults"] {
-        assert_eq!(format!("{:?}", good(name)), format!("{:?}", good("full")), "{name}");
+        assert_eq!(
+            format!("{:?}", good(name)),
+            format!("{:?}", good("full")),
+            "{name}"
+        );
     }
 }
 
 #[test]
 fn a_rule_takes_from_defaults_what_it_does_not_set() {
     let config = good("defaults");
-    let [first, second] = config.rules.as_slice() else { panic!("two rules") };
+    let [first, second] = config.rules.as_slice() else {
+        panic!("two rules")
+    };
 
-    assert_eq!(first.scope, Scope::Parts(vec![ScopePart::Header("x-tenant".to_owned())]));
-    assert_eq!(second.scope, Scope::Parts(vec![ScopePart::Header("x-account-id".to_owned())]));
-    assert_eq!((first.lock_ttl, second.lock_ttl), (Duration::from_secs(10), Duration::from_secs(20)));
+    assert_eq!(
+        first.scope,
+        Scope::Parts(vec![ScopePart::Header("x-tenant".to_owned())])
+    );
+    assert_eq!(
+        second.scope,
+        Scope::Parts(vec![ScopePart::Header("x-account-id".to_owned())])
+    );
+    assert_eq!(
+        (first.lock_ttl, second.lock_ttl),
+        (Duration::from_secs(10), Duration::from_secs(20))
+    );
     // Objects are merged member by member.
-    assert_eq!((first.key.format, second.key.format), (KeyFormat::Uuid, KeyFormat::Uuid));
+    assert_eq!(
+        (first.key.format, second.key.format),
+        (KeyFormat::Uuid, KeyFormat::Uuid)
+    );
     assert_eq!((first.key.max_length, second.key.max_length), (36, 100));
     let authority = |rule: &Rule| rule.fingerprint.authority;
-    assert_eq!([authority(first), authority(second)], [AuthorityPart::Ignored; 2]);
+    assert_eq!(
+        [authority(first), authority(second)],
+        [AuthorityPart::Ignored; 2]
+    );
     assert_eq!(second.fingerprint.headers, ["content-type"]);
 }
 
 #[test]
 fn release_wins_over_a_class_that_is_replayed() {
-    let config =
-        load(with_rule(r#""replay_statuses": ["2xx", "5xx"], "release_statuses": [503]"#).as_bytes())
-            .unwrap();
+    let config = load(
+        with_rule(r#""replay_statuses": ["2xx", "5xx"], "release_statuses": [503]"#).as_bytes(),
+    )
+    .unwrap();
     let statuses = &config.rules[0].statuses;
     assert_eq!(statuses.meaning(500), StatusMeaning::Replay);
     assert_eq!(statuses.meaning(503), StatusMeaning::Release);
@@ -392,23 +493,37 @@ fn the_store_sustains_its_records_over_the_longest_record_ttl_in_force() {
 #[test]
 fn deep_nesting_is_refused_before_the_stack_ends() {
     for (open, close) in [("[", "]"), ("{\"a\":", "}")] {
-        let json = format!("{{\"store\": {}1{}}}", open.repeat(200_000), close.repeat(200_000));
-        assert!(refusal(&json).starts_with("configuration: not valid JSON: recursion limit exceeded"));
+        let json = format!(
+            "{{\"store\": {}1{}}}",
+            open.repeat(200_000),
+            close.repeat(200_000)
+        );
+        assert!(
+            refusal(&json).starts_with("configuration: not valid JSON: recursion limit exceeded")
+        );
     }
 }
 
 #[test]
 fn a_long_value_is_cut_off_in_the_message() {
-    let message = refusal(&with_rule(&format!(r#""lock_ttl": "{}""#, "9".repeat(10_000))));
+    let message = refusal(&with_rule(&format!(
+        r#""lock_ttl": "{}""#,
+        "9".repeat(10_000)
+    )));
     assert!(message.len() < 300, "{message}");
-    assert!(message.contains(&format!("got \"{}…, expected", "9".repeat(63))), "{message}");
+    assert!(
+        message.contains(&format!("got \"{}…, expected", "9".repeat(63))),
+        "{message}"
+    );
 }
 
 #[test]
 fn a_message_stays_on_one_line_whatever_the_value() {
-    for settings in
-        [r#""mode": "a\nb\r\u001b[31m""#, r#""a\nb": 1"#, r#""match": {"path": {"regex": "(\n"}}"#]
-    {
+    for settings in [
+        r#""mode": "a\nb\r\u001b[31m""#,
+        r#""a\nb": 1"#,
+        r#""match": {"path": {"regex": "(\n"}}"#,
+    ] {
         let message = refusal(&with_rule(settings));
         assert!(!message.contains(char::is_control), "{message:?}");
     }
@@ -419,5 +534,8 @@ fn each_error_has_a_path_and_a_message() {
     let errors = load(with_rule(r#""lock_ttl": 60"#).as_bytes()).unwrap_err();
     assert_eq!(errors.0.len(), 1);
     assert_eq!(errors.0[0].path, "rules[0].lock_ttl");
-    assert_eq!(errors.0[0].to_string(), format!("{}: {}", errors.0[0].path, errors.0[0].message));
+    assert_eq!(
+        errors.0[0].to_string(),
+        format!("{}: {}", errors.0[0].path, errors.0[0].message)
+    );
 }

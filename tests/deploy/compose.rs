@@ -19,7 +19,10 @@ fn the_compose_file_is_of_the_specification_and_what_it_mounts_exists() {
 
     let version = read(".envoy-version");
     let services = compose["services"].as_object().unwrap();
-    assert_eq!(services["envoy"]["image"], format!("envoyproxy/envoy:v{}", version.trim()));
+    assert_eq!(
+        services["envoy"]["image"],
+        format!("envoyproxy/envoy:v{}", version.trim())
+    );
     let mut mounted = BTreeSet::new();
     for (name, service) in services {
         for volume in service["volumes"].as_array().into_iter().flatten() {
@@ -29,30 +32,52 @@ fn the_compose_file_is_of_the_specification_and_what_it_mounts_exists() {
                 .map(|file| format!("deploy/{file}"))
                 .or_else(|| source.strip_prefix("../").map(str::to_owned))
             else {
-                assert!(compose["volumes"][source].is_object(), "{name}: no volume {source}");
+                assert!(
+                    compose["volumes"][source].is_object(),
+                    "{name}: no volume {source}"
+                );
                 continue;
             };
             mounted.insert(file.clone());
             // The Makefile builds this file, so it is not checked in.
-            let is_built =
-                file == "dist/idempotency.wasm" && read("Makefile").contains("dist/idempotency.wasm");
-            assert!(is_built || project(&file).is_file(), "{name}: no file {file}");
+            let is_built = file == "dist/idempotency.wasm"
+                && read("Makefile").contains("dist/idempotency.wasm");
+            assert!(
+                is_built || project(&file).is_file(),
+                "{name}: no file {file}"
+            );
             assert!(target.ends_with(":ro"), "{name}: {volume} can be written");
         }
         for other in service["depends_on"].as_object().into_iter().flatten() {
-            assert!(services.contains_key(other.0), "{name}: no service {}", other.0);
+            assert!(
+                services.contains_key(other.0),
+                "{name}: no service {}",
+                other.0
+            );
         }
     }
-    let expected = ["deploy/envoy.yaml", "deploy/payments.py", "dist/idempotency.wasm"];
+    let expected = [
+        "deploy/envoy.yaml",
+        "deploy/payments.py",
+        "dist/idempotency.wasm",
+    ];
     assert_eq!(mounted, expected.map(str::to_owned).into());
     // The configuration finds the services by their names, and the module below the folder that it is mounted in.
     let envoy = read("deploy/envoy.yaml");
-    for name in
-        ["address: payments,", "address: redis,", "filename: dist/idempotency.wasm", "port_value: 10000"]
-    {
+    for name in [
+        "address: payments,",
+        "address: redis,",
+        "filename: dist/idempotency.wasm",
+        "port_value: 10000",
+    ] {
         assert!(envoy.contains(name), "{name}");
     }
     assert_eq!(services["envoy"]["working_dir"], "/etc/envoy");
     // An evicted record would run again.
-    assert!(services["redis"]["command"].as_array().unwrap().contains(&json!("noeviction")));
+    assert!(
+        services["redis"]["command"]
+            .as_array()
+            .unwrap()
+            .contains(&json!("noeviction"))
+    );
 }

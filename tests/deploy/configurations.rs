@@ -34,7 +34,9 @@ fn the_framing_of_the_link_is_its_source() {
 pub fn plugin_configurations(value: &Value, found: &mut Vec<String>) {
     match value {
         Value::String(text) if text.trim_start().starts_with('{') => found.push(text.clone()),
-        Value::Array(items) => items.iter().for_each(|item| plugin_configurations(item, found)),
+        Value::Array(items) => items
+            .iter()
+            .for_each(|item| plugin_configurations(item, found)),
         Value::Object(fields) => {
             for (name, field) in fields {
                 match name.as_str() {
@@ -50,16 +52,30 @@ pub fn plugin_configurations(value: &Value, found: &mut Vec<String>) {
 
 #[test]
 fn every_plugin_configuration_that_is_shipped_loads() {
-    let files = yaml_files(&["envoy", "envoy/ecds", "envoy/istio", "envoy/envoy-gateway", "deploy"]);
+    let files = yaml_files(&[
+        "envoy",
+        "envoy/ecds",
+        "envoy/istio",
+        "envoy/envoy-gateway",
+        "deploy",
+    ]);
     let mut count = 0;
     for path in files {
         let mut found = vec![];
         documents_of(path.to_str().unwrap())
             .iter()
             .for_each(|document| plugin_configurations(document, &mut found));
-        for text in found.iter().filter(|text| !config::is_body_reader(text.as_bytes())) {
+        for text in found
+            .iter()
+            .filter(|text| !config::is_body_reader(text.as_bytes()))
+        {
             let loaded = config::load(text.as_bytes());
-            assert!(loaded.is_ok(), "{}: {}", path.display(), loaded.unwrap_err());
+            assert!(
+                loaded.is_ok(),
+                "{}: {}",
+                path.display(),
+                loaded.unwrap_err()
+            );
             count += 1;
         }
     }

@@ -1,6 +1,12 @@
 //! The files of `envoy/` and `deploy/` are valid, as far as that shows without Envoy.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing, missing_docs)]
+#![allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    clippy::panic,
+    clippy::indexing_slicing,
+    missing_docs
+)]
 
 mod compose;
 mod configurations;

@@ -36,12 +36,18 @@ fn mesh_resources_match_their_schemas() {
                 // The schemas reject unknown fields and wrong types.
                 let mut misspelt = document.clone();
                 misspelt["spec"]["tragetRefs"] = json!([]);
-                assert!(!mistakes(&validator, &misspelt).is_empty(), "{kind} takes a misspelt field");
+                assert!(
+                    !mistakes(&validator, &misspelt).is_empty(),
+                    "{kind} takes a misspelt field"
+                );
                 let fields = document["spec"].as_object().unwrap();
                 for name in fields.keys() {
                     let mut mistyped = document.clone();
                     mistyped["spec"][name] = json!(7.5);
-                    assert!(!mistakes(&validator, &mistyped).is_empty(), "{kind} takes a fraction as {name}");
+                    assert!(
+                        !mistakes(&validator, &mistyped).is_empty(),
+                        "{kind} takes a fraction as {name}"
+                    );
                 }
                 kinds.insert(kind.to_owned());
             }
@@ -64,12 +70,19 @@ fn mesh_resources_match_their_schemas() {
 /// `ExtensionBackend`, `WasmCodeSource` and `DynamicModuleSource` (api/v1alpha1 of envoyproxy/gateway), and that a policy stands where its target does.
 fn gateway_refuses(document: &Value) -> Option<&'static str> {
     let spec = &document["spec"];
-    let targets: Vec<&Value> =
-        spec["targetRefs"].as_array().into_iter().flatten().chain(spec.get("targetRef")).collect();
+    let targets: Vec<&Value> = spec["targetRefs"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .chain(spec.get("targetRef"))
+        .collect();
     let has = |value: &Value, name: &str| value.get(name).is_some();
     if document["kind"] == "EnvoyProxy" {
-        let mut sources =
-            spec["dynamicModules"].as_array().into_iter().flatten().map(|module| &module["source"]);
+        let mut sources = spec["dynamicModules"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .map(|module| &module["source"]);
         let is_right = |source: &Value| {
             let is_remote = source["type"] == "Remote";
             has(source, "remote") == is_remote && has(source, "local") != is_remote
@@ -79,12 +92,24 @@ fn gateway_refuses(document: &Value) -> Option<&'static str> {
     if has(spec, "targetRef") == has(spec, "targetRefs") {
         return Some("either targetRef or targetRefs must be used");
     }
-    if targets.iter().any(|target| target["group"] != "gateway.networking.k8s.io" || has(target, "namespace"))
+    if targets
+        .iter()
+        .any(|target| target["group"] != "gateway.networking.k8s.io" || has(target, "namespace"))
     {
         return Some("the target's group");
     }
-    let kinds = ["Gateway", "HTTPRoute", "GRPCRoute", "UDPRoute", "TCPRoute", "TLSRoute"];
-    if targets.iter().any(|target| !kinds.contains(&target["kind"].as_str().unwrap_or_default())) {
+    let kinds = [
+        "Gateway",
+        "HTTPRoute",
+        "GRPCRoute",
+        "UDPRoute",
+        "TCPRoute",
+        "TLSRoute",
+    ];
+    if targets
+        .iter()
+        .any(|target| !kinds.contains(&target["kind"].as_str().unwrap_or_default()))
+    {
         return Some("the target's kind");
     }
     let mut aliases = BTreeSet::new();
@@ -97,7 +122,11 @@ fn gateway_refuses(document: &Value) -> Option<&'static str> {
             return Some("a reference to a Service must have a port");
         }
     }
-    let code = spec["wasm"].as_array().into_iter().flatten().map(|wasm| &wasm["code"]);
+    let code = spec["wasm"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .map(|wasm| &wasm["code"]);
     let is_right = |code: &Value| match code["type"].as_str() {
         Some("Image") => has(code, "image") && !has(code, "http"),
         Some("HTTP") => has(code, "http") && !has(code, "image"),
@@ -123,7 +152,9 @@ fn gateway_resources_pass_the_rules_beside_the_schemas() {
                 assert!(changed("/spec/targetRefs/0/group", json!("apps")).is_some());
                 if let Some(backend) = document.pointer("/spec/backends/0") {
                     assert!(changed("/spec/backends", json!([backend, backend])).is_some());
-                    assert!(changed("/spec/backends/0/backendRef", json!({"name": "webdis"})).is_some());
+                    assert!(
+                        changed("/spec/backends/0/backendRef", json!({"name": "webdis"})).is_some()
+                    );
                 }
                 if document["spec"].get("wasm").is_some() {
                     assert!(changed("/spec/wasm/0/code/type", json!("HTTP")).is_some());

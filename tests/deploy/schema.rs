@@ -15,7 +15,9 @@ pub fn validator(path: &str) -> Validator {
     let mut compiler = boon::Compiler::new();
     compiler.add_resource("schema.json", schema).unwrap();
     let mut schemas = boon::Schemas::new();
-    let index = compiler.compile("schema.json", &mut schemas).unwrap_or_else(|e| panic!("{path}: {e:#}"));
+    let index = compiler
+        .compile("schema.json", &mut schemas)
+        .unwrap_or_else(|e| panic!("{path}: {e:#}"));
     Validator { schemas, index }
 }
 

@@ -8,13 +8,24 @@ use testkit::files::read;
 /// `key=value` lines by section.
 fn unit_lines(text: &str) -> Vec<(String, String, String)> {
     let (mut section, mut lines) = (String::new(), vec![]);
-    for line in text.lines().filter(|line| !line.trim().is_empty() && !line.starts_with('#')) {
-        if let Some(name) = line.strip_prefix('[').and_then(|line| line.strip_suffix(']')) {
+    for line in text
+        .lines()
+        .filter(|line| !line.trim().is_empty() && !line.starts_with('#'))
+    {
+        if let Some(name) = line
+            .strip_prefix('[')
+            .and_then(|line| line.strip_suffix(']'))
+        {
             name.clone_into(&mut section);
             continue;
         }
-        let (key, value) = line.split_once('=').unwrap_or_else(|| panic!("no assignment: {line}"));
-        assert!(key.chars().all(|c| c.is_ascii_alphanumeric()) && !section.is_empty(), "{line}");
+        let (key, value) = line
+            .split_once('=')
+            .unwrap_or_else(|| panic!("no assignment: {line}"));
+        assert!(
+            key.chars().all(|c| c.is_ascii_alphanumeric()) && !section.is_empty(),
+            "{line}"
+        );
         lines.push((section.clone(), key.to_owned(), value.to_owned()));
     }
     lines
@@ -25,10 +36,17 @@ fn the_systemd_unit_is_valid_and_hardened() {
     let text = read("deploy/envoy-idempotency.service");
     let lines = unit_lines(&text);
     let service = |key: &str| -> Vec<&str> {
-        lines.iter().filter(|line| line.0 == "Service" && line.1 == key).map(|line| line.2.as_str()).collect()
+        lines
+            .iter()
+            .filter(|line| line.0 == "Service" && line.1 == key)
+            .map(|line| line.2.as_str())
+            .collect()
     };
     assert_eq!(
-        lines.iter().map(|line| line.0.as_str()).collect::<BTreeSet<_>>(),
+        lines
+            .iter()
+            .map(|line| line.0.as_str())
+            .collect::<BTreeSet<_>>(),
         ["Install", "Service", "Unit"].into()
     );
     for (key, value) in [
@@ -51,14 +69,19 @@ fn the_systemd_unit_is_valid_and_hardened() {
     let folder = tempfile::tempdir().unwrap();
     let copy = folder.path().join("envoy-idempotency.service");
     let verify = |text: &str| {
-        let text = text.replace("/usr/bin/envoy", "/bin/sh").replace("/usr/bin/curl", "/bin/sh");
+        let text = text
+            .replace("/usr/bin/envoy", "/bin/sh")
+            .replace("/usr/bin/curl", "/bin/sh");
         std::fs::write(&copy, text).unwrap();
         let output = Command::new("systemd-analyze")
             .args(["verify", "--man=no"])
             .arg(&copy)
             .output()
             .expect("systemd-analyze");
-        (output.status.success(), String::from_utf8_lossy(&output.stderr).into_owned())
+        (
+            output.status.success(),
+            String::from_utf8_lossy(&output.stderr).into_owned(),
+        )
     };
     assert_eq!(verify(&text), (true, String::new()));
     let (_, complaint) = verify(&text.replace("ProtectSystem=strict", "ProtectSystme=strict"));

@@ -14,29 +14,46 @@ fn the_guides_name_the_filters_headers_and_no_others() {
         let lower = text.to_lowercase();
         let words = lower.split(|c: char| !c.is_ascii_alphanumeric() && c != '-');
         let ours = ["x-idempotency-", "idempotency-", "idempotent-"];
-        words.filter(|word| ours.iter().any(|prefix| word.starts_with(prefix))).map(str::to_owned).collect()
+        words
+            .filter(|word| ours.iter().any(|prefix| word.starts_with(prefix)))
+            .map(str::to_owned)
+            .collect()
     };
     // This header goes to services, which have their own page.
     let to_services = "x-idempotency-attempt";
     let source: String = files("src", "rs").iter().map(read).collect();
     let constants = source.split("_HEADER: &str = \"").skip(1);
-    let sent: BTreeSet<String> = constants.map(|rest| rest.split('"').next().unwrap().to_owned()).collect();
+    let sent: BTreeSet<String> = constants
+        .map(|rest| rest.split('"').next().unwrap().to_owned())
+        .collect();
     assert!(sent.contains(to_services) && sent.len() >= 3, "{sent:?}");
     let minimal = br#"{"store": {"shared_data": {}}, "rules": [{"name": "a", "scope": "shared"}]}"#;
     let rule = config::load(minimal).unwrap().rules.remove(0);
-    let mut required: BTreeSet<String> =
-        [rule.header.to_lowercase(), rule.replay_header.to_lowercase()].into();
+    let mut required: BTreeSet<String> = [
+        rule.header.to_lowercase(),
+        rule.replay_header.to_lowercase(),
+    ]
+    .into();
     // The headers of Envoy and of the execution listener are not the filter's.
     let others = ["x-envoy-", "x-idempotency-execution-"];
-    let to_clients = |name: &String| name != to_services && !others.iter().any(|it| name.starts_with(it));
+    let to_clients =
+        |name: &String| name != to_services && !others.iter().any(|it| name.starts_with(it));
     required.extend(sent.into_iter().filter(to_clients));
     for guide in GUIDES {
-        let told: BTreeSet<String> =
-            own(&read(guide)).into_iter().filter(|word| !word.ends_with('-')).collect();
+        let told: BTreeSet<String> = own(&read(guide))
+            .into_iter()
+            .filter(|word| !word.ends_with('-'))
+            .collect();
         let strange: Vec<&String> = told.iter().filter(|word| *word != to_services).collect();
         assert_eq!(strange, required.iter().collect::<Vec<_>>(), "{guide}");
     }
-    for page in ["docs/guides/partially-applied-handlers.md", "docs/de/partially-applied-handlers.md"] {
-        assert!(read(page).contains(to_services), "{page} doesn't name {to_services}");
+    for page in [
+        "docs/guides/partially-applied-handlers.md",
+        "docs/de/partially-applied-handlers.md",
+    ] {
+        assert!(
+            read(page).contains(to_services),
+            "{page} doesn't name {to_services}"
+        );
     }
 }

@@ -30,10 +30,16 @@ fn every_command_that_is_shown_exists() {
                 // A user of Redis has the same name.
                 let is_command = program == "idempotency" && !words.contains(&"SETUSER");
                 if is_command && pair[1].starts_with(|c: char| c.is_ascii_lowercase()) {
-                    assert!(command.contains(pair[1]), "{here}: the command has {command:?}");
+                    assert!(
+                        command.contains(pair[1]),
+                        "{here}: the command has {command:?}"
+                    );
                 }
             }
-            for word in words.iter().flat_map(|word| word.split(['"', '\'', '$', '(', ')', '<', '@', ':'])) {
+            for word in words
+                .iter()
+                .flat_map(|word| word.split(['"', '\'', '$', '(', ')', '<', '@', ':']))
+            {
                 if is_path(word) && !word.contains('*') {
                     assert!(project(word).exists(), "{here}: no {word}");
                     count += 1;
@@ -47,14 +53,23 @@ fn every_command_that_is_shown_exists() {
 /// The subcommands of the `idempotency` command.
 fn subcommands() -> BTreeSet<String> {
     let text = read("crates/cli/src/main.rs");
-    let body = text.split("(Subcommand").nth(1).or_else(|| text.split("Subcommand)]").nth(1)).unwrap();
+    let body = text
+        .split("(Subcommand")
+        .nth(1)
+        .or_else(|| text.split("Subcommand)]").nth(1))
+        .unwrap();
     let body = body.split("\n}").next().unwrap();
-    let variants =
-        body.lines().map(str::trim).filter(|line| line.starts_with(|c: char| c.is_ascii_uppercase()));
+    let variants = body
+        .lines()
+        .map(str::trim)
+        .filter(|line| line.starts_with(|c: char| c.is_ascii_uppercase()));
     let word = regex::Regex::new("[A-Z][a-z0-9]*").unwrap();
     let kebab = |variant: &str| {
         let words = word.find_iter(variant.split('(').next().unwrap());
-        words.map(|word| word.as_str().to_lowercase()).collect::<Vec<_>>().join("-")
+        words
+            .map(|word| word.as_str().to_lowercase())
+            .collect::<Vec<_>>()
+            .join("-")
     };
     variants.map(kebab).chain(["help".to_owned()]).collect()
 }
@@ -63,22 +78,30 @@ fn subcommands() -> BTreeSet<String> {
 fn accepted(page: &str, json: &str) -> bool {
     let mut value: Value =
         serde_json::from_str(json).unwrap_or_else(|error| panic!("{page}: {error}\n{json}"));
-    let Some(members) = value.as_object_mut() else { return false };
+    let Some(members) = value.as_object_mut() else {
+        return false;
+    };
     let known = ["store", "rules", "defaults"];
     if !known.iter().any(|name| members.contains_key(*name)) {
         return false;
     }
-    members.entry("store").or_insert_with(|| serde_json::json!({"shared_data": {}}));
     members
-        .entry("rules")
-        .or_insert_with(|| serde_json::json!([{"name": "a", "scope": [{"header": "x-account-id"}]}]));
-    config::load(value.to_string().as_bytes()).unwrap_or_else(|errors| panic!("{page}: {errors}\n{json}"));
+        .entry("store")
+        .or_insert_with(|| serde_json::json!({"shared_data": {}}));
+    members.entry("rules").or_insert_with(
+        || serde_json::json!([{"name": "a", "scope": [{"header": "x-account-id"}]}]),
+    );
+    config::load(value.to_string().as_bytes())
+        .unwrap_or_else(|errors| panic!("{page}: {errors}\n{json}"));
     true
 }
 
 #[test]
 fn every_configuration_that_is_shown_is_accepted() {
-    let count = blocks("json").iter().filter(|(page, json)| accepted(page, json)).count();
+    let count = blocks("json")
+        .iter()
+        .filter(|(page, json)| accepted(page, json))
+        .count();
     assert!(count > 7, "only {count} configurations are shown");
 }
 
@@ -86,8 +109,13 @@ fn every_configuration_that_is_shown_is_accepted() {
 fn every_yaml_that_is_shown_is_yaml_and_its_plugins_are_accepted() {
     let mut count = 0;
     for (page, text) in ["yaml", "yml"].map(blocks).concat() {
-        let documents = Yaml::load_from_str(&text).unwrap_or_else(|error| panic!("{page}: {error}\n{text}"));
-        count += documents.iter().flat_map(plugins).filter(|json| accepted(&page, json)).count();
+        let documents =
+            Yaml::load_from_str(&text).unwrap_or_else(|error| panic!("{page}: {error}\n{text}"));
+        count += documents
+            .iter()
+            .flat_map(plugins)
+            .filter(|json| accepted(&page, json))
+            .count();
     }
     assert!(count > 0, "no plugin is shown in YAML");
 }
@@ -96,8 +124,15 @@ fn every_yaml_that_is_shown_is_yaml_and_its_plugins_are_accepted() {
 fn plugins<'a>(node: &'a Yaml<'_>) -> Vec<&'a str> {
     let configuration = node.as_mapping_get("configuration");
     let own = configuration.and_then(|node| node.as_mapping_get("value")?.as_str());
-    let members = node.as_mapping().into_iter().flat_map(|mapping| mapping.values());
-    members.chain(node.as_sequence().into_iter().flatten()).flat_map(plugins).chain(own).collect()
+    let members = node
+        .as_mapping()
+        .into_iter()
+        .flat_map(|mapping| mapping.values());
+    members
+        .chain(node.as_sequence().into_iter().flatten())
+        .flat_map(plugins)
+        .chain(own)
+        .collect()
 }
 
 /// Mermaid ends a statement at a semicolon, also within a text: such a diagram is shown as an error.
@@ -118,9 +153,15 @@ fn every_python_that_is_shown_parses() {
     let program = "import ast, json, sys, textwrap\n\
         for name, text in json.loads(sys.argv[1]): ast.parse(textwrap.dedent(text), name)";
     let blocks = serde_json::to_string(&blocks).unwrap();
-    let output =
-        std::process::Command::new("python3").args(["-c", program, &blocks]).output().expect("python3");
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let output = std::process::Command::new("python3")
+        .args(["-c", program, &blocks])
+        .output()
+        .expect("python3");
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
 }
 
 /// The blocks of code in a language, each with the name of its page.

@@ -7,15 +7,27 @@ use crate::page::{Page, pages};
 #[test]
 fn each_german_page_has_the_code_of_its_original() {
     let code = |page: &Page| -> Vec<(String, String)> {
-        page.code.iter().filter(|(language, _)| language != "mermaid").cloned().collect()
+        page.code
+            .iter()
+            .filter(|(language, _)| language != "mermaid")
+            .cloned()
+            .collect()
     };
-    let (german, english): (Vec<Page>, Vec<Page>) =
-        pages().into_iter().partition(|page| page.path.starts_with("docs/de"));
+    let (german, english): (Vec<Page>, Vec<Page>) = pages()
+        .into_iter()
+        .partition(|page| page.path.starts_with("docs/de"));
     assert!(!german.is_empty());
     for page in german {
         let name = page.path.file_name().unwrap().to_str().unwrap();
-        let named = |folder| english.iter().find(|it| it.path == Path::new("docs").join(folder).join(name));
-        let original = ["start", "guides", "reference"].into_iter().find_map(named).unwrap();
+        let named = |folder| {
+            english
+                .iter()
+                .find(|it| it.path == Path::new("docs").join(folder).join(name))
+        };
+        let original = ["start", "guides", "reference"]
+            .into_iter()
+            .find_map(named)
+            .unwrap();
         assert_eq!(code(&page), code(original), "{}", page.name());
     }
 }

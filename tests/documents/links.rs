@@ -19,17 +19,28 @@ fn every_link_and_anchor_leads_somewhere() {
             let here = format!("{}: {link}", page.name());
             if let Some(rest) = link.strip_prefix("https://") {
                 let host = rest.split('/').next().unwrap();
-                assert!(host.contains('.') && !link.contains(char::is_whitespace), "{here}: not a link");
+                assert!(
+                    host.contains('.') && !link.contains(char::is_whitespace),
+                    "{here}: not a link"
+                );
                 continue;
             }
             assert!(!link.contains("://"), "{here}: only https leads outside");
-            let (file, anchor) = link.split_once('#').map_or((link.as_str(), None), |(f, a)| (f, Some(a)));
-            let target = if file.is_empty() { page.path.clone() } else { resolve(&page.path, file) };
+            let (file, anchor) = link
+                .split_once('#')
+                .map_or((link.as_str(), None), |(f, a)| (f, Some(a)));
+            let target = if file.is_empty() {
+                page.path.clone()
+            } else {
+                resolve(&page.path, file)
+            };
             assert!(project(&target).exists(), "{here}: no such file");
             assert!(!has_moved(&target), "{here}: it has moved");
             if let Some(anchor) = anchor {
                 let target = pages.iter().find(|page| page.path == target);
-                let known = target.unwrap_or_else(|| panic!("{here}: no page")).anchors();
+                let known = target
+                    .unwrap_or_else(|| panic!("{here}: no page"))
+                    .anchors();
                 assert!(known.contains(anchor), "{here}: the anchors are {known:?}");
                 anchors += 1;
             }
@@ -41,8 +52,15 @@ fn every_link_and_anchor_leads_somewhere() {
 #[test]
 fn the_contents_have_every_page_but_those_that_stay_for_a_release() {
     let contents = Page::parse(CONTENTS);
-    let listed: BTreeSet<PathBuf> = contents.links.iter().map(|link| resolve(&contents.path, link)).collect();
-    for page in files("docs", "md").iter().filter(|page| **page != contents.path) {
+    let listed: BTreeSet<PathBuf> = contents
+        .links
+        .iter()
+        .map(|link| resolve(&contents.path, link))
+        .collect();
+    for page in files("docs", "md")
+        .iter()
+        .filter(|page| **page != contents.path)
+    {
         let is_cited = read(CITED).lines().any(|line| Path::new(line) == page);
         assert!(
             listed.contains(page) || (is_cited && has_moved(page)),
@@ -55,15 +73,29 @@ fn the_contents_have_every_page_but_those_that_stay_for_a_release() {
 #[test]
 fn what_the_releases_the_messages_and_the_shipped_files_cite_exists() {
     let citation = regex::Regex::new(r"\b(docs/[\w/-]+\.md)(?:#([\w-]+))?").unwrap();
-    let folders = ["crates", "deploy", "envoy", "examples", "observability", "src"];
-    let sources = folders.iter().flat_map(|folder| ["rs", "yaml", "py"].map(|kind| files(folder, kind)));
+    let folders = [
+        "crates",
+        "deploy",
+        "envoy",
+        "examples",
+        "observability",
+        "src",
+    ];
+    let sources = folders
+        .iter()
+        .flat_map(|folder| ["rs", "yaml", "py"].map(|kind| files(folder, kind)));
     for source in sources.flatten().chain([PathBuf::from(CITED)]) {
         for cited in citation.captures_iter(&read(&source)) {
             let here = format!("{}: {}", source.display(), &cited[0]);
             assert!(project(&cited[1]).exists(), "{here}");
-            assert!(source == Path::new(CITED) || !has_moved(Path::new(&cited[1])), "{here}: it has moved");
             assert!(
-                cited.get(2).is_none_or(|it| Page::parse(&cited[1]).anchors().contains(it.as_str())),
+                source == Path::new(CITED) || !has_moved(Path::new(&cited[1])),
+                "{here}: it has moved"
+            );
+            assert!(
+                cited
+                    .get(2)
+                    .is_none_or(|it| Page::parse(&cited[1]).anchors().contains(it.as_str())),
                 "{here}"
             );
         }
@@ -82,7 +114,9 @@ fn resolve(page: &Path, link: &str) -> PathBuf {
             Component::ParentDir => assert!(resolved.pop(), "{}: {link} leads out", page.display()),
             Component::CurDir => {}
             Component::Normal(part) => resolved.push(part),
-            Component::RootDir | Component::Prefix(_) => panic!("{}: {link} is absolute", page.display()),
+            Component::RootDir | Component::Prefix(_) => {
+                panic!("{}: {link} is absolute", page.display())
+            }
         }
     }
     resolved

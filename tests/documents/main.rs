@@ -1,6 +1,12 @@
 //! Checks the documentation against the repository: links lead somewhere, examples work, and what is named exists.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing, missing_docs)]
+#![allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    clippy::panic,
+    clippy::indexing_slicing,
+    missing_docs
+)]
 
 mod client_guide;
 mod examples;

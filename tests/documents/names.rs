@@ -4,8 +4,17 @@ use std::path::PathBuf;
 
 use testkit::files::{files, make_targets, project, read};
 
-const FOLDERS: [&str; 9] =
-    ["crates/", "deploy/", "dev/", "docs/", "envoy/", "observability/", "scripts/", "src/", "tests/"];
+const FOLDERS: [&str; 9] = [
+    "crates/",
+    "deploy/",
+    "dev/",
+    "docs/",
+    "envoy/",
+    "observability/",
+    "scripts/",
+    "src/",
+    "tests/",
+];
 
 /// Whether a word is meant as a path in the repository.
 pub fn is_path(word: &str) -> bool {
@@ -28,9 +37,17 @@ fn every_file_that_is_named_exists() {
 fn every_make_target_that_is_named_exists() {
     let targets = make_targets("");
     for (path, text) in documents() {
-        for command in text.split("`make ").skip(1).filter_map(|rest| rest.split('`').next()) {
+        for command in text
+            .split("`make ")
+            .skip(1)
+            .filter_map(|rest| rest.split('`').next())
+        {
             let target = command.split_whitespace().next().unwrap();
-            assert!(targets.contains_key(target), "{}: make {command}", path.display());
+            assert!(
+                targets.contains_key(target),
+                "{}: make {command}",
+                path.display()
+            );
         }
     }
 }
@@ -43,11 +60,26 @@ fn the_workflows_only_call_make_targets() {
     assert!(workflows.len() >= 2, "{workflows:?}");
     for path in workflows {
         let text = read(&path);
-        let commands: Vec<&str> = text.lines().filter_map(|line| Some(line.split_once(" run:")?.1)).collect();
-        assert!(commands.len() >= 2 && commands[0] == TRUST_CHECKOUT, "{}: {commands:?}", path.display());
-        for command in commands.into_iter().filter(|command| *command != TRUST_CHECKOUT) {
-            let target = command.strip_prefix(" make ").and_then(|rest| rest.split(' ').next());
-            assert!(target.is_some_and(|target| targets.contains_key(target)), "{command}");
+        let commands: Vec<&str> = text
+            .lines()
+            .filter_map(|line| Some(line.split_once(" run:")?.1))
+            .collect();
+        assert!(
+            commands.len() >= 2 && commands[0] == TRUST_CHECKOUT,
+            "{}: {commands:?}",
+            path.display()
+        );
+        for command in commands
+            .into_iter()
+            .filter(|command| *command != TRUST_CHECKOUT)
+        {
+            let target = command
+                .strip_prefix(" make ")
+                .and_then(|rest| rest.split(' ').next());
+            assert!(
+                target.is_some_and(|target| targets.contains_key(target)),
+                "{command}"
+            );
         }
     }
 }
@@ -59,14 +91,21 @@ fn every_test_that_is_named_exists() {
         for (file, name) in named_tests(&text) {
             let source = read(file);
             let here = format!("{}: {file}::{name}", path.display());
-            let at =
-                source.find(&format!("fn {name}(")).unwrap_or_else(|| panic!("{here}: no such function"));
+            let at = source
+                .find(&format!("fn {name}("))
+                .unwrap_or_else(|| panic!("{here}: no such function"));
             // A test, or a case in a list that a macro turns into tests.
             let attributes = source[..at].rsplit("\n\n").next().unwrap();
-            let has_list =
-                ["cases![", "in_both_forms![", "on_both!"].iter().any(|list| source.contains(list));
-            let is_case = has_list && [' ', '['].iter().any(|it| source.contains(&format!("{it}{name},")));
-            let is_test = ["#[test]", "#[tokio::test"].iter().any(|mark| attributes.contains(mark));
+            let has_list = ["cases![", "in_both_forms![", "on_both!"]
+                .iter()
+                .any(|list| source.contains(list));
+            let is_case = has_list
+                && [' ', '[']
+                    .iter()
+                    .any(|it| source.contains(&format!("{it}{name},")));
+            let is_test = ["#[test]", "#[tokio::test"]
+                .iter()
+                .any(|mark| attributes.contains(mark));
             assert!(is_test || is_case, "{here}: no test");
             assert!(!attributes.contains("#[ignore"), "{here}: ignored");
             count += 1;
@@ -83,8 +122,15 @@ fn every_row_of_the_evidence_cites_a_test() {
     let rows: Vec<&str> = tables.flat_map(|table| table.lines().skip(2)).collect();
     assert!(!rows.is_empty(), "{page} has no rows");
     for row in rows {
-        let last_cell = row.trim_end_matches([' ', '|']).rsplit(" | ").next().unwrap();
-        assert!(last_cell.split('`').skip(1).step_by(2).any(is_path), "{page}: {row}");
+        let last_cell = row
+            .trim_end_matches([' ', '|'])
+            .rsplit(" | ")
+            .next()
+            .unwrap();
+        assert!(
+            last_cell.split('`').skip(1).step_by(2).any(is_path),
+            "{page}: {row}"
+        );
     }
 }
 
@@ -97,8 +143,12 @@ fn named_tests(text: &str) -> impl Iterator<Item = (&str, &str)> {
 }
 
 fn documents() -> Vec<(PathBuf, String)> {
-    let files =
-        ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "docs"].map(|path| files(path, "md")).concat();
+    let files = ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "docs"]
+        .map(|path| files(path, "md"))
+        .concat();
     assert!(files.len() > 6, "{files:?}");
-    files.into_iter().map(|path| (path.clone(), read(path))).collect()
+    files
+        .into_iter()
+        .map(|path| (path.clone(), read(path)))
+        .collect()
 }

@@ -18,16 +18,26 @@ pub struct Page {
 }
 
 impl Page {
-    #[expect(clippy::wildcard_enum_match_arm, reason = "most Markdown events don't matter here")]
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "most Markdown events don't matter here"
+    )]
     pub fn parse(path: impl AsRef<Path>) -> Page {
         let path = path.as_ref();
         let text = read(path);
-        let mut page = Page { path: path.to_owned(), ..Page::default() };
+        let mut page = Page {
+            path: path.to_owned(),
+            ..Page::default()
+        };
         // The text of the current heading or code block.
         let mut here: Option<String> = None;
         for event in Parser::new_ext(&text, Options::ENABLE_TABLES) {
             match event {
-                Event::Start(Tag::Link { link_type, dest_url, .. }) => {
+                Event::Start(Tag::Link {
+                    link_type,
+                    dest_url,
+                    ..
+                }) => {
                     assert_ne!(link_type, LinkType::Email, "{}: {dest_url}", path.display());
                     page.links.push(dest_url.to_string());
                 }
@@ -43,7 +53,9 @@ impl Page {
                     page.code.push((word.to_owned(), String::new()));
                     here = Some(String::new());
                 }
-                Event::End(TagEnd::CodeBlock) => page.code.last_mut().unwrap().1 = here.take().unwrap(),
+                Event::End(TagEnd::CodeBlock) => {
+                    page.code.last_mut().unwrap().1 = here.take().unwrap()
+                }
                 Event::Text(text) | Event::Code(text) => {
                     if let Some(here) = &mut here {
                         here.push_str(&text);
@@ -60,10 +72,19 @@ impl Page {
         let mut seen: BTreeMap<String, usize> = BTreeMap::new();
         let anchor = |heading: &String| {
             let kept = heading.to_lowercase();
-            let kept = kept.chars().filter(|c| c.is_alphanumeric() || matches!(c, ' ' | '-' | '_'));
+            let kept = kept
+                .chars()
+                .filter(|c| c.is_alphanumeric() || matches!(c, ' ' | '-' | '_'));
             let anchor: String = kept.map(|c| if c == ' ' { '-' } else { c }).collect();
-            let count = seen.entry(anchor.clone()).and_modify(|count| *count += 1).or_insert(0);
-            if *count == 0 { anchor } else { format!("{anchor}-{count}") }
+            let count = seen
+                .entry(anchor.clone())
+                .and_modify(|count| *count += 1)
+                .or_insert(0);
+            if *count == 0 {
+                anchor
+            } else {
+                format!("{anchor}-{count}")
+            }
         };
         self.headings.iter().map(anchor).collect()
     }

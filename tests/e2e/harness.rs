@@ -10,17 +10,33 @@ use testkit::*;
 async fn broken_off_request_is_no_execution() {
     let (envoy, origin) = Envoy::builder().without_filter().with_origin().await;
     let mut client = H1::connect(envoy.addr()).await.unwrap();
-    client.write_raw(b"POST /h1 HTTP/1.1\r\nhost: a\r\ncontent-length: 10\r\n\r\nabc").await.unwrap();
-    envoy.wait_stat("cluster.origin.upstream_rq_active", 1, PATIENCE).await;
+    client
+        .write_raw(b"POST /h1 HTTP/1.1\r\nhost: a\r\ncontent-length: 10\r\n\r\nabc")
+        .await
+        .unwrap();
+    envoy
+        .wait_stat("cluster.origin.upstream_rq_active", 1, PATIENCE)
+        .await;
     client.abort();
     let client = H2::connect(envoy.addr()).await.unwrap();
-    let mut stream = client.open(&Request::post("/h2").no_content_length(), true).await.unwrap();
+    let mut stream = client
+        .open(&Request::post("/h2").no_content_length(), true)
+        .await
+        .unwrap();
     stream.send_data(b"abc", false).await.unwrap();
-    envoy.wait_stat("cluster.origin.upstream_rq_total", 2, PATIENCE).await;
+    envoy
+        .wait_stat("cluster.origin.upstream_rq_total", 2, PATIENCE)
+        .await;
     stream.reset();
     // The connection outlives its stream.
-    assert_eq!(client.send(&Request::post("/whole")).await.unwrap().status, 200);
-    eventually("both broken-off requests", async || origin.requests().len() == 3).await;
+    assert_eq!(
+        client.send(&Request::post("/whole")).await.unwrap().status,
+        200
+    );
+    eventually("both broken-off requests", async || {
+        origin.requests().len() == 3
+    })
+    .await;
     assert_eq!(origin.executions(|_| true), 1);
     assert_eq!(origin.executions(|seen| seen.path == "/whole"), 1);
 }
@@ -45,7 +61,11 @@ async fn envoy_dies_with_the_test_process() {
     }
     let left_behind = tempfile::tempdir().unwrap();
     let mut child = tokio::process::Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "harness::envoy_dies_with_the_test_process", "--nocapture"])
+        .args([
+            "--exact",
+            "harness::envoy_dies_with_the_test_process",
+            "--nocapture",
+        ])
         .env(CHILD, "1")
         .env("TMPDIR", left_behind.path())
         .stdout(std::process::Stdio::piped())
@@ -54,21 +74,30 @@ async fn envoy_dies_with_the_test_process() {
         .unwrap();
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
     let pid: u32 = loop {
-        let line = lines.next_line().await.unwrap().expect("the child's output");
+        let line = lines
+            .next_line()
+            .await
+            .unwrap()
+            .expect("the child's output");
         if let Some((_, pid)) = line.split_once("pid=") {
             break pid.parse().unwrap();
         }
     };
     assert!(is_alive(pid));
     child.kill().await.unwrap();
-    poll_until(Duration::from_secs(5), "the end of the orphaned Envoy", async || {
-        (!is_alive(pid)).then_some(())
-    })
+    poll_until(
+        Duration::from_secs(5),
+        "the end of the orphaned Envoy",
+        async || (!is_alive(pid)).then_some(()),
+    )
     .await;
 }
 
 /// A zombie process counts as dead.
 fn is_alive(pid: u32) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    stat.rsplit(')').next().and_then(|rest| rest.trim().chars().next()).is_some_and(|state| state != 'Z')
+    stat.rsplit(')')
+        .next()
+        .and_then(|rest| rest.trim().chars().next())
+        .is_some_and(|state| state != 'Z')
 }

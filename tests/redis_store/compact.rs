@@ -18,23 +18,38 @@ in_both_forms![
 ];
 
 const APPLIED: Result<WriteReply, StoreError> = Ok(WriteReply::Applied);
-const RENEW: Write = Write::Renew { lock_ttl: LEASE, record_ttl: LIFE };
+const RENEW: Write = Write::Renew {
+    lock_ttl: LEASE,
+    record_ttl: LIFE,
+};
 const RELEASED_RIGHTS: &str = "+eval +evalsha +time +hmget +hget +exists +hset +hdel +del +pexpire";
 
 fn completion(response: &[u8]) -> Write {
-    Write::Complete { response: response.into(), record_ttl: LIFE }
+    Write::Complete {
+        response: response.into(),
+        record_ttl: LIFE,
+    }
 }
 
 fn replay(response: &[u8]) -> Result<ClaimReply, StoreError> {
-    Ok(ClaimReply::Completed { fingerprint: claim_ref(1, 1).fingerprint, response: response.to_vec() })
+    Ok(ClaimReply::Completed {
+        fingerprint: claim_ref(1, 1).fingerprint,
+        response: response.to_vec(),
+    })
 }
 
 fn claim_with_request_id(holder: &ClaimRef) -> Operation {
-    let Operation::Claim(mut claim) = claim(holder) else { panic!() };
+    let Operation::Claim(mut claim) = claim(holder) else {
+        panic!()
+    };
     let request = "5f0c6b1e-8a3d-4c57-9b21-7e4d2a90c3f8".to_owned();
-    claim.provenance =
-        Provenance { rule: "payments".to_owned(), trace: String::new(), request, labels: String::new() }
-            .into();
+    claim.provenance = Provenance {
+        rule: "payments".to_owned(),
+        trace: String::new(),
+        request,
+        labels: String::new(),
+    }
+    .into();
     Operation::Claim(claim)
 }
 
@@ -46,7 +61,11 @@ fn allow(redis: &RedisServer, rights: &str) {
 #[test]
 fn a_compact_record_has_the_fields_of_a_hash() {
     let redis = RedisServer::start();
-    let fail = |reason| Write::Fail { reason, failed_ttl: LIFE, error: None };
+    let fail = |reason| Write::Fail {
+        reason,
+        failed_ttl: LIFE,
+        error: None,
+    };
     let ends = [
         RENEW,
         completion(b"\0kept\xff"),
@@ -63,11 +82,19 @@ fn a_compact_record_has_the_fields_of_a_hash() {
                 worker.claim(claim_with_request_id(&holder)).unwrap();
             }
             assert_eq!(worker.write(&holder, end.clone()), APPLIED);
-            assert!(redis.command(&["PTTL", &name(&holder)]).parse::<i64>().unwrap() > 0);
+            assert!(
+                redis
+                    .command(&["PTTL", &name(&holder)])
+                    .parse::<i64>()
+                    .unwrap()
+                    > 0
+            );
             let mut found = fields_of(&redis, &name(&holder));
             found.retain(|field, value| field != "v" && !value.is_empty());
             for moment in ["created", "lease_until"] {
-                found.entry(moment.to_owned()).and_modify(|digits| digits.fill(b'0'));
+                found
+                    .entry(moment.to_owned())
+                    .and_modify(|digits| digits.fill(b'0'));
             }
             found
         });
@@ -77,7 +104,10 @@ fn a_compact_record_has_the_fields_of_a_hash() {
         let mut all = fields(&value).unwrap();
         assert_eq!(encode(&all), value);
         all.retain(|(field, _)| *field != "response");
-        assert_eq!(head_fields(&value[..value.len().min(HEAD_BYTES)]), Some(all));
+        assert_eq!(
+            head_fields(&value[..value.len().min(HEAD_BYTES)]),
+            Some(all)
+        );
     }
 }
 
@@ -85,24 +115,45 @@ fn a_compact_record_has_the_fields_of_a_hash() {
 fn a_compact_record_with_a_response_of_300_bytes_takes_at_most_650() {
     let redis = RedisServer::start();
     let mut worker = writer(&redis, &COMPACT_SCRIPTS);
-    worker.claim(claim_with_request_id(&claim_ref(1, 1))).unwrap();
-    assert_eq!(worker.write(&claim_ref(1, 1), completion(&[7; 300])), APPLIED);
+    worker
+        .claim(claim_with_request_id(&claim_ref(1, 1)))
+        .unwrap();
+    assert_eq!(
+        worker.write(&claim_ref(1, 1), completion(&[7; 300])),
+        APPLIED
+    );
     // The largest string in the allocator's class of 448 bytes. Redis needs 186 beside it.
     assert!(get_string(&redis, &name(&claim_ref(1, 1))).unwrap().len() <= 442);
 }
 
 fn a_record_keeps_its_form_whoever_writes_to_it(form: &Scripts) {
-    let (other, kind) = if *form == SCRIPTS { (COMPACT_SCRIPTS, "hash") } else { (SCRIPTS, "string") };
+    let (other, kind) = if *form == SCRIPTS {
+        (COMPACT_SCRIPTS, "hash")
+    } else {
+        (SCRIPTS, "string")
+    };
     let redis = RedisServer::start();
     let (mut first, mut second) = (writer(&redis, form), writer(&redis, &other));
     for (key, response) in [(1, vec![7; 10]), (2, vec![7; 300_000])] {
         let (holder, heir) = (claim_ref(key, 1), claim_ref(key, 2));
-        assert_eq!(first.claim(claim(&holder)), Ok(ClaimReply::Claimed { attempt: 1 }));
-        assert!(matches!(second.claim(claim(&heir)), Ok(ClaimReply::InFlight { .. })));
+        assert_eq!(
+            first.claim(claim(&holder)),
+            Ok(ClaimReply::Claimed { attempt: 1 })
+        );
+        assert!(matches!(
+            second.claim(claim(&heir)),
+            Ok(ClaimReply::InFlight { .. })
+        ));
         assert_eq!(second.write(&holder, RENEW), APPLIED);
         set_field(&redis, &name(&holder), "lease_until", "1");
-        assert_eq!(second.claim(claim(&heir)), Ok(ClaimReply::Claimed { attempt: 2 }));
-        assert_eq!(first.write(&holder, completion(b"late")), Ok(WriteReply::Stale));
+        assert_eq!(
+            second.claim(claim(&heir)),
+            Ok(ClaimReply::Claimed { attempt: 2 })
+        );
+        assert_eq!(
+            first.write(&holder, completion(b"late")),
+            Ok(WriteReply::Stale)
+        );
         assert_eq!(second.write(&heir, completion(&response)), APPLIED);
         assert_eq!(redis.command(&["TYPE", &name(&holder)]), kind);
         for worker in [&mut first, &mut second] {
@@ -126,9 +177,17 @@ fn a_foreign_or_truncated_string_is_unreadable_and_stays(form: &Scripts) {
     for value in damaged {
         set_string(&redis, &key, &value);
         assert_eq!((fields(&value), head_fields(&value)), (None, None));
-        assert_eq!(worker.claim(claim(&claim_ref(1, 2))), Err(StoreError::Unreadable), "{value:?}");
+        assert_eq!(
+            worker.claim(claim(&claim_ref(1, 2))),
+            Err(StoreError::Unreadable),
+            "{value:?}"
+        );
         for write in [RENEW, completion(b"other"), Write::Release] {
-            assert_eq!(worker.write(&holder, write), Err(StoreError::Unreadable), "{value:?}");
+            assert_eq!(
+                worker.write(&holder, write),
+                Err(StoreError::Unreadable),
+                "{value:?}"
+            );
         }
         assert_eq!(get_string(&redis, &key), Some(value));
     }
@@ -151,8 +210,14 @@ fn a_redis_that_refuses_writes_still_answers_from_both_forms(form: &Scripts) {
         let retry = |key| writer(&redis, form).claim(claim(&claim_ref(key, 2)));
         assert_eq!(retry(1), Err(StoreError::Unavailable), "{setting}");
         for first in [10, 20] {
-            assert!(matches!(retry(first), Ok(ClaimReply::InFlight { .. })), "{setting}");
-            assert!(retry(first + 1) == replay(b"kept") && retry(first + 2) == replay(&large), "{setting}");
+            assert!(
+                matches!(retry(first), Ok(ClaimReply::InFlight { .. })),
+                "{setting}"
+            );
+            assert!(
+                retry(first + 1) == replay(b"kept") && retry(first + 2) == replay(&large),
+                "{setting}"
+            );
         }
         redis.command(&["CONFIG", "SET", setting, "0"]);
     }
@@ -166,25 +231,40 @@ fn a_record_that_an_acl_hides_is_unreadable_and_the_other_form_works() {
     let retries = |form| [1, 2].map(|key| writer(&redis, &form).claim(claim(&claim_ref(key, 2))));
     for form in [SCRIPTS, COMPACT_SCRIPTS] {
         allow(&redis, RELEASED_RIGHTS);
-        assert_eq!(retries(form), [replay(b"hash"), Err(StoreError::Unreadable)]);
+        assert_eq!(
+            retries(form),
+            [replay(b"hash"), Err(StoreError::Unreadable)]
+        );
         allow(&redis, "+eval +evalsha +time +exists +set +getrange");
-        assert_eq!(retries(form), [Err(StoreError::Unreadable), replay(b"compact")]);
+        assert_eq!(
+            retries(form),
+            [Err(StoreError::Unreadable), replay(b"compact")]
+        );
     }
     allow(&redis, RELEASED_RIGHTS);
     let new = |form| writer(&redis, &form).claim(claim(&claim_ref(3, 1)));
     assert_eq!(new(COMPACT_SCRIPTS), Err(StoreError::Unavailable));
     let probe = Operation::Probe(claim_ref(4, 1).key, claim_ref(4, 1).owner);
-    assert_eq!(writer(&redis, &COMPACT_SCRIPTS).run(probe), Answer::Write(Err(StoreError::Unavailable)));
+    assert_eq!(
+        writer(&redis, &COMPACT_SCRIPTS).run(probe),
+        Answer::Write(Err(StoreError::Unavailable))
+    );
     assert_eq!(new(SCRIPTS), Ok(ClaimReply::Claimed { attempt: 1 }));
 }
 
 #[test]
 fn the_documented_commands_suffice_for_compact_records() {
     let (redis, holder) = (RedisServer::start(), claim_ref(1, 1));
-    allow(&redis, &format!("{RELEASED_RIGHTS} +set +getrange +setrange +strlen"));
+    allow(
+        &redis,
+        &format!("{RELEASED_RIGHTS} +set +getrange +setrange +strlen"),
+    );
     let (mut worker, large) = (writer(&redis, &COMPACT_SCRIPTS), vec![7; 300_000]);
     worker.claim(claim(&holder)).unwrap();
-    assert_eq!(worker.run(Operation::Probe(holder.key, holder.owner)), Answer::Write(APPLIED));
+    assert_eq!(
+        worker.run(Operation::Probe(holder.key, holder.owner)),
+        Answer::Write(APPLIED)
+    );
     for write in [RENEW, Write::Release, RENEW, completion(&large)] {
         assert_eq!(worker.write(&holder, write), APPLIED);
     }
@@ -198,6 +278,9 @@ fn a_usual_execution_takes_the_shortcuts() {
     worker.claim(claim(&holder)).unwrap();
     assert_eq!(worker.write(&holder, completion(b"kept")), APPLIED);
     let calls = redis.command(&["INFO", "commandstats"]);
-    assert!(calls.contains("cmdstat_set:calls=2,") && calls.contains("cmdstat_getrange:calls=1,"), "{calls}");
+    assert!(
+        calls.contains("cmdstat_set:calls=2,") && calls.contains("cmdstat_getrange:calls=1,"),
+        "{calls}"
+    );
     assert_eq!(worker.claim(claim(&claim_ref(1, 2))), replay(b"kept"));
 }

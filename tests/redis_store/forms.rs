@@ -41,11 +41,18 @@ fn ask(redis: &RedisServer, words: &[&[u8]]) -> Vec<u8> {
 
 pub fn get_string(redis: &RedisServer, key: &str) -> Option<Vec<u8>> {
     let reply = ask(redis, &[b"GET", key.as_bytes()]);
-    if let Ok((Value::Bulk(value), _)) = decode(&reply) { Some(value.to_vec()) } else { None }
+    if let Ok((Value::Bulk(value), _)) = decode(&reply) {
+        Some(value.to_vec())
+    } else {
+        None
+    }
 }
 
 pub fn set_string(redis: &RedisServer, key: &str, value: &[u8]) {
-    assert_eq!(ask(redis, &[b"SET", key.as_bytes(), value, b"KEEPTTL"]), b"+OK\r\n");
+    assert_eq!(
+        ask(redis, &[b"SET", key.as_bytes(), value, b"KEEPTTL"]),
+        b"+OK\r\n"
+    );
 }
 
 pub fn fields_of(redis: &RedisServer, key: &str) -> BTreeMap<String, Vec<u8>> {
@@ -58,10 +65,17 @@ pub fn fields_of(redis: &RedisServer, key: &str) -> BTreeMap<String, Vec<u8>> {
     }
     let value = |name: &str| {
         let reply = ask(redis, &[b"HGET", key.as_bytes(), name.as_bytes()]);
-        let Ok((Value::Bulk(value), _)) = decode(&reply) else { panic!("{name}") };
+        let Ok((Value::Bulk(value), _)) = decode(&reply) else {
+            panic!("{name}")
+        };
         (name.to_owned(), value.to_vec())
     };
-    redis.command(&["HKEYS", key]).lines().filter(|name| !name.is_empty()).map(value).collect()
+    redis
+        .command(&["HKEYS", key])
+        .lines()
+        .filter(|name| !name.is_empty())
+        .map(value)
+        .collect()
 }
 
 /// Changes a number of a record, and keeps the parts of its upload.

@@ -19,12 +19,22 @@ const TAKEN_OVER: ClaimReply = ClaimReply::Claimed { attempt: 2 };
 /// One server with every slot, or one that doesn't say whether it is part of a cluster.
 fn servers_that_may_be_shards() -> [RedisServer; 2] {
     let bus = testkit::Port::new();
-    let shard =
-        RedisServer::start_with(&["--cluster-enabled", "yes", "--cluster-port", &bus.number().to_string()]);
+    let shard = RedisServer::start_with(&[
+        "--cluster-enabled",
+        "yes",
+        "--cluster-port",
+        &bus.number().to_string(),
+    ]);
     shard.command(&["CLUSTER", "ADDSLOTSRANGE", "0", "16383"]);
     let began = std::time::Instant::now();
-    while !shard.command(&["CLUSTER", "INFO"]).contains("cluster_state:ok") {
-        assert!(began.elapsed() < testkit::PATIENCE, "the cluster does not form");
+    while !shard
+        .command(&["CLUSTER", "INFO"])
+        .contains("cluster_state:ok")
+    {
+        assert!(
+            began.elapsed() < testkit::PATIENCE,
+            "the cluster does not form"
+        );
         std::thread::sleep(std::time::Duration::from_millis(20));
     }
     let silent = RedisServer::start();
@@ -34,7 +44,10 @@ fn servers_that_may_be_shards() -> [RedisServer; 2] {
 
 fn retry(redis: &RedisServer, form: &Scripts, suspects_outage: bool) -> ClaimReply {
     let mut worker = writer(redis, form);
-    let command = Command::Operation { ticket: 1, operation: claim(&claim_ref(1, 2)) };
+    let command = Command::Operation {
+        ticket: 1,
+        operation: claim(&claim_ref(1, 2)),
+    };
     let mut job = PendingCommand::new(command, worker.now, &worker.context);
     if suspects_outage {
         job.suspect_outage();
@@ -47,7 +60,10 @@ fn a_single_server_takes_over_at_once_unless_the_worker_suspects_an_outage(form:
     let redis = RedisServer::start();
     writer(&redis, form).claim(claim(&claim_ref(1, 1))).unwrap();
     set_field(&redis, &name(&claim_ref(1, 1)), "lease_until", "1");
-    assert!(matches!(retry(&redis, form, true), ClaimReply::InFlight { .. }));
+    assert!(matches!(
+        retry(&redis, form, true),
+        ClaimReply::InFlight { .. }
+    ));
     assert_eq!(retry(&redis, form, false), TAKEN_OVER);
 }
 
@@ -66,15 +82,28 @@ fn on_a_shard_each_expired_lease_has_a_grace_of_its_own(form: &Scripts) {
             }
             set("grace_until", "3");
             if lease_until == "1" {
-                let renew = Write::Renew { lock_ttl: LEASE, record_ttl: LIFE };
-                assert_eq!(writer(redis, form).write(&holder, renew), Ok(WriteReply::Applied));
+                let renew = Write::Renew {
+                    lock_ttl: LEASE,
+                    record_ttl: LIFE,
+                };
+                assert_eq!(
+                    writer(redis, form).write(&holder, renew),
+                    Ok(WriteReply::Applied)
+                );
             }
         }
         // The failures of other shards don't matter.
         assert_eq!(retry(redis, form, is_known), TAKEN_OVER);
-        assert_eq!(writer(redis, form).write(&claim_ref(1, 2), Write::Release), Ok(WriteReply::Applied));
+        assert_eq!(
+            writer(redis, form).write(&claim_ref(1, 2), Write::Release),
+            Ok(WriteReply::Applied)
+        );
         let next = writer(redis, form).claim(claim(&claim_ref(1, 3)));
-        assert_eq!(next, Ok(ClaimReply::Claimed { attempt: 3 }), "a release needs no grace");
+        assert_eq!(
+            next,
+            Ok(ClaimReply::Claimed { attempt: 3 }),
+            "a release needs no grace"
+        );
     }
 }
 
@@ -89,6 +118,9 @@ fn a_takeover_that_redis_refuses_is_no_store_error(form: &Scripts) {
         writer(&redis, form).claim(claim(&claim_ref(1, 1))).unwrap();
         set_field(&redis, &name(&claim_ref(1, 1)), "lease_until", "1");
         redis.command(refusal);
-        assert!(matches!(retry(&redis, form, false), ClaimReply::InFlight { .. }), "{refusal:?}");
+        assert!(
+            matches!(retry(&redis, form, false), ClaimReply::InFlight { .. }),
+            "{refusal:?}"
+        );
     }
 }

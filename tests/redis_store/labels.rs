@@ -20,15 +20,24 @@ in_both_forms![
 const LABELS: &str = r#"{"key":"k-1"}"#;
 
 fn labelled(holder: &ClaimRef, request: &str, labels: &str) -> Operation {
-    let Operation::Claim(mut claim) = claim(holder) else { panic!() };
+    let Operation::Claim(mut claim) = claim(holder) else {
+        panic!()
+    };
     let (rule, trace) = ("p".repeat(128), "t".repeat(128));
-    claim.provenance =
-        Provenance { rule, trace, request: request.to_owned(), labels: labels.to_owned() }.into();
+    claim.provenance = Provenance {
+        rule,
+        trace,
+        request: request.to_owned(),
+        labels: labels.to_owned(),
+    }
+    .into();
     Operation::Claim(claim)
 }
 
 fn text(redis: &RedisServer, field: &str) -> Option<String> {
-    fields_of(redis, &name(&claim_ref(1, 1))).remove(field).map(|bytes| String::from_utf8(bytes).unwrap())
+    fields_of(redis, &name(&claim_ref(1, 1)))
+        .remove(field)
+        .map(|bytes| String::from_utf8(bytes).unwrap())
 }
 
 fn an_open_record_keeps_its_labels_and_names_its_request(form: &Scripts) {
@@ -36,29 +45,62 @@ fn an_open_record_keeps_its_labels_and_names_its_request(form: &Scripts) {
     let (mut worker, holder) = (writer(&redis, form), claim_ref(1, 1));
     // As long as they can be when they are sealed: with the longest id of a key, the owner and the tag, in base64.
     let sealed = |bytes: usize| "s".repeat(8 + 128 + (bytes + 32).div_ceil(3) * 4);
-    let (request, labels, error) =
-        ("r".repeat(128), sealed(MAX_LABELS_BYTES), sealed(2 * MAX_ERROR_BYTES + 2));
+    let (request, labels, error) = (
+        "r".repeat(128),
+        sealed(MAX_LABELS_BYTES),
+        sealed(2 * MAX_ERROR_BYTES + 2),
+    );
     worker.claim(labelled(&holder, &request, &labels)).unwrap();
-    worker.write(&holder, Write::Renew { lock_ttl: LEASE, record_ttl: LIFE }).unwrap();
+    worker
+        .write(
+            &holder,
+            Write::Renew {
+                lock_ttl: LEASE,
+                record_ttl: LIFE,
+            },
+        )
+        .unwrap();
     assert_eq!(text(&redis, "labels").as_ref(), Some(&labels));
 
     set_field(&redis, &name(&holder), "lease_until", "1");
-    let Operation::Claim(mut retry) = claim(&claim_ref(1, 2)) else { panic!() };
+    let Operation::Claim(mut retry) = claim(&claim_ref(1, 2)) else {
+        panic!()
+    };
     retry.terms.on_abandoned = OnAbandoned::Retain;
     let fingerprint = holder.fingerprint;
-    let abandoned = ClaimReply::Abandoned { fingerprint, request: request.clone() };
+    let abandoned = ClaimReply::Abandoned {
+        fingerprint,
+        request: request.clone(),
+    };
     assert_eq!(worker.claim(Operation::Claim(retry.clone())), Ok(abandoned));
 
     let reason = Reason::Intermediary;
     worker
-        .write(&holder, Write::Fail { reason, failed_ttl: LIFE, error: Some(error.as_str().into()) })
+        .write(
+            &holder,
+            Write::Fail {
+                reason,
+                failed_ttl: LIFE,
+                error: Some(error.as_str().into()),
+            },
+        )
         .unwrap();
     assert_eq!(
         worker.claim(Operation::Claim(retry)),
-        Ok(ClaimReply::Failed { fingerprint, reason, request })
+        Ok(ClaimReply::Failed {
+            fingerprint,
+            reason,
+            request
+        })
     );
-    assert_eq!((text(&redis, "labels"), text(&redis, "error")), (Some(labels), Some(error)));
-    assert_eq!((text(&redis, "resolved_at"), text(&redis, "status")), (None, None));
+    assert_eq!(
+        (text(&redis, "labels"), text(&redis, "error")),
+        (Some(labels), Some(error))
+    );
+    assert_eq!(
+        (text(&redis, "resolved_at"), text(&redis, "status")),
+        (None, None)
+    );
 }
 
 /// The long response is uploaded in parts.
@@ -69,13 +111,23 @@ fn a_completed_record_is_the_same_with_and_without_labels(form: &Scripts) {
         let [with, without] = [LABELS, ""].map(|labels| {
             redis.command(&["FLUSHALL"]);
             worker.claim(labelled(&holder, "r-1", labels)).unwrap();
-            let write = Write::Complete { response: vec![7; length].into(), record_ttl: LIFE };
+            let write = Write::Complete {
+                response: vec![7; length].into(),
+                record_ttl: LIFE,
+            };
             assert_eq!(worker.write(&holder, write), Ok(WriteReply::Applied));
             let mut fields = fields_of(&redis, &name(&holder));
             fields.remove("created");
-            (fields, get_string(&redis, &name(&holder)).map(|value| value.len()))
+            (
+                fields,
+                get_string(&redis, &name(&holder)).map(|value| value.len()),
+            )
         });
-        assert!(with == without && with.0["request"] == b"r-1", "{:?}", with.0.keys());
+        assert!(
+            with == without && with.0["request"] == b"r-1",
+            "{:?}",
+            with.0.keys()
+        );
     }
 }
 
@@ -84,8 +136,16 @@ fn a_takeover_brings_its_own_labels(form: &Scripts) {
     let mut worker = writer(&redis, form);
     for (owner, labels) in (1..).zip(["", LABELS, "{}", ""]) {
         let reply = worker.claim(labelled(&claim_ref(1, owner), "r-1", labels));
-        assert_eq!(reply, Ok(ClaimReply::Claimed { attempt: owner.into() }));
-        assert_eq!(text(&redis, "labels").as_deref(), Some(labels).filter(|labels| !labels.is_empty()));
+        assert_eq!(
+            reply,
+            Ok(ClaimReply::Claimed {
+                attempt: owner.into()
+            })
+        );
+        assert_eq!(
+            text(&redis, "labels").as_deref(),
+            Some(labels).filter(|labels| !labels.is_empty())
+        );
         set_field(&redis, &name(&claim_ref(1, 1)), "lease_until", "1");
     }
 }

@@ -8,17 +8,36 @@ use idempotency::store::redis::script::{COMPACT_SCRIPTS, SCRIPTS, Script, Script
 use idempotency::store::redis::{Answer, Operation};
 use idempotency::store::{ClaimReply, StoreError, Write, WriteReply};
 use testkit::RedisServer;
-use testkit::redis_store::fixture::{LEASE, LIFE, Worker, claim, claim_for, claim_ref, complete, name};
+use testkit::redis_store::fixture::{
+    LEASE, LIFE, Worker, claim, claim_for, claim_ref, complete, name,
+};
 
 #[test]
 fn each_script_has_the_name_that_redis_gives_it() {
     let redis = RedisServer::start();
-    assert!([RecordFormat::Hash, RecordFormat::Compact].map(Scripts::writing) == [SCRIPTS, COMPACT_SCRIPTS]);
-    for Scripts { claim, renew, complete, fail, release, upload, download } in [SCRIPTS, COMPACT_SCRIPTS] {
-        let named = [claim, renew, complete, fail, release, upload, download].map(|script| script.sha1);
+    assert!(
+        [RecordFormat::Hash, RecordFormat::Compact].map(Scripts::writing)
+            == [SCRIPTS, COMPACT_SCRIPTS]
+    );
+    for Scripts {
+        claim,
+        renew,
+        complete,
+        fail,
+        release,
+        upload,
+        download,
+    } in [SCRIPTS, COMPACT_SCRIPTS]
+    {
+        let named =
+            [claim, renew, complete, fail, release, upload, download].map(|script| script.sha1);
         let right = [claim, renew, complete, fail, release, upload, download]
             .map(|Script { source, .. }| redis.command(&["SCRIPT", "LOAD", source]));
-        assert_eq!(named.as_slice(), right.as_slice(), "put the right ones into src/store/redis/script.rs");
+        assert_eq!(
+            named.as_slice(),
+            right.as_slice(),
+            "put the right ones into src/store/redis/script.rs"
+        );
     }
 }
 
@@ -32,8 +51,17 @@ fn of_many_jobs_that_miss_a_script_only_one_sends_its_text() {
     for key in 1..=20 {
         worker.submit(claim(&claim_ref(key, 1)));
     }
-    assert!(worker.run_all().iter().all(|(_, answer)| matches!(answer, Answer::Claim(Ok(_)))));
-    assert!(redis.command(&["INFO", "commandstats"]).contains("cmdstat_eval:calls=1,"));
+    assert!(
+        worker
+            .run_all()
+            .iter()
+            .all(|(_, answer)| matches!(answer, Answer::Claim(Ok(_))))
+    );
+    assert!(
+        redis
+            .command(&["INFO", "commandstats"])
+            .contains("cmdstat_eval:calls=1,")
+    );
 }
 
 /// The names, fields and TTLs match exactly.
@@ -46,26 +74,59 @@ fn a_record_is_a_hash_that_an_operator_can_read() {
     let fields = |names: &[&str]| redis.command(&[&["HMGET", &name(&holder)], names].concat());
     worker.claim(claim(&holder)).unwrap();
     assert_eq!(redis.command(&["KEYS", "*"]), name(&holder));
-    assert_eq!(name(&holder), format!("idem:{}01{}", "00".repeat(7), "00".repeat(24)));
+    assert_eq!(
+        name(&holder),
+        format!("idem:{}01{}", "00".repeat(7), "00".repeat(24))
+    );
     assert_eq!(redis.command(&["HLEN", &name(&holder)]), "11");
     assert_eq!(
-        fields(&["v", "state", "owner", "attempt", "fingerprint", "fingerprint_version"]),
-        format!("1\nin_flight\n{}\n1\n{}\n1", "cd".repeat(16), "01".repeat(32))
+        fields(&[
+            "v",
+            "state",
+            "owner",
+            "attempt",
+            "fingerprint",
+            "fingerprint_version"
+        ]),
+        format!(
+            "1\nin_flight\n{}\n1\n{}\n1",
+            "cd".repeat(16),
+            "01".repeat(32)
+        )
     );
     let times = fields(&["created", "lease_until"]);
-    let [created, lease_until] = [0, 1].map(|at| times.lines().nth(at).unwrap().parse::<u128>().unwrap());
+    let [created, lease_until] =
+        [0, 1].map(|at| times.lines().nth(at).unwrap().parse::<u128>().unwrap());
     assert_eq!(lease_until - created, LEASE.as_millis());
-    let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap().as_millis();
+    let now = std::time::SystemTime::now()
+        .duration_since(std::time::UNIX_EPOCH)
+        .unwrap()
+        .as_millis();
     assert!(now.abs_diff(created) < 10_000, "{created}");
 
     worker.run(complete(&holder, b"kept"));
-    assert_eq!(fields(&["state", "response", "lease_until", "reason"]), "completed\nkept\n\n");
+    assert_eq!(
+        fields(&["state", "response", "lease_until", "reason"]),
+        "completed\nkept\n\n"
+    );
     assert_eq!(redis.command(&["HLEN", &name(&holder)]), "11");
 
     let failed = claim_ref(2, 0xcd);
     worker.claim(claim(&failed)).unwrap();
-    worker.write(&failed, Write::Fail { reason: Reason::ClientGone, failed_ttl: LIFE, error: None }).unwrap();
-    assert_eq!(redis.command(&["HMGET", &name(&failed), "state", "reason"]), "failed\nclient_gone");
+    worker
+        .write(
+            &failed,
+            Write::Fail {
+                reason: Reason::ClientGone,
+                failed_ttl: LIFE,
+                error: None,
+            },
+        )
+        .unwrap();
+    assert_eq!(
+        redis.command(&["HMGET", &name(&failed), "state", "reason"]),
+        "failed\nclient_gone"
+    );
     assert_eq!(redis.command(&["HLEN", &name(&failed)]), "11");
 
     worker.write(&claim_ref(3, 1), Write::Release).unwrap();
@@ -80,9 +141,15 @@ fn every_write_sets_the_records_end() {
     let redis = RedisServer::start();
     let mut worker = Worker::of(&redis);
     let lives = |key: u64, expected: Duration| {
-        let left: i64 = redis.command(&["PTTL", &name(&claim_ref(key, 1))]).parse().unwrap();
+        let left: i64 = redis
+            .command(&["PTTL", &name(&claim_ref(key, 1))])
+            .parse()
+            .unwrap();
         let expected = i64::try_from(expected.as_millis()).unwrap();
-        assert!((expected - 10_000..=expected).contains(&left), "key {key}: {left} instead of {expected}");
+        assert!(
+            (expected - 10_000..=expected).contains(&left),
+            "key {key}: {left} instead of {expected}"
+        );
     };
     let second = Duration::from_secs(1);
     worker.claim(claim(&claim_ref(1, 1))).unwrap();
@@ -93,19 +160,35 @@ fn every_write_sets_the_records_end() {
         // The first renewal creates the record, and the second updates it.
         for _ in 0..2 {
             assert_eq!(
-                worker.write(&claim_ref(3, 1), Write::Renew { lock_ttl, record_ttl }),
+                worker.write(
+                    &claim_ref(3, 1),
+                    Write::Renew {
+                        lock_ttl,
+                        record_ttl
+                    }
+                ),
                 Ok(WriteReply::Applied)
             );
             lives(3, life);
         }
         worker.write(&claim_ref(3, 1), Write::Release).unwrap();
     }
-    let complete = Write::Complete { response: (*b"kept").into(), record_ttl: 90 * second };
-    let fail = Write::Fail { reason: Reason::Reset, failed_ttl: 90 * second, error: None };
+    let complete = Write::Complete {
+        response: (*b"kept").into(),
+        record_ttl: 90 * second,
+    };
+    let fail = Write::Fail {
+        reason: Reason::Reset,
+        failed_ttl: 90 * second,
+        error: None,
+    };
     redis.in_flight(4);
     redis.in_flight(6);
     for (key, write) in [(4, &complete), (5, &complete), (6, &fail), (7, &fail)] {
-        assert_eq!(worker.write(&claim_ref(key, 1), write.clone()), Ok(WriteReply::Applied));
+        assert_eq!(
+            worker.write(&claim_ref(key, 1), write.clone()),
+            Ok(WriteReply::Applied)
+        );
         lives(key, 90 * second);
     }
 }
@@ -117,18 +200,30 @@ fn a_lease_runs_out_in_redis_own_time() {
     let redis = RedisServer::start();
     let mut worker = Worker::of(&redis);
     let began = Instant::now();
-    assert_eq!(worker.claim(claim_for(&claim_ref(1, 1), SHORT)), Ok(ClaimReply::Claimed { attempt: 1 }));
+    assert_eq!(
+        worker.claim(claim_for(&claim_ref(1, 1), SHORT)),
+        Ok(ClaimReply::Claimed { attempt: 1 })
+    );
     let claimed = Instant::now();
     let mut reply = worker.claim(claim(&claim_ref(1, 2))).unwrap();
-    while let ClaimReply::InFlight { elapsed, remaining, .. } = reply {
+    while let ClaimReply::InFlight {
+        elapsed, remaining, ..
+    } = reply
+    {
         assert_eq!(elapsed + remaining, SHORT);
-        assert!(claimed.elapsed() < Duration::from_secs(10), "the lease does not end");
+        assert!(
+            claimed.elapsed() < Duration::from_secs(10),
+            "the lease does not end"
+        );
         std::thread::sleep(Duration::from_millis(5));
         reply = worker.claim(claim(&claim_ref(1, 2))).unwrap();
     }
     assert_eq!(reply, ClaimReply::Claimed { attempt: 2 });
     assert!(began.elapsed() >= SHORT);
-    assert_eq!(worker.write(&claim_ref(1, 1), Write::Release), Ok(WriteReply::Stale));
+    assert_eq!(
+        worker.write(&claim_ref(1, 1), Write::Release),
+        Ok(WriteReply::Stale)
+    );
 }
 
 #[test]
@@ -136,10 +231,21 @@ fn a_record_ends_in_redis_own_time() {
     let redis = RedisServer::start();
     let mut worker = Worker::of(&redis);
     let record_ttl = Duration::from_millis(150);
-    worker.write(&claim_ref(1, 1), Write::Complete { response: (*b"kept").into(), record_ttl }).unwrap();
+    worker
+        .write(
+            &claim_ref(1, 1),
+            Write::Complete {
+                response: (*b"kept").into(),
+                record_ttl,
+            },
+        )
+        .unwrap();
     let began = Instant::now();
     while worker.claim(claim(&claim_ref(1, 2))).unwrap() != (ClaimReply::Claimed { attempt: 1 }) {
-        assert!(began.elapsed() < Duration::from_secs(10), "the record does not end");
+        assert!(
+            began.elapsed() < Duration::from_secs(10),
+            "the record does not end"
+        );
         std::thread::sleep(Duration::from_millis(5));
     }
 }
@@ -151,9 +257,19 @@ fn what_is_unreadable_is_never_absent() {
     let mut worker = Worker::of(&redis);
     let every_write = || {
         [
-            Write::Renew { lock_ttl: LEASE, record_ttl: LIFE },
-            Write::Complete { response: (*b"kept").into(), record_ttl: LIFE },
-            Write::Fail { reason: Reason::Reset, failed_ttl: LIFE, error: None },
+            Write::Renew {
+                lock_ttl: LEASE,
+                record_ttl: LIFE,
+            },
+            Write::Complete {
+                response: (*b"kept").into(),
+                record_ttl: LIFE,
+            },
+            Write::Fail {
+                reason: Reason::Reset,
+                failed_ttl: LIFE,
+                error: None,
+            },
             Write::Release,
         ]
     };
@@ -177,9 +293,17 @@ fn what_is_unreadable_is_never_absent() {
         redis.command(&what.replace("KEY", &key).split(' ').collect::<Vec<_>>());
         let before = dump(&redis, &key);
         for owner in [1, 2] {
-            assert_eq!(worker.claim(claim(&claim_ref(1, owner))), Err(StoreError::Unreadable), "{what}");
+            assert_eq!(
+                worker.claim(claim(&claim_ref(1, owner))),
+                Err(StoreError::Unreadable),
+                "{what}"
+            );
             for write in every_write() {
-                assert_eq!(worker.write(&claim_ref(1, owner), write), Err(StoreError::Unreadable), "{what}");
+                assert_eq!(
+                    worker.write(&claim_ref(1, owner), write),
+                    Err(StoreError::Unreadable),
+                    "{what}"
+                );
             }
         }
         assert_eq!(dump(&redis, &key), before, "{what}");
@@ -204,13 +328,25 @@ fn fingerprints_of_another_version_are_not_compared() {
     let holder = claim_ref(1, 1);
     worker.claim(claim(&holder)).unwrap();
     redis.command(&["HSET", &name(&holder), "fingerprint_version", "9"]);
-    assert_eq!(worker.claim(claim(&claim_ref(1, 2))), Err(StoreError::Unreadable));
+    assert_eq!(
+        worker.claim(claim(&claim_ref(1, 2))),
+        Err(StoreError::Unreadable)
+    );
     // Fencing works across versions.
-    assert_eq!(worker.write(&claim_ref(1, 2), Write::Release), Ok(WriteReply::Stale));
-    assert_eq!(worker.write(&holder, Write::Release), Ok(WriteReply::Applied));
+    assert_eq!(
+        worker.write(&claim_ref(1, 2), Write::Release),
+        Ok(WriteReply::Stale)
+    );
+    assert_eq!(
+        worker.write(&holder, Write::Release),
+        Ok(WriteReply::Applied)
+    );
     worker.run(complete(&holder, b"kept"));
     redis.command(&["HDEL", &name(&holder), "response"]);
-    assert_eq!(worker.claim(claim(&claim_ref(1, 2))), Err(StoreError::Unreadable));
+    assert_eq!(
+        worker.claim(claim(&claim_ref(1, 2))),
+        Err(StoreError::Unreadable)
+    );
 }
 
 #[test]
@@ -219,14 +355,30 @@ fn a_time_that_goes_back_makes_no_negative_time() {
     let mut worker = Worker::of(&redis);
     redis.command(&["HSET", &redis.in_flight(1), "created", "99999999999999"]);
     let reply = worker.claim(claim(&claim_ref(1, 2))).unwrap();
-    assert!(matches!(reply, ClaimReply::InFlight { elapsed: Duration::ZERO, .. }), "{reply:?}");
+    assert!(
+        matches!(
+            reply,
+            ClaimReply::InFlight {
+                elapsed: Duration::ZERO,
+                ..
+            }
+        ),
+        "{reply:?}"
+    );
 }
 
 #[test]
 fn an_attempt_does_not_wrap() {
     let redis = RedisServer::start();
     let mut worker = Worker::of(&redis);
-    redis.command(&["HSET", &redis.in_flight(1), "attempt", &u32::MAX.to_string(), "lease_until", "1"]);
+    redis.command(&[
+        "HSET",
+        &redis.in_flight(1),
+        "attempt",
+        &u32::MAX.to_string(),
+        "lease_until",
+        "1",
+    ]);
     for owner in [2, 2] {
         let reply = worker.claim(claim(&claim_ref(1, owner)));
         assert_eq!(reply, Ok(ClaimReply::Claimed { attempt: u32::MAX }));
@@ -244,12 +396,22 @@ fn the_documented_commands_are_all_an_acl_has_to_allow() {
     let steps = [
         claim(&holder),
         claim(&claim_ref(1, 2)),
-        Operation::Write(holder, Write::Renew { lock_ttl: LEASE, record_ttl: LIFE }),
+        Operation::Write(
+            holder,
+            Write::Renew {
+                lock_ttl: LEASE,
+                record_ttl: LIFE,
+            },
+        ),
         complete(&holder, b"kept"),
         claim(&claim_ref(1, 2)),
         Operation::Write(
             claim_ref(2, 1),
-            Write::Fail { reason: Reason::Reset, failed_ttl: LIFE, error: None },
+            Write::Fail {
+                reason: Reason::Reset,
+                failed_ttl: LIFE,
+                error: None,
+            },
         ),
         claim(&claim_ref(3, 1)),
         Operation::Write(claim_ref(3, 1), Write::Release),
@@ -261,16 +423,24 @@ fn the_documented_commands_are_all_an_acl_has_to_allow() {
     while !worker.pipeline.is_idle() {
         let mut message = Vec::new();
         idempotency::store::redis::resp::encode_command(&mut message, &["AUTH", "filter", "any"]);
-        message.extend(worker.pipeline.next_message(&mut worker.context, worker.now));
+        message.extend(
+            worker
+                .pipeline
+                .next_message(&mut worker.context, worker.now),
+        );
         let replies = redis.call(&message);
-        let replies =
-            replies.strip_prefix(b"+OK\r\n").unwrap_or_else(|| panic!("{}", replies.escape_ascii()));
+        let replies = replies
+            .strip_prefix(b"+OK\r\n")
+            .unwrap_or_else(|| panic!("{}", replies.escape_ascii()));
         answers.extend(worker.receive(replies));
     }
     assert_eq!(answers.len(), 8);
     for (_, answer) in answers {
         assert!(
-            matches!(answer, Answer::Claim(Ok(_)) | Answer::Write(Ok(WriteReply::Applied))),
+            matches!(
+                answer,
+                Answer::Claim(Ok(_)) | Answer::Write(Ok(WriteReply::Applied))
+            ),
             "{answer:?}"
         );
     }

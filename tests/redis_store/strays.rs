@@ -45,14 +45,22 @@ fn any_fate() -> impl Strategy<Value = Fate> {
 
 /// Builds a claim reply whose attempt number identifies the key.
 fn reply(command: &Value<'_>) -> Vec<u8> {
-    let Value::Array(argv) = command else { panic!("{command:?}") };
+    let Value::Array(argv) = command else {
+        panic!("{command:?}")
+    };
     let word = |at: usize| {
-        let Value::Bulk(word) = &argv[at] else { panic!("{command:?}") };
+        let Value::Bulk(word) = &argv[at] else {
+            panic!("{command:?}")
+        };
         std::str::from_utf8(word).unwrap()
     };
     let key = u64::from_str_radix(&word(3).strip_prefix(PREFIX).unwrap()[..16], 16).unwrap();
     let nonce = word(4);
-    format!("*4\r\n${}\r\n{nonce}\r\n:5000\r\n$7\r\nclaimed\r\n:{key}\r\n", nonce.len()).into_bytes()
+    format!(
+        "*4\r\n${}\r\n{nonce}\r\n:5000\r\n$7\r\nclaimed\r\n:{key}\r\n",
+        nonce.len()
+    )
+    .into_bytes()
 }
 
 struct Stream {

@@ -26,8 +26,13 @@ in_both_forms![
 ];
 
 fn large(size: usize) -> Vec<u8> {
-    let mut encoder = ResponseEncoder::begin(201, [(&b"location"[..], &b"/payments/1"[..])], None).unwrap();
-    encoder.push(&(0..size as u32).map(|at| at.to_le_bytes()[1]).collect::<Vec<u8>>());
+    let mut encoder =
+        ResponseEncoder::begin(201, [(&b"location"[..], &b"/payments/1"[..])], None).unwrap();
+    encoder.push(
+        &(0..size as u32)
+            .map(|at| at.to_le_bytes()[1])
+            .collect::<Vec<u8>>(),
+    );
     encoder.finish()
 }
 
@@ -51,7 +56,9 @@ fn retry(redis: &RedisServer) -> ClaimReply {
 }
 
 fn stored(redis: &RedisServer) -> Vec<u8> {
-    let ClaimReply::Completed { response, .. } = retry(redis) else { panic!("{:?}", retry(redis)) };
+    let ClaimReply::Completed { response, .. } = retry(redis) else {
+        panic!("{:?}", retry(redis))
+    };
     response
 }
 
@@ -64,9 +71,18 @@ fn an_uploaded_record_is_the_same_as_one_written_at_once(form: &Scripts) {
             write_reply(worker.run(complete(&claim_ref(key, 1), &large(size)))),
             Ok(WriteReply::Applied)
         );
-        assert!(redis.command(&["PTTL", &name(&claim_ref(key, 1))]).parse::<i64>().unwrap() > 0);
+        assert!(
+            redis
+                .command(&["PTTL", &name(&claim_ref(key, 1))])
+                .parse::<i64>()
+                .unwrap()
+                > 0
+        );
     }
-    assert_eq!(fields(&redis, &claim_ref(1, 1)), fields(&redis, &claim_ref(2, 1)));
+    assert_eq!(
+        fields(&redis, &claim_ref(1, 1)),
+        fields(&redis, &claim_ref(2, 1))
+    );
     assert!(stored(&redis) == large(300_000));
 }
 
@@ -77,12 +93,23 @@ fn a_retry_waits_for_the_response_and_then_gets_its_tombstone(form: &Scripts) {
     set_field(&redis, &name(&holder), "response_until", "1");
     let tombstone = stored(&redis);
     let tombstone = StoredResponse::decode(&tombstone).unwrap();
-    assert_eq!((tombstone.status, tombstone.body, tombstone.headers.len()), (201, None, 1));
+    assert_eq!(
+        (tombstone.status, tombstone.body, tombstone.headers.len()),
+        (201, None, 1)
+    );
 }
 
 fn a_renewal_keeps_retries_waiting_until_one_has_got_the_tombstone(form: &Scripts) {
     let (redis, holder) = (RedisServer::start(), claim_ref(1, 1));
-    let renew = || writer(&redis, form).write(&holder, Write::Renew { lock_ttl: LEASE, record_ttl: LIFE });
+    let renew = || {
+        writer(&redis, form).write(
+            &holder,
+            Write::Renew {
+                lock_ttl: LEASE,
+                record_ttl: LIFE,
+            },
+        )
+    };
     begin_upload(&redis, form, &holder, &large(300_000));
     set_field(&redis, &name(&holder), "response_until", "1");
     assert_eq!(renew(), Ok(WriteReply::Applied));
@@ -94,7 +121,11 @@ fn a_renewal_keeps_retries_waiting_until_one_has_got_the_tombstone(form: &Script
     let late = writer(&redis, form).run(complete(&holder, &large(300_000)));
     assert_eq!(write_reply(late), Ok(WriteReply::AppliedAsTombstone));
     assert_eq!(stored(&redis), tombstone);
-    assert!(fields(&redis, &holder).iter().all(|field| !field.starts_with("part")));
+    assert!(
+        fields(&redis, &holder)
+            .iter()
+            .all(|field| !field.starts_with("part"))
+    );
 }
 
 fn a_redis_that_refuses_writes_still_shows_that_a_cut_off_upload_has_run(form: &Scripts) {
@@ -113,13 +144,24 @@ fn a_full_redis_ends_a_cut_off_upload(form: &Scripts) {
     set_field(&redis, &name(&holder), "response_until", "1");
     redis.command(&["CONFIG", "SET", "maxmemory", "1"]);
     assert_eq!(StoredResponse::decode(&stored(&redis)).unwrap().body, None);
-    assert!(fields(&redis, &holder).iter().all(|field| !field.starts_with("part")));
+    assert!(
+        fields(&redis, &holder)
+            .iter()
+            .all(|field| !field.starts_with("part"))
+    );
 }
 
 fn only_the_owner_goes_on_with_an_upload_or_ends_it(form: &Scripts) {
     let (holder, stranger) = (claim_ref(1, 1), claim_ref(1, 2));
-    let write = |size| Write::Complete { response: large(size).into(), record_ttl: LIFE };
-    let fail = Write::Fail { reason: Reason::Truncated, failed_ttl: LIFE, error: None };
+    let write = |size| Write::Complete {
+        response: large(size).into(),
+        record_ttl: LIFE,
+    };
+    let fail = Write::Fail {
+        reason: Reason::Truncated,
+        failed_ttl: LIFE,
+        error: None,
+    };
     for (end, size) in [
         (write(300_000), Some(300_000)),
         (write(200_000), Some(200_000)),
@@ -138,7 +180,13 @@ fn only_the_owner_goes_on_with_an_upload_or_ends_it(form: &Scripts) {
                 .all(|field| !field.starts_with("part") && field != "response_until")
         );
         let stored = stored(&redis);
-        assert_eq!(StoredResponse::decode(&stored).unwrap().body.map(<[u8]>::len), size);
+        assert_eq!(
+            StoredResponse::decode(&stored)
+                .unwrap()
+                .body
+                .map(<[u8]>::len),
+            size
+        );
         assert!(size.is_none_or(|size| stored == large(size)));
     }
 }
@@ -160,7 +208,10 @@ fn an_upload_survives_a_lost_reply_or_an_emptied_redis_at_any_step(form: &Script
                 worker.send();
                 assert_eq!(worker.lose(), []);
             }
-            assert_eq!(only(worker.run_all(), ticket), Answer::Write(Ok(WriteReply::Applied)));
+            assert_eq!(
+                only(worker.run_all(), ticket),
+                Answer::Write(Ok(WriteReply::Applied))
+            );
             assert!(stored(&redis) == large(2_000_000), "step {step}");
         }
     }
@@ -179,7 +230,10 @@ fn a_response_that_changes_while_it_is_read_is_not_replayed(form: &Scripts) {
     }
     redis.command(&["FLUSHALL"]);
     worker.run(complete(&claim_ref(1, 2), &large(300_000)));
-    assert_eq!(claim_reply(only(reader.run_all(), ticket)), Err(StoreError::Interrupted));
+    assert_eq!(
+        claim_reply(only(reader.run_all(), ticket)),
+        Err(StoreError::Interrupted)
+    );
 }
 
 #[test]
@@ -197,7 +251,11 @@ fn redis_reads_a_huge_response_twice_however_many_parts_it_sends() {
     Worker::of(&redis).run(complete(&claim_ref(1, 1), &large(3_000_000)));
     redis.command(&["CONFIG", "RESETSTAT"]);
     assert!(stored(&redis) == large(3_000_000));
-    assert!(redis.command(&["INFO", "commandstats"]).contains("cmdstat_hget:calls=2,"));
+    assert!(
+        redis
+            .command(&["INFO", "commandstats"])
+            .contains("cmdstat_hget:calls=2,")
+    );
     assert_eq!(redis.command(&["DBSIZE"]), "1");
     // A Redis that takes no copy still replays.
     redis.command(&["CONFIG", "SET", "maxmemory", "1"]);
@@ -217,7 +275,10 @@ async fn replicas_get_no_copy_of_a_huge_response_and_replay_it_after_a_failover(
     }
     redis.catch_up().await;
     assert_eq!(replica.command(&["DBSIZE"]), "1");
-    assert!(matches!(claim_reply(only(reader.run_all(), ticket)), Ok(ClaimReply::Completed { .. })));
+    assert!(matches!(
+        claim_reply(only(reader.run_all(), ticket)),
+        Ok(ClaimReply::Completed { .. })
+    ));
     replica.command(&["REPLICAOF", "NO", "ONE"]);
     assert!(stored(replica) == large(1_000_000));
 }
@@ -230,6 +291,13 @@ fn a_retry_right_after_the_outcome_is_replayed_on_a_free_path(form: &Scripts) {
     worker.now = worker.now.after(LEASE);
     worker.submit(complete(&claim_ref(1, 1), &large(250_000)));
     let ticket = worker.submit(claim(&claim_ref(1, 9)));
-    let (_, answer) = worker.run_all().into_iter().find(|(answered, _)| *answered == ticket).unwrap();
-    assert!(matches!(claim_reply(answer), Ok(ClaimReply::Completed { .. })));
+    let (_, answer) = worker
+        .run_all()
+        .into_iter()
+        .find(|(answered, _)| *answered == ticket)
+        .unwrap();
+    assert!(matches!(
+        claim_reply(answer),
+        Ok(ClaimReply::Completed { .. })
+    ));
 }

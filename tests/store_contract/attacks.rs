@@ -4,7 +4,9 @@ use idempotency::config::{SharedDataConfig, WhenFull};
 use idempotency::request::key::StoreKey;
 use idempotency::store::ClaimReply;
 use idempotency::store::embedded::SharedDataStore;
-use simulation::contract::callers::{VICTIMS_KEYS, by, flood_with_answers, flood_with_keys, run_and_retry};
+use simulation::contract::callers::{
+    VICTIMS_KEYS, by, flood_with_answers, flood_with_keys, run_and_retry,
+};
 use simulation::contract::operation::{Operation, Reply, at, claim};
 use simulation::fake_cas::FakeCas;
 
@@ -32,7 +34,9 @@ fn a_flood_of_aimed_keys_neither_drops_a_record_nor_keeps_another_caller_out() {
     let target = *claim(VICTIMS_KEYS, 0).key();
     for when_full in [WhenFull::EvictCompleted, WhenFull::Reject] {
         let mut store = open(&FakeCas::default(), &table(when_full));
-        flood_with_keys(&mut store, when_full, tries(), |operation| aimed_at(&target, operation));
+        flood_with_keys(&mut store, when_full, tries(), |operation| {
+            aimed_at(&target, operation)
+        });
     }
 }
 
@@ -40,10 +44,18 @@ fn a_flood_of_aimed_keys_neither_drops_a_record_nor_keeps_another_caller_out() {
 #[test]
 fn aimed_keys_of_many_accounts_are_spread_over_the_table() {
     let target = *claim(VICTIMS_KEYS, 0).key();
-    let mut store = open(&FakeCas::default(), &config(131_072, 128 << 20, WhenFull::Reject));
+    let mut store = open(
+        &FakeCas::default(),
+        &config(131_072, 128 << 20, WhenFull::Reject),
+    );
     for number in 0..1_000 {
-        let claimed = aimed_at(&target, by(number + 10, claim(number, number))).run(&mut store, at(1));
-        assert_eq!(claimed, Reply::Claim(Ok(ClaimReply::Claimed { attempt: 1 })), "{number}");
+        let claimed =
+            aimed_at(&target, by(number + 10, claim(number, number))).run(&mut store, at(1));
+        assert_eq!(
+            claimed,
+            Reply::Claim(Ok(ClaimReply::Claimed { attempt: 1 })),
+            "{number}"
+        );
     }
     run_and_retry(&mut store, 0, 100);
 }
@@ -72,7 +84,10 @@ fn workers_that_open_a_table_at_once_place_records_alike() {
     let mut reopened = SharedDataStore::open(cas, "n", &settings, [3; 16]).unwrap();
     for store in [&mut store, &mut reopened] {
         let reply = claim(1, 2).run(store, at(0));
-        assert!(matches!(reply, Reply::Claim(Ok(ClaimReply::InFlight { .. }))), "{reply:?}");
+        assert!(
+            matches!(reply, Reply::Claim(Ok(ClaimReply::InFlight { .. }))),
+            "{reply:?}"
+        );
     }
 }
 
@@ -80,9 +95,19 @@ fn workers_that_open_a_table_at_once_place_records_alike() {
 #[test]
 fn a_table_of_an_earlier_version_is_refused() {
     let cas = FakeCas::default();
-    let made_by_0_1_0 = [&b"IDMG"[..], &[1, 18, 64, 1, 1_000].map(u32::to_le_bytes).concat()].concat();
+    let made_by_0_1_0 = [
+        &b"IDMG"[..],
+        &[1, 18, 64, 1, 1_000].map(u32::to_le_bytes).concat(),
+    ]
+    .concat();
     cas.overwrite("idem:n:geometry", &made_by_0_1_0);
-    let error = SharedDataStore::open(cas.clone(), "n", &table(WhenFull::Reject), [1; 16]).unwrap_err();
-    assert!(error.to_string().contains("restart Envoy, or choose a new `namespace`"), "{error}");
+    let error =
+        SharedDataStore::open(cas.clone(), "n", &table(WhenFull::Reject), [1; 16]).unwrap_err();
+    assert!(
+        error
+            .to_string()
+            .contains("restart Envoy, or choose a new `namespace`"),
+        "{error}"
+    );
     assert_eq!(cas.get("idem:n:geometry"), Some(made_by_0_1_0));
 }

@@ -21,7 +21,11 @@ const CLAIMED: Reply = Reply::Claim(Ok(ClaimReply::Claimed { attempt: 1 }));
 const FULL: Reply = Reply::Claim(Err(StoreError::Full));
 
 fn fail() -> Write {
-    Write::Fail { reason: Reason::Reset, failed_ttl: LIFE, error: None }
+    Write::Fail {
+        reason: Reason::Reset,
+        failed_ttl: LIFE,
+        error: None,
+    }
 }
 
 #[test]
@@ -30,7 +34,11 @@ fn max_records_live_records_fit() {
         let cas = FakeCas::default();
         let mut store = open(&cas, &config(max_records, 1 << 30, WhenFull::Reject));
         for number in 0..u64::from(max_records) {
-            assert_eq!(claim(number, number).run(&mut store, at(0)), CLAIMED, "{number} of {max_records}");
+            assert_eq!(
+                claim(number, number).run(&mut store, at(0)),
+                CLAIMED,
+                "{number} of {max_records}"
+            );
         }
         let geometry = *store.geometry();
         let ways = u64::from(geometry.buckets()) * u64::from(geometry.ways());
@@ -50,12 +58,24 @@ fn a_full_table_refuses_and_runs_nothing_again() {
     }
     assert_eq!(claim(4, 4).run(&mut store, at(1)), FULL);
     // Existing records can still be read and finished.
-    assert!(matches!(claim(0, 9).run(&mut store, at(1)), Reply::Claim(Ok(ClaimReply::InFlight { .. }))));
+    assert!(matches!(
+        claim(0, 9).run(&mut store, at(1)),
+        Reply::Claim(Ok(ClaimReply::InFlight { .. }))
+    ));
     let kept = response(0, 10);
-    assert_eq!(complete(0, 0, &kept).run(&mut store, at(1)), Reply::Write(Ok(WriteReply::Applied)));
+    assert_eq!(
+        complete(0, 0, &kept).run(&mut store, at(1)),
+        Reply::Write(Ok(WriteReply::Applied))
+    );
     assert_eq!(claim(4, 4).run(&mut store, at(1)), FULL);
-    assert_eq!(complete(5, 5, &kept).run(&mut store, at(1)), Reply::Write(Err(StoreError::Full)));
-    assert_eq!(write(1, 1, Write::Release).run(&mut store, at(1)), Reply::Write(Ok(WriteReply::Applied)));
+    assert_eq!(
+        complete(5, 5, &kept).run(&mut store, at(1)),
+        Reply::Write(Err(StoreError::Full))
+    );
+    assert_eq!(
+        write(1, 1, Write::Release).run(&mut store, at(1)),
+        Reply::Write(Ok(WriteReply::Applied))
+    );
     assert_eq!(claim(4, 4).run(&mut store, at(1)), CLAIMED);
     // Expired records make room.
     assert_eq!(claim(6, 6).run(&mut store, at(LIFE.as_secs())), CLAIMED);
@@ -63,7 +83,10 @@ fn a_full_table_refuses_and_runs_nothing_again() {
 
 #[test]
 fn the_oldest_completed_record_makes_room_and_no_other() {
-    let mut store = open(&FakeCas::default(), &config(6, 1 << 20, WhenFull::EvictCompleted));
+    let mut store = open(
+        &FakeCas::default(),
+        &config(6, 1 << 20, WhenFull::EvictCompleted),
+    );
     for number in 0..6 {
         assert_eq!(claim(number, number).run(&mut store, at(number)), CLAIMED);
     }
@@ -76,31 +99,64 @@ fn the_oldest_completed_record_makes_room_and_no_other() {
     let now = at(LEASE.as_secs() + 2);
     for (new, left) in [(12, vec![3, 4]), (13, vec![4]), (14, vec![])] {
         assert_eq!(claim(new, new).run(&mut store, now), CLAIMED);
-        assert_eq!(store.take_events(), StoreEvents { evictions: 1, ..StoreEvents::default() });
+        assert_eq!(
+            store.take_events(),
+            StoreEvents {
+                evictions: 1,
+                ..StoreEvents::default()
+            }
+        );
         for key in left {
             replayed(&claim(key, 9).run(&mut store, now));
         }
     }
     assert_eq!(claim(15, 15).run(&mut store, now), FULL);
-    assert!(matches!(claim(1, 9).run(&mut store, now), Reply::Claim(Ok(ClaimReply::Failed { .. }))));
-    assert!(matches!(claim(5, 9).run(&mut store, now), Reply::Claim(Ok(ClaimReply::InFlight { .. }))));
-    assert_eq!(claim(0, 9).run(&mut store, now), Reply::Claim(Ok(ClaimReply::Claimed { attempt: 2 })));
+    assert!(matches!(
+        claim(1, 9).run(&mut store, now),
+        Reply::Claim(Ok(ClaimReply::Failed { .. }))
+    ));
+    assert!(matches!(
+        claim(5, 9).run(&mut store, now),
+        Reply::Claim(Ok(ClaimReply::InFlight { .. }))
+    ));
+    assert_eq!(
+        claim(0, 9).run(&mut store, now),
+        Reply::Claim(Ok(ClaimReply::Claimed { attempt: 2 }))
+    );
 }
 
 #[test]
 fn a_response_without_room_is_a_tombstone_with_its_location() {
     let index = Geometry::for_records(8).index_bytes();
-    let mut store = open(&FakeCas::default(), &config(8, index + 1_000, WhenFull::Reject));
-    for (key, length, expected) in [(1, 700, WriteReply::Applied), (2, 700, WriteReply::AppliedAsTombstone)] {
+    let mut store = open(
+        &FakeCas::default(),
+        &config(8, index + 1_000, WhenFull::Reject),
+    );
+    for (key, length, expected) in [
+        (1, 700, WriteReply::Applied),
+        (2, 700, WriteReply::AppliedAsTombstone),
+    ] {
         claim(key, key).run(&mut store, at(0));
         assert_eq!(
             complete(key, key, &response(key, length)).run(&mut store, at(0)),
             Reply::Write(Ok(expected))
         );
     }
-    assert_eq!(replayed(&claim(1, 9).run(&mut store, at(1))).1, Some(vec![1; 700]));
-    assert_eq!(replayed(&claim(2, 9).run(&mut store, at(1))), (201, None, Some(b"/payments/1".to_vec())));
-    assert_eq!(store.take_events(), StoreEvents { tombstones: 1, ..StoreEvents::default() });
+    assert_eq!(
+        replayed(&claim(1, 9).run(&mut store, at(1))).1,
+        Some(vec![1; 700])
+    );
+    assert_eq!(
+        replayed(&claim(2, 9).run(&mut store, at(1))),
+        (201, None, Some(b"/payments/1".to_vec()))
+    );
+    assert_eq!(
+        store.take_events(),
+        StoreEvents {
+            tombstones: 1,
+            ..StoreEvents::default()
+        }
+    );
     // If even that does not fit, only the status is kept.
     let mut bare = 0;
     for key in 3..8 {
@@ -153,7 +209,11 @@ fn the_oldest_bodies_make_room_and_their_keys_are_not_run_again() {
 fn a_table_without_room_is_full_of_bodies() {
     const BUDGET: u64 = 1_500_000;
     for when_full in [WhenFull::Reject, WhenFull::EvictCompleted] {
-        let config = config(4_000, Geometry::for_records(4_000).index_bytes() + BUDGET, when_full);
+        let config = config(
+            4_000,
+            Geometry::for_records(4_000).index_bytes() + BUDGET,
+            when_full,
+        );
         let cas = FakeCas::default();
         let mut stores = [open(&cas, &config), open(&cas, &config)];
         let mut random = Rng::new(1);
@@ -162,18 +222,30 @@ fn a_table_without_room_is_full_of_bodies() {
             let store = &mut stores[random.below(2)];
             // 200 requests a second with a ten-second TTL need twice the capacity.
             let now = Timestamp::from_millis(1_000_000 + 5 * key);
-            let Operation::Claim(mut wanted) = claim(key, key) else { unreachable!() };
+            let Operation::Claim(mut wanted) = claim(key, key) else {
+                unreachable!()
+            };
             wanted.terms.record_ttl = std::time::Duration::from_secs(10);
             assert_eq!(Operation::Claim(wanted).run(store, now), CLAIMED);
             let response = response(key, 200 + random.below(2_600));
-            let write_down = Write::Complete { response, record_ttl: std::time::Duration::from_secs(10) };
+            let write_down = Write::Complete {
+                response,
+                record_ttl: std::time::Duration::from_secs(10),
+            };
             write(key, key, write_down).run(store, now);
             if key > 4_000 && key.is_multiple_of(50) {
                 let names = cas.names().into_iter().filter(|name| name.contains(":s"));
-                least = least.min(names.filter_map(|name| Some(cas.get(&name)?.len() as u64)).sum());
+                least = least.min(
+                    names
+                        .filter_map(|name| Some(cas.get(&name)?.len() as u64))
+                        .sum(),
+                );
             }
         }
-        assert!(least >= BUDGET / 100 * 95, "{when_full:?}: {least} of {BUDGET}");
+        assert!(
+            least >= BUDGET / 100 * 95,
+            "{when_full:?}: {least} of {BUDGET}"
+        );
         assert!(cas.peak_bytes() <= config.max_bytes);
     }
 }
@@ -183,14 +255,23 @@ fn a_table_without_room_is_full_of_bodies() {
 fn bytes_stay_within_max_bytes_under_load() {
     for seed in 0..40 {
         let mut random = Rng::new(seed);
-        let when_full = if seed % 2 == 0 { WhenFull::Reject } else { WhenFull::EvictCompleted };
+        let when_full = if seed % 2 == 0 {
+            WhenFull::Reject
+        } else {
+            WhenFull::EvictCompleted
+        };
         let max_records = [8, 64, 300, 20_000][seed as usize / 2 % 4];
-        let config =
-            config(max_records, Geometry::for_records(max_records).index_bytes() + 20_000, when_full);
+        let config = config(
+            max_records,
+            Geometry::for_records(max_records).index_bytes() + 20_000,
+            when_full,
+        );
         let cas = FakeCas::default();
         let handles: Vec<FakeCas> = (0..4).map(|_| cas.another_worker()).collect();
-        let workers: Vec<_> =
-            handles.iter().map(|handle| Rc::new(RefCell::new(worker_on(handle, &config)))).collect();
+        let workers: Vec<_> = handles
+            .iter()
+            .map(|handle| Rc::new(RefCell::new(worker_on(handle, &config))))
+            .collect();
         let (mut now, mut applied) = (1_000_000u64, 0);
         for _ in 0..1_500 {
             now += random.next() % 40_000;
@@ -205,11 +286,17 @@ fn bytes_stay_within_max_bytes_under_load() {
             }
             let (worker, steps) = (Rc::clone(&workers[second]), random.below(20));
             handles[second].reset();
-            handle.after_steps(steps, move || drop(other.run(&mut *worker.borrow_mut(), moment)));
+            handle.after_steps(steps, move || {
+                drop(other.run(&mut *worker.borrow_mut(), moment))
+            });
             let reply = operation.run(&mut *workers[first].borrow_mut(), moment);
             applied += u64::from(reply == Reply::Write(Ok(WriteReply::Applied)));
             let bytes = cas.peak_bytes();
-            assert!(bytes <= config.max_bytes, "seed {seed}: {bytes} of {}", config.max_bytes);
+            assert!(
+                bytes <= config.max_bytes,
+                "seed {seed}: {bytes} of {}",
+                config.max_bytes
+            );
             assert!(cas.keys() as u64 <= Geometry::for_records(max_records).host_keys());
         }
         assert!(applied > 100, "seed {seed}: {applied}");
@@ -236,10 +323,15 @@ fn a_flood_of_keys_leaves_what_it_found() {
     let cas = FakeCas::default();
     let mut store = open(&cas, &config);
     let geometry = *store.geometry();
-    let (body, bare): (_, Rc<[u8]>) = (response(7, 500), ResponseEncoder::tombstone(204, []).unwrap().into());
+    let (body, bare): (_, Rc<[u8]>) = (
+        response(7, 500),
+        ResponseEncoder::tombstone(204, []).unwrap().into(),
+    );
     let day = std::time::Duration::from_secs(1 << 20);
     let keeping = |key: u64| {
-        let Operation::Claim(mut keeping) = claim(key, key) else { unreachable!() };
+        let Operation::Claim(mut keeping) = claim(key, key) else {
+            unreachable!()
+        };
         keeping.terms.record_ttl = day;
         keeping
     };
@@ -249,7 +341,11 @@ fn a_flood_of_keys_leaves_what_it_found() {
     for keeping in [alive, keeping(u64::MAX - 1), keeping(u64::MAX - 2)] {
         assert_eq!(Operation::Claim(keeping).run(&mut store, at(0)), CLAIMED);
     }
-    let failure = Write::Fail { reason: Reason::Reset, failed_ttl: day, error: None };
+    let failure = Write::Fail {
+        reason: Reason::Reset,
+        failed_ttl: day,
+        error: None,
+    };
     write(u64::MAX - 2, u64::MAX - 2, failure).run(&mut store, at(0));
     let mut flood = |from: u64, keys: u64| {
         for key in from..from + keys {
@@ -270,9 +366,18 @@ fn a_flood_of_keys_leaves_what_it_found() {
     assert!(bytes_again.abs_diff(bytes) < bytes / 10 && cas.peak_bytes() <= config.max_bytes);
     let now = at(2_000);
     let beside = claim(u64::MAX, 1).run(&mut store, now);
-    assert!(matches!(beside, Reply::Claim(Ok(ClaimReply::InFlight { .. }))), "{beside:?}");
+    assert!(
+        matches!(beside, Reply::Claim(Ok(ClaimReply::InFlight { .. }))),
+        "{beside:?}"
+    );
     let failed = claim(u64::MAX - 2, 1).run(&mut store, now);
-    assert!(matches!(failed, Reply::Claim(Ok(ClaimReply::Failed { .. }))), "{failed:?}");
+    assert!(
+        matches!(failed, Reply::Claim(Ok(ClaimReply::Failed { .. }))),
+        "{failed:?}"
+    );
     let takeover = claim(u64::MAX - 1, 1).run(&mut store, now);
-    assert_eq!(takeover, Reply::Claim(Ok(ClaimReply::Claimed { attempt: 2 })));
+    assert_eq!(
+        takeover,
+        Reply::Claim(Ok(ClaimReply::Claimed { attempt: 2 }))
+    );
 }

@@ -40,7 +40,9 @@ fn dies_in(
 
 fn slots_in_use(cas: &FakeCas) -> Vec<String> {
     let slots = cas.names().into_iter().filter(|name| name.contains(":s"));
-    slots.filter(|name| cas.get(name).is_some_and(|value| !value.is_empty())).collect()
+    slots
+        .filter(|name| cas.get(name).is_some_and(|value| !value.is_empty()))
+        .collect()
 }
 
 fn applied(reply: &Reply) -> bool {
@@ -50,8 +52,20 @@ fn applied(reply: &Reply) -> bool {
 #[test]
 fn a_worker_that_dies_leaves_the_operation_done_or_not() {
     let config = table_with_room_for(8, 100, WhenFull::Reject);
-    let fail = write(1, 1, Write::Fail { reason: Reason::Reset, failed_ttl: LIFE, error: None });
-    for operation in [complete(1, 1, &response(1, 100)), fail, write(1, 1, Write::Release)] {
+    let fail = write(
+        1,
+        1,
+        Write::Fail {
+            reason: Reason::Reset,
+            failed_ttl: LIFE,
+            error: None,
+        },
+    );
+    for operation in [
+        complete(1, 1, &response(1, 100)),
+        fail,
+        write(1, 1, Write::Release),
+    ] {
         let mut last_was_done = false;
         for step in 0.. {
             let cas = FakeCas::default();
@@ -83,18 +97,30 @@ fn a_leaked_reservation_is_found_within_half_a_minute() {
         let cas = FakeCas::default();
         let mut other = open(&cas, &config);
         claim(1, 1).run(&mut other, at(0));
-        let dies = dies_in(&cas, &config, &complete(1, 1, &response(1, 100)), at(1), step);
+        let dies = dies_in(
+            &cas,
+            &config,
+            &complete(1, 1, &response(1, 100)),
+            at(1),
+            step,
+        );
         let mut kept = 0;
         for key in 2..=7 {
             let now = at(5 * key);
             claim(key, key).run(&mut other, now);
-            kept += u64::from(applied(&complete(key, key, &response(key, 100)).run(&mut other, now)));
+            kept += u64::from(applied(
+                &complete(key, key, &response(key, 100)).run(&mut other, now),
+            ));
         }
         let reply = claim(1, 9).run(&mut other, at(40));
         let first_is_kept = matches!(reply, Reply::Claim(Ok(ClaimReply::Completed { .. })));
         published += u64::from(first_is_kept);
         assert_eq!(kept, u64::from(!first_is_kept), "step {step}");
-        assert!(cas.peak_bytes() <= config.max_bytes, "step {step}: {} bytes", cas.peak_bytes());
+        assert!(
+            cas.peak_bytes() <= config.max_bytes,
+            "step {step}: {} bytes",
+            cas.peak_bytes()
+        );
         assert_eq!(slots_in_use(&cas).len(), 1, "step {step}");
         if !dies {
             break;
@@ -111,8 +137,22 @@ fn nothing_is_left_of_a_dead_worker_when_its_record_is_gone() {
     let ends: [&[Operation]; 5] = [
         &[],
         &[write(1, 2, Write::Release)],
-        &[write(1, 2, Write::Fail { reason: Reason::Reset, failed_ttl: LIFE, error: None })],
-        &[complete(1, 2, &idempotency::record::codec::ResponseEncoder::tombstone(204, []).unwrap().into())],
+        &[write(
+            1,
+            2,
+            Write::Fail {
+                reason: Reason::Reset,
+                failed_ttl: LIFE,
+                error: None,
+            },
+        )],
+        &[complete(
+            1,
+            2,
+            &idempotency::record::codec::ResponseEncoder::tombstone(204, [])
+                .unwrap()
+                .into(),
+        )],
         &[complete(1, 2, &response(2, 50))],
     ];
     for end in ends {
@@ -129,7 +169,11 @@ fn nothing_is_left_of_a_dead_worker_when_its_record_is_gone() {
             }
             // Another record's write drops what is expired.
             claim(2, 9).run(&mut other, at(3 * LIFE.as_secs()));
-            assert_eq!(slots_in_use(&cas), Vec::<String>::new(), "step {step}, {end:?}");
+            assert_eq!(
+                slots_in_use(&cas),
+                Vec::<String>::new(),
+                "step {step}, {end:?}"
+            );
         }
     }
 }
@@ -147,12 +191,17 @@ fn a_stale_completion_takes_its_bytes_and_its_reservation_back() {
         let mut worker = worker_on(&handle, &config);
         let mut taker = open(&cas, &config);
         handle.after_steps(step, move || drop(claim(1, 2).run(&mut taker, now)));
-        if complete(1, 1, &response(1, 100)).run(&mut worker, now) != Reply::Write(Ok(WriteReply::Stale)) {
+        if complete(1, 1, &response(1, 100)).run(&mut worker, now)
+            != Reply::Write(Ok(WriteReply::Stale))
+        {
             continue;
         }
         stale += 1;
         assert_eq!(slots_in_use(&cas), Vec::<String>::new(), "step {step}");
-        assert!(applied(&complete(1, 2, &response(2, 100)).run(&mut other, now)), "step {step}");
+        assert!(
+            applied(&complete(1, 2, &response(2, 100)).run(&mut other, now)),
+            "step {step}"
+        );
         assert!(cas.peak_bytes() <= config.max_bytes);
     }
     assert!(stale > 4, "{stale}");
@@ -165,23 +214,34 @@ fn a_slot_with_other_bytes_answers_a_tombstone_with_the_status() {
     let mut store = open(&cas, &config);
     for key in [1, 2] {
         claim(key, key).run(&mut store, at(0));
-        assert!(applied(&complete(key, key, &response(key, 100)).run(&mut store, at(0))));
+        assert!(applied(
+            &complete(key, key, &response(key, 100)).run(&mut store, at(0))
+        ));
     }
-    let [first, second] = &slots_in_use(&cas)[..] else { panic!("two slots") };
+    let [first, second] = &slots_in_use(&cas)[..] else {
+        panic!("two slots")
+    };
     let (one, other) = (cas.get(first).unwrap(), cas.get(second).unwrap());
     let mut torn = one.clone();
     torn[40] ^= 1;
     for value in [&other[..], &torn, &one[1..], &one[..50], b"x", b""] {
         cas.overwrite(first, value);
         let replays = [1, 2].map(|key| replayed(&claim(key, 9).run(&mut store, at(1))).1);
-        assert_eq!(replays.iter().filter(|body| body.is_none()).count(), 1, "{replays:?}");
+        assert_eq!(
+            replays.iter().filter(|body| body.is_none()).count(),
+            1,
+            "{replays:?}"
+        );
     }
     for key in [1, 2] {
         assert_eq!(replayed(&claim(key, 9).run(&mut store, at(1))).0, 201);
     }
     cas.overwrite(first, &one);
     for key in [1, 2] {
-        assert_eq!(replayed(&claim(key, 9).run(&mut store, at(1))).1, Some(vec![key as u8; 100]));
+        assert_eq!(
+            replayed(&claim(key, 9).run(&mut store, at(1))).1,
+            Some(vec![key as u8; 100])
+        );
     }
 }
 
@@ -198,11 +258,16 @@ fn a_reused_slot_replays_its_own_record_only() {
                 claim(number, number).run(&mut store, now),
                 Reply::Claim(Ok(ClaimReply::Claimed { attempt: 1 }))
             );
-            assert!(applied(&complete(number, number, &response(number, 100)).run(&mut store, now)));
+            assert!(applied(
+                &complete(number, number, &response(number, 100)).run(&mut store, now)
+            ));
         }
         for key in 1..=8 {
             let number = round * 8 + key;
-            assert_eq!(replayed(&claim(number, 9).run(&mut store, now)).1, Some(vec![number as u8; 100]));
+            assert_eq!(
+                replayed(&claim(number, 9).run(&mut store, now)).1,
+                Some(vec![number as u8; 100])
+            );
         }
         assert_eq!(slots_in_use(&cas).len(), 8);
     }
@@ -218,13 +283,20 @@ fn a_ledger_that_cannot_be_read_gives_no_room() {
     // This body is too large for a bucket without a ledger grant.
     claim(1, 1).run(&mut store, at(0));
     complete(1, 1, &response(1, 400)).run(&mut store, at(0));
-    let ledger = cas.names().into_iter().find(|name| name.contains(":l")).unwrap();
+    let ledger = cas
+        .names()
+        .into_iter()
+        .find(|name| name.contains(":l"))
+        .unwrap();
     for (key, foreign) in [(2, &b""[..]), (3, b"x"), (4, &[0; 24])] {
         cas.overwrite(&ledger, foreign);
         claim(key, key).run(&mut store, at(0));
         let reply = complete(key, key, &response(key, 400)).run(&mut store, at(0));
         assert_eq!(reply, Reply::Write(Ok(WriteReply::AppliedAsTombstone)));
-        assert_eq!(replayed(&claim(1, 9).run(&mut store, at(1))).1, Some(vec![1; 400]));
+        assert_eq!(
+            replayed(&claim(1, 9).run(&mut store, at(1))).1,
+            Some(vec![1; 400])
+        );
         let (status, body, _) = replayed(&claim(key, 9).run(&mut store, at(1)));
         assert_eq!((status, body), (201, None));
     }

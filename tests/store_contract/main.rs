@@ -39,7 +39,10 @@ struct Clocked<S> {
 
 impl<S: Store> Clocked<S> {
     fn of(workers: impl Into<Vec<S>>) -> Self {
-        Self { workers: workers.into(), now: Timestamp::from_millis(1_000) }
+        Self {
+            workers: workers.into(),
+            now: Timestamp::from_millis(1_000),
+        }
     }
 }
 
@@ -60,7 +63,12 @@ impl<S: Store> Subject for Clocked<S> {
 }
 
 fn config(max_records: u32, max_bytes: u64, when_full: WhenFull) -> SharedDataConfig {
-    SharedDataConfig { namespace: None, max_records, max_bytes, when_full }
+    SharedDataConfig {
+        namespace: None,
+        max_records,
+        max_bytes,
+        when_full,
+    }
 }
 
 fn open(cas: &FakeCas, config: &SharedDataConfig) -> SharedDataStore<FakeCas> {
@@ -85,7 +93,10 @@ fn the_shared_data_store_keeps_the_contract() {
     // Try one bucket and many, since collisions must not matter.
     for max_records in [64, 10_000] {
         for when_full in [WhenFull::Reject, WhenFull::EvictCompleted] {
-            let store = open(&FakeCas::default(), &config(max_records, 64 << 20, when_full));
+            let store = open(
+                &FakeCas::default(),
+                &config(max_records, 64 << 20, when_full),
+            );
             let mut subject = Clocked::of([store]);
             for _ in 0..3 {
                 suite::run_all(&mut subject);

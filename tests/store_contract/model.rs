@@ -37,7 +37,8 @@ fn any_operation() -> impl Strategy<Value = Operation> {
 
 /// A worker, the milliseconds that pass first, and what it does.
 fn any_turn() -> impl Strategy<Value = (usize, u64, Operation)> {
-    let millis = prop_oneof![6 => 0u64..20_000, 2 => 0u64..100_000, 1 => Just(LIFE.as_millis() as u64)];
+    let millis =
+        prop_oneof![6 => 0u64..20_000, 2 => 0u64..100_000, 1 => Just(LIFE.as_millis() as u64)];
     (0usize..3, millis, any_operation())
 }
 

@@ -12,8 +12,17 @@ use crate::{SEED, config};
 
 const MEBIBYTE: u64 = 1 << 20;
 
-fn open(cas: &FakeCas, namespace: &str, max_records: u32) -> Result<SharedDataStore<FakeCas>, OpenError> {
-    SharedDataStore::open(cas.clone(), namespace, &config(max_records, 4 * MEBIBYTE, WhenFull::Reject), SEED)
+fn open(
+    cas: &FakeCas,
+    namespace: &str,
+    max_records: u32,
+) -> Result<SharedDataStore<FakeCas>, OpenError> {
+    SharedDataStore::open(
+        cas.clone(),
+        namespace,
+        &config(max_records, 4 * MEBIBYTE, WhenFull::Reject),
+        SEED,
+    )
 }
 
 #[test]
@@ -23,9 +32,15 @@ fn another_geometry_under_a_known_namespace_is_refused_with_the_ways_out() {
     let error = open(&cas, "orders", 4_000);
     let message = error.unwrap_err().to_string();
     let (held, wanted) = (Geometry::for_records(1_000), Geometry::for_records(4_000));
-    for part in
-        ["orders", "1000", "4000", &held.to_string(), &wanted.to_string(), "restart Envoy", "`namespace`"]
-    {
+    for part in [
+        "orders",
+        "1000",
+        "4000",
+        &held.to_string(),
+        &wanted.to_string(),
+        "restart Envoy",
+        "`namespace`",
+    ] {
         assert!(message.contains(part), "{part:?} is not in: {message}");
     }
     open(&cas, "orders-2", 4_000).unwrap();
@@ -50,7 +65,11 @@ fn namespaces_do_not_touch() {
     for (owner, namespace) in (0..).zip(namespaces) {
         let mut store = open(&cas, namespace, 10).unwrap();
         let reply = claim(1, owner).run(&mut store, at(0));
-        assert_eq!(reply, Reply::Claim(Ok(ClaimReply::Claimed { attempt: 1 })), "{namespace}");
+        assert_eq!(
+            reply,
+            Reply::Claim(Ok(ClaimReply::Claimed { attempt: 1 })),
+            "{namespace}"
+        );
     }
     assert_eq!(cas.keys(), 2 * namespaces.len());
 }
@@ -61,8 +80,16 @@ fn a_geometry_that_cannot_be_read_is_never_started_over() {
         let cas = FakeCas::default();
         cas.overwrite("idem:n:geometry", foreign);
         let error = open(&cas, "n", 10);
-        assert_eq!(error.unwrap_err(), OpenError::Unreadable { namespace: "n".to_owned() });
-        assert_eq!((cas.keys(), cas.get("idem:n:geometry").as_deref()), (1, Some(foreign)));
+        assert_eq!(
+            error.unwrap_err(),
+            OpenError::Unreadable {
+                namespace: "n".to_owned()
+            }
+        );
+        assert_eq!(
+            (cas.keys(), cas.get("idem:n:geometry").as_deref()),
+            (1, Some(foreign))
+        );
     }
 }
 
@@ -70,8 +97,13 @@ fn a_geometry_that_cannot_be_read_is_never_started_over() {
 fn an_index_beyond_max_bytes_is_refused_with_both_numbers() {
     let index = Geometry::for_records(1_000).index_bytes();
     let open = |max_bytes| {
-        SharedDataStore::open(FakeCas::default(), "n", &config(1_000, max_bytes, WhenFull::Reject), SEED)
-            .map(|_| ())
+        SharedDataStore::open(
+            FakeCas::default(),
+            "n",
+            &config(1_000, max_bytes, WhenFull::Reject),
+            SEED,
+        )
+        .map(|_| ())
     };
     let message = open(index).unwrap_err().to_string();
     assert!(message.contains(&format!("max_bytes {index}")), "{message}");
@@ -83,13 +115,27 @@ fn an_index_beyond_max_bytes_is_refused_with_both_numbers() {
 #[test]
 fn a_bucket_that_cannot_be_read_refuses_and_is_left_alone() {
     let cas = FakeCas::default();
-    let mut store =
-        SharedDataStore::open(cas.clone(), "n", &config(4, MEBIBYTE, WhenFull::EvictCompleted), SEED)
-            .unwrap();
+    let mut store = SharedDataStore::open(
+        cas.clone(),
+        "n",
+        &config(4, MEBIBYTE, WhenFull::EvictCompleted),
+        SEED,
+    )
+    .unwrap();
     claim(1, 1).run(&mut store, at(0));
-    let name = cas.names().into_iter().find(|name| name.contains(":b")).unwrap();
+    let name = cas
+        .names()
+        .into_iter()
+        .find(|name| name.contains(":b"))
+        .unwrap();
     let sound = cas.get(&name).unwrap();
-    let mut damaged = vec![Vec::new(), vec![0], b"IDM".to_vec(), vec![0; sound.len()], sound[1..].to_vec()];
+    let mut damaged = vec![
+        Vec::new(),
+        vec![0],
+        b"IDM".to_vec(),
+        vec![0; sound.len()],
+        sound[1..].to_vec(),
+    ];
     damaged.extend((0..8).map(|at| {
         let mut other = sound.clone();
         other[at] ^= 0x40;
@@ -103,8 +149,14 @@ fn a_bucket_that_cannot_be_read_refuses_and_is_left_alone() {
     for value in damaged {
         cas.overwrite(&name, &value);
         for key in [1, 2] {
-            let Operation::Claim(operation) = claim(key, 2) else { unreachable!() };
-            assert_eq!(store.claim(&operation, at(1)), Err(StoreError::Unreadable), "{value:?}");
+            let Operation::Claim(operation) = claim(key, 2) else {
+                unreachable!()
+            };
+            assert_eq!(
+                store.claim(&operation, at(1)),
+                Err(StoreError::Unreadable),
+                "{value:?}"
+            );
             let reply = complete(key, 1, &response(1, 10)).run(&mut store, at(1));
             assert_eq!(reply, Reply::Write(Err(StoreError::Unreadable)));
         }
@@ -112,7 +164,10 @@ fn a_bucket_that_cannot_be_read_refuses_and_is_left_alone() {
     }
     cas.overwrite(&name, &sound);
     let reply = claim(1, 2).run(&mut store, at(1));
-    assert!(matches!(reply, Reply::Claim(Ok(ClaimReply::InFlight { .. }))), "{reply:?}");
+    assert!(
+        matches!(reply, Reply::Claim(Ok(ClaimReply::InFlight { .. }))),
+        "{reply:?}"
+    );
 }
 
 #[test]
@@ -120,12 +175,25 @@ fn a_fingerprint_of_another_version_refuses_its_key_only() {
     let cas = FakeCas::default();
     let mut store = open(&cas, "n", 4).unwrap();
     claim(1, 1).run(&mut store, at(0));
-    let name = cas.names().into_iter().find(|name| name.contains(":b")).unwrap();
+    let name = cas
+        .names()
+        .into_iter()
+        .find(|name| name.contains(":b"))
+        .unwrap();
     let mut value = cas.get(&name).unwrap();
     value[20 + 3] ^= 0x80;
     cas.overwrite(&name, &value);
-    assert_eq!(claim(1, 2).run(&mut store, at(1)), Reply::Claim(Err(StoreError::Unreadable)));
-    assert_eq!(claim(2, 2).run(&mut store, at(1)), Reply::Claim(Ok(ClaimReply::Claimed { attempt: 1 })));
+    assert_eq!(
+        claim(1, 2).run(&mut store, at(1)),
+        Reply::Claim(Err(StoreError::Unreadable))
+    );
+    assert_eq!(
+        claim(2, 2).run(&mut store, at(1)),
+        Reply::Claim(Ok(ClaimReply::Claimed { attempt: 1 }))
+    );
     // The record has expired, so no comparison is needed.
-    assert_eq!(claim(1, 2).run(&mut store, at(9_999)), Reply::Claim(Ok(ClaimReply::Claimed { attempt: 1 })));
+    assert_eq!(
+        claim(1, 2).run(&mut store, at(9_999)),
+        Reply::Claim(Ok(ClaimReply::Claimed { attempt: 1 }))
+    );
 }

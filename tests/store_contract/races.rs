@@ -12,7 +12,9 @@ use idempotency::config::{SharedDataConfig, WhenFull};
 use idempotency::record::Reason;
 use idempotency::store::embedded::SharedDataStore;
 use idempotency::store::{Store, Write};
-use simulation::contract::operation::{LEASE, LIFE, Operation, Reply, at, claim, complete, response, write};
+use simulation::contract::operation::{
+    LEASE, LIFE, Operation, Reply, at, claim, complete, response, write,
+};
 use simulation::fake_cas::FakeCas;
 use simulation::reference::ReferenceStore;
 
@@ -27,7 +29,10 @@ struct Scene {
 
 fn scenes() -> Vec<Scene> {
     let (lease, life) = (LEASE.as_secs(), LIFE.as_secs());
-    let scene = |before: Vec<(Operation, Timestamp)>, now| Scene { before, now: at(now) };
+    let scene = |before: Vec<(Operation, Timestamp)>, now| Scene {
+        before,
+        now: at(now),
+    };
     let first = || (claim(1, 1), at(0));
     vec![
         scene(vec![], 0),
@@ -37,7 +42,10 @@ fn scenes() -> Vec<Scene> {
         scene(vec![first(), (claim(1, 2), at(lease))], 2 * lease),
         scene(vec![first(), (complete(1, 1, &response(1, 40)), at(1))], 2),
         scene(vec![first(), (write(1, 1, fail()), at(1))], 2),
-        scene(vec![first(), (complete(1, 1, &response(1, 40)), at(1))], life + 1),
+        scene(
+            vec![first(), (complete(1, 1, &response(1, 40)), at(1))],
+            life + 1,
+        ),
         scene(vec![first()], life),
         scene(
             vec![
@@ -51,11 +59,18 @@ fn scenes() -> Vec<Scene> {
 }
 
 fn fail() -> Write {
-    Write::Fail { reason: Reason::Timeout, failed_ttl: LIFE, error: None }
+    Write::Fail {
+        reason: Reason::Timeout,
+        failed_ttl: LIFE,
+        error: None,
+    }
 }
 
 fn renew() -> Write {
-    Write::Renew { lock_ttl: LEASE, record_ttl: LIFE }
+    Write::Renew {
+        lock_ttl: LEASE,
+        record_ttl: LIFE,
+    }
 }
 
 fn operations(keys: &[u64], owners: &[u64]) -> Vec<Operation> {
@@ -63,8 +78,13 @@ fn operations(keys: &[u64], owners: &[u64]) -> Vec<Operation> {
     for &key in keys {
         for &owner in owners {
             operations.push(claim(key, owner));
-            operations.push(complete(key, owner, &response(owner, 30 + 7 * owner as usize)));
-            operations.extend([renew(), fail(), Write::Release].map(|kind| write(key, owner, kind)));
+            operations.push(complete(
+                key,
+                owner,
+                &response(owner, 30 + 7 * owner as usize),
+            ));
+            operations
+                .extend([renew(), fail(), Write::Release].map(|kind| write(key, owner, kind)));
         }
     }
     operations
@@ -93,10 +113,16 @@ fn serial_outcomes(scene: &Scene, first: &Operation, let_in: &[&Operation]) -> V
             }
             let mut order = let_in.to_vec();
             order.insert(place, first);
-            let mut replies: Vec<_> = order.iter().map(|one| one.run(&mut store, scene.now)).collect();
+            let mut replies: Vec<_> = order
+                .iter()
+                .map(|one| one.run(&mut store, scene.now))
+                .collect();
             // The reply to `first` comes first.
             replies[..=place].rotate_right(1);
-            Outcome { replies, after: answers(&mut store, scene.now) }
+            Outcome {
+                replies,
+                after: answers(&mut store, scene.now),
+            }
         })
         .collect()
 }
@@ -120,21 +146,34 @@ fn set_up(scene: &Scene) -> Race {
     let handle = cas.another_worker();
     let worker = worker_on(&handle, &table());
     handle.reset();
-    Race { worker, handle, others: Rc::new(RefCell::new(others)) }
+    Race {
+        worker,
+        handle,
+        others: Rc::new(RefCell::new(others)),
+    }
 }
 
 /// Runs `first`, inserting the others before the given steps. Returns `None` if it has fewer steps.
 fn race(scene: &Scene, first: &Operation, let_in: &[(usize, &Operation)]) -> Option<Outcome> {
-    let Race { mut worker, handle, others } = set_up(scene);
+    let Race {
+        mut worker,
+        handle,
+        others,
+    } = set_up(scene);
     let replies = Rc::new(RefCell::new(Vec::new()));
     let (now, mut step) = (scene.now, 0);
-    let mut waiting: Vec<(usize, Operation)> = let_in.iter().map(|(at, run)| (*at, (*run).clone())).collect();
+    let mut waiting: Vec<(usize, Operation)> = let_in
+        .iter()
+        .map(|(at, run)| (*at, (*run).clone()))
+        .collect();
     handle.before_each_step({
         let (others, replies) = (Rc::clone(&others), Rc::clone(&replies));
         move |_, _| {
             while waiting.first().is_some_and(|(at, _)| *at == step) {
                 let (_, operation) = waiting.remove(0);
-                replies.borrow_mut().push(operation.run(&mut *others.borrow_mut(), now));
+                replies
+                    .borrow_mut()
+                    .push(operation.run(&mut *others.borrow_mut(), now));
             }
             step += 1;
         }
@@ -159,7 +198,9 @@ fn two_operations_come_out_as_if_one_had_followed_the_other() {
             for second in &operations {
                 let expected = serial_outcomes(scene, first, &[second]);
                 for step in 0.. {
-                    let Some(found) = race(scene, first, &[(step, second)]) else { break };
+                    let Some(found) = race(scene, first, &[(step, second)]) else {
+                        break;
+                    };
                     assert!(
                         expected.contains(&found),
                         "scene {number}, step {step}:\n{first:?}\n{second:?}\n{found:?}\nis none of {expected:?}"
@@ -185,7 +226,9 @@ fn three_operations_come_out_as_if_one_had_followed_the_other() {
                     let expected = serial_outcomes(scene, &first, &[second, third]);
                     'second: for step in 0.. {
                         for later in step.. {
-                            let Some(found) = race(scene, &first, &[(step, second), (later, third)]) else {
+                            let Some(found) =
+                                race(scene, &first, &[(step, second), (later, third)])
+                            else {
                                 if later == step {
                                     break 'second;
                                 }
@@ -215,14 +258,23 @@ fn a_lost_swap_changes_no_reply() {
     for scene in &scenes() {
         for operation in &operations {
             let expected = serial_outcomes(scene, operation, &[]);
-            for (first, second) in (0..16).flat_map(|first| (first..16).map(move |second| (first, second))) {
-                let Race { mut worker, handle, others } = set_up(scene);
+            for (first, second) in
+                (0..16).flat_map(|first| (first..16).map(move |second| (first, second)))
+            {
+                let Race {
+                    mut worker,
+                    handle,
+                    others,
+                } = set_up(scene);
                 handle.lose_at(first);
                 handle.lose_at(second);
                 let reply = operation.run(&mut worker, scene.now);
                 handle.reset();
                 let after = answers(&mut *others.borrow_mut(), scene.now);
-                let found = Outcome { replies: vec![reply], after };
+                let found = Outcome {
+                    replies: vec![reply],
+                    after,
+                };
                 assert!(
                     expected.contains(&found),
                     "{scene:?}\n{operation:?}\n{found:?}\nis not {expected:?}"
@@ -234,7 +286,9 @@ fn a_lost_swap_changes_no_reply() {
 
 #[test]
 fn endless_contention_ends_as_unavailable() {
-    let Race { mut worker, handle, .. } = set_up(&scenes()[0]);
+    let Race {
+        mut worker, handle, ..
+    } = set_up(&scenes()[0]);
     (0..100_000).for_each(|step| handle.lose_at(step));
     for operation in [claim(1, 1), complete(1, 1, &response(1, 10))] {
         let reply = operation.run(&mut worker, at(0));

@@ -20,12 +20,22 @@ fn workers_share_the_bytes_in_redis_fairly_in_bounded_memory() {
     for number in 2..20_000 {
         now = Timestamp::from_millis(number);
         let worker = &mut workers[number as usize % 4];
-        held += if worker.take(heavy, 100, ttl, now) { 100 } else { 0 };
-        assert!(worker.take(Caller::from_number(number), 10, ttl, now), "{number}");
+        held += if worker.take(heavy, 100, ttl, now) {
+            100
+        } else {
+            0
+        };
+        assert!(
+            worker.take(Caller::from_number(number), 10, ttl, now),
+            "{number}"
+        );
     }
     assert!((LIMIT * 2 / 3..LIMIT * 3 / 4).contains(&held), "{held}");
     assert!(shared.peak_bytes() < 8 << 10);
-    assert!(!worker().take(heavy, 100, ttl, now), "a new configuration knows the count");
+    assert!(
+        !worker().take(heavy, 100, ttl, now),
+        "a new configuration knows the count"
+    );
     // The responses have expired, and each worker has a large one at the same time.
     let later = now.after(ttl * 9 / 8);
     assert_eq!(
@@ -38,7 +48,12 @@ fn workers_share_the_bytes_in_redis_fairly_in_bounded_memory() {
 fn the_bytes_that_version_0_2_counted_still_count() {
     let (shared, now) = (FakeCas::default(), Timestamp::from_millis(1));
     // One period that ends after a minute, with 900 bytes of one caller.
-    shared.overwrite("idem:usage:redis", [60_000_u64, 900, 1, 7, 900].map(u64::to_le_bytes).as_flattened());
+    shared.overwrite(
+        "idem:usage:redis",
+        [60_000_u64, 900, 1, 7, 900]
+            .map(u64::to_le_bytes)
+            .as_flattened(),
+    );
     let take = |bytes| {
         let mut usage = Usage::new(Box::new(shared.another_worker()), "redis", 1_000);
         usage.take(Caller::UNKNOWN, bytes, Duration::from_secs(60), now)
@@ -52,15 +67,27 @@ fn a_loss_that_one_worker_finds_makes_room_for_all() {
     let [mut one, mut other] =
         [(); 2].map(|()| Usage::of("records", Box::new(shared.another_worker()), "redis", 4));
     let charge = |number| {
-        let Operation::Write(claim, _) = write(number, number, Write::Release) else { unreachable!() };
+        let Operation::Write(claim, _) = write(number, number, Write::Release) else {
+            unreachable!()
+        };
         Charge::of_ended(&claim, 1, LIFE, now)
     };
     assert!((0..4).all(|number| one.admit(charge(number), now).is_ok()));
     assert_eq!(other.admit(charge(4), now), Err(QuotaError::Full));
     let oldest = other.due_witnesses(now)[0];
-    assert!(other.due_witnesses(now).is_empty(), "a search follows a pause");
+    assert!(
+        other.due_witnesses(now).is_empty(),
+        "a search follows a pause"
+    );
     other.lose(oldest.owner);
     other.flush(now);
-    assert_eq!(other.due_witnesses(now).len(), 3, "after a loss, all others are doubted");
-    assert_eq!([5, 6].map(|number| one.admit(charge(number), now)), [Ok(()), Err(QuotaError::Full)]);
+    assert_eq!(
+        other.due_witnesses(now).len(),
+        3,
+        "after a loss, all others are doubted"
+    );
+    assert_eq!(
+        [5, 6].map(|number| one.admit(charge(number), now)),
+        [Ok(()), Err(QuotaError::Full)]
+    );
 }

@@ -36,27 +36,39 @@ fn a_body_streams_once_its_claim_is_granted_however_small_the_memory() {
         assert_eq!(proxy.executions, [id], "{body_from}");
         assert!(proxy.forwarded[&id].body == part, "{body_from}");
         proxy.request_body(id, "more", false);
-        assert!(proxy.forwarded[&id].body.ends_with(b"\x07more"), "{body_from}");
+        assert!(
+            proxy.forwarded[&id].body.ends_with(b"\x07more"),
+            "{body_from}"
+        );
     }
 }
 
 #[test]
 fn a_request_that_ends_before_its_claim_is_granted_goes_on_whole() {
     for has_trailers in [false, true] {
-        let (mut proxy, mut store) = (with_remote_store(any_size(json!({}))), ReferenceStore::default());
+        let (mut proxy, mut store) = (
+            with_remote_store(any_size(json!({}))),
+            ReferenceStore::default(),
+        );
         let id = begin_upload(&mut proxy);
         proxy.request_body(id, " last", !has_trailers);
         if has_trailers {
             proxy.request_trailers(id, &[("checksum", "1")]);
         }
         proxy.answer_from(&mut store);
-        assert_eq!((&*proxy.forwarded[&id].body, proxy.forwarded[&id].is_whole), (&b"first last"[..], true));
+        assert_eq!(
+            (&*proxy.forwarded[&id].body, proxy.forwarded[&id].is_whole),
+            (&b"first last"[..], true)
+        );
     }
 }
 
 #[test]
 fn a_slow_upload_has_no_deadline_by_default_and_keeps_its_claim() {
-    let (mut proxy, mut store) = (with_remote_store(any_size(json!({}))), ReferenceStore::default());
+    let (mut proxy, mut store) = (
+        with_remote_store(any_size(json!({}))),
+        ReferenceStore::default(),
+    );
     let id = begin_upload(&mut proxy);
     for _ in 0..3600 {
         proxy.serve_from(&mut store);
@@ -65,13 +77,21 @@ fn a_slow_upload_has_no_deadline_by_default_and_keeps_its_claim() {
     }
     let duplicate = begin_upload(&mut proxy);
     proxy.serve_from(&mut store);
-    assert_eq!([proxy.outcome(id), proxy.outcome(duplicate)], ["forwarded", "409 in-flight"]);
-    assert_eq!((proxy.forwarded[&id].body.len(), proxy.executions.len()), (3605, 1));
+    assert_eq!(
+        [proxy.outcome(id), proxy.outcome(duplicate)],
+        ["forwarded", "409 in-flight"]
+    );
+    assert_eq!(
+        (proxy.forwarded[&id].body.len(), proxy.executions.len()),
+        (3605, 1)
+    );
 }
 
 #[test]
 fn an_upload_that_misses_the_deadline_of_its_rule_ends_with_an_unknown_outcome() {
-    for (on_unknown, outcome, executions) in [(None, "424 failed", 1), (Some("release"), "forwarded", 2)] {
+    for (on_unknown, outcome, executions) in
+        [(None, "424 failed", 1), (Some("release"), "forwarded", 2)]
+    {
         let mut rule = any_size(json!({"body_deadline": "10s"}));
         if let Some(value) = on_unknown {
             rule["on_unknown"] = json!(value);
@@ -84,7 +104,10 @@ fn an_upload_that_misses_the_deadline_of_its_rule_ends_with_an_unknown_outcome()
             proxy.pass(SECOND);
         }
         let retry = proxy.post("k", "whole");
-        assert_eq!((&*proxy.outcome(retry), proxy.executions.len()), (outcome, executions));
+        assert_eq!(
+            (&*proxy.outcome(retry), proxy.executions.len()),
+            (outcome, executions)
+        );
         assert_eq!(proxy.outcome(id), "504 failed");
     }
 }
@@ -104,27 +127,44 @@ fn the_deadline_ends_with_the_body() {
         }
         proxy.serve_from(&mut store);
         proxy.pass(2 * SECOND);
-        assert_eq!((&*proxy.outcome(id), proxy.executions.len()), ("forwarded", 1));
+        assert_eq!(
+            (&*proxy.outcome(id), proxy.executions.len()),
+            ("forwarded", 1)
+        );
     }
 }
 
 #[test]
 fn uploads_that_wait_for_the_store_take_only_their_callers_share() {
-    let (mut proxy, mut store) = (with_remote_store(any_size(json!({}))), ReferenceStore::default());
+    let (mut proxy, mut store) = (
+        with_remote_store(any_size(json!({}))),
+        ReferenceStore::default(),
+    );
     let upload = |key: usize| Request::post(&format!("k{key}"), "");
     let ids: Vec<_> = (0..200).map(|key| proxy.begin(&upload(key))).collect();
-    assert_eq!([proxy.outcome(ids[192]), proxy.outcome(ids[193])], ["held", "429 over-share"]);
+    assert_eq!(
+        [proxy.outcome(ids[192]), proxy.outcome(ids[193])],
+        ["held", "429 over-share"]
+    );
     let other = proxy.begin(&upload(0).with("x-account-id", "other"));
     assert_eq!(proxy.outcome(other), "held");
     proxy.serve_from(&mut store);
     let later = proxy.begin(&upload(199));
     proxy.serve_from(&mut store);
-    assert_eq!((&*proxy.outcome(later), proxy.executions.len()), ("forwarded", 195));
+    assert_eq!(
+        (&*proxy.outcome(later), proxy.executions.len()),
+        ("forwarded", 195)
+    );
 }
 
 #[test]
 fn duplicates_wait_only_while_their_caller_has_room_for_their_bodies() {
-    for (length, waiting) in [(None, 6), (Some(1_u64 << 40), 6), (Some(16 << 20), 12), (Some(10_000), 20)] {
+    for (length, waiting) in [
+        (None, 6),
+        (Some(1_u64 << 40), 6),
+        (Some(16 << 20), 12),
+        (Some(10_000), 20),
+    ] {
         let mut proxy = with_rule(any_size(json!({"in_flight": "wait"})));
         let mut duplicate = Request::post("k", "");
         if let Some(length) = length {
@@ -137,7 +177,10 @@ fn duplicates_wait_only_while_their_caller_has_room_for_their_bodies() {
         let counts = [Counter::Waited, Counter::Conflicts].map(|counter| proxy.count(counter));
         assert_eq!(counts, [waiting, 20 - waiting], "{length:?}");
         let other = proxy.begin(&duplicate.with("x-account-id", "other"));
-        assert_eq!((&*proxy.outcome(other), proxy.executions.len()), ("forwarded", 2));
+        assert_eq!(
+            (&*proxy.outcome(other), proxy.executions.len()),
+            ("forwarded", 2)
+        );
     }
 }
 
@@ -150,8 +193,16 @@ fn a_duplicate_that_waits_in_mid_upload_gets_the_replay_or_takes_over() {
         assert_eq!(proxy.outcome(duplicate), "held");
         proxy.respond(first, status, "done");
         proxy.pass(SECOND);
-        assert_eq!((&*proxy.outcome(duplicate), proxy.executions.len()), (outcome, executions));
-        assert!(proxy.forwarded.values().all(|request| request.body == b"first"));
+        assert_eq!(
+            (&*proxy.outcome(duplicate), proxy.executions.len()),
+            (outcome, executions)
+        );
+        assert!(
+            proxy
+                .forwarded
+                .values()
+                .all(|request| request.body == b"first")
+        );
     }
 }
 
@@ -161,7 +212,8 @@ fn a_reply_waits_for_the_end_of_an_upload_but_not_for_a_silent_or_slow_client() 
     for (rate, tenths) in [(100_000, 10), (250_000, 4), (0, 10), (1, 50)] {
         for (key, outcome) in [("k", "replayed 201 done"), ("", "400 invalid-key")] {
             let mut proxy = with_rule(any_size(json!({})));
-            let upload = |key| Request::post(key, vec![0; 1_000_000]).with("content-length", "1000000");
+            let upload =
+                |key| Request::post(key, vec![0; 1_000_000]).with("content-length", "1000000");
             let first = proxy.send(&upload("k"));
             proxy.respond(first, 201, "done");
             let id = proxy.begin(&upload(key));
@@ -170,7 +222,11 @@ fn a_reply_waits_for_the_end_of_an_upload_but_not_for_a_silent_or_slow_client() 
                 proxy.request_body(id, vec![0; rate], false);
                 proxy.pass(SECOND / 10);
             }
-            assert_eq!((&*proxy.outcome(id), proxy.executions.len()), (outcome, 1), "{rate}");
+            assert_eq!(
+                (&*proxy.outcome(id), proxy.executions.len()),
+                (outcome, 1),
+                "{rate}"
+            );
         }
     }
 }
@@ -182,13 +238,19 @@ fn a_client_that_waits_for_100_continue_gets_its_replay_at_once() {
     let first = proxy.send(&upload);
     proxy.respond(first, 201, "done");
     let id = proxy.begin(&upload.with("expect", "100-continue"));
-    assert_eq!((&*proxy.outcome(id), proxy.executions.len()), ("replayed 201 done", 1));
+    assert_eq!(
+        (&*proxy.outcome(id), proxy.executions.len()),
+        ("replayed 201 done", 1)
+    );
 }
 
 #[test]
 fn a_client_that_leaves_in_mid_upload_frees_its_key_only_if_nothing_was_forwarded() {
     for (is_forwarded, outcome) in [(false, "forwarded"), (true, "424 failed")] {
-        let (mut proxy, mut store) = (with_remote_store(any_size(json!({}))), ReferenceStore::default());
+        let (mut proxy, mut store) = (
+            with_remote_store(any_size(json!({}))),
+            ReferenceStore::default(),
+        );
         let id = begin_upload(&mut proxy);
         if is_forwarded {
             proxy.serve_from(&mut store);
@@ -198,13 +260,19 @@ fn a_client_that_leaves_in_mid_upload_frees_its_key_only_if_nothing_was_forwarde
         proxy.pass(SECOND);
         proxy.serve_from(&mut store);
         let retry = proxy.claim_from(&mut store, "first");
-        assert_eq!((&*proxy.outcome(retry), proxy.executions.len()), (outcome, 1));
+        assert_eq!(
+            (&*proxy.outcome(retry), proxy.executions.len()),
+            (outcome, 1)
+        );
     }
 }
 
 #[test]
 fn the_next_pass_of_an_internal_redirect_keeps_the_claim() {
-    let (mut proxy, mut store) = (with_remote_store(any_size(json!({}))), ReferenceStore::default());
+    let (mut proxy, mut store) = (
+        with_remote_store(any_size(json!({}))),
+        ReferenceStore::default(),
+    );
     let first = proxy.claim_from(&mut store, "b");
     let next = proxy.redirect(first);
     let second = proxy.send(&next);
@@ -212,7 +280,10 @@ fn the_next_pass_of_an_internal_redirect_keeps_the_claim() {
     proxy.serve_from(&mut store);
     let retry = proxy.claim_from(&mut store, "b");
     assert_eq!(proxy.outcome(retry), "replayed 200 redirected");
-    assert_eq!((proxy.executions.clone(), proxy.count(Counter::Executed)), (vec![first, second], 1));
+    assert_eq!(
+        (proxy.executions.clone(), proxy.count(Counter::Executed)),
+        (vec![first, second], 1)
+    );
 }
 
 #[test]

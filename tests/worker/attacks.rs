@@ -26,10 +26,22 @@ pub struct Setting {
 }
 
 pub const SETTINGS: [Setting; 4] = [
-    Setting { is_redis: false, is_detached: false },
-    Setting { is_redis: false, is_detached: true },
-    Setting { is_redis: true, is_detached: false },
-    Setting { is_redis: true, is_detached: true },
+    Setting {
+        is_redis: false,
+        is_detached: false,
+    },
+    Setting {
+        is_redis: false,
+        is_detached: true,
+    },
+    Setting {
+        is_redis: true,
+        is_detached: false,
+    },
+    Setting {
+        is_redis: true,
+        is_detached: true,
+    },
 ];
 
 /// A worker under attack.
@@ -42,7 +54,12 @@ pub struct Target {
 
 impl Target {
     pub fn new(setting: Setting, limits: Value, rule: Value) -> Self {
-        Self::with_store(setting, json!({"shared_data": {"max_records": RECORDS}}), limits, rule)
+        Self::with_store(
+            setting,
+            json!({"shared_data": {"max_records": RECORDS}}),
+            limits,
+            rule,
+        )
     }
 
     /// `embedded` configures the store unless Redis is used.
@@ -66,7 +83,11 @@ impl Target {
         } else {
             (Proxy::new(&memory, &configuration(&top, &rule)), None)
         };
-        Self { proxy, redis, running: BTreeMap::new() }
+        Self {
+            proxy,
+            redis,
+            running: BTreeMap::new(),
+        }
     }
 
     /// Answers all pending Redis operations.
@@ -75,9 +96,15 @@ impl Target {
         while let Some(request) = self.proxy.next_request() {
             let answer = match &request.operation {
                 Operation::Probe(key, owner) => {
-                    let is_there =
-                        redis.0.iter().any(|(found, record)| found == key && record.owner == *owner);
-                    StoreAnswer::Write(Ok(if is_there { WriteReply::Applied } else { WriteReply::Stale }))
+                    let is_there = redis
+                        .0
+                        .iter()
+                        .any(|(found, record)| found == key && record.owner == *owner);
+                    StoreAnswer::Write(Ok(if is_there {
+                        WriteReply::Applied
+                    } else {
+                        WriteReply::Stale
+                    }))
                 }
                 operation @ (Operation::Claim(_) | Operation::Write(..)) => {
                     carry_out(redis, operation, self.proxy.memory.now())
@@ -93,7 +120,10 @@ impl Target {
         let id = self.proxy.send(request);
         self.settle();
         let is_executed = if self.proxy.host().callouts_sent > sent {
-            self.running.insert(id, self.proxy.host().callouts.last().map(|callout| callout.id));
+            self.running.insert(
+                id,
+                self.proxy.host().callouts.last().map(|callout| callout.id),
+            );
             true
         } else if self.proxy.executions.last() == Some(&id) {
             self.running.insert(id, None);
@@ -101,7 +131,14 @@ impl Target {
         } else {
             false
         };
-        (id, if is_executed { "forwarded".to_owned() } else { self.proxy.outcome(id) })
+        (
+            id,
+            if is_executed {
+                "forwarded".to_owned()
+            } else {
+                self.proxy.outcome(id)
+            },
+        )
     }
 
     /// Sends a `POST /pay` of the attacker.
@@ -121,7 +158,8 @@ impl Target {
                     ("x-idempotency-execution-details", "via_upstream"),
                     ("x-idempotency-execution-attempts", "1"),
                 ];
-                self.proxy.end_callout(callout, Some(Answer::new(&lines, body)));
+                self.proxy
+                    .end_callout(callout, Some(Answer::new(&lines, body)));
             }
         }
         self.settle();
@@ -146,7 +184,11 @@ impl Target {
             assert_eq!(self.proxy.outcome(first), "201 paid", "{number}");
         }
         for number in 0..REQUESTS {
-            assert_eq!(self.send(&Self::victims(number)).1, "replayed 201 paid", "{number}");
+            assert_eq!(
+                self.send(&Self::victims(number)).1,
+                "replayed 201 paid",
+                "{number}"
+            );
         }
     }
 }
@@ -172,7 +214,8 @@ fn a_caller_that_fills_the_store_with_keys_is_refused_alone() {
         }
         assert!(refused > RECORDS / 8, "{setting:?}: {refused}");
         target.assert_that_the_victim_is_served();
-        let counters = [Counter::StoreFull, Counter::Evictions].map(|counter| target.proxy.count(counter));
+        let counters =
+            [Counter::StoreFull, Counter::Evictions].map(|counter| target.proxy.count(counter));
         assert_eq!(counters, [0, 0], "{setting:?}");
     }
 }
@@ -188,10 +231,20 @@ fn a_caller_that_fills_the_table_with_answers_loses_its_own() {
                 target.respond(id, 200, vec![b'x'; 200_000]);
             }
             target.assert_that_the_victim_is_served();
-            let retries: Vec<_> = (0..100).map(|number| target.attack(&format!("a{number}")).1).collect();
-            let count = |start| retries.iter().filter(|outcome| outcome.starts_with(start)).count();
+            let retries: Vec<_> = (0..100)
+                .map(|number| target.attack(&format!("a{number}")).1)
+                .collect();
+            let count = |start| {
+                retries
+                    .iter()
+                    .filter(|outcome| outcome.starts_with(start))
+                    .count()
+            };
             let (kept, lost) = (count("replayed 200"), count("409 response-not-kept"));
-            assert!((1..=32).contains(&kept) && kept + lost == 100, "{setting:?}: {kept} + {lost}");
+            assert!(
+                (1..=32).contains(&kept) && kept + lost == 100,
+                "{setting:?}: {kept} + {lost}"
+            );
         }
     }
 }
@@ -202,7 +255,9 @@ fn a_caller_whose_duplicates_wait_leaves_places_for_others() {
         let rule = json!({"in_flight": "wait", "wait_timeout": "60s", "lock_ttl": "60s"});
         let mut target = Target::new(setting, json!({"waiters": 64}), rule);
         target.attack("a");
-        let refused = (0..100).filter(|_| target.attack("a").1 == "409 in-flight").count();
+        let refused = (0..100)
+            .filter(|_| target.attack("a").1 == "409 in-flight")
+            .count();
         assert_eq!(refused, 51, "{setting:?}");
         // Larger batches would exceed the victim's own share.
         for begin in (0..REQUESTS).step_by(10) {
@@ -218,7 +273,11 @@ fn a_caller_whose_duplicates_wait_leaves_places_for_others() {
                 .collect();
             target.pass_a_second();
             for duplicate in pairs {
-                assert_eq!(target.proxy.outcome(duplicate), "replayed 201 paid", "{setting:?}");
+                assert_eq!(
+                    target.proxy.outcome(duplicate),
+                    "replayed 201 paid",
+                    "{setting:?}"
+                );
             }
         }
     }
@@ -228,7 +287,8 @@ fn a_caller_whose_duplicates_wait_leaves_places_for_others() {
 fn a_caller_with_slow_detached_requests_leaves_memory_for_others() {
     for setting in SETTINGS.into_iter().filter(|setting| setting.is_detached) {
         let mut target = Target::new(setting, json!({"detached_bytes": 16 * MEBIBYTE}), json!({}));
-        let refused = (0..100).filter(|number| target.attack(&format!("a{number}")).1 == "429 over-share");
+        let refused =
+            (0..100).filter(|number| target.attack(&format!("a{number}")).1 == "429 over-share");
         assert!((30..60).contains(&refused.count()), "{setting:?}");
         target.assert_that_the_victim_is_served();
     }
@@ -239,17 +299,32 @@ fn a_caller_whose_bodies_never_end_leaves_room_for_others() {
     for setting in SETTINGS {
         let mut target = Target::new(setting, json!({"held_bytes": 2 * MEBIBYTE}), json!({}));
         let begin = |target: &mut Target, caller: &str| {
-            let id = target.proxy.begin(&Request::post("a", "").with("x-account-id", caller));
+            let id = target
+                .proxy
+                .begin(&Request::post("a", "").with("x-account-id", caller));
             target.proxy.request_body(id, vec![b'x'; 100_000], false);
             target.proxy.outcome(id)
         };
         let begun: Vec<_> = (0..40).map(|_| begin(&mut target, "alice")).collect();
-        assert!(begun[..16].iter().all(|outcome| outcome == "held"), "{setting:?}");
-        assert!(begun[16..].iter().all(|outcome| outcome == "429 over-share"), "{setting:?}");
+        assert!(
+            begun[..16].iter().all(|outcome| outcome == "held"),
+            "{setting:?}"
+        );
+        assert!(
+            begun[16..]
+                .iter()
+                .all(|outcome| outcome == "429 over-share"),
+            "{setting:?}"
+        );
         target.assert_that_the_victim_is_served();
         // Many callers together can fill it.
-        let outcomes: Vec<_> = (0..10).map(|number| begin(&mut target, &number.to_string())).collect();
-        assert_eq!((outcomes[0].as_str(), outcomes[9].as_str()), ("held", "503 execution-unavailable"));
+        let outcomes: Vec<_> = (0..10)
+            .map(|number| begin(&mut target, &number.to_string()))
+            .collect();
+        assert_eq!(
+            (outcomes[0].as_str(), outcomes[9].as_str()),
+            ("held", "503 execution-unavailable")
+        );
     }
 }
 
@@ -259,12 +334,18 @@ fn a_path_in_the_scope_gives_a_caller_no_further_share() {
     let store = json!({"shared_data": {"max_records": 256}});
     let mut target = Target::with_store(SETTINGS[0], store, json!({}), json!({"scope": scope}));
     let mut send = |request: Request, path: usize| {
-        let (id, outcome) = target.send(&request.attribute("request/url_path", format!("/sessions/{path}")));
+        let (id, outcome) =
+            target.send(&request.attribute("request/url_path", format!("/sessions/{path}")));
         target.respond(id, 404, "");
         outcome
     };
-    let outcomes: Vec<_> = (0..2_000).map(|path| send(Request::post("a", "b"), path)).collect();
-    assert_eq!((outcomes[1].as_str(), outcomes[1_999].as_str()), ("forwarded", "429 over-share"));
+    let outcomes: Vec<_> = (0..2_000)
+        .map(|path| send(Request::post("a", "b"), path))
+        .collect();
+    assert_eq!(
+        (outcomes[1].as_str(), outcomes[1_999].as_str()),
+        ("forwarded", "429 over-share")
+    );
     assert_eq!(send(Target::victims(0), 0), "forwarded");
 }
 
@@ -279,20 +360,36 @@ fn the_redirects_of_a_caller_count_towards_its_share() {
         }
         target.pass_a_second();
         assert_eq!(target.proxy.gauge(Gauge::Outbox), 0, "{setting:?}");
-        assert!(target.redis.as_ref().is_none_or(|redis| redis.0.len() <= 256), "{setting:?}");
-        assert_eq!(target.send(&Target::victims(0)).1, "forwarded", "{setting:?}");
+        assert!(
+            target
+                .redis
+                .as_ref()
+                .is_none_or(|redis| redis.0.len() <= 256),
+            "{setting:?}"
+        );
+        assert_eq!(
+            target.send(&Target::victims(0)).1,
+            "forwarded",
+            "{setting:?}"
+        );
     }
 }
 
 /// The bytes arrive during the claim, after it, or while the request waits as a duplicate.
 #[test]
 fn bodies_that_are_not_compared_count_towards_the_share_while_they_are_held() {
-    for (is_duplicate, early, late) in [(false, 100_000, 1), (false, 1, 100_000), (true, 1, 100_000)] {
+    for (is_duplicate, early, late) in
+        [(false, 100_000, 1), (false, 1, 100_000), (true, 1, 100_000)]
+    {
         let rule = json!({"fingerprint": {"body": false}, "in_flight": "wait"});
         let mut target = Target::new(SETTINGS[2], json!({"held_bytes": 2 * MEBIBYTE}), rule);
         let mut outcomes = Vec::new();
         for number in 0..40 {
-            let key = if is_duplicate { "a".to_owned() } else { format!("a{number}") };
+            let key = if is_duplicate {
+                "a".to_owned()
+            } else {
+                format!("a{number}")
+            };
             let id = target.proxy.begin(&Request::post(&key, ""));
             for length in [early, late] {
                 target.proxy.request_body(id, vec![b'x'; length], false);
@@ -300,10 +397,18 @@ fn bodies_that_are_not_compared_count_towards_the_share_while_they_are_held() {
             }
             outcomes.push(target.proxy.outcome(id));
         }
-        assert_eq!((outcomes[0].as_str(), outcomes[39].as_str()), ("held", "429 over-share"), "{early}");
+        assert_eq!(
+            (outcomes[0].as_str(), outcomes[39].as_str()),
+            ("held", "429 over-share"),
+            "{early}"
+        );
         target.pass_a_second();
         assert_eq!(target.proxy.executions.len(), 0);
-        assert_eq!(target.send(&Request::post("a39", "")).1, "forwarded", "a refused request keeps no claim");
+        assert_eq!(
+            target.send(&Request::post("a39", "")).1,
+            "forwarded",
+            "a refused request keeps no claim"
+        );
         assert_eq!(target.send(&Target::victims(0)).1, "forwarded");
     }
 }
@@ -314,32 +419,64 @@ fn a_spelling_does_not_lead_to_an_equally_strict_rule() {
         {"name": "hook", "match": {"path": {"exact": "/hook"}}, "header": "webhook-id", "scope": "shared"},
         {"name": "rest", "scope": [{"header": "x-account-id"}]},
     ]);
-    let mut proxy = Proxy::new(&Memory::default(), &configuration(&json!({"rules": rules}), &json!({})));
-    for (key, path) in [("a", "/hook"), ("b", "/hook"), ("c", "/hook;x"), ("d", "/%68ook")] {
-        proxy.send(&Request::post(key, "b").with("webhook-id", "evt_1").with(":path", path));
+    let mut proxy = Proxy::new(
+        &Memory::default(),
+        &configuration(&json!({"rules": rules}), &json!({})),
+    );
+    for (key, path) in [
+        ("a", "/hook"),
+        ("b", "/hook"),
+        ("c", "/hook;x"),
+        ("d", "/%68ook"),
+    ] {
+        proxy.send(
+            &Request::post(key, "b")
+                .with("webhook-id", "evt_1")
+                .with(":path", path),
+        );
     }
     // A service that doesn't resolve `..` runs the handler of the other rule.
-    let between =
-        proxy.send(&Request::post("f", "b").with("webhook-id", "evt_2").with(":path", "/x/../hook"));
-    assert_eq!((proxy.outcome(between).as_str(), proxy.executions.len()), ("400 invalid-request", 1));
+    let between = proxy.send(
+        &Request::post("f", "b")
+            .with("webhook-id", "evt_2")
+            .with(":path", "/x/../hook"),
+    );
+    assert_eq!(
+        (proxy.outcome(between).as_str(), proxy.executions.len()),
+        ("400 invalid-request", 1)
+    );
 }
 
 #[test]
 fn spellings_of_one_token_have_one_share() {
     let store = json!({"shared_data": {"max_records": 256}});
-    let mut target =
-        Target::with_store(SETTINGS[0], store, json!({}), json!({"scope": [{"authorization": true}]}));
+    let mut target = Target::with_store(
+        SETTINGS[0],
+        store,
+        json!({}),
+        json!({"scope": [{"authorization": true}]}),
+    );
     for number in 0..3_000 {
         let token = format!("Bearer{}alice", " ".repeat(1 + number % 100));
-        let (id, _) = target.send(&Request::post(&format!("a{number}"), "b").with("authorization", token));
+        let (id, _) =
+            target.send(&Request::post(&format!("a{number}"), "b").with("authorization", token));
         target.respond(id, 500, "");
     }
-    assert_eq!(target.send(&Target::victims(0).with("authorization", "Bearer victim")).1, "forwarded");
+    assert_eq!(
+        target
+            .send(&Target::victims(0).with("authorization", "Bearer victim"))
+            .1,
+        "forwarded"
+    );
 }
 
 #[test]
 fn a_get_loses_forged_marks() {
     let mut proxy = crate::proxy();
-    let id = proxy.send(&Request::post("k", "").with(":method", "GET").with("x-idempotency-attempt", "7"));
+    let id = proxy.send(
+        &Request::post("k", "")
+            .with(":method", "GET")
+            .with("x-idempotency-attempt", "7"),
+    );
     assert_eq!(proxy.forwarded[&id].line("x-idempotency-attempt"), None);
 }

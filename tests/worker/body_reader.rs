@@ -47,7 +47,10 @@ fn a_body_runs_once_and_shares_its_record_with_a_filter_without_a_reader() {
             proxy.respond(id, 201, "paid");
             let mut ordinary = Proxy::new(&proxy.memory, &configuration(&json!({}), &json!({})));
             for proxy in [&mut proxy, &mut ordinary] {
-                assert_eq!([proxy.retry("abc"), proxy.retry("abd")], ["replayed 201 paid", "422 mismatch"]);
+                assert_eq!(
+                    [proxy.retry("abc"), proxy.retry("abd")],
+                    ["replayed 201 paid", "422 mismatch"]
+                );
             }
             assert_eq!((proxy.executions.len(), ordinary.executions.len()), (1, 0));
             assert_eq!(proxy.count(Counter::UnexpectedEvents), 0);
@@ -73,10 +76,17 @@ fn without_a_reader_in_front_a_body_is_refused_at_its_head() {
         }
         assert_eq!(proxy.executions, []);
         assert_eq!(
-            [Counter::RejectedMisconfigured, Counter::StopIterationMissing].map(|it| proxy.count(it)),
+            [
+                Counter::RejectedMisconfigured,
+                Counter::StopIterationMissing
+            ]
+            .map(|it| proxy.count(it)),
             [2, 2]
         );
-        assert!(matches!(&*proxy.host().warnings, [only] if only.contains(cause)), "{state:?}");
+        assert!(
+            matches!(&*proxy.host().warnings, [only] if only.contains(cause)),
+            "{state:?}"
+        );
     }
 }
 
@@ -85,9 +95,15 @@ fn what_the_filter_does_not_wait_for_streams_through_uncopied_and_needs_no_reade
     for has_reader in [true, false] {
         for (rule, request) in [
             (json!({}), Request::post("k", "").with(":method", "PUT")),
-            (json!({"missing_key": "pass"}), Request::post("k", "").without("idempotency-key")),
+            (
+                json!({"missing_key": "pass"}),
+                Request::post("k", "").without("idempotency-key"),
+            ),
             (json!({"mode": "shadow"}), Request::post("k", "")),
-            (json!({"fingerprint": {"body": false}}), Request::post("k", "")),
+            (
+                json!({"fingerprint": {"body": false}}),
+                Request::post("k", ""),
+            ),
         ] {
             let mut proxy = with_reader(rule.clone());
             proxy.host().chain.has_reader = has_reader;
@@ -95,7 +111,10 @@ fn what_the_filter_does_not_wait_for_streams_through_uncopied_and_needs_no_reade
             let id = upload(&mut proxy, &request, &["a"]);
             assert_eq!(proxy.forwarded[&id].body, b"a", "{rule}");
             proxy.request_body(id, "b", true);
-            assert!(proxy.forwarded[&id].is_whole && proxy.host().reports.is_empty(), "{rule}");
+            assert!(
+                proxy.forwarded[&id].is_whole && proxy.host().reports.is_empty(),
+                "{rule}"
+            );
         }
     }
 }
@@ -108,7 +127,10 @@ fn an_empty_body_is_no_body() {
     let [ended, with_trailers] = [(); 2].map(|()| proxy.begin(&Request::post("k", "")));
     proxy.request_body(ended, "", true);
     proxy.request_trailers(with_trailers, &[("checksum", "1")]);
-    assert_eq!([ended, with_trailers].map(|id| proxy.outcome(id)), ["replayed 201 paid"; 2]);
+    assert_eq!(
+        [ended, with_trailers].map(|id| proxy.outcome(id)),
+        ["replayed 201 paid"; 2]
+    );
     assert_eq!(proxy.executions, [id]);
 }
 
@@ -121,7 +143,13 @@ fn a_body_over_the_limit_is_refused_before_its_end_and_never_copied() {
     proxy.host().chain.delays_reports = true;
     let ended = upload(&mut proxy, &Request::post("k", ""), &[&part, "x"]);
     proxy.request_body(ended, "x", true);
-    assert!(proxy.host().reports.iter().all(|report| report.len() < part.len()));
+    assert!(
+        proxy
+            .host()
+            .reports
+            .iter()
+            .all(|report| report.len() < part.len())
+    );
     proxy.deliver_reports();
     assert_eq!(proxy.outcome(ended), "413 payload-too-large");
     let fits = proxy.post("k", &part);
@@ -131,11 +159,16 @@ fn a_body_over_the_limit_is_refused_before_its_end_and_never_copied() {
 #[test]
 fn unfinished_bodies_count_in_their_callers_share() {
     let limits = json!({"held_bytes": 1000});
-    let mut proxy =
-        Proxy::new(&Memory::default(), &behind_reader(limits, &json!({"max_request_body_bytes": 100})));
+    let mut proxy = Proxy::new(
+        &Memory::default(),
+        &behind_reader(limits, &json!({"max_request_body_bytes": 100})),
+    );
     let part = "x".repeat(100);
     let uploads = [(); 9].map(|()| upload(&mut proxy, &Request::post("k", ""), &[&part]));
-    assert_eq!([uploads[7], uploads[8]].map(|id| proxy.outcome(id)), ["held", "429 over-share"]);
+    assert_eq!(
+        [uploads[7], uploads[8]].map(|id| proxy.outcome(id)),
+        ["held", "429 over-share"]
+    );
     let at_once = proxy.post("k", &part);
     assert_eq!(proxy.outcome(at_once), "429 over-share");
     let of_bob = proxy.send(&Request::post("k", &part).with("x-account-id", "bob"));
@@ -152,7 +185,10 @@ fn a_slow_body_has_its_timeout_and_its_deadline() {
         proxy.pass(SECOND);
         proxy.request_body(slow, "x", false);
     }
-    assert_eq!([silent, slow].map(|id| proxy.outcome(id)), ["408 body-timeout", "held"]);
+    assert_eq!(
+        [silent, slow].map(|id| proxy.outcome(id)),
+        ["408 body-timeout", "held"]
+    );
     proxy.pass(SECOND * 3 / 2);
     assert_eq!(proxy.outcome(slow), "408 body-timeout");
     assert!(proxy.executions.is_empty() && proxy.host().warnings.is_empty());
@@ -164,8 +200,19 @@ fn a_body_that_stalls_at_the_size_of_a_buffer_is_logged() {
         let mut proxy = with_reader(json!({"body_timeout": "2s"}));
         let id = upload(&mut proxy, &Request::post("k", ""), &[&"x".repeat(size)]);
         proxy.pass(3 * SECOND);
-        assert_eq!((proxy.outcome(id), proxy.executions.len()), ("408 body-timeout".to_owned(), 0));
-        assert_eq!(proxy.host().warnings.iter().filter(|line| line.contains("stalled")).count(), warnings);
+        assert_eq!(
+            (proxy.outcome(id), proxy.executions.len()),
+            ("408 body-timeout".to_owned(), 0)
+        );
+        assert_eq!(
+            proxy
+                .host()
+                .warnings
+                .iter()
+                .filter(|line| line.contains("stalled"))
+                .count(),
+            warnings
+        );
     }
 }
 
@@ -175,7 +222,12 @@ fn a_report_that_comes_too_late_or_without_its_body_claims_nothing() {
     proxy.host().chain.delays_reports = true;
     let [left, answered, timed_out] = [(); 3].map(|()| proxy.post("k", "b"));
     proxy.disconnect(left);
-    proxy.respond_locally(answered, ("request_payload_too_large", None), 413, "Payload Too Large");
+    proxy.respond_locally(
+        answered,
+        ("request_payload_too_large", None),
+        413,
+        "Payload Too Large",
+    );
     assert!(matches!(&*proxy.host().warnings, [only] if only.contains("exceeds Envoy's buffer")));
     proxy.pass(2 * SECOND);
     proxy.deliver_reports();
@@ -202,12 +254,13 @@ fn a_worker_that_ends_leaves_no_copy_in_its_queue() {
 fn a_thousand_bodies_that_end_together_overflow_no_callback() {
     let mut proxy = with_reader(json!({}));
     proxy.host().chain.delays_reports = true;
-    let ids: Vec<_> = (0..1000).map(|number| proxy.post(&format!("k{}", number / 2), "b")).collect();
+    let ids: Vec<_> = (0..1000)
+        .map(|number| proxy.post(&format!("k{}", number / 2), "b"))
+        .collect();
     proxy.deliver_reports();
-    assert!(
-        ids.chunks(2)
-            .all(|pair| [pair[0], pair[1]].map(|id| proxy.outcome(id)) == ["forwarded", "409 in-flight"])
-    );
+    assert!(ids.chunks(2).all(
+        |pair| [pair[0], pair[1]].map(|id| proxy.outcome(id)) == ["forwarded", "409 in-flight"]
+    ));
     assert_eq!(proxy.executions.len(), 500);
 }
 
@@ -215,24 +268,38 @@ fn a_thousand_bodies_that_end_together_overflow_no_callback() {
 fn keys_in_the_body_and_values_are_read_from_the_copy() {
     let rule = json!({"key": {"from": [{"body": "/id"}]}, "missing_key": "pass", "fingerprint": {"body": {"as": "value"}}});
     let mut proxy = with_reader(rule);
-    let first = upload(&mut proxy, &json_request(""), &[r#"{"id": "e1","#, r#" "n": 1}"#]);
+    let first = upload(
+        &mut proxy,
+        &json_request(""),
+        &[r#"{"id": "e1","#, r#" "n": 1}"#],
+    );
     proxy.request_body(first, "", true);
     proxy.respond(first, 201, "paid");
     let [same, other, keyless] = [r#"{"n":1,"id":"e1"}"#, r#"{"n":2,"id":"e1"}"#, r#"{"n":1}"#]
         .map(|body| proxy.send(&json_request(body)));
-    assert_eq!([same, other].map(|id| proxy.outcome(id)), ["replayed 201 paid", "422 mismatch"]);
+    assert_eq!(
+        [same, other].map(|id| proxy.outcome(id)),
+        ["replayed 201 paid", "422 mismatch"]
+    );
     assert_eq!(proxy.executions, [first, keyless]);
 }
 
 #[test]
 fn a_detached_execution_sends_the_copy_also_after_waiting() {
-    let rule = json!({"execution": "detached_direct", "execute_timeout": "10s", "in_flight": "wait"});
+    let rule =
+        json!({"execution": "detached_direct", "execute_timeout": "10s", "in_flight": "wait"});
     let mut proxy = Proxy::with_remote_store(&Memory::default(), &behind_reader(json!({}), &rule));
     let mut store = ReferenceStore::default();
     let [_, waiter] = [(); 2].map(|()| proxy.claim_from(&mut store, "body"));
-    assert_eq!((proxy.host().callouts_sent, proxy.outcome(waiter)), (1, "held".to_owned()));
+    assert_eq!(
+        (proxy.host().callouts_sent, proxy.outcome(waiter)),
+        (1, "held".to_owned())
+    );
     // "Not processed" frees the key for the waiter.
-    proxy.answer_callout(&[(":status", "429"), ("x-envoy-upstream-service-time", "1")], "");
+    proxy.answer_callout(
+        &[(":status", "429"), ("x-envoy-upstream-service-time", "1")],
+        "",
+    );
     proxy.answer_from(&mut store);
     proxy.pass(SECOND / 10);
     proxy.answer_from(&mut store);

@@ -32,7 +32,13 @@ impl Scenario {
             let (mut proxy, mut redis) = (Proxy::new(&Memory::default(), &whole), Redis::default());
             let first = proxy.send(request);
             redis.serve(&mut proxy);
-            Self { proxy, redis, is_on_redis, request: request.clone(), first }
+            Self {
+                proxy,
+                redis,
+                is_on_redis,
+                request: request.clone(),
+                first,
+            }
         })
     }
 
@@ -51,7 +57,10 @@ impl Scenario {
         let found = match self.proxy.received.get(&id) {
             None => "runs".to_owned(),
             Some(answer) => {
-                match (answer.line("x-idempotency-refusal"), answer.line("idempotent-replayed")) {
+                match (
+                    answer.line("x-idempotency-refusal"),
+                    answer.line("idempotent-replayed"),
+                ) {
                     (Some("failed"), _) => {
                         let log = self.proxy.log(self.first);
                         log.split(' ')
@@ -67,7 +76,11 @@ impl Scenario {
         };
         let runs = if expected == "runs" { 2 } else { 1 };
         let context = format!("{case}, on Redis: {}", self.is_on_redis);
-        assert_eq!((found.as_str(), self.proxy.executions.len()), (expected, runs), "{context}");
+        assert_eq!(
+            (found.as_str(), self.proxy.executions.len()),
+            (expected, runs),
+            "{context}"
+        );
         id
     }
 }

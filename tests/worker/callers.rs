@@ -20,15 +20,22 @@ struct Metadata {
 
 fn object<const N: usize>(members: [(&str, Kind); N]) -> Struct {
     let fields = members.map(|(name, kind)| (name.to_owned(), Value { kind: Some(kind) }));
-    Struct { fields: fields.into_iter().collect() }
+    Struct {
+        fields: fields.into_iter().collect(),
+    }
 }
 
 /// Builds a request with the verified claim `account`. `shown` is Envoy's serialization of that value alone.
 fn with_claim(claim: Kind, shown: impl AsRef<[u8]>) -> Request {
     let payload = Kind::StructValue(object([("account", claim)]));
-    let filter_metadata = [(FILTER.to_owned(), object([("payload", payload)]))].into_iter().collect();
+    let filter_metadata = [(FILTER.to_owned(), object([("payload", payload)]))]
+        .into_iter()
+        .collect();
     Request::post("k", "b")
-        .attribute(&format!("metadata/filter_metadata/{FILTER}/payload/account"), shown)
+        .attribute(
+            &format!("metadata/filter_metadata/{FILTER}/payload/account"),
+            shown,
+        )
         .attribute("metadata", Metadata { filter_metadata }.encode_to_vec())
 }
 
@@ -50,11 +57,26 @@ fn outcomes<const N: usize>(proxy: &mut Proxy, requests: [Request; N]) -> [Strin
 #[test]
 fn a_claim_that_can_not_tell_callers_apart_is_refused() {
     const FIRST_INEXACT: f64 = 9_007_199_254_740_992.0;
-    let mut proxy = with_rule(json!({"scope": [{"jwt_claim": "account", "metadata_key": "payload"}]}));
-    let pairs = |name: &str| [&[1, 0, 0, 0, 1, 0, 0, 0, 1, 0, 0, 0][..], name.as_bytes(), b"\0a\0"].concat();
-    let list = ListValue { values: vec![Value { kind: Some(Kind::StringValue("a".to_owned())) }] };
+    let mut proxy =
+        with_rule(json!({"scope": [{"jwt_claim": "account", "metadata_key": "payload"}]}));
+    let pairs = |name: &str| {
+        [
+            &[1, 0, 0, 0, 1, 0, 0, 0, 1, 0, 0, 0][..],
+            name.as_bytes(),
+            b"\0a\0",
+        ]
+        .concat()
+    };
+    let list = ListValue {
+        values: vec![Value {
+            kind: Some(Kind::StringValue("a".to_owned())),
+        }],
+    };
     let refused = [
-        with_claim(Kind::StructValue(object([("a", Kind::StringValue("a".to_owned()))])), pairs("a")),
+        with_claim(
+            Kind::StructValue(object([("a", Kind::StringValue("a".to_owned()))])),
+            pairs("a"),
+        ),
         with_claim(Kind::ListValue(list), pairs("")),
         // Accounts 9007199254740992 and …993 round to this double.
         number(FIRST_INEXACT),
@@ -67,8 +89,13 @@ fn a_claim_that_can_not_tell_callers_apart_is_refused() {
         assert_eq!(outcome, "400 invalid-scope");
     }
     assert!(proxy.executions.is_empty());
-    let [warning] = proxy.host().warnings.as_slice() else { panic!("one warning in ten seconds") };
-    assert!(warning.contains("rule payments, jwt claim account: not a string"), "{warning}");
+    let [warning] = proxy.host().warnings.as_slice() else {
+        panic!("one warning in ten seconds")
+    };
+    assert!(
+        warning.contains("rule payments, jwt claim account: not a string"),
+        "{warning}"
+    );
 
     let accepted = [
         text("alice"),
@@ -78,7 +105,11 @@ fn a_claim_that_can_not_tell_callers_apart_is_refused() {
         number(1.0 - FIRST_INEXACT),
         with_claim(Kind::BoolValue(true), [1]),
     ];
-    assert!(outcomes(&mut proxy, accepted).iter().all(|outcome| outcome == "forwarded"));
+    assert!(
+        outcomes(&mut proxy, accepted)
+            .iter()
+            .all(|outcome| outcome == "forwarded")
+    );
     assert_eq!(proxy.executions.len(), 6);
 }
 
@@ -90,37 +121,80 @@ fn a_method_in_another_case_is_refused() {
         outcomes(&mut proxy, ["post", "Post"].map(post)),
         ["400 invalid-request", "400 invalid-request"]
     );
-    assert_eq!((proxy.executions.len(), proxy.count(Counter::RejectedInvalidRequest)), (0, 2));
-    assert_eq!(outcomes(&mut proxy, ["POST", "PUT", "get"].map(post)), ["forwarded"; 3]);
+    assert_eq!(
+        (
+            proxy.executions.len(),
+            proxy.count(Counter::RejectedInvalidRequest)
+        ),
+        (0, 2)
+    );
+    assert_eq!(
+        outcomes(&mut proxy, ["POST", "PUT", "get"].map(post)),
+        ["forwarded"; 3]
+    );
 }
 
 /// On the outcome of a call in its trailers, see the specification "gRPC over HTTP/2".
 #[test]
 fn no_header_takes_a_request_out_of_its_rule() {
     let grpc = |media_type| Request::post("k", "b").with("content-type", media_type);
-    let upgrade = Request::post("k", "b").with("upgrade", "websocket").with("connection", "upgrade");
-    let odd = || [grpc("application/grpc"), grpc("Application/gRPC-Web+proto; a=b"), upgrade.clone()];
+    let upgrade = Request::post("k", "b")
+        .with("upgrade", "websocket")
+        .with("connection", "upgrade");
+    let odd = || {
+        [
+            grpc("application/grpc"),
+            grpc("Application/gRPC-Web+proto; a=b"),
+            upgrade.clone(),
+        ]
+    };
     let mut reject = proxy();
     assert_eq!(
         outcomes(&mut reject, odd()),
-        ["200 grpc-not-protected", "415 grpc-not-protected", "400 upgrade-not-protected"]
+        [
+            "200 grpc-not-protected",
+            "415 grpc-not-protected",
+            "400 upgrade-not-protected"
+        ]
     );
     assert!(reject.executions.is_empty());
-    assert_eq!((reject.count(Counter::RejectedGrpc), reject.count(Counter::RejectedUpgrade)), (2, 1));
+    assert_eq!(
+        (
+            reject.count(Counter::RejectedGrpc),
+            reject.count(Counter::RejectedUpgrade)
+        ),
+        (2, 1)
+    );
     let not_grpc = [grpc("application/grpcx"), grpc("application/grpcx")];
-    assert_eq!(outcomes(&mut reject, not_grpc), ["forwarded", "409 in-flight"]);
+    assert_eq!(
+        outcomes(&mut reject, not_grpc),
+        ["forwarded", "409 in-flight"]
+    );
 
     let mut pass = with_rule(json!({"grpc": "pass", "upgrade": "pass"}));
     let [first, ..] = odd().map(|request| pass.send(&request));
     assert_eq!(pass.executions.len(), 3);
-    assert_eq!((pass.count(Counter::BypassedGrpc), pass.count(Counter::BypassedUpgrade)), (2, 1));
-    assert_eq!(pass.log(first), "bypassed.grpc rule=payments attempt=0 key=-");
+    assert_eq!(
+        (
+            pass.count(Counter::BypassedGrpc),
+            pass.count(Counter::BypassedUpgrade)
+        ),
+        (2, 1)
+    );
+    assert_eq!(
+        pass.log(first),
+        "bypassed.grpc rule=payments attempt=0 key=-"
+    );
 }
 
 #[test]
 fn a_shadow_counts_what_enforce_would_refuse_for_its_head() {
     let mut proxy = with_rule(json!({"mode": "shadow"}));
-    let requests = [(":method", "post"), ("content-type", "application/grpc"), (":authority", "a@b")];
+    let requests = [
+        (":method", "post"),
+        ("content-type", "application/grpc"),
+        (":authority", "a@b"),
+    ];
     let requests = requests.map(|(name, value)| Request::post("k", "b").with(name, value));
     assert_eq!(outcomes(&mut proxy, requests), ["forwarded"; 3]);
     assert_eq!(proxy.count(Counter::ShadowRejected), 3);
@@ -130,7 +204,11 @@ fn a_shadow_counts_what_enforce_would_refuse_for_its_head() {
 fn spellings_of_one_host_are_one_host() {
     let rule = json!({"match": {"methods": ["POST"], "hosts": ["api.test"]}});
     let mut proxy = with_rule(rule);
-    let on = |host| Request::post("k", "b").with(":scheme", "https").with(":authority", host);
+    let on = |host| {
+        Request::post("k", "b")
+            .with(":scheme", "https")
+            .with(":authority", host)
+    };
     let first = proxy.send(&on("api.test"));
     proxy.respond(first, 201, "paid");
     let spellings = ["API.test", "api.test:443", "api.test.", "api.test.:443"].map(on);
@@ -154,12 +232,18 @@ fn a_client_can_not_make_envoy_send_a_covered_request_again() {
         ("x-envoy-hedge-on-per-try-timeout", "true"),
         ("x-envoy-upstream-rq-per-try-timeout-ms", "1"),
     ];
-    let request =
-        lines.iter().fold(Request::post("k", "b"), |request, (name, value)| request.with(name, value));
+    let request = lines
+        .iter()
+        .fold(Request::post("k", "b"), |request, (name, value)| {
+            request.with(name, value)
+        });
     for (trust, expected) in [(false, 0), (true, lines.len())] {
         let mut proxy = with_rule(json!({"trust_route_retries": trust}));
         let id = proxy.send(&request);
-        let left = lines.iter().filter(|(name, _)| proxy.forwarded[&id].line(name).is_some()).count();
+        let left = lines
+            .iter()
+            .filter(|(name, _)| proxy.forwarded[&id].line(name).is_some())
+            .count();
         assert_eq!((proxy.executions.len(), left), (1, expected));
     }
 }
@@ -170,23 +254,46 @@ fn a_key_that_no_rule_looks_at_is_counted_and_logged() {
         {"name": "off", "match": {"path": {"exact": "/off"}}, "mode": "off", "scope": "shared"},
         {"name": "payments", "match": {"methods": ["POST"], "path": {"exact": "/pay"}}, "scope": "shared"},
     ]});
-    let mut proxy = Proxy::new(&crate::Memory::default(), &configuration(&whole, &json!({})));
-    let marked =
-        Request::post("k", "b").with("x-idempotency-attempt", "7").with("idempotency-protection", "none");
-    for (method, path, why) in
-        [("POST", "/off", "rule_off"), ("PUT", "/pay", "method"), ("POST", "/elsewhere", "not_covered")]
-    {
+    let mut proxy = Proxy::new(
+        &crate::Memory::default(),
+        &configuration(&whole, &json!({})),
+    );
+    let marked = Request::post("k", "b")
+        .with("x-idempotency-attempt", "7")
+        .with("idempotency-protection", "none");
+    for (method, path, why) in [
+        ("POST", "/off", "rule_off"),
+        ("PUT", "/pay", "method"),
+        ("POST", "/elsewhere", "not_covered"),
+    ] {
         let request = marked.clone().with(":method", method).with(":path", path);
         let [first, _] = [&request, &request].map(|request| proxy.send(request));
-        assert_eq!(proxy.log(first), format!("bypassed.{why} rule=- attempt=0 key=-"));
+        assert_eq!(
+            proxy.log(first),
+            format!("bypassed.{why} rule=- attempt=0 key=-")
+        );
         assert_eq!(proxy.forwarded[&first].line("x-idempotency-attempt"), None);
         assert_eq!(proxy.forwarded[&first].line("idempotency-protection"), None);
     }
-    assert_eq!((proxy.executions.len(), proxy.count(Counter::BypassedKeyIgnored)), (6, 6));
-    let keyless = marked.without("idempotency-key").with(":path", "/elsewhere");
+    assert_eq!(
+        (
+            proxy.executions.len(),
+            proxy.count(Counter::BypassedKeyIgnored)
+        ),
+        (6, 6)
+    );
+    let keyless = marked
+        .without("idempotency-key")
+        .with(":path", "/elsewhere");
     let safe = Request::post("k", "").with(":method", "GET");
     assert_eq!(outcomes(&mut proxy, [keyless, safe]), ["forwarded"; 2]);
-    assert_eq!((proxy.host().logs.len(), proxy.count(Counter::BypassedKeyIgnored)), (6, 6));
+    assert_eq!(
+        (
+            proxy.host().logs.len(),
+            proxy.count(Counter::BypassedKeyIgnored)
+        ),
+        (6, 6)
+    );
 }
 
 #[test]
@@ -198,11 +305,29 @@ fn no_spelling_of_a_path_leads_to_a_more_lenient_rule() {
     ]);
     let top = json!({"rules": rules, "defaults": {"scope": [{"header": "x-account-id"}]}});
     let mut proxy = Proxy::new(&Default::default(), &crate::configuration(&top, &json!({})));
-    let outcomes = ["/pay/charges;x", "/pay//../charges", "/orders/1/pay", "/other"].map(|path| {
-        let id = proxy.send(&Request::post("", "b").without("idempotency-key").with(":path", path));
+    let outcomes = [
+        "/pay/charges;x",
+        "/pay//../charges",
+        "/orders/1/pay",
+        "/other",
+    ]
+    .map(|path| {
+        let id = proxy.send(
+            &Request::post("", "b")
+                .without("idempotency-key")
+                .with(":path", path),
+        );
         proxy.outcome(id)
     });
-    assert_eq!(outcomes, ["400 missing-key", "400 invalid-request", "400 missing-key", "forwarded"]);
+    assert_eq!(
+        outcomes,
+        [
+            "400 missing-key",
+            "400 invalid-request",
+            "400 missing-key",
+            "forwarded"
+        ]
+    );
 }
 
 #[test]
@@ -224,13 +349,19 @@ fn a_request_without_a_claim_is_not_changed_where_routes_choose_rules() {
     let mut proxy = with_rule(json!({"missing_key": "pass", "match": {"path": {"exact": "/pay"}}}));
     let forged = Request::post("k", "b").with(MARK, "7");
     let on_route = |name: &str, value: &[u8]| {
-        forged.clone().attribute(ROUTE, "{}").attribute(&format!("{ROUTE}/{name}"), value)
+        forged
+            .clone()
+            .attribute(ROUTE, "{}")
+            .attribute(&format!("{ROUTE}/{name}"), value)
     };
     let uncovered = forged.clone().with(":path", "/other");
     for (number, (request, is_unchanged)) in [
         (on_route("off", &[1]), true),
         (uncovered.clone(), false),
-        (on_route("rule", b"payments").without("idempotency-key"), true),
+        (
+            on_route("rule", b"payments").without("idempotency-key"),
+            true,
+        ),
         (uncovered, true),
         (on_route("rule", b"payments"), false),
     ]
@@ -238,7 +369,14 @@ fn a_request_without_a_claim_is_not_changed_where_routes_choose_rules() {
     .enumerate()
     {
         let id = proxy.send(&request);
-        assert_eq!(proxy.forwarded[&id].line(MARK).is_some(), is_unchanged, "{number}");
+        assert_eq!(
+            proxy.forwarded[&id].line(MARK).is_some(),
+            is_unchanged,
+            "{number}"
+        );
     }
-    assert_eq!((proxy.retry("b").as_str(), proxy.executions.len()), ("409 in-flight", 5));
+    assert_eq!(
+        (proxy.retry("b").as_str(), proxy.executions.len()),
+        ("409 in-flight", 5)
+    );
 }

@@ -21,9 +21,15 @@ fn the_first_request_runs_and_the_retry_is_replayed() {
     assert_eq!(proxy.outcome(first), "201 paid");
     let retry = proxy.post("k", "b");
     assert_eq!(proxy.outcome(retry), "replayed 201 paid");
-    assert_eq!(proxy.received[&retry].line("cache-control"), Some("no-store"));
+    assert_eq!(
+        proxy.received[&retry].line("cache-control"),
+        Some("no-store")
+    );
     assert!(proxy.log(retry).starts_with("replayed rule=payments"));
-    assert_eq!((proxy.executions.as_slice(), proxy.worker.exchanges()), (&[first][..], 0));
+    assert_eq!(
+        (proxy.executions.as_slice(), proxy.worker.exchanges()),
+        (&[first][..], 0)
+    );
 }
 
 #[test]
@@ -70,7 +76,11 @@ fn the_fingerprint_is_compared_first_whatever_the_records_state() {
         proxy.post("k", "b");
         let mut next = crash(proxy);
         next.pass(SECOND * 61);
-        assert_eq!(next.retry("other"), "422 mismatch", "abandoned, {on_abandoned}");
+        assert_eq!(
+            next.retry("other"),
+            "422 mismatch",
+            "abandoned, {on_abandoned}"
+        );
     }
 }
 
@@ -83,7 +93,10 @@ fn a_crash_heals_after_the_lease_and_not_after_the_records_life() {
     assert_eq!(next.retry("b"), "409 in-flight");
     next.pass(SECOND * 2);
     let second = next.post("k", "b");
-    assert_eq!(next.forwarded[&second].line("x-idempotency-attempt"), Some("2"));
+    assert_eq!(
+        next.forwarded[&second].line("x-idempotency-attempt"),
+        Some("2")
+    );
     assert_eq!(next.count(Counter::Takeovers), 1);
     next.respond(second, 201, "second");
     assert_eq!(next.retry("b"), "replayed 201 second");
@@ -99,7 +112,10 @@ fn a_takeover_that_is_given_back_is_no_new_beginning() {
     next.execute(503, "busy");
     assert_eq!(next.retry("other"), "422 mismatch");
     let third = next.post("k", "b");
-    assert_eq!(next.forwarded[&third].line("x-idempotency-attempt"), Some("3"));
+    assert_eq!(
+        next.forwarded[&third].line("x-idempotency-attempt"),
+        Some("3")
+    );
 }
 
 /// See langwatch/langwatch#6511 and dotnetcore/CAP#1682.
@@ -135,45 +151,91 @@ fn an_owner_that_lost_its_lease_says_so_and_never_overwrites() {
 
 #[test]
 fn every_answer_to_a_claim_has_its_reaction() {
-    let response = ResponseEncoder::begin(201, [], None).map(ResponseEncoder::finish).unwrap();
-    let outcome = |on_store_error: &str, answer: &dyn Fn(Fingerprint) -> Result<ClaimReply, StoreError>| {
-        let (top, rule) = (json!({"on_store_error": on_store_error}), json!({"on_abandoned": "retain"}));
-        let configuration = configuration(&top, &rule);
-        let mut proxy = Proxy::with_remote_store(&Memory::default(), &configuration);
-        let id = proxy.post("k", "b");
-        let asked = proxy.next_request().unwrap();
-        let Operation::Claim(claim) = &asked.operation else { panic!("{asked:?}") };
-        proxy.answer(asked.ticket, Answer::Claim(answer(claim.terms.fingerprint)));
-        // No redirect led to another request.
-        if let Some(asked) = proxy.next_request() {
-            proxy.answer(asked.ticket, Answer::Write(Ok(WriteReply::Applied)));
-        }
-        proxy.outcome(id)
-    };
+    let response = ResponseEncoder::begin(201, [], None)
+        .map(ResponseEncoder::finish)
+        .unwrap();
+    let outcome =
+        |on_store_error: &str, answer: &dyn Fn(Fingerprint) -> Result<ClaimReply, StoreError>| {
+            let (top, rule) = (
+                json!({"on_store_error": on_store_error}),
+                json!({"on_abandoned": "retain"}),
+            );
+            let configuration = configuration(&top, &rule);
+            let mut proxy = Proxy::with_remote_store(&Memory::default(), &configuration);
+            let id = proxy.post("k", "b");
+            let asked = proxy.next_request().unwrap();
+            let Operation::Claim(claim) = &asked.operation else {
+                panic!("{asked:?}")
+            };
+            proxy.answer(asked.ticket, Answer::Claim(answer(claim.terms.fingerprint)));
+            // No redirect led to another request.
+            if let Some(asked) = proxy.next_request() {
+                proxy.answer(asked.ticket, Answer::Write(Ok(WriteReply::Applied)));
+            }
+            proxy.outcome(id)
+        };
     let other = Fingerprint::from_bytes([0; 32]);
     let (elapsed, remaining) = (Duration::ZERO, SECOND);
-    let completed = |fingerprint, response| Ok(ClaimReply::Completed { fingerprint, response });
+    let completed = |fingerprint, response| {
+        Ok(ClaimReply::Completed {
+            fingerprint,
+            response,
+        })
+    };
     for on_store_error in ["deny", "allow"] {
         let outcome = |answer: &dyn Fn(Fingerprint) -> _| outcome(on_store_error, answer);
-        assert_eq!(outcome(&|_| Ok(ClaimReply::Claimed { attempt: 1 })), "forwarded");
-        let in_flight = |fingerprint| Ok(ClaimReply::InFlight { fingerprint, elapsed, remaining });
+        assert_eq!(
+            outcome(&|_| Ok(ClaimReply::Claimed { attempt: 1 })),
+            "forwarded"
+        );
+        let in_flight = |fingerprint| {
+            Ok(ClaimReply::InFlight {
+                fingerprint,
+                elapsed,
+                remaining,
+            })
+        };
         assert_eq!(outcome(&in_flight), "409 in-flight");
         assert_eq!(
-            outcome(&|fingerprint| Ok(ClaimReply::Abandoned { fingerprint, request: String::new() })),
+            outcome(&|fingerprint| Ok(ClaimReply::Abandoned {
+                fingerprint,
+                request: String::new()
+            })),
             "424 abandoned"
         );
         let reason = Reason::Reset;
         assert_eq!(
-            outcome(&|fingerprint| Ok(ClaimReply::Failed { fingerprint, reason, request: String::new() })),
+            outcome(&|fingerprint| Ok(ClaimReply::Failed {
+                fingerprint,
+                reason,
+                request: String::new()
+            })),
             "424 failed"
         );
-        assert_eq!(outcome(&|fingerprint| completed(fingerprint, response.clone())), "replayed 201");
-        assert_eq!(outcome(&|_| completed(other, response.clone())), "422 mismatch");
+        assert_eq!(
+            outcome(&|fingerprint| completed(fingerprint, response.clone())),
+            "replayed 201"
+        );
+        assert_eq!(
+            outcome(&|_| completed(other, response.clone())),
+            "422 mismatch"
+        );
         let unreadable = |fingerprint| completed(fingerprint, vec![99; 9]);
-        assert_eq!(outcome(&unreadable), "503 store-unavailable", "it is not the same as no record");
-        assert_eq!(outcome(&|_| Err(StoreError::Unreadable)), "503 store-unavailable");
+        assert_eq!(
+            outcome(&unreadable),
+            "503 store-unavailable",
+            "it is not the same as no record"
+        );
+        assert_eq!(
+            outcome(&|_| Err(StoreError::Unreadable)),
+            "503 store-unavailable"
+        );
         assert_eq!(outcome(&|_| Err(StoreError::Full)), "503 store-full");
-        let expected = if on_store_error == "deny" { "503 store-unavailable" } else { "forwarded" };
+        let expected = if on_store_error == "deny" {
+            "503 store-unavailable"
+        } else {
+            "forwarded"
+        };
         assert_eq!(outcome(&|_| Err(StoreError::Unavailable)), expected);
     }
 }
@@ -186,22 +248,37 @@ fn a_store_that_does_not_answer_denies_or_allows_as_configured() {
     assert_eq!(deny.outcome(refused), "503 store-unavailable");
     assert!(deny.received[&refused].line("retry-after").is_some());
 
-    let mut allow =
-        Proxy::new(&Memory::default(), &configuration(&json!({"on_store_error": "allow"}), &json!({})));
+    let mut allow = Proxy::new(
+        &Memory::default(),
+        &configuration(&json!({"on_store_error": "allow"}), &json!({})),
+    );
     allow.shared_data().die_at(0);
     let unprotected = allow.post("k", "b");
-    assert_eq!(allow.forwarded[&unprotected].line("idempotency-protection"), Some("none"));
+    assert_eq!(
+        allow.forwarded[&unprotected].line("idempotency-protection"),
+        Some("none")
+    );
     allow.shared_data().reset();
     allow.respond(unprotected, 200, "x");
-    assert_eq!(allow.received[&unprotected].line("idempotency-protection"), Some("none"));
+    assert_eq!(
+        allow.received[&unprotected].line("idempotency-protection"),
+        Some("none")
+    );
     assert_eq!(allow.count(Counter::Unprotected), 1);
-    assert_eq!(allow.retry("b"), "replayed 200 x", "it kept its owner, so its end was written all the same");
+    assert_eq!(
+        allow.retry("b"),
+        "replayed 200 x",
+        "it kept its owner, so its end was written all the same"
+    );
 }
 
 #[test]
 fn a_full_table_takes_no_new_key_and_keeps_the_old_ones() {
     let store = json!({"shared_data": {"max_records": 1}});
-    let mut proxy = Proxy::new(&Memory::default(), &configuration(&json!({"store": store}), &json!({})));
+    let mut proxy = Proxy::new(
+        &Memory::default(),
+        &configuration(&json!({"store": store}), &json!({})),
+    );
     proxy.execute(200, "x");
     let other = proxy.post("other", "b");
     assert_eq!(
@@ -224,11 +301,24 @@ fn a_claim_that_is_answered_after_its_client_left_is_released() {
         if is_answered_again {
             proxy.answer(claim.ticket, answer);
         }
-        assert_eq!((proxy.worker.exchanges(), proxy.executions.len(), store.0.len()), (0, 0, 1));
+        assert_eq!(
+            (
+                proxy.worker.exchanges(),
+                proxy.executions.len(),
+                store.0.len()
+            ),
+            (0, 0, 1)
+        );
         proxy.pass(SECOND);
         proxy.answer_from(&mut store);
         assert_eq!((store.0.len(), proxy.gauge(Gauge::Outbox)), (0, 0));
-        assert_eq!((proxy.count(Counter::ReleasedNotSent), proxy.next_request().is_none()), (1, true));
+        assert_eq!(
+            (
+                proxy.count(Counter::ReleasedNotSent),
+                proxy.next_request().is_none()
+            ),
+            (1, true)
+        );
     }
 }
 
@@ -239,12 +329,20 @@ fn an_end_waits_for_the_renewal_that_is_out() {
     proxy.pass(SECOND * 21);
     proxy.respond(id, 200, "x");
     for _ in ["renewal", "end"] {
-        assert!(!proxy.received.get(&id).is_some_and(|response| response.is_whole));
+        assert!(
+            !proxy
+                .received
+                .get(&id)
+                .is_some_and(|response| response.is_whole)
+        );
         proxy.answer_from(&mut store);
     }
     assert_eq!(proxy.outcome(id), "200 x");
     proxy.post("k", "b");
-    assert!(matches!(proxy.next_request().unwrap().operation, Operation::Claim(_)), "nothing else is out");
+    assert!(
+        matches!(proxy.next_request().unwrap().operation, Operation::Claim(_)),
+        "nothing else is out"
+    );
 }
 
 /// A lease that is too short lets another worker run the request a second time.
@@ -263,14 +361,20 @@ fn a_renewal_asks_for_the_whole_lease() {
 #[test]
 fn gauges_show_the_age_of_running_executions() {
     let mut proxy = proxy();
-    let gauges = [Gauge::RunningOver1s, Gauge::RunningOver10s, Gauge::RunningOver60s];
+    let gauges = [
+        Gauge::RunningOver1s,
+        Gauge::RunningOver10s,
+        Gauge::RunningOver60s,
+    ];
     let running = [("a", 50), ("b", 10), ("c", 2)].map(|(key, seconds)| {
         let id = proxy.post(key, "b");
         proxy.pass(SECOND * seconds);
         id
     });
     assert_eq!(gauges.map(|gauge| proxy.gauge(gauge)), [3, 2, 1]);
-    running.into_iter().for_each(|id| proxy.respond(id, 200, ""));
+    running
+        .into_iter()
+        .for_each(|id| proxy.respond(id, 200, ""));
     proxy.end();
     assert_eq!(gauges.map(|gauge| proxy.gauge(gauge)), [0; 3]);
 }

@@ -27,20 +27,25 @@ const LOCATION: (&str, &str) = ("location", "/orders/7");
 const SUM: (&str, &str) = ("x-sum", "1");
 
 fn order() -> String {
-    (0..100).map(|item| format!(r#"{{"item": {item}, "currency": "EUR", "state": "paid"}}"#)).collect()
+    (0..100)
+        .map(|item| format!(r#"{{"item": {item}, "currency": "EUR", "state": "paid"}}"#))
+        .collect()
 }
 
 fn settings(format: &str, is_sealed: bool) -> Value {
-    let mut top = json!({"store": {"redis": {"cluster": "redis", "format": format, "max_bytes": 1 << 20}}});
+    let mut top =
+        json!({"store": {"redis": {"cluster": "redis", "format": format, "max_bytes": 1 << 20}}});
     if is_sealed {
-        top["protect"] =
-            json!({"keys": [{"id": "1", "env": "KEY_1"}], "seal_with": "1", "hash_key_env": "KEY_hash"});
+        top["protect"] = json!({"keys": [{"id": "1", "env": "KEY_1"}], "seal_with": "1", "hash_key_env": "KEY_hash"});
     }
     top
 }
 
 fn worker(format: &str, is_sealed: bool) -> Proxy {
-    Proxy::with_remote_store(&Memory::default(), &configuration(&settings(format, is_sealed), &json!({})))
+    Proxy::with_remote_store(
+        &Memory::default(),
+        &configuration(&settings(format, is_sealed), &json!({})),
+    )
 }
 
 /// Sends the request with the key `k`, which must not run.
@@ -70,7 +75,12 @@ fn response_in(store: &mut ReferenceStore) -> &mut Vec<u8> {
 
 #[test]
 fn either_format_replays_what_either_format_stored() {
-    for (format, is_sealed) in [("compact", false), ("compact", true), ("hash", false), ("hash", true)] {
+    for (format, is_sealed) in [
+        ("compact", false),
+        ("compact", true),
+        ("hash", false),
+        ("hash", true),
+    ] {
         for has_trailers in [false, true] {
             let case = format!("{format}, sealed: {is_sealed}, trailers: {has_trailers}");
             let (mut writer, mut store) = (worker(format, is_sealed), ReferenceStore::default());
@@ -83,15 +93,31 @@ fn either_format_replays_what_either_format_stored() {
             writer.serve_from(&mut store);
             assert_eq!(writer.executions.len(), 1);
             let stored = response_in(&mut store);
-            assert_eq!(stored.len() < order().len() / 2, format == "compact", "{case}");
+            assert_eq!(
+                stored.len() < order().len() / 2,
+                format == "compact",
+                "{case}"
+            );
             if is_sealed {
                 let sealed = StoredResponse::decode(stored).unwrap();
-                assert_eq!((sealed.status, sealed.seal.is_some()), (201, true), "{case}");
+                assert_eq!(
+                    (sealed.status, sealed.seal.is_some()),
+                    (201, true),
+                    "{case}"
+                );
             }
             for reader in ["compact", "hash"] {
                 let replay = retry(&mut worker(reader, is_sealed), &mut store);
-                assert_eq!((replay.status, replay.line(LOCATION.0)), (201, Some(LOCATION.1)), "{case}");
-                assert_eq!(replay.trailer(SUM.0), has_trailers.then_some(SUM.1), "{case}");
+                assert_eq!(
+                    (replay.status, replay.line(LOCATION.0)),
+                    (201, Some(LOCATION.1)),
+                    "{case}"
+                );
+                assert_eq!(
+                    replay.trailer(SUM.0),
+                    has_trailers.then_some(SUM.1),
+                    "{case}"
+                );
                 assert_eq!(replay.body, order().as_bytes(), "{case}");
             }
         }
@@ -115,7 +141,10 @@ fn a_compressed_redirect_is_replayed() {
         let id = proxy.post("k", "b");
         proxy.serve_from(&mut store);
         assert_eq!(proxy.outcome(id), format!("replayed 307 {}", order()));
-        assert_eq!((proxy.received[&id].line("location"), proxy.executions.len()), (Some("/pay/"), 2));
+        assert_eq!(
+            (proxy.received[&id].line("location"), proxy.executions.len()),
+            (Some("/pay/"), 2)
+        );
     }
 }
 
@@ -124,9 +153,20 @@ fn a_response_that_is_shorter_than_its_tombstone_stays_completed_if_it_never_rea
     let (mut proxy, mut redis) = on_redis(json!({"format": "compact"}), json!({}));
     assert_eq!(redis.retry(&mut proxy, "b"), "forwarded");
     redis.longest = 30;
-    proxy.respond_with(proxy.executions[0], 201, &[("location", &"/a".repeat(500))], "paid");
+    proxy.respond_with(
+        proxy.executions[0],
+        201,
+        &[("location", &"/a".repeat(500))],
+        "paid",
+    );
     redis.pass(&mut proxy, 90 * SECOND);
-    assert_eq!((redis.retry(&mut proxy, "b").as_str(), proxy.executions.len()), ("409 response-not-kept", 1));
+    assert_eq!(
+        (
+            redis.retry(&mut proxy, "b").as_str(),
+            proxy.executions.len()
+        ),
+        ("409 response-not-kept", 1)
+    );
 }
 
 #[test]
@@ -143,12 +183,18 @@ fn a_response_that_cannot_be_inflated_is_refused_even_where_store_errors_are_all
     for (number, damage) in damages.iter().enumerate() {
         let mut whole = configuration(&settings("compact", false), &json!({}));
         whole["on_store_error"] = json!("allow");
-        let (mut proxy, mut store) =
-            (Proxy::with_remote_store(&Memory::default(), &whole), ReferenceStore::default());
+        let (mut proxy, mut store) = (
+            Proxy::with_remote_store(&Memory::default(), &whole),
+            ReferenceStore::default(),
+        );
         execute(&mut proxy, &mut store, "k", &order());
         assert_eq!(response_in(&mut store)[0], 3);
         damage(response_in(&mut store));
-        assert_eq!((retry(&mut proxy, &mut store).status, proxy.executions.len()), (503, 1), "{number}");
+        assert_eq!(
+            (retry(&mut proxy, &mut store).status, proxy.executions.len()),
+            (503, 1),
+            "{number}"
+        );
     }
 }
 
@@ -156,9 +202,19 @@ fn a_response_that_cannot_be_inflated_is_refused_even_where_store_errors_are_all
 fn max_bytes_counts_what_is_stored() {
     for (format, has_room) in [("compact", true), ("hash", false)] {
         let (mut proxy, mut store) = (worker(format, false), ReferenceStore::default());
-        (0..20).for_each(|key| execute(&mut proxy, &mut store, &key.to_string(), &"x".repeat(60_000)));
+        (0..20).for_each(|key| {
+            execute(
+                &mut proxy,
+                &mut store,
+                &key.to_string(),
+                &"x".repeat(60_000),
+            )
+        });
         assert_eq!(
-            (proxy.count(Counter::Tombstones) == 0, proxy.executions.len()),
+            (
+                proxy.count(Counter::Tombstones) == 0,
+                proxy.executions.len()
+            ),
             (has_room, 20),
             "{format}"
         );
@@ -170,10 +226,14 @@ fn max_bytes_counts_what_is_stored() {
 fn the_first_client_of_a_detached_execution_gets_the_inflated_body() {
     let body = [vec![b'x'; 100_000], Rng::new(1).bytes(100_000)].concat();
     for (kind, is_sealed) in KINDS.into_iter().zip([false, true]) {
-        let whole =
-            kind.configuration(&settings("compact", is_sealed), &json!({"max_response_body_bytes": 210_000}));
-        let (mut proxy, mut store) =
-            (Proxy::with_remote_store(&Memory::default(), &whole), ReferenceStore::default());
+        let whole = kind.configuration(
+            &settings("compact", is_sealed),
+            &json!({"max_response_body_bytes": 210_000}),
+        );
+        let (mut proxy, mut store) = (
+            Proxy::with_remote_store(&Memory::default(), &whole),
+            ReferenceStore::default(),
+        );
         let first = proxy.claim_from(&mut store, "b");
         proxy.finish_execution("201", &body);
         proxy.serve_from(&mut store);
@@ -191,7 +251,10 @@ fn a_spilled_write_is_replayed_by_the_next_worker() {
     let write = old.next_request().unwrap();
     old.answer(write.ticket, Answer::NotSent);
     old.end();
-    assert_eq!((old.count(Counter::OutboxSpilled), old.executions.len()), (1, 1));
+    assert_eq!(
+        (old.count(Counter::OutboxSpilled), old.executions.len()),
+        (1, 1)
+    );
     let mut new = old.another();
     new.pass(SECOND);
     new.serve_from(&mut store);
@@ -214,7 +277,13 @@ pub fn completion(body: &[u8]) -> (Vec<u8>, Write) {
     let response = encoder.finish();
     let compressed = compress(response.clone());
     assert!(compressed.len() < response.len());
-    (response, Write::Complete { response: Rc::from(compressed), record_ttl: 60 * SECOND })
+    (
+        response,
+        Write::Complete {
+            response: Rc::from(compressed),
+            record_ttl: 60 * SECOND,
+        },
+    )
 }
 
 #[test]
@@ -227,8 +296,13 @@ fn an_embedded_store_takes_a_compressed_write() {
     };
     let mut store = SharedDataStore::open(FakeCas::default(), "n", &config, [0; 16]).unwrap();
     let ((response, write), now) = (completion(order().as_bytes()), Memory::default().now());
-    assert_eq!(store.write(&claim_ref(1), &write, now), Ok(WriteReply::Applied));
-    let ClaimRef { key, fingerprint, .. } = claim_ref(1);
+    assert_eq!(
+        store.write(&claim_ref(1), &write, now),
+        Ok(WriteReply::Applied)
+    );
+    let ClaimRef {
+        key, fingerprint, ..
+    } = claim_ref(1);
     let terms = ClaimTerms {
         owner: claim_ref(2).owner,
         fingerprint,
@@ -236,17 +310,40 @@ fn an_embedded_store_takes_a_compressed_write() {
         record_ttl: SECOND,
         on_abandoned: OnAbandoned::Retain,
     };
-    let reply = store.claim(&Claim { key, terms, provenance: Rc::default() }, now);
-    assert_eq!(reply, Ok(ClaimReply::Completed { fingerprint, response }));
+    let reply = store.claim(
+        &Claim {
+            key,
+            terms,
+            provenance: Rc::default(),
+        },
+        now,
+    );
+    assert_eq!(
+        reply,
+        Ok(ClaimReply::Completed {
+            fingerprint,
+            response
+        })
+    );
 }
 
 #[test]
 fn a_full_spill_inflates_only_its_first_responses_for_their_tombstones() {
     let config = load(configuration(&json!({}), &json!({})).to_string().as_bytes()).unwrap();
     let (_, write) = completion(&[vec![b'x'; 20_000], Rng::new(1).bytes(20_000)].concat());
-    let (mut left, mut taken, now) = (Outbox::new(64 << 20), Outbox::new(64 << 20), Memory::default().now());
+    let (mut left, mut taken, now) = (
+        Outbox::new(64 << 20),
+        Outbox::new(64 << 20),
+        Memory::default().now(),
+    );
     for byte in 0..100 {
-        left.push(claim_ref(byte), write.clone(), &config.rules[0], now, &mut |_| {});
+        left.push(
+            claim_ref(byte),
+            write.clone(),
+            &config.rules[0],
+            now,
+            &mut |_| {},
+        );
     }
     taken.adopt(&left.spill(&[], 10_000, now).bytes, now, &mut |_| {});
     let mut with_headers = [0; 2];
@@ -268,8 +365,16 @@ fn the_response_of_a_takeover_is_not_compressed() {
     next.memory.know_store();
     next.worker.on_tick();
     execute(&mut next, &mut store, "k", &order());
-    assert_eq!((next.count(Counter::Takeovers), next.executions.len()), (1, 1));
-    assert_eq!(StoredResponse::decode(response_in(&mut store)).unwrap().body, Some(order().as_bytes()));
+    assert_eq!(
+        (next.count(Counter::Takeovers), next.executions.len()),
+        (1, 1)
+    );
+    assert_eq!(
+        StoredResponse::decode(response_in(&mut store))
+            .unwrap()
+            .body,
+        Some(order().as_bytes())
+    );
 }
 
 #[test]
@@ -281,6 +386,10 @@ fn only_a_compact_writer_sends_its_identity_as_bytes() {
         let (_, commands) = redis.take(&mut proxy).unwrap();
         let words = crate::redis::words_of_each(&commands).pop().unwrap();
         let digits = idempotency::request::key::hex(words.last().unwrap());
-        assert_eq!(digits.as_bytes() == [words[6], words[7]].concat(), is_sent, "{format}");
+        assert_eq!(
+            digits.as_bytes() == [words[6], words[7]].concat(),
+            is_sent,
+            "{format}"
+        );
     }
 }

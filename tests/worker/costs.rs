@@ -11,13 +11,19 @@ use crate::redis::on_redis;
 fn each_kind_of_request_makes_exactly_these_host_calls() {
     let mut proxy = with_rule(json!({"match": {"methods": ["POST"], "path": {"prefix": "/pay"}}}));
     proxy.execute(200, "warm");
-    let mut cost = |request: &Request, status: Option<u16>| cost(&mut proxy, request, status, |_| {});
+    let mut cost =
+        |request: &Request, status: Option<u16>| cost(&mut proxy, request, status, |_| {});
     let get = Request::post("k", "").with(":method", "GET");
-    let uncovered = Request::post("k", "b").with(":path", "/other").without("idempotency-key");
+    let uncovered = Request::post("k", "b")
+        .with(":path", "/other")
+        .without("idempotency-key");
     let costs = [
         ("a safe request", cost(&get, Some(200))),
         ("a request that no rule covers", cost(&uncovered, Some(200))),
-        ("a first execution", cost(&Request::post("another", "b"), Some(200))),
+        (
+            "a first execution",
+            cost(&Request::post("another", "b"), Some(200)),
+        ),
         ("a replay", cost(&Request::post("k", "b"), None)),
     ];
     let known = [
@@ -27,9 +33,19 @@ fn each_kind_of_request_makes_exactly_these_host_calls() {
         ("a replay", [13, 5]),
     ];
     assert_eq!(costs, known);
-    let lean =
-        configuration(&json!({"route_metadata": false}), &json!({"match": {"path": {"prefix": "/pay"}}}));
-    assert_eq!(self::cost(&mut Proxy::new(&proxy.memory, &lean), &uncovered, Some(200), |_| {}), [1, 1]);
+    let lean = configuration(
+        &json!({"route_metadata": false}),
+        &json!({"match": {"path": {"prefix": "/pay"}}}),
+    );
+    assert_eq!(
+        self::cost(
+            &mut Proxy::new(&proxy.memory, &lean),
+            &uncovered,
+            Some(200),
+            |_| {}
+        ),
+        [1, 1]
+    );
 }
 
 #[test]
@@ -38,7 +54,10 @@ fn a_call_that_succeeds_reads_only_its_trailers_more_than_a_request() {
     let mut cost = |key| {
         let before = proxy.host_calls();
         let id = proxy.send(&Request::grpc(key, "pay"));
-        let head = [("content-type", "application/grpc"), ("x-envoy-upstream-service-time", "1")];
+        let head = [
+            ("content-type", "application/grpc"),
+            ("x-envoy-upstream-service-time", "1"),
+        ];
         proxy.response_head(id, 200, &head, false);
         proxy.response_body(id, grpc_frame("paid"), false);
         proxy.response_trailers(id, &[("grpc-status", "0")]);
@@ -51,9 +70,16 @@ fn a_call_that_succeeds_reads_only_its_trailers_more_than_a_request() {
 #[test]
 fn an_operation_in_redis_is_one_message_and_one_reply() {
     let (mut proxy, mut redis) = on_redis(json!({}), json!({}));
-    assert_eq!(redis.retry(&mut proxy, "b"), "forwarded", "Redis knows the script from here on");
-    let mut cost =
-        |key, status| cost(&mut proxy, &Request::post(key, "b"), status, |proxy| redis.serve(proxy));
+    assert_eq!(
+        redis.retry(&mut proxy, "b"),
+        "forwarded",
+        "Redis knows the script from here on"
+    );
+    let mut cost = |key, status| {
+        cost(&mut proxy, &Request::post(key, "b"), status, |proxy| {
+            redis.serve(proxy)
+        })
+    };
     // The first completion also loads its script.
     cost("warm", Some(200));
     assert_eq!(
@@ -75,7 +101,12 @@ fn cost(
     serve(proxy);
     if let Some(status) = status {
         // Envoy's router adds this header.
-        proxy.respond_with(id, status, &[("x-envoy-upstream-service-time", "1")], "paid");
+        proxy.respond_with(
+            id,
+            status,
+            &[("x-envoy-upstream-service-time", "1")],
+            "paid",
+        );
         serve(proxy);
     }
     let after = proxy.host_calls();

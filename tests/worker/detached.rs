@@ -30,15 +30,27 @@ impl Kind {
         let mut whole = configuration(top, rule);
         // A direct rule must ignore it.
         whole["execute_cluster"] = json!("execute");
-        let execution = if self == Self::Direct { "detached_direct" } else { "detached" };
-        for (name, value) in [("execution", execution), ("execute_timeout", "10s"), ("lock_ttl", "3s")] {
+        let execution = if self == Self::Direct {
+            "detached_direct"
+        } else {
+            "detached"
+        };
+        for (name, value) in [
+            ("execution", execution),
+            ("execute_timeout", "10s"),
+            ("lock_ttl", "3s"),
+        ] {
             whole["rules"][0][name] = json!(value);
         }
         whole
     }
 
     fn cluster(self) -> &'static str {
-        if self == Self::Direct { "service" } else { "execute" }
+        if self == Self::Direct {
+            "service"
+        } else {
+            "execute"
+        }
     }
 
     fn proxy(self) -> Proxy {
@@ -46,12 +58,18 @@ impl Kind {
     }
 
     fn with_limit(self, limits: Value, rule: Value) -> Proxy {
-        Proxy::new(&Memory::default(), &self.configuration(&json!({"limits": limits}), &rule))
+        Proxy::new(
+            &Memory::default(),
+            &self.configuration(&json!({"limits": limits}), &rule),
+        )
     }
 
     fn with_remote_store(self, rule: Value) -> (Proxy, ReferenceStore) {
         let configuration = self.configuration(&json!({}), &rule);
-        (Proxy::with_remote_store(&Memory::default(), &configuration), ReferenceStore::default())
+        (
+            Proxy::with_remote_store(&Memory::default(), &configuration),
+            ReferenceStore::default(),
+        )
     }
 }
 
@@ -65,7 +83,11 @@ pub trait Executions {
 
 impl Executions for Proxy {
     fn finish_execution(&mut self, status: &str, body: impl AsRef<[u8]>) {
-        let mut lines = vec![(":status", status), (SERVICE_TIME, "3"), ("location", "/pay/1")];
+        let mut lines = vec![
+            (":status", status),
+            (SERVICE_TIME, "3"),
+            ("location", "/pay/1"),
+        ];
         if self.host().callouts[0].cluster == Kind::Listener.cluster() {
             lines.extend([(DETAILS, "via_upstream"), (ATTEMPTS, "1")]);
         }
@@ -84,15 +106,34 @@ fn the_request_leaves_once_and_its_own_stream_goes_nowhere() {
         let mut proxy = kind.proxy();
         let id = proxy.post("k", "amount=1");
         let sent = proxy.host().callouts[0].clone();
-        assert_eq!((sent.cluster.as_str(), sent.body.as_slice()), (kind.cluster(), b"amount=1".as_slice()));
+        assert_eq!(
+            (sent.cluster.as_str(), sent.body.as_slice()),
+            (kind.cluster(), b"amount=1".as_slice())
+        );
         assert_eq!(sent.lines.first("x-account-id"), Some(b"alice".as_slice()));
-        assert_eq!((proxy.outcome(id).as_str(), proxy.retry("amount=1").as_str()), ("held", "409 in-flight"));
+        assert_eq!(
+            (proxy.outcome(id).as_str(), proxy.retry("amount=1").as_str()),
+            ("held", "409 in-flight")
+        );
         proxy.finish_execution("201", "made");
         assert_eq!(proxy.outcome(id), "201 made");
         assert_eq!(proxy.retry("amount=1"), "replayed 201 made");
         assert_eq!(proxy.retry("amount=2"), "422 mismatch");
-        assert_eq!((proxy.runs(), proxy.count(Counter::Detached), proxy.count(Counter::Executed)), (1, 1, 1));
-        assert_eq!((proxy.gauge(Gauge::DetachedBytes), proxy.count(Counter::UnexpectedEvents)), (0, 0));
+        assert_eq!(
+            (
+                proxy.runs(),
+                proxy.count(Counter::Detached),
+                proxy.count(Counter::Executed)
+            ),
+            (1, 1, 1)
+        );
+        assert_eq!(
+            (
+                proxy.gauge(Gauge::DetachedBytes),
+                proxy.count(Counter::UnexpectedEvents)
+            ),
+            (0, 0)
+        );
         assert_eq!(proxy.worker.exchanges(), 0);
     }
 }
@@ -101,7 +142,8 @@ fn the_request_leaves_once_and_its_own_stream_goes_nowhere() {
 #[test]
 fn a_client_that_leaves_or_is_answered_by_envoy_changes_nothing_else() {
     for kind in KINDS {
-        for (is_saving, is_answered) in [(false, false), (false, true), (true, false), (true, true)] {
+        for (is_saving, is_answered) in [(false, false), (false, true), (true, false), (true, true)]
+        {
             let (mut proxy, mut store) = kind.with_remote_store(json!({}));
             let id = proxy.claim_from(&mut store, "amount=1");
             if is_saving {
@@ -117,9 +159,21 @@ fn a_client_that_leaves_or_is_answered_by_envoy_changes_nothing_else() {
             }
             proxy.answer_from(&mut store);
             let retry = proxy.claim_from(&mut store, "amount=1");
-            assert_eq!((proxy.outcome(retry).as_str(), proxy.runs()), ("replayed 201 made", 1));
-            assert_eq!(proxy.count(Counter::FinishedWithoutClient), u64::from(!is_saving));
-            assert_eq!((proxy.gauge(Gauge::DetachedBytes), proxy.count(Counter::UnexpectedEvents)), (0, 0));
+            assert_eq!(
+                (proxy.outcome(retry).as_str(), proxy.runs()),
+                ("replayed 201 made", 1)
+            );
+            assert_eq!(
+                proxy.count(Counter::FinishedWithoutClient),
+                u64::from(!is_saving)
+            );
+            assert_eq!(
+                (
+                    proxy.gauge(Gauge::DetachedBytes),
+                    proxy.count(Counter::UnexpectedEvents)
+                ),
+                (0, 0)
+            );
             assert_eq!(proxy.worker.exchanges(), 0);
         }
     }
@@ -156,7 +210,10 @@ fn a_late_answer_settles_an_abandoned_record() {
         other.pass(SECOND * 60);
         assert_eq!(other.retry("amount=1"), "424 abandoned");
         proxy.finish_execution("201", "made");
-        assert_eq!((other.retry("amount=1").as_str(), other.runs()), ("replayed 201 made", 0));
+        assert_eq!(
+            (other.retry("amount=1").as_str(), other.runs()),
+            ("replayed 201 made", 0)
+        );
     }
 }
 
@@ -168,7 +225,12 @@ fn after_a_takeover_the_first_answer_is_stale() {
         let mut other = proxy.another();
         other.pass(SECOND * 60);
         other.post("k", "amount=1");
-        assert_eq!(other.host().callouts[0].lines.first("x-idempotency-attempt"), Some(b"2".as_slice()));
+        assert_eq!(
+            other.host().callouts[0]
+                .lines
+                .first("x-idempotency-attempt"),
+            Some(b"2".as_slice())
+        );
         proxy.finish_execution("201", "first");
         assert_eq!(proxy.count(Counter::StaleWrites), 1);
         other.finish_execution("201", "second");
@@ -192,7 +254,13 @@ fn what_is_known_of_the_execution_decides_as_inline() {
         ("via_upstream", "1", "200", "-", "replayed 200 body"),
         ("via_upstream", "1", "503", "-", "held"),
         ("via_upstream", "2", "503", "-", "424 failed"),
-        ("via_upstream", "1", "503", "http://a.example/first", "424 failed"),
+        (
+            "via_upstream",
+            "1",
+            "503",
+            "http://a.example/first",
+            "424 failed",
+        ),
         ("via_upstream", "1", "500", "", "424 failed"),
         ("route_not_found", "0", "404", "-", "held"),
         // Incomplete details prove nothing.
@@ -208,17 +276,37 @@ fn what_is_known_of_the_execution_decides_as_inline() {
         ("idempotency_executed", "0", "201", "-", "replayed 201 body"),
         ("idempotency_replayed", "0", "201", "-", "replayed 201 body"),
     ] {
-        let lines = [(":status", status), (DETAILS, details), (ATTEMPTS, attempts), (REDIRECTED, redirected)];
+        let lines = [
+            (":status", status),
+            (DETAILS, details),
+            (ATTEMPTS, attempts),
+            (REDIRECTED, redirected),
+        ];
         let (outcome, next, mut proxy) = ends(Kind::Listener, &lines, "body");
         let case = format!("{details} {attempts} {status} {redirected}");
-        assert_eq!((outcome, next.as_str()), (format!("{status} body"), retry), "{case}");
+        assert_eq!(
+            (outcome, next.as_str()),
+            (format!("{status} body"), retry),
+            "{case}"
+        );
         assert_eq!(proxy.runs(), 1 + u32::from(retry == "held"), "{case}");
     }
     // A second instance of the filter refused, so nothing ran and the client may retry.
-    for details in ["idempotency_in_flight", "idempotency_store_unavailable", "idempotency_mismatch"] {
-        let (outcome, next, _) =
-            ends(Kind::Listener, &[(":status", "409"), (DETAILS, details), (ATTEMPTS, "0")], "{}");
-        assert_eq!((outcome.as_str(), next.as_str()), ("503 execution-unavailable", "held"), "{details}");
+    for details in [
+        "idempotency_in_flight",
+        "idempotency_store_unavailable",
+        "idempotency_mismatch",
+    ] {
+        let (outcome, next, _) = ends(
+            Kind::Listener,
+            &[(":status", "409"), (DETAILS, details), (ATTEMPTS, "0")],
+            "{}",
+        );
+        assert_eq!(
+            (outcome.as_str(), next.as_str()),
+            ("503 execution-unavailable", "held"),
+            "{details}"
+        );
     }
 }
 
@@ -227,23 +315,39 @@ fn what_is_known_of_the_execution_decides_as_inline() {
 fn an_answer_without_details_proves_only_a_missing_connection() {
     let relayed = [(":status", "503"), (SERVICE_TIME, "3")];
     let (told, next, mut proxy) = ends(Kind::Listener, &relayed, "no healthy upstream");
-    assert_eq!((told.as_str(), next.as_str(), proxy.runs()), ("503 no healthy upstream", "424 failed", 1));
+    assert_eq!(
+        (told.as_str(), next.as_str(), proxy.runs()),
+        ("503 no healthy upstream", "424 failed", 1)
+    );
     for kind in KINDS {
         let connect = "upstream connect error or disconnect/reset before headers. reset reason: remote connection failure";
-        let reset =
-            "upstream connect error or disconnect/reset before headers. reset reason: connection termination";
+        let reset = "upstream connect error or disconnect/reset before headers. reset reason: connection termination";
         for (status, body, outcome, retry) in [
             ("503", connect, "503 execution-unavailable", "held"),
-            ("503", "no healthy upstream", "503 execution-unavailable", "held"),
+            (
+                "503",
+                "no healthy upstream",
+                "503 execution-unavailable",
+                "held",
+            ),
             ("503", reset, "502 failed", "424 failed"),
             ("503", "busy", "503 busy", "424 failed"),
-            ("504", "upstream request timeout", "504 failed", "424 failed"),
+            (
+                "504",
+                "upstream request timeout",
+                "504 failed",
+                "424 failed",
+            ),
             ("504", "slow", "504 slow", "424 failed"),
             ("200", "made", "200 made", "424 failed"),
             ("404", connect, &format!("404 {connect}"), "424 failed"),
         ] {
             let (told, next, mut proxy) = ends(kind, &[(":status", status)], body);
-            assert_eq!((told.as_str(), next.as_str()), (outcome, retry), "{status} {body}");
+            assert_eq!(
+                (told.as_str(), next.as_str()),
+                (outcome, retry),
+                "{status} {body}"
+            );
             assert_eq!(
                 proxy.count(Counter::ExecutionUnavailable),
                 u64::from(retry == "held"),
@@ -256,7 +360,10 @@ fn an_answer_without_details_proves_only_a_missing_connection() {
 #[test]
 fn no_answer_is_a_time_out_or_a_reset_by_the_time_it_took() {
     for kind in KINDS {
-        for (is_reset, outcome, reason) in [(true, "502 failed", "reset"), (false, "504 failed", "timeout")] {
+        for (is_reset, outcome, reason) in [
+            (true, "502 failed", "reset"),
+            (false, "504 failed", "timeout"),
+        ] {
             let mut proxy = kind.proxy();
             let id = proxy.post("k", "amount=1");
             proxy.pass(SECOND);
@@ -294,7 +401,11 @@ fn what_never_left_is_free_again() {
                 ("503 execution-unavailable", 0),
                 "{refused:?}"
             );
-            assert_eq!((proxy.host().warnings.len(), proxy.runs()), (1, 0), "{refused:?}");
+            assert_eq!(
+                (proxy.host().warnings.len(), proxy.runs()),
+                (1, 0),
+                "{refused:?}"
+            );
         }
     }
 }
@@ -310,7 +421,10 @@ fn what_had_not_left_when_its_worker_ended_is_free_again() {
         let mut next = proxy.another();
         next.post("k", "amount=1");
         assert_eq!((proxy.runs(), next.runs()), (0, 1));
-        assert_eq!(next.host().callouts[0].lines.first("x-idempotency-attempt"), None);
+        assert_eq!(
+            next.host().callouts[0].lines.first("x-idempotency-attempt"),
+            None
+        );
     }
 }
 
@@ -322,7 +436,10 @@ fn without_room_nothing_runs_and_the_claim_is_given_back() {
         proxy.post("k", "amount=1");
         assert_eq!(proxy.gauge(Gauge::DetachedBytes), 2008);
         let other = proxy.post("other", "amount=1");
-        assert_eq!((proxy.outcome(other).as_str(), proxy.runs()), ("503 execution-unavailable", 1));
+        assert_eq!(
+            (proxy.outcome(other).as_str(), proxy.runs()),
+            ("503 execution-unavailable", 1)
+        );
         proxy.finish_execution("200", "made");
         proxy.pass(SECOND);
         let other = proxy.post("other", "amount=1");
@@ -381,7 +498,10 @@ fn a_release_status_whose_body_was_not_read_frees_nothing() {
 #[test]
 fn neither_the_answer_nor_a_replay_carries_the_listeners_details() {
     for kind in KINDS {
-        let mut proxy = kind.with_limit(json!({}), json!({"keep_response_headers": [DETAILS, "location"]}));
+        let mut proxy = kind.with_limit(
+            json!({}),
+            json!({"keep_response_headers": [DETAILS, "location"]}),
+        );
         let id = proxy.post("k", "amount=1");
         proxy.finish_execution("201", "made");
         let retry = proxy.post("k", "amount=1");
@@ -404,7 +524,13 @@ fn a_request_with_trailers_is_executed_inline() {
         proxy.request_body(id, "amount=1", false);
         proxy.request_trailers(id, &[("x-sum", "1")]);
         assert_eq!(proxy.executions, [id]);
-        assert_eq!((proxy.host().callouts_sent, proxy.count(Counter::DetachedInline)), (0, 1));
+        assert_eq!(
+            (
+                proxy.host().callouts_sent,
+                proxy.count(Counter::DetachedInline)
+            ),
+            (0, 1)
+        );
     }
 }
 
@@ -419,7 +545,8 @@ fn a_path_that_reaches_its_rule_only_by_a_detour_is_executed_inline() {
             ("/v1/pay/a/../b", false),
             ("//V1;a/%70ay", false),
         ] {
-            let mut proxy = kind.with_limit(json!({}), json!({"match": {"path": {"prefix": "/v1/pay"}}}));
+            let mut proxy =
+                kind.with_limit(json!({}), json!({"match": {"path": {"prefix": "/v1/pay"}}}));
             proxy.send(&Request::post("k", "amount=1").with(":path", path));
             let runs = (proxy.executions.len(), proxy.host().callouts_sent);
             assert_eq!(runs, if is_inline { (1, 0) } else { (0, 1) }, "{path}");
@@ -434,9 +561,11 @@ fn only_a_request_that_meets_all_of_execute_if_goes_to_the_execution_listener() 
         {"property": ["xds", "node", "metadata", "table"], "equals": "public"},
     ]});
     let configuration = Kind::Listener.configuration(&conditions, &json!({}));
-    for (chain, table, is_inline) in
-        [("public", Some("public"), false), ("public-2", Some("public"), true), ("public", None, true)]
-    {
+    for (chain, table, is_inline) in [
+        ("public", Some("public"), false),
+        ("public-2", Some("public"), true),
+        ("public", None, true),
+    ] {
         let mut proxy = Proxy::new(&Memory::default(), &configuration);
         let mut request = Request::post("k", "amount=1")
             .attribute("xds/filter_chain_name", chain)
@@ -447,11 +576,18 @@ fn only_a_request_that_meets_all_of_execute_if_goes_to_the_execution_listener() 
         }
         proxy.send(&request);
         let runs = (proxy.executions.len(), proxy.host().callouts_sent);
-        assert_eq!(runs, if is_inline { (1, 0) } else { (0, 1) }, "{chain} {table:?}");
+        assert_eq!(
+            runs,
+            if is_inline { (1, 0) } else { (0, 1) },
+            "{chain} {table:?}"
+        );
         assert_eq!(proxy.count(Counter::DetachedInline), u64::from(is_inline));
         if !is_inline {
             let lines = proxy.host().callouts[0].lines.clone();
-            let routes = lines.iter().filter(|(name, _)| *name == ROUTE.as_bytes()).map(|(_, route)| route);
+            let routes = lines
+                .iter()
+                .filter(|(name, _)| *name == ROUTE.as_bytes())
+                .map(|(_, route)| route);
             assert_eq!(Vec::from_iter(routes), [b"pay"]);
         }
     }
@@ -468,7 +604,10 @@ fn trailers_that_envoy_added_to_a_request_change_nothing() {
         assert_eq!((proxy.runs(), proxy.count(Counter::DetachedInline)), (1, 0));
         proxy.disconnect(id);
         proxy.finish_execution("201", "made");
-        assert_eq!((proxy.retry("amount=1").as_str(), proxy.runs()), ("replayed 201 made", 1));
+        assert_eq!(
+            (proxy.retry("amount=1").as_str(), proxy.runs()),
+            ("replayed 201 made", 1)
+        );
     }
 }
 
@@ -483,7 +622,10 @@ fn a_307_of_a_detached_execution_leaves_the_key_to_the_redirected_request() {
         proxy.send(&redirected);
         proxy.finish_execution("201", "made");
         let retry = proxy.send(&redirected);
-        assert_eq!((proxy.outcome(retry).as_str(), proxy.runs()), ("replayed 201 made", 2));
+        assert_eq!(
+            (proxy.outcome(retry).as_str(), proxy.runs()),
+            ("replayed 201 made", 2)
+        );
     }
 }
 
@@ -499,7 +641,10 @@ fn a_lost_store_write_is_tried_again_and_the_client_is_answered() {
         proxy.shared_data().reset();
         assert_eq!(proxy.retry("amount=1"), "409 in-flight");
         proxy.pass(SECOND);
-        assert_eq!((proxy.retry("amount=1").as_str(), proxy.runs()), ("replayed 201 made", 1));
+        assert_eq!(
+            (proxy.retry("amount=1").as_str(), proxy.runs()),
+            ("replayed 201 made", 1)
+        );
     }
 }
 
@@ -513,7 +658,10 @@ fn the_client_need_not_wait_for_the_record() {
         proxy.answer_from(&mut store);
         let retry = proxy.claim_from(&mut store, "amount=1");
         assert_eq!(
-            (proxy.outcome(retry).as_str(), proxy.count(Counter::UnexpectedEvents)),
+            (
+                proxy.outcome(retry).as_str(),
+                proxy.count(Counter::UnexpectedEvents)
+            ),
             ("replayed 201 made", 0)
         );
     }
@@ -528,10 +676,18 @@ fn an_unprotected_execution_is_marked_and_still_kept() {
         );
         proxy.shared_data().die_at(0);
         let id = proxy.post("k", "amount=1");
-        assert_eq!(proxy.host().callouts[0].lines.first("idempotency-protection"), Some(b"none".as_slice()));
+        assert_eq!(
+            proxy.host().callouts[0]
+                .lines
+                .first("idempotency-protection"),
+            Some(b"none".as_slice())
+        );
         proxy.shared_data().reset();
         proxy.finish_execution("201", "made");
-        assert_eq!(proxy.received[&id].line("idempotency-protection"), Some("none"));
+        assert_eq!(
+            proxy.received[&id].line("idempotency-protection"),
+            Some("none")
+        );
         assert_eq!(proxy.retry("amount=1"), "replayed 201 made");
     }
 }
@@ -572,13 +728,24 @@ fn a_renewal_that_is_out_when_its_worker_ends_loses_no_end() {
 fn a_thousand_payments_of_one_caller_run_at_once_and_keep_the_largest_response() {
     let mut target = Target::new(SETTINGS[3], json!({}), json!({}));
     let request = |number: usize| Request::post(&format!("k{number}"), "amount=1");
-    let sent: Vec<_> = (0..1_500).map(|number| target.send(&request(number))).collect();
-    let running = sent.iter().take_while(|(_, outcome)| outcome == "forwarded").count();
+    let sent: Vec<_> = (0..1_500)
+        .map(|number| target.send(&request(number)))
+        .collect();
+    let running = sent
+        .iter()
+        .take_while(|(_, outcome)| outcome == "forwarded")
+        .count();
     assert!((1_000..1_500).contains(&running), "{running}");
-    assert!(sent[running..].iter().all(|(_, outcome)| outcome == "429 over-share"));
+    assert!(
+        sent[running..]
+            .iter()
+            .all(|(_, outcome)| outcome == "429 over-share")
+    );
     let response = vec![b'x'; 256 << 10];
     (0..running).for_each(|_| target.proxy.finish_execution("201", &response));
-    let other = target.proxy.send(&Request::post("k", "amount=1").with("x-account-id", "bob"));
+    let other = target
+        .proxy
+        .send(&Request::post("k", "amount=1").with("x-account-id", "bob"));
     target.settle();
     target.proxy.finish_execution("201", &response);
     target.settle();
@@ -593,7 +760,13 @@ fn a_thousand_payments_of_one_caller_run_at_once_and_keep_the_largest_response()
         target.settle();
         assert_answered(&mut target, retry);
     }
-    assert_eq!((target.proxy.runs() as usize, target.proxy.gauge(Gauge::DetachedBytes)), (running + 1, 0));
+    assert_eq!(
+        (
+            target.proxy.runs() as usize,
+            target.proxy.gauge(Gauge::DetachedBytes)
+        ),
+        (running + 1, 0)
+    );
 }
 
 /// The worker holds a large body once, in the write.
@@ -604,7 +777,12 @@ fn the_client_gets_a_large_response_whatever_happens_to_its_record() {
         "keys": [{"id": "1", "env": "KEY_1"}], "seal_with": "1", "hash_key_env": "KEY_hash"}});
         let small = json!({"store": {"redis": {"cluster": "redis", "max_bytes": 1 << 20}}});
         let body: Vec<u8> = (0..200_000_u32).map(|at| (at % 251) as u8).collect();
-        for top in [json!({}), sealing, small, json!({"limits": {"captured_bytes": 1}})] {
+        for top in [
+            json!({}),
+            sealing,
+            small,
+            json!({"limits": {"captured_bytes": 1}}),
+        ] {
             let mut proxy =
                 Proxy::with_remote_store(&Memory::default(), &kind.configuration(&top, &json!({})));
             let mut store = ReferenceStore::default();
@@ -633,13 +811,22 @@ fn the_client_gets_a_large_response_whatever_happens_to_its_record() {
 /// The service, or an Envoy in front of it, may send anything that this Envoy says about a request that never left.
 #[test]
 fn a_direct_execution_takes_no_response_of_the_service_for_a_report() {
-    let text =
-        |reason| format!("upstream connect error or disconnect/reset before headers. reset reason: {reason}");
-    let (refused, reset) = (text("remote connection failure"), text("connection termination"));
+    let text = |reason| {
+        format!("upstream connect error or disconnect/reset before headers. reset reason: {reason}")
+    };
+    let (refused, reset) = (
+        text("remote connection failure"),
+        text("connection termination"),
+    );
     for (status, details, body, retry) in [
         ("201", "route_not_found", "made", "replayed 201 made"),
         ("201", "idempotency_in_flight", "made", "replayed 201 made"),
-        ("500", "no_healthy_upstream", "no healthy upstream", "424 failed"),
+        (
+            "500",
+            "no_healthy_upstream",
+            "no healthy upstream",
+            "424 failed",
+        ),
         ("500", "no_healthy_upstream", &refused, "424 failed"),
         ("503", "via_upstream", &reset, "424 failed"),
         ("504", "-", "upstream request timeout", "424 failed"),
@@ -648,8 +835,16 @@ fn a_direct_execution_takes_no_response_of_the_service_for_a_report() {
         let report = [(DETAILS, details), (ATTEMPTS, "0"), (REDIRECTED, "/first")];
         let lines = [&[(":status", status), (SERVICE_TIME, "3")], &report[..]].concat();
         let (told, next, mut proxy) = ends(Kind::Direct, &lines, body);
-        assert_eq!((told, next.as_str()), (format!("{status} {body}"), retry), "{details}");
-        assert_eq!(proxy.runs(), 1 + u32::from(retry == "held"), "{status} {body}");
+        assert_eq!(
+            (told, next.as_str()),
+            (format!("{status} {body}"), retry),
+            "{details}"
+        );
+        assert_eq!(
+            proxy.runs(),
+            1 + u32::from(retry == "held"),
+            "{status} {body}"
+        );
         assert_eq!(proxy.count(Counter::ReleasedNotSent), 0, "{status} {body}");
     }
     // Where the rule keeps a 503, only this Envoy's own frees the key.
@@ -664,12 +859,30 @@ fn a_direct_execution_takes_no_response_of_the_service_for_a_report() {
 #[test]
 fn no_header_of_the_client_steers_a_direct_execution() {
     let mut proxy = Kind::Direct.with_limit(json!({}), json!({"trust_route_retries": true}));
-    let steering = [&COPIES[..], &["x-envoy-original-dst-host", "x-envoy-upstream-rq-timeout-ms"]].concat();
+    let steering = [
+        &COPIES[..],
+        &[
+            "x-envoy-original-dst-host",
+            "x-envoy-upstream-rq-timeout-ms",
+        ],
+    ]
+    .concat();
     let request = Request::post("k", "amount=1").attribute("xds/cluster_name", "outbound|80||pay");
-    proxy.send(&steering.iter().fold(request, |request, name| request.and(name, "1")));
+    proxy.send(
+        &steering
+            .iter()
+            .fold(request, |request, name| request.and(name, "1")),
+    );
     let sent = &proxy.host().callouts[0];
     assert_eq!(sent.cluster, "outbound|80||pay");
-    assert!(!sent.lines.iter().any(|(name, _)| name.starts_with(b"x-envoy-")), "{:?}", sent.lines);
+    assert!(
+        !sent
+            .lines
+            .iter()
+            .any(|(name, _)| name.starts_with(b"x-envoy-")),
+        "{:?}",
+        sent.lines
+    );
 }
 
 #[test]
@@ -677,7 +890,16 @@ fn a_direct_request_without_a_cluster_is_left_to_envoy() {
     let mut proxy = Kind::Direct.proxy();
     let id = proxy.send(&Request::post("k", "amount=1").attribute("xds/cluster_name", ""));
     assert_eq!(proxy.executions, [id]);
-    assert_eq!((proxy.host().callouts_sent, proxy.count(Counter::DetachedInline)), (0, 1));
+    assert_eq!(
+        (
+            proxy.host().callouts_sent,
+            proxy.count(Counter::DetachedInline)
+        ),
+        (0, 1)
+    );
     proxy.respond_as(id, ("route_not_found", None), 404);
-    assert_eq!((proxy.retry("amount=1").as_str(), proxy.host().callouts_sent), ("held", 1));
+    assert_eq!(
+        (proxy.retry("amount=1").as_str(), proxy.host().callouts_sent),
+        ("held", 1)
+    );
 }

@@ -24,9 +24,19 @@ fn the_bytes_that_replays_inflate_add_up() {
     let retries: Vec<_> = (0..60).map(|_| proxy.post("k", "b")).collect();
     proxy.host().refused.push(Call::Wake);
     redis.serve(&mut proxy);
-    assert_eq!(retries.iter().filter(|id| proxy.received.contains_key(id)).count(), 34);
+    assert_eq!(
+        retries
+            .iter()
+            .filter(|id| proxy.received.contains_key(id))
+            .count(),
+        34
+    );
     redis.pass(&mut proxy, SECOND);
-    assert!(retries.iter().all(|id| proxy.outcome(*id).starts_with("replayed 201")));
+    assert!(
+        retries
+            .iter()
+            .all(|id| proxy.outcome(*id).starts_with("replayed 201"))
+    );
     assert_eq!(proxy.executions.len(), 1);
 }
 
@@ -34,7 +44,9 @@ fn the_bytes_that_replays_inflate_add_up() {
 fn failing_writes_get_their_tombstones_over_several_callbacks() {
     const WRITES: usize = 100;
     let (mut proxy, mut redis) = on_redis(json!({"format": "compact"}), json!({}));
-    let ids: Vec<_> = (0..WRITES).map(|key| proxy.post(&format!("k{key}"), "b")).collect();
+    let ids: Vec<_> = (0..WRITES)
+        .map(|key| proxy.post(&format!("k{key}"), "b"))
+        .collect();
     redis.serve(&mut proxy);
     redis.longest = 100;
     for id in ids {
@@ -44,7 +56,10 @@ fn failing_writes_get_their_tombstones_over_several_callbacks() {
     let (mut most_outcomes, mut most_degraded) = (0, 0);
     for _ in 0..9_000 {
         while let Some((pipe, commands)) = redis.take(&mut proxy) {
-            let outcomes = commands.windows(8).filter(|word| word == b"\noutcome").count();
+            let outcomes = commands
+                .windows(8)
+                .filter(|word| word == b"\noutcome")
+                .count();
             let before = proxy.count(Counter::Tombstones);
             proxy.receive_from(pipe, &redis.answer(&commands, proxy.memory.now()));
             most_outcomes = most_outcomes.max(outcomes);
@@ -69,25 +84,59 @@ fn failing_writes_get_their_tombstones_over_several_callbacks() {
 fn a_full_outbox_adopts_compressed_writes_in_smaller_parts() {
     let config = load(configuration(&json!({}), &json!({})).to_string().as_bytes()).unwrap();
     let (_, write) = completion(&vec![b'x'; LARGE]);
-    let (mut left, mut full, now) = (Outbox::new(1 << 20), Outbox::new(1000), Memory::default().now());
+    let (mut left, mut full, now) = (
+        Outbox::new(1 << 20),
+        Outbox::new(1000),
+        Memory::default().now(),
+    );
     for byte in 0..30 {
-        left.push(claim_ref(byte), write.clone(), &config.rules[0], now, &mut |_| {});
+        left.push(
+            claim_ref(byte),
+            write.clone(),
+            &config.rules[0],
+            now,
+            &mut |_| {},
+        );
     }
     let spill = left.spill(&[], 1 << 20, now).bytes;
-    let next = full.adopt_part(&spill, 0, MAX_AT_ONCE, now, &mut |_| {}).unwrap();
+    let next = full
+        .adopt_part(&spill, 0, MAX_AT_ONCE, now, &mut |_| {})
+        .unwrap();
     assert_eq!(full.len(), 16);
-    assert_eq!((full.adopt_part(&spill, next, MAX_AT_ONCE, now, &mut |_| {}), full.len()), (None, 30));
+    assert_eq!(
+        (
+            full.adopt_part(&spill, next, MAX_AT_ONCE, now, &mut |_| {}),
+            full.len()
+        ),
+        (None, 30)
+    );
 }
 
 #[test]
 fn a_worker_that_ends_adopts_all_writes_and_inflates_only_some() {
     let config = load(configuration(&json!({}), &json!({})).to_string().as_bytes()).unwrap();
     let (_, write) = completion(&vec![b'x'; LARGE]);
-    let (mut left, mut full, now) = (Outbox::new(1 << 20), Outbox::new(1000), Memory::default().now());
+    let (mut left, mut full, now) = (
+        Outbox::new(1 << 20),
+        Outbox::new(1000),
+        Memory::default().now(),
+    );
     for byte in 0..200 {
-        left.push(claim_ref(byte), write.clone(), &config.rules[0], now, &mut |_| {});
+        left.push(
+            claim_ref(byte),
+            write.clone(),
+            &config.rules[0],
+            now,
+            &mut |_| {},
+        );
     }
     let spill = left.spill(&[], 1 << 20, now).bytes;
-    assert_eq!((full.adopt_part(&spill, 0, usize::MAX, now, &mut |_| {}), full.len()), (None, 200));
+    assert_eq!(
+        (
+            full.adopt_part(&spill, 0, usize::MAX, now, &mut |_| {}),
+            full.len()
+        ),
+        (None, 200)
+    );
     assert_eq!(full.take_inflated_bytes() >> 20, 16);
 }

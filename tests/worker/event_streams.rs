@@ -16,7 +16,10 @@ fn until_done() -> Value {
 /// Begins a stream with [`TEXT`], which the client gets at once.
 fn streams(rule: &Value, coding: &str) -> [Scenario; 2] {
     Scenario::each(rule, &Request::post("k", "b")).map(|mut stream| {
-        let lines = [("content-type", "text/event-stream; charset=utf-8"), ("content-encoding", coding)];
+        let lines = [
+            ("content-type", "text/event-stream; charset=utf-8"),
+            ("content-encoding", coding),
+        ];
         stream.proxy.response_head(stream.first, 200, &lines, false);
         stream.proxy.response_body(stream.first, TEXT, false);
         assert_eq!(seen(&stream), TEXT);
@@ -34,18 +37,27 @@ fn the_last_event_waits_for_the_record_and_nothing_after_it_counts() {
         for mut stream in streams(&until_done(), "identity") {
             let (id, (begin, rest)) = (stream.first, DONE.split_at(9));
             stream.proxy.response_body(id, begin, false);
-            stream.proxy.response_body(id, format!("{rest}: bye"), false);
+            stream
+                .proxy
+                .response_body(id, format!("{rest}: bye"), false);
             assert_eq!(seen(&stream).ends_with(begin), stream.is_on_redis);
             stream.serve();
             assert_eq!(seen(&stream), format!("{TEXT}{DONE}: bye"));
             match ending {
                 "end" => stream.proxy.response_body(id, "\n\n", true),
                 "disconnect" => stream.proxy.disconnect(id),
-                "reset" => stream.proxy.cut(id, "upstream_reset_after_response_started{remote_reset}", 0),
+                "reset" => {
+                    stream
+                        .proxy
+                        .cut(id, "upstream_reset_after_response_started{remote_reset}", 0)
+                }
                 _ => {}
             }
             let retry = stream.assert_retry("replayed", ending);
-            assert_eq!(stream.proxy.received[&retry].body, format!("{TEXT}{DONE}").as_bytes());
+            assert_eq!(
+                stream.proxy.received[&retry].body,
+                format!("{TEXT}{DONE}").as_bytes()
+            );
         }
     }
 }
@@ -67,13 +79,55 @@ fn only_a_complete_stream_is_kept_and_none_runs_again() {
     let mut short = until_done();
     short["max_response_body_bytes"] = json!(TEXT.len() + DONE.len() - 1);
     for (rule, coding, last, ending, expected) in [
-        (&until_done(), "identity", "data: {\"error\": 1}\n\n", "end", "response-not-kept"),
-        (&until_done(), "identity", "data: say\ndata: [DONE]\n\n", "end", "response-not-kept"),
-        (&until_done(), "identity", "data: [DONE]\n", "end", "replayed"),
-        (&until_done(), "identity", "data: [DO", "disconnect", "failed.client_gone"),
-        (&until_done(), "identity", "data: [DONE]\n", "disconnect", "response-not-kept"),
-        (&until_done(), "gzip", DONE, "disconnect", "failed.client_gone"),
-        (&until_done(), "identity", "data: [DO", "reset", "failed.truncated"),
+        (
+            &until_done(),
+            "identity",
+            "data: {\"error\": 1}\n\n",
+            "end",
+            "response-not-kept",
+        ),
+        (
+            &until_done(),
+            "identity",
+            "data: say\ndata: [DONE]\n\n",
+            "end",
+            "response-not-kept",
+        ),
+        (
+            &until_done(),
+            "identity",
+            "data: [DONE]\n",
+            "end",
+            "replayed",
+        ),
+        (
+            &until_done(),
+            "identity",
+            "data: [DO",
+            "disconnect",
+            "failed.client_gone",
+        ),
+        (
+            &until_done(),
+            "identity",
+            "data: [DONE]\n",
+            "disconnect",
+            "response-not-kept",
+        ),
+        (
+            &until_done(),
+            "gzip",
+            DONE,
+            "disconnect",
+            "failed.client_gone",
+        ),
+        (
+            &until_done(),
+            "identity",
+            "data: [DO",
+            "reset",
+            "failed.truncated",
+        ),
         (&until_done(), "gzip", DONE, "end", "response-not-kept"),
         (&short, "identity", DONE, "open", "response-not-kept"),
         (&any, "identity", DONE, "end", "replayed"),
@@ -88,7 +142,11 @@ fn only_a_complete_stream_is_kept_and_none_runs_again() {
             stream.proxy.response_body(id, last, ending == "end");
             match ending {
                 "disconnect" => stream.proxy.disconnect(id),
-                "reset" => stream.proxy.cut(id, "upstream_reset_after_response_started{remote_reset}", 0),
+                "reset" => {
+                    stream
+                        .proxy
+                        .cut(id, "upstream_reset_after_response_started{remote_reset}", 0)
+                }
                 _ => {}
             }
             stream.assert_retry(expected, &format!("{rule} {coding} {last:?} {ending}"));
@@ -112,7 +170,12 @@ fn a_stream_whose_client_leaves_before_the_last_event_follows_on_unknown() {
 #[test]
 fn another_response_needs_no_last_event() {
     for mut exchange in Scenario::each(&until_done(), &Request::post("k", "b")) {
-        exchange.proxy.respond_with(exchange.first, 200, &[("content-type", "application/json")], "{}");
+        exchange.proxy.respond_with(
+            exchange.first,
+            200,
+            &[("content-type", "application/json")],
+            "{}",
+        );
         exchange.assert_retry("replayed", "");
     }
 }
@@ -121,7 +184,10 @@ fn another_response_needs_no_last_event() {
 fn shadow_mode_holds_nothing_and_counts_the_replay() {
     let mut rule = until_done();
     rule["mode"] = json!("shadow");
-    for (last, counter) in [(DONE, Counter::ShadowReplayed), (TEXT, Counter::ShadowFailedReplies)] {
+    for (last, counter) in [
+        (DONE, Counter::ShadowReplayed),
+        (TEXT, Counter::ShadowFailedReplies),
+    ] {
         for mut stream in streams(&rule, "identity") {
             stream.proxy.response_body(stream.first, last, false);
             assert_eq!(seen(&stream), format!("{TEXT}{last}"));

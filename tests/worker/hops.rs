@@ -4,40 +4,57 @@ use idempotency::metrics::Counter;
 
 use crate::proxy;
 
-const LOST: &str =
-    "upstream connect error or disconnect\\/reset before headers. reset reason: connection termination";
-const NOT_SENT: &str = "upstream connect error or disconnect\\/reset before headers. reset reason: overflow";
+const LOST: &str = "upstream connect error or disconnect\\/reset before headers. reset reason: connection termination";
+const NOT_SENT: &str =
+    "upstream connect error or disconnect\\/reset before headers. reset reason: overflow";
 
 #[test]
 fn a_wrapped_error_decides_however_it_is_split() {
-    for (text, outcome, executions) in
-        [(LOST, "424 failed", 1), (NOT_SENT, "forwarded", 2), ("busy", "forwarded", 2)]
-    {
+    for (text, outcome, executions) in [
+        (LOST, "424 failed", 1),
+        (NOT_SENT, "forwarded", 2),
+        ("busy", "forwarded", 2),
+    ] {
         for (padding, chunk_size) in [(0, 1), (250, 7), (10_000, 4_096)] {
-            let body = format!(r#"{{"trace":"{}","message":"{text}"}}"#, "0".repeat(padding));
+            let body = format!(
+                r#"{{"trace":"{}","message":"{text}"}}"#,
+                "0".repeat(padding)
+            );
             let mut proxy = proxy();
             let id = proxy.post("k", "b");
             proxy.response_head(id, 503, &[("content-type", "application/json")], false);
-            body.as_bytes().chunks(chunk_size).for_each(|chunk| proxy.response_body(id, chunk, false));
+            body.as_bytes()
+                .chunks(chunk_size)
+                .for_each(|chunk| proxy.response_body(id, chunk, false));
             proxy.response_body(id, "", true);
             assert_eq!(
                 (proxy.retry("b").as_str(), proxy.executions.len()),
                 (outcome, executions),
                 "{text} {padding}"
             );
-            assert_eq!(proxy.count(Counter::RetainedIntermediary), u64::from(text == LOST));
+            assert_eq!(
+                proxy.count(Counter::RetainedIntermediary),
+                u64::from(text == LOST)
+            );
         }
     }
 }
 
 #[test]
 fn a_wrapped_error_that_is_cut_off_before_its_text_is_unknown() {
-    for (status, server, outcome, executions) in
-        [(503, "envoy", "424 failed", 1), (503, "nginx", "forwarded", 2), (429, "envoy", "forwarded", 2)]
-    {
+    for (status, server, outcome, executions) in [
+        (503, "envoy", "424 failed", 1),
+        (503, "nginx", "forwarded", 2),
+        (429, "envoy", "forwarded", 2),
+    ] {
         let mut proxy = proxy();
         let id = proxy.post("k", "b");
-        proxy.response_head(id, status, &[("server", server), ("content-type", "application/json")], false);
+        proxy.response_head(
+            id,
+            status,
+            &[("server", server), ("content-type", "application/json")],
+            false,
+        );
         proxy.response_body(id, r#"{"code":503,"mess"#, false);
         proxy.disconnect(id);
         assert_eq!(proxy.retry("b"), outcome, "{status} {server}");

@@ -14,27 +14,44 @@ fn with_key(from: Value) -> Proxy {
 }
 
 fn event(body: &str) -> Request {
-    Request::post("", body).without("idempotency-key").with("content-type", "application/json")
+    Request::post("", body)
+        .without("idempotency-key")
+        .with("content-type", "application/json")
 }
 
 fn sent(media_type: &str, body: impl AsRef<[u8]>) -> Request {
-    let request = Request::post("", body.as_ref()).without("idempotency-key").without("content-type");
-    if media_type.is_empty() { request } else { request.with("content-type", media_type) }
+    let request = Request::post("", body.as_ref())
+        .without("idempotency-key")
+        .without("content-type");
+    if media_type.is_empty() {
+        request
+    } else {
+        request.with("content-type", media_type)
+    }
 }
 
 /// Asserts that `request` runs once under each kind of rule, and that its key is that of `plain`.
 fn assert_runs_once(from: &Value, request: &Request, plain: &Request) {
-    for (missing_key, body) in
-        [("reject", json!(true)), ("pass", json!({"as": "value"})), ("pass", json!(false))]
-    {
+    for (missing_key, body) in [
+        ("reject", json!(true)),
+        ("pass", json!({"as": "value"})),
+        ("pass", json!(false)),
+    ] {
         let rule = json!({"key": {"from": from}, "missing_key": missing_key, "fingerprint": {"body": body}});
         let mut proxy = with_rule(rule);
         let first = proxy.send(request);
         assert_eq!(proxy.outcome(first), "forwarded", "{request:?}");
         proxy.respond(first, 200, "x");
-        assert_eq!(outcome(&mut proxy, request), "replayed 200 x", "{request:?}");
+        assert_eq!(
+            outcome(&mut proxy, request),
+            "replayed 200 x",
+            "{request:?}"
+        );
         let other = outcome(&mut proxy, plain);
-        assert!(["replayed 200 x", "422 mismatch"].contains(&other.as_str()), "{other}: {request:?}");
+        assert!(
+            ["replayed 200 x", "422 mismatch"].contains(&other.as_str()),
+            "{other}: {request:?}"
+        );
         assert_eq!(proxy.executions.len(), 1, "{request:?}");
     }
     let mut proxy =
@@ -85,17 +102,22 @@ fn an_event_is_known_by_its_id_in_the_body() {
         assert_eq!(outcome(&mut proxy, &event(body)), expected, "{body}");
     }
     let other = event(r#"{"id":"evt_1","n":1}"#).with("x-account-id", "bob");
-    assert_eq!(outcome(&mut proxy, &other), "forwarded", "the scope counts as ever");
+    assert_eq!(
+        outcome(&mut proxy, &other),
+        "forwarded",
+        "the scope counts as ever"
+    );
     assert_eq!(proxy.count(Counter::RejectedMissingKey), 3);
 }
 
 #[test]
 fn a_request_without_a_key_goes_on_whole_once_its_body_was_read() {
-    let rule =
-        json!({"key": {"from": [{"body": "/id"}]}, "missing_key": "pass", "fingerprint": {"body": false}});
+    let rule = json!({"key": {"from": [{"body": "/id"}]}, "missing_key": "pass", "fingerprint": {"body": false}});
     let mut proxy = with_rule(rule);
     for has_trailers in [false, true] {
-        let request = event("").with("x-idempotency-attempt", "7").with("x-envoy-retry-on", "5xx");
+        let request = event("")
+            .with("x-idempotency-attempt", "7")
+            .with("x-envoy-retry-on", "5xx");
         let keyless = proxy.begin(&request);
         proxy.request_body(keyless, r#"{"n""#, false);
         assert_eq!(proxy.outcome(keyless), "held");
@@ -106,16 +128,25 @@ fn a_request_without_a_key_goes_on_whole_once_its_body_was_read() {
         let forwarded = &proxy.forwarded[&keyless];
         assert_eq!(forwarded.body, br#"{"n":1}"#);
         assert_eq!(
-            (forwarded.line("x-idempotency-attempt"), forwarded.line("x-envoy-retry-on")),
+            (
+                forwarded.line("x-idempotency-attempt"),
+                forwarded.line("x-envoy-retry-on")
+            ),
             (None, Some("5xx"))
         );
-        assert_eq!(proxy.log(keyless), "bypassed.no_key rule=payments attempt=0 key=-");
+        assert_eq!(
+            proxy.log(keyless),
+            "bypassed.no_key rule=payments attempt=0 key=-"
+        );
         proxy.respond(keyless, 200, "x");
     }
     assert_eq!(proxy.count(Counter::BypassedNoKey), 2);
     let with_key = proxy.send(&event(r#"{"id":1}"#));
     proxy.respond(with_key, 200, "x");
-    assert_eq!(outcome(&mut proxy, &event(r#"{"id":1.0}"#)), "replayed 200 x");
+    assert_eq!(
+        outcome(&mut proxy, &event(r#"{"id":1.0}"#)),
+        "replayed 200 x"
+    );
 }
 
 #[test]
@@ -124,10 +155,20 @@ fn two_keys_in_one_request_are_refused() {
     let request = event(r#"{"id":"a"}"#);
     let first = proxy.send(&request);
     proxy.respond(first, 200, "x");
-    assert_eq!(outcome(&mut proxy, &request.clone().with("x-id", "a")), "replayed 200 x");
-    assert_eq!(outcome(&mut proxy, &request.with("x-id", "b")), "400 invalid-key");
+    assert_eq!(
+        outcome(&mut proxy, &request.clone().with("x-id", "a")),
+        "replayed 200 x"
+    );
+    assert_eq!(
+        outcome(&mut proxy, &request.with("x-id", "b")),
+        "400 invalid-key"
+    );
     let in_query = event("").with(":path", "/pay?id=a");
-    assert_eq!(outcome(&mut proxy, &in_query), "422 mismatch", "the key is the same, and the request is not");
+    assert_eq!(
+        outcome(&mut proxy, &in_query),
+        "422 mismatch",
+        "the key is the same, and the request is not"
+    );
 }
 
 #[test]
@@ -137,19 +178,32 @@ fn values_can_be_the_key_together() {
     for code in ["AUTHORISATION", "CAPTURE"] {
         let first = proxy.send(&notice(code));
         proxy.respond(first, 200, code);
-        assert_eq!(outcome(&mut proxy, &notice(code)), format!("replayed 200 {code}"));
+        assert_eq!(
+            outcome(&mut proxy, &notice(code)),
+            format!("replayed 200 {code}")
+        );
     }
 }
 
 #[test]
 fn shadow_counts_by_the_key_in_the_body() {
     let mut proxy = with_rule(json!({"mode": "shadow", "key": {"from": [{"body": "/id"}]}}));
-    for body in [r#"{"id":1}"#, r#"{"id":1}"#, r#"{"id":2}"#, r#"{"id":null}"#, "{}"] {
+    for body in [
+        r#"{"id":1}"#,
+        r#"{"id":1}"#,
+        r#"{"id":2}"#,
+        r#"{"id":null}"#,
+        "{}",
+    ] {
         let id = proxy.send(&event(body));
         assert_eq!(proxy.outcome(id), "forwarded");
         proxy.respond(id, 200, "x");
     }
-    let counters = [Counter::ShadowExecuted, Counter::ShadowReplayed, Counter::ShadowRejected];
+    let counters = [
+        Counter::ShadowExecuted,
+        Counter::ShadowReplayed,
+        Counter::ShadowRejected,
+    ];
     assert_eq!(counters.map(|counter| proxy.count(counter)), [2, 1, 2]);
 }
 
@@ -163,8 +217,15 @@ fn a_key_in_a_header_takes_no_more_calls_than_ever() {
         proxy.host().reads.take()
     };
     let usual = reads(json!({}));
-    assert_eq!(reads(json!({"key": {"from": [{"header": "idempotency-key"}]}})), usual);
-    assert_eq!(reads(json!({"fingerprint": {"body": {"as": "value"}}})), usual, "a body is read once");
+    assert_eq!(
+        reads(json!({"key": {"from": [{"header": "idempotency-key"}]}})),
+        usual
+    );
+    assert_eq!(
+        reads(json!({"fingerprint": {"body": {"as": "value"}}})),
+        usual,
+        "a body is read once"
+    );
     assert_eq!(usual, 7);
 }
 
@@ -173,8 +234,9 @@ fn a_key_in_a_body_that_only_the_service_can_read_is_not_ignored() {
     let plain = event(r#"{"id":"a"}"#);
     for body in [json!(true), json!({"as": "value"})] {
         let from = json!([{"body": "/id"}, {"header": "x-id"}]);
-        let mut proxy =
-            with_rule(json!({"key": {"from": from}, "missing_key": "pass", "fingerprint": {"body": body}}));
+        let mut proxy = with_rule(
+            json!({"key": {"from": from}, "missing_key": "pass", "fingerprint": {"body": body}}),
+        );
         for request in [
             event(r#"{"id":"a","id":"b"}"#),
             event(r#"{"id":"a","\u0069d":"b"}"#).with("content-type", "text/plain"),
@@ -182,16 +244,34 @@ fn a_key_in_a_body_that_only_the_service_can_read_is_not_ignored() {
             event("id=a&name=M%FCller").with("content-type", FORM),
             sent(JSON, b"\x1f\x8b\x08").with("content-encoding", "gzip"),
             sent(FORM, b"\x1f\x8b\x08").with("content-encoding", "gzip"),
-            sent("application/x-www-form-urlencoded; charset=ibm037", b"\x89\x84\x7e\x81"),
-            sent("application/json; charset=shift_jis", b"{\"n\":\"\x95\x5c\",\"id\":\"a\"}"),
+            sent(
+                "application/x-www-form-urlencoded; charset=ibm037",
+                b"\x89\x84\x7e\x81",
+            ),
+            sent(
+                "application/json; charset=shift_jis",
+                b"{\"n\":\"\x95\x5c\",\"id\":\"a\"}",
+            ),
         ] {
-            assert_eq!(outcome(&mut proxy, &request), "400 invalid-key", "{request:?}");
+            assert_eq!(
+                outcome(&mut proxy, &request),
+                "400 invalid-key",
+                "{request:?}"
+            );
         }
         for request in [
-            plain.clone().with("content-type", "application/json; charset=UTF8"),
-            plain.clone().with("content-encoding", "gzip").with("x-id", "b"),
+            plain
+                .clone()
+                .with("content-type", "application/json; charset=UTF8"),
+            plain
+                .clone()
+                .with("content-encoding", "gzip")
+                .with("x-id", "b"),
         ] {
-            assert_eq!([(); 2].map(|()| outcome(&mut proxy, &request)), ["forwarded", "409 in-flight"]);
+            assert_eq!(
+                [(); 2].map(|()| outcome(&mut proxy, &request)),
+                ["forwarded", "409 in-flight"]
+            );
         }
         assert_eq!(proxy.executions.len(), 2);
     }
@@ -200,10 +280,21 @@ fn a_key_in_a_body_that_only_the_service_can_read_is_not_ignored() {
 #[test]
 fn a_cloud_event_in_binary_mode_is_known_by_its_headers() {
     for source in ["/shop", "//shop/a,b", "urn:a;v=1(b)", "?a=1"] {
-        let structured =
-            sent("application/cloudevents+json", json!({"source": source, "id": "e1"}).to_string());
-        for data in [r#"{"id":17,"source":"web"}"#, r#"{"id":null}"#, r#"{"id":"a b","source":{}}"#, ""] {
-            assert_runs_once(&cloud_events(), &binary_event(source, "e1", data), &structured);
+        let structured = sent(
+            "application/cloudevents+json",
+            json!({"source": source, "id": "e1"}).to_string(),
+        );
+        for data in [
+            r#"{"id":17,"source":"web"}"#,
+            r#"{"id":null}"#,
+            r#"{"id":"a b","source":{}}"#,
+            "",
+        ] {
+            assert_runs_once(
+                &cloud_events(),
+                &binary_event(source, "e1", data),
+                &structured,
+            );
         }
     }
 }
@@ -228,7 +319,8 @@ fn the_data_of_a_cloud_event_never_stands_in_for_its_id() {
 
 #[test]
 fn a_source_that_has_no_key_leaves_it_to_the_others() {
-    let from = json!([{"query": "id"}, {"header": "x-id"}, {"all": [{"body": "/a"}, {"body": "/b"}]}]);
+    let from =
+        json!([{"query": "id"}, {"header": "x-id"}, {"all": [{"body": "/a"}, {"body": "/b"}]}]);
     let plain = event("{}").with("x-id", "k");
     for request in [
         plain.clone().with(":path", "/pay?id=a+b"),
@@ -248,7 +340,11 @@ fn a_source_that_has_no_key_leaves_it_to_the_others() {
         event(r#"{"a":null,"b":1}"#),
         event("{}").with(":path", "/pay?id=a+b"),
     ] {
-        assert_eq!(outcome(&mut proxy, &request), "400 invalid-key", "{request:?}");
+        assert_eq!(
+            outcome(&mut proxy, &request),
+            "400 invalid-key",
+            "{request:?}"
+        );
     }
     assert!(proxy.executions.is_empty());
 }
@@ -258,14 +354,24 @@ fn a_key_in_a_form_is_read_whatever_the_other_fields_hold() {
     let from = json!([{"all": [{"form": "txn_id"}, {"form": "payment_status"}]}]);
     let plain = "txn_id=T3&payment_status=Completed";
     let part = |name: &str, value: &str| {
-        format!("--b\r\nContent-Disposition: form-data; name=\"{name}\"\r\n\r\n{value}\r\n").into_bytes()
+        format!("--b\r\nContent-Disposition: form-data; name=\"{name}\"\r\n\r\n{value}\r\n")
+            .into_bytes()
     };
-    let file = b"--b\r\nContent-Disposition: form-data; name=\"f\"; filename=\"\xfc\"\r\n\r\n\r\n--b--";
-    let parts = [part("txn_id", "T3"), part("payment_status", "Completed"), file.to_vec()].concat();
+    let file =
+        b"--b\r\nContent-Disposition: form-data; name=\"f\"; filename=\"\xfc\"\r\n\r\n\r\n--b--";
+    let parts = [
+        part("txn_id", "T3"),
+        part("payment_status", "Completed"),
+        file.to_vec(),
+    ]
+    .concat();
     for request in [
         sent(FORM, format!("{plain}&last_name=M%FCller")),
         sent(FORM, format!("off=5%&%zz=1&{plain}&txn_id=T4")),
-        sent(FORM, b"n\xe4me=M\xfcller&txn%5Fid=T%33&payment_status=Completed"),
+        sent(
+            FORM,
+            b"n\xe4me=M\xfcller&txn%5Fid=T%33&payment_status=Completed",
+        ),
         sent(FORM, format!("\u{feff}{plain}")),
         sent(&format!("{FORM}; charset=windows-1252"), plain),
         sent("multipart/form-data; boundary=b", parts),
@@ -281,9 +387,18 @@ fn a_key_in_a_form_is_read_whatever_the_other_fields_hold() {
 
 #[test]
 fn a_key_in_json_is_read_under_any_media_type_and_encoding() {
-    let (from, plain) = (json!([{"body": "/MessageId"}]), r#"{"Message":"5% & more","MessageId":"m1"}"#);
+    let (from, plain) = (
+        json!([{"body": "/MessageId"}]),
+        r#"{"Message":"5% & more","MessageId":"m1"}"#,
+    );
     let latin = "application/json; charset=ISO-8859-1";
-    for media_type in ["text/plain; charset=UTF-8", "", FORM, "application/octet-stream", latin] {
+    for media_type in [
+        "text/plain; charset=UTF-8",
+        "",
+        FORM,
+        "application/octet-stream",
+        latin,
+    ] {
         for body in [plain, r#" {"MessageId":"m1"}"#] {
             assert_runs_once(&from, &sent(media_type, body), &event(plain));
         }
@@ -293,7 +408,10 @@ fn a_key_in_json_is_read_under_any_media_type_and_encoding() {
         marked.clone().into_bytes(),
         marked.encode_utf16().flat_map(u16::to_le_bytes).collect(),
         plain.encode_utf16().flat_map(u16::to_be_bytes).collect(),
-        marked.chars().flat_map(|c| u32::from(c).to_le_bytes()).collect(),
+        marked
+            .chars()
+            .flat_map(|c| u32::from(c).to_le_bytes())
+            .collect(),
     ] {
         assert_runs_once(&from, &sent(JSON, body), &event(plain));
     }
@@ -346,7 +464,8 @@ fn a_body_that_certainly_has_no_key_is_left_to_missing_key() {
 
 #[test]
 fn a_part_of_a_source_stands_in_only_where_the_rest_is_missing() {
-    let mut proxy = with_key(json!([{"all": [{"body": "/id"}, {"body": "/success"}]}, {"body": "/id"}]));
+    let mut proxy =
+        with_key(json!([{"all": [{"body": "/id"}, {"body": "/success"}]}, {"body": "/id"}]));
     for (body, expected) in [
         (r#"{"id":1,"success":{}}"#, "400 invalid-key"),
         (r#"{"id":true}"#, "400 invalid-key"),
@@ -365,7 +484,11 @@ fn a_part_of_a_source_stands_in_only_where_the_rest_is_missing() {
 #[test]
 fn a_fault_at_one_place_of_a_body_leaves_the_key_at_another() {
     let from = json!([{"body": "/id"}, {"all": [{"body": "/a"}, {"body": "/b"}]}]);
-    assert_runs_once(&from, &event(r#"{"id":"k","a":1,"a":2}"#), &event(r#"{"id":"k"}"#));
+    assert_runs_once(
+        &from,
+        &event(r#"{"id":"k","a":1,"a":2}"#),
+        &event(r#"{"id":"k"}"#),
+    );
     assert_runs_once(
         &json!([{"form": "id"}, {"form": "ref"}]),
         &sent(FORM, "id=k&ref=5%"),
@@ -378,8 +501,14 @@ fn a_search_ends_after_100_000_names() {
     let mut proxy = with_key(json!([{"body": "/id"}, {"form": "ref"}]));
     let (members, fields) = (r#""n":0,"#.repeat(100_000), "a&".repeat(100_000));
     for (request, expected) in [
-        (event(&format!(r#"{{"id":"a",{members}"n":0}}"#)), "forwarded"),
-        (event(&format!(r#"{{{members}"id":"b"}}"#)), "400 invalid-key"),
+        (
+            event(&format!(r#"{{"id":"a",{members}"n":0}}"#)),
+            "forwarded",
+        ),
+        (
+            event(&format!(r#"{{{members}"id":"b"}}"#)),
+            "400 invalid-key",
+        ),
         (sent(FORM, format!("ref=c&{fields}")), "forwarded"),
         (sent(FORM, format!("{fields}ref=d")), "400 invalid-key"),
     ] {

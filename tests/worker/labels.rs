@@ -19,8 +19,13 @@ fn proxy_with(mut top: Value, rule: Value) -> Proxy {
 /// Grants the claim that waits, and returns its labels as they are stored.
 fn grant(proxy: &mut Proxy) -> String {
     let request = proxy.next_request().unwrap();
-    let Operation::Claim(claim) = request.operation else { panic!("{:?}", request.operation) };
-    proxy.answer(request.ticket, Answer::Claim(Ok(ClaimReply::Claimed { attempt: 1 })));
+    let Operation::Claim(claim) = request.operation else {
+        panic!("{:?}", request.operation)
+    };
+    proxy.answer(
+        request.ticket,
+        Answer::Claim(Ok(ClaimReply::Claimed { attempt: 1 })),
+    );
     claim.provenance.labels.clone()
 }
 
@@ -29,8 +34,16 @@ fn labels_of(rule: Value, request: &Request) -> Value {
     proxy.send(request);
     let stored = grant(&mut proxy);
     assert!(stored.len() <= MAX_LABELS_BYTES);
-    assert_eq!(proxy.executions.len(), 1, "no label decides whether a request runs");
-    if stored.is_empty() { Value::Null } else { serde_json::from_str(&stored).unwrap() }
+    assert_eq!(
+        proxy.executions.len(),
+        1,
+        "no label decides whether a request runs"
+    );
+    if stored.is_empty() {
+        Value::Null
+    } else {
+        serde_json::from_str(&stored).unwrap()
+    }
 }
 
 fn error_of(top: Value, labels: Value, status: u16, body: &[u8]) -> Option<String> {
@@ -39,7 +52,9 @@ fn error_of(top: Value, labels: Value, status: u16, body: &[u8]) -> Option<Strin
     grant(&mut proxy);
     proxy.respond(id, status, body);
     let operation = proxy.next_request().unwrap().operation;
-    let Operation::Write(_, Write::Fail { reason, error, .. }) = operation else { panic!("{operation:?}") };
+    let Operation::Write(_, Write::Fail { reason, error, .. }) = operation else {
+        panic!("{operation:?}")
+    };
     assert_eq!(reason, Reason::Status(status));
     error.map(|error| error.to_string())
 }
@@ -55,8 +70,14 @@ fn a_claim_has_the_labels_that_its_rule_names() {
         .with("content-type", "application/json")
         .with("x-till", " 7 ");
     assert_eq!(labels_of(json!({}), &request), Value::Null);
-    assert_eq!(labels_of(json!({"labels": ["error"]}), &request), Value::Null);
-    assert_eq!(labels_of(json!({"labels": ["path"]}), &request), json!({"path": "/pay"}));
+    assert_eq!(
+        labels_of(json!({"labels": ["error"]}), &request),
+        Value::Null
+    );
+    assert_eq!(
+        labels_of(json!({"labels": ["path"]}), &request),
+        json!({"path": "/pay"})
+    );
     let labels = json!([
         "method",
         "path",
@@ -75,13 +96,20 @@ fn a_claim_has_the_labels_that_its_rule_names() {
 
 #[test]
 fn a_value_is_found_in_a_form_a_message_and_a_body_in_pieces() {
-    let form = Request::post("k", "order=A-17").with("content-type", "application/x-www-form-urlencoded");
+    let form =
+        Request::post("k", "order=A-17").with("content-type", "application/x-www-form-urlencoded");
     let rule = json!({"labels": [named("order", json!({"form": "order"}))]});
     assert_eq!(labels_of(rule, &form), json!({"order": "A-17"}));
     let rule = json!({"grpc": "protect", "labels": [named("order", json!({"protobuf": 2}))]});
-    assert_eq!(labels_of(rule, &Request::grpc("k", b"\x12\x04A-17")), json!({"order": "A-17"}));
+    assert_eq!(
+        labels_of(rule, &Request::grpc("k", b"\x12\x04A-17")),
+        json!({"order": "A-17"})
+    );
 
-    let mut proxy = proxy_with(json!({}), json!({"labels": [named("order", json!({"body": "/order"}))]}));
+    let mut proxy = proxy_with(
+        json!({}),
+        json!({"labels": [named("order", json!({"body": "/order"}))]}),
+    );
     let id = proxy.begin(&Request::post("k", r#"{"order":"A-17"}"#));
     proxy.request_body(id, r#"{"order":"A"#, false);
     proxy.request_body(id, r#"-17"}"#, true);
@@ -101,19 +129,34 @@ fn a_caller_is_whole_and_never_a_credential() {
         (json!("shared"), Some(Value::Null)),
         (json!([{"constant": "eu"}]), Some(Value::Null)),
         (json!([{"constant": "eu"}, account]), Some(json!("alice"))),
-        (json!([{"header": "x-tenant"}, account]), Some(json!(["acme", "alice"]))),
+        (
+            json!([{"header": "x-tenant"}, account]),
+            Some(json!(["acme", "alice"])),
+        ),
         (json!([{"property": ["user"]}]), Some(json!("42"))),
         (json!([{"authorization": true}]), None),
         (json!([account, {"cookie": "session"}]), None),
         (json!([{"header": "cookie"}]), None),
-        (json!([{"property": ["request", "headers", "authorization"]}]), None),
+        (
+            json!([{"property": ["request", "headers", "authorization"]}]),
+            None,
+        ),
     ] {
-        let labels = labels_of(json!({"scope": scope, "labels": ["key", "caller"]}), &request);
+        let labels = labels_of(
+            json!({"scope": scope, "labels": ["key", "caller"]}),
+            &request,
+        );
         assert_eq!(labels.get("caller"), caller.as_ref(), "{scope}");
     }
-    assert_eq!(labels_of(json!({"labels": ["key"]}), &request), json!({"key": "k"}));
+    assert_eq!(
+        labels_of(json!({"labels": ["key"]}), &request),
+        json!({"key": "k"})
+    );
     let shared = json!({"scope": "shared", "labels": ["key"]});
-    assert_eq!(labels_of(shared, &request), json!({"key": "k", "caller": null}));
+    assert_eq!(
+        labels_of(shared, &request),
+        json!({"key": "k", "caller": null})
+    );
 }
 
 #[test]
@@ -133,12 +176,20 @@ fn what_is_too_long_or_no_text_is_left_out_and_never_cut() {
     }
 
     let names = ["a", "b", "c", "d"];
-    let mut labels: Vec<_> = names.iter().map(|name| named(name, json!({"header": name}))).collect();
+    let mut labels: Vec<_> = names
+        .iter()
+        .map(|name| named(name, json!({"header": name})))
+        .collect();
     labels.extend(["method", "key", "caller"].map(Value::from));
     let key = "k".repeat(1024);
-    let request = names.iter().fold(Request::post(&key, ""), |request, name| request.with(name, &longest));
+    let request = names.iter().fold(Request::post(&key, ""), |request, name| {
+        request.with(name, &longest)
+    });
     assert_eq!(
-        labels_of(json!({"labels": labels, "key": {"max_length": 1024}}), &request),
+        labels_of(
+            json!({"labels": labels, "key": {"max_length": 1024}}),
+            &request
+        ),
         json!({"key": key, "caller": "alice", "a": longest, "method": "POST"})
     );
 }
@@ -153,7 +204,10 @@ fn a_failure_has_the_start_of_the_error_as_one_line() {
     );
     assert_eq!((error(b""), error(b"\xff\xfe")), (None, None));
     // "oops" in a stored block of gzip.
-    assert_eq!(error(b"\x1f\x8b\x08\0\0\0\0\0\0\x03\x01\x04\0\xfb\xffoops").unwrap(), r#""oops""#);
+    assert_eq!(
+        error(b"\x1f\x8b\x08\0\0\0\0\0\0\x03\x01\x04\0\xfb\xffoops").unwrap(),
+        r#""oops""#
+    );
     assert_eq!(error_of(json!({}), json!(["key"]), 500, b"oops"), None);
 }
 
@@ -162,8 +216,14 @@ fn protect_seals_the_labels_and_the_error() {
     let top = json!({"protect": {"keys": [{"id": "1", "env": "KEY_1"}], "seal_with": "1", "hash_key_env": "KEY_hash"}});
     let mut proxy = proxy_with(top.clone(), json!({"labels": ["key", "caller"]}));
     proxy.post("k", "amount=1");
-    for stored in [grant(&mut proxy), error_of(top, json!(["error"]), 500, b"no card of alice").unwrap()] {
-        assert!(stored.starts_with("sealed:1:") && !stored.contains("alice"), "{stored}");
+    for stored in [
+        grant(&mut proxy),
+        error_of(top, json!(["error"]), 500, b"no card of alice").unwrap(),
+    ] {
+        assert!(
+            stored.starts_with("sealed:1:") && !stored.contains("alice"),
+            "{stored}"
+        );
     }
 }
 
@@ -173,16 +233,28 @@ fn a_424_has_the_id_of_the_request_that_ran() {
         let mut proxy = proxy_with(json!({}), json!({}));
         let id = proxy.send(&Request::post("k", "amount=1").with("x-request-id", "r-2"));
         let asked = proxy.next_request().unwrap();
-        let Operation::Claim(claim) = asked.operation else { panic!() };
+        let Operation::Claim(claim) = asked.operation else {
+            panic!()
+        };
         let (fingerprint, request) = (claim.terms.fingerprint, ran_as.to_owned());
         let reply = if is_failed {
-            ClaimReply::Failed { fingerprint, reason: Reason::Timeout, request }
+            ClaimReply::Failed {
+                fingerprint,
+                reason: Reason::Timeout,
+                request,
+            }
         } else {
-            ClaimReply::Abandoned { fingerprint, request }
+            ClaimReply::Abandoned {
+                fingerprint,
+                request,
+            }
         };
         proxy.answer(asked.ticket, Answer::Claim(Ok(reply)));
         let problem: Value = serde_json::from_slice(&proxy.received[&id].body).unwrap();
         assert_eq!(problem["status"], 424);
-        assert_eq!(problem.get("request_id"), Some(&json!(ran_as)).filter(|_| !ran_as.is_empty()));
+        assert_eq!(
+            problem.get("request_id"),
+            Some(&json!(ran_as)).filter(|_| !ran_as.is_empty())
+        );
     }
 }

@@ -27,17 +27,35 @@ fn the_retry_gets_an_answer_that_came_after_the_first_limit() {
         assert_eq!(proxy.outcome(id), "held");
         proxy.pass(SECOND / 5);
         assert_eq!(proxy.outcome(id), "504 in-flight");
-        let lines =
-            ["x-should-retry", "retry-after", "content-type"].map(|name| proxy.received[&id].line(name));
-        assert_eq!(lines, [Some("true"), Some("1"), Some("application/problem+json")]);
+        let lines = ["x-should-retry", "retry-after", "content-type"]
+            .map(|name| proxy.received[&id].line(name));
+        assert_eq!(
+            lines,
+            [Some("true"), Some("1"), Some("application/problem+json")]
+        );
 
         proxy.pass(SECOND * 7);
         assert_eq!(proxy.retry("amount=1"), "409 in-flight");
         proxy.finish_execution("201", "made");
         assert_eq!(proxy.retry("amount=1"), "replayed 201 made");
-        assert_eq!((proxy.runs(), proxy.count(Counter::RespondTimeouts)), (1, 1));
-        assert_eq!((proxy.gauge(Gauge::DetachedBytes), proxy.gauge(Gauge::InFlight)), (0, 0));
-        assert_eq!((proxy.count(Counter::UnexpectedEvents), proxy.worker.exchanges()), (0, 0));
+        assert_eq!(
+            (proxy.runs(), proxy.count(Counter::RespondTimeouts)),
+            (1, 1)
+        );
+        assert_eq!(
+            (
+                proxy.gauge(Gauge::DetachedBytes),
+                proxy.gauge(Gauge::InFlight)
+            ),
+            (0, 0)
+        );
+        assert_eq!(
+            (
+                proxy.count(Counter::UnexpectedEvents),
+                proxy.worker.exchanges()
+            ),
+            (0, 0)
+        );
     }
 }
 
@@ -51,7 +69,10 @@ fn the_second_limit_fails_the_key() {
             (proxy.outcome(id).as_str(), proxy.retry("amount=1").as_str()),
             ("504 in-flight", "424 failed")
         );
-        assert_eq!((proxy.runs(), proxy.count(Counter::RetainedTimeout)), (1, 1));
+        assert_eq!(
+            (proxy.runs(), proxy.count(Counter::RetainedTimeout)),
+            (1, 1)
+        );
     }
 }
 
@@ -63,7 +84,13 @@ fn a_client_that_was_answered_or_has_left_gets_no_504() {
     let gone = proxy.post("b", "amount=1");
     proxy.disconnect(gone);
     proxy.pass(SECOND * 5);
-    assert_eq!((proxy.outcome(answered).as_str(), proxy.count(Counter::RespondTimeouts)), ("201 made", 0));
+    assert_eq!(
+        (
+            proxy.outcome(answered).as_str(),
+            proxy.count(Counter::RespondTimeouts)
+        ),
+        ("201 made", 0)
+    );
 }
 
 #[test]
@@ -74,7 +101,10 @@ fn a_call_gets_a_status_that_clients_retry() {
         proxy.pass(SECOND * 3);
         let response = &proxy.received[&id];
         assert_eq!(
-            (response.grpc_status(), response.line("grpc-retry-pushback-ms")),
+            (
+                response.grpc_status(),
+                response.line("grpc-retry-pushback-ms")
+            ),
             (Some(14), Some("1000"))
         );
         assert_eq!(proxy.runs(), 1);

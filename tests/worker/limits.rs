@@ -15,17 +15,24 @@ pub const REDIS: Setting = SETTINGS[2];
 
 /// Rules under which the requests of [`payment`] come from many callers, or from one that stands for all.
 fn crowds() -> [Value; 3] {
-    [json!({}), json!({"scope": "shared"}), json!({"scope": [{"constant": "stripe"}]})]
+    [
+        json!({}),
+        json!({"scope": "shared"}),
+        json!({"scope": [{"constant": "stripe"}]}),
+    ]
 }
 
 fn with(mut rule: Value, more: Value) -> Value {
-    rule.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
+    rule.as_object_mut()
+        .unwrap()
+        .extend(more.as_object().unwrap().clone());
     rule
 }
 
 /// Request `number`, of one of a hundred accounts.
 pub fn payment(number: usize) -> Request {
-    Request::post(&format!("k{number}"), "b").with("x-account-id", format!("account{}", number % 100))
+    Request::post(&format!("k{number}"), "b")
+        .with("x-account-id", format!("account{}", number % 100))
 }
 
 pub fn limited(setting: Setting, store: Value, rule: Value) -> Target {
@@ -46,7 +53,9 @@ impl Target {
 
     /// Sends payments until one is refused, and returns how many ran.
     pub fn fill(&mut self, from: usize, bytes: usize) -> usize {
-        (from..from + 100_000).take_while(|number| self.pay(&payment(*number), bytes)).count()
+        (from..from + 100_000)
+            .take_while(|number| self.pay(&payment(*number), bytes))
+            .count()
     }
 
     pub fn is_replayed(&mut self, request: &Request) -> bool {
@@ -60,8 +69,15 @@ fn max_records_of_redis_admits_exactly_that_many() {
         for limit in [1, 10, 100, 3_000] {
             let mut target = limited(REDIS, json!({"max_records": limit}), rule.clone());
             let ran = target.fill(0, 10);
-            let allowed = if rule == json!({}) { nearly(limit) } else { limit..=limit };
-            assert!(allowed.contains(&ran) && (ran == limit || limit > 100), "{rule}: {ran} of {limit}");
+            let allowed = if rule == json!({}) {
+                nearly(limit)
+            } else {
+                limit..=limit
+            };
+            assert!(
+                allowed.contains(&ran) && (ran == limit || limit > 100),
+                "{rule}: {ran} of {limit}"
+            );
             (limit + 1..limit + 200).for_each(|number| _ = target.pay(&payment(number), 10));
             assert!(target.proxy.executions.len() <= limit, "{rule}: {limit}");
         }
@@ -75,8 +91,17 @@ fn max_records_of_the_embedded_table_fit() {
             let mut target = limited(EMBEDDED, json!({"max_records": limit}), rule.clone());
             // The table has spare places, so that no bucket overflows early.
             let ran = target.fill(0, 10);
-            assert!((limit..=limit * 2).contains(&ran), "{rule}: {ran} of {limit}");
-            assert_eq!((target.proxy.executions.len(), target.proxy.count(Counter::OverShare)), (ran, 0));
+            assert!(
+                (limit..=limit * 2).contains(&ran),
+                "{rule}: {ran} of {limit}"
+            );
+            assert_eq!(
+                (
+                    target.proxy.executions.len(),
+                    target.proxy.count(Counter::OverShare)
+                ),
+                (ran, 0)
+            );
         }
     }
 }
@@ -84,19 +109,31 @@ fn max_records_of_the_embedded_table_fit() {
 #[test]
 fn max_bytes_keeps_that_many_bytes_of_responses() {
     const RECORDS: usize = 1_000;
-    for (setting, index) in [(EMBEDDED, RECORDS * LEAST_BYTES_PER_RECORD as usize), (REDIS, 0)] {
+    for (setting, index) in [
+        (EMBEDDED, RECORDS * LEAST_BYTES_PER_RECORD as usize),
+        (REDIS, 0),
+    ] {
         for rule in crowds() {
             for (limit, bytes) in [(MEBIBYTE, 4_000), (16 * MEBIBYTE, 200_000)] {
-                let mut target =
-                    limited(setting, json!({"max_records": RECORDS, "max_bytes": limit}), rule.clone());
+                let mut target = limited(
+                    setting,
+                    json!({"max_records": RECORDS, "max_bytes": limit}),
+                    rule.clone(),
+                );
                 let sent = limit / bytes + 10;
                 for number in 0..sent {
                     assert!(target.pay(&payment(number), bytes));
                     target.proxy.memory.pass(SECOND);
                 }
-                let kept = (0..sent).filter(|number| target.is_replayed(&payment(*number))).count() * bytes;
+                let kept = (0..sent)
+                    .filter(|number| target.is_replayed(&payment(*number)))
+                    .count()
+                    * bytes;
                 let allowed = *nearly(limit - index).start()..=limit;
-                assert!(allowed.contains(&kept), "{setting:?} {rule}: {kept} of {limit}");
+                assert!(
+                    allowed.contains(&kept),
+                    "{setting:?} {rule}: {kept} of {limit}"
+                );
                 assert_eq!(target.proxy.executions.len(), sent);
             }
         }
@@ -110,8 +147,13 @@ fn the_limit_of_waiters_lets_that_many_wait() {
             let waits = with(rule.clone(), json!({"in_flight": "wait"}));
             let mut target = Target::new(EMBEDDED, json!({"waiters": limit}), waits);
             (0..100).for_each(|number| _ = target.send(&payment(number)));
-            let waiting = (0..600).filter(|number| target.send(&payment(number % 100)).1 == "held").count();
-            assert!(nearly(limit).contains(&waiting), "{rule}: {waiting} of {limit}");
+            let waiting = (0..600)
+                .filter(|number| target.send(&payment(number % 100)).1 == "held")
+                .count();
+            assert!(
+                nearly(limit).contains(&waiting),
+                "{rule}: {waiting} of {limit}"
+            );
             assert_eq!(target.proxy.executions.len(), 100);
         }
     }
@@ -121,10 +163,17 @@ fn the_limit_of_waiters_lets_that_many_wait() {
 fn held_bytes_holds_that_many_bytes_of_requests() {
     for rule in crowds() {
         for limit in [10, 200] {
-            let mut target = Target::new(EMBEDDED, json!({"held_bytes": limit * 1_000}), rule.clone());
-            let streams: Vec<_> = (0..300).map(|number| target.proxy.begin(&payment(number))).collect();
-            streams.iter().for_each(|id| target.proxy.request_body(*id, [b'x'; 1_000], false));
-            streams.iter().for_each(|id| target.proxy.request_body(*id, "", true));
+            let mut target =
+                Target::new(EMBEDDED, json!({"held_bytes": limit * 1_000}), rule.clone());
+            let streams: Vec<_> = (0..300)
+                .map(|number| target.proxy.begin(&payment(number)))
+                .collect();
+            streams
+                .iter()
+                .for_each(|id| target.proxy.request_body(*id, [b'x'; 1_000], false));
+            streams
+                .iter()
+                .for_each(|id| target.proxy.request_body(*id, "", true));
             let ran = target.proxy.executions.len();
             assert!(nearly(limit).contains(&ran), "{rule}: {ran} of {limit}");
         }
@@ -136,8 +185,11 @@ fn detached_bytes_runs_that_many_bytes_of_executions() {
     for rule in crowds() {
         for limit in [10, 200] {
             let sizes = json!({"max_request_body_bytes": 1, "max_response_body_bytes": 1_999});
-            let mut target =
-                Target::new(SETTINGS[1], json!({"detached_bytes": limit * 2_000}), with(rule.clone(), sizes));
+            let mut target = Target::new(
+                SETTINGS[1],
+                json!({"detached_bytes": limit * 2_000}),
+                with(rule.clone(), sizes),
+            );
             (0..300).for_each(|number| _ = target.send(&payment(number)));
             let ran = target.proxy.host().callouts_sent as usize;
             assert!(nearly(limit).contains(&ran), "{rule}: {ran} of {limit}");
@@ -150,14 +202,24 @@ fn captured_bytes_captures_that_many_bytes_of_responses() {
     const BYTES: usize = 20_000;
     for rule in crowds() {
         for head in [&[("content-length", "20000")][..], &[]] {
-            let mut target = Target::new(EMBEDDED, json!({"captured_bytes": 100 * BYTES}), rule.clone());
-            let streams: Vec<_> = (0..120).map(|number| target.send(&payment(number)).0).collect();
+            let mut target = Target::new(
+                EMBEDDED,
+                json!({"captured_bytes": 100 * BYTES}),
+                rule.clone(),
+            );
+            let streams: Vec<_> = (0..120)
+                .map(|number| target.send(&payment(number)).0)
+                .collect();
             for id in &streams {
                 target.proxy.response_head(*id, 201, head, false);
                 (0..5).for_each(|_| target.proxy.response_body(*id, [b'x'; BYTES / 5], false));
             }
-            streams.iter().for_each(|id| target.proxy.response_body(*id, "", true));
-            let kept = (0..120).filter(|number| target.is_replayed(&payment(*number))).count();
+            streams
+                .iter()
+                .for_each(|id| target.proxy.response_body(*id, "", true));
+            let kept = (0..120)
+                .filter(|number| target.is_replayed(&payment(*number)))
+                .count();
             assert!(nearly(100).contains(&kept), "{rule} {head:?}: {kept}");
             assert_eq!(target.proxy.executions.len(), 120);
         }
@@ -173,7 +235,11 @@ fn the_shared_scope_gets_nine_tenths_and_leaves_room_for_other_rules() {
     let top = json!({"rules": rules, "store": {"shared_data": {"max_records": 64}}});
     let mut proxy = Proxy::new(&Memory::default(), &configuration(&top, &json!({})));
     (0..100).for_each(|number| _ = proxy.send(&payment(number).with(":path", "/hook")));
-    assert!(nearly(64).contains(&proxy.executions.len()), "{}", proxy.executions.len());
+    assert!(
+        nearly(64).contains(&proxy.executions.len()),
+        "{}",
+        proxy.executions.len()
+    );
     assert_eq!(proxy.retry("b"), "forwarded");
 }
 
@@ -213,13 +279,23 @@ fn the_advertised_rates_of_the_embedded_store_are_replayed() {
     for (keys, bytes) in [(4_090, 574), (1_220, 2_048)] {
         for accounts in [1, 100] {
             let keys = if accounts == 1 { keys * 3 / 4 } else { keys };
-            let request = |number| payment(number).with("x-account-id", format!("{}", number % accounts));
+            let request =
+                |number| payment(number).with("x-account-id", format!("{}", number % accounts));
             let mut target = limited(EMBEDDED, store.clone(), rule.clone());
             for number in 0..keys {
-                assert!(target.pay(&request(number), bytes), "{bytes} {accounts}: {number}");
+                assert!(
+                    target.pay(&request(number), bytes),
+                    "{bytes} {accounts}: {number}"
+                );
                 target.proxy.memory.pass(SECOND * 999 / keys as u32);
             }
-            assert_eq!((target.proxy.executions.len(), target.proxy.count(Counter::Tombstones)), (keys, 0));
+            assert_eq!(
+                (
+                    target.proxy.executions.len(),
+                    target.proxy.count(Counter::Tombstones)
+                ),
+                (keys, 0)
+            );
             assert!(target.is_replayed(&request(0)) && target.is_replayed(&request(keys - 1)));
         }
     }
@@ -247,10 +323,17 @@ fn the_limits_follow_a_redis_that_lost_its_records() {
             let mut kept = keep(&mut target, 10_000..10_000 + limit - before);
             (0..3).for_each(|_| target.pass_a_second());
             kept += keep(&mut target, 20_000..20_010 + before);
-            assert!(nearly(limit).contains(&kept), "{store} after {before}: {kept}");
+            assert!(
+                nearly(limit).contains(&kept),
+                "{store} after {before}: {kept}"
+            );
             // What Redis still has keeps counting.
             (0..20).for_each(|_| target.pass_a_second());
-            assert_eq!(keep(&mut target, 30_000..30_010), 0, "{store} after {before}");
+            assert_eq!(
+                keep(&mut target, 30_000..30_010),
+                0,
+                "{store} after {before}"
+            );
             assert!(target.proxy.executions.len() >= before + kept);
         }
     }

@@ -22,14 +22,20 @@ fn a_retry_is_replayed_from_redis() {
     assert_eq!(proxy.outcome(first), "201 paid");
     assert_eq!(redis.retry(&mut proxy, "b"), "replayed 201 paid");
     assert_eq!(redis.retry(&mut proxy, "other"), "422 mismatch");
-    assert_eq!((proxy.executions.as_slice(), proxy.worker.exchanges()), (&[first][..], 0));
+    assert_eq!(
+        (proxy.executions.as_slice(), proxy.worker.exchanges()),
+        (&[first][..], 0)
+    );
     assert_eq!(proxy.host().pipes.len(), 1, "one stream for all of it");
 }
 
 #[test]
 fn a_stream_that_is_refused_is_opened_again_for_as_long_as_the_store_may_take() {
     let (mut proxy, mut redis) = on_redis(json!({}), json!({}));
-    for (key, outcome) in [("too-late", "503 store-unavailable"), ("in-time", "forwarded")] {
+    for (key, outcome) in [
+        ("too-late", "503 store-unavailable"),
+        ("in-time", "forwarded"),
+    ] {
         proxy.host().refused = vec![Call::Callout(CalloutError::Unreachable)];
         let id = proxy.post(key, "b");
         proxy.pass(SECOND / 10);
@@ -41,7 +47,11 @@ fn a_stream_that_is_refused_is_opened_again_for_as_long_as_the_store_may_take() 
         assert_eq!(proxy.outcome(id), outcome);
     }
     let is_named = |warning: &&String| warning.contains("can't be opened");
-    assert_eq!(proxy.host().warnings.iter().filter(is_named).count(), 1, "once in a while");
+    assert_eq!(
+        proxy.host().warnings.iter().filter(is_named).count(),
+        1,
+        "once in a while"
+    );
 }
 
 /// The claim may still have been applied, so it must be released.
@@ -49,7 +59,11 @@ fn a_stream_that_is_refused_is_opened_again_for_as_long_as_the_store_may_take() 
 fn a_claim_whose_reply_is_lost_or_late_is_given_back() {
     for is_late in [false, true] {
         let (mut proxy, mut redis) = on_redis(json!({}), json!({}));
-        assert_eq!(redis.retry(&mut proxy, "b"), "forwarded", "Redis knows the script from here on");
+        assert_eq!(
+            redis.retry(&mut proxy, "b"),
+            "forwarded",
+            "Redis knows the script from here on"
+        );
         let id = proxy.post("other", "b");
         let (pipe, commands) = redis.take(&mut proxy).unwrap();
         let replies = redis.answer(&commands, proxy.memory.now());
@@ -82,11 +96,19 @@ fn a_stream_that_ends_loses_no_operation() {
         }
         proxy.end_pipe(pipe);
         redis.serve(&mut proxy);
-        assert_eq!(ids.map(|id| proxy.outcome(id)), ["held"; 3], "the first try may still be on its way");
+        assert_eq!(
+            ids.map(|id| proxy.outcome(id)),
+            ["held"; 3],
+            "the first try may still be on its way"
+        );
         redis.pass(&mut proxy, SECOND / 4);
         assert_eq!(ids.map(|id| proxy.outcome(id)), ["forwarded"; 3]);
         for (key, id) in keys.into_iter().zip(ids) {
-            assert_eq!(proxy.forwarded[&id].line("x-idempotency-attempt"), None, "{key} ran before");
+            assert_eq!(
+                proxy.forwarded[&id].line("x-idempotency-attempt"),
+                None,
+                "{key} ran before"
+            );
         }
     }
 }
@@ -115,7 +137,13 @@ fn a_redis_that_evicts_is_named_for_as_long_as_the_worker_lives() {
     redis.policy = "allkeys-lru";
     assert_eq!(redis.retry(&mut proxy, "b"), "forwarded");
     assert!(proxy.host().warnings[0].contains("maxmemory-policy allkeys-lru"));
-    assert_eq!((proxy.gauge(Gauge::RedisEvicting), proxy.count(Counter::HostErrors)), (1, 0));
+    assert_eq!(
+        (
+            proxy.gauge(Gauge::RedisEvicting),
+            proxy.count(Counter::HostErrors)
+        ),
+        (1, 0)
+    );
     let id = proxy.executions[0];
     proxy.disconnect(id);
     proxy.end();
@@ -134,9 +162,18 @@ fn a_connection_that_refuses_writes_is_replaced_at_a_steady_pace() {
     redis.is_read_only = false;
     redis.pass(&mut proxy, SECOND * 2);
     let reconnects = redis.reconnects;
-    assert_eq!((redis.retry(&mut proxy, "b").as_str(), proxy.executions.len()), ("replayed 201 paid", 1));
+    assert_eq!(
+        (
+            redis.retry(&mut proxy, "b").as_str(),
+            proxy.executions.len()
+        ),
+        ("replayed 201 paid", 1)
+    );
     redis.pass(&mut proxy, SECOND * 10);
-    assert_eq!((redis.reconnects, proxy.count(Counter::HostErrors)), (reconnects, 0));
+    assert_eq!(
+        (redis.reconnects, proxy.count(Counter::HostErrors)),
+        (reconnects, 0)
+    );
 }
 
 #[test]
@@ -155,6 +192,9 @@ fn a_lost_record_is_reported_once_and_an_expired_one_never() {
                 redis.pass(&mut proxy, SECOND * 121);
             }
         }
-        assert_eq!((proxy.count(Counter::RedisLosses), proxy.executions.len()), (u64::from(is_lost), 3));
+        assert_eq!(
+            (proxy.count(Counter::RedisLosses), proxy.executions.len()),
+            (u64::from(is_lost), 3)
+        );
     }
 }

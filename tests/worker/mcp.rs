@@ -18,8 +18,10 @@ const PRELUDE: &str = ": ping\n\ndata: {\"method\":\"notifications/progress\"}\n
                        data: {\"id\":1,\"method\":\"roots/list\"}\n\nevent: other\ndata: {\"id\":1,\"result\":0}\n\n";
 
 fn recipe() -> Value {
-    let rules: Value =
-        serde_saphyr::from_str(&testkit::files::read("crates/envoy-config/recipes/mcp.yaml")).unwrap();
+    let rules: Value = serde_saphyr::from_str(&testkit::files::read(
+        "crates/envoy-config/recipes/mcp.yaml",
+    ))
+    .unwrap();
     rules[0].clone()
 }
 
@@ -28,7 +30,9 @@ fn call(id: &str, more: &str) -> Request {
     let body = format!(
         r#"{{"jsonrpc":"2.0","method":"tools/call","params":{{"name":"pay","id":0{more}}},"id":{id}}}"#
     );
-    Request::post("k", body).with(":path", "/mcp").with(JSON.0, JSON.1)
+    Request::post("k", body)
+        .with(":path", "/mcp")
+        .with(JSON.0, JSON.1)
 }
 
 fn first_calls() -> [Scenario; 2] {
@@ -49,18 +53,39 @@ fn ask(scenario: &mut Scenario, request: &Request) -> (String, usize) {
 }
 
 fn result_for(id: &str) -> String {
-    RESULT.replace(r#""id": 1, "jsonrpc""#, &format!(r#""id": {id}, "jsonrpc""#))
+    RESULT.replace(
+        r#""id": 1, "jsonrpc""#,
+        &format!(r#""id": {id}, "jsonrpc""#),
+    )
 }
 
 #[test]
 fn a_retry_gets_the_result_under_its_own_id_and_keeps_its_session() {
     for mut first in first_calls() {
-        first.proxy.respond_with(first.first, 200, &[JSON, ("etag", "e"), ("mcp-session-id", "old")], RESULT);
-        for id in ["1", "2", "-7", r#""1""#, r#""a\"\n ü""#, "123456789012345678901234567890"] {
+        first.proxy.respond_with(
+            first.first,
+            200,
+            &[JSON, ("etag", "e"), ("mcp-session-id", "old")],
+            RESULT,
+        );
+        for id in [
+            "1",
+            "2",
+            "-7",
+            r#""1""#,
+            r#""a\"\n ü""#,
+            "123456789012345678901234567890",
+        ] {
             let retry = send(&mut first, &call(id, "").with("mcp-session-id", "new"));
-            assert_eq!(first.proxy.outcome(retry), format!("replayed 200 {}", result_for(id)));
+            assert_eq!(
+                first.proxy.outcome(retry),
+                format!("replayed 200 {}", result_for(id))
+            );
             let answer = &first.proxy.received[&retry];
-            assert_eq!((answer.line("etag").is_some(), answer.line("mcp-session-id")), (id == "1", None));
+            assert_eq!(
+                (answer.line("etag").is_some(), answer.line("mcp-session-id")),
+                (id == "1", None)
+            );
         }
         assert_eq!(first.proxy.executions.len(), 1);
     }
@@ -69,12 +94,15 @@ fn a_retry_gets_the_result_under_its_own_id_and_keeps_its_session() {
 #[test]
 fn a_stream_is_complete_at_its_result_with_every_line_end_and_split() {
     let event = |id| format!("data: {}\n\n", result_for(id).replace("}, ", "},\ndata: "));
-    for (line_end, size) in
-        ["\n", "\r\n", "\r"].into_iter().flat_map(|end| [1, 7, 1000].map(|size| (end, size)))
+    for (line_end, size) in ["\n", "\r\n", "\r"]
+        .into_iter()
+        .flat_map(|end| [1, 7, 1000].map(|size| (end, size)))
     {
         let stream = format!("{PRELUDE}id: 9\n{}", event("1")).replace('\n', line_end);
         for mut first in first_calls() {
-            first.proxy.response_head(first.first, 200, &[STREAM], false);
+            first
+                .proxy
+                .response_head(first.first, 200, &[STREAM], false);
             for piece in stream.as_bytes().chunks(size) {
                 first.proxy.response_body(first.first, piece, false);
                 first.serve();
@@ -86,25 +114,46 @@ fn a_stream_is_complete_at_its_result_with_every_line_end_and_split() {
                 first.proxy.received[&retry].body,
                 format!("event: message\n{}", event("2")).as_bytes()
             );
-            assert_eq!(ask(&mut first, &call("1", "")), (format!("replayed 200 {}", stream.trim_end()), 1));
+            assert_eq!(
+                ask(&mut first, &call("1", "")),
+                (format!("replayed 200 {}", stream.trim_end()), 1)
+            );
         }
     }
 }
 
 #[test]
 fn the_round_after_a_question_runs_and_its_result_is_the_answer_to_every_round() {
-    let answered = |id| call(id, r#","requestState":"s","inputResponses":{"sure":{"action":"accept"}}"#);
-    for (media_type, body) in
-        [(JSON, QUESTION.to_owned()), (STREAM, format!("{PRELUDE}data: {QUESTION}\n\n"))]
-    {
+    let answered = |id| {
+        call(
+            id,
+            r#","requestState":"s","inputResponses":{"sure":{"action":"accept"}}"#,
+        )
+    };
+    for (media_type, body) in [
+        (JSON, QUESTION.to_owned()),
+        (STREAM, format!("{PRELUDE}data: {QUESTION}\n\n")),
+    ] {
         for mut first in first_calls() {
-            first.proxy.response_head(first.first, 200, &[media_type], false);
-            first.proxy.response_body(first.first, &body, media_type == JSON);
+            first
+                .proxy
+                .response_head(first.first, 200, &[media_type], false);
+            first
+                .proxy
+                .response_body(first.first, &body, media_type == JSON);
             let last = send(&mut first, &answered("2"));
-            assert_eq!(ask(&mut first, &answered("3")), ("409 in-flight".to_owned(), 2));
-            first.proxy.respond_with(last, 200, &[JSON], result_for("2"));
+            assert_eq!(
+                ask(&mut first, &answered("3")),
+                ("409 in-flight".to_owned(), 2)
+            );
+            first
+                .proxy
+                .respond_with(last, 200, &[JSON], result_for("2"));
             for retry in [answered("4"), call("4", "")] {
-                assert_eq!(ask(&mut first, &retry), (format!("replayed 200 {}", result_for("4")), 2));
+                assert_eq!(
+                    ask(&mut first, &retry),
+                    (format!("replayed 200 {}", result_for("4")), 2)
+                );
             }
         }
     }
@@ -113,7 +162,8 @@ fn the_round_after_a_question_runs_and_its_result_is_the_answer_to_every_round()
 #[test]
 fn only_an_answer_after_which_the_protocol_retries_lets_the_call_run_again() {
     let error = |code: i32| json!({"jsonrpc": "2.0", "id": 1, "error": {"code": code}}).to_string();
-    let quoted = json!({"id": 1, "result": {"structuredContent": {"resultType": "input_required"}}});
+    let quoted =
+        json!({"id": 1, "result": {"structuredContent": {"resultType": "input_required"}}});
     for (status, body, expected) in [
         (404, error(-32600), "runs"),
         (403, String::new(), "runs"),
@@ -126,11 +176,17 @@ fn only_an_answer_after_which_the_protocol_retries_lets_the_call_run_again() {
         (400, "no JSON".to_owned(), "replayed"),
         (500, QUESTION.to_owned(), "failed.status"),
         (200, QUESTION.replace("}}", "}"), "response-not-kept"),
-        (200, QUESTION.replace("\"id\":1", "\"id\":1,\"id\":1"), "response-not-kept"),
+        (
+            200,
+            QUESTION.replace("\"id\":1", "\"id\":1,\"id\":1"),
+            "response-not-kept",
+        ),
         (202, String::new(), "response-not-kept"),
     ] {
         for mut first in first_calls() {
-            first.proxy.respond_with(first.first, status, &[JSON], &body);
+            first
+                .proxy
+                .respond_with(first.first, status, &[JSON], &body);
             first.assert_retry(expected, &body);
         }
     }
@@ -140,7 +196,9 @@ fn only_an_answer_after_which_the_protocol_retries_lets_the_call_run_again() {
 fn a_stream_without_its_result_is_refused() {
     for (is_cut, expected) in [(true, "424 failed"), (false, "409 response-not-kept")] {
         for mut first in first_calls() {
-            first.proxy.response_head(first.first, 200, &[STREAM], false);
+            first
+                .proxy
+                .response_head(first.first, 200, &[STREAM], false);
             first.proxy.response_body(first.first, PRELUDE, !is_cut);
             if is_cut {
                 first.proxy.disconnect(first.first);
@@ -164,7 +222,11 @@ fn a_refusal_has_the_id_of_its_request_and_advises_no_new_key() {
         ] {
             let refused = send(&mut first, &request);
             let body: Value = serde_json::from_slice(&first.proxy.received[&refused].body).unwrap();
-            assert_eq!((&body["id"], &body["error"]["code"]), (&id, &json!(code)), "{body}");
+            assert_eq!(
+                (&body["id"], &body["error"]["code"]),
+                (&id, &json!(code)),
+                "{body}"
+            );
             assert!(!body.to_string().contains("new key"), "{body}");
         }
         assert_eq!(first.proxy.executions.len(), 1);
@@ -177,13 +239,18 @@ fn a_record_of_the_earlier_recipe_is_replayed() {
         let fingerprint =
             json!({"authority": authority, "body": {"as": "value", "exclude": ["/params/_meta"]}});
         let memory = Memory::default();
-        let mut earlier =
-            Proxy::new(&memory, &configuration(&json!({}), &json!({"fingerprint": fingerprint})));
+        let mut earlier = Proxy::new(
+            &memory,
+            &configuration(&json!({}), &json!({"fingerprint": fingerprint})),
+        );
         let first = earlier.send(&call("1", ""));
         earlier.respond_with(first, 200, &[JSON], RESULT);
         let mut proxy = Proxy::new(&memory, &configuration(&json!({}), &recipe()));
         let retry = proxy.send(&call("1", ""));
-        assert_eq!((proxy.outcome(retry), proxy.executions.len()), (format!("replayed 200 {RESULT}"), 0));
+        assert_eq!(
+            (proxy.outcome(retry), proxy.executions.len()),
+            (format!("replayed 200 {RESULT}"), 0)
+        );
     }
 }
 
@@ -191,14 +258,20 @@ fn a_record_of_the_earlier_recipe_is_replayed() {
 fn a_detached_rule_delivers_a_question_and_replays_under_the_new_id() {
     let mut rule = recipe();
     rule.as_object_mut().unwrap().remove("event_streams");
-    let mut proxy = Proxy::new(&Memory::default(), &Kind::Listener.configuration(&json!({}), &rule));
+    let mut proxy = Proxy::new(
+        &Memory::default(),
+        &Kind::Listener.configuration(&json!({}), &rule),
+    );
     for answer in [QUESTION, RESULT] {
         let round = proxy.send(&call("1", ""));
         proxy.finish_execution("200", answer);
         assert_eq!(proxy.outcome(round), format!("200 {answer}"));
     }
     let retry = proxy.send(&call("2", ""));
-    assert_eq!((proxy.outcome(retry), proxy.runs()), (format!("replayed 200 {}", result_for("2")), 2));
+    assert_eq!(
+        (proxy.outcome(retry), proxy.runs()),
+        (format!("replayed 200 {}", result_for("2")), 2)
+    );
 }
 
 #[test]
@@ -207,8 +280,14 @@ fn a_truncated_response_is_neither_replayed_nor_run_again() {
     for (media_type, whole) in [(JSON, RESULT), (STREAM, stream.as_str())] {
         for length in 0..whole.len() {
             let [mut first, _] = first_calls();
-            first.proxy.respond_with(first.first, 200, &[media_type], &whole[..length]);
-            assert_eq!(ask(&mut first, &call("2", "")), ("409 response-not-kept".to_owned(), 1), "{length}");
+            first
+                .proxy
+                .respond_with(first.first, 200, &[media_type], &whole[..length]);
+            assert_eq!(
+                ask(&mut first, &call("2", "")),
+                ("409 response-not-kept".to_owned(), 1),
+                "{length}"
+            );
         }
     }
 }

@@ -15,7 +15,10 @@ fn a_failing_status_is_retained_or_released_as_the_rule_says() {
     ] {
         let mut proxy = with_rule(json!({"on_failure": on_failure}));
         proxy.execute(500, "no");
-        assert_eq!((proxy.retry("b").as_str(), proxy.count(counter)), (outcome, 1));
+        assert_eq!(
+            (proxy.retry("b").as_str(), proxy.count(counter)),
+            (outcome, 1)
+        );
     }
 }
 
@@ -32,9 +35,10 @@ fn an_answer_is_replayed_whatever_its_status() {
 
 #[test]
 fn a_corrected_request_never_gets_the_answer_to_the_wrong_one() {
-    for (rule, outcome) in
-        [(json!({}), "422 mismatch"), (json!({"release_statuses": [400, 429, 503]}), "forwarded")]
-    {
+    for (rule, outcome) in [
+        (json!({}), "422 mismatch"),
+        (json!({"release_statuses": [400, 429, 503]}), "forwarded"),
+    ] {
         let mut proxy = with_rule(rule);
         proxy.execute(400, "bad amount");
         assert_eq!(proxy.retry("corrected"), outcome);
@@ -47,7 +51,10 @@ fn a_corrected_request_never_gets_the_answer_to_the_wrong_one() {
 fn a_changed_precondition_is_what_the_rule_says() {
     for (rule, outcome) in [
         (json!({}), "replayed 412 no"),
-        (json!({"fingerprint": {"headers": ["if-match"]}}), "422 mismatch"),
+        (
+            json!({"fingerprint": {"headers": ["if-match"]}}),
+            "422 mismatch",
+        ),
         (json!({"release_statuses": [412, 429, 503]}), "forwarded"),
     ] {
         let mut proxy = with_rule(rule);
@@ -67,8 +74,18 @@ fn a_not_processed_status_gives_the_claim_back() {
         let mut proxy = proxy();
         proxy.execute(status, "later");
         let again = proxy.execute(200, "ok");
-        assert_eq!(proxy.forwarded[&again].line("x-idempotency-attempt"), None, "{status}");
-        assert_eq!((proxy.retry("b").as_str(), proxy.count(Counter::ReleasedStatus)), ("replayed 200 ok", 1));
+        assert_eq!(
+            proxy.forwarded[&again].line("x-idempotency-attempt"),
+            None,
+            "{status}"
+        );
+        assert_eq!(
+            (
+                proxy.retry("b").as_str(),
+                proxy.count(Counter::ReleasedStatus)
+            ),
+            ("replayed 200 ok", 1)
+        );
     }
 }
 
@@ -76,7 +93,10 @@ fn a_not_processed_status_gives_the_claim_back() {
 fn an_unknown_outcome_is_retained_or_released_as_the_rule_says() {
     for (code_details, counter) in [
         ("response_timeout", Counter::RetainedTimeout),
-        ("upstream_reset_before_response_started{connection_termination}", Counter::RetainedReset),
+        (
+            "upstream_reset_before_response_started{connection_termination}",
+            Counter::RetainedReset,
+        ),
         ("lua_response", Counter::RetainedReplaced),
     ] {
         for (on_unknown, outcome) in [("retain", "424 failed"), ("release", "forwarded")] {
@@ -84,7 +104,11 @@ fn an_unknown_outcome_is_retained_or_released_as_the_rule_says() {
             let id = proxy.post("k", "b");
             proxy.respond_as(id, (code_details, Some(1)), 503);
             assert_eq!(proxy.retry("b"), outcome, "{code_details}");
-            assert_eq!(proxy.count(counter), u64::from(on_unknown == "retain"), "{code_details}");
+            assert_eq!(
+                proxy.count(counter),
+                u64::from(on_unknown == "retain"),
+                "{code_details}"
+            );
         }
     }
 }
@@ -111,22 +135,34 @@ fn what_the_proxy_does_not_say_of_a_response_proves_nothing() {
 
 #[test]
 fn a_client_that_leaves_after_forwarding_leaves_an_unknown_outcome() {
-    for (code_details, flags) in [("downstream_remote_disconnect", 1 << 14), ("http2.remote_reset", 1 << 28)]
-    {
+    for (code_details, flags) in [
+        ("downstream_remote_disconnect", 1 << 14),
+        ("http2.remote_reset", 1 << 28),
+    ] {
         let mut proxy = proxy();
         let id = proxy.post("k", "b");
         assert_eq!(proxy.gauge(Gauge::InFlight), 1);
         proxy.cut(id, code_details, flags);
-        assert_eq!((proxy.retry("b").as_str(), proxy.executions.len()), ("424 failed", 1), "{code_details}");
         assert_eq!(
-            (proxy.count(Counter::RetainedClientGone), proxy.gauge(Gauge::InFlight)),
+            (proxy.retry("b").as_str(), proxy.executions.len()),
+            ("424 failed", 1),
+            "{code_details}"
+        );
+        assert_eq!(
+            (
+                proxy.count(Counter::RetainedClientGone),
+                proxy.gauge(Gauge::InFlight)
+            ),
             (1, 0),
             "{code_details}"
         );
     }
 }
 
-const RESET: (&str, u64) = ("upstream_reset_after_response_started{connection_termination}", 0x40);
+const RESET: (&str, u64) = (
+    "upstream_reset_after_response_started{connection_termination}",
+    0x40,
+);
 
 #[test]
 fn a_response_that_is_cut_off_is_truncated_and_never_replayed() {
@@ -137,7 +173,10 @@ fn a_response_that_is_cut_off_is_truncated_and_never_replayed() {
         proxy.response_body(id, "half", false);
         proxy.cut(id, RESET.0, RESET.1);
         assert_eq!(
-            (proxy.retry("b").as_str(), proxy.count(Counter::RetainedTruncated)),
+            (
+                proxy.retry("b").as_str(),
+                proxy.count(Counter::RetainedTruncated)
+            ),
             ("424 failed", 1),
             "{status}"
         );
@@ -155,16 +194,25 @@ fn once_a_not_processed_status_was_seen_a_cut_off_changes_nothing() {
 
 #[test]
 fn a_503_that_a_sidecar_made_for_a_lost_request_is_unknown() {
-    const TEXT: &str =
-        "upstream connect error or disconnect/reset before headers. reset reason: connection termination";
+    const TEXT: &str = "upstream connect error or disconnect/reset before headers. reset reason: connection termination";
     let mut whole = proxy();
     whole.execute(503, TEXT);
-    assert_eq!((whole.retry("b").as_str(), whole.count(Counter::RetainedIntermediary)), ("424 failed", 1));
+    assert_eq!(
+        (
+            whole.retry("b").as_str(),
+            whole.count(Counter::RetainedIntermediary)
+        ),
+        ("424 failed", 1)
+    );
     // A truncated body may be a proxy's error.
     for (server, length) in [("envoy", 0), ("envoy", 22), ("istio-envoy", 0)] {
         let mut proxy = proxy();
         let id = proxy.post("k", "b");
-        let head = [("server", server), ("content-type", "text/plain"), ("content-length", "95")];
+        let head = [
+            ("server", server),
+            ("content-type", "text/plain"),
+            ("content-length", "95"),
+        ];
         proxy.response_head(id, 503, &head, false);
         if length > 0 {
             proxy.response_body(id, &TEXT[..length], false);
@@ -192,9 +240,17 @@ fn a_503_in_an_encoding_is_unknown_where_an_envoy_may_have_made_it() {
     ] {
         let mut proxy = proxy();
         let id = proxy.post("k", "b");
-        let head = [("server", server), ("content-type", kind), ("content-encoding", encoding)];
+        let head = [
+            ("server", server),
+            ("content-type", kind),
+            ("content-encoding", encoding),
+        ];
         proxy.respond_with(id, status, &head, "packed");
-        assert_eq!(proxy.retry("b"), outcome, "{status} {server} {kind} {encoding}");
+        assert_eq!(
+            proxy.retry("b"),
+            outcome,
+            "{status} {server} {kind} {encoding}"
+        );
     }
 }
 
@@ -211,9 +267,16 @@ fn a_307_or_308_leaves_the_key_to_the_redirected_request() {
             let redirected = Request::post("k", "b").with(":path", "/pay/");
             let second = proxy.send(&redirected);
             proxy.respond(second, 201, "paid");
-            assert_eq!((proxy.received[&first].status, proxy.executions.len()), (status, 2), "{made:?}");
+            assert_eq!(
+                (proxy.received[&first].status, proxy.executions.len()),
+                (status, 2),
+                "{made:?}"
+            );
             let retry = proxy.send(&redirected);
-            assert_eq!((proxy.outcome(retry).as_str(), proxy.executions.len()), ("replayed 201 paid", 2));
+            assert_eq!(
+                (proxy.outcome(retry).as_str(), proxy.executions.len()),
+                ("replayed 201 paid", 2)
+            );
         }
     }
 }
@@ -236,13 +299,21 @@ fn a_status_that_the_service_gave_outlives_a_client_that_left() {
     for length in [0, 4] {
         let mut proxy = proxy();
         let id = proxy.post("k", "b");
-        proxy.response_head(id, 201, &[("location", "/pay/1"), ("content-length", "10")], false);
+        proxy.response_head(
+            id,
+            201,
+            &[("location", "/pay/1"), ("content-length", "10")],
+            false,
+        );
         if length > 0 {
             proxy.response_body(id, "half", false);
         }
         proxy.disconnect(id);
         let retry = proxy.post("k", "b");
-        assert_eq!((proxy.outcome(retry).as_str(), proxy.executions.len()), ("409 response-not-kept", 1));
+        assert_eq!(
+            (proxy.outcome(retry).as_str(), proxy.executions.len()),
+            ("409 response-not-kept", 1)
+        );
         assert_eq!(proxy.received[&retry].line("location"), Some("/pay/1"));
         assert_eq!(proxy.count(Counter::Tombstones), 1);
     }
@@ -250,16 +321,21 @@ fn a_status_that_the_service_gave_outlives_a_client_that_left() {
 
 #[test]
 fn the_refusal_after_a_failing_status_names_that_status() {
-    for (mut proxy, mut redis) in
-        [(proxy(), Default::default()), crate::redis::on_redis(json!({}), json!({}))]
-    {
+    for (mut proxy, mut redis) in [
+        (proxy(), Default::default()),
+        crate::redis::on_redis(json!({}), json!({})),
+    ] {
         assert_eq!(redis.retry(&mut proxy, "b"), "forwarded");
         proxy.respond(proxy.executions[0], 502, "");
         redis.serve(&mut proxy);
         let retry = proxy.post("k", "b");
         redis.serve(&mut proxy);
-        let problem: serde_json::Value = serde_json::from_slice(&proxy.received[&retry].body).unwrap();
-        assert_eq!([&problem["status"], &problem["original_status"]], [424, 502]);
+        let problem: serde_json::Value =
+            serde_json::from_slice(&proxy.received[&retry].body).unwrap();
+        assert_eq!(
+            [&problem["status"], &problem["original_status"]],
+            [424, 502]
+        );
         assert_eq!(proxy.executions.len(), 1);
     }
 }

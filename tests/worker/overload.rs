@@ -48,12 +48,18 @@ fn decide(proxy: &mut Proxy, path: &mut Path, ids: &[StreamId], time: Duration) 
         open.retain(|id| !proxy.received.contains_key(id) && !proxy.forwarded.contains_key(id));
         open.is_empty()
     });
-    assert!(is_decided, "{} requests have no answer after {time:?}", open.len());
+    assert!(
+        is_decided,
+        "{} requests have no answer after {time:?}",
+        open.len()
+    );
 }
 
 /// Starts executions of one caller.
 fn start(proxy: &mut Proxy, path: &mut Path, count: usize) -> Vec<StreamId> {
-    let ids: Vec<_> = (0..count).map(|key| proxy.send(&of("heavy", &format!("k{key}")))).collect();
+    let ids: Vec<_> = (0..count)
+        .map(|key| proxy.send(&of("heavy", &format!("k{key}"))))
+        .collect();
     decide(proxy, path, &ids, 2 * SECOND);
     assert!(ids.iter().all(|id| proxy.forwarded.contains_key(id)));
     ids
@@ -65,24 +71,42 @@ fn assert_light_caller_is_served(proxy: &mut Proxy, path: &mut Path, key: &str) 
     decide(proxy, path, &[id], SECOND);
     assert_eq!(proxy.outcome(id), "forwarded", "{key}");
     proxy.respond(id, 201, body(3_000));
-    assert!(path.pass_until(proxy, SECOND, |proxy, _| !proxy.is_open(id)), "{key}");
+    assert!(
+        path.pass_until(proxy, SECOND, |proxy, _| !proxy.is_open(id)),
+        "{key}"
+    );
     let retry = proxy.send(&of("light", key));
     decide(proxy, path, &[retry], SECOND);
-    assert!(proxy.outcome(retry).starts_with("replayed 201"), "{key}: {}", proxy.outcome(retry));
+    assert!(
+        proxy.outcome(retry).starts_with("replayed 201"),
+        "{key}: {}",
+        proxy.outcome(retry)
+    );
 }
 
 fn is_drained(proxy: &mut Proxy, redis: &Redis) -> bool {
-    (proxy.gauge(Gauge::Outbox), proxy.gauge(Gauge::InFlight), redis.unfinished()) == (0, 0, (0, 0))
+    (
+        proxy.gauge(Gauge::Outbox),
+        proxy.gauge(Gauge::InFlight),
+        redis.unfinished(),
+    ) == (0, 0, (0, 0))
 }
 
 #[test]
 fn a_stall_under_700_requests_refuses_each_and_loses_no_payment() {
     let (mut proxy, mut path) = on_path(1000, 0);
-    let [payment] = start(&mut proxy, &mut path, 1)[..] else { panic!() };
+    let [payment] = start(&mut proxy, &mut path, 1)[..] else {
+        panic!()
+    };
     path.stall(&proxy, SECOND / 2);
-    let ids: Vec<_> = (0..700).map(|caller| proxy.send(&of(&format!("c{caller}"), "k"))).collect();
+    let ids: Vec<_> = (0..700)
+        .map(|caller| proxy.send(&of(&format!("c{caller}"), "k")))
+        .collect();
     decide(&mut proxy, &mut path, &ids, SECOND / 3);
-    assert!(ids.iter().all(|id| proxy.outcome(*id) == "503 store-unavailable"));
+    assert!(
+        ids.iter()
+            .all(|id| proxy.outcome(*id) == "503 store-unavailable")
+    );
     proxy.respond(payment, 201, "paid");
     assert!(path.pass_until(&mut proxy, 3 * SECOND, is_drained));
     let retry = proxy.send(&of("heavy", "k0"));
@@ -95,9 +119,14 @@ fn a_stall_shorter_than_the_timeout_refuses_no_request() {
     for stall in [130, 160, 190] {
         let (mut proxy, mut path) = on_path(1000, 1);
         path.stall(&proxy, Duration::from_millis(stall));
-        let ids: Vec<_> = (0..200).map(|caller| proxy.send(&of(&format!("c{caller}"), "k"))).collect();
+        let ids: Vec<_> = (0..200)
+            .map(|caller| proxy.send(&of(&format!("c{caller}"), "k")))
+            .collect();
         decide(&mut proxy, &mut path, &ids, SECOND);
-        let forwarded = ids.iter().filter(|id| proxy.forwarded.contains_key(id)).count();
+        let forwarded = ids
+            .iter()
+            .filter(|id| proxy.forwarded.contains_key(id))
+            .count();
         assert_eq!(forwarded, ids.len(), "{stall} ms");
     }
 }
@@ -107,10 +136,16 @@ fn hundreds_of_waiters_and_late_bodies_end_in_one_tick() {
     let mut proxy = with_rule(json!({"in_flight": "wait"}));
     let first = proxy.post("k", "b");
     let waiters: Vec<_> = (0..400).map(|_| proxy.post("k", "b")).collect();
-    let late: Vec<_> = (0..400).map(|key| proxy.begin(&Request::post(&format!("k{key}"), "b"))).collect();
+    let late: Vec<_> = (0..400)
+        .map(|key| proxy.begin(&Request::post(&format!("k{key}"), "b")))
+        .collect();
     proxy.respond(first, 201, "paid");
     proxy.pass(60 * SECOND);
-    assert!(waiters.iter().all(|id| proxy.outcome(*id) == "replayed 201 paid"));
+    assert!(
+        waiters
+            .iter()
+            .all(|id| proxy.outcome(*id) == "replayed 201 paid")
+    );
     assert!(late.iter().all(|id| proxy.outcome(*id).starts_with("408")));
     assert_eq!(proxy.executions, [first]);
 }
@@ -123,13 +158,25 @@ fn large_responses_on_a_slow_path_hold_up_no_outcome_and_no_other_caller() {
         let ids = start(&mut proxy, &mut path, 40);
         let began = proxy.memory.now();
         ids.iter().for_each(|id| proxy.respond(*id, 201, &response));
-        let has_outcomes = path.pass_until(&mut proxy, SECOND / 2, |_, redis| redis.unfinished().0 == 0);
-        assert!(has_outcomes, "{megabits} Mbit/s: {:?}", path.redis.unfinished());
+        let has_outcomes =
+            path.pass_until(&mut proxy, SECOND / 2, |_, redis| redis.unfinished().0 == 0);
+        assert!(
+            has_outcomes,
+            "{megabits} Mbit/s: {:?}",
+            path.redis.unfinished()
+        );
         let retry = proxy.send(&of("heavy", "k39"));
         decide(&mut proxy, &mut path, &[retry], SECOND);
-        assert!(megabits > 100 || proxy.outcome(retry) == "409 in-flight", "{}", proxy.outcome(retry));
+        assert!(
+            megabits > 100 || proxy.outcome(retry) == "409 in-flight",
+            "{}",
+            proxy.outcome(retry)
+        );
         assert_light_caller_is_served(&mut proxy, &mut path, "during-the-upload");
-        assert!(path.pass_until(&mut proxy, 60 * SECOND, is_drained), "{megabits} Mbit/s");
+        assert!(
+            path.pass_until(&mut proxy, 60 * SECOND, is_drained),
+            "{megabits} Mbit/s"
+        );
         let needed = path.time_for(40 * response.len());
         assert!(
             proxy.memory.now().since(began) < needed + 5 * SECOND,
@@ -137,25 +184,38 @@ fn large_responses_on_a_slow_path_hold_up_no_outcome_and_no_other_caller() {
             proxy.memory.now().since(began)
         );
 
-        let retries: Vec<_> = (0..40).map(|key| proxy.send(&of("heavy", &format!("k{key}")))).collect();
+        let retries: Vec<_> = (0..40)
+            .map(|key| proxy.send(&of("heavy", &format!("k{key}"))))
+            .collect();
         assert_light_caller_is_served(&mut proxy, &mut path, "during-the-download");
         decide(&mut proxy, &mut path, &retries, needed + 5 * SECOND);
         let replay = format!("replayed 201 {}", response.trim_end());
-        let replays = retries.iter().filter(|id| proxy.outcome(**id) == replay).count();
-        let refusals = retries.iter().filter(|id| proxy.outcome(**id) == "503 store-unavailable").count();
+        let replays = retries
+            .iter()
+            .filter(|id| proxy.outcome(**id) == replay)
+            .count();
+        let refusals = retries
+            .iter()
+            .filter(|id| proxy.outcome(**id) == "503 store-unavailable")
+            .count();
         assert!(
             replays + refusals == 40 && replays >= if megabits > 10 { 40 } else { 5 },
             "{replays}, {refusals}"
         );
         let queue = path.time_for(path.largest_backlog);
-        assert!(queue < SECOND / 10, "{megabits} Mbit/s, {delay} ms: {queue:?}");
+        assert!(
+            queue < SECOND / 10,
+            "{megabits} Mbit/s, {delay} ms: {queue:?}"
+        );
     }
 }
 
 #[test]
 fn a_crash_during_an_upload_loses_the_response_and_not_the_outcome() {
     let (mut proxy, mut path) = on_path(10, 5);
-    let [id] = start(&mut proxy, &mut path, 1)[..] else { panic!() };
+    let [id] = start(&mut proxy, &mut path, 1)[..] else {
+        panic!()
+    };
     proxy.respond_with(id, 201, &[("location", "/payments/1")], body(250_000));
     path.pass(&mut proxy, SECOND / 20);
     let (mut proxy, mut redis) = (crash(proxy), path.redis);
@@ -168,7 +228,13 @@ fn a_crash_during_an_upload_loses_the_response_and_not_the_outcome() {
     assert_eq!(proxy.outcome(early), "409 in-flight");
     let late = retry(&mut proxy);
     assert_eq!(proxy.outcome(late), "409 response-not-kept");
-    assert_eq!((proxy.received[&late].line("location"), proxy.executions.len()), (Some("/payments/1"), 0));
+    assert_eq!(
+        (
+            proxy.received[&late].line("location"),
+            proxy.executions.len()
+        ),
+        (Some("/payments/1"), 0)
+    );
 }
 
 #[test]
@@ -176,7 +242,8 @@ fn a_stall_adds_no_copies_of_large_responses_to_the_path() {
     let (mut proxy, mut path) = on_path(100, 0);
     let ids = start(&mut proxy, &mut path, 50);
     path.stall(&proxy, 5 * SECOND);
-    ids.iter().for_each(|id| proxy.respond(*id, 201, body(250_000)));
+    ids.iter()
+        .for_each(|id| proxy.respond(*id, 201, body(250_000)));
     path.pass(&mut proxy, 5 * SECOND);
     assert!(
         ids.iter().all(|id| !proxy.is_open(*id)) && path.largest_backlog < 250_000,
@@ -192,21 +259,39 @@ fn the_backlog_of_a_hung_shard_delays_no_lease_and_no_claim_of_another_on_its_st
     let (mut proxy, mut path) = on_path(1000, 0);
     let ids = start(&mut proxy, &mut path, 800);
     path.hung_slots = 0..12_000;
-    ids[20..].iter().for_each(|id| proxy.respond(*id, 201, "paid"));
+    ids[20..]
+        .iter()
+        .for_each(|id| proxy.respond(*id, 201, "paid"));
     let is_healthy = |key: &StoreKey| slot_of(format!("idem:{}", key.hex()).as_bytes()) >= 12_100;
     path.pass(&mut proxy, 25 * SECOND);
     let now = proxy.memory.now();
     for (_, record) in path.redis.store.0.iter().filter(|(key, _)| is_healthy(key)) {
         if let RecordState::InFlight { lease_until } = record.state {
-            assert!(lease_until.since(now) > 50 * SECOND, "{:?}", lease_until.since(now));
+            assert!(
+                lease_until.since(now) > 50 * SECOND,
+                "{:?}",
+                lease_until.since(now)
+            );
         }
     }
-    let new: Vec<_> = (0..200).map(|key| proxy.send(&of("heavy", &format!("new{key}")))).collect();
+    let new: Vec<_> = (0..200)
+        .map(|key| proxy.send(&of("heavy", &format!("new{key}"))))
+        .collect();
     decide(&mut proxy, &mut path, &new, SECOND);
-    let forwarded = new.iter().filter(|id| proxy.forwarded.contains_key(id)).count();
-    assert!(forwarded >= 40, "a quarter of the keys is on the healthy shard, and {forwarded} ran");
+    let forwarded = new
+        .iter()
+        .filter(|id| proxy.forwarded.contains_key(id))
+        .count();
+    assert!(
+        forwarded >= 40,
+        "a quarter of the keys is on the healthy shard, and {forwarded} ran"
+    );
     path.hung_slots = 0..0;
-    assert!(path.pass_until(&mut proxy, 2 * SECOND, |proxy, _| proxy.gauge(Gauge::Outbox) == 0));
+    assert!(path.pass_until(
+        &mut proxy,
+        2 * SECOND,
+        |proxy, _| proxy.gauge(Gauge::Outbox) == 0
+    ));
 }
 
 #[test]
@@ -218,14 +303,22 @@ fn a_worker_that_was_busy_for_longer_than_the_timeout_still_serves_its_queue() {
     proxy.memory.pass(SECOND / 2);
     proxy.pass(SECOND / 20);
     decide(&mut proxy, &mut path, &ids, SECOND);
-    let forwarded = ids.iter().filter(|id| proxy.forwarded.contains_key(id)).count();
-    assert!(forwarded > 400, "only the first window may fail, and {forwarded} ran");
+    let forwarded = ids
+        .iter()
+        .filter(|id| proxy.forwarded.contains_key(id))
+        .count();
+    assert!(
+        forwarded > 400,
+        "only the first window may fail, and {forwarded} ran"
+    );
 }
 
 #[test]
 fn a_completion_whose_reply_was_lost_before_an_outage_is_no_lost_claim() {
     let (mut proxy, mut path) = on_path(1000, 0);
-    let [id] = start(&mut proxy, &mut path, 1)[..] else { panic!() };
+    let [id] = start(&mut proxy, &mut path, 1)[..] else {
+        panic!()
+    };
     proxy.respond(id, 201, "paid");
     let (_, completion) = path.redis.take(&mut proxy).unwrap();
     path.redis.answer(&completion, proxy.memory.now());
@@ -241,9 +334,14 @@ fn a_completion_whose_reply_was_lost_before_an_outage_is_no_lost_claim() {
 fn a_claim_that_was_never_sent_is_not_released() {
     let (mut proxy, _) = on_redis(json!({}), json!({}));
     proxy.host().refused = vec![Call::Callout(CalloutError::Unreachable)];
-    let ids: Vec<_> = (0..100).map(|key| proxy.post(&format!("k{key}"), "b")).collect();
+    let ids: Vec<_> = (0..100)
+        .map(|key| proxy.post(&format!("k{key}"), "b"))
+        .collect();
     proxy.pass(SECOND);
-    assert!(ids.iter().all(|id| proxy.outcome(*id) == "503 store-unavailable"));
+    assert!(
+        ids.iter()
+            .all(|id| proxy.outcome(*id) == "503 store-unavailable")
+    );
     assert_eq!(proxy.count(Counter::OutboxQueued), 0);
 }
 
@@ -255,7 +353,9 @@ fn the_writes_of_a_long_outage_are_retried_at_a_fixed_pace_and_all_arrive_after_
         let mut redis = Redis::default();
         redis.is_down = true;
         for round in 0..30 {
-            let ids: Vec<_> = (0..100).map(|key| proxy.post(&format!("k{round}-{key}"), "b")).collect();
+            let ids: Vec<_> = (0..100)
+                .map(|key| proxy.post(&format!("k{round}-{key}"), "b"))
+                .collect();
             redis.pass(&mut proxy, SECOND / 4);
             for id in ids.into_iter().filter(|_| on_store_error == "allow") {
                 proxy.respond(id, 201, "paid");
@@ -266,24 +366,41 @@ fn the_writes_of_a_long_outage_are_retried_at_a_fixed_pace_and_all_arrive_after_
         let before = redis.commands;
         redis.pass(&mut proxy, 4 * SECOND);
         // Each retry has two attempts.
-        let per_second = if on_store_error == "allow" { 1_100 } else { 100 };
-        assert!(redis.commands - before <= 4 * per_second, "{on_store_error}: {}", redis.commands - before);
+        let per_second = if on_store_error == "allow" {
+            1_100
+        } else {
+            100
+        };
+        assert!(
+            redis.commands - before <= 4 * per_second,
+            "{on_store_error}: {}",
+            redis.commands - before
+        );
         redis.is_down = false;
         redis.pass(&mut proxy, 2 * SECOND);
-        assert_eq!((proxy.gauge(Gauge::Outbox), redis.store.0.len()), (0, proxy.executions.len()));
+        assert_eq!(
+            (proxy.gauge(Gauge::Outbox), redis.store.0.len()),
+            (0, proxy.executions.len())
+        );
     }
 }
 
 #[test]
 fn a_duplicate_that_has_seen_its_key_is_not_forwarded_when_redis_fails() {
     let top = json!({"store": {"redis": {"cluster": "redis-link"}}, "on_store_error": "allow"});
-    let mut proxy = Proxy::new(&Memory::default(), &configuration(&top, &json!({"in_flight": "wait"})));
+    let mut proxy = Proxy::new(
+        &Memory::default(),
+        &configuration(&top, &json!({"in_flight": "wait"})),
+    );
     let mut redis = Redis::default();
     assert_eq!(redis.retry(&mut proxy, "b"), "forwarded");
     let waiter = proxy.post("k", "b");
     redis.serve(&mut proxy);
     proxy.pass(SECOND);
-    assert_eq!((proxy.outcome(waiter).as_str(), proxy.executions.len()), ("409 in-flight", 1));
+    assert_eq!(
+        (proxy.outcome(waiter).as_str(), proxy.executions.len()),
+        ("409 in-flight", 1)
+    );
 
     // Redis shows a completed record, and fails while its response is read.
     redis.pass(&mut proxy, 2 * SECOND);
@@ -294,7 +411,10 @@ fn a_duplicate_that_has_seen_its_key_is_not_forwarded_when_redis_fails() {
     let reply = redis.answer(&claim, proxy.memory.now());
     proxy.receive_from(pipe, &reply);
     proxy.pass(SECOND);
-    assert_eq!((proxy.outcome(retry).as_str(), proxy.executions.len()), ("503 store-unavailable", 1));
+    assert_eq!(
+        (proxy.outcome(retry).as_str(), proxy.executions.len()),
+        ("503 store-unavailable", 1)
+    );
 }
 
 #[test]
@@ -306,7 +426,10 @@ fn a_retained_claim_lives_as_long_as_a_failure() {
         proxy.pass(running);
         let mut proxy = crash(proxy);
         proxy.memory.pass(167 * 3600 * SECOND);
-        assert_eq!((proxy.retry("b").as_str(), proxy.executions.len()), ("424 abandoned", 0));
+        assert_eq!(
+            (proxy.retry("b").as_str(), proxy.executions.len()),
+            ("424 abandoned", 0)
+        );
     }
 }
 
@@ -320,13 +443,20 @@ fn a_failure_waits_in_the_outbox_for_as_long_as_it_would_live() {
     redis.pass(&mut proxy, 30 * SECOND);
     redis.is_down = false;
     redis.pass(&mut proxy, 2 * SECOND);
-    assert_eq!((redis.retry(&mut proxy, "b").as_str(), proxy.executions.len()), ("424 failed", 1));
+    assert_eq!(
+        (
+            redis.retry(&mut proxy, "b").as_str(),
+            proxy.executions.len()
+        ),
+        ("424 failed", 1)
+    );
 }
 
 /// `MODEL_RUNS` and `MODEL_SEED` choose more storms, or others.
 #[test]
 fn no_storm_runs_a_request_twice_or_outlasts_its_backlog() {
-    let setting = |name, default: u64| std::env::var(name).map_or(default, |value| value.parse().unwrap());
+    let setting =
+        |name, default: u64| std::env::var(name).map_or(default, |value| value.parse().unwrap());
     let first = setting("MODEL_SEED", 0);
     for seed in first..first + (setting("MODEL_RUNS", 0) / 100).max(12) {
         println!("storm {seed}");
@@ -338,12 +468,19 @@ fn storm(rng: &mut Rng) {
     let (mut proxy, mut path) = on_path(rng.pick(&[10, 100, 1000]), rng.below(21) as u32);
     let (keys, callers) = (20 + rng.below(200), rng.pick(&[1, 3, 200]));
     let request = |key: usize| of(&format!("c{}", key % callers), &format!("k{key}"));
-    let sizes: Vec<_> = (0..keys).map(|_| rng.pick(&[200, 200, 2_000, 20_000, 200_000])).collect();
-    let (mut key_of, mut runs, mut answered) = (BTreeMap::new(), BTreeMap::new(), proxy.executions.len());
+    let sizes: Vec<_> = (0..keys)
+        .map(|_| rng.pick(&[200, 200, 2_000, 20_000, 200_000]))
+        .collect();
+    let (mut key_of, mut runs, mut answered) =
+        (BTreeMap::new(), BTreeMap::new(), proxy.executions.len());
     let mut respond = |proxy: &mut Proxy, key_of: &BTreeMap<StreamId, usize>| {
         while let Some(id) = proxy.executions.get(answered).copied() {
             answered += 1;
-            assert!(runs.insert(key_of[&id], id).is_none(), "k{} ran twice", key_of[&id]);
+            assert!(
+                runs.insert(key_of[&id], id).is_none(),
+                "k{} ran twice",
+                key_of[&id]
+            );
             proxy.respond(id, 201, body(sizes[key_of[&id]]));
         }
     };
@@ -366,7 +503,12 @@ fn storm(rng: &mut Rng) {
         respond(proxy, &key_of);
         proxy.worker.exchanges() == 0 && is_drained(proxy, redis)
     });
-    assert!(is_calm, "{} exchanges, {:?}", proxy.worker.exchanges(), path.redis.unfinished());
+    assert!(
+        is_calm,
+        "{} exchanges, {:?}",
+        proxy.worker.exchanges(),
+        path.redis.unfinished()
+    );
     assert!(key_of.keys().all(|id| proxy.received.contains_key(id)));
 
     // Every lease would have ended by now.
@@ -374,6 +516,9 @@ fn storm(rng: &mut Rng) {
     for key in runs.into_keys() {
         let retry = proxy.send(&request(key));
         path.redis.serve(&mut proxy);
-        assert!(proxy.received[&retry].body == body(sizes[key]).as_bytes(), "k{key}");
+        assert!(
+            proxy.received[&retry].body == body(sizes[key]).as_bytes(),
+            "k{key}"
+        );
     }
 }

@@ -14,13 +14,20 @@ fn a_write_the_store_did_not_take_waits_in_the_outbox_and_frees_nothing() {
     let id = proxy.post("k", "b");
     proxy.shared_data().die_at(0);
     proxy.respond(id, 201, "paid");
-    assert_eq!(proxy.outcome(id), "201 paid", "the client is not kept waiting");
+    assert_eq!(
+        proxy.outcome(id),
+        "201 paid",
+        "the client is not kept waiting"
+    );
     proxy.pass(SECOND);
     assert_eq!(proxy.gauge(Gauge::Outbox), 1);
     proxy.shared_data().reset();
     assert_eq!(proxy.retry("b"), "409 in-flight");
     proxy.pass(SECOND);
-    assert_eq!((proxy.retry("b").as_str(), proxy.gauge(Gauge::Outbox)), ("replayed 201 paid", 0));
+    assert_eq!(
+        (proxy.retry("b").as_str(), proxy.gauge(Gauge::Outbox)),
+        ("replayed 201 paid", 0)
+    );
     assert_eq!(proxy.executions, [id]);
 }
 
@@ -37,7 +44,13 @@ fn a_write_in_the_outbox_keeps_its_lease() {
     }
     redis.is_full = false;
     redis.pass(&mut proxy, SECOND * 2);
-    assert_eq!((redis.retry(&mut proxy, "b").as_str(), proxy.executions.len()), ("replayed 201 paid", 1));
+    assert_eq!(
+        (
+            redis.retry(&mut proxy, "b").as_str(),
+            proxy.executions.len()
+        ),
+        ("replayed 201 paid", 1)
+    );
 }
 
 /// Redis accepts renewals but not this response. The key must not stay blocked for the record's whole TTL.
@@ -51,9 +64,24 @@ fn a_response_that_never_reaches_redis_is_given_up_and_its_outcome_is_not() {
     redis.pass(&mut proxy, SECOND * 30);
     assert_eq!(redis.retry(&mut proxy, "b"), "409 in-flight");
     redis.pass(&mut proxy, SECOND * 60);
-    assert_eq!((proxy.gauge(Gauge::Outbox), proxy.count(Counter::Tombstones)), (0, 1));
-    assert!(proxy.host().warnings.iter().any(|line| line.contains("only its outcome is stored")));
-    assert_eq!((redis.retry(&mut proxy, "b").as_str(), proxy.executions.len()), ("409 response-not-kept", 1));
+    assert_eq!(
+        (proxy.gauge(Gauge::Outbox), proxy.count(Counter::Tombstones)),
+        (0, 1)
+    );
+    assert!(
+        proxy
+            .host()
+            .warnings
+            .iter()
+            .any(|line| line.contains("only its outcome is stored"))
+    );
+    assert_eq!(
+        (
+            redis.retry(&mut proxy, "b").as_str(),
+            proxy.executions.len()
+        ),
+        ("409 response-not-kept", 1)
+    );
 }
 
 #[test]
@@ -72,7 +100,10 @@ fn a_response_is_kept_while_redis_comes_and_goes() {
     }
     redis.longest = usize::MAX;
     redis.pass(&mut proxy, SECOND * 2);
-    assert_eq!((redis.retry(&mut proxy, "b"), proxy.executions.len()), (format!("replayed 201 {body}"), 1));
+    assert_eq!(
+        (redis.retry(&mut proxy, "b"), proxy.executions.len()),
+        (format!("replayed 201 {body}"), 1)
+    );
 }
 
 #[test]
@@ -103,11 +134,18 @@ fn what_can_be_written_when_the_worker_ends_is_written() {
     proxy.redirect(redirected);
     proxy.end();
     assert_eq!(proxy.worker.exchanges(), 0);
-    assert_eq!((proxy.gauge(Gauge::Outbox), proxy.gauge(Gauge::InFlight)), (0, 0));
+    assert_eq!(
+        (proxy.gauge(Gauge::Outbox), proxy.gauge(Gauge::InFlight)),
+        (0, 0)
+    );
     let mut next = proxy.another();
     assert_eq!(next.retry("b"), "replayed 201 paid");
     let retry = next.post("redirected", "b");
-    assert_eq!(next.outcome(retry), "424 failed", "no pass adopts its claim any more");
+    assert_eq!(
+        next.outcome(retry),
+        "424 failed",
+        "no pass adopts its claim any more"
+    );
 }
 
 /// The successor may be idle: no request wakes it.
@@ -125,11 +163,17 @@ fn what_a_replaced_worker_owes_reaches_its_successor_without_any_request() {
             redis.is_full = false;
         }
         old.end();
-        assert_eq!((old.worker.exchanges(), old.count(Counter::OutboxSpilled)), (0, 1));
+        assert_eq!(
+            (old.worker.exchanges(), old.count(Counter::OutboxSpilled)),
+            (0, 1)
+        );
         assert_eq!(old.gauge(Gauge::Outbox), 1, "a drain must wait for it");
         redis.pass(&mut new, SECOND * 2);
         assert_eq!(old.gauge(Gauge::Outbox) + new.gauge(Gauge::Outbox), 0);
-        assert_eq!((redis.retry(&mut new, "b").as_str(), new.executions.len()), ("replayed 201 paid", 0));
+        assert_eq!(
+            (redis.retry(&mut new, "b").as_str(), new.executions.len()),
+            ("replayed 201 paid", 0)
+        );
     }
 }
 
@@ -155,10 +199,17 @@ fn what_is_owed_follows_a_renamed_cluster_and_never_goes_to_another_redis() {
     // The workers that stay were there first, as when a canary listener is removed.
     let (mut renamed, mut redis) = on_redis(json!({}), rule.clone());
     let [mut stranger, mut old] = ["elsewhere", "canary"].map(|cluster| {
-        Proxy::new(&renamed.memory, &configuration(&json!({"store": {"redis": {"cluster": cluster}}}), &rule))
+        Proxy::new(
+            &renamed.memory,
+            &configuration(&json!({"store": {"redis": {"cluster": cluster}}}), &rule),
+        )
     });
     let mut other_redis = Redis::default();
-    assert_eq!(other_redis.retry(&mut stranger, "b"), "forwarded", "the same key, with another owner");
+    assert_eq!(
+        other_redis.retry(&mut stranger, "b"),
+        "forwarded",
+        "the same key, with another owner"
+    );
     assert_eq!(redis.retry(&mut old, "b"), "forwarded");
     let id = old.executions[0];
     old.respond(id, 201, "paid");
@@ -173,5 +224,11 @@ fn what_is_owed_follows_a_renamed_cluster_and_never_goes_to_another_redis() {
         assert_ne!(redis.retry(&mut renamed, "b"), "forwarded");
         redis.pass(&mut renamed, SECOND / 10);
     }
-    assert_eq!((redis.retry(&mut renamed, "b").as_str(), renamed.executions.len()), ("replayed 201 paid", 0));
+    assert_eq!(
+        (
+            redis.retry(&mut renamed, "b").as_str(),
+            renamed.executions.len()
+        ),
+        ("replayed 201 paid", 0)
+    );
 }

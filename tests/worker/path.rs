@@ -42,7 +42,8 @@ impl Direction {
     fn send(&mut self, pipe: PipeId, message: Vec<u8>, now: f64, bytes_per_milli: f64, delay: f64) {
         self.busy_until = self.busy_until.max(now) + message.len() as f64 / bytes_per_milli;
         self.bytes += message.len();
-        self.messages.push_back((self.busy_until + delay, pipe, message));
+        self.messages
+            .push_back((self.busy_until + delay, pipe, message));
     }
 
     fn arrived(&mut self, now: f64) -> Option<(PipeId, Vec<u8>)> {
@@ -105,7 +106,8 @@ impl Path {
             let mut rest = commands.as_slice();
             while let Ok((_, after)) = decode(rest) {
                 let command = rest[..rest.len() - after.len()].to_vec();
-                self.up.send(pipe, command, now, self.bytes_per_milli, self.delay);
+                self.up
+                    .send(pipe, command, now, self.bytes_per_milli, self.delay);
                 rest = after;
             }
         }
@@ -120,7 +122,8 @@ impl Path {
             } else {
                 (self.redis.answer(&command, proxy.memory.now()), self.delay)
             };
-            self.down.send(pipe, reply, now, self.bytes_per_milli, delay);
+            self.down
+                .send(pipe, reply, now, self.bytes_per_milli, delay);
         }
         while let Some((pipe, reply)) = self.down.arrived(now) {
             if proxy.host().pipes.contains_key(&pipe) {
@@ -131,7 +134,11 @@ impl Path {
 }
 
 fn slot(command: &[u8]) -> u16 {
-    let Ok((Value::Array(words), _)) = decode(command) else { panic!("a command") };
-    let Value::Bulk(key) = words[3] else { panic!("a key") };
+    let Ok((Value::Array(words), _)) = decode(command) else {
+        panic!("a command")
+    };
+    let Value::Bulk(key) = words[3] else {
+        panic!("a key")
+    };
     slot_of(key)
 }

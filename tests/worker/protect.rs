@@ -15,7 +15,10 @@ const LOCATION: &str = "/payments/secret-7";
 
 /// Each variable has a key: see the fake host.
 fn protect(keys: &[&str], seal_with: Option<&str>) -> Value {
-    let keys: Vec<_> = keys.iter().map(|id| json!({"id": id, "env": format!("KEY_{id}")})).collect();
+    let keys: Vec<_> = keys
+        .iter()
+        .map(|id| json!({"id": id, "env": format!("KEY_{id}")}))
+        .collect();
     let mut protect = json!({"keys": keys, "hash_key_env": "KEY_hash"});
     if let Some(id) = seal_with {
         protect["seal_with"] = json!(id);
@@ -42,28 +45,42 @@ impl Payments for Proxy {
     fn assert_replayed(&mut self, key: &str) {
         let retry = self.post(key, "amount=1");
         let response = &self.received[&retry];
-        assert_eq!((response.status, response.line("location")), (201, Some(LOCATION)), "{key}");
+        assert_eq!(
+            (response.status, response.line("location")),
+            (201, Some(LOCATION)),
+            "{key}"
+        );
         assert_eq!(response.body, SECRET);
         assert_eq!(response.line("idempotent-replayed"), Some("true"));
     }
 }
 
 fn shows(bytes: &[u8]) -> bool {
-    [SECRET, LOCATION.as_bytes()].iter().any(|secret| bytes.windows(secret.len()).any(|part| part == *secret))
+    [SECRET, LOCATION.as_bytes()]
+        .iter()
+        .any(|secret| bytes.windows(secret.len()).any(|part| part == *secret))
 }
 
 fn shared_data_shows(cas: &FakeCas) -> bool {
-    cas.names().iter().any(|name| shows(&cas.get(name).unwrap()))
+    cas.names()
+        .iter()
+        .any(|name| shows(&cas.get(name).unwrap()))
 }
 
 #[test]
 fn shared_data_has_no_byte_of_a_response_and_a_retry_gets_all_of_it() {
-    for (configuration, is_shown) in [(sealing(), false), (configuration(&json!({}), &json!({})), true)] {
+    for (configuration, is_shown) in [
+        (sealing(), false),
+        (configuration(&json!({}), &json!({})), true),
+    ] {
         let mut proxy = Proxy::new(&Memory::default(), &configuration);
         proxy.pay("k");
         assert_eq!(shared_data_shows(proxy.shared_data()), is_shown);
         proxy.assert_replayed("k");
-        assert_eq!((proxy.retry("amount=2").as_str(), proxy.executions.len()), ("422 mismatch", 1));
+        assert_eq!(
+            (proxy.retry("amount=2").as_str(), proxy.executions.len()),
+            ("422 mismatch", 1)
+        );
     }
 }
 
@@ -76,12 +93,16 @@ fn neither_the_outbox_nor_what_it_leaves_has_a_byte_of_a_response() {
     old.answer_from(&mut store);
     old.respond_with(id, 201, &[("location", LOCATION)], SECRET);
     let request = old.next_request().unwrap();
-    let Operation::Write(_, write) = &request.operation else { panic!("{request:?}") };
+    let Operation::Write(_, write) = &request.operation else {
+        panic!("{request:?}")
+    };
     assert!(!shows(format!("{write:?}").as_bytes()));
     old.answer(request.ticket, idempotency::store::redis::Answer::NotSent);
     old.end();
     assert_eq!(old.count(Counter::OutboxSpilled), 1);
-    assert!(old.shared_data().bytes() > SECRET.len() as u64 && !shared_data_shows(old.shared_data()));
+    assert!(
+        old.shared_data().bytes() > SECRET.len() as u64 && !shared_data_shows(old.shared_data())
+    );
 
     let mut new = old.another();
     new.pass(SECOND);
@@ -112,7 +133,10 @@ fn a_record_that_was_moved_to_another_key_is_not_replayed_and_nothing_runs_again
         let retry = send(&mut proxy, &mut store, account);
         assert_eq!(proxy.outcome(retry), "409 response-not-kept");
     }
-    assert_eq!((proxy.count(Counter::Unreadable), proxy.executions.len()), (2, 2));
+    assert_eq!(
+        (proxy.count(Counter::Unreadable), proxy.executions.len()),
+        (2, 2)
+    );
     assert_eq!(proxy.host().warnings.len(), 1);
 }
 
@@ -144,9 +168,15 @@ fn keys_are_introduced_changed_and_dropped_and_no_request_runs_twice() {
         }
     }
     // The old key is dropped too early.
-    let mut last = Proxy::new(&memory, &configuration(&protect(&["2"], Some("2")), &json!({})));
+    let mut last = Proxy::new(
+        &memory,
+        &configuration(&protect(&["2"], Some("2")), &json!({})),
+    );
     let retry = last.post("3-0", "amount=1");
-    assert_eq!((last.outcome(retry).as_str(), last.executions.len()), ("409 response-not-kept", 0));
+    assert_eq!(
+        (last.outcome(retry).as_str(), last.executions.len()),
+        ("409 response-not-kept", 0)
+    );
     assert_eq!(last.count(Counter::Unreadable), 1);
 }
 
@@ -162,19 +192,27 @@ fn what_was_abandoned_before_a_change_is_taken_over_after_it() {
         memory.pass(SECOND * 61);
         let mut worker = Proxy::new(&memory, after);
         let retry = worker.post(&key, "amount=1");
-        let expected = if after == &plain { "422 mismatch" } else { "forwarded" };
+        let expected = if after == &plain {
+            "422 mismatch"
+        } else {
+            "forwarded"
+        };
         assert_eq!(worker.outcome(retry), expected);
     }
 }
 
 #[test]
 fn no_changed_bit_of_a_sealed_response_is_replayed() {
-    let (mut proxy, mut store) =
-        (Proxy::with_remote_store(&Memory::default(), &sealing()), ReferenceStore::default());
+    let (mut proxy, mut store) = (
+        Proxy::with_remote_store(&Memory::default(), &sealing()),
+        ReferenceStore::default(),
+    );
     let id = proxy.claim_from(&mut store, "amount=1");
     proxy.respond_with(id, 201, &[("location", LOCATION)], SECRET);
     proxy.answer_from(&mut store);
-    let RecordState::Completed { response: sealed } = store.0.values().next().unwrap().state.clone() else {
+    let RecordState::Completed { response: sealed } =
+        store.0.values().next().unwrap().state.clone()
+    else {
         panic!("the response is stored")
     };
     for (at, bit) in (0..sealed.len()).flat_map(|at| (0..8).map(move |bit| (at, bit))) {
@@ -183,7 +221,11 @@ fn no_changed_bit_of_a_sealed_response_is_replayed() {
         store.0.values_mut().next().unwrap().state = RecordState::Completed { response: changed };
         let retry = proxy.claim_from(&mut store, "amount=1");
         // The first byte is the version, and a later version may be able to read the record.
-        let expected = if at == 0 { "503 store-unavailable" } else { "409 response-not-kept" };
+        let expected = if at == 0 {
+            "503 store-unavailable"
+        } else {
+            "409 response-not-kept"
+        };
         assert_eq!(proxy.outcome(retry), expected, "bit {bit} of byte {at}");
     }
     assert_eq!(proxy.executions.len(), 1);

@@ -32,14 +32,35 @@ fn a_client_that_follows_a_redirect_again_gets_the_same_answers() {
             (proxy.outcome(id), location, proxy.executions.len())
         };
         let there = Some("/pay/".to_owned());
-        assert_eq!(send(&first, Some((307, ""))), ("307".to_owned(), there.clone(), 1));
-        assert_eq!(send(&second, Some((201, "paid"))), ("201 paid".to_owned(), there.clone(), 2));
+        assert_eq!(
+            send(&first, Some((307, ""))),
+            ("307".to_owned(), there.clone(), 1)
+        );
+        assert_eq!(
+            send(&second, Some((201, "paid"))),
+            ("201 paid".to_owned(), there.clone(), 2)
+        );
         for _ in 0..2 {
-            assert_eq!(send(&first, None), ("replayed 307".to_owned(), there.clone(), 2));
-            assert_eq!(send(&second, None), ("replayed 201 paid".to_owned(), there.clone(), 2));
-            assert_eq!(send(&Request::post("k", "another"), None), ("422 mismatch".to_owned(), None, 2));
+            assert_eq!(
+                send(&first, None),
+                ("replayed 307".to_owned(), there.clone(), 2)
+            );
+            assert_eq!(
+                send(&second, None),
+                ("replayed 201 paid".to_owned(), there.clone(), 2)
+            );
+            assert_eq!(
+                send(&Request::post("k", "another"), None),
+                ("422 mismatch".to_owned(), None, 2)
+            );
         }
-        assert_eq!((proxy.gauge(Gauge::Outbox), proxy.count(Counter::StaleWrites)), (0, 0));
+        assert_eq!(
+            (
+                proxy.gauge(Gauge::Outbox),
+                proxy.count(Counter::StaleWrites)
+            ),
+            (0, 0)
+        );
     }
 }
 
@@ -53,7 +74,11 @@ fn a_redirect_is_replayed_right_after_it_was_followed() {
             assert_eq!(outcome, "forwarded", "{setting:?} {path}");
             target.respond(id, status, "");
         }
-        assert_eq!(target.send(&Request::post("k", "b")).1, "replayed 307", "{setting:?}");
+        assert_eq!(
+            target.send(&Request::post("k", "b")).1,
+            "replayed 307",
+            "{setting:?}"
+        );
         assert_eq!(target.proxy.count(Counter::Executed), 2);
     }
 }
@@ -63,13 +88,23 @@ fn the_next_pass_adopts_the_claim() {
     let mut proxy = proxy();
     let first = proxy.post("k", "b");
     let next = proxy.redirect(first);
-    assert_eq!(proxy.retry("b"), "409 in-flight", "a duplicate is no further pass");
+    assert_eq!(
+        proxy.retry("b"),
+        "409 in-flight",
+        "a duplicate is no further pass"
+    );
     let second = proxy.send(&next);
     assert_eq!(proxy.executions, [first, second]);
     assert_eq!(proxy.gauge(Gauge::InFlight), 1);
     proxy.respond(second, 200, "redirected");
     assert_eq!(proxy.retry("b"), "replayed 200 redirected");
-    assert_eq!((proxy.count(Counter::Executed), proxy.count(Counter::HandedOver)), (1, 1));
+    assert_eq!(
+        (
+            proxy.count(Counter::Executed),
+            proxy.count(Counter::HandedOver)
+        ),
+        (1, 1)
+    );
 }
 
 #[test]
@@ -81,7 +116,10 @@ fn what_the_last_pass_did_not_do_does_not_give_the_first_back() {
         let second = proxy.send(&next);
         proxy.respond_as(second, made, 503);
         assert_eq!(
-            (proxy.retry("b").as_str(), proxy.count(Counter::RetainedRedirected)),
+            (
+                proxy.retry("b").as_str(),
+                proxy.count(Counter::RetainedRedirected)
+            ),
             ("424 failed", 1),
             "{made:?}"
         );
@@ -96,9 +134,15 @@ fn a_claim_that_no_further_pass_adopts_ends_as_failed() {
     proxy.pass(SECOND);
     assert_eq!(proxy.retry("b"), "409 in-flight");
     proxy.pass(SECOND * 2);
-    assert_eq!((proxy.retry("b").as_str(), proxy.gauge(Gauge::InFlight)), ("424 failed", 0));
+    assert_eq!(
+        (proxy.retry("b").as_str(), proxy.gauge(Gauge::InFlight)),
+        ("424 failed", 0)
+    );
     let late = proxy.send(&next);
-    assert_eq!((proxy.outcome(late).as_str(), proxy.executions.len()), ("424 failed", 1));
+    assert_eq!(
+        (proxy.outcome(late).as_str(), proxy.executions.len()),
+        ("424 failed", 1)
+    );
 }
 
 /// The lease is not renewed during the handover.
@@ -126,7 +170,10 @@ fn a_redirect_while_a_renewal_is_out_leaves_nobody_waiting() {
     proxy.answer_from(&mut store);
     assert!(!proxy.is_open(second));
     let retry = proxy.claim_from(&mut store, "b");
-    assert_eq!((proxy.outcome(retry).as_str(), proxy.worker.exchanges()), ("replayed 200 redirected", 0));
+    assert_eq!(
+        (proxy.outcome(retry).as_str(), proxy.worker.exchanges()),
+        ("replayed 200 redirected", 0)
+    );
 }
 
 #[test]
@@ -135,5 +182,8 @@ fn a_search_for_a_redirect_that_fails_is_no_mismatch() {
     let [_, other] = ["b", "another"].map(|body| proxy.claim_from(&mut store, body));
     let search = proxy.next_request().expect("a search");
     proxy.answer(search.ticket, Answer::NotSent);
-    assert_eq!((proxy.outcome(other).as_str(), proxy.executions.len()), ("503 store-unavailable", 1));
+    assert_eq!(
+        (proxy.outcome(other).as_str(), proxy.executions.len()),
+        ("503 store-unavailable", 1)
+    );
 }

@@ -87,7 +87,10 @@ pub fn on_redis(redis: Json, rule: Json) -> (Proxy, Redis) {
         store["redis"][name] = value.clone();
     }
     let configuration = configuration(&json!({"store": store}), &rule);
-    (Proxy::new(&Memory::default(), &configuration), Redis::default())
+    (
+        Proxy::new(&Memory::default(), &configuration),
+        Redis::default(),
+    )
 }
 
 impl Redis {
@@ -118,13 +121,20 @@ impl Redis {
 
     /// What the worker sent, in the order of its pipes.
     pub fn take(&self, proxy: &mut Proxy) -> Option<(PipeId, Vec<u8>)> {
-        let (id, pipe) = proxy.host().pipes.iter_mut().find(|(_, pipe)| !pipe.sent.is_empty())?;
+        let (id, pipe) = proxy
+            .host()
+            .pipes
+            .iter_mut()
+            .find(|(_, pipe)| !pipe.sent.is_empty())?;
         Some((*id, std::mem::take(&mut pipe.sent)))
     }
 
     /// Returns the scripts that `commands` call, in order.
     pub fn scripts(&self, commands: &[u8]) -> Vec<Script> {
-        words_of_each(commands).iter().filter_map(|words| script_of(words[1])).collect()
+        words_of_each(commands)
+            .iter()
+            .filter_map(|words| script_of(words[1]))
+            .collect()
     }
 
     /// Executes commands.
@@ -137,7 +147,8 @@ impl Redis {
                 replies.extend(TIMED_OUT.bytes());
                 continue;
             }
-            let [call, script, b"1", key, nonce, not_after, arguments @ ..] = words.as_slice() else {
+            let [call, script, b"1", key, nonce, not_after, arguments @ ..] = words.as_slice()
+            else {
                 panic!("{words:?}")
             };
             self.commands += 1;
@@ -147,13 +158,22 @@ impl Redis {
             } else if key.ends_with(b"eviction-check") {
                 Ok(["memory", "1048576", self.policy].map(text).to_vec())
             } else {
-                self.call((call, script), &key[PREFIX.len()..], not_after, arguments, now)
+                self.call(
+                    (call, script),
+                    &key[PREFIX.len()..],
+                    not_after,
+                    arguments,
+                    now,
+                )
             };
             match answer {
                 Err(error) => replies.extend(error.bytes()),
                 Ok(words) => {
                     push_length(&mut replies, b'*', 2 + words.len());
-                    let lead = [text(std::str::from_utf8(nonce).unwrap()), number(now.as_millis())];
+                    let lead = [
+                        text(std::str::from_utf8(nonce).unwrap()),
+                        number(now.as_millis()),
+                    ];
                     replies.extend(lead.into_iter().chain(words).flatten());
                 }
             }
@@ -180,7 +200,10 @@ impl Redis {
         let key = StoreKey::from_bytes(unhex(key));
         if *script == SCRIPTS.download {
             let [offset, bytes] = [2, 3].map(|at| parse(arguments[at]));
-            return Ok(vec![text("part"), text(&self.response(&key)[offset..offset + bytes])]);
+            return Ok(vec![
+                text("part"),
+                text(&self.response(&key)[offset..offset + bytes]),
+            ]);
         }
         if *script == SCRIPTS.upload {
             return self.upload(key, arguments, now);
@@ -197,10 +220,14 @@ impl Redis {
             Operation::Write(_, Write::Complete { .. }) if self.is_full || self.is_nearly_full => {
                 return Err(FULL);
             }
-            Operation::Write(_, Write::Complete { response, .. }) if response.len() > self.longest => {
+            Operation::Write(_, Write::Complete { response, .. })
+                if response.len() > self.longest =>
+            {
                 return Err(TIMED_OUT);
             }
-            Operation::Write(_, write) if write != Write::Release && self.uploads.contains_key(&key) => {
+            Operation::Write(_, write)
+                if write != Write::Release && self.uploads.contains_key(&key) =>
+            {
                 match write {
                     Write::Renew { lock_ttl, .. } => {
                         let upload = self.uploads.get_mut(&key).unwrap();
@@ -211,24 +238,45 @@ impl Redis {
                 }
                 vec![text("applied")]
             }
-            Operation::Write(claim_ref, write) => match self.store.write(&claim_ref, &write, now).unwrap() {
-                WriteReply::Stale => vec![text("stale")],
-                WriteReply::Applied | WriteReply::AppliedAsTombstone => vec![text("applied")],
-            },
+            Operation::Write(claim_ref, write) => {
+                match self.store.write(&claim_ref, &write, now).unwrap() {
+                    WriteReply::Stale => vec![text("stale")],
+                    WriteReply::Applied | WriteReply::AppliedAsTombstone => vec![text("applied")],
+                }
+            }
             Operation::Probe(key, owner) => {
-                let is_there = self.store.0.get(&key).is_some_and(|record| record.owner == owner);
+                let is_there = self
+                    .store
+                    .0
+                    .get(&key)
+                    .is_some_and(|record| record.owner == owner);
                 vec![text(if is_there { "applied" } else { "stale" })]
             }
             Operation::Claim(claim) => match self.store.claim(&claim, now).unwrap() {
                 ClaimReply::Completed { fingerprint, .. }
-                    if self.uploads.get(&key).is_some_and(|upload| now < upload.until) =>
+                    if self
+                        .uploads
+                        .get(&key)
+                        .is_some_and(|upload| now < upload.until) =>
                 {
                     let remaining = self.uploads[&key].until.since(now);
-                    words_of(&ClaimReply::InFlight { fingerprint, elapsed: Duration::ZERO, remaining })
+                    words_of(&ClaimReply::InFlight {
+                        fingerprint,
+                        elapsed: Duration::ZERO,
+                        remaining,
+                    })
                 }
-                ClaimReply::Completed { fingerprint, response } if response.len() > parse(arguments[9]) => {
+                ClaimReply::Completed {
+                    fingerprint,
+                    response,
+                } if response.len() > parse(arguments[9]) => {
                     let owner = hex(self.store.0[&key].owner.bytes());
-                    vec![text("large"), text(hex(fingerprint.bytes())), text(owner), number(response.len())]
+                    vec![
+                        text("large"),
+                        text(hex(fingerprint.bytes())),
+                        text(owner),
+                        number(response.len()),
+                    ]
                 }
                 reply @ (ClaimReply::Claimed { .. }
                 | ClaimReply::InFlight { .. }
@@ -245,7 +293,9 @@ impl Redis {
         arguments: &[&[u8]],
         now: Timestamp,
     ) -> Result<Vec<Vec<u8>>, &'static str> {
-        let [claim @ .., total, step, wait_or_offset, bytes] = arguments else { panic!("{arguments:?}") };
+        let [claim @ .., total, step, wait_or_offset, bytes] = arguments else {
+            panic!("{arguments:?}")
+        };
         if self.is_read_only {
             return Err(READ_ONLY);
         }
@@ -266,14 +316,26 @@ impl Redis {
                 return Ok(vec![text("stale")]);
             }
             if !was_completed {
-                self.uploads.insert(key, Upload { until: now, received: Vec::new() });
+                self.uploads.insert(
+                    key,
+                    Upload {
+                        until: now,
+                        received: Vec::new(),
+                    },
+                );
             }
         }
         let Some(upload) = self.uploads.get_mut(&key) else {
-            return Ok(vec![text(if was_completed { "applied" } else { "no_outcome" })]);
+            return Ok(vec![text(if was_completed {
+                "applied"
+            } else {
+                "no_outcome"
+            })]);
         };
         if *step == b"outcome" {
-            upload.until = upload.until.max(now.after(Duration::from_millis(parse(wait_or_offset) as u64)));
+            upload.until = upload
+                .until
+                .max(now.after(Duration::from_millis(parse(wait_or_offset) as u64)));
         } else if parse(wait_or_offset) == upload.received.len() {
             upload.received.extend_from_slice(bytes);
         }
@@ -291,19 +353,26 @@ impl Redis {
     }
 
     fn response(&self, key: &StoreKey) -> &[u8] {
-        let RecordState::Completed { response } = &self.store.0[key].state else { panic!("no response") };
+        let RecordState::Completed { response } = &self.store.0[key].state else {
+            panic!("no response")
+        };
         response
     }
 
     fn is_completed(&self, key: &StoreKey) -> bool {
-        self.store.0.get(key).is_some_and(|record| matches!(record.state, RecordState::Completed { .. }))
+        self.store
+            .0
+            .get(key)
+            .is_some_and(|record| matches!(record.state, RecordState::Completed { .. }))
     }
 
     /// How many records are in flight, and how many completed ones wait for their responses.
     pub fn unfinished(&self) -> (usize, usize) {
         let records = self.store.0.values();
         (
-            records.filter(|record| matches!(record.state, RecordState::InFlight { .. })).count(),
+            records
+                .filter(|record| matches!(record.state, RecordState::InFlight { .. }))
+                .count(),
             self.uploads.len(),
         )
     }
@@ -316,7 +385,9 @@ fn parse(digits: &[u8]) -> usize {
 pub fn words_of_each(mut commands: &[u8]) -> Vec<Vec<&[u8]>> {
     let mut all = Vec::new();
     while !commands.is_empty() {
-        let Ok((Value::Array(words), rest)) = decode(commands) else { panic!("{}", commands.escape_ascii()) };
+        let Ok((Value::Array(words), rest)) = decode(commands) else {
+            panic!("{}", commands.escape_ascii())
+        };
         all.push(words.iter().map(bulk).collect());
         commands = rest;
     }
@@ -326,10 +397,22 @@ pub fn words_of_each(mut commands: &[u8]) -> Vec<Vec<&[u8]>> {
 /// Looks up a script by hash or source. The model has one form, so a compact script counts as that of a hash.
 fn script_of(word: &[u8]) -> Option<Script> {
     let [all, compact] = [SCRIPTS, COMPACT_SCRIPTS].map(|scripts| {
-        let Scripts { claim, renew, complete, fail, release, upload, download } = scripts;
+        let Scripts {
+            claim,
+            renew,
+            complete,
+            fail,
+            release,
+            upload,
+            download,
+        } = scripts;
         [claim, renew, complete, fail, release, upload, download]
     });
-    let is_named = |script: &Script| [script.sha1, script.source].map(str::as_bytes).contains(&word);
+    let is_named = |script: &Script| {
+        [script.sha1, script.source]
+            .map(str::as_bytes)
+            .contains(&word)
+    };
     all.into_iter()
         .zip(compact)
         .find(|(hash, compact)| is_named(hash) || is_named(compact))
@@ -347,7 +430,9 @@ fn number(number: impl std::fmt::Display) -> Vec<u8> {
 }
 
 fn bulk<'a>(word: &Value<'a>) -> &'a [u8] {
-    let Value::Bulk(bytes) = word else { panic!("{word:?}") };
+    let Value::Bulk(bytes) = word else {
+        panic!("{word:?}")
+    };
     bytes
 }
 
@@ -358,46 +443,104 @@ fn operation(script: &Script, key: StoreKey, arguments: &[&[u8]]) -> Operation {
     let owner = Owner::from_bytes(unhex(arguments[0]));
     if *script == SCRIPTS.claim {
         let may_take_over = text(5) == "takeover" && text(11) == "0";
-        let on_abandoned = if may_take_over { OnAbandoned::Takeover } else { OnAbandoned::Retain };
+        let on_abandoned = if may_take_over {
+            OnAbandoned::Takeover
+        } else {
+            OnAbandoned::Retain
+        };
         let fingerprint = Fingerprint::from_bytes(unhex(arguments[1]));
-        let terms =
-            ClaimTerms { owner, fingerprint, lock_ttl: millis(3), record_ttl: millis(4), on_abandoned };
-        return Operation::Claim(Claim { key, terms, provenance: Default::default() });
+        let terms = ClaimTerms {
+            owner,
+            fingerprint,
+            lock_ttl: millis(3),
+            record_ttl: millis(4),
+            on_abandoned,
+        };
+        return Operation::Claim(Claim {
+            key,
+            terms,
+            provenance: Default::default(),
+        });
     }
     if let [_, b"probe"] = arguments {
         return Operation::Probe(key, owner);
     }
     if *script == SCRIPTS.release {
         let fingerprint = Fingerprint::from_bytes([0; 32]);
-        return Operation::Write(ClaimRef { key, owner, fingerprint, attempt: 0 }, Write::Release);
+        return Operation::Write(
+            ClaimRef {
+                key,
+                owner,
+                fingerprint,
+                attempt: 0,
+            },
+            Write::Release,
+        );
     }
     let write = if *script == SCRIPTS.renew {
-        Write::Renew { lock_ttl: millis(4), record_ttl: millis(5) }
+        Write::Renew {
+            lock_ttl: millis(4),
+            record_ttl: millis(5),
+        }
     } else if *script == SCRIPTS.complete {
-        Write::Complete { response: Rc::from(arguments[5]), record_ttl: millis(4) }
+        Write::Complete {
+            response: Rc::from(arguments[5]),
+            record_ttl: millis(4),
+        }
     } else {
-        let reason = Reason::ALL.into_iter().find(|reason| reason.as_str() == text(5)).unwrap();
+        let reason = Reason::ALL
+            .into_iter()
+            .find(|reason| reason.as_str() == text(5))
+            .unwrap();
         let reason = Reason::from_code(reason.code(), text(6).parse().unwrap()).unwrap();
-        Write::Fail { reason, failed_ttl: millis(4), error: None }
+        Write::Fail {
+            reason,
+            failed_ttl: millis(4),
+            error: None,
+        }
     };
     let fingerprint = Fingerprint::from_bytes(unhex(arguments[1]));
-    Operation::Write(ClaimRef { key, owner, fingerprint, attempt: text(3).parse().unwrap() }, write)
+    Operation::Write(
+        ClaimRef {
+            key,
+            owner,
+            fingerprint,
+            attempt: text(3).parse().unwrap(),
+        },
+        write,
+    )
 }
 
 fn words_of(reply: &ClaimReply) -> Vec<Vec<u8>> {
     let digits = |fingerprint: &Fingerprint| text(hex(fingerprint.bytes()));
     match reply {
         ClaimReply::Claimed { attempt } => vec![text("claimed"), number(attempt)],
-        ClaimReply::InFlight { fingerprint, elapsed, remaining } => {
+        ClaimReply::InFlight {
+            fingerprint,
+            elapsed,
+            remaining,
+        } => {
             let (elapsed, remaining) = (number(elapsed.as_millis()), number(remaining.as_millis()));
             vec![text("in_flight"), digits(fingerprint), elapsed, remaining]
         }
         ClaimReply::Abandoned { fingerprint, .. } => vec![text("abandoned"), digits(fingerprint)],
-        ClaimReply::Completed { fingerprint, response } => {
+        ClaimReply::Completed {
+            fingerprint,
+            response,
+        } => {
             vec![text("completed"), digits(fingerprint), text(response)]
         }
-        ClaimReply::Failed { fingerprint, reason, .. } => {
-            vec![text("failed"), digits(fingerprint), text(reason.as_str()), number(reason.status())]
+        ClaimReply::Failed {
+            fingerprint,
+            reason,
+            ..
+        } => {
+            vec![
+                text("failed"),
+                digits(fingerprint),
+                text(reason.as_str()),
+                number(reason.status()),
+            ]
         }
     }
 }

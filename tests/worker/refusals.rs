@@ -9,7 +9,9 @@ use crate::{SECOND, configuration, proxy, with_rule};
 const SHOP: &str = "https://shop.example";
 
 fn from_shop(body: &str) -> Request {
-    Request::post("the-key", body).with("origin", SHOP).with("x-account-id", "the-caller")
+    Request::post("the-key", body)
+        .with("origin", SHOP)
+        .with("x-account-id", "the-caller")
 }
 
 /// A rule with its own format, statuses and CORS, and these further settings.
@@ -17,8 +19,7 @@ fn own_form(mut rule: Value) -> Value {
     rule["refusals"] = json!({"default": {"content_type": "application/vnd.api+json", "body": {
         "code": "${refusal}", "status": "${status}", "wait": "${retry_after}", "text": "${title} ${detail} ${reason} ${instance}",
     }}});
-    rule["statuses"] =
-        json!({"in_flight": 425, "mismatch": 400, "store_unavailable": 507, "response_not_kept": 202});
+    rule["statuses"] = json!({"in_flight": 425, "mismatch": 400, "store_unavailable": 507, "response_not_kept": 202});
     rule["cors"] = json!({"origins": [SHOP], "credentials": true});
     rule
 }
@@ -28,7 +29,10 @@ fn body(message: &Message) -> Value {
 }
 
 fn should_retry(message: &Message) -> bool {
-    assert_eq!(message.line("x-should-retry"), message.line("stripe-should-retry"));
+    assert_eq!(
+        message.line("x-should-retry"),
+        message.line("stripe-should-retry")
+    );
     message.line("x-should-retry").unwrap().parse().unwrap()
 }
 
@@ -39,12 +43,24 @@ fn answer(proxy: &mut Proxy, request: &Request) -> Message {
 
 #[track_caller]
 fn assert_own_form(message: &Message, status: u16, kind: &str) {
-    assert_eq!((message.status, message.line("x-idempotency-refusal")), (status, Some(kind)));
-    assert_eq!((&body(message)["status"], &body(message)["code"]), (&json!(status), &json!(kind)));
-    assert_eq!(message.line("content-type"), Some("application/vnd.api+json"));
+    assert_eq!(
+        (message.status, message.line("x-idempotency-refusal")),
+        (status, Some(kind))
+    );
+    assert_eq!(
+        (&body(message)["status"], &body(message)["code"]),
+        (&json!(status), &json!(kind))
+    );
+    assert_eq!(
+        message.line("content-type"),
+        Some("application/vnd.api+json")
+    );
     assert_eq!(message.line("access-control-allow-origin"), Some(SHOP));
     let text = String::from_utf8_lossy(&message.body);
-    assert!(!text.contains("the-key") && !text.contains("the-caller"), "{text}");
+    assert!(
+        !text.contains("the-key") && !text.contains("the-caller"),
+        "{text}"
+    );
 }
 
 #[test]
@@ -59,16 +75,37 @@ fn problem_details_have_an_error_and_say_whether_to_retry() {
     for (message, code, class, is_retried) in [
         (running, "in-flight", "api_error", true),
         (late, "body-timeout", "invalid_request_error", true),
-        (answer(&mut proxy, &from_shop("b")), "failed", "api_error", false),
-        (answer(&mut proxy, &from_shop("c")), "mismatch", "idempotency_error", false),
+        (
+            answer(&mut proxy, &from_shop("b")),
+            "failed",
+            "api_error",
+            false,
+        ),
+        (
+            answer(&mut proxy, &from_shop("c")),
+            "mismatch",
+            "idempotency_error",
+            false,
+        ),
     ] {
         let problem = body(&message);
-        let text = ["title", "detail"].map(|name| problem[name].as_str().unwrap()).join(". ");
-        assert_eq!(problem["error"], json!({"type": class, "code": code, "message": text}));
+        let text = ["title", "detail"]
+            .map(|name| problem[name].as_str().unwrap())
+            .join(". ");
+        assert_eq!(
+            problem["error"],
+            json!({"type": class, "code": code, "message": text})
+        );
         assert_eq!(should_retry(&message), is_retried, "{code}");
         assert_eq!(message.line("retry-after").is_some(), code == "in-flight");
-        let link = format!("<{}>; rel=\"describedby\"", problem["type"].as_str().unwrap());
-        assert_eq!([message.line("link"), message.line("x-idempotency-refusal")], [Some(&*link), Some(code)]);
+        let link = format!(
+            "<{}>; rel=\"describedby\"",
+            problem["type"].as_str().unwrap()
+        );
+        assert_eq!(
+            [message.line("link"), message.line("x-idempotency-refusal")],
+            [Some(&*link), Some(code)]
+        );
         assert_eq!(message.line("access-control-allow-origin"), None);
     }
     assert_eq!(proxy.executions.len(), 1);
@@ -76,15 +113,24 @@ fn problem_details_have_an_error_and_say_whether_to_retry() {
 
 #[test]
 fn an_execution_without_an_answer_asks_for_a_retry_only_if_that_runs() {
-    for (on_unknown, runs_again, words) in [("retain", false, "will not be"), ("release", true, "will be")] {
-        let rule = json!({"execution": "detached", "execute_timeout": "10s", "on_unknown": on_unknown});
+    for (on_unknown, runs_again, words) in [
+        ("retain", false, "will not be"),
+        ("release", true, "will be"),
+    ] {
+        let rule =
+            json!({"execution": "detached", "execute_timeout": "10s", "on_unknown": on_unknown});
         let whole = configuration(&json!({"execute_cluster": "execute"}), &rule);
         let mut proxy = Proxy::new(&Memory::default(), &whole);
         let id = proxy.post("k", "b");
         proxy.pass(SECOND * 11);
         let message = proxy.received[&id].clone();
         assert_eq!((message.status, should_retry(&message)), (504, runs_again));
-        assert!(body(&message)["detail"].as_str().unwrap().contains(&format!("{words} executed again")));
+        assert!(
+            body(&message)["detail"]
+                .as_str()
+                .unwrap()
+                .contains(&format!("{words} executed again"))
+        );
         proxy.post("k", "b");
         assert_eq!(proxy.host().callouts_sent, 1 + u32::from(runs_again));
     }
@@ -93,32 +139,50 @@ fn an_execution_without_an_answer_asks_for_a_retry_only_if_that_runs() {
 #[test]
 fn a_rule_refuses_in_its_own_form_with_each_store_and_execution() {
     for setting in SETTINGS {
-        let mut target = Target::new(setting, json!({}), own_form(json!({"max_response_body_bytes": 4})));
+        let mut target = Target::new(
+            setting,
+            json!({}),
+            own_form(json!({"max_response_body_bytes": 4})),
+        );
         let (first, _) = target.send(&from_shop("b"));
         let (running, _) = target.send(&from_shop("b"));
         target.respond(first, 201, "too long to keep");
-        let [not_kept, other, keyless] =
-            [from_shop("b"), from_shop("c"), from_shop("b").without("idempotency-key")]
-                .map(|request| target.send(&request).0);
+        let [not_kept, other, keyless] = [
+            from_shop("b"),
+            from_shop("c"),
+            from_shop("b").without("idempotency-key"),
+        ]
+        .map(|request| target.send(&request).0);
         let received = &target.proxy.received;
         assert_own_form(&received[&running], 425, "in-flight");
         assert_own_form(&received[&not_kept], 202, "response-not-kept");
         assert_own_form(&received[&other], 400, "mismatch");
         assert_own_form(&received[&keyless], 400, "missing-key");
         assert_eq!(
-            (received[&running].line("retry-after"), &body(&received[&running])["wait"]),
+            (
+                received[&running].line("retry-after"),
+                &body(&received[&running])["wait"]
+            ),
             (Some("1"), &json!(1))
         );
-        assert_eq!([running, not_kept].map(|id| should_retry(&received[&id])), [true, false]);
-        assert_eq!(target.proxy.executions.len() + target.proxy.host().callouts_sent as usize, 1);
+        assert_eq!(
+            [running, not_kept].map(|id| should_retry(&received[&id])),
+            [true, false]
+        );
+        assert_eq!(
+            target.proxy.executions.len() + target.proxy.host().callouts_sent as usize,
+            1
+        );
     }
 }
 
 #[test]
 fn a_detached_execution_without_an_answer_is_refused_in_the_rules_form() {
     let rule = own_form(json!({"execution": "detached", "execute_timeout": "10s"}));
-    let mut proxy =
-        Proxy::new(&Memory::default(), &configuration(&json!({"execute_cluster": "execute"}), &rule));
+    let mut proxy = Proxy::new(
+        &Memory::default(),
+        &configuration(&json!({"execute_cluster": "execute"}), &rule),
+    );
     let id = proxy.send(&from_shop("b"));
     proxy.pass(SECOND * 11);
     assert_own_form(&proxy.received[&id], 504, "failed");
@@ -131,7 +195,11 @@ fn the_rules_form_survives_an_internal_redirect() {
     let next = proxy.redirect(first);
     // Without ticks the lease runs out, so the second pass may not go on.
     proxy.memory.pass(SECOND * 3);
-    assert_own_form(&answer(&mut proxy, &next.without("origin")), 507, "store-unavailable");
+    assert_own_form(
+        &answer(&mut proxy, &next.without("origin")),
+        507,
+        "store-unavailable",
+    );
     assert_eq!(proxy.executions.len(), 1);
 }
 
@@ -140,17 +208,27 @@ fn a_request_that_cannot_be_read_is_refused_in_the_rules_form() {
     for call in [Call::Body, Call::Headers] {
         let mut proxy = with_rule(own_form(json!({})));
         proxy.host().refused.push(call);
-        assert_own_form(&answer(&mut proxy, &from_shop("b")), 507, "store-unavailable");
+        assert_own_form(
+            &answer(&mut proxy, &from_shop("b")),
+            507,
+            "store-unavailable",
+        );
         assert!(proxy.executions.is_empty());
     }
 }
 
 #[test]
 fn behind_a_reader_a_rule_refuses_in_its_own_form() {
-    let whole =
-        configuration(&json!({"body_from": "reader"}), &own_form(json!({"max_request_body_bytes": 1})));
+    let whole = configuration(
+        &json!({"body_from": "reader"}),
+        &own_form(json!({"max_request_body_bytes": 1})),
+    );
     let mut proxy = Proxy::new(&Memory::default(), &whole);
-    assert_own_form(&answer(&mut proxy, &from_shop("bb")), 413, "payload-too-large");
+    assert_own_form(
+        &answer(&mut proxy, &from_shop("bb")),
+        413,
+        "payload-too-large",
+    );
     proxy.host().chain.has_reader = false;
     assert_own_form(&answer(&mut proxy, &from_shop("b")), 500, "misconfigured");
     assert!(proxy.executions.is_empty());
@@ -159,20 +237,33 @@ fn behind_a_reader_a_rule_refuses_in_its_own_form() {
 #[test]
 fn a_request_without_a_rule_is_refused_in_the_top_levels_format() {
     let top = json!({"refusals": {"misconfigured": {"body": {"top": "${status}"}}}});
-    let mut proxy = Proxy::new(&Memory::default(), &configuration(&top, &own_form(json!({}))));
+    let mut proxy = Proxy::new(
+        &Memory::default(),
+        &configuration(&top, &own_form(json!({}))),
+    );
     let route = "xds/route_metadata/filter_metadata/idempotency";
-    let request = from_shop("b").attribute(route, "{}").attribute(&format!("{route}/rule"), "unknown");
+    let request = from_shop("b")
+        .attribute(route, "{}")
+        .attribute(&format!("{route}/rule"), "unknown");
     assert_eq!(body(&answer(&mut proxy, &request)), json!({"top": 500}));
 }
 
 #[test]
 fn a_response_that_was_not_kept_is_a_success_only_if_the_original_was_one() {
     for (original, status) in [(201, 200), (303, 409), (400, 409)] {
-        let mut proxy =
-            with_rule(json!({"statuses": {"response_not_kept": 200}, "max_response_body_bytes": 1}));
+        let mut proxy = with_rule(
+            json!({"statuses": {"response_not_kept": 200}, "max_response_body_bytes": 1}),
+        );
         proxy.execute(original, "too long");
         let message = answer(&mut proxy, &Request::post("k", "b"));
-        assert_eq!((message.status, should_retry(&message), proxy.executions.len()), (status, false, 1));
+        assert_eq!(
+            (
+                message.status,
+                should_retry(&message),
+                proxy.executions.len()
+            ),
+            (status, false, 1)
+        );
         assert_eq!(body(&message).get("error").is_some(), status == 409);
     }
 }
@@ -187,11 +278,20 @@ fn only_allowed_origins_can_read_a_refusal() {
         ("*", false, "", false),
         ("*", false, &long, false),
     ] {
-        let mut proxy = with_rule(json!({"cors": {"origins": [origins], "credentials": credentials}}));
-        let message = answer(&mut proxy, &from_shop("b").with("origin", origin).without("idempotency-key"));
+        let mut proxy =
+            with_rule(json!({"cors": {"origins": [origins], "credentials": credentials}}));
+        let message = answer(
+            &mut proxy,
+            &from_shop("b")
+                .with("origin", origin)
+                .without("idempotency-key"),
+        );
         let line = |name| message.line(&format!("access-control-{name}"));
         assert_eq!(line("allow-origin"), is_allowed.then_some(origin));
-        assert_eq!(line("allow-credentials"), (is_allowed && credentials).then_some("true"));
+        assert_eq!(
+            line("allow-credentials"),
+            (is_allowed && credentials).then_some("true")
+        );
         assert_eq!(
             line("expose-headers").is_some_and(|names| names.contains("x-idempotency-refusal")),
             is_allowed
@@ -203,15 +303,20 @@ fn only_allowed_origins_can_read_a_refusal() {
 /// A resolution is such a response.
 #[test]
 fn a_replay_without_cors_headers_of_its_own_gets_the_rules() {
-    for (own, origin, allowed) in
-        [(None, SHOP, Some(SHOP)), (None, "https://other.example", None), (Some("*"), SHOP, Some("*"))]
-    {
+    for (own, origin, allowed) in [
+        (None, SHOP, Some(SHOP)),
+        (None, "https://other.example", None),
+        (Some("*"), SHOP, Some("*")),
+    ] {
         let mut proxy = with_rule(json!({"cors": {"origins": [SHOP]}}));
         let id = proxy.send(&from_shop("b").with("origin", if own.is_some() { SHOP } else { "" }));
         let lines = own.map(|own| ("access-control-allow-origin", own));
         proxy.respond_with(id, 201, lines.as_slice(), "paid");
         let replay = answer(&mut proxy, &from_shop("b").with("origin", origin));
-        assert_eq!((replay.status, replay.line("access-control-allow-origin")), (201, allowed));
+        assert_eq!(
+            (replay.status, replay.line("access-control-allow-origin")),
+            (201, allowed)
+        );
         assert_eq!(proxy.executions.len(), 1);
     }
 }
@@ -221,9 +326,17 @@ fn through(outer: &mut Proxy, inner: &mut Proxy) -> String {
     let id = outer.post("k", "b");
     if outer.outcome(id) == "forwarded" {
         let refusal = answer(inner, &Request::post("k", "b"));
-        let lines = refusal.lines.iter().filter(|(name, _)| !name.starts_with(b":"));
+        let lines = refusal
+            .lines
+            .iter()
+            .filter(|(name, _)| !name.starts_with(b":"));
         let lines: Vec<_> = lines
-            .map(|(name, value)| (str::from_utf8(name).unwrap(), str::from_utf8(value).unwrap()))
+            .map(|(name, value)| {
+                (
+                    str::from_utf8(name).unwrap(),
+                    str::from_utf8(value).unwrap(),
+                )
+            })
             .collect();
         outer.respond_with(id, refusal.status, &lines, &refusal.body);
     }
@@ -235,12 +348,21 @@ fn an_outer_hop_recognises_refusals_in_any_form() {
     let mut rule = own_form(json!({"max_response_body_bytes": 1}));
     // By their statuses alone, the outer hop would replay the first and retry the second.
     rule["statuses"] = json!({"in_flight": 400, "failed": 429, "response_not_kept": 202});
-    for (status, expected) in [(201, ["202 response-not-kept"; 2]), (500, ["429 failed", "424 failed"])] {
+    for (status, expected) in [
+        (201, ["202 response-not-kept"; 2]),
+        (500, ["429 failed", "424 failed"]),
+    ] {
         let (mut outer, mut inner) = (proxy(), with_rule(rule.clone()));
         let first = inner.post("k", "b");
         assert_eq!(through(&mut outer, &mut inner), "400 in-flight");
         inner.respond(first, status, "too long");
-        assert_eq!([through(&mut outer, &mut inner), through(&mut outer, &mut inner)], expected);
+        assert_eq!(
+            [
+                through(&mut outer, &mut inner),
+                through(&mut outer, &mut inner)
+            ],
+            expected
+        );
         assert_eq!((outer.executions.len(), inner.executions.len()), (2, 1));
     }
 }

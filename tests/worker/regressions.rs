@@ -34,7 +34,13 @@ fn a_replaced_worker_forgets_no_execution_however_long_the_responses_are() {
         redis.serve(&mut new);
     }
     assert!(new.executions.is_empty(), "it ran twice");
-    assert_eq!((old.count(Counter::OutboxSpilled), old.count(Counter::Tombstones)), (3, 1));
+    assert_eq!(
+        (
+            old.count(Counter::OutboxSpilled),
+            old.count(Counter::Tombstones)
+        ),
+        (3, 1)
+    );
 }
 
 /// The lease would expire if each retry waited another third of it.
@@ -52,7 +58,11 @@ fn a_lease_survives_two_renewals_that_fail() {
         redis.serve(&mut owner);
         redis.is_read_only = false;
     }
-    assert_eq!((owner.executions.len(), other.executions.len()), (1, 0), "it ran twice");
+    assert_eq!(
+        (owner.executions.len(), other.executions.len()),
+        (1, 0),
+        "it ran twice"
+    );
     assert_eq!(owner.count(Counter::StoreErrors), 2);
 }
 
@@ -130,7 +140,8 @@ fn a_redirected_request_whose_lease_ended_is_not_forwarded_again() {
 /// The worker is blocked between its claim and the callback in which it may send the request.
 #[test]
 fn a_detached_request_whose_lease_ended_does_not_leave() {
-    let detached = json!({"execution": "detached", "execute_timeout": "30s", "on_abandoned": "takeover"});
+    let detached =
+        json!({"execution": "detached", "execute_timeout": "30s", "on_abandoned": "takeover"});
     let configuration = configuration(&json!({"execute_cluster": "executions"}), &detached);
     let mut slow = Proxy::new(&Memory::default(), &configuration);
     let mut other = slow.another();
@@ -138,7 +149,11 @@ fn a_detached_request_whose_lease_ended_does_not_leave() {
     slow.post("k", "b");
     slow.memory.pass(SECOND * 61);
     other.post("k", "b");
-    assert_eq!((slow.host().callouts_sent, other.host().callouts_sent), (0, 1), "it was taken over");
+    assert_eq!(
+        (slow.host().callouts_sent, other.host().callouts_sent),
+        (0, 1),
+        "it was taken over"
+    );
     slow.pass(SECOND);
     assert_eq!(slow.host().callouts_sent, 0, "it ran beside the takeover");
 }
@@ -176,8 +191,10 @@ fn a_response_that_redis_never_answers_for_keeps_its_lease() {
 /// A renewal that is carried out after the release would create the record anew.
 #[test]
 fn an_end_waits_for_the_renewal_of_the_pass_before() {
-    let (mut proxy, mut store) =
-        (with_remote_store(json!({"on_failure": "release"})), ReferenceStore::default());
+    let (mut proxy, mut store) = (
+        with_remote_store(json!({"on_failure": "release"})),
+        ReferenceStore::default(),
+    );
     let first = proxy.claim_from(&mut store, "b");
     proxy.pass(SECOND * 21);
     let renewal = proxy.next_request().unwrap();
@@ -187,7 +204,10 @@ fn an_end_waits_for_the_renewal_of_the_pass_before() {
     // The renewal arrives after all other pending operations.
     let mut late = Some(renewal);
     while let Some(request) = proxy.next_request().or_else(|| late.take()) {
-        proxy.answer(request.ticket, carry_out(&mut store, &request.operation, proxy.memory.now()));
+        proxy.answer(
+            request.ticket,
+            carry_out(&mut store, &request.operation, proxy.memory.now()),
+        );
     }
     let retry = proxy.post("k", "b");
     proxy.answer_from(&mut store);
@@ -198,14 +218,20 @@ fn an_end_waits_for_the_renewal_of_the_pass_before() {
 #[test]
 fn a_response_with_the_refusal_of_another_call_is_no_refusal() {
     let mark = ("x-idempotency-refusal", "in-flight");
-    for (status, lines) in
-        [(200, &[mark][..]), (409, &[mark]), (409, &[mark, ("x-idempotency-refused-key", "00000000")])]
-    {
+    for (status, lines) in [
+        (200, &[mark][..]),
+        (409, &[mark]),
+        (409, &[mark, ("x-idempotency-refused-key", "00000000")]),
+    ] {
         let mut proxy = proxy();
         let id = proxy.post("k", "b");
         proxy.respond_with(id, status, lines, "charged");
         proxy.post("k", "b");
-        assert_eq!(proxy.executions.len(), 1, "it ran twice after {status} {lines:?}");
+        assert_eq!(
+            proxy.executions.len(),
+            1,
+            "it ran twice after {status} {lines:?}"
+        );
     }
 }
 
@@ -255,7 +281,11 @@ fn a_process_that_slept_takes_nothing_over_from_itself() {
     assert_eq!(redis.retry(&mut other, "b"), "409 in-flight");
     redis.pass(&mut owner, SECOND);
     redis.pass(&mut other, SECOND * 4);
-    assert_eq!(redis.retry(&mut other, "b"), "409 in-flight", "its owner has renewed the lease");
+    assert_eq!(
+        redis.retry(&mut other, "b"),
+        "409 in-flight",
+        "its owner has renewed the lease"
+    );
 }
 
 /// A client disconnects during its claim, and the worker is replaced. However late Redis applies the claim, and however soon another
@@ -282,23 +312,33 @@ fn a_claim_of_a_replaced_worker_never_comes_after_its_release() {
         redis.pass(&mut new, late);
         redis.answer(&claim, new.memory.now());
         redis.pass(&mut new, SECOND * 2);
-        assert_eq!(redis.retry(&mut new, "b"), "forwarded", "a claim that came {late:?} late");
+        assert_eq!(
+            redis.retry(&mut new, "b"),
+            "forwarded",
+            "a claim that came {late:?} late"
+        );
     }
 }
 
 /// When Redis recovers, the leases have expired but their owners are alive.
 #[test]
 fn an_outage_longer_than_a_lease_makes_nobody_take_over() {
-    for (is_running, timeout, lock_ttl) in
-        [(false, "250ms", "6s"), (true, "250ms", "6s"), (true, "4s", "16s")]
-    {
-        let (mut owner, mut redis) = on_redis(json!({"timeout": timeout}), json!({"lock_ttl": lock_ttl}));
+    for (is_running, timeout, lock_ttl) in [
+        (false, "250ms", "6s"),
+        (true, "250ms", "6s"),
+        (true, "4s", "16s"),
+    ] {
+        let (mut owner, mut redis) =
+            on_redis(json!({"timeout": timeout}), json!({"lock_ttl": lock_ttl}));
         let mut other = owner.another();
         let id = owner.post("k", "b");
         redis.serve(&mut owner);
         other.post("another", "b");
         redis.serve(&mut other);
-        assert_eq!((owner.outcome(id).as_str(), other.executions.len()), ("forwarded", 1));
+        assert_eq!(
+            (owner.outcome(id).as_str(), other.executions.len()),
+            ("forwarded", 1)
+        );
         for step in 0..400 {
             owner.pass(SECOND / 20);
             other.pass(Duration::ZERO);
@@ -314,7 +354,11 @@ fn an_outage_longer_than_a_lease_makes_nobody_take_over() {
             redis.pass(&mut owner, SECOND * 2);
         }
         assert_eq!(redis.retry(&mut other, "b"), "replayed 201 paid");
-        assert_eq!((owner.executions.len(), other.executions.len()), (1, 1), "it ran twice");
+        assert_eq!(
+            (owner.executions.len(), other.executions.len()),
+            (1, 1),
+            "it ran twice"
+        );
     }
 }
 
@@ -329,10 +373,16 @@ fn a_renewal_goes_ahead_of_the_releases_that_an_outage_left() {
     let mut messages = Vec::new();
     for _ in 0..200 {
         proxy.pass(SECOND / 20);
-        messages.extend(redis.take(&mut proxy).map(|(_, commands)| redis.scripts(&commands)));
+        messages.extend(
+            redis
+                .take(&mut proxy)
+                .map(|(_, commands)| redis.scripts(&commands)),
+        );
     }
     let has = |message: &[Script], script| message.contains(&script);
-    let both = messages.iter().filter(|message| has(message, SCRIPTS.renew) && has(message, SCRIPTS.release));
+    let both = messages
+        .iter()
+        .filter(|message| has(message, SCRIPTS.renew) && has(message, SCRIPTS.release));
     let first: Vec<Script> = both.map(|message| message[0]).collect();
     assert!(!first.is_empty(), "no message has both");
     assert!(first.iter().all(|script| *script == SCRIPTS.renew));
@@ -358,7 +408,11 @@ fn a_takeover_after_an_outage_is_only_delayed() {
 #[test]
 fn a_jump_of_redis_clock_by_half_a_lease_makes_nobody_take_over() {
     const HOURS: Duration = Duration::from_secs(10_000);
-    for (jumped, runs) in [(HOURS + SECOND * 30, 1), (HOURS - SECOND * 30, 1), (HOURS + SECOND * 61, 2)] {
+    for (jumped, runs) in [
+        (HOURS + SECOND * 30, 1),
+        (HOURS - SECOND * 30, 1),
+        (HOURS + SECOND * 61, 2),
+    ] {
         let mut most = 0;
         for before in (0..60).step_by(12) {
             let (mut owner, mut redis) = on_redis(json!({}), json!({}));

@@ -53,8 +53,9 @@ fn only_the_rules_own_header_is_a_key() {
 
 #[test]
 fn inbound_marks_are_removed_before_forwarding() {
-    let marked =
-        Request::post("k", "b").with("x-idempotency-attempt", "7").with("idempotency-protection", "none");
+    let marked = Request::post("k", "b")
+        .with("x-idempotency-attempt", "7")
+        .with("idempotency-protection", "none");
     let mut proxy = with_rule(json!({"missing_key": "pass"}));
     for request in [marked.clone(), marked.without("idempotency-key")] {
         let id = proxy.send(&request);
@@ -78,11 +79,30 @@ fn log_fields_are_apart_and_a_replay_names_the_first_trace() {
         let retry = proxy.post("k", "b");
         assert_eq!(proxy.outcome(retry), "replayed 200 paid");
         let fields = &proxy.host().log_fields;
-        let field = |name: &str| fields.get(&(retry, format!("idempotency.{name}"))).map(String::as_str);
-        let found = [field("outcome"), field("rule"), field("attempt"), field("trace"), field("age")];
-        let expected = [Some("replayed"), Some("payments"), Some("0"), Some(trace), Some("7")];
+        let field = |name: &str| {
+            fields
+                .get(&(retry, format!("idempotency.{name}")))
+                .map(String::as_str)
+        };
+        let found = [
+            field("outcome"),
+            field("rule"),
+            field("attempt"),
+            field("trace"),
+            field("age"),
+        ];
+        let expected = [
+            Some("replayed"),
+            Some("payments"),
+            Some("0"),
+            Some(trace),
+            Some("7"),
+        ];
         assert_eq!(found, if is_on { expected } else { [None; 5] });
-        assert_eq!(["record", "caller"].map(|name| field(name).map(str::len)), [is_on.then_some(8); 2]);
+        assert_eq!(
+            ["record", "caller"].map(|name| field(name).map(str::len)),
+            [is_on.then_some(8); 2]
+        );
     }
 }
 
@@ -108,7 +128,10 @@ fn a_body_that_does_not_come_is_refused_and_claims_nothing() {
     assert_eq!(proxy.outcome(late), "held");
     proxy.pass(SECOND * 2);
     assert_eq!(
-        (proxy.outcome(late).as_str(), proxy.count(Counter::StopIterationMissing)),
+        (
+            proxy.outcome(late).as_str(),
+            proxy.count(Counter::StopIterationMissing)
+        ),
         ("408 body-timeout", 1)
     );
     assert!(proxy.host().warnings[0].contains("allow_on_headers_stop_iteration"));
@@ -135,7 +158,13 @@ fn a_body_that_keeps_coming_is_not_late() {
     }
     assert_eq!(proxy.outcome(slow), "held");
     proxy.request_trailers(slow, &[("x-sum", "1")]);
-    assert_eq!((proxy.outcome(slow).as_str(), proxy.forwarded[&slow].body.len()), ("forwarded", 10));
+    assert_eq!(
+        (
+            proxy.outcome(slow).as_str(),
+            proxy.forwarded[&slow].body.len()
+        ),
+        ("forwarded", 10)
+    );
 }
 
 #[test]
@@ -148,7 +177,10 @@ fn a_body_that_trickles_is_late_in_the_end() {
     }
     assert_eq!(proxy.outcome(slow), "held");
     proxy.pass(SECOND * 10);
-    assert_eq!((proxy.outcome(slow).as_str(), proxy.executions.len()), ("408 body-timeout", 0));
+    assert_eq!(
+        (proxy.outcome(slow).as_str(), proxy.executions.len()),
+        ("408 body-timeout", 0)
+    );
 }
 
 #[test]
@@ -184,7 +216,10 @@ fn a_body_that_is_held_ends_in_time_and_under_its_lease_or_is_not_forwarded() {
             redis.pass(&mut proxy, SECOND * 21);
         }
         proxy.request_body(id, "b", true);
-        assert_eq!((proxy.outcome(id).as_str(), proxy.executions.len()), (outcome, 0));
+        assert_eq!(
+            (proxy.outcome(id).as_str(), proxy.executions.len()),
+            (outcome, 0)
+        );
         redis.pass(&mut proxy, SECOND * 5);
         assert_eq!(redis.retry(&mut proxy, ""), "forwarded", "{outcome}");
     }
@@ -194,8 +229,9 @@ fn a_body_that_is_held_ends_in_time_and_under_its_lease_or_is_not_forwarded() {
 #[test]
 fn a_body_that_was_held_goes_on_only_whole() {
     let begun = |part: &str| {
-        let mut proxy =
-            with_remote_store(json!({"fingerprint": {"body": false, "headers": ["content-digest"]}}));
+        let mut proxy = with_remote_store(
+            json!({"fingerprint": {"body": false, "headers": ["content-digest"]}}),
+        );
         let mut store = simulation::reference::ReferenceStore::default();
         let id = proxy.begin(&Request::post("k", ""));
         if !part.is_empty() {
@@ -205,7 +241,11 @@ fn a_body_that_was_held_goes_on_only_whole() {
         (proxy, store, id)
     };
     let (proxy, _, id) = begun("");
-    assert_eq!(proxy.outcome(id), "forwarded", "nothing of the body had come");
+    assert_eq!(
+        proxy.outcome(id),
+        "forwarded",
+        "nothing of the body had come"
+    );
     for has_trailers in [false, true] {
         let (mut proxy, mut store, id) = begun("a");
         proxy.request_body(id, "b", false);
@@ -217,7 +257,14 @@ fn a_body_that_was_held_goes_on_only_whole() {
         } else {
             proxy.request_body(id, "c", true);
         }
-        assert_eq!(proxy.forwarded[&id].body, if has_trailers { b"ab".as_slice() } else { b"abc" });
+        assert_eq!(
+            proxy.forwarded[&id].body,
+            if has_trailers {
+                b"ab".as_slice()
+            } else {
+                b"abc"
+            }
+        );
     }
     for is_refused in [false, true] {
         let (mut proxy, mut store, id) = begun("a");
@@ -227,7 +274,11 @@ fn a_body_that_was_held_goes_on_only_whole() {
             proxy.disconnect(id);
         }
         proxy.answer_from(&mut store);
-        assert_eq!((store.0.len(), proxy.count(Counter::ReleasedNotSent)), (0, 1), "the rest never came");
+        assert_eq!(
+            (store.0.len(), proxy.count(Counter::ReleasedNotSent)),
+            (0, 1),
+            "the rest never came"
+        );
         assert!(proxy.executions.is_empty());
     }
 }
@@ -250,7 +301,11 @@ fn nothing_that_is_logged_or_kept_shows_a_key_a_scope_or_a_request() {
     let request = |body| Request::post("secret-key", body).with("x-account-id", "secret-account");
     let first = proxy.send(&request("secret-body"));
     proxy.respond(first, 200, "secret-answer");
-    assert!(proxy.log(first).starts_with("executed rule=payments attempt=1 key="));
+    assert!(
+        proxy
+            .log(first)
+            .starts_with("executed rule=payments attempt=1 key=")
+    );
     let other = proxy.send(&request("other"));
     assert_eq!(proxy.outcome(other), "422 mismatch");
     let mut shown = format!("{:?}", proxy.host().logs).into_bytes();
@@ -260,7 +315,11 @@ fn nothing_that_is_logged_or_kept_shows_a_key_a_scope_or_a_request() {
         shown.extend_from_slice(name.as_bytes());
         shown.extend(proxy.shared_data().get(&name).unwrap());
     }
-    assert!(!shown.windows(6).any(|window| window == b"secret"), "{}", shown.escape_ascii());
+    assert!(
+        !shown.windows(6).any(|window| window == b"secret"),
+        "{}",
+        shown.escape_ascii()
+    );
 }
 
 /// See gocardless/gocardless-pro-python#12 and stripe/stripe-php#637.
@@ -298,11 +357,20 @@ fn a_callback_about_a_stream_that_closed_does_nothing() {
 #[test]
 fn configurations_with_other_rules_on_one_table_are_warned() {
     let memory = Memory::default();
-    let named = |name: &str| Proxy::new(&memory, &configuration(&json!({}), &json!({"name": name})));
-    for (name, warnings, runs) in [("payments", 0, 1), ("payments", 0, 0), ("orders", 1, 0), ("orders", 0, 0)]
-    {
+    let named =
+        |name: &str| Proxy::new(&memory, &configuration(&json!({}), &json!({"name": name})));
+    for (name, warnings, runs) in [
+        ("payments", 0, 1),
+        ("payments", 0, 0),
+        ("orders", 1, 0),
+        ("orders", 0, 0),
+    ] {
         let mut proxy = named(name);
         proxy.post("k", "b");
-        assert_eq!((proxy.host().warnings.len(), proxy.executions.len()), (warnings, runs), "{name}");
+        assert_eq!(
+            (proxy.host().warnings.len(), proxy.executions.len()),
+            (warnings, runs),
+            "{name}"
+        );
     }
 }

@@ -13,7 +13,11 @@ use crate::{SECOND, configuration, proxy, with_remote_store, with_rule};
 fn a_replay_has_the_lines_that_were_kept_and_no_others() {
     let mut proxy = proxy();
     for (key, lines, body) in [
-        ("typed", &[("content-type", "a/b"), ("x-made", "1"), ("x-made", "2")][..], "x"),
+        (
+            "typed",
+            &[("content-type", "a/b"), ("x-made", "1"), ("x-made", "2")][..],
+            "x",
+        ),
         ("untyped", &[("x-made", "1")], "x"),
         ("empty", &[("content-type", "a/b")], ""),
     ] {
@@ -22,7 +26,10 @@ fn a_replay_has_the_lines_that_were_kept_and_no_others() {
         let retry = proxy.post(key, "b");
         let replayed = &proxy.received[&retry].lines;
         for name in ["content-type", "x-made"] {
-            let kept = lines.iter().filter(|(found, _)| *found == name).map(|(_, value)| value.as_bytes());
+            let kept = lines
+                .iter()
+                .filter(|(found, _)| *found == name)
+                .map(|(_, value)| value.as_bytes());
             assert!(replayed.lines(name).eq(kept), "{key}: {name}");
         }
     }
@@ -34,7 +41,10 @@ fn cors_headers_are_replayed_only_to_the_same_origin() {
     let mut proxy = proxy();
     let from = |origin: &str| Request::post("k", "b").with("origin", origin);
     let first = proxy.send(&from("https://a.example"));
-    let cors = [("access-control-allow-origin", "https://a.example"), ("vary", "origin")];
+    let cors = [
+        ("access-control-allow-origin", "https://a.example"),
+        ("vary", "origin"),
+    ];
     proxy.respond_with(first, 200, &cors, "x");
     for (request, allowed) in [
         (from("https://a.example"), Some("https://a.example")),
@@ -43,7 +53,10 @@ fn cors_headers_are_replayed_only_to_the_same_origin() {
     ] {
         let id = proxy.send(&request);
         assert_eq!(proxy.outcome(id), "replayed 200 x");
-        assert_eq!(proxy.received[&id].line("access-control-allow-origin"), allowed);
+        assert_eq!(
+            proxy.received[&id].line("access-control-allow-origin"),
+            allowed
+        );
     }
 }
 
@@ -53,7 +66,10 @@ fn what_was_not_kept_is_a_tombstone_with_status_and_location() {
     let too_long = "x".repeat(262_145);
     let announced = too_long.len().to_string();
     for (lines, body) in [
-        (&[("content-length", announced.as_str())][..], too_long.as_str()),
+        (
+            &[("content-length", announced.as_str())][..],
+            too_long.as_str(),
+        ),
         (&[], &too_long),
         (&[("content-type", "text/event-stream")], "data: 1"),
         (&[("content-type", "Text/Event-Stream")], "data: 1"),
@@ -78,9 +94,15 @@ fn what_was_not_kept_is_a_tombstone_with_status_and_location() {
 
 #[test]
 fn a_tombstone_obeys_the_drop_list() {
-    let mut proxy = with_rule(json!({"drop_response_headers": ["location"], "max_response_body_bytes": 10}));
+    let mut proxy =
+        with_rule(json!({"drop_response_headers": ["location"], "max_response_body_bytes": 10}));
     let id = proxy.post("k", "b");
-    proxy.respond_with(id, 201, &[("location", "/secret"), ("content-length", "20")], "01234567890123456789");
+    proxy.respond_with(
+        id,
+        201,
+        &[("location", "/secret"), ("content-length", "20")],
+        "01234567890123456789",
+    );
     let retry = proxy.post("k", "b");
     assert_eq!(proxy.outcome(retry), "409 response-not-kept");
     assert_eq!(proxy.received[&retry].line("location"), None);
@@ -98,9 +120,11 @@ fn the_largest_body_that_is_kept_is_kept_whole() {
 fn captures_beyond_the_workers_budget_are_tombstones_and_give_their_bytes_back() {
     let top = json!({"limits": {"captured_bytes": 4096}});
     let mut proxy = Proxy::new(&Memory::default(), &configuration(&top, &json!({})));
-    for (key, length, outcome) in
-        [("a", 5000, "409 response-not-kept"), ("b", 3000, "replayed 200"), ("c", 3000, "replayed 200")]
-    {
+    for (key, length, outcome) in [
+        ("a", 5000, "409 response-not-kept"),
+        ("b", 3000, "replayed 200"),
+        ("c", 3000, "replayed 200"),
+    ] {
         let id = proxy.post(key, "b");
         proxy.respond(id, 200, "x".repeat(length));
         let retry = proxy.post(key, "b");
@@ -117,7 +141,10 @@ fn the_frame_that_completes_the_length_waits_for_the_end() {
     proxy.response_body(id, "ol", false);
     assert_eq!(proxy.received[&id].body, b"wh");
     proxy.response_body(id, "", true);
-    assert_eq!((proxy.outcome(id).as_str(), proxy.retry("b").as_str()), ("200 whol", "replayed 200 whol"));
+    assert_eq!(
+        (proxy.outcome(id).as_str(), proxy.retry("b").as_str()),
+        ("200 whol", "replayed 200 whol")
+    );
 }
 
 /// Envoy resets a response that overflows its buffer, after the service has run.
@@ -130,7 +157,8 @@ fn a_piece_that_may_not_fit_envoys_buffer_is_never_held() {
                     let case = format!("{commit} {length} {ends_with_it} {has_length}");
                     let body = "x".repeat(length);
                     let rule = json!({"commit": commit, "max_response_body_bytes": 100_000});
-                    let (mut proxy, mut store) = (with_remote_store(rule), ReferenceStore::default());
+                    let (mut proxy, mut store) =
+                        (with_remote_store(rule), ReferenceStore::default());
                     let id = proxy.claim_from(&mut store, "b");
                     let announced = length.to_string();
                     let lines = [("content-length", announced.as_str())];
@@ -144,7 +172,10 @@ fn a_piece_that_may_not_fit_envoys_buffer_is_never_held() {
                     }
                     proxy.answer_from(&mut store);
                     let response = &proxy.received[&id];
-                    assert!(response.is_whole && response.body == body.as_bytes(), "{case}");
+                    assert!(
+                        response.is_whole && response.body == body.as_bytes(),
+                        "{case}"
+                    );
                     let retry = proxy.claim_from(&mut store, "b");
                     let is_kept = length <= 100_000;
                     let outcome = if is_kept {
@@ -153,7 +184,11 @@ fn a_piece_that_may_not_fit_envoys_buffer_is_never_held() {
                         "409 response-not-kept".to_owned()
                     };
                     assert!(proxy.outcome(retry) == outcome, "{case}");
-                    assert_eq!((proxy.executions.len(), proxy.worker.exchanges()), (1, 0), "{case}");
+                    assert_eq!(
+                        (proxy.executions.len(), proxy.worker.exchanges()),
+                        (1, 0),
+                        "{case}"
+                    );
                 }
             }
         }
@@ -168,7 +203,14 @@ fn a_large_reply_in_the_upstreams_place_is_not_held_either() {
     proxy.respond_locally(id, ("ext_authz_denied", None), 403, "x".repeat(66_000));
     assert_eq!(proxy.received[&id].body.len(), 66_000);
     proxy.answer_from(&mut store);
-    assert_eq!((proxy.received[&id].is_whole, proxy.worker.exchanges(), store.0.len()), (true, 0, 0));
+    assert_eq!(
+        (
+            proxy.received[&id].is_whole,
+            proxy.worker.exchanges(),
+            store.0.len()
+        ),
+        (true, 0, 0)
+    );
 }
 
 #[test]
@@ -220,7 +262,10 @@ fn what_the_client_does_after_the_responses_end_changes_nothing() {
     proxy.disconnect(id);
     proxy.answer_from(&mut store);
     let retry = proxy.claim_from(&mut store, "b");
-    assert_eq!((proxy.outcome(retry).as_str(), proxy.executions.len()), ("replayed 200 whole", 1));
+    assert_eq!(
+        (proxy.outcome(retry).as_str(), proxy.executions.len()),
+        ("replayed 200 whole", 1)
+    );
 }
 
 #[test]
@@ -252,7 +297,10 @@ fn a_replay_has_no_line_that_belongs_to_the_first_exchange() {
         ("age", "17"),
         ("server", "first"),
         ("x-request-id", "first"),
-        ("traceparent", "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"),
+        (
+            "traceparent",
+            "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01",
+        ),
         ("x-envoy-upstream-service-time", "4711"),
         ("set-cookie", "session=first"),
         ("www-authenticate", "Basic realm=first"),
@@ -269,7 +317,10 @@ fn a_replay_has_no_line_that_belongs_to_the_first_exchange() {
     let id = proxy.post("k", "b");
     proxy.respond_with(id, 201, &[&[("x-made", "1")], &own[..]].concat(), "x");
     let retry = proxy.post("k", "b");
-    assert_eq!((proxy.outcome(retry).as_str(), proxy.executions.len()), ("replayed 201 x", 1));
+    assert_eq!(
+        (proxy.outcome(retry).as_str(), proxy.executions.len()),
+        ("replayed 201 x", 1)
+    );
     assert_eq!(proxy.received[&retry].line("x-made"), Some("1"));
     for (name, _) in own {
         assert!(
@@ -285,13 +336,23 @@ fn a_rule_keeps_and_drops_lines_and_names_the_mark_of_a_replay() {
         "keep_response_headers": ["Set-Cookie"], "drop_response_headers": ["X-Made"], "replay_header": "X-Again",
     }));
     let id = proxy.post("k", "b");
-    let lines =
-        [("set-cookie", "a=1"), ("set-cookie", "b=2"), ("x-made", "1"), ("idempotent-replayed", "maybe")];
+    let lines = [
+        ("set-cookie", "a=1"),
+        ("set-cookie", "b=2"),
+        ("x-made", "1"),
+        ("idempotent-replayed", "maybe"),
+    ];
     proxy.respond_with(id, 201, &lines, "x");
     let retry = proxy.post("k", "b");
     let replayed = &proxy.received[&retry];
-    assert_eq!(replayed.lines.lines("set-cookie").collect::<Vec<_>>(), [b"a=1", b"b=2"]);
-    assert_eq!((replayed.line("x-made"), replayed.line("x-again")), (None, Some("true")));
+    assert_eq!(
+        replayed.lines.lines("set-cookie").collect::<Vec<_>>(),
+        [b"a=1", b"b=2"]
+    );
+    assert_eq!(
+        (replayed.line("x-made"), replayed.line("x-again")),
+        (None, Some("true"))
+    );
     // With a custom replay header, this is an ordinary upstream header.
     assert_eq!(replayed.line("idempotent-replayed"), Some("maybe"));
 }
@@ -303,9 +364,15 @@ fn a_service_that_marks_its_response_as_a_replay_is_not_believed() {
     let mut proxy = proxy();
     let id = proxy.post("k", "b");
     proxy.respond_with(id, 201, &[("idempotent-replayed", "maybe")], "x");
-    assert_eq!(proxy.received[&id].line("idempotent-replayed"), Some("maybe"));
+    assert_eq!(
+        proxy.received[&id].line("idempotent-replayed"),
+        Some("maybe")
+    );
     let retry = proxy.post("k", "b");
-    let marks: Vec<_> = proxy.received[&retry].lines.lines("idempotent-replayed").collect();
+    let marks: Vec<_> = proxy.received[&retry]
+        .lines
+        .lines("idempotent-replayed")
+        .collect();
     assert_eq!(marks, [b"true"]);
 }
 
@@ -314,13 +381,21 @@ fn a_service_that_marks_its_response_as_a_replay_is_not_believed() {
 fn responses_count_towards_the_budget_until_the_store_has_them() {
     const BYTES: usize = 100_000;
     for head in [&[("content-length", "100000")][..], &[]] {
-        let mut target = Target::new(REDIS, json!({"captured_bytes": 10 * BYTES + 10_000}), json!({}));
-        let streams: Vec<_> = (0..50).map(|number| target.send(&payment(number)).0).collect();
+        let mut target = Target::new(
+            REDIS,
+            json!({"captured_bytes": 10 * BYTES + 10_000}),
+            json!({}),
+        );
+        let streams: Vec<_> = (0..50)
+            .map(|number| target.send(&payment(number)).0)
+            .collect();
         for id in streams {
             target.proxy.respond_with(id, 201, head, vec![b'x'; BYTES]);
         }
         target.settle();
-        let kept = (0..50).filter(|number| target.is_replayed(&payment(*number))).count();
+        let kept = (0..50)
+            .filter(|number| target.is_replayed(&payment(*number)))
+            .count();
         assert_eq!((kept, target.proxy.executions.len()), (10, 50), "{head:?}");
         assert!(
             target.pay(&payment(50), BYTES) && target.is_replayed(&payment(50)),
@@ -334,11 +409,16 @@ fn a_capture_counts_with_its_announced_length_from_the_start() {
     let mut target = Target::new(EMBEDDED, json!({"captured_bytes": 150_000}), json!({}));
     let streams = [0, 1].map(|number| target.send(&payment(number)).0);
     for id in streams {
-        target.proxy.response_head(id, 201, &[("content-length", "100000")], false);
+        target
+            .proxy
+            .response_head(id, 201, &[("content-length", "100000")], false);
     }
     for id in streams {
         target.proxy.response_body(id, vec![b'x'; 100_000], true);
     }
-    assert_eq!([0, 1].map(|number| target.is_replayed(&payment(number))), [true, false]);
+    assert_eq!(
+        [0, 1].map(|number| target.is_replayed(&payment(number))),
+        [true, false]
+    );
     assert_eq!(target.proxy.executions.len(), 2);
 }

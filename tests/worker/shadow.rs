@@ -40,14 +40,23 @@ fn under_shadow_everything_passes_and_what_would_have_been_is_counted() {
 
 #[test]
 fn a_shadow_whose_answer_comes_after_its_response_still_ends() {
-    let (mut proxy, mut store) = (with_remote_store(json!({"mode": "shadow"})), ReferenceStore::default());
+    let (mut proxy, mut store) = (
+        with_remote_store(json!({"mode": "shadow"})),
+        ReferenceStore::default(),
+    );
     let first = proxy.post("k", "b");
     proxy.respond(first, 200, "x");
     assert_eq!(proxy.outcome(first), "200 x");
     proxy.answer_from(&mut store);
     proxy.answer_from(&mut store);
     proxy.claim_from(&mut store, "b");
-    assert_eq!((proxy.count(Counter::ShadowExecuted), proxy.count(Counter::ShadowReplayed)), (1, 1));
+    assert_eq!(
+        (
+            proxy.count(Counter::ShadowExecuted),
+            proxy.count(Counter::ShadowReplayed)
+        ),
+        (1, 1)
+    );
 }
 
 #[test]
@@ -56,13 +65,20 @@ fn a_shadow_ignores_its_store() {
     proxy.shared_data().die_at(0);
     let id = proxy.post("k", "b");
     proxy.respond(id, 200, "x");
-    assert_eq!((proxy.outcome(id).as_str(), proxy.count(Counter::StoreErrors)), ("200 x", 1));
+    assert_eq!(
+        (
+            proxy.outcome(id).as_str(),
+            proxy.count(Counter::StoreErrors)
+        ),
+        ("200 x", 1)
+    );
 }
 
 #[test]
 fn enforce_never_obeys_a_record_of_shadow() {
     let memory = Memory::default();
-    let worker = |mode: &str| Proxy::new(&memory, &configuration(&json!({}), &json!({"mode": mode})));
+    let worker =
+        |mode: &str| Proxy::new(&memory, &configuration(&json!({}), &json!({"mode": mode})));
     let [mut shadow, mut enforce] = ["shadow", "enforce"].map(worker);
     shadow.execute(200, "unprotected");
     enforce.execute(200, "protected");
@@ -70,7 +86,13 @@ fn enforce_never_obeys_a_record_of_shadow() {
         (enforce.retry("b").as_str(), shadow.retry("b").as_str()),
         ("replayed 200 protected", "forwarded")
     );
-    assert_eq!((enforce.executions.len(), shadow.count(Counter::ShadowReplayed)), (1, 1));
+    assert_eq!(
+        (
+            enforce.executions.len(),
+            shadow.count(Counter::ShadowReplayed)
+        ),
+        (1, 1)
+    );
 }
 
 /// A rule for `/trial` in shadow mode, beside the enforced one for payments.
@@ -89,20 +111,29 @@ fn trial(number: usize) -> Request {
 
 #[test]
 fn shadow_requests_whose_bodies_never_end_leave_the_budget_to_enforced_rules() {
-    let mut proxy =
-        Proxy::new(&Memory::default(), &beside_enforced(json!({"limits": {"held_bytes": 10_000}})));
+    let mut proxy = Proxy::new(
+        &Memory::default(),
+        &beside_enforced(json!({"limits": {"held_bytes": 10_000}})),
+    );
     for number in 0..20 {
         let id = proxy.begin(&trial(number));
         proxy.request_body(id, [b'x'; 1_000], false);
     }
-    assert_eq!((proxy.retry("b").as_str(), proxy.executions.len()), ("forwarded", 21));
+    assert_eq!(
+        (proxy.retry("b").as_str(), proxy.executions.len()),
+        ("forwarded", 21)
+    );
     assert_eq!(proxy.count(Counter::ShadowRejected), 10);
 }
 
 #[test]
 fn shadow_records_in_redis_have_a_limit_of_their_own() {
-    let configuration = beside_enforced(json!({"store": {"redis": {"cluster": "redis", "max_records": 10}}}));
-    let (mut proxy, mut redis) = (Proxy::new(&Memory::default(), &configuration), Redis::default());
+    let configuration =
+        beside_enforced(json!({"store": {"redis": {"cluster": "redis", "max_records": 10}}}));
+    let (mut proxy, mut redis) = (
+        Proxy::new(&Memory::default(), &configuration),
+        Redis::default(),
+    );
     for request in (0..100).map(trial).chain((0..10).map(payment)) {
         let id = proxy.send(&request);
         redis.serve(&mut proxy);
@@ -110,9 +141,16 @@ fn shadow_records_in_redis_have_a_limit_of_their_own() {
         redis.serve(&mut proxy);
     }
     assert_eq!((proxy.executions.len(), redis.store.0.len()), (110, 20));
-    let counters =
-        [Counter::ShadowExecuted, Counter::ShadowRejected, Counter::Executed, Counter::StoreErrors];
-    assert_eq!(counters.map(|counter| proxy.count(counter)), [10, 90, 10, 0]);
+    let counters = [
+        Counter::ShadowExecuted,
+        Counter::ShadowRejected,
+        Counter::Executed,
+        Counter::StoreErrors,
+    ];
+    assert_eq!(
+        counters.map(|counter| proxy.count(counter)),
+        [10, 90, 10, 0]
+    );
 }
 
 #[test]
@@ -120,9 +158,15 @@ fn shadow_counts_what_enforce_answers_for_each_response() {
     type Respond = fn(&mut Proxy, StreamId);
     let responses: [(&str, Respond); 8] = [
         ("replayed", |proxy, id| proxy.respond(id, 200, "x")),
-        ("409", |proxy, id| proxy.respond_with(id, 200, &[("content-type", "Text/Event-Stream")], "x")),
-        ("409", |proxy, id| proxy.respond_with(id, 200, &[("content-length", "2")], "x")),
-        ("409", |proxy, id| proxy.respond_with(id, 200, &[("x", "y"); 1_100], "x")),
+        ("409", |proxy, id| {
+            proxy.respond_with(id, 200, &[("content-type", "Text/Event-Stream")], "x")
+        }),
+        ("409", |proxy, id| {
+            proxy.respond_with(id, 200, &[("content-length", "2")], "x")
+        }),
+        ("409", |proxy, id| {
+            proxy.respond_with(id, 200, &[("x", "y"); 1_100], "x")
+        }),
         ("409", |proxy, id| {
             proxy.response_head(id, 200, &[], false);
             proxy.disconnect(id);
@@ -136,20 +180,29 @@ fn shadow_counts_what_enforce_answers_for_each_response() {
         ("forwarded", |proxy, id| proxy.respond(id, 503, "busy")),
     ];
     for (number, (expected, respond)) in responses.into_iter().enumerate() {
-        let [mut shadow, mut enforce] = ["shadow", "enforce"].map(|mode| with_rule(json!({"mode": mode})));
+        let [mut shadow, mut enforce] =
+            ["shadow", "enforce"].map(|mode| with_rule(json!({"mode": mode})));
         for proxy in [&mut shadow, &mut enforce] {
             let id = proxy.post("k", "b");
             respond(proxy, id);
         }
         assert!(enforce.retry("b").starts_with(expected), "{number}");
-        assert_eq!((shadow.retry("b").as_str(), shadow.executions.len()), ("forwarded", 2));
+        assert_eq!(
+            (shadow.retry("b").as_str(), shadow.executions.len()),
+            ("forwarded", 2)
+        );
         for (in_shadow, enforced) in [
             (Counter::ShadowExecuted, Counter::Executed),
             (Counter::ShadowReplayed, Counter::Replayed),
             (Counter::ShadowNotKeptReplies, Counter::NotKeptReplies),
             (Counter::ShadowFailedReplies, Counter::FailedReplies),
         ] {
-            assert_eq!(shadow.count(in_shadow), enforce.count(enforced), "{number}: {}", enforced.name());
+            assert_eq!(
+                shadow.count(in_shadow),
+                enforce.count(enforced),
+                "{number}: {}",
+                enforced.name()
+            );
         }
     }
 }
@@ -158,8 +211,15 @@ fn shadow_counts_what_enforce_answers_for_each_response() {
 fn shadow_traffic_that_fills_its_table_leaves_enforced_rules_all_of_theirs() {
     for when_full in ["reject", "evict_completed"] {
         let store = json!({"shared_data": {"max_records": 100, "when_full": when_full}});
-        let mut proxy = Proxy::new(&Memory::default(), &beside_enforced(json!({"store": store})));
-        for request in (0..50).map(payment).chain((0..2_000).map(trial)).chain((50..100).map(payment)) {
+        let mut proxy = Proxy::new(
+            &Memory::default(),
+            &beside_enforced(json!({"store": store})),
+        );
+        for request in (0..50)
+            .map(payment)
+            .chain((0..2_000).map(trial))
+            .chain((50..100).map(payment))
+        {
             let id = proxy.send(&request);
             assert_eq!(proxy.outcome(id), "forwarded", "{when_full}");
             proxy.respond(id, 201, "made");
@@ -168,7 +228,13 @@ fn shadow_traffic_that_fills_its_table_leaves_enforced_rules_all_of_theirs() {
             let retry = proxy.send(&payment(number));
             assert_eq!(proxy.outcome(retry), "replayed 201 made", "{when_full}");
         }
-        assert_eq!((proxy.executions.len(), proxy.count(Counter::StoreErrors)), (2_100, 0));
-        assert_eq!(proxy.count(Counter::ShadowRejected) > 0, when_full == "reject");
+        assert_eq!(
+            (proxy.executions.len(), proxy.count(Counter::StoreErrors)),
+            (2_100, 0)
+        );
+        assert_eq!(
+            proxy.count(Counter::ShadowRejected) > 0,
+            when_full == "reject"
+        );
     }
 }

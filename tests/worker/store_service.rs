@@ -28,7 +28,10 @@ fn greet(proxy: &mut Proxy) -> PipeId {
 fn connected() -> (Proxy, Redis, PipeId) {
     let (mut proxy, mut redis) = on_service();
     let id = proxy.post("first", "b");
-    assert!(redis.take(&mut proxy).is_none(), "nothing is sent before the greeting");
+    assert!(
+        redis.take(&mut proxy).is_none(),
+        "nothing is sent before the greeting"
+    );
     let pipe = greet(&mut proxy);
     redis.serve(&mut proxy);
     assert_eq!(proxy.outcome(id), "forwarded");
@@ -36,7 +39,11 @@ fn connected() -> (Proxy, Redis, PipeId) {
 }
 
 fn has_warned(proxy: &mut Proxy, text: &str) -> bool {
-    proxy.host().warnings.iter().any(|warning| warning.contains(text))
+    proxy
+        .host()
+        .warnings
+        .iter()
+        .any(|warning| warning.contains(text))
 }
 
 #[test]
@@ -46,13 +53,19 @@ fn after_a_farewell_the_worker_takes_its_replies_and_moves_without_a_failure() {
     let (_, commands) = redis.take(&mut proxy).unwrap();
     proxy.receive_from(old, FAREWELL);
     let waiting = proxy.post("waiting", "b");
-    assert!(redis.take(&mut proxy).is_none(), "the old stream takes no more");
+    assert!(
+        redis.take(&mut proxy).is_none(),
+        "the old stream takes no more"
+    );
     let replies = redis.answer(&commands, proxy.memory.now());
     proxy.receive_from(old, &replies);
     assert_eq!(proxy.outcome(sent), "forwarded");
     assert_ne!(greet(&mut proxy), old);
     redis.serve(&mut proxy);
-    assert_eq!((proxy.outcome(waiting).as_str(), proxy.executions.len()), ("forwarded", 3));
+    assert_eq!(
+        (proxy.outcome(waiting).as_str(), proxy.executions.len()),
+        ("forwarded", 3)
+    );
     assert_eq!(proxy.host().warnings, [""; 0]);
 }
 
@@ -69,7 +82,10 @@ fn a_move_past_instances_that_are_gone_fits_into_the_default_timeout() {
     proxy.pass(SECOND / 20);
     greet(&mut proxy);
     redis.serve(&mut proxy);
-    assert_eq!((proxy.outcome(id).as_str(), proxy.executions.len()), ("forwarded", 2));
+    assert_eq!(
+        (proxy.outcome(id).as_str(), proxy.executions.len()),
+        ("forwarded", 2)
+    );
 }
 
 #[test]
@@ -110,7 +126,10 @@ fn an_idle_stream_that_is_dismissed_or_cut_costs_nothing() {
         let id = proxy.post("next", "b");
         greet(&mut proxy);
         redis.serve(&mut proxy);
-        assert_eq!((proxy.outcome(id).as_str(), proxy.host().warnings.len()), ("forwarded", 0));
+        assert_eq!(
+            (proxy.outcome(id).as_str(), proxy.host().warnings.len()),
+            ("forwarded", 0)
+        );
     }
 }
 
@@ -127,7 +146,10 @@ fn instances_that_are_gone_or_hang_cost_a_claim_no_attempt() {
     redis.pass(&mut proxy, SECOND / 5);
     assert_ne!(greet(&mut proxy), hanging);
     redis.serve(&mut proxy);
-    assert_eq!((proxy.outcome(id).as_str(), proxy.executions.len()), ("forwarded", 1));
+    assert_eq!(
+        (proxy.outcome(id).as_str(), proxy.executions.len()),
+        ("forwarded", 1)
+    );
 }
 
 #[test]
@@ -151,7 +173,11 @@ fn a_stream_that_is_not_greeted_gets_no_command_and_the_log_names_the_cause() {
             streams += 1;
             assert!(streams < 10, "no pause between streams");
         }
-        assert!(has_warned(&mut proxy, advice), "{:?}", proxy.host().warnings);
+        assert!(
+            has_warned(&mut proxy, advice),
+            "{:?}",
+            proxy.host().warnings
+        );
         redis.pass(&mut proxy, SECOND);
         assert_eq!(proxy.outcome(id), "503 store-unavailable");
         assert_eq!((redis.commands, proxy.executions.len()), (0, 0));
@@ -163,7 +189,11 @@ fn a_stream_that_is_not_greeted_gets_no_command_and_the_log_names_the_cause() {
 #[test]
 fn only_an_error_that_proves_it_makes_a_claim_count_as_not_sent() {
     for (error, advice, may_have_run) in [
-        ("-UNKNOWNSCRIPT - text\r\n", "update the service first", false),
+        (
+            "-UNKNOWNSCRIPT - text\r\n",
+            "update the service first",
+            false,
+        ),
         ("-WRONGPREFIX - text\r\n", "--key-prefix", false),
         ("-no upstream host - text\r\n", "no_upstream_host", false),
         ("-upstream failure - text\r\n", "upstream_failure", true),
@@ -179,10 +209,18 @@ fn only_an_error_that_proves_it_makes_a_claim_count_as_not_sent() {
             }
         }
         assert_eq!(proxy.outcome(id), "503 store-unavailable");
-        assert!(has_warned(&mut proxy, advice), "{:?}", proxy.host().warnings);
+        assert!(
+            has_warned(&mut proxy, advice),
+            "{:?}",
+            proxy.host().warnings
+        );
         let before = redis.commands;
         redis.serve(&mut proxy);
         redis.pass(&mut proxy, SECOND * 2);
-        assert_eq!((redis.commands > before, proxy.executions.len()), (may_have_run, 1), "{error}");
+        assert_eq!(
+            (redis.commands > before, proxy.executions.len()),
+            (may_have_run, 1),
+            "{error}"
+        );
     }
 }

@@ -7,7 +7,12 @@ use simulation::proxy::Request;
 use crate::both_stores::Scenario;
 
 fn respond(exchange: &mut Scenario, trailers: &[(&str, &str)]) {
-    exchange.proxy.response_head(exchange.first, 200, &[("content-type", "application/json")], false);
+    exchange.proxy.response_head(
+        exchange.first,
+        200,
+        &[("content-type", "application/json")],
+        false,
+    );
     exchange.proxy.response_body(exchange.first, "[{}]", false);
     exchange.proxy.response_trailers(exchange.first, trailers);
 }
@@ -38,8 +43,10 @@ fn trailers_are_replayed_without_the_names_that_are_never_kept() {
 
 #[test]
 fn trailers_count_against_the_limit_and_the_budget() {
-    let (limit, budget) =
-        (json!({"max_response_body_bytes": 100}), json!({"limits": {"captured_bytes": 20_000}}));
+    let (limit, budget) = (
+        json!({"max_response_body_bytes": 100}),
+        json!({"limits": {"captured_bytes": 20_000}}),
+    );
     for (top, rule, size, expected) in [
         (&json!({}), &limit, 95, "replayed"),
         (&json!({}), &limit, 96, "response-not-kept"),

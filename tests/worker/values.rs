@@ -38,13 +38,29 @@ fn a_retry_that_is_serialised_anew_is_replayed() {
         (r#"{"to":["b","a"],"amount":100}"#, "422 mismatch"),
         (r#"{"to":["a","b"],"amount":100.01}"#, "422 mismatch"),
         (r#"{"to":["a","b"]}"#, "422 mismatch"),
-        (r#"{"to":["a","b"],"amount":100,"amount":100}"#, "422 mismatch"),
+        (
+            r#"{"to":["a","b"],"amount":100,"amount":100}"#,
+            "422 mismatch",
+        ),
         ("", "422 mismatch"),
     ] {
         assert_eq!(outcome(&mut proxy, JSON, body), expected, "{body}");
     }
-    assert_eq!(outcome(&mut proxy, "text/plain", r#"{"amount": 100, "to": ["a", "b"]}"#), "422 mismatch");
-    assert_eq!((proxy.executions.len(), proxy.count(Counter::FingerprintFallback)), (1, 2));
+    assert_eq!(
+        outcome(
+            &mut proxy,
+            "text/plain",
+            r#"{"amount": 100, "to": ["a", "b"]}"#
+        ),
+        "422 mismatch"
+    );
+    assert_eq!(
+        (
+            proxy.executions.len(),
+            proxy.count(Counter::FingerprintFallback)
+        ),
+        (1, 2)
+    );
 }
 
 #[test]
@@ -54,13 +70,19 @@ fn a_body_that_is_no_value_is_compared_byte_by_byte() {
         (JSON, "{"),
         (JSON, r#"{"a":1,"a":2}"#),
         (JSON, r#""\ud800""#),
-        ("multipart/form-data; boundary=b", "--b\r\ncontent-disposition: form-data; name=\"a\"\r\n\r\n1"),
+        (
+            "multipart/form-data; boundary=b",
+            "--b\r\ncontent-disposition: form-data; name=\"a\"\r\n\r\n1",
+        ),
         ("multipart/form-data", "--b--"),
     ] {
         let mut proxy = with_rule(value());
         execute(&mut proxy, content_type, body);
         assert_eq!(outcome(&mut proxy, content_type, body), "replayed 200 x");
-        assert_eq!(outcome(&mut proxy, content_type, &format!("{body} ")), "422 mismatch");
+        assert_eq!(
+            outcome(&mut proxy, content_type, &format!("{body} ")),
+            "422 mismatch"
+        );
         assert_eq!(proxy.count(Counter::FingerprintFallback), 3, "{body}");
     }
 }
@@ -69,15 +91,31 @@ fn a_body_that_is_no_value_is_compared_byte_by_byte() {
 fn a_form_is_the_same_whatever_its_boundary_is() {
     let mut proxy = with_rule(value());
     let part = |boundary: &str, value: &str| {
-        format!("--{boundary}\r\ncontent-disposition: form-data; name=\"a\"\r\n\r\n{value}\r\n--{boundary}--")
+        format!(
+            "--{boundary}\r\ncontent-disposition: form-data; name=\"a\"\r\n\r\n{value}\r\n--{boundary}--"
+        )
     };
-    execute(&mut proxy, "multipart/form-data; boundary=one", &part("one", "1"));
+    execute(
+        &mut proxy,
+        "multipart/form-data; boundary=one",
+        &part("one", "1"),
+    );
     let other = "multipart/form-data; boundary=other";
-    assert_eq!(outcome(&mut proxy, other, &part("other", "1")), "replayed 200 x");
-    assert_eq!(outcome(&mut proxy, other, &part("other", "2")), "422 mismatch");
+    assert_eq!(
+        outcome(&mut proxy, other, &part("other", "1")),
+        "replayed 200 x"
+    );
+    assert_eq!(
+        outcome(&mut proxy, other, &part("other", "2")),
+        "422 mismatch"
+    );
     let form = "application/x-www-form-urlencoded";
     assert_eq!(outcome(&mut proxy, form, "a=1"), "422 mismatch");
-    assert_eq!(outcome(&mut proxy, JSON, r#"{"a":["1"]}"#), "422 mismatch", "another kind of body");
+    assert_eq!(
+        outcome(&mut proxy, JSON, r#"{"a":["1"]}"#),
+        "422 mismatch",
+        "another kind of body"
+    );
 }
 
 #[test]
@@ -103,7 +141,8 @@ fn a_body_in_pieces_and_one_with_trailers_are_read_at_their_end() {
 
 #[test]
 fn a_body_over_the_limit_is_refused_as_it_arrives() {
-    let mut proxy = with_rule(json!({"fingerprint": {"body": {"as": "value"}}, "max_request_body_bytes": 8}));
+    let mut proxy =
+        with_rule(json!({"fingerprint": {"body": {"as": "value"}}, "max_request_body_bytes": 8}));
     let long = proxy.begin(&Request::post("k", "").with("content-type", JSON));
     proxy.request_body(long, "[1234567", false);
     assert_eq!(proxy.outcome(long), "held");
@@ -113,13 +152,24 @@ fn a_body_over_the_limit_is_refused_as_it_arrives() {
 
 #[test]
 fn values_that_do_not_count_may_change() {
-    let mut proxy = with_rule(json!({"fingerprint": {"body": {"as": "value", "exclude": ["/sent_at"]}}}));
+    let mut proxy =
+        with_rule(json!({"fingerprint": {"body": {"as": "value", "exclude": ["/sent_at"]}}}));
     execute(&mut proxy, JSON, r#"{"amount":1,"sent_at":7}"#);
-    assert_eq!(outcome(&mut proxy, JSON, r#"{"amount":1,"sent_at":8}"#), "replayed 200 x");
-    assert_eq!(outcome(&mut proxy, JSON, r#"{"amount":2,"sent_at":7}"#), "422 mismatch");
-    let mut proxy = with_rule(json!({"fingerprint": {"body": {"as": "value", "include": ["/amount"]}}}));
+    assert_eq!(
+        outcome(&mut proxy, JSON, r#"{"amount":1,"sent_at":8}"#),
+        "replayed 200 x"
+    );
+    assert_eq!(
+        outcome(&mut proxy, JSON, r#"{"amount":2,"sent_at":7}"#),
+        "422 mismatch"
+    );
+    let mut proxy =
+        with_rule(json!({"fingerprint": {"body": {"as": "value", "include": ["/amount"]}}}));
     execute(&mut proxy, JSON, r#"{"amount":1,"sent_at":7}"#);
-    assert_eq!(outcome(&mut proxy, JSON, r#"{"amount":1}"#), "replayed 200 x");
+    assert_eq!(
+        outcome(&mut proxy, JSON, r#"{"amount":1}"#),
+        "replayed 200 x"
+    );
     assert_eq!(outcome(&mut proxy, JSON, "{}"), "422 mismatch");
 }
 
@@ -128,11 +178,36 @@ fn values_that_do_not_count_may_change() {
 fn no_two_bodies_are_the_same_for_what_they_lack() {
     const FORM: &str = "application/x-www-form-urlencoded";
     for (body, content_type, first, other) in [
-        (json!({"include": ["/amount"]}), JSON, r#"[{"amount":1}]"#, r#"[{"amount":500}]"#),
-        (json!({"include": ["/amount"]}), JSON, r#"{"a":1}"#, r#"{"a":2}"#),
-        (json!({"include": ["/a", "/b"]}), JSON, r#"{"a":1}"#, r#"{"b":1}"#),
-        (json!({"include": ["/a"]}), JSON, r#"{"a":null}"#, r#"{"b":null}"#),
-        (json!({"include": ["/*/a"]}), JSON, r#"[{"a":1},{}]"#, r#"[{},{"a":1}]"#),
+        (
+            json!({"include": ["/amount"]}),
+            JSON,
+            r#"[{"amount":1}]"#,
+            r#"[{"amount":500}]"#,
+        ),
+        (
+            json!({"include": ["/amount"]}),
+            JSON,
+            r#"{"a":1}"#,
+            r#"{"a":2}"#,
+        ),
+        (
+            json!({"include": ["/a", "/b"]}),
+            JSON,
+            r#"{"a":1}"#,
+            r#"{"b":1}"#,
+        ),
+        (
+            json!({"include": ["/a"]}),
+            JSON,
+            r#"{"a":null}"#,
+            r#"{"b":null}"#,
+        ),
+        (
+            json!({"include": ["/*/a"]}),
+            JSON,
+            r#"[{"a":1},{}]"#,
+            r#"[{},{"a":1}]"#,
+        ),
         (json!({"exclude": ["/1"]}), JSON, "[1,2]", "[1,_]"),
         (json!({"exclude": ["/1"]}), JSON, "[1,2]", "[1]"),
         (json!({"exclude": ["/a"]}), JSON, r#"{"a":1}"#, "[]"),
@@ -146,28 +221,50 @@ fn no_two_bodies_are_the_same_for_what_they_lack() {
             "i[][a]=1&i[][n]=1&i[][a]=2",
         ),
         (json!({}), FORM, "a=1&a[]=2", "a[]=2&a=1"),
-        (json!({}), FORM, "i[][a]=1&i[][a]=2&i[][n]=1", "i[][a]=1&i[][n]=1&i[][a]=2"),
+        (
+            json!({}),
+            FORM,
+            "i[][a]=1&i[][a]=2&i[][n]=1",
+            "i[][a]=1&i[][n]=1&i[][a]=2",
+        ),
     ] {
         let mut recipe = body.clone();
         recipe["as"] = json!("value");
         let mut proxy = with_rule(json!({"fingerprint": {"body": recipe}}));
         execute(&mut proxy, content_type, first);
-        assert_eq!(outcome(&mut proxy, content_type, other), "422 mismatch", "{body} {first} {other}");
-        assert_eq!(outcome(&mut proxy, content_type, first), "replayed 200 x", "{body} {first}");
+        assert_eq!(
+            outcome(&mut proxy, content_type, other),
+            "422 mismatch",
+            "{body} {first} {other}"
+        );
+        assert_eq!(
+            outcome(&mut proxy, content_type, first),
+            "replayed 200 x",
+            "{body} {first}"
+        );
         assert_eq!(proxy.executions.len(), 1);
     }
 }
 
 #[test]
 fn the_port_of_the_host_counts_only_if_the_rule_says_so() {
-    for (authority, expected) in [(json!(true), "422 mismatch"), (json!("host"), "replayed 200 x")] {
+    for (authority, expected) in [
+        (json!(true), "422 mismatch"),
+        (json!("host"), "replayed 200 x"),
+    ] {
         let mut proxy = with_rule(json!({"fingerprint": {"authority": authority}}));
-        let to = |host: &str| Request::post("k", "b").with(":authority", host).with(":scheme", "https");
+        let to = |host: &str| {
+            Request::post("k", "b")
+                .with(":authority", host)
+                .with(":scheme", "https")
+        };
         let first = proxy.send(&to("api.test"));
         proxy.respond(first, 200, "x");
-        for (host, expected) in
-            [("API.test:443", "replayed 200 x"), ("api.test.:8443", expected), ("other.test", "422 mismatch")]
-        {
+        for (host, expected) in [
+            ("API.test:443", "replayed 200 x"),
+            ("api.test.:8443", expected),
+            ("other.test", "422 mismatch"),
+        ] {
             let retry = proxy.send(&to(host));
             assert_eq!(proxy.outcome(retry), expected, "{host}");
         }
@@ -175,7 +272,13 @@ fn the_port_of_the_host_counts_only_if_the_rule_says_so() {
 }
 
 fn on(memory: &Memory, fingerprint: Value) -> Proxy {
-    Proxy::new(memory, &configuration(&json!({}), &json!({"fingerprint": fingerprint, "lock_ttl": "10s"})))
+    Proxy::new(
+        memory,
+        &configuration(
+            &json!({}),
+            &json!({"fingerprint": fingerprint, "lock_ttl": "10s"}),
+        ),
+    )
 }
 
 #[test]
@@ -186,10 +289,22 @@ fn a_record_of_an_earlier_recipe_is_compared_as_it_was_then() {
     let mut proxy = on(&memory, json!({"body": value, "previous": [{}]}));
     assert_eq!(outcome(&mut proxy, JSON, r#"{"a":1}"#), "replayed 200 x");
     assert_eq!(outcome(&mut proxy, JSON, r#"{"a":2}"#), "422 mismatch");
-    assert_eq!((proxy.count(Counter::Mismatches), proxy.count(Counter::MismatchesRecipe)), (1, 0));
+    assert_eq!(
+        (
+            proxy.count(Counter::Mismatches),
+            proxy.count(Counter::MismatchesRecipe)
+        ),
+        (1, 0)
+    );
     let mut without = on(&memory, json!({"body": value}));
     assert_eq!(outcome(&mut without, JSON, r#"{"a":1}"#), "422 mismatch");
-    assert_eq!((without.count(Counter::Mismatches), without.count(Counter::MismatchesRecipe)), (1, 1));
+    assert_eq!(
+        (
+            without.count(Counter::Mismatches),
+            without.count(Counter::MismatchesRecipe)
+        ),
+        (1, 1)
+    );
 }
 
 #[test]
@@ -202,7 +317,10 @@ fn an_abandoned_record_of_an_earlier_recipe_is_taken_over_by_the_same_request_on
     let mut proxy = on(&memory, json!({"body": {"as": "value"}, "previous": [{}]}));
     assert_eq!(outcome(&mut proxy, JSON, r#"{"a":2}"#), "422 mismatch");
     let takeover = sent(&mut proxy, JSON, r#"{"a":1}"#);
-    assert_eq!(proxy.forwarded[&takeover].line("x-idempotency-attempt"), Some("2"));
+    assert_eq!(
+        proxy.forwarded[&takeover].line("x-idempotency-attempt"),
+        Some("2")
+    );
     proxy.respond(takeover, 200, "x");
     assert_eq!(outcome(&mut proxy, JSON, r#"{"a":1}"#), "replayed 200 x");
 }
@@ -222,17 +340,24 @@ fn a_rolling_change_of_the_recipe_gives_no_422() {
     for neighbours in [[0, 1], [1, 2]] {
         for [first, second] in [neighbours, [neighbours[1], neighbours[0]]] {
             key += 1;
-            let request =
-                Request::post(&format!("k{key}"), r#"{"a": 1, "sent_at": 7}"#).with("content-type", JSON);
+            let request = Request::post(&format!("k{key}"), r#"{"a": 1, "sent_at": 7}"#)
+                .with("content-type", JSON);
             let id = steps[first].send(&request);
             steps[first].respond(id, 200, "x");
             let retry = steps[second].send(&request);
-            assert_eq!(steps[second].outcome(retry), "replayed 200 x", "{first} {second}");
+            assert_eq!(
+                steps[second].outcome(retry),
+                "replayed 200 x",
+                "{first} {second}"
+            );
         }
     }
     // The last step waits until the records of the old recipe are forgotten.
     memory.pass(SECOND * 86_400);
-    for (at, body) in [r#"{"a": 1, "sent_at": 7}"#, r#"{"sent_at": 8, "a": 1}"#].into_iter().enumerate() {
+    for (at, body) in [r#"{"a": 1, "sent_at": 7}"#, r#"{"sent_at": 8, "a": 1}"#]
+        .into_iter()
+        .enumerate()
+    {
         let retry = steps[3 - at].send(&Request::post("last", body).with("content-type", JSON));
         if at == 0 {
             steps[3].respond(retry, 200, "x");
@@ -245,20 +370,30 @@ fn a_rolling_change_of_the_recipe_gives_no_422() {
 #[test]
 fn a_detached_request_is_compared_by_its_value() {
     let top = json!({"execute_cluster": "executions"});
-    let rule =
-        json!({"execution": "detached", "execute_timeout": "30s", "fingerprint": {"body": {"as": "value"}}});
+    let rule = json!({"execution": "detached", "execute_timeout": "30s", "fingerprint": {"body": {"as": "value"}}});
     let mut proxy = Proxy::new(&Memory::default(), &configuration(&top, &rule));
     let first = sent(&mut proxy, JSON, r#"{"a": 1, "b": 2}"#);
     assert_eq!(proxy.outcome(first), "held");
-    assert_eq!(outcome(&mut proxy, JSON, r#"{"b":2,"a":1}"#), "409 in-flight");
-    assert_eq!(outcome(&mut proxy, JSON, r#"{"b":2,"a":2}"#), "422 mismatch");
+    assert_eq!(
+        outcome(&mut proxy, JSON, r#"{"b":2,"a":1}"#),
+        "409 in-flight"
+    );
+    assert_eq!(
+        outcome(&mut proxy, JSON, r#"{"b":2,"a":2}"#),
+        "422 mismatch"
+    );
     assert_eq!(proxy.host().callouts[0].body, br#"{"a": 1, "b": 2}"#);
 }
 
 #[test]
 fn shadow_counts_the_retries_that_only_bytes_would_refuse() {
     let mut proxy = with_rule(json!({"mode": "shadow", "fingerprint": {"body": {"as": "value"}}}));
-    for body in [r#"{"a":1,"b":2}"#, r#"{"a":1,"b":2}"#, r#"{"b":2,"a":1}"#, r#"{"b":2}"#] {
+    for body in [
+        r#"{"a":1,"b":2}"#,
+        r#"{"a":1,"b":2}"#,
+        r#"{"b":2,"a":1}"#,
+        r#"{"b":2}"#,
+    ] {
         let id = proxy.begin(&Request::post("k", "").with("content-type", JSON));
         let (begin, end) = body.split_at(3);
         proxy.request_body(id, begin, false);

@@ -8,7 +8,10 @@ use crate::{SECOND, configuration};
 
 fn proxy() -> Proxy {
     let top = json!({"limits": {"waiters": 2}});
-    Proxy::new(&Memory::default(), &configuration(&top, &json!({"in_flight": "wait", "wait_timeout": "10s"})))
+    Proxy::new(
+        &Memory::default(),
+        &configuration(&top, &json!({"in_flight": "wait", "wait_timeout": "10s"})),
+    )
 }
 
 #[test]
@@ -21,7 +24,10 @@ fn a_duplicate_that_waits_gets_the_replay() {
     proxy.respond(first, 201, "paid");
     proxy.pass(SECOND * 2);
     assert_eq!(proxy.outcome(duplicate), "replayed 201 paid");
-    assert_eq!((proxy.executions.len(), proxy.count(Counter::Waited)), (1, 1));
+    assert_eq!(
+        (proxy.executions.len(), proxy.count(Counter::Waited)),
+        (1, 1)
+    );
 }
 
 #[test]
@@ -33,7 +39,10 @@ fn a_duplicate_waits_no_longer_than_it_may() {
     assert_eq!(proxy.outcome(duplicate), "held");
     proxy.pass(SECOND * 2);
     assert_eq!(proxy.outcome(duplicate), "409 in-flight");
-    assert_eq!((proxy.executions.len(), proxy.count(Counter::WaitTimeouts)), (1, 1));
+    assert_eq!(
+        (proxy.executions.len(), proxy.count(Counter::WaitTimeouts)),
+        (1, 1)
+    );
 }
 
 #[test]

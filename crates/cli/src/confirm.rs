@@ -11,7 +11,11 @@ pub fn confirm(question: &str, yes: bool, is_stdin_taken: bool) -> Result<(), Fa
     if yes {
         return Ok(());
     }
-    let terminal = if is_stdin_taken { File::open("/dev/tty").ok() } else { None };
+    let terminal = if is_stdin_taken {
+        File::open("/dev/tty").ok()
+    } else {
+        None
+    };
     if terminal.is_none() && (is_stdin_taken || !io::stdin().is_terminal()) {
         return Err(Failure::unconfirmed(
             "standard input is not a terminal, so this can't be confirmed. Nothing was changed. Use --yes to skip the confirmation",

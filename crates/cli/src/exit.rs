@@ -44,27 +44,45 @@ pub struct Failure {
 
 impl Failure {
     pub fn findings(message: String) -> Self {
-        Self { exit: Exit::Findings, message }
+        Self {
+            exit: Exit::Findings,
+            message,
+        }
     }
 
     pub fn usage(message: impl Into<String>) -> Self {
-        Self { exit: Exit::Usage, message: message.into() }
+        Self {
+            exit: Exit::Usage,
+            message: message.into(),
+        }
     }
 
     pub fn store(message: impl Into<String>) -> Self {
-        Self { exit: Exit::StoreUnreachable, message: message.into() }
+        Self {
+            exit: Exit::StoreUnreachable,
+            message: message.into(),
+        }
     }
 
     pub fn refused(message: impl Into<String>) -> Self {
-        Self { exit: Exit::Refused, message: message.into() }
+        Self {
+            exit: Exit::Refused,
+            message: message.into(),
+        }
     }
 
     pub fn unconfirmed(message: impl Into<String>) -> Self {
-        Self { exit: Exit::Unconfirmed, message: message.into() }
+        Self {
+            exit: Exit::Unconfirmed,
+            message: message.into(),
+        }
     }
 
     pub fn changed(message: impl Into<String>) -> Self {
-        Self { exit: Exit::Changed, message: message.into() }
+        Self {
+            exit: Exit::Changed,
+            message: message.into(),
+        }
     }
 }
 
@@ -82,7 +100,10 @@ impl From<idempotency_runner::Error> for Failure {
             idempotency_runner::ErrorKind::Refused => Exit::Refused,
             idempotency_runner::ErrorKind::Interrupted => Exit::Findings,
         };
-        Self { exit, message: error.message }
+        Self {
+            exit,
+            message: error.message,
+        }
     }
 }
 
@@ -94,7 +115,10 @@ impl From<idempotency_records::Error> for Failure {
             ErrorKind::Refused => Exit::Refused,
             ErrorKind::Changed => Exit::Changed,
         };
-        Self { exit, message: error.to_string() }
+        Self {
+            exit,
+            message: error.to_string(),
+        }
     }
 }
 

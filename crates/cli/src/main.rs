@@ -18,8 +18,8 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 
 use crate::commands::{
-    completions, console, envoy_snippet, explain, forget, init, inspect, list, man, module, resolve, run,
-    schema, serve_store, settle, validate, verify,
+    completions, console, envoy_snippet, explain, forget, init, inspect, list, man, module,
+    resolve, run, schema, serve_store, settle, validate, verify,
 };
 use crate::output::{Color, Output};
 
@@ -94,5 +94,7 @@ fn main() -> ExitCode {
         Command::Completions(args) => completions::run(args, &output),
         Command::Man(args) => man::run(args, &output),
     };
-    ended.unwrap_or_else(|failure| output.failure(&failure)).into()
+    ended
+        .unwrap_or_else(|failure| output.failure(&failure))
+        .into()
 }

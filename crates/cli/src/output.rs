@@ -74,7 +74,11 @@ impl Output {
     pub fn print(&self, text: &str) {
         let write = |out: &mut dyn Write| out.write_all(text.as_bytes()).and_then(|()| out.flush());
         // `run` prints a line for each request, and stripping it would be most of that work.
-        let _ = if text.contains('\x1b') { write(&mut self.stdout()) } else { write(&mut io::stdout()) };
+        let _ = if text.contains('\x1b') {
+            write(&mut self.stdout())
+        } else {
+            write(&mut io::stdout())
+        };
     }
 
     /// Prints a line to standard error.
@@ -87,7 +91,9 @@ impl Output {
     }
 
     pub fn warn_of(&self, warnings: impl IntoIterator<Item = impl Display>) {
-        warnings.into_iter().for_each(|warning| self.warn(&warning.to_string()));
+        warnings
+            .into_iter()
+            .for_each(|warning| self.warn(&warning.to_string()));
     }
 
     /// Reports a failure and returns its exit code.

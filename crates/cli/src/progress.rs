@@ -11,7 +11,11 @@ pub struct Progress {
 
 impl Default for Progress {
     fn default() -> Self {
-        Self { told: now(), on_terminal: io::stderr().is_terminal(), line_open: false }
+        Self {
+            told: now(),
+            on_terminal: io::stderr().is_terminal(),
+            line_open: false,
+        }
     }
 }
 
@@ -41,7 +45,10 @@ impl Progress {
     }
 }
 
-#[allow(clippy::disallowed_methods, reason = "progress output needs the real clock")]
+#[allow(
+    clippy::disallowed_methods,
+    reason = "progress output needs the real clock"
+)]
 fn now() -> Instant {
     Instant::now()
 }

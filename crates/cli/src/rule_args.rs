@@ -59,14 +59,22 @@ pub enum OnAbandoned {
 impl RuleArgs {
     /// The configuration with these options. A file with the member `run` has the safer defaults.
     pub fn starter(&self, scope: &Caller, head: Head, record_ttl: Duration) -> String {
-        let usual = if head.run.is_empty() { OnAbandoned::Takeover } else { OnAbandoned::Retain };
+        let usual = if head.run.is_empty() {
+            OnAbandoned::Takeover
+        } else {
+            OnAbandoned::Retain
+        };
         let is_late = !head.run.is_empty() && !self.inline;
         let starter = Starter {
             labels: self.labels_or(&head, &[LabelWord::Method, LabelWord::Path, LabelWord::Key]),
             head,
             scope,
             record_ttl,
-            timeouts: if is_late { self.timeouts().with_late_answers() } else { self.timeouts() },
+            timeouts: if is_late {
+                self.timeouts().with_late_answers()
+            } else {
+                self.timeouts()
+            },
             on_abandoned: self.on_abandoned.unwrap_or(usual).setting(),
             is_inline: self.inline,
             has_grpc: self.grpc,
@@ -83,8 +91,12 @@ impl RuleArgs {
 
     /// The labels that are given, each once. Without any, a file with the member `run` has the `usual` ones.
     pub fn labels_or(&self, head: &Head, usual: &[LabelWord]) -> LabelList {
-        let mut words =
-            if self.labels.is_empty() && !head.run.is_empty() { usual } else { &self.labels }.to_vec();
+        let mut words = if self.labels.is_empty() && !head.run.is_empty() {
+            usual
+        } else {
+            &self.labels
+        }
+        .to_vec();
         words.sort();
         words.dedup();
         LabelList { words }
@@ -92,7 +104,8 @@ impl RuleArgs {
 
     /// Whether an option besides the scope says what a rule would.
     pub const fn makes_rules(&self) -> bool {
-        let is_given = !self.path.is_empty() || self.max_body.is_some() || self.on_abandoned.is_some();
+        let is_given =
+            !self.path.is_empty() || self.max_body.is_some() || self.on_abandoned.is_some();
         is_given || !self.labels.is_empty() || self.optional_key || self.inline || self.grpc
     }
 
@@ -117,7 +130,13 @@ impl OnAbandoned {
 }
 
 fn parse_label(text: &str) -> Result<LabelWord, &'static str> {
-    let words = [LabelWord::Method, LabelWord::Path, LabelWord::Key, LabelWord::Caller, LabelWord::Error];
+    let words = [
+        LabelWord::Method,
+        LabelWord::Path,
+        LabelWord::Key,
+        LabelWord::Caller,
+        LabelWord::Error,
+    ];
     words.into_iter().find(|word| label_name(*word) == text.trim()).ok_or(
         "expected method, path, key, caller or error; a value such as an order id needs `labels` in a file: docs/operate/resolve.md#labels",
     )
@@ -127,8 +146,10 @@ fn parse_prefix(text: &str) -> Result<String, &'static str> {
     if text.contains(['*', '{']) {
         return Err("a prefix has no wildcard: /api/ covers every path below it");
     }
-    let is_path =
-        text.starts_with('/') && text.bytes().all(|byte| byte.is_ascii_graphic() && !b"?#".contains(&byte));
+    let is_path = text.starts_with('/')
+        && text
+            .bytes()
+            .all(|byte| byte.is_ascii_graphic() && !b"?#".contains(&byte));
     is_path
         .then(|| text.to_owned())
         .ok_or("expected the beginning of a path as clients send it, such as /api/")

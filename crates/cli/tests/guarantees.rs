@@ -1,6 +1,12 @@
 //! The README's table, row by row: `idempotency run` with the file of `init`, on a real Envoy and each store that needs no other program.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing, missing_docs)]
+#![allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    clippy::panic,
+    clippy::indexing_slicing,
+    missing_docs
+)]
 
 use std::net::TcpStream;
 use std::process::Command;
@@ -29,11 +35,16 @@ async fn the_table_holds_on_redis() {
     let redis = Redis::start().await;
     let (mut shop, table, origin) = Shop::open(&format!("store: redis://{}", redis.addr())).await;
     table.assert_rows_without_a_crash(&origin).await;
-    table.assert_crash_runs_nothing_again(&origin, async || shop.crash().await).await;
+    table
+        .assert_crash_runs_nothing_again(&origin, async || shop.crash().await)
+        .await;
 
     let (key, request) = new_payment("/pay");
     redis.pause();
-    assert_eq!((table.ask(&request).await.status, origin.executions_of(&key)), (503, 0));
+    assert_eq!(
+        (table.ask(&request).await.status, origin.executions_of(&key)),
+        (503, 0)
+    );
     redis.resume();
     assert!(table.ask_while(&request, &[409, 503]).await.ran());
     assert_eq!(origin.executions_of(&key), 1);
@@ -43,7 +54,9 @@ async fn the_table_holds_on_redis() {
 async fn the_table_holds_on_sqlite() {
     let (mut shop, table, origin) = Shop::open("store: records.db").await;
     table.assert_rows_without_a_crash(&origin).await;
-    table.assert_crash_runs_nothing_again(&origin, async || shop.crash().await).await;
+    table
+        .assert_crash_runs_nothing_again(&origin, async || shop.crash().await)
+        .await;
 }
 
 /// The command, in a folder with its file.
@@ -58,22 +71,47 @@ impl Shop {
     async fn open(store: &str) -> (Self, Table, Origin) {
         let (folder, port, service) = (tempfile::tempdir().unwrap(), Port::new(), Port::new());
         let mut init = Command::new(COMMAND);
-        init.args(["init", "--scope", "header:x-account-id", "--listen", &port.addr().to_string()]);
-        run(init.args(["--upstream", &format!("http://{}", service.addr())]).current_dir(&folder));
+        init.args([
+            "init",
+            "--scope",
+            "header:x-account-id",
+            "--listen",
+            &port.addr().to_string(),
+        ]);
+        run(init
+            .args(["--upstream", &format!("http://{}", service.addr())])
+            .current_dir(&folder));
         let file = folder.path().join("idempotency.yaml");
         let text = std::fs::read_to_string(&file).unwrap();
         assert!(text.contains("store: \"records.db\""), "{text}");
-        let (address, rules) = (port.addr(), format!("rules:\n- {}\n", SHORT_TIMES.join("\n- ")));
-        std::fs::write(file, text.replace("store: \"records.db\"", store).replace("rules:\n", &rules))
-            .unwrap();
-        let (shop, table) = (Self { process: start(&folder).await, port, folder }, Table::new(&[address]));
+        let (address, rules) = (
+            port.addr(),
+            format!("rules:\n- {}\n", SHORT_TIMES.join("\n- ")),
+        );
+        std::fs::write(
+            file,
+            text.replace("store: \"records.db\"", store)
+                .replace("rules:\n", &rules),
+        )
+        .unwrap();
+        let (shop, table) = (
+            Self {
+                process: start(&folder).await,
+                port,
+                folder,
+            },
+            Table::new(&[address]),
+        );
         let origin = table.start_service(service.addr()).await;
         (shop, table, origin)
     }
 
     async fn crash(&mut self) {
         self.process.kill();
-        eventually("Envoy ends", async || TcpStream::connect(self.port.addr()).is_err()).await;
+        eventually("Envoy ends", async || {
+            TcpStream::connect(self.port.addr()).is_err()
+        })
+        .await;
         self.process = start(&self.folder).await;
     }
 }

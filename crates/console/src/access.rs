@@ -25,7 +25,10 @@ const HEADERS: [(HeaderName, &str); 4] = [
     (header::CONTENT_SECURITY_POLICY, POLICY),
     (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
     (header::CACHE_CONTROL, "no-store"),
-    (HeaderName::from_static("cross-origin-resource-policy"), "same-origin"),
+    (
+        HeaderName::from_static("cross-origin-resource-policy"),
+        "same-origin",
+    ),
 ];
 
 /// The secret that lets an operator in.
@@ -39,7 +42,8 @@ impl Token {
     /// Takes the content of a file. An error is a message for the operator.
     pub fn parse(text: &str) -> Result<Self, String> {
         let token = text.trim_start_matches('\u{feff}').trim();
-        if token.len() < MIN_TOKEN_CHARACTERS || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
+        if token.len() < MIN_TOKEN_CHARACTERS || !token.bytes().all(|byte| byte.is_ascii_graphic())
+        {
             return Err(format!(
                 "expected one word of at least {MIN_TOKEN_CHARACTERS} ASCII characters, such as `openssl rand -hex 16` prints"
             ));
@@ -71,7 +75,13 @@ impl Access {
     /// `names` are the host names of the console, besides `localhost`.
     pub fn new(token: Token, address: SocketAddr, names: Vec<String>) -> io::Result<Self> {
         let cookie = format!("idempotency-console-{}={}", address.port(), secret()?);
-        Ok(Self { token, cookie, csrf_token: secret()?, address: address.ip(), names })
+        Ok(Self {
+            token,
+            cookie,
+            csrf_token: secret()?,
+            address: address.ip(),
+            names,
+        })
     }
 
     pub(crate) fn csrf_token(&self) -> &str {
@@ -80,13 +90,19 @@ impl Access {
 
     /// Any other name may be that of a site which has pointed its DNS record here. The port differs behind a tunnel.
     fn is_own(&self, host: &str) -> bool {
-        let Some(authority) = host.parse::<Authority>().ok().filter(|_| !host.contains('@')) else {
+        let Some(authority) = host
+            .parse::<Authority>()
+            .ok()
+            .filter(|_| !host.contains('@'))
+        else {
             return false;
         };
         let name = authority.host();
         let is_own_address =
             |ip: IpAddr| ip.is_loopback() || ip == self.address || self.address.is_unspecified();
-        name.trim_matches(['[', ']']).parse().is_ok_and(is_own_address)
+        name.trim_matches(['[', ']'])
+            .parse()
+            .is_ok_and(is_own_address)
             || self
                 .names
                 .iter()
@@ -96,7 +112,10 @@ impl Access {
     }
 
     fn has_cookie(&self, headers: &HeaderMap) -> bool {
-        let lines = headers.get_all(header::COOKIE).into_iter().map(HeaderValue::as_bytes);
+        let lines = headers
+            .get_all(header::COOKIE)
+            .into_iter()
+            .map(HeaderValue::as_bytes);
         let mut cookies = lines.flat_map(|line| line.split(|byte| *byte == b';'));
         cookies.any(|cookie| is_same_secret(cookie.trim_ascii(), &self.cookie))
     }
@@ -104,24 +123,33 @@ impl Access {
     /// Returns the response to a request that doesn't reach a page.
     fn intercept(&self, request: &Request) -> Option<Response> {
         let headers = request.headers();
-        let Some(host) =
-            headers.get(header::HOST).and_then(|host| host.to_str().ok()).filter(|host| self.is_own(host))
+        let Some(host) = headers
+            .get(header::HOST)
+            .and_then(|host| host.to_str().ok())
+            .filter(|host| self.is_own(host))
         else {
-            let advice =
-                "The console doesn't have this name. If it should, start it with --allow-host NAME.\n";
+            let advice = "The console doesn't have this name. If it should, start it with --allow-host NAME.\n";
             return Some((StatusCode::MISDIRECTED_REQUEST, advice).into_response());
         };
         let is_from_here = match headers.get(header::ORIGIN) {
-            Some(origin) => ["http", "https"].iter().any(|scheme| *origin == format!("{scheme}://{host}")),
+            Some(origin) => ["http", "https"]
+                .iter()
+                .any(|scheme| *origin == format!("{scheme}://{host}")),
             None => matches!(*request.method(), Method::GET | Method::HEAD),
         };
         if !is_from_here {
             return Some(
-                (StatusCode::FORBIDDEN, "This request doesn't come from a page of the console.\n")
+                (
+                    StatusCode::FORBIDDEN,
+                    "This request doesn't come from a page of the console.\n",
+                )
                     .into_response(),
             );
         }
-        match Query::try_from_uri(request.uri()).ok().map(|Query(SignIn { token })| token) {
+        match Query::try_from_uri(request.uri())
+            .ok()
+            .map(|Query(SignIn { token })| token)
+        {
             Some(token) if self.token.is_meant_by(&token) => Some(self.sign_in(request)),
             Some(_) => Some(ask_for_token(true)),
             None => (!self.has_cookie(headers)).then(|| ask_for_token(false)),
@@ -134,7 +162,10 @@ impl Access {
         let mut target = format!("/{}", request.uri().path().trim_start_matches(['/', '\\']));
         if let Ok(Query(Search { q })) = Query::try_from_uri(request.uri()) {
             target.push_str("?q=");
-            target.extend(percent_encoding::utf8_percent_encode(&q, percent_encoding::NON_ALPHANUMERIC));
+            target.extend(percent_encoding::utf8_percent_encode(
+                &q,
+                percent_encoding::NON_ALPHANUMERIC,
+            ));
         }
         let cookie = format!("{}; Path=/; HttpOnly; SameSite=Lax", self.cookie);
         ([(header::SET_COOKIE, cookie)], Redirect::to(&target)).into_response()
@@ -158,7 +189,11 @@ struct SignInPage {
 }
 
 fn ask_for_token(is_wrong: bool) -> Response {
-    (StatusCode::UNAUTHORIZED, Html(SignInPage { is_wrong }.to_string())).into_response()
+    (
+        StatusCode::UNAUTHORIZED,
+        Html(SignInPage { is_wrong }.to_string()),
+    )
+        .into_response()
 }
 
 pub async fn guard(State(access): State<Arc<Access>>, request: Request, next: Next) -> Response {
@@ -167,15 +202,23 @@ pub async fn guard(State(access): State<Arc<Access>>, request: Request, next: Ne
         Some(response) => (response, "no-referrer"),
         None => (next.run(request).await, "same-origin"),
     };
-    for (name, value) in HEADERS.into_iter().chain([(header::REFERRER_POLICY, referrer_policy)]) {
-        response.headers_mut().insert(name, HeaderValue::from_static(value));
+    for (name, value) in HEADERS
+        .into_iter()
+        .chain([(header::REFERRER_POLICY, referrer_policy)])
+    {
+        response
+            .headers_mut()
+            .insert(name, HeaderValue::from_static(value));
     }
     response
 }
 
 /// Compares in a time that tells nothing about the secret.
 pub fn is_same_secret(given: impl AsRef<[u8]>, secret: &str) -> bool {
-    Sha256::digest(given).as_slice().ct_eq(Sha256::digest(secret).as_slice()).into()
+    Sha256::digest(given)
+        .as_slice()
+        .ct_eq(Sha256::digest(secret).as_slice())
+        .into()
 }
 
 fn secret() -> io::Result<String> {

@@ -43,7 +43,14 @@ pub struct Console {
 
 impl Console {
     pub fn start(options: Options, csrf_token: String) -> Self {
-        let Options { store, key_prefix, config, stats, trace_url, audit } = options;
+        let Options {
+            store,
+            key_prefix,
+            config,
+            stats,
+            trace_url,
+            audit,
+        } = options;
         let surveys = Surveys::new(store.clone(), key_prefix.clone());
         Self {
             store,
@@ -60,12 +67,18 @@ impl Console {
 
     /// The configuration, or why there is none.
     pub fn config(&self) -> Result<Config, String> {
-        let load = self.config.as_ref().ok_or("Start the console with --config.")?;
+        let load = self
+            .config
+            .as_ref()
+            .ok_or("Start the console with --config.")?;
         load().map_err(|why| format!("The configuration can't be read: {why}"))
     }
 
     pub fn link_to_trace(&self, trace_id: &str) -> Option<String> {
         let url = self.trace_url.as_ref().filter(|_| !trace_id.is_empty())?;
-        Some(url.replace(TRACE_ID, &utf8_percent_encode(trace_id, NON_ALPHANUMERIC).to_string()))
+        Some(url.replace(
+            TRACE_ID,
+            &utf8_percent_encode(trace_id, NON_ALPHANUMERIC).to_string(),
+        ))
     }
 }

@@ -4,5 +4,10 @@ use idempotency_records::record::Found;
 
 /// What a change is fenced by.
 pub fn seen(found: &Found) -> String {
-    format!("{} {} {}", found.state.stored(), found.attempt, hex::encode(&found.owner))
+    format!(
+        "{} {} {}",
+        found.state.stored(),
+        found.attempt,
+        hex::encode(&found.owner)
+    )
 }

@@ -30,14 +30,23 @@ pub use self::traffic::ReadStats;
 const MAX_PAGES: usize = 16;
 
 /// Serves the console on this thread. After `stop`, it returns when each change has its audit line.
-pub fn serve(listener: TcpListener, access: Access, options: Options, stop: impl Future) -> io::Result<()> {
+pub fn serve(
+    listener: TcpListener,
+    access: Access,
+    options: Options,
+    stop: impl Future,
+) -> io::Result<()> {
     let console = Arc::new(Console::start(options, access.csrf_token().to_owned()));
     let routes = pages::routes(console).layer(from_fn_with_state(Arc::new(access), access::guard));
-    let runtime =
-        tokio::runtime::Builder::new_current_thread().max_blocking_threads(MAX_PAGES).enable_all().build()?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .max_blocking_threads(MAX_PAGES)
+        .enable_all()
+        .build()?;
     listener.set_nonblocking(true)?;
     runtime.block_on(async {
-        tokio::spawn(axum::serve(tokio::net::TcpListener::from_std(listener)?, routes).into_future());
+        tokio::spawn(
+            axum::serve(tokio::net::TcpListener::from_std(listener)?, routes).into_future(),
+        );
         stop.await;
         Ok(())
     })

@@ -23,7 +23,11 @@ impl Listener {
             Some(token) => token,
             None => Token::random().inspect(|token| url.extend(["?token=", token.as_str()]))?,
         };
-        Ok(Self { listener, access: Access::new(token, address, names)?, url })
+        Ok(Self {
+            listener,
+            access: Access::new(token, address, names)?,
+            url,
+        })
     }
 
     pub fn serve(self, options: Options, stop: impl Future) -> io::Result<()> {
@@ -34,7 +38,9 @@ impl Listener {
 /// The address under which this machine reaches a listener.
 pub fn reachable(address: SocketAddr) -> SocketAddr {
     match address {
-        SocketAddr::V4(_) if address.ip().is_unspecified() => (Ipv4Addr::LOCALHOST, address.port()).into(),
+        SocketAddr::V4(_) if address.ip().is_unspecified() => {
+            (Ipv4Addr::LOCALHOST, address.port()).into()
+        }
         SocketAddr::V6(_) if address.ip().is_unspecified() => {
             (std::net::Ipv6Addr::LOCALHOST, address.port()).into()
         }

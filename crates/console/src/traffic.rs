@@ -79,11 +79,16 @@ impl Traffic {
     }
 
     fn add(&self, stats: Result<String, String>, now: Instant) {
-        let counts =
-            stats.and_then(|text| counts(&text).ok_or_else(|| "it has no counters of the filter".to_owned()));
+        let counts = stats.and_then(|text| {
+            counts(&text).ok_or_else(|| "it has no counters of the filter".to_owned())
+        });
         let mut samples = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        samples.counts.retain(|(at, _)| now.duration_since(*at) < SPAN);
-        samples.failure = counts.map(|counts| samples.counts.push_back((now, counts))).err();
+        samples
+            .counts
+            .retain(|(at, _)| now.duration_since(*at) < SPAN);
+        samples.failure = counts
+            .map(|counts| samples.counts.push_back((now, counts)))
+            .err();
     }
 
     pub fn chart(&self, now: Instant) -> Chart {
@@ -94,19 +99,33 @@ impl Traffic {
                 let (before, after) = (*before.get(line)?, *after.get(line)?);
                 // Counters restart with Envoy.
                 let growth = after.checked_sub(before).unwrap_or(after);
-                Some((*to, growth, growth as f64 / to.duration_since(*from).as_secs_f64()))
+                Some((
+                    *to,
+                    growth,
+                    growth as f64 / to.duration_since(*from).as_secs_f64(),
+                ))
             })
         };
-        let top = (0..LINES.len()).flat_map(steps_of).map(|(.., rate)| rate.ceil()).fold(1.0, f64::max);
-        let span =
-            samples.counts.get(1).map_or(MIN_SPAN, |(first, _)| now.duration_since(*first).max(MIN_SPAN));
+        let top = (0..LINES.len())
+            .flat_map(steps_of)
+            .map(|(.., rate)| rate.ceil())
+            .fold(1.0, f64::max);
+        let span = samples.counts.get(1).map_or(MIN_SPAN, |(first, _)| {
+            now.duration_since(*first).max(MIN_SPAN)
+        });
         let point = |(at, _, rate): (Instant, u64, f64)| {
             let age = now.duration_since(at).div_duration_f64(span);
-            format!("{:.1},{:.1} ", WIDTH * (1.0 - age), HEIGHT * (1.0 - rate / top))
+            format!(
+                "{:.1},{:.1} ",
+                WIDTH * (1.0 - age),
+                HEIGHT * (1.0 - rate / top)
+            )
         };
         let line = |(index, (name, _)): (usize, (&'static str, _))| Line {
             name,
-            total: steps_of(index).map(|(_, growth, _)| growth).fold(0, u64::saturating_add),
+            total: steps_of(index)
+                .map(|(_, growth, _)| growth)
+                .fold(0, u64::saturating_add),
             points: steps_of(index).map(point).collect(),
         };
         Chart {
@@ -124,14 +143,17 @@ fn counts(stats: &str) -> Option<Counts> {
         .lines()
         .filter_map(|line| {
             let (name, value) = line.split_once(": ")?;
-            let name =
-                ["wasmcustom.", "dynamicmodulescustom."].iter().find_map(|build| name.strip_prefix(build))?;
+            let name = ["wasmcustom.", "dynamicmodulescustom."]
+                .iter()
+                .find_map(|build| name.strip_prefix(build))?;
             Some((name.strip_prefix("idempotency.")?, value.parse().ok()?))
         })
         .collect();
     let sum = |(_, parts): (&str, &[&str])| {
         let is_part = |name: &str| {
-            parts.iter().any(|part| name == *part || (part.ends_with('.') && name.starts_with(part)))
+            parts
+                .iter()
+                .any(|part| name == *part || (part.ends_with('.') && name.starts_with(part)))
         };
         counters
             .iter()
@@ -147,21 +169,38 @@ mod tests {
     use super::*;
 
     fn stats(executed: u64) -> Result<String, String> {
-        let others =
-            "wasmcustom.idempotency.rule.pay.executed: 9\nwasmcustom.idempotency.mismatches.recipe: 9\n";
-        let refused = format!("dynamicmodulescustom.idempotency.rejected.missing_key: {}\n", executed / 10);
-        Ok(format!("wasmcustom.idempotency.executed: {executed}\n{refused}{others}"))
+        let others = "wasmcustom.idempotency.rule.pay.executed: 9\nwasmcustom.idempotency.mismatches.recipe: 9\n";
+        let refused = format!(
+            "dynamicmodulescustom.idempotency.rejected.missing_key: {}\n",
+            executed / 10
+        );
+        Ok(format!(
+            "wasmcustom.idempotency.executed: {executed}\n{refused}{others}"
+        ))
     }
 
     #[test]
     fn the_chart_has_rates_and_outlives_a_restart_of_envoy() {
         let (traffic, start) = (Traffic::default(), clock::now());
-        for (second, stats) in [(0, stats(100)), (2, stats(120)), (4, Err("gone".into())), (6, stats(20))] {
+        for (second, stats) in [
+            (0, stats(100)),
+            (2, stats(120)),
+            (4, Err("gone".into())),
+            (6, stats(20)),
+        ] {
             traffic.add(stats, start + Duration::from_secs(second));
         }
-        let Chart { lines, top, failure, .. } = traffic.chart(start + Duration::from_secs(6));
+        let Chart {
+            lines,
+            top,
+            failure,
+            ..
+        } = traffic.chart(start + Duration::from_secs(6));
         assert_eq!((top, failure), (10, None));
-        assert_eq!(lines.iter().map(|line| line.total).collect::<Vec<_>>(), [40, 0, 4]);
+        assert_eq!(
+            lines.iter().map(|line| line.total).collect::<Vec<_>>(),
+            [40, 0, 4]
+        );
         assert_eq!(lines[0].points, "180.0,0.0 300.0,50.0 ");
     }
 
@@ -171,7 +210,10 @@ mod tests {
         for second in 0..1_000 {
             traffic.add(stats(second), start + Duration::from_secs(second));
         }
-        traffic.add(Ok("server.live: 1\n".into()), start + Duration::from_secs(1_000));
+        traffic.add(
+            Ok("server.live: 1\n".into()),
+            start + Duration::from_secs(1_000),
+        );
         let chart = traffic.chart(start + Duration::from_secs(1_000));
         assert_eq!(
             (chart.lines[0].total, chart.failure.as_deref()),

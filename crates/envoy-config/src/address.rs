@@ -7,7 +7,8 @@ use percent_encoding::percent_decode_str;
 use url::Url;
 
 /// The error for a URL with a query or a fragment.
-pub const NO_OPTIONS: &str = "leave out the part from ? or # on; in a password, write them as %3F and %23";
+pub const NO_OPTIONS: &str =
+    "leave out the part from ? or # on; in a password, write them as %3F and %23";
 
 /// What a server speaks, which decides the schemes and the default ports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -56,8 +57,10 @@ impl Address {
         if let Some(address) = Self::verbatim(text, Protocol::Http) {
             return parse_host(&address.host).map(|_| address).ok_or(MALFORMED);
         }
-        let url =
-            Url::parse(text).ok().filter(|url| matches!(url.scheme(), "http" | "https")).ok_or(MALFORMED)?;
+        let url = Url::parse(text)
+            .ok()
+            .filter(|url| matches!(url.scheme(), "http" | "https"))
+            .ok_or(MALFORMED)?;
         if url.query().is_some() || url.fragment().is_some() {
             return Err(NO_OPTIONS);
         }
@@ -66,9 +69,12 @@ impl Address {
         }
         let is_tls = url.scheme() == "https";
         let port = url.port().unwrap_or(Protocol::Http.scheme(is_tls).1);
-        let address = url.host_str().and_then(|host| Self::new(Protocol::Http, is_tls, host, port));
+        let address = url
+            .host_str()
+            .and_then(|host| Self::new(Protocol::Http, is_tls, host, port));
         let decode = |text: &str| {
-            Some(percent_decode_str(text).decode_utf8_lossy().into_owned()).filter(|text| !text.is_empty())
+            Some(percent_decode_str(text).decode_utf8_lossy().into_owned())
+                .filter(|text| !text.is_empty())
         };
         Ok(Self {
             user: decode(url.username()),
@@ -79,20 +85,39 @@ impl Address {
 
     /// `None` if `host` is neither a name nor an IP address.
     pub fn new(protocol: Protocol, is_tls: bool, host: &str, port: u16) -> Option<Self> {
-        Some(Self { protocol, is_tls, host: parse_host(host)?, port, user: None, password: None })
+        Some(Self {
+            protocol,
+            is_tls,
+            host: parse_host(host)?,
+            port,
+            user: None,
+            password: None,
+        })
     }
 
     /// Parses HOST:PORT, where the host may be any word, such as `${HOST}` for a template.
     pub fn verbatim(text: &str, protocol: Protocol) -> Option<Self> {
-        let (host, port) = text.rsplit_once(':').filter(|_| !text.contains("://") && !text.contains('@'))?;
+        let (host, port) = text
+            .rsplit_once(':')
+            .filter(|_| !text.contains("://") && !text.contains('@'))?;
         let (host, port) = (host.trim_matches(['[', ']']).to_owned(), port.parse().ok()?);
         let is_word = !host.is_empty() && !host.contains(char::is_whitespace);
-        is_word.then_some(Self { protocol, is_tls: false, host, port, user: None, password: None })
+        is_word.then_some(Self {
+            protocol,
+            is_tls: false,
+            host,
+            port,
+            user: None,
+            password: None,
+        })
     }
 
     /// The same server under another name, if that is a host.
     pub fn with_host(&self, host: &str) -> Option<Self> {
-        Some(Self { host: parse_host(host)?, ..self.clone() })
+        Some(Self {
+            host: parse_host(host)?,
+            ..self.clone()
+        })
     }
 
     pub fn is_ip(&self) -> bool {
@@ -101,20 +126,37 @@ impl Address {
 
     /// The host and the port as in a `Host` header, which omits the default port.
     pub fn authority(&self) -> String {
-        let host = if self.host.contains(':') { format!("[{}]", self.host) } else { self.host.clone() };
-        let is_default = self.protocol == Protocol::Http && self.port == self.protocol.scheme(self.is_tls).1;
-        if is_default { host } else { format!("{host}:{}", self.port) }
+        let host = if self.host.contains(':') {
+            format!("[{}]", self.host)
+        } else {
+            self.host.clone()
+        };
+        let is_default =
+            self.protocol == Protocol::Http && self.port == self.protocol.scheme(self.is_tls).1;
+        if is_default {
+            host
+        } else {
+            format!("{host}:{}", self.port)
+        }
     }
 }
 
 impl fmt::Display for Address {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}://{}", self.protocol.scheme(self.is_tls).0, self.authority())
+        write!(
+            f,
+            "{}://{}",
+            self.protocol.scheme(self.is_tls).0,
+            self.authority()
+        )
     }
 }
 
 fn parse_host(text: &str) -> Option<String> {
     let host = text.trim_matches(['[', ']']);
-    let is_name = !host.is_empty() && host.chars().all(|one| one.is_alphanumeric() || "-._".contains(one));
+    let is_name = !host.is_empty()
+        && host
+            .chars()
+            .all(|one| one.is_alphanumeric() || "-._".contains(one));
     (is_name || host.parse::<IpAddr>().is_ok()).then(|| host.to_owned())
 }

@@ -29,8 +29,13 @@ impl Size {
     pub fn sustaining(rate: u32, record_ttl: Duration) -> Self {
         let records = u64::from(rate).saturating_mul(record_ttl.as_secs().max(1));
         let max_records = records.saturating_add(records.div_ceil(3));
-        let mebibytes = max_records.saturating_mul(BYTES_PER_RECORD).div_ceil(MEBIBYTE);
-        Self { max_records, max_bytes: mebibytes.saturating_mul(MEBIBYTE) }
+        let mebibytes = max_records
+            .saturating_mul(BYTES_PER_RECORD)
+            .div_ceil(MEBIBYTE);
+        Self {
+            max_records,
+            max_bytes: mebibytes.saturating_mul(MEBIBYTE),
+        }
     }
 
     /// How many new keys a day a single caller has.

@@ -16,19 +16,29 @@ const LARGEST_HTTP2_WINDOW: u64 = (1 << 31) - 1;
 
 /// The longest request body that a rule makes Envoy hold.
 pub fn largest_body(config: &Config) -> u64 {
-    config.rules.iter().map(|rule| rule.held_bytes()).max().unwrap_or(0)
+    config
+        .rules
+        .iter()
+        .map(|rule| rule.held_bytes())
+        .max()
+        .unwrap_or(0)
 }
 
 /// How many bytes of a request Envoy must be able to hold.
 pub fn buffer_limit(config: &Config) -> u64 {
     let largest = largest_body(config);
-    if largest >= USUAL_BUFFER_BYTES { largest.saturating_mul(2) } else { USUAL_BUFFER_BYTES }
+    if largest >= USUAL_BUFFER_BYTES {
+        largest.saturating_mul(2)
+    } else {
+        USUAL_BUFFER_BYTES
+    }
 }
 
 /// The window that a gRPC call needs to fill the buffer, if Envoy's default is too small.
 pub fn http2_window(config: &Config) -> Option<u64> {
     let buffer = buffer_limit(config);
-    (config.protects_grpc() && buffer > USUAL_HTTP2_WINDOW).then(|| buffer.min(LARGEST_HTTP2_WINDOW))
+    (config.protects_grpc() && buffer > USUAL_HTTP2_WINDOW)
+        .then(|| buffer.min(LARGEST_HTTP2_WINDOW))
 }
 
 /// The route times out just before the filter would, and so tells it how the execution ended.
@@ -40,9 +50,13 @@ pub fn route_timeout(execute_timeout: Duration) -> Duration {
 pub fn client_limit(config: &Config) -> Option<(Duration, &'static str)> {
     // A request that runs without a claim gets no early 504, because its retry would run again.
     let is_claimed = config.on_store_error != OnStoreError::Allow;
-    let limits = config.active_rules().filter_map(|rule| match rule.respond_timeout.filter(|_| is_claimed) {
-        Some(limit) => Some((limit, "respond_timeout")),
-        None => rule.execute_timeout().map(|limit| (limit, "execute_timeout")),
+    let limits = config.active_rules().filter_map(|rule| {
+        match rule.respond_timeout.filter(|_| is_claimed) {
+            Some(limit) => Some((limit, "respond_timeout")),
+            None => rule
+                .execute_timeout()
+                .map(|limit| (limit, "execute_timeout")),
+        }
     });
     limits.max()
 }

@@ -54,18 +54,27 @@ pub fn rules_as_json(recipes: &[Recipe]) -> Result<String, ScanError> {
 
 /// The comments that allow the warnings about these recipes.
 pub(crate) fn allowances(recipes: &[Recipe]) -> String {
-    let lines = recipes.iter().flat_map(|recipe| recipe.yaml.lines()).map(str::trim_start);
-    lines.filter(|line| line.starts_with(ALLOWANCE)).collect::<Vec<_>>().join("\n")
+    let lines = recipes
+        .iter()
+        .flat_map(|recipe| recipe.yaml.lines())
+        .map(str::trim_start);
+    lines
+        .filter(|line| line.starts_with(ALLOWANCE))
+        .collect::<Vec<_>>()
+        .join("\n")
 }
 
 fn as_json(node: &Yaml<'_>) -> String {
     match node {
         Yaml::Mapping(members) => {
-            let members =
-                members.iter().map(|(name, value)| format!("{}: {}", as_json(name), as_json(value)));
+            let members = members
+                .iter()
+                .map(|(name, value)| format!("{}: {}", as_json(name), as_json(value)));
             enclosed(('{', '}'), &members.collect::<Vec<_>>())
         }
-        Yaml::Sequence(items) => enclosed(('[', ']'), &items.iter().map(as_json).collect::<Vec<_>>()),
+        Yaml::Sequence(items) => {
+            enclosed(('[', ']'), &items.iter().map(as_json).collect::<Vec<_>>())
+        }
         Yaml::Value(Scalar::String(text)) => json!(text).to_string(),
         Yaml::Value(Scalar::Integer(number)) => number.to_string(),
         Yaml::Value(Scalar::FloatingPoint(number)) => number.to_string(),
@@ -86,6 +95,9 @@ fn enclosed((open, close): (char, char), items: &[String]) -> String {
     } else if line.len() <= WIDTH {
         format!("{open} {line} {close}")
     } else {
-        format!("{open}\n  {}\n{close}", items.join(",\n").replace('\n', "\n  "))
+        format!(
+            "{open}\n  {}\n{close}",
+            items.join(",\n").replace('\n', "\n  ")
+        )
     }
 }

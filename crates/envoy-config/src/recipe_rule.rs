@@ -27,36 +27,72 @@ impl RecipeRule {
     /// `None` unless the recipe is one rule in block style, with a path.
     pub fn parse(recipe: &'static Recipe) -> Option<Self> {
         let documents = MarkedYaml::load_from_str(recipe.yaml).ok()?;
-        let [rule] = documents.first()?.data.as_sequence()?.as_slice() else { return None };
-        let (_, path) =
-            rule.data.as_mapping_get("match")?.data.as_mapping_get("path")?.data.as_mapping()?.front()?;
+        let [rule] = documents.first()?.data.as_sequence()?.as_slice() else {
+            return None;
+        };
+        let (_, path) = rule
+            .data
+            .as_mapping_get("match")?
+            .data
+            .as_mapping_get("path")?
+            .data
+            .as_mapping()?
+            .front()?;
         let mut lines: Vec<&str> = recipe.yaml.lines().collect();
         let mut settings = Vec::new();
         // From the end, so that each setting has the lines that the one below has left.
         for key in rule.data.as_mapping()?.keys().rev() {
             let own = lines
-                .split_off(key.span.start.line().checked_sub(1).filter(|line| *line < lines.len())?)
+                .split_off(
+                    key.span
+                        .start
+                        .line()
+                        .checked_sub(1)
+                        .filter(|line| *line < lines.len())?,
+                )
                 .join("\n");
-            let comments = lines.iter().rev().take_while(|line| line.trim_start().starts_with('#')).count();
+            let comments = lines
+                .iter()
+                .rev()
+                .take_while(|line| line.trim_start().starts_with('#'))
+                .count();
             let comments = lines
                 .split_off(lines.len() - comments)
                 .iter()
                 .map(|line| line.trim_start().to_owned())
                 .collect();
             let value = own.split_once(':')?.1.to_owned();
-            settings.insert(0, Setting { comments, name: key.data.as_str()?.to_owned(), value });
+            settings.insert(
+                0,
+                Setting {
+                    comments,
+                    name: key.data.as_str()?.to_owned(),
+                    value,
+                },
+            );
         }
-        Some(Self { recipe, settings, path: path.data.as_str()?.to_owned() })
+        Some(Self {
+            recipe,
+            settings,
+            path: path.data.as_str()?.to_owned(),
+        })
     }
 
     /// The value as it is written.
     pub fn get(&self, name: &str) -> Option<&str> {
-        self.settings.iter().find(|setting| setting.name == name).map(|setting| setting.value.trim())
+        self.settings
+            .iter()
+            .find(|setting| setting.name == name)
+            .map(|setting| setting.value.trim())
     }
 
     /// Replaces the setting, or adds it below the rule's name.
     pub fn set(&mut self, name: &str, value: &str) {
-        match self.settings.iter_mut().find(|setting| setting.name == name) {
+        match self
+            .settings
+            .iter_mut()
+            .find(|setting| setting.name == name)
+        {
             Some(setting) => setting.value = format!(" {value}"),
             None => self.insert_below("name", name, value, None),
         }
@@ -69,7 +105,14 @@ impl RecipeRule {
             .position(|setting| setting.name == above)
             .map_or(self.settings.len(), |at| at + 1);
         let comments = Vec::from_iter(comment.map(|text| format!("# {text}")));
-        self.settings.insert(at, Setting { comments, name: name.to_owned(), value: format!(" {value}") });
+        self.settings.insert(
+            at,
+            Setting {
+                comments,
+                name: name.to_owned(),
+                value: format!(" {value}"),
+            },
+        );
     }
 
     /// Removes the setting and its comments.
@@ -79,24 +122,40 @@ impl RecipeRule {
 
     /// Replaces a part of a value, and returns whether the value had it.
     pub fn replace_in(&mut self, name: &str, part: &str, new: &str) -> bool {
-        let Some(value) = self.get(name).filter(|value| value.contains(part)) else { return false };
+        let Some(value) = self.get(name).filter(|value| value.contains(part)) else {
+            return false;
+        };
         self.set(name, &value.replace(part, new));
         true
     }
 
     pub fn set_path(&mut self, path: &str) {
-        self.replace_in("match", &self.path.clone(), &serde_json::json!(path).to_string());
+        self.replace_in(
+            "match",
+            &self.path.clone(),
+            &serde_json::json!(path).to_string(),
+        );
     }
 }
 
 impl fmt::Display for RecipeRule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (index, Setting { comments, name, value }) in self.settings.iter().enumerate() {
+        for (
+            index,
+            Setting {
+                comments,
+                name,
+                value,
+            },
+        ) in self.settings.iter().enumerate()
+        {
             let (before_comment, before_name) = if index == 0 { ("", "- ") } else { ("  ", "  ") };
             if index > 0 {
                 writeln!(f)?;
             }
-            comments.iter().try_for_each(|comment| writeln!(f, "{before_comment}{comment}"))?;
+            comments
+                .iter()
+                .try_for_each(|comment| writeln!(f, "{before_comment}{comment}"))?;
             write!(f, "{before_name}{name}:{value}")?;
         }
         Ok(())

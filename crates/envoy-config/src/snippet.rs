@@ -8,9 +8,9 @@ use idempotency::config::{BodyFrom, Config, InFlight, Rule};
 
 use crate::address::Address;
 use crate::blocks::{
-    Admin, Bootstrap, Execution, ExecutionAddress, Filter, HttpFilter, Listener, LongestIdle, NativeFilter,
-    NativeModule, Plugin, Retries, RouteAction, Routes, Scalar, Seconds, Service, Skipping, Socket, Store,
-    Timeout, VirtualHost, Vm, WasmFilter,
+    Admin, Bootstrap, Execution, ExecutionAddress, Filter, HttpFilter, Listener, LongestIdle,
+    NativeFilter, NativeModule, Plugin, Retries, RouteAction, Routes, Scalar, Seconds, Service,
+    Skipping, Socket, Store, Timeout, VirtualHost, Vm, WasmFilter,
 };
 use crate::limits::{ROUTE_SECONDS, buffer_limit, client_limit, http2_window, route_timeout};
 
@@ -48,7 +48,10 @@ impl Entries<'_> {
     pub fn filters(&self) -> Vec<HttpFilter> {
         let (module, plugin) = (Scalar::quoted(self.module), Plugin::new(self.json.trim()));
         if self.is_native {
-            let filter = NativeFilter { module: NativeModule::File(module), plugin };
+            let filter = NativeFilter {
+                module: NativeModule::File(module),
+                plugin,
+            };
             return vec![self.skipping(Filter::Native(filter))];
         }
         let vm = Vm::from_config(module, self.config);
@@ -64,8 +67,12 @@ impl Entries<'_> {
     }
 
     fn skipping(&self, filter: Filter) -> HttpFilter {
-        let mut prefixes: BTreeSet<&str> =
-            self.config.rules.iter().map(|rule| rule.matcher.path.beginning()).collect();
+        let mut prefixes: BTreeSet<&str> = self
+            .config
+            .rules
+            .iter()
+            .map(|rule| rule.matcher.path.beginning())
+            .collect();
         // A rule for `/` covers every path.
         if !self.skips_uncovered || prefixes.iter().any(|prefix| prefix.len() < 2) {
             prefixes.clear();
@@ -76,13 +83,22 @@ impl Entries<'_> {
     /// The execution listener, if a rule needs one. The names of several have their `number`, from the second on.
     pub fn execution(&self, routes: Routes, number: usize) -> Option<Execution> {
         self.config.rules_through_listener().next()?;
-        let (plain, suffix) =
-            (Execution::default(), |mark| if number > 1 { format!("{mark}{number}") } else { String::new() });
+        let (plain, suffix) = (Execution::default(), |mark| {
+            if number > 1 {
+                format!("{mark}{number}")
+            } else {
+                String::new()
+            }
+        });
         let socket = Scalar::quoted(&format!("/tmp/idempotency-execute{}.sock", suffix('-')));
         Some(Execution {
             cluster_name: self.config.execute_cluster.clone()? + &suffix('-'),
             name: plain.name + &suffix('_'),
-            address: if self.is_native { ExecutionAddress::Pipe(socket) } else { ExecutionAddress::Internal },
+            address: if self.is_native {
+                ExecutionAddress::Pipe(socket)
+            } else {
+                ExecutionAddress::Internal
+            },
             idle_timeout: idle_timeout(self.config),
             routes,
             ..plain
@@ -98,11 +114,20 @@ impl Snippet<'_> {
 
     /// The blocks to paste into a bootstrap.
     pub fn excerpt(self) -> String {
-        format!("{}\n", Excerpt { bootstrap: self.bootstrap() })
+        format!(
+            "{}\n",
+            Excerpt {
+                bootstrap: self.bootstrap()
+            }
+        )
     }
 
     fn bootstrap(self) -> Bootstrap {
-        let oldest = if self.filter.is_native { "1.39" } else { "1.36" };
+        let oldest = if self.filter.is_native {
+            "1.39"
+        } else {
+            "1.36"
+        };
         let about = format!(
             "# Made by `idempotency envoy-snippet --whole`: Envoy {oldest} or newer with the idempotency filter."
         );
@@ -114,7 +139,9 @@ impl Snippet<'_> {
         Bootstrap {
             admin: Admin::Port(Socket::local(self.admin_port)),
             has_grpc: self.filter.config.protects_grpc(),
-            execution: self.filter.execution(Routes::Repeated(self.virtual_host()), 1),
+            execution: self
+                .filter
+                .execution(Routes::Repeated(self.virtual_host()), 1),
             store: self.store,
             ..plain
         }
@@ -144,10 +171,18 @@ impl Snippet<'_> {
 
     fn virtual_host(&self) -> VirtualHost {
         // A rule that distrusts retries would record a failure after one, even if nothing executed.
-        let retries =
-            self.filter.config.active_rules().all(|rule| rule.trust_route_retries).then_some(Retries::Http);
+        let retries = self
+            .filter
+            .config
+            .active_rules()
+            .all(|rule| rule.trust_route_retries)
+            .then_some(Retries::Http);
         let action = RouteAction::new(&self.upstream, timeout(self.filter.config), retries);
-        VirtualHost { action, has_grpc: self.filter.config.protects_grpc(), slow_route: None }
+        VirtualHost {
+            action,
+            has_grpc: self.filter.config.protects_grpc(),
+            slow_route: None,
+        }
     }
 }
 
@@ -158,7 +193,10 @@ pub fn has_direct_rule(config: &Config) -> bool {
 
 /// All rules share one route, which must time out before the filter gives up on any of them.
 pub fn shortest_execution(config: &Config) -> Option<Duration> {
-    config.rules_through_listener().filter_map(Rule::execute_timeout).min()
+    config
+        .rules_through_listener()
+        .filter_map(Rule::execute_timeout)
+        .min()
 }
 
 fn timeout(config: &Config) -> Timeout {
@@ -171,13 +209,24 @@ fn timeout(config: &Config) -> Timeout {
 
 /// For how long a client may wait without a byte, for an execution or as a duplicate.
 pub fn longest_silence(config: &Config) -> Duration {
-    client_limit(config).map(|(limit, _)| limit).unwrap_or_default().max(longest_wait(config))
+    client_limit(config)
+        .map(|(limit, _)| limit)
+        .unwrap_or_default()
+        .max(longest_wait(config))
 }
 
 /// It outlasts every execution, and a duplicate that still waits.
 pub fn idle_timeout(config: &Config) -> Seconds {
-    let (for_executions, wait) = (idle_seconds(longest_execution(config)), longest_wait(config).as_secs());
-    Duration::from_secs(if wait >= for_executions { idle_seconds(wait) } else { for_executions }).into()
+    let (for_executions, wait) = (
+        idle_seconds(longest_execution(config)),
+        longest_wait(config).as_secs(),
+    );
+    Duration::from_secs(if wait >= for_executions {
+        idle_seconds(wait)
+    } else {
+        for_executions
+    })
+    .into()
 }
 
 /// The idle timeout for requests that may be idle for so many seconds.
@@ -192,6 +241,11 @@ fn longest_execution(config: &Config) -> u64 {
 }
 
 fn longest_wait(config: &Config) -> Duration {
-    let waiting = config.active_rules().filter(|rule| rule.in_flight == InFlight::Wait);
-    waiting.map(|rule| rule.wait_timeout).max().unwrap_or_default()
+    let waiting = config
+        .active_rules()
+        .filter(|rule| rule.in_flight == InFlight::Wait);
+    waiting
+        .map(|rule| rule.wait_timeout)
+        .max()
+        .unwrap_or_default()
 }

@@ -111,14 +111,19 @@ impl Memory {
             "In Envoy's memory, until it stops; `idempotency run --store records.db` keeps the records.",
             "It takes max_records / record_ttl new keys per second, and up to max_bytes of memory.",
         ];
-        Self { size, notes: notes.map(str::to_owned) }
+        Self {
+            size,
+            notes: notes.map(str::to_owned),
+        }
     }
 }
 
 impl Caller {
     pub fn parse(text: &str) -> Result<Self, &'static str> {
         match text.split_once(':').filter(|(_, name)| !name.is_empty()) {
-            Some(("header", name)) if name.eq_ignore_ascii_case("authorization") => Ok(Self::Authorization),
+            Some(("header", name)) if name.eq_ignore_ascii_case("authorization") => {
+                Ok(Self::Authorization)
+            }
             Some(("header", name)) => Ok(Self::Header(name.to_owned())),
             Some(("cookie", name)) => Ok(Self::Cookie(name.to_owned())),
             Some(("jwt", claim)) => Ok(Self::Jwt(claim.to_owned())),
@@ -135,7 +140,11 @@ impl Display for Caller {
             Self::Header(name) => write!(f, "{{ header: {} }}", Scalar::json(name)),
             Self::Authorization => f.write_str("{ authorization: true }"),
             Self::Cookie(name) => write!(f, "{{ cookie: {} }}", Scalar::json(name)),
-            Self::Jwt(claim) => write!(f, "{{ jwt_claim: {}, metadata_key: jwt }}", Scalar::json(claim)),
+            Self::Jwt(claim) => write!(
+                f,
+                "{{ jwt_claim: {}, metadata_key: jwt }}",
+                Scalar::json(claim)
+            ),
             Self::Shared => f.write_str("{ constant: shared }"),
         }
     }
@@ -162,7 +171,9 @@ impl Starter<'_> {
 
     /// A retry waits as long as the first attempt's client.
     fn wait_timeout(&self) -> Duration {
-        self.respond_timeout().unwrap_or(self.execute_timeout()).clamp(WAIT.0, WAIT.1)
+        self.respond_timeout()
+            .unwrap_or(self.execute_timeout())
+            .clamp(WAIT.0, WAIT.1)
     }
 
     /// The name and the prefix of each rule. The name is the path's words.
@@ -172,7 +183,9 @@ impl Starter<'_> {
         }
         let mut taken = BTreeSet::from(["grpc-tools".to_owned()]);
         let rule = |(number, path): (usize, &String)| {
-            let words = path.split(|one: char| !one.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
+            let words = path
+                .split(|one: char| !one.is_ascii_alphanumeric())
+                .filter(|word| !word.is_empty());
             let mut name = words.collect::<Vec<_>>().join("-");
             name.truncate(LONGEST_NAME);
             if name.is_empty() {

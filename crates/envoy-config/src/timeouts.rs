@@ -23,19 +23,29 @@ impl Timeouts {
 
     /// The `respond_timeout` of a rule with this `execute_timeout`; `None` if its clients wait for the end.
     pub fn respond_timeout(self, execute_timeout: Duration) -> Option<Duration> {
-        self.execution.map(|_| self.client.unwrap_or(TIMEOUT)).filter(|client| *client < execute_timeout)
+        self.execution
+            .map(|_| self.client.unwrap_or(TIMEOUT))
+            .filter(|client| *client < execute_timeout)
     }
 
     /// These, and unless it is given, a limit for the execution that is beyond the client's.
     #[must_use]
     pub fn with_late_answers(self) -> Self {
         let twice = self.client.unwrap_or(TIMEOUT).saturating_mul(2);
-        Self { execution: self.execution.or(Some(twice.clamp(LATE_EXECUTION, LONGEST))), ..self }
+        Self {
+            execution: self
+                .execution
+                .or(Some(twice.clamp(LATE_EXECUTION, LONGEST))),
+            ..self
+        }
     }
 
     /// These, and for each that is not given that of `other`.
     #[must_use]
     pub fn or(self, other: Self) -> Self {
-        Self { client: self.client.or(other.client), execution: self.execution.or(other.execution) }
+        Self {
+            client: self.client.or(other.client),
+            execution: self.execution.or(other.execution),
+        }
     }
 }

@@ -13,7 +13,11 @@ pub fn is_grpc(content_type: &[u8]) -> bool {
 
 /// Whether messages of this content-type are protobuf, which is gRPC's default.
 pub fn is_protobuf(content_type: &[u8]) -> bool {
-    let essence = content_type.split(|byte| *byte == b';').next().unwrap_or_default().trim_ascii();
+    let essence = content_type
+        .split(|byte| *byte == b';')
+        .next()
+        .unwrap_or_default()
+        .trim_ascii();
     [CONTENT_TYPE, "application/grpc+proto"]
         .iter()
         .any(|known| essence.eq_ignore_ascii_case(known.as_bytes()))
@@ -38,5 +42,12 @@ pub fn messages(mut body: &[u8]) -> Option<Vec<Message<'_>>> {
 
 /// Puts the prefix of an uncompressed message in front. Returns `None` if the message is too long for it.
 pub fn frame(message: &[u8]) -> Option<Vec<u8>> {
-    Some([&[0][..], &u32::try_from(message.len()).ok()?.to_be_bytes(), message].concat())
+    Some(
+        [
+            &[0][..],
+            &u32::try_from(message.len()).ok()?.to_be_bytes(),
+            message,
+        ]
+        .concat(),
+    )
 }

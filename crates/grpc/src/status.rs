@@ -20,8 +20,13 @@ impl Status {
     /// `field` returns a trailer, or a header if the response is one head.
     pub fn read<'a>(field: impl Fn(&str) -> Option<&'a [u8]>) -> Option<Self> {
         let status = str::from_utf8(field(STATUS)?).ok()?.parse().ok()?;
-        let message = field("grpc-message").map(|text| percent_decode(text).decode_utf8_lossy().into_owned());
-        Some(Self { status, name: Code::from_number(status).map(Code::name), message })
+        let message =
+            field("grpc-message").map(|text| percent_decode(text).decode_utf8_lossy().into_owned());
+        Some(Self {
+            status,
+            name: Code::from_number(status).map(Code::name),
+            message,
+        })
     }
 
     pub fn code(&self) -> Option<Code> {

@@ -16,8 +16,11 @@ pub fn on_rules(config: &Config, warnings: &mut Vec<Remark>) {
         )));
     }
     let mut warn = |test: fn(&Rule) -> bool, what: &str, remedy: &str| {
-        let names: Vec<&str> =
-            config.enforced_rules().filter(|rule| test(rule)).map(|rule| &*rule.name).collect();
+        let names: Vec<&str> = config
+            .enforced_rules()
+            .filter(|rule| test(rule))
+            .map(|rule| &*rule.name)
+            .collect();
         if !names.is_empty() {
             warnings.push(Remark::general(format!(
                 "rule {}: {what}\n  -> for payments, set {remedy}",
@@ -53,13 +56,18 @@ pub fn on_listener(
              refused HTTP/2 streams must tell the guard so: docs/reference/execution.md#refused-http2-streams",
         ));
     }
-    let is_opaque = |filter: &HttpFilter<'_>| filter.package() == Some("ext_authz") || filter.may_reroute();
+    let is_opaque =
+        |filter: &HttpFilter<'_>| filter.package() == Some("ext_authz") || filter.may_reroute();
     if manager.http_filters().iter().take(place).any(is_opaque) {
         return;
     }
-    let parts = config
-        .enforced_rules()
-        .flat_map(|rule| if let Scope::Parts(parts) = &rule.scope { &parts[..] } else { &[] });
+    let parts = config.enforced_rules().flat_map(|rule| {
+        if let Scope::Parts(parts) = &rule.scope {
+            &parts[..]
+        } else {
+            &[]
+        }
+    });
     for part in parts {
         if let ScopePart::Header(name) = part
             && !manager.may_set_header(name)

@@ -26,10 +26,13 @@ pub fn place(manager: ConnectionManager<'_>, config: &Config) -> Result<usize, R
     let is_transcoder = |filter: &&HttpFilter<'_>| filter.package() == Some("grpc_json_transcoder");
     // In an execution listener, a limit would count apart from that for the other requests.
     let is_inline = config.longest_execute_timeout().is_none();
-    let is_limit =
-        |filter: &HttpFilter<'_>| filter.is_rate_limit() || filter.package() == Some("bandwidth_limit");
-    let behind =
-        others.iter().rev().take_while(|filter| is_transcoder(filter) || (is_inline && is_limit(filter)));
+    let is_limit = |filter: &HttpFilter<'_>| {
+        filter.is_rate_limit() || filter.package() == Some("bandwidth_limit")
+    };
+    let behind = others
+        .iter()
+        .rev()
+        .take_while(|filter| is_transcoder(filter) || (is_inline && is_limit(filter)));
     let place = others.len() - behind.count();
     match others.iter().take(place).find(is_transcoder) {
         None => Ok(place),
@@ -55,7 +58,14 @@ pub fn insert(
         plugin.insert("execute_cluster".to_owned(), cluster.into());
     }
     let json = format!("{:#}", Value::Object(plugin));
-    for entry in (Entries { json: &json, ..filter }).filters().iter().rev() {
+    for entry in (Entries {
+        json: &json,
+        ..filter
+    })
+    .filters()
+    .iter()
+    .rev()
+    {
         manager.insert(FILTERS, place, Part::parse(&entry.to_string())?);
     }
     Ok(())
@@ -73,9 +83,18 @@ pub fn provide_claims(
         .zip(&filters)
         .flat_map(|(index, filter)| filter.jwt_providers().map(move |it| (index, it)))
         .collect();
-    let provided: BTreeSet<&str> = filters.iter().flat_map(|filter| filter.jwt_payload_keys()).collect();
-    let wanted: BTreeSet<&str> = config.active_rules().flat_map(claims).map(|(_, key)| key).collect();
-    let (Some(key), Some((_, (_, first)))) = (wanted.difference(&provided).next(), providers.first()) else {
+    let provided: BTreeSet<&str> = filters
+        .iter()
+        .flat_map(|filter| filter.jwt_payload_keys())
+        .collect();
+    let wanted: BTreeSet<&str> = config
+        .active_rules()
+        .flat_map(claims)
+        .map(|(_, key)| key)
+        .collect();
+    let (Some(key), Some((_, (_, first)))) =
+        (wanted.difference(&provided).next(), providers.first())
+    else {
         return Ok(());
     };
     if let Some(own) = provided.first() {
@@ -84,7 +103,8 @@ pub fn provide_claims(
         );
         return Err(Remark::at(first.span_at(&[PAYLOAD]).line, message).into());
     }
-    let names_issuer = |rule| claims(rule).next().is_none() || claims(rule).any(|(claim, _)| claim == "iss");
+    let names_issuer =
+        |rule| claims(rule).next().is_none() || claims(rule).any(|(claim, _)| claim == "iss");
     if providers.len() > 1 && !config.active_rules().all(names_issuer) {
         let message = format!(
             "jwt_authn has several providers, which may give two callers the same claim: add \
@@ -106,9 +126,19 @@ pub fn provide_claims(
 
 /// Each claim of a rule's scope, with its metadata key.
 fn claims(rule: &Rule) -> impl Iterator<Item = (&str, &str)> {
-    let parts = if let Scope::Parts(parts) = &rule.scope { parts.as_slice() } else { &[] };
+    let parts = if let Scope::Parts(parts) = &rule.scope {
+        parts.as_slice()
+    } else {
+        &[]
+    };
     parts.iter().filter_map(|part| {
-        let ScopePart::JwtClaim { claim, metadata_key } = part else { return None };
+        let ScopePart::JwtClaim {
+            claim,
+            metadata_key,
+        } = part
+        else {
+            return None;
+        };
         Some((claim.as_str(), metadata_key.as_str()))
     })
 }
@@ -120,7 +150,11 @@ pub fn keep_own_replies(
     changes: &mut Vec<Remark>,
 ) -> Result<(), Error> {
     if let Some(replies) = part.get_mut("local_reply_config") {
-        replies.insert("mappers", 0, Part::parse(include_str!("../parts/own-replies.yaml"))?);
+        replies.insert(
+            "mappers",
+            0,
+            Part::parse(include_str!("../parts/own-replies.yaml"))?,
+        );
         let line = replies.line().unwrap_or(manager.span().line);
         changes.push(Remark::at(
             line,

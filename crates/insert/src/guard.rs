@@ -18,7 +18,10 @@ pub fn add(manager: &mut Part) -> Result<(), EditError> {
     let router_position = filters.len();
     add_to_router(router)?;
 
-    for filter in Part::parse_items(&RetryGuard::report_filters().to_string())?.into_iter().rev() {
+    for filter in Part::parse_items(&RetryGuard::report_filters().to_string())?
+        .into_iter()
+        .rev()
+    {
         manager.insert(FILTERS, router_position, filter);
     }
 
@@ -29,7 +32,10 @@ pub fn add(manager: &mut Part) -> Result<(), EditError> {
 pub fn add_to_router(router: &mut Part) -> Result<(), EditError> {
     let unfit = EditError::Unfit(router.line().unwrap_or(1));
     if router.get("typed_config").is_none() {
-        router.set("typed_config", Part::parse(&format!("\"@type\": {ROUTER_TYPE}"))?.copy());
+        router.set(
+            "typed_config",
+            Part::parse(&format!("\"@type\": {ROUTER_TYPE}"))?.copy(),
+        );
     }
 
     let mut config = router.get_mut("typed_config").ok_or(unfit)?;
@@ -41,7 +47,10 @@ pub fn add_to_router(router: &mut Part) -> Result<(), EditError> {
     if config.list_mut(UPSTREAM_FILTERS).is_empty() {
         config.push(UPSTREAM_FILTERS, Part::parse(RetryGuard::codec())?);
     }
-    for filter in Part::parse_items(&RetryGuard::upstream_filters().to_string())?.into_iter().rev() {
+    for filter in Part::parse_items(&RetryGuard::upstream_filters().to_string())?
+        .into_iter()
+        .rev()
+    {
         config.insert(UPSTREAM_FILTERS, 0, filter);
     }
 

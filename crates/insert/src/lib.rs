@@ -62,20 +62,38 @@ pub fn insert(file: &File, insertion: &Insertion<'_>) -> Result<Inserted, Error>
     let managers = listeners::choose(&manifest, insertion.listeners)?;
     let (mut result, mut executions) = (Inserted::default(), Executions::default());
     for manager in managers {
-        protect(&manifest, manager, insertion.filter, &mut document, &mut executions, &mut result)?;
+        protect(
+            &manifest,
+            manager,
+            insertion.filter,
+            &mut document,
+            &mut executions,
+            &mut result,
+        )?;
     }
-    resources::add(&manifest, &mut document.root, executions, insertion.store.as_ref())?;
+    resources::add(
+        &manifest,
+        &mut document.root,
+        executions,
+        insertion.store.as_ref(),
+    )?;
     let printed = document.print()?;
     for line in &printed.written_out {
-        result
-            .changes
-            .push(Remark::at(*line, "the alias is written out, because only one of its places changes"));
+        result.changes.push(Remark::at(
+            *line,
+            "the alias is written out, because only one of its places changes",
+        ));
     }
     advice::on_rules(insertion.filter.config, &mut result.warnings);
-    result.warnings.extend(verdict::judge(&file.name, &printed)?);
+    result
+        .warnings
+        .extend(verdict::judge(&file.name, &printed)?);
     remark::tidy(&mut result.changes);
     remark::tidy(&mut result.warnings);
-    Ok(Inserted { text: printed.text, ..result })
+    Ok(Inserted {
+        text: printed.text,
+        ..result
+    })
 }
 
 fn protect(
@@ -96,7 +114,8 @@ fn protect(
     routes.change(part, result)?;
     guard::add(part)?;
     if let Some(router) = manager.http_filters().last() {
-        let message = "the router has the retry guard, so that no retry sends a covered request twice";
+        let message =
+            "the router has the retry guard, so that no retry sends a covered request twice";
         result.changes.push(Remark::at(router.span().line, message));
     }
     chain::provide_claims(manager, config, part, &mut result.changes)?;

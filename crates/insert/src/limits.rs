@@ -16,12 +16,18 @@ pub fn raise(
 ) -> Result<(), Error> {
     let mut set = |path: &str, (name, span), value: String, why: &str| -> Result<(), Error> {
         let owner = found(root.find_mut(path), span)?;
-        let next = if owner.get("filter_chains").is_some() { "filter_chains" } else { "http_filters" };
+        let next = if owner.get("filter_chains").is_some() {
+            "filter_chains"
+        } else {
+            "http_filters"
+        };
         owner.set_before(next, name, Part::parse(&value)?);
         changes.push(Remark::at(span.line, format!("{name} is {value}, {why}")));
         Ok(())
     };
-    let buffer = manager.listener().map(|listener| (listener.path().to_owned(), listener.buffer_limit()));
+    let buffer = manager
+        .listener()
+        .map(|listener| (listener.path().to_owned(), listener.buffer_limit()));
     let window = manager
         .stream_window()
         .present()
@@ -35,7 +41,12 @@ pub fn raise(
     let Field { name, value, span } = manager.stream_idle_seconds();
     if value > 0.0 && value <= longest_silence(config).as_secs_f64() {
         let why = format!("not {value}s, since a client waits in silence for its response");
-        set(manager.path(), (name, span), idle_timeout(config).to_string(), &why)?;
+        set(
+            manager.path(),
+            (name, span),
+            idle_timeout(config).to_string(),
+            &why,
+        )?;
     }
     Ok(())
 }

@@ -90,18 +90,28 @@ impl<'m> Planner<'m> {
             config,
             rules: RuleSet::new(config),
             header_sources: manager.retry_header_sources(position, config),
-            is_rerouted: manager.http_filters().iter().skip(position).any(|filter| filter.may_reroute()),
+            is_rerouted: manager
+                .http_filters()
+                .iter()
+                .skip(position)
+                .any(|filter| filter.may_reroute()),
         }
     }
 
     /// Plans the routes in their order, for the rules in this mode. Routes from RDS stay as they are.
     pub fn plans(&self, mode: Mode) -> Vec<Plan> {
-        let Some(table) = self.manager.routes(self.manifest).filter(|_| !self.manager.uses_rds()) else {
+        let Some(table) = self
+            .manager
+            .routes(self.manifest)
+            .filter(|_| !self.manager.uses_rds())
+        else {
             return Vec::new();
         };
 
         let mut plans = Vec::new();
-        route_table::walk(&table.node, self.config, |visited| plans.extend(self.plan(visited, mode)));
+        route_table::walk(&table.node, self.config, |visited| {
+            plans.extend(self.plan(visited, mode))
+        });
         plans
     }
 
@@ -109,10 +119,16 @@ impl<'m> Planner<'m> {
         let action = visited.route().action()?;
         let retries = RouteRetries::of(self.manifest, &visited.levels, &self.header_sources)?;
         let takes = self.takes(visited, mode)?;
-        let (host, index) = visited.path.strip_prefix('.')?.strip_suffix(']')?.rsplit_once(".routes[")?;
+        let (host, index) = visited
+            .path
+            .strip_prefix('.')?
+            .strip_suffix(']')?
+            .rsplit_once(".routes[")?;
 
         let faults = self.faults(visited, action, &retries, takes);
-        let loses_retries = faults.iter().any(|fault| matches!(fault, Fault::Retries(_)));
+        let loses_retries = faults
+            .iter()
+            .any(|fault| matches!(fault, Fault::Retries(_)));
         let resets = if loses_retries || takes == Takes::Detours {
             Resets::Unchanged
         } else {
@@ -134,12 +150,22 @@ impl<'m> Planner<'m> {
     }
 
     fn takes(&self, visited: &VisitedRoute<'_, '_>, mode: Mode) -> Option<Takes> {
-        let rules: Vec<&Rule> = self.config.active_rules().filter(|rule| rule.mode == mode).collect();
-        let is_covered = rules.iter().any(|rule| self.overlap(visited, rule) != Overlap::No);
+        let rules: Vec<&Rule> = self
+            .config
+            .active_rules()
+            .filter(|rule| rule.mode == mode)
+            .collect();
+        let is_covered = rules
+            .iter()
+            .any(|rule| self.overlap(visited, rule) != Overlap::No);
         let names_rule = visited.route().named_rule().is_some();
 
         if is_covered {
-            return Some(if names_rule { Takes::UnsafeMethods } else { Takes::Methods });
+            return Some(if names_rule {
+                Takes::UnsafeMethods
+            } else {
+                Takes::Methods
+            });
         }
 
         let mut methods = rules.iter().flat_map(|rule| &rule.matcher.methods);
@@ -173,7 +199,11 @@ impl<'m> Planner<'m> {
             faults.push(Fault::Retries(gap));
         }
 
-        if levels.iter().find_map(|level| level.hedge_policy()).is_some_and(|policy| policy.sends_copies()) {
+        if levels
+            .iter()
+            .find_map(|level| level.hedge_policy())
+            .is_some_and(|policy| policy.sends_copies())
+        {
             faults.push(Fault::Hedging);
         }
 
@@ -181,9 +211,12 @@ impl<'m> Planner<'m> {
             faults.push(Fault::Mirrors);
         }
 
-        let buffer =
-            [route, host].into_iter().find_map(RouteLevel::buffer_limit).and_then(|limit| limit.value);
-        if takes != Takes::Detours && buffer.is_some_and(|bytes| bytes < largest_body(self.config)) {
+        let buffer = [route, host]
+            .into_iter()
+            .find_map(RouteLevel::buffer_limit)
+            .and_then(|limit| limit.value);
+        if takes != Takes::Detours && buffer.is_some_and(|bytes| bytes < largest_body(self.config))
+        {
             faults.push(Fault::SmallBuffer);
         }
 
@@ -197,16 +230,26 @@ impl<'m> Planner<'m> {
         }
 
         // A rule that distrusts retries records a failure after one, even if nothing ran.
-        let is_trusted = self.config.enforced_rules().all(|rule| rule.trust_route_retries);
+        let is_trusted = self
+            .config
+            .enforced_rules()
+            .all(|rule| rule.trust_route_retries);
         !is_trusted || retries.limits_tries() || !retries.has_only_safe_conditions()
     }
 
-    fn resets(&self, visited: &VisitedRoute<'_, '_>, retries: &RouteRetries<'_>, takes: Takes) -> Resets {
+    fn resets(
+        &self,
+        visited: &VisitedRoute<'_, '_>,
+        retries: &RouteRetries<'_>,
+        takes: Takes,
+    ) -> Resets {
         match retries.refused_streams() {
             RefusedStreams::NotRetried => Resets::Unchanged,
             RefusedStreams::RetriedAlone => Resets::Marked,
             // No setting of a route overrides the policy of a cluster.
-            RefusedStreams::RetriedWithUnsafeResets if retries.has_cluster_policy() => Resets::Unchanged,
+            RefusedStreams::RetriedWithUnsafeResets if retries.has_cluster_policy() => {
+                Resets::Unchanged
+            }
             RefusedStreams::RetriedWithUnsafeResets => Resets::Narrowed {
                 inline_prefixes: self.inline_prefixes(visited, takes),
                 is_by_header: retries.has_header_for_unsafe_resets(),
@@ -252,6 +295,10 @@ impl<'m> Planner<'m> {
         }
 
         // Another spelling of one rule's path must not shorten the time of the route's own rules.
-        if certain.is_empty() { possible } else { certain }
+        if certain.is_empty() {
+            possible
+        } else {
+            certain
+        }
     }
 }

@@ -25,8 +25,7 @@ const NO_RETRIES_BY_HEADER: &str =
     "{ num_retries: 0, retriable_request_headers: [{ name: ':method', present_match: false }] }";
 const NO_HEDGING: &str = "{ hedge_on_per_try_timeout: false }";
 /// An empty list would not override the mirrors of the virtual host.
-const NO_MIRRORS: &str =
-    "[{ cluster_header: x-idempotency-no-mirror, runtime_fraction: { default_value: { numerator: 0 } } }]";
+const NO_MIRRORS: &str = "[{ cluster_header: x-idempotency-no-mirror, runtime_fraction: { default_value: { numerator: 0 } } }]";
 /// A dot segment, a backslash, or an escape of a dot, a slash, a backslash or another escape.
 const DETOUR: &str = r"[^?]*(/\.\.?([/;?]|$)|\\|%(2[5EFef]|5[Cc]|[25]?%)).*";
 
@@ -46,8 +45,10 @@ impl Routes {
         let mut plans = planner.plans(Mode::Enforce);
         plans.reverse();
 
-        let methods: BTreeSet<&String> =
-            config.enforced_rules().flat_map(|rule| &rule.matcher.methods).collect();
+        let methods: BTreeSet<&String> = config
+            .enforced_rules()
+            .flat_map(|rule| &rule.matcher.methods)
+            .collect();
 
         Self {
             plans,
@@ -63,11 +64,20 @@ impl Routes {
             let table = found(manager.get_mut(TABLE), plan.span)?;
             self.apply(plan, found(table.find_mut(&plan.host), plan.span)?)?;
 
-            let changes = self.describe_split(plan).into_iter().chain(self.describe_resets(plan));
-            result.changes.extend(changes.map(|message| Remark::at(plan.span.line, message)));
+            let changes = self
+                .describe_split(plan)
+                .into_iter()
+                .chain(self.describe_resets(plan));
+            result
+                .changes
+                .extend(changes.map(|message| Remark::at(plan.span.line, message)));
         }
 
-        for plan in self.shadow_plans.iter().filter(|plan| !plan.faults.is_empty()) {
+        for plan in self
+            .shadow_plans
+            .iter()
+            .filter(|plan| !plan.faults.is_empty())
+        {
             let message = format!(
                 "a rule in shadow mode leaves this route as it is, but once it is enforced, its requests must lose their {}\n  -> \
                  generate the file again when you change the mode",
@@ -117,14 +127,20 @@ impl Routes {
             host.insert("routes", plan.index, copy);
         }
 
-        if let Resets::Narrowed { inline_prefixes, is_by_header } = &plan.resets {
+        if let Resets::Narrowed {
+            inline_prefixes,
+            is_by_header,
+        } = &plan.resets
+        {
             let narrowed = narrowed_route(plan, host, *is_by_header)?;
 
             for prefix in inline_prefixes {
                 let mut conditions = self.conditions(plan.takes);
                 if !prefix.is_empty() {
-                    conditions
-                        .push(format!("{{ name: ':path', string_match: {{ prefix: {} }} }}", json!(prefix)));
+                    conditions.push(format!(
+                        "{{ name: ':path', string_match: {{ prefix: {} }} }}",
+                        json!(prefix)
+                    ));
                 }
 
                 let comment = "Added for the idempotency filter: the next route, with retries that suit a refused stream.";
@@ -146,7 +162,10 @@ impl Routes {
                 Fault::Mirrors => ("request_mirror_policies", NO_MIRRORS),
                 Fault::SmallBuffer => {
                     copy.remove("per_request_buffer_limit_bytes");
-                    copy.set(RouteLevel::BUFFER_LIMIT, Part::parse(&self.buffer_limit.to_string())?);
+                    copy.set(
+                        RouteLevel::BUFFER_LIMIT,
+                        Part::parse(&self.buffer_limit.to_string())?,
+                    );
                     continue;
                 }
             };
@@ -155,8 +174,10 @@ impl Routes {
             found(copy.get_mut("route"), plan.span)?.set(name, Part::parse(value)?.copy());
         }
 
-        let comment =
-            format!("Added for the idempotency filter: the next route without its {}.", plan.losses());
+        let comment = format!(
+            "Added for the idempotency filter: the next route without its {}.",
+            plan.losses()
+        );
         Ok(copy.with_comment(&comment))
     }
 
@@ -169,7 +190,11 @@ impl Routes {
         match takes {
             Takes::Methods => vec![of_rules],
             Takes::UnsafeMethods => {
-                vec![regex_matcher(":method", &SAFE_METHODS.join("|"), ", invert_match: true")]
+                vec![regex_matcher(
+                    ":method",
+                    &SAFE_METHODS.join("|"),
+                    ", invert_match: true",
+                )]
             }
             Takes::Detours => vec![of_rules, regex_matcher(":path", DETOUR, "")],
         }
@@ -195,16 +220,22 @@ impl Routes {
 
         Some(match first_fault {
             Fault::Retries(gap) => {
-                format!("{split}. The retry guard doesn't cover these retries, because {}", gap.reason())
+                format!(
+                    "{split}. The retry guard doesn't cover these retries, because {}",
+                    gap.reason()
+                )
             }
             Fault::Hedging | Fault::Mirrors | Fault::SmallBuffer => split,
         })
     }
 
     fn describe_resets(&self, plan: &Plan) -> Option<String> {
-        let Resets::Narrowed { inline_prefixes, is_by_header } = &plan.resets else {
-            let marked =
-                "the route's metadata lets the retry guard pass the retry of a refused HTTP/2 stream";
+        let Resets::Narrowed {
+            inline_prefixes,
+            is_by_header,
+        } = &plan.resets
+        else {
+            let marked = "the route's metadata lets the retry guard pass the retry of a refused HTTP/2 stream";
             return (plan.resets == Resets::Marked).then(|| marked.to_owned());
         };
 
@@ -216,7 +247,10 @@ impl Routes {
             requests.push(format!("{} requests", self.methods.join(" and ")));
         } else if !inline_prefixes.is_empty() {
             let prefixes = Vec::from_iter(inline_prefixes.iter().map(String::as_str)).join(" or ");
-            requests.push(format!("{} requests that begin with {prefixes}", self.methods.join(" and ")));
+            requests.push(format!(
+                "{} requests that begin with {prefixes}",
+                self.methods.join(" and ")
+            ));
         }
         if requests.is_empty() {
             return None;
@@ -236,8 +270,16 @@ impl Routes {
 
 impl Plan {
     fn tell_timeout(&self, limit: Duration, result: &mut Inserted) {
-        let own = if self.own_timeout > 0.0 { format!("{}s", self.own_timeout) } else { "none".to_owned() };
-        let tries = if self.limits_tries { " and its limit for each try" } else { "" };
+        let own = if self.own_timeout > 0.0 {
+            format!("{}s", self.own_timeout)
+        } else {
+            "none".to_owned()
+        };
+        let tries = if self.limits_tries {
+            " and its limit for each try"
+        } else {
+            ""
+        };
         let (line, shown) = (self.span.line, shown(limit));
         let message = format!(
             "a detached request has execute_timeout ({shown}) in place of the route's timeout ({own}){tries}"
@@ -259,7 +301,11 @@ impl Plan {
     }
 
     const fn no_retries(&self) -> &'static str {
-        if self.has_retry_headers { NO_RETRIES_BY_HEADER } else { NO_RETRIES }
+        if self.has_retry_headers {
+            NO_RETRIES_BY_HEADER
+        } else {
+            NO_RETRIES
+        }
     }
 
     fn losses(&self) -> String {
@@ -276,7 +322,10 @@ impl Plan {
 }
 
 fn route_of<'p>(plan: &Plan, host: &'p mut Part) -> Result<&'p mut Part, Error> {
-    Ok(found(host.find_mut(&format!("routes[{}]", plan.index)), plan.span)?)
+    Ok(found(
+        host.find_mut(&format!("routes[{}]", plan.index)),
+        plan.span,
+    )?)
 }
 
 /// Gives a route of the execution listener the shortest `execute_timeout` of its rules, and returns that.
@@ -286,7 +335,10 @@ fn limit_execution(plan: &Plan, host: &mut Part) -> Result<Option<Duration>, Err
     };
 
     let action = found(route_of(plan, host)?.get_mut("route"), plan.span)?;
-    action.set("timeout", Part::parse(&Seconds::from(route_timeout(limit)).to_string())?);
+    action.set(
+        "timeout",
+        Part::parse(&Seconds::from(route_timeout(limit)).to_string())?,
+    );
     if plan.limits_tries {
         action.set(RETRY_POLICY, Part::parse(plan.no_retries())?.copy());
     }
@@ -306,7 +358,11 @@ fn narrowed_route(plan: &Plan, host: &mut Part, is_by_header: bool) -> Result<Pa
         return Ok(route);
     }
 
-    let mut policy = found(action.get(RETRY_POLICY).or_else(|| host.get(RETRY_POLICY)), plan.span)?.copy();
+    let mut policy = found(
+        action.get(RETRY_POLICY).or_else(|| host.get(RETRY_POLICY)),
+        plan.span,
+    )?
+    .copy();
     policy.set("retry_on", Part::from_text(&SAFE_RETRIES.join(",")));
     action.set(RETRY_POLICY, policy);
 
@@ -334,5 +390,14 @@ fn regex_matcher(header: &str, regex: &str, more_fields: &str) -> String {
 
 /// A method is a token, which may have characters such as `.` and `+`.
 fn escape(method: &str) -> String {
-    method.chars().map(|c| if "$*+.^|".contains(c) { format!("\\{c}") } else { c.to_string() }).collect()
+    method
+        .chars()
+        .map(|c| {
+            if "$*+.^|".contains(c) {
+                format!("\\{c}")
+            } else {
+                c.to_string()
+            }
+        })
+        .collect()
 }

@@ -10,16 +10,23 @@ pub fn read(file: &File) -> Result<File, InputError> {
     if name.ends_with(".json")
         && let Err(error) = serde_json::from_slice::<serde::de::IgnoredAny>(bytes)
     {
-        return Err(InputError(format!("{name}: Envoy reads this file as JSON: {error}")));
+        return Err(InputError(format!(
+            "{name}: Envoy reads this file as JSON: {error}"
+        )));
     }
-    let bytes =
-        str::from_utf8(bytes).ok().and_then(without_last_marker).map_or_else(|| bytes.to_vec(), Into::into);
+    let bytes = str::from_utf8(bytes)
+        .ok()
+        .and_then(without_last_marker)
+        .map_or_else(|| bytes.to_vec(), Into::into);
     Ok(File { name, bytes })
 }
 
 /// A `---` at the end would begin a second, empty document.
 fn without_last_marker(text: &str) -> Option<String> {
     let (document, rest) = text.rsplit_once("\n---")?;
-    let is_empty = rest.lines().map(str::trim).all(|line| line.is_empty() || line.starts_with('#'));
+    let is_empty = rest
+        .lines()
+        .map(str::trim)
+        .all(|line| line.is_empty() || line.starts_with('#'));
     is_empty.then(|| format!("{document}\n{}", rest.trim_start()))
 }

@@ -9,17 +9,30 @@ use crate::listeners::is_own;
 use crate::remark::{self, Error, Remark};
 
 /// `validate` only warns of these, where it can't be sure or the user may have a reason. Each can run a request twice.
-const UNSAFE: [Code; 4] = [Code::Hedging, Code::Mirroring, Code::RouteRetries, Code::UpgradeFilters];
+const UNSAFE: [Code; 4] = [
+    Code::Hedging,
+    Code::Mirroring,
+    Code::RouteRetries,
+    Code::UpgradeFilters,
+];
 
 /// Returns the warnings.
 pub fn judge(name: &str, printed: &Printed) -> Result<Vec<Remark>, Error> {
-    let mut found = findings(File { name: name.to_owned(), bytes: printed.text.clone().into_bytes() })?;
+    let mut found = findings(File {
+        name: name.to_owned(),
+        bytes: printed.text.clone().into_bytes(),
+    })?;
     // That buffer has been raised.
     found.retain(|it| it.severity != Severity::Note && it.message != buffer_warning("").message);
-    let (faults, warnings): (Vec<_>, Vec<_>) =
-        found.iter().partition(|it| it.severity == Severity::Error || UNSAFE.contains(&it.code));
-    let remarks =
-        |findings: Vec<&Finding>| findings.into_iter().map(|it| remark(it, printed)).collect::<Vec<_>>();
+    let (faults, warnings): (Vec<_>, Vec<_>) = found
+        .iter()
+        .partition(|it| it.severity == Severity::Error || UNSAFE.contains(&it.code));
+    let remarks = |findings: Vec<&Finding>| {
+        findings
+            .into_iter()
+            .map(|it| remark(it, printed))
+            .collect::<Vec<_>>()
+    };
     if faults.is_empty() {
         return Ok(remarks(warnings));
     }
@@ -28,14 +41,31 @@ pub fn judge(name: &str, printed: &Printed) -> Result<Vec<Remark>, Error> {
     Err(Error::Refused(faults))
 }
 
-fn remark(Finding { code, path, span, message, advice, .. }: &Finding, printed: &Printed) -> Remark {
+fn remark(
+    Finding {
+        code,
+        path,
+        span,
+        message,
+        advice,
+        ..
+    }: &Finding,
+    printed: &Printed,
+) -> Remark {
     let (place, line) = match path.split_once(": ") {
         Some((file, _)) if !is_own(path) => (format!("{file}, line {}: ", span.line), None),
         Some((_, setting)) => (format!("{setting}: "), None),
         None => (String::new(), printed.source_lines.get(&span.line).copied()),
     };
-    let advice = if advice.is_empty() { String::new() } else { format!("\n  -> {advice}") };
+    let advice = if advice.is_empty() {
+        String::new()
+    } else {
+        format!("\n  -> {advice}")
+    };
     // The copies of a route may or may not share a line.
     let message = message.split(" (and ").next().unwrap_or(message);
-    Remark { line, message: format!("{place}{message} [{code}]{advice}") }
+    Remark {
+        line,
+        message: format!("{place}{message} [{code}]{advice}"),
+    }
 }

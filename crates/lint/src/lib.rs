@@ -100,10 +100,19 @@ pub fn validate_with(options: &Options, judge: &mut Judge<'_>) -> Result<Validat
     }
     let judgements = loader::complete(&mut set, judge);
     let has_filter = !options.separately && set.filters().next().is_some();
-    let mut reports: Vec<Report> =
-        set.groups.iter().zip(judgements).map(|(group, it)| check(&set, group, it.as_ref())).collect();
+    let mut reports: Vec<Report> = set
+        .groups
+        .iter()
+        .zip(judgements)
+        .map(|(group, it)| check(&set, group, it.as_ref()))
+        .collect();
     for (group, report) in set.groups.iter().zip(&mut reports) {
-        presence::check_filter(group, has_filter && !set.needs_own_filter(group), options.separately, report);
+        presence::check_filter(
+            group,
+            has_filter && !set.needs_own_filter(group),
+            options.separately,
+            report,
+        );
         presence::check_kinds(&group.manifest, report);
         module_path::check(&set, group, options.require_module, report);
     }
@@ -114,14 +123,26 @@ pub fn validate_with(options: &Options, judge: &mut Judge<'_>) -> Result<Validat
         against::check(&set, old, options.is_store_given, &mut reports);
     }
     let outcome = Outcome::new(&set, reports, &options.allow);
-    Ok(Validation { set, outcome, is_strict: options.strict })
+    Ok(Validation {
+        set,
+        outcome,
+        is_strict: options.strict,
+    })
 }
 
 /// The findings of a text that is not on a disk, without those that its comments allow.
 pub fn findings(file: File) -> Result<Vec<Finding>, InputError> {
     let set = Set::from_file(file)?;
-    let reports = set.groups.iter().map(|group| check(&set, group, None)).collect();
-    Ok(Outcome::new(&set, reports, &[]).files.into_iter().flat_map(|file| file.findings).collect())
+    let reports = set
+        .groups
+        .iter()
+        .map(|group| check(&set, group, None))
+        .collect();
+    Ok(Outcome::new(&set, reports, &[])
+        .files
+        .into_iter()
+        .flat_map(|file| file.findings)
+        .collect())
 }
 
 fn check(set: &Set, group: &Group, judgement: Option<&Judgement>) -> Report {
@@ -132,7 +153,10 @@ fn check(set: &Set, group: &Group, judgement: Option<&Judgement>) -> Report {
         report.warn(
             Code::UnreadFile,
             ("", missing.node.span()),
-            format!("{} can't be read, so what is in it is not checked", missing.path),
+            format!(
+                "{} can't be read, so what is in it is not checked",
+                missing.path
+            ),
             "run `validate` where Envoy runs, or in a folder above the file",
         );
         report.unchecked("files that can't be read");

@@ -15,7 +15,12 @@ pub type Judgement = Result<(String, Vec<ConfigWarning>), Vec<ConfigError>>;
 /// Replaces each configuration that the judge completes. Returns the judgement of each group.
 pub fn complete(set: &mut Set, judge: &mut Judge<'_>) -> Vec<Option<Judgement>> {
     let of_group = |group: &mut Group| {
-        let plugin = &mut group.manifest.filters.first_mut().filter(|it| it.plugin.is_bare)?.plugin;
+        let plugin = &mut group
+            .manifest
+            .filters
+            .first_mut()
+            .filter(|it| it.plugin.is_bare)?
+            .plugin;
         let judgement = judge(set.files.get(*group.files.first()?)?, plugin)?;
         if let Ok((json, _)) = &judgement {
             plugin.json = json.clone().into_bytes();
@@ -30,13 +35,18 @@ pub fn load(filter: &Filter, judgement: Option<&Judgement>, report: &mut Report)
     let plugin = &filter.plugin;
     let loaded = match judgement {
         Some(Err(errors)) => Err(ConfigErrors(errors.clone())),
-        Some(Ok((_, warnings))) => config::load(&plugin.json).map(|config| (config, warnings.clone())),
+        Some(Ok((_, warnings))) => {
+            config::load(&plugin.json).map(|config| (config, warnings.clone()))
+        }
         None => config::load_with_warnings(&plugin.json),
     };
     let config = match loaded {
         Ok((config, warnings)) => {
             for warning in warnings {
-                let place = (&*setting_path(filter, &warning.path), plugin.span_at(&warning.path));
+                let place = (
+                    &*setting_path(filter, &warning.path),
+                    plugin.span_at(&warning.path),
+                );
                 report.push(Finding::from_loader_warning(&warning, &config, place));
             }
             check_numbers(filter, report);
@@ -46,12 +56,19 @@ pub fn load(filter: &Filter, judgement: Option<&Judgement>, report: &mut Report)
             for error in errors.0 {
                 let span = plugin.error_span(&error);
                 let advice = plugin.advice(&error);
-                report.error(Code::Config, (&setting_path(filter, &error.path), span), error.message, advice);
+                report.error(
+                    Code::Config,
+                    (&setting_path(filter, &error.path), span),
+                    error.message,
+                    advice,
+                );
             }
             None
         }
     };
-    report.filters.push(FilterSummary::new(filter, config.as_ref()));
+    report
+        .filters
+        .push(FilterSummary::new(filter, config.as_ref()));
     config
 }
 
@@ -66,8 +83,17 @@ fn setting_path(filter: &Filter, setting: &str) -> String {
 fn check_numbers(filter: &Filter, report: &mut Report) {
     for number in filter.plugin.grouped_numbers() {
         let (written, read) = (number.unquoted.as_deref(), number.integer());
-        let message = format!("{} is read as {}", written.unwrap_or_default(), read.unwrap_or_default());
+        let message = format!(
+            "{} is read as {}",
+            written.unwrap_or_default(),
+            read.unwrap_or_default()
+        );
         let at = (filter.path.as_str(), number.span());
-        report.warn(Code::AmbiguousNumber, at, message, "write the number without a point");
+        report.warn(
+            Code::AmbiguousNumber,
+            at,
+            message,
+            "write the number without a point",
+        );
     }
 }

@@ -31,29 +31,41 @@ impl Footprint {
         manifest.instances().next()?;
         let mut footprint = Self::default();
         for instance in manifest.instances() {
-            let Some(resource) = manifest.owning_resource(instance) else { continue };
+            let Some(resource) = manifest.owning_resource(instance) else {
+                continue;
+            };
             let proxy = match (instance.host, resource.kind()) {
                 (Host::None, _) => None,
                 (Host::Istio, _) | (_, "EnvoyFilter") => Some(Proxy::Istio),
-                (Host::EnvoyGateway, _) | (_, "EnvoyPatchPolicy" | "EnvoyProxy") => Some(Proxy::EnvoyGateway),
+                (Host::EnvoyGateway, _) | (_, "EnvoyPatchPolicy" | "EnvoyProxy") => {
+                    Some(Proxy::EnvoyGateway)
+                }
                 (Host::Envoy, _) => Some(Proxy::Envoy(file)),
             };
             footprint.proxy = footprint.proxy.or(proxy);
             // A WasmPlugin and a TrafficExtension of one name are two ways to do one thing.
             let kind = if proxy.is_some() { "" } else { resource.kind() };
-            footprint.names.insert([kind, namespace(resource), resource.identity().0].map(str::to_owned));
+            footprint
+                .names
+                .insert([kind, namespace(resource), resource.identity().0].map(str::to_owned));
         }
-        for patch in
-            manifest.resources_by_kind("EnvoyFilter").chain(manifest.resources_by_kind("EnvoyPatchPolicy"))
+        for patch in manifest
+            .resources_by_kind("EnvoyFilter")
+            .chain(manifest.resources_by_kind("EnvoyPatchPolicy"))
         {
-            footprint.names.insert([patch.kind(), namespace(patch), patch.identity().0].map(str::to_owned));
+            footprint
+                .names
+                .insert([patch.kind(), namespace(patch), patch.identity().0].map(str::to_owned));
         }
         Some(footprint)
     }
 
     /// Adds the other footprint, unless the two conflict.
     fn join(&mut self, other: &Self) -> bool {
-        let fits = self.proxy.zip(other.proxy).is_none_or(|(own, other)| own == other)
+        let fits = self
+            .proxy
+            .zip(other.proxy)
+            .is_none_or(|(own, other)| own == other)
             && self.names.is_disjoint(&other.names);
         if fits {
             self.proxy = self.proxy.or(other.proxy);
@@ -65,15 +77,23 @@ impl Footprint {
 
 /// Groups of file indices. Each file is in at least one, and each group has all files that fit into it.
 pub fn groups(files: &[(usize, Option<Footprint>)]) -> Vec<Vec<usize>> {
-    let footprints = || files.iter().filter_map(|(file, footprint)| Some((*file, footprint.as_ref()?)));
+    let footprints = || {
+        files
+            .iter()
+            .filter_map(|(file, footprint)| Some((*file, footprint.as_ref()?)))
+    };
     let (mut groups, mut placed) = (Vec::new(), HashSet::new());
     for (first, _) in footprints() {
         if placed.contains(&first) {
             continue;
         }
-        let (old, new): (Vec<_>, Vec<_>) = footprints().partition(|(file, _)| placed.contains(file));
+        let (old, new): (Vec<_>, Vec<_>) =
+            footprints().partition(|(file, _)| placed.contains(file));
         let mut whole = Footprint::default();
-        let fitting = new.into_iter().chain(old).filter(|(_, footprint)| whole.join(footprint));
+        let fitting = new
+            .into_iter()
+            .chain(old)
+            .filter(|(_, footprint)| whole.join(footprint));
         let group: Vec<usize> = fitting.map(|(file, _)| file).collect();
         placed.extend(group.iter().copied());
         groups.push(group);
@@ -83,7 +103,12 @@ pub fn groups(files: &[(usize, Option<Footprint>)]) -> Vec<Vec<usize>> {
     }
     // They come last, so that a look-up by name finds the copy beside the filter first.
     for group in &mut groups {
-        group.extend(files.iter().filter(|(_, footprint)| footprint.is_none()).map(|(file, _)| *file));
+        group.extend(
+            files
+                .iter()
+                .filter(|(_, footprint)| footprint.is_none())
+                .map(|(file, _)| *file),
+        );
     }
     groups
 }

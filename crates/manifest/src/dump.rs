@@ -13,7 +13,10 @@ const NOT_IN_USE: [&str; 6] = [
 ];
 
 pub fn is_dump(document: &Node) -> bool {
-    document.list("configs").iter().any(|part| part.text_field("@type").is_some())
+    document
+        .list("configs")
+        .iter()
+        .any(|part| part.text_field("@type").is_some())
 }
 
 pub fn keep_what_is_in_use(node: &mut Node) {

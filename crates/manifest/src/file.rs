@@ -34,13 +34,19 @@ pub enum Content {
 impl File {
     /// Reads a file; `-` is standard input.
     pub fn read(path: &Path) -> Result<Self, InputError> {
-        Ok(Self { name: path.display().to_string(), bytes: limits::read(path)? })
+        Ok(Self {
+            name: path.display().to_string(),
+            bytes: limits::read(path)?,
+        })
     }
 
     /// The content of a text file, without a byte order mark.
     pub fn text_bytes(&self) -> Result<&[u8], InputError> {
         if syntax::is_wide(&self.bytes) {
-            let message = format!("{}: line 1: the file is UTF-16 or UTF-32: save it as UTF-8", self.name);
+            let message = format!(
+                "{}: line 1: the file is UTF-16 or UTF-32: save it as UTF-8",
+                self.name
+            );
             return Err(InputError(message));
         }
         Ok(strip_bom(&self.bytes))
@@ -58,15 +64,22 @@ impl File {
         let bytes = self.text_bytes()?;
         let text = String::from_utf8_lossy(bytes);
         let documents = match syntax::invalid_utf8_line(bytes) {
-            Some(line) => Err(Error::syntax(line, "a byte that is not UTF-8: save the file as UTF-8")),
+            Some(line) => Err(Error::syntax(
+                line,
+                "a byte that is not UTF-8: save the file as UTF-8",
+            )),
             None => Node::parse_all(&text),
         };
         let is_json = self.is_meant_as_json(&text);
         let documents = match documents {
-            Ok(documents) if !is_plugin(&documents, is_json && syntax::begins_as_json(&text, true)) => {
+            Ok(documents)
+                if !is_plugin(&documents, is_json && syntax::begins_as_json(&text, true)) =>
+            {
                 return self.follow(documents).map(Content::Documents);
             }
-            documents => documents.map(drop).and_then(|()| Node::parse_as_written(&text)),
+            documents => documents
+                .map(drop)
+                .and_then(|()| Node::parse_as_written(&text)),
         };
         match documents {
             Ok(documents) => {
@@ -79,7 +92,9 @@ impl File {
                 Ok(Content::Plugin(plugin.into_bare()))
             }
             // The loader reports the syntax error.
-            Err(Error::Syntax(..) | Error::Unexplained(..)) if syntax::begins_as_json(&text, is_json) => {
+            Err(Error::Syntax(..) | Error::Unexplained(..))
+                if syntax::begins_as_json(&text, is_json) =>
+            {
                 Ok(Content::Plugin(Plugin::from_json(bytes, None)))
             }
             Err(error) => Err(InputError(format!("{}: {error}", self.name))),
@@ -88,8 +103,14 @@ impl File {
 
     /// The plugin configuration in this file, unchecked. `filter` selects one if there are several.
     pub fn plugin(&self, filter: Option<&str>) -> Result<Plugin, InputError> {
-        let Manifest { mut filters, readers, .. } = self.manifest()?;
-        let names_reader = readers.iter().any(|reader| filter.is_none_or(|name| name == reader.name));
+        let Manifest {
+            mut filters,
+            readers,
+            ..
+        } = self.manifest()?;
+        let names_reader = readers
+            .iter()
+            .any(|reader| filter.is_none_or(|name| name == reader.name));
         filters.retain(|found| filter.is_none_or(|name| name == found.name));
         // What a module is loaded with counts before a ConfigMap that only holds a configuration.
         if filters.iter().any(|found| found.host != Host::None) {
@@ -97,8 +118,11 @@ impl File {
         }
         if filters.len() > 1 {
             let names: Vec<&str> = filters.iter().map(|filter| filter.name.as_str()).collect();
-            let message =
-                format!("{}: several filters, choose one with --filter: {}", self.name, names.join(", "));
+            let message = format!(
+                "{}: several filters, choose one with --filter: {}",
+                self.name,
+                names.join(", ")
+            );
             return Err(InputError(message));
         }
         let only = filters.pop().map(|found| found.plugin);
@@ -135,18 +159,28 @@ impl File {
         // A dump has what Envoy read from other files.
         if own.iter().any(dump::is_dump) {
             own.iter_mut().for_each(dump::keep_what_is_in_use);
-            return Ok(Documents { own, ..Documents::default() });
+            return Ok(Documents {
+                own,
+                ..Documents::default()
+            });
         }
         Documents::following(own, |name| {
-            let Some(path) = self.beside(name) else { return Ok(None) };
+            let Some(path) = self.beside(name) else {
+                return Ok(None);
+            };
             Ok(parse::referred(&path)?.map(|documents| (path, documents)))
         })
     }
 
     /// Envoy resolves paths from its working directory, which may be any folder above the file.
     pub fn beside(&self, path: &str) -> Option<PathBuf> {
-        let own = Path::new(&self.name).ancestors().skip(1).map(|folder| folder.join(path));
-        std::iter::once(PathBuf::from(path)).chain(own).find(|path| path.is_file())
+        let own = Path::new(&self.name)
+            .ancestors()
+            .skip(1)
+            .map(|folder| folder.join(path));
+        std::iter::once(PathBuf::from(path))
+            .chain(own)
+            .find(|path| path.is_file())
     }
 }
 
@@ -169,11 +203,19 @@ fn is_plugin(documents: &[Node], is_json: bool) -> bool {
         "http_filters",
         "typed_config",
     ];
-    let documents: Vec<&Node> = documents.iter().filter(|document| !document.is_null()).collect();
-    let [document] = documents.as_slice() else { return documents.is_empty() };
+    let documents: Vec<&Node> = documents
+        .iter()
+        .filter(|document| !document.is_null())
+        .collect();
+    let [document] = documents.as_slice() else {
+        return documents.is_empty();
+    };
     let has = |names: &[&str]| names.iter().any(|name| document.get(name).is_some());
-    let is_container =
-        !document.members().is_empty() || document.items().iter().any(|item| !item.members().is_empty());
+    let is_container = !document.members().is_empty()
+        || document
+            .items()
+            .iter()
+            .any(|item| !item.members().is_empty());
     // A Role of Kubernetes has `rules` too.
     !is_container || (has(&PLUGIN_MEMBERS) && !is_resource(document)) || (is_json && !has(&MARKS))
 }

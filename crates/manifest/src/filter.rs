@@ -50,7 +50,17 @@ impl Filter {
     /// A filter whose place in a chain is not known.
     pub fn new(name: &str, host: Host, path: String, settings: Node, plugin: Plugin) -> Self {
         let (name, is_native) = (name.to_owned(), path.contains(&format!("spec.{NATIVE}[")));
-        Self { name, host, is_native, path, settings, plugin, chain: None, insertion: None, matcher: None }
+        Self {
+            name,
+            host,
+            is_native,
+            path,
+            settings,
+            plugin,
+            chain: None,
+            insertion: None,
+            matcher: None,
+        }
     }
 
     /// The native module has no such role, so its loader gets to refuse it.
@@ -66,13 +76,28 @@ impl Filter {
 
 /// Whether any identifier of the module contains this filter's name.
 pub fn names_us(settings: &Node) -> bool {
-    let names = ["name", "root_id", "rootID", "pluginName", "filter_name", "url"];
+    let names = [
+        "name",
+        "root_id",
+        "rootID",
+        "pluginName",
+        "filter_name",
+        "url",
+    ];
     let sources = [
-        settings.at(&["vm_config", "code", "local", "filename"]).and_then(Node::text),
-        settings.at(&["vm_config", "code", "remote", "http_uri", "uri"]).and_then(Node::text),
+        settings
+            .at(&["vm_config", "code", "local", "filename"])
+            .and_then(Node::text),
+        settings
+            .at(&["vm_config", "code", "remote", "http_uri", "uri"])
+            .and_then(Node::text),
         settings.at(&["code", "image", "url"]).and_then(Node::text),
         settings.at(&["code", "http", "url"]).and_then(Node::text),
     ];
     let names = names.map(|name| settings.text_field(name));
-    names.iter().chain(&sources).flatten().any(|name| name.contains("idempotency"))
+    names
+        .iter()
+        .chain(&sources)
+        .flatten()
+        .any(|name| name.contains("idempotency"))
 }

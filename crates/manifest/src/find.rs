@@ -68,17 +68,33 @@ struct Discovery {
 impl Manifest {
     /// Searches the documents of files that are used together.
     pub(super) fn from_documents<'d>(files: impl IntoIterator<Item = &'d Documents>) -> Self {
-        let mut manifest = Self { is_closed: true, ..Self::default() };
-        for Documents { prefix, own, referred, unread } in files {
-            manifest.is_closed &= unread.is_empty() && !own.is_empty() && own.iter().all(is_bootstrap);
+        let mut manifest = Self {
+            is_closed: true,
+            ..Self::default()
+        };
+        for Documents {
+            prefix,
+            own,
+            referred,
+            unread,
+        } in files
+        {
+            manifest.is_closed &=
+                unread.is_empty() && !own.is_empty() && own.iter().all(is_bootstrap);
             manifest.unread.extend_from_slice(unread);
             for (index, document) in own.iter().enumerate() {
-                let number = if own.len() > 1 { format!("document {}: ", index + 1) } else { String::new() };
+                let number = if own.len() > 1 {
+                    format!("document {}: ", index + 1)
+                } else {
+                    String::new()
+                };
                 manifest.document(document, &format!("{prefix}{number}"));
             }
             for file in referred {
                 let path = format!("{prefix}{}: ", file.name);
-                file.documents.iter().for_each(|document| manifest.document(document, &path));
+                file.documents
+                    .iter()
+                    .for_each(|document| manifest.document(document, &path));
             }
         }
         manifest.settle();
@@ -88,18 +104,26 @@ impl Manifest {
     /// Wraps a standalone plugin configuration.
     pub fn from_plugin(plugin: Plugin) -> Self {
         let filter = Filter::alone("", String::new(), plugin);
-        let mut manifest = Self { filters: vec![filter], ..Self::default() };
+        let mut manifest = Self {
+            filters: vec![filter],
+            ..Self::default()
+        };
         manifest.settle();
         manifest
     }
 
     /// All instances of the module, whatever their role.
     pub fn instances(&self) -> impl Iterator<Item = &Filter> {
-        self.filters.iter().chain(&self.readers).chain(&self.link_filters)
+        self.filters
+            .iter()
+            .chain(&self.readers)
+            .chain(&self.link_filters)
     }
 
     pub fn resources_by_kind(&self, kind: &str) -> impl Iterator<Item = &Placed> {
-        self.resources.iter().filter(move |resource| resource.kind() == kind)
+        self.resources
+            .iter()
+            .filter(move |resource| resource.kind() == kind)
     }
 
     pub fn cluster(&self, name: &str) -> Option<&Placed> {
@@ -107,21 +131,34 @@ impl Manifest {
     }
 
     pub fn listener(&self, name: &str) -> Option<&Placed> {
-        self.listeners.iter().find(|listener| listener.name() == name)
+        self.listeners
+            .iter()
+            .find(|listener| listener.name() == name)
     }
 
     /// Returns the listener's filter chain.
     pub fn listener_chain(&self, listener: &Placed) -> Option<&Chain> {
-        let is_its = |chain: &&Chain| chain.listener.as_ref().is_some_and(|own| own.path == listener.path);
+        let is_its = |chain: &&Chain| {
+            chain
+                .listener
+                .as_ref()
+                .is_some_and(|own| own.path == listener.path)
+        };
         self.chains.iter().find(is_its)
     }
 
     /// Returns the chain's route table, inline or referenced by name.
     pub fn route_table(&self, chain: &Chain) -> Option<Placed> {
         if let Some(table) = chain.manager.get("route_config") {
-            return Some(Placed { path: format!("{}.route_config", chain.path), node: table.clone() });
+            return Some(Placed {
+                path: format!("{}.route_config", chain.path),
+                node: table.clone(),
+            });
         }
-        let name = chain.manager.at(&["rds", "route_config_name"]).and_then(Node::text)?;
+        let name = chain
+            .manager
+            .at(&["rds", "route_config_name"])
+            .and_then(Node::text)?;
         self.routes
             .iter()
             .find(|table| table.name() == name && table.node.get("virtual_hosts").is_some())
@@ -129,7 +166,10 @@ impl Manifest {
     }
 
     fn document(&mut self, document: &Node, path: &str) {
-        let placed = || Placed { path: path.to_owned(), node: document.clone() };
+        let placed = || Placed {
+            path: path.to_owned(),
+            node: document.clone(),
+        };
         let kind = document.text_field("kind");
         if let Some(item_kind) = kind.and_then(|kind| kind.strip_suffix("List"))
             && let Some(items) = document.get("items")
@@ -195,9 +235,16 @@ impl Manifest {
 
     /// Notes the settings of a bootstrap that apply to the whole process.
     fn bootstrap(&mut self, bootstrap: &Node, path: &str) {
-        let is_changed = |prefix: &&Node| prefix.text().is_some_and(|text| !matches!(text, "" | "x-envoy"));
+        let is_changed = |prefix: &&Node| {
+            prefix
+                .text()
+                .is_some_and(|text| !matches!(text, "" | "x-envoy"))
+        };
         if let Some(prefix) = bootstrap.get("header_prefix").filter(is_changed) {
-            self.header_prefix = Some(Placed { path: join(path, "header_prefix"), node: prefix.clone() });
+            self.header_prefix = Some(Placed {
+                path: join(path, "header_prefix"),
+                node: prefix.clone(),
+            });
         }
     }
 
@@ -210,14 +257,24 @@ impl Manifest {
 
     /// Places ECDS filters in the chains that refer to them, and applies patches.
     fn settle(&mut self) {
-        for filter in self.filters.iter_mut().filter(|filter| filter.chain.is_none()) {
+        for filter in self
+            .filters
+            .iter_mut()
+            .filter(|filter| filter.chain.is_none())
+        {
             if let Some(place) = self.discoveries.get(&filter.name) {
                 filter.chain = place.chain;
                 filter.insertion.clone_from(&place.insertion);
             }
         }
         mesh::apply_patches(&self.resources, &mut self.filters);
-        self.link_filters = self.filters.extract_if(.., |filter| filter.plugin.is_of_link()).collect();
-        self.readers = self.filters.extract_if(.., |filter| filter.is_reader()).collect();
+        self.link_filters = self
+            .filters
+            .extract_if(.., |filter| filter.plugin.is_of_link())
+            .collect();
+        self.readers = self
+            .filters
+            .extract_if(.., |filter| filter.is_reader())
+            .collect();
     }
 }

@@ -37,23 +37,35 @@ impl Listing {
         let is_folder = |path: &Path| path != Path::new("-") && path.is_dir();
         let named = paths.iter().filter(|path| !is_folder(path));
         let seen = named.filter_map(|path| path.canonicalize().ok()).collect();
-        let mut listing = Self { seen, ..Self::default() };
+        let mut listing = Self {
+            seen,
+            ..Self::default()
+        };
         for path in paths {
             if !is_folder(path) {
-                listing.files.push(Listed { path: path.clone(), is_named: true });
+                listing.files.push(Listed {
+                    path: path.clone(),
+                    is_named: true,
+                });
             } else if listing.is_new(path) {
-                listing.folder(path).map_err(|error| InputError(format!("{}: {error}", path.display())))?;
+                listing
+                    .folder(path)
+                    .map_err(|error| InputError(format!("{}: {error}", path.display())))?;
             }
         }
         Ok(listing)
     }
 
     pub fn skip(&mut self, path: &Path, reason: &'static str) {
-        self.skipped.push(Skipped { file: path.display().to_string(), reason });
+        self.skipped.push(Skipped {
+            file: path.display().to_string(),
+            reason,
+        });
     }
 
     fn is_new(&mut self, path: &Path) -> bool {
-        self.seen.insert(path.canonicalize().unwrap_or_else(|_| path.to_owned()))
+        self.seen
+            .insert(path.canonicalize().unwrap_or_else(|_| path.to_owned()))
     }
 
     fn folder(&mut self, folder: &Path) -> io::Result<()> {
@@ -62,9 +74,14 @@ impl Listing {
         entries.sort();
         let is_chart = folder.join("Chart.yaml").is_file();
         for path in entries {
-            let (name, is_folder) =
-                (path.file_name().and_then(OsStr::to_str).unwrap_or_default(), path.is_dir());
-            let extension = path.extension().and_then(OsStr::to_str).map(str::to_ascii_lowercase);
+            let (name, is_folder) = (
+                path.file_name().and_then(OsStr::to_str).unwrap_or_default(),
+                path.is_dir(),
+            );
+            let extension = path
+                .extension()
+                .and_then(OsStr::to_str)
+                .map(str::to_ascii_lowercase);
             if !is_folder && !matches!(extension.as_deref(), Some("yaml" | "yml" | "json")) {
                 continue;
             }
@@ -73,7 +90,10 @@ impl Listing {
             } else if is_folder && name == "node_modules" {
                 self.skip(&path, "packages of other projects");
             } else if is_folder && is_chart && name == "templates" {
-                self.skip(&path, "the templates of a Helm chart: check the output of `helm template`");
+                self.skip(
+                    &path,
+                    "the templates of a Helm chart: check the output of `helm template`",
+                );
             } else if !is_folder && path.exists() && !path.is_file() {
                 self.skip(&path, "not a regular file");
             } else if !self.is_new(&path) {
@@ -82,7 +102,10 @@ impl Listing {
                 }
             } else if !is_folder || self.folder(&path).is_err() {
                 // A folder that can't be listed is reported like a file that can't be read.
-                self.files.push(Listed { path, is_named: false });
+                self.files.push(Listed {
+                    path,
+                    is_named: false,
+                });
             }
         }
         Ok(())

@@ -46,11 +46,18 @@ impl std::fmt::Display for Limit {
         const COUNTED: &str = "counting what aliases repeat and what strings embed";
         match self {
             Self::Size => write!(f, "larger than the limit of {} MiB", BYTES / MIB),
-            Self::Text => write!(f, "more text than the limit of {} MiB, {COUNTED}", BYTES / MIB),
+            Self::Text => write!(
+                f,
+                "more text than the limit of {} MiB, {COUNTED}",
+                BYTES / MIB
+            ),
             Self::Values => write!(f, "more than the limit of {VALUES} values, {COUNTED}"),
             Self::Depth => write!(f, "nested deeper than the limit of {DEPTH} levels"),
             Self::Separators => {
-                write!(f, "more than the limit of {SEPARATORS} separators in one string or bracket of YAML")
+                write!(
+                    f,
+                    "more than the limit of {SEPARATORS} separators in one string or bracket of YAML"
+                )
             }
         }
     }
@@ -77,9 +84,17 @@ impl Extent {
 }
 
 pub fn check_depth(depth: usize) -> Result<(), Limit> {
-    if depth > DEPTH { Err(Limit::Depth) } else { Ok(()) }
+    if depth > DEPTH {
+        Err(Limit::Depth)
+    } else {
+        Ok(())
+    }
 }
 
 pub fn check_separators(count: usize) -> Result<(), Limit> {
-    if count > SEPARATORS { Err(Limit::Separators) } else { Ok(()) }
+    if count > SEPARATORS {
+        Err(Limit::Separators)
+    } else {
+        Ok(())
+    }
 }

@@ -26,11 +26,16 @@ impl Loaded {
     pub fn new(file: &File, plugin: &Plugin) -> Result<Self, InputError> {
         let json = plain_json(plugin);
         let config = config::load(&json).map_err(|errors| file.mistakes(plugin, &errors.0))?;
-        Ok(Self { json: String::from_utf8_lossy(&json).into_owned(), config })
+        Ok(Self {
+            json: String::from_utf8_lossy(&json).into_owned(),
+            config,
+        })
     }
 }
 
 /// A plugin configuration as JSON without a byte order mark, however it is written.
 pub fn plain_json(plugin: &Plugin) -> Vec<u8> {
-    plugin.yaml_as_json().unwrap_or_else(|| strip_bom(&plugin.json).to_vec())
+    plugin
+        .yaml_as_json()
+        .unwrap_or_else(|| strip_bom(&plugin.json).to_vec())
 }

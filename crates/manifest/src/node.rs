@@ -45,7 +45,10 @@ impl Node {
     };
 
     pub const fn span(&self) -> Span {
-        Span { file: self.file, line: self.line }
+        Span {
+            file: self.file,
+            line: self.line,
+        }
     }
 
     /// Says which file this node and all below it are in.
@@ -62,7 +65,9 @@ impl Node {
 
     /// The number of lines before this string in the file. The parser reports its first non-blank line.
     pub fn lines_before_text(&self) -> usize {
-        let blank = self.text().map_or(0, |text| text.bytes().take_while(|byte| *byte == b'\n').count());
+        let blank = self.text().map_or(0, |text| {
+            text.bytes().take_while(|byte| *byte == b'\n').count()
+        });
         self.value_line.saturating_sub(blank + 1)
     }
 
@@ -71,7 +76,8 @@ impl Node {
         for line in [&mut self.line, &mut self.value_line, &mut self.last_line] {
             *line = (*line + lines).min(last);
         }
-        self.children_mut().for_each(|child| child.shift(lines, last));
+        self.children_mut()
+            .for_each(|child| child.shift(lines, last));
     }
 
     /// The items of a list, or the members of a map.
@@ -83,12 +89,17 @@ impl Node {
                 (&mut [], &mut [])
             }
         };
-        items.iter_mut().chain(members.iter_mut().map(|(_, member)| member))
+        items
+            .iter_mut()
+            .chain(members.iter_mut().map(|(_, member)| member))
     }
 
     /// A member, by its proto name or the JSON spelling of it.
     pub fn get(&self, name: &str) -> Option<&Self> {
-        self.members().iter().find(|(spelled, _)| spells_field(spelled, name)).map(|(_, node)| node)
+        self.members()
+            .iter()
+            .find(|(spelled, _)| spells_field(spelled, name))
+            .map(|(_, node)| node)
     }
 
     /// The nested member at a path.
@@ -131,7 +142,9 @@ impl Node {
 
     /// Adds a member, or replaces it.
     pub fn set(&mut self, name: &str, node: Self) {
-        let Value::Map(members) = &mut self.value else { return };
+        let Value::Map(members) = &mut self.value else {
+            return;
+        };
         members.retain(|(known, _)| known != name);
         members.push((name.to_owned(), node));
     }
@@ -143,11 +156,19 @@ impl Node {
     }
 
     pub fn members(&self) -> &[(String, Self)] {
-        if let Value::Map(members) = &self.value { members } else { &[] }
+        if let Value::Map(members) = &self.value {
+            members
+        } else {
+            &[]
+        }
     }
 
     pub fn items(&self) -> &[Self] {
-        if let Value::List(items) = &self.value { items } else { &[] }
+        if let Value::List(items) = &self.value {
+            items
+        } else {
+            &[]
+        }
     }
 
     /// The items of a member that is a list.
@@ -161,7 +182,11 @@ impl Node {
     }
 
     pub fn text(&self) -> Option<&str> {
-        if let Value::Text(text) = &self.value { Some(text) } else { None }
+        if let Value::Text(text) = &self.value {
+            Some(text)
+        } else {
+            None
+        }
     }
 
     pub fn text_field(&self, name: &str) -> Option<&str> {
@@ -218,13 +243,21 @@ impl Node {
 
     /// Whether this is an extension whose type, or that of its `TypedStruct`, ends with `suffix`.
     pub fn has_type(&self, suffix: &str) -> bool {
-        ["@type", "type_url"].iter().filter_map(|name| self.text_field(name)).any(|url| url.ends_with(suffix))
+        ["@type", "type_url"]
+            .iter()
+            .filter_map(|name| self.text_field(name))
+            .any(|url| url.ends_with(suffix))
     }
 
     /// Whether this node, or one at any depth below it, passes the test.
     pub fn any(&self, test: &impl Fn(&Self) -> bool) -> bool {
         let members = self.members().iter().map(|(_, member)| member);
-        test(self) || self.items().iter().chain(members).any(|child| child.any(test))
+        test(self)
+            || self
+                .items()
+                .iter()
+                .chain(members)
+                .any(|child| child.any(test))
     }
 
     pub fn to_json(&self) -> serde_json::Value {
@@ -235,9 +268,10 @@ impl Node {
             Value::Float(number) => json!(number),
             Value::Text(text) => json!(text),
             Value::List(items) => items.iter().map(Self::to_json).collect(),
-            Value::Map(members) => {
-                members.iter().map(|(name, node)| (name.clone(), node.to_json())).collect()
-            }
+            Value::Map(members) => members
+                .iter()
+                .map(|(name, node)| (name.clone(), node.to_json()))
+                .collect(),
         }
     }
 }
@@ -251,7 +285,13 @@ pub(super) fn spells_field(spelled: &str, name: &str) -> bool {
     let mut is_upper = false;
     let camel = name.bytes().filter_map(|byte| {
         let was_upper = std::mem::replace(&mut is_upper, byte == b'_');
-        (byte != b'_').then(|| if was_upper { byte.to_ascii_uppercase() } else { byte })
+        (byte != b'_').then(|| {
+            if was_upper {
+                byte.to_ascii_uppercase()
+            } else {
+                byte
+            }
+        })
     });
     spelled == name || camel.eq(spelled.bytes())
 }

@@ -15,21 +15,36 @@ impl Node {
     pub fn parse_all(text: &str) -> Result<Vec<Self>, Error> {
         let mut used = Extent::default();
         let documents = as_deployed(text, 0, &mut used)?;
-        documents.iter().try_for_each(|document| check_embedded(document, 0, &mut used))?;
+        documents
+            .iter()
+            .try_for_each(|document| check_embedded(document, 0, &mut used))?;
         Ok(documents)
     }
 
     /// Parses a plugin configuration, with the types of YAML 1.2.
     pub fn parse_as_written(text: &str) -> Result<Vec<Self>, Error> {
         let (documents, is_json) = load(text, 0, &mut Extent::default())?;
-        documents.iter().map(|document| Reading { reader: Reader::Command, is_json }.node(document)).collect()
+        documents
+            .iter()
+            .map(|document| {
+                Reading {
+                    reader: Reader::Command,
+                    is_json,
+                }
+                .node(document)
+            })
+            .collect()
     }
 
     /// Parses the documents embedded in this string. Line numbers refer to the outer file.
     pub fn parse_embedded(&self) -> Result<Vec<Self>, Error> {
-        let Some(text) = self.text() else { return Ok(Vec::new()) };
+        let Some(text) = self.text() else {
+            return Ok(Vec::new());
+        };
         let mut documents = as_deployed(text, 0, &mut Extent::default())?;
-        documents.iter_mut().for_each(|document| self.place(document));
+        documents
+            .iter_mut()
+            .for_each(|document| self.place(document));
         Ok(documents)
     }
 }
@@ -39,7 +54,9 @@ pub fn referred(path: &Path) -> Result<Option<Vec<Node>>, InputError> {
     if std::fs::File::open(path).is_err() {
         return Ok(None);
     }
-    let Ok(text) = String::from_utf8(limits::read(path)?) else { return Ok(None) };
+    let Ok(text) = String::from_utf8(limits::read(path)?) else {
+        return Ok(None);
+    };
     match Node::parse_all(&text) {
         Err(error @ Error::Refused(..)) => Err(InputError(format!("{}: {error}", path.display()))),
         documents => Ok(documents.ok()),
@@ -47,7 +64,8 @@ pub fn referred(path: &Path) -> Result<Option<Vec<Node>>, InputError> {
 }
 
 pub fn is_json(text: &str) -> bool {
-    serde_json::from_str::<serde::de::IgnoredAny>(text.strip_prefix('\u{feff}').unwrap_or(text)).is_ok()
+    serde_json::from_str::<serde::de::IgnoredAny>(text.strip_prefix('\u{feff}').unwrap_or(text))
+        .is_ok()
 }
 
 fn as_deployed(text: &str, depth: usize, used: &mut Extent) -> Result<Vec<Node>, Error> {
@@ -88,21 +106,28 @@ fn load(text: &str, depth: usize, used: &mut Extent) -> Result<(Vec<Written>, bo
 
 /// Counts the documents in strings against the limits of their file, so that whoever parses them later needs no limit.
 fn check_embedded(node: &Node, depth: usize, used: &mut Extent) -> Result<(), Error> {
-    let may_nest =
-        |text: &&str| text.contains(['\n', '\r', '[', '{']) || text.contains("- ") || text.contains("? ");
+    let may_nest = |text: &&str| {
+        text.contains(['\n', '\r', '[', '{']) || text.contains("- ") || text.contains("? ")
+    };
     if let Some(text) = node.text().filter(may_nest) {
         let checked = as_deployed(text, depth, used).and_then(|documents| {
-            let mut nested = documents.iter().filter(|document| document.text().is_none());
+            let mut nested = documents
+                .iter()
+                .filter(|document| document.text().is_none());
             nested.try_for_each(|document| check_embedded(document, depth, used))
         });
         return match checked {
-            Err(Error::Refused(line, why)) => {
-                Err(Error::Refused((node.lines_before_text() + line).min(node.last_line), why))
-            }
+            Err(Error::Refused(line, why)) => Err(Error::Refused(
+                (node.lines_before_text() + line).min(node.last_line),
+                why,
+            )),
             // Most strings are no documents.
             Ok(()) | Err(Error::Syntax(..) | Error::Unexplained(..)) => Ok(()),
         };
     }
-    let mut children = node.items().iter().chain(node.members().iter().map(|(_, member)| member));
+    let mut children = node
+        .items()
+        .iter()
+        .chain(node.members().iter().map(|(_, member)| member));
     children.try_for_each(|child| check_embedded(child, depth + 1, used))
 }

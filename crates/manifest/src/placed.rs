@@ -20,22 +20,36 @@ impl Placed {
 
     /// Name and namespace of a resource; the namespace is empty where the file leaves it to `kubectl`.
     pub fn identity(&self) -> (&str, &str) {
-        let part = |name| self.node.at(&["metadata", name]).and_then(Node::text).unwrap_or_default();
+        let part = |name| {
+            self.node
+                .at(&["metadata", name])
+                .and_then(Node::text)
+                .unwrap_or_default()
+        };
         (part("name"), part("namespace"))
     }
 
     /// The kind and the name of each target of a policy or plugin.
     pub fn targets(&self) -> impl Iterator<Item = (&str, &str)> {
-        let targets =
-            self.node.list_at(&["spec", "targetRefs"]).iter().chain(self.node.at(&["spec", "targetRef"]));
+        let targets = self
+            .node
+            .list_at(&["spec", "targetRefs"])
+            .iter()
+            .chain(self.node.at(&["spec", "targetRef"]));
         targets.map(|target| {
-            (target.text_field("kind").unwrap_or_default(), target.text_field("name").unwrap_or_default())
+            (
+                target.text_field("kind").unwrap_or_default(),
+                target.text_field("name").unwrap_or_default(),
+            )
         })
     }
 
     /// The priority of a resource of Istio, which may be negative.
     pub fn priority(&self) -> Option<i64> {
         let priority = self.node.at(&["spec", "priority"])?;
-        priority.to_json().as_i64().or_else(|| priority.text()?.parse().ok())
+        priority
+            .to_json()
+            .as_i64()
+            .or_else(|| priority.text()?.parse().ok())
     }
 }

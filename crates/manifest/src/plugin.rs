@@ -45,7 +45,15 @@ impl Plugin {
         lines_before: usize,
         last_line: usize,
     ) -> Self {
-        Self { json, is_bare: false, tree, file, lines_before, last_line, wide_maps: OnceLock::new() }
+        Self {
+            json,
+            is_bare: false,
+            tree,
+            file,
+            lines_before,
+            last_line,
+            wide_maps: OnceLock::new(),
+        }
     }
 
     /// A YAML document, which the command converts for the filter.
@@ -76,14 +84,18 @@ impl Plugin {
         if syntax::begins_as_json(&String::from_utf8_lossy(&self.json), false) {
             return None;
         }
-        let tree = self.tree.as_ref().filter(|tree| !tree.members().is_empty())?;
+        let tree = self
+            .tree
+            .as_ref()
+            .filter(|tree| !tree.members().is_empty())?;
         Some(Self::from_yaml(tree.clone()).json)
     }
 
     /// The numbers such as `1.000`, whose point the filter takes for a decimal one.
     pub fn grouped_numbers(&self) -> Vec<&Node> {
         let is_grouped = |node: &&Node| {
-            matches!(node.value, Value::Float(_)) && node.unquoted.as_deref().is_some_and(yaml::looks_grouped)
+            matches!(node.value, Value::Float(_))
+                && node.unquoted.as_deref().is_some_and(yaml::looks_grouped)
         };
         self.nodes().into_iter().filter(is_grouped).collect()
     }
@@ -91,7 +103,11 @@ impl Plugin {
     fn nodes(&self) -> Vec<&Node> {
         let (mut open, mut found) = (Vec::from_iter(&self.tree), Vec::new());
         while let Some(node) = open.pop() {
-            open.extend(node.items().iter().chain(node.members().iter().map(|(_, member)| member)));
+            open.extend(
+                node.items()
+                    .iter()
+                    .chain(node.members().iter().map(|(_, member)| member)),
+            );
             found.push(node);
         }
         found
@@ -110,7 +126,9 @@ impl Plugin {
                 "save the file as UTF-8"
             };
         };
-        let Some((json, place)) = self.json_error() else { return "" };
+        let Some((json, place)) = self.json_error() else {
+            return "";
+        };
         if !syntax::begins_as_json(text, true) && self.yaml_as_json().is_some() {
             return "this is YAML: write it as JSON. Only a .yaml file, a google.protobuf.Struct and the pluginConfig of a mesh may be YAML";
         }
@@ -126,9 +144,17 @@ impl Plugin {
 
     pub(super) fn text(node: &Node) -> Self {
         let text = node.text().unwrap_or_default();
-        let mut tree = Node::parse_as_written(text).ok().and_then(|documents| documents.into_iter().next());
+        let mut tree = Node::parse_as_written(text)
+            .ok()
+            .and_then(|documents| documents.into_iter().next());
         tree.iter_mut().for_each(|tree| node.place(tree));
-        Self::new(text.into(), tree, node.file, node.lines_before_text(), node.last_line)
+        Self::new(
+            text.into(),
+            tree,
+            node.file,
+            node.lines_before_text(),
+            node.last_line,
+        )
     }
 
     /// The configuration in an entry of a ConfigMap, if it is one.
@@ -138,15 +164,29 @@ impl Plugin {
         let Some(tree) = &plugin.tree else {
             return (is_meant_as_json && is_ours(&plugin.json)).then_some(plugin);
         };
-        let role = tree.get("role").filter(|role| role.text() == Some("body_reader"));
+        let role = tree
+            .get("role")
+            .filter(|role| role.text() == Some("body_reader"));
         tree.get("store").and(tree.get("rules")).or(role)?;
-        Some(if is_meant_as_json { plugin } else { Self::from_yaml(tree.clone()) })
+        Some(if is_meant_as_json {
+            plugin
+        } else {
+            Self::from_yaml(tree.clone())
+        })
     }
 
     /// A configuration that is nested in a mesh resource or a `google.protobuf.Struct`.
     pub fn tree(node: Option<&Node>, start: Span) -> Self {
-        let json = node.map(|node| node.to_json().to_string().into_bytes()).unwrap_or_default();
-        Self::new(json, node.cloned(), start.file, start.line.saturating_sub(1), usize::MAX)
+        let json = node
+            .map(|node| node.to_json().to_string().into_bytes())
+            .unwrap_or_default();
+        Self::new(
+            json,
+            node.cloned(),
+            start.file,
+            start.line.saturating_sub(1),
+            usize::MAX,
+        )
     }
 
     /// Returns the span that an error of the loader refers to.
@@ -154,7 +194,10 @@ impl Plugin {
         match self.json_error().filter(|_| error.path == WHOLE) {
             Some((text, place)) => {
                 let line = syntax::trailing_comma(text, place).unwrap_or(place.0);
-                Span { file: self.file, line: self.lines_before.saturating_add(line).min(self.last_line) }
+                Span {
+                    file: self.file,
+                    line: self.lines_before.saturating_add(line).min(self.last_line),
+                }
             }
             None => self.span_at(&error.path),
         }
@@ -162,7 +205,8 @@ impl Plugin {
 
     fn line_at(&self, path: &str) -> usize {
         let Some(tree) = &self.tree else {
-            return syntax::invalid_utf8_line(&self.json).unwrap_or(self.lines_before.saturating_add(1));
+            return syntax::invalid_utf8_line(&self.json)
+                .unwrap_or(self.lines_before.saturating_add(1));
         };
         let (Ok(node) | Err(node)) = tree.find_by(path, |map, name| self.member(map, name));
         node.line
@@ -174,10 +218,20 @@ impl Plugin {
             return map.get(name);
         }
         let wide_maps = self.wide_maps.get_or_init(|| {
-            let wide = self.nodes().into_iter().map(Node::members).filter(|members| members.len() > WIDE);
-            let places =
-                |members: &[(String, Node)]| members.iter().map(|(name, _)| name.clone()).zip(0..).collect();
-            wide.map(|members| (members.as_ptr().addr(), places(members))).collect()
+            let wide = self
+                .nodes()
+                .into_iter()
+                .map(Node::members)
+                .filter(|members| members.len() > WIDE);
+            let places = |members: &[(String, Node)]| {
+                members
+                    .iter()
+                    .map(|(name, _)| name.clone())
+                    .zip(0..)
+                    .collect()
+            };
+            wide.map(|members| (members.as_ptr().addr(), places(members)))
+                .collect()
         });
         let places = wide_maps.get(&members.as_ptr().addr())?;
         let place = places.get(name).or_else(|| places.get(&camel_case(name)))?;
@@ -191,18 +245,30 @@ impl Plugin {
     }
 
     fn has(&self, path: &str) -> bool {
-        self.tree.as_ref().is_some_and(|tree| tree.find(path).is_ok())
+        self.tree
+            .as_ref()
+            .is_some_and(|tree| tree.find(path).is_ok())
     }
 
     /// Returns the span of a setting in the rule or in `defaults`, falling back to that of the rule.
     pub fn setting_span(&self, rule: usize, setting: &str) -> Span {
-        let (own, shared) = (format!("rules[{rule}].{setting}"), format!("defaults.{setting}"));
-        self.span_at(if !self.has(&own) && self.has(&shared) { &shared } else { &own })
+        let (own, shared) = (
+            format!("rules[{rule}].{setting}"),
+            format!("defaults.{setting}"),
+        );
+        self.span_at(if !self.has(&own) && self.has(&shared) {
+            &shared
+        } else {
+            &own
+        })
     }
 
     /// The span of a member, or of its closest ancestor that exists.
     pub fn span_at(&self, path: &str) -> Span {
-        Span { file: self.file, line: self.line_at(path) }
+        Span {
+            file: self.file,
+            line: self.line_at(path),
+        }
     }
 }
 
@@ -211,5 +277,6 @@ pub fn is_ours(configuration: &[u8]) -> bool {
     let text = String::from_utf8_lossy(configuration);
     text.contains("request_end_hold")
         || (text.contains("role") && text.contains("body_reader"))
-        || (text.contains("\"rules\"") && (text.contains("\"store\"") || text.contains("\"scope\"")))
+        || (text.contains("\"rules\"")
+            && (text.contains("\"store\"") || text.contains("\"scope\"")))
 }

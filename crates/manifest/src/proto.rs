@@ -17,14 +17,31 @@ type Enums = &'static [(&'static str, &'static [&'static str])];
 const ENVOY_ENUMS: Enums = &[
     (
         "append_action",
-        &["APPEND_IF_EXISTS_OR_ADD", "ADD_IF_ABSENT", "OVERWRITE_IF_EXISTS_OR_ADD", "OVERWRITE_IF_EXISTS"],
+        &[
+            "APPEND_IF_EXISTS_OR_ADD",
+            "ADD_IF_ABSENT",
+            "OVERWRITE_IF_EXISTS_OR_ADD",
+            "OVERWRITE_IF_EXISTS",
+        ],
     ),
-    ("enable_mode", &["DISABLED", "REQUEST", "RESPONSE", "REQUEST_AND_RESPONSE"]),
+    (
+        "enable_mode",
+        &["DISABLED", "REQUEST", "RESPONSE", "REQUEST_AND_RESPONSE"],
+    ),
     (
         "forward_client_cert_details",
-        &["SANITIZE", "FORWARD_ONLY", "APPEND_FORWARD", "SANITIZE_SET", "ALWAYS_FORWARD_ONLY"],
+        &[
+            "SANITIZE",
+            "FORWARD_ONLY",
+            "APPEND_FORWARD",
+            "SANITIZE_SET",
+            "ALWAYS_FORWARD_ONLY",
+        ],
     ),
-    ("failure_policy", &["UNSPECIFIED", "FAIL_RELOAD", "FAIL_CLOSED", "FAIL_OPEN"]),
+    (
+        "failure_policy",
+        &["UNSPECIFIED", "FAIL_RELOAD", "FAIL_CLOSED", "FAIL_OPEN"],
+    ),
     (
         "path_with_escaped_slashes_action",
         &[
@@ -35,7 +52,16 @@ const ENVOY_ENUMS: Enums = &[
             "UNESCAPE_AND_FORWARD",
         ],
     ),
-    ("request_body_mode", &["NONE", "STREAMED", "BUFFERED", "BUFFERED_PARTIAL", "FULL_DUPLEX_STREAMED"]),
+    (
+        "request_body_mode",
+        &[
+            "NONE",
+            "STREAMED",
+            "BUFFERED",
+            "BUFFERED_PARTIAL",
+            "FULL_DUPLEX_STREAMED",
+        ],
+    ),
     ("require_tls", &["NONE", "EXTERNAL_ONLY", "ALL"]),
     ("route_cache_action", &["DEFAULT", "CLEAR", "RETAIN"]),
     ("traffic_direction", &["UNSPECIFIED", "INBOUND", "OUTBOUND"]),
@@ -43,7 +69,10 @@ const ENVOY_ENUMS: Enums = &[
 
 const OF_PLUGINS: Enums = &[
     ("fail_strategy", &["FAIL_CLOSE", "FAIL_OPEN", "FAIL_RELOAD"]),
-    ("mode", &["UNDEFINED", "CLIENT", "SERVER", "CLIENT_AND_SERVER"]),
+    (
+        "mode",
+        &["UNDEFINED", "CLIENT", "SERVER", "CLIENT_AND_SERVER"],
+    ),
     ("phase", &["UNSPECIFIED_PHASE", "AUTHN", "AUTHZ", "STATS"]),
     ("type", &["UNSPECIFIED_PLUGIN_TYPE", "HTTP", "NETWORK"]),
     ("value_from", &["INLINE", "HOST"]),
@@ -67,10 +96,28 @@ const OF_PATCHES: Enums = &[
             "LISTENER_FILTER",
         ],
     ),
-    ("context", &["ANY", "SIDECAR_INBOUND", "SIDECAR_OUTBOUND", "GATEWAY", "WAYPOINT"]),
+    (
+        "context",
+        &[
+            "ANY",
+            "SIDECAR_INBOUND",
+            "SIDECAR_OUTBOUND",
+            "GATEWAY",
+            "WAYPOINT",
+        ],
+    ),
     (
         "operation",
-        &["INVALID", "MERGE", "ADD", "REMOVE", "INSERT_BEFORE", "INSERT_AFTER", "INSERT_FIRST", "REPLACE"],
+        &[
+            "INVALID",
+            "MERGE",
+            "ADD",
+            "REMOVE",
+            "INSERT_BEFORE",
+            "INSERT_AFTER",
+            "INSERT_FIRST",
+            "REPLACE",
+        ],
     ),
 ];
 
@@ -136,7 +183,9 @@ pub fn normalize(document: &mut Node, reader: Reader) -> Result<(), Error> {
         Some("WasmPlugin" | "TrafficExtension") => OF_PLUGINS,
         Some("EnvoyFilter") => OF_PATCHES,
         Some(kind) if kind.ends_with("List") => {
-            let Value::Map(members) = &mut document.value else { return Ok(()) };
+            let Value::Map(members) = &mut document.value else {
+                return Ok(());
+            };
             let lists = members.iter_mut().filter(|(name, _)| name == "items");
             return lists
                 .flat_map(|(_, list)| list.children_mut())
@@ -146,7 +195,12 @@ pub fn normalize(document: &mut Node, reader: Reader) -> Result<(), Error> {
         Some(_) | None => &[],
     };
     let is_policy = document.text_field("kind") == Some("EnvoyExtensionPolicy");
-    Messages { own, is_policy, is_for_envoy: reader == Reader::Envoy }.message("", document)
+    Messages {
+        own,
+        is_policy,
+        is_for_envoy: reader == Reader::Envoy,
+    }
+    .message("", document)
 }
 
 /// How the messages of one document are read.
@@ -165,9 +219,13 @@ impl Messages {
         }
         // The value of a JSON patch belongs to the field that its path ends with.
         let patched = node.text_field("path").filter(|_| field == "operation");
-        let patched = patched.and_then(|path| path.rsplit('/').next()).map(str::to_owned);
+        let patched = patched
+            .and_then(|path| path.rsplit('/').next())
+            .map(str::to_owned);
         let Value::Map(members) = &mut node.value else {
-            return node.children_mut().try_for_each(|item| self.message("", item));
+            return node
+                .children_mut()
+                .try_for_each(|item| self.message("", item));
         };
         members.retain(|(_, member)| !member.is_null());
         let has_fields = !is_among(field, &["map", "typed_per_filter_config"]);
@@ -187,7 +245,13 @@ impl Messages {
                 continue;
             }
             if has_fields {
-                self.respell(patched.as_deref().filter(|_| name == "value").unwrap_or(name), member);
+                self.respell(
+                    patched
+                        .as_deref()
+                        .filter(|_| name == "value")
+                        .unwrap_or(name),
+                    member,
+                );
             }
             self.message(name, member)?;
         }
@@ -195,8 +259,10 @@ impl Messages {
     }
 
     fn respell(&self, name: &str, node: &mut Node) {
-        if let Some((_, values)) =
-            ENVOY_ENUMS.iter().chain(self.own).find(|(field, _)| spells_field(name, field))
+        if let Some((_, values)) = ENVOY_ENUMS
+            .iter()
+            .chain(self.own)
+            .find(|(field, _)| spells_field(name, field))
         {
             let by_name = |text| values.iter().find(|value| value.eq_ignore_ascii_case(text));
             let by_number = || values.get(usize::try_from(node.integer()?).ok()?);
@@ -239,7 +305,9 @@ fn check_spellings(members: &[(String, Node)]) -> Result<(), Error> {
         .filter(|(name, _)| name.contains('_'))
         .map(|(name, _)| (camel_case(name), name))
         .collect();
-    let twice = members.iter().find_map(|(name, node)| Some((in_camel_case.get(name)?, name, node.line)));
+    let twice = members
+        .iter()
+        .find_map(|(name, node)| Some((in_camel_case.get(name)?, name, node.line)));
     twice.map_or(Ok(()), |(one, other, line)| {
         Err(Error::Refused(
             line,
@@ -276,7 +344,9 @@ fn flatten(node: Node, items: &mut Vec<Node>) {
 
 /// The seconds of a `google.protobuf.Duration` that is written as a message.
 fn duration(name: &str, node: &Node) -> Option<f64> {
-    let Value::Map(members) = &node.value else { return None };
+    let Value::Map(members) = &node.value else {
+        return None;
+    };
     if !name.ends_with("timeout") && !name.ends_with("Timeout") {
         return None;
     }
@@ -285,5 +355,7 @@ fn duration(name: &str, node: &Node) -> Option<f64> {
         "nanos" => Some(Duration::from_nanos(amount.integer()?).as_secs_f64()),
         _ => None,
     };
-    members.iter().try_fold(0.0, |seconds, member| Some(seconds + part(member)?))
+    members
+        .iter()
+        .try_fold(0.0, |seconds, member| Some(seconds + part(member)?))
 }

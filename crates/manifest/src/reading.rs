@@ -23,21 +23,32 @@ pub enum Reader {
 impl Reader {
     /// The reader of a document that is not a plugin configuration.
     pub fn for_document(document: &Written) -> Self {
-        if !is_resource(document) && is_for_envoy(document) { Self::Envoy } else { Self::Kubectl }
+        if !is_resource(document) && is_for_envoy(document) {
+            Self::Envoy
+        } else {
+            Self::Kubectl
+        }
     }
 }
 
 fn is_resource(document: &Written) -> bool {
-    document.members().iter().any(|[name, value]| match name.scalar().map(|name| &*name.text) {
-        Some("kind") => true,
-        Some(MERGE) => is_resource(value) || value.items().iter().any(is_resource),
-        Some(_) | None => false,
-    })
+    document.members().iter().any(
+        |[name, value]| match name.scalar().map(|name| &*name.text) {
+            Some("kind") => true,
+            Some(MERGE) => is_resource(value) || value.items().iter().any(is_resource),
+            Some(_) | None => false,
+        },
+    )
 }
 
 fn is_for_envoy(value: &Written) -> bool {
-    const MARKS: [&str; 5] =
-        ["@type", "static_resources", "dynamic_resources", "http_filters", "virtual_hosts"];
+    const MARKS: [&str; 5] = [
+        "@type",
+        "static_resources",
+        "dynamic_resources",
+        "http_filters",
+        "virtual_hosts",
+    ];
     let is_mark = |name: &Scalar| MARKS.iter().any(|mark| spells_field(&name.text, mark));
     value.items().iter().any(is_for_envoy)
         || value
@@ -54,9 +65,14 @@ pub struct Reading {
 
 impl Reading {
     pub fn node(self, written: &Written) -> Result<Node, Error> {
-        let Written { line, last_line, .. } = *written;
+        let Written {
+            line, last_line, ..
+        } = *written;
         let (value, unquoted) = match &*written.content {
-            Content::Scalar(scalar) => (self.value(scalar, line)?, unquoted(scalar).map(str::to_owned)),
+            Content::Scalar(scalar) => (
+                self.value(scalar, line)?,
+                unquoted(scalar).map(str::to_owned),
+            ),
             Content::List(items) => {
                 let mut list = Vec::with_capacity(items.len());
                 for item in items {
@@ -69,7 +85,15 @@ impl Reading {
         let tag = written.scalar().and_then(|scalar| scalar.tag.as_deref());
         let has_foreign_tag =
             tag.is_some_and(|tag| !tag.is_yaml_core_schema() && !matches!(&*tag.suffix, "" | "!"));
-        Ok(Node { file: None, line, value_line: line, last_line, value, unquoted, has_foreign_tag })
+        Ok(Node {
+            file: None,
+            line,
+            value_line: line,
+            last_line,
+            value,
+            unquoted,
+            has_foreign_tag,
+        })
     }
 
     fn value(self, scalar: &Scalar, line: usize) -> Result<Value, Error> {
@@ -86,20 +110,36 @@ impl Reading {
 
     /// Of two members with one name, Envoy and kubectl take the later one, also if a merge key brings it.
     fn members(self, map: &Written) -> Result<Vec<(String, Node)>, Error> {
-        let mut members = Members { list: Vec::with_capacity(map.members().len()), places: BTreeMap::new() };
+        let mut members = Members {
+            list: Vec::with_capacity(map.members().len()),
+            places: BTreeMap::new(),
+        };
         let mut defaults = Vec::new();
         for [name, value] in map.members() {
             let line = name.line;
-            let name = name.scalar().ok_or_else(|| Error::syntax(line, "a list or a map as a name"))?;
-            let is_ignored = name.tag.as_ref().is_some_and(|tag| tag.handle == "!" && tag.suffix == "ignore");
+            let name = name
+                .scalar()
+                .ok_or_else(|| Error::syntax(line, "a list or a map as a name"))?;
+            let is_ignored = name
+                .tag
+                .as_ref()
+                .is_some_and(|tag| tag.handle == "!" && tag.suffix == "ignore");
             match (self.reader, unquoted(name)) {
                 (Reader::Envoy, _) if is_ignored => {}
                 (Reader::Kubectl, Some(MERGE)) => {
-                    self.merged(value)?.into_iter().for_each(|(name, node)| drop(members.put(name, node)));
+                    self.merged(value)?
+                        .into_iter()
+                        .for_each(|(name, node)| drop(members.put(name, node)));
                 }
                 (Reader::Command, Some(MERGE)) => defaults.extend(self.merged(value)?),
                 _ => {
-                    let earlier = members.put(self.name(name, line)?, Node { line, ..self.node(value)? });
+                    let earlier = members.put(
+                        self.name(name, line)?,
+                        Node {
+                            line,
+                            ..self.node(value)?
+                        },
+                    );
                     if earlier.is_some() && self.reader == Reader::Command {
                         return Err(Error::syntax(line, "duplicated key in mapping"));
                     }
@@ -117,12 +157,18 @@ impl Reading {
 
     /// The members that a merge key brings, those that win last.
     fn merged(self, value: &Written) -> Result<Vec<(String, Node)>, Error> {
-        let maps =
-            if let Content::List(items) = &*value.content { items } else { std::slice::from_ref(value) };
+        let maps = if let Content::List(items) = &*value.content {
+            items
+        } else {
+            std::slice::from_ref(value)
+        };
         let mut members = Vec::new();
         for map in maps.iter().rev() {
             if !matches!(*map.content, Content::Map(_)) {
-                return Err(Error::syntax(map.line, "a merge key (<<) takes a map or a list of maps"));
+                return Err(Error::syntax(
+                    map.line,
+                    "a merge key (<<) takes a map or a list of maps",
+                ));
             }
             members.extend(self.members(map)?);
         }
@@ -155,7 +201,10 @@ impl Members {
     /// Returns the member that this one replaces.
     fn put(&mut self, name: String, node: Node) -> Option<Node> {
         match self.places.entry(name) {
-            Entry::Occupied(place) => Some(std::mem::replace(&mut self.list.get_mut(*place.get())?.1, node)),
+            Entry::Occupied(place) => Some(std::mem::replace(
+                &mut self.list.get_mut(*place.get())?.1,
+                node,
+            )),
             Entry::Vacant(place) => {
                 self.list.push((place.key().clone(), node));
                 place.insert(self.list.len() - 1);

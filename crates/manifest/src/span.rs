@@ -11,7 +11,10 @@ pub struct Span {
 
 impl Span {
     /// For what is about a whole file, or is written nowhere.
-    pub const NONE: Self = Self { file: None, line: 0 };
+    pub const NONE: Self = Self {
+        file: None,
+        line: 0,
+    };
 
     /// The line, unless this is [`Self::NONE`].
     pub fn known_line(self) -> Option<usize> {

@@ -4,7 +4,8 @@ use saphyr::ScanError;
 
 use crate::limits::Limit;
 
-pub const INVISIBLE: &str = "a no-break space or another invisible character: replace it with a plain space";
+pub const INVISIBLE: &str =
+    "a no-break space or another invisible character: replace it with a plain space";
 
 /// Why a text can't be read, and at which line.
 #[derive(Debug)]
@@ -51,22 +52,33 @@ pub fn explain_yaml_error(text: &str, error: &ScanError) -> Error {
 /// To YAML a no-break space is a letter, so one that is meant as a separator silently changes the structure.
 pub fn has_false_space(plain: &str) -> bool {
     !plain.is_ascii()
-        && plain.split(':').chain(plain.strip_prefix('-')).any(|rest| rest.starts_with(is_invisible))
+        && plain
+            .split(':')
+            .chain(plain.strip_prefix('-'))
+            .any(|rest| rest.starts_with(is_invisible))
 }
 
 /// Characters that come with text from a web page or a word processor.
 pub fn is_invisible(c: char) -> bool {
-    (c.is_whitespace() && !c.is_ascii()) || matches!(c, '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}')
+    (c.is_whitespace() && !c.is_ascii())
+        || matches!(c, '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}')
 }
 
 /// Whether the bytes are UTF-16 or UTF-32, by their byte order mark or by a zero in their first character.
 pub fn is_wide(bytes: &[u8]) -> bool {
-    matches!(bytes, [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [0, ..] | [_, 0, ..])
+    matches!(
+        bytes,
+        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [0, ..] | [_, 0, ..]
+    )
 }
 
 /// The line of the first byte that is not UTF-8.
 pub fn invalid_utf8_line(bytes: &[u8]) -> Option<usize> {
-    let valid = bytes.utf8_chunks().next().filter(|chunk| !chunk.invalid().is_empty())?.valid();
+    let valid = bytes
+        .utf8_chunks()
+        .next()
+        .filter(|chunk| !chunk.invalid().is_empty())?
+        .valid();
     Some(valid.matches('\n').count() + 1)
 }
 
@@ -87,14 +99,19 @@ pub fn begins_as_json(text: &str, hash_comments: bool) -> bool {
 
 /// The line and the column at which the text stops being JSON.
 pub fn json_error(text: &str) -> Option<(usize, usize)> {
-    let error =
-        serde_json::from_str::<serde_json::Value>(text).err().filter(|_| !text.trim_ascii().is_empty())?;
+    let error = serde_json::from_str::<serde_json::Value>(text)
+        .err()
+        .filter(|_| !text.trim_ascii().is_empty())?;
     Some((error.line(), error.column()))
 }
 
 /// The text up to this place of [`json_error`], and from there on.
 fn split_at_error(text: &str, (line, column): (usize, usize)) -> Option<(&str, &str)> {
-    let start: usize = text.split_inclusive('\n').take(line.checked_sub(1)?).map(str::len).sum();
+    let start: usize = text
+        .split_inclusive('\n')
+        .take(line.checked_sub(1)?)
+        .map(str::len)
+        .sum();
     text.split_at_checked(start + column.checked_sub(1)?)
 }
 
@@ -118,12 +135,16 @@ pub fn json_cause(text: &str, place: (usize, usize)) -> Option<&'static str> {
         '/' | '#' => "JSON has no comments: remove it, or write the configuration as YAML",
         _ if trailing_comma(text, place).is_some() => "remove the comma before the closing bracket",
         '\'' => "JSON has double quotes only",
-        '“' | '”' | '„' | '‘' | '’' => "a typographic quote: JSON has straight double quotes only",
+        '“' | '”' | '„' | '‘' | '’' => {
+            "a typographic quote: JSON has straight double quotes only"
+        }
         c if is_invisible(c) => INVISIBLE,
         _ if WORDS.iter().any(|word| here.starts_with(word)) => {
             "JSON writes true, false and null in lower case"
         }
-        _ if here.starts_with("NaN") || here.starts_with("Infinity") => "JSON has only finite numbers",
+        _ if here.starts_with("NaN") || here.starts_with("Infinity") => {
+            "JSON has only finite numbers"
+        }
         _ if before.trim_ascii_end().ends_with(['{', ',']) && expects_name() => {
             "JSON has double quotes around each name"
         }
@@ -134,20 +155,25 @@ pub fn json_cause(text: &str, place: (usize, usize)) -> Option<&'static str> {
 /// The line and the cause of an error in YAML, if a line up to the parser's position shows it.
 fn yaml_cause(text: &str, error: &ScanError) -> Option<Error> {
     // The parser can report a plain value where it begins, one line before the mistake.
-    text.lines().take(error.marker().line() + 1).zip(1..).find_map(|(line, number)| {
-        let content = line.trim_start_matches([' ', '\t']);
-        let is_near = number >= error.marker().line();
-        let cause = match () {
-            () if content.is_empty() || content.starts_with('#') => return None,
-            () if is_near && line.trim_start_matches(' ').starts_with('\t') => {
-                "a tab in the indentation: YAML is indented with spaces"
-            }
-            () if number + 1 < error.marker().line() && !content.starts_with("//") => return None,
-            () if content.starts_with("```") => "a code fence of Markdown: remove it",
-            () if content.starts_with("//") => "a comment in YAML begins with #, not with //",
-            () if content.split(" #").next()?.contains(is_invisible) => INVISIBLE,
-            () => return None,
-        };
-        Some(Error::syntax(number, cause))
-    })
+    text.lines()
+        .take(error.marker().line() + 1)
+        .zip(1..)
+        .find_map(|(line, number)| {
+            let content = line.trim_start_matches([' ', '\t']);
+            let is_near = number >= error.marker().line();
+            let cause = match () {
+                () if content.is_empty() || content.starts_with('#') => return None,
+                () if is_near && line.trim_start_matches(' ').starts_with('\t') => {
+                    "a tab in the indentation: YAML is indented with spaces"
+                }
+                () if number + 1 < error.marker().line() && !content.starts_with("//") => {
+                    return None;
+                }
+                () if content.starts_with("```") => "a code fence of Markdown: remove it",
+                () if content.starts_with("//") => "a comment in YAML begins with #, not with //",
+                () if content.split(" #").next()?.contains(is_invisible) => INVISIBLE,
+                () => return None,
+            };
+            Some(Error::syntax(number, cause))
+        })
 }

@@ -36,16 +36,28 @@ pub struct Scalar {
 
 impl Written {
     pub fn scalar(&self) -> Option<&Scalar> {
-        if let Content::Scalar(scalar) = &*self.content { Some(scalar) } else { None }
+        if let Content::Scalar(scalar) = &*self.content {
+            Some(scalar)
+        } else {
+            None
+        }
     }
 
     pub fn items(&self) -> &[Self] {
-        if let Content::List(items) = &*self.content { items } else { &[] }
+        if let Content::List(items) = &*self.content {
+            items
+        } else {
+            &[]
+        }
     }
 
     /// Each name with its value, repeated names included.
     pub fn members(&self) -> &[[Self; 2]] {
-        if let Content::Map(parts) = &*self.content { parts.as_chunks().0 } else { &[] }
+        if let Content::Map(parts) = &*self.content {
+            parts.as_chunks().0
+        } else {
+            &[]
+        }
     }
 }
 
@@ -54,7 +66,10 @@ pub fn parse_yaml(text: &str, depth: usize, used: &mut Extent) -> Result<Vec<Wri
     // The parser keeps every token of a bracket until it is closed, so the limit on values comes too late for it.
     let ahead = Cell::new(0);
     let characters = text.chars().take_while(|c| {
-        let separates = matches!(c, ',' | ':' | '[' | '{' | '&' | '*' | '!' | '?' | '\n' | '\r');
+        let separates = matches!(
+            c,
+            ',' | ':' | '[' | '{' | '&' | '*' | '!' | '?' | '\n' | '\r'
+        );
         ahead.set(ahead.get() + usize::from(separates));
         limits::check_separators(ahead.get()).is_ok()
     });
@@ -109,8 +124,12 @@ pub fn json_events(
             b'"' => {
                 let mut strings = serde_json::Deserializer::from_str(rest).into_iter::<String>();
                 let string = strings.next().and_then(Result::ok);
-                let string = string.ok_or_else(|| Error::syntax(line, "half of a surrogate pair"))?;
-                (Event::Scalar(string.into(), ScalarStyle::DoubleQuoted, 0, None), strings.byte_offset())
+                let string =
+                    string.ok_or_else(|| Error::syntax(line, "half of a surrogate pair"))?;
+                (
+                    Event::Scalar(string.into(), ScalarStyle::DoubleQuoted, 0, None),
+                    strings.byte_offset(),
+                )
             }
             b',' | b':' | b' ' | b'\t' | b'\r' | b'\n' => {
                 line += usize::from(first == b'\n');
@@ -118,8 +137,14 @@ pub fn json_events(
                 continue;
             }
             _ => {
-                let word = rest.split([',', ']', '}', ' ', '\t', '\r', '\n']).next().unwrap_or(rest);
-                (Event::Scalar(word.into(), ScalarStyle::Plain, 0, None), word.len())
+                let word = rest
+                    .split([',', ']', '}', ' ', '\t', '\r', '\n'])
+                    .next()
+                    .unwrap_or(rest);
+                (
+                    Event::Scalar(word.into(), ScalarStyle::Plain, 0, None),
+                    word.len(),
+                )
             }
         };
         let start = text.len() - rest.len();
@@ -158,32 +183,81 @@ struct Measured {
 
 impl<'a> Tree<'a> {
     fn new(depth: usize, used: &'a mut Extent) -> Self {
-        Self { depth, used, open: Vec::new(), anchors: BTreeMap::new(), documents: Vec::new() }
+        Self {
+            depth,
+            used,
+            open: Vec::new(),
+            anchors: BTreeMap::new(),
+            documents: Vec::new(),
+        }
     }
 
     fn take(&mut self, event: Event<'_>, line: usize, last_line: usize) -> Result<(), Error> {
         let above = |limit| Error::above(limit, line);
         match event {
             Event::Scalar(text, style, anchor, tag) => {
-                let is_name = self.open.last().is_some_and(|open| open.is_map && open.parts.len() % 2 == 0);
-                let extent = Extent { values: usize::from(!is_name), bytes: text.len() };
+                let is_name = self
+                    .open
+                    .last()
+                    .is_some_and(|open| open.is_map && open.parts.len() % 2 == 0);
+                let extent = Extent {
+                    values: usize::from(!is_name),
+                    bytes: text.len(),
+                };
                 self.admit(extent, 0).map_err(above)?;
                 let tag = tag.map(Cow::into_owned).map(Box::new);
-                let scalar = Scalar { text: Box::from(&*text), is_plain: style == ScalarStyle::Plain, tag };
-                let written = Written { line, last_line, content: Rc::new(Content::Scalar(scalar)) };
-                self.add(Measured { written, height: 0, extent: Extent { values: 1, ..extent } }, anchor);
+                let scalar = Scalar {
+                    text: Box::from(&*text),
+                    is_plain: style == ScalarStyle::Plain,
+                    tag,
+                };
+                let written = Written {
+                    line,
+                    last_line,
+                    content: Rc::new(Content::Scalar(scalar)),
+                };
+                self.add(
+                    Measured {
+                        written,
+                        height: 0,
+                        extent: Extent {
+                            values: 1,
+                            ..extent
+                        },
+                    },
+                    anchor,
+                );
             }
             Event::Alias(anchor) => {
                 let known = self.anchors.get(&anchor).cloned();
-                let mut alias = known.ok_or_else(|| Error::syntax(line, "an alias of an unknown anchor"))?;
+                let mut alias =
+                    known.ok_or_else(|| Error::syntax(line, "an alias of an unknown anchor"))?;
                 self.admit(alias.extent, alias.height).map_err(above)?;
-                alias.written = Written { line, last_line, ..alias.written };
+                alias.written = Written {
+                    line,
+                    last_line,
+                    ..alias.written
+                };
                 self.add(alias, 0);
             }
             Event::SequenceStart(anchor, _) | Event::MappingStart(anchor, _) => {
                 let (is_map, used_before) = (matches!(event, Event::MappingStart(..)), *self.used);
-                self.admit(Extent { values: 1, bytes: 0 }, 1).map_err(above)?;
-                self.open.push(Open { line, anchor, is_map, parts: Vec::new(), height: 1, used_before });
+                self.admit(
+                    Extent {
+                        values: 1,
+                        bytes: 0,
+                    },
+                    1,
+                )
+                .map_err(above)?;
+                self.open.push(Open {
+                    line,
+                    anchor,
+                    is_map,
+                    parts: Vec::new(),
+                    height: 1,
+                    used_before,
+                });
             }
             Event::SequenceEnd | Event::MappingEnd => self.close(line),
             Event::DocumentEnd => self.anchors.clear(),
@@ -198,17 +272,40 @@ impl<'a> Tree<'a> {
     }
 
     fn close(&mut self, last_line: usize) {
-        let Some(Open { line, anchor, is_map, mut parts, height, used_before }) = self.open.pop() else {
+        let Some(Open {
+            line,
+            anchor,
+            is_map,
+            mut parts,
+            height,
+            used_before,
+        }) = self.open.pop()
+        else {
             return;
         };
         parts.shrink_to_fit();
-        let content = Rc::new(if is_map { Content::Map(parts) } else { Content::List(parts) });
+        let content = Rc::new(if is_map {
+            Content::Map(parts)
+        } else {
+            Content::List(parts)
+        });
         let extent = Extent {
             values: self.used.values - used_before.values,
             bytes: self.used.bytes - used_before.bytes,
         };
-        let written = Written { line, last_line: last_line.max(line), content };
-        self.add(Measured { written, height, extent }, anchor);
+        let written = Written {
+            line,
+            last_line: last_line.max(line),
+            content,
+        };
+        self.add(
+            Measured {
+                written,
+                height,
+                extent,
+            },
+            anchor,
+        );
     }
 
     /// Adds a whole value to what is open. The parser numbers anchors from 1.

@@ -13,7 +13,10 @@ use crate::written::Scalar;
 pub fn for_envoy(scalar: &Scalar) -> Value {
     let text = &*scalar.text;
     let is_text = match scalar.tag.as_deref() {
-        Some(tag) => matches!((tag.handle.as_str(), tag.suffix.as_str()), ("", "!") | ("!", "")),
+        Some(tag) => matches!(
+            (tag.handle.as_str(), tag.suffix.as_str()),
+            ("", "!") | ("!", "")
+        ),
         None if scalar.is_plain && is_null(text) => return Value::Null,
         None => !scalar.is_plain,
     };
@@ -31,18 +34,24 @@ pub fn for_envoy(scalar: &Scalar) -> Value {
 /// kubectl reads YAML 1.1. `None` if the value contradicts its tag.
 pub fn for_kubectl(scalar: &Scalar) -> Option<Value> {
     let text = &*scalar.text;
-    let tag =
-        scalar.tag.as_deref().map(|tag| if tag.is_yaml_core_schema() { tag.suffix.as_str() } else { "" });
+    let tag = scalar.tag.as_deref().map(|tag| {
+        if tag.is_yaml_core_schema() {
+            tag.suffix.as_str()
+        } else {
+            ""
+        }
+    });
     match tag {
         None if scalar.is_plain => Some(by_yaml_1_1(text)),
         Some("null") => is_null(text).then_some(Value::Null),
         Some("bool") => boolean(text).map(Value::Bool),
         Some("int") => Some(by_yaml_1_1(text)).filter(|value| matches!(value, Value::Integer(_))),
-        Some("float") => {
-            Some(by_yaml_1_1(text)).filter(|value| matches!(value, Value::Integer(_) | Value::Float(_)))
-        }
+        Some("float") => Some(by_yaml_1_1(text))
+            .filter(|value| matches!(value, Value::Integer(_) | Value::Float(_))),
         Some("binary") => {
-            let bytes = BASE64_STANDARD.decode(text.replace(['\r', '\n'], "")).ok()?;
+            let bytes = BASE64_STANDARD
+                .decode(text.replace(['\r', '\n'], ""))
+                .ok()?;
             Some(Value::Text(String::from_utf8_lossy(&bytes).into_owned()))
         }
         Some(_) | None => Some(Value::Text(text.to_owned())),
@@ -50,28 +59,55 @@ pub fn for_kubectl(scalar: &Scalar) -> Option<Value> {
 }
 
 fn by_yaml_1_1(text: &str) -> Value {
-    const PREFIXES: [(&str, u32); 6] = [("0x", 16), ("0X", 16), ("0o", 8), ("0O", 8), ("0b", 2), ("0B", 2)];
+    const PREFIXES: [(&str, u32); 6] = [
+        ("0x", 16),
+        ("0X", 16),
+        ("0o", 8),
+        ("0O", 8),
+        ("0b", 2),
+        ("0B", 2),
+    ];
     let number = || {
-        let digits =
-            text.starts_with(|c| matches!(c, '0'..='9' | '+' | '-' | '.')).then(|| text.replace('_', ""))?;
+        let digits = text
+            .starts_with(|c| matches!(c, '0'..='9' | '+' | '-' | '.'))
+            .then(|| text.replace('_', ""))?;
         integer(&digits, &PREFIXES).map(Value::Integer).or_else(|| {
-            let number = digits.parse::<f64>().ok().filter(|number| number.is_finite())?;
+            let number = digits
+                .parse::<f64>()
+                .ok()
+                .filter(|number| number.is_finite())?;
             // JSON has one kind of number, so a whole one is sent without its point.
-            Some(number.to_string().parse().map_or(Value::Float(number), Value::Integer))
+            Some(
+                number
+                    .to_string()
+                    .parse()
+                    .map_or(Value::Float(number), Value::Integer),
+            )
         })
     };
     if is_null(text) {
         return Value::Null;
     }
-    boolean(text).map(Value::Bool).or_else(number).unwrap_or_else(|| Value::Text(text.to_owned()))
+    boolean(text)
+        .map(Value::Bool)
+        .or_else(number)
+        .unwrap_or_else(|| Value::Text(text.to_owned()))
 }
 
 /// The types of YAML 1.2, which include those of JSON. `None` if the value contradicts its tag.
 pub fn by_core_schema(scalar: &Scalar) -> Option<Value> {
-    let style = if scalar.is_plain { ScalarStyle::Plain } else { ScalarStyle::DoubleQuoted };
+    let style = if scalar.is_plain {
+        ScalarStyle::Plain
+    } else {
+        ScalarStyle::DoubleQuoted
+    };
     let tag = scalar.tag.as_deref().map(Cow::Borrowed);
     Some(
-        match saphyr::Scalar::parse_from_cow_and_metadata(Cow::Borrowed(&scalar.text), style, tag.as_ref())? {
+        match saphyr::Scalar::parse_from_cow_and_metadata(
+            Cow::Borrowed(&scalar.text),
+            style,
+            tag.as_ref(),
+        )? {
             saphyr::Scalar::Null => Value::Null,
             saphyr::Scalar::Boolean(value) => Value::Bool(value),
             saphyr::Scalar::Integer(number) => Value::Integer(number),
@@ -84,10 +120,19 @@ pub fn by_core_schema(scalar: &Scalar) -> Option<Value> {
 /// An integer with a sign, and one of these prefixes for its radix. A leading zero alone makes it octal.
 fn integer(text: &str, prefixes: &[(&str, u32)]) -> Option<i64> {
     let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
-    let prefixed = prefixes.iter().find_map(|(prefix, radix)| Some((unsigned.strip_prefix(prefix)?, *radix)));
-    let (digits, radix) = prefixed.unwrap_or((unsigned, if unsigned.starts_with('0') { 8 } else { 10 }));
-    let number = i64::from_str_radix(digits, radix).ok().filter(|_| !digits.starts_with(['+', '-']))?;
-    Some(if text.starts_with('-') { -number } else { number })
+    let prefixed = prefixes
+        .iter()
+        .find_map(|(prefix, radix)| Some((unsigned.strip_prefix(prefix)?, *radix)));
+    let (digits, radix) =
+        prefixed.unwrap_or((unsigned, if unsigned.starts_with('0') { 8 } else { 10 }));
+    let number = i64::from_str_radix(digits, radix)
+        .ok()
+        .filter(|_| !digits.starts_with(['+', '-']))?;
+    Some(if text.starts_with('-') {
+        -number
+    } else {
+        number
+    })
 }
 
 fn is_null(spelling: &str) -> bool {
@@ -139,7 +184,8 @@ fn conform(node: &mut Node, kind: &Kind) {
 
 /// Whether a number's point may be meant to separate thousands.
 pub fn looks_grouped(number: &str) -> bool {
-    let is_group = |digits: &str| digits.len() == 3 && digits.bytes().all(|byte| byte.is_ascii_digit());
+    let is_group =
+        |digits: &str| digits.len() == 3 && digits.bytes().all(|byte| byte.is_ascii_digit());
     number
         .split_once('.')
         .is_some_and(|(whole, fraction)| whole.len() <= 3 && whole != "0" && is_group(fraction))
@@ -148,8 +194,12 @@ pub fn looks_grouped(number: &str) -> bool {
 /// The booleans of YAML 1.1.
 fn boolean(spelling: &str) -> Option<bool> {
     match spelling {
-        "y" | "Y" | "yes" | "Yes" | "YES" | "on" | "On" | "ON" | "true" | "True" | "TRUE" => Some(true),
-        "n" | "N" | "no" | "No" | "NO" | "off" | "Off" | "OFF" | "false" | "False" | "FALSE" => Some(false),
+        "y" | "Y" | "yes" | "Yes" | "YES" | "on" | "On" | "ON" | "true" | "True" | "TRUE" => {
+            Some(true)
+        }
+        "n" | "N" | "no" | "No" | "NO" | "off" | "Off" | "OFF" | "false" | "False" | "FALSE" => {
+            Some(false)
+        }
         _ => None,
     }
 }

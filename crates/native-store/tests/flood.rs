@@ -28,13 +28,17 @@ fn resident_bytes() -> u64 {
 
 /// One of a thousand callers.
 fn by_caller(number: u64, operation: Operation) -> Operation {
-    let key = operation.key().of_caller(Caller::from_number(1 + number % 1_000));
+    let key = operation
+        .key()
+        .of_caller(Caller::from_number(1 + number % 1_000));
     operation.on(key)
 }
 
 #[test]
 fn a_million_keys_fill_the_table_and_no_more() {
-    let Write::Complete { response: kept, .. } = testkit::record::completion(&[b'x'; 200]) else { panic!() };
+    let Write::Complete { response: kept, .. } = testkit::record::completion(&[b'x'; 200]) else {
+        panic!()
+    };
     let bytes = u64::from(MAX_RECORDS) * (320 + kept.len() as u64);
     let settings = SharedDataConfig {
         namespace: None,
@@ -47,24 +51,36 @@ fn a_million_keys_fill_the_table_and_no_more() {
     let before = resident_bytes();
     for key in 0..KEYS {
         let claimed = by_caller(key, claim(key, key)).run(&mut store, at(0));
-        assert_eq!(claimed, Reply::Claim(Ok(ClaimReply::Claimed { attempt: 1 })), "{key}");
+        assert_eq!(
+            claimed,
+            Reply::Claim(Ok(ClaimReply::Claimed { attempt: 1 })),
+            "{key}"
+        );
         if key >= running {
             let saved = by_caller(key, complete(key, key, &kept)).run(&mut store, at(0));
             assert_eq!(saved, Reply::Write(Ok(WriteReply::Applied)), "{key}");
         }
         let (records, bytes) = store.usage();
-        assert!(records <= settings.max_records.into() && bytes + 320 * records <= settings.max_bytes);
+        assert!(
+            records <= settings.max_records.into() && bytes + 320 * records <= settings.max_bytes
+        );
     }
     let (records, bytes) = store.usage();
     let (resident, held) = (resident_bytes() - before, records * FIELDS + bytes);
-    println!("{records} records hold {held} bytes and take {resident}; {:?}", store.take_events());
+    println!(
+        "{records} records hold {held} bytes and take {resident}; {:?}",
+        store.take_events()
+    );
     assert!(records * 100 >= u64::from(MAX_RECORDS) * 98, "{records}");
     // The index and the allocator add less than a third to the payload.
     assert!(resident * 10 <= held * 13, "{resident} for {held}");
     // No in-flight record was evicted.
     for key in 0..running {
         let again = by_caller(key, claim(key, KEYS)).run(&mut store, at(1));
-        assert!(matches!(again, Reply::Claim(Ok(ClaimReply::InFlight { .. }))), "{key}: {again:?}");
+        assert!(
+            matches!(again, Reply::Claim(Ok(ClaimReply::InFlight { .. }))),
+            "{key}: {again:?}"
+        );
     }
     // Expired records are removed before any eviction.
     for key in KEYS..KEYS + records * 9 / 10 {

@@ -30,7 +30,12 @@ const LIFE: Duration = Duration::from_secs(3_600);
 fn open<const N: usize>(max_records: u32, max_bytes: u64, when_full: WhenFull) -> [TableStore; N] {
     static OPENED: AtomicU64 = AtomicU64::new(0);
     let namespace = format!("{}", OPENED.fetch_add(1, Ordering::Relaxed));
-    let settings = SharedDataConfig { namespace: None, max_records, max_bytes, when_full };
+    let settings = SharedDataConfig {
+        namespace: None,
+        max_records,
+        max_bytes,
+        when_full,
+    };
     std::array::from_fn(|_| TableStore::open(&namespace, &settings))
 }
 
@@ -44,7 +49,11 @@ struct Workers {
 impl Workers {
     fn open(max_records: u32, max_bytes: u64, when_full: WhenFull) -> Self {
         let workers = open(max_records, max_bytes, when_full);
-        Self { workers, turn: 0, now: Timestamp::from_millis(1_000) }
+        Self {
+            workers,
+            turn: 0,
+            now: Timestamp::from_millis(1_000),
+        }
     }
 
     fn next(&mut self) -> &mut TableStore {
@@ -53,29 +62,50 @@ impl Workers {
     }
 
     fn take(&mut self, key: u32, owner: u8) -> Result<ClaimReply, StoreError> {
-        let ClaimRef { key, owner, fingerprint, .. } = claim_ref(key, owner);
+        let ClaimRef {
+            key,
+            owner,
+            fingerprint,
+            ..
+        } = claim_ref(key, owner);
         let on_abandoned = OnAbandoned::Takeover;
         let lock_ttl = LIFE / 2;
         self.claim(&Claim {
             key,
-            terms: ClaimTerms { owner, fingerprint, lock_ttl, record_ttl: LIFE, on_abandoned },
+            terms: ClaimTerms {
+                owner,
+                fingerprint,
+                lock_ttl,
+                record_ttl: LIFE,
+                on_abandoned,
+            },
             provenance: Default::default(),
         })
     }
 
     fn complete(&mut self, key: u32, owner: u8, body: usize) -> Result<WriteReply, StoreError> {
-        let mut encoder = ResponseEncoder::begin(201, [(&b"location"[..], &b"/1"[..])], None).unwrap();
+        let mut encoder =
+            ResponseEncoder::begin(201, [(&b"location"[..], &b"/1"[..])], None).unwrap();
         encoder.push(&vec![b'x'; body]);
-        let write = Write::Complete { response: encoder.finish().into(), record_ttl: LIFE };
+        let write = Write::Complete {
+            response: encoder.finish().into(),
+            record_ttl: LIFE,
+        };
         self.write(&claim_ref(key, owner), &write)
     }
 
     /// Returns a completed record's status, body length and header count.
     fn kept(&mut self, key: u32) -> (u16, Option<usize>, usize) {
         let reply = self.take(key, 0xff).unwrap();
-        let ClaimReply::Completed { response, .. } = reply else { panic!("{key}: {reply:?}") };
+        let ClaimReply::Completed { response, .. } = reply else {
+            panic!("{key}: {reply:?}")
+        };
         let response = StoredResponse::decode(&response).unwrap();
-        (response.status, response.body.map(<[u8]>::len), response.headers.len())
+        (
+            response.status,
+            response.body.map(<[u8]>::len),
+            response.headers.len(),
+        )
     }
 }
 
@@ -84,7 +114,12 @@ fn claim_ref(key: u32, owner: u8) -> ClaimRef {
     bytes[..4].copy_from_slice(&key.to_le_bytes());
     bytes[31] = key.wrapping_mul(37).to_le_bytes()[0];
     let (key, owner) = (StoreKey::from_bytes(bytes), Owner::from_bytes([owner; 16]));
-    ClaimRef { key, owner, fingerprint: Fingerprint::from_bytes([1; 32]), attempt: 1 }
+    ClaimRef {
+        key,
+        owner,
+        fingerprint: Fingerprint::from_bytes([1; 32]),
+        attempt: 1,
+    }
 }
 
 impl Subject for Workers {
@@ -140,9 +175,16 @@ fn completed_records_make_room_where_they_may_and_running_ones_never_do() {
         assert_eq!(workers.complete(key, 1, 10), Ok(WriteReply::Applied));
     }
     for key in 0..50 {
-        assert!(matches!(workers.take(key, 2), Ok(ClaimReply::InFlight { .. })), "{key}");
+        assert!(
+            matches!(workers.take(key, 2), Ok(ClaimReply::InFlight { .. })),
+            "{key}"
+        );
     }
-    let evictions: u64 = workers.workers.iter_mut().map(|worker| worker.take_events().evictions).sum();
+    let evictions: u64 = workers
+        .workers
+        .iter_mut()
+        .map(|worker| worker.take_events().evictions)
+        .sum();
     assert_eq!(evictions, 5_000 - 100);
 }
 
@@ -153,11 +195,20 @@ fn a_response_without_room_leaves_a_tombstone() {
         workers.take(key, 1).unwrap();
     }
     assert_eq!(workers.complete(0, 1, 900), Ok(WriteReply::Applied));
-    assert_eq!(workers.complete(1, 1, 900), Ok(WriteReply::AppliedAsTombstone));
-    assert_eq!((workers.kept(0), workers.kept(1)), ((201, Some(900), 1), (201, None, 1)));
+    assert_eq!(
+        workers.complete(1, 1, 900),
+        Ok(WriteReply::AppliedAsTombstone)
+    );
+    assert_eq!(
+        (workers.kept(0), workers.kept(1)),
+        ((201, Some(900), 1), (201, None, 1))
+    );
     // If not even a header fits, the status is kept.
     for key in 2..100 {
-        assert_eq!(workers.complete(key, 1, 900), Ok(WriteReply::AppliedAsTombstone));
+        assert_eq!(
+            workers.complete(key, 1, 900),
+            Ok(WriteReply::AppliedAsTombstone)
+        );
     }
     assert_eq!(workers.kept(99), (201, None, 0));
 }
@@ -169,12 +220,17 @@ fn the_oldest_responses_make_room_and_their_keys_are_not_run_again() {
         workers.take(key, 1).unwrap();
         assert_eq!(workers.complete(key, 1, 1_000), Ok(WriteReply::Applied));
     }
-    let bodies = (0..100).filter(|key| workers.kept(*key).1.is_some()).count();
+    let bodies = (0..100)
+        .filter(|key| workers.kept(*key).1.is_some())
+        .count();
     assert!((8..=10).contains(&bodies), "{bodies}");
     // A response that can never fit evicts nothing.
     workers.advance(LIFE);
     workers.take(100, 1).unwrap();
-    assert_eq!(workers.complete(100, 1, 1 << 20), Ok(WriteReply::AppliedAsTombstone));
+    assert_eq!(
+        workers.complete(100, 1, 1 << 20),
+        Ok(WriteReply::AppliedAsTombstone)
+    );
 }
 
 #[test]
@@ -199,15 +255,23 @@ fn many_callers_together_get_what_the_limits_say() {
         let [mut store] = open(max_records, max_bytes, WhenFull::Reject);
         let (mut ran, mut kept) = (0, 0);
         for number in 0..u64::from(max_records) + 10 {
-            let mut run = |operation| callers::by(1 + number % 100, operation).run(&mut store, at(0));
+            let mut run =
+                |operation| callers::by(1 + number % 100, operation).run(&mut store, at(0));
             if run(claim(number, number)) == Reply::Claim(Ok(ClaimReply::Claimed { attempt: 1 })) {
                 let saved = run(complete(number, number, &response(1, length)));
                 ran += 1;
-                kept += if saved == Reply::Write(Ok(WriteReply::Applied)) { length as u64 } else { 0 };
+                kept += if saved == Reply::Write(Ok(WriteReply::Applied)) {
+                    length as u64
+                } else {
+                    0
+                };
             }
         }
         let room = max_bytes - u64::from(max_records) * LEAST_BYTES_PER_RECORD;
-        assert!((max_records / 10 * 9..=max_records).contains(&ran), "{ran} of {max_records}");
+        assert!(
+            (max_records / 10 * 9..=max_records).contains(&ran),
+            "{ran} of {max_records}"
+        );
         assert!((room / 10 * 9..=room).contains(&kept), "{kept} of {room}");
     }
 }
@@ -226,7 +290,12 @@ fn of_many_threads_one_executes() {
             let race = |owner: u8| {
                 let settings = &settings;
                 scope.spawn(move || {
-                    let ClaimRef { key, owner, fingerprint, .. } = claim_ref(round, owner);
+                    let ClaimRef {
+                        key,
+                        owner,
+                        fingerprint,
+                        ..
+                    } = claim_ref(round, owner);
                     let terms = ClaimTerms {
                         owner,
                         fingerprint,
@@ -234,13 +303,22 @@ fn of_many_threads_one_executes() {
                         record_ttl: LIFE,
                         on_abandoned: OnAbandoned::Takeover,
                     };
-                    let reply = TableStore::open("race", settings)
-                        .claim(&Claim { key, terms, provenance: Default::default() }, now);
+                    let reply = TableStore::open("race", settings).claim(
+                        &Claim {
+                            key,
+                            terms,
+                            provenance: Default::default(),
+                        },
+                        now,
+                    );
                     usize::from(matches!(reply, Ok(ClaimReply::Claimed { .. })))
                 })
             };
             let threads: Vec<_> = (0..4).map(race).collect();
-            threads.into_iter().map(|thread| thread.join().unwrap()).sum()
+            threads
+                .into_iter()
+                .map(|thread| thread.join().unwrap())
+                .sum()
         });
         assert_eq!(claimed, 1);
     }

@@ -15,11 +15,17 @@ pub struct Buffer {
 
 impl Buffer {
     /// The null buffer. Setting a header to it removes the header.
-    pub const NONE: Self = Self { pointer: ptr::null(), length: 0 };
+    pub const NONE: Self = Self {
+        pointer: ptr::null(),
+        length: 0,
+    };
 
     /// Lends bytes to Envoy.
     pub fn of(bytes: &(impl AsRef<[u8]> + ?Sized)) -> Self {
-        Self { pointer: bytes.as_ref().as_ptr(), length: bytes.as_ref().len() }
+        Self {
+            pointer: bytes.as_ref().as_ptr(),
+            length: bytes.as_ref().len(),
+        }
     }
 
     /// Whether there is a value, which may be empty.
@@ -51,7 +57,10 @@ pub struct Line {
 impl Line {
     /// Lends a header to Envoy.
     pub fn of((name, value): (&[u8], &[u8])) -> Self {
-        Self { name: Buffer::of(name), value: Buffer::of(value) }
+        Self {
+            name: Buffer::of(name),
+            value: Buffer::of(value),
+        }
     }
 }
 

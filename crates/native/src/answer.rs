@@ -32,7 +32,12 @@ pub struct Response {
 
 impl Response {
     pub const fn from_redis(body: Vec<u8>) -> Self {
-        Self { head: None, body, dropped_bytes: 0, trailers: None }
+        Self {
+            head: None,
+            body,
+            dropped_bytes: 0,
+            trailers: None,
+        }
     }
 
     pub const fn body_bytes(&self) -> usize {

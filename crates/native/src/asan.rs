@@ -28,6 +28,8 @@ pub fn use_after_free_if_asked() {
     if std::env::var_os("IDEMPOTENCY_USE_AFTER_FREE").is_some() {
         let freed = std::hint::black_box(std::ptr::from_ref(&*Box::new(0_u8)));
         // SAFETY: none, on purpose.
-        log::info!("read after it was freed: {}", unsafe { freed.read_volatile() });
+        log::info!("read after it was freed: {}", unsafe {
+            freed.read_volatile()
+        });
     }
 }

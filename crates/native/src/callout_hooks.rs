@@ -37,7 +37,11 @@ pub unsafe extern "C" fn envoy_dynamic_module_on_http_filter_config_http_stream_
 ) {
     plugin.callouts.receive(config, id, |response| {
         // SAFETY: Envoy lends the chunks for this call.
-        unsafe { lent(chunks, count).iter().all(|chunk| response.push(chunk.bytes())) }
+        unsafe {
+            lent(chunks, count)
+                .iter()
+                .all(|chunk| response.push(chunk.bytes()))
+        }
     });
 }
 
@@ -81,7 +85,11 @@ pub extern "C" fn envoy_dynamic_module_on_http_filter_config_http_stream_reset(
 /// Envoy must have passed both to the current hook.
 const unsafe fn lent<'a, T>(first: *const T, count: usize) -> &'a [T] {
     // SAFETY: the array is valid until the hook returns.
-    if count == 0 { &[] } else { unsafe { slice::from_raw_parts(first, count) } }
+    if count == 0 {
+        &[]
+    } else {
+        unsafe { slice::from_raw_parts(first, count) }
+    }
 }
 
 /// # Safety
@@ -89,6 +97,10 @@ const unsafe fn lent<'a, T>(first: *const T, count: usize) -> &'a [T] {
 unsafe fn copy_lines(lines: *const Line, count: usize) -> HeaderBlock {
     // SAFETY: names and values are valid for as long as their array.
     unsafe {
-        HeaderBlock::from_pairs(lent(lines, count).iter().map(|line| (line.name.bytes(), line.value.bytes())))
+        HeaderBlock::from_pairs(
+            lent(lines, count)
+                .iter()
+                .map(|line| (line.name.bytes(), line.value.bytes())),
+        )
     }
 }

@@ -9,7 +9,10 @@ use idempotency::clock::Timestamp;
 use idempotency_native_store::lock;
 
 /// The process's monotonic clock, for all workers.
-#[allow(clippy::disallowed_methods, reason = "this is where the core's time comes from")]
+#[allow(
+    clippy::disallowed_methods,
+    reason = "this is where the core's time comes from"
+)]
 pub fn now() -> Timestamp {
     static START: LazyLock<Instant> = LazyLock::new(Instant::now);
     Timestamp::from_millis(u64::try_from(START.elapsed().as_millis()).unwrap_or(u64::MAX))
@@ -26,7 +29,8 @@ impl Pace {
     pub fn set(&self, period: Duration) {
         let period = u64::try_from(period.as_millis()).unwrap_or(u64::MAX);
         self.period.store(period, Ordering::Relaxed);
-        self.next.store(now().as_millis().saturating_add(period), Ordering::Relaxed);
+        self.next
+            .store(now().as_millis().saturating_add(period), Ordering::Relaxed);
         if let Some(ticker) = &*lock(&TICKER) {
             ticker.unpark();
         }
@@ -36,7 +40,10 @@ impl Pace {
     pub fn take_tick(&self, now: u64) -> bool {
         let is_due = self.next_tick() <= now;
         if is_due {
-            self.next.store(now.saturating_add(self.period.load(Ordering::Relaxed)), Ordering::Relaxed);
+            self.next.store(
+                now.saturating_add(self.period.load(Ordering::Relaxed)),
+                Ordering::Relaxed,
+            );
         }
         is_due
     }

@@ -10,7 +10,9 @@ use std::sync::Arc;
 use idempotency::worker::host::{Action, Direction};
 use idempotency::worker::{ExchangeId, Worker};
 
-use crate::abi::{Buffer, CONTINUE, Config, Filter, STOP, STOP_ALL_AND_WATERMARK, STOP_AND_WATERMARK};
+use crate::abi::{
+    Buffer, CONTINUE, Config, Filter, STOP, STOP_ALL_AND_WATERMARK, STOP_AND_WATERMARK,
+};
 use crate::host::Envoy;
 use crate::logging;
 use crate::panics::{self, guard};
@@ -39,7 +41,10 @@ pub unsafe extern "C" fn envoy_dynamic_module_on_http_filter_config_new(
     // SAFETY: Envoy lends both for this call.
     let (name, json) = unsafe { (name.bytes(), json.bytes()) };
     let open = || Plugin::open(config, &String::from_utf8_lossy(name), json);
-    let plugin = guard("config_new", || open().inspect_err(|error| log::error!("{error}")).ok()).flatten();
+    let plugin = guard("config_new", || {
+        open().inspect_err(|error| log::error!("{error}")).ok()
+    })
+    .flatten();
     plugin.map_or(ptr::null(), |plugin| Box::into_raw(Box::new(plugin)).cast())
 }
 
@@ -156,8 +161,12 @@ fn decide(
     hook: &str,
     act: impl FnOnce(&mut Worker<Envoy>, ExchangeId) -> Action,
 ) -> Option<u32> {
-    let Some(exchange) = stream.exchange.get() else { return Some(CONTINUE) };
-    stream.enter(hook, |worker| act(worker, exchange)).map(status)
+    let Some(exchange) = stream.exchange.get() else {
+        return Some(CONTINUE);
+    };
+    stream
+        .enter(hook, |worker| act(worker, exchange))
+        .map(status)
 }
 
 const fn status(action: Action) -> u32 {

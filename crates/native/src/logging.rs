@@ -9,7 +9,11 @@ struct EnvoyLog;
 /// `envoy_dynamic_module_type_log_level` counts up from trace, and the `log` crate counts down.
 /// The Redis client warns of every failed attempt, so the lines of other crates count as debug output.
 fn level(of: &Metadata<'_>) -> u32 {
-    let level = if of.target().starts_with("idempotency") { of.level() } else { Level::Debug };
+    let level = if of.target().starts_with("idempotency") {
+        of.level()
+    } else {
+        Level::Debug
+    };
     Level::Trace as u32 - level as u32
 }
 
@@ -20,7 +24,10 @@ impl Log for EnvoyLog {
 
     fn log(&self, record: &Record<'_>) {
         if self.enabled(record.metadata()) {
-            abi::log(level(record.metadata()), Buffer::of(&record.args().to_string()));
+            abi::log(
+                level(record.metadata()),
+                Buffer::of(&record.args().to_string()),
+            );
         }
     }
 

@@ -29,9 +29,13 @@ impl Metrics {
     /// Defines all metrics while the configuration loads. Returns `None` before Envoy 1.39.
     pub fn define(config: Config, settings: &idempotency::config::Config) -> Option<Self> {
         // SAFETY: the five functions that are named below have this signature.
-        let look_up = |name| unsafe { abi::look_up::<Change>(&format!("http_filter_config_{name}")) };
+        let look_up =
+            |name| unsafe { abi::look_up::<Change>(&format!("http_filter_config_{name}")) };
         let (count, increment) = (look_up("increment_counter")?, look_up("increment_gauge")?);
-        let (record, decrement) = (look_up("record_histogram_value")?, look_up("decrement_gauge")?);
+        let (record, decrement) = (
+            look_up("record_histogram_value")?,
+            look_up("decrement_gauge")?,
+        );
         let define = |kind, name: &str| {
             let (define, add): (Define, _) = match kind {
                 Kind::Counter => (abi::http_filter_config_define_counter, count),
@@ -46,7 +50,13 @@ impl Metrics {
         let panics = define(Kind::Counter, "idempotency.panics");
         let is_only_one = Arc::strong_count(&OUTBOX) == 1;
         let (ids, outbox) = (Ids::define(settings, define), Arc::clone(&OUTBOX));
-        let metrics = Self { config, ids, panics, decrement, outbox };
+        let metrics = Self {
+            config,
+            ids,
+            panics,
+            decrement,
+            outbox,
+        };
         if let (true, Ok(left @ 1..)) = (is_only_one, u64::try_from(OUTBOX.load(Relaxed))) {
             let id = metrics.ids.gauge(Gauge::Outbox).map(|(id, _)| id);
             metrics.change(id.zip(look_up("set_gauge")), left);
@@ -62,10 +72,15 @@ impl Metrics {
     }
 
     pub fn shift(&self, gauge: Gauge, by: i64) {
-        let Some((id, increment)) = self.ids.gauge(gauge).filter(|_| by != 0) else { return };
+        let Some((id, increment)) = self.ids.gauge(gauge).filter(|_| by != 0) else {
+            return;
+        };
         if gauge == Gauge::Outbox {
             self.outbox.fetch_add(by, Relaxed);
         }
-        self.change(Some((id, if by < 0 { self.decrement } else { increment })), by.unsigned_abs());
+        self.change(
+            Some((id, if by < 0 { self.decrement } else { increment })),
+            by.unsigned_abs(),
+        );
     }
 }

@@ -26,8 +26,15 @@ pub fn log_first() {
 pub fn guard<T>(_place: &str, run: impl FnOnce() -> T) -> Option<T> {
     let result = panic::catch_unwind(AssertUnwindSafe(|| {
         #[cfg(any(test, feature = "test-hooks"))]
-        PLANTED.with_borrow_mut(|at| assert!(at.take_if(|at| at == _place.as_bytes()).is_none(), "{_place}"));
+        PLANTED.with_borrow_mut(|at| {
+            assert!(
+                at.take_if(|at| at == _place.as_bytes()).is_none(),
+                "{_place}"
+            )
+        });
         run()
     }));
-    result.map_err(|_| UNCOUNTED.fetch_add(1, Ordering::Relaxed)).ok()
+    result
+        .map_err(|_| UNCOUNTED.fetch_add(1, Ordering::Relaxed))
+        .ok()
 }

@@ -24,9 +24,11 @@ impl Plugin {
     /// Creates a worker per Envoy thread. Runs on the main thread. An error is a message for the operator.
     pub fn open(envoy: abi::Config, name: &str, json: &[u8]) -> Result<Self, String> {
         // Each worker loads its own configuration, because sharing would need locks.
-        let load = || config::load(json).map_err(|errors| format!("configuration refused:\n{errors}"));
+        let load =
+            || config::load(json).map_err(|errors| format!("configuration refused:\n{errors}"));
         let config = load()?;
-        let metrics = Metrics::define(envoy, &config).ok_or("the native module needs Envoy 1.39 or newer")?;
+        let metrics =
+            Metrics::define(envoy, &config).ok_or("the native module needs Envoy 1.39 or newer")?;
         check_attributes(&config)?;
         config.log_remarks();
         let redis = match &config.store {
@@ -36,29 +38,45 @@ impl Plugin {
         let cells = (0..abi::get_concurrency())
             .map(|number| {
                 let pace = Arc::new(Pace::default());
-                let host =
-                    Envoy::new(envoy, u64::from(number), metrics.clone(), Arc::clone(&pace), redis.clone());
+                let host = Envoy::new(
+                    envoy,
+                    u64::from(number),
+                    metrics.clone(),
+                    Arc::clone(&pace),
+                    redis.clone(),
+                );
                 WorkerCell::open(host, pace, load()?, name)
             })
             .collect::<Result<Vec<_>, _>>()?;
         ticker::start(&cells)?;
-        Ok(Self { cells, callouts: RunningCallouts::default() })
+        Ok(Self {
+            cells,
+            callouts: RunningCallouts::default(),
+        })
     }
 
     /// Returns the cell for a new filter, or `None` outside Envoy's worker threads.
     pub fn cell_of(&self, filter: abi::Filter) -> Option<Arc<WorkerCell>> {
         // SAFETY: Envoy has just passed the filter.
-        self.cells.get(unsafe { abi::http_filter_get_worker_index(filter) } as usize).cloned()
+        self.cells
+            .get(unsafe { abi::http_filter_get_worker_index(filter) } as usize)
+            .cloned()
     }
 
     /// Sends callouts of the worker with this number, and continues its tasks. Only the main thread may call it.
     pub fn on_main_thread(&self, envoy: abi::Config, number: u64) {
-        let Some(cell) = usize::try_from(number).ok().and_then(|number| self.cells.get(number)) else {
+        let Some(cell) = usize::try_from(number)
+            .ok()
+            .and_then(|number| self.cells.get(number))
+        else {
             return;
         };
         let callouts = cell.with(|worker| {
             let host = worker.host();
-            let due: Vec<_> = host.callouts.drain(..host.callouts.len().min(MAX_PER_CALLBACK)).collect();
+            let due: Vec<_> = host
+                .callouts
+                .drain(..host.callouts.len().min(MAX_PER_CALLBACK))
+                .collect();
             host.is_main_called = false;
             if !host.callouts.is_empty() {
                 host.call_main();

@@ -29,7 +29,8 @@ impl Running {
     fn receive(&mut self, add: impl FnOnce(&mut Response) -> bool) -> bool {
         let is_added = guard("callout_response", || add(&mut self.response)) == Some(true);
         let bytes = self.response.body.len();
-        if bytes > UNCHECKED_BYTES && self.cell.with(|worker| worker.make_room(self.id, bytes)) != Some(true)
+        if bytes > UNCHECKED_BYTES
+            && self.cell.with(|worker| worker.make_room(self.id, bytes)) != Some(true)
         {
             self.response.drop_body();
         }
@@ -42,8 +43,11 @@ impl RunningCallouts {
     pub fn start(&self, envoy: Config, cell: &Arc<WorkerCell>, callout: &Callout) {
         match guard("config_scheduled", || callout.send(envoy)) {
             Some(Ok(id)) => {
-                let running =
-                    Running { cell: Arc::clone(cell), id: callout.id, response: Response::default() };
+                let running = Running {
+                    cell: Arc::clone(cell),
+                    id: callout.id,
+                    response: Response::default(),
+                };
                 lock(&self.0).insert(id, running);
             }
             Some(Err(why)) => cell.deliver(callout.id, Answer::Unsent(why)),
@@ -54,7 +58,9 @@ impl RunningCallouts {
 
     /// Lets `add` add a part to the response. The callout fails if that returns `false` or panics.
     pub fn receive(&self, envoy: Config, id: u64, add: impl FnOnce(&mut Response) -> bool) {
-        let is_lost = lock(&self.0).get_mut(&id).is_some_and(|running| !running.receive(add));
+        let is_lost = lock(&self.0)
+            .get_mut(&id)
+            .is_some_and(|running| !running.receive(add));
         if is_lost {
             self.fail(id);
             // SAFETY: this is a hook of the configuration. Envoy calls `…_stream_reset` at once, so no lock is held.

@@ -17,9 +17,15 @@ pub struct StreamHandle {
 }
 
 impl StreamHandle {
-    #[allow(clippy::arc_with_non_send_sync, reason = "Envoy decides which thread drops its share")]
+    #[allow(
+        clippy::arc_with_non_send_sync,
+        reason = "Envoy decides which thread drops its share"
+    )]
     pub fn new(filter: Filter, cell: Arc<WorkerCell>) -> Arc<Self> {
-        Arc::new(Self { stream: Stream::new(filter), cell })
+        Arc::new(Self {
+            stream: Stream::new(filter),
+            cell,
+        })
     }
 
     /// Runs a stream hook. Returns `None` if the configuration was destroyed or the hook panicked.

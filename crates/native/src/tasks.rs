@@ -24,7 +24,11 @@ pub fn run_without_stream(worker: &mut Worker<Envoy>) {
 
 /// Runs a bounded part of the pending tasks. A panic loses one task, not the others.
 pub fn run_tasks(worker: &mut Worker<Envoy>) {
-    let PendingTasks { is_woken, is_tick_due, .. } = &mut worker.host().tasks;
+    let PendingTasks {
+        is_woken,
+        is_tick_due,
+        ..
+    } = &mut worker.host().tasks;
     let (is_woken, is_tick_due) = (std::mem::take(is_woken), std::mem::take(is_tick_due));
     let bytes_before = worker.worked_bytes();
     for _ in 0..MAX_PER_CALLBACK {
@@ -33,7 +37,9 @@ pub fn run_tasks(worker: &mut Worker<Envoy>) {
         if worker.host().actions.len() >= MAX_PER_CALLBACK || bytes >= MAX_BYTES {
             break;
         }
-        let Some((id, answer)) = worker.host().tasks.answers.pop_front() else { break };
+        let Some((id, answer)) = worker.host().tasks.answers.pop_front() else {
+            break;
+        };
         if guard("answer", || tell(worker, id, answer)).is_none() {
             // If the worker still waits for this answer, no other will come.
             guard("answer", || tell(worker, id, Answer::Missing));
@@ -57,7 +63,11 @@ fn tell(worker: &mut Worker<Envoy>, id: CalloutId, answer: Answer) {
         Answer::Given(response) => (response.head.as_ref().map_or(1, HeaderBlock::len), response),
     };
     let trailers = response.trailers.as_ref().map_or(0, HeaderBlock::len);
-    let size = AnswerSize { lines, body: response.body_bytes(), trailers };
+    let size = AnswerSize {
+        lines,
+        body: response.body_bytes(),
+        trailers,
+    };
     worker.host().answer.replace(response);
     worker.on_callout(id, size);
     // The worker leaves a body for which it has no room.

@@ -16,9 +16,15 @@ pub fn start(cells: &[Arc<WorkerCell>]) -> Result<(), String> {
     lock(&CELLS).extend(cells.iter().map(Arc::downgrade));
     let mut ticker = lock(&TICKER);
     if ticker.is_none() {
-        let thread = thread::Builder::new().name("idempotency".to_owned()).spawn(run);
-        *ticker =
-            Some(thread.map_err(|error| format!("no thread can be started: {error}"))?.thread().clone());
+        let thread = thread::Builder::new()
+            .name("idempotency".to_owned())
+            .spawn(run);
+        *ticker = Some(
+            thread
+                .map_err(|error| format!("no thread can be started: {error}"))?
+                .thread()
+                .clone(),
+        );
     }
     ticker.iter().for_each(Thread::unpark);
     Ok(())

@@ -27,9 +27,17 @@ pub struct WorkerCell {
 }
 
 impl WorkerCell {
-    pub fn open(envoy: Envoy, pace: Arc<Pace>, config: Config, own_name: &str) -> Result<Arc<Self>, String> {
+    pub fn open(
+        envoy: Envoy,
+        pace: Arc<Pace>,
+        config: Config,
+        own_name: &str,
+    ) -> Result<Arc<Self>, String> {
         let worker = Worker::open(envoy, config, own_name)?;
-        let cell = Arc::new(Self { worker: Mutex::new(Some(Confined(worker))), pace });
+        let cell = Arc::new(Self {
+            worker: Mutex::new(Some(Confined(worker))),
+            pace,
+        });
         let inbox = Arc::downgrade(&cell);
         cell.with(|worker| worker.host().inbox = Some(inbox));
         Ok(cell)
@@ -37,7 +45,9 @@ impl WorkerCell {
 
     /// Returns `None` if the configuration was destroyed or `act` panics.
     pub fn with<T>(&self, act: impl FnOnce(&mut Worker<Envoy>) -> T) -> Option<T> {
-        lock(&self.worker).as_mut().and_then(|Confined(worker)| guard("worker_cell", || act(worker)))
+        lock(&self.worker)
+            .as_mut()
+            .and_then(|Confined(worker)| guard("worker_cell", || act(worker)))
     }
 
     /// Runs a hook, which must catch its own panics, then applies the queued stream actions.
@@ -70,7 +80,9 @@ impl WorkerCell {
 
     /// Shuts the worker down after the configuration's last stream.
     pub fn end(&self) {
-        let Some(Confined(mut worker)) = lock(&self.worker).take() else { return };
+        let Some(Confined(mut worker)) = lock(&self.worker).take() else {
+            return;
+        };
         worker.host().is_elsewhere = true;
         guard("config_destroy", move || worker.on_end());
     }

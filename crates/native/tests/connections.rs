@@ -1,6 +1,11 @@
 //! The native module's connections to Redis in a real Envoy: lost handshakes, stray replies, TLS and passwords.
 
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, missing_docs, reason = "a test ends by panicking")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    missing_docs,
+    reason = "a test ends by panicking"
+)]
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -25,7 +30,12 @@ impl Path {
     fn to(redis: SocketAddr) -> (Arc<Self>, Server) {
         let path = Arc::<Self>::default();
         let shared = Arc::clone(&path);
-        (path, Server::start(Port::new().listen(), move |client| Arc::clone(&shared).carry(client, redis)))
+        (
+            path,
+            Server::start(Port::new().listen(), move |client| {
+                Arc::clone(&shared).carry(client, redis)
+            }),
+        )
     }
 
     async fn carry(self: Arc<Self>, mut client: TcpStream, redis: SocketAddr) {
@@ -58,32 +68,49 @@ impl Path {
 fn builder(origin: &Origin, redis: Value) -> envoy::Builder {
     let mut plugin = plugin_with(json!({"lock_ttl": "40s"}));
     plugin["store"] = json!({"redis": redis});
-    Envoy::builder().native(true).workers(1).env("SSL_CERT_DIR", "").plugin(plugin).origin_addr(origin.addr())
+    Envoy::builder()
+        .native(true)
+        .workers(1)
+        .env("SSL_CERT_DIR", "")
+        .plugin(plugin)
+        .origin_addr(origin.addr())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lost_handshake_does_not_hold_up_the_next_one() {
     let (origin, redis) = (Origin::start().await, Redis::start().await);
     let (path, server) = Path::to(redis.addr());
-    let envoy = builder(&origin, json!({"url": format!("redis://{}", server.addr), "timeout": "800ms"}));
+    let envoy = builder(
+        &origin,
+        json!({"url": format!("redis://{}", server.addr), "timeout": "800ms"}),
+    );
     let envoy = envoy.start().await;
     first_payment(&envoy).await;
     let running = Running::start(&envoy, &origin, Protocol::Http1, "/pay").await;
     path.drops.store(true, SeqCst);
     let (key, request, first) = running.finish().await;
-    eventually("attempts overlap", async || path.lost_handshakes.load(SeqCst) >= 3).await;
+    eventually("attempts overlap", async || {
+        path.lost_handshakes.load(SeqCst) >= 3
+    })
+    .await;
     path.drops.store(false, SeqCst);
     let replayed = async || ask(&envoy, Protocol::Http1, &request).await.replays(&first);
     eventually("the result is stored", replayed).await;
     assert_eq!(origin.executions_of(&key), 1);
-    eventually("the lost attempts are closed", async || path.lost_handshakes.load(SeqCst) == 0).await;
+    eventually("the lost attempts are closed", async || {
+        path.lost_handshakes.load(SeqCst) == 0
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_connection_with_a_stray_reply_is_replaced() {
     let (origin, redis) = (Origin::start().await, Redis::start().await);
     let (path, server) = Path::to(redis.addr());
-    let envoy = builder(&origin, json!({"url": format!("redis://{}", server.addr), "timeout": "8s"}));
+    let envoy = builder(
+        &origin,
+        json!({"url": format!("redis://{}", server.addr), "timeout": "8s"}),
+    );
     let envoy = envoy.start().await;
     assert_runs_once(&envoy, &origin, "/pay").await;
     path.strays.store(true, SeqCst);
@@ -104,7 +131,10 @@ async fn a_hung_sentinel_does_not_delay_a_reconnect() {
         first_payment(&envoy).await;
         redis.ask(&["CLIENT", "KILL", "TYPE", "normal"]).await;
         let (key, request) = new_payment("/pay");
-        ask(&envoy, Protocol::Http1, &request).await.ran().then_some(key)
+        ask(&envoy, Protocol::Http1, &request)
+            .await
+            .ran()
+            .then_some(key)
     })
     .await;
     assert_eq!(origin.executions_of(&key), 1);
@@ -114,10 +144,16 @@ async fn a_hung_sentinel_does_not_delay_a_reconnect() {
 async fn claims_that_had_no_connection_are_not_released() {
     let (origin, mut redis) = (Origin::start().await, Redis::start().await);
     redis.kill();
-    let envoy = builder(&origin, json!({"url": format!("redis://{}", redis.addr())})).start().await;
+    let envoy = builder(&origin, json!({"url": format!("redis://{}", redis.addr())}))
+        .start()
+        .await;
     let payments: Vec<_> = (0..100).map(|_| new_payment("/pay")).collect();
-    for response in
-        all_at_once(payments.iter().map(|(_, request)| ask(&envoy, Protocol::Http1, request))).await
+    for response in all_at_once(
+        payments
+            .iter()
+            .map(|(_, request)| ask(&envoy, Protocol::Http1, request)),
+    )
+    .await
     {
         assert_eq!(response.kind(), refusal(503, "store-unavailable"));
     }
@@ -125,17 +161,36 @@ async fn claims_that_had_no_connection_are_not_released() {
     first_payment(&envoy).await;
     envoy.settled().await;
     let stats = redis.ask(&["INFO", "commandstats"]).await;
-    let calls =
-        |line: &str| line.strip_prefix("cmdstat_eval")?.split(['=', ',']).nth(1)?.parse::<usize>().ok();
-    assert!((1..payments.len() / 2).contains(&stats.lines().filter_map(calls).sum()), "{stats}");
-    assert!(payments.iter().all(|(key, _)| origin.executions_of(key) == 0));
+    let calls = |line: &str| {
+        line.strip_prefix("cmdstat_eval")?
+            .split(['=', ','])
+            .nth(1)?
+            .parse::<usize>()
+            .ok()
+    };
+    assert!(
+        (1..payments.len() / 2).contains(&stats.lines().filter_map(calls).sum()),
+        "{stats}"
+    );
+    assert!(
+        payments
+            .iter()
+            .all(|(key, _)| origin.executions_of(key) == 0)
+    );
 }
 
 /// A cluster of one node, which announces its address.
 async fn tls_cluster(tls: &Tls, bus: &Port) -> Redis {
     let bus = bus.number().to_string();
     let mut arguments = tls.arguments();
-    arguments.extend(["--cluster-enabled", "yes", "--cluster-port", &bus, "--tls-cluster", "yes"]);
+    arguments.extend([
+        "--cluster-enabled",
+        "yes",
+        "--cluster-port",
+        &bus,
+        "--tls-cluster",
+        "yes",
+    ]);
     arguments.extend(["--cluster-announce-ip", "127.0.0.1"]);
     let node = Redis::start_with(&arguments).await;
     node.ask(&["CLUSTER", "ADDSLOTSRANGE", "0", "16383"]).await;
@@ -146,14 +201,21 @@ async fn tls_cluster(tls: &Tls, bus: &Port) -> Redis {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_announced_node_may_have_a_certificate_for_the_configured_name_or_for_its_address() {
     let origin = Origin::start().await;
-    all_at_once(["DNS:localhost", "DNS:localhost,IP:127.0.0.1"].map(async |names| {
-        let (tls, bus, dead) = (Tls::new(names), Port::new(), Port::new());
-        let _node = tls_cluster(&tls, &bus).await;
-        let urls = [tls.addr(), dead.addr()].map(|addr| format!("rediss://localhost:{}", addr.port()));
-        let envoy = builder(&origin, json!({"urls": urls, "timeout": "8s"}));
-        assert_runs_once(&envoy.env("SSL_CERT_FILE", &tls.certificate()).start().await, &origin, "/pay")
+    all_at_once(
+        ["DNS:localhost", "DNS:localhost,IP:127.0.0.1"].map(async |names| {
+            let (tls, bus, dead) = (Tls::new(names), Port::new(), Port::new());
+            let _node = tls_cluster(&tls, &bus).await;
+            let urls =
+                [tls.addr(), dead.addr()].map(|addr| format!("rediss://localhost:{}", addr.port()));
+            let envoy = builder(&origin, json!({"urls": urls, "timeout": "8s"}));
+            assert_runs_once(
+                &envoy.env("SSL_CERT_FILE", &tls.certificate()).start().await,
+                &origin,
+                "/pay",
+            )
             .await;
-    }))
+        }),
+    )
     .await;
 }
 
@@ -164,8 +226,15 @@ async fn broken_root_certificates_are_skipped() {
     let broken = ["AAAA", "not base64!"]
         .map(|text| format!("-----BEGIN CERTIFICATE-----\n{text}\n-----END CERTIFICATE-----\n"));
     let roots = tls.certificate() + ".roots";
-    std::fs::write(&roots, broken.concat() + &std::fs::read_to_string(tls.certificate()).unwrap()).unwrap();
-    let envoy = builder(&origin, json!({"url": format!("rediss://{}", tls.addr()), "timeout": "8s"}));
+    std::fs::write(
+        &roots,
+        broken.concat() + &std::fs::read_to_string(tls.certificate()).unwrap(),
+    )
+    .unwrap();
+    let envoy = builder(
+        &origin,
+        json!({"url": format!("rediss://{}", tls.addr()), "timeout": "8s"}),
+    );
     let envoy = envoy.env("SSL_CERT_FILE", &roots).start().await;
     assert_runs_once(&envoy, &origin, "/pay").await;
     assert!(envoy.log_contains("root certificates that can't be read are skipped: 2"));
@@ -174,32 +243,57 @@ async fn broken_root_certificates_are_skipped() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_first_warning_names_a_wrong_certificate_or_password() {
     let (origin, dead) = (Origin::start().await, Port::new());
-    let [ours, foreign, other_name] = ["IP:127.0.0.1", "IP:127.0.0.1", "DNS:other.test"].map(Tls::new);
+    let [ours, foreign, other_name] =
+        ["IP:127.0.0.1", "IP:127.0.0.1", "DNS:other.test"].map(Tls::new);
     let redis = Redis::start_with(&ours.arguments()).await;
     let _other = Redis::start_with(&other_name.arguments()).await;
     redis.ask(&["CONFIG", "SET", "requirepass", "s3cret"]).await;
     for (server, roots, cause) in [
-        (&ours, foreign.certificate(), "TLS failed: invalid peer certificate"),
+        (
+            &ours,
+            foreign.certificate(),
+            "TLS failed: invalid peer certificate",
+        ),
         (
             &other_name,
             other_name.certificate(),
             "TLS failed: invalid peer certificate: certificate not valid for name",
         ),
         (&ours, ours.key(), "TLS failed: no root certificate"),
-        (&ours, ours.certificate(), "authentication failed: check the user"),
+        (
+            &ours,
+            ours.certificate(),
+            "authentication failed: check the user",
+        ),
     ] {
         // The dead node of a cluster must not hide the cause.
         for addrs in [&[server.addr()][..], &[server.addr(), dead.addr()]] {
-            let urls: Vec<_> = addrs.iter().map(|addr| format!("rediss://{addr}")).collect();
-            let envoy = builder(&origin, json!({"urls": urls, "password_env": "REDIS_PASSWORD"}));
-            let envoy = envoy.env("SSL_CERT_FILE", &roots).env("REDIS_PASSWORD", "wrong").start().await;
+            let urls: Vec<_> = addrs
+                .iter()
+                .map(|addr| format!("rediss://{addr}"))
+                .collect();
+            let envoy = builder(
+                &origin,
+                json!({"urls": urls, "password_env": "REDIS_PASSWORD"}),
+            );
+            let envoy = envoy
+                .env("SSL_CERT_FILE", &roots)
+                .env("REDIS_PASSWORD", "wrong")
+                .start()
+                .await;
             envoy.wait_log("Redis: ", PATIENCE).await;
             let (key, request) = new_payment("/pay");
             let response = ask(&envoy, Protocol::Http1, &request).await;
-            assert_eq!((response.kind(), origin.executions_of(&key)), (refusal(503, "store-unavailable"), 0));
+            assert_eq!(
+                (response.kind(), origin.executions_of(&key)),
+                (refusal(503, "store-unavailable"), 0)
+            );
             let log = envoy.log_text();
             assert!(
-                log.lines().find(|line| line.contains("Redis: ")).unwrap().contains(cause),
+                log.lines()
+                    .find(|line| line.contains("Redis: "))
+                    .unwrap()
+                    .contains(cause),
                 "{cause}: {log}"
             );
         }

@@ -15,7 +15,12 @@ use serde_json::json;
 use testkit::*;
 
 async fn start(origin: &Origin, rule: serde_json::Value) -> Envoy {
-    Envoy::builder().native(true).plugin(plugin_with(rule)).origin_addr(origin.addr()).start().await
+    Envoy::builder()
+        .native(true)
+        .plugin(plugin_with(rule))
+        .origin_addr(origin.addr())
+        .start()
+        .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -27,9 +32,22 @@ async fn a_request_runs_once_and_its_retry_is_replayed() {
         let request = Request::post("/pay").key(&key).body("amount=1");
         let first = ask(&envoy, proto, &request).await;
         let retry = ask(&envoy, proto, &request).await;
-        assert_eq!((first.status, retry.status), (200, 200), "{}", envoy.log_text());
-        assert_eq!((&first.body, first.is_replay(), retry.is_replay()), (&retry.body, false, true));
-        let other = ask(&envoy, proto, &Request::post("/pay").key(&key).body("amount=2")).await;
+        assert_eq!(
+            (first.status, retry.status),
+            (200, 200),
+            "{}",
+            envoy.log_text()
+        );
+        assert_eq!(
+            (&first.body, first.is_replay(), retry.is_replay()),
+            (&retry.body, false, true)
+        );
+        let other = ask(
+            &envoy,
+            proto,
+            &Request::post("/pay").key(&key).body("amount=2"),
+        )
+        .await;
         assert_eq!(other.kind(), refusal(422, "mismatch"));
         assert_eq!(origin.executions_of(&key), 1);
         let safe = ask(&envoy, proto, &Request::get("/pay")).await;
@@ -37,9 +55,13 @@ async fn a_request_runs_once_and_its_retry_is_replayed() {
         let missing = ask(&envoy, proto, &Request::post("/pay")).await;
         assert_eq!(missing.kind(), refusal(400, "missing-key"));
     }
-    for (metric, count) in
-        [("executed", 2), ("replayed", 2), ("mismatches", 2), ("in_flight", 0), ("panics", 0)]
-    {
+    for (metric, count) in [
+        ("executed", 2),
+        ("replayed", 2),
+        ("mismatches", 2),
+        ("in_flight", 0),
+        ("panics", 0),
+    ] {
         assert_eq!(envoy.metric(metric).await, count, "{metric}");
     }
 }
@@ -49,11 +71,24 @@ async fn a_replay_has_once_what_the_route_adds() {
     let origin = Origin::start().await;
     let route = json!({"match": {"prefix": "/"}, "route": {"cluster": "origin"},
         "response_headers_to_add": [{"header": {"key": "x-route", "value": "%REQ(x-number)%"}}]});
-    let envoy = Envoy::builder().native(true).routes(vec![route]).origin_addr(origin.addr()).start().await;
+    let envoy = Envoy::builder()
+        .native(true)
+        .routes(vec![route])
+        .origin_addr(origin.addr())
+        .start()
+        .await;
     let request = Request::post("/pay").key(unique_key()).body("amount=1");
     for number in ["1", "2"] {
-        let answer = ask(&envoy, Protocol::Http2, &request.clone().header("x-number", number)).await;
-        assert_eq!((answer.is_replay(), answer.header_lines("x-route")), (number == "2", vec![&b"1"[..]]));
+        let answer = ask(
+            &envoy,
+            Protocol::Http2,
+            &request.clone().header("x-number", number),
+        )
+        .await;
+        assert_eq!(
+            (answer.is_replay(), answer.header_lines("x-route")),
+            (number == "2", vec![&b"1"[..]])
+        );
     }
 }
 
@@ -65,7 +100,11 @@ async fn a_duplicate_is_refused_while_the_first_request_runs() {
         let (key, barrier) = (unique_key(), Barrier::new());
         origin.on(path, Behaviour::first_waits(&barrier));
         let request = Request::post(path).key(&key).body("amount=1");
-        let first = Client::connect(envoy.addr(), proto).await.start(&request).await.unwrap();
+        let first = Client::connect(envoy.addr(), proto)
+            .await
+            .start(&request)
+            .await
+            .unwrap();
         origin.wait_executions_of(&key, 1, PATIENCE).await;
         let duplicate = ask(&envoy, proto, &request).await;
         assert_eq!(duplicate.kind(), refusal(409, "in-flight"));
@@ -83,7 +122,11 @@ async fn a_key_whose_client_left_is_not_run_again() {
     let envoy = start(&origin, json!({})).await;
     let key = unique_key();
     let request = Request::post("/slow").key(&key).body("amount=1");
-    let first = Client::connect(envoy.addr(), Protocol::Http1).await.start(&request).await.unwrap();
+    let first = Client::connect(envoy.addr(), Protocol::Http1)
+        .await
+        .start(&request)
+        .await
+        .unwrap();
     origin.wait_executions_of(&key, 1, PATIENCE).await;
     first.abort();
     envoy.wait_metric("retained.client_gone", 1, PATIENCE).await;
@@ -101,8 +144,14 @@ async fn of_fifty_racers_on_two_workers_one_executes() {
         let request = Request::post("/pay").key(&key).body("amount=1");
         let answers = burst(envoy.addr(), Protocol::Http1, vec![request; 50]).await;
         let answers: Vec<_> = answers.into_iter().map(Result::unwrap).collect();
-        assert!(answers.iter().all(|answer| answer.status == 200), "{round}: {answers:?}");
-        assert_eq!(answers.iter().filter(|answer| !answer.is_replay()).count(), 1);
+        assert!(
+            answers.iter().all(|answer| answer.status == 200),
+            "{round}: {answers:?}"
+        );
+        assert_eq!(
+            answers.iter().filter(|answer| !answer.is_replay()).count(),
+            1
+        );
         assert_eq!(origin.executions_of(&key), 1);
     }
     assert_eq!(envoy.workers_that_served().await, 2);
@@ -113,8 +162,11 @@ async fn of_fifty_racers_on_two_workers_one_executes() {
 async fn time_passes_for_held_requests_and_for_leases() {
     let (origin, barrier) = (Origin::start().await, Barrier::new());
     origin.on("/slow", Behaviour::first_waits(&barrier));
-    let envoy =
-        start(&origin, json!({"body_timeout": "300ms", "lock_ttl": "300ms", "record_ttl": "60s"})).await;
+    let envoy = start(
+        &origin,
+        json!({"body_timeout": "300ms", "lock_ttl": "300ms", "record_ttl": "60s"}),
+    )
+    .await;
     let mut client = H1::connect(envoy.addr()).await.unwrap();
     let head = b"POST /pay HTTP/1.1\r\nhost: a\r\nx-account-id: a\r\nidempotency-key: k\r\ncontent-length: 9\r\n\r\n1234";
     client.write_raw(head).await.unwrap();
@@ -122,7 +174,11 @@ async fn time_passes_for_held_requests_and_for_leases() {
     assert_eq!(stalled.kind(), refusal(408, "body-timeout"));
     // The lease is renewed while the request runs.
     let request = Request::post("/slow").key(unique_key()).body("amount=1");
-    let first = Client::connect(envoy.addr(), Protocol::Http1).await.start(&request).await.unwrap();
+    let first = Client::connect(envoy.addr(), Protocol::Http1)
+        .await
+        .start(&request)
+        .await
+        .unwrap();
     tokio::time::sleep(Duration::from_secs(1)).await;
     let duplicate = ask(&envoy, Protocol::Http1, &request).await;
     assert_eq!(duplicate.kind(), refusal(409, "in-flight"));
@@ -136,11 +192,17 @@ async fn records_outlive_their_configuration() {
     let mut envoy = start(&origin, json!({})).await;
     let request = Request::post("/pay").key(unique_key()).body("amount=1");
     assert_eq!(ask(&envoy, Protocol::Http1, &request).await.status, 200);
-    envoy.reload_listener(plugin_with(json!({"lock_ttl": "30s"}))).await.unwrap();
+    envoy
+        .reload_listener(plugin_with(json!({"lock_ttl": "30s"})))
+        .await
+        .unwrap();
     envoy.wait_drained(PATIENCE).await;
     assert!(ask(&envoy, Protocol::Http1, &request).await.is_replay());
-    let refused =
-        envoy.reload_listener(plugin_with(json!({"execution": "detached", "execute_timeout": "1s"}))).await;
+    let refused = envoy
+        .reload_listener(plugin_with(
+            json!({"execution": "detached", "execute_timeout": "1s"}),
+        ))
+        .await;
     assert!(refused.unwrap_err().contains("execute_cluster"));
 }
 
@@ -149,44 +211,77 @@ async fn records_outlive_their_configuration() {
 async fn records_outlive_a_time_in_which_no_listener_has_the_module() {
     let (origin, key) = (Origin::start().await, unique_key());
     let mut envoy = start(&origin, json!({})).await;
-    assert!(ask(&envoy, Protocol::Http1, &Request::payment(&key)).await.ran());
+    assert!(
+        ask(&envoy, Protocol::Http1, &Request::payment(&key))
+            .await
+            .ran()
+    );
     let mut filter = None;
-    envoy.reload(|main| filter = main.filter.take()).await.unwrap();
+    envoy
+        .reload(|main| filter = main.filter.take())
+        .await
+        .unwrap();
     envoy.wait_drained(PATIENCE).await;
-    assert!(ask(&envoy, Protocol::Http1, &Request::post("/without-a-key")).await.ran());
+    assert!(
+        ask(&envoy, Protocol::Http1, &Request::post("/without-a-key"))
+            .await
+            .ran()
+    );
     envoy.reload(|main| main.filter = filter).await.unwrap();
-    assert!(ask(&envoy, Protocol::Http1, &Request::payment(&key)).await.is_replay());
+    assert!(
+        ask(&envoy, Protocol::Http1, &Request::payment(&key))
+            .await
+            .is_replay()
+    );
     assert_eq!(origin.executions_of(&key), 1);
     assert_eq!(envoy.log_text().matches("a table begins empty").count(), 1);
     // Without this flag, glibc may still keep a library by chance: for the destructors of its thread-local values.
     let mut readelf = std::process::Command::new("readelf");
     assert!(
-        process::run(readelf.arg("-d").arg(native::folder().join("libidempotency.so"))).contains("NODELETE")
+        process::run(
+            readelf
+                .arg("-d")
+                .arg(native::folder().join("libidempotency.so"))
+        )
+        .contains("NODELETE")
     );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_detached_response_is_replayed_with_its_trailers() {
     let origin = Origin::start().await;
-    origin.on("/", Behaviour::Respond(Reply::echo(200).no_content_length().trailer("x-sum", "1")));
+    origin.on(
+        "/",
+        Behaviour::Respond(Reply::echo(200).no_content_length().trailer("x-sum", "1")),
+    );
     let mut plugin = plugin_with(json!({"execution": "detached", "execute_timeout": "30s"}));
     plugin["execute_cluster"] = json!("idempotency-execute");
     for is_native in [true, false] {
-        let builder = Envoy::builder().native(is_native).plugin(plugin.clone()).origin_addr(origin.addr());
-        let envoy = with_execution(builder.origin_http2(true), &default_routes()).start().await;
+        let builder = Envoy::builder()
+            .native(is_native)
+            .plugin(plugin.clone())
+            .origin_addr(origin.addr());
+        let envoy = with_execution(builder.origin_http2(true), &default_routes())
+            .start()
+            .await;
         let key = unique_key();
         let first = ask(&envoy, Protocol::Http2, &Request::payment(&key)).await;
         let retry = ask(&envoy, Protocol::Http2, &Request::payment(&key)).await;
         assert!(first.ran() && retry.replays(&first), "native: {is_native}");
         let sums = [&first, &retry].map(|response| response.trailer("x-sum"));
-        assert_eq!((sums, origin.executions_of(&key)), ([Some("1"); 2], 1), "native: {is_native}");
+        assert_eq!(
+            (sums, origin.executions_of(&key)),
+            ([Some("1"); 2], 1),
+            "native: {is_native}"
+        );
     }
 }
 
 /// The plugin of [`start`] on a Redis that the module reaches itself.
 fn on_server(redis: &Redis, timeout: &str) -> serde_json::Value {
     let mut plugin = plugin_with(json!({"lock_ttl": "40s"}));
-    plugin["store"] = json!({"redis": {"url": format!("redis://{}", redis.addr()), "timeout": timeout}});
+    plugin["store"] =
+        json!({"redis": {"url": format!("redis://{}", redis.addr()), "timeout": timeout}});
     plugin
 }
 
@@ -194,7 +289,10 @@ fn on_server(redis: &Redis, timeout: &str) -> serde_json::Value {
 async fn a_wasm_and_a_native_envoy_share_one_redis() {
     let (origin, redis) = (Origin::start().await, Redis::start().await);
     let builder = |plugin| Envoy::builder().plugin(plugin).origin_addr(origin.addr());
-    let wasm = builder(on_redis(plugin_with(json!({"lock_ttl": "40s"})), Pace::PATIENT));
+    let wasm = builder(on_redis(
+        plugin_with(json!({"lock_ttl": "40s"})),
+        Pace::PATIENT,
+    ));
     let (wasm, native) = tokio::join!(
         linked(wasm, redis.addr(), Pace::PATIENT).start(),
         builder(on_server(&redis, "8s")).native(true).start()
@@ -204,9 +302,22 @@ async fn a_wasm_and_a_native_envoy_share_one_redis() {
         let request = Request::post("/pay").key(&key).body("amount=1");
         let first = ask(one, Protocol::Http1, &request).await;
         let retry = ask(other, Protocol::Http1, &request).await;
-        assert_eq!((first.status, retry.status), (200, 200), "{}", native.log_text());
-        assert_eq!((&first.body, first.is_replay(), retry.is_replay()), (&retry.body, false, true));
-        let changed = ask(other, Protocol::Http1, &Request::post("/pay").key(&key).body("amount=2")).await;
+        assert_eq!(
+            (first.status, retry.status),
+            (200, 200),
+            "{}",
+            native.log_text()
+        );
+        assert_eq!(
+            (&first.body, first.is_replay(), retry.is_replay()),
+            (&retry.body, false, true)
+        );
+        let changed = ask(
+            other,
+            Protocol::Http1,
+            &Request::post("/pay").key(&key).body("amount=2"),
+        )
+        .await;
         assert_eq!(changed.kind(), refusal(422, "mismatch"));
         assert_eq!(origin.executions_of(&key), 1);
     }
@@ -217,11 +328,21 @@ async fn a_wasm_and_a_native_envoy_share_one_redis() {
             burst(wasm.addr(), Protocol::Http1, requests.clone()),
             burst(native.addr(), Protocol::Http1, requests)
         );
-        let answers: Vec<_> = one.into_iter().chain(other).map(|answer| answer.unwrap().status).collect();
-        assert!(answers.iter().all(|status| [200, 409].contains(status)), "{answers:?}");
+        let answers: Vec<_> = one
+            .into_iter()
+            .chain(other)
+            .map(|answer| answer.unwrap().status)
+            .collect();
+        assert!(
+            answers.iter().all(|status| [200, 409].contains(status)),
+            "{answers:?}"
+        );
         assert_eq!(origin.executions_of(&key), 1);
     }
-    assert_eq!(native.metric("unexpected_events").await + native.metric("panics").await, 0);
+    assert_eq!(
+        native.metric("unexpected_events").await + native.metric("panics").await,
+        0
+    );
 }
 
 /// Signed with `0123456789abcdef0123456789abcdef`. Each of its claims is named after its kind of value.
@@ -233,8 +354,12 @@ const TOKEN: &str = "Bearer \
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_ran_under_a_claim_on_wasm_is_replayed_natively() {
-    let taken = ["sub", "eight", "digits", "escapes", "number", "round", "largest", "flag"];
-    let refused = ["inexact", "fraction", "object", "list", "null", "empty", "absent"];
+    let taken = [
+        "sub", "eight", "digits", "escapes", "number", "round", "largest", "flag",
+    ];
+    let refused = [
+        "inexact", "fraction", "object", "list", "null", "empty", "absent",
+    ];
     let keys = r#"{"keys":[{"kty":"oct","alg":"HS256","k":"MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY"}]}"#;
     let authentication = json!({"name": "envoy.filters.http.jwt_authn", "typed_config": {
         "@type": "type.googleapis.com/envoy.extensions.filters.http.jwt_authn.v3.JwtAuthentication",
@@ -248,29 +373,65 @@ async fn what_ran_under_a_claim_on_wasm_is_replayed_natively() {
     let plugin = on_redis(json!({"rules": rules.collect::<Vec<_>>()}), Pace::PATIENT);
     let (origin, redis) = (Origin::start().await, Redis::start().await);
     let start = |is_native| {
-        let builder = Envoy::builder().native(is_native).plugin(plugin.clone()).origin_addr(origin.addr());
-        linked(builder.filters_before(vec![authentication.clone()]), redis.addr(), Pace::PATIENT).start()
+        let builder = Envoy::builder()
+            .native(is_native)
+            .plugin(plugin.clone())
+            .origin_addr(origin.addr());
+        linked(
+            builder.filters_before(vec![authentication.clone()]),
+            redis.addr(),
+            Pace::PATIENT,
+        )
+        .start()
     };
     let (wasm, native) = tokio::join!(start(false), start(true));
-    assert!(native.log_contains("rule sub refuses requests without the filter state idempotency.jwt_authn"));
+    assert!(
+        native.log_contains(
+            "rule sub refuses requests without the filter state idempotency.jwt_authn"
+        )
+    );
     for claim in taken.iter().chain(&refused) {
         let key = unique_key();
-        let anonymous = Request::post(&format!("/{claim}")).key(&key).body("amount=1");
+        let anonymous = Request::post(&format!("/{claim}"))
+            .key(&key)
+            .body("amount=1");
         let request = anonymous.clone().header("authorization", TOKEN);
         let first = ask(&wasm, Protocol::Http1, &request).await;
         let retry = ask(&native, Protocol::Http1, &request).await;
-        assert_eq!(ask(&native, Protocol::Http1, &anonymous).await.status, 400, "{claim}");
-        let expected = if taken.contains(claim) { (200, 200, 1) } else { (400, 400, 0) };
-        assert_eq!((first.status, retry.status, origin.executions_of(&key)), expected, "{claim}");
+        assert_eq!(
+            ask(&native, Protocol::Http1, &anonymous).await.status,
+            400,
+            "{claim}"
+        );
+        let expected = if taken.contains(claim) {
+            (200, 200, 1)
+        } else {
+            (400, 400, 0)
+        };
+        assert_eq!(
+            (first.status, retry.status, origin.executions_of(&key)),
+            expected,
+            "{claim}"
+        );
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn redis_may_hang_and_go_and_come_back() {
     let (origin, mut redis) = (Origin::start().await, Redis::start().await);
-    let builder = Envoy::builder().native(true).plugin(on_server(&redis, "500ms")).origin_addr(origin.addr());
+    let builder = Envoy::builder()
+        .native(true)
+        .plugin(on_server(&redis, "500ms"))
+        .origin_addr(origin.addr());
     let envoy = builder.start().await;
-    let pay = async |key: &str| ask(&envoy, Protocol::Http1, &Request::post("/pay").key(key).body("1")).await;
+    let pay = async |key: &str| {
+        ask(
+            &envoy,
+            Protocol::Http1,
+            &Request::post("/pay").key(key).body("1"),
+        )
+        .await
+    };
     let runs_again = async || {
         poll_until(PATIENCE, "Redis answers again", async || {
             (pay(&unique_key()).await.status == 200).then_some(())
@@ -299,7 +460,8 @@ async fn redis_may_hang_and_go_and_come_back() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_only_the_wasm_module_can_do_is_refused_when_it_is_loaded() {
     let unreadable = json!([{"property": ["metadata", "filter_metadata", "own", "id"]}]);
-    let password = json!({"redis": {"url": "redis://127.0.0.1:1", "password_env": "NO_SUCH_PASSWORD"}});
+    let password =
+        json!({"redis": {"url": "redis://127.0.0.1:1", "password_env": "NO_SUCH_PASSWORD"}});
     let with_store = |store| {
         let mut plugin = default_plugin();
         plugin["store"] = store;
@@ -310,15 +472,30 @@ async fn what_only_the_wasm_module_can_do_is_refused_when_it_is_loaded() {
             plugin_with(json!({"key": {"from": unreadable}})),
             "key.from: the native module can't read metadata.",
         ),
-        (plugin_with(json!({"scope": unreadable})), "scope: the native module can't read metadata."),
-        (with_store(json!({"redis": {"cluster": "redis-link"}})), "give store.redis.url"),
+        (
+            plugin_with(json!({"scope": unreadable})),
+            "scope: the native module can't read metadata.",
+        ),
+        (
+            with_store(json!({"redis": {"cluster": "redis-link"}})),
+            "give store.redis.url",
+        ),
         (
             with_store(json!({"redis": {"url": "redis://:secret@127.0.0.1:1"}})),
             "the password belongs in the variable",
         ),
-        (with_store(password), "Envoy's environment has no password in NO_SUCH_PASSWORD"),
+        (
+            with_store(password),
+            "Envoy's environment has no password in NO_SUCH_PASSWORD",
+        ),
     ] {
-        let log = Envoy::builder().native(true).plugin(plugin).try_start().await.err().expect(message);
+        let log = Envoy::builder()
+            .native(true)
+            .plugin(plugin)
+            .try_start()
+            .await
+            .err()
+            .expect(message);
         assert!(log.contains(message), "{message}: {log}");
     }
 }
@@ -327,16 +504,32 @@ async fn what_only_the_wasm_module_can_do_is_refused_when_it_is_loaded() {
 async fn redis_may_want_tls_and_a_password() {
     let (origin, tls) = (Origin::start().await, Tls::new("IP:127.0.0.1"));
     let redis = Redis::start_with(&tls.arguments()).await;
-    assert!(redis.command("CONFIG SET requirepass s3cret").await.starts_with("+OK"));
+    assert!(
+        redis
+            .command("CONFIG SET requirepass s3cret")
+            .await
+            .starts_with("+OK")
+    );
     let mut plugin = on_server(&redis, "8s");
     let server = &mut plugin["store"]["redis"];
     server["url"] = json!(format!("rediss://{}", tls.addr()));
     server["password_env"] = json!("REDIS_PASSWORD");
-    let builder = Envoy::builder().native(true).plugin(plugin).origin_addr(origin.addr());
-    let envoy =
-        builder.env("REDIS_PASSWORD", "s3cret").env("SSL_CERT_FILE", &tls.certificate()).start().await;
+    let builder = Envoy::builder()
+        .native(true)
+        .plugin(plugin)
+        .origin_addr(origin.addr());
+    let envoy = builder
+        .env("REDIS_PASSWORD", "s3cret")
+        .env("SSL_CERT_FILE", &tls.certificate())
+        .start()
+        .await;
     let request = Request::post("/pay").key(unique_key()).body("amount=1");
-    assert_eq!(ask(&envoy, Protocol::Http1, &request).await.status, 200, "{}", envoy.log_text());
+    assert_eq!(
+        ask(&envoy, Protocol::Http1, &request).await.status,
+        200,
+        "{}",
+        envoy.log_text()
+    );
     assert!(ask(&envoy, Protocol::Http1, &request).await.is_replay());
 }
 
@@ -345,19 +538,31 @@ async fn nothing_runs_until_redis_takes_the_password_of_the_acl_user() {
     let (origin, redis) = (Origin::start().await, Redis::start().await);
     let rights = "+eval +evalsha +time +hmget +hget +exists +hset +hdel +del +pexpire";
     assert!(
-        redis.command(&format!("ACL SETUSER filter on >other ~idem:* {rights}")).await.starts_with("+OK")
+        redis
+            .command(&format!("ACL SETUSER filter on >other ~idem:* {rights}"))
+            .await
+            .starts_with("+OK")
     );
     let mut plugin = on_server(&redis, "2s");
     plugin["store"]["redis"]["url"] = json!(format!("redis://filter@{}", redis.addr()));
     plugin["store"]["redis"]["password_env"] = json!("REDIS_PASSWORD");
-    let builder = Envoy::builder().native(true).plugin(plugin).origin_addr(origin.addr());
+    let builder = Envoy::builder()
+        .native(true)
+        .plugin(plugin)
+        .origin_addr(origin.addr());
     let envoy = builder.env("REDIS_PASSWORD", "s3cret").start().await;
     let key = unique_key();
     let pay = async || ask(&envoy, Protocol::Http1, &Request::payment(&key)).await;
-    assert_eq!((pay().await.kind(), origin.executions_of(&key)), (refusal(503, "store-unavailable"), 0));
+    assert_eq!(
+        (pay().await.kind(), origin.executions_of(&key)),
+        (refusal(503, "store-unavailable"), 0)
+    );
     envoy.wait_log("authentication failed", PATIENCE).await;
     redis.ask(&["ACL", "SETUSER", "filter", ">s3cret"]).await;
-    poll_until(PATIENCE, "a replay", async || pay().await.is_replay().then_some(())).await;
+    poll_until(PATIENCE, "a replay", async || {
+        pay().await.is_replay().then_some(())
+    })
+    .await;
     assert_eq!(origin.executions_of(&key), 1);
     assert!(!envoy.log_contains("s3cret"));
 }
@@ -369,16 +574,32 @@ async fn a_sentinel_that_wants_a_password_is_found_beside_dead_ones() {
     let user = &["ACL", "SETUSER", "filter", "on", ">s3cret", "~*", "+@all"];
     redis.ask(user).await;
     assert!(sentinel.command(user).await.starts_with("+OK"));
-    assert!(sentinel.command(&["ACL", "SETUSER", "default", ">other"]).await.starts_with("+OK"));
+    assert!(
+        sentinel
+            .command(&["ACL", "SETUSER", "default", ">other"])
+            .await
+            .starts_with("+OK")
+    );
     let urls = [sentinel.addr(), dead.addr()].map(|addr| format!("redis://filter@{addr}/1"));
     let mut plugin = plugin_with(json!({"lock_ttl": "40s"}));
     plugin["store"] = json!({"redis":
         {"urls": urls, "sentinel": redis::PRIMARY, "password_env": "REDIS_PASSWORD", "timeout": "8s"}});
-    let builder = Envoy::builder().native(true).plugin(plugin).origin_addr(origin.addr());
+    let builder = Envoy::builder()
+        .native(true)
+        .plugin(plugin)
+        .origin_addr(origin.addr());
     let envoy = builder.env("REDIS_PASSWORD", "s3cret").start().await;
     let key = unique_key();
-    assert!(ask(&envoy, Protocol::Http1, &Request::payment(&key)).await.ran());
-    assert!(ask(&envoy, Protocol::Http1, &Request::payment(&key)).await.is_replay());
+    assert!(
+        ask(&envoy, Protocol::Http1, &Request::payment(&key))
+            .await
+            .ran()
+    );
+    assert!(
+        ask(&envoy, Protocol::Http1, &Request::payment(&key))
+            .await
+            .is_replay()
+    );
     assert_eq!(origin.executions_of(&key), 1);
     assert!(redis.command("INFO keyspace").await.contains("db1:"));
 }
@@ -387,17 +608,31 @@ async fn a_sentinel_that_wants_a_password_is_found_beside_dead_ones() {
 async fn a_redis_cluster_is_found_by_one_of_its_nodes() {
     let (origin, cluster) = (Origin::start().await, RedisCluster::start(&[]).await);
     let mut plugin = plugin_with(json!({"lock_ttl": "40s"}));
-    plugin["store"] = json!({"redis": {"url": format!("redis://{}", cluster.addrs()[0]), "timeout": "8s"}});
-    let envoy = Envoy::builder().native(true).plugin(plugin).origin_addr(origin.addr()).start().await;
+    plugin["store"] =
+        json!({"redis": {"url": format!("redis://{}", cluster.addrs()[0]), "timeout": "8s"}});
+    let envoy = Envoy::builder()
+        .native(true)
+        .plugin(plugin)
+        .origin_addr(origin.addr())
+        .start()
+        .await;
     for _ in 0..30 {
         let key = unique_key();
         let request = Request::post("/pay").key(&key).body("amount=1");
-        assert_eq!(ask(&envoy, Protocol::Http1, &request).await.status, 200, "{}", envoy.log_text());
+        assert_eq!(
+            ask(&envoy, Protocol::Http1, &request).await.status,
+            200,
+            "{}",
+            envoy.log_text()
+        );
         assert!(ask(&envoy, Protocol::Http1, &request).await.is_replay());
         assert_eq!(origin.executions_of(&key), 1);
     }
     let keys = cluster.keys().await;
-    assert!(keys.iter().filter(|keys| **keys > 0).count() >= 3, "{keys:?}");
+    assert!(
+        keys.iter().filter(|keys| **keys > 0).count() >= 3,
+        "{keys:?}"
+    );
 }
 
 /// For a panic in each hook, checks the status, the execution count and the retry's response.
@@ -434,20 +669,37 @@ async fn a_panic_in_a_hook_costs_one_request_at_most() {
     let bystander = Running::start(&envoy, &origin, Protocol::Http2, "/slow").await;
     for (count, (hook, status, executions, retried)) in hooks.into_iter().enumerate() {
         let key = unique_key();
-        let request =
-            Request::post("/pay").key(&key).body("amount=1").no_content_length().trailer("x-sum", "1");
+        let request = Request::post("/pay")
+            .key(&key)
+            .body("amount=1")
+            .no_content_length()
+            .trailer("x-sum", "1");
         let hit = request.clone().header("x-test-panic", hook);
-        assert_eq!(ask(&envoy, Protocol::Http2, &hit).await.status, status, "{hook}: {}", envoy.log_text());
+        assert_eq!(
+            ask(&envoy, Protocol::Http2, &hit).await.status,
+            status,
+            "{hook}: {}",
+            envoy.log_text()
+        );
         assert_eq!(origin.executions_of(&key), executions, "{hook}");
-        envoy.wait_metric("panics", count as u64 + 1, PATIENCE).await;
-        assert_eq!(ask(&envoy, Protocol::Http2, &request).await.kind(), *retried, "{hook}");
+        envoy
+            .wait_metric("panics", count as u64 + 1, PATIENCE)
+            .await;
+        assert_eq!(
+            ask(&envoy, Protocol::Http2, &request).await.kind(),
+            *retried,
+            "{hook}"
+        );
         assert_eq!(origin.executions_of(&key), 1, "{hook}");
         let next = Request::post("/pay").key(unique_key()).body("amount=1");
         assert!(ask(&envoy, Protocol::Http1, &next).await.ran(), "{hook}");
     }
     let (key, request, _) = bystander.finish().await;
     assert_eq!(
-        (ask(&envoy, Protocol::Http2, &request).await.is_replay(), origin.executions_of(&key)),
+        (
+            ask(&envoy, Protocol::Http2, &request).await.is_replay(),
+            origin.executions_of(&key)
+        ),
         (true, 1)
     );
     assert_eq!(envoy.metric("panics").await, hooks.len() as u64);
@@ -456,28 +708,51 @@ async fn a_panic_in_a_hook_costs_one_request_at_most() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_grpc_call_that_meets_a_panic_is_unavailable() {
     let hooks = concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/test-hooks");
-    let builder = Envoy::builder().native(true).env("ENVOY_DYNAMIC_MODULES_SEARCH_PATH", hooks);
-    let ((envoy, origin), (key, request)) = (builder.with_origin().await, new_payment("/shop.Payments/Pay"));
-    let call = request.header("content-type", "application/grpc").header("x-test-panic", "request_headers");
+    let builder = Envoy::builder()
+        .native(true)
+        .env("ENVOY_DYNAMIC_MODULES_SEARCH_PATH", hooks);
+    let ((envoy, origin), (key, request)) = (
+        builder.with_origin().await,
+        new_payment("/shop.Payments/Pay"),
+    );
+    let call = request
+        .header("content-type", "application/grpc")
+        .header("x-test-panic", "request_headers");
     let response = ask(&envoy, Protocol::Http2, &call).await;
-    assert_eq!((response.header("grpc-status"), origin.executions_of(&key)), (Some("14"), 0), "{response:?}");
+    assert_eq!(
+        (response.header("grpc-status"), origin.executions_of(&key)),
+        (Some("14"), 0),
+        "{response:?}"
+    );
 }
 
 /// Redis and the clock wake streams from other threads while clients disconnect. `IDEMPOTENCY_ABORTS=100000` sets the count.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_that_leave_while_they_are_woken_break_nothing() {
     const CLIENTS: usize = 32;
-    let aborts = std::env::var("IDEMPOTENCY_ABORTS").map_or(4_000, |aborts| aborts.parse().unwrap());
+    let aborts =
+        std::env::var("IDEMPOTENCY_ABORTS").map_or(4_000, |aborts| aborts.parse().unwrap());
     let (origin, redis) = (Origin::start().await, Redis::start().await);
     let mut plugin = on_server(&redis, "8s");
     plugin["rules"][0]["in_flight"] = json!("wait");
-    let envoy = Envoy::builder().native(true).plugin(plugin).origin_addr(origin.addr()).start().await;
+    let envoy = Envoy::builder()
+        .native(true)
+        .plugin(plugin)
+        .origin_addr(origin.addr())
+        .start()
+        .await;
     let keys: Vec<String> = (0..aborts / 4).map(|_| unique_key()).collect();
     all_at_once((0..CLIENTS).map(async |client| {
         for number in (client..aborts).step_by(CLIENTS) {
             let proto = Protocol::BOTH[number % 2];
-            let request = Request::post("/pay").key(&keys[number / 4]).body("amount=1");
-            let pending = Client::connect(envoy.addr(), proto).await.start(&request).await.unwrap();
+            let request = Request::post("/pay")
+                .key(&keys[number / 4])
+                .body("amount=1");
+            let pending = Client::connect(envoy.addr(), proto)
+                .await
+                .start(&request)
+                .await
+                .unwrap();
             // Some clients stay, which detects lost wake-ups and throttles the load.
             if number % 17 == 0 {
                 pending.finish().await.unwrap();
@@ -499,21 +774,39 @@ async fn clients_that_leave_while_they_are_woken_break_nothing() {
     let next = Request::post("/pay").key(unique_key()).body("amount=1");
     assert!(ask(&envoy, Protocol::Http1, &next).await.ran());
     envoy.settled().await;
-    assert_eq!(envoy.metric("panics").await + envoy.metric("unexpected_events").await, 0);
+    assert_eq!(
+        envoy.metric("panics").await + envoy.metric("unexpected_events").await,
+        0
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_that_is_down_is_logged_without_each_failed_attempt() {
     let (origin, nodes) = (Origin::start().await, [Port::new(), Port::new()]);
-    let urls = nodes.each_ref().map(|node| format!("redis://{}", node.addr()));
+    let urls = nodes
+        .each_ref()
+        .map(|node| format!("redis://{}", node.addr()));
     let mut plugin = plugin_with(json!({}));
     plugin["store"] = json!({"redis": {"urls": urls}});
-    let envoy = Envoy::builder().native(true).plugin(plugin).origin_addr(origin.addr()).start().await;
+    let envoy = Envoy::builder()
+        .native(true)
+        .plugin(plugin)
+        .origin_addr(origin.addr())
+        .start()
+        .await;
     let key = unique_key();
     let answer = ask(&envoy, Protocol::Http1, &Request::payment(&key)).await;
-    assert_eq!((answer.kind(), origin.executions_of(&key)), (refusal(503, "store-unavailable"), 0));
+    assert_eq!(
+        (answer.kind(), origin.executions_of(&key)),
+        (refusal(503, "store-unavailable"), 0)
+    );
     envoy.wait_log("Redis: no connection", PATIENCE).await;
     let log = envoy.log_text();
-    let mut refusals = log.lines().filter(|line| line.contains("Connection refused"));
-    assert!(refusals.all(|line| line.contains("Redis: no connection")), "{log}");
+    let mut refusals = log
+        .lines()
+        .filter(|line| line.contains("Connection refused"));
+    assert!(
+        refusals.all(|line| line.contains("Redis: no connection")),
+        "{log}"
+    );
 }

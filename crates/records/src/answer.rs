@@ -44,15 +44,26 @@ impl Answer {
     /// Fails if the rule replays nothing.
     pub fn check_rule(rule: &Rule) -> Result<(), Error> {
         if rule.mode == Mode::Shadow {
-            return Err(Error::refused("the rule is in shadow mode: its responses are never replayed"));
+            return Err(Error::refused(
+                "the rule is in shadow mode: its responses are never replayed",
+            ));
         }
         Ok(())
     }
 
     pub fn of(draft: Draft<'_>, rule: &Rc<Rule>) -> Result<Self, Error> {
         Self::check_rule(rule)?;
-        let Draft { labels, grpc_status, .. } = draft;
-        let Response { status, headers, body, trailers } = draft.response(rule)?;
+        let Draft {
+            labels,
+            grpc_status,
+            ..
+        } = draft;
+        let Response {
+            status,
+            headers,
+            body,
+            trailers,
+        } = draft.response(rule)?;
         let body = body.unwrap_or_default();
         if body.len() as u64 > rule.max_response_body_bytes {
             return Err(Error::invalid(format!(
@@ -65,12 +76,15 @@ impl Answer {
         let doubt = broken_json(&headers, &body).filter(|_| grpc_status.is_none());
         let doubt = doubt.map(|why| format!("{}: it is no valid JSON: {why}", labels.body));
         let mut left_out = Vec::new();
-        let (headers, trailers) = (kept(&headers, rule, &mut left_out), kept(&trailers, rule, &mut left_out));
+        let (headers, trailers) = (
+            kept(&headers, rule, &mut left_out),
+            kept(&trailers, rule, &mut left_out),
+        );
         let too_large = |label: &str, what: &str| {
             Error::invalid(format!("{label}: the {what} are too large for a replay"))
         };
-        let encoder =
-            ResponseEncoder::begin(status, headers.iter(), None).filter(|_| fit_a_reply(headers.iter()));
+        let encoder = ResponseEncoder::begin(status, headers.iter(), None)
+            .filter(|_| fit_a_reply(headers.iter()));
         let mut encoder = encoder.ok_or_else(|| too_large(labels.header, "headers"))?;
         encoder.push(&body);
         let encoded = if trailers.is_empty() {
@@ -84,7 +98,16 @@ impl Answer {
                 .ok_or_else(|| too_large(labels.trailer, "trailers"))?
         };
         let (lines, body_bytes) = (headers.len(), body.len());
-        Ok(Self { rule: Rc::clone(rule), status, grpc_status, lines, body_bytes, encoded, left_out, doubt })
+        Ok(Self {
+            rule: Rc::clone(rule),
+            status,
+            grpc_status,
+            lines,
+            body_bytes,
+            encoded,
+            left_out,
+            doubt,
+        })
     }
 }
 
@@ -95,7 +118,13 @@ fn kept(given: &[Line], rule: &Rule, left_out: &mut Vec<String>) -> HeaderBlock 
     let kept = HeaderBlock::from_pairs(
         kept_headers(&block, rule).filter(|(name, _)| !name.starts_with(b"access-control-")),
     );
-    left_out.extend(given.iter().map(|(name, _)| name).filter(|name| kept.first(name).is_none()).cloned());
+    left_out.extend(
+        given
+            .iter()
+            .map(|(name, _)| name)
+            .filter(|name| kept.first(name).is_none())
+            .cloned(),
+    );
     kept
 }
 
@@ -103,16 +132,25 @@ impl Draft<'_> {
     fn response(self, rule: &Rule) -> Result<Response, Error> {
         let labels = &self.labels;
         let lines = |label, lines: &[String]| {
-            lines.iter().map(|line| parse_line(label, line)).collect::<Result<Vec<_>, _>>()
+            lines
+                .iter()
+                .map(|line| parse_line(label, line))
+                .collect::<Result<Vec<_>, _>>()
         };
         let mut response = Response {
-            status: if self.grpc_status.is_some() { 200 } else { self.status },
+            status: if self.grpc_status.is_some() {
+                200
+            } else {
+                self.status
+            },
             headers: lines(labels.header, self.headers)?,
             body: self.body,
             trailers: lines(labels.trailer, self.trailers)?,
         };
         match self.grpc_status {
-            Some(code) => grpc_answer::complete(&mut response, code, self.grpc_message, rule, labels),
+            Some(code) => {
+                grpc_answer::complete(&mut response, code, self.grpc_message, rule, labels)
+            }
             None => complete_http(&mut response, rule, labels),
         }
         .map_err(Error::invalid)?;
@@ -121,7 +159,10 @@ impl Draft<'_> {
 }
 
 fn complete_http(response: &mut Response, rule: &Rule, labels: &Labels) -> Result<(), String> {
-    let (status, body) = (response.status, response.body.as_deref().unwrap_or_default());
+    let (status, body) = (
+        response.status,
+        response.body.as_deref().unwrap_or_default(),
+    );
     if !(200..=599).contains(&status) || rule.statuses.meaning(status) != StatusMeaning::Replay {
         return Err(format!(
             "{}: {status} is not one that rule {:?} replays: see its replay_statuses and release_statuses",
@@ -129,11 +170,17 @@ fn complete_http(response: &mut Response, rule: &Rule, labels: &Labels) -> Resul
         ));
     }
     if matches!(status, 204 | 205 | 304) && !body.is_empty() {
-        return Err(format!("{}: a response with status {status} has none", labels.body));
+        return Err(format!(
+            "{}: a response with status {status} has none",
+            labels.body
+        ));
     }
     // Retries would get `response-not-kept`.
     if body.is_empty() && !response.trailers.is_empty() {
-        return Err(format!("{}: Envoy can't send them without a body", labels.trailer));
+        return Err(format!(
+            "{}: Envoy can't send them without a body",
+            labels.trailer
+        ));
     }
     if is_json(body) {
         response.content_type_or("application/json");
@@ -143,30 +190,47 @@ fn complete_http(response: &mut Response, rule: &Rule, labels: &Labels) -> Resul
 
 /// Only an object or a list counts, because `42` may as well be plain text.
 fn is_json(body: &[u8]) -> bool {
-    matches!(body.trim_ascii_start(), [b'{' | b'[', ..]) && serde_json::from_slice::<IgnoredAny>(body).is_ok()
+    matches!(body.trim_ascii_start(), [b'{' | b'[', ..])
+        && serde_json::from_slice::<IgnoredAny>(body).is_ok()
 }
 
 /// The mistake in a body that looks like JSON, or is declared so. It has a position, and nothing of the body.
 fn broken_json(headers: &[Line], body: &[u8]) -> Option<serde_json::Error> {
-    let header =
-        |name: &str| headers.iter().find(|(own, _)| own == name).map(|(_, value)| value.to_ascii_lowercase());
-    let is_meant = match header("content-type") {
-        Some(declared) => ["/json", "+json"]
+    let header = |name: &str| {
+        headers
             .iter()
-            .any(|end| declared.split(';').next().is_some_and(|it| it.trim().ends_with(end))),
+            .find(|(own, _)| own == name)
+            .map(|(_, value)| value.to_ascii_lowercase())
+    };
+    let is_meant = match header("content-type") {
+        Some(declared) => ["/json", "+json"].iter().any(|end| {
+            declared
+                .split(';')
+                .next()
+                .is_some_and(|it| it.trim().ends_with(end))
+        }),
         None => matches!(body.trim_ascii_start(), [b'{' | b'[', ..]),
     };
     let is_plain = !body.is_empty() && header("content-encoding").is_none();
-    serde_json::from_slice::<IgnoredAny>(body).err().filter(|_| is_meant && is_plain)
+    serde_json::from_slice::<IgnoredAny>(body)
+        .err()
+        .filter(|_| is_meant && is_plain)
 }
 
 /// Parses a header (RFC 9110 sections 5.1 and 5.5) and lowercases its name, as Envoy does.
 fn parse_line(label: &str, line: &str) -> Result<Line, Error> {
-    let refused = || Error::invalid(format!("{label}: expected 'name: value', without control characters"));
+    let refused = || {
+        Error::invalid(format!(
+            "{label}: expected 'name: value', without control characters"
+        ))
+    };
     let (name, value) = line.split_once(':').ok_or_else(refused)?;
     let is_token = |byte: u8| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte);
     let value = value.trim_matches([' ', '\t']);
-    if name.is_empty() || !name.bytes().all(is_token) || value.chars().any(|c| c.is_control() && c != '\t') {
+    if name.is_empty()
+        || !name.bytes().all(is_token)
+        || value.chars().any(|c| c.is_control() && c != '\t')
+    {
         return Err(refused());
     }
     Ok((name.to_ascii_lowercase(), value.to_owned()))

@@ -21,7 +21,11 @@ pub fn line(
     signature: Signature<'_>,
     is_confirmed: bool,
 ) -> Value {
-    let status = if let Change::Resolve { answer, .. } = change { Some(answer.status) } else { None };
+    let status = if let Change::Resolve { answer, .. } = change {
+        Some(answer.status)
+    } else {
+        None
+    };
     json!({
         "event": "audit",
         "time": moment(clock::unix_ms()),

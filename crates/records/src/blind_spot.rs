@@ -54,9 +54,14 @@ impl BlindSpot {
     /// The object that docs/reference/records.md describes.
     pub fn to_json(&self) -> Value {
         let (records, name) = match self {
-            Self::Unlabelled { label: name, records } | Self::Sealed { key_id: name, records } => {
-                (Some(records), Some(name))
+            Self::Unlabelled {
+                label: name,
+                records,
             }
+            | Self::Sealed {
+                key_id: name,
+                records,
+            } => (Some(records), Some(name)),
             Self::Unreadable { records } | Self::Denied { records } | Self::Moved { records } => {
                 (Some(records), None)
             }
@@ -69,8 +74,9 @@ impl BlindSpot {
 /// What follows "not searched:".
 impl fmt::Display for BlindSpot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let some =
-            |count: &usize, kind: &str| format!("{count} {kind}record{}", if *count == 1 { "" } else { "s" });
+        let some = |count: &usize, kind: &str| {
+            format!("{count} {kind}record{}", if *count == 1 { "" } else { "s" })
+        };
         match self {
             Self::Unlabelled { label, records } => {
                 write!(
@@ -89,17 +95,27 @@ impl fmt::Display for BlindSpot {
             Self::Completed { were_read: true } => {
                 f.write_str("completed records, except for their request ids: they have no labels")
             }
-            Self::Completed { were_read: false } => f.write_str("completed records, which have no labels"),
+            Self::Completed { were_read: false } => {
+                f.write_str("completed records, which have no labels")
+            }
             Self::Unreadable { records } => f.write_str(&some(records, "unreadable ")),
             Self::Denied { records } => {
-                write!(f, "{} that the user needs the permission +getrange to read", some(records, ""))
+                write!(
+                    f,
+                    "{} that the user needs the permission +getrange to read",
+                    some(records, "")
+                )
             }
             Self::Moved { records } => {
-                write!(f, "{} that moved to another server meanwhile: search again", some(records, ""))
+                write!(
+                    f,
+                    "{} that moved to another server meanwhile: search again",
+                    some(records, "")
+                )
             }
-            Self::OtherRules => {
-                f.write_str("records made under another namespace, scope or mode than this configuration has")
-            }
+            Self::OtherRules => f.write_str(
+                "records made under another namespace, scope or mode than this configuration has",
+            ),
         }
     }
 }

@@ -16,7 +16,11 @@ use crate::{Error, seal};
 pub enum Change<'a> {
     /// Stores the response of an execution whose outcome was unknown.
     /// With `replaces`, in place of an earlier resolution.
-    Resolve { answer: &'a Answer, protection: &'a Protection, replaces: bool },
+    Resolve {
+        answer: &'a Answer,
+        protection: &'a Protection,
+        replaces: bool,
+    },
     /// Deletes the record of an execution that had no effect.
     Release,
     /// Deletes any record. With `force`, even if its lease is valid.
@@ -49,7 +53,9 @@ impl Change<'_> {
     /// What has happened to the record afterwards, in one word.
     pub const fn done(&self) -> &'static str {
         match self {
-            Self::Resolve { replaces: false, .. } => "resolved",
+            Self::Resolve {
+                replaces: false, ..
+            } => "resolved",
             Self::Resolve { replaces: true, .. } => "replaced",
             Self::Release => "released",
             Self::Forget { .. } => "forgotten",
@@ -59,7 +65,9 @@ impl Change<'_> {
     /// The same as a message.
     pub const fn result(&self) -> &'static str {
         match self {
-            Self::Resolve { replaces: false, .. } => "Resolved. Retries with this key get this answer.",
+            Self::Resolve {
+                replaces: false, ..
+            } => "Resolved. Retries with this key get this answer.",
             Self::Resolve { replaces: true, .. } => {
                 "Replaced. Retries with this key get this answer from now on."
             }
@@ -106,16 +114,28 @@ impl Change<'_> {
 }
 
 impl Completion {
-    pub(crate) fn new(found: &Found, answer: &Answer, protection: &Protection) -> Result<Self, Error> {
+    pub(crate) fn new(
+        found: &Found,
+        answer: &Answer,
+        protection: &Protection,
+    ) -> Result<Self, Error> {
         let owner = Owner::from_bytes(new_owner()?);
         let (key, fingerprint) = seal::identity(found)?;
-        let claim_ref = ClaimRef { key, owner, fingerprint, attempt: 0 };
+        let claim_ref = ClaimRef {
+            key,
+            owner,
+            fingerprint,
+            attempt: 0,
+        };
         // Filters that can't inflate a response still read hashes.
         let response = match found.form {
             RecordFormat::Hash => answer.encoded.clone(),
             RecordFormat::Compact => compress(answer.encoded.clone()),
         };
-        Ok(Self { owner, response: protection.seal(&claim_ref, response, Timestamp::default()) })
+        Ok(Self {
+            owner,
+            response: protection.seal(&claim_ref, response, Timestamp::default()),
+        })
     }
 }
 
@@ -134,6 +154,7 @@ impl Fence {
 /// Uses the kernel's random numbers, because owners are fencing tokens.
 fn new_owner() -> Result<[u8; 16], Error> {
     let mut owner = [0; 16];
-    getrandom::fill(&mut owner).map_err(|error| Error::invalid(format!("no random numbers: {error}")))?;
+    getrandom::fill(&mut owner)
+        .map_err(|error| Error::invalid(format!("no random numbers: {error}")))?;
     Ok(owner)
 }

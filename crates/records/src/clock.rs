@@ -1,6 +1,9 @@
 //! The real clocks.
 
-#![allow(clippy::disallowed_methods, reason = "those who read records run in real time")]
+#![allow(
+    clippy::disallowed_methods,
+    reason = "those who read records run in real time"
+)]
 
 use std::time::{Instant, SystemTime};
 
@@ -12,5 +15,9 @@ pub fn now() -> Instant {
 
 /// Milliseconds since 1970.
 pub fn unix_ms() -> u64 {
-    millis(SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default())
+    millis(
+        SystemTime::now()
+            .duration_since(SystemTime::UNIX_EPOCH)
+            .unwrap_or_default(),
+    )
 }

@@ -20,7 +20,12 @@ pub trait Records {
     fn read_with_load(&mut self, key: &str) -> Result<(Option<Found>, Option<Load>), Error>;
 
     /// Applies `change` only if the record's state allows that, and it is still the one that was shown.
-    fn apply(&mut self, found: &Found, change: &Change<'_>, signature: Signature<'_>) -> Result<(), Error>;
+    fn apply(
+        &mut self,
+        found: &Found,
+        change: &Change<'_>,
+        signature: Signature<'_>,
+    ) -> Result<(), Error>;
 
     /// Begins a pass over each server.
     fn scans(self: Box<Self>, selection: Selection<'_>) -> Result<Vec<Box<dyn Scan>>, Error>;

@@ -28,7 +28,11 @@ pub enum ErrorKind {
 
 impl Error {
     pub fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
-        Self { kind, message: message.into(), is_unconfirmed: false }
+        Self {
+            kind,
+            message: message.into(),
+            is_unconfirmed: false,
+        }
     }
 
     pub fn invalid(message: impl Into<String>) -> Self {

@@ -10,7 +10,9 @@ use idempotency_grpc as grpc;
 use crate::response::{Labels, Response};
 
 pub fn parse_code(text: &str) -> Result<Code, String> {
-    let code = text.parse().map_or_else(|_| Code::from_name(text), Code::from_number);
+    let code = text
+        .parse()
+        .map_or_else(|_| Code::from_name(text), Code::from_number);
     code.ok_or_else(|| format!("expected one of {}", Code::ALL.map(Code::name).join(", ")))
 }
 
@@ -22,7 +24,12 @@ pub(crate) fn complete(
     rule: &Rule,
     labels: &Labels,
 ) -> Result<(), String> {
-    let Labels { grpc_status, grpc_message, header, .. } = labels;
+    let Labels {
+        grpc_status,
+        grpc_message,
+        header,
+        ..
+    } = labels;
     check_rule(code, rule, labels).map_err(|why| format!("{grpc_status}: {why}"))?;
     check_metadata(response, labels)?;
     let content_type = response.content_type_or(grpc::CONTENT_TYPE);
@@ -46,35 +53,55 @@ pub(crate) fn complete(
         }
         (false, None) => None,
     };
-    response.trailers.push((STATUS.to_owned(), code.number().to_string()));
-    response.trailers.extend(text.map(|text| ("grpc-message".to_owned(), encode_message(text))));
+    response
+        .trailers
+        .push((STATUS.to_owned(), code.number().to_string()));
+    response
+        .trailers
+        .extend(text.map(|text| ("grpc-message".to_owned(), encode_message(text))));
     Ok(())
 }
 
 fn check_rule(code: Code, rule: &Rule, labels: &Labels) -> Result<(), String> {
     let name = &rule.name;
     let Some(calls) = &rule.grpc_calls else {
-        return Err(format!("rule {name:?} doesn't protect gRPC calls, so use {}", labels.status));
+        return Err(format!(
+            "rule {name:?} doesn't protect gRPC calls, so use {}",
+            labels.status
+        ));
     };
     if calls.meaning(code.number()) != StatusMeaning::Replay {
-        return Err(format!("{code} is not one that rule {name:?} replays: see its grpc_replay_statuses"));
+        return Err(format!(
+            "{code} is not one that rule {name:?} replays: see its grpc_replay_statuses"
+        ));
     }
     let is_needed = |dropped: &&String| ["content-type", STATUS].contains(&dropped.as_str());
     match rule.drop_response_headers.iter().find(is_needed) {
-        Some(dropped) => Err(format!("rule {name:?} doesn't keep {dropped}, which a client needs")),
+        Some(dropped) => Err(format!(
+            "rule {name:?} doesn't keep {dropped}, which a client needs"
+        )),
         None => Ok(()),
     }
 }
 
 fn check_metadata(response: &Response, labels: &Labels) -> Result<(), String> {
-    let of_the_status = [(STATUS, labels.grpc_status), ("grpc-message", labels.grpc_message)];
+    let of_the_status = [
+        (STATUS, labels.grpc_status),
+        ("grpc-message", labels.grpc_message),
+    ];
     for (name, value) in response.headers.iter().chain(&response.trailers) {
         if let Some((_, label)) = of_the_status.iter().find(|(field, _)| field == name) {
             return Err(format!("{name}: give it with {label}"));
         }
-        let is_base64 = |part: &str| STANDARD_NO_PAD.decode(part.trim().trim_end_matches('=')).is_ok();
+        let is_base64 = |part: &str| {
+            STANDARD_NO_PAD
+                .decode(part.trim().trim_end_matches('='))
+                .is_ok()
+        };
         if name.ends_with("-bin") && !value.split(',').all(is_base64) {
-            return Err(format!("{name}: expected base64, as in all metadata whose name ends with -bin"));
+            return Err(format!(
+                "{name}: expected base64, as in all metadata whose name ends with -bin"
+            ));
         }
     }
     Ok(())

@@ -49,7 +49,9 @@ impl Labels {
 
     /// The id of the key that is needed to read the rest.
     pub fn sealed_with(&self) -> Option<&str> {
-        self.sealed.iter().find_map(|(_, text)| label_sealed_with(text))
+        self.sealed
+            .iter()
+            .find_map(|(_, text)| label_sealed_with(text))
     }
 
     /// Whether they have the whole key and say whose it is. Only then can a service tell which request is meant.
@@ -68,9 +70,15 @@ impl Labels {
     /// Names and values for people: the request first, then the operator's own values, then the error.
     pub fn shown(&self) -> Vec<(&str, String)> {
         const FIRST: [&str; 4] = ["method", "path", "key", "caller"];
-        let own =
-            self.values.keys().map(String::as_str).filter(|name| !FIRST.contains(name) && *name != "error");
+        let own = self
+            .values
+            .keys()
+            .map(String::as_str)
+            .filter(|name| !FIRST.contains(name) && *name != "error");
         let names = FIRST.into_iter().chain(own).chain(["error"]);
-        names.map(|name| (name, self.texts(name).join(", "))).filter(|(_, text)| !text.is_empty()).collect()
+        names
+            .map(|name| (name, self.texts(name).join(", ")))
+            .filter(|(_, text)| !text.is_empty())
+            .collect()
     }
 }

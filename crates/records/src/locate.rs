@@ -26,7 +26,10 @@ pub fn store_keys(rule: &Rule, key_prefix: &str, key: &str, caller: &[&str]) -> 
     for (part, text) in parts.into_iter().zip(caller) {
         let with = |values: &CallerValues, kind| {
             let mut values = values.clone();
-            values.put(part, kind, text.as_bytes().to_vec()).ok().map(|()| values)
+            values
+                .put(part, kind, text.as_bytes().to_vec())
+                .ok()
+                .map(|()| values)
         };
         let number = if attribute_path(part).contains(&"filter_metadata") {
             ValueKind::Number
@@ -34,15 +37,30 @@ pub fn store_keys(rule: &Rule, key_prefix: &str, key: &str, caller: &[&str]) -> 
             ValueKind::Integer
         };
         let kinds = [ValueKind::Text, number, ValueKind::Boolean];
-        callers = callers.iter().flat_map(|values| kinds.map(|kind| with(values, kind))).flatten().collect();
+        callers = callers
+            .iter()
+            .flat_map(|values| kinds.map(|kind| with(values, kind)))
+            .flatten()
+            .collect();
     }
     // The rule's policy is for each part of a joined key, and not for the whole.
-    let policy = KeyPolicy { max_length: usize::MAX, format: KeyFormat::Any, ..rule.key };
+    let policy = KeyPolicy {
+        max_length: usize::MAX,
+        format: KeyFormat::Any,
+        ..rule.key
+    };
     let as_sent = parse_key([key.as_bytes()], &policy).ok().flatten();
-    let keys = [as_sent, IdempotencyKey::from_value(key.as_bytes(), &policy).ok()];
+    let keys = [
+        as_sent,
+        IdempotencyKey::from_value(key.as_bytes(), &policy).ok(),
+    ];
     let scopes = callers.iter().filter_map(|values| values.scope(rule).ok());
     scopes
-        .flat_map(|scope| keys.iter().flatten().map(move |key| StoreKey::under(rule, &scope, key).hex()))
+        .flat_map(|scope| {
+            keys.iter()
+                .flatten()
+                .map(move |key| StoreKey::under(rule, &scope, key).hex())
+        })
         .map(|digits| [key_prefix, &digits].concat())
         .collect()
 }
@@ -51,16 +69,25 @@ pub fn store_keys(rule: &Rule, key_prefix: &str, key: &str, caller: &[&str]) -> 
 /// [Reveal](crate::seal::reveal_labels) the labels first.
 pub fn is_foreign(found: &Found, rules: &[Rc<Rule>]) -> bool {
     let (labels, name) = (&found.labels, &found.redis_key);
-    let ([key], true) = (&*labels.texts("key"), labels.identify_request()) else { return false };
-    let prefix = name.get(..name.len().saturating_sub(DIGITS)).unwrap_or_default();
-    !rules.iter().any(|rule| store_keys(rule, prefix, key, &labels.texts("caller")).contains(name))
+    let ([key], true) = (&*labels.texts("key"), labels.identify_request()) else {
+        return false;
+    };
+    let prefix = name
+        .get(..name.len().saturating_sub(DIGITS))
+        .unwrap_or_default();
+    !rules
+        .iter()
+        .any(|rule| store_keys(rule, prefix, key, &labels.texts("caller")).contains(name))
 }
 
 /// The parts of a rule's scope that a request provides.
 pub fn caller_parts(rule: &Rule) -> Vec<&ScopePart> {
     match &rule.scope {
         Scope::Shared => Vec::new(),
-        Scope::Parts(parts) => parts.iter().filter(|part| !matches!(part, ScopePart::Constant(_))).collect(),
+        Scope::Parts(parts) => parts
+            .iter()
+            .filter(|part| !matches!(part, ScopePart::Constant(_)))
+            .collect(),
     }
 }
 
@@ -104,14 +131,22 @@ struct Metadata {
 
 impl Metadata {
     fn put(&mut self, path: &[&str], value: protobuf::Kind) {
-        let [filter, parents @ .., name] = path else { return };
-        let mut members = &mut self.filter_metadata.entry((*filter).to_owned()).or_default().fields;
+        let [filter, parents @ .., name] = path else {
+            return;
+        };
+        let mut members = &mut self
+            .filter_metadata
+            .entry((*filter).to_owned())
+            .or_default()
+            .fields;
         for parent in parents {
             let parent = members.entry((*parent).to_owned()).or_default();
             if !matches!(parent.kind, Some(protobuf::Kind::StructValue(_))) {
                 parent.kind = Some(protobuf::Kind::StructValue(Struct::default()));
             }
-            let Some(protobuf::Kind::StructValue(below)) = &mut parent.kind else { return };
+            let Some(protobuf::Kind::StructValue(below)) = &mut parent.kind else {
+                return;
+            };
             members = &mut below.fields;
         }
         members.insert((*name).to_owned(), prost_types::Value { kind: Some(value) });
@@ -121,8 +156,15 @@ impl Metadata {
 impl CallerValues {
     /// Fails if a part is missing or invalid.
     pub fn scope(&self, rule: &Rule) -> Result<ScopeValues, ScopeError> {
-        let headers = HeaderBlock::from_pairs(self.headers.iter().map(|(name, value)| (name, value)));
-        resolve_scope(rule, &RequestHead { headers: &headers, attributes: self })
+        let headers =
+            HeaderBlock::from_pairs(self.headers.iter().map(|(name, value)| (name, value)));
+        resolve_scope(
+            rule,
+            &RequestHead {
+                headers: &headers,
+                attributes: self,
+            },
+        )
     }
 
     pub fn put(&mut self, part: &ScopePart, kind: ValueKind, value: Vec<u8>) -> Result<(), Error> {
@@ -132,7 +174,10 @@ impl CallerValues {
                 return Err(Error::invalid(format!("--scope: {} is text", label(part))));
             }
             self.headers.push(if let ScopePart::Cookie(name) = part {
-                ("cookie".to_owned(), [name.as_bytes(), b"=", &value].concat())
+                (
+                    "cookie".to_owned(),
+                    [name.as_bytes(), b"=", &value].concat(),
+                )
             } else {
                 (part_name(part), value)
             });
@@ -147,22 +192,32 @@ impl CallerValues {
             ValueKind::Integer => {
                 text().and_then(|text| Some(text.parse::<i64>().ok()?.to_le_bytes().to_vec()))
             }
-            ValueKind::Boolean => text().and_then(|text| Some(vec![u8::from(text.parse::<bool>().ok()?)])),
+            ValueKind::Boolean => {
+                text().and_then(|text| Some(vec![u8::from(text.parse::<bool>().ok()?)]))
+            }
         };
         let bytes = bytes.ok_or_else(|| {
-            Error::invalid(format!("--scope: the value of {} is not of that kind", label(part)))
+            Error::invalid(format!(
+                "--scope: the value of {} is not of that kind",
+                label(part)
+            ))
         })?;
         if let ["metadata", "filter_metadata", below @ ..] = path.as_slice() {
             let value = match kind {
-                ValueKind::Text => protobuf::Kind::StringValue(String::from_utf8_lossy(&value).into_owned()),
-                ValueKind::Boolean => protobuf::Kind::BoolValue(bytes == [1]),
-                ValueKind::Number | ValueKind::Integer => {
-                    protobuf::Kind::NumberValue(text().and_then(|text| text.parse().ok()).unwrap_or_default())
+                ValueKind::Text => {
+                    protobuf::Kind::StringValue(String::from_utf8_lossy(&value).into_owned())
                 }
+                ValueKind::Boolean => protobuf::Kind::BoolValue(bytes == [1]),
+                ValueKind::Number | ValueKind::Integer => protobuf::Kind::NumberValue(
+                    text()
+                        .and_then(|text| text.parse().ok())
+                        .unwrap_or_default(),
+                ),
             };
             self.metadata.put(below, value);
         }
-        self.attributes.push((path.into_iter().map(str::to_owned).collect(), bytes));
+        self.attributes
+            .push((path.into_iter().map(str::to_owned).collect(), bytes));
         Ok(())
     }
 }
@@ -172,6 +227,9 @@ impl Attributes for CallerValues {
         if path == ["metadata"] {
             return Some(self.metadata.encode_to_vec());
         }
-        self.attributes.iter().find(|(known, _)| known == path).map(|(_, value)| value.clone())
+        self.attributes
+            .iter()
+            .find(|(known, _)| known == path)
+            .map(|(_, value)| value.clone())
     }
 }

@@ -34,7 +34,9 @@ struct Rest {
 
 impl Pace {
     pub fn wait_for(&self, server: &str, priority: Priority, now: Instant) -> Duration {
-        let Some(rest) = self.0.get(server) else { return Duration::ZERO };
+        let Some(rest) = self.0.get(server) else {
+            return Duration::ZERO;
+        };
         let owed = rest.until.saturating_duration_since(now);
         if priority == Priority::Usual && rest.reserved_until.is_some_and(|until| now < until) {
             owed + GIVE_WAY
@@ -46,7 +48,10 @@ impl Pace {
     }
 
     pub fn charge(&mut self, server: &str, busy: Duration, now: Instant) {
-        let rest = self.0.entry(server.to_owned()).or_insert(Rest { until: now, reserved_until: None });
+        let rest = self.0.entry(server.to_owned()).or_insert(Rest {
+            until: now,
+            reserved_until: None,
+        });
         rest.until = rest.until.max(now) + busy.min(LONGEST_STEP) * REST_FACTOR;
     }
 
@@ -88,8 +93,10 @@ mod tests {
     #[test]
     fn an_urgent_pass_gets_most_of_the_allowance_until_it_ends() {
         let (mut pace, start) = (Pace::default(), clock::now());
-        let passes =
-            [(Priority::Urgent, Duration::from_micros(500)), (Priority::Usual, Duration::from_millis(5))];
+        let passes = [
+            (Priority::Urgent, Duration::from_micros(500)),
+            (Priority::Usual, Duration::from_millis(5)),
+        ];
         let (mut due, mut busy) = ([start; 2], [Duration::ZERO; 2]);
         while due[0] < start + Duration::from_secs(20) {
             let at = usize::from(due[1] < due[0]);
@@ -102,8 +109,14 @@ mod tests {
             (due[at], busy[at]) = (now + pace.wait_for("a:1", priority, now), busy[at] + step);
         }
         let [urgent, usual] = busy.map(|busy| busy.div_duration_f64(due[0] - start));
-        assert!(urgent > 0.035 && usual > 0.001 && urgent + usual < 0.045, "{urgent} {usual}");
-        assert_eq!(pace.wait_for("a:1", Priority::Usual, due[0] + 2 * LATE), Duration::ZERO);
+        assert!(
+            urgent > 0.035 && usual > 0.001 && urgent + usual < 0.045,
+            "{urgent} {usual}"
+        );
+        assert_eq!(
+            pace.wait_for("a:1", Priority::Usual, due[0] + 2 * LATE),
+            Duration::ZERO
+        );
         pace.release("a:1");
         assert!(pace.wait_for("a:1", Priority::Usual, due[0]) < GIVE_WAY);
     }

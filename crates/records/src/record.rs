@@ -41,21 +41,39 @@ impl State {
     /// The times are in milliseconds on the store's clock.
     pub(crate) const fn of_lease(until: u64, now: u64) -> Self {
         let distance = Duration::from_millis(until.abs_diff(now));
-        if now < until { Self::InFlight { remaining: distance } } else { Self::Abandoned { since: distance } }
+        if now < until {
+            Self::InFlight {
+                remaining: distance,
+            }
+        } else {
+            Self::Abandoned { since: distance }
+        }
     }
 
     pub(crate) fn of_other_fingerprint() -> Self {
-        Self::Unreadable { why: format!("its fingerprint's version is not {FINGERPRINT_VERSION}") }
+        Self::Unreadable {
+            why: format!("its fingerprint's version is not {FINGERPRINT_VERSION}"),
+        }
     }
 
     /// Whether it is without a response.
     pub const fn is_open(&self) -> bool {
-        matches!(self, Self::InFlight { .. } | Self::Abandoned { .. } | Self::Failed { .. })
+        matches!(
+            self,
+            Self::InFlight { .. } | Self::Abandoned { .. } | Self::Failed { .. }
+        )
     }
 
     /// The service's status, if that is why it has failed and the record has it.
     pub const fn status(&self) -> Option<u16> {
-        if let Self::Failed { reason: Reason::Status(status @ 1..) } = self { Some(*status) } else { None }
+        if let Self::Failed {
+            reason: Reason::Status(status @ 1..),
+        } = self
+        {
+            Some(*status)
+        } else {
+            None
+        }
     }
 
     pub const fn word(&self) -> &'static str {
@@ -80,7 +98,9 @@ impl State {
 
     /// The name of the state, with its reason if it has one.
     pub fn words(&self) -> String {
-        let Self::Failed { reason } = self else { return self.word().to_owned() };
+        let Self::Failed { reason } = self else {
+            return self.word().to_owned();
+        };
         format!("failed {}", reason.as_str())
     }
 }
@@ -139,13 +159,25 @@ pub struct Stored {
 impl Found {
     /// A key whose value has no fields to show.
     pub fn unreadable(key: &str, why: &str, expires_in: Option<Duration>) -> Self {
-        let nothing = Stored { form: RecordFormat::Hash, fields: BTreeMap::new(), has_response: false };
-        Self { state: State::Unreadable { why: why.to_owned() }, ..interpret(key, nothing, expires_in, 0) }
+        let nothing = Stored {
+            form: RecordFormat::Hash,
+            fields: BTreeMap::new(),
+            has_response: false,
+        };
+        Self {
+            state: State::Unreadable {
+                why: why.to_owned(),
+            },
+            ..interpret(key, nothing, expires_in, 0)
+        }
     }
 
     /// What it was before its first resolution.
     pub(crate) fn unresolved_state(&self) -> String {
-        let earlier = self.resolved.as_ref().filter(|_| self.state == State::Completed);
+        let earlier = self
+            .resolved
+            .as_ref()
+            .filter(|_| self.state == State::Completed);
         earlier.map_or_else(|| self.state.words(), |resolved| resolved.from.clone())
     }
 
@@ -156,26 +188,52 @@ impl Found {
 }
 
 pub fn interpret(key: &str, stored: Stored, expires_in: Option<Duration>, now: u64) -> Found {
-    let Stored { form, mut fields, has_response } = stored;
+    let Stored {
+        form,
+        mut fields,
+        has_response,
+    } = stored;
     let response = fields.remove("response");
-    let text = |name: &str| fields.get(name).map(|bytes| String::from_utf8_lossy(bytes).into_owned());
-    let (format, state, owner, attempt) = (text("v"), text("state"), text("owner"), text("attempt"));
+    let text = |name: &str| {
+        fields
+            .get(name)
+            .map(|bytes| String::from_utf8_lossy(bytes).into_owned())
+    };
+    let (format, state, owner, attempt) =
+        (text("v"), text("state"), text("owner"), text("attempt"));
     let (lease_until, created, reason) = (text("lease_until"), text("created"), text("reason"));
     let (fingerprint, fingerprint_version) = (text("fingerprint"), text("fingerprint_version"));
     let (resolved_at, response_until) = (text("resolved_at"), text("response_until"));
     let word = |name: &str| text(name).unwrap_or_default();
-    let (from, by, note) = (word("resolved_from"), word("resolved_by"), word("resolved_note"));
+    let (from, by, note) = (
+        word("resolved_from"),
+        word("resolved_by"),
+        word("resolved_note"),
+    );
     let (rule, trace, request) = (word("rule"), word("trace"), word("request"));
     let number = |text: &Option<String>| text.as_deref().and_then(|text| text.parse::<u64>().ok());
-    let mut reasons = word("status").parse().ok().map(Reason::Status).into_iter().chain(Reason::ALL);
+    let mut reasons = word("status")
+        .parse()
+        .ok()
+        .map(Reason::Status)
+        .into_iter()
+        .chain(Reason::ALL);
     let reason = reason.and_then(|word| reasons.find(|reason| reason.as_str() == word));
-    let is_hash =
-        |text: &str| text.len() == 64 && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
-    let unreadable = |why: &str| State::Unreadable { why: why.to_owned() };
+    let is_hash = |text: &str| {
+        text.len() == 64
+            && text
+                .bytes()
+                .all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
+    };
+    let unreadable = |why: &str| State::Unreadable {
+        why: why.to_owned(),
+    };
     let state = if format.is_none() {
         unreadable("another program wrote this hash")
     } else if form == RecordFormat::Hash && format.as_deref() != Some(FORMAT) {
-        State::Unreadable { why: format!("its format is not {FORMAT}") }
+        State::Unreadable {
+            why: format!("its format is not {FORMAT}"),
+        }
     } else if fingerprint_version != Some(FINGERPRINT_VERSION.to_string()) {
         State::of_other_fingerprint()
     } else if !fingerprint.as_deref().is_some_and(is_hash) {
@@ -192,8 +250,11 @@ pub fn interpret(key: &str, stored: Stored, expires_in: Option<Duration>, now: u
         }
     };
     // An earlier version completes a hash without dropping them.
-    let labels =
-        if state.is_open() { Labels::stored(word("labels"), word("error")) } else { Labels::default() };
+    let labels = if state.is_open() {
+        Labels::stored(word("labels"), word("error"))
+    } else {
+        Labels::default()
+    };
     let created_ms = number(&created).unwrap_or_default();
     let response_pending = number(&response_until)
         .filter(|until| state == State::Completed && now < *until)
@@ -211,7 +272,12 @@ pub fn interpret(key: &str, stored: Stored, expires_in: Option<Duration>, now: u
         created_ms,
         age: Duration::from_millis(now.saturating_sub(created_ms)),
         expires_in,
-        resolved: number(&resolved_at).map(|at_ms| Resolved { at_ms, from, by, note }),
+        resolved: number(&resolved_at).map(|at_ms| Resolved {
+            at_ms,
+            from,
+            by,
+            note,
+        }),
         rule,
         trace,
         request,

@@ -28,7 +28,8 @@ impl Response {
         if let Some((_, given)) = self.headers.iter().find(|(name, _)| name == "content-type") {
             return given.clone();
         }
-        self.headers.push(("content-type".to_owned(), default.to_owned()));
+        self.headers
+            .push(("content-type".to_owned(), default.to_owned()));
         default.to_owned()
     }
 }

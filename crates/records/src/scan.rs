@@ -50,13 +50,18 @@ pub trait Scan {
 
 impl<'a> Selection<'a> {
     pub const fn all(prefix: &'a str) -> Self {
-        Self { prefix, beginnings: &[""], only_open: false }
+        Self {
+            prefix,
+            beginnings: &[""],
+            only_open: false,
+        }
     }
 }
 
 /// Whether a text has only hexadecimal digits, in lower case.
 pub fn is_hexadecimal(text: &str) -> bool {
-    text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
+    text.bytes()
+        .all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
 }
 
 /// The digits of a refusal's `instance`, pasted with or without its quotes. Any other text is returned as it is.
@@ -67,7 +72,10 @@ pub fn pasted(text: &str) -> &str {
 
 /// The key prefix for the first digits of a store key, such as those in the access log; `None` for any other text.
 pub fn shortened(key: &str, key_prefix: &str) -> Option<String> {
-    let digits = key.strip_prefix(key_prefix).unwrap_or(key).to_ascii_lowercase();
+    let digits = key
+        .strip_prefix(key_prefix)
+        .unwrap_or(key)
+        .to_ascii_lowercase();
     let is_part = (4..DIGITS).contains(&digits.len()) && is_hexadecimal(&digits);
     is_part.then(|| [key_prefix, &digits].concat())
 }

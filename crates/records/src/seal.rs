@@ -18,25 +18,37 @@ pub fn keys(protect: Option<&ProtectConfig>) -> Result<Protection, Error> {
 
 /// Those of the keys that the environment has, for [`reveal_labels`] only: they seal nothing, and hash wrongly.
 pub fn label_keys(protect: Option<&ProtectConfig>) -> Protection {
-    let Some(mut protect) = protect.cloned() else { return Protection::default() };
+    let Some(mut protect) = protect.cloned() else {
+        return Protection::default();
+    };
     let variable = |name: &str| {
-        std::env::var(name).ok().filter(|text| parse_hex(text.trim_ascii().as_bytes()).is_some())
+        std::env::var(name)
+            .ok()
+            .filter(|text| parse_hex(text.trim_ascii().as_bytes()).is_some())
     };
     protect.keys.retain(|key| variable(&key.env).is_some());
     protect.seal_with = None;
     // Labels don't need the key for fingerprints, so any other stands in for it.
-    let Some(first) = protect.keys.first() else { return Protection::default() };
+    let Some(first) = protect.keys.first() else {
+        return Protection::default();
+    };
     protect.hash_key_env = first.env.clone();
     Protection::load(&protect, variable).unwrap_or_default()
 }
 
 /// Decrypts a sealed response in place.
 pub fn reveal(found: &mut Found, keys: &Protection) -> Result<(), Error> {
-    let Some(response) = &found.response else { return Ok(()) };
+    let Some(response) = &found.response else {
+        return Ok(());
+    };
     let (key, fingerprint) = identity(found)?;
-    let opened = keys.open(&key, &fingerprint, response.clone()).map_err(|_| {
-        Error::invalid("the response can't be decrypted with the keys in protect.keys of --config")
-    })?;
+    let opened = keys
+        .open(&key, &fingerprint, response.clone())
+        .map_err(|_| {
+            Error::invalid(
+                "the response can't be decrypted with the keys in protect.keys of --config",
+            )
+        })?;
     found.response = Some(opened);
     Ok(())
 }
@@ -52,9 +64,20 @@ pub fn reveal_labels(found: &mut Found, keys: &Protection) {
 
 /// Returns the key and fingerprint that a sealed response is bound to.
 pub fn identity(found: &Found) -> Result<(StoreKey, Fingerprint), Error> {
-    let key = found.redis_key.as_bytes().last_chunk::<64>().and_then(|digits| parse_hex(digits));
+    let key = found
+        .redis_key
+        .as_bytes()
+        .last_chunk::<64>()
+        .and_then(|digits| parse_hex(digits));
     let fingerprint = parse_hex(found.fingerprint.as_bytes());
     key.zip(fingerprint)
-        .map(|(key, fingerprint)| (StoreKey::from_bytes(key), Fingerprint::from_bytes(fingerprint)))
-        .ok_or_else(|| Error::refused("the record's name or fingerprint is not one of the filter's"))
+        .map(|(key, fingerprint)| {
+            (
+                StoreKey::from_bytes(key),
+                Fingerprint::from_bytes(fingerprint),
+            )
+        })
+        .ok_or_else(|| {
+            Error::refused("the record's name or fingerprint is not one of the filter's")
+        })
 }

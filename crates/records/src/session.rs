@@ -7,8 +7,8 @@ use idempotency_redis_client::blocking::{Client, Connection};
 use idempotency_redis_client::endpoint::{SLOTS, Shard, parse_shards};
 use idempotency_redis_client::{Access, Role};
 use redis::{
-    Cmd, ConnectionAddr, ConnectionInfo, ErrorKind, FromRedisValue, Pipeline, RedisError, RedisResult,
-    ServerErrorKind, Value,
+    Cmd, ConnectionAddr, ConnectionInfo, ErrorKind, FromRedisValue, Pipeline, RedisError,
+    RedisResult, ServerErrorKind, Value,
 };
 
 use crate::Error;
@@ -83,10 +83,16 @@ impl Session {
 
     /// Connects to one server, for a caller that has yet to find out whether it is a node of a cluster.
     pub fn open_seed(store: Store) -> Result<Self, Error> {
-        let client =
-            Client::new(&store.access, store.timeout).map_err(|error| Error::store(error.to_string()))?;
+        let client = Client::new(&store.access, store.timeout)
+            .map_err(|error| Error::store(error.to_string()))?;
         let (seed_address, seed) = store.connect_to_seed(&client)?;
-        Ok(Self { store, client, seed, seed_address, primaries: None })
+        Ok(Self {
+            store,
+            client,
+            seed,
+            seed_address,
+            primaries: None,
+        })
     }
 
     pub const fn seed(&mut self) -> &mut Node {
@@ -98,17 +104,32 @@ impl Session {
         let (option, seed) = (self.store.cluster_option, &mut self.seed);
         let slots: Value = seed
             .query(redis::cmd("CLUSTER").arg("SLOTS"))
-            .map_err(|failure| Error { message: format!("{option}: {failure}"), ..failure })?;
+            .map_err(|failure| Error {
+                message: format!("{option}: {failure}"),
+                ..failure
+            })?;
         let shards = parse_shards(&slots, &self.seed_address).ok_or_else(|| {
-            Error::store(format!("{}: CLUSTER SLOTS: {}", seed.peer.name, describe(&slots)))
+            Error::store(format!(
+                "{}: CLUSTER SLOTS: {}",
+                seed.peer.name,
+                describe(&slots)
+            ))
         })?;
-        self.primaries = Some(shards.into_iter().map(|shard| Primary { shard, node: None }).collect());
+        self.primaries = Some(
+            shards
+                .into_iter()
+                .map(|shard| Primary { shard, node: None })
+                .collect(),
+        );
         Ok(())
     }
 
     /// The shards of a cluster; none for a single server.
     pub fn shards(&self) -> impl Iterator<Item = &Shard> {
-        self.primaries.iter().flatten().map(|primary| &primary.shard)
+        self.primaries
+            .iter()
+            .flatten()
+            .map(|primary| &primary.shard)
     }
 
     /// Fails unless all servers are available, because a partial result would mislead.
@@ -124,24 +145,36 @@ impl Session {
             }
             return Ok(vec![self.seed]);
         };
-        let owned: usize =
-            primaries.iter().flat_map(|primary| &primary.shard.slots).map(ExactSizeIterator::len).sum();
+        let owned: usize = primaries
+            .iter()
+            .flat_map(|primary| &primary.shard.slots)
+            .map(ExactSizeIterator::len)
+            .sum();
         if owned != SLOTS {
             return Err(Error::store(format!(
                 "Redis at {}: {owned} of {SLOTS} slots of the cluster have a primary: the cluster is incomplete",
                 self.seed.peer.name
             )));
         }
-        primaries.iter().map(|primary| self.store.connect(&self.client, &primary.shard.primary)).collect()
+        primaries
+            .iter()
+            .map(|primary| self.store.connect(&self.client, &primary.shard.primary))
+            .collect()
     }
 
     /// The server that owns a key.
     pub fn node_of(&mut self, key: &str) -> Result<&mut Node, Error> {
-        let Some(primaries) = &mut self.primaries else { return Ok(&mut self.seed) };
-        let slot: u16 = self.seed.query(redis::cmd("CLUSTER").arg("KEYSLOT").arg(key))?;
+        let Some(primaries) = &mut self.primaries else {
+            return Ok(&mut self.seed);
+        };
+        let slot: u16 = self
+            .seed
+            .query(redis::cmd("CLUSTER").arg("KEYSLOT").arg(key))?;
+        let owner = primaries
+            .iter_mut()
+            .find(|primary| primary.shard.slots.iter().any(|own| own.contains(&slot)));
         let owner =
-            primaries.iter_mut().find(|primary| primary.shard.slots.iter().any(|own| own.contains(&slot)));
-        let owner = owner.ok_or_else(|| Error::store("no primary of the cluster owns the key's slot"))?;
+            owner.ok_or_else(|| Error::store("no primary of the cluster owns the key's slot"))?;
         let node = match owner.node.take() {
             Some(node) => node,
             None => self.store.connect(&self.client, &owner.shard.primary)?,
@@ -161,10 +194,19 @@ impl Store {
         let access = &self.access;
         let candidates = match &access.role {
             Role::Server | Role::ClusterNodes => access.servers.clone(),
-            Role::Sentinels(name) => vec![client.find_primary(name, &access.servers).map_err(|error| {
-                let failure = self.peer(&access.servers).failure(&error);
-                Error { message: format!("--sentinel {name}: {failure}"), ..failure }
-            })?],
+            Role::Sentinels(name) => {
+                vec![
+                    client
+                        .find_primary(name, &access.servers)
+                        .map_err(|error| {
+                            let failure = self.peer(&access.servers).failure(&error);
+                            Error {
+                                message: format!("--sentinel {name}: {failure}"),
+                                ..failure
+                            }
+                        })?,
+                ]
+            }
         };
         let mut failures = Vec::new();
         for info in candidates {
@@ -179,14 +221,25 @@ impl Store {
     fn connect(&self, client: &Client, info: &ConnectionInfo) -> Result<Node, Error> {
         let peer = self.peer(std::slice::from_ref(info));
         match client.connect(info) {
-            Ok(connection) => Ok(Node { peer, connection, busy: Duration::ZERO }),
+            Ok(connection) => Ok(Node {
+                peer,
+                connection,
+                busy: Duration::ZERO,
+            }),
             Err(error) => Err(peer.failure(&error)),
         }
     }
 
     fn peer(&self, servers: &[ConnectionInfo]) -> Peer {
-        let names: Vec<String> = servers.iter().map(|server| name_of(server.addr())).collect();
-        Peer { name: names.join(", "), timeout: self.timeout, is_tls: servers.iter().any(is_tls) }
+        let names: Vec<String> = servers
+            .iter()
+            .map(|server| name_of(server.addr()))
+            .collect();
+        Peer {
+            name: names.join(", "),
+            timeout: self.timeout,
+            is_tls: servers.iter().any(is_tls),
+        }
     }
 }
 
@@ -196,19 +249,26 @@ impl Node {
     }
 
     pub fn query<T: FromRedisValue>(&mut self, command: &Cmd) -> Result<T, Error> {
-        self.connection.query(command).map_err(|error| self.peer.failure(&error))
+        self.connection
+            .query(command)
+            .map_err(|error| self.peer.failure(&error))
     }
 
     /// Sends the commands that `add` adds at once. Each can fail separately.
     pub fn query_each(&mut self, add: impl FnOnce(&mut Pipeline)) -> Result<Replies, Error> {
         let mut commands = redis::pipe();
         add(commands.cmd("TIME"));
-        let replies = self.connection.query_pipeline(commands.cmd("TIME").ignore_errors());
+        let replies = self
+            .connection
+            .query_pipeline(commands.cmd("TIME").ignore_errors());
         let mut each: VecDeque<RedisResult<Value>> =
             Vec::into(replies.map_err(|error| self.peer.failure(&error))?);
         let (began, ended) = (self.time(each.pop_front())?, self.time(each.pop_back())?);
         self.busy += ended.saturating_sub(began) + ROUND_TRIP;
-        Ok(Replies { each, now_ms: millis(ended) })
+        Ok(Replies {
+            each,
+            now_ms: millis(ended),
+        })
     }
 
     fn time(&self, reply: Option<RedisResult<Value>>) -> Result<Duration, Error> {
@@ -217,7 +277,12 @@ impl Node {
         time.map(|(seconds, micros)| {
             Duration::from_secs(seconds.into()) + Duration::from_micros(micros.into())
         })
-        .ok_or_else(|| Error::store(format!("Redis at {} gave no valid reply to TIME", self.name())))
+        .ok_or_else(|| {
+            Error::store(format!(
+                "Redis at {} gave no valid reply to TIME",
+                self.name()
+            ))
+        })
     }
 
     /// Returns how long Redis has worked on scans and reads since the last call, by its own clock.
@@ -232,12 +297,17 @@ impl Node {
 
 /// Whether a message has the words in which a version of Redis says that an ACL refused a command.
 pub(crate) fn lacks_right(message: &str) -> bool {
-    ["can't run this command", "no permissions"].iter().any(|words| message.contains(words))
+    ["can't run this command", "no permissions"]
+        .iter()
+        .any(|words| message.contains(words))
 }
 
 /// Whether Redis redirected the command to another server.
 pub fn has_moved(error: &RedisError) -> bool {
-    matches!(error.kind(), ErrorKind::Server(ServerErrorKind::Moved | ServerErrorKind::Ask))
+    matches!(
+        error.kind(),
+        ErrorKind::Server(ServerErrorKind::Moved | ServerErrorKind::Ask)
+    )
 }
 
 impl Peer {
@@ -278,14 +348,22 @@ impl Peer {
         () => said,
     };
         let is_denied = matches!(code, "READONLY" | "OOM") || lacks_right(&what);
-        let kind = if is_denied { crate::ErrorKind::Denied } else { crate::ErrorKind::Store };
+        let kind = if is_denied {
+            crate::ErrorKind::Denied
+        } else {
+            crate::ErrorKind::Store
+        };
         Error::new(kind, format!("Redis at {}: {what}", self.name))
     }
 }
 
 /// Describes an unexpected reply without revealing its content.
 pub fn describe(value: &Value) -> &'static str {
-    if matches!(value, Value::Nil) { "unexpected answer: nothing" } else { "unexpected answer" }
+    if matches!(value, Value::Nil) {
+        "unexpected answer: nothing"
+    } else {
+        "unexpected answer"
+    }
 }
 
 pub fn is_tls(server: &ConnectionInfo) -> bool {
@@ -299,5 +377,9 @@ fn name_of(addr: &ConnectionAddr) -> String {
     let (ConnectionAddr::Tcp(host, port) | ConnectionAddr::TcpTls { host, port, .. }) = addr else {
         return "an unknown kind of address".to_owned();
     };
-    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+    if host.contains(':') {
+        format!("[{host}]:{port}")
+    } else {
+        format!("{host}:{port}")
+    }
 }

@@ -16,7 +16,9 @@ const MOST_SIZES: usize = 8;
 /// Returns a trailer, or else a header: a call without messages may have its status in its head.
 fn field<'a>(response: &StoredResponse<'a>, wanted: &str) -> Option<&'a [u8]> {
     let mut fields = response.trailers.iter().chain(&response.headers);
-    fields.find(|(name, _)| *name == wanted.as_bytes()).map(|(_, value)| *value)
+    fields
+        .find(|(name, _)| *name == wanted.as_bytes())
+        .map(|(_, value)| *value)
 }
 
 pub fn grpc_status(response: &StoredResponse<'_>) -> Option<Status> {
@@ -25,7 +27,11 @@ pub fn grpc_status(response: &StoredResponse<'_>) -> Option<Status> {
 
 /// `None` unless the body is kept, and consists of gRPC messages.
 fn messages<'a>(response: &StoredResponse<'a>) -> Option<Vec<Message<'a>>> {
-    grpc::messages(response.body.filter(|_| field(response, "content-type").is_some_and(grpc::is_grpc))?)
+    grpc::messages(
+        response
+            .body
+            .filter(|_| field(response, "content-type").is_some_and(grpc::is_grpc))?,
+    )
 }
 
 /// Decodes the result of [`inflated`].
@@ -46,7 +52,10 @@ pub fn to_json(stored: &[u8], show_body: bool) -> Value {
         return json!({ "format": format, "status": response.status, "sealed_with": key });
     }
     let pairs = |lines: &[(&[u8], &[u8])]| -> Value {
-        lines.iter().map(|(name, value)| json!([text(name), text(value)])).collect()
+        lines
+            .iter()
+            .map(|(name, value)| json!([text(name), text(value)]))
+            .collect()
     };
     let mut json = Map::new();
     let mut add = |name: &str, value| json.insert(name.to_owned(), value);
@@ -59,10 +68,18 @@ pub fn to_json(stored: &[u8], show_body: bool) -> Value {
     if !response.trailers.is_empty() {
         add("trailers", pairs(&response.trailers));
     }
-    if let Some(Status { status, name, message }) = grpc_status(&response) {
+    if let Some(Status {
+        status,
+        name,
+        message,
+    }) = grpc_status(&response)
+    {
         let size = |message: &Message<'_>| json!({ "bytes": message.bytes.len(), "compressed": message.is_compressed });
         let sizes = messages(&response).map(|all| all.iter().map(size).collect::<Vec<_>>());
-        add("grpc", json!({ "status": status, "name": name, "message": message, "messages": sizes }));
+        add(
+            "grpc",
+            json!({ "status": status, "name": name, "message": message, "messages": sizes }),
+        );
     }
     if let (true, Some(body)) = (show_body, response.body) {
         match std::str::from_utf8(body) {
@@ -75,9 +92,10 @@ pub fn to_json(stored: &[u8], show_body: bool) -> Value {
 
 /// Returns the lines that describe a response that is not sealed, each with its label.
 pub fn lines(response: &StoredResponse<'_>) -> Vec<(&'static str, String)> {
-    let size = response
-        .body
-        .map_or_else(|| "its body was not kept".to_owned(), |body| format!("a body of {} bytes", body.len()));
+    let size = response.body.map_or_else(
+        || "its body was not kept".to_owned(),
+        |body| format!("a body of {} bytes", body.len()),
+    );
     let line = |(name, value): &(&[u8], &[u8])| format!("{}: {}", text(name), text(value));
     let mut lines = vec![("response", format!("{}, {size}", response.status))];
     lines.extend(response.headers.iter().map(|header| ("", line(header))));
@@ -85,8 +103,14 @@ pub fn lines(response: &StoredResponse<'_>) -> Vec<(&'static str, String)> {
         lines.push((if index == 0 { "trailers" } else { "" }, line(trailer)));
     }
     if let Some(status) = grpc_status(response) {
-        let message = status.message.as_ref().map(|message| format!(": {}", text(message.as_bytes())));
-        lines.push(("gRPC status", format!("{status}{}", message.unwrap_or_default().replace('\n', " "))));
+        let message = status
+            .message
+            .as_ref()
+            .map(|message| format!(": {}", text(message.as_bytes())));
+        lines.push((
+            "gRPC status",
+            format!("{status}{}", message.unwrap_or_default().replace('\n', " ")),
+        ));
         lines.extend(messages(response).map(|messages| ("messages", sizes(&messages))));
     }
     lines
@@ -94,21 +118,41 @@ pub fn lines(response: &StoredResponse<'_>) -> Vec<(&'static str, String)> {
 
 fn sizes(messages: &[Message<'_>]) -> String {
     let size = |message: &Message<'_>| {
-        format!("{} bytes{}", message.bytes.len(), if message.is_compressed { " compressed" } else { "" })
+        format!(
+            "{} bytes{}",
+            message.bytes.len(),
+            if message.is_compressed {
+                " compressed"
+            } else {
+                ""
+            }
+        )
     };
-    let listed = messages.iter().take(MOST_SIZES).map(size).collect::<Vec<_>>().join(", ");
+    let listed = messages
+        .iter()
+        .take(MOST_SIZES)
+        .map(size)
+        .collect::<Vec<_>>()
+        .join(", ");
     match messages.len() {
         0 => "none".to_owned(),
-        count => format!("{count}: {listed}{}", if count > MOST_SIZES { ", …" } else { "" }),
+        count => format!(
+            "{count}: {listed}{}",
+            if count > MOST_SIZES { ", …" } else { "" }
+        ),
     }
 }
 
 /// Returns the body as text. Each gRPC message is a line of hexadecimal digits.
 pub fn body(response: &StoredResponse<'_>) -> Option<String> {
     match messages(response) {
-        Some(messages) => {
-            Some(messages.iter().map(|message| hex(message.bytes)).collect::<Vec<_>>().join("\n"))
-        }
+        Some(messages) => Some(
+            messages
+                .iter()
+                .map(|message| hex(message.bytes))
+                .collect::<Vec<_>>()
+                .join("\n"),
+        ),
         None => response.body.map(text),
     }
 }
@@ -116,5 +160,13 @@ pub fn body(response: &StoredResponse<'_>) -> Option<String> {
 /// Makes untrusted bytes safe to print on a terminal.
 pub fn text(bytes: &[u8]) -> String {
     let text = String::from_utf8_lossy(bytes);
-    text.chars().map(|c| if c.is_control() && c != '\n' && c != '\t' { '\u{fffd}' } else { c }).collect()
+    text.chars()
+        .map(|c| {
+            if c.is_control() && c != '\n' && c != '\t' {
+                '\u{fffd}'
+            } else {
+                c
+            }
+        })
+        .collect()
 }

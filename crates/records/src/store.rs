@@ -42,8 +42,14 @@ impl Store {
     pub const fn kind(&self) -> Kind {
         match self {
             Self::Redis(_) => Kind::Redis,
-            Self::Database { location: Location::File(_), .. } => Kind::Sqlite,
-            Self::Database { location: Location::Postgres(_), .. } => Kind::Postgres,
+            Self::Database {
+                location: Location::File(_),
+                ..
+            } => Kind::Sqlite,
+            Self::Database {
+                location: Location::Postgres(_),
+                ..
+            } => Kind::Postgres,
         }
     }
 }

@@ -18,7 +18,9 @@ pub fn moment(at_ms: u64) -> String {
     const LAST: u64 = 253_402_300_799_999;
     SystemTime::UNIX_EPOCH
         .checked_add(Duration::from_millis(at_ms.min(LAST)))
-        .map_or_else(String::new, |at| humantime::format_rfc3339_millis(at).to_string())
+        .map_or_else(String::new, |at| {
+            humantime::format_rfc3339_millis(at).to_string()
+        })
 }
 
 pub fn millis(duration: Duration) -> u64 {

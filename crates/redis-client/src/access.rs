@@ -47,7 +47,10 @@ impl Access {
     /// Reads the native module's settings. An error is a message for the operator.
     pub(crate) fn of(server: &ServerConfig) -> Result<Self, String> {
         let password = server.password_env.as_deref().map(password).transpose()?;
-        let servers = server.urls.iter().map(|url| connection_info(url, password.as_deref()));
+        let servers = server
+            .urls
+            .iter()
+            .map(|url| connection_info(url, password.as_deref()));
         Ok(Self {
             servers: servers.collect::<Result<_, _>>()?,
             role: Role::of(server.urls.len(), server.sentinel.clone()),
@@ -62,7 +65,9 @@ fn password(variable: &str) -> Result<String, String> {
     std::env::var(variable)
         .ok()
         .filter(|password| !password.is_empty())
-        .ok_or_else(|| format!("store.redis.password_env: Envoy's environment has no password in {variable}"))
+        .ok_or_else(|| {
+            format!("store.redis.password_env: Envoy's environment has no password in {variable}")
+        })
 }
 
 fn connection_info(url: &str, password: Option<&str>) -> Result<ConnectionInfo, String> {
@@ -70,8 +75,12 @@ fn connection_info(url: &str, password: Option<&str>) -> Result<ConnectionInfo, 
     let info = info.map_err(|error| format!("store.redis.url: {error}"))?;
     let settings = info.redis_settings().clone();
     if settings.password().is_some() {
-        return Err("store.redis.url: the password belongs in the variable that password_env names".into());
+        return Err(
+            "store.redis.url: the password belongs in the variable that password_env names".into(),
+        );
     }
-    let Some(password) = password else { return Ok(info) };
+    let Some(password) = password else {
+        return Ok(info);
+    };
     Ok(info.set_redis_settings(settings.set_password(password)))
 }

@@ -52,12 +52,20 @@ async fn write_and_wait(
         commands.cmd("ASKING");
     }
     commands.cmd("EVAL").arg(WRITE).arg(1).arg(key);
-    commands.cmd("WAIT").arg(min_replicas).arg(context.wait_limit.get().as_millis());
-    let replies: Vec<Value> = commands.ignore_errors().query_async(node.unchecked()).await?;
+    commands
+        .cmd("WAIT")
+        .arg(min_replicas)
+        .arg(context.wait_limit.get().as_millis());
+    let replies: Vec<Value> = commands
+        .ignore_errors()
+        .query_async(node.unchecked())
+        .await?;
     match replies.as_slice() {
         [.., Value::ServerError(error), _] => Ok(Verdict::NoWrite(error.clone().into())),
         [.., Value::Int(1), Value::ServerError(error)] => Ok(Verdict::NoWait(error.clone().into())),
-        [.., Value::Int(1), Value::Int(count)] if *count >= min_replicas.into() => Ok(Verdict::Replicated),
+        [.., Value::Int(1), Value::Int(count)] if *count >= min_replicas.into() => {
+            Ok(Verdict::Replicated)
+        }
         [.., Value::Int(1), Value::Int(_)] => Ok(Verdict::TooFewReplicas),
         _ => Err(std::io::Error::other("an unexpected reply to WAIT").into()),
     }

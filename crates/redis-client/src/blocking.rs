@@ -31,33 +31,53 @@ pub struct Connection {
 impl Client {
     /// `timeout` limits the wait for each connection and each reply.
     pub fn new(access: &Access, timeout: Duration) -> io::Result<Self> {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        Ok(Self { runtime: Rc::new(runtime), context: Context::new(access, 0), timeout })
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?;
+        Ok(Self {
+            runtime: Rc::new(runtime),
+            context: Context::new(access, 0),
+            timeout,
+        })
     }
 
     /// Asks all Sentinels, and returns the primary of the newest failover.
-    pub fn find_primary(&self, name: &str, sentinels: &[ConnectionInfo]) -> RedisResult<ConnectionInfo> {
+    pub fn find_primary(
+        &self,
+        name: &str,
+        sentinels: &[ConnectionInfo],
+    ) -> RedisResult<ConnectionInfo> {
         let mut sentinels = Sentinels::new(name.to_owned(), sentinels.to_vec(), self.timeout);
-        self.runtime.block_on(sentinels.primary(&self.context, WaitFor::All))
+        self.runtime
+            .block_on(sentinels.primary(&self.context, WaitFor::All))
     }
 
     pub fn connect(&self, server: &ConnectionInfo) -> RedisResult<Connection> {
-        Ok(Connection { node: self.wait_for(Node::open_once(&self.context, server))?, client: self.clone() })
+        Ok(Connection {
+            node: self.wait_for(Node::open_once(&self.context, server))?,
+            client: self.clone(),
+        })
     }
 
     fn wait_for<T>(&self, result: impl Future<Output = RedisResult<T>>) -> RedisResult<T> {
         let in_time = async { tokio::time::timeout(self.timeout, result).await };
         let result = self.runtime.block_on(in_time).map_err(io::Error::from)?;
-        result.map_err(|error| lock(&self.context.tls_refusal).take().map_or(error, RedisError::from))
+        result.map_err(|error| {
+            lock(&self.context.tls_refusal)
+                .take()
+                .map_or(error, RedisError::from)
+        })
     }
 }
 
 impl Connection {
     pub fn query<T: FromRedisValue>(&mut self, command: &Cmd) -> RedisResult<T> {
-        self.client.wait_for(command.query_async(self.node.unchecked()))
+        self.client
+            .wait_for(command.query_async(self.node.unchecked()))
     }
 
     pub fn query_pipeline<T: FromRedisValue>(&mut self, commands: &Pipeline) -> RedisResult<T> {
-        self.client.wait_for(commands.query_async(self.node.unchecked()))
+        self.client
+            .wait_for(commands.query_async(self.node.unchecked()))
     }
 }

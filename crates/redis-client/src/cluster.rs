@@ -30,13 +30,18 @@ impl Default for Shards {
 
 impl Shards {
     pub fn of(&self, slot: u16) -> usize {
-        self.0.get(usize::from(slot)).map_or(0, |shard| shard.load(Ordering::Relaxed).into())
+        self.0
+            .get(usize::from(slot))
+            .map_or(0, |shard| shard.load(Ordering::Relaxed).into())
     }
 
     /// `ranges` maps the first slot of each range to its shard.
     fn set(&self, ranges: &BTreeMap<u16, usize>) {
         for (slot, shard) in (0..).zip(self.0.iter()) {
-            let index = ranges.range(..=slot).next_back().map_or(0, |(_, index)| *index);
+            let index = ranges
+                .range(..=slot)
+                .next_back()
+                .map_or(0, |(_, index)| *index);
             shard.store(u16::try_from(index).unwrap_or(u16::MAX), Ordering::Relaxed);
         }
     }
@@ -51,7 +56,12 @@ pub async fn learn(
     let reply = from.ask(redis::cmd("CLUSTER").arg("SLOTS")).await.ok()?;
     let (mut primaries, mut shards) = (Vec::new(), BTreeMap::new());
     for shard in parse_shards(&reply, seeds.first()?)? {
-        shards.extend(shard.slots.iter().map(|slots| (*slots.start(), primaries.len())));
+        shards.extend(
+            shard
+                .slots
+                .iter()
+                .map(|slots| (*slots.start(), primaries.len())),
+        );
         primaries.push(shard.primary);
     }
     to.send_modify(|cluster| {

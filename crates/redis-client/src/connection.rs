@@ -39,7 +39,14 @@ impl Connection {
 
     /// Whether any node runs a script. One without keys goes to a random node.
     pub async fn is_alive(&self) -> bool {
-        let probe = async || self.clone().ask(redis::cmd("EVAL").arg("return 1").arg(0)).await;
-        matches!(timeout(PATIENCE / 2, select_ok((0..8).map(|_| Box::pin(probe())))).await, Ok(Ok(_)))
+        let probe = async || {
+            self.clone()
+                .ask(redis::cmd("EVAL").arg("return 1").arg(0))
+                .await
+        };
+        matches!(
+            timeout(PATIENCE / 2, select_ok((0..8).map(|_| Box::pin(probe())))).await,
+            Ok(Ok(_))
+        )
     }
 }

@@ -45,10 +45,20 @@ pub enum DisconnectReason {
 }
 
 impl ConnectionSlot {
-    pub fn open(context: &Arc<Context>, topology: Topology, cluster: watch::Sender<Cluster>) -> Self {
+    pub fn open(
+        context: &Arc<Context>,
+        topology: Topology,
+        cluster: watch::Sender<Cluster>,
+    ) -> Self {
         let (publisher, state) = watch::channel(None);
         let (disconnects, reports) = unbounded_channel();
-        tokio::spawn(maintain(Arc::clone(context), topology, cluster, publisher, reports));
+        tokio::spawn(maintain(
+            Arc::clone(context),
+            topology,
+            cluster,
+            publisher,
+            reports,
+        ));
         Self { state, disconnects }
     }
 
@@ -60,9 +70,9 @@ impl ConnectionSlot {
     /// Waits for an open connection whose number is not `used`.
     pub async fn connection(&mut self, used: Option<u64>) -> State {
         let is_another = |state: &State| {
-            state
-                .as_ref()
-                .is_some_and(|(number, connection)| Some(*number) != used && !connection.is_closed())
+            state.as_ref().is_some_and(|(number, connection)| {
+                Some(*number) != used && !connection.is_closed()
+            })
         };
         self.state.wait_for(is_another).await.ok()?.clone()
     }
@@ -86,22 +96,29 @@ async fn maintain(
     for number in 0.. {
         pace.tick().await;
         // The cluster client waits for a hung node at each of its steps.
-        let patience = if matches!(topology, Topology::Cluster(_)) { 4 * PATIENCE } else { PATIENCE };
+        let patience = if matches!(topology, Topology::Cluster(_)) {
+            4 * PATIENCE
+        } else {
+            PATIENCE
+        };
         let primaries = cluster.borrow().primaries.clone();
         let made = tokio::select! {
             made = timeout(patience, topology.connect(&context, primaries)) => made,
             () = limit_timed_out(&state, &mut disconnects, &mut timed_out) => return,
         };
-        let (connection, addresses) = match made.unwrap_or_else(|late| Err(io::Error::from(late).into())) {
-            Ok(made) => made,
-            Err(error) => {
-                context.warnings.warn(Topic::Connection, format_args!("no connection: {error}"));
-                if probe.as_ref().is_none_or(JoinHandle::is_finished) {
-                    probe = Some(tokio::spawn(close_if_dead(state.clone())));
+        let (connection, addresses) =
+            match made.unwrap_or_else(|late| Err(io::Error::from(late).into())) {
+                Ok(made) => made,
+                Err(error) => {
+                    context
+                        .warnings
+                        .warn(Topic::Connection, format_args!("no connection: {error}"));
+                    if probe.as_ref().is_none_or(JoinHandle::is_finished) {
+                        probe = Some(tokio::spawn(close_if_dead(state.clone())));
+                    }
+                    continue;
                 }
-                continue;
-            }
-        };
+            };
         if let Topology::Cluster(seeds) = &topology {
             tokio::spawn(learn(seeds.clone(), connection.clone(), cluster.clone()));
         }
@@ -117,7 +134,8 @@ async fn maintain(
             match report {
                 // This state can last, and the nodes of a cluster redirect to a new primary.
                 Some((_, DisconnectReason::Refused))
-                    if opened_at.elapsed() < LOOK_AGAIN || matches!(topology, Topology::Cluster(_)) => {}
+                    if opened_at.elapsed() < LOOK_AGAIN
+                        || matches!(topology, Topology::Cluster(_)) => {}
                 Some((lost, reason)) if lost == number => break reason,
                 Some(_) => {}
                 None => return,

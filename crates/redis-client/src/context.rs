@@ -34,7 +34,11 @@ pub struct Context {
 
 impl Context {
     pub fn new(access: &Access, min_replicas: u32) -> Arc<Self> {
-        let hosts = access.servers.iter().filter_map(endpoint_of).map(|(host, _)| host);
+        let hosts = access
+            .servers
+            .iter()
+            .filter_map(endpoint_of)
+            .map(|(host, _)| host);
         Arc::new(Self {
             resolver: Resolver::default(),
             tls: Tls::new(hosts.collect(), access.certificates.clone()),
@@ -51,6 +55,8 @@ impl Context {
     /// What the password file has now. `None` for a pipe, which can be read only once, and for a file that is being replaced.
     pub fn current_password(&self) -> Option<String> {
         let file = self.password_file.as_ref().filter(|path| path.is_file())?;
-        idempotency_transport::read_password(file).ok().filter(|password| !password.is_empty())
+        idempotency_transport::read_password(file)
+            .ok()
+            .filter(|password| !password.is_empty())
     }
 }

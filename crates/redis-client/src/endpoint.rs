@@ -22,7 +22,9 @@ pub struct Shard {
 /// Returns `None` for a Unix socket.
 #[must_use]
 pub fn endpoint_of(info: &ConnectionInfo) -> Option<Endpoint> {
-    let (Tcp(host, port) | TcpTls { host, port, .. }) = info.addr() else { return None };
+    let (Tcp(host, port) | TcpTls { host, port, .. }) = info.addr() else {
+        return None;
+    };
     Some((host.clone(), *port))
 }
 
@@ -46,12 +48,20 @@ pub fn moved_to(info: &ConnectionInfo, (new_host, new_port): Endpoint) -> Connec
 /// The shards are in the order of their first slots, which a failover doesn't change.
 #[must_use]
 pub fn parse_shards(reply: &Value, seed: &ConnectionInfo) -> Option<Vec<Shard>> {
-    let Value::Array(ranges) = reply else { return None };
-    let mut ranges = ranges.iter().map(|range| parse_range(range, seed)).collect::<Option<Vec<_>>>()?;
+    let Value::Array(ranges) = reply else {
+        return None;
+    };
+    let mut ranges = ranges
+        .iter()
+        .map(|range| parse_range(range, seed))
+        .collect::<Option<Vec<_>>>()?;
     ranges.sort_by_key(|range| range.slots.first().map(|slots| *slots.start()));
     let mut shards = Vec::<Shard>::new();
     for range in ranges {
-        match shards.iter_mut().find(|shard| shard.primary.addr() == range.primary.addr()) {
+        match shards
+            .iter_mut()
+            .find(|shard| shard.primary.addr() == range.primary.addr())
+        {
             Some(shard) => shard.slots.extend(range.slots),
             None => shards.push(range),
         }
@@ -72,7 +82,9 @@ fn parse_range(range: &Value, seed: &ConnectionInfo) -> Option<Shard> {
 
 /// The host is empty if the node that replied doesn't know it.
 fn parse_node(node: &Value) -> Option<Endpoint> {
-    let [host, Value::Int(port), ..] = node.as_sequence()? else { return None };
+    let [host, Value::Int(port), ..] = node.as_sequence()? else {
+        return None;
+    };
     let host: Option<String> = redis::from_redis_value_ref(host).ok()?;
     Some((host.unwrap_or_default(), u16::try_from(*port).ok()?))
 }
@@ -105,11 +117,16 @@ mod tests {
             range(0, 9, Value::Nil, 7001),
         ];
         let shards = parse_shards(&Value::Array(ranges), &seed()).unwrap();
-        let found: Vec<_> =
-            shards.iter().map(|shard| (shard.primary.addr().to_string(), shard.slots.clone())).collect();
+        let found: Vec<_> = shards
+            .iter()
+            .map(|shard| (shard.primary.addr().to_string(), shard.slots.clone()))
+            .collect();
         assert_eq!(
             found,
-            [("seed:7001".to_owned(), vec![0..=9, 20..=16_383]), ("a:7000".to_owned(), vec![10..=19])]
+            [
+                ("seed:7001".to_owned(), vec![0..=9, 20..=16_383]),
+                ("a:7000".to_owned(), vec![10..=19])
+            ]
         );
         assert_eq!(shards[0].replicas, [("replica".to_owned(), 1)]);
     }
@@ -131,7 +148,9 @@ mod tests {
 
     #[test]
     fn another_endpoint_keeps_the_credentials_and_the_database() {
-        let seed = "redis://user:secret@a:7000/3".into_connection_info().unwrap();
+        let seed = "redis://user:secret@a:7000/3"
+            .into_connection_info()
+            .unwrap();
         let moved = moved_to(&seed, ("b".to_owned(), 7001));
         assert_eq!(endpoint_of(&moved), Some(("b".to_owned(), 7001)));
         let settings = moved.redis_settings();
@@ -145,6 +164,9 @@ mod tests {
     fn a_unix_socket_has_no_endpoint_and_what_it_announces_is_reached_by_tcp() {
         let socket = "unix:///redis.sock".into_connection_info().unwrap();
         assert_eq!(endpoint_of(&socket), None);
-        assert_eq!(moved_to(&socket, ("b".to_owned(), 7001)).addr(), &Tcp("b".to_owned(), 7001));
+        assert_eq!(
+            moved_to(&socket, ("b".to_owned(), 7001)).addr(),
+            &Tcp("b".to_owned(), 7001)
+        );
     }
 }

@@ -83,8 +83,15 @@ impl Redis {
         let topology = Topology::of(&access).ok_or("Redis has no address")?;
         let (requests, inbox) = unbounded_channel();
         let shards = Shards::default();
-        let serve = serve(Context::new(&access, min_replicas), topology, inbox, shards.clone());
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        let serve = serve(
+            Context::new(&access, min_replicas),
+            topology,
+            inbox,
+            shards.clone(),
+        );
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build();
         let thread = thread::Builder::new().name("idempotency-redis".to_owned());
         let thread = runtime.and_then(|runtime| thread.spawn(move || runtime.block_on(serve)));
         thread.map_err(|error| format!("no thread for Redis: {error}"))?;
@@ -103,7 +110,12 @@ impl Redis {
     /// Sends a command that is not a filter's. It can be awaited on any runtime.
     pub async fn probe(&self, words: &[impl AsRef<[u8]>], timeout: Duration) -> Outcome {
         let (sender, outcome) = oneshot::channel();
-        self.submit(words, Instant::now() + timeout, None, Box::new(|outcome| drop(sender.send(outcome))));
+        self.submit(
+            words,
+            Instant::now() + timeout,
+            None,
+            Box::new(|outcome| drop(sender.send(outcome))),
+        );
         outcome.await.unwrap_or(Outcome::Missing)
     }
 
@@ -122,7 +134,15 @@ impl Redis {
         let slot = words.get(KEY_WORD).map_or(0, |key| slot_of(key.as_ref()));
         let (outcome, on_outcome) = (Outcome::Unsent, Some(on_outcome));
         // If the thread has exited, dropping the request runs its callback.
-        let _ = self.requests.send(Request { command, size, slot, timeout, deadline, outcome, on_outcome });
+        let _ = self.requests.send(Request {
+            command,
+            size,
+            slot,
+            timeout,
+            deadline,
+            outcome,
+            on_outcome,
+        });
     }
 
     /// Whether Redis, or any node of a cluster, runs a script within `timeout`.
@@ -138,7 +158,11 @@ async fn serve(
     shards: Shards,
 ) {
     primary::set_cluster_context(&context);
-    let (cluster, known) = watch::channel(Cluster { seeds: Vec::new(), primaries: Vec::new(), shards });
+    let (cluster, known) = watch::channel(Cluster {
+        seeds: Vec::new(),
+        primaries: Vec::new(),
+        shards,
+    });
     let mut connection_slots = vec![ConnectionSlot::open(&context, topology, cluster.clone())];
     while let Some(request) = requests.recv().await {
         if context.min_replicas > 0
@@ -147,12 +171,15 @@ async fn serve(
         {
             context.wait_limit.note_timeout(timeout);
         }
-        let Cluster { seeds, primaries, shards } = &*known.borrow();
+        let Cluster {
+            seeds,
+            primaries,
+            shards,
+        } = &*known.borrow();
         let missing = connection_slots.len()..MAX_CLUSTER_CONNECTIONS.min(primaries.len());
-        connection_slots.extend(
-            missing
-                .map(|_| ConnectionSlot::open(&context, Topology::Cluster(seeds.clone()), cluster.clone())),
-        );
+        connection_slots.extend(missing.map(|_| {
+            ConnectionSlot::open(&context, Topology::Cluster(seeds.clone()), cluster.clone())
+        }));
         // The first connection stands in for one that is still opening, but not for one that failed: its shard may hang.
         let own = connection_slots
             .get(shards.of(request.slot) % MAX_CLUSTER_CONNECTIONS)

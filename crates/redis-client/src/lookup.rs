@@ -23,19 +23,37 @@ pub struct Resolver(Arc<Mutex<HashMap<Endpoint, Lookup>>>);
 impl Resolver {
     /// Resolves a server's name. A lookup may take longer than a connection attempt, so later attempts share it.
     pub async fn resolve(&self, info: &ConnectionInfo) -> io::Result<Addresses> {
-        let Some(endpoint) = endpoint_of(info) else { return Ok(Addresses::new()) };
-        let mut lookup =
-            lock(&self.0).entry(endpoint).or_insert_with_key(|new| self.start(new.clone())).clone();
-        let found = lookup.wait_for(Option::is_some).await.map_err(io::Error::other)?;
-        found.clone().transpose().map(Option::unwrap_or_default).map_err(io::Error::other)
+        let Some(endpoint) = endpoint_of(info) else {
+            return Ok(Addresses::new());
+        };
+        let mut lookup = lock(&self.0)
+            .entry(endpoint)
+            .or_insert_with_key(|new| self.start(new.clone()))
+            .clone();
+        let found = lookup
+            .wait_for(Option::is_some)
+            .await
+            .map_err(io::Error::other)?;
+        found
+            .clone()
+            .transpose()
+            .map(Option::unwrap_or_default)
+            .map_err(io::Error::other)
     }
 
     /// The result is kept for as long as the lookup took, at most [`PATIENCE`].
     fn start(&self, endpoint: Endpoint) -> Lookup {
-        let (all, began, (result, lookup)) = (Arc::clone(&self.0), Instant::now(), watch::channel(None));
+        let (all, began, (result, lookup)) =
+            (Arc::clone(&self.0), Instant::now(), watch::channel(None));
         tokio::spawn(async move {
-            let found = tokio::net::lookup_host(&endpoint).await.map(Iterator::collect);
-            let life = if found.is_ok() { began.elapsed().min(PATIENCE) } else { Duration::ZERO };
+            let found = tokio::net::lookup_host(&endpoint)
+                .await
+                .map(Iterator::collect);
+            let life = if found.is_ok() {
+                began.elapsed().min(PATIENCE)
+            } else {
+                Duration::ZERO
+            };
             result.send_replace(Some(found.map_err(|error| error.to_string())));
             sleep(life).await;
             lock(&all).remove(&endpoint);

@@ -9,7 +9,8 @@ use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use redis::ConnectionAddr::{TcpTls, Unix};
 use redis::aio::{ConnectionLike, MultiplexedConnection};
 use redis::{
-    Arg, AsyncConnectionConfig, Cmd, ConnectionInfo, ErrorKind, Pipeline, RedisFuture, RedisResult, Value,
+    Arg, AsyncConnectionConfig, Cmd, ConnectionInfo, ErrorKind, Pipeline, RedisFuture, RedisResult,
+    Value,
 };
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
@@ -48,13 +49,24 @@ impl Drop for Driver {
 impl Node {
     /// Connects. The caller sets the timeouts, also those of the commands.
     pub async fn open(context: &Arc<Context>, info: &ConnectionInfo) -> RedisResult<Self> {
-        Self::open_with(context, info, &AsyncConnectionConfig::new().set_response_timeout(None)).await
+        Self::open_with(
+            context,
+            info,
+            &AsyncConnectionConfig::new().set_response_timeout(None),
+        )
+        .await
     }
 
     /// Like [`Self::open`], with a single attempt.
     pub async fn open_once(context: &Arc<Context>, info: &ConnectionInfo) -> RedisResult<Self> {
         let config = AsyncConnectionConfig::new().set_response_timeout(None);
-        Self::attempt(context, info, &context.resolver.resolve(info).await?, &config).await
+        Self::attempt(
+            context,
+            info,
+            &context.resolver.resolve(info).await?,
+            &config,
+        )
+        .await
     }
 
     /// Connects for the cluster client, which sets no timeout for that.
@@ -95,14 +107,21 @@ impl Node {
         } else if addresses.is_empty() {
             return Err(io::Error::other("the host has no address").into());
         } else {
-            select_ok(addresses.iter().map(|address| open_socket(context, info, *address).boxed())).await?.0
+            select_ok(
+                addresses
+                    .iter()
+                    .map(|address| open_socket(context, info, *address).boxed()),
+            )
+            .await?
+            .0
         };
         let settings = info.redis_settings().clone();
         let settings = match context.current_password() {
             Some(password) => settings.set_password(password),
             None => settings,
         };
-        let opened = MultiplexedConnection::new_with_config(&settings, socket, config.clone()).await;
+        let opened =
+            MultiplexedConnection::new_with_config(&settings, socket, config.clone()).await;
         let (connection, driver) = opened.inspect_err(|error| {
             if error.kind() == ErrorKind::AuthenticationFailed {
                 let (server, advice) = (info.addr(), context.login_advice);
@@ -115,7 +134,10 @@ impl Node {
         let is_closed = watch::Sender::new(false);
         let closing = is_closed.clone();
         let task = tokio::spawn(driver.map(move |()| closing.send_replace(true))).abort_handle();
-        Ok(Self { connection, driver: Arc::new(Driver { task, is_closed }) })
+        Ok(Self {
+            connection,
+            driver: Arc::new(Driver { task, is_closed }),
+        })
     }
 
     /// The connection for commands other than the filter's, whose replies need no checks.
@@ -129,7 +151,12 @@ impl Node {
 
     /// Waits until either side has closed the connection.
     pub async fn closed(&self) {
-        let _ = self.driver.is_closed.subscribe().wait_for(|is_closed| *is_closed).await;
+        let _ = self
+            .driver
+            .is_closed
+            .subscribe()
+            .wait_for(|is_closed| *is_closed)
+            .await;
     }
 
     /// Replies are matched to commands by their order, so after a stray reply all later ones are wrong too.
@@ -148,10 +175,16 @@ async fn open_socket(
     info: &ConnectionInfo,
     address: SocketAddr,
 ) -> io::Result<Box<dyn Socket>> {
-    let server @ TcpTls { host, .. } = info.addr() else { return Ok(Box::new(open_tcp(address).await?)) };
+    let server @ TcpTls { host, .. } = info.addr() else {
+        return Ok(Box::new(open_tcp(address).await?));
+    };
     let mut errors = Vec::new();
     for name in context.tls.accepted_names(host) {
-        match context.tls.handshake(open_tcp(address).await?, name, &context.warnings).await {
+        match context
+            .tls
+            .handshake(open_tcp(address).await?, name, &context.warnings)
+            .await
+        {
             Ok(stream) => {
                 return Ok(Box::new(TlsSocket {
                     stream,
@@ -164,7 +197,10 @@ async fn open_socket(
     }
     errors.dedup();
     let error = format!("TLS failed: {}", errors.join("; "));
-    context.warnings.warn(Topic::Tls, format_args!("no connection to {server}: {error}"));
+    context.warnings.warn(
+        Topic::Tls,
+        format_args!("no connection to {server}: {error}"),
+    );
     Err(io::Error::other(error))
 }
 
@@ -178,19 +214,26 @@ async fn open_tcp(address: SocketAddr) -> io::Result<TcpStream> {
 }
 
 pub fn word_of(command: &Cmd, index: usize) -> Option<&[u8]> {
-    let Arg::Simple(word) = command.args_iter().nth(index)? else { return None };
+    let Arg::Simple(word) = command.args_iter().nth(index)? else {
+        return None;
+    };
     Some(word)
 }
 
 /// Returns `None` unless the command calls a script as the filter does.
 pub fn nonce_of(command: &Cmd) -> Option<u64> {
     word_of(command, 0).filter(|name| name.starts_with(b"EVAL"))?;
-    str::from_utf8(word_of(command, NONCE_WORD)?).ok()?.parse().ok()
+    str::from_utf8(word_of(command, NONCE_WORD)?)
+        .ok()?
+        .parse()
+        .ok()
 }
 
 /// Whether the command has a nonce, and the reply is neither an error nor an array that begins with that nonce.
 fn is_stray(command: &Cmd, reply: &Value) -> bool {
-    let Some(nonce) = nonce_of(command) else { return false };
+    let Some(nonce) = nonce_of(command) else {
+        return false;
+    };
     let first = reply.as_sequence().and_then(<[Value]>::first);
     !matches!(reply, Value::ServerError(_))
         && first.and_then(|first| redis::from_redis_value_ref(first).ok()) != Some(nonce)
@@ -213,7 +256,8 @@ impl ConnectionLike for Node {
             return Box::pin(reply);
         }
         let check = |reply: RedisResult<Value>| {
-            let ranges = Some(reply?.extract_error()?).filter(|ranges| *ranges != Value::Array(Vec::new()));
+            let ranges =
+                Some(reply?.extract_error()?).filter(|ranges| *ranges != Value::Array(Vec::new()));
             ranges.ok_or_else(|| io::Error::other("the cluster has no slots").into())
         };
         Box::pin(reply.map(check).then(fail_slowly))

@@ -12,7 +12,8 @@ use idempotency::store::redis::service::NOT_WRITTEN;
 use redis::aio::ConnectionLike;
 use redis::cluster_async::Connect;
 use redis::{
-    AsyncConnectionConfig, Cmd, ConnectionInfo, IntoConnectionInfo, Pipeline, RedisFuture, RedisResult, Value,
+    AsyncConnectionConfig, Cmd, ConnectionInfo, IntoConnectionInfo, Pipeline, RedisFuture,
+    RedisResult, Value,
 };
 use tokio::sync::Mutex;
 
@@ -74,7 +75,10 @@ impl Primary {
             begun: AtomicU64::new(0),
             passed: Mutex::new(0),
         };
-        Self { node, replication: (context.min_replicas > 0).then(|| Arc::new(replication)) }
+        Self {
+            node,
+            replication: (context.min_replicas > 0).then(|| Arc::new(replication)),
+        }
     }
 }
 
@@ -84,7 +88,10 @@ impl Replication {
         // unprotected request has no record either, but must be written: it keeps the retries from running.
         if shortage::exists(&self.context, &self.server)
             && is_claim(command)
-            && node.req_packed_command(redis::cmd("EXISTS").arg(key)).await? == Value::Int(0)
+            && node
+                .req_packed_command(redis::cmd("EXISTS").arg(key))
+                .await?
+                == Value::Int(0)
         {
             self.warn_of_shortage();
             return redis::parse_redis_value(format!("-{NOT_WRITTEN}\r\n").as_bytes());
@@ -156,8 +163,8 @@ impl Drop for Unanswered<'_> {
 
 /// Knows only this version's scripts. Another version's claim is written, refused and released.
 fn is_claim(command: &Cmd) -> bool {
-    let names =
-        [SCRIPTS.claim, COMPACT_SCRIPTS.claim].map(|script| [script.sha1, script.source].map(str::as_bytes));
+    let names = [SCRIPTS.claim, COMPACT_SCRIPTS.claim]
+        .map(|script| [script.sha1, script.source].map(str::as_bytes));
     word_of(command, SCRIPT_WORD).is_some_and(|script| names.as_flattened().contains(&script))
 }
 
@@ -171,7 +178,9 @@ fn must_wait(reply: &Value) -> bool {
 
 /// The error of `min-replicas-to-write`. To the filter, the command may have run, and the cluster client doesn't repeat it.
 fn refusal(cause: &str) -> RedisResult<Value> {
-    redis::parse_redis_value(format!("-NOREPLICAS {cause} (no confirmation by the replicas)\r\n").as_bytes())
+    redis::parse_redis_value(
+        format!("-NOREPLICAS {cause} (no confirmation by the replicas)\r\n").as_bytes(),
+    )
 }
 
 impl Connect for Primary {
@@ -182,9 +191,13 @@ impl Connect for Primary {
         Box::pin(async move {
             let server = info.into_connection_info()?;
             let context = CLUSTER_CONTEXT.with_borrow(Clone::clone);
-            let context =
-                context.ok_or_else(|| io::Error::other("the cluster client runs on a foreign thread"))?;
-            Ok(Self::new(&context, Node::open_in_cluster(&context, &server, &config).await?, server))
+            let context = context
+                .ok_or_else(|| io::Error::other("the cluster client runs on a foreign thread"))?;
+            Ok(Self::new(
+                &context,
+                Node::open_in_cluster(&context, &server, &config).await?,
+                server,
+            ))
         })
     }
 }

@@ -12,7 +12,10 @@ pub fn encode(reply: RedisResult<Value>) -> Option<Vec<u8>> {
         Ok(value) => encode_value(&value, &mut bytes)?,
         // An error without a code comes from the client, not from a server.
         Err(error) => {
-            let detail = error.detail().unwrap_or_default().replace(['\r', '\n'], " ");
+            let detail = error
+                .detail()
+                .unwrap_or_default()
+                .replace(['\r', '\n'], " ");
             write!(bytes, "-{} {detail}\r\n", error.code()?).ok()?;
         }
     }
@@ -20,7 +23,10 @@ pub fn encode(reply: RedisResult<Value>) -> Option<Vec<u8>> {
 }
 
 /// Returns `None` for reply types that this filter's commands never produce.
-#[allow(clippy::wildcard_enum_match_arm, reason = "the crate may add kinds of values")]
+#[allow(
+    clippy::wildcard_enum_match_arm,
+    reason = "the crate may add kinds of values"
+)]
 fn encode_value(value: &Value, out: &mut Vec<u8>) -> Option<()> {
     match value {
         Value::Nil => out.extend_from_slice(b"$-1\r\n"),
@@ -28,7 +34,9 @@ fn encode_value(value: &Value, out: &mut Vec<u8>) -> Option<()> {
         Value::BulkString(bytes) => push_bulk(out, bytes),
         Value::Array(values) => {
             push_length(out, b'*', values.len());
-            values.iter().try_for_each(|value| encode_value(value, out))?;
+            values
+                .iter()
+                .try_for_each(|value| encode_value(value, out))?;
         }
         Value::SimpleString(text) => write!(out, "+{text}\r\n").ok()?,
         Value::Okay => out.extend_from_slice(b"+OK\r\n"),

@@ -48,12 +48,16 @@ pub async fn carry(mut request: Request, mut connection_slot: ConnectionSlot) {
     let (deadline, mut used) = (request.deadline, None);
     let reply = async {
         loop {
-            let (number, mut connection) =
-                connection_slot.connection(used).await.filter(|_| Instant::now() < deadline)?;
+            let (number, mut connection) = connection_slot
+                .connection(used)
+                .await
+                .filter(|_| Instant::now() < deadline)?;
             used = Some(number);
             request.outcome = Outcome::Missing;
             let reply = connection.ask(&request.command).await;
-            let is_elsewhere = reply.as_ref().is_err_and(|error| error.redirect_node().is_some());
+            let is_elsewhere = reply
+                .as_ref()
+                .is_err_and(|error| error.redirect_node().is_some());
             if !is_elsewhere || matches!(connection, Connection::Cluster(_)) {
                 return Some(reply);
             }
@@ -65,7 +69,9 @@ pub async fn carry(mut request: Request, mut connection_slot: ConnectionSlot) {
     let reply = timeout_at(deadline, reply).await;
     let reason = match &reply {
         Err(_) => Some(DisconnectReason::TimedOut(request.size)),
-        Ok(Some(Err(error))) if error.is_timeout() => Some(DisconnectReason::TimedOut(request.size)),
+        Ok(Some(Err(error))) if error.is_timeout() => {
+            Some(DisconnectReason::TimedOut(request.size))
+        }
         Ok(Some(Err(error))) => disconnect_reason(error),
         Ok(_) => None,
     };
@@ -89,8 +95,13 @@ fn disconnect_reason(error: &RedisError) -> Option<DisconnectReason> {
 /// Reads an error as the filter does, which also knows how Redis 6 words the error of a command in a script.
 fn refusal_of(error: &RedisError) -> Option<DisconnectReason> {
     let text = format!("{} {}", error.code()?, error.detail().unwrap_or_default());
-    let Fault::Unavailable(cause) = Fault::of_error(text.as_bytes()) else { return None };
-    let reason =
-        if cause == Cause::ReadOnly { DisconnectReason::ReadOnly } else { DisconnectReason::Refused };
+    let Fault::Unavailable(cause) = Fault::of_error(text.as_bytes()) else {
+        return None;
+    };
+    let reason = if cause == Cause::ReadOnly {
+        DisconnectReason::ReadOnly
+    } else {
+        DisconnectReason::Refused
+    };
     cause.needs_new_connection().then_some(reason)
 }

@@ -44,8 +44,17 @@ struct Sentinel {
 
 impl Sentinels {
     pub fn new(name: String, infos: Vec<ConnectionInfo>, patience: Duration) -> Self {
-        let sentinels = infos.into_iter().map(|info| Sentinel { info, connection: None, hangs: false });
-        Self { name, sentinels: sentinels.collect(), epoch: None, patience }
+        let sentinels = infos.into_iter().map(|info| Sentinel {
+            info,
+            connection: None,
+            hangs: false,
+        });
+        Self {
+            name,
+            sentinels: sentinels.collect(),
+            epoch: None,
+            patience,
+        }
     }
 
     /// Returns the primary of the newest failover.
@@ -54,9 +63,17 @@ impl Sentinels {
         context: &Arc<Context>,
         wait_for: WaitFor,
     ) -> RedisResult<ConnectionInfo> {
-        let Self { name, sentinels, epoch: known, patience } = self;
+        let Self {
+            name,
+            sentinels,
+            epoch: known,
+            patience,
+        } = self;
         let is_awaited = |sentinel: &Sentinel| wait_for == WaitFor::All || !sentinel.hangs;
-        let (count, mut awaited) = (sentinels.len(), sentinels.iter().filter(|one| is_awaited(one)).count());
+        let (count, mut awaited) = (
+            sentinels.len(),
+            sentinels.iter().filter(|one| is_awaited(one)).count(),
+        );
         let mut requests = FuturesUnordered::new();
         for sentinel in sentinels {
             requests.push(sentinel.primary(context, name, *patience));
@@ -64,7 +81,8 @@ impl Sentinels {
         let (mut replies, mut error) = (Vec::new(), io::Error::other("no Sentinel").into());
         while let Some((sentinel, reply)) = requests.next().await {
             awaited -= usize::from(is_awaited(sentinel));
-            sentinel.hangs = reply.as_ref().is_err_and(redis::RedisError::is_timeout) && !replies.is_empty();
+            sentinel.hangs =
+                reply.as_ref().is_err_and(redis::RedisError::is_timeout) && !replies.is_empty();
             match reply {
                 Ok(reply) => replies.push(reply),
                 Err(failure) => error = failure,
@@ -74,10 +92,15 @@ impl Sentinels {
             }
         }
         let have_all_answered = replies.len() == count;
-        let (epoch, primary) = replies.into_iter().max_by_key(|(epoch, _)| *epoch).ok_or(error)?;
+        let (epoch, primary) = replies
+            .into_iter()
+            .max_by_key(|(epoch, _)| *epoch)
+            .ok_or(error)?;
         // Recreated Sentinels restart at epoch zero, so accept a lower epoch if all of them answer.
         if epoch < *known && !have_all_answered {
-            return Err(io::Error::other("the Sentinels that answer have missed a failover").into());
+            return Err(
+                io::Error::other("the Sentinels that answer have missed a failover").into(),
+            );
         }
         *known = epoch;
         Ok(primary)
@@ -93,19 +116,31 @@ impl Sentinel {
         patience: Duration,
     ) -> (&mut Self, RedisResult<(Epoch, ConnectionInfo)>) {
         let reply = timeout(patience, self.request(context, name)).await;
-        (self, reply.unwrap_or_else(|late| Err(io::Error::from(late).into())))
+        (
+            self,
+            reply.unwrap_or_else(|late| Err(io::Error::from(late).into())),
+        )
     }
 
-    async fn request(&mut self, context: &Arc<Context>, name: &str) -> RedisResult<(Epoch, ConnectionInfo)> {
+    async fn request(
+        &mut self,
+        context: &Arc<Context>,
+        name: &str,
+    ) -> RedisResult<(Epoch, ConnectionInfo)> {
         // During a failover only the second reply has the new address.
         let mut commands = redis::pipe();
         commands.cmd("SENTINEL").arg("MASTER").arg(name);
-        commands.cmd("SENTINEL").arg("GET-MASTER-ADDR-BY-NAME").arg(name);
+        commands
+            .cmd("SENTINEL")
+            .arg("GET-MASTER-ADDR-BY-NAME")
+            .arg(name);
         let mut connection = self.take_connection(context).await?;
         let (state, primary): (HashMap<String, String>, Endpoint) =
             commands.query_async(&mut connection).await?;
         self.connection = Some(connection);
-        let epoch = state.get("config-epoch").and_then(|epoch| epoch.parse().ok());
+        let epoch = state
+            .get("config-epoch")
+            .and_then(|epoch| epoch.parse().ok());
         Ok((epoch, moved_to(&self.info, primary)))
     }
 
@@ -118,7 +153,9 @@ impl Sentinel {
         let mut open = Node::open(context, &with(Default::default())).await?;
         match redis::cmd("PING").exec_async(&mut open).await {
             Ok(()) => Ok(open),
-            Err(_) => Node::open(context, &with(self.info.redis_settings().clone().set_db(0))).await,
+            Err(_) => {
+                Node::open(context, &with(self.info.redis_settings().clone().set_db(0))).await
+            }
         }
     }
 }

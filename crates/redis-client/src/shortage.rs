@@ -17,16 +17,23 @@ use crate::{LOOK_AGAIN, PATIENCE, PAUSE, lock};
 
 pub fn exists(context: &Context, server: &ConnectionInfo) -> bool {
     let all = lock(&context.shortages);
-    !all.is_empty() && all.get(&server.addr().to_string()).is_some_and(|begin| *begin <= Instant::now())
+    !all.is_empty()
+        && all
+            .get(&server.addr().to_string())
+            .is_some_and(|begin| *begin <= Instant::now())
 }
 
 /// Begins a shortage after `delay`, unless the replicas answer before. `key` is any key of this server.
 pub fn begin(context: &Arc<Context>, server: &ConnectionInfo, key: &[u8], delay: Duration) {
-    let Ok(runtime) = Handle::try_current() else { return };
+    let Ok(runtime) = Handle::try_current() else {
+        return;
+    };
     let (address, begin) = (server.addr().to_string(), Instant::now() + delay);
     let mut all = lock(&context.shortages);
     let is_watched = all.contains_key(&address);
-    all.entry(address.clone()).and_modify(|known| *known = begin.min(*known)).or_insert(begin);
+    all.entry(address.clone())
+        .and_modify(|known| *known = begin.min(*known))
+        .or_insert(begin);
     drop(all);
     if !is_watched {
         let (context, server, key) = (Arc::clone(context), server.clone(), key.to_vec());
@@ -42,8 +49,9 @@ pub fn begin(context: &Arc<Context>, server: &ConnectionInfo, key: &[u8], delay:
 async fn watch(context: &Arc<Context>, server: &ConnectionInfo, key: &[u8]) -> RedisResult<()> {
     loop {
         // After a failover the address leads to the new primary, while an open connection stays with the old one.
-        let mut node =
-            timeout(PATIENCE, Node::open(context, server)).await.map_err(std::io::Error::from)??;
+        let mut node = timeout(PATIENCE, Node::open(context, server))
+            .await
+            .map_err(std::io::Error::from)??;
         let opened_at = Instant::now();
         while opened_at.elapsed() < LOOK_AGAIN {
             let asked_at = Instant::now();

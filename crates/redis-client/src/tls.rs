@@ -35,15 +35,22 @@ impl Certificates {
     }
 
     fn load(&self, warnings: &Warnings) -> io::Result<ClientConfig> {
-        let roots = self.authorities.as_deref().map_or_else(|| load_system_roots(warnings), load_roots)?;
+        let roots = self
+            .authorities
+            .as_deref()
+            .map_or_else(|| load_system_roots(warnings), load_roots)?;
         let config = ClientConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
             .map_err(io::Error::other)?
             .with_root_certificates(roots);
-        let Some((certificate, key)) = &self.client else { return Ok(config.with_no_client_auth()) };
+        let Some((certificate, key)) = &self.client else {
+            return Ok(config.with_no_client_auth());
+        };
         let chain = read_certificates(certificate).map_err(io::Error::other)?;
         let secret = read_private_key(key).map_err(io::Error::other)?;
-        config.with_client_auth_cert(chain, secret).map_err(|error| wrong(key, error))
+        config
+            .with_client_auth_cert(chain, secret)
+            .map_err(|error| wrong(key, error))
     }
 }
 
@@ -58,7 +65,11 @@ pub struct Tls {
 
 impl Tls {
     pub fn new(hosts: Vec<String>, certificates: Certificates) -> Self {
-        Self { hosts, certificates, connector: Mutex::default() }
+        Self {
+            hosts,
+            certificates,
+            connector: Mutex::default(),
+        }
     }
 
     /// Returns the names that the certificate of `host` may have.
@@ -80,7 +91,12 @@ impl Tls {
         name: String,
         warnings: &Warnings,
     ) -> io::Result<TlsStream<TcpStream>> {
-        self.connector(warnings)?.connect(ServerName::try_from(name).map_err(io::Error::other)?, socket).await
+        self.connector(warnings)?
+            .connect(
+                ServerName::try_from(name).map_err(io::Error::other)?,
+                socket,
+            )
+            .await
     }
 
     fn connector(&self, warnings: &Warnings) -> io::Result<TlsConnector> {
@@ -109,11 +125,19 @@ fn load_roots(file: &Path) -> io::Result<RootCertStore> {
 }
 
 fn load_system_roots(warnings: &Warnings) -> io::Result<RootCertStore> {
-    let (found, mut roots) = (rustls_native_certs::load_native_certs(), RootCertStore::empty());
+    let (found, mut roots) = (
+        rustls_native_certs::load_native_certs(),
+        RootCertStore::empty(),
+    );
     let (_, invalid) = roots.add_parsable_certificates(found.certs);
     if roots.is_empty() {
-        let cause = found.errors.first().map_or_else(String::new, |error| format!(" ({error})"));
-        return Err(io::Error::other(format!("no root certificate{cause}: set SSL_CERT_FILE")));
+        let cause = found
+            .errors
+            .first()
+            .map_or_else(String::new, |error| format!(" ({error})"));
+        return Err(io::Error::other(format!(
+            "no root certificate{cause}: set SSL_CERT_FILE"
+        )));
     }
     let skipped = invalid + found.errors.len();
     if skipped > 0 {

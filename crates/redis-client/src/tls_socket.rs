@@ -34,9 +34,10 @@ impl AsyncRead for TlsSocket {
             && let Some(rustls::Error::AlertReceived(_)) =
                 error.get_ref().and_then(|cause| cause.downcast_ref())
         {
-            self.context
-                .warnings
-                .warn(Topic::Tls, format_args!("no connection to {}: TLS failed: {error}", self.server));
+            self.context.warnings.warn(
+                Topic::Tls,
+                format_args!("no connection to {}: TLS failed: {error}", self.server),
+            );
             *lock(&self.context.tls_refusal) = Some(io::Error::other(error.to_string()));
         }
         Poll::Ready(read)

@@ -30,9 +30,11 @@ impl Topology {
         Some(match &access.role {
             Role::Server => Self::Server(first.clone()),
             Role::ClusterNodes => Self::Cluster(access.servers.clone()),
-            Role::Sentinels(name) => {
-                Self::Primary(Sentinels::new(name.clone(), access.servers.clone(), PATIENCE / 2))
-            }
+            Role::Sentinels(name) => Self::Primary(Sentinels::new(
+                name.clone(),
+                access.servers.clone(),
+                PATIENCE / 2,
+            )),
         })
     }
 
@@ -59,13 +61,20 @@ impl Topology {
     ) -> RedisResult<(Connection, Addresses)> {
         if let Self::Cluster(nodes) = self {
             let builder = ClusterClientBuilder::new(nodes.iter().cloned().chain(primaries));
-            let cluster =
-                builder.response_timeout(PATIENCE / 2).build()?.get_async_generic_connection().await?;
+            let cluster = builder
+                .response_timeout(PATIENCE / 2)
+                .build()?
+                .get_async_generic_connection()
+                .await?;
             return Ok((Connection::Cluster(cluster), Addresses::new()));
         }
         let (server, addresses) = self.find(context, WaitFor::Responsive).await?;
         Ok((
-            Connection::Server(Primary::new(context, Node::open(context, &server).await?, server)),
+            Connection::Server(Primary::new(
+                context,
+                Node::open(context, &server).await?,
+                server,
+            )),
             addresses,
         ))
     }
@@ -74,7 +83,11 @@ impl Topology {
     pub async fn moved_from(&mut self, context: &Arc<Context>, addresses: &Addresses) {
         loop {
             sleep(LOOK_AGAIN).await;
-            if self.find(context, WaitFor::All).await.is_ok_and(|(_, now)| !now.is_superset(addresses)) {
+            if self
+                .find(context, WaitFor::All)
+                .await
+                .is_ok_and(|(_, now)| !now.is_superset(addresses))
+            {
                 return;
             }
         }

@@ -32,12 +32,17 @@ impl RedisUrl {
 
     /// Parses a URL, for places where `HOST:PORT` could mean something else.
     pub fn parse_with_scheme(text: &str) -> Result<Self, UrlError> {
-        redis::parse_redis_url(text).map(Self).ok_or(UrlError::Malformed)
+        redis::parse_redis_url(text)
+            .map(Self)
+            .ok_or(UrlError::Malformed)
     }
 
     /// Parses addresses with commas between them.
     pub fn parse_list(list: &str) -> Result<Vec<Self>, UrlError> {
-        split_list(list).iter().map(|text| Self::parse(text)).collect()
+        split_list(list)
+            .iter()
+            .map(|text| Self::parse(text))
+            .collect()
     }
 
     /// `None` for a Unix socket. An IPv6 address has no brackets.
@@ -84,7 +89,13 @@ impl RedisUrl {
     /// What this crate's clients connect with.
     pub fn connection_info(&self) -> Result<ConnectionInfo, UrlError> {
         let info = self.0.clone().into_connection_info();
-        info.map_err(|error| UrlError::Part(error.detail().map_or_else(|| error.to_string(), str::to_owned)))
+        info.map_err(|error| {
+            UrlError::Part(
+                error
+                    .detail()
+                    .map_or_else(|| error.to_string(), str::to_owned),
+            )
+        })
     }
 }
 
@@ -92,7 +103,10 @@ impl RedisUrl {
 fn with_scheme(text: &str) -> Option<String> {
     let (host, port) = text.rsplit_once(':')?;
     let (host, port) = (host.trim_matches(['[', ']']), port.parse::<u16>().ok()?);
-    let is_name = !host.is_empty() && host.chars().all(|one| one.is_alphanumeric() || "-._".contains(one));
+    let is_name = !host.is_empty()
+        && host
+            .chars()
+            .all(|one| one.is_alphanumeric() || "-._".contains(one));
     match host.parse() {
         Ok(IpAddr::V6(_)) => Some(format!("redis://[{host}]:{port}")),
         _ => is_name.then(|| format!("redis://{host}:{port}")),
@@ -109,10 +123,16 @@ fn split_list(list: &str) -> Vec<String> {
     if parts.clone().all(|part| with_scheme(part).is_some()) {
         return parts.map(str::to_owned).collect();
     }
-    let is_scheme = |word: &str| word.chars().all(|letter| letter.is_ascii_alphabetic() || letter == '+');
+    let is_scheme = |word: &str| {
+        word.chars()
+            .all(|letter| letter.is_ascii_alphabetic() || letter == '+')
+    };
     let mut urls = Vec::<String>::new();
     for part in list.split(',') {
-        let begins_url = part.trim_start().split_once("://").is_some_and(|(scheme, _)| is_scheme(scheme));
+        let begins_url = part
+            .trim_start()
+            .split_once("://")
+            .is_some_and(|(scheme, _)| is_scheme(scheme));
         match urls.last_mut() {
             Some(url) if !begins_url => url.extend([",", part]),
             _ => urls.push(part.trim_start().to_owned()),
@@ -139,11 +159,17 @@ mod tests {
 
     #[test]
     fn a_password_is_found_where_the_client_finds_it() {
-        for text in
-            ["redis://:s%40cret@a", "unix:///redis.sock?db=1&pass=s%40cret", "redis://a?pass=s", "unix:///a"]
-        {
+        for text in [
+            "redis://:s%40cret@a",
+            "unix:///redis.sock?db=1&pass=s%40cret",
+            "redis://a?pass=s",
+            "unix:///a",
+        ] {
             let url = RedisUrl::parse(text).unwrap();
-            assert_eq!(url.password().as_deref(), url.connection_info().unwrap().redis_settings().password());
+            assert_eq!(
+                url.password().as_deref(),
+                url.connection_info().unwrap().redis_settings().password()
+            );
         }
     }
 
@@ -159,11 +185,30 @@ mod tests {
         ] {
             let url = RedisUrl::parse(text).unwrap();
             assert_eq!(url.host_and_port(), Some((host.to_owned(), port)), "{text}");
-            assert_eq!(crate::endpoint::endpoint_of(&url.connection_info().unwrap()), url.host_and_port());
+            assert_eq!(
+                crate::endpoint::endpoint_of(&url.connection_info().unwrap()),
+                url.host_and_port()
+            );
         }
-        assert_eq!(RedisUrl::parse("unix:///redis.sock").unwrap().host_and_port(), None);
-        for text in ["", "cache", "user:secret@cache:6379", "http://cache:6379", "cache:65536", "a b:1"] {
-            assert_eq!(RedisUrl::parse(text).err(), Some(UrlError::Malformed), "{text}");
+        assert_eq!(
+            RedisUrl::parse("unix:///redis.sock")
+                .unwrap()
+                .host_and_port(),
+            None
+        );
+        for text in [
+            "",
+            "cache",
+            "user:secret@cache:6379",
+            "http://cache:6379",
+            "cache:65536",
+            "a b:1",
+        ] {
+            assert_eq!(
+                RedisUrl::parse(text).err(),
+                Some(UrlError::Malformed),
+                "{text}"
+            );
         }
     }
 }

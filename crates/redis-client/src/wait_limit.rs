@@ -31,7 +31,8 @@ impl WaitLimit {
 
     /// How long the replicas may take. `WAIT` blocks its connection, so it ends before the commands behind it time out.
     pub fn get(&self) -> Duration {
-        lock(&self.longest_timeout)
-            .map_or(MAX_WAIT, |(timeout, _)| (timeout * 3 / 4).clamp(MIN_WAIT, MAX_WAIT))
+        lock(&self.longest_timeout).map_or(MAX_WAIT, |(timeout, _)| {
+            (timeout * 3 / 4).clamp(MIN_WAIT, MAX_WAIT)
+        })
     }
 }

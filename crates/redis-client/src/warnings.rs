@@ -33,7 +33,10 @@ pub struct Warnings(Mutex<HashMap<Topic, Instant>>);
 impl Warnings {
     pub fn warn(&self, topic: Topic, text: Arguments<'_>) {
         let mut logged_at = lock(&self.0);
-        if logged_at.get(&topic).is_none_or(|time| time.elapsed() >= INTERVAL) {
+        if logged_at
+            .get(&topic)
+            .is_none_or(|time| time.elapsed() >= INTERVAL)
+        {
             log::warn!("Redis: {text}");
             logged_at.insert(topic, Instant::now());
             // The general warning would only repeat this one.

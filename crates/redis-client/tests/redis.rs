@@ -33,12 +33,22 @@ const PATIENCE: Duration = Duration::from_secs(10);
 
 fn open(urls: &[String], sentinel: Option<&str>) -> Redis {
     let sentinel = sentinel.map(str::to_owned);
-    Redis::open(&ServerConfig { urls: urls.to_vec(), sentinel, password_env: None, min_replicas: 0 }).unwrap()
+    Redis::open(&ServerConfig {
+        urls: urls.to_vec(),
+        sentinel,
+        password_env: None,
+        min_replicas: 0,
+    })
+    .unwrap()
 }
 
 fn send(client: &Redis, words: &[Vec<u8>], timeout: Duration) -> Receiver<Outcome> {
     let (answer, answered) = channel();
-    client.send(words, timeout, Box::new(move |reply| drop(answer.send(reply))));
+    client.send(
+        words,
+        timeout,
+        Box::new(move |reply| drop(answer.send(reply))),
+    );
     answered
 }
 
@@ -46,24 +56,38 @@ fn send(client: &Redis, words: &[Vec<u8>], timeout: Duration) -> Receiver<Outcom
 fn call(redis: &RedisServer, commands: &[u8]) -> Vec<u8> {
     thread_local!(static CLIENTS: RefCell<HashMap<SocketAddr, Redis>> = RefCell::default());
     let client = CLIENTS.with_borrow_mut(|clients| {
-        clients.entry(redis.addr()).or_insert_with(|| open(&[redis.url()], None)).clone()
+        clients
+            .entry(redis.addr())
+            .or_insert_with(|| open(&[redis.url()], None))
+            .clone()
     });
     let (mut rest, mut replies) = (commands, Vec::new());
     while !rest.is_empty() {
         let (command, after) = decode(rest).unwrap();
         rest = after;
-        let Value::Array(words) = command else { panic!("{command:?}") };
+        let Value::Array(words) = command else {
+            panic!("{command:?}")
+        };
         let words = words.iter().map(|word| {
-            let Value::Bulk(word) = word else { panic!("{word:?}") };
+            let Value::Bulk(word) = word else {
+                panic!("{word:?}")
+            };
             word.to_vec()
         });
         replies.push(send(&client, &words.collect::<Vec<_>>(), PATIENCE));
     }
-    replies.into_iter().flat_map(|reply| bytes_of(reply.blocking_recv().unwrap()).expect("a reply")).collect()
+    replies
+        .into_iter()
+        .flat_map(|reply| bytes_of(reply.blocking_recv().unwrap()).expect("a reply"))
+        .collect()
 }
 
 fn bytes_of(outcome: Outcome) -> Option<Vec<u8>> {
-    if let Outcome::Reply(reply) = outcome { Some(reply) } else { None }
+    if let Outcome::Reply(reply) = outcome {
+        Some(reply)
+    } else {
+        None
+    }
 }
 
 async fn outcome(client: &Redis, words: &[&str], timeout: Duration) -> Outcome {
@@ -78,9 +102,15 @@ async fn reply(client: &Redis, words: &[&str], timeout: Duration) -> Option<Stri
 /// Retries until the command succeeds. Returns the elapsed time.
 async fn until_done(client: &Redis, words: &[&str]) -> Duration {
     let began = Instant::now();
-    poll_until(testkit::PATIENCE, "the command is carried out", async || {
-        reply(client, words, TRY).await.filter(|reply| !reply.starts_with('-'))
-    })
+    poll_until(
+        testkit::PATIENCE,
+        "the command is carried out",
+        async || {
+            reply(client, words, TRY)
+                .await
+                .filter(|reply| !reply.starts_with('-'))
+        },
+    )
     .await;
     began.elapsed()
 }
@@ -105,7 +135,8 @@ async fn whatever_happens_to_a_server_commands_are_answered_in_time_and_it_is_fo
         }
         for _ in 0..3 {
             let began = Instant::now();
-            let replies = all_at_once((0..50).map(async |_| reply(&client, &["GET", "a"], TRY).await)).await;
+            let replies =
+                all_at_once((0..50).map(async |_| reply(&client, &["GET", "a"], TRY).await)).await;
             assert!(replies.iter().all(Option::is_none), "{fault}: {replies:?}");
             assert!(began.elapsed() < IN_TIME, "{fault}: {:?}", began.elapsed());
         }
@@ -128,14 +159,20 @@ async fn a_command_is_unsent_only_if_it_never_runs() {
     let client = open(&[format!("redis://{}", relay.addr())], None);
     until_done(&client, &["SET", "runs", "0"]).await;
     relay.mute(server.addr());
-    assert_eq!(outcome(&client, &["INCR", "runs"], IN_TIME).await, Outcome::Missing);
+    assert_eq!(
+        outcome(&client, &["INCR", "runs"], IN_TIME).await,
+        Outcome::Missing
+    );
     // The next connection gets no reply to its handshake.
     poll_until(PATIENCE, "the client has no connection", async || {
         (outcome(&client, &["GET", "runs"], TRY).await == Outcome::Unsent).then_some(())
     })
     .await;
     let outcomes = all_at_once((0..50).map(|_| outcome(&client, &["INCR", "runs"], TRY))).await;
-    assert!(outcomes.iter().all(|outcome| *outcome == Outcome::Unsent), "{outcomes:?}");
+    assert!(
+        outcomes.iter().all(|outcome| *outcome == Outcome::Unsent),
+        "{outcomes:?}"
+    );
     relay.lead_to(server.addr());
     until_done(&client, &["GET", "runs"]).await;
     assert_eq!(server.ask(&["GET", "runs"]).await, "1");
@@ -155,9 +192,11 @@ async fn commands_that_time_out_while_redis_stands_still_are_not_written_later()
     }
     server.resume();
     until_done(&client, &["GET", "runs"]).await;
-    poll_until(PATIENCE, "Redis has read the old connection to its end", async || {
-        (!server.ask(&["CLIENT", "LIST"]).await.contains("cmd=eval")).then_some(())
-    })
+    poll_until(
+        PATIENCE,
+        "Redis has read the old connection to its end",
+        async || (!server.ask(&["CLIENT", "LIST"]).await.contains("cmd=eval")).then_some(()),
+    )
     .await;
     // Only what the receive buffer of Redis had taken can run: less than 1 MiB.
     let runs: usize = server.ask(&["GET", "runs"]).await.parse().unwrap();
@@ -167,8 +206,14 @@ async fn commands_that_time_out_while_redis_stands_still_are_not_written_later()
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_that_stands_still_is_given_a_bounded_number_of_commands() {
     let cluster = testkit::RedisCluster::start(&[]).await;
-    let client =
-        open(&cluster.addrs().iter().map(|addr| format!("redis://{addr}")).collect::<Vec<_>>(), None);
+    let client = open(
+        &cluster
+            .addrs()
+            .iter()
+            .map(|addr| format!("redis://{addr}"))
+            .collect::<Vec<_>>(),
+        None,
+    );
     let value = "v".repeat(256 << 10);
     let set = ["SET", "a", &value];
     until_done(&client, &set).await;
@@ -176,7 +221,10 @@ async fn a_cluster_that_stands_still_is_given_a_bounded_number_of_commands() {
     let mut taken = 0;
     loop {
         let outcomes = all_at_once((0..8).map(|_| outcome(&client, &set, TRY))).await;
-        taken += outcomes.iter().filter(|outcome| **outcome != Outcome::Unsent).count();
+        taken += outcomes
+            .iter()
+            .filter(|outcome| **outcome != Outcome::Unsent)
+            .count();
         assert!(taken <= 32, "the client has taken more than 8 MiB");
         if outcomes.iter().all(|outcome| *outcome == Outcome::Unsent) {
             break;
@@ -194,7 +242,9 @@ fn forward(
     tokio::spawn(async move {
         while let Ok((mut client, _)) = listener.accept().await {
             let mut server = TcpStream::connect(target()).await.unwrap();
-            tokio::spawn(async move { tokio::io::copy_bidirectional(&mut client, &mut server).await });
+            tokio::spawn(
+                async move { tokio::io::copy_bidirectional(&mut client, &mut server).await },
+            );
         }
     })
 }
@@ -205,12 +255,19 @@ async fn a_server_that_became_a_replica_is_left_for_the_one_that_its_address_lea
     let (old, new) = tokio::join!(testkit::Redis::start(), testkit::Redis::start());
     let target = Arc::new(Mutex::new(old.addr()));
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let client = open(&[format!("redis://{}", listener.local_addr().unwrap())], None);
+    let client = open(
+        &[format!("redis://{}", listener.local_addr().unwrap())],
+        None,
+    );
     let leads_to = Arc::clone(&target);
     let road = forward(listener, move || *leads_to.lock().unwrap());
     until_done(&client, &["SET", "a", "1"]).await;
     *target.lock().unwrap() = new.addr();
-    assert!(old.command(&format!("REPLICAOF 127.0.0.1 {}", new.addr().port())).await.starts_with("+OK"));
+    assert!(
+        old.command(&format!("REPLICAOF 127.0.0.1 {}", new.addr().port()))
+            .await
+            .starts_with("+OK")
+    );
     let refused = reply(&client, &["SET", "a", "2"], PATIENCE).await.unwrap();
     assert!(refused.starts_with("-READONLY "), "{refused}");
     until_done(&client, &["SET", "a", "2"]).await;
@@ -224,7 +281,10 @@ async fn sentinels_lead_to_the_new_primary() {
     let of = format!("127.0.0.1 {}", old.addr().port());
     let new = testkit::Redis::start_with(&["--replicaof", &of]).await;
     poll_until(testkit::PATIENCE, "the replica is in sync", async || {
-        new.command("INFO replication").await.contains("master_link_status:up").then_some(())
+        new.command("INFO replication")
+            .await
+            .contains("master_link_status:up")
+            .then_some(())
     })
     .await;
     let sentinel = Sentinel::of(&old).await;
@@ -233,7 +293,10 @@ async fn sentinels_lead_to_the_new_primary() {
     let client = open(&urls, Some(PRIMARY));
     until_done(&client, &["SET", "a", "1"]).await;
     old.kill();
-    println!("the new primary is used after {:?}", until_done(&client, &["SET", "a", "2"]).await);
+    println!(
+        "the new primary is used after {:?}",
+        until_done(&client, &["SET", "a", "2"]).await
+    );
     assert_eq!(new.ask(&["GET", "a"]).await, "2");
 }
 
@@ -249,23 +312,48 @@ async fn until_written_to(client: &Redis, server: &testkit::Redis) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_failover_is_followed_while_the_old_primary_takes_writes_and_a_sentinel_still_names_it() {
     let old = testkit::Redis::start_with(&["--repl-diskless-sync-delay", "0"]).await;
-    let new = testkit::Redis::start_with(&["--replicaof", &format!("127.0.0.1 {}", old.addr().port())]).await;
+    let new =
+        testkit::Redis::start_with(&["--replicaof", &format!("127.0.0.1 {}", old.addr().port())])
+            .await;
     // The old one is never made a replica, and the Sentinels don't hear of each other.
-    old.ask(&["ACL", "SETUSER", "default", "-slaveof", "-replicaof", "-publish"]).await;
+    old.ask(&[
+        "ACL",
+        "SETUSER",
+        "default",
+        "-slaveof",
+        "-replicaof",
+        "-publish",
+    ])
+    .await;
     new.ask(&["ACL", "SETUSER", "default", "-publish"]).await;
     poll_until(testkit::PATIENCE, "the replica is in sync", async || {
-        new.command("INFO replication").await.contains("master_link_status:up").then_some(())
+        new.command("INFO replication")
+            .await
+            .contains("master_link_status:up")
+            .then_some(())
     })
     .await;
     let (stale, leader) = tokio::join!(Sentinel::of(&old), Sentinel::of(&old));
-    assert!(stale.command(&["SENTINEL", "SET", PRIMARY, "quorum", "9"]).await.starts_with("+OK"));
-    assert!(leader.command(&["SENTINEL", "SET", PRIMARY, "quorum", "9"]).await.starts_with("+OK"));
+    assert!(
+        stale
+            .command(&["SENTINEL", "SET", PRIMARY, "quorum", "9"])
+            .await
+            .starts_with("+OK")
+    );
+    assert!(
+        leader
+            .command(&["SENTINEL", "SET", PRIMARY, "quorum", "9"])
+            .await
+            .starts_with("+OK")
+    );
     let urls = [&stale, &leader, &stale].map(|sentinel| format!("redis://{}", sentinel.addr()));
     let client = open(&urls, Some(PRIMARY));
     until_done(&client, &["SET", "a", "1"]).await;
     poll_until(testkit::PATIENCE, "the replica is promoted", async || {
         // The promotion closes the replica's connections, so only the Sentinel can be asked.
-        let primary = leader.command(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", PRIMARY]).await;
+        let primary = leader
+            .command(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", PRIMARY])
+            .await;
         if primary.contains(&new.addr().port().to_string()) {
             return Some(());
         }
@@ -273,7 +361,8 @@ async fn a_failover_is_followed_while_the_old_primary_takes_writes_and_a_sentine
         None
     })
     .await;
-    new.ask(&["ACL", "SETUSER", "default", "-slaveof", "-replicaof"]).await;
+    new.ask(&["ACL", "SETUSER", "default", "-slaveof", "-replicaof"])
+        .await;
     until_written_to(&client, &new).await;
     assert_eq!(old.ask(&["SET", "a", "2"]).await, "OK");
     // Without a connection, the client would rather wait for the hung Sentinel than follow the stale one.
@@ -283,26 +372,50 @@ async fn a_failover_is_followed_while_the_old_primary_takes_writes_and_a_sentine
         (outcome(&client, &["SET", "c", "1"], TRY).await == Outcome::Unsent).then_some(())
     })
     .await;
-    assert_eq!(outcome(&client, &["SET", "c", "1"], Duration::from_millis(2_200)).await, Outcome::Unsent);
+    assert_eq!(
+        outcome(&client, &["SET", "c", "1"], Duration::from_millis(2_200)).await,
+        Outcome::Unsent
+    );
     leader.resume();
     until_done(&client, &["SET", "c", "1"]).await;
-    assert_eq!((old.ask(&["EXISTS", "c"]).await, new.ask(&["EXISTS", "c"]).await), ("0".into(), "1".into()));
+    assert_eq!(
+        (
+            old.ask(&["EXISTS", "c"]).await,
+            new.ask(&["EXISTS", "c"]).await
+        ),
+        ("0".into(), "1".into())
+    );
     drop(leader);
     let asked = async || stale.command(&["INFO", "stats"]).await;
     let commands = |info: String| -> u64 {
         info.lines()
-            .find_map(|line| line.strip_prefix("total_commands_processed:")?.trim().parse().ok())
+            .find_map(|line| {
+                line.strip_prefix("total_commands_processed:")?
+                    .trim()
+                    .parse()
+                    .ok()
+            })
             .unwrap()
     };
     // The client sends four commands a second, and each poll adds one.
     let mut enough = commands(asked().await) + 12;
-    poll_until(testkit::PATIENCE, "the client has heard only the stale Sentinel", async || {
-        enough += 1;
-        (commands(asked().await) >= enough).then_some(())
-    })
+    poll_until(
+        testkit::PATIENCE,
+        "the client has heard only the stale Sentinel",
+        async || {
+            enough += 1;
+            (commands(asked().await) >= enough).then_some(())
+        },
+    )
     .await;
     until_done(&client, &["SET", "b", "1"]).await;
-    assert_eq!((old.ask(&["EXISTS", "b"]).await, new.ask(&["EXISTS", "b"]).await), ("0".into(), "1".into()));
+    assert_eq!(
+        (
+            old.ask(&["EXISTS", "b"]).await,
+            new.ask(&["EXISTS", "b"]).await
+        ),
+        ("0".into(), "1".into())
+    );
 }
 
 /// The address that `redis.test` resolves to.
@@ -316,17 +429,28 @@ unsafe extern "C" fn getaddrinfo(
     hints: *const c_void,
     found: *mut c_void,
 ) -> c_int {
-    type Resolve = unsafe extern "C" fn(*const c_char, *const c_char, *const c_void, *mut c_void) -> c_int;
+    type Resolve =
+        unsafe extern "C" fn(*const c_char, *const c_char, *const c_void, *mut c_void) -> c_int;
     // SAFETY: the signature matches, and Rust always passes a non-null name.
     unsafe {
-        let real: Resolve = std::mem::transmute(libc::dlsym(libc::RTLD_NEXT, c"getaddrinfo".as_ptr()));
+        let real: Resolve =
+            std::mem::transmute(libc::dlsym(libc::RTLD_NEXT, c"getaddrinfo".as_ptr()));
         // With a dead first name server, each lookup takes longer than a connection attempt may.
         if CStr::from_ptr(name) == c"slow.test" {
             std::thread::sleep(Duration::from_millis(2_200));
             return real(c"127.0.0.1".as_ptr(), port, hints, found);
         }
         let is_ours = CStr::from_ptr(name) == c"redis.test";
-        real(if is_ours { ADDRESS.lock().unwrap().as_ptr() } else { name }, port, hints, found)
+        real(
+            if is_ours {
+                ADDRESS.lock().unwrap().as_ptr()
+            } else {
+                name
+            },
+            port,
+            hints,
+            found,
+        )
     }
 }
 
@@ -334,7 +458,10 @@ unsafe extern "C" fn getaddrinfo(
 async fn a_name_that_moves_is_followed_while_the_old_primary_takes_writes() {
     let (old, new) = tokio::join!(testkit::Redis::start(), testkit::Redis::start());
     let (port, target) = (old.addr().port(), new.addr());
-    let road = forward(TcpListener::bind(("127.0.0.2", port)).await.unwrap(), move || target);
+    let road = forward(
+        TcpListener::bind(("127.0.0.2", port)).await.unwrap(),
+        move || target,
+    );
     let client = open(&[format!("redis://redis.test:{port}")], None);
     until_written_to(&client, &old).await;
     *ADDRESS.lock().unwrap() = c"127.0.0.2";
@@ -345,7 +472,11 @@ async fn a_name_that_moves_is_followed_while_the_old_primary_takes_writes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_is_found_by_any_node_and_survives_the_loss_of_one() {
     let mut cluster = testkit::RedisCluster::start(&[]).await;
-    let urls: Vec<_> = cluster.addrs().iter().map(|addr| format!("redis://{addr}")).collect();
+    let urls: Vec<_> = cluster
+        .addrs()
+        .iter()
+        .map(|addr| format!("redis://{addr}"))
+        .collect();
     for urls in [&urls[1..2], &urls[..]] {
         let client = open(urls, None);
         for key in 0..30 {
@@ -357,7 +488,11 @@ async fn a_cluster_is_found_by_any_node_and_survives_the_loss_of_one() {
     let write = |key| ["EVAL", "return redis.call('SET', KEYS[1], '2')", "1", key];
     // The keys are on both sides of the border between two shards.
     let slots = [2 * SLOTS / SHARDS, 2 * SLOTS / SHARDS - 1];
-    let key_in = |slot| (0..u32::MAX).map(|key| key.to_string()).find(|key| slot_of(key.as_bytes()) == slot);
+    let key_in = |slot| {
+        (0..u32::MAX)
+            .map(|key| key.to_string())
+            .find(|key| slot_of(key.as_bytes()) == slot)
+    };
     let [own, other] = slots.map(|slot| key_in(slot).unwrap());
     let (set, set_other) = (write(&own), write(&other));
     // The connections for the other shards open meanwhile.
@@ -365,8 +500,9 @@ async fn a_cluster_is_found_by_any_node_and_survives_the_loss_of_one() {
         until_done(client, &set).await;
         until_done(client, &set_other).await;
     }
-    let shards =
-        |client: &Redis| [0, slots[1], slots[0]].map(|slot| client.shard_of(slot.try_into().unwrap()));
+    let shards = |client: &Redis| {
+        [0, slots[1], slots[0]].map(|slot| client.shard_of(slot.try_into().unwrap()))
+    };
     assert_eq!(clients.each_ref().map(shards), [[0, 1, 2]; 2]);
     let lost = cluster.owner_of(slots[0]).await;
     assert_ne!(lost, cluster.owner_of(slots[1]).await);
@@ -381,17 +517,28 @@ async fn a_cluster_is_found_by_any_node_and_survives_the_loss_of_one() {
                 drop(send(client, &set.map(Vec::from), TRY));
             }
             let asked = Instant::now();
-            let (own, others) = tokio::join!(reply(client, &set, TRY), reply(client, &set_other, TRY * 5));
+            let (own, others) =
+                tokio::join!(reply(client, &set, TRY), reply(client, &set_other, TRY * 5));
             assert!(asked.elapsed() < IN_TIME, "{:?}", asked.elapsed());
             late += usize::from(others.is_none_or(|reply| reply.starts_with('-')));
             is_back = own.is_some_and(|reply| reply.starts_with('+'));
-            assert!(began.elapsed() < testkit::PATIENCE, "nobody takes the lost slots");
+            assert!(
+                began.elapsed() < testkit::PATIENCE,
+                "nobody takes the lost slots"
+            );
         }
-        println!("the slots are served after {:?}; {late} commands to other nodes failed", began.elapsed());
+        println!(
+            "the slots are served after {:?}; {late} commands to other nodes failed",
+            began.elapsed()
+        );
         assert_eq!(late, 0);
     }))
     .await;
-    assert_eq!(clients.each_ref().map(shards), [[0, 1, 2]; 2], "a failover keeps the numbers");
+    assert_eq!(
+        clients.each_ref().map(shards),
+        [[0, 1, 2]; 2],
+        "a failover keeps the numbers"
+    );
     cluster.nodes[lost].kill();
 }
 
@@ -402,12 +549,19 @@ async fn a_client_that_starts_while_a_shard_hangs_reaches_the_others() {
     assert_ne!(hung, cluster.owner_of(slot_of(b"b")).await);
     // The client must also work for a user who may not ping.
     for node in &cluster.nodes {
-        assert_eq!(node.ask(&["ACL", "SETUSER", "default", "-ping"]).await, "OK");
+        assert_eq!(
+            node.ask(&["ACL", "SETUSER", "default", "-ping"]).await,
+            "OK"
+        );
     }
     // Without its replica, the shard has no failover.
     cluster.nodes[hung].pause();
     cluster.nodes[hung + SHARDS].pause();
-    let urls: Vec<_> = cluster.addrs().iter().map(|addr| format!("redis://{addr}")).collect();
+    let urls: Vec<_> = cluster
+        .addrs()
+        .iter()
+        .map(|addr| format!("redis://{addr}"))
+        .collect();
     until_done(&open(&urls, None), &["SET", "b", "1"]).await;
 }
 
@@ -422,7 +576,9 @@ async fn follows_a_failover(seed: usize, timeout: Duration) {
     assert_eq!(cluster.owner_of(slot_of(b"b")).await, 0);
     cluster.nodes[0].pause();
     poll_until(testkit::PATIENCE, "the new primary is found", async || {
-        reply(&client, &["SET", "b", "2"], timeout).await.filter(|reply| reply.starts_with('+'))
+        reply(&client, &["SET", "b", "2"], timeout)
+            .await
+            .filter(|reply| reply.starts_with('+'))
     })
     .await;
 }
@@ -439,31 +595,57 @@ async fn a_failover_is_followed_with_a_long_timeout() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn slow_name_lookups_only_delay_the_connection() {
-    let (server, cluster) = tokio::join!(testkit::Redis::start(), testkit::RedisCluster::start(&[]));
+    let (server, cluster) =
+        tokio::join!(testkit::Redis::start(), testkit::RedisCluster::start(&[]));
     let sentinel = Sentinel::of(&server).await;
     let url = |addr: SocketAddr| format!("redis://slow.test:{}", addr.port());
     let clients = [
         open(&[url(server.addr())], None),
         open(&[url(sentinel.addr())], Some(PRIMARY)),
-        open(&cluster.addrs().into_iter().map(url).collect::<Vec<_>>(), None),
+        open(
+            &cluster.addrs().into_iter().map(url).collect::<Vec<_>>(),
+            None,
+        ),
     ];
-    all_at_once(clients.iter().map(|client| until_done(client, &["SET", "a", "1"]))).await;
+    all_at_once(
+        clients
+            .iter()
+            .map(|client| until_done(client, &["SET", "a", "1"])),
+    )
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_connection_is_closed_only_if_it_serves_no_commands() {
     let mut cluster = testkit::RedisCluster::start(&[]).await;
-    let urls: Vec<_> = cluster.addrs().iter().map(|addr| format!("redis://{addr}")).collect();
-    let (lost, kept) = (cluster.owner_of(slot_of(b"a")).await, cluster.owner_of(slot_of(b"b")).await);
+    let urls: Vec<_> = cluster
+        .addrs()
+        .iter()
+        .map(|addr| format!("redis://{addr}"))
+        .collect();
+    let (lost, kept) = (
+        cluster.owner_of(slot_of(b"a")).await,
+        cluster.owner_of(slot_of(b"b")).await,
+    );
     // Commands other than scripts all use the first connection.
     let client = open(&urls, None);
-    assert_eq!(reply(&client, &["SET", "b", "1"], PATIENCE).await.unwrap(), "+OK\r\n");
+    assert_eq!(
+        reply(&client, &["SET", "b", "1"], PATIENCE).await.unwrap(),
+        "+OK\r\n"
+    );
     let list = cluster.nodes[kept].ask(&["CLIENT", "LIST"]).await;
     let line = list.lines().find(|line| line.contains("cmd=set")).unwrap();
     let id = line.trim_start_matches("id=").split(' ').next().unwrap();
-    let is_open = async |node: &testkit::Redis| node.ask(&["CLIENT", "LIST", "ID", id]).await.contains("id=");
+    let is_open = async |node: &testkit::Redis| {
+        node.ask(&["CLIENT", "LIST", "ID", id])
+            .await
+            .contains("id=")
+    };
     for node in &cluster.nodes {
-        assert_eq!(node.ask(&["ACL", "SETUSER", "default", "-cluster"]).await, "OK");
+        assert_eq!(
+            node.ask(&["ACL", "SETUSER", "default", "-cluster"]).await,
+            "OK"
+        );
     }
     // A time-out starts reconnects, which fail because no node tells the slots.
     assert_eq!(reply(&client, &["BLPOP", "a", "0.5"], TRY).await, None);
@@ -485,14 +667,21 @@ async fn a_cluster_connection_is_closed_only_if_it_serves_no_commands() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_client_pauses_between_attempts_while_a_whole_cluster_is_down() {
     let mut cluster = testkit::RedisCluster::start(&[]).await;
-    let urls: Vec<_> = cluster.addrs().iter().map(|addr| format!("redis://{addr}")).collect();
+    let urls: Vec<_> = cluster
+        .addrs()
+        .iter()
+        .map(|addr| format!("redis://{addr}"))
+        .collect();
     let client = open(&urls, None);
     for key in 0..100 {
         until_done(&client, &["EVAL", "return 1", "1", &key.to_string()]).await;
     }
     cluster.nodes.iter_mut().for_each(testkit::Redis::kill);
     // Nobody can count refused connections, so one address accepts and closes them.
-    let (closer, closed) = (TcpListener::bind(cluster.nodes[0].addr()).await.unwrap(), Cell::new(0));
+    let (closer, closed) = (
+        TcpListener::bind(cluster.nodes[0].addr()).await.unwrap(),
+        Cell::new(0),
+    );
     tokio::select! {
         () = async { loop { drop(closer.accept().await); closed.update(|count| count + 1) } } => {}
         () = assert_pauses(&client, async || closed.get()) => {}
@@ -504,15 +693,31 @@ async fn the_client_pauses_between_attempts_while_a_whole_cluster_is_down() {
     until_done(&client, &["GET", "a"]).await;
     // Nodes that have lost their configuration accept connections, but have no slots.
     all_at_once(
-        cluster.nodes.iter().map(async |node| assert_eq!(node.ask(&["CLUSTER", "RESET"]).await, "OK")),
+        cluster
+            .nodes
+            .iter()
+            .map(async |node| assert_eq!(node.ask(&["CLUSTER", "RESET"]).await, "OK")),
     )
     .await;
     let attempts = async |node: &testkit::Redis| {
         let info = node.ask(&["INFO", "stats", "commandstats"]).await;
-        let count = |name| info.split(name).nth(1)?.split([',', '\r']).next()?.parse::<u32>().ok();
-        count("total_connections_received:").unwrap() + count("cmdstat_cluster|slots:calls=").unwrap_or(0)
+        let count = |name| {
+            info.split(name)
+                .nth(1)?
+                .split([',', '\r'])
+                .next()?
+                .parse::<u32>()
+                .ok()
+        };
+        count("total_connections_received:").unwrap()
+            + count("cmdstat_cluster|slots:calls=").unwrap_or(0)
     };
-    let all = async || all_at_once(cluster.nodes.iter().map(attempts)).await.into_iter().sum();
+    let all = async || {
+        all_at_once(cluster.nodes.iter().map(attempts))
+            .await
+            .into_iter()
+            .sum()
+    };
     assert_pauses(&client, all).await;
 }
 
@@ -524,14 +729,26 @@ async fn assert_pauses(client: &Redis, attempts: impl AsyncFn() -> u32) {
     let mut pace = tokio::time::interval(TRY);
     for key in 0..16 {
         pace.tick().await;
-        let fail =
-            async |more: u32| reply(client, &["EVAL", "return 1", "1", &(key + more).to_string()], TRY).await;
+        let fail = async |more: u32| {
+            reply(
+                client,
+                &["EVAL", "return 1", "1", &(key + more).to_string()],
+                TRY,
+            )
+            .await
+        };
         let replies = all_at_once((0..16).map(fail)).await;
-        assert!(replies.iter().flatten().all(|reply| reply.starts_with('-')), "{replies:?}");
+        assert!(
+            replies.iter().flatten().all(|reply| reply.starts_with('-')),
+            "{replies:?}"
+        );
     }
     let rate = f64::from(attempts().await - before) / began.elapsed().as_secs_f64();
     println!("{rate:.0} attempts per second");
-    assert!(rate > 0.0 && rate <= MOST_PER_SECOND as f64, "{rate:.0} attempts per second");
+    assert!(
+        rate > 0.0 && rate <= MOST_PER_SECOND as f64,
+        "{rate:.0} attempts per second"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -545,11 +762,20 @@ async fn each_wording_of_a_former_primary_gets_a_new_connection() {
         "NOREPLICAS Not enough good replicas to write.",
         "NOPERM this user has no permissions to run the 'evalsha' command",
     ] {
-        let first =
-            poll_until(PATIENCE, "a reply", async || reply(&client, &["CLIENT", "ID"], PATIENCE).await).await;
+        let first = poll_until(PATIENCE, "a reply", async || {
+            reply(&client, &["CLIENT", "ID"], PATIENCE).await
+        })
+        .await;
         poll_until(PATIENCE, error, async || {
-            reply(&client, &["EVAL", "return {err = ARGV[1]}", "0", error], PATIENCE).await;
-            reply(&client, &["CLIENT", "ID"], PATIENCE).await.filter(|id| *id != first)
+            reply(
+                &client,
+                &["EVAL", "return {err = ARGV[1]}", "0", error],
+                PATIENCE,
+            )
+            .await;
+            reply(&client, &["CLIENT", "ID"], PATIENCE)
+                .await
+                .filter(|id| *id != first)
         })
         .await;
     }

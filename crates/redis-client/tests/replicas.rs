@@ -1,6 +1,11 @@
 //! `min_replicas` with the filter's scripts, on a single primary, behind a Sentinel and in a cluster.
 
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, missing_docs, reason = "a test ends by panicking")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    missing_docs,
+    reason = "a test ends by panicking"
+)]
 
 use std::time::Duration;
 
@@ -17,24 +22,54 @@ const REFUSED: &str = "NOREPLICAS";
 
 fn open(url: String, sentinel: Option<&str>, min_replicas: u32) -> Redis {
     let sentinel = sentinel.map(str::to_owned);
-    Redis::open(&ServerConfig { urls: vec![url], sentinel, password_env: None, min_replicas }).unwrap()
+    Redis::open(&ServerConfig {
+        urls: vec![url],
+        sentinel,
+        password_env: None,
+        min_replicas,
+    })
+    .unwrap()
 }
 
 /// Returns the word of the script's reply, the code of an error, or the outcome without a reply.
-async fn call(client: &Redis, script: Script, key: &str, arguments: &[&str], timeout: Duration) -> String {
-    let words = [&["EVAL", script.source, "1", key, "7", "99999999999999"], arguments].concat();
+async fn call(
+    client: &Redis,
+    script: Script,
+    key: &str,
+    arguments: &[&str],
+    timeout: Duration,
+) -> String {
+    let words = [
+        &["EVAL", script.source, "1", key, "7", "99999999999999"],
+        arguments,
+    ]
+    .concat();
     let (sender, outcome) = tokio::sync::oneshot::channel();
-    client.send(&words, timeout, Box::new(|outcome| drop(sender.send(outcome))));
+    client.send(
+        &words,
+        timeout,
+        Box::new(|outcome| drop(sender.send(outcome))),
+    );
     let outcome = outcome.await.unwrap();
-    let Outcome::Reply(reply) = outcome else { return format!("{outcome:?}") };
+    let Outcome::Reply(reply) = outcome else {
+        return format!("{outcome:?}");
+    };
     let reply = String::from_utf8(reply).unwrap();
-    let word = reply.strip_prefix('-').map_or_else(|| reply.lines().nth(6), |error| error.split(' ').next());
+    let word = reply
+        .strip_prefix('-')
+        .map_or_else(|| reply.lines().nth(6), |error| error.split(' ').next());
     word.unwrap().to_owned()
 }
 
 async fn claim_within(client: &Redis, key: &str, owner: &str, timeout: Duration) -> String {
-    call(client, SCRIPTS.claim, key, &[owner, "f", "1", "600000", "600000", "retain", "", "", ""], timeout)
-        .await
+    call(
+        client,
+        SCRIPTS.claim,
+        key,
+        &[owner, "f", "1", "600000", "600000", "retain", "", "", ""],
+        timeout,
+    )
+    .await
 }
 
 async fn claim(client: &Redis, key: &str, owner: &str) -> String {
@@ -42,11 +77,21 @@ async fn claim(client: &Redis, key: &str, owner: &str) -> String {
 }
 
 async fn complete(client: &Redis, key: &str, owner: &str) -> String {
-    call(client, SCRIPTS.complete, key, &[owner, "f", "1", "1", "600000", "response"], PATIENCE).await
+    call(
+        client,
+        SCRIPTS.complete,
+        key,
+        &[owner, "f", "1", "1", "600000", "response"],
+        PATIENCE,
+    )
+    .await
 }
 
 async fn until_claimed(client: &Redis, key: &str) {
-    eventually("the claim is granted", async || claim(client, key, "a").await == "claimed").await;
+    eventually("the claim is granted", async || {
+        claim(client, key, "a").await == "claimed"
+    })
+    .await;
 }
 
 /// Claims a new key with the default timeout. Returns the word, and whether the claim was written.
@@ -58,8 +103,10 @@ async fn hasty_claim(client: &Redis, primary: &testkit::Redis) -> (String, bool)
 
 async fn calls(server: &testkit::Redis, command: &str) -> usize {
     let info = server.ask(&["INFO", "commandstats"]).await;
-    let count =
-        info.split(&format!("cmdstat_{command}:calls=")).nth(1).and_then(|rest| rest.split(',').next());
+    let count = info
+        .split(&format!("cmdstat_{command}:calls="))
+        .nth(1)
+        .and_then(|rest| rest.split(',').next());
     count.map_or(0, |count| count.parse().unwrap())
 }
 
@@ -71,11 +118,17 @@ async fn a_write_and_its_retry_are_answered_only_when_the_replica_has_it() {
     assert_eq!(redis.replica.ask(&["HGET", "running", "owner"]).await, "a");
     // The replica stays connected, and has confirmed all that the other connections have written.
     redis.replica.pause();
-    let first = tokio::join!(claim(&client, "new", "a"), complete(&client, "running", "a"));
+    let first = tokio::join!(
+        claim(&client, "new", "a"),
+        complete(&client, "running", "a")
+    );
     assert_eq!(first, (REFUSED.into(), REFUSED.into()));
     // From Redis 7.2 on, `WAIT` covers a retry only if its connection writes. The count shows that on any version.
     let writes = calls(&redis.primary, "hset").await;
-    let retries = tokio::join!(claim(&for_claim, "new", "a"), complete(&for_result, "running", "a"));
+    let retries = tokio::join!(
+        claim(&for_claim, "new", "a"),
+        complete(&for_result, "running", "a")
+    );
     assert_eq!(retries, (REFUSED.into(), REFUSED.into()));
     assert!(calls(&redis.primary, "hset").await >= writes + 2);
     assert_eq!(claim(&client, "new", "b").await, "in_flight");
@@ -94,16 +147,24 @@ async fn a_write_and_its_retry_are_answered_only_when_the_replica_has_it() {
 
     redis.replica.resume();
     until_claimed(&client, "new").await;
-    eventually("the result is stored", async || complete(&client, "running", "a").await == "applied").await;
-    assert_eq!(redis.replica.ask(&["HGET", "running", "state"]).await, "completed");
-    assert_eq!(redis.replica.ask(&["HEXISTS", "running", "barrier"]).await, "0");
+    eventually("the result is stored", async || {
+        complete(&client, "running", "a").await == "applied"
+    })
+    .await;
+    assert_eq!(
+        redis.replica.ask(&["HGET", "running", "state"]).await,
+        "completed"
+    );
+    assert_eq!(
+        redis.replica.ask(&["HEXISTS", "running", "barrier"]).await,
+        "0"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn writes_share_a_wait_which_needs_one_more_right_and_no_memory() {
     let redis = Replicated::start(&[]).await;
-    let user =
-        "ACL SETUSER filter on nopass ~idem:* +eval +time +hmget +hget +exists +hset +hdel +del +pexpire";
+    let user = "ACL SETUSER filter on nopass ~idem:* +eval +time +hmget +hget +exists +hset +hdel +del +pexpire";
     assert!(redis.primary.command(user).await.starts_with("+OK"));
     let open_as_filter = |min_replicas| {
         let info = format!("redis://filter:x@{}", redis.addr()).into_connection_info();
@@ -120,11 +181,17 @@ async fn writes_share_a_wait_which_needs_one_more_right_and_no_memory() {
     let client = open_as_filter(1);
     assert!(client.is_reachable(PATIENCE).await);
     assert_eq!(claim(&client, "idem:on", "a").await, REFUSED);
-    redis.primary.ask(&["ACL", "SETUSER", "filter", "+wait"]).await;
+    redis
+        .primary
+        .ask(&["ACL", "SETUSER", "filter", "+wait"])
+        .await;
     until_claimed(&client, "idem:on").await;
 
     // The first wait holds the connection until all claims are queued behind it.
-    let (before, keys) = (calls(&redis.primary, "wait").await, (0..200).map(|key| format!("idem:{key}")));
+    let (before, keys) = (
+        calls(&redis.primary, "wait").await,
+        (0..200).map(|key| format!("idem:{key}")),
+    );
     redis.replication.delay(Duration::from_millis(100));
     let words = all_at_once(keys.map(async |key| claim(&client, &key, "a").await)).await;
     assert!(words.iter().all(|word| word == "claimed"), "{words:?}");
@@ -132,8 +199,14 @@ async fn writes_share_a_wait_which_needs_one_more_right_and_no_memory() {
     let waits = calls(&redis.primary, "wait").await - before;
     assert!((1..=50).contains(&waits), "{waits} waits for 200 claims");
 
-    redis.primary.ask(&["CONFIG", "SET", "maxmemory", "1"]).await;
-    assert_eq!(call(&client, SCRIPTS.release, "idem:on", &["a"], PATIENCE).await, "applied");
+    redis
+        .primary
+        .ask(&["CONFIG", "SET", "maxmemory", "1"])
+        .await;
+    assert_eq!(
+        call(&client, SCRIPTS.release, "idem:on", &["a"], PATIENCE).await,
+        "applied"
+    );
     assert_eq!(redis.replica.ask(&["EXISTS", "idem:on"]).await, "0");
 }
 
@@ -141,11 +214,33 @@ async fn writes_share_a_wait_which_needs_one_more_right_and_no_memory() {
 async fn a_compact_record_waits_for_the_replica_even_on_a_full_redis() {
     let redis = Replicated::start(&[]).await;
     let (client, digits) = (open(redis.url(), None, 1), "a".repeat(64));
-    let arguments = [&digits[..32], &digits, "1", "600000", "600000", "retain", "", "", ""];
-    let claim = async || call(&client, COMPACT_SCRIPTS.claim, "compact", &arguments, PATIENCE).await;
+    let arguments = [
+        &digits[..32],
+        &digits,
+        "1",
+        "600000",
+        "600000",
+        "retain",
+        "",
+        "",
+        "",
+    ];
+    let claim = async || {
+        call(
+            &client,
+            COMPACT_SCRIPTS.claim,
+            "compact",
+            &arguments,
+            PATIENCE,
+        )
+        .await
+    };
     eventually("the claim is granted", async || claim().await == "claimed").await;
     assert_eq!(redis.replica.ask(&["TYPE", "compact"]).await, "string");
-    redis.primary.ask(&["CONFIG", "SET", "maxmemory", "1"]).await;
+    redis
+        .primary
+        .ask(&["CONFIG", "SET", "maxmemory", "1"])
+        .await;
     let writes = calls(&redis.primary, "setrange").await;
     assert_eq!(claim().await, "claimed");
     assert!(calls(&redis.primary, "setrange").await > writes);
@@ -163,7 +258,10 @@ async fn a_slow_replica_counts_as_missing_until_a_timeout_covers_it() {
 
     let client = open(redis.url(), None, 1);
     let claim = async || hasty_claim(&client, &redis.primary).await;
-    eventually("a shortage", async || claim().await == (REFUSED.into(), false)).await;
+    eventually("a shortage", async || {
+        claim().await == (REFUSED.into(), false)
+    })
+    .await;
     let before = calls(&redis.primary, "wait").await;
     eventually("the watcher has asked several times", async || {
         assert!(!claim().await.1, "a claim has blocked the connection again");
@@ -180,7 +278,11 @@ async fn a_shortage_ends_when_its_address_leads_to_a_primary_with_replicas() {
     let client = open(format!("redis://{}", name.addr()), None, 1);
     eventually("the old primary is watched", async || {
         assert_eq!(claim(&client, "before", "a").await, REFUSED);
-        calls(&old, "wait").await > 0 && old.ask(&["INFO", "clients"]).await.contains("blocked_clients:1")
+        calls(&old, "wait").await > 0
+            && old
+                .ask(&["INFO", "clients"])
+                .await
+                .contains("blocked_clients:1")
     })
     .await;
     name.lead_new_connections_to(new.primary.addr());
@@ -194,17 +296,23 @@ async fn behind_a_sentinel_a_new_primary_grants_claims_once_it_has_a_replica() {
     let no_delay = ["--repl-diskless-sync-delay", "0"];
     let mut old = testkit::Redis::start_with(&no_delay).await;
     let new = testkit::Redis::replica_of(old.addr()).await;
-    new.ask(&["CONFIG", "SET", "repl-diskless-sync-delay", "0"]).await;
+    new.ask(&["CONFIG", "SET", "repl-diskless-sync-delay", "0"])
+        .await;
     let sentinel = Sentinel::of(&old).await;
     let client = open(format!("redis://{}", sentinel.addr()), Some(PRIMARY), 1);
     until_claimed(&client, "kept").await;
     eventually("the Sentinel knows the replica", async || {
-        sentinel.command(&["SENTINEL", "REPLICAS", PRIMARY]).await.contains("master-link-status\r\n$2\r\nok")
+        sentinel
+            .command(&["SENTINEL", "REPLICAS", PRIMARY])
+            .await
+            .contains("master-link-status\r\n$2\r\nok")
     })
     .await;
     old.kill();
-    eventually("the new primary has the claim", async || claim(&client, "kept", "b").await == "in_flight")
-        .await;
+    eventually("the new primary has the claim", async || {
+        claim(&client, "kept", "b").await == "in_flight"
+    })
+    .await;
     assert_eq!(claim(&client, "new", "a").await, REFUSED);
     let replica = testkit::Redis::replica_of(new.addr()).await;
     until_claimed(&client, "new").await;
@@ -218,7 +326,10 @@ async fn in_a_cluster_each_shard_waits_for_its_own_replica_also_while_a_slot_mov
     let keys: Vec<String> = (0..30).map(|key| format!("idem:{key}")).collect();
     all_at_once(keys.iter().map(|key| until_claimed(&client, key))).await;
     let counts = cluster.keys().await;
-    assert!(counts[..SHARDS] == counts[SHARDS..] && !counts.contains(&0), "{counts:?}");
+    assert!(
+        counts[..SHARDS] == counts[SHARDS..] && !counts.contains(&0),
+        "{counts:?}"
+    );
 
     let slot = slot_of(b"idem:moving");
     let from = cluster.owner_of(slot).await;
@@ -227,7 +338,10 @@ async fn in_a_cluster_each_shard_waits_for_its_own_replica_also_while_a_slot_mov
     until_claimed(&client, "idem:moving").await;
     // In Redis 8, `DBSIZE` of a replica leaves out a slot that is being imported.
     let keyspace = cluster.nodes[SHARDS + to].ask(&["INFO", "keyspace"]).await;
-    assert!(keyspace.contains(&format!("keys={},", counts[to] + 1)), "{keyspace}");
+    assert!(
+        keyspace.contains(&format!("keys={},", counts[to] + 1)),
+        "{keyspace}"
+    );
     cluster.end_move(slot, from, to).await;
 
     let mut shards = Vec::new();
@@ -241,6 +355,9 @@ async fn in_a_cluster_each_shard_waits_for_its_own_replica_also_while_a_slot_mov
     }
     cluster.nodes[SHARDS].resume();
     for key in &keys {
-        eventually("the result is stored", async || complete(&client, key, "a").await == "applied").await;
+        eventually("the result is stored", async || {
+            complete(&client, key, "a").await == "applied"
+        })
+        .await;
     }
 }

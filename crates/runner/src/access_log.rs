@@ -74,8 +74,12 @@ pub enum Contact {
 impl Entry {
     pub fn request(&self) -> Option<Request<'_>> {
         let words = self.idempotency.as_deref()?.split(' ');
-        let field =
-            |name| words.clone().find_map(|word| word.strip_prefix(name)).filter(|value| *value != "-");
+        let field = |name| {
+            words
+                .clone()
+                .find_map(|word| word.strip_prefix(name))
+                .filter(|value| *value != "-")
+        };
         // Envoy keeps the status of its "100 Continue" until there is a response.
         let status = self.status.filter(|status| !matches!(status, 0 | 100));
         Some(Request {
@@ -90,36 +94,47 @@ impl Entry {
             attempt: field("attempt=").and_then(|attempt| attempt.parse().ok()),
             record: field("key="),
             request_id: self.request_id.as_deref().filter(|id| {
-                (1..=LONGEST_ID).contains(&id.len()) && id.bytes().all(|byte| byte.is_ascii_graphic())
+                (1..=LONGEST_ID).contains(&id.len())
+                    && id.bytes().all(|byte| byte.is_ascii_graphic())
             }),
-            token_failure: self
-                .token_failure
-                .as_deref()
-                .filter(|_| words.clone().next().is_some_and(|it| it.starts_with("refused."))),
+            token_failure: self.token_failure.as_deref().filter(|_| {
+                words
+                    .clone()
+                    .next()
+                    .is_some_and(|it| it.starts_with("refused."))
+            }),
         })
     }
 
     /// The path of a POST that reached the service without the filter's notice.
     pub fn uncovered_post(&self) -> Option<&str> {
         let is_uncovered = !self.is_execution && self.idempotency.is_none();
-        let has_passed = self.method.as_deref() == Some("POST") && self.contact() == Some(Contact::Answered);
+        let has_passed =
+            self.method.as_deref() == Some("POST") && self.contact() == Some(Contact::Answered);
         self.path.as_deref().filter(|_| is_uncovered && has_passed)
     }
 
     /// The path of a detached request whose response was an event stream.
     pub fn buffered_stream(&self) -> Option<&str> {
-        self.path.as_deref().filter(|_| self.is_execution && self.is_event_stream())
+        self.path
+            .as_deref()
+            .filter(|_| self.is_execution && self.is_event_stream())
     }
 
     /// The name of an event stream or a WebSocket, and whether it is still open.
     pub fn stream(&self) -> Option<(&str, bool)> {
-        let name = self.stream.as_deref().filter(|_| self.status == Some(101) || self.is_event_stream())?;
+        let name = self
+            .stream
+            .as_deref()
+            .filter(|_| self.status == Some(101) || self.is_event_stream())?;
         Some((name, self.occasion != "DownstreamEnd"))
     }
 
     /// The path of a request whose response Envoy took for invalid HTTP.
     pub fn refused_response(&self) -> Option<&str> {
-        self.path.as_deref().filter(|_| self.flags.split(',').any(|flag| flag == "UPE"))
+        self.path
+            .as_deref()
+            .filter(|_| self.flags.split(',').any(|flag| flag == "UPE"))
     }
 
     pub const fn sets_cookie(&self) -> bool {
@@ -132,9 +147,14 @@ impl Entry {
 
     /// Whether a browser keeps a refusal or a replay from the page that has asked.
     pub fn is_hidden_from_page(&self) -> bool {
-        let is_own =
-            self.details.as_deref().is_some_and(|it| it.starts_with("idempotency_") && it != EXECUTED);
-        let host = self.origin.as_deref().and_then(|origin| Some(origin.split_once("://")?.1));
+        let is_own = self
+            .details
+            .as_deref()
+            .is_some_and(|it| it.starts_with("idempotency_") && it != EXECUTED);
+        let host = self
+            .origin
+            .as_deref()
+            .and_then(|origin| Some(origin.split_once("://")?.1));
         // A proxy in front may have changed the host.
         let is_elsewhere = match self.fetch_site.as_deref() {
             Some(site) => site != "same-origin",
@@ -145,7 +165,10 @@ impl Entry {
     }
 
     fn is_event_stream(&self) -> bool {
-        let media_type = self.content_type.as_deref().and_then(|it| it.split(';').next());
+        let media_type = self
+            .content_type
+            .as_deref()
+            .and_then(|it| it.split(';').next());
         media_type.is_some_and(|it| it.trim().eq_ignore_ascii_case("text/event-stream"))
     }
 
@@ -154,7 +177,11 @@ impl Entry {
         let failure = self.transport_failure.as_deref().unwrap_or_default();
         if self.details.as_deref() == Some("via_upstream") {
             Some(Contact::Answered)
-        } else if !self.flags.split(',').any(|flag| ["UF", "UH"].contains(&flag)) {
+        } else if !self
+            .flags
+            .split(',')
+            .any(|flag| ["UF", "UH"].contains(&flag))
+        {
             None
         } else if failure.contains("TLS_error") {
             Some(Contact::NoHandshake)

@@ -16,9 +16,15 @@ impl Advice {
     pub fn for_entry(entry: &Entry, config: &Config, trust: &Trust) -> impl Iterator<Item = Self> {
         let request = entry.request();
         let rule = || {
-            config.rules.iter().find(|rule| request.as_ref().is_some_and(|it| it.rule == Some(&rule.name)))
+            config.rules.iter().find(|rule| {
+                request
+                    .as_ref()
+                    .is_some_and(|it| it.rule == Some(&rule.name))
+            })
         };
-        let is_stored = request.as_ref().is_some_and(|request| request.outcome == "executed");
+        let is_stored = request
+            .as_ref()
+            .is_some_and(|request| request.outcome == "executed");
         let all = [
             (
                 Self::KeepCookies,
@@ -28,9 +34,13 @@ impl Advice {
                 Self::SetCors,
                 entry.is_hidden_from_page() && rule().is_some_and(|it| it.refusals.cors.is_none()),
             ),
-            (Self::TrustProxy, entry.has_lost_forwarding_headers() && !matches!(trust, Trust::Nobody)),
+            (
+                Self::TrustProxy,
+                entry.has_lost_forwarding_headers() && !matches!(trust, Trust::Nobody),
+            ),
         ];
-        all.into_iter().filter_map(|(advice, is_due)| is_due.then_some(advice))
+        all.into_iter()
+            .filter_map(|(advice, is_due)| is_due.then_some(advice))
     }
 
     pub const fn text(self) -> &'static str {
@@ -55,7 +65,10 @@ impl Advice {
 /// A rule that lists the header to drop has been told.
 fn drops_cookies(rule: &Rule) -> bool {
     let is_cookie = |part: &ScopePart| matches!(part, ScopePart::Cookie(_));
-    let mut listed = rule.keep_response_headers.iter().chain(&rule.drop_response_headers);
+    let mut listed = rule
+        .keep_response_headers
+        .iter()
+        .chain(&rule.drop_response_headers);
     matches!(&rule.scope, Scope::Parts(parts) if parts.iter().any(is_cookie))
         && listed.all(|name| name != "set-cookie")
 }

@@ -25,7 +25,11 @@ impl History {
     pub fn add(&mut self, config: Config, hang_timeout: Duration) {
         self.0.retain(Replaced::has_records);
         let life = change::longest_life(&config).saturating_add(hang_timeout);
-        self.0.push(Replaced { config, at: Instant::now(), life });
+        self.0.push(Replaced {
+            config,
+            at: Instant::now(),
+            life,
+        });
     }
 
     /// What `new` does to the records of any configuration so far, unless `current` does that already.
@@ -34,7 +38,11 @@ impl History {
         for Replaced { config, .. } in self.0.iter().rev().filter(|it| it.has_records()) {
             let known = changes(config, current);
             for change in changes(config, new) {
-                if known.iter().chain(&all).all(|it| it.message != change.message) {
+                if known
+                    .iter()
+                    .chain(&all)
+                    .all(|it| it.message != change.message)
+                {
                     all.push(change);
                 }
             }
@@ -50,26 +58,49 @@ impl Replaced {
 }
 
 /// Why the running Envoy can't take `new` in place of `current`, if it can't. It started with `first`.
-pub fn refusal(first: &Config, history: &History, current: &Config, new: &Config) -> Option<String> {
-    let loss = history.changes(current, new).into_iter().find(|change| is_refused(change.kind));
+pub fn refusal(
+    first: &Config,
+    history: &History,
+    current: &Config,
+    new: &Config,
+) -> Option<String> {
+    let loss = history
+        .changes(current, new)
+        .into_iter()
+        .find(|change| is_refused(change.kind));
     let why = match loss {
         Some(change) => change.message,
         None => format!("{} needs a new Envoy", fixed_setting(first, new)?),
     };
-    Some(format!("{why}: undo the change, or restart the command to apply it"))
+    Some(format!(
+        "{why}: undo the change, or restart the command to apply it"
+    ))
 }
 
 /// Why `new` doesn't find the records that were written under the `earlier` configurations, which are JSON.
 pub fn hidden_records(earlier: &[String], new: &Config) -> BTreeSet<String> {
-    let earlier = earlier.iter().filter_map(|json| idempotency::config::load(json.as_bytes()).ok());
-    let losses = earlier.flat_map(|old| changes(&old, new)).filter(|change| is_refused(change.kind));
+    let earlier = earlier
+        .iter()
+        .filter_map(|json| idempotency::config::load(json.as_bytes()).ok());
+    let losses = earlier
+        .flat_map(|old| changes(&old, new))
+        .filter(|change| is_refused(change.kind));
     losses.map(|change| change.message).collect()
 }
 
 /// How retries of the requests that ran under `old` or before it fare worse under `new`.
 pub fn consequences(history: &History, old: &Config, new: &Config) -> Vec<String> {
-    let warning = |Change { kind, message, advice, .. }| {
-        if kind == Kind::Fingerprint { format!("{message}: {advice}") } else { message }
+    let warning = |Change {
+                       kind,
+                       message,
+                       advice,
+                       ..
+                   }| {
+        if kind == Kind::Fingerprint {
+            format!("{message}: {advice}")
+        } else {
+            message
+        }
     };
     let mut warnings: Vec<String> = history.changes(old, new).into_iter().map(warning).collect();
     warnings.dedup();
@@ -78,12 +109,23 @@ pub fn consequences(history: &History, old: &Config, new: &Config) -> Vec<String
 
 fn changes(old: &Config, new: &Config) -> Vec<Change> {
     let surroundings = &Surroundings::without_overrides();
-    change::compare(Version { config: old, surroundings }, Version { config: new, surroundings })
+    change::compare(
+        Version {
+            config: old,
+            surroundings,
+        },
+        Version {
+            config: new,
+            surroundings,
+        },
+    )
 }
 
 const fn is_refused(kind: Kind) -> bool {
     match kind {
-        Kind::Store | Kind::Scope | Kind::Namespace | Kind::Key | Kind::HashKey | Kind::Unknown => true,
+        Kind::Store | Kind::Scope | Kind::Namespace | Kind::Key | Kind::HashKey | Kind::Unknown => {
+            true
+        }
         Kind::Format
         | Kind::Fingerprint
         | Kind::SealKey
@@ -99,11 +141,20 @@ fn fixed_setting(first: &Config, new: &Config) -> Option<&'static str> {
     let timeout = |config: &Config| config.redis().map(|redis| redis.timeout);
     if timeout(first) != timeout(new) {
         Some("another store.redis.timeout")
-    } else if new.rules.iter().any(|rule| rule.held_bytes() > buffer_limit(first)) {
+    } else if new
+        .rules
+        .iter()
+        .any(|rule| rule.held_bytes() > buffer_limit(first))
+    {
         Some("so large a max_request_body_bytes")
-    } else if new.environment_variables().iter().any(|name| !first.environment_variables().contains(name)) {
+    } else if new
+        .environment_variables()
+        .iter()
+        .any(|name| !first.environment_variables().contains(name))
+    {
         Some("a new environment variable in protect")
-    } else if metadata_key(first).is_ok_and(|key| metadata_key(new).is_ok_and(|other| other != key)) {
+    } else if metadata_key(first).is_ok_and(|key| metadata_key(new).is_ok_and(|other| other != key))
+    {
         Some("another metadata_key")
     } else if new.protects_grpc() && !first.protects_grpc() {
         Some("the first rule with `grpc: protect`")
@@ -119,8 +170,7 @@ mod tests {
     use super::*;
 
     fn config(rules: &[&Value], protect: Option<Value>) -> Config {
-        let mut top =
-            json!({ "store": { "shared_data": {} }, "defaults": { "scope": "shared" }, "rules": rules });
+        let mut top = json!({ "store": { "shared_data": {} }, "defaults": { "scope": "shared" }, "rules": rules });
         if let Some(protect) = protect {
             top["protect"] = protect;
         }
@@ -133,9 +183,12 @@ mod tests {
     }
 
     fn assert_judged_after(history: &History, old: &Config, new: &Config, expected: &str) {
-        let said =
-            refusal(old, history, old, new).unwrap_or_else(|| consequences(history, old, new).join("\n"));
-        assert!(said.contains(expected) && said.is_empty() == expected.is_empty(), "{expected:?}: {said:?}");
+        let said = refusal(old, history, old, new)
+            .unwrap_or_else(|| consequences(history, old, new).join("\n"));
+        assert!(
+            said.contains(expected) && said.is_empty() == expected.is_empty(),
+            "{expected:?}: {said:?}"
+        );
     }
 
     fn rule(name: &str, prefix: &str) -> Value {
@@ -152,16 +205,31 @@ mod tests {
     fn a_request_keeps_its_store_key_whichever_rule_takes_it() {
         let (pay, all) = (rule("pay", "/pay/"), rule("all", "/"));
         let apart = |rule: &Value| with(rule, "namespace", json!("apart"));
-        let (card, payouts) = (apart(&rule("card", "/PAY/card")), apart(&rule("payouts", "/payouts")));
+        let (card, payouts) = (
+            apart(&rule("card", "/PAY/card")),
+            apart(&rule("payouts", "/payouts")),
+        );
         let rest = apart(&all);
         let taken = "rule pay would get another namespace from rule";
         let open = "rule pay: it is no longer enforced";
         let exempt = with(&card, "mode", json!("off"));
         let cases: [(&[&Value], &[&Value], &str); 18] = [
             (&[&exempt, &pay], &[&card, &pay], taken),
-            (&[&pay], &[&apart(&pay)], "rule pay would get another namespace, so"),
-            (&[&pay], &[&with(&pay, "scope", json!([{ "header": "x-a" }]))], "another scope"),
-            (&[&pay], &[&with(&pay, "header", json!("x-key"))], "another key"),
+            (
+                &[&pay],
+                &[&apart(&pay)],
+                "rule pay would get another namespace, so",
+            ),
+            (
+                &[&pay],
+                &[&with(&pay, "scope", json!([{ "header": "x-a" }]))],
+                "another scope",
+            ),
+            (
+                &[&pay],
+                &[&with(&pay, "header", json!("x-key"))],
+                "another key",
+            ),
             (&[&pay], &[&card, &pay], taken),
             (&[&pay, &card], &[&card, &pay], taken),
             (&[&pay, &rest], &[&rest], taken),
@@ -170,7 +238,11 @@ mod tests {
             (&[&pay], &[&with(&card, "mode", json!("off")), &pay], open),
             (&[&pay], &[&with(&pay, "mode", json!("shadow"))], open),
             (&[&pay], &[&payouts], open),
-            (&[&pay], &[&with(&pay, "fingerprint", json!({ "headers": ["x-a"] }))], "get 422"),
+            (
+                &[&pay],
+                &[&with(&pay, "fingerprint", json!({ "headers": ["x-a"] }))],
+                "get 422",
+            ),
             (&[&pay], &[&payouts, &pay, &rest], ""),
             (&[&pay], &[&all], ""),
             (&[&card, &pay, &rest], &[&card, &pay, &rest], ""),
@@ -189,11 +261,18 @@ mod tests {
         let mut history = History::default();
         history.add(config(&[&pay, &other], None), Duration::ZERO);
         let off = |rule: &Value| with(rule, "mode", json!("off"));
-        for pause in [off(&apart), with(&pay, "mode", json!("shadow")), off(&rule("x", "/x/"))] {
+        for pause in [
+            off(&apart),
+            with(&pay, "mode", json!("shadow")),
+            off(&rule("x", "/x/")),
+        ] {
             let current = config(&[&pause, &other], None);
             for (next, expected) in [
                 (&apart, "another namespace"),
-                (&with(&pay, "fingerprint", json!({ "headers": ["x-a"] })), "get 422"),
+                (
+                    &with(&pay, "fingerprint", json!({ "headers": ["x-a"] })),
+                    "get 422",
+                ),
                 (&pay, ""),
                 (&pause, ""),
             ] {
@@ -201,7 +280,12 @@ mod tests {
             }
         }
         history.0[0].life = Duration::ZERO;
-        assert_judged_after(&history, &config(&[&other], None), &config(&[&apart, &other], None), "");
+        assert_judged_after(
+            &history,
+            &config(&[&other], None),
+            &config(&[&apart, &other], None),
+            "",
+        );
     }
 
     #[test]
@@ -217,7 +301,11 @@ mod tests {
             (json!({ "path": { "regex": "/v[0-9]/refund" } }), ""),
         ] {
             let new = json!({ "name": "new", "namespace": "apart", "match": matcher });
-            assert_judged(&config(&[&pay], None), &config(&[&new, &pay], None), expected);
+            assert_judged(
+                &config(&[&pay], None),
+                &config(&[&new, &pay], None),
+                expected,
+            );
         }
     }
 
@@ -225,12 +313,22 @@ mod tests {
     fn sealed_records_stay_readable() {
         let pay = rule("pay", "/");
         let sealed = |keys: &[(&str, &str)], hash: &str| {
-            let keys: Vec<Value> = keys.iter().map(|(id, env)| json!({ "id": id, "env": env })).collect();
-            config(&[&pay], Some(json!({ "keys": keys, "seal_with": "b", "hash_key_env": hash })))
+            let keys: Vec<Value> = keys
+                .iter()
+                .map(|(id, env)| json!({ "id": id, "env": env }))
+                .collect();
+            config(
+                &[&pay],
+                Some(json!({ "keys": keys, "seal_with": "b", "hash_key_env": hash })),
+            )
         };
         let old = sealed(&[("a", "A"), ("b", "B")], "HASH");
         assert_judged(&old, &config(&[&pay], None), "without protect");
-        assert_judged(&old, &sealed(&[("b", "B")], "A"), "another protect.hash_key_env");
+        assert_judged(
+            &old,
+            &sealed(&[("b", "B")], "A"),
+            "another protect.hash_key_env",
+        );
         assert_judged(&old, &sealed(&[("b", "B")], "HASH"), "the key a is gone");
         assert_judged(&old, &sealed(&[("b", "A")], "HASH"), "the key b is gone");
         assert_judged(&old, &sealed(&[("b", "B"), ("a", "A")], "HASH"), "");
@@ -239,8 +337,15 @@ mod tests {
     #[test]
     fn only_an_envoy_that_started_with_a_grpc_rule_takes_another() {
         let pay = rule("pay", "/pay/");
-        let (plain, grpc) = (config(&[&pay], None), config(&[&with(&pay, "grpc", json!("protect"))], None));
-        assert_judged(&plain, &grpc, "the first rule with `grpc: protect` needs a new Envoy");
+        let (plain, grpc) = (
+            config(&[&pay], None),
+            config(&[&with(&pay, "grpc", json!("protect"))], None),
+        );
+        assert_judged(
+            &plain,
+            &grpc,
+            "the first rule with `grpc: protect` needs a new Envoy",
+        );
         assert_eq!(refusal(&grpc, &History::default(), &plain, &grpc), None);
     }
 }

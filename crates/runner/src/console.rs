@@ -40,14 +40,24 @@ impl ReservedConsole {
     }
 
     pub fn open(self, plugin: &Plugin, admin: Admin, audit: WriteAudit) -> io::Result<Console> {
-        let Self { listener, records: Records { store, key_prefix } } = self;
+        let Self {
+            listener,
+            records: Records { store, key_prefix },
+        } = self;
         let config = Arc::new(Mutex::new(plugin.json.clone()));
         let current = Arc::clone(&config);
         let load = move || {
-            let json = current.lock().unwrap_or_else(PoisonError::into_inner).clone();
+            let json = current
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .clone();
             config::load(json.as_bytes()).map_err(|errors| errors.to_string())
         };
-        let stats = move || admin.stats_text("idempotency").map_err(|_| "it doesn't answer".to_owned());
+        let stats = move || {
+            admin
+                .stats_text("idempotency")
+                .map_err(|_| "it doesn't answer".to_owned())
+        };
         let options = Options {
             store,
             key_prefix,
@@ -70,14 +80,22 @@ impl ReservedConsole {
                 .and_then(Result::err)
                 .unwrap_or_else(|| io::ErrorKind::Other.into()));
         }
-        Ok(Console { url, config, open: Some(open), thread: Some(thread) })
+        Ok(Console {
+            url,
+            config,
+            open: Some(open),
+            thread: Some(thread),
+        })
     }
 }
 
 impl Console {
     /// Call it when Envoy has taken this configuration.
     pub fn follow(&self, plugin: &Plugin) {
-        self.config.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&plugin.json);
+        self.config
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone_from(&plugin.json);
     }
 
     /// Closes the port. Changes that are under way go on.

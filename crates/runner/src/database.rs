@@ -27,12 +27,28 @@ pub struct Database {
 }
 
 impl Database {
-    pub(crate) fn open(options: &idempotency_settings::Database, plugin: &Plugin) -> Result<Self, Error> {
+    pub(crate) fn open(
+        options: &idempotency_settings::Database,
+        plugin: &Plugin,
+    ) -> Result<Self, Error> {
         let (location, size_limit) = (options.location.clone(), options.size_limit);
-        let Opened { engine, is_new, risks } = location.serve(Purpose::Run, size_limit)?;
+        let Opened {
+            engine,
+            is_new,
+            risks,
+        } = location.serve(Purpose::Run, size_limit)?;
         // A store that takes no write says so itself.
-        let earlier = location.follow_configuration(&plugin.json).unwrap_or_default();
-        Ok(Self { location, is_new, size_limit, risks, earlier, engine: Some(engine) })
+        let earlier = location
+            .follow_configuration(&plugin.json)
+            .unwrap_or_default();
+        Ok(Self {
+            location,
+            is_new,
+            size_limit,
+            risks,
+            earlier,
+            engine: Some(engine),
+        })
     }
 
     pub(crate) fn follow(&self, plugin: &Plugin) {
@@ -40,11 +56,18 @@ impl Database {
     }
 
     pub(crate) fn take_new_risks(&self) -> Vec<String> {
-        self.engine.as_ref().map(Engine::take_new_risks).unwrap_or_default()
+        self.engine
+            .as_ref()
+            .map(Engine::take_new_risks)
+            .unwrap_or_default()
     }
 
     pub(crate) fn serve(&self, socket: &Path) -> Result<Option<Local>, Error> {
-        let started = self.engine.clone().map(|engine| Local::start(socket, engine)).transpose();
+        let started = self
+            .engine
+            .clone()
+            .map(|engine| Local::start(socket, engine))
+            .transpose();
         started.map_err(|error| Error::usage(format!("can't open {}: {error}", socket.display())))
     }
 

@@ -33,14 +33,29 @@ pub struct Envoy {
 
 impl Envoy {
     /// Starts Envoy. Call it on the main thread: the kernel kills Envoy when the calling thread ends.
-    pub fn start(binary: &Path, files: &EnvoyFiles, redis_password: Option<&str>) -> Result<Self, Error> {
+    pub fn start(
+        binary: &Path,
+        files: &EnvoyFiles,
+        redis_password: Option<&str>,
+    ) -> Result<Self, Error> {
         // Unlike Envoy's own count, this one respects the limits of a container.
         let workers = std::thread::available_parallelism().map_or(1, usize::from);
         let mut command = Command::new(binary);
         command.arg("--config-path").arg(files.path(BOOTSTRAP));
-        command.arg("--admin-address-path").arg(files.path(ADMIN_ADDRESS));
-        command.args(["--concurrency", &workers.to_string(), "--disable-hot-restart"]);
-        command.args(["--drain-strategy", "immediate", "--file-flush-interval-msec", "50"]);
+        command
+            .arg("--admin-address-path")
+            .arg(files.path(ADMIN_ADDRESS));
+        command.args([
+            "--concurrency",
+            &workers.to_string(),
+            "--disable-hot-restart",
+        ]);
+        command.args([
+            "--drain-strategy",
+            "immediate",
+            "--file-flush-interval-msec",
+            "50",
+        ]);
         command.args([
             "--log-level",
             "error",
@@ -49,9 +64,16 @@ impl Envoy {
             "--log-format",
             "%v",
         ]);
-        command.env_remove(URL).env_remove(sql::URL).env_remove(sql::PASSWORD).env_remove(SECRET);
+        command
+            .env_remove(URL)
+            .env_remove(sql::URL)
+            .env_remove(sql::PASSWORD)
+            .env_remove(SECRET);
         command.envs(redis_password.map(|password| (PASSWORD, password)));
-        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        command
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped());
         // The terminal sends Ctrl-C to a whole group, and Envoy would drop its requests at once.
         command.process_group(0);
         end_with_parent(&mut command);

@@ -44,15 +44,23 @@ pub struct EnvoyFiles {
 impl EnvoyFiles {
     /// Writes everything that Envoy needs to start.
     pub fn create(setup: &Setup<'_>, plugin: &Plugin, envoy: &Path) -> Result<Self, Error> {
-        let parent = Some(std::env::temp_dir()).filter(|parent| parent.as_os_str().len() <= LONGEST_PARENT);
+        let parent =
+            Some(std::env::temp_dir()).filter(|parent| parent.as_os_str().len() <= LONGEST_PARENT);
         let parent = parent.unwrap_or_else(|| "/tmp".into());
         let mut builder = tempfile::Builder::new();
-        let directory =
-            builder.prefix("idempotency-").permissions(Permissions::from_mode(0o700)).tempdir_in(&parent);
+        let directory = builder
+            .prefix("idempotency-")
+            .permissions(Permissions::from_mode(0o700))
+            .tempdir_in(&parent);
         let directory = directory.map_err(|error| unwritable(&parent, &error))?;
-        let lock = File::open(directory.path()).ok().filter(|opened| opened.try_lock().is_ok());
-        let mut files =
-            Self { run: describe(setup, plugin, envoy, directory.path()), directory, _lock: lock };
+        let lock = File::open(directory.path())
+            .ok()
+            .filter(|opened| opened.try_lock().is_ok());
+        let mut files = Self {
+            run: describe(setup, plugin, envoy, directory.path()),
+            directory,
+            _lock: lock,
+        };
         files.mend_key_set()?;
         let key_server = files.run.jwt.as_ref().and_then(|jwt| jwt.keys.server());
         if key_server.is_some_and(|server| server.is_tls)
@@ -62,7 +70,8 @@ impl EnvoyFiles {
             files.write(ROOTS, system_roots()?)?;
         }
         if let Some(certificate) = files.run.certificate() {
-            std::fs::create_dir(files.path(RENEWALS)).map_err(|error| unwritable(&parent, &error))?;
+            std::fs::create_dir(files.path(RENEWALS))
+                .map_err(|error| unwritable(&parent, &error))?;
             files.write(CERTIFICATE, certificate)?;
         }
         files.write(MODULE, setup.options.module)?;
@@ -83,9 +92,18 @@ impl EnvoyFiles {
     /// Gives Envoy a copy of a key set whose file has a byte order mark.
     fn mend_key_set(&mut self) -> Result<(), Error> {
         let copy = self.path(KEY_SET);
-        let Some(Jwt { keys: Keys::File(path), .. }) = &mut self.run.jwt else { return Ok(()) };
+        let Some(Jwt {
+            keys: Keys::File(path),
+            ..
+        }) = &mut self.run.jwt
+        else {
+            return Ok(());
+        };
         let text = read_key_set(path).map_err(Error::usage)?;
-        if path.metadata().is_ok_and(|file| file.len() == text.len() as u64) {
+        if path
+            .metadata()
+            .is_ok_and(|file| file.len() == text.len() as u64)
+        {
             return Ok(());
         }
         *path = copy;
@@ -94,7 +112,11 @@ impl EnvoyFiles {
 
     /// The address of the admin interface, once it listens on a port.
     pub fn admin_address(&self) -> Option<SocketAddr> {
-        std::fs::read_to_string(self.path(ADMIN_ADDRESS)).ok()?.trim().parse().ok()
+        std::fs::read_to_string(self.path(ADMIN_ADDRESS))
+            .ok()?
+            .trim()
+            .parse()
+            .ok()
     }
 
     /// Gives Envoy a filter. Each `version` must be used once.
@@ -107,9 +129,15 @@ impl EnvoyFiles {
 
     /// Gives Envoy the routes of both listeners, with the time limits of this configuration.
     pub fn write_routes(&self, plugin: &Plugin) -> Result<(), Error> {
-        self.write(ROUTES, self.run.routes(plugin.timeout, plugin.idle_timeout()))?;
+        self.write(
+            ROUTES,
+            self.run.routes(plugin.timeout, plugin.idle_timeout()),
+        )?;
         let longest = plugin.execute_timeout.unwrap_or(plugin.timeout);
-        self.write(EXECUTION_ROUTES, self.run.execution_routes(longest, plugin.hang_timeout()))
+        self.write(
+            EXECUTION_ROUTES,
+            self.run.execution_routes(longest, plugin.hang_timeout()),
+        )
     }
 
     /// Makes Envoy read the certificate for clients and its key again.
@@ -120,7 +148,8 @@ impl EnvoyFiles {
     /// Moves the file into its place, which is what makes Envoy read it again.
     fn write(&self, name: &str, content: impl AsRef<[u8]>) -> Result<(), Error> {
         let draft = self.path("draft");
-        let written = std::fs::write(&draft, content).and_then(|()| std::fs::rename(&draft, self.path(name)));
+        let written =
+            std::fs::write(&draft, content).and_then(|()| std::fs::rename(&draft, self.path(name)));
         written.map_err(|error| unwritable(self.directory.path(), &error))
     }
 }
@@ -184,12 +213,21 @@ fn system_roots() -> Result<String, Error> {
     }
     let pem = |der: &[u8]| {
         // 48 bytes make a line of 64 characters (RFC 7468 section 2).
-        let lines: Vec<String> = der.chunks(48).map(|line| BASE64_STANDARD.encode(line)).collect();
-        format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lines.join("\n"))
+        let lines: Vec<String> = der
+            .chunks(48)
+            .map(|line| BASE64_STANDARD.encode(line))
+            .collect();
+        format!(
+            "-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n",
+            lines.join("\n")
+        )
     };
     Ok(roots.iter().map(|root| pem(root)).collect())
 }
 
 fn unwritable(folder: &Path, error: &io::Error) -> Error {
-    Error::usage(format!("can't write to {} ({error}): name another folder in TMPDIR", folder.display()))
+    Error::usage(format!(
+        "can't write to {} ({error}): name another folder in TMPDIR",
+        folder.display()
+    ))
 }

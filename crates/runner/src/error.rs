@@ -25,19 +25,31 @@ pub enum ErrorKind {
 
 impl Error {
     pub(crate) fn usage(message: impl Into<String>) -> Self {
-        Self { kind: ErrorKind::Usage, message: message.into() }
+        Self {
+            kind: ErrorKind::Usage,
+            message: message.into(),
+        }
     }
 
     pub(crate) fn store(message: impl Into<String>) -> Self {
-        Self { kind: ErrorKind::Store, message: message.into() }
+        Self {
+            kind: ErrorKind::Store,
+            message: message.into(),
+        }
     }
 
     pub(crate) fn refused(message: impl Into<String>) -> Self {
-        Self { kind: ErrorKind::Refused, message: message.into() }
+        Self {
+            kind: ErrorKind::Refused,
+            message: message.into(),
+        }
     }
 
     pub(crate) fn interrupted(message: impl Into<String>) -> Self {
-        Self { kind: ErrorKind::Interrupted, message: message.into() }
+        Self {
+            kind: ErrorKind::Interrupted,
+            message: message.into(),
+        }
     }
 }
 

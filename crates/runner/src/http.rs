@@ -6,7 +6,9 @@ use reqwest::blocking::{Client, ClientBuilder};
 /// A client that trusts no certificate authority yet.
 pub fn client() -> ClientBuilder {
     tls::install_provider();
-    Client::builder().tls_certs_only([]).user_agent(concat!("idempotency/", env!("CARGO_PKG_VERSION")))
+    Client::builder()
+        .tls_certs_only([])
+        .user_agent(concat!("idempotency/", env!("CARGO_PKG_VERSION")))
 }
 
 /// The innermost cause, without the URL, which may hold a token.

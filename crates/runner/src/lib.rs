@@ -73,7 +73,13 @@ pub fn run(options: &Options, reporter: &dyn Reporter) -> Result<(), Error> {
         store.is_cluster = redis.insert(Redis::connect(store.login()?)?).is_cluster;
     }
     let probes = proxy.probes.map(Probes::start).transpose()?;
-    let mut setup = Setup { options, settings, redis, database: None, probes };
+    let mut setup = Setup {
+        options,
+        settings,
+        redis,
+        database: None,
+        probes,
+    };
     // Before Envoy reads the files, so that no change is missed.
     let watches = Watches::new(options);
     let redis = setup.redis.as_ref();
@@ -88,14 +94,22 @@ pub fn run(options: &Options, reporter: &dyn Reporter) -> Result<(), Error> {
     network::check_no_loop(proxy.listen, &proxy.upstream)?;
     let binary = envoy_binary::find(&|event| reporter.event(event))?;
     // After all checks, so that a start that fails leaves no new file.
-    setup.database = options.database().map(|it| Database::open(it, &plugin)).transpose()?;
+    setup.database = options
+        .database()
+        .map(|it| Database::open(it, &plugin))
+        .transpose()?;
 
     // From here on there is something to clean up, so a signal must not end the process.
     let signals = Signals::register()?;
     let files = EnvoyFiles::create(&setup, &plugin, &binary)?;
     let socket = files.path(envoy_files::STORE_SOCKET);
-    let _service = setup.database.as_ref().map(|database| database.serve(&socket)).transpose()?;
+    let _service = setup
+        .database
+        .as_ref()
+        .map(|database| database.serve(&socket))
+        .transpose()?;
     let admin = Admin::from_socket(&files.path(envoy_files::ADMIN_SOCKET)).map_err(Error::usage)?;
     let envoy = Envoy::start(&binary, &files, redis.and_then(Redis::password))?;
-    Supervisor::new(&setup, plugin, envoy, &files, signals, admin, reporter).run(console, settle, watches)
+    Supervisor::new(&setup, plugin, envoy, &files, signals, admin, reporter)
+        .run(console, settle, watches)
 }

@@ -21,7 +21,8 @@ const LEAST_CONNECTIONS: u64 = 64;
 pub fn check_free(listen: SocketAddr, admin: Option<SocketAddr>) -> Result<(), Error> {
     check_bind("--listen", listen)?;
     let Some(admin) = admin else { return Ok(()) };
-    let overlaps = admin.ip() == listen.ip() || admin.ip().is_unspecified() || listen.ip().is_unspecified();
+    let overlaps =
+        admin.ip() == listen.ip() || admin.ip().is_unspecified() || listen.ip().is_unspecified();
     if overlaps && admin.port() == listen.port() && admin.port() != 0 {
         return Err(unavailable("--admin", admin, &ErrorKind::AddrInUse.into()));
     }
@@ -31,7 +32,13 @@ pub fn check_free(listen: SocketAddr, admin: Option<SocketAddr>) -> Result<(), E
 /// Raises the limit of open files, which Envoy inherits, and returns how many connections of clients it allows.
 pub fn allow_connections() -> u64 {
     let files = getrlimit(Resource::Nofile);
-    let _ = setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files });
+    let _ = setrlimit(
+        Resource::Nofile,
+        Rlimit {
+            current: files.maximum,
+            ..files
+        },
+    );
     // Each may need one to the service.
     let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
     (files.saturating_sub(OWN_FILES) / 2).clamp(LEAST_CONNECTIONS, MOST_CONNECTIONS)
@@ -41,7 +48,8 @@ pub fn allow_connections() -> u64 {
 pub fn reach(upstream: &Address) -> io::Result<()> {
     let mut result = Err(ErrorKind::NotFound.into());
     for address in (upstream.host.as_str(), upstream.port).to_socket_addrs()? {
-        result = result.or_else(|_| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).map(drop));
+        result =
+            result.or_else(|_| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).map(drop));
     }
     result
 }
@@ -52,7 +60,9 @@ pub fn check_no_loop(listen: SocketAddr, upstream: &Address) -> Result<(), Error
         address.ip() == listen.ip() || (listen.ip().is_unspecified() && address.ip().is_loopback())
     };
     let addresses = || (upstream.host.as_str(), upstream.port).to_socket_addrs();
-    if upstream.port == listen.port() && addresses().is_ok_and(|mut addresses| addresses.any(is_own)) {
+    if upstream.port == listen.port()
+        && addresses().is_ok_and(|mut addresses| addresses.any(is_own))
+    {
         return Err(Error::usage(format!(
             "--upstream and --listen are both {listen}: choose another --listen"
         )));
@@ -73,7 +83,15 @@ pub fn unavailable(option: &str, address: SocketAddr, error: &io::Error) -> Erro
 
 /// It doesn't listen, or a client that waits for the port would get a connection that ends at once.
 fn check_bind(option: &str, address: SocketAddr) -> Result<(), Error> {
-    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() };
-    let bound = socket.and_then(|socket| socket.set_reuseaddr(true).and_then(|()| socket.bind(address)));
+    let socket = if address.is_ipv4() {
+        TcpSocket::new_v4()
+    } else {
+        TcpSocket::new_v6()
+    };
+    let bound = socket.and_then(|socket| {
+        socket
+            .set_reuseaddr(true)
+            .and_then(|()| socket.bind(address))
+    });
     bound.map_err(|error| unavailable(option, address, &error))
 }

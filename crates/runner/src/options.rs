@@ -19,6 +19,10 @@ pub struct Options {
 
 impl Options {
     pub(crate) const fn database(&self) -> Option<&Database> {
-        if let Store::Database(database) = &self.settings.store { Some(database) } else { None }
+        if let Store::Database(database) = &self.settings.store {
+            Some(database)
+        } else {
+            None
+        }
     }
 }

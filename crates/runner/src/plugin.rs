@@ -30,14 +30,21 @@ impl Plugin {
     pub fn load(file: &File, setup: &Setup<'_>) -> Result<Self, Error> {
         let source = file.plugin(None)?;
         let completed = setup.settings.judge(&source);
-        let Completed { json, config, warnings } =
-            completed.map_err(|errors| match (&setup.options.config_path, errors.first()) {
+        let Completed {
+            json,
+            config,
+            warnings,
+        } = completed.map_err(
+            |errors| match (&setup.options.config_path, errors.first()) {
                 // Without a file, a line and a setting would mean nothing to the user.
                 (None, Some(error)) => Error::usage(format!("{}: {}", file.name, error.message)),
                 _ => file.mistakes(&source, &errors).into(),
-            })?;
-        if let Some(unset) =
-            config.environment_variables().into_iter().find(|name| std::env::var_os(name).is_none())
+            },
+        )?;
+        if let Some(unset) = config
+            .environment_variables()
+            .into_iter()
+            .find(|name| std::env::var_os(name).is_none())
         {
             return Err(Error::usage(format!(
                 "{}: the environment variable {unset} is not set: set it, and start the command",
@@ -45,22 +52,39 @@ impl Plugin {
             )));
         }
         let allowed = allowed_warnings(file, &source, &config, warnings.clone());
-        let shown = |warning: &ConfigWarning| match (&setup.options.config_path, warning.path.as_str()) {
-            (None, "defaults.labels") if config.redis().is_none() => {
-                "--labels has no effect while the records are in memory: add --store records.db".to_owned()
-            }
-            (None, "defaults.labels") => format!("--labels: {}", warning.message),
-            _ => warning.to_string(),
-        };
-        let mut warnings: Vec<String> =
-            warnings.iter().filter(|warning| !allowed.contains(warning)).map(shown).collect();
+        let shown =
+            |warning: &ConfigWarning| match (&setup.options.config_path, warning.path.as_str()) {
+                (None, "defaults.labels") if config.redis().is_none() => {
+                    "--labels has no effect while the records are in memory: add --store records.db"
+                        .to_owned()
+                }
+                (None, "defaults.labels") => format!("--labels: {}", warning.message),
+                _ => warning.to_string(),
+            };
+        let mut warnings: Vec<String> = warnings
+            .iter()
+            .filter(|warning| !allowed.contains(warning))
+            .map(shown)
+            .collect();
         warnings.dedup();
         let execute_timeout = config.longest_execute_timeout();
-        let of_rules =
-            config.active_rules().filter_map(|rule| rule.respond_timeout.or(rule.execute_timeout()));
-        let timeout =
-            setup.options.proxy.timeouts.client.unwrap_or_else(|| of_rules.fold(TIMEOUT, Duration::max));
-        Ok(Self { json, config, run: source.run().map(Node::to_json), warnings, timeout, execute_timeout })
+        let of_rules = config
+            .active_rules()
+            .filter_map(|rule| rule.respond_timeout.or(rule.execute_timeout()));
+        let timeout = setup
+            .options
+            .proxy
+            .timeouts
+            .client
+            .unwrap_or_else(|| of_rules.fold(TIMEOUT, Duration::max));
+        Ok(Self {
+            json,
+            config,
+            run: source.run().map(Node::to_json),
+            warnings,
+            timeout,
+            execute_timeout,
+        })
     }
 
     /// The time after which a request without any progress hangs, also one whose client has left or has had its 504.
@@ -75,8 +99,14 @@ impl Plugin {
 
     /// A request may wait for another one, and then run itself: inline, or detached for this long.
     fn beyond(&self, detached: Option<Duration>) -> Duration {
-        let waiting = self.config.active_rules().filter(|rule| rule.in_flight == InFlight::Wait);
-        let wait = waiting.map(|rule| rule.wait_timeout).max().unwrap_or_default();
+        let waiting = self
+            .config
+            .active_rules()
+            .filter(|rule| rule.in_flight == InFlight::Wait);
+        let wait = waiting
+            .map(|rule| rule.wait_timeout)
+            .max()
+            .unwrap_or_default();
         wait + self.timeout.max(detached.unwrap_or_default()) + Duration::from_secs(10)
     }
 }

@@ -30,16 +30,22 @@ struct State {
 
 impl Probes {
     pub fn start(address: SocketAddr) -> Result<Self, Error> {
-        Self::serve(address).map_err(|error| network::unavailable("--admin-listen", address, &error))
+        Self::serve(address)
+            .map_err(|error| network::unavailable("--admin-listen", address, &error))
     }
 
     fn serve(address: SocketAddr) -> io::Result<Self> {
         let listener = TcpListener::bind(address)?;
         listener.set_nonblocking(true)?;
-        let probes = Self { address: listener.local_addr()?, state: Arc::default() };
+        let probes = Self {
+            address: listener.local_addr()?,
+            state: Arc::default(),
+        };
         // One scrape at a time keeps Envoy's main thread free.
-        let runtime =
-            tokio::runtime::Builder::new_current_thread().max_blocking_threads(1).enable_all().build()?;
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .max_blocking_threads(1)
+            .enable_all()
+            .build()?;
         let listener = runtime.block_on(async { tokio::net::TcpListener::from_std(listener) })?;
         let served = serve_probes(listener, Arc::clone(&probes.state) as _);
         std::thread::Builder::new().spawn(move || runtime.block_on(served))?;
@@ -73,7 +79,9 @@ impl Probed for State {
         if self.admin.get().is_none() {
             return Some("Envoy has not started yet");
         }
-        self.lacks_keys.load(Ordering::Relaxed).then_some("the issuer has given no keys yet")
+        self.lacks_keys
+            .load(Ordering::Relaxed)
+            .then_some("the issuer has given no keys yet")
     }
 
     fn metrics(&self) -> BoxFuture<'_, Option<(&'static str, String)>> {

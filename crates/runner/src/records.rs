@@ -27,13 +27,19 @@ impl Records {
         plugin: &Plugin,
     ) -> Result<Self, Error> {
         let in_redis = redis.map(|redis| Store::Redis(Box::new(redis.store.clone())));
-        let in_database = database
-            .map(|database| Store::Database { location: database.location.clone(), timeout: TIMEOUT });
-        let (Some(store), Some(settings)) = (in_redis.or(in_database), plugin.config.redis()) else {
+        let in_database = database.map(|database| Store::Database {
+            location: database.location.clone(),
+            timeout: TIMEOUT,
+        });
+        let (Some(store), Some(settings)) = (in_redis.or(in_database), plugin.config.redis())
+        else {
             return Err(Error::usage(format!(
                 "{option} can't read the records in Envoy's memory: add --store records.db"
             )));
         };
-        Ok(Self { store, key_prefix: settings.key_prefix.clone() })
+        Ok(Self {
+            store,
+            key_prefix: settings.key_prefix.clone(),
+        })
     }
 }

@@ -32,7 +32,12 @@ struct Info(String);
 
 impl Redis {
     /// Checks that the filter can work with Redis.
-    pub(crate) fn connect(RedisLogin { address, session: mut store }: RedisLogin) -> Result<Self, Error> {
+    pub(crate) fn connect(
+        RedisLogin {
+            address,
+            session: mut store,
+        }: RedisLogin,
+    ) -> Result<Self, Error> {
         let mut session = Session::open_seed(store.clone())?;
         let seed = session.seed();
         check_scripts(seed)?;
@@ -57,12 +62,23 @@ impl Redis {
                     risks.push(risk);
                 }
             }
-            limits.push(memory.get("maxmemory").and_then(|bytes| bytes.parse::<u64>().ok()));
+            limits.push(
+                memory
+                    .get("maxmemory")
+                    .and_then(|bytes| bytes.parse::<u64>().ok()),
+            );
         }
         // Keys spread evenly, so the smallest shard fills first.
         let smallest = limits.iter().flatten().filter(|bytes| **bytes > 0).min();
         let max_bytes = smallest.map(|bytes| bytes.saturating_mul(limits.len() as u64));
-        Ok(Self { names, address, is_cluster, max_bytes, risks, store })
+        Ok(Self {
+            names,
+            address,
+            is_cluster,
+            max_bytes,
+            risks,
+            store,
+        })
     }
 
     pub(crate) fn password(&self) -> Option<&str> {
@@ -81,11 +97,16 @@ impl Redis {
 
 impl Info {
     fn read(node: &mut Node, section: &str) -> Self {
-        Self(node.query(redis::cmd("INFO").arg(section)).unwrap_or_default())
+        Self(
+            node.query(redis::cmd("INFO").arg(section))
+                .unwrap_or_default(),
+        )
     }
 
     fn get(&self, field: &str) -> Option<&str> {
-        self.0.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'))
+        self.0
+            .lines()
+            .find_map(|line| line.strip_prefix(field)?.strip_prefix(':'))
     }
 }
 
@@ -93,17 +114,27 @@ fn check_scripts(node: &mut Node) -> Result<(), Error> {
     if let Err(error) = node.query::<i64>(redis::cmd("EVAL").arg("return 1").arg(0)) {
         // ElastiCache Serverless refuses a script without a key.
         let key = format!("{DEFAULT_KEY_PREFIX}{}", "0".repeat(64));
-        node.query::<i64>(redis::cmd("EVAL").arg("return 1").arg(1).arg(key)).map_err(|_| error)?;
+        node.query::<i64>(redis::cmd("EVAL").arg("return 1").arg(1).arg(key))
+            .map_err(|_| error)?;
     }
     Ok(())
 }
 
 /// The names of the seed and of all nodes. Replicas count, because a failover promotes them.
 fn names<'a>(seed: &Address, shards: impl Iterator<Item = &'a Shard>) -> Vec<Address> {
-    let nodes =
-        shards.flat_map(|shard| endpoint_of(&shard.primary).into_iter().chain(shard.replicas.clone()));
-    let hosts: BTreeSet<String> = nodes.map(|(host, _)| host).chain([seed.host.clone()]).collect();
-    hosts.iter().filter_map(|host| seed.with_host(host)).collect()
+    let nodes = shards.flat_map(|shard| {
+        endpoint_of(&shard.primary)
+            .into_iter()
+            .chain(shard.replicas.clone())
+    });
+    let hosts: BTreeSet<String> = nodes
+        .map(|(host, _)| host)
+        .chain([seed.host.clone()])
+        .collect();
+    hosts
+        .iter()
+        .filter_map(|host| seed.with_host(host))
+        .collect()
 }
 
 fn find_risks(node: &mut Node, memory: &Info) -> Vec<String> {
@@ -117,7 +148,10 @@ fn find_risks(node: &mut Node, memory: &Info) -> Vec<String> {
     if Info::read(node, "persistence").get("aof_enabled") == Some("0") {
         risks.push(WITHOUT_AOF.to_owned());
     }
-    if Info::read(node, "server").get("redis_version").is_some_and(ignores_min_replicas) {
+    if Info::read(node, "server")
+        .get("redis_version")
+        .is_some_and(ignores_min_replicas)
+    {
         risks.push(TOO_OLD.to_owned());
     }
     risks
@@ -133,14 +167,28 @@ mod tests {
 
     #[test]
     fn a_certificate_may_have_the_name_of_any_node() {
-        let node = |host: &str| Value::Array(vec![Value::BulkString(host.into()), Value::Int(6379)]);
-        let range =
-            |primary, replica| Value::Array(vec![Value::Int(0), Value::Int(1), node(primary), node(replica)]);
-        let slots =
-            Value::Array(vec![range("a.test", "127.0.0.2"), range("127.0.0.2", "?"), range("", "b.test")]);
+        let node =
+            |host: &str| Value::Array(vec![Value::BulkString(host.into()), Value::Int(6379)]);
+        let range = |primary, replica| {
+            Value::Array(vec![
+                Value::Int(0),
+                Value::Int(1),
+                node(primary),
+                node(replica),
+            ])
+        };
+        let slots = Value::Array(vec![
+            range("a.test", "127.0.0.2"),
+            range("127.0.0.2", "?"),
+            range("", "b.test"),
+        ]);
         let seed = Address::verbatim("seed.test:6379", Protocol::Redis).unwrap();
-        let shards = parse_shards(&slots, &seed.to_string().into_connection_info().unwrap()).unwrap();
-        let hosts: Vec<String> = names(&seed, shards.iter()).into_iter().map(|name| name.host).collect();
+        let shards =
+            parse_shards(&slots, &seed.to_string().into_connection_info().unwrap()).unwrap();
+        let hosts: Vec<String> = names(&seed, shards.iter())
+            .into_iter()
+            .map(|name| name.host)
+            .collect();
         assert_eq!(hosts, ["127.0.0.2", "a.test", "b.test", "seed.test"]);
     }
 }

@@ -7,12 +7,18 @@ use crate::error::Error;
 use crate::redis::Redis;
 
 /// The commands that only compact records need, with arguments that leave an absent key absent.
-const PROBES: [(&str, &[&str]); 4] =
-    [("set", &["", "XX"]), ("getrange", &["0", "0"]), ("setrange", &["0", ""]), ("strlen", &[])];
+const PROBES: [(&str, &[&str]); 4] = [
+    ("set", &["", "XX"]),
+    ("getrange", &["0", "0"]),
+    ("setrange", &["0", ""]),
+    ("strlen", &[]),
+];
 
 /// Fails if `config` writes compact records, and a primary denies what they need.
 pub fn check(redis: Option<&Redis>, config: &Config) -> Result<(), Error> {
-    let (Some(redis), Some(prefix)) = (redis, compact_prefix(config)) else { return Ok(()) };
+    let (Some(redis), Some(prefix)) = (redis, compact_prefix(config)) else {
+        return Ok(());
+    };
     // Each node of a cluster has its own users.
     for node in &mut redis.primaries()? {
         let missing = missing(node, prefix)?;
@@ -30,7 +36,11 @@ pub fn check(redis: Option<&Redis>, config: &Config) -> Result<(), Error> {
 
 /// Checks only a change to compact records, so that other changes apply while Redis is down.
 pub fn check_change(redis: Option<&Redis>, old: &Config, new: &Config) -> Result<(), Error> {
-    if compact_prefix(old).is_some() { Ok(()) } else { check(redis, new) }
+    if compact_prefix(old).is_some() {
+        Ok(())
+    } else {
+        check(redis, new)
+    }
 }
 
 /// The `key_prefix`, if new records are compact.
@@ -51,9 +61,15 @@ fn missing(node: &mut Node, prefix: &str) -> Result<Vec<String>, Error> {
     let mut missing = Vec::new();
     for ((command, _), answer) in PROBES.iter().zip(replies.each) {
         // Redis checks rights first, so a redirect or a full memory means that they are granted.
-        let Some(denial) = answer.err().filter(|error| error.code() == Some("NOPERM")) else { continue };
+        let Some(denial) = answer.err().filter(|error| error.code() == Some("NOPERM")) else {
+            continue;
+        };
         let is_for_command = denial.to_string().contains("to run the");
-        let right = if is_for_command { format!("+{command}") } else { format!("~{prefix}*") };
+        let right = if is_for_command {
+            format!("+{command}")
+        } else {
+            format!("~{prefix}*")
+        };
         if !missing.contains(&right) {
             missing.push(right);
         }

@@ -27,7 +27,8 @@ pub struct Settle {
 
 impl PreparedSettle {
     pub fn new(endpoint: &Endpoint, records: Records) -> Result<Self, Error> {
-        let client = Secret::from_environment().and_then(|secret| Client::new(endpoint.clone(), secret));
+        let client =
+            Secret::from_environment().and_then(|secret| Client::new(endpoint.clone(), secret));
         Ok(Self {
             client: client.map_err(|why| Error::usage(format!("--settle: {why}")))?,
             store: records.store,
@@ -44,6 +45,10 @@ impl PreparedSettle {
             audit,
             warn: Box::new(move |text| drop(sender.send(format!("--settle: {text}")))),
         })?;
-        Ok(Settle { settler, metrics, warnings })
+        Ok(Settle {
+            settler,
+            metrics,
+            warnings,
+        })
     }
 }

@@ -22,7 +22,11 @@ impl Signals {
     /// Lets the next signal end the process at once, with this exit code.
     pub fn exit_at_next(code: libc::c_int) {
         for signal in stop_signals() {
-            let _ = signal_hook::flag::register_conditional_shutdown(signal, code, Arc::new(true.into()));
+            let _ = signal_hook::flag::register_conditional_shutdown(
+                signal,
+                code,
+                Arc::new(true.into()),
+            );
         }
     }
 
@@ -34,7 +38,9 @@ impl Signals {
 
 /// Under `nohup`, a closed terminal must not stop the command.
 fn stop_signals() -> impl Iterator<Item = libc::c_int> {
-    [SIGINT, SIGQUIT, SIGTERM].into_iter().chain((!is_ignored(SIGHUP)).then_some(SIGHUP))
+    [SIGINT, SIGQUIT, SIGTERM]
+        .into_iter()
+        .chain((!is_ignored(SIGHUP)).then_some(SIGHUP))
 }
 
 fn is_ignored(signal: libc::c_int) -> bool {

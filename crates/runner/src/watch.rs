@@ -20,7 +20,8 @@ pub struct Watch {
 impl Watch {
     /// Watches a file that had these bytes. `None` for a pipe, which can be read only once.
     pub fn new(path: &Path, bytes: Vec<u8>) -> Option<Self> {
-        path.is_file().then(|| Self::with_content(vec![path.to_owned()], Ok(bytes)))
+        path.is_file()
+            .then(|| Self::with_content(vec![path.to_owned()], Ok(bytes)))
     }
 
     /// Watches files that change together, from now on.
@@ -30,7 +31,12 @@ impl Watch {
     }
 
     fn with_content(paths: Vec<PathBuf>, content: Content) -> Self {
-        Self { paths, reported: content.clone(), latest: content, steady_polls: 0 }
+        Self {
+            paths,
+            reported: content.clone(),
+            latest: content,
+            steady_polls: 0,
+        }
     }
 
     /// The content at the start, or the last that was returned.
@@ -41,7 +47,11 @@ impl Watch {
     /// Reads the files, and returns each new content once.
     pub fn poll(&mut self) -> Option<Content> {
         let content = read_all(&self.paths);
-        self.steady_polls = if content == self.latest { self.steady_polls.saturating_add(1) } else { 0 };
+        self.steady_polls = if content == self.latest {
+            self.steady_polls.saturating_add(1)
+        } else {
+            0
+        };
         self.latest = content;
         if self.steady_polls < STEADY_POLLS || self.latest == self.reported {
             return None;

@@ -7,8 +7,14 @@ use idempotency_records::session::PASSWORD as REDIS_PASSWORD;
 use idempotency_redis_client::RedisUrl;
 use idempotency_sql_store::{Location, PASSWORD};
 
-const REDIS_SCHEMES: [&str; 6] =
-    ["redis://", "rediss://", "valkey://", "valkeys://", "unix://", "redis+unix://"];
+const REDIS_SCHEMES: [&str; 6] = [
+    "redis://",
+    "rediss://",
+    "valkey://",
+    "valkeys://",
+    "unix://",
+    "redis+unix://",
+];
 pub const MALFORMED: &str = "expected HOST:PORT, redis://HOST:PORT or rediss://HOST:PORT";
 
 /// The address in a URL, if Envoy's Redis client can reach it.
@@ -47,11 +53,17 @@ pub fn check_store_for_file(text: &str, folder: &Path) -> Result<(), String> {
 
 /// Checks a value of `run.redis`.
 pub fn check_redis_for_file(text: &str) -> Result<(), String> {
-    if parse_for_envoy(text)?.password().is_some() { Err(password_in_file(REDIS_PASSWORD)) } else { Ok(()) }
+    if parse_for_envoy(text)?.password().is_some() {
+        Err(password_in_file(REDIS_PASSWORD))
+    } else {
+        Ok(())
+    }
 }
 
 pub fn is_redis(text: &str) -> bool {
-    REDIS_SCHEMES.iter().any(|scheme| text.to_ascii_lowercase().starts_with(scheme))
+    REDIS_SCHEMES
+        .iter()
+        .any(|scheme| text.to_ascii_lowercase().starts_with(scheme))
 }
 
 fn password_in_file(variable: &str) -> String {

@@ -26,7 +26,9 @@ pub fn check_files(proxy: &Proxy) -> Result<(), Mistake> {
         check_pair(certificate)?;
     }
     match proxy.tokens.as_ref().map(|tokens| &tokens.keys) {
-        Some(Keys::File(path)) => read_key_set(path).map(drop).map_err(|why| Mistake::new("jwks", why)),
+        Some(Keys::File(path)) => read_key_set(path)
+            .map(drop)
+            .map_err(|why| Mistake::new("jwks", why)),
         Some(Keys::Server { .. }) | None => Ok(()),
     }
 }
@@ -37,9 +39,14 @@ pub fn check_pair(Certificate { chain, key }: &Certificate) -> Result<(), Mistak
     let private = private.map_err(|why| Mistake::new("tls_key", why))?;
     // Envoy knows more kinds of keys and certificates than this check.
     let private = provider().key_provider.load_private_key(private).ok();
-    let pair = public.and_then(|it| it.to_der().ok()).zip(private.as_ref().and_then(|it| it.public_key()));
+    let pair = public
+        .and_then(|it| it.to_der().ok())
+        .zip(private.as_ref().and_then(|it| it.public_key()));
     if pair.is_some_and(|(public, of_private)| public != of_private.as_ref()) {
-        let why = format!("{}: it is not the key of the first certificate", key.display());
+        let why = format!(
+            "{}: it is not the key of the first certificate",
+            key.display()
+        );
         return Err(Mistake::new("tls_key", why));
     }
     Ok(())
@@ -48,7 +55,9 @@ pub fn check_pair(Certificate { chain, key }: &Certificate) -> Result<(), Mistak
 /// That of the first certificate.
 fn read_public_key(chain: &Path) -> Result<Option<PublicKey>, String> {
     check_for_envoy(chain)?;
-    let first = read_certificates(chain)?.first().and_then(|it| x509_cert::Certificate::from_der(it).ok());
+    let first = read_certificates(chain)?
+        .first()
+        .and_then(|it| x509_cert::Certificate::from_der(it).ok());
     let public = first.map(|it| it.tbs_certificate.subject_public_key_info);
     if public.as_ref().is_some_and(|key| !is_for_envoy(key)) {
         let why = "Envoy needs a key of RSA with at least 2,048 bits, or of P-256, P-384 or P-521";
@@ -58,7 +67,11 @@ fn read_public_key(chain: &Path) -> Result<Option<PublicKey>, String> {
 }
 
 fn is_for_envoy(key: &PublicKey) -> bool {
-    let curve = key.algorithm.parameters.as_ref().and_then(|it| it.decode_as().ok());
+    let curve = key
+        .algorithm
+        .parameters
+        .as_ref()
+        .and_then(|it| it.decode_as().ok());
     match key.algorithm.oid {
         RSA_ENCRYPTION => key.subject_public_key.raw_bytes().len() > SHORT_RSA_BYTES,
         ID_EC_PUBLIC_KEY => {
@@ -72,7 +85,11 @@ fn is_for_envoy(key: &PublicKey) -> bool {
 pub fn read_key_set(path: &Path) -> Result<Vec<u8>, String> {
     let text = read_text(path, KEY_SET_KIB)?;
     let set = serde_json::from_slice::<Value>(&text).unwrap_or_default();
-    if !set.get("keys").and_then(Value::as_array).is_some_and(|keys| keys.iter().any(is_whole_key)) {
+    if !set
+        .get("keys")
+        .and_then(Value::as_array)
+        .is_some_and(|keys| keys.iter().any(is_whole_key))
+    {
         return Err(format!(
             "{}: expected a JSON Web Key Set, such as {{\"keys\": [{{\"kty\": \"RSA\", \"n\": …, \"e\": …}}]}}",
             path.display()
@@ -90,5 +107,7 @@ fn is_whole_key(key: &Value) -> bool {
         Some("oct") => &["k"],
         Some(_) | None => return false,
     };
-    needed.iter().all(|name| key.get(name).is_some_and(Value::is_string))
+    needed
+        .iter()
+        .all(|name| key.get(name).is_some_and(Value::is_string))
 }

@@ -12,9 +12,12 @@ pub struct Endpoint(Url);
 impl Endpoint {
     /// The error doesn't repeat the text.
     pub fn parse(text: &str) -> Result<Self, &'static str> {
-        let url = Url::parse(text).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
-        let url =
-            url.ok_or("expected a URL with http:// or https://, such as http://127.0.0.1:8080/settle")?;
+        let url = Url::parse(text)
+            .ok()
+            .filter(|url| matches!(url.scheme(), "http" | "https"));
+        let url = url.ok_or(
+            "expected a URL with http:// or https://, such as http://127.0.0.1:8080/settle",
+        )?;
         if !url.username().is_empty() || url.password().is_some() {
             return Err("expected a URL without a user or a password: the signature says who asks");
         }
@@ -25,12 +28,19 @@ impl Endpoint {
     pub fn check_not(&self, listen: SocketAddr) -> Result<(), String> {
         let is_own = |address: &SocketAddr| {
             let ip = address.ip().to_canonical();
-            ip == listen.ip() || ip.is_unspecified() || (listen.ip().is_unspecified() && is_local(ip))
+            ip == listen.ip()
+                || ip.is_unspecified()
+                || (listen.ip().is_unspecified() && is_local(ip))
         };
         if self.0.port_or_known_default() == Some(listen.port())
-            && self.0.socket_addrs(|| None).is_ok_and(|addresses| addresses.iter().any(is_own))
+            && self
+                .0
+                .socket_addrs(|| None)
+                .is_ok_and(|addresses| addresses.iter().any(is_own))
         {
-            return Err(format!("{self} is the listener of `run`: give an address of the service itself"));
+            return Err(format!(
+                "{self} is the listener of `run`: give an address of the service itself"
+            ));
         }
         Ok(())
     }
@@ -42,7 +52,11 @@ impl Endpoint {
 
 /// The route to an address of this machine begins at that address. Asking for it sends nothing.
 fn is_local(ip: IpAddr) -> bool {
-    let any = if ip.is_ipv4() { IpAddr::from(Ipv4Addr::UNSPECIFIED) } else { Ipv6Addr::UNSPECIFIED.into() };
+    let any = if ip.is_ipv4() {
+        IpAddr::from(Ipv4Addr::UNSPECIFIED)
+    } else {
+        Ipv6Addr::UNSPECIFIED.into()
+    };
     let source = UdpSocket::bind((any, 0))
         .and_then(|socket| socket.connect((ip, 1)).and_then(|()| socket.local_addr()));
     ip.is_loopback() || source.is_ok_and(|source| source.ip() == ip)

@@ -35,7 +35,8 @@ impl ConfigFile {
 
     pub fn parse(file: File, filter: Option<&str>) -> Result<Self, InputError> {
         let plugin = file.plugin(filter)?;
-        let run = RunMember::read(&plugin, &file.name).map_err(|errors| file.mistakes(&plugin, &errors))?;
+        let run = RunMember::read(&plugin, &file.name)
+            .map_err(|errors| file.mistakes(&plugin, &errors))?;
         Ok(Self { file, plugin, run })
     }
 
@@ -52,7 +53,9 @@ impl ConfigFile {
 impl RunMember {
     /// Its paths are relative to the file of this name. `None` if the configuration has no such member.
     pub fn read(plugin: &Plugin, file_name: &str) -> Result<Option<Self>, Vec<ConfigError>> {
-        let Some(node) = plugin.run() else { return Ok(None) };
+        let Some(node) = plugin.run() else {
+            return Ok(None);
+        };
         let mut member = Member::new(node, Path::new(file_name).parent().unwrap_or("".as_ref()));
         let options = Self::from_member(&mut member);
         member.finish().map(|()| Some(options))
@@ -67,7 +70,11 @@ impl RunMember {
 
     /// The store that it names, whatever a flag or a variable says.
     pub fn store(&self) -> Result<Store, InputError> {
-        let chosen = Store::choose(&StoreArgs::default(), Some((&self.store, &self.folder)), Client::Envoy);
+        let chosen = Store::choose(
+            &StoreArgs::default(),
+            Some((&self.store, &self.folder)),
+            Client::Envoy,
+        );
         chosen.map(|(store, _)| store)
     }
 

@@ -22,7 +22,12 @@ pub struct Member<'a> {
 
 impl<'a> Member<'a> {
     pub fn new(node: &'a Node, folder: &'a Path) -> Self {
-        Self { node, folder, known: Vec::new(), errors: Vec::new() }
+        Self {
+            node,
+            folder,
+            known: Vec::new(),
+            errors: Vec::new(),
+        }
     }
 
     pub fn value<T, E: Display>(
@@ -40,9 +45,18 @@ impl<'a> Member<'a> {
         name: &'static str,
         parse: impl Fn(&str) -> Result<T, E>,
     ) -> Vec<T> {
-        let Some(node) = self.get(name) else { return Vec::new() };
-        let items = if node.items().is_empty() { std::slice::from_ref(node) } else { node.items() };
-        items.iter().filter_map(|item| self.parse(name, item, &parse)).collect()
+        let Some(node) = self.get(name) else {
+            return Vec::new();
+        };
+        let items = if node.items().is_empty() {
+            std::slice::from_ref(node)
+        } else {
+            node.items()
+        };
+        items
+            .iter()
+            .filter_map(|item| self.parse(name, item, &parse))
+            .collect()
     }
 
     pub fn text(&mut self, name: &'static str) -> Option<String> {
@@ -74,13 +88,23 @@ impl<'a> Member<'a> {
 
     /// Returns all mistakes, and the names that nobody has asked for. No message repeats a value, which may be a secret.
     pub fn finish(mut self) -> Result<(), Vec<ConfigError>> {
-        if self.node.members().is_empty() && !self.node.is_null() && !self.node.to_json().is_object() {
-            self.errors
-                .push(invalid("run", "expected the options of `idempotency run`, such as `upstream: URL`"));
+        if self.node.members().is_empty()
+            && !self.node.is_null()
+            && !self.node.to_json().is_object()
+        {
+            self.errors.push(invalid(
+                "run",
+                "expected the options of `idempotency run`, such as `upstream: URL`",
+            ));
         }
         for (name, _) in self.node.members() {
-            let spellings =
-                |known: &str| self.node.members().iter().filter(|(it, _)| spells(it, known)).count();
+            let spellings = |known: &str| {
+                self.node
+                    .members()
+                    .iter()
+                    .filter(|(it, _)| spells(it, known))
+                    .count()
+            };
             let why = match self.names().find(|known| spells(name, known)) {
                 Some(known) if spellings(known) == 1 => continue,
                 Some(known) => format!("{known} is given twice"),
@@ -88,7 +112,11 @@ impl<'a> Member<'a> {
             };
             self.errors.push(invalid(&format!("run.{name}"), why));
         }
-        if self.errors.is_empty() { Ok(()) } else { Err(self.errors) }
+        if self.errors.is_empty() {
+            Ok(())
+        } else {
+            Err(self.errors)
+        }
     }
 
     fn names(&self) -> impl Iterator<Item = &'static str> {
@@ -96,10 +124,18 @@ impl<'a> Member<'a> {
     }
 
     fn unknown(&self, name: &str) -> String {
-        let scored = self.names().map(|known| (strsim::jaro_winkler(name, known), known));
-        match scored.filter(|(score, _)| *score > SIMILAR).max_by(|one, other| one.0.total_cmp(&other.0)) {
+        let scored = self
+            .names()
+            .map(|known| (strsim::jaro_winkler(name, known), known));
+        match scored
+            .filter(|(score, _)| *score > SIMILAR)
+            .max_by(|one, other| one.0.total_cmp(&other.0))
+        {
             Some((_, meant)) => format!("unknown field, did you mean {meant}?"),
-            None => format!("unknown field, expected one of: {}", Vec::from_iter(self.names()).join(", ")),
+            None => format!(
+                "unknown field, expected one of: {}",
+                Vec::from_iter(self.names()).join(", ")
+            ),
         }
     }
 
@@ -114,17 +150,27 @@ impl<'a> Member<'a> {
         node: &Node,
         parse: &impl Fn(&str) -> Result<T, E>,
     ) -> Option<T> {
-        let text =
-            node.text().or(node.unquoted.as_deref()).filter(|text| !node.is_null() && !text.is_empty());
+        let text = node
+            .text()
+            .or(node.unquoted.as_deref())
+            .filter(|text| !node.is_null() && !text.is_empty());
         let parsed = match text {
             // Version 0.4.0 has made a file of that name, which has records.
-            Some(text) if node.has_foreign_tag && !(name == "store" && self.folder.join(text).is_file()) => {
-                Err("nothing carries out a tag such as !ENV here: write the value itself".to_owned())
+            Some(text)
+                if node.has_foreign_tag
+                    && !(name == "store" && self.folder.join(text).is_file()) =>
+            {
+                Err(
+                    "nothing carries out a tag such as !ENV here: write the value itself"
+                        .to_owned(),
+                )
             }
             text => text.ok_or_else(|| "expected a value".to_owned()),
         };
         let parsed = parsed.and_then(|text| parse(text).map_err(|why| why.to_string()));
-        parsed.map_err(|why| self.errors.push(invalid(&format!("run.{name}"), why))).ok()
+        parsed
+            .map_err(|why| self.errors.push(invalid(&format!("run.{name}"), why)))
+            .ok()
     }
 }
 

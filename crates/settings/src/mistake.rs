@@ -11,7 +11,10 @@ pub struct Mistake {
 
 impl Mistake {
     pub fn new(setting: &'static str, why: impl Into<String>) -> Self {
-        Self { setting, why: why.into() }
+        Self {
+            setting,
+            why: why.into(),
+        }
     }
 
     pub fn on_command_line(&self) -> InputError {
@@ -28,7 +31,11 @@ pub fn flag_name(setting: &str) -> String {
 }
 
 pub fn invalid(path: &str, message: impl Into<String>) -> ConfigError {
-    ConfigError { path: path.to_owned(), message: message.into(), kind: ConfigErrorKind::Invalid }
+    ConfigError {
+        path: path.to_owned(),
+        message: message.into(),
+        kind: ConfigErrorKind::Invalid,
+    }
 }
 
 pub fn usage(message: impl Into<String>) -> InputError {

@@ -45,13 +45,28 @@ pub struct Tokens {
 impl ProxyOptions {
     /// Checks that the options fit together. It reads no file.
     pub(crate) fn check(&self, handling: &Handling) -> Result<Proxy, Mistake> {
-        let upstream =
-            self.upstream.as_deref().ok_or("missing: give the service's URL, such as http://127.0.0.1:8080");
+        let upstream = self
+            .upstream
+            .as_deref()
+            .ok_or("missing: give the service's URL, such as http://127.0.0.1:8080");
         let tls = match (&self.tls_cert, &self.tls_key) {
-            (Some(chain), Some(key)) => Some(Certificate { chain: chain.clone(), key: key.clone() }),
+            (Some(chain), Some(key)) => Some(Certificate {
+                chain: chain.clone(),
+                key: key.clone(),
+            }),
             (None, None) => None,
-            (Some(_), None) => return Err(Mistake::new("tls_key", "missing: a certificate needs its key")),
-            (None, Some(_)) => return Err(Mistake::new("tls_cert", "missing: a key needs its certificate")),
+            (Some(_), None) => {
+                return Err(Mistake::new(
+                    "tls_key",
+                    "missing: a certificate needs its key",
+                ));
+            }
+            (None, Some(_)) => {
+                return Err(Mistake::new(
+                    "tls_cert",
+                    "missing: a key needs its certificate",
+                ));
+            }
         };
         Ok(Proxy {
             upstream: upstream
@@ -71,15 +86,26 @@ impl ProxyOptions {
     }
 
     fn endpoint(&self) -> Result<Option<Endpoint>, String> {
-        let Some(url) = &self.settle else { return Ok(None) };
+        let Some(url) = &self.settle else {
+            return Ok(None);
+        };
         let endpoint = Endpoint::parse(url)?;
         endpoint.check_not(self.listen.unwrap_or(LISTEN))?;
         Ok(Some(endpoint))
     }
 
     fn trust(&self) -> Result<Trust, Mistake> {
-        let range = |peers: &Peers| if let Peers::Range(range) = peers { Some(*range) } else { None };
-        match (self.trusted_proxy.as_slice(), self.trusted_proxy.iter().map(range).collect()) {
+        let range = |peers: &Peers| {
+            if let Peers::Range(range) = peers {
+                Some(*range)
+            } else {
+                None
+            }
+        };
+        match (
+            self.trusted_proxy.as_slice(),
+            self.trusted_proxy.iter().map(range).collect(),
+        ) {
             ([], _) => Ok(Trust::Unstated),
             ([Peers::None], _) => Ok(Trust::Nobody),
             (_, Some(ranges)) => Ok(Trust::LoopbackAnd(ranges)),
@@ -88,9 +114,16 @@ impl ProxyOptions {
     }
 
     fn tokens(&self) -> Result<Option<Tokens>, Mistake> {
-        let lists = [("jwt_audience", &self.jwt_audience), ("jwt_client", &self.jwt_client)];
+        let lists = [
+            ("jwt_audience", &self.jwt_audience),
+            ("jwt_client", &self.jwt_client),
+        ];
         let has_none = lists.iter().all(|(_, list)| list.is_empty());
-        if has_none && self.jwks.is_none() && self.jwt_issuer.is_none() && self.jwt_clock_skew.is_none() {
+        if has_none
+            && self.jwks.is_none()
+            && self.jwt_issuer.is_none()
+            && self.jwt_clock_skew.is_none()
+        {
             return Ok(None);
         }
         let missing = |setting| {
@@ -102,11 +135,17 @@ impl ProxyOptions {
         // Envoy takes an empty issuer for any.
         let is_blank = |value: &String| value.trim().is_empty();
         let needed = |setting, value: &Option<String>| {
-            value.clone().filter(|it| !is_blank(it)).ok_or_else(|| missing(setting))
+            value
+                .clone()
+                .filter(|it| !is_blank(it))
+                .ok_or_else(|| missing(setting))
         };
-        let keys = Keys::parse(&needed("jwks", &self.jwks)?).map_err(|why| Mistake::new("jwks", why))?;
+        let keys =
+            Keys::parse(&needed("jwks", &self.jwks)?).map_err(|why| Mistake::new("jwks", why))?;
         let issuer = needed("jwt_issuer", &self.jwt_issuer)?;
-        if let Some((setting, _)) = lists.into_iter().find(|(_, list)| has_none || list.iter().any(is_blank))
+        if let Some((setting, _)) = lists
+            .into_iter()
+            .find(|(_, list)| has_none || list.iter().any(is_blank))
         {
             return Err(missing(setting));
         }

@@ -27,10 +27,18 @@ pub struct Settings {
 
 impl Settings {
     /// It reads no file that an option names.
-    pub fn resolve(given: &Given, file: Option<&RunMember>, client: Client) -> Result<Self, InputError> {
+    pub fn resolve(
+        given: &Given,
+        file: Option<&RunMember>,
+        client: Client,
+    ) -> Result<Self, InputError> {
         let in_file = file.map(|file| (&file.store, file.folder.as_path()));
         let (store, warnings) = Store::choose(&given.store, in_file, client)?;
-        Ok(Self { store, warnings, ..Self::without_store(given, file) })
+        Ok(Self {
+            store,
+            warnings,
+            ..Self::without_store(given, file)
+        })
     }
 
     /// For a subcommand that needs the rules, and connects to no store. A mistake in the file's store is only a warning.
@@ -38,23 +46,53 @@ impl Settings {
         let (given, run) = (Given::from(given), file.run.as_ref());
         let of_flags = Self::resolve(&given, None, Client::Envoy)?;
         of_flags.store.check_files()?;
-        Ok(Self::resolve(&given, run, Client::Envoy).unwrap_or_else(|InputError(why)| {
-            let warning =
-                ConfigWarning { path: "run".to_owned(), message: format!("its store is left out: {why}") };
-            Self { store: of_flags.store, warnings: vec![warning], ..Self::without_store(&given, run) }
-        }))
+        Ok(
+            Self::resolve(&given, run, Client::Envoy).unwrap_or_else(|InputError(why)| {
+                let warning = ConfigWarning {
+                    path: "run".to_owned(),
+                    message: format!("its store is left out: {why}"),
+                };
+                Self {
+                    store: of_flags.store,
+                    warnings: vec![warning],
+                    ..Self::without_store(&given, run)
+                }
+            }),
+        )
     }
 
     fn without_store(given: &Given, file: Option<&RunMember>) -> Self {
         let none = RunMember::default();
         let file = file.unwrap_or(&none);
-        let in_file = [file.proxy.given(), file.store.given(), file.handling.given()].concat();
-        let mut origins: BTreeMap<_, _> = in_file.into_iter().map(|name| (name, Origin::File)).collect();
-        for name in [given.proxy.given(), given.store.options.given(), given.handling.given()].concat() {
+        let in_file = [
+            file.proxy.given(),
+            file.store.given(),
+            file.handling.given(),
+        ]
+        .concat();
+        let mut origins: BTreeMap<_, _> = in_file
+            .into_iter()
+            .map(|name| (name, Origin::File))
+            .collect();
+        for name in [
+            given.proxy.given(),
+            given.store.options.given(),
+            given.handling.given(),
+        ]
+        .concat()
+        {
             origins.insert(name, given.store.origin(name).unwrap_or(Origin::Flag));
         }
-        let (options, handling) = (given.proxy.or(&file.proxy), given.handling.or(&file.handling));
-        Self { options, handling, origins, ..Self::default() }
+        let (options, handling) = (
+            given.proxy.or(&file.proxy),
+            given.handling.or(&file.handling),
+        );
+        Self {
+            options,
+            handling,
+            origins,
+            ..Self::default()
+        }
     }
 
     #[must_use]
@@ -71,7 +109,10 @@ impl Settings {
     pub fn proxy(&self) -> Result<Proxy, Mistake> {
         self.handling.check()?;
         let proxy = self.options.check(&self.handling)?;
-        let reader = proxy.console.map(|_| "console").or(proxy.settle.as_ref().map(|_| "settle"));
+        let reader = proxy
+            .console
+            .map(|_| "console")
+            .or(proxy.settle.as_ref().map(|_| "settle"));
         if let Some(reader) = reader.filter(|_| !self.store.is_named()) {
             return Err(Mistake::new(
                 reader,
@@ -89,7 +130,11 @@ impl Settings {
 
     /// Words a mistake for the place where its option was given. One that is missing belongs where the others are.
     pub fn locate(&self, mistake: &Mistake, file: &ConfigFile) -> InputError {
-        let has_flags = self.options.given().iter().any(|name| self.origin(name) == Some(Origin::Flag));
+        let has_flags = self
+            .options
+            .given()
+            .iter()
+            .any(|name| self.origin(name) == Some(Origin::Flag));
         match self.origin(mistake.setting) {
             Some(Origin::File) => file.mistakes(&[mistake.in_file()]),
             None if file.run.is_some() && !has_flags => file.mistakes(&[mistake.in_file()]),
@@ -99,27 +144,48 @@ impl Settings {
 
     /// Whether [`Self::load`] gives the file this store. A file of Envoy, and one with `store.redis`, say where their records are.
     pub fn completes(&self, file: &ConfigFile) -> bool {
-        let has_redis =
-            || Loaded::new(&file.file, &file.plugin).is_ok_and(|loaded| loaded.config.redis().is_some());
+        let has_redis = || {
+            Loaded::new(&file.file, &file.plugin)
+                .is_ok_and(|loaded| loaded.config.redis().is_some())
+        };
         file.run.is_some() || (self.store.is_named() && file.plugin.is_bare && !has_redis())
     }
 
     /// The configuration that the filter has.
     pub fn load(&self, file: &ConfigFile) -> Result<Loaded, InputError> {
-        if self.completes(file) { self.complete(file) } else { Loaded::new(&file.file, &file.plugin) }
+        if self.completes(file) {
+            self.complete(file)
+        } else {
+            Loaded::new(&file.file, &file.plugin)
+        }
     }
 
     /// The configuration with what the command provides, whatever the file is.
     pub fn complete(&self, file: &ConfigFile) -> Result<Loaded, InputError> {
-        let completed = self.provided().complete(&file.plugin).map_err(|errors| file.mistakes(&errors))?;
-        Ok(Loaded { json: completed.json, config: completed.config })
+        let completed = self
+            .provided()
+            .complete(&file.plugin)
+            .map_err(|errors| file.mistakes(&errors))?;
+        Ok(Loaded {
+            json: completed.json,
+            config: completed.config,
+        })
     }
 
     /// The same, and checks that it can work under `run`. It looks at nothing but the text.
     pub fn judge(&self, plugin: &Plugin) -> Result<Completed, Vec<ConfigError>> {
-        let upstream = self.options.upstream.as_deref().and_then(|url| Address::parse_upstream(url).ok());
+        let upstream = self
+            .options
+            .upstream
+            .as_deref()
+            .and_then(|url| Address::parse_upstream(url).ok());
         let is_upstream_tls = upstream.is_some_and(|address| address.is_tls);
-        Provided { is_upstream_tls, passes_server: true, ..self.provided() }.judge(plugin)
+        Provided {
+            is_upstream_tls,
+            passes_server: true,
+            ..self.provided()
+        }
+        .judge(plugin)
     }
 
     fn provided(&self) -> Provided<'_> {

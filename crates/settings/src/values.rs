@@ -8,8 +8,13 @@ pub fn parse_local(text: &str) -> Result<SocketAddr, String> {
     if let Ok(port) = text.trim_start_matches(':').parse() {
         return Ok(SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
     }
-    let addresses = text.trim_start_matches("http://").trim_end_matches('/').to_socket_addrs();
-    let address = addresses.ok().and_then(|addresses| addresses.min_by_key(SocketAddr::is_ipv6));
+    let addresses = text
+        .trim_start_matches("http://")
+        .trim_end_matches('/')
+        .to_socket_addrs();
+    let address = addresses
+        .ok()
+        .and_then(|addresses| addresses.min_by_key(SocketAddr::is_ipv6));
     address.ok_or_else(|| "expected HOST:PORT, such as 127.0.0.1:10000 or 0.0.0.0:10000".to_owned())
 }
 

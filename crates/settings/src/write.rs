@@ -21,11 +21,21 @@ impl Given {
     pub fn write(&self, place: impl Fn(&Path) -> PathBuf) -> Result<Vec<RunSetting>, InputError> {
         let proxy = ProxyOptions {
             listen: self.proxy.listen.or(Some(LISTEN)),
-            jwt_clock_skew: self.proxy.jwt_clock_skew.or(self.proxy.jwks.as_ref().map(|_| CLOCK_SKEW)),
+            jwt_clock_skew: self.proxy.jwt_clock_skew.or(self
+                .proxy
+                .jwks
+                .as_ref()
+                .map(|_| CLOCK_SKEW)),
             ..self.proxy.clone()
         };
-        proxy.check(&Handling::default()).map_err(|mistake| mistake.on_command_line())?;
-        let groups = [proxy.write(&place), self.store.write(&place)?, self.handling.write(&place)];
+        proxy
+            .check(&Handling::default())
+            .map_err(|mistake| mistake.on_command_line())?;
+        let groups = [
+            proxy.write(&place),
+            self.store.write(&place)?,
+            self.handling.write(&place),
+        ];
         Ok(groups.into_iter().flatten().collect())
     }
 }
@@ -40,7 +50,10 @@ impl StoreArgs {
             .try_for_each(|text| check_store_for_file(text, here))
             .map_err(|why| usage(format!("--store: {why}")))?;
         let usual = (!self.is_named()).then(|| DEFAULT_FILE.to_owned());
-        let all = Self::from_flags(StoreOptions { store: store.clone().or(usual), ..self.options.clone() });
+        let all = Self::from_flags(StoreOptions {
+            store: store.clone().or(usual),
+            ..self.options.clone()
+        });
         Store::choose(&all, None, Client::Envoy)?;
         redis
             .iter()

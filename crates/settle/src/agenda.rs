@@ -73,9 +73,18 @@ impl Agenda {
         if let Some(entry) = self.entries.get_mut(&item.subject) {
             entry.is_seen = true;
         } else if self.make_room(item.caller) {
-            self.entries
-                .insert(item.subject, Entry { item, due: Some(now), wait: FIRST_WAIT, is_seen: true });
-            self.change(item.caller, |queue| queue.waiting.insert((now, item.subject)));
+            self.entries.insert(
+                item.subject,
+                Entry {
+                    item,
+                    due: Some(now),
+                    wait: FIRST_WAIT,
+                    is_seen: true,
+                },
+            );
+            self.change(item.caller, |queue| {
+                queue.waiting.insert((now, item.subject))
+            });
         }
     }
 
@@ -112,7 +121,13 @@ impl Agenda {
     }
 
     pub fn postpone(&mut self, subject: &Subject, now: Instant) {
-        let Some(entry) = self.entries.get_mut(subject).filter(|entry| entry.due.is_none()) else { return };
+        let Some(entry) = self
+            .entries
+            .get_mut(subject)
+            .filter(|entry| entry.due.is_none())
+        else {
+            return;
+        };
         let (due, caller) = (now + entry.wait, entry.item.caller);
         (entry.due, entry.wait) = (Some(due), (entry.wait * 3 / 2).min(LONGEST_WAIT));
         self.asked -= 1;
@@ -123,7 +138,9 @@ impl Agenda {
     }
 
     pub fn forget(&mut self, subject: &Subject) {
-        let Some(Entry { item, due, .. }) = self.entries.remove(subject) else { return };
+        let Some(Entry { item, due, .. }) = self.entries.remove(subject) else {
+            return;
+        };
         if let Some(due) = due {
             self.change(item.caller, |queue| queue.waiting.remove(&(due, *subject)));
         } else {
@@ -134,7 +151,10 @@ impl Agenda {
 
     /// Without a lot, records that are never settled would keep the same others out for ever.
     fn make_room(&mut self, caller: Caller) -> bool {
-        let has_its_share = self.queues.get(&caller).is_some_and(|own| own.len() >= MOST_RECORDS_OF_CALLER);
+        let has_its_share = self
+            .queues
+            .get(&caller)
+            .is_some_and(|own| own.len() >= MOST_RECORDS_OF_CALLER);
         if !has_its_share && self.entries.len() < MOST_RECORDS {
             return true;
         }
@@ -143,8 +163,14 @@ impl Agenda {
             return false;
         }
         let largest = || self.queues.values().max_by_key(|queue| queue.len());
-        let giver = if has_its_share { self.queues.get(&caller) } else { largest() };
-        let Some((_, last)) = giver.and_then(|queue| queue.waiting.last().copied()) else { return false };
+        let giver = if has_its_share {
+            self.queues.get(&caller)
+        } else {
+            largest()
+        };
+        let Some((_, last)) = giver.and_then(|queue| queue.waiting.last().copied()) else {
+            return false;
+        };
         self.forget(&last);
         true
     }
@@ -171,7 +197,10 @@ impl Queue {
 
     /// A caller that was just served comes after all others that are due, however long its own records have waited.
     fn turn(&self) -> Option<Instant> {
-        let (due, _) = self.waiting.first().filter(|_| self.asked < MOST_ASKED_OF_CALLER)?;
+        let (due, _) = self
+            .waiting
+            .first()
+            .filter(|_| self.asked < MOST_ASKED_OF_CALLER)?;
         Some(self.served.map_or(*due, |served| served.max(*due)))
     }
 }
@@ -215,7 +244,12 @@ mod tests {
             assert_eq!(agenda.take(now + FIRST_WAIT / 2), None);
             waits.push((now - before).as_secs());
         }
-        assert_eq!(waits, [0, 2, 3, 4, 6, 10, 15, 22, 34, 51, 76, 115, 172, 259, 300, 300, 300]);
+        assert_eq!(
+            waits,
+            [
+                0, 2, 3, 4, 6, 10, 15, 22, 34, 51, 76, 115, 172, 259, 300, 300, 300
+            ]
+        );
     }
 
     #[test]
@@ -223,7 +257,8 @@ mod tests {
         let start = clock::now();
         let (mut agenda, mut now) = (Agenda::new(start), start);
         (0..100).for_each(|caller| see(&mut agenda, caller, 1, now));
-        let times: Vec<_> = std::iter::from_fn(|| next(&mut agenda, &mut now).map(|_| now - start)).collect();
+        let times: Vec<_> =
+            std::iter::from_fn(|| next(&mut agenda, &mut now).map(|_| now - start)).collect();
         assert_eq!((times.len(), times[20]), (32, Duration::from_secs(1)));
     }
 
@@ -239,7 +274,10 @@ mod tests {
                     agenda.postpone(&item.subject, now);
                 }
             }
-            assert_eq!((asked, agenda.entries.len()), (if hangs { 4 } else { 100 }, MOST_RECORDS_OF_CALLER));
+            assert_eq!(
+                (asked, agenda.entries.len()),
+                (if hangs { 4 } else { 100 }, MOST_RECORDS_OF_CALLER)
+            );
             see(&mut agenda, 2, 1, now);
             assert!((0..2).any(|_| next(&mut agenda, &mut now) == Some(item(2, 0))));
         }
@@ -259,7 +297,10 @@ mod tests {
                 asked.insert(item.subject);
             }
         }
-        assert_eq!((asked.len(), agenda.entries.len()), (records, MOST_RECORDS_OF_CALLER));
+        assert_eq!(
+            (asked.len(), agenda.entries.len()),
+            (records, MOST_RECORDS_OF_CALLER)
+        );
     }
 
     #[test]
@@ -268,7 +309,10 @@ mod tests {
         let mut agenda = Agenda::new(now);
         (0..10).for_each(|caller| see(&mut agenda, caller, MOST_RECORDS_OF_CALLER, now));
         see(&mut agenda, 10, 3, now);
-        assert_eq!((agenda.entries.len(), agenda.queues[&10].len()), (MOST_RECORDS, 3));
+        assert_eq!(
+            (agenda.entries.len(), agenda.queues[&10].len()),
+            (MOST_RECORDS, 3)
+        );
     }
 
     #[test]

@@ -54,8 +54,14 @@ impl Client {
             // Otherwise a system without root certificates would be an error.
             http = http.tls_certs_only([]);
         }
-        let http = http.build().map_err(|error| format!("{endpoint}: {}", describe(error)))?;
-        Ok(Self { http, endpoint, secret })
+        let http = http
+            .build()
+            .map_err(|error| format!("{endpoint}: {}", describe(error)))?;
+        Ok(Self {
+            http,
+            endpoint,
+            secret,
+        })
     }
 
     /// The error says why there is no whole reply.
@@ -65,23 +71,42 @@ impl Client {
     }
 
     async fn exchange(&self, question: Question, most_bytes: u64) -> reqwest::Result<Reply> {
-        let Question { id, unix_seconds, body } = question;
+        let Question {
+            id,
+            unix_seconds,
+            body,
+        } = question;
         let request = self
             .http
             .post(self.endpoint.url().clone())
             .header(CONTENT_TYPE, "application/json")
             // Nothing tells which codings the client of the replay can read.
             .header(ACCEPT_ENCODING, "identity")
-            .header("webhook-signature", self.secret.sign(&id, unix_seconds, &body))
+            .header(
+                "webhook-signature",
+                self.secret.sign(&id, unix_seconds, &body),
+            )
             .header("webhook-timestamp", unix_seconds)
             .header("webhook-id", id);
         let response = request.body(body).send().await?;
-        let lines = response.headers().iter().map(|(name, value)| (name.as_str(), value.as_bytes()));
+        let lines = response
+            .headers()
+            .iter()
+            .map(|(name, value)| (name.as_str(), value.as_bytes()));
         let (status, headers) = (response.status().as_u16(), HeaderBlock::from_pairs(lines));
         let directives = Directives::parse(headers.lines(CONTROL));
         let is_complete = directives.is_ok_and(|said| said.outcome == Some(StatusMeaning::Replay));
-        let body = if is_complete { read_body(response, most_bytes).await? } else { Body::Unread };
-        Ok(Reply { status, headers, directives, body })
+        let body = if is_complete {
+            read_body(response, most_bytes).await?
+        } else {
+            Body::Unread
+        };
+        Ok(Reply {
+            status,
+            headers,
+            directives,
+            body,
+        })
     }
 }
 

@@ -13,8 +13,10 @@ use idempotency_records::{Error, ErrorKind};
 use crate::question::subject;
 use crate::warnings::Warnings;
 
-const SIGNATURE: Signature<'static> =
-    Signature { by: "settle", note: "the service has answered outcome=complete" };
+const SIGNATURE: Signature<'static> = Signature {
+    by: "settle",
+    note: "the service has answered outcome=complete",
+};
 
 pub struct Ledger {
     pub store: Store,
@@ -25,7 +27,12 @@ pub struct Ledger {
 
 impl Ledger {
     pub fn new(store: Store, audit: WriteAudit) -> Self {
-        Self { store, pace: Pace::default(), audit, connection: None }
+        Self {
+            store,
+            pace: Pace::default(),
+            audit,
+            connection: None,
+        }
     }
 
     pub fn read(&mut self, key: &str) -> Result<Option<Found>, Error> {
@@ -48,10 +55,19 @@ impl Ledger {
         warnings: &Warnings,
     ) -> Result<(), Error> {
         // A write into a dead connection would need an audit line, since nobody can tell whether it was made.
-        if self.read(&asked.redis_key)?.is_none_or(|present| subject(&present) != subject(asked)) {
-            return Err(Error::changed("the record is no longer the one that was asked about"));
+        if self
+            .read(&asked.redis_key)?
+            .is_none_or(|present| subject(&present) != subject(asked))
+        {
+            return Err(Error::changed(
+                "the record is no longer the one that was asked about",
+            ));
         }
-        let change = Change::Resolve { answer, protection, replaces: false };
+        let change = Change::Resolve {
+            answer,
+            protection,
+            replaces: false,
+        };
         let applied = self.with_connection(|records| records.apply(asked, &change, SIGNATURE));
         let may_be_made = match applied.as_ref().map_err(|error| error.kind) {
             Ok(()) | Err(ErrorKind::Store) => true,
@@ -64,7 +80,9 @@ impl Ledger {
         if may_be_made {
             let line = audit::line(&self.store, &change, asked, SIGNATURE, applied.is_ok());
             if let Err(error) = (self.audit)(&line) {
-                warnings.always(&format!("the audit line could not be written ({error}): {line}"));
+                warnings.always(&format!(
+                    "the audit line could not be written ({error}): {line}"
+                ));
             }
         }
         applied
@@ -74,7 +92,10 @@ impl Ledger {
         &mut self,
         work: impl FnOnce(&mut dyn Records) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        let mut records = self.connection.take().map_or_else(|| self.store.open(), Ok)?;
+        let mut records = self
+            .connection
+            .take()
+            .map_or_else(|| self.store.open(), Ok)?;
         let result = work(&mut *records);
         self.connection = result.is_ok().then_some(records);
         result

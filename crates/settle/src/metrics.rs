@@ -50,15 +50,26 @@ struct Values {
 
 impl Metrics {
     pub fn text(&self) -> String {
-        let Values { census, is_store_up, questions } = *self.values();
+        let Values {
+            census,
+            is_store_up,
+            questions,
+        } = *self.values();
         let mut text = String::new();
         let mut gauge = |name: &str, help: &str, value: u64| {
             let name = format!("idempotency_settle_{name}");
-            let _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} gauge\n{name} {value}");
+            let _ = writeln!(
+                text,
+                "# HELP {name} {help}\n# TYPE {name} gauge\n{name} {value}"
+            );
         };
         // Before the first pass, 0 would say that nothing is open.
         if let Some((Census { open, oldest }, at)) = census {
-            gauge("open_records", "Records whose retries are refused until they are settled", open);
+            gauge(
+                "open_records",
+                "Records whose retries are refused until they are settled",
+                open,
+            );
             let age = oldest.map_or(0, |age| age.saturating_add(at.elapsed()).as_secs());
             gauge(
                 "oldest_open_record_age_seconds",
@@ -67,11 +78,17 @@ impl Metrics {
             );
         }
         if let Some(is_up) = is_store_up {
-            gauge("store_up", "Whether the latest pass over the store has succeeded", is_up.into());
+            gauge(
+                "store_up",
+                "Whether the latest pass over the store has succeeded",
+                is_up.into(),
+            );
         }
         let name = "idempotency_settle_questions_total";
-        let _ =
-            writeln!(text, "# HELP {name} Questions to the service, by their outcome\n# TYPE {name} counter");
+        let _ = writeln!(
+            text,
+            "# HELP {name} Questions to the service, by their outcome\n# TYPE {name} counter"
+        );
         for ((_, outcome), count) in OUTCOMES.iter().zip(questions) {
             let _ = writeln!(text, "{name}{{outcome=\"{outcome}\"}} {count}");
         }
@@ -82,7 +99,9 @@ impl Metrics {
     pub fn end_pass(&self, census: Option<Census>) {
         let mut values = self.values();
         values.is_store_up = Some(census.is_some());
-        values.census = census.map(|census| (census, clock::now())).or(values.census);
+        values.census = census
+            .map(|census| (census, clock::now()))
+            .or(values.census);
     }
 
     pub(crate) fn count(&self, outcome: Outcome) {

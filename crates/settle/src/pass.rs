@@ -29,14 +29,28 @@ pub struct Pass {
 impl Pass {
     /// It connects anew, and so finds the servers that a failover has chosen.
     pub fn begin(store: &Store, prefix: &str) -> Result<Self, Error> {
-        let scans = store.open()?.scans(Selection { only_open: true, ..Selection::all(prefix) })?;
+        let scans = store.open()?.scans(Selection {
+            only_open: true,
+            ..Selection::all(prefix)
+        })?;
         let key_length = prefix.len().saturating_add(DIGITS);
-        Ok(Self { scans, key_length, began: clock::now(), worked: Duration::ZERO, open: 0, oldest: None })
+        Ok(Self {
+            scans,
+            key_length,
+            began: clock::now(),
+            worked: Duration::ZERO,
+            open: 0,
+            oldest: None,
+        })
     }
 
     /// The time until a server may get its next step; `None` at the end.
     pub fn wait(&self, pace: &Pace) -> Option<Duration> {
-        self.scans.iter().filter(|scan| !scan.is_done()).map(|scan| wait_for(&**scan, pace)).min()
+        self.scans
+            .iter()
+            .filter(|scan| !scan.is_done())
+            .map(|scan| wait_for(&**scan, pace))
+            .min()
     }
 
     /// Takes a step on the server that is free first.
@@ -64,11 +78,18 @@ impl Pass {
     /// Returns what it has counted, and when the next pass may begin.
     pub fn end(self) -> (Census, Instant) {
         let next = (clock::now() + PAUSE).max(self.began + self.worked * SPACING);
-        (Census { open: self.open, oldest: self.oldest_age() }, next)
+        (
+            Census {
+                open: self.open,
+                oldest: self.oldest_age(),
+            },
+            next,
+        )
     }
 
     fn oldest_age(&self) -> Option<Duration> {
-        self.oldest.map(|(age, at)| age.saturating_add(at.elapsed()))
+        self.oldest
+            .map(|(age, at)| age.saturating_add(at.elapsed()))
     }
 }
 

@@ -20,7 +20,11 @@ pub type Subject = [u8; 16];
 
 impl Question {
     pub fn about(found: &Found, unix_ms: u64) -> Self {
-        let reason = if let State::Failed { reason } = found.state { Some(reason) } else { None };
+        let reason = if let State::Failed { reason } = found.state {
+            Some(reason)
+        } else {
+            None
+        };
         let body = json!({
             "type": TYPE,
             "timestamp": moment(unix_ms),
@@ -37,17 +41,30 @@ impl Question {
             },
         });
         let id = format!("msg_{}", hex::encode(subject(found)));
-        Self { id, unix_seconds: unix_ms / 1000, body: body.to_string() }
+        Self {
+            id,
+            unix_seconds: unix_ms / 1000,
+            body: body.to_string(),
+        }
     }
 }
 
 pub fn subject(found: &Found) -> Subject {
-    let Found { redis_key, owner, attempt, state, .. } = found;
+    let Found {
+        redis_key,
+        owner,
+        attempt,
+        state,
+        ..
+    } = found;
     let hash = Sha256::digest(format!("{redis_key} {owner} {attempt} {}", state.word()));
     hash.first_chunk().copied().unwrap_or_default()
 }
 
 /// The record's store key, without its prefix.
 pub fn digits(found: &Found) -> &str {
-    found.redis_key.get(found.redis_key.len().saturating_sub(DIGITS)..).unwrap_or_default()
+    found
+        .redis_key
+        .get(found.redis_key.len().saturating_sub(DIGITS)..)
+        .unwrap_or_default()
 }

@@ -18,7 +18,9 @@ pub struct Rules {
 impl Rules {
     pub fn load(json: &str) -> Result<Self, String> {
         let config = config::load(json.as_bytes()).map_err(|errors| errors.to_string())?;
-        let store = config.redis().ok_or("records in Envoy's memory can't be read from outside")?;
+        let store = config
+            .redis()
+            .ok_or("records in Envoy's memory can't be read from outside")?;
         Ok(Self {
             key_prefix: store.key_prefix.clone(),
             keys: seal::keys(config.protect.as_ref()).map_err(|error| error.message)?,
@@ -38,7 +40,8 @@ impl Rules {
 
     /// The record's rule, if it replays responses.
     pub fn of(&self, found: &Found) -> Option<&Rc<Rule>> {
-        self.named(&found.rule).filter(|rule| rule.mode == Mode::Enforce)
+        self.named(&found.rule)
+            .filter(|rule| rule.mode == Mode::Enforce)
     }
 
     /// Whether retries are refused until someone decides. A question may make the service close the key, which would break a retry
@@ -46,9 +49,9 @@ impl Rules {
     pub fn is_open(&self, found: &Found) -> bool {
         match found.state {
             State::Failed { .. } => self.of(found).is_some() || self.named(&found.rule).is_none(),
-            State::Abandoned { .. } => {
-                self.of(found).is_some_and(|rule| rule.on_abandoned == OnAbandoned::Retain)
-            }
+            State::Abandoned { .. } => self
+                .of(found)
+                .is_some_and(|rule| rule.on_abandoned == OnAbandoned::Retain),
             State::InFlight { .. } | State::Completed | State::Unreadable { .. } => false,
         }
     }
@@ -69,8 +72,13 @@ fn gap(rule: &Rule) -> Option<String> {
         Scope::Shared => &[][..],
         Scope::Parts(parts) => parts,
     };
-    let is_shared = parts.iter().all(|part| matches!(part, ScopePart::Constant(_)));
-    let why = match (rule.labels.has(LabelWord::Key), is_shared || rule.labels.has(LabelWord::Caller)) {
+    let is_shared = parts
+        .iter()
+        .all(|part| matches!(part, ScopePart::Constant(_)));
+    let why = match (
+        rule.labels.has(LabelWord::Key),
+        is_shared || rule.labels.has(LabelWord::Caller),
+    ) {
         _ if rule.mode != Mode::Enforce => return None,
         _ if parts.iter().any(ScopePart::is_credential) => {
             "its caller is a credential, which is never a label"

@@ -36,13 +36,21 @@ impl Secret {
             .strip_prefix(PREFIX)
             .and_then(decode)
             .ok_or_else(|| format!("is not {PREFIX} and base64"))?;
-        let signer = Hmac::new_from_slice(&key).ok().filter(|_| key.len() >= LEAST_BYTES);
-        signer.map(Self).ok_or_else(|| format!("is too short: it needs at least {LEAST_BYTES} random bytes"))
+        let signer = Hmac::new_from_slice(&key)
+            .ok()
+            .filter(|_| key.len() >= LEAST_BYTES);
+        signer
+            .map(Self)
+            .ok_or_else(|| format!("is too short: it needs at least {LEAST_BYTES} random bytes"))
     }
 
     /// The value of `webhook-signature`.
     pub(crate) fn sign(&self, id: &str, unix_seconds: u64, body: &str) -> String {
-        let signed = self.0.clone().chain_update(format!("{id}.{unix_seconds}.")).chain_update(body);
+        let signed = self
+            .0
+            .clone()
+            .chain_update(format!("{id}.{unix_seconds}."))
+            .chain_update(body);
         format!("v1,{}", STANDARD.encode(signed.finalize().into_bytes()))
     }
 }
@@ -55,7 +63,11 @@ mod tests {
     fn the_signature_is_that_of_the_test_vector_of_standard_webhooks() {
         let secret = Secret::parse("whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw\n").unwrap();
         assert_eq!(
-            secret.sign("msg_p5jXN8AQM9LWM0D4loKWxJek", 1_614_265_330, r#"{"test": 2432232314}"#),
+            secret.sign(
+                "msg_p5jXN8AQM9LWM0D4loKWxJek",
+                1_614_265_330,
+                r#"{"test": 2432232314}"#
+            ),
             "v1,g0hM9SsE+OTPJTGt/tmIKtSyZlE3uFJELVlNIOLJ1OE="
         );
     }
@@ -65,13 +77,26 @@ mod tests {
         let of = |bytes: usize| format!("whsec_{}", STANDARD.encode(vec![7; bytes]));
         for (text, why) in [
             (" ", "is not set"),
-            ("MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw", "is not whsec_ and base64"),
-            ("whsec_a secret that is long, but no base64", "is not whsec_ and base64"),
+            (
+                "MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw",
+                "is not whsec_ and base64",
+            ),
+            (
+                "whsec_a secret that is long, but no base64",
+                "is not whsec_ and base64",
+            ),
             ("whsec_", "is too short"),
             (&of(23), "is too short"),
         ] {
-            assert!(Secret::parse(text).is_err_and(|said| said.starts_with(why)), "{text}");
+            assert!(
+                Secret::parse(text).is_err_and(|said| said.starts_with(why)),
+                "{text}"
+            );
         }
-        assert!([24, 32, 64].iter().all(|bytes| Secret::parse(&of(*bytes)).is_ok()));
+        assert!(
+            [24, 32, 64]
+                .iter()
+                .all(|bytes| Secret::parse(&of(*bytes)).is_ok())
+        );
     }
 }

@@ -40,16 +40,29 @@ pub struct Settler {
 impl Settler {
     /// It doesn't need the store to be up.
     pub fn start(options: Options) -> Result<Self, String> {
-        let Options { store, config, client, metrics, audit, warn } = options;
+        let Options {
+            store,
+            config,
+            client,
+            metrics,
+            audit,
+            warn,
+        } = options;
         let cannot_start = |error: io::Error| format!("can't start: {error}");
         let (runtime, open) = start_runtime().map_err(cannot_start)?;
         let ((outbox, inbox), (loaded, loading)) = (mpsc::channel(), mpsc::channel());
         let is_stopping = Arc::new(AtomicBool::new(false));
-        let links =
-            Links { client, runtime, outbox: outbox.clone(), metrics, is_stopping: Arc::clone(&is_stopping) };
+        let links = Links {
+            client,
+            runtime,
+            outbox: outbox.clone(),
+            metrics,
+            is_stopping: Arc::clone(&is_stopping),
+        };
         let work = move || match Rules::load(&config) {
             Ok(rules) => {
-                let worker = Worker::new(links, rules, Ledger::new(store, audit), Warnings::new(warn));
+                let worker =
+                    Worker::new(links, rules, Ledger::new(store, audit), Warnings::new(warn));
                 drop(loaded);
                 worker.run(&inbox);
             }
@@ -58,7 +71,12 @@ impl Settler {
         let worker = thread::Builder::new().spawn(work).map_err(cannot_start)?;
         match loading.recv() {
             Ok(why) => Err(why),
-            Err(_) => Ok(Self { outbox, is_stopping, worker: Some(worker), _open: open }),
+            Err(_) => Ok(Self {
+                outbox,
+                is_stopping,
+                worker: Some(worker),
+                _open: open,
+            }),
         }
     }
 
@@ -87,7 +105,9 @@ impl Drop for Settler {
 
 /// The stores' clients block, so the questions get a thread of their own.
 fn start_runtime() -> io::Result<(Handle, oneshot::Sender<()>)> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
     let (handle, (open, closed)) = (runtime.handle().clone(), oneshot::channel());
     thread::Builder::new().spawn(move || runtime.block_on(closed))?;
     Ok((handle, open))

@@ -63,7 +63,9 @@ fn answer(reply: Reply, found: &Found, rule: Option<&Rc<Rule>>) -> Result<Answer
     if !found.labels.identify_request() {
         return Err(match found.labels.sealed_with() {
             Some(id) => {
-                format!("the record's labels are encrypted with the key {id:?}, which can't open them here")
+                format!(
+                    "the record's labels are encrypted with the key {id:?}, which can't open them here"
+                )
             }
             None => format!(
                 "a record of rule {name:?} lacks its key or its caller among its labels, so the answer may be another caller's"
@@ -73,10 +75,15 @@ fn answer(reply: Reply, found: &Found, rule: Option<&Rc<Rule>>) -> Result<Answer
     let body = match reply.body {
         Body::Whole(body) => body,
         Body::TooLarge | Body::Unread => {
-            return Err(format!("the body is larger than max_response_body_bytes of rule {name:?}"));
+            return Err(format!(
+                "the body is larger than max_response_body_bytes of rule {name:?}"
+            ));
         }
         Body::Undelimited => {
-            return Err("the body has no content-length and is not chunked, so it may be cut off".to_owned());
+            return Err(
+                "the body has no content-length and is not chunked, so it may be cut off"
+                    .to_owned(),
+            );
         }
     };
     let call = call_status(reply.status, &reply.headers, rule)?;
@@ -88,7 +95,8 @@ fn answer(reply: Reply, found: &Found, rule: Option<&Rc<Rule>>) -> Result<Answer
         headers: &lines(&reply.headers)?,
         trailers: &[],
         // A call that has failed has no message, not even an empty one.
-        body: Some(body).filter(|body| !body.is_empty() || code.is_none_or(|code| code == Code::Ok)),
+        body: Some(body)
+            .filter(|body| !body.is_empty() || code.is_none_or(|code| code == Code::Ok)),
         labels: PARTS,
     };
     Answer::of(draft, rule).map_err(|error| error.message)
@@ -114,9 +122,14 @@ fn call_status(
 
 /// A rule without the setting `control` would keep that header.
 fn lines(headers: &HeaderBlock) -> Result<Vec<String>, String> {
-    let is_for_settle =
-        |name: &[u8]| [CONTROL, GRPC_STATUS, GRPC_MESSAGE].iter().any(|own| own.as_bytes() == name);
+    let is_for_settle = |name: &[u8]| {
+        [CONTROL, GRPC_STATUS, GRPC_MESSAGE]
+            .iter()
+            .any(|own| own.as_bytes() == name)
+    };
     let lines = headers.iter().filter(|(name, _)| !is_for_settle(name));
     let lines = lines.map(|(name, value)| String::from_utf8([name, b": ", value].concat()));
-    lines.collect::<Result<_, _>>().map_err(|_| "a header is not UTF-8".to_owned())
+    lines
+        .collect::<Result<_, _>>()
+        .map_err(|_| "a header is not UTF-8".to_owned())
 }

@@ -19,7 +19,10 @@ pub struct Warnings {
 
 impl Warnings {
     pub fn new(warn: Warn) -> Self {
-        Self { warn, given: HashMap::new() }
+        Self {
+            warn,
+            given: HashMap::new(),
+        }
     }
 
     pub fn always(&self, text: &str) {

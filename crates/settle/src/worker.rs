@@ -74,7 +74,10 @@ impl Worker {
     pub fn run(mut self, inbox: &Receiver<Message>) {
         while !self.links.is_stopping.load(Ordering::Relaxed) {
             let step_due = self.step_due();
-            let due = self.agenda.next_due().map_or(step_due, |question| question.min(step_due));
+            let due = self
+                .agenda
+                .next_due()
+                .map_or(step_due, |question| question.min(step_due));
             match inbox.recv_timeout(due.saturating_duration_since(clock::now())) {
                 Ok(Message::Replied(replied)) => self.conclude(&replied.0, replied.1),
                 Ok(Message::Configured(json)) => self.configure(&json),
@@ -99,19 +102,27 @@ impl Worker {
         match Rules::load(json) {
             // `run` refuses such a file, and goes on with the former prefix.
             Ok(rules) if rules.key_prefix != self.rules.key_prefix => {
-                self.warnings.always("it keeps the rules that it has: another key_prefix needs a restart");
+                self.warnings
+                    .always("it keeps the rules that it has: another key_prefix needs a restart");
             }
             Ok(rules) => {
-                let new_gaps = rules.gaps.iter().filter(|gap| !self.rules.gaps.contains(gap));
+                let new_gaps = rules
+                    .gaps
+                    .iter()
+                    .filter(|gap| !self.rules.gaps.contains(gap));
                 new_gaps.for_each(|gap| self.warnings.always(gap));
                 self.rules = rules;
             }
-            Err(why) => self.warnings.always(&format!("it keeps the rules that it has: {why}")),
+            Err(why) => self
+                .warnings
+                .always(&format!("it keeps the rules that it has: {why}")),
         }
     }
 
     fn step_due(&self) -> Instant {
-        let Some(pass) = &self.pass else { return self.next_pass };
+        let Some(pass) = &self.pass else {
+            return self.next_pass;
+        };
         clock::now() + pass.wait(&self.ledger.pace).unwrap_or_default()
     }
 
@@ -137,8 +148,7 @@ impl Worker {
             }
             pass.count(&found);
             if self.rules.is_orphan(&found) {
-                let text =
-                    "it is abandoned, and the configuration lacks its rule, so an operator has to resolve it";
+                let text = "it is abandoned, and the configuration lacks its rule, so an operator has to resolve it";
                 self.warnings.rarely(text, Some(digits(&found)));
             } else if let Some(item) = self.item(&found) {
                 self.agenda.see(item, clock::now());
@@ -158,15 +168,23 @@ impl Worker {
     /// The records of a rule that name no caller count as one caller's.
     fn item(&self, found: &Found) -> Option<Item> {
         let caller = found.labels.texts("caller");
-        let caller = self.callers.hash_one((&caller, caller.is_empty().then_some(&found.rule)));
-        Some(Item { subject: subject(found), store_key: *seal::identity(found).ok()?.0.bytes(), caller })
+        let caller = self
+            .callers
+            .hash_one((&caller, caller.is_empty().then_some(&found.rule)));
+        Some(Item {
+            subject: subject(found),
+            store_key: *seal::identity(found).ok()?.0.bytes(),
+            caller,
+        })
     }
 
     /// It reads the record again, because the pass may be long ago.
     fn ask(&mut self, item: Item) {
         let key = [&*self.rules.key_prefix, &hex::encode(item.store_key)].concat();
         let mut found = match self.ledger.read(&key) {
-            Ok(Some(found)) if subject(&found) == item.subject && self.rules.is_open(&found) => found,
+            Ok(Some(found)) if subject(&found) == item.subject && self.rules.is_open(&found) => {
+                found
+            }
             Ok(_) => return self.agenda.forget(&item.subject),
             Err(error) => {
                 self.warnings.rarely(&error.message, None);
@@ -185,7 +203,10 @@ impl Worker {
             self.warnings.rarely(&text, Some(digits(&found)));
         }
         let question = Question::about(&found, clock::unix_ms());
-        let most_bytes = self.rules.of(&found).map_or(0, |rule| rule.max_response_body_bytes);
+        let most_bytes = self
+            .rules
+            .of(&found)
+            .map_or(0, |rule| rule.max_response_body_bytes);
         let (client, outbox) = (self.links.client.clone(), self.links.outbox.clone());
         self.links.runtime.spawn(async move {
             let reply = client.ask(question, most_bytes).await;
@@ -194,9 +215,13 @@ impl Worker {
     }
 
     fn conclude(&mut self, asked: &Found, reply: Result<Reply, String>) {
-        let (outcome, warning) = match reply.map(|reply| decide(reply, asked, self.rules.of(asked))) {
+        let (outcome, warning) = match reply.map(|reply| decide(reply, asked, self.rules.of(asked)))
+        {
             Ok(Verdict::Complete(answer)) => {
-                match self.ledger.complete(asked, &answer, &self.rules.keys, &self.warnings) {
+                match self
+                    .ledger
+                    .complete(asked, &answer, &self.rules.keys, &self.warnings)
+                {
                     Ok(()) => (Outcome::Completed, None),
                     // An operator, a second instance or the execution itself came first.
                     Err(error) if error.kind == ErrorKind::Changed => (Outcome::NotStored, None),
@@ -204,12 +229,16 @@ impl Worker {
                 }
             }
             Ok(Verdict::Open) => (Outcome::Open, None),
-            Ok(Verdict::Declined(why)) => {
-                (Outcome::Declined, Some(format!("the answer is not stored: {why}")))
-            }
-            Ok(Verdict::Error(status)) => {
-                (Outcome::Error, Some(format!("the service has answered {status}, without outcome=complete")))
-            }
+            Ok(Verdict::Declined(why)) => (
+                Outcome::Declined,
+                Some(format!("the answer is not stored: {why}")),
+            ),
+            Ok(Verdict::Error(status)) => (
+                Outcome::Error,
+                Some(format!(
+                    "the service has answered {status}, without outcome=complete"
+                )),
+            ),
             Err(why) => (Outcome::Error, Some(why)),
         };
         if let Some(warning) = warning {

@@ -85,7 +85,8 @@ impl Page<'_> {
     /// The least bytes that a key of the page may have.
     pub(crate) fn start(&self) -> Vec<u8> {
         let [first, _] = self.range;
-        self.after.map_or_else(|| first.0.clone(), |after| [&*after.0, &[0]].concat())
+        self.after
+            .map_or_else(|| first.0.clone(), |after| [&*after.0, &[0]].concat())
     }
 }
 

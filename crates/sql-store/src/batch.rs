@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use idempotency::clock::Timestamp;
-use idempotency::record::row::{Change, Decision, Found, Head, Now, Reply, Request, Situation, decide};
+use idempotency::record::row::{
+    Change, Decision, Found, Head, Now, Reply, Request, Situation, decide,
+};
 
 use crate::backend::{Backend, Row, Swap, Wanted};
 use crate::error::{Error, ErrorKind};
@@ -58,9 +60,14 @@ struct Slot {
 /// Carries out an operator's request.
 pub fn execute(backend: &mut dyn Backend, key: Key, request: Request) -> Result<Reply, Error> {
     let mut outcome = Err(contention());
-    let job = Job { key, request, not_after: Timestamp::from_millis(u64::MAX) };
-    let _ =
-        Batches::default().run(backend, &[job], &mut |_, answer| outcome = answer.map(|(reply, _)| reply));
+    let job = Job {
+        key,
+        request,
+        not_after: Timestamp::from_millis(u64::MAX),
+    };
+    let _ = Batches::default().run(backend, &[job], &mut |_, answer| {
+        outcome = answer.map(|(reply, _)| reply)
+    });
     outcome
 }
 
@@ -74,13 +81,15 @@ impl Batches {
         jobs: &[Job],
         answer: &mut Answer<'_>,
     ) -> Result<bool, Error> {
-        let (mut open, mut has_written): (Vec<(usize, &Job)>, _) = (jobs.iter().enumerate().collect(), false);
+        let (mut open, mut has_written): (Vec<(usize, &Job)>, _) =
+            (jobs.iter().enumerate().collect(), false);
         for round in 1..=MAX_ROUNDS {
             let (rows, now) = match read(backend, &open) {
                 Ok(read) => read,
                 Err(error) if error.kind == ErrorKind::Conflict && round < MAX_ROUNDS => continue,
                 Err(error) => {
-                    open.iter().for_each(|(index, _)| answer(*index, Err(error.clone())));
+                    open.iter()
+                        .for_each(|(index, _)| answer(*index, Err(error.clone())));
                     return Err(error);
                 }
             };
@@ -90,7 +99,9 @@ impl Batches {
                     vec![false; slots.len()]
                 }
                 Err(error) => {
-                    slots.into_values().for_each(|slot| slot.give_up(jobs, &error, now, answer));
+                    slots
+                        .into_values()
+                        .for_each(|slot| slot.give_up(jobs, &error, now, answer));
                     return Err(error);
                 }
                 Ok(won) => won,
@@ -100,9 +111,15 @@ impl Batches {
                 has_written |= has_won;
                 if has_won {
                     self.uploads.follow(key, slot.found().head());
-                    slot.held.into_iter().for_each(|(index, reply)| answer(index, Ok((reply, now))));
+                    slot.held
+                        .into_iter()
+                        .for_each(|(index, reply)| answer(index, Ok((reply, now))));
                 } else if round < MAX_ROUNDS {
-                    open.extend(slot.held.iter().filter_map(|(index, _)| Some((*index, jobs.get(*index)?))));
+                    open.extend(
+                        slot.held
+                            .iter()
+                            .filter_map(|(index, _)| Some((*index, jobs.get(*index)?))),
+                    );
                 } else {
                     slot.give_up(jobs, &contention(), now, answer);
                 }
@@ -128,16 +145,32 @@ impl Batches {
     ) -> BTreeMap<&'j Key, Slot> {
         let mut slots = BTreeMap::new();
         for (&(index, job), Read { row, was_forgotten }) in open.iter().zip(rows) {
-            let slot: &mut Slot = slots.entry(&job.key).or_insert_with(|| Slot::new(row.as_ref(), now));
+            let slot: &mut Slot = slots
+                .entry(&job.key)
+                .or_insert_with(|| Slot::new(row.as_ref(), now));
             let (wanted, found) = (job.request.wanted(), slot.found());
             let piece = match &slot.response {
-                Some(whole) => whole.get(wanted.start..wanted.end.min(whole.len())).unwrap_or_default(),
+                Some(whole) => whole
+                    .get(wanted.start..wanted.end.min(whole.len()))
+                    .unwrap_or_default(),
                 None => row.as_ref().map(|row| &*row.piece).unwrap_or_default(),
             };
             let parts = self.uploads.parts(&job.key, found.head());
-            let Decision { reply, change } =
-                decide(&job.request, &Situation { found, piece, parts, now, not_after: job.not_after });
-            let reply = if was_forgotten && reply == Reply::Stale { Reply::Applied } else { reply };
+            let Decision { reply, change } = decide(
+                &job.request,
+                &Situation {
+                    found,
+                    piece,
+                    parts,
+                    now,
+                    not_after: job.not_after,
+                },
+            );
+            let reply = if was_forgotten && reply == Reply::Stale {
+                Reply::Applied
+            } else {
+                reply
+            };
             if let Some(why) = self.refusal(job, found, &change) {
                 answer(index, Err(Error::new(ErrorKind::Full, why)));
                 continue;
@@ -164,16 +197,26 @@ impl Batches {
             let is_kept = self.uploads.add(&job.key, head, job.request.carried());
             return (!is_kept).then(|| "too many large responses are on their way".to_owned());
         }
-        let is_new =
-            matches!((&job.request, found, change), (Request::Claim(_), Found::Nothing, Change::Put { .. }));
+        let is_new = matches!(
+            (&job.request, found, change),
+            (Request::Claim(_), Found::Nothing, Change::Put { .. })
+        );
         self.lack_of_room.as_ref().filter(|_| is_new).cloned()
     }
 }
 
 impl Slot {
     fn new(row: Option<&Row>, now: Now) -> Self {
-        let stored = row.map_or(Found::Nothing, |row| Found::from_row(&row.head, row.expires, now.store));
-        Self { expected: row.map(|row| row.version), stored, changed: None, response: None, held: Vec::new() }
+        let stored = row.map_or(Found::Nothing, |row| {
+            Found::from_row(&row.head, row.expires, now.store)
+        });
+        Self {
+            expected: row.map(|row| row.version),
+            stored,
+            changed: None,
+            response: None,
+            held: Vec::new(),
+        }
     }
 
     fn found(&self) -> &Found {
@@ -203,26 +246,44 @@ impl Slot {
             expires: head.map(|head| head.record.expires).unwrap_or_default(),
             open_since: head.and_then(Head::open_since),
             head: head.map(Head::encode).unwrap_or_default(),
-            response: if head.is_some() { self.response.as_deref() } else { Some(&[]) },
+            response: if head.is_some() {
+                self.response.as_deref()
+            } else {
+                Some(&[])
+            },
         }
     }
 
     fn give_up(self, jobs: &[Job], error: &Error, now: Now, answer: &mut Answer<'_>) {
         for (index, _) in self.held {
-            let reply =
-                jobs.get(index).and_then(|job| job.request.reply_without_write(&self.stored, now.store));
-            answer(index, reply.map(|reply| (reply, now)).ok_or_else(|| error.clone()));
+            let reply = jobs
+                .get(index)
+                .and_then(|job| job.request.reply_without_write(&self.stored, now.store));
+            answer(
+                index,
+                reply.map(|reply| (reply, now)).ok_or_else(|| error.clone()),
+            );
         }
     }
 }
 
 fn read(backend: &mut dyn Backend, open: &[(usize, &Job)]) -> Result<(Vec<Read>, Now), Error> {
     let note = |job: &Job| {
-        if let Request::Probe { owner } = &job.request { Some(forgotten::key(owner)) } else { None }
+        if let Request::Probe { owner } = &job.request {
+            Some(forgotten::key(owner))
+        } else {
+            None
+        }
     };
     let notes: Vec<_> = open.iter().map(|(_, job)| note(job)).collect();
-    let of_jobs = open.iter().map(|(_, job)| Wanted { key: &job.key, bytes: job.request.wanted() });
-    let of_notes = notes.iter().flatten().map(|key| Wanted { key, bytes: 0..0 });
+    let of_jobs = open.iter().map(|(_, job)| Wanted {
+        key: &job.key,
+        bytes: job.request.wanted(),
+    });
+    let of_notes = notes
+        .iter()
+        .flatten()
+        .map(|key| Wanted { key, bytes: 0..0 });
     let (mut rows, now) = backend.read(&of_jobs.chain(of_notes).collect::<Vec<_>>())?;
     let mut found = rows.split_off(open.len().min(rows.len())).into_iter();
     let read = |(row, note): (_, &Option<Key>)| Read {
@@ -239,7 +300,10 @@ fn write(
     now: Now,
 ) -> Result<Vec<bool>, Error> {
     let held = slots.values().flat_map(|slot| &slot.held);
-    let Some(deadline) = held.filter_map(|(index, _)| Some(jobs.get(*index)?.not_after)).min() else {
+    let Some(deadline) = held
+        .filter_map(|(index, _)| Some(jobs.get(*index)?.not_after))
+        .min()
+    else {
         return Ok(Vec::new());
     };
     let swaps: Vec<_> = slots.iter().map(|(key, slot)| slot.swap(key)).collect();

@@ -96,7 +96,12 @@ impl Engine {
         let ((calls, queue), condition) = (mpsc::channel(), Arc::default());
         let worker = Worker {
             // Whoever has connected has seen the risks.
-            next_risks: Instant::now() + if backend.is_some() { RISKS_PAUSE } else { Duration::ZERO },
+            next_risks: Instant::now()
+                + if backend.is_some() {
+                    RISKS_PAUSE
+                } else {
+                    Duration::ZERO
+                },
             backend,
             reopen,
             next_attempt: Instant::now(),
@@ -106,12 +111,18 @@ impl Engine {
             condition: Arc::clone(&condition),
         };
         let (alive, ended) = mpsc::channel();
-        let thread = std::thread::Builder::new().name("idempotency-sql".to_owned()).spawn(move || {
-            worker.serve(&queue);
-            drop(alive);
-        });
+        let thread = std::thread::Builder::new()
+            .name("idempotency-sql".to_owned())
+            .spawn(move || {
+                worker.serve(&queue);
+                drop(alive);
+            });
         thread.map_err(|error| Error::unavailable(format!("no thread for the store: {error}")))?;
-        Ok(Self { calls, condition, ended: Arc::new(Mutex::new(ended)) })
+        Ok(Self {
+            calls,
+            condition,
+            ended: Arc::new(Mutex::new(ended)),
+        })
     }
 
     /// Drops the last handle, and waits for the database to be closed. That leaves an SQLite file without a log beside it.
@@ -122,8 +133,11 @@ impl Engine {
 
     /// A call whose turn has not come within `timeout` is not carried out.
     pub fn submit(&self, call: Call, timeout: Duration, on_outcome: OnOutcome) {
-        if let Err(unsent) = self.calls.send(Queued { call, deadline: Instant::now() + timeout, on_outcome })
-        {
+        if let Err(unsent) = self.calls.send(Queued {
+            call,
+            deadline: Instant::now() + timeout,
+            on_outcome,
+        }) {
             (unsent.0.on_outcome)(Outcome::Unsent);
         }
     }
@@ -145,12 +159,20 @@ impl Engine {
     /// Why requests get 503 at the moment, if they do.
     pub fn trouble(&self) -> Option<Error> {
         let condition = lock(&self.condition);
-        let is_stalled = condition.busy_since.is_some_and(|since| since.elapsed() > 2 * TICK);
+        let is_stalled = condition
+            .busy_since
+            .is_some_and(|since| since.elapsed() > 2 * TICK);
         let stall = || {
-            is_stalled
-                .then(|| Error::unavailable("the store doesn't answer: is a flush or a standby stalled?"))
+            is_stalled.then(|| {
+                Error::unavailable("the store doesn't answer: is a flush or a standby stalled?")
+            })
         };
-        let lack = || condition.lack_of_room.clone().map(|why| Error::new(ErrorKind::Full, why));
+        let lack = || {
+            condition
+                .lack_of_room
+                .clone()
+                .map(|why| Error::new(ErrorKind::Full, why))
+        };
         condition.failure.clone().or_else(stall).or_else(lack)
     }
 }
@@ -162,7 +184,10 @@ impl Worker {
             if Instant::now() >= next_tick {
                 let pause = self
                     .with_backend(Self::tick)
-                    .map_or(RETRY_PAUSE, |is_swept| if is_swept { TICK } else { Duration::ZERO });
+                    .map_or(
+                        RETRY_PAUSE,
+                        |is_swept| if is_swept { TICK } else { Duration::ZERO },
+                    );
                 next_tick = Instant::now() + pause;
             }
             match queue.recv_timeout(next_tick.saturating_duration_since(Instant::now())) {
@@ -176,17 +201,27 @@ impl Worker {
     fn carry_out(&mut self, mut batch: Vec<Queued>) {
         self.with_backend(|own, backend| {
             let (now, mut jobs, mut waiting) = (Instant::now(), Vec::new(), Vec::new());
-            for Queued { call, on_outcome, .. } in
-                batch.extract_if(.., |queued| now < queued.deadline && queued.call.job.is_some())
-            {
+            for Queued {
+                call, on_outcome, ..
+            } in batch.extract_if(.., |queued| {
+                now < queued.deadline && queued.call.job.is_some()
+            }) {
                 jobs.extend(call.job);
                 waiting.push(Some((call.nonce, on_outcome)));
             }
-            own.unchecked += jobs.iter().map(|job| ROW_BYTES + job.request.carried().len()).sum::<usize>();
+            own.unchecked += jobs
+                .iter()
+                .map(|job| ROW_BYTES + job.request.carried().len())
+                .sum::<usize>();
             let has_written = own.batches.run(backend, &jobs, &mut |index, answer| {
-                let Some((nonce, on_outcome)) = waiting.get_mut(index).and_then(Option::take) else { return };
+                let Some((nonce, on_outcome)) = waiting.get_mut(index).and_then(Option::take)
+                else {
+                    return;
+                };
                 on_outcome(match answer {
-                    Ok((reply, now)) => Outcome::Reply(encode_reply(nonce, now.store, Some(&reply))),
+                    Ok((reply, now)) => {
+                        Outcome::Reply(encode_reply(nonce, now.store, Some(&reply)))
+                    }
                     Err(error) if error.kind == ErrorKind::Full => Outcome::Full,
                     Err(_) => Outcome::Unknown,
                 });
@@ -194,15 +229,24 @@ impl Worker {
             if has_written {
                 own.note_write();
             }
-            for Queued { call, on_outcome, .. } in batch.extract_if(.., |queued| queued.call.job.is_none()) {
+            for Queued {
+                call, on_outcome, ..
+            } in batch.extract_if(.., |queued| queued.call.job.is_none())
+            {
                 let now = backend.read(&[]).map(|(_, now)| now.store);
-                on_outcome(
-                    now.map_or(Outcome::Unsent, |now| Outcome::Reply(encode_reply(call.nonce, now, None))),
-                );
+                on_outcome(now.map_or(Outcome::Unsent, |now| {
+                    Outcome::Reply(encode_reply(call.nonce, now, None))
+                }));
             }
-            if own.unchecked >= BYTES_BETWEEN_CHECKS { own.check_room(backend) } else { Ok(()) }
+            if own.unchecked >= BYTES_BETWEEN_CHECKS {
+                own.check_room(backend)
+            } else {
+                Ok(())
+            }
         });
-        batch.into_iter().for_each(|queued| (queued.on_outcome)(Outcome::Unsent));
+        batch
+            .into_iter()
+            .for_each(|queued| (queued.on_outcome)(Outcome::Unsent));
     }
 
     /// Returns whether all expired rows are gone.
@@ -214,7 +258,13 @@ impl Worker {
         };
         if is_in_doubt {
             // No record has so short a key.
-            execute(backend, Key(b"probe".to_vec()), Request::Probe { owner: Owner::from_bytes([0; 16]) })?;
+            execute(
+                backend,
+                Key(b"probe".to_vec()),
+                Request::Probe {
+                    owner: Owner::from_bytes([0; 16]),
+                },
+            )?;
             self.note_write();
         }
         self.check_risks(backend)?;
@@ -226,7 +276,9 @@ impl Worker {
     fn check_room(&mut self, backend: &mut dyn Backend) -> Result<(), Error> {
         self.unchecked = 0;
         self.batches.lack_of_room = backend.lack_of_room(self.size_limit)?;
-        lock(&self.condition).lack_of_room.clone_from(&self.batches.lack_of_room);
+        lock(&self.condition)
+            .lack_of_room
+            .clone_from(&self.batches.lack_of_room);
         Ok(())
     }
 
@@ -278,7 +330,9 @@ impl Worker {
 /// The calls that came during the previous commit. Waiting for more saves little processor time, and delays each of them.
 fn take_batch(first: Queued, queue: &Receiver<Queued>) -> Vec<Queued> {
     let bytes_of = |queued: &Queued| {
-        queued.call.job.as_ref().map_or(0, |job| job.request.carried().len() + job.request.wanted().len())
+        queued.call.job.as_ref().map_or(0, |job| {
+            job.request.carried().len() + job.request.wanted().len()
+        })
     };
     let (mut bytes, mut batch) = (bytes_of(&first), vec![first]);
     while batch.len() < BATCH_CALLS

@@ -19,10 +19,22 @@ pub fn key(owner: &Owner) -> Key {
 
 /// Call it before the record under `record`, which has this owner, is deleted.
 pub fn note_forgotten(backend: &mut dyn Backend, record: &Key, owner: &Owner) -> Result<(), Error> {
-    let (mut rows, _) = backend.read(&[Wanted { key: record, bytes: 0..0 }])?;
-    let Some(row) = rows.pop().flatten() else { return Ok(()) };
+    let (mut rows, _) = backend.read(&[Wanted {
+        key: record,
+        bytes: 0..0,
+    }])?;
+    let Some(row) = rows.pop().flatten() else {
+        return Ok(());
+    };
     let (key, expires) = (&key(owner), row.expires);
-    let note =
-        Swap { key, expected: None, version: 0, expires, open_since: None, head: Vec::new(), response: None };
+    let note = Swap {
+        key,
+        expected: None,
+        version: 0,
+        expires,
+        open_since: None,
+        head: Vec::new(),
+        response: None,
+    };
     backend.swap(&[note], DEADLINE).map(drop)
 }

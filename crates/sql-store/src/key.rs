@@ -22,7 +22,8 @@ impl Key {
     /// The first and the last key of this prefix whose digits begin like these.
     pub fn range(prefix: &str, digits: &str) -> Option<[Self; 2]> {
         let missing = DIGITS.checked_sub(digits.len())?;
-        let end = |digit: &str| Self::parse([prefix, digits, &digit.repeat(missing)].concat().as_bytes());
+        let end =
+            |digit: &str| Self::parse([prefix, digits, &digit.repeat(missing)].concat().as_bytes());
         Some([end("0")?, end("f")?])
     }
 

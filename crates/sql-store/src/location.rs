@@ -46,14 +46,23 @@ impl Location {
     pub fn parse(text: &str, folder: &Path) -> Result<Self, Error> {
         const EXPECTED: &str =
             "expected a file such as records.db, or a URL with postgres://, redis:// or rediss://";
-        if ["postgres://", "postgresql://"].iter().any(|scheme| text.starts_with(scheme)) {
-            return Postgres::parse(text, folder).map(Box::new).map(Self::Postgres);
+        if ["postgres://", "postgresql://"]
+            .iter()
+            .any(|scheme| text.starts_with(scheme))
+        {
+            return Postgres::parse(text, folder)
+                .map(Box::new)
+                .map(Self::Postgres);
         }
         if text.starts_with('~') {
-            return Err(Error::invalid("~ is not expanded here: write the whole path"));
+            return Err(Error::invalid(
+                "~ is not expanded here: write the whole path",
+            ));
         }
         if slip::is_address(text) {
-            return Err(Error::invalid(format!("{EXPECTED}. For a file of such a name, begin with ./")));
+            return Err(Error::invalid(format!(
+                "{EXPECTED}. For a file of such a name, begin with ./"
+            )));
         }
         let path = std::path::absolute(folder.join(text))
             .map_err(|error| Error::invalid(format!("{EXPECTED}: {error}")))?;
@@ -69,14 +78,20 @@ impl Location {
 
     /// The limit that applies if the operator states none. Only a file's disk is known to have other uses.
     pub fn default_size_limit(&self) -> Option<u64> {
-        if let Self::File(path) = self { Some(sqlite::default_size_limit(path)) } else { None }
+        if let Self::File(path) = self {
+            Some(sqlite::default_size_limit(path))
+        } else {
+            None
+        }
     }
 
     /// Notes that the records of a file are written under this configuration from now on, and returns the earlier ones whose records
     /// may still exist. PostgreSQL has none, since several applications may share it.
     pub fn follow_configuration(&self, json: &str) -> Result<Vec<String>, Error> {
         match self {
-            Self::File(path) => sqlite::File::open(path, ENGINE_TIMEOUT)?.follow_configuration(json),
+            Self::File(path) => {
+                sqlite::File::open(path, ENGINE_TIMEOUT)?.follow_configuration(json)
+            }
             Self::Postgres(_) => Ok(Vec::new()),
         }
     }
@@ -85,29 +100,42 @@ impl Location {
     pub fn connect(&self, timeout: Duration) -> Result<Box<dyn Backend>, Error> {
         match self {
             Self::File(path) => Ok(Box::new(sqlite::File::open(path, timeout)?)),
-            Self::Postgres(server) => Ok(Box::new(postgres::Connection::open(server, timeout, false)?)),
+            Self::Postgres(server) => Ok(Box::new(postgres::Connection::open(
+                server, timeout, false,
+            )?)),
         }
     }
 
     /// Starts the engine. A file is served by one process at a time. Beyond `size_limit` bytes, no new key is claimed.
     pub fn serve(&self, purpose: Purpose, size_limit: Option<u64>) -> Result<Opened, Error> {
-        let (backend, reopen, is_new, risks): (Option<Box<dyn Backend>>, Reopen, _, _) = match self {
+        let (backend, reopen, is_new, risks): (Option<Box<dyn Backend>>, Reopen, _, _) = match self
+        {
             Self::File(path) => {
                 let owner = sqlite::Ownership::take(path, purpose == Purpose::Run)?;
                 let (file, is_new, risks) = (owner.open()?, owner.is_new, owner.risks());
-                (Some(Box::new(file)), Box::new(move || Ok(Box::new(owner.open()?))), is_new, risks)
+                (
+                    Some(Box::new(file)),
+                    Box::new(move || Ok(Box::new(owner.open()?))),
+                    is_new,
+                    risks,
+                )
             }
             Self::Postgres(server) => {
                 let mut connector = postgres::Connector::new((**server).clone(), ENGINE_TIMEOUT);
                 let mut first = match connector.connect() {
-                    Err(error) if purpose == Purpose::Run || error.kind == crate::ErrorKind::Invalid => {
+                    Err(error)
+                        if purpose == Purpose::Run || error.kind == crate::ErrorKind::Invalid =>
+                    {
                         return Err(error);
                     }
                     first => first.ok(),
                 };
                 let is_new = first.as_ref().is_some_and(|it| it.is_new);
                 // The engine asks again.
-                let risks = first.as_mut().and_then(|it| it.risks(size_limit).ok()).unwrap_or_default();
+                let risks = first
+                    .as_mut()
+                    .and_then(|it| it.risks(size_limit).ok())
+                    .unwrap_or_default();
                 (
                     first.map(|it| Box::new(it) as _),
                     Box::new(move || Ok(Box::new(connector.connect()?))),
@@ -118,7 +146,11 @@ impl Location {
         };
         let engine = Engine::start(backend, reopen, size_limit)?;
         engine.take_as_known(&risks);
-        Ok(Opened { engine, is_new, risks })
+        Ok(Opened {
+            engine,
+            is_new,
+            risks,
+        })
     }
 }
 

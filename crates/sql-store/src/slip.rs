@@ -1,21 +1,43 @@
 //! Tells a file's name from a slip in an address or a template. Each instance would make an empty store of that name.
 
 /// Usual ends of host names, which no file has.
-const DOMAINS: [&str; 8] = ["com", "net", "org", "io", "cloud", "internal", "local", "svc"];
-const KINDS_OF_STORE: [&str; 8] =
-    ["postgres", "postgresql", "redis", "rediss", "valkey", "sqlite", "memory", "-"];
+const DOMAINS: [&str; 8] = [
+    "com", "net", "org", "io", "cloud", "internal", "local", "svc",
+];
+const KINDS_OF_STORE: [&str; 8] = [
+    "postgres",
+    "postgresql",
+    "redis",
+    "rediss",
+    "valkey",
+    "sqlite",
+    "memory",
+    "-",
+];
 /// What templates and programs print for a value that they lack, in lower case.
-const NOTHING: [&str; 10] =
-    ["null", "nil", "none", "undefined", "true", "false", "todo", "changeme", "map[]", "[object object]"];
+const NOTHING: [&str; 10] = [
+    "null",
+    "nil",
+    "none",
+    "undefined",
+    "true",
+    "false",
+    "todo",
+    "changeme",
+    "map[]",
+    "[object object]",
+];
 /// The marks of variables and templates, and the quotes that a file of variables leaves in a value.
 const MARKS: [char; 9] = ['$', '{', '}', '<', '>', '%', '`', '"', '\''];
 
 /// Whether it is an address, or a part of one.
 pub fn is_address(text: &str) -> bool {
     let first = text.split('/').next().unwrap_or_default();
-    let has_domain = text.rsplit_once('.').is_some_and(|(_, last)| DOMAINS.contains(&last));
-    let is_host =
-        text == first && (text == "localhost" || has_domain || text.parse::<std::net::IpAddr>().is_ok());
+    let has_domain = text
+        .rsplit_once('.')
+        .is_some_and(|(_, last)| DOMAINS.contains(&last));
+    let is_host = text == first
+        && (text == "localhost" || has_domain || text.parse::<std::net::IpAddr>().is_ok());
     text.trim().is_empty()
         || first.contains([':', '@', '=', '$'])
         || is_host
@@ -27,10 +49,10 @@ pub fn is_placeholder(text: &str) -> bool {
     let name = text.rsplit('/').next().unwrap_or_default();
     let is_of_variable = |it: char| it.is_ascii_uppercase() || it.is_ascii_digit() || it == '_';
     let is_variable = text.contains('_') && text.chars().all(is_of_variable);
-    let is_unfilled =
-        name.contains(MARKS) || name.starts_with('!') || NOTHING.contains(&&*text.to_ascii_lowercase());
-    let is_host =
-        matches!(*text.split('.').collect::<Vec<_>>(), [_, _, .., last] if last.len() == 2 && last != "db");
+    let is_unfilled = name.contains(MARKS)
+        || name.starts_with('!')
+        || NOTHING.contains(&&*text.to_ascii_lowercase());
+    let is_host = matches!(*text.split('.').collect::<Vec<_>>(), [_, _, .., last] if last.len() == 2 && last != "db");
     !text.starts_with("./")
         && ((is_host && name == text)
             || is_variable

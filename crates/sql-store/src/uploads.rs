@@ -33,14 +33,19 @@ impl Uploads {
     /// The parts of the response that this record waits for.
     pub fn parts(&self, key: &Key, head: Option<&Head>) -> &[u8] {
         let awaited = head.and_then(|head| Some((head.record.owner, head.upload?.total)));
-        let parts =
-            awaited.and_then(|it| self.by_key.get(key).filter(|parts| (parts.owner, parts.total) == it));
+        let parts = awaited.and_then(|it| {
+            self.by_key
+                .get(key)
+                .filter(|parts| (parts.owner, parts.total) == it)
+        });
         parts.map_or(&[], |parts| &parts.bytes)
     }
 
     /// Adds a part, unless there is no room. The first takes room for all, so that halves can't wait for each other.
     pub fn add(&mut self, key: &Key, head: &Head, bytes: &[u8]) -> bool {
-        let Some(upload) = head.upload else { return false };
+        let Some(upload) = head.upload else {
+            return false;
+        };
         if self.parts(key, Some(head)).is_empty() {
             self.remove(key);
             if upload.total > MAX_BYTES - self.reserved {
@@ -50,7 +55,12 @@ impl Uploads {
             let bytes = Vec::with_capacity(upload.total);
             self.by_key.insert(
                 key.clone(),
-                Parts { owner: head.record.owner, total: upload.total, until: upload.until, bytes },
+                Parts {
+                    owner: head.record.owner,
+                    total: upload.total,
+                    until: upload.until,
+                    bytes,
+                },
             );
         }
         if let Some(parts) = self.by_key.get_mut(key) {
@@ -62,8 +72,15 @@ impl Uploads {
 
     /// Call it when the record has been written.
     pub fn follow(&mut self, key: &Key, head: Option<&Head>) {
-        match head.and_then(|head| head.upload).filter(|_| !self.parts(key, head).is_empty()) {
-            Some(upload) => self.by_key.get_mut(key).into_iter().for_each(|parts| parts.until = upload.until),
+        match head
+            .and_then(|head| head.upload)
+            .filter(|_| !self.parts(key, head).is_empty())
+        {
+            Some(upload) => self
+                .by_key
+                .get_mut(key)
+                .into_iter()
+                .for_each(|parts| parts.until = upload.until),
             None => self.remove(key),
         }
     }

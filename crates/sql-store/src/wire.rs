@@ -28,7 +28,9 @@ pub struct Call {
 impl Call {
     /// Reads the words from the key on. `None` if they are not those of this operation.
     pub fn decode(operation: &str, words: &[&[u8]]) -> Option<Self> {
-        let [key, nonce, not_after, arguments @ ..] = words else { return None };
+        let [key, nonce, not_after, arguments @ ..] = words else {
+            return None;
+        };
         let job = match operation {
             "eviction" => None,
             _ => Some(Job {
@@ -37,7 +39,10 @@ impl Call {
                 not_after: Timestamp::from_millis(number(not_after)?),
             }),
         };
-        Some(Self { nonce: number(nonce)?, job })
+        Some(Self {
+            nonce: number(nonce)?,
+            job,
+        })
     }
 }
 
@@ -71,7 +76,18 @@ fn request(operation: &str, arguments: &[&[u8]]) -> Option<Request> {
 
 /// The identity that may follow the arguments repeats two of them, for Lua's sake.
 fn claim(arguments: &[&[u8]]) -> Option<Claim> {
-    let [own, print, version, lock_ttl, life, on_abandoned, rule, trace, request, optional @ ..] = arguments
+    let [
+        own,
+        print,
+        version,
+        lock_ttl,
+        life,
+        on_abandoned,
+        rule,
+        trace,
+        request,
+        optional @ ..,
+    ] = arguments
     else {
         return None;
     };
@@ -102,7 +118,10 @@ fn claim(arguments: &[&[u8]]) -> Option<Claim> {
             rule: text(rule),
             trace: text(trace),
             request: text(request),
-            labels: labels.filter(|labels| *labels != ABSENT.as_bytes()).map(text).unwrap_or_default(),
+            labels: labels
+                .filter(|labels| *labels != ABSENT.as_bytes())
+                .map(text)
+                .unwrap_or_default(),
         },
         room,
         grace,
@@ -113,14 +132,20 @@ fn claim(arguments: &[&[u8]]) -> Option<Claim> {
 
 fn write(operation: &str, writer: Writer, arguments: &[&[u8]]) -> Option<Request> {
     Some(match (operation, arguments) {
-        ("renew", [lock_ttl, life]) => {
-            Request::Renew { writer, lock_ttl: millis(lock_ttl)?, life: millis(life)? }
-        }
-        ("complete", [life, response] | [life, response, _]) => {
-            Request::Complete { writer, life: millis(life)?, response: response.to_vec() }
-        }
+        ("renew", [lock_ttl, life]) => Request::Renew {
+            writer,
+            lock_ttl: millis(lock_ttl)?,
+            life: millis(life)?,
+        },
+        ("complete", [life, response] | [life, response, _]) => Request::Complete {
+            writer,
+            life: millis(life)?,
+            response: response.to_vec(),
+        },
         ("fail", [life, word, status, error @ ..]) if error.len() <= 1 => {
-            let mut reasons = [Reason::Status(number(status)?)].into_iter().chain(Reason::ALL);
+            let mut reasons = [Reason::Status(number(status)?)]
+                .into_iter()
+                .chain(Reason::ALL);
             Request::Fail {
                 writer,
                 life: millis(life)?,
@@ -149,21 +174,36 @@ fn write(operation: &str, writer: Writer, arguments: &[&[u8]]) -> Option<Request
 /// The reply as RESP. `None` stands for that to the check of the store.
 pub fn encode_reply(nonce: u64, now: Timestamp, reply: Option<&Reply>) -> Vec<u8> {
     let framed = |words: &[&[u8]]| {
-        let mut out = Vec::with_capacity(words.iter().map(|word| word.len() + 16).sum::<usize>() + 64);
+        let mut out =
+            Vec::with_capacity(words.iter().map(|word| word.len() + 16).sum::<usize>() + 64);
         push_length(&mut out, b'*', words.len() + 2);
-        [nonce, now.as_millis()].iter().for_each(|number| push_bulk(&mut out, number.to_string().as_bytes()));
+        [nonce, now.as_millis()]
+            .iter()
+            .for_each(|number| push_bulk(&mut out, number.to_string().as_bytes()));
         words.iter().for_each(|word| push_bulk(&mut out, word));
         out
     };
-    let texts = |words: &[&str]| framed(&words.iter().map(|word| word.as_bytes()).collect::<Vec<_>>());
-    let Some(reply) = reply else { return texts(&DESCRIPTION) };
+    let texts =
+        |words: &[&str]| framed(&words.iter().map(|word| word.as_bytes()).collect::<Vec<_>>());
+    let Some(reply) = reply else {
+        return texts(&DESCRIPTION);
+    };
     match reply {
         Reply::Late => texts(&["late"]),
         Reply::Unreadable => texts(&["unreadable"]),
         Reply::Claimed { attempt } => texts(&["claimed", &attempt.to_string()]),
-        Reply::InFlight { fingerprint, elapsed, remaining, received } => {
-            let [elapsed, remaining] = [elapsed, remaining].map(|time| time.as_millis().to_string());
-            let (digits, received) = (hex(fingerprint.bytes()), received.map(|bytes| bytes.to_string()));
+        Reply::InFlight {
+            fingerprint,
+            elapsed,
+            remaining,
+            received,
+        } => {
+            let [elapsed, remaining] =
+                [elapsed, remaining].map(|time| time.as_millis().to_string());
+            let (digits, received) = (
+                hex(fingerprint.bytes()),
+                received.map(|bytes| bytes.to_string()),
+            );
             texts(
                 &["in_flight", &digits, &elapsed, &remaining]
                     .into_iter()
@@ -171,19 +211,33 @@ pub fn encode_reply(nonce: u64, now: Timestamp, reply: Option<&Reply>) -> Vec<u8
                     .collect::<Vec<_>>(),
             )
         }
-        Reply::Abandoned { fingerprint, request } if request.is_empty() => {
-            texts(&["abandoned", &hex(fingerprint.bytes())])
-        }
-        Reply::Abandoned { fingerprint, request } => {
-            texts(&["abandoned", &hex(fingerprint.bytes()), request])
-        }
-        Reply::Completed { fingerprint, response } => {
-            framed(&[b"completed", hex(fingerprint.bytes()).as_bytes(), response])
-        }
-        Reply::Large { fingerprint, owner, length } => {
-            texts(&["large", &hex(fingerprint.bytes()), &hex(owner.bytes()), &length.to_string()])
-        }
-        Reply::Failed { fingerprint, reason, request } => {
+        Reply::Abandoned {
+            fingerprint,
+            request,
+        } if request.is_empty() => texts(&["abandoned", &hex(fingerprint.bytes())]),
+        Reply::Abandoned {
+            fingerprint,
+            request,
+        } => texts(&["abandoned", &hex(fingerprint.bytes()), request]),
+        Reply::Completed {
+            fingerprint,
+            response,
+        } => framed(&[b"completed", hex(fingerprint.bytes()).as_bytes(), response]),
+        Reply::Large {
+            fingerprint,
+            owner,
+            length,
+        } => texts(&[
+            "large",
+            &hex(fingerprint.bytes()),
+            &hex(owner.bytes()),
+            &length.to_string(),
+        ]),
+        Reply::Failed {
+            fingerprint,
+            reason,
+            request,
+        } => {
             let (digits, status) = (hex(fingerprint.bytes()), reason.status().to_string());
             match (reason.status(), request.as_str()) {
                 (0, "") => texts(&["failed", &digits, reason.as_str()]),

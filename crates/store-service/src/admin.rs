@@ -65,7 +65,9 @@ async fn answer(request: &Request<()>, probed: &dyn Probed) -> Response<String> 
     let plain = |status, line: &str| response(status, PLAIN, format!("{line}\n"));
     if ![Method::GET, Method::HEAD].contains(request.method()) {
         let mut refusal = plain(StatusCode::METHOD_NOT_ALLOWED, "expected GET");
-        refusal.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
+        refusal
+            .headers_mut()
+            .insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
         return refusal;
     }
     match (request.uri().path(), probed.unreadiness()) {
@@ -73,15 +75,23 @@ async fn answer(request: &Request<()>, probed: &dyn Probed) -> Response<String> 
         ("/readyz", Some(why)) => plain(StatusCode::SERVICE_UNAVAILABLE, why),
         ("/metrics", _) => match probed.metrics().await {
             Some((content_type, text)) => response(StatusCode::OK, content_type, text),
-            None => plain(StatusCode::SERVICE_UNAVAILABLE, "there are no metrics at the moment"),
+            None => plain(
+                StatusCode::SERVICE_UNAVAILABLE,
+                "there are no metrics at the moment",
+            ),
         },
-        _ => plain(StatusCode::NOT_FOUND, "expected /healthz, /readyz or /metrics"),
+        _ => plain(
+            StatusCode::NOT_FOUND,
+            "expected /healthz, /readyz or /metrics",
+        ),
     }
 }
 
 fn response(status: StatusCode, content_type: &'static str, body: String) -> Response<String> {
     let mut response = Response::new(body);
     *response.status_mut() = status;
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
+    response
+        .headers_mut()
+        .insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     response
 }

@@ -21,7 +21,9 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
 use crate::metrics::Counted;
-use crate::refusal::{MALFORMED, NO_TOKEN, NOT_HTTP2, OfStream, TOO_MANY_STREAMS, WRONG_PATH, WRONG_TOKEN};
+use crate::refusal::{
+    MALFORMED, NO_TOKEN, NOT_HTTP2, OfStream, TOO_MANY_STREAMS, WRONG_PATH, WRONG_TOKEN,
+};
 use crate::reply::Frames;
 use crate::state::State;
 use crate::stream::{MAX_TIMEOUT, RETIRED, Stream, status_lines};
@@ -54,7 +56,9 @@ impl Socket for TcpStream {
         // With Nagle's algorithm, a reply would wait for the acknowledgement of the one before it.
         let _ = self.set_nodelay(true);
         let mut bytes = [0; PREFACE.len()];
-        let Ok(length @ 1..) = self.peek(&mut bytes).await else { return false };
+        let Ok(length @ 1..) = self.peek(&mut bytes).await else {
+            return false;
+        };
         let is_http2 = bytes.get(..length) == PREFACE.get(..length);
         if !is_http2 {
             state.metrics.refuse(&NOT_HTTP2);
@@ -72,8 +76,15 @@ impl Socket for UnixStream {
 
 /// Serves a connection until it closes, is too old, or `stop` changes.
 pub async fn serve(socket: impl Socket, state: Arc<State>, mut stop: watch::Receiver<()>) {
-    let (patience, max_age) = (state.settings.limits.patience, state.settings.max_connection_age);
-    let connection = Connection { state, is_retired: watch::Sender::new(false), has_admitted: false.into() };
+    let (patience, max_age) = (
+        state.settings.limits.patience,
+        state.settings.max_connection_age,
+    );
+    let connection = Connection {
+        state,
+        is_retired: watch::Sender::new(false),
+        has_admitted: false.into(),
+    };
     let has_admitted = || connection.has_admitted.load(Ordering::Relaxed);
     let mut is_retired = connection.is_retired.subscribe();
     let mut retirement = pin!(async {
@@ -119,28 +130,43 @@ impl Connection {
             (refusal.code, refusal.text)
         });
         let mut response = Response::new(Either::Right(Empty::new()));
-        match admitted
-            .and_then(|admitted| if *self.is_retired.borrow() { Err(RETIRED) } else { Ok(admitted) })
-        {
+        match admitted.and_then(|admitted| {
+            if *self.is_retired.borrow() {
+                Err(RETIRED)
+            } else {
+                Ok(admitted)
+            }
+        }) {
             Ok((filter_timeout, counted)) => {
                 self.has_admitted.store(true, Ordering::Relaxed);
                 let (frames, body) = mpsc::channel(1);
                 let (state, is_retired) = (Arc::clone(&self.state), self.is_retired.clone());
                 tokio::spawn(async move {
-                    Stream { state, filter_timeout, is_retired, frames }.run(request.into_body()).await;
+                    Stream {
+                        state,
+                        filter_timeout,
+                        is_retired,
+                        frames,
+                    }
+                    .run(request.into_body())
+                    .await;
                     drop(counted);
                 });
                 *response.body_mut() = Either::Left(Frames(body));
             }
             Err(end) => *response.headers_mut() = status_lines(end),
         }
-        response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+        response
+            .headers_mut()
+            .insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
         response
     }
 
     /// Returns the filter's timeout, and the stream's place among all streams.
     fn admit(&self, request: &Request<Incoming>) -> Result<(Option<Duration>, Counted), OfStream> {
-        let State { settings, metrics, .. } = &*self.state;
+        let State {
+            settings, metrics, ..
+        } = &*self.state;
         if request.method() != Method::POST || request.uri().path() != PATH {
             return Err(WRONG_PATH);
         }
@@ -156,7 +182,8 @@ impl Connection {
             .get(TIMEOUT_METADATA)
             .map(|value| millis(value).ok_or(MALFORMED))
             .transpose()?;
-        let counted = Counted::below(&metrics.streams, settings.limits.streams).ok_or(TOO_MANY_STREAMS)?;
+        let counted =
+            Counted::below(&metrics.streams, settings.limits.streams).ok_or(TOO_MANY_STREAMS)?;
         Ok((millis.map(Duration::from_millis), counted))
     }
 }

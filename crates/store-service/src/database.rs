@@ -14,8 +14,9 @@ pub async fn watch(state: &State, engine: &Engine, has_lost_store: watch::Sender
     let mut before = None;
     loop {
         let (trouble, has_written) = (engine.trouble(), engine.has_written());
-        let is_lost =
-            trouble.as_ref().is_some_and(|it| matches!(it.kind, ErrorKind::Unavailable | ErrorKind::Invalid));
+        let is_lost = trouble
+            .as_ref()
+            .is_some_and(|it| matches!(it.kind, ErrorKind::Unavailable | ErrorKind::Invalid));
         has_lost_store.send_replace(is_lost);
         state.metrics.redis_up.set((has_written && !is_lost).into());
         state.has_written.store(has_written, Ordering::Relaxed);
@@ -25,7 +26,10 @@ pub async fn watch(state: &State, engine: &Engine, has_lost_store: watch::Sender
                 None => log::info!("the database answers"),
             }
         }
-        engine.take_new_risks().iter().for_each(|risk| log::warn!("the database: {risk}"));
+        engine
+            .take_new_risks()
+            .iter()
+            .for_each(|risk| log::warn!("the database: {risk}"));
         sleep(RETRY_PAUSE).await;
     }
 }

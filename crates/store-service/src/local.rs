@@ -22,13 +22,17 @@ pub struct Local(Option<(oneshot::Sender<()>, JoinHandle<()>)>);
 impl Local {
     /// There is no token, so the socket belongs in a private folder.
     pub fn start(socket: &Path, engine: Engine) -> io::Result<Self> {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?;
         let listener = runtime.block_on(async { UnixListener::bind(socket) })?;
         let (open, closed) = oneshot::channel();
-        let thread = thread::Builder::new().name("idempotency-rpc".to_owned()).spawn(move || {
-            runtime.spawn(accept_filters(listener, engine));
-            let _ = runtime.block_on(closed);
-        })?;
+        let thread = thread::Builder::new()
+            .name("idempotency-rpc".to_owned())
+            .spawn(move || {
+                runtime.spawn(accept_filters(listener, engine));
+                let _ = runtime.block_on(closed);
+            })?;
         Ok(Self(Some((open, thread))))
     }
 }
@@ -51,9 +55,16 @@ async fn accept_filters(listener: UnixListener, engine: Engine) {
         max_connection_age: Duration::MAX,
         limits: Limits::default(),
     };
-    let (state, never) = (Arc::new(State::new(settings, Store::Database(engine))), watch::Sender::new(()));
+    let (state, never) = (
+        Arc::new(State::new(settings, Store::Database(engine))),
+        watch::Sender::new(()),
+    );
     loop {
         let (socket, _) = accept(|| listener.accept()).await;
-        tokio::spawn(connection::serve(socket, Arc::clone(&state), never.subscribe()));
+        tokio::spawn(connection::serve(
+            socket,
+            Arc::clone(&state),
+            never.subscribe(),
+        ));
     }
 }

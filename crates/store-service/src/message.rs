@@ -29,22 +29,39 @@ pub struct Messages<B> {
 
 impl<B: Body<Data = Bytes> + Unpin> Messages<B> {
     pub const fn new(body: B) -> Self {
-        Self { body, rest: Bytes::new() }
+        Self {
+            body,
+            rest: Bytes::new(),
+        }
     }
 
     /// Returns the next message with its part of `budget`, or `None` at the end. The part is taken whole and first, so that
     /// halves of messages can't use the budget up and wait for each other.
-    pub async fn next(&mut self, limits: &Limits, budget: &Budget) -> Result<Option<Message>, OfStream> {
-        let Some(header) = self.take(HEADER_BYTES).await else { return Ok(None) };
-        let [0, a, b, c, d] = *header else { return Err(MALFORMED) };
+    pub async fn next(
+        &mut self,
+        limits: &Limits,
+        budget: &Budget,
+    ) -> Result<Option<Message>, OfStream> {
+        let Some(header) = self.take(HEADER_BYTES).await else {
+            return Ok(None);
+        };
+        let [0, a, b, c, d] = *header else {
+            return Err(MALFORMED);
+        };
         let length = usize::try_from(u32::from_be_bytes([a, b, c, d])).unwrap_or(usize::MAX);
         if length > limits.message_bytes {
             return Err(MESSAGE_TOO_LARGE);
         }
         let arrived_at = Instant::now();
         let part = budget.take(length).await.ok_or(MESSAGE_TOO_LARGE)?;
-        let message = timeout(limits.patience, self.take(length)).await.map_err(|_| UNFINISHED_MESSAGE)?;
-        Ok(message.map(|bytes| Message { bytes, part, arrived_at }))
+        let message = timeout(limits.patience, self.take(length))
+            .await
+            .map_err(|_| UNFINISHED_MESSAGE)?;
+        Ok(message.map(|bytes| Message {
+            bytes,
+            part,
+            arrived_at,
+        }))
     }
 
     /// Copies only bytes that span chunks. Returns `None` if the stream ends before them.
@@ -68,11 +85,19 @@ impl<B: Body<Data = Bytes> + Unpin> Messages<B> {
 
 /// Takes the first command off `message`, and returns its words.
 pub fn take_command<'a>(message: &mut &'a [u8]) -> Result<Vec<&'a [u8]>, OfStream> {
-    let Ok((Value::Array(values), rest)) = decode(message) else { return Err(MALFORMED) };
+    let Ok((Value::Array(values), rest)) = decode(message) else {
+        return Err(MALFORMED);
+    };
     *message = rest;
     values
         .into_iter()
-        .map(|value| if let Value::Bulk(word) = value { Ok(word) } else { Err(MALFORMED) })
+        .map(|value| {
+            if let Value::Bulk(word) = value {
+                Ok(word)
+            } else {
+                Err(MALFORMED)
+            }
+        })
         .collect()
 }
 
@@ -94,12 +119,19 @@ mod tests {
 
     /// Reads bytes that arrive in chunks of `size`.
     fn read(bytes: &[u8], size: usize) -> (Vec<Command>, Result<(), OfStream>) {
-        let chunks =
-            bytes.chunks(size).map(|chunk| Ok::<_, Infallible>(Frame::data(Bytes::copy_from_slice(chunk))));
+        let chunks = bytes
+            .chunks(size)
+            .map(|chunk| Ok::<_, Infallible>(Frame::data(Bytes::copy_from_slice(chunk))));
         let mut messages = Messages::new(StreamBody::new(stream::iter(chunks)));
-        let limits = Limits { message_bytes: 4096, ..Limits::default() };
+        let limits = Limits {
+            message_bytes: 4096,
+            ..Limits::default()
+        };
         let (budget, mut commands) = (Budget::new(limits.message_bytes), Vec::new());
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_time()
+            .build()
+            .unwrap();
         let end = runtime.block_on(async {
             while let Some(message) = messages.next(&limits, &budget).await? {
                 let mut rest = &*message.bytes;
@@ -111,15 +143,25 @@ mod tests {
             }
             Ok(())
         });
-        assert!(budget.try_take(limits.message_bytes).is_some(), "the budget is whole again");
+        assert!(
+            budget.try_take(limits.message_bytes).is_some(),
+            "the budget is whole again"
+        );
         (commands, end)
     }
 
     fn framed(messages: &[Vec<Command>]) -> Vec<u8> {
         let frame = |commands: &Vec<Command>| {
             let mut message = Vec::new();
-            commands.iter().for_each(|command| encode_command(&mut message, command));
-            [&[0], &u32::try_from(message.len()).unwrap().to_be_bytes()[..], &message].concat()
+            commands
+                .iter()
+                .for_each(|command| encode_command(&mut message, command));
+            [
+                &[0],
+                &u32::try_from(message.len()).unwrap().to_be_bytes()[..],
+                &message,
+            ]
+            .concat()
         };
         messages.iter().flat_map(frame).collect()
     }

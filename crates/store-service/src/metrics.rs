@@ -50,19 +50,32 @@ impl Metrics {
         let connections = gauge("connections", "Open connections");
         let streams = gauge("streams", "Open streams");
         let redis_up = gauge("redis_up", "Whether the store answered the latest probe");
-        let redis_evicting = gauge("redis_evicting", "Whether Redis evicts records when its memory is full");
-        let redis_eviction_unknown =
-            gauge("redis_eviction_unknown", "Whether Redis doesn't say if it evicts");
+        let redis_evicting = gauge(
+            "redis_evicting",
+            "Whether Redis evicts records when its memory is full",
+        );
+        let redis_eviction_unknown = gauge(
+            "redis_eviction_unknown",
+            "Whether Redis doesn't say if it evicts",
+        );
         let redis_without_aof = gauge("redis_without_aof", "Whether Redis has no append-only file");
         let (commands, refusals) = (Counters::default(), Counters::default());
         let duration = Histogram::new(exponential_buckets(0.000_25, 2.0, 14));
-        registry.register("commands", "Commands for Redis, by their outcome", commands.clone());
+        registry.register(
+            "commands",
+            "Commands for Redis, by their outcome",
+            commands.clone(),
+        );
         registry.register(
             "command_duration_seconds",
             "From a command's arrival to its outcome",
             duration.clone(),
         );
-        registry.register("refusals", "Refused connections, streams, commands and replies", refusals.clone());
+        registry.register(
+            "refusals",
+            "Refused connections, streams, commands and replies",
+            refusals.clone(),
+        );
         for reason in REASONS {
             refusals.get_or_create_owned(&[("reason", reason)]);
         }
@@ -89,8 +102,14 @@ impl Metrics {
     /// Counts a refusal, and logs it from time to time.
     pub fn refuse<Code>(&self, Refusal { reason, text, .. }: &Refusal<Code>) {
         self.refusals.get_or_create(&[("reason", reason)]).inc();
-        let mut logged_at = self.logged_at.lock().unwrap_or_else(PoisonError::into_inner);
-        if logged_at.get(reason).is_none_or(|time| time.elapsed() >= LOG_INTERVAL) {
+        let mut logged_at = self
+            .logged_at
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        if logged_at
+            .get(reason)
+            .is_none_or(|time| time.elapsed() >= LOG_INTERVAL)
+        {
             logged_at.insert(reason, Instant::now());
             log::warn!("{reason}: {text}");
         }
@@ -108,10 +127,12 @@ impl Metrics {
 impl Counted {
     /// Returns `None` if the gauge has reached `limit`. Only the server's thread counts.
     pub fn below(gauge: &Gauge, limit: usize) -> Option<Self> {
-        usize::try_from(gauge.get()).is_ok_and(|count| count < limit).then(|| {
-            gauge.inc();
-            Self(gauge.clone())
-        })
+        usize::try_from(gauge.get())
+            .is_ok_and(|count| count < limit)
+            .then(|| {
+                gauge.inc();
+                Self(gauge.clone())
+            })
     }
 }
 

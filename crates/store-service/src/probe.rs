@@ -46,11 +46,19 @@ pub async fn watch(state: &State, redis: &Redis, has_lost_redis: watch::Sender<b
         has_lost_redis.send_replace(!is_up);
         state.metrics.redis_up.set(is_up.into());
         state.has_reached_redis.fetch_or(is_up, Ordering::Relaxed);
-        let is_ready = state.has_written.fetch_or(probed.is_ok(), Ordering::Relaxed) || probed.is_ok();
+        let is_ready = state
+            .has_written
+            .fetch_or(probed.is_ok(), Ordering::Relaxed)
+            || probed.is_ok();
         if before.replace(condition) != Some(condition) {
             log(condition);
         }
-        sleep(if is_up && is_ready { PAUSE } else { RETRY_PAUSE }).await;
+        sleep(if is_up && is_ready {
+            PAUSE
+        } else {
+            RETRY_PAUSE
+        })
+        .await;
     }
 }
 
@@ -60,7 +68,10 @@ async fn probe(state: &State, redis: &Redis, key: &str) -> Result<(), Cause> {
         return ask(redis, &["EVAL", SCRIPT, "1", key]).await.map(drop);
     }
     ask(redis, &["EVALSHA", NO_DIGEST, "1", key]).await?;
-    if ask(redis, &["EVAL", SCRIPT, "1", key, "1"]).await?.ends_with(b"hashes\r\n") {
+    if ask(redis, &["EVAL", SCRIPT, "1", key, "1"])
+        .await?
+        .ends_with(b"hashes\r\n")
+    {
         log::warn!(
             "Redis: this user can't write compact records, so the filters need store.redis.format: hash"
         );
@@ -69,8 +80,12 @@ async fn probe(state: &State, redis: &Redis, key: &str) -> Result<(), Cause> {
 }
 
 async fn ask(redis: &Redis, words: &[&str]) -> Result<Vec<u8>, Cause> {
-    let Outcome::Reply(reply) = redis.probe(words, TIMEOUT).await else { return Err(Cause::NoAnswer) };
-    let Ok((Value::Error(error), _)) = decode(&reply) else { return Ok(reply) };
+    let Outcome::Reply(reply) = redis.probe(words, TIMEOUT).await else {
+        return Err(Cause::NoAnswer);
+    };
+    let Ok((Value::Error(error), _)) = decode(&reply) else {
+        return Ok(reply);
+    };
     match Fault::of_error(error) {
         Fault::NoScript => Ok(reply),
         Fault::Unavailable(cause) => Err(cause),
@@ -81,7 +96,10 @@ async fn ask(redis: &Redis, words: &[&str]) -> Result<Vec<u8>, Cause> {
 fn log(condition: Condition) {
     const ADVICE: [(Cause, &str); 3] = [
         (Cause::ReadOnly, ": this address leads to a replica"),
-        (Cause::NoReplicas, ": it has fewer replicas than --min-replicas or min-replicas-to-write demands"),
+        (
+            Cause::NoReplicas,
+            ": it has fewer replicas than --min-replicas or min-replicas-to-write demands",
+        ),
         (
             Cause::NotAllowed,
             ": this user lacks a permission that docs/deploy/redis.md lists, or access to --key-prefix",
@@ -89,9 +107,14 @@ fn log(condition: Condition) {
     ];
     match condition {
         Condition::Works => log::info!("Redis answers"),
-        Condition::Silent => log::warn!("Redis runs no script: is it up, and may this user call EVAL?"),
+        Condition::Silent => {
+            log::warn!("Redis runs no script: is it up, and may this user call EVAL?")
+        }
         Condition::Refuses(cause) => {
-            let advice = ADVICE.iter().find(|(known, _)| *known == cause).map_or("", |(_, advice)| advice);
+            let advice = ADVICE
+                .iter()
+                .find(|(known, _)| *known == cause)
+                .map_or("", |(_, advice)| advice);
             log::warn!("Redis accepts no write ({}){advice}", cause.as_str());
         }
     }

@@ -1,6 +1,8 @@
 //! Why the service refuses a connection, a stream, a command or a reply.
 
-use idempotency::store::redis::service::{NO_REPLY, NOT_SENT, UNKNOWN_SCRIPT, WRONG_PREFIX, status};
+use idempotency::store::redis::service::{
+    NO_REPLY, NOT_SENT, UNKNOWN_SCRIPT, WRONG_PREFIX, status,
+};
 
 /// A refusal, as the metric, the log and the peer get it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,15 +21,21 @@ pub type OfStream = Refusal<u32>;
 /// Answers a command with an error that begins with the code.
 pub type OfCommand = Refusal<&'static str>;
 
-pub const TOO_MANY_CONNECTIONS: OfConnection =
-    Refusal { reason: "too_many_connections", code: (), text: "too many connections: add instances" };
+pub const TOO_MANY_CONNECTIONS: OfConnection = Refusal {
+    reason: "too_many_connections",
+    code: (),
+    text: "too many connections: add instances",
+};
 pub const NOT_HTTP2: OfConnection = Refusal {
     reason: "not_http2",
     code: (),
     text: "a peer doesn't speak HTTP/2 without TLS: check the protocol of the filter's cluster",
 };
-pub const UNREAD_REPLIES: OfConnection =
-    Refusal { reason: "unread_replies", code: (), text: "a peer doesn't read its replies" };
+pub const UNREAD_REPLIES: OfConnection = Refusal {
+    reason: "unread_replies",
+    code: (),
+    text: "a peer doesn't read its replies",
+};
 
 pub const WRONG_PATH: OfStream = Refusal {
     reason: "wrong_path",

@@ -41,9 +41,20 @@ impl Reply {
         let metrics = &state.metrics;
         match outcome {
             Outcome::Reply(bytes) => {
-                if bytes.starts_with(b"-") { &metrics.failed } else { &metrics.replied }.inc();
-                match (own.try_take(bytes.len()), state.reply_bytes.try_take(bytes.len())) {
-                    (Some(own), Some(shared)) => Self { bytes, parts: vec![own, shared] },
+                if bytes.starts_with(b"-") {
+                    &metrics.failed
+                } else {
+                    &metrics.replied
+                }
+                .inc();
+                match (
+                    own.try_take(bytes.len()),
+                    state.reply_bytes.try_take(bytes.len()),
+                ) {
+                    (Some(own), Some(shared)) => Self {
+                        bytes,
+                        parts: vec![own, shared],
+                    },
                     _ => Self::refusal(REPLIES_TOO_LARGE, metrics),
                 }
             }
@@ -68,7 +79,10 @@ impl Reply {
     }
 
     fn error(code: &str, text: &str) -> Self {
-        Self { bytes: format!("-{code} - {text}\r\n").into_bytes(), parts: Vec::new() }
+        Self {
+            bytes: format!("-{code} - {text}\r\n").into_bytes(),
+            parts: Vec::new(),
+        }
     }
 }
 
@@ -98,7 +112,10 @@ impl Replies {
             length += reply.bytes.len();
             ready.push(reply);
         }
-        let mut message = Reply { bytes: begin_message(length), parts: Vec::with_capacity(2 * ready.len()) };
+        let mut message = Reply {
+            bytes: begin_message(length),
+            parts: Vec::with_capacity(2 * ready.len()),
+        };
         for reply in ready {
             message.bytes.extend_from_slice(&reply.bytes);
             message.parts.extend(reply.parts);

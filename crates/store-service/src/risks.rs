@@ -27,7 +27,11 @@ pub async fn watch(state: &State, redis: &Redis) {
         while let Some(range) = servers.asking() {
             let was_without_aof = servers.is_without_aof();
             let report = ask(state, redis, range).await;
-            if report.as_ref().is_some_and(|report| report.ignores_min_replicas) && !is_known_as_old {
+            if report
+                .as_ref()
+                .is_some_and(|report| report.ignores_min_replicas)
+                && !is_known_as_old
+            {
                 is_known_as_old = true;
                 log::warn!("Redis: {TOO_OLD}");
             }
@@ -39,9 +43,18 @@ pub async fn watch(state: &State, redis: &Redis) {
             if servers.is_without_aof() && !was_without_aof {
                 log::warn!("Redis: {WITHOUT_AOF}");
             }
-            state.metrics.redis_evicting.set(servers.is_evicting().into());
-            state.metrics.redis_eviction_unknown.set(servers.is_eviction_unknown().into());
-            state.metrics.redis_without_aof.set(servers.is_without_aof().into());
+            state
+                .metrics
+                .redis_evicting
+                .set(servers.is_evicting().into());
+            state
+                .metrics
+                .redis_eviction_unknown
+                .set(servers.is_eviction_unknown().into());
+            state
+                .metrics
+                .redis_without_aof
+                .set(servers.is_without_aof().into());
         }
         sleep(RETRY_PAUSE).await;
     }
@@ -49,8 +62,12 @@ pub async fn watch(state: &State, redis: &Redis) {
 
 async fn ask(state: &State, redis: &Redis, range: usize) -> Option<Report> {
     let command = eviction::argv(&state.settings.key_prefix, range, 1);
-    let Outcome::Reply(reply) = redis.probe(&command, TIMEOUT).await else { return None };
-    let (Value::Array(words), _) = decode(&reply).ok()? else { return None };
+    let Outcome::Reply(reply) = redis.probe(&command, TIMEOUT).await else {
+        return None;
+    };
+    let (Value::Array(words), _) = decode(&reply).ok()? else {
+        return None;
+    };
     // The nonce and the time come first.
     eviction::read(words.get(2..)?)
 }

@@ -52,7 +52,10 @@ async fn serve_until(
     let state = Arc::new(State::new(settings, store));
     let mut background = JoinSet::new();
     let (connections, has_lost_store) = (watch::Sender::new(()), watch::Sender::new(false));
-    background.spawn(dismiss_filters(has_lost_store.subscribe(), connections.clone()));
+    background.spawn(dismiss_filters(
+        has_lost_store.subscribe(),
+        connections.clone(),
+    ));
     background.spawn(watch_store(Arc::clone(&state), has_lost_store));
     if let Some(admin) = admin {
         background.spawn(admin::serve_probes(admin, Arc::clone(&state) as _));
@@ -60,7 +63,10 @@ async fn serve_until(
     let drain = async {
         stop.await;
         state.is_stopping.store(true, Ordering::Relaxed);
-        log::info!("stopping: not ready, and still serving for {:?}", state.settings.drain_time);
+        log::info!(
+            "stopping: not ready, and still serving for {:?}",
+            state.settings.drain_time
+        );
         sleep(state.settings.drain_time).await;
     };
     tokio::select! {
@@ -75,18 +81,27 @@ async fn serve_until(
 async fn watch_store(state: Arc<State>, has_lost_store: watch::Sender<bool>) {
     match &state.store {
         Store::Redis(redis) => {
-            tokio::join!(probe::watch(&state, redis, has_lost_store), risks::watch(&state, redis));
+            tokio::join!(
+                probe::watch(&state, redis, has_lost_store),
+                risks::watch(&state, redis)
+            );
         }
         Store::Database(engine) => database::watch(&state, engine, has_lost_store).await,
     }
 }
 
 /// Each connection holds a receiver of `connections` until it has closed.
-async fn accept_filters(listener: TcpListener, state: &Arc<State>, connections: &watch::Sender<()>) {
+async fn accept_filters(
+    listener: TcpListener,
+    state: &Arc<State>,
+    connections: &watch::Sender<()>,
+) {
     loop {
         let (socket, _) = accept(|| listener.accept()).await;
-        let Some(counted) = Counted::below(&state.metrics.connections, state.settings.limits.connections)
-        else {
+        let Some(counted) = Counted::below(
+            &state.metrics.connections,
+            state.settings.limits.connections,
+        ) else {
             state.metrics.refuse(&TOO_MANY_CONNECTIONS);
             continue;
         };
@@ -100,7 +115,10 @@ async fn accept_filters(listener: TcpListener, state: &Arc<State>, connections: 
 
 /// Asks the filters to move for as long as the store is lost. If another instance still reaches it, the requests there see no outage,
 /// and would take over the leases that can't be renewed here.
-async fn dismiss_filters(mut has_lost_store: watch::Receiver<bool>, connections: watch::Sender<()>) {
+async fn dismiss_filters(
+    mut has_lost_store: watch::Receiver<bool>,
+    connections: watch::Sender<()>,
+) {
     while has_lost_store.wait_for(|is_lost| *is_lost).await.is_ok() {
         connections.send_replace(());
         sleep(DISMISSAL_PAUSE).await;

@@ -77,10 +77,15 @@ impl Budget {
 
     /// Waits in line.
     pub async fn take(&self, amount: usize) -> Option<Part> {
-        Arc::clone(&self.0).acquire_many_owned(amount.try_into().ok()?).await.ok()
+        Arc::clone(&self.0)
+            .acquire_many_owned(amount.try_into().ok()?)
+            .await
+            .ok()
     }
 
     pub fn try_take(&self, amount: usize) -> Option<Part> {
-        Arc::clone(&self.0).try_acquire_many_owned(amount.try_into().ok()?).ok()
+        Arc::clone(&self.0)
+            .try_acquire_many_owned(amount.try_into().ok()?)
+            .ok()
     }
 }

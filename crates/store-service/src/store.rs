@@ -26,11 +26,15 @@ impl Store {
         on_outcome: impl FnOnce(Result<Outcome, OfCommand>) + Send + 'static,
     ) {
         match self {
-            Self::Redis(redis) => redis.send(words, limit, Box::new(|outcome| on_outcome(Ok(outcome)))),
+            Self::Redis(redis) => {
+                redis.send(words, limit, Box::new(|outcome| on_outcome(Ok(outcome))))
+            }
             Self::Database(engine) => match decode(script, words) {
-                Ok(call) => {
-                    engine.submit(call, limit, Box::new(|outcome| on_outcome(Ok(as_of_redis(outcome)))))
-                }
+                Ok(call) => engine.submit(
+                    call,
+                    limit,
+                    Box::new(|outcome| on_outcome(Ok(as_of_redis(outcome)))),
+                ),
                 Err(refusal) => on_outcome(Err(refusal)),
             },
         }
@@ -40,7 +44,10 @@ impl Store {
 fn decode(script: Script, words: &[&[u8]]) -> Result<Call, OfCommand> {
     let operation = script.operation().ok_or(OLDER_SCRIPT)?;
     // The command, the script and the number of keys come first.
-    words.get(3..).and_then(|words| Call::decode(operation, words)).ok_or(MALFORMED_CALL)
+    words
+        .get(3..)
+        .and_then(|words| Call::decode(operation, words))
+        .ok_or(MALFORMED_CALL)
 }
 
 fn as_of_redis(outcome: sql::Outcome) -> Outcome {

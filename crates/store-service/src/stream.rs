@@ -26,7 +26,10 @@ pub const MAX_TIMEOUT: Duration = Duration::from_secs(15);
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The status and the message of a stream that ends because its connection does.
-pub const RETIRED: (u32, &str) = (status::UNAVAILABLE, "this connection is closing: open another stream");
+pub const RETIRED: (u32, &str) = (
+    status::UNAVAILABLE,
+    "this connection is closing: open another stream",
+);
 
 pub struct Stream {
     pub state: Arc<State>,
@@ -68,25 +71,47 @@ impl Stream {
         }
     }
 
-    async fn read(&self, body: Incoming, queue: &mpsc::Sender<PendingReply>) -> Result<(), OfStream> {
-        let State { settings, metrics, store, commands, command_bytes, .. } = &*self.state;
+    async fn read(
+        &self,
+        body: Incoming,
+        queue: &mpsc::Sender<PendingReply>,
+    ) -> Result<(), OfStream> {
+        let State {
+            settings,
+            metrics,
+            store,
+            commands,
+            command_bytes,
+            ..
+        } = &*self.state;
         // The error for a command without a reply should arrive before the filter gives the whole stream up.
-        let limit = self
-            .filter_timeout
-            .map_or(DEFAULT_TIMEOUT, |time| (time * 4 / 5).clamp(MIN_TIMEOUT, MAX_TIMEOUT));
-        let (mut messages, reply_bytes) =
-            (Messages::new(body), Budget::new(settings.limits.stream_reply_bytes));
-        while let Some(Message { bytes, part, arrived_at }) =
-            messages.next(&settings.limits, command_bytes).await?
+        let limit = self.filter_timeout.map_or(DEFAULT_TIMEOUT, |time| {
+            (time * 4 / 5).clamp(MIN_TIMEOUT, MAX_TIMEOUT)
+        });
+        let (mut messages, reply_bytes) = (
+            Messages::new(body),
+            Budget::new(settings.limits.stream_reply_bytes),
+        );
+        while let Some(Message {
+            bytes,
+            part,
+            arrived_at,
+        }) = messages.next(&settings.limits, command_bytes).await?
         {
             let (part, mut rest) = (Arc::new(part), &*bytes);
             while !rest.is_empty() {
                 let words = take_command(&mut rest)?;
-                let Ok(place) = queue.reserve().await else { return Ok(()) };
+                let Ok(place) = queue.reserve().await else {
+                    return Ok(());
+                };
                 let turn = commands.take(1).await;
                 let (reply, pending) = oneshot::channel();
                 place.send(pending);
-                let is_in_time = if arrived_at.elapsed() < limit { Ok(()) } else { Err(OVERLOADED) };
+                let is_in_time = if arrived_at.elapsed() < limit {
+                    Ok(())
+                } else {
+                    Err(OVERLOADED)
+                };
                 let checked = script::check(&words, &settings.key_prefix);
                 let script = match checked.and_then(|script| is_in_time.map(|()| script)) {
                     Ok(script) => script,
@@ -95,11 +120,17 @@ impl Stream {
                         continue;
                     }
                 };
-                let (state, reply_bytes, parts) =
-                    (Arc::clone(&self.state), reply_bytes.clone(), (turn, Arc::clone(&part)));
+                let (state, reply_bytes, parts) = (
+                    Arc::clone(&self.state),
+                    reply_bytes.clone(),
+                    (turn, Arc::clone(&part)),
+                );
                 let on_outcome = move |outcome| {
                     drop(parts);
-                    state.metrics.duration.observe(arrived_at.elapsed().as_secs_f64());
+                    state
+                        .metrics
+                        .duration
+                        .observe(arrived_at.elapsed().as_secs_f64());
                     let _ = reply.send(match outcome {
                         Ok(outcome) => Reply::of(outcome, &state, &reply_bytes),
                         Err(refusal) => Reply::refusal(refusal, &state.metrics),
@@ -145,7 +176,11 @@ impl Stream {
     }
 
     async fn retired(&self) {
-        let _ = self.is_retired.subscribe().wait_for(|is_retired| *is_retired).await;
+        let _ = self
+            .is_retired
+            .subscribe()
+            .wait_for(|is_retired| *is_retired)
+            .await;
     }
 
     /// Waits until the filter should have left.
@@ -161,6 +196,8 @@ impl Stream {
 pub fn status_lines((status, message): (u32, &'static str)) -> HeaderMap {
     let mut lines = HeaderMap::new();
     lines.insert(STATUS, status.into());
-    lines.extend(HeaderValue::from_str(message).map(|text| (HeaderName::from_static("grpc-message"), text)));
+    lines.extend(
+        HeaderValue::from_str(message).map(|text| (HeaderName::from_static("grpc-message"), text)),
+    );
     lines
 }

@@ -10,13 +10,22 @@ impl Token {
     /// Returns `None` for a text that the filter can't send: an empty one, or one with other than visible ASCII characters.
     #[must_use]
     pub fn parse(text: &[u8]) -> Option<Self> {
-        (!text.is_empty() && text.iter().all(u8::is_ascii_graphic)).then(|| Self(digest(&SHA256, text)))
+        (!text.is_empty() && text.iter().all(u8::is_ascii_graphic))
+            .then(|| Self(digest(&SHA256, text)))
     }
 }
 
 /// Whether the value of `authorization` has one of the tokens.
 pub fn is_among(authorization: &[u8], tokens: &[Token]) -> bool {
-    let Some(given) = authorization.strip_prefix(b"Bearer ").and_then(Token::parse) else { return false };
+    let Some(given) = authorization
+        .strip_prefix(b"Bearer ")
+        .and_then(Token::parse)
+    else {
+        return false;
+    };
     let equals = |token: &Token| token.0.as_ref().ct_eq(given.0.as_ref());
-    tokens.iter().fold(Choice::from(0), |found, token| found | equals(token)).into()
+    tokens
+        .iter()
+        .fold(Choice::from(0), |found, token| found | equals(token))
+        .into()
 }

@@ -16,12 +16,21 @@ pub fn read(file: &Path, most_kib: usize) -> Result<Vec<u8>, String> {
         File::open(file).and_then(|file| file.take(enough).read_to_end(&mut bytes))
     };
     if read.map_err(|error| wrong(file, error))? > most_kib * 1024 {
-        let limit =
-            if most_kib < 1024 { format!("{most_kib} KiB") } else { format!("{} MiB", most_kib / 1024) };
-        return Err(wrong(file, format_args!("larger than the limit of {limit}")));
+        let limit = if most_kib < 1024 {
+            format!("{most_kib} KiB")
+        } else {
+            format!("{} MiB", most_kib / 1024)
+        };
+        return Err(wrong(
+            file,
+            format_args!("larger than the limit of {limit}"),
+        ));
     }
     if matches!(*bytes, [0xff, 0xfe, ..] | [0xfe, 0xff, ..]) {
-        return Err(wrong(file, "the file is UTF-16 or UTF-32: save it as UTF-8"));
+        return Err(wrong(
+            file,
+            "the file is UTF-16 or UTF-32: save it as UTF-8",
+        ));
     }
     Ok(bytes)
 }
@@ -29,7 +38,10 @@ pub fn read(file: &Path, most_kib: usize) -> Result<Vec<u8>, String> {
 /// The same without the byte order mark that editors add.
 pub fn read_text(file: &Path, most_kib: usize) -> Result<Vec<u8>, String> {
     let bytes = read(file, most_kib)?;
-    Ok(bytes.strip_prefix(BYTE_ORDER_MARK).map(<[u8]>::to_vec).unwrap_or(bytes))
+    Ok(bytes
+        .strip_prefix(BYTE_ORDER_MARK)
+        .map(<[u8]>::to_vec)
+        .unwrap_or(bytes))
 }
 
 pub fn wrong(file: &Path, why: impl Display) -> String {

@@ -24,8 +24,12 @@ pub fn install_provider() {
 
 /// At least one.
 pub fn read_certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read_text(file, MOST_KIB)?).collect();
-    found.ok().filter(|found| !found.is_empty()).ok_or_else(|| wrong(file, "expected certificates as PEM"))
+    let found: Result<Vec<_>, _> =
+        CertificateDer::pem_slice_iter(&read_text(file, MOST_KIB)?).collect();
+    found
+        .ok()
+        .filter(|found| !found.is_empty())
+        .ok_or_else(|| wrong(file, "expected certificates as PEM"))
 }
 
 pub fn read_private_key(file: &Path) -> Result<PrivateKeyDer<'static>, String> {
@@ -37,7 +41,10 @@ pub fn read_private_key(file: &Path) -> Result<PrivateKeyDer<'static>, String> {
 /// Fails at PEM that the readers above accept, and Envoy's doesn't.
 pub fn check_for_envoy(file: &Path) -> Result<(), String> {
     let bytes = read(file, MOST_KIB)?;
-    if bytes.strip_prefix(BYTE_ORDER_MARK).is_some_and(|rest| rest.starts_with(b"-----")) {
+    if bytes
+        .strip_prefix(BYTE_ORDER_MARK)
+        .is_some_and(|rest| rest.starts_with(b"-----"))
+    {
         return Err(wrong(
             file,
             "line 1: Envoy can't read a byte order mark: save the file as UTF-8 without one",
@@ -49,9 +56,13 @@ pub fn check_for_envoy(file: &Path) -> Result<(), String> {
             .is_some_and(|(_, after)| !after.trim().is_empty())
     };
     match String::from_utf8_lossy(&bytes).lines().position(is_joined) {
-        Some(at) => {
-            Err(wrong(file, format_args!("line {}: a line break is missing after -----END …-----", at + 1)))
-        }
+        Some(at) => Err(wrong(
+            file,
+            format_args!(
+                "line {}: a line break is missing after -----END …-----",
+                at + 1
+            ),
+        )),
         None => Ok(()),
     }
 }

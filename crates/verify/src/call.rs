@@ -13,7 +13,10 @@ use crate::fields::PROBE;
 const PROBE_FIELD: u32 = 19_999;
 
 fn content_type(headers: &HeaderMap) -> &[u8] {
-    headers.get(CONTENT_TYPE).map(HeaderValue::as_bytes).unwrap_or_default()
+    headers
+        .get(CONTENT_TYPE)
+        .map(HeaderValue::as_bytes)
+        .unwrap_or_default()
 }
 
 pub fn is_call(headers: &HeaderMap) -> bool {
@@ -21,9 +24,19 @@ pub fn is_call(headers: &HeaderMap) -> bool {
 }
 
 /// Adds what every gRPC client sends. It leaves other requests as they are.
-pub fn prepare(headers: &mut HeaderMap, body: &[u8], transfer: &mut Transfer) -> Result<(), String> {
-    if content_type(headers).to_ascii_lowercase().starts_with(b"application/grpc-web") {
-        return Err("gRPC-Web is not read: send the same call with content-type: application/grpc".to_owned());
+pub fn prepare(
+    headers: &mut HeaderMap,
+    body: &[u8],
+    transfer: &mut Transfer,
+) -> Result<(), String> {
+    if content_type(headers)
+        .to_ascii_lowercase()
+        .starts_with(b"application/grpc-web")
+    {
+        return Err(
+            "gRPC-Web is not read: send the same call with content-type: application/grpc"
+                .to_owned(),
+        );
     }
     if !is_call(headers) {
         return Ok(());
@@ -45,7 +58,9 @@ pub fn prepare(headers: &mut HeaderMap, body: &[u8], transfer: &mut Transfer) ->
 /// The body with one more field in its message, if that is uncompressed protobuf.
 pub fn with_probe(headers: &HeaderMap, body: &[u8]) -> Option<Vec<u8>> {
     let message = unary_message(body).ok()?;
-    if message.is_compressed || !grpc::is_protobuf(content_type(headers)) || !grpc::has_fields(message.bytes)
+    if message.is_compressed
+        || !grpc::is_protobuf(content_type(headers))
+        || !grpc::has_fields(message.bytes)
     {
         return None;
     }
@@ -58,9 +73,10 @@ pub fn with_probe(headers: &HeaderMap, body: &[u8]) -> Option<Vec<u8>> {
 pub fn as_http(status: Option<&Status>) -> StatusCode {
     match status.and_then(Status::code).unwrap_or(Code::Unknown) {
         Code::Ok => StatusCode::OK,
-        Code::InvalidArgument | Code::AlreadyExists | Code::FailedPrecondition | Code::OutOfRange => {
-            StatusCode::BAD_REQUEST
-        }
+        Code::InvalidArgument
+        | Code::AlreadyExists
+        | Code::FailedPrecondition
+        | Code::OutOfRange => StatusCode::BAD_REQUEST,
         Code::NotFound => StatusCode::NOT_FOUND,
         Code::Aborted => StatusCode::CONFLICT,
         Code::Unauthenticated => StatusCode::UNAUTHORIZED,

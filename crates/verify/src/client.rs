@@ -25,26 +25,37 @@ pub fn client(transfer: &Transfer, url: &Url, timeout: Duration) -> Result<Clien
         Protocol::Http2 => builder.http2_prior_knowledge(),
     };
     if let Some(proxy) = &transfer.proxy {
-        builder = builder.proxy(Proxy::all(proxy).map_err(|_| "-x: expected the URL of an HTTP proxy")?);
+        builder =
+            builder.proxy(Proxy::all(proxy).map_err(|_| "-x: expected the URL of an HTTP proxy")?);
     }
     if let Some(file) = &transfer.ca_file {
-        let roots =
-            Certificate::from_pem_bundle(&read("--cacert", file)?).ok().filter(|roots| !roots.is_empty());
-        builder = builder.tls_certs_only(roots.ok_or("--cacert: expected certificates in PEM format")?);
+        let roots = Certificate::from_pem_bundle(&read("--cacert", file)?)
+            .ok()
+            .filter(|roots| !roots.is_empty());
+        builder =
+            builder.tls_certs_only(roots.ok_or("--cacert: expected certificates in PEM format")?);
     } else if url.scheme() == "http" && transfer.proxy.is_none() {
         // Otherwise a system without root certificates would be an error.
         builder = builder.tls_certs_only([]);
     }
     if let Some(file) = &transfer.certificate_file {
-        let key = transfer.key_file.as_ref().map(|file| read("--key", file)).transpose()?;
+        let key = transfer
+            .key_file
+            .as_ref()
+            .map(|file| read("--key", file))
+            .transpose()?;
         let pem = [read("--cert", file)?, key.unwrap_or_default()].join(&b'\n');
-        let wrong = "--cert and --key: expected a certificate and a key without a password, in PEM format";
+        let wrong =
+            "--cert and --key: expected a certificate and a key without a password, in PEM format";
         builder = builder.identity(Identity::from_pem(&pem).map_err(|_| wrong)?);
     }
     let own_host = url.host_str().unwrap_or_default();
     for entry in &transfer.resolve {
-        let (host, port, addresses) = resolution(entry).ok_or("--resolve: expected HOST:PORT:ADDRESS")?;
-        if (host == "*" || host.eq_ignore_ascii_case(own_host)) && url.port_or_known_default() == Some(port) {
+        let (host, port, addresses) =
+            resolution(entry).ok_or("--resolve: expected HOST:PORT:ADDRESS")?;
+        if (host == "*" || host.eq_ignore_ascii_case(own_host))
+            && url.port_or_known_default() == Some(port)
+        {
             builder = builder.resolve_to_addrs(own_host, &addresses);
         }
     }
@@ -60,9 +71,17 @@ fn resolution(entry: &str) -> Option<(&str, u16, Vec<SocketAddr>)> {
     let (host, rest) = entry.trim_start_matches('+').split_once(':')?;
     let (port, addresses) = rest.split_once(':')?;
     let port = port.parse().ok()?;
-    let address =
-        |text: &str| Some(SocketAddr::new(text.trim_matches(['[', ']']).parse::<IpAddr>().ok()?, port));
-    Some((host, port, addresses.split(',').map(address).collect::<Option<_>>()?))
+    let address = |text: &str| {
+        Some(SocketAddr::new(
+            text.trim_matches(['[', ']']).parse::<IpAddr>().ok()?,
+            port,
+        ))
+    };
+    Some((
+        host,
+        port,
+        addresses.split(',').map(address).collect::<Option<_>>()?,
+    ))
 }
 
 /// The innermost cause, without the URL.
@@ -75,7 +94,9 @@ pub fn describe(error: reqwest::Error) -> String {
 
 /// Parses the value of `--also` or `--count`.
 pub fn plain_url(text: &str) -> Result<Url, String> {
-    let url = Url::parse(text).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
+    let url = Url::parse(text)
+        .ok()
+        .filter(|url| matches!(url.scheme(), "http" | "https"));
     let url = url.ok_or("expected a URL that begins with http:// or https://")?;
     if !url.username().is_empty() || url.password().is_some() {
         return Err("expected a URL without a user or a password".to_owned());

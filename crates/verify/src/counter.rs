@@ -26,9 +26,15 @@ pub struct Counter {
 impl Counter {
     /// It takes from `transfer` whom to trust and how to get there, but not the client certificate.
     pub fn new(url: &str, options: &Options, transfer: &Transfer) -> Result<Self, String> {
-        let (url, pointer) = (plain_url(url)?, options.count_pointer.clone().unwrap_or_default());
-        let transfer =
-            Transfer { certificate_file: None, protocol: Protocol::Negotiated, ..transfer.clone() };
+        let (url, pointer) = (
+            plain_url(url)?,
+            options.count_pointer.clone().unwrap_or_default(),
+        );
+        let transfer = Transfer {
+            certificate_file: None,
+            protocol: Protocol::Negotiated,
+            ..transfer.clone()
+        };
         Ok(Self {
             client: client(&transfer, &url, options.timeout)?,
             url,
@@ -39,16 +45,27 @@ impl Counter {
     }
 
     async fn read(&self) -> Result<u64, String> {
-        let response = receive(self.client.get(self.url.clone()).send().await.map_err(describe)?).await?;
+        let response = receive(
+            self.client
+                .get(self.url.clone())
+                .send()
+                .await
+                .map_err(describe)?,
+        )
+        .await?;
         if !response.status.is_success() {
             return Err(format!("it responds with {}", response.status));
         }
         let json: Value = serde_json::from_slice(&response.body).unwrap_or_default();
         let number = json.pointer(&self.pointer).and_then(|value| {
-            let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+            let text = value
+                .as_str()
+                .map_or_else(|| value.to_string(), str::to_owned);
             text.trim_end_matches(".0").parse().ok()
         });
-        number.ok_or_else(|| "expected a whole number, or JSON with one at --count-pointer".to_owned())
+        number.ok_or_else(|| {
+            "expected a whole number, or JSON with one at --count-pointer".to_owned()
+        })
     }
 
     pub async fn begin(&mut self) -> Result<(), String> {
@@ -58,13 +75,18 @@ impl Counter {
 
     /// Fails if something else moves the number.
     pub async fn expect_rest(&mut self) -> Result<(), String> {
-        if self.advance().await? == 0 { Ok(()) } else { Err(NOISY.to_owned()) }
+        if self.advance().await? == 0 {
+            Ok(())
+        } else {
+            Err(NOISY.to_owned())
+        }
     }
 
     async fn advance(&mut self) -> Result<u64, String> {
         sleep(self.wait).await;
         let now = self.read().await?;
-        now.checked_sub(std::mem::replace(&mut self.last, now)).ok_or_else(|| "it went down".to_owned())
+        now.checked_sub(std::mem::replace(&mut self.last, now))
+            .ok_or_else(|| "it went down".to_owned())
     }
 
     /// The executions since the last call. It waits longer for the `expected` ones, and keeps to that pace from then on.

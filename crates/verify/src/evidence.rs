@@ -43,7 +43,9 @@ impl Distinct {
         match self {
             Self::Pointer(pointer) => {
                 let json: Value = serde_json::from_slice(&response.body).ok()?;
-                json.pointer(pointer).filter(|value| !value.is_null()).map(Value::to_string)
+                json.pointer(pointer)
+                    .filter(|value| !value.is_null())
+                    .map(Value::to_string)
             }
             Self::Header(name) => response.header(name.as_str()).map(str::to_owned),
         }
@@ -64,18 +66,24 @@ pub struct Marker {
 
 impl Marker {
     pub fn names(given: Option<&HeaderName>) -> Vec<String> {
-        given.map_or_else(|| USUAL_MARKERS.map(str::to_owned).to_vec(), |name| vec![name.to_string()])
+        given.map_or_else(
+            || USUAL_MARKERS.map(str::to_owned).to_vec(),
+            |name| vec![name.to_string()],
+        )
     }
 
     pub fn find(names: &[String], first: &Response, retry: &Response) -> Option<Self> {
-        let marker =
-            |name: &String| Self { name: name.clone(), on_execution: first.header(name).map(str::to_owned) };
+        let marker = |name: &String| Self {
+            name: name.clone(),
+            on_execution: first.header(name).map(str::to_owned),
+        };
         names.iter().map(marker).find(|marker| marker.is_on(retry))
     }
 
     pub fn is_on(&self, response: &Response) -> bool {
-        let says_replay =
-            |value: &str| !value.eq_ignore_ascii_case("false") && self.on_execution.as_deref() != Some(value);
+        let says_replay = |value: &str| {
+            !value.eq_ignore_ascii_case("false") && self.on_execution.as_deref() != Some(value)
+        };
         response.header(&self.name).is_some_and(says_replay)
     }
 }
@@ -103,7 +111,10 @@ impl Evidence {
 
     /// `counted` is the number of executions that `--count` saw beyond the earlier one.
     pub fn source(&self, earlier: &Response, later: &Response, counted: Option<u64>) -> Source {
-        let differs = self.distinct.as_ref().and_then(|distinct| distinct.differs(earlier, later));
+        let differs = self
+            .distinct
+            .as_ref()
+            .and_then(|distinct| distinct.differs(earlier, later));
         let other = |sign: &str| Source::OtherExecution(sign.to_owned());
         match (counted, differs, self.is_marked(later)) {
             (Some(more @ 1..), _, _) => other(&format!("--count rose by {more}")),

@@ -57,12 +57,20 @@ pub struct Response {
 impl Response {
     /// A header, or else a trailer.
     pub fn header(&self, name: &str) -> Option<&str> {
-        self.headers.get(name).or_else(|| self.trailers.get(name))?.to_str().ok()
+        self.headers
+            .get(name)
+            .or_else(|| self.trailers.get(name))?
+            .to_str()
+            .ok()
     }
 
     /// The fields that end it. A response without body and trailers has them in its head.
     pub fn ending(&self) -> &HeaderMap {
-        if self.body.is_empty() && self.trailers.is_empty() { &self.headers } else { &self.trailers }
+        if self.body.is_empty() && self.trailers.is_empty() {
+            &self.headers
+        } else {
+            &self.trailers
+        }
     }
 
     pub fn grpc_status(&self) -> Option<Status> {
@@ -127,14 +135,20 @@ impl Response {
     }
 
     pub fn is_in_flight(&self) -> bool {
-        self.refusal().map_or([409, 423, 425].contains(&self.meaning().as_u16()), |kind| kind == "in-flight")
+        self.refusal()
+            .map_or([409, 423, 425].contains(&self.meaning().as_u16()), |kind| {
+                kind == "in-flight"
+            })
     }
 }
 
 impl Exchange {
     /// The response, if it is the result of an execution.
     pub fn result(&self) -> Option<&Response> {
-        self.response.as_ref().ok().filter(|response| response.is_result())
+        self.response
+            .as_ref()
+            .ok()
+            .filter(|response| response.is_result())
     }
 
     pub fn is(&self, test: impl FnOnce(&Response) -> bool) -> bool {
@@ -142,12 +156,17 @@ impl Exchange {
     }
 
     pub fn latency(&self) -> Duration {
-        self.response.as_ref().map(|response| response.arrived.duration_since(self.sent)).unwrap_or_default()
+        self.response
+            .as_ref()
+            .map(|response| response.arrived.duration_since(self.sent))
+            .unwrap_or_default()
     }
 
     /// What came back, in words that fit after "got".
     pub fn answer(&self) -> String {
-        self.response.as_ref().map_or_else(|_| "no response".to_owned(), Response::status_in_words)
+        self.response
+            .as_ref()
+            .map_or_else(|_| "no response".to_owned(), Response::status_in_words)
     }
 }
 
@@ -165,7 +184,14 @@ pub enum Timing {
 pub const HUNG_UP: &str = "hung up before the response";
 
 pub async fn send(step: Step, timing: Timing) -> Exchange {
-    let Request { client, method, url, headers, body, .. } = step.request.clone();
+    let Request {
+        client,
+        method,
+        url,
+        headers,
+        body,
+        ..
+    } = step.request.clone();
     let (tell_sent, mut sent) = watch::channel(Instant::now());
     let (barrier, patience) = match timing {
         Timing::Plain => (None, None),
@@ -177,10 +203,19 @@ pub async fn send(step: Step, timing: Timing) -> Exchange {
             let _ = timeout(MAX_GATE_WAIT, barrier.wait()).await;
         }
     });
-    let request = client.request(method, url).headers(headers).header(CONTENT_LENGTH, body.len());
-    let request = request.body(reqwest::Body::wrap(TimedBody { bytes: body, gate, tell_sent }));
+    let request = client
+        .request(method, url)
+        .headers(headers)
+        .header(CONTENT_LENGTH, body.len());
+    let request = request.body(reqwest::Body::wrap(TimedBody {
+        bytes: body,
+        gate,
+        tell_sent,
+    }));
     let hang_up = async {
-        let Some(patience) = patience else { return std::future::pending().await };
+        let Some(patience) = patience else {
+            return std::future::pending().await;
+        };
         let _ = sent.changed().await;
         sleep(patience).await;
     };
@@ -190,19 +225,25 @@ pub async fn send(step: Step, timing: Timing) -> Exchange {
         () = hang_up => Err(HUNG_UP.to_owned()),
     };
     let response = match head {
-        Ok(head) => {
-            receive(head).await.map(|response| Response { is_call: step.request.is_call(), ..response })
-        }
+        Ok(head) => receive(head).await.map(|response| Response {
+            is_call: step.request.is_call(),
+            ..response
+        }),
         Err(error) => Err(error),
     };
     let sent = *sent.borrow();
-    Exchange { step, sent, response }
+    Exchange {
+        step,
+        sent,
+        response,
+    }
 }
 
 /// Reads the body of a response, up to a limit, and its trailers.
 pub async fn receive(head: reqwest::Response) -> Result<Response, String> {
     let (arrived, limit, mut body) = (Instant::now(), MAX_BODY_MIB << 20, Vec::new());
-    let ((head, mut frames), mut trailers) = (hyper::Response::from(head).into_parts(), HeaderMap::new());
+    let ((head, mut frames), mut trailers) =
+        (hyper::Response::from(head).into_parts(), HeaderMap::new());
     while body.len() <= limit
         && let Some(frame) = poll_fn(|context| Pin::new(&mut frames).poll_frame(context)).await
     {
@@ -211,15 +252,28 @@ pub async fn receive(head: reqwest::Response) -> Result<Response, String> {
             Err(frame) => trailers = frame.into_trailers().unwrap_or_default(),
         }
     }
-    let is_gzip = head.headers.get(CONTENT_ENCODING).is_some_and(|coding| coding == "gzip");
+    let is_gzip = head
+        .headers
+        .get(CONTENT_ENCODING)
+        .is_some_and(|coding| coding == "gzip");
     if is_gzip && (1..=limit).contains(&body.len()) {
         let coded = std::mem::take(&mut body);
         let mut decoder = MultiGzDecoder::new(coded.as_slice()).take(limit as u64 + 1);
-        decoder.read_to_end(&mut body).map_err(|error| format!("the response is not gzip: {error}"))?;
+        decoder
+            .read_to_end(&mut body)
+            .map_err(|error| format!("the response is not gzip: {error}"))?;
     }
     if body.len() > limit {
         return Err(format!("the response is larger than {MAX_BODY_MIB} MiB"));
     }
     let (version, status, headers) = (head.version, head.status, head.headers);
-    Ok(Response { version, status, headers, body: body.into(), trailers, is_call: false, arrived })
+    Ok(Response {
+        version,
+        status,
+        headers,
+        body: body.into(),
+        trailers,
+        is_call: false,
+        arrived,
+    })
 }

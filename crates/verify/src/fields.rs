@@ -24,7 +24,11 @@ pub fn parse_form(form: &[u8]) -> Vec<Field> {
         if name.len() < pair.len() {
             let value = start + name.len() + 1..start + pair.len();
             let name = percent_decode(name).decode_utf8_lossy().into_owned();
-            fields.push(Field { name, pointer: String::new(), value });
+            fields.push(Field {
+                name,
+                pointer: String::new(),
+                value,
+            });
         }
         start += pair.len() + 1;
     }
@@ -44,7 +48,11 @@ fn parse_json(json: &[u8]) -> Vec<Field> {
             (b'[', _) => path.push(Err(0)),
             (b'}' | b']', _) => drop(path.pop()),
             (b',', Some(Err(index))) => *index += 1,
-            (b':', Some(Ok(last))) => *last = text_at(json, &previous).replace('~', "~0").replace('/', "~1"),
+            (b':', Some(Ok(last))) => {
+                *last = text_at(json, &previous)
+                    .replace('~', "~0")
+                    .replace('/', "~1")
+            }
             _ => {}
         }
         let value = match byte {
@@ -56,7 +64,11 @@ fn parse_json(json: &[u8]) -> Vec<Field> {
                 start + 1..at - 1
             }
             b'-' | b'0'..=b'9' => {
-                at += json.iter().skip(at).take_while(|next| b"0123456789.eE+-".contains(next)).count();
+                at += json
+                    .iter()
+                    .skip(at)
+                    .take_while(|next| b"0123456789.eE+-".contains(next))
+                    .count();
                 start..at
             }
             b':' => {
@@ -69,9 +81,15 @@ fn parse_json(json: &[u8]) -> Vec<Field> {
             }
         };
         previous = value.clone();
-        let pointer =
-            || path.iter().map(|step| format!("/{}", step.clone().unwrap_or_else(|it| it.to_string())));
-        fields.extend(name.take().map(|name| Field { name, pointer: pointer().collect(), value }));
+        let pointer = || {
+            path.iter()
+                .map(|step| format!("/{}", step.clone().unwrap_or_else(|it| it.to_string())))
+        };
+        fields.extend(name.take().map(|name| Field {
+            name,
+            pointer: pointer().collect(),
+            value,
+        }));
     }
     fields
 }

@@ -8,16 +8,31 @@ use crate::report::Report;
 impl Report {
     pub fn to_junit(&self) -> Result<String, String> {
         let mut suite = TestSuite::new(xml_text(&self.request));
-        suite.add_test_cases(self.findings.checks.iter().map(|checked| self.test_case(checked)));
+        suite.add_test_cases(
+            self.findings
+                .checks
+                .iter()
+                .map(|checked| self.test_case(checked)),
+        );
         suite.set_system_out(xml_text(&self.findings.notes.join("\n")));
         let mut report = quick_junit::Report::unnamed();
-        report.add_test_suite(suite).to_string().map_err(|error| error.to_string())
+        report
+            .add_test_suite(suite)
+            .to_string()
+            .map_err(|error| error.to_string())
     }
 
     /// A check that decides the exit code without failing is an `error`.
     fn test_case(&self, checked: &Checked) -> TestCase {
-        let Checked { check, outcome, took } = checked;
-        let mut status = match (outcome.verdict, Findings::counts_against(checked, self.is_strict)) {
+        let Checked {
+            check,
+            outcome,
+            took,
+        } = checked;
+        let mut status = match (
+            outcome.verdict,
+            Findings::counts_against(checked, self.is_strict),
+        ) {
             (Verdict::Pass, false) => TestCaseStatus::success(),
             (Verdict::Fail, _) => TestCaseStatus::non_success(NonSuccessKind::Failure),
             (Verdict::Pass | Verdict::NotTestable | Verdict::Skipped, true) => {
@@ -25,9 +40,14 @@ impl Report {
             }
             (Verdict::NotTestable | Verdict::Skipped, false) => TestCaseStatus::skipped(),
         };
-        let (detail, text) = (xml_text(&outcome.detail), xml_text(&self.explanation(outcome).join("\n")));
+        let (detail, text) = (
+            xml_text(&outcome.detail),
+            xml_text(&self.explanation(outcome).join("\n")),
+        );
         // A success takes neither.
-        status.set_message(format!("{}: {detail}", outcome.verdict.in_words())).set_description(&text);
+        status
+            .set_message(format!("{}: {detail}", outcome.verdict.in_words()))
+            .set_description(&text);
         let mut case = TestCase::new(check.name(), status);
         case.set_classname("idempotency.verify").set_time(*took);
         if matches!(case.status, TestCaseStatus::Success { .. }) {

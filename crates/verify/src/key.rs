@@ -22,31 +22,48 @@ impl Format {
         let quote = if bare.len() < own.len() { "\"" } else { "" };
         let is_uuid = |text: &str| {
             let fits = |(letter, form): (u8, u8)| {
-                if form == b'-' { letter == form } else { letter.is_ascii_hexdigit() }
+                if form == b'-' {
+                    letter == form
+                } else {
+                    letter.is_ascii_hexdigit()
+                }
             };
             text.bytes().zip(UUID.bytes()).all(fits)
         };
-        let uuid = (0..bare.len()).filter_map(|at| bare.get(at..at + UUID.len())).find(|text| is_uuid(text));
-        let (before, pattern, after) = if let Some((before, after)) =
-            uuid.and_then(|uuid| bare.split_once(uuid))
-        {
-            (before, UUID.to_owned(), after)
-        } else if bare.is_empty() {
-            ("", UUID.to_owned(), "")
-        } else if bare.bytes().all(|byte| byte.is_ascii_digit()) {
-            ("", "n".repeat(bare.len().max(18)), "")
-        } else {
-            let word = bare.split_inclusive(['-', '_', ':']).next().unwrap_or_default();
-            let is_prefix = word.len() < bare.len() && !word.contains(|letter: char| letter.is_ascii_digit());
-            let prefix = if is_prefix { word } else { "" };
-            (prefix, "x".repeat((bare.len() - prefix.len()).max(20)), "")
-        };
-        Self { before: format!("{quote}{before}"), pattern, after: format!("{after}{quote}") }
+        let uuid = (0..bare.len())
+            .filter_map(|at| bare.get(at..at + UUID.len()))
+            .find(|text| is_uuid(text));
+        let (before, pattern, after) =
+            if let Some((before, after)) = uuid.and_then(|uuid| bare.split_once(uuid)) {
+                (before, UUID.to_owned(), after)
+            } else if bare.is_empty() {
+                ("", UUID.to_owned(), "")
+            } else if bare.bytes().all(|byte| byte.is_ascii_digit()) {
+                ("", "n".repeat(bare.len().max(18)), "")
+            } else {
+                let word = bare
+                    .split_inclusive(['-', '_', ':'])
+                    .next()
+                    .unwrap_or_default();
+                let is_prefix = word.len() < bare.len()
+                    && !word.contains(|letter: char| letter.is_ascii_digit());
+                let prefix = if is_prefix { word } else { "" };
+                (prefix, "x".repeat((bare.len() - prefix.len()).max(20)), "")
+            };
+        Self {
+            before: format!("{quote}{before}"),
+            pattern,
+            after: format!("{after}{quote}"),
+        }
     }
 
     /// Like [`Self::new`], for a rule that may take only some keys.
     pub fn within(own: &str, policy: &KeyPolicy, is_in_header: bool) -> Self {
-        let mut format = Self::new(if policy.format == KeyFormat::Uuid { "" } else { own });
+        let mut format = Self::new(if policy.format == KeyFormat::Uuid {
+            ""
+        } else {
+            own
+        });
         if format.before.len() + format.pattern.len() + format.after.len() > policy.max_length {
             format = Self::new("x");
         }
@@ -69,13 +86,20 @@ impl Format {
     fn fill(&self, pattern: &str) -> Result<String, String> {
         let mut random = vec![0; pattern.len()];
         let source = idempotency_transport::tls::provider().secure_random;
-        source.fill(&mut random).map_err(|_| "the system gives no random numbers")?;
+        source
+            .fill(&mut random)
+            .map_err(|_| "the system gives no random numbers")?;
         let digits = pattern.chars().zip(random).map(|(form, byte)| match form {
             'x' => format!("{:x}", byte % 16),
             // Without zeros, since a JSON number can't begin with one.
             'n' => (1 + byte % 9).to_string(),
             fixed => fixed.to_string(),
         });
-        Ok(format!("{}{}{}", self.before, digits.collect::<String>(), self.after))
+        Ok(format!(
+            "{}{}{}",
+            self.before,
+            digits.collect::<String>(),
+            self.after
+        ))
     }
 }

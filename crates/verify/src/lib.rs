@@ -62,20 +62,30 @@ pub struct Verification {
 impl Verification {
     /// With the filter's `config`, the checks expect what the request's rule promises. An error names the wrong option.
     pub fn plan(options: &Options, config: Option<&Config>) -> Result<Self, String> {
-        let template =
-            Template::new(&options.curl, options, config).map_err(|why| format!("--curl: {why}"))?;
+        let template = Template::new(&options.curl, options, config)
+            .map_err(|why| format!("--curl: {why}"))?;
         let distinct = options.distinct.as_deref().map(Distinct::parse).transpose();
-        let counter =
-            options.count.as_deref().map(|url| Counter::new(url, options, &template.transfer)).transpose();
-        let rule_marker =
-            template.rule.as_ref().and_then(|rule| HeaderName::try_from(&rule.replay_header).ok());
+        let counter = options
+            .count
+            .as_deref()
+            .map(|url| Counter::new(url, options, &template.transfer))
+            .transpose();
+        let rule_marker = template
+            .rule
+            .as_ref()
+            .and_then(|rule| HeaderName::try_from(&rule.replay_header).ok());
         let detectors = ExecutionDetectors {
             distinct: distinct.map_err(|why| format!("--distinct: {why}"))?,
             counter: counter.map_err(|why| format!("--count: {why}"))?,
             markers: Marker::names(options.replay_header.as_ref().or(rule_marker.as_ref())),
         };
         let plan = Plan::new(&template, options, config)?;
-        Ok(Self { plan, detectors, timeout: options.timeout, is_strict: options.strict })
+        Ok(Self {
+            plan,
+            detectors,
+            timeout: options.timeout,
+            is_strict: options.strict,
+        })
     }
 
     pub fn preview(&self) -> Preview {
@@ -84,11 +94,22 @@ impl Verification {
 
     /// Sends the requests, and stops at the first double execution. It fails, and sends none, if the counter doesn't answer.
     pub async fn run(self, progress: &mut dyn FnMut(Progress)) -> Result<Report, String> {
-        let Self { plan, detectors, timeout, is_strict } = self;
+        let Self {
+            plan,
+            detectors,
+            timeout,
+            is_strict,
+        } = self;
         let requests = plan.steps().map(|step| &step.request);
         let redactor = Redactor::new(requests, &detectors.markers, detectors.distinct.as_ref());
         let findings = checks::run(&plan, detectors, timeout, progress).await?;
         let (request, most_executions) = (preview::headline(&plan.first), plan.most_executions());
-        Ok(Report { findings, redactor, request, most_executions, is_strict })
+        Ok(Report {
+            findings,
+            redactor,
+            request,
+            most_executions,
+            is_strict,
+        })
     }
 }

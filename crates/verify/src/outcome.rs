@@ -60,16 +60,26 @@ impl Outcome {
     }
 
     pub fn weak_pass(detail: impl Into<String>) -> Self {
-        Self { is_weak: true, ..Self::pass(detail) }
+        Self {
+            is_weak: true,
+            ..Self::pass(detail)
+        }
     }
 
     pub fn fail(detail: impl Into<String>, cause: &'static str, proof: &[&Exchange]) -> Self {
-        Self { cause: Some(cause), ..Self::new(Verdict::Fail, detail) }.showing(proof)
+        Self {
+            cause: Some(cause),
+            ..Self::new(Verdict::Fail, detail)
+        }
+        .showing(proof)
     }
 
     /// A failure after which nothing more is sent.
     pub fn double(detail: impl Into<String>, cause: &'static str, proof: &[&Exchange]) -> Self {
-        Self { is_double_execution: true, ..Self::fail(detail, cause, proof) }
+        Self {
+            is_double_execution: true,
+            ..Self::fail(detail, cause, proof)
+        }
     }
 
     pub fn not_testable(detail: impl Into<String>) -> Self {
@@ -78,8 +88,12 @@ impl Outcome {
 
     /// For a response that says nothing about keys, such as a 401 or a 503.
     pub fn inconclusive(exchange: &Exchange) -> Self {
-        Self::not_testable(format!("the {} got {}", exchange.step.label, exchange.answer()))
-            .showing(&[exchange])
+        Self::not_testable(format!(
+            "the {} got {}",
+            exchange.step.label,
+            exchange.answer()
+        ))
+        .showing(&[exchange])
     }
 
     /// For a result that may be a replay or an execution.
@@ -95,11 +109,17 @@ impl Outcome {
     }
 
     pub fn showing(self, exchanges: &[&Exchange]) -> Self {
-        Self { exchanges: exchanges.iter().copied().cloned().collect(), ..self }
+        Self {
+            exchanges: exchanges.iter().copied().cloned().collect(),
+            ..self
+        }
     }
 
     pub fn noting(self, note: impl Into<String>) -> Self {
-        Self { note: Some(note.into()), ..self }
+        Self {
+            note: Some(note.into()),
+            ..self
+        }
     }
 }
 
@@ -122,7 +142,10 @@ pub struct Findings {
 
 impl Findings {
     pub fn count(&self, verdict: Verdict) -> usize {
-        self.checks.iter().filter(|checked| checked.outcome.verdict == verdict).count()
+        self.checks
+            .iter()
+            .filter(|checked| checked.outcome.verdict == verdict)
+            .count()
     }
 
     /// Whether this check makes the run unsuccessful. Without a replayed retry, nothing is shown.
@@ -136,6 +159,9 @@ impl Findings {
     }
 
     pub fn is_ok(&self, is_strict: bool) -> bool {
-        !self.checks.iter().any(|checked| Self::counts_against(checked, is_strict))
+        !self
+            .checks
+            .iter()
+            .any(|checked| Self::counts_against(checked, is_strict))
     }
 }

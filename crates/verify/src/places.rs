@@ -34,44 +34,73 @@ fn is_related(name: &str) -> bool {
 
 fn is_key(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
-    is_related(&name) && ENDINGS.iter().any(|ending| name.trim_end_matches(']').ends_with(ending))
+    is_related(&name)
+        && ENDINGS
+            .iter()
+            .any(|ending| name.trim_end_matches(']').ends_with(ending))
 }
 
 fn may_be_key(name: &str) -> bool {
-    let letters = name.to_ascii_lowercase().replace(|letter: char| !letter.is_ascii_alphanumeric(), "");
-    ["id", "ceid"].contains(&letters.as_str()) || OTHER_NAMES.split(' ').any(|end| letters.ends_with(end))
+    let letters = name
+        .to_ascii_lowercase()
+        .replace(|letter: char| !letter.is_ascii_alphanumeric(), "");
+    ["id", "ceid"].contains(&letters.as_str())
+        || OTHER_NAMES.split(' ').any(|end| letters.ends_with(end))
 }
 
 /// A place where the request may have a key. Most have none there, so it gets a warning and no refusal. An `id` inside a JSON body is
 /// that of something else.
 fn doubtful_place(request: &Request, only_headers: bool) -> Option<String> {
-    if let Some(name) = request.headers.keys().find(|name| may_be_key(name.as_str())) {
+    if let Some(name) = request
+        .headers
+        .keys()
+        .find(|name| may_be_key(name.as_str()))
+    {
         return Some(format!("the header {name}"));
     }
-    let is_inner_id = |field: &Field| field.name == "id" && !["", "/id"].contains(&field.pointer.as_str());
-    let mut fields =
-        fields::parse_form(request.query()).into_iter().chain(request.syntax().fields(&request.body));
+    let is_inner_id =
+        |field: &Field| field.name == "id" && !["", "/id"].contains(&field.pointer.as_str());
+    let mut fields = fields::parse_form(request.query())
+        .into_iter()
+        .chain(request.syntax().fields(&request.body));
     let field = fields.find(|field| may_be_key(&field.name) && !is_inner_id(field));
-    let is_in_text =
-        matches!(request.syntax(), Syntax::Opaque) && is_related(&String::from_utf8_lossy(&request.body));
+    let is_in_text = matches!(request.syntax(), Syntax::Opaque)
+        && is_related(&String::from_utf8_lossy(&request.body));
     let in_text = is_in_text.then(|| "the body, which is neither JSON nor a form,".to_owned());
-    field.map(|field| format!("the field {:?}", field.name)).or(in_text).filter(|_| !only_headers)
+    field
+        .map(|field| format!("the field {:?}", field.name))
+        .or(in_text)
+        .filter(|_| !only_headers)
 }
 
 impl Places {
     /// The places that the rule reads. Of several that make a key together, only one is replaced.
     pub fn from_rule(request: &Request, rule: &Rule) -> Result<Self, String> {
         let own = [KeySource(vec![KeyPart::Header(rule.header.clone())])];
-        let sources = if rule.key_from.is_empty() { &own[..] } else { &rule.key_from };
+        let sources = if rule.key_from.is_empty() {
+            &own[..]
+        } else {
+            &rule.key_from
+        };
         let (mut all, mut taken) = (Self::default(), Vec::<&KeyPart>::new());
         for KeySource(parts) in sources {
-            let found: Option<Vec<_>> = parts.iter().map(|part| Self::from_key_part(request, part)).collect();
-            let Some(mut found) = found.filter(|_| !parts.iter().all(|part| taken.contains(&part))) else {
+            let found: Option<Vec<_>> = parts
+                .iter()
+                .map(|part| Self::from_key_part(request, part))
+                .collect();
+            let Some(mut found) = found.filter(|_| !parts.iter().all(|part| taken.contains(&part)))
+            else {
                 continue;
             };
             taken.extend(parts);
-            let chosen =
-                found.swap_remove(found.iter().position(|(name, _)| may_be_key(name)).unwrap_or(0)).1;
+            let chosen = found
+                .swap_remove(
+                    found
+                        .iter()
+                        .position(|(name, _)| may_be_key(name))
+                        .unwrap_or(0),
+                )
+                .1;
             all.headers.extend(chosen.headers);
             all.in_query.extend(chosen.in_query);
             all.in_body.extend(chosen.in_body);
@@ -101,18 +130,46 @@ impl Places {
     fn from_key_part(request: &Request, part: &KeyPart) -> Option<(String, Self)> {
         match part {
             KeyPart::Header(name) => {
-                let header = request.headers.keys().find(|it| it.as_str().eq_ignore_ascii_case(name))?;
-                Some((name.clone(), Self { headers: vec![header.clone()], ..Self::default() }))
+                let header = request
+                    .headers
+                    .keys()
+                    .find(|it| it.as_str().eq_ignore_ascii_case(name))?;
+                Some((
+                    name.clone(),
+                    Self {
+                        headers: vec![header.clone()],
+                        ..Self::default()
+                    },
+                ))
             }
             KeyPart::Query(name) => {
-                let field = fields::parse_form(request.query()).into_iter().find(|it| it.name == *name)?;
-                Some((name.clone(), Self { in_query: vec![field], ..Self::default() }))
+                let field = fields::parse_form(request.query())
+                    .into_iter()
+                    .find(|it| it.name == *name)?;
+                Some((
+                    name.clone(),
+                    Self {
+                        in_query: vec![field],
+                        ..Self::default()
+                    },
+                ))
             }
             KeyPart::Body(pointer) => {
-                let is_it =
-                    |it: &Field| it.pointer == pointer.as_str() || Pointer::of_field(&it.name) == *pointer;
-                let field = request.syntax().fields(&request.body).into_iter().find(is_it)?;
-                Some((field.name.clone(), Self { in_body: vec![field], ..Self::default() }))
+                let is_it = |it: &Field| {
+                    it.pointer == pointer.as_str() || Pointer::of_field(&it.name) == *pointer
+                };
+                let field = request
+                    .syntax()
+                    .fields(&request.body)
+                    .into_iter()
+                    .find(is_it)?;
+                Some((
+                    field.name.clone(),
+                    Self {
+                        in_body: vec![field],
+                        ..Self::default()
+                    },
+                ))
             }
             KeyPart::Property(_) | KeyPart::Protobuf(_) => None,
         }
@@ -121,21 +178,26 @@ impl Places {
     /// Fails where a guess could overwrite another value, or miss one whose name says that it is a key.
     pub fn find(request: &Request, options: &Options) -> Result<Self, String> {
         let headers = &request.headers;
-        let (mut in_query, mut in_body) =
-            (fields::parse_form(request.query()), request.syntax().fields(&request.body));
+        let (mut in_query, mut in_body) = (
+            fields::parse_form(request.query()),
+            request.syntax().fields(&request.body),
+        );
         let is_named = |field: &Field| options.key_field.as_ref() == Some(&field.name);
         for fields in [&mut in_query, &mut in_body] {
             fields.retain(|field| is_named(field) || is_key(&field.name));
         }
-        let (named, usual): (Vec<&Field>, Vec<&Field>) =
-            in_query.iter().chain(&in_body).partition(|field| is_named(field));
+        let (named, usual): (Vec<&Field>, Vec<&Field>) = in_query
+            .iter()
+            .chain(&in_body)
+            .partition(|field| is_named(field));
         if options.key_field.is_some() && named.is_empty() {
             return Err(
                 "the request has no query parameter, form field or JSON field that --key-field names"
                     .to_owned(),
             );
         }
-        if let ([one, other, ..], _) | (_, [one, other, ..]) = (named.as_slice(), usual.as_slice()) {
+        if let ([one, other, ..], _) | (_, [one, other, ..]) = (named.as_slice(), usual.as_slice())
+        {
             return Err(format!(
                 "several fields could be the key, such as {:?} and {:?}; give a request with one",
                 one.name, other.name
@@ -143,22 +205,33 @@ impl Places {
         }
         if options.key_header.is_none()
             && options.key_field.is_none()
-            && let Some(name) =
-                headers.keys().find(|name| is_related(name.as_str()) && !is_key(name.as_str()))
+            && let Some(name) = headers
+                .keys()
+                .find(|name| is_related(name.as_str()) && !is_key(name.as_str()))
         {
             return Err(format!(
                 "the header {name} may be a key; name the key's place with --key-header or --key-field"
             ));
         }
-        let own =
-            headers.keys().filter(|name| is_key(name.as_str()) && options.key_header.as_ref() != Some(*name));
+        let own = headers
+            .keys()
+            .filter(|name| is_key(name.as_str()) && options.key_header.as_ref() != Some(*name));
         let mut names: Vec<_> = options.key_header.iter().chain(own).cloned().collect();
         if names.is_empty() && named.is_empty() && usual.is_empty() {
             names.push(HeaderName::from_static("idempotency-key"));
         }
-        let added = names.iter().find(|name| !headers.contains_key(*name)).cloned();
+        let added = names
+            .iter()
+            .find(|name| !headers.contains_key(*name))
+            .cloned();
         let doubt = doubtful_place(request, options.key_header.is_some());
-        Ok(Self { headers: names, in_query, in_body, added, doubt })
+        Ok(Self {
+            headers: names,
+            in_query,
+            in_body,
+            added,
+            doubt,
+        })
     }
 
     pub const fn is_only_headers(&self) -> bool {
@@ -167,22 +240,43 @@ impl Places {
 
     /// What the user must know before anything is sent.
     pub fn in_words(&self) -> String {
-        let own = self.headers.iter().filter(|name| self.added.as_ref() != Some(*name));
+        let own = self
+            .headers
+            .iter()
+            .filter(|name| self.added.as_ref() != Some(*name));
         let replaced: Vec<_> = own
             .map(|name| format!("the header {name}"))
-            .chain(self.in_query.iter().map(|field| format!("the parameter {:?}", field.name)))
-            .chain(self.in_body.iter().map(|field| format!("the field {:?}", field.name)))
+            .chain(
+                self.in_query
+                    .iter()
+                    .map(|field| format!("the parameter {:?}", field.name)),
+            )
+            .chain(
+                self.in_body
+                    .iter()
+                    .map(|field| format!("the field {:?}", field.name)),
+            )
             .collect();
-        let added =
-            self.added.as_ref().map(|name| format!(" The header {name} is added.")).unwrap_or_default();
+        let added = self
+            .added
+            .as_ref()
+            .map(|name| format!(" The header {name} is added."))
+            .unwrap_or_default();
         if replaced.is_empty() {
-            let such = self.doubt.as_ref().map(|place| format!(", such as {place},")).unwrap_or_default();
+            let such = self
+                .doubt
+                .as_ref()
+                .map(|place| format!(", such as {place},"))
+                .unwrap_or_default();
             format!(
                 "No key was found in the request.{added} A key in any other place{such} is sent as it is: name that place \
                  with --key-header or --key-field, or in the rule of --config."
             )
         } else {
-            format!("Fresh keys replace {}.{added} All else is sent as it is.", replaced.join(" and "))
+            format!(
+                "Fresh keys replace {}.{added} All else is sent as it is.",
+                replaced.join(" and ")
+            )
         }
     }
 }

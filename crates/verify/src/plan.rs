@@ -51,8 +51,15 @@ pub enum Task {
 impl Task {
     pub fn steps(&self) -> Vec<&Step> {
         match self {
-            Self::Mismatch { changed: one, control: other }
-            | Self::HangUp { abandoned: one, retry: other, .. } => vec![one, other],
+            Self::Mismatch {
+                changed: one,
+                control: other,
+            }
+            | Self::HangUp {
+                abandoned: one,
+                retry: other,
+                ..
+            } => vec![one, other],
             Self::Replayed(step)
             | Self::MissingKey(step)
             | Self::MalformedKey(step)
@@ -66,7 +73,11 @@ impl Task {
 }
 
 fn once(label: &'static str, request: Request) -> Step {
-    Step { label, times: 1, request }
+    Step {
+        label,
+        times: 1,
+        request,
+    }
 }
 
 fn skipped(why: &str) -> Task {
@@ -78,7 +89,11 @@ fn not_testable(why: &str) -> Task {
 }
 
 impl Plan {
-    pub fn new(template: &Template, options: &Options, config: Option<&Config>) -> Result<Self, String> {
+    pub fn new(
+        template: &Template,
+        options: &Options,
+        config: Option<&Config>,
+    ) -> Result<Self, String> {
         if options.skip.contains(&Check::Retry) || options.skip.contains(&Check::NewKey) {
             return Err("--skip: the other checks need retry and new-key".to_owned());
         }
@@ -93,7 +108,9 @@ impl Plan {
             Some((changed, _)) if rule.is_some_and(rule::ignores_probe) => {
                 Task::Replayed(once("request with a field added to its body", changed))
             }
-            Some((changed, control)) => mismatch("request with a field added to its body", changed, control),
+            Some((changed, control)) => {
+                mismatch("request with a field added to its body", changed, control)
+            }
             None if first.is_call() => {
                 not_testable("only an uncompressed protobuf message can be changed without harm")
             }
@@ -115,11 +132,17 @@ impl Plan {
         let malformed = template.with_key(template.key_format.malformed()?)?;
         let hang_up = Task::HangUp {
             abandoned: once("request whose client hangs up", abandoned.clone()),
-            retry: Step { times: 3, ..once("retry after the hang-up", abandoned) },
+            retry: Step {
+                times: 3,
+                ..once("retry after the hang-up", abandoned)
+            },
             is_detached: rule.map(|rule| rule.execute_timeout().is_some()),
         };
-        let failing =
-            options.failing.as_deref().map(|command| Template::new(command, options, config)).transpose();
+        let failing = options
+            .failing
+            .as_deref()
+            .map(|command| Template::new(command, options, config))
+            .transpose();
         let failing = failing.map_err(|why| format!("--failing: {why}"))?;
         let mut later = vec![
             (Check::OtherBody, other_body),
@@ -127,7 +150,10 @@ impl Plan {
             (Check::MissingKey, missing_key),
             (
                 Check::MalformedKey,
-                Task::MalformedKey(Step { times: 2, ..once("request with an overlong key", malformed) }),
+                Task::MalformedKey(Step {
+                    times: 2,
+                    ..once("request with an overlong key", malformed)
+                }),
             ),
             (
                 Check::OtherCaller,
@@ -155,12 +181,17 @@ impl Plan {
         }
         let new_key = once("request with a new key", fresh()?);
         Ok(Self {
-            retry: Step { times: 2, ..once("retry", first.clone()) },
+            retry: Step {
+                times: 2,
+                ..once("retry", first.clone())
+            },
             first: once("first request", first),
             new_key,
             later,
             key_places: template.key_places(),
-            failing_key_places: failing.map(|failing| failing.key_places()).unwrap_or_default(),
+            failing_key_places: failing
+                .map(|failing| failing.key_places())
+                .unwrap_or_default(),
         })
     }
 
@@ -171,7 +202,11 @@ impl Plan {
             (Check::NewKey, vec![&self.new_key], None),
         ];
         for (check, task) in &self.later {
-            let reason = if let Task::Nothing(outcome) = task { Some(outcome.detail.as_str()) } else { None };
+            let reason = if let Task::Nothing(outcome) = task {
+                Some(outcome.detail.as_str())
+            } else {
+                None
+            };
             checks.push((*check, task.steps(), reason));
         }
         checks
@@ -193,8 +228,9 @@ fn other_caller(first: &Request, options: &Options) -> Result<Task, String> {
     }
     let mut given = ClientRequest::default();
     for value in &options.other_caller {
-        for line in
-            String::from_utf8_lossy(&curl::content(value)?).lines().filter(|line| !line.trim().is_empty())
+        for line in String::from_utf8_lossy(&curl::content(value)?)
+            .lines()
+            .filter(|line| !line.trim().is_empty())
         {
             given.header(line).ok_or("expected 'name: value'")?;
         }
@@ -221,15 +257,30 @@ fn second_proxy(template: &Template, first: &Request, options: &Options) -> Resu
         return Ok(skipped("needs --also"));
     }
     if first.is_call() {
-        return Ok(not_testable("a gRPC call would reach the other proxy with another authority"));
+        return Ok(not_testable(
+            "a gRPC call would reach the other proxy with another authority",
+        ));
     }
     let step = |address: &String| {
-        Ok(once("retry at another proxy", template.through(first, address, options.timeout)?))
+        Ok(once(
+            "retry at another proxy",
+            template.through(first, address, options.timeout)?,
+        ))
     };
-    options.also.iter().map(step).collect::<Result<_, _>>().map(Task::SecondProxy)
+    options
+        .also
+        .iter()
+        .map(step)
+        .collect::<Result<_, _>>()
+        .map(Task::SecondProxy)
 }
 
 fn server_error(failing: Option<&Template>) -> Result<Task, String> {
-    let Some(template) = failing else { return Ok(skipped("needs --failing and --count")) };
-    Ok(Task::ServerError(once("failing request", template.with_fresh_key()?)))
+    let Some(template) = failing else {
+        return Ok(skipped("needs --failing and --count"));
+    };
+    Ok(Task::ServerError(once(
+        "failing request",
+        template.with_fresh_key()?,
+    )))
 }

@@ -34,11 +34,14 @@ pub struct PlannedRequest {
 
 impl Preview {
     pub(crate) fn new(plan: &Plan) -> Self {
-        let checks = plan.checks().into_iter().map(|(check, steps, reason)| PlannedCheck {
-            check,
-            skipped: reason.map(|reason| reason.to_string()),
-            requests: steps.into_iter().map(PlannedRequest::new).collect(),
-        });
+        let checks = plan
+            .checks()
+            .into_iter()
+            .map(|(check, steps, reason)| PlannedCheck {
+                check,
+                skipped: reason.map(|reason| reason.to_string()),
+                requests: steps.into_iter().map(PlannedRequest::new).collect(),
+            });
         Self {
             request: headline(&plan.first),
             most_executions: plan.most_executions(),
@@ -48,21 +51,31 @@ impl Preview {
     }
 
     pub fn to_json(&self) -> Value {
-        let checks = self.checks.iter().map(|PlannedCheck { check, skipped, requests }| {
-            json!({
-                "name": check.name(),
-                "most_executions": requests.iter().map(|request| request.times).sum::<usize>(),
-                "skipped": skipped,
-                "requests": requests,
-            })
-        });
+        let checks = self.checks.iter().map(
+            |PlannedCheck {
+                 check,
+                 skipped,
+                 requests,
+             }| {
+                json!({
+                    "name": check.name(),
+                    "most_executions": requests.iter().map(|request| request.times).sum::<usize>(),
+                    "skipped": skipped,
+                    "requests": requests,
+                })
+            },
+        );
         json!({"dry_run": true, "most_executions": self.most_executions, "checks": checks.collect::<Vec<_>>()})
     }
 }
 
 impl PlannedRequest {
     fn new(step: &Step) -> Self {
-        Self { label: step.label, times: step.times, request: redact::request(&step.request) }
+        Self {
+            label: step.label,
+            times: step.times,
+            request: redact::request(&step.request),
+        }
     }
 }
 
@@ -76,9 +89,12 @@ fn remarks(plan: &Plan) -> Vec<String> {
     let mut lines = vec![plan.key_places.clone()];
     for (_, task) in &plan.later {
         if let Task::SecondProxy(steps) = task {
-            let origins = steps.iter().map(|step| step.request.url.origin().ascii_serialization());
+            let origins = steps
+                .iter()
+                .map(|step| step.request.url.origin().ascii_serialization());
             lines.extend(
-                origins.map(|origin| format!("{origin} gets the request too, with its credentials.")),
+                origins
+                    .map(|origin| format!("{origin} gets the request too, with its credentials.")),
             );
         } else if let Task::ServerError(step) = task {
             lines.push(format!("The failing request is {}", headline(step)));

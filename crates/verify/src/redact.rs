@@ -33,8 +33,17 @@ const HARMLESS: [&str; 14] = [
     "te",
     idempotency::http::grpc::STATUS,
 ];
-const SENSITIVE: [&str; 9] =
-    ["secret", "token", "pass", "key", "auth", "cookie", "session", "signature", "card"];
+const SENSITIVE: [&str; 9] = [
+    "secret",
+    "token",
+    "pass",
+    "key",
+    "auth",
+    "cookie",
+    "session",
+    "signature",
+    "card",
+];
 /// Shorter texts occur everywhere by chance.
 const SHORTEST_SECRET: usize = 3;
 const LONGEST_SHOWN: usize = 240;
@@ -50,7 +59,11 @@ pub struct ShownRequest {
 impl ShownRequest {
     pub fn lines(&self) -> Vec<String> {
         let mut lines = vec![format!("> {} {}", self.method, self.url)];
-        lines.extend(self.headers.iter().map(|(name, value)| format!("> {name}: {value}")));
+        lines.extend(
+            self.headers
+                .iter()
+                .map(|(name, value)| format!("> {name}: {value}")),
+        );
         lines.push(format!("> ({})", self.body));
         lines
     }
@@ -89,17 +102,27 @@ impl Redactor {
         distinct: Option<&Distinct>,
     ) -> Self {
         let requests: Vec<_> = requests.collect();
-        let has_opaque_body = requests.iter().any(|request| body_values(request).is_none());
+        let has_opaque_body = requests
+            .iter()
+            .any(|request| body_values(request).is_none());
         let mut secrets: Vec<_> = requests.into_iter().flat_map(find_secrets).collect();
         secrets.retain(|secret| secret.len() >= SHORTEST_SECRET);
         secrets.sort_by(|one, other| (Reverse(one.len()), one).cmp(&(Reverse(other.len()), other)));
         secrets.dedup();
-        Self { secrets, has_opaque_body, markers: markers.to_vec(), distinct: distinct.cloned() }
+        Self {
+            secrets,
+            has_opaque_body,
+            markers: markers.to_vec(),
+            distinct: distinct.cloned(),
+        }
     }
 
     /// Text from a server: without secrets, without control characters, and short.
     fn clean(&self, text: &str) -> String {
-        let text = self.secrets.iter().fold(text.to_owned(), |text, secret| text.replace(secret, HIDDEN));
+        let text = self
+            .secrets
+            .iter()
+            .fold(text.to_owned(), |text, secret| text.replace(secret, HIDDEN));
         shorten(&text.replace(char::is_control, " "), LONGEST_SHOWN)
     }
 
@@ -107,23 +130,41 @@ impl Redactor {
         ShownExchange {
             label: exchange.step.label,
             request: request(&exchange.step.request),
-            response: exchange.response.as_ref().ok().map(|response| self.response(response)),
-            error: exchange.response.as_ref().err().map(|error| self.clean(error)),
+            response: exchange
+                .response
+                .as_ref()
+                .ok()
+                .map(|response| self.response(response)),
+            error: exchange
+                .response
+                .as_ref()
+                .err()
+                .map(|error| self.clean(error)),
         }
     }
 
     fn response(&self, response: &Response) -> ShownResponse {
-        let headers = response.headers.iter().chain(&response.trailers).filter_map(|(name, value)| {
-            let (name, value) = (name.as_str(), text(value));
-            let shown = if name.ends_with("location") {
-                value.split(['?', '#']).next().filter(|place| !place.contains('@')).unwrap_or(HIDDEN)
-            } else if HARMLESS.contains(&name) || self.markers.iter().any(|marker| marker == name) {
-                &value
-            } else {
-                return None;
-            };
-            Some((name.to_owned(), self.clean(shown)))
-        });
+        let headers = response
+            .headers
+            .iter()
+            .chain(&response.trailers)
+            .filter_map(|(name, value)| {
+                let (name, value) = (name.as_str(), text(value));
+                let shown = if name.ends_with("location") {
+                    value
+                        .split(['?', '#'])
+                        .next()
+                        .filter(|place| !place.contains('@'))
+                        .unwrap_or(HIDDEN)
+                } else if HARMLESS.contains(&name)
+                    || self.markers.iter().any(|marker| marker == name)
+                {
+                    &value
+                } else {
+                    return None;
+                };
+                Some((name.to_owned(), self.clean(shown)))
+            });
         // A result may hold new credentials, such as a client secret.
         let is_error = response.status.as_u16() >= 400 && !response.body.is_empty();
         let body = if is_error && !self.has_opaque_body {
@@ -137,11 +178,21 @@ impl Redactor {
             Some(format!(
                 "{} = {}",
                 distinct.name(),
-                if is_hidden { digest(value.as_bytes()) } else { self.clean(&value) }
+                if is_hidden {
+                    digest(value.as_bytes())
+                } else {
+                    self.clean(&value)
+                }
             ))
         });
         let (version, status) = (format!("{:?}", response.version), response.status.as_u16());
-        ShownResponse { version, status, headers: headers.collect(), body, distinct }
+        ShownResponse {
+            version,
+            status,
+            headers: headers.collect(),
+            body,
+            distinct,
+        }
     }
 }
 
@@ -154,36 +205,74 @@ pub fn request(request: &Request) -> ShownRequest {
             HIDDEN.to_owned()
         }
     };
-    let mut url = format!("{}{}", request.url.origin().ascii_serialization(), request.url.path());
-    for (at, pair) in request.url.query().into_iter().flat_map(|query| query.split('&')).enumerate() {
+    let mut url = format!(
+        "{}{}",
+        request.url.origin().ascii_serialization(),
+        request.url.path()
+    );
+    for (at, pair) in request
+        .url
+        .query()
+        .into_iter()
+        .flat_map(|query| query.split('&'))
+        .enumerate()
+    {
         url.push(if at == 0 { '?' } else { '&' });
         url += &pair
             .split_once('=')
-            .map_or(HIDDEN.to_owned(), |(name, value)| format!("{name}={}", shown(value, name == PROBE)));
+            .map_or(HIDDEN.to_owned(), |(name, value)| {
+                format!("{name}={}", shown(value, name == PROBE))
+            });
     }
-    let headers = request
-        .headers
-        .iter()
-        .map(|(name, value)| (name.to_string(), shown(&text(value), HARMLESS.contains(&name.as_str()))));
+    let headers = request.headers.iter().map(|(name, value)| {
+        (
+            name.to_string(),
+            shown(&text(value), HARMLESS.contains(&name.as_str())),
+        )
+    });
     // No digest: one of a short body would give away a password in it.
     let body = format!("{} bytes", request.body.len());
-    ShownRequest { method: request.method.to_string(), url, headers: headers.collect(), body }
+    ShownRequest {
+        method: request.method.to_string(),
+        url,
+        headers: headers.collect(),
+        body,
+    }
 }
 
 fn find_secrets(request: &Request) -> Vec<String> {
-    let headers = request.headers.iter().filter(|(name, _)| !HARMLESS.contains(&name.as_str()));
+    let headers = request
+        .headers
+        .iter()
+        .filter(|(name, _)| !HARMLESS.contains(&name.as_str()));
     let mut values: Vec<_> = headers.map(|(_, value)| text(value)).collect();
     let query = request.url.query().unwrap_or_default().split('&');
-    values.extend(query.map(|pair| pair.split_once('=').map_or(pair, |(_, value)| value).to_owned()));
+    values.extend(query.map(|pair| {
+        pair.split_once('=')
+            .map_or(pair, |(_, value)| value)
+            .to_owned()
+    }));
     values.extend(body_values(request).unwrap_or_default());
     values.retain(|value| Some(value) != request.key.as_ref());
-    let basic = values.iter().filter_map(|value| BASE64_STANDARD.decode(value.strip_prefix("Basic ")?).ok());
-    values.extend(basic.map(|user| String::from_utf8_lossy(&user).into_owned()).collect::<Vec<_>>());
-    let parts = values
+    let basic = values
         .iter()
-        .flat_map(|value| value.split([' ', ';', ',', '=', ':', '"', '+']).chain([value.as_str()]));
+        .filter_map(|value| BASE64_STANDARD.decode(value.strip_prefix("Basic ")?).ok());
+    values.extend(
+        basic
+            .map(|user| String::from_utf8_lossy(&user).into_owned())
+            .collect::<Vec<_>>(),
+    );
+    let parts = values.iter().flat_map(|value| {
+        value
+            .split([' ', ';', ',', '=', ':', '"', '+'])
+            .chain([value.as_str()])
+    });
     let spellings = |part: &str| {
-        [part.to_owned(), percent_decode_str(part).decode_utf8_lossy().into_owned(), part.replace('/', "\\/")]
+        [
+            part.to_owned(),
+            percent_decode_str(part).decode_utf8_lossy().into_owned(),
+            part.replace('/', "\\/"),
+        ]
     };
     parts.flat_map(spellings).collect()
 }
@@ -191,8 +280,11 @@ fn find_secrets(request: &Request) -> Vec<String> {
 /// Every value of the body, as it is written and as it is meant. `None` if the body can't be taken apart.
 fn body_values(request: &Request) -> Option<Vec<String>> {
     let (syntax, body) = (request.syntax(), &request.body);
-    let mut values: Vec<_> =
-        syntax.fields(body).iter().map(|field| fields::text_at(body, &field.value)).collect();
+    let mut values: Vec<_> = syntax
+        .fields(body)
+        .iter()
+        .map(|field| fields::text_at(body, &field.value))
+        .collect();
     let mut open: Vec<Value> = match syntax {
         Syntax::Json => vec![serde_json::from_slice(body).ok()?],
         Syntax::Opaque if !body.is_empty() => return None,
@@ -211,7 +303,9 @@ fn body_values(request: &Request) -> Option<Vec<String>> {
 }
 
 fn is_sensitive(name: &str) -> bool {
-    SENSITIVE.iter().any(|word| name.to_ascii_lowercase().contains(word))
+    SENSITIVE
+        .iter()
+        .any(|word| name.to_ascii_lowercase().contains(word))
 }
 
 fn text(value: &HeaderValue) -> String {
@@ -219,10 +313,17 @@ fn text(value: &HeaderValue) -> String {
 }
 
 fn digest(bytes: &[u8]) -> String {
-    format!("{} bytes, SHA-256 {}", bytes.len(), shorten(&hex::encode(Sha256::digest(bytes)), 12))
+    format!(
+        "{} bytes, SHA-256 {}",
+        bytes.len(),
+        shorten(&hex::encode(Sha256::digest(bytes)), 12)
+    )
 }
 
 fn shorten(text: &str, letters: usize) -> String {
-    let end = text.char_indices().nth(letters).and_then(|(at, _)| text.get(..at));
+    let end = text
+        .char_indices()
+        .nth(letters)
+        .and_then(|(at, _)| text.get(..at));
     end.map_or_else(|| text.to_owned(), |start| format!("{start}…"))
 }

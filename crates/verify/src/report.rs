@@ -22,13 +22,25 @@ impl Report {
     /// The exchanges, the cause and the note.
     pub fn explanation(&self, outcome: &Outcome) -> Vec<String> {
         let mut lines = Vec::new();
-        for exchange in outcome.exchanges.iter().map(|exchange| self.redactor.exchange(exchange)) {
+        for exchange in outcome
+            .exchanges
+            .iter()
+            .map(|exchange| self.redactor.exchange(exchange))
+        {
             let mut shown = exchange.request.lines();
             if let Some(response) = exchange.response {
                 shown.push(format!("< {} {}", response.version, response.status));
-                shown.extend(response.headers.iter().map(|(name, value)| format!("< {name}: {value}")));
                 shown.extend(
-                    [response.body].into_iter().chain(response.distinct).map(|part| format!("< ({part})")),
+                    response
+                        .headers
+                        .iter()
+                        .map(|(name, value)| format!("< {name}: {value}")),
+                );
+                shown.extend(
+                    [response.body]
+                        .into_iter()
+                        .chain(response.distinct)
+                        .map(|part| format!("< ({part})")),
                 );
             }
             shown.extend(exchange.error.map(|error| format!("! {error}")));
@@ -41,7 +53,11 @@ impl Report {
     }
 
     pub fn to_json(&self) -> Value {
-        let check = |Checked { check, outcome, took }: &Checked| {
+        let check = |Checked {
+                         check,
+                         outcome,
+                         took,
+                     }: &Checked| {
             json!({
                 "name": check.name(),
                 "verdict": outcome.verdict.name(),
@@ -53,8 +69,12 @@ impl Report {
                 "exchanges": outcome.exchanges.iter().map(|exchange| self.redactor.exchange(exchange)).collect::<Vec<_>>(),
             })
         };
-        let summary =
-            Verdict::ALL.map(|verdict| (verdict.name().to_owned(), json!(self.findings.count(verdict))));
+        let summary = Verdict::ALL.map(|verdict| {
+            (
+                verdict.name().to_owned(),
+                json!(self.findings.count(verdict)),
+            )
+        });
         json!({
             "ok": self.is_ok(),
             "request": self.request,

@@ -8,7 +8,13 @@ use crate::call;
 use crate::fields::{PROBE, Syntax};
 
 /// Headers that belong to one connection or one body; the client sets its own.
-const TRANSFER_HEADERS: [&str; 5] = ["content-length", "transfer-encoding", "connection", "expect", "te"];
+const TRANSFER_HEADERS: [&str; 5] = [
+    "content-length",
+    "transfer-encoding",
+    "connection",
+    "expect",
+    "te",
+];
 
 /// A request that is ready to be sent.
 #[derive(Clone)]
@@ -29,7 +35,10 @@ impl Request {
 
     pub fn syntax(&self) -> Syntax {
         let content_type = self.headers.get(header::CONTENT_TYPE);
-        Syntax::new(&self.body, content_type.map(HeaderValue::as_bytes).unwrap_or_default())
+        Syntax::new(
+            &self.body,
+            content_type.map(HeaderValue::as_bytes).unwrap_or_default(),
+        )
     }
 
     pub fn query(&self) -> &[u8] {
@@ -42,7 +51,10 @@ impl Request {
         } else {
             self.syntax().with_probe(&self.body)
         };
-        Some(Self { body: body?.into(), ..self.clone() })
+        Some(Self {
+            body: body?.into(),
+            ..self.clone()
+        })
     }
 
     pub fn with_other_query(&self) -> Self {
@@ -61,13 +73,14 @@ impl Request {
 
 /// Like curl, it sends no header that is given without a value.
 pub fn header_map(lines: &[(String, String)]) -> Result<HeaderMap, String> {
-    let sent =
-        lines.iter().filter(|(name, value)| !value.is_empty() && !TRANSFER_HEADERS.contains(&name.as_str()));
+    let sent = lines
+        .iter()
+        .filter(|(name, value)| !value.is_empty() && !TRANSFER_HEADERS.contains(&name.as_str()));
     sent.map(|(name, value)| {
-        let name =
-            HeaderName::try_from(name).map_err(|_| "a header's name has a character that is not allowed")?;
-        let value =
-            HeaderValue::try_from(value).map_err(|_| format!("the header {name} has a control character"))?;
+        let name = HeaderName::try_from(name)
+            .map_err(|_| "a header's name has a character that is not allowed")?;
+        let value = HeaderValue::try_from(value)
+            .map_err(|_| format!("the header {name} has a control character"))?;
         Ok((name, value))
     })
     .collect()

@@ -24,23 +24,42 @@ impl Attributes for NoAttributes {
 
 fn with_head<T>(request: &Request, read: impl FnOnce(&RequestHead<'_>) -> T) -> T {
     let url = &request.url;
-    let authority = request.headers.get(HOST).map_or(url.authority().as_bytes(), |host| host.as_bytes());
+    let authority = request
+        .headers
+        .get(HOST)
+        .map_or(url.authority().as_bytes(), |host| host.as_bytes());
     let pseudo = [
         (":method", request.method.as_str().as_bytes()),
         (":scheme", url.scheme().as_bytes()),
         (":authority", authority),
         (":path", url[url::Position::BeforePath..].as_bytes()),
     ];
-    let lines = request.headers.iter().map(|(name, value)| (name.as_str(), value.as_bytes()));
+    let lines = request
+        .headers
+        .iter()
+        .map(|(name, value)| (name.as_str(), value.as_bytes()));
     let headers = HeaderBlock::from_pairs(pseudo.into_iter().chain(lines));
-    read(&RequestHead { headers: &headers, attributes: &NoAttributes })
+    read(&RequestHead {
+        headers: &headers,
+        attributes: &NoAttributes,
+    })
 }
 
 /// `named` is the rule that the request's route names.
-pub fn covering(config: &Config, named: Option<&str>, request: &Request) -> Result<Rc<Rule>, String> {
+pub fn covering(
+    config: &Config,
+    named: Option<&str>,
+    request: &Request,
+) -> Result<Rc<Rule>, String> {
     let route = named.map_or(RouteOverride::None, |name| RouteOverride::Rule(name.into()));
     let coverage = with_head(request, |head| {
-        decide_coverage(&config.rules, head.method(), &head.authority(), head.path_and_query(), &route)
+        decide_coverage(
+            &config.rules,
+            head.method(),
+            &head.authority(),
+            head.path_and_query(),
+            &route,
+        )
     });
     match coverage {
         Coverage::Covered(rule) if rule.mode == Mode::Enforce => Ok(Rc::clone(rule)),
@@ -63,7 +82,9 @@ pub fn ignores_probe(rule: &Rule) -> bool {
     let names_probe = |pointer: &str| matches!(pointer.strip_prefix('/'), Some("*" | PROBE));
     match &rule.fingerprint.body {
         BodyPart::Ignored => true,
-        BodyPart::Value(Selection::Only(pointers)) => !pointers.iter().any(|it| names_probe(it.as_str())),
+        BodyPart::Value(Selection::Only(pointers)) => {
+            !pointers.iter().any(|it| names_probe(it.as_str()))
+        }
         BodyPart::Value(Selection::All | Selection::AllBut(_)) | BodyPart::Bytes => false,
     }
 }

@@ -37,22 +37,46 @@ impl Template {
                     .to_owned(),
             );
         }
-        let rule =
-            config.map(|config| rule::covering(config, options.rule.as_deref(), &request)).transpose()?;
-        let places =
-            match rule.as_ref().filter(|_| options.key_header.is_none() && options.key_field.is_none()) {
-                Some(rule) => Places::from_rule(&request, rule)?,
-                None => Places::find(&request, options)?,
-            };
-        let in_header = places.headers.iter().find_map(|name| request.headers.get(name)?.to_str().ok());
-        let own = (places.in_body.first().map(|field| fields::text_at(&request.body, &field.value)))
-            .or_else(|| places.in_query.first().map(|field| fields::text_at(request.query(), &field.value)))
-            .or(in_header.map(str::to_owned));
+        let rule = config
+            .map(|config| rule::covering(config, options.rule.as_deref(), &request))
+            .transpose()?;
+        let places = match rule
+            .as_ref()
+            .filter(|_| options.key_header.is_none() && options.key_field.is_none())
+        {
+            Some(rule) => Places::from_rule(&request, rule)?,
+            None => Places::find(&request, options)?,
+        };
+        let in_header = places
+            .headers
+            .iter()
+            .find_map(|name| request.headers.get(name)?.to_str().ok());
+        let own = (places
+            .in_body
+            .first()
+            .map(|field| fields::text_at(&request.body, &field.value)))
+        .or_else(|| {
+            places
+                .in_query
+                .first()
+                .map(|field| fields::text_at(request.query(), &field.value))
+        })
+        .or(in_header.map(str::to_owned));
         let key_format = match &rule {
-            Some(rule) => Format::within(&own.unwrap_or_default(), &rule.key, places.is_only_headers()),
+            Some(rule) => Format::within(
+                &own.unwrap_or_default(),
+                &rule.key,
+                places.is_only_headers(),
+            ),
             None => Format::new(&own.unwrap_or_default()),
         };
-        let template = Self { request, transfer, key_format, rule, places };
+        let template = Self {
+            request,
+            transfer,
+            key_format,
+            rule,
+            places,
+        };
         template.check_replaced()?;
         Ok(template)
     }
@@ -61,7 +85,11 @@ impl Template {
     fn check_replaced(&self) -> Result<(), String> {
         match &self.rule {
             Some(rule) if rule::has_same_key(rule, [&self.request, &self.with_fresh_key()?]) => {
-                Err(format!("rule {} would not get a fresh key: it reads {}", rule.name, places(rule)))
+                Err(format!(
+                    "rule {} would not get a fresh key: it reads {}",
+                    rule.name,
+                    places(rule)
+                ))
             }
             Some(_) | None => Ok(()),
         }
@@ -69,7 +97,8 @@ impl Template {
 
     /// Where the fresh keys go, and which key would be sent as it is.
     pub fn key_places(&self) -> String {
-        let of_call = " A key in a field of the gRPC message is not replaced: leave that field empty.";
+        let of_call =
+            " A key in a field of the gRPC message is not replaced: leave that field empty.";
         self.places.in_words() + if self.request.is_call() { of_call } else { "" }
     }
 
@@ -80,9 +109,10 @@ impl Template {
     pub fn with_key(&self, key: String) -> Result<Request, String> {
         let mut request = self.request.clone();
         for name in &self.places.headers {
-            request
-                .headers
-                .insert(name, HeaderValue::from_str(&key).map_err(|_| "the key is no header value")?);
+            request.headers.insert(
+                name,
+                HeaderValue::from_str(&key).map_err(|_| "the key is no header value")?,
+            );
         }
         let replaced = |bytes: &[u8], fields: &[Field]| {
             let mut bytes = bytes.to_vec();
@@ -94,9 +124,14 @@ impl Template {
         request.body = replaced(&request.body, &self.places.in_body).into();
         if !self.places.in_query.is_empty() {
             let query = replaced(request.query(), &self.places.in_query);
-            request.url.set_query(Some(&String::from_utf8_lossy(&query)));
+            request
+                .url
+                .set_query(Some(&String::from_utf8_lossy(&query)));
         }
-        Ok(Request { key: Some(key), ..request })
+        Ok(Request {
+            key: Some(key),
+            ..request
+        })
     }
 
     /// `None` if the key is in a field.
@@ -109,10 +144,17 @@ impl Template {
     }
 
     /// `request` for the proxy at `address`. It keeps its host, which routes and fingerprints depend on.
-    pub fn through(&self, request: &Request, address: &str, timeout: Duration) -> Result<Request, String> {
+    pub fn through(
+        &self,
+        request: &Request,
+        address: &str,
+        timeout: Duration,
+    ) -> Result<Request, String> {
         let mut url = plain_url(address)?;
         if url.query().is_some() || !["/", request.url.path()].contains(&url.path()) {
-            return Err("expected only a scheme, a host and a port; the path is that of --curl".to_owned());
+            return Err(
+                "expected only a scheme, a host and a port; the path is that of --curl".to_owned(),
+            );
         }
         if url.origin() == request.url.origin() {
             return Err("this is the address of --curl; expected that of another proxy".to_owned());
@@ -120,22 +162,43 @@ impl Template {
         url.set_path(request.url.path());
         url.set_query(request.url.query());
         let mut headers = request.headers.clone();
-        let host = HeaderValue::from_str(request.url.authority()).map_err(|error| error.to_string())?;
+        let host =
+            HeaderValue::from_str(request.url.authority()).map_err(|error| error.to_string())?;
         headers.entry(header::HOST).or_insert(host);
-        let transfer = Transfer { protocol: Protocol::Http1, ..self.transfer.clone() };
-        Ok(Request { client: client(&transfer, &url, timeout)?, url, headers, ..request.clone() })
+        let transfer = Transfer {
+            protocol: Protocol::Http1,
+            ..self.transfer.clone()
+        };
+        Ok(Request {
+            client: client(&transfer, &url, timeout)?,
+            url,
+            headers,
+            ..request.clone()
+        })
     }
 }
 
 fn parse(command: &str, timeout: Duration) -> Result<(Request, Transfer), String> {
     let line = String::from_utf8(curl::content(command)?).map_err(|_| "the file is not UTF-8")?;
-    let Curl { request: given, mut transfer, unread_transfer, .. } = Curl::parse(&line)?;
+    let Curl {
+        request: given,
+        mut transfer,
+        unread_transfer,
+        ..
+    } = Curl::parse(&line)?;
     if let Some(option) = unread_transfer {
         return Err(curl::not_understood(&option));
     }
-    let url = Url::parse(&format!("{}://{}{}", given.scheme, given.authority, given.path));
-    let url = plain_url(url.map_err(|error| format!("the URL is wrong: {error}"))?.as_str())?;
-    let method = Method::from_bytes(given.method.as_bytes()).map_err(|_| "-X: expected a method")?;
+    let url = Url::parse(&format!(
+        "{}://{}{}",
+        given.scheme, given.authority, given.path
+    ));
+    let url = plain_url(
+        url.map_err(|error| format!("the URL is wrong: {error}"))?
+            .as_str(),
+    )?;
+    let method =
+        Method::from_bytes(given.method.as_bytes()).map_err(|_| "-X: expected a method")?;
     if method.is_safe() {
         return Err(format!(
             "this is a {method}, which needs no key: give a body with -d, or a method with -X"
@@ -151,11 +214,22 @@ fn parse(command: &str, timeout: Duration) -> Result<(Request, Transfer), String
     if headers.contains_key(header::HOST) {
         if transfer.protocol == Protocol::Http2 {
             return Err(
-                "with --http2-prior-knowledge, put the host into the URL and use --resolve".to_owned()
+                "with --http2-prior-knowledge, put the host into the URL and use --resolve"
+                    .to_owned(),
             );
         }
         transfer.protocol = Protocol::Http1;
     }
     let client = client(&transfer, &url, timeout)?;
-    Ok((Request { client, method, url, headers, body: given.body.into(), key: None }, transfer))
+    Ok((
+        Request {
+            client,
+            method,
+            url,
+            headers,
+            body: given.body.into(),
+            key: None,
+        },
+        transfer,
+    ))
 }

@@ -43,7 +43,11 @@ type Fallible<T> = Result<T, Error>;
 
 /// The clients share one thread, so that they leave a core to Envoy.
 static RUNTIME: LazyLock<tokio::runtime::Runtime> = LazyLock::new(|| {
-    tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a runtime")
+    tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(1)
+        .enable_all()
+        .build()
+        .expect("a runtime")
 });
 
 /// Blocks on a future.
@@ -83,16 +87,31 @@ fn run() -> Fallible<()> {
     };
     // Thousands of connections need more than the usual 1,024 files. Envoy and Redis inherit the limit.
     let files = getrlimit(Resource::Nofile);
-    setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files })?;
-    let bench = Bench { upstream: upstream::start()?, effort, full };
+    setrlimit(
+        Resource::Nofile,
+        Rlimit {
+            current: files.maximum,
+            ..files
+        },
+    )?;
+    let bench = Bench {
+        upstream: upstream::start()?,
+        effort,
+        full,
+    };
     for name in names {
-        let known = section::ALL.iter().chain([&section::TRAINING]).find(|(candidate, _)| *candidate == name);
+        let known = section::ALL
+            .iter()
+            .chain([&section::TRAINING])
+            .find(|(candidate, _)| *candidate == name);
         let (_, measure) = known.ok_or_else(|| format!("SECTIONS: no section {name}"))?;
         println!("\n=== {name}");
         let start = Instant::now();
         let result = measure(&bench).map_err(|error| format!("{name}: {error}"))?;
         // A check saves no results, or the baseline would drift upwards.
-        if std::env::var_os("CHECK").is_some() || text("SUBJECTS").or(text("OTHER_COMMAND")).is_some() {
+        if std::env::var_os("CHECK").is_some()
+            || text("SUBJECTS").or(text("OTHER_COMMAND")).is_some()
+        {
             continue;
         }
         let written = report::write(&bench, name, result)?;
@@ -107,7 +126,9 @@ fn text(name: &str) -> Option<String> {
 
 fn number(name: &str, default: u32) -> Fallible<u32> {
     match text(name) {
-        Some(text) => text.parse().map_err(|_| format!("{name}={text}: not a number").into()),
+        Some(text) => text
+            .parse()
+            .map_err(|_| format!("{name}={text}: not a number").into()),
         None => Ok(default),
     }
 }

@@ -100,7 +100,13 @@ pub const PEERS: [Peer; 6] = [
         kind: Kind::Library,
         has_redis: true,
         lacks: "one time to live for claim and record, so a crash wedges the key; no owner, no scope; an error of the handler leaves the claim",
-        start: |setup| node(setup.redis, "node-idempotency", Some("idempotency-replayed")),
+        start: |setup| {
+            node(
+                setup.redis,
+                "node-idempotency",
+                Some("idempotency-replayed"),
+            )
+        },
     },
     Peer {
         name: "axum-idempotent-memory",
@@ -141,14 +147,23 @@ impl Peer {
     pub fn version(&self) -> Fallible<String> {
         let (file, before) = self.pin;
         let text = std::fs::read_to_string(repository().join("dev/bench/peers").join(file))?;
-        let (_, rest) = text.split_once(before).ok_or_else(|| format!("{file} has no {before}"))?;
-        Ok(rest.chars().take_while(|letter| letter.is_ascii_digit() || *letter == '.').collect())
+        let (_, rest) = text
+            .split_once(before)
+            .ok_or_else(|| format!("{file} has no {before}"))?;
+        Ok(rest
+            .chars()
+            .take_while(|letter| letter.is_ascii_digit() || *letter == '.')
+            .collect())
     }
 }
 
 /// The script as a listener of Envoy. It needs the cluster `webdis`.
 pub fn lua() -> Variant {
-    Variant { name: "lua-webdis", filter: Filter::Lua(WEBDIS.to_owned()), ..Variant::plain() }
+    Variant {
+        name: "lua-webdis",
+        filter: Filter::Lua(WEBDIS.to_owned()),
+        ..Variant::plain()
+    }
 }
 
 pub fn webdis(redis: SocketAddr) -> Fallible<Webdis> {
@@ -157,21 +172,38 @@ pub fn webdis(redis: SocketAddr) -> Fallible<Webdis> {
 
 /// Installs a peer and returns the path of its program.
 fn install(name: &str) -> Fallible<PathBuf> {
-    let output = Command::new(repository().join("dev/bench/peers/install.sh")).arg(name).output()?;
+    let output = Command::new(repository().join("dev/bench/peers/install.sh"))
+        .arg(name)
+        .output()?;
     if output.status.success() {
-        return Ok(PathBuf::from(String::from_utf8_lossy(&output.stdout).trim()));
+        return Ok(PathBuf::from(
+            String::from_utf8_lossy(&output.stdout).trim(),
+        ));
     }
     let text = String::from_utf8_lossy(&output.stderr);
     let last: Vec<&str> = text.lines().rev().take(5).collect();
-    Err(format!("not installed: {}", last.into_iter().rev().collect::<Vec<_>>().join(" / ")).into())
+    Err(format!(
+        "not installed: {}",
+        last.into_iter().rev().collect::<Vec<_>>().join(" / ")
+    )
+    .into())
 }
 
 /// Starts a program that listens on this port, with these environment variables.
-fn start(name: &str, port: &Port, mut command: Command, environment: &[(&str, &str)]) -> Fallible<Process> {
+fn start(
+    name: &str,
+    port: &Port,
+    mut command: Command,
+    environment: &[(&str, &str)],
+) -> Fallible<Process> {
     let folder = repository().join("target/peers");
     std::fs::create_dir_all(&folder)?;
     command.envs(environment.iter().copied());
-    Ok(wait(Process::serving(command, folder.join(name).with_extension("log"), port.addr()))?)
+    Ok(wait(Process::serving(
+        command,
+        folder.join(name).with_extension("log"),
+        port.addr(),
+    ))?)
 }
 
 fn service(name: &str, against: &str, port: &Port, path: &str, process: &Process) -> Subject {
@@ -198,12 +230,25 @@ fn node(redis: SocketAddr, name: &str, replay_mark: Option<&'static str>) -> Fal
     let mut command = Command::new("node");
     command.arg(folder.join(format!("{name}.js")));
     let (number, url) = (port.number().to_string(), format!("redis://{redis}"));
-    let environment = [("NODE_ENV", "production"), ("PORT", &number), ("REDIS_URL", &url)];
+    let environment = [
+        ("NODE_ENV", "production"),
+        ("PORT", &number),
+        ("REDIS_URL", &url),
+    ];
     let process = start(name, &port, command, &environment)?;
     let bare_name = format!("{name}:bare");
     let bare = service(&bare_name, &bare_name, &port, "/bare", &process);
-    let first = Subject { replay_mark, ..service(name, &bare_name, &port, "/pay", &process) };
-    Ok(Running { first, bare: Some(bare), other_caller: None, _process: process, _port: port })
+    let first = Subject {
+        replay_mark,
+        ..service(name, &bare_name, &port, "/pay", &process)
+    };
+    Ok(Running {
+        first,
+        bare: Some(bare),
+        other_caller: None,
+        _process: process,
+        _port: port,
+    })
 }
 
 fn axum(redis: SocketAddr, store: &str) -> Fallible<Running> {
@@ -211,9 +256,16 @@ fn axum(redis: SocketAddr, store: &str) -> Fallible<Running> {
     let port = Port::new();
     let name = format!("axum-idempotent-{store}");
     let (number, url) = (port.number().to_string(), format!("redis://{redis}"));
-    let environment = [("PORT", number.as_str()), ("STORE", store), ("REDIS_URL", &url)];
+    let environment = [
+        ("PORT", number.as_str()),
+        ("STORE", store),
+        ("REDIS_URL", &url),
+    ];
     let process = start(&name, &port, Command::new(program), &environment)?;
-    let (cookie, other_caller) = (begin_session(&port, store)?, Some(begin_session(&port, store)?));
+    let (cookie, other_caller) = (
+        begin_session(&port, store)?,
+        Some(begin_session(&port, store)?),
+    );
     let bare_name = format!("{name}:bare");
     let bare = service(&bare_name, &bare_name, &port, "/bare", &process);
     let first = Subject {
@@ -221,15 +273,27 @@ fn axum(redis: SocketAddr, store: &str) -> Fallible<Running> {
         replay_mark: Some("idempotency-replayed"),
         ..service(&name, &bare_name, &port, "/pay", &process)
     };
-    Ok(Running { first, bare: Some(bare), other_caller, _process: process, _port: port })
+    Ok(Running {
+        first,
+        bare: Some(bare),
+        other_caller,
+        _process: process,
+        _port: port,
+    })
 }
 
 /// Returns the header that names a new session.
 fn begin_session(port: &Port, store: &str) -> Fallible<String> {
     let begun = send(port.number(), &Request::post("/session"))?;
-    let cookie = begun.header("set-cookie").and_then(|cookie| cookie.split(';').next());
+    let cookie = begun
+        .header("set-cookie")
+        .and_then(|cookie| cookie.split(';').next());
     let cookie = cookie.ok_or_else(|| {
-        let detail = if store == "redis" { " (its store needs Redis 7.4 or newer, for HEXPIRE)" } else { "" };
+        let detail = if store == "redis" {
+            " (its store needs Redis 7.4 or newer, for HEXPIRE)"
+        } else {
+            ""
+        };
         format!("it begins no session: {}{detail}", begun.text())
     })?;
     Ok(format!("cookie: {cookie}"))
@@ -244,9 +308,14 @@ fn idempotent_proxy(setup: Setup, name: &str, redis: Option<SocketAddr>) -> Fall
     std::fs::write(folder.join(".env"), "")?;
     let mut command = Command::new(program);
     command.current_dir(&folder);
-    command.env_remove("REDIS_URL").envs(redis.map(|redis| ("REDIS_URL", format!("redis://{redis}"))));
+    command
+        .env_remove("REDIS_URL")
+        .envs(redis.map(|redis| ("REDIS_URL", format!("redis://{redis}"))));
     command.envs(setup.is_for_load.then_some(("REQUEST_TIMEOUT", "600000")));
-    let (address, upstream) = (port.addr().to_string(), format!("http://{}/pay", setup.upstream));
+    let (address, upstream) = (
+        port.addr().to_string(),
+        format!("http://{}/pay", setup.upstream),
+    );
     let environment = [
         ("SERVER_ADDR", address.as_str()),
         ("LOG_LEVEL", "error"),
@@ -254,6 +323,15 @@ fn idempotent_proxy(setup: Setup, name: &str, redis: Option<SocketAddr>) -> Fall
         ("URL_PAY", &upstream),
     ];
     let process = start(name, &port, command, &environment)?;
-    let first = Subject { counter: Counter::Upstream, ..service(name, "plain", &port, "/URL_PAY", &process) };
-    Ok(Running { first, bare: None, other_caller: None, _process: process, _port: port })
+    let first = Subject {
+        counter: Counter::Upstream,
+        ..service(name, "plain", &port, "/URL_PAY", &process)
+    };
+    Ok(Running {
+        first,
+        bare: None,
+        other_caller: None,
+        _process: process,
+        _port: port,
+    })
 }

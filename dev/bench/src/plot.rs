@@ -7,7 +7,9 @@ pub struct Series {
     pub points: Vec<(f64, f64)>,
 }
 
-const COLOURS: [&str; 6] = ["#0072b2", "#d55e00", "#009e73", "#cc79a7", "#e69f00", "#56b4e9"];
+const COLOURS: [&str; 6] = [
+    "#0072b2", "#d55e00", "#009e73", "#cc79a7", "#e69f00", "#56b4e9",
+];
 const WIDTH: f64 = 720.0;
 const HEIGHT: f64 = 400.0;
 const LEFT: f64 = 80.0;
@@ -26,7 +28,10 @@ impl Axis {
         let least = values.clone().fold(f64::INFINITY, f64::min).max(1.0);
         let most = values.fold(1.0, f64::max);
         let from = least.log10().floor();
-        Self { from, to: most.log10().ceil().max(from + 1.0) }
+        Self {
+            from,
+            to: most.log10().ceil().max(from + 1.0),
+        }
     }
 
     /// Maps a value to a position from 0 to 1.
@@ -98,8 +103,11 @@ pub fn chart(title: &str, x_name: &str, y_name: &str, series: &[Series]) -> Stri
     );
     let mut legend = TOP + 8.0;
     for (series, colour) in series.iter().zip(COLOURS.iter().cycle()) {
-        let line: Vec<String> =
-            series.points.iter().map(|(x, y)| format!("{:.1},{:.1}", x_at(*x), y_at(*y))).collect();
+        let line: Vec<String> = series
+            .points
+            .iter()
+            .map(|(x, y)| format!("{:.1},{:.1}", x_at(*x), y_at(*y)))
+            .collect();
         let _ = writeln!(
             svg,
             "<polyline points=\"{}\" fill=\"none\" stroke=\"{colour}\" stroke-width=\"2\"/>",
@@ -139,10 +147,15 @@ pub fn bar_chart(title: &str, part_names: &[&str], bars: &[Bar]) -> String {
     let length = |bar: &Bar| bar.parts.iter().map(|part| part.max(0.0)).sum::<f64>();
     let scale = (WIDTH - NAMES - 50.0) / bars.iter().map(length).fold(1.0, f64::max);
     let block = |x: f64, y: f64, width: f64, colour: &str| {
-        format!("<rect x=\"{x:.1}\" y=\"{y}\" width=\"{width:.1}\" height=\"16\" fill=\"{colour}\"/>")
+        format!(
+            "<rect x=\"{x:.1}\" y=\"{y}\" width=\"{width:.1}\" height=\"16\" fill=\"{colour}\"/>"
+        )
     };
     let label = |x: f64, y: f64, anchor: &str, text: &str| {
-        format!("<text x=\"{x:.1}\" y=\"{}\" text-anchor=\"{anchor}\">{text}</text>\n", y + 12.0)
+        format!(
+            "<text x=\"{x:.1}\" y=\"{}\" text-anchor=\"{anchor}\">{text}</text>\n",
+            y + 12.0
+        )
     };
     let mut svg = begin(title, TOP + ROW * (bars.len() as f64 + 1.5));
     let mut y = TOP;
@@ -154,7 +167,12 @@ pub fn bar_chart(title: &str, part_names: &[&str], bars: &[Bar]) -> String {
             svg += &block(x, y, width, colour);
             x += width;
         }
-        svg += &label(x + 6.0, y, "start", &format!("{:.0}", bar.parts.iter().sum::<f64>()));
+        svg += &label(
+            x + 6.0,
+            y,
+            "start",
+            &format!("{:.0}", bar.parts.iter().sum::<f64>()),
+        );
         y += ROW;
     }
     let mut x = NAMES;

@@ -24,7 +24,10 @@ pub fn fill(redis: &RedisServer, size: u64) -> Fallible<()> {
 
 /// Sends a new request twice, and returns the replay. A filter that kept no response would look cheap.
 pub fn check_replay(subject: &Subject) -> Fallible<Response> {
-    let (request, before) = (subject.request(&unique_key(), Setting::USUAL.body), subject.counter.read()?);
+    let (request, before) = (
+        subject.request(&unique_key(), Setting::USUAL.body),
+        subject.counter.read()?,
+    );
     let (first, retry) = (send(subject.port, &request)?, send(subject.port, &request)?);
     let ran = subject.counter.read()? - before;
     if ran == 1
@@ -34,6 +37,10 @@ pub fn check_replay(subject: &Subject) -> Fallible<Response> {
     {
         Ok(retry)
     } else {
-        Err(format!("{}: {ran} executions, and no replay of {first:?}, but {retry:?}", subject.name).into())
+        Err(format!(
+            "{}: {ran} executions, and no replay of {first:?}, but {retry:?}",
+            subject.name
+        )
+        .into())
     }
 }

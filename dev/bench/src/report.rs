@@ -26,7 +26,10 @@ pub fn write(bench: &Bench, name: &str, result: Value) -> Fallible<PathBuf> {
             all.insert(*other, serde_json::from_str::<Value>(&text)?);
         }
     }
-    let tables: Vec<String> = all.iter().map(|(name, section)| tables(name, &section["result"])).collect();
+    let tables: Vec<String> = all
+        .iter()
+        .map(|(name, section)| tables(name, &section["result"]))
+        .collect();
     fs::write(folder.join("tables.md"), tables.concat())?;
     Ok(file)
 }
@@ -34,7 +37,9 @@ pub fn write(bench: &Bench, name: &str, result: Value) -> Fallible<PathBuf> {
 /// Formats the results as a Markdown table with a column for each setting.
 fn tables(name: &str, result: &Value) -> String {
     let settings = result["settings"].as_array();
-    settings.map_or_else(String::new, |settings| format!("## {name}\n\n{}\n", table(settings)))
+    settings.map_or_else(String::new, |settings| {
+        format!("## {name}\n\n{}\n", table(settings))
+    })
 }
 
 fn table(settings: &[Value]) -> String {
@@ -42,7 +47,11 @@ fn table(settings: &[Value]) -> String {
     for setting in settings {
         text += &format!(
             " {}{} worker(s), {} connection(s), {} B{} |",
-            if setting["protocol"] == "Http2" { "HTTP/2, " } else { "" },
+            if setting["protocol"] == "Http2" {
+                "HTTP/2, "
+            } else {
+                ""
+            },
             setting["workers"],
             setting["connections"],
             setting["body_bytes"],
@@ -52,16 +61,26 @@ fn table(settings: &[Value]) -> String {
         );
     }
     text += &format!("\n|---|{}\n", "---|".repeat(settings.len()));
-    let rows = settings.first().and_then(|setting| setting["subjects"].as_array()).map_or(0, Vec::len);
+    let rows = settings
+        .first()
+        .and_then(|setting| setting["subjects"].as_array())
+        .map_or(0, Vec::len);
     for row in 0..rows {
         let of = |setting: &Value| setting["subjects"][row].clone();
         let first = settings.first().map(of).unwrap_or_default();
-        text += &format!("| {} (of {}) |", as_text(&first["name"]), as_text(&first["share_of"]));
+        text += &format!(
+            "| {} (of {}) |",
+            as_text(&first["name"]),
+            as_text(&first["share_of"])
+        );
         for subject in settings.iter().map(of) {
             let servers = subject["servers_cpu_us"].as_object().into_iter().flatten();
-            let servers: Vec<String> = servers.map(|(name, cpu)| format!("; {name} {cpu} µs")).collect();
-            let times =
-                subject["cpu_times"].as_f64().map_or_else(String::new, |times| format!(", {times} ×"));
+            let servers: Vec<String> = servers
+                .map(|(name, cpu)| format!("; {name} {cpu} µs"))
+                .collect();
+            let times = subject["cpu_times"]
+                .as_f64()
+                .map_or_else(String::new, |times| format!(", {times} ×"));
             text += &format!(
                 " {}; {} µs; {} µs{times}{} |",
                 subject["requests_per_second"],
@@ -81,7 +100,10 @@ fn as_text(value: &Value) -> &str {
 
 fn machine() -> Value {
     let cpu = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
-    let cpu = cpu.lines().find_map(|line| line.strip_prefix("model name")).unwrap_or("unknown");
+    let cpu = cpu
+        .lines()
+        .find_map(|line| line.strip_prefix("model name"))
+        .unwrap_or("unknown");
     json!({
         "cores": std::thread::available_parallelism().map_or(0, usize::from),
         "cpu": cpu.trim_start_matches([' ', '\t', ':']),

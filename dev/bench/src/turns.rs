@@ -30,16 +30,27 @@ pub fn take_turns(subjects: &[Subject], setting: Setting, effort: Effort) -> Fal
         setting.workers,
         setting.connections,
         setting.body,
-        setting.rate.map_or_else(String::new, |rate| format!(", {rate} arrivals/s"))
+        setting
+            .rate
+            .map_or_else(String::new, |rate| format!(", {rate} arrivals/s"))
     );
     let subjects = &chosen(subjects);
     let mut samples: Vec<Vec<Sample>> = subjects.iter().map(|_| Vec::new()).collect();
-    subjects.iter().try_for_each(|subject| subject.prepare(setting.body))?;
-    let mut loads: Vec<Load> = subjects.iter().map(|subject| Load::connect(subject, setting)).collect();
+    subjects
+        .iter()
+        .try_for_each(|subject| subject.prepare(setting.body))?;
+    let mut loads: Vec<Load> = subjects
+        .iter()
+        .map(|subject| Load::connect(subject, setting))
+        .collect();
     let mut order: Vec<usize> = (0..loads.len()).collect();
     // The speed of a shared machine changes within a second, so the turns are short. Each connection still sends several requests.
-    let turn =
-        Duration::from_millis(setting.connections.max(if setting.rate.is_some() { 100 } else { 32 }).into());
+    let turn = Duration::from_millis(
+        setting
+            .connections
+            .max(if setting.rate.is_some() { 100 } else { 32 })
+            .into(),
+    );
     for round in 0..=effort.rounds {
         let end = Instant::now() + effort.time * u32::try_from(loads.len())?;
         while Instant::now() < end {
@@ -51,8 +62,16 @@ pub fn take_turns(subjects: &[Subject], setting: Setting, effort: Effort) -> Fal
             samples.extend(Some(load.take_sample()).filter(|_| round > 0));
         }
     }
-    let rows = subjects.iter().cloned().zip(samples.iter().map(|samples| medians(samples))).collect();
-    let measured = Measured { setting, rows, samples };
+    let rows = subjects
+        .iter()
+        .cloned()
+        .zip(samples.iter().map(|samples| medians(samples)))
+        .collect();
+    let measured = Measured {
+        setting,
+        rows,
+        samples,
+    };
     print!("{}", measured.table());
     Ok(measured)
 }
@@ -61,7 +80,9 @@ pub fn take_turns(subjects: &[Subject], setting: Setting, effort: Effort) -> Fal
 fn chosen(subjects: &[Subject]) -> Vec<Subject> {
     let names = text("SUBJECTS");
     let is_named = |subject: &&Subject| {
-        names.as_ref().is_none_or(|names| names.split(',').any(|name| name == subject.name))
+        names
+            .as_ref()
+            .is_none_or(|names| names.split(',').any(|name| name == subject.name))
     };
     subjects.iter().filter(is_named).cloned().collect()
 }
@@ -70,13 +91,19 @@ fn chosen(subjects: &[Subject]) -> Vec<Subject> {
 pub fn medians(samples: &[Sample]) -> Sample {
     let middle = |part: fn(&Sample) -> f64| median(samples.iter().map(part).collect());
     let server = |at: usize| median(samples.iter().map(|sample| sample.servers[at].1).collect());
-    let servers = samples.first().into_iter().flat_map(|sample| &sample.servers);
+    let servers = samples
+        .first()
+        .into_iter()
+        .flat_map(|sample| &sample.servers);
     Sample {
         rate: middle(|sample| sample.rate),
         p50: middle(|sample| sample.p50),
         p99: middle(|sample| sample.p99),
         cpu: middle(|sample| sample.cpu),
-        servers: servers.enumerate().map(|(at, (name, _))| (*name, server(at))).collect(),
+        servers: servers
+            .enumerate()
+            .map(|(at, (name, _))| (*name, server(at)))
+            .collect(),
     }
 }
 
@@ -89,7 +116,10 @@ pub fn median(mut values: Vec<f64>) -> f64 {
 impl Measured {
     /// A subject's medians.
     pub fn of(&self, name: &str) -> Option<&Sample> {
-        self.rows.iter().find(|(subject, _)| subject.name == name).map(|(_, sample)| sample)
+        self.rows
+            .iter()
+            .find(|(subject, _)| subject.name == name)
+            .map(|(_, sample)| sample)
     }
 
     /// Returns the median of the processor time that a subject takes more than its baseline, in microseconds.
@@ -99,21 +129,35 @@ impl Measured {
 
     /// Returns the median difference between a subject's figure and its baseline's.
     pub fn added(&self, name: &str, figure: fn(&Sample) -> f64) -> f64 {
-        let subjects = self.rows.iter().map(|(subject, _)| subject).filter(|subject| subject.name == name);
+        let subjects = self
+            .rows
+            .iter()
+            .map(|(subject, _)| subject)
+            .filter(|subject| subject.name == name);
         let rounds = subjects.flat_map(|subject| self.with_baseline(subject, figure));
         median(rounds.map(|(own, other)| own - other).collect())
     }
 
     /// Returns the median ratio of a subject's figure to its baseline's.
     fn times(&self, subject: &Subject, figure: fn(&Sample) -> f64) -> f64 {
-        median(self.with_baseline(subject, figure).into_iter().map(|(own, other)| own / other).collect())
+        median(
+            self.with_baseline(subject, figure)
+                .into_iter()
+                .map(|(own, other)| own / other)
+                .collect(),
+        )
     }
 
     /// Returns a subject's figure and its baseline's for each round.
     fn with_baseline(&self, subject: &Subject, figure: fn(&Sample) -> f64) -> Vec<(f64, f64)> {
         let of = |name: &str| {
-            let row = self.rows.iter().position(|(subject, _)| subject.name == name);
-            row.into_iter().flat_map(|row| &self.samples[row]).map(figure)
+            let row = self
+                .rows
+                .iter()
+                .position(|(subject, _)| subject.name == name);
+            row.into_iter()
+                .flat_map(|row| &self.samples[row])
+                .map(figure)
         };
         of(&subject.name).zip(of(&subject.against)).collect()
     }
@@ -125,8 +169,11 @@ impl Measured {
             "", "requests/s", "p50 µs", "p99 µs", "cpu µs", "requests/s and cpu, times that of"
         );
         for (subject, sample) in &self.rows {
-            let servers: Vec<String> =
-                sample.servers.iter().map(|(name, cpu)| format!("; {name} {cpu:.0} µs")).collect();
+            let servers: Vec<String> = sample
+                .servers
+                .iter()
+                .map(|(name, cpu)| format!("; {name} {cpu:.0} µs"))
+                .collect();
             text += &format!(
                 "  {:<28} {:>10.0} {:>9.0} {:>9.0} {:>8.0}   {:.2} {:.2} {}{}\n",
                 subject.name,

@@ -76,7 +76,9 @@ where
 {
     let (sender, receiver) = std::sync::mpsc::channel();
     std::thread::spawn(move || -> Fallible<()> {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?;
         runtime.block_on(async {
             let socket = TcpSocket::new_v4()?;
             socket.bind(([127, 0, 0, 1], 0).into())?;
@@ -100,7 +102,10 @@ async fn answer(request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Inf
     EXECUTED.fetch_add(1, Ordering::SeqCst);
     let response = response_to(request.uri().path());
     let waits = request.headers().contains_key(HOLD);
-    let work = request.headers().get(WORK).and_then(|value| value.to_str().ok()?.parse().ok());
+    let work = request
+        .headers()
+        .get(WORK)
+        .and_then(|value| value.to_str().ok()?.parse().ok());
     // The service reads the whole request first, and doesn't answer a truncated one.
     let _ = request.into_body().collect().await;
     if waits {
@@ -119,31 +124,49 @@ async fn answer(request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Inf
 fn response_to(path: &str) -> Response<Full<Bytes>> {
     const JSON: &str = "application/json";
     let (body, media_type, location): (&[u8], _, _) = match path {
-        PAYMENT => {
-            (include_bytes!("../samples/payment.json"), JSON, Some("/payments/pay_8fK2mQx7LzR4tVb9NcW1sYhD"))
-        }
-        ORDER => {
-            (include_bytes!("../samples/order.json"), JSON, Some("/orders/ord_u8jzPde0IgxLd6GncfBAepfJ"))
-        }
+        PAYMENT => (
+            include_bytes!("../samples/payment.json"),
+            JSON,
+            Some("/payments/pay_8fK2mQx7LzR4tVb9NcW1sYhD"),
+        ),
+        ORDER => (
+            include_bytes!("../samples/order.json"),
+            JSON,
+            Some("/orders/ord_u8jzPde0IgxLd6GncfBAepfJ"),
+        ),
         _ => (&[b'a'; ANSWER], "text/plain", None),
     };
     let mut response = Response::new(Full::new(Bytes::from_static(body)));
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(media_type));
-    response.headers_mut().extend(location.map(|location| (LOCATION, HeaderValue::from_static(location))));
+    response
+        .headers_mut()
+        .insert(CONTENT_TYPE, HeaderValue::from_static(media_type));
+    response
+        .headers_mut()
+        .extend(location.map(|location| (LOCATION, HeaderValue::from_static(location))));
     response
 }
 
 /// Answers a gRPC call with as many bytes as any other request, and with a status in the trailers.
-async fn answer_call(request: Request<Incoming>) -> Result<Response<BoxBody<Bytes, Infallible>>, Infallible> {
-    let is_grpc = request.headers().get(CONTENT_TYPE).is_some_and(|value| value == grpc::CONTENT_TYPE);
+async fn answer_call(
+    request: Request<Incoming>,
+) -> Result<Response<BoxBody<Bytes, Infallible>>, Infallible> {
+    let is_grpc = request
+        .headers()
+        .get(CONTENT_TYPE)
+        .is_some_and(|value| value == grpc::CONTENT_TYPE);
     let mut response = answer(request).await?.map(BodyExt::boxed);
     if is_grpc {
-        let status = HeaderMap::from_iter([(HeaderName::from_static("grpc-status"), HeaderValue::from(0))]);
+        let status =
+            HeaderMap::from_iter([(HeaderName::from_static("grpc-status"), HeaderValue::from(0))]);
         // `map_frame` hides the length, so that the response has no `content-length`, as those of gRPC's libraries.
-        let message =
-            Full::from(grpc::frame([b'a'; ANSWER - grpc::PREFIX])).map_frame(std::convert::identity);
-        *response.body_mut() = message.with_trailers(std::future::ready(Some(Ok(status)))).boxed();
-        response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(grpc::CONTENT_TYPE));
+        let message = Full::from(grpc::frame([b'a'; ANSWER - grpc::PREFIX]))
+            .map_frame(std::convert::identity);
+        *response.body_mut() = message
+            .with_trailers(std::future::ready(Some(Ok(status))))
+            .boxed();
+        response
+            .headers_mut()
+            .insert(CONTENT_TYPE, HeaderValue::from_static(grpc::CONTENT_TYPE));
     }
     Ok(response)
 }

@@ -10,14 +10,18 @@ use crate::story::{Story, pay};
 const PAYMENTS: usize = 30;
 
 pub async fn tell(story: &mut Story, cluster: &mut RedisCluster) {
-    story.page.chapter(&format!("{PAYMENTS} payments through Envoy A: their records are on all shards"));
+    story.page.chapter(&format!(
+        "{PAYMENTS} payments through Envoy A: their records are on all shards"
+    ));
     let orders: Vec<Request> = (1..=PAYMENTS).map(order).collect();
     let mut firsts = Vec::new();
     for order in &orders {
         firsts.push(story.envoys[0].ask(order).await);
     }
     show(story, 0, &orders[0], &firsts[0]);
-    let all_ran = firsts.iter().all(|first| first.status == 201 && !first.is_replay());
+    let all_ran = firsts
+        .iter()
+        .all(|first| first.status == 201 && !first.is_replay());
     check(story, PAYMENTS, all_ran, "expected 201 for every payment");
     let records = cluster.keys().await;
     let is_spread = records[..SHARDS].iter().all(|records| *records > 0)
@@ -35,7 +39,9 @@ pub async fn tell(story: &mut Story, cluster: &mut RedisCluster) {
     })
     .await;
     kill_a_primary(story, cluster).await;
-    story.page.chapter("The replica has everything that the killed primary had acknowledged");
+    story
+        .page
+        .chapter("The replica has everything that the killed primary had acknowledged");
     replay(story, &orders[10..], &firsts[10..], 2 * PAYMENTS).await;
 }
 
@@ -56,10 +62,18 @@ async fn kill_a_primary(story: &mut Story, cluster: &mut RedisCluster) {
         show(story, *via, order, response);
     }
     let ran = PAYMENTS - refused.len();
-    story.page.event(&format!("{ran} × 201, {} × 503", refused.len()));
+    story
+        .page
+        .event(&format!("{ran} × 201, {} × 503", refused.len()));
     let unavailable = (503, Some("store-unavailable".to_owned()));
-    let as_expected = ran > 0 && ran < PAYMENTS && refused.iter().all(|(.., it)| it.kind() == unavailable);
-    check(story, PAYMENTS + ran, as_expected, "expected 201 for some payments and 503 for the others");
+    let as_expected =
+        ran > 0 && ran < PAYMENTS && refused.iter().all(|(.., it)| it.kind() == unavailable);
+    check(
+        story,
+        PAYMENTS + ran,
+        as_expected,
+        "expected 201 for some payments and 503 for the others",
+    );
     for (via, order, _) in &refused {
         while story.envoys[*via].ask(order).await.status != 201 {
             assert!(killed.elapsed() < PATIENCE, "a refused payment never ran");
@@ -67,7 +81,9 @@ async fn kill_a_primary(story: &mut Story, cluster: &mut RedisCluster) {
         }
     }
     let seconds = killed.elapsed().as_secs_f32();
-    story.page.event(&format!("all of them have run, the last one {seconds:.1} s after the kill"));
+    story.page.event(&format!(
+        "all of them have run, the last one {seconds:.1} s after the kill"
+    ));
     check(story, 2 * PAYMENTS, true, "");
 }
 
@@ -86,7 +102,12 @@ async fn replay(story: &mut Story, orders: &[Request], firsts: &[Response], runs
         }
     }
     story.page.event(&format!("{} in all", orders.len()));
-    check(story, runs, is_same, "expected a replay of the first response for each");
+    check(
+        story,
+        runs,
+        is_same,
+        "expected a replay of the first response for each",
+    );
 }
 
 fn show(story: &Story, via: usize, order: &Request, response: &Response) {
@@ -104,5 +125,7 @@ fn check(story: &mut Story, runs: usize, holds: bool, otherwise: &str) {
     if found != runs {
         differences.push(format!("expected {runs} executions in all"));
     }
-    story.page.verdict(&format!("service runs: {found} in all"), &differences);
+    story
+        .page
+        .verdict(&format!("service runs: {found} in all"), &differences);
 }

@@ -27,36 +27,58 @@ pub struct Case {
 
 pub fn start(redis: &Redis, envoy: &Proxy) -> Console {
     let mut command = command::subcommand("console");
-    command.args(["--redis", &redis.blocking().url(), "--admin", &format!("http://{}", envoy.admin)]);
-    command.arg("--config").arg(repository().join(CONFIGURATION));
+    command.args([
+        "--redis",
+        &redis.blocking().url(),
+        "--admin",
+        &format!("http://{}", envoy.admin),
+    ]);
+    command
+        .arg("--config")
+        .arg(repository().join(CONFIGURATION));
     Console::start(command)
 }
 
 /// Makes completed and failed records.
 pub async fn tell(story: &mut Story) -> Case {
-    story.page.chapter("A payment succeeds, and its retry gets the same response");
+    story
+        .page
+        .chapter("A payment succeeds, and its retry gets the same response");
     let order = pay("/payments", "order-1", 1200);
     let first = story.play(0, &order, Executed(201), 1).await;
     story.play(0, &order, Replayed(&first), 1).await;
 
-    story.page.chapter("A client disconnects during its payment");
+    story
+        .page
+        .chapter("A client disconnects during its payment");
     leave_and_retry(story, "order-2", 600).await;
 
-    story.page.chapter("A handler charges the card and then fails");
+    story
+        .page
+        .chapter("A handler charges the card and then fails");
     let request = pay("/payments/charge-then-fail", "order-3", 4900);
     story.play(0, &request, Executed(500), 1).await;
     story.decided(&request).await;
-    let refusal = story.play(0, &request, Refused(424, "failed", Some("status")), 1).await;
-    Case { request, refusal, payment: story.service.latest_payment() }
+    let refusal = story
+        .play(0, &request, Refused(424, "failed", Some("status")), 1)
+        .await;
+    Case {
+        request,
+        refusal,
+        payment: story.service.latest_payment(),
+    }
 }
 
 impl Case {
     /// Does what the invitation asks of the user.
     pub async fn resolve(&self, story: &mut Story, console: &Console) {
-        story
-            .page
-            .chapter("An operator pastes the 424 into the console, and enters the payment of the ledger");
-        let (operator, body) = (Operator::sign_in(console.url()).await, self.payment.to_string());
+        story.page.chapter(
+            "An operator pastes the 424 into the console, and enters the payment of the ledger",
+        );
+        let (operator, body) = (
+            Operator::sign_in(console.url()).await,
+            self.payment.to_string(),
+        );
         let record = operator.find(&self.refusal.text()).await;
         let fields = [
             ("action", "resolve"),
@@ -68,17 +90,38 @@ impl Case {
         ];
         let status = operator.change(&record, &fields).await.response.status;
         let difference = (status != 200).then(|| format!("the console answered {status}"));
-        story.page.verdict(&format!("audit lines: {}", json!(console.audit_lines())), difference.as_slice());
-        let entered = Response { status: 201, body: body.into_bytes(), ..Response::default() };
+        story.page.verdict(
+            &format!("audit lines: {}", json!(console.audit_lines())),
+            difference.as_slice(),
+        );
+        let entered = Response {
+            status: 201,
+            body: body.into_bytes(),
+            ..Response::default()
+        };
         story.play(0, &self.request, Replayed(&entered), 1).await;
     }
 
     pub fn invitation(&self, envoy: &Proxy, console: &Console) -> String {
-        let Request { path, authority, headers, body, .. } = &self.request;
+        let Request {
+            path,
+            authority,
+            headers,
+            body,
+            ..
+        } = &self.request;
         let text = String::from_utf8_lossy;
         let headers: String = headers
             .iter()
-            .flat_map(|(name, value)| [" -H '".into(), text(name), ": ".into(), text(value), "'".into()])
+            .flat_map(|(name, value)| {
+                [
+                    " -H '".into(),
+                    text(name),
+                    ": ".into(),
+                    text(value),
+                    "'".into(),
+                ]
+            })
             .collect();
         format!(
             "1. Open the console:\n\n  {url}\n\n\
@@ -104,7 +147,11 @@ pub async fn trickle(envoy: Proxy, console: Console) {
         if round.is_multiple_of(10) {
             // The oldest has been answered by now.
             running.truncate(3);
-            running.push_front(envoy.begin(&pay(SLOW, &format!("slow-{round}"), 2500)).await);
+            running.push_front(
+                envoy
+                    .begin(&pay(SLOW, &format!("slow-{round}"), 2500))
+                    .await,
+            );
         }
         let key = format!("trickle-{round}");
         for (amount, every) in [(100, 1), (100, 3), (999, 7)] {

@@ -46,7 +46,9 @@ async fn main() -> ExitCode {
         running = play() => running,
         () = stopped() => return ExitCode::from(130),
     };
-    let Some(mut running) = running else { return ExitCode::FAILURE };
+    let Some(mut running) = running else {
+        return ExitCode::FAILURE;
+    };
     if !is_once() {
         println!("\n{}\n\nPress Ctrl-C to stop.", running.invitation);
         tokio::select! {
@@ -87,9 +89,12 @@ fn is_once() -> bool {
 
 /// Waits for a termination signal.
 async fn stopped() {
-    let [mut interrupt, mut terminate, mut hangup] =
-        [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()]
-            .map(|kind| signal(kind).expect("a signal handler"));
+    let [mut interrupt, mut terminate, mut hangup] = [
+        SignalKind::interrupt(),
+        SignalKind::terminate(),
+        SignalKind::hangup(),
+    ]
+    .map(|kind| signal(kind).expect("a signal handler"));
     tokio::select! {
         _ = interrupt.recv() => {}
         _ = terminate.recv() => {}
@@ -106,24 +111,34 @@ fn addresses() -> [SocketAddr; 2] {
         println!("Port {port} is in use, so Envoy takes another one.");
         0
     };
-    let port = setting("PORT").map(|port| port.parse().unwrap_or_else(|_| panic!("PORT={port}: not a port")));
+    let port = setting("PORT").map(|port| {
+        port.parse()
+            .unwrap_or_else(|_| panic!("PORT={port}: not a port"))
+    });
     // Both are reserved at once, so they differ.
-    [port.unwrap_or_else(|| usual(10_000)), usual(9901)].map(Port::at).map(|port| port.addr())
+    [port.unwrap_or_else(|| usual(10_000)), usual(9901)]
+        .map(Port::at)
+        .map(|port| port.addr())
 }
 
 async fn start_native(file: &str, service: SocketAddr) -> Envoy {
     let [listen, admin] = addresses();
     let builder = Envoy::shipped(shipped(file, &[("payments", &[service])]));
     // Several workers, so that duplicates race across them.
-    builder.workers(4).ports(listen.port(), admin.port()).start().await
+    builder
+        .workers(4)
+        .ports(listen.port(), admin.port())
+        .start()
+        .await
 }
 
 fn listener_at(upstream: &str) -> SocketAddr {
     let address = upstream.trim_start_matches("http://").trim_end_matches('/');
     let addresses = address.to_socket_addrs();
-    let addresses =
-        addresses.unwrap_or_else(|error| panic!("UPSTREAM={upstream}: {error}; expected HOST:PORT"));
-    let is_up = |addr: &SocketAddr| TcpStream::connect_timeout(addr, Duration::from_secs(2)).is_ok();
+    let addresses = addresses
+        .unwrap_or_else(|error| panic!("UPSTREAM={upstream}: {error}; expected HOST:PORT"));
+    let is_up =
+        |addr: &SocketAddr| TcpStream::connect_timeout(addr, Duration::from_secs(2)).is_ok();
     let service = addresses.into_iter().find(is_up);
     service.unwrap_or_else(|| panic!("UPSTREAM={upstream}: nothing listens there"))
 }
@@ -134,7 +149,9 @@ async fn in_front_of(upstream: &str) -> Running {
     let mut command = command::in_front_of(&format!("http://{service}"), addresses);
     command.args(["--scope", "header:x-account-id", "--on-abandoned", "retain"]);
     if !is_once() {
-        if ["IDEMPOTENCY_STORE_URL", "IDEMPOTENCY_REDIS_URL"].into_iter().all(|name| setting(name).is_none())
+        if ["IDEMPOTENCY_STORE_URL", "IDEMPOTENCY_REDIS_URL"]
+            .into_iter()
+            .all(|name| setting(name).is_none())
         {
             // A file for each service, so that none gets the replays of another.
             command
@@ -153,7 +170,8 @@ async fn natively_in_front_of(upstream: &str) -> Running {
     let envoy = start_native("envoy/embedded.yaml", listener_at(upstream)).await;
     let url = format!("http://{}", envoy.addr());
     println!("Envoy with the filter listens on {url} and forwards to {upstream}.");
-    let curl = format!("  curl -i {url}/ -H 'Idempotency-Key: first-try' -H 'x-account-id: me' -d '{{}}'");
+    let curl =
+        format!("  curl -i {url}/ -H 'Idempotency-Key: first-try' -H 'x-account-id: me' -d '{{}}'");
     let invitation = format!(
         "Your service executes this request:\n\n{curl}\n\n\
          The same request again gets the stored response, with the header idempotent-replayed: true:\n\n{curl}\n\n\
@@ -172,19 +190,29 @@ async fn on_one_envoy() -> Option<Running> {
         Envoys::OfTheCommand(Started::with_rules_of(file, &service, addresses()).await)
     };
     let envoy = envoys.proxies().remove(0);
-    let (url, admin) = (format!("http://{}", envoy.addr), format!("http://{}", envoy.admin));
+    let (url, admin) = (
+        format!("http://{}", envoy.addr),
+        format!("http://{}", envoy.admin),
+    );
     println!("Envoy             {url}  (admin: {admin})");
     println!("payments service  http://{upstream}");
     let settles = matches!(envoys, Envoys::OfTheCommand(_));
     println!(
         "rules             those of {file}{}",
-        if settles { ", and one with labels for /settled/" } else { "" }
+        if settles {
+            ", and one with labels for /settled/"
+        } else {
+            ""
+        }
     );
     let mut story = Story::new(service, envoys.proxies());
     single::tell(&mut story, &mut envoys).await;
-    let mut lines = vec!["Envoy is still running. Try it yourself, and run each line twice:\n".to_owned()];
-    let settled =
-        [("/settled/payments/slow?ms=3000", "my-late"), ("/settled/payments/charge-then-fail", "my-settled")];
+    let mut lines =
+        vec!["Envoy is still running. Try it yourself, and run each line twice:\n".to_owned()];
+    let settled = [
+        ("/settled/payments/slow?ms=3000", "my-late"),
+        ("/settled/payments/charge-then-fail", "my-settled"),
+    ];
     let tries = [
         ("/payments", "my-first"),
         ("/payments/slow?ms=5000", "my-slow"),
@@ -193,13 +221,25 @@ async fn on_one_envoy() -> Option<Running> {
         ("/payments/charge-then-fail", "my-failing"),
         ("/atomic/payments", "my-atomic"),
     ];
-    for (path, key) in tries.into_iter().chain(settled.into_iter().filter(|_| settles)) {
+    for (path, key) in tries
+        .into_iter()
+        .chain(settled.into_iter().filter(|_| settles))
+    {
         let headers = format!("-H 'Idempotency-Key: {key}' -H 'x-account-id: me'");
-        lines.push(format!("  curl -i '{url}{path}' {headers} -d '{{\"amount\":500}}'"));
+        lines.push(format!(
+            "  curl -i '{url}{path}' {headers} -d '{{\"amount\":500}}'"
+        ));
     }
-    lines.push(format!("\n  curl '{url}/runs'    how often the service ran for each key"));
-    lines.push(format!("  curl '{admin}/stats?filter=wasmcustom'    what the filter counted"));
-    lines.push(format!("  tail -f '{}'    a line for each request", envoy.log.display()));
+    lines.push(format!(
+        "\n  curl '{url}/runs'    how often the service ran for each key"
+    ));
+    lines.push(format!(
+        "  curl '{admin}/stats?filter=wasmcustom'    what the filter counted"
+    ));
+    lines.push(format!(
+        "  tail -f '{}'    a line for each request",
+        envoy.log.display()
+    ));
     conclude(story, envoys, lines.join("\n"), ()).await
 }
 
@@ -209,15 +249,24 @@ async fn on_redis() -> Option<Running> {
     let mut redis = Redis::start_with(&["--appendonly", "yes", "--appendfsync", "always"]).await;
     let start = async || {
         let (service, redis) = ([service.origin().addr()], [redis.addr()]);
-        let mut bootstrap = shipped("envoy/redis.yaml", &[("payments", &service), ("redis", &redis)]);
+        let mut bootstrap = shipped(
+            "envoy/redis.yaml",
+            &[("payments", &service), ("redis", &redis)],
+        );
         let lease = format!("\"lock_ttl\": \"{}s\"", redis::LOCK_TTL.as_secs());
         replace_text(&mut bootstrap, "\"lock_ttl\": \"60s\"", &lease);
         Envoy::shipped(bootstrap).workers(2).start().await
     };
     let mut envoys = vec![start().await, start().await];
     let mut story = introduce(service, &envoys);
-    println!("Redis             {}  (with appendfsync always)", redis.addr());
-    println!("configuration     envoy/redis.yaml, with a lock_ttl of {} s", redis::LOCK_TTL.as_secs());
+    println!(
+        "Redis             {}  (with appendfsync always)",
+        redis.addr()
+    );
+    println!(
+        "configuration     envoy/redis.yaml, with a lock_ttl of {} s",
+        redis::LOCK_TTL.as_secs()
+    );
     redis::tell(&mut story, &mut envoys[0], &mut redis).await;
     let inspect = format!("redis-cli -p {} KEYS 'idem:*'", redis.addr().port());
     let invitation = invitation(&story.envoys, &inspect);
@@ -230,13 +279,19 @@ async fn on_redis_cluster() -> Option<Running> {
     let nodes = cluster.addrs();
     let start = async || {
         let service = [service.origin().addr()];
-        let bootstrap =
-            shipped("envoy/redis-cluster.yaml", &[("payments", &service), ("redis", &nodes[..SHARDS])]);
+        let bootstrap = shipped(
+            "envoy/redis-cluster.yaml",
+            &[("payments", &service), ("redis", &nodes[..SHARDS])],
+        );
         Envoy::shipped(bootstrap).workers(2).start().await
     };
     let envoys = vec![start().await, start().await];
     let mut story = introduce(service, &envoys);
-    println!("Redis Cluster     primaries {:?}, replicas {:?}", &nodes[..SHARDS], &nodes[SHARDS..]);
+    println!(
+        "Redis Cluster     primaries {:?}, replicas {:?}",
+        &nodes[..SHARDS],
+        &nodes[SHARDS..]
+    );
     println!("configuration     envoy/redis-cluster.yaml");
     cluster::tell(&mut story, &mut cluster).await;
     let inspect = format!("redis-cli -p {} CLUSTER NODES", nodes[1].port());
@@ -246,10 +301,21 @@ async fn on_redis_cluster() -> Option<Running> {
 
 async fn with_the_console() -> Option<Running> {
     let (service, redis) = (Service::start(), Redis::start().await);
-    let clusters = [("payments", &[service.origin().addr()][..]), ("redis", &[redis.addr()])];
-    let envoys = vec![Envoy::shipped(shipped(console::CONFIGURATION, &clusters)).start().await];
+    let clusters = [
+        ("payments", &[service.origin().addr()][..]),
+        ("redis", &[redis.addr()]),
+    ];
+    let envoys = vec![
+        Envoy::shipped(shipped(console::CONFIGURATION, &clusters))
+            .start()
+            .await,
+    ];
     let (mut story, envoy) = (introduce(service, &envoys), Proxy::from(&envoys[0]));
-    println!("Redis             {}\nconfiguration     {}", redis.addr(), console::CONFIGURATION);
+    println!(
+        "Redis             {}\nconfiguration     {}",
+        redis.addr(),
+        console::CONFIGURATION
+    );
     let console = console::start(&redis, &envoy);
     let case = console::tell(&mut story).await;
     if is_once() {
@@ -271,8 +337,12 @@ fn introduce(service: Service, envoys: &[Envoy]) -> Story {
 
 fn invitation(envoys: &[Proxy], inspect: &str) -> String {
     let headers = "-H 'Host: payments.example' -H 'Idempotency-Key: mine' -H 'x-account-id: me'";
-    let curls =
-        envoys.iter().map(|envoy| format!("  curl -i http://{}/payments {headers} -d '{{}}'\n", envoy.addr));
+    let curls = envoys.iter().map(|envoy| {
+        format!(
+            "  curl -i http://{}/payments {headers} -d '{{}}'\n",
+            envoy.addr
+        )
+    });
     format!(
         "Everything is still running. Try it yourself; the host is part of a request's fingerprint:\n\n{}  {inspect}",
         curls.collect::<String>()

@@ -6,7 +6,12 @@ use serde_json::Value;
 use testkit::{Request, Response};
 
 /// The headers to print.
-const SHOWN: [&str; 4] = ["location", "idempotent-replayed", "x-idempotency-refusal", "retry-after"];
+const SHOWN: [&str; 4] = [
+    "location",
+    "idempotent-replayed",
+    "x-idempotency-refusal",
+    "retry-after",
+];
 
 /// The output so far.
 pub struct Page {
@@ -19,12 +24,19 @@ impl Page {
     /// Coloured on a terminal, unless NO_COLOR is set.
     pub fn new() -> Self {
         let colour = std::io::stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none();
-        Self { colour, chapters: 0, differences: Vec::new() }
+        Self {
+            colour,
+            chapters: 0,
+            differences: Vec::new(),
+        }
     }
 
     pub fn chapter(&mut self, title: &str) {
         self.chapters += 1;
-        println!("\n{}", self.paint("1", &format!("{:>2}  {title}", self.chapters)));
+        println!(
+            "\n{}",
+            self.paint("1", &format!("{:>2}  {title}", self.chapters))
+        );
     }
 
     /// Prints a request and its repeat count.
@@ -35,7 +47,11 @@ impl Page {
             key = request.value("idempotency-key").unwrap_or("(none)"),
             account = request.value("x-account-id").unwrap_or_default(),
             body = String::from_utf8_lossy(&request.body),
-            times = if times > 1 { format!("   × {times}") } else { String::new() },
+            times = if times > 1 {
+                format!("   × {times}")
+            } else {
+                String::new()
+            },
         );
     }
 
@@ -64,11 +80,16 @@ impl Page {
 
     /// Prints whether a block met its expectations.
     pub fn verdict(&mut self, what: &str, differences: &[String]) {
-        let (tint, mark) = if differences.is_empty() { ("32", "✓") } else { ("31", "✗") };
+        let (tint, mark) = if differences.is_empty() {
+            ("32", "✓")
+        } else {
+            ("31", "✗")
+        };
         println!("    {} {what}", self.paint(tint, mark));
         for difference in differences {
             println!("      {}", self.paint("31", difference));
-            self.differences.push(format!("{}: {difference}", self.chapters));
+            self.differences
+                .push(format!("{}: {difference}", self.chapters));
         }
     }
 
@@ -88,7 +109,11 @@ impl Page {
     }
 
     fn paint(&self, code: &str, text: &str) -> String {
-        if self.colour { format!("\x1b[{code}m{text}\x1b[0m") } else { text.to_owned() }
+        if self.colour {
+            format!("\x1b[{code}m{text}\x1b[0m")
+        } else {
+            text.to_owned()
+        }
     }
 }
 

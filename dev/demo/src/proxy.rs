@@ -17,18 +17,28 @@ pub struct Proxy {
 
 impl From<&Envoy> for Proxy {
     fn from(envoy: &Envoy) -> Self {
-        Self { addr: envoy.addr(), admin: envoy.admin_addr(), log: envoy.log() }
+        Self {
+            addr: envoy.addr(),
+            admin: envoy.admin_addr(),
+            log: envoy.log(),
+        }
     }
 }
 
 impl Proxy {
     pub async fn ask(&self, request: &Request) -> Response {
-        send_once(self.addr, Protocol::Http1, request).await.expect("a response")
+        send_once(self.addr, Protocol::Http1, request)
+            .await
+            .expect("a response")
     }
 
     /// Sends a request without reading the response.
     pub async fn begin(&self, request: &Request) -> Pending {
-        Client::connect(self.addr, Protocol::Http1).await.start(request).await.expect("a connection")
+        Client::connect(self.addr, Protocol::Http1)
+            .await
+            .start(request)
+            .await
+            .expect("a connection")
     }
 
     /// The filter's counters and gauges.
@@ -47,8 +57,10 @@ impl Proxy {
     /// The numbers whose names begin with `prefix`, by the rest of their names.
     async fn stats(&self, prefix: &str) -> BTreeMap<String, u64> {
         let request = Request::get(&format!("/stats?filter={prefix}"));
-        let stats =
-            send_once(self.admin, Protocol::Http1, &request).await.expect("Envoy's admin port").text();
+        let stats = send_once(self.admin, Protocol::Http1, &request)
+            .await
+            .expect("Envoy's admin port")
+            .text();
         let number = |line: &str| {
             let (name, value) = line.strip_prefix(prefix)?.split_once(": ")?;
             Some((name.to_owned(), value.parse().ok()?))

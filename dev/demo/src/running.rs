@@ -19,7 +19,12 @@ pub struct Running {
 
 impl Running {
     pub fn new(envoys: Envoys, invitation: String, others: impl std::any::Any) -> Self {
-        Self { envoys, invitation, meanwhile: Box::pin(std::future::pending()), _others: Box::new(others) }
+        Self {
+            envoys,
+            invitation,
+            meanwhile: Box::pin(std::future::pending()),
+            _others: Box::new(others),
+        }
     }
 }
 

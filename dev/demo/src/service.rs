@@ -25,7 +25,11 @@ pub struct Service {
 impl Service {
     /// Listens on port 8080, or on a free one if that is taken.
     pub fn start() -> Self {
-        let port = if Port::is_free(USUAL_PORT) { Port::at(USUAL_PORT) } else { Port::new() };
+        let port = if Port::is_free(USUAL_PORT) {
+            Port::at(USUAL_PORT)
+        } else {
+            Port::new()
+        };
         let origin = Origin::serve(port.listen());
         let (held, ledger) = (watch::Sender::new(false), Arc::<Ledger>::default());
         let (hold, books, payments) = (held.subscribe(), origin.clone(), Arc::clone(&ledger));
@@ -41,7 +45,12 @@ impl Service {
             async move { answer_question(&seen, hold, &payments).await }
         });
         back_office.on("/", behaviour);
-        Self { origin, back_office, ledger, held }
+        Self {
+            origin,
+            back_office,
+            ledger,
+            held,
+        }
     }
 
     pub fn settle_url(&self) -> String {
@@ -67,7 +76,13 @@ impl Service {
     }
 
     pub fn latest_payment(&self) -> Value {
-        self.ledger.lock().expect("the ledger").last().expect("a payment").1.clone()
+        self.ledger
+            .lock()
+            .expect("the ledger")
+            .last()
+            .expect("a payment")
+            .1
+            .clone()
     }
 
     /// Makes `/payments` execute but withhold its responses until [`Service::let_go`].
@@ -103,10 +118,17 @@ async fn answer(
         let id = format!("pay-{}", ledger.len() + 1);
         let sent: Value = serde_json::from_slice(&seen.body).unwrap_or_default();
         let payment = json!({"id": id, "amount": sent["amount"]});
-        ledger.push((seen.header("x-request-id").unwrap_or_default().to_owned(), payment.clone()));
+        ledger.push((
+            seen.header("x-request-id").unwrap_or_default().to_owned(),
+            payment.clone(),
+        ));
         reply(201, &payment).header("location", format!("/payments/{id}"))
     };
-    match ["/settled", "/streams"].iter().find_map(|rule| path.strip_prefix(rule)).unwrap_or(path) {
+    match ["/settled", "/streams"]
+        .iter()
+        .find_map(|rule| path.strip_prefix(rule))
+        .unwrap_or(path)
+    {
         "/payments" => {
             let payment = pay();
             // The sender lives as long as the service.
@@ -114,7 +136,9 @@ async fn answer(
             payment
         }
         "/payments/slow" => {
-            let millis = query.strip_prefix("ms=").and_then(|millis| millis.parse().ok());
+            let millis = query
+                .strip_prefix("ms=")
+                .and_then(|millis| millis.parse().ok());
             pay().after(Duration::from_millis(millis.unwrap_or(1000)))
         }
         "/payments/flaky" if nth == 1 => reply(503, &json!({"error": "busy, nothing was charged"})),
@@ -134,23 +158,39 @@ async fn answer_question(seen: &Seen, mut hold: watch::Receiver<bool>, payments:
     let record = &question["data"];
     let _ = hold.wait_for(|held| !held).await;
     let ledger = payments.lock().expect("the ledger");
-    match ledger.iter().find(|(id, _)| record["rule"] == SETTLED_RULE && record["request_id"] == *id) {
-        Some((_, payment)) => reply(201, payment).header("x-idempotency-control", "outcome=complete"),
+    match ledger
+        .iter()
+        .find(|(id, _)| record["rule"] == SETTLED_RULE && record["request_id"] == *id)
+    {
+        Some((_, payment)) => {
+            reply(201, payment).header("x-idempotency-control", "outcome=complete")
+        }
         None => Reply::status(204),
     }
 }
 
 fn reply(status: u16, body: &Value) -> Reply {
-    Reply::status(status).header("content-type", "application/json").chunk(body.to_string())
+    Reply::status(status)
+        .header("content-type", "application/json")
+        .chunk(body.to_string())
 }
 
 /// How often each caller's key was executed, and the last `x-idempotency-attempt` that the filter sent with it.
 fn report(books: &Origin) -> Value {
     let mut runs = std::collections::BTreeMap::new();
-    for seen in books.requests().iter().filter(|seen| seen.complete && seen.method == "POST") {
+    for seen in books
+        .requests()
+        .iter()
+        .filter(|seen| seen.complete && seen.method == "POST")
+    {
         let value = |name| seen.header(name).unwrap_or("-").to_owned();
-        let run = runs.entry((value("x-account-id"), value("idempotency-key"))).or_insert((0, None));
-        *run = (run.0 + 1, seen.header("x-idempotency-attempt").map(str::to_owned));
+        let run = runs
+            .entry((value("x-account-id"), value("idempotency-key")))
+            .or_insert((0, None));
+        *run = (
+            run.0 + 1,
+            seen.header("x-idempotency-attempt").map(str::to_owned),
+        );
     }
     let line = |((account, key), (runs, attempt))| json!({"account": account, "key": key, "runs": runs, "x-idempotency-attempt": attempt});
     runs.into_iter().map(line).collect()

@@ -13,43 +13,75 @@ pub async fn tell(story: &mut Story, envoys: &mut Envoys) {
     let order = pay("/payments", "order-1", 1200);
     story.page.chapter("The first request reaches the service");
     let first = story.play(0, &order, Executed(201), 1).await;
-    story.page.chapter("A retry gets the same response, and the service does not run");
+    story
+        .page
+        .chapter("A retry gets the same response, and the service does not run");
     story.play(0, &order, Replayed(&first), 1).await;
     // The native module has its records in memory.
     if let Envoys::OfTheCommand(command) = envoys {
-        story.page.chapter("The records are in a file, so a crash doesn't change that");
+        story
+            .page
+            .chapter("The records are in a file, so a crash doesn't change that");
         command.crash().await;
-        story.page.event("`idempotency run` was killed with SIGKILL, and started again");
+        story
+            .page
+            .event("`idempotency run` was killed with SIGKILL, and started again");
         story.play(0, &order, Replayed(&first), 1).await;
     }
 
-    story.page.chapter("The same key with another body is refused");
-    story.play(0, &pay("/payments", "order-1", 9900), Refused(422, "mismatch", None), 1).await;
+    story
+        .page
+        .chapter("The same key with another body is refused");
+    story
+        .play(
+            0,
+            &pay("/payments", "order-1", 9900),
+            Refused(422, "mismatch", None),
+            1,
+        )
+        .await;
     story.page.chapter("A request without a key is refused");
     let keyless = order.clone().without("idempotency-key");
-    story.play(0, &keyless, Refused(400, "missing-key", None), 0).await;
-    story.page.chapter("The same key from another caller is another payment");
-    let bobs = story.play(0, &order.clone().account("bob"), Executed(201), 1).await;
+    story
+        .play(0, &keyless, Refused(400, "missing-key", None), 0)
+        .await;
+    story
+        .page
+        .chapter("The same key from another caller is another payment");
+    let bobs = story
+        .play(0, &order.clone().account("bob"), Executed(201), 1)
+        .await;
     if bobs.body == first.body {
-        story.page.verdict("whose payment is it?", &["bob got alice's response".to_owned()]);
+        story.page.verdict(
+            "whose payment is it?",
+            &["bob got alice's response".to_owned()],
+        );
     }
 
     let workers = story.envoys[0].workers().await;
-    story.page.chapter(&format!("{DUPLICATES} concurrent duplicates on {workers} workers: one is executed"));
+    story.page.chapter(&format!(
+        "{DUPLICATES} concurrent duplicates on {workers} workers: one is executed"
+    ));
     let order = pay("/payments", "order-2", 200);
     let executed = story.play_duplicates(&order, DUPLICATES).await;
     story.play(0, &order, Replayed(&executed), 1).await;
 
-    story.page.chapter("503 means \"not processed\": the retry runs again, and its success is stored");
+    story
+        .page
+        .chapter("503 means \"not processed\": the retry runs again, and its success is stored");
     let flaky = pay("/payments/flaky", "order-3", 300);
     story.play(0, &flaky, Executed(503), 1).await;
     let second = story.play(0, &flaky, Executed(201), 2).await;
     story.play(0, &flaky, Replayed(&second), 2).await;
 
-    story.page.chapter("A handler charges the card and then fails: the retry must not charge again");
+    story
+        .page
+        .chapter("A handler charges the card and then fails: the retry must not charge again");
     let failing = pay("/payments/charge-then-fail", "order-4", 400);
     story.play(0, &failing, Executed(500), 1).await;
-    story.play(0, &failing, Refused(424, "failed", Some("status")), 1).await;
+    story
+        .play(0, &failing, Refused(424, "failed", Some("status")), 1)
+        .await;
 
     story.page.chapter(
         "A handler that rolls back fails under a rule with on_failure: release: the retry runs again",
@@ -76,7 +108,9 @@ async fn clients_that_disconnect(story: &mut Story) {
     let slow = pay("/streams/payments/slow?ms=10000", "order-7", 700);
     disconnect(story, &slow, "order-7").await;
     story.decided(&slow).await;
-    story.play(0, &slow, Refused(424, "failed", Some("client_gone")), 1).await;
+    story
+        .play(0, &slow, Refused(424, "failed", Some("client_gone")), 1)
+        .await;
 }
 
 /// Disconnects during a detached payment, whose retry then gets the response.
@@ -86,15 +120,31 @@ pub async fn leave_and_retry(story: &mut Story, key: &str, amount: u32) {
     disconnect(story, &order, key).await;
     story.service.let_go();
     let replay = story.decided(&order).await;
-    story.play(0, &order, Replayed(&Response { status: 201, ..replay }), 1).await;
+    story
+        .play(
+            0,
+            &order,
+            Replayed(&Response {
+                status: 201,
+                ..replay
+            }),
+            1,
+        )
+        .await;
 }
 
 /// Sends a request, and disconnects once it is executed.
 async fn disconnect(story: &mut Story, request: &testkit::Request, key: &str) {
     story.show_request(0, request);
     let pending = story.envoys[0].begin(request).await;
-    story.service.origin().wait_executions_of(key, 1, PATIENCE).await;
+    story
+        .service
+        .origin()
+        .wait_executions_of(key, 1, PATIENCE)
+        .await;
     pending.abort();
-    story.page.event("the client disconnected after the service had charged the card");
+    story
+        .page
+        .event("the client disconnected after the service had charged the card");
     story.count(request, 1, Vec::new());
 }

@@ -30,12 +30,19 @@ pub struct Story {
 
 /// A payment by alice.
 pub fn pay(path: &str, key: &str, amount: u32) -> Request {
-    Request::post(path).key(key).json(&json!({"amount": amount}))
+    Request::post(path)
+        .key(key)
+        .json(&json!({"amount": amount}))
 }
 
 impl Story {
     pub fn new(service: Service, envoys: Vec<Proxy>) -> Self {
-        Self { service, envoys, page: Page::new(), runs: BTreeMap::new() }
+        Self {
+            service,
+            envoys,
+            page: Page::new(),
+            runs: BTreeMap::new(),
+        }
     }
 
     /// Sends a request through the Envoy number `via`, and checks the response and how often its key has run by then.
@@ -54,7 +61,8 @@ impl Story {
 
     /// Retries a request unseen until its outcome is stored, and returns the first answer that is not 409.
     pub async fn decided(&self, request: &Request) -> Response {
-        let decided = async || Some(self.envoys[0].ask(request).await).filter(|answer| answer.status != 409);
+        let decided =
+            async || Some(self.envoys[0].ask(request).await).filter(|answer| answer.status != 409);
         poll_until(PATIENCE, "the outcome is stored", decided).await
     }
 
@@ -71,7 +79,9 @@ impl Story {
         let mut refusals = 0;
         let response = poll_until(PATIENCE, "the request is executed", async || {
             let response = self.envoys[via].ask(request).await;
-            if (response.status, response.header("x-idempotency-refusal")) != (refusal.0, Some(refusal.1)) {
+            if (response.status, response.header("x-idempotency-refusal"))
+                != (refusal.0, Some(refusal.1))
+            {
                 return Some(response);
             }
             if refusals == 0 {
@@ -84,7 +94,9 @@ impl Story {
         .await;
         if refusals > 0 {
             let seconds = start.elapsed().as_secs_f32();
-            self.page.event(&format!("refused {refusals} ×, executed after {seconds:.1} s"));
+            self.page.event(&format!(
+                "refused {refusals} ×, executed after {seconds:.1} s"
+            ));
         }
         self.check(request, &response, Expected::Executed(201), runs);
         response
@@ -98,7 +110,10 @@ impl Story {
         let (share, before) = (count / self.envoys.len(), self.metric("waited").await);
         let send = |envoy: &Proxy| burst(envoy.addr, Protocol::Http1, vec![request.clone(); share]);
         let overlap = async {
-            eventually("a duplicate waits", async || self.metric("waited").await > before).await;
+            eventually("a duplicate waits", async || {
+                self.metric("waited").await > before
+            })
+            .await;
             self.service.let_go();
         };
         let (responses, ()) = tokio::join!(all_at_once(self.envoys.iter().map(send)), overlap);
@@ -113,7 +128,8 @@ impl Story {
             .push(response);
         }
         for group in groups.iter().filter(|group| !group.is_empty()) {
-            self.page.response(&format!("{:>2} × ", group.len()), &group[0]);
+            self.page
+                .response(&format!("{:>2} × ", group.len()), &group[0]);
         }
         let [mut executed, replayed, others] = groups;
         let mut differences = Vec::new();
@@ -135,21 +151,41 @@ impl Story {
         self.page.request(request, 1);
     }
 
-    fn check(&mut self, request: &Request, response: &Response, expected: Expected<'_>, runs: usize) {
+    fn check(
+        &mut self,
+        request: &Request,
+        response: &Response,
+        expected: Expected<'_>,
+        runs: usize,
+    ) {
         self.page.response("", response);
-        let reason =
-            response.problem_type().and_then(|_| response.json()["reason"].as_str().map(str::to_owned));
-        let found = (response.status, response.is_replay(), response.problem_type(), reason);
+        let reason = response
+            .problem_type()
+            .and_then(|_| response.json()["reason"].as_str().map(str::to_owned));
+        let found = (
+            response.status,
+            response.is_replay(),
+            response.problem_type(),
+            reason,
+        );
         let (wanted, body) = match expected {
             Expected::Executed(status) => ((status, false, None, None), None),
             Expected::Replayed(first) => ((first.status, true, None, None), Some(&first.body)),
-            Expected::Refused(status, kind, reason) => {
-                ((status, false, Some(kind.to_owned()), reason.map(str::to_owned)), None)
-            }
+            Expected::Refused(status, kind, reason) => (
+                (
+                    status,
+                    false,
+                    Some(kind.to_owned()),
+                    reason.map(str::to_owned),
+                ),
+                None,
+            ),
         };
         let mut differences = Vec::new();
         if found != wanted {
-            differences.push(format!("expected (status, replay, refusal, reason) {wanted:?}, got {found:?}"));
+            differences.push(format!(
+                "expected (status, replay, refusal, reason) {wanted:?}, got {found:?}"
+            ));
         }
         if body.is_some_and(|body| *body != response.body) {
             differences.push("the body differs from the stored response".to_owned());
@@ -168,7 +204,10 @@ impl Story {
         } else if total != self.runs.values().sum::<usize>() {
             differences.push("the service ran for another key".to_owned());
         }
-        self.page.verdict(&format!("service runs: {found} for this key, {total} in all"), &differences);
+        self.page.verdict(
+            &format!("service runs: {found} for this key, {total} in all"),
+            &differences,
+        );
     }
 
     /// The sum over all Envoys.
@@ -189,7 +228,10 @@ impl Story {
             }
         }
         sums.retain(|_, sum| *sum > 0);
-        let counters: Vec<String> = sums.iter().map(|(name, sum)| format!("{name} {sum}")).collect();
+        let counters: Vec<String> = sums
+            .iter()
+            .map(|(name, sum)| format!("{name} {sum}"))
+            .collect();
         let met = self.page.conclude(&counters);
         if !met {
             for (via, envoy) in self.envoys.iter().enumerate() {

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use testkit::provided::built;
 use testkit::{
-    Barrier, Behaviour, Client, Origin, PATIENCE, Port, Process, Protocol, envoy, eventually, new_payment,
-    poll_until, send_once, unique_key,
+    Barrier, Behaviour, Client, Origin, PATIENCE, Port, Process, Protocol, envoy, eventually,
+    new_payment, poll_until, send_once, unique_key,
 };
 
 /// Twice the default `lock_ttl`.
@@ -19,26 +19,46 @@ const AFTER_THE_LEASE: Duration = Duration::from_secs(120);
 async fn a_request_that_was_running_at_a_crash_does_not_run_again() {
     // The demo starts the command that lies beside it.
     built("IDEMPOTENCY_MODULE", "build-demo", "dist/idempotency.wasm");
-    let (origin, port, folder) = (Origin::start().await, Port::new(), tempfile::tempdir().unwrap());
+    let (origin, port, folder) = (
+        Origin::start().await,
+        Port::new(),
+        tempfile::tempdir().unwrap(),
+    );
     let start = async || {
         let mut demo = Command::new(env!("CARGO_BIN_EXE_demo"));
-        demo.current_dir(&folder).env_clear().env("TMPDIR", folder.path()).env("ENVOY_PATH", envoy::binary());
-        demo.env("UPSTREAM", origin.addr().to_string()).env("PORT", port.number().to_string());
+        demo.current_dir(&folder)
+            .env_clear()
+            .env("TMPDIR", folder.path())
+            .env("ENVOY_PATH", envoy::binary());
+        demo.env("UPSTREAM", origin.addr().to_string())
+            .env("PORT", port.number().to_string());
         let process = Process::start(demo, folder.path().join(unique_key()));
-        eventually("the command listens", async || process.output().contains("listening on")).await;
+        eventually("the command listens", async || {
+            process.output().contains("listening on")
+        })
+        .await;
         process
     };
     origin.on("/pay", Behaviour::first_waits(&Barrier::new()));
     let (key, request) = new_payment("/pay");
     let mut process = start().await;
-    let _pending = Client::connect(port.addr(), Protocol::Http1).await.start(&request).await.unwrap();
+    let _pending = Client::connect(port.addr(), Protocol::Http1)
+        .await
+        .start(&request)
+        .await
+        .unwrap();
     origin.wait_executions_of(&key, 1, PATIENCE).await;
     process.kill();
-    eventually("Envoy ends", async || TcpStream::connect(port.addr()).is_err()).await;
+    eventually("Envoy ends", async || {
+        TcpStream::connect(port.addr()).is_err()
+    })
+    .await;
 
     let _process = start().await;
     let status = poll_until(AFTER_THE_LEASE, "the lease ends", async || {
-        let response = send_once(port.addr(), Protocol::Http1, &request).await.ok()?;
+        let response = send_once(port.addr(), Protocol::Http1, &request)
+            .await
+            .ok()?;
         (response.status != 409).then_some(response.status)
     });
     assert_eq!((status.await, origin.executions_of(&key)), (424, 1));

@@ -35,8 +35,11 @@ pub fn config(data: &[u8]) {
         check(errors);
     }
     // Compare with the same tree as a Struct, which has no duplicate members and no integers.
-    let Ok(serde_json::Value::Object(tree)) = serde_json::from_slice(data) else { return };
-    let is_exact = |number: &serde_json::Number| number.as_i64().is_none_or(|whole| whole.abs() < 1 << 53);
+    let Ok(serde_json::Value::Object(tree)) = serde_json::from_slice(data) else {
+        return;
+    };
+    let is_exact =
+        |number: &serde_json::Number| number.as_i64().is_none_or(|whole| whole.abs() < 1 << 53);
     if tree.is_empty() || !numbers_of(&tree.clone().into()).iter().all(is_exact) {
         return;
     }
@@ -62,7 +65,9 @@ fn numbers_of(value: &serde_json::Value) -> Vec<serde_json::Number> {
         serde_json::Value::Number(number) => vec![number.clone()],
         serde_json::Value::Array(items) => items.iter().flat_map(numbers_of).collect(),
         serde_json::Value::Object(members) => members.values().flat_map(numbers_of).collect(),
-        serde_json::Value::Null | serde_json::Value::Bool(_) | serde_json::Value::String(_) => Vec::new(),
+        serde_json::Value::Null | serde_json::Value::Bool(_) | serde_json::Value::String(_) => {
+            Vec::new()
+        }
     }
 }
 
@@ -72,7 +77,12 @@ pub fn encode(tree: serde_json::Map<String, serde_json::Value>) -> Vec<u8> {
 }
 
 fn to_struct(tree: serde_json::Map<String, serde_json::Value>) -> Struct {
-    Struct { fields: tree.into_iter().map(|(name, value)| (name, to_value(value))).collect() }
+    Struct {
+        fields: tree
+            .into_iter()
+            .map(|(name, value)| (name, to_value(value)))
+            .collect(),
+    }
 }
 
 fn to_value(value: serde_json::Value) -> Value {
@@ -81,17 +91,22 @@ fn to_value(value: serde_json::Value) -> Value {
         serde_json::Value::Bool(truth) => Kind::BoolValue(truth),
         serde_json::Value::Number(number) => Kind::NumberValue(number.as_f64().unwrap_or_default()),
         serde_json::Value::String(text) => Kind::StringValue(text),
-        serde_json::Value::Array(items) => {
-            Kind::ListValue(ListValue { values: items.into_iter().map(to_value).collect() })
-        }
+        serde_json::Value::Array(items) => Kind::ListValue(ListValue {
+            values: items.into_iter().map(to_value).collect(),
+        }),
         serde_json::Value::Object(members) => Kind::StructValue(to_struct(members)),
     };
     Value { kind: Some(kind) }
 }
 
 fn from_struct(tree: Struct) -> Option<serde_json::Value> {
-    let members = tree.fields.into_iter().map(|(name, value)| Some((name, from_value(value)?)));
-    members.collect::<Option<_>>().map(serde_json::Value::Object)
+    let members = tree
+        .fields
+        .into_iter()
+        .map(|(name, value)| Some((name, from_value(value)?)));
+    members
+        .collect::<Option<_>>()
+        .map(serde_json::Value::Object)
 }
 
 /// `None` for a number that JSON can't write exactly.
@@ -106,9 +121,12 @@ fn from_value(value: Value) -> Option<serde_json::Value> {
             (again == number).then_some(text)?.into()
         }
         Some(Kind::StringValue(text)) => text.into(),
-        Some(Kind::ListValue(list)) => {
-            serde_json::Value::Array(list.values.into_iter().map(from_value).collect::<Option<_>>()?)
-        }
+        Some(Kind::ListValue(list)) => serde_json::Value::Array(
+            list.values
+                .into_iter()
+                .map(from_value)
+                .collect::<Option<_>>()?,
+        ),
         Some(Kind::StructValue(members)) => from_struct(members)?,
     })
 }
@@ -124,12 +142,19 @@ pub fn config_struct(data: &[u8]) {
     }
     let decoded = Struct::decode(data).ok();
     if let Ok(loaded) = &loaded {
-        let tree = decoded.and_then(from_struct).expect("another implementation reads what was accepted");
-        assert_eq!(shown(load(tree.to_string().as_bytes())).as_ref(), Ok(loaded));
+        let tree = decoded
+            .and_then(from_struct)
+            .expect("another implementation reads what was accepted");
+        assert_eq!(
+            shown(load(tree.to_string().as_bytes())).as_ref(),
+            Ok(loaded)
+        );
         return;
     }
     // A re-encoded Struct must load like its JSON equivalent.
-    let Some(tree) = decoded.filter(|tree| !tree.fields.is_empty()) else { return };
+    let Some(tree) = decoded.filter(|tree| !tree.fields.is_empty()) else {
+        return;
+    };
     let again = shown(load(&tree.encode_to_vec()));
     if let Some(json) = from_struct(tree) {
         match (again, shown(load(json.to_string().as_bytes()))) {
@@ -144,34 +169,63 @@ pub fn config_struct(data: &[u8]) {
 /// literal path, a prefix and a host.
 pub fn path_match(data: &[u8]) {
     let [pattern, authority, path] = super::lines(data);
-    let Ok(pattern) = std::str::from_utf8(pattern) else { return };
+    let Ok(pattern) = std::str::from_utf8(pattern) else {
+        return;
+    };
     let bare = path.split(|byte| *byte == b'?').next().unwrap_or_default();
     // A rule matches canonical paths exactly as its pattern does. For other paths it may match more.
     let is_plain = !bare.ends_with(b"/")
         && bare.starts_with(b"/")
         && !bare.windows(2).any(|pair| pair == b"//")
-        && bare.iter().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'/' | b'-'));
+        && bare
+            .iter()
+            .all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'/' | b'-'));
     let agrees = |covers: bool, matches: bool| covers == matches || covers && !is_plain;
 
     let lower = pattern.to_ascii_lowercase();
-    let (name, begin) = (lower.strip_suffix('/').unwrap_or(&lower).as_bytes(), lower.as_bytes());
-    if let Some(covers) = covers(&serde_json::json!({"path": {"exact": pattern}}), authority, path) {
+    let (name, begin) = (
+        lower.strip_suffix('/').unwrap_or(&lower).as_bytes(),
+        lower.as_bytes(),
+    );
+    if let Some(covers) = covers(
+        &serde_json::json!({"path": {"exact": pattern}}),
+        authority,
+        path,
+    ) {
         assert!(agrees(covers, name == bare), "{pattern:?}");
     }
-    if let Some(covers) = covers(&serde_json::json!({"path": {"prefix": pattern}}), authority, path) {
-        assert!(agrees(covers, bare.starts_with(begin) || bare == name), "{pattern:?}");
+    if let Some(covers) = covers(
+        &serde_json::json!({"path": {"prefix": pattern}}),
+        authority,
+        path,
+    ) {
+        assert!(
+            agrees(covers, bare.starts_with(begin) || bare == name),
+            "{pattern:?}"
+        );
     }
-    if let Some(covers) = covers(&serde_json::json!({"path": {"regex": pattern}}), authority, path)
-        && pattern.is_ascii()
+    if let Some(covers) = covers(
+        &serde_json::json!({"path": {"regex": pattern}}),
+        authority,
+        path,
+    ) && pattern.is_ascii()
         && bare.is_ascii()
         && let optional = if pattern.ends_with('/') { "?" } else { "" }
         && let Ok(regex) = regex::Regex::new(&format!(r"\A(?i:{pattern}{optional})\z"))
     {
         // The engines' character classes agree only on ASCII.
-        assert!(agrees(covers, regex.is_match(std::str::from_utf8(bare).unwrap())), "{pattern:?}");
+        assert!(
+            agrees(covers, regex.is_match(std::str::from_utf8(bare).unwrap())),
+            "{pattern:?}"
+        );
     }
     if let Some(covers) = covers(&serde_json::json!({"hosts": [pattern]}), authority, path) {
-        assert_eq!(covers, host_matches(pattern, authority), "{pattern:?} {}", authority.escape_ascii());
+        assert_eq!(
+            covers,
+            host_matches(pattern, authority),
+            "{pattern:?} {}",
+            authority.escape_ascii()
+        );
     }
 }
 
@@ -181,18 +235,27 @@ fn covers(matcher: &serde_json::Value, authority: &[u8], path: &[u8]) -> Option<
         "rules": [{"name": "r", "scope": "shared", "match": matcher}]});
     let config = load(json.to_string().as_bytes()).ok()?;
     let authority = Authority::parse(authority, b"");
-    let rules = RuleIndex::of(&config.rules).candidates(&config.rules, b"POST", path, &RouteOverride::None);
-    Some(match decide_coverage(rules.unwrap_or_default(), b"POST", &authority, path, &RouteOverride::None) {
-        Coverage::Covered(rule) => {
-            assert_eq!(rule.name, "r");
-            true
-        }
-        Coverage::Bypass(bypass) => {
-            assert_eq!(bypass, Bypass::NotCovered);
-            false
-        }
-        Coverage::Misconfigured => panic!("no route names a rule"),
-    })
+    let rules =
+        RuleIndex::of(&config.rules).candidates(&config.rules, b"POST", path, &RouteOverride::None);
+    Some(
+        match decide_coverage(
+            rules.unwrap_or_default(),
+            b"POST",
+            &authority,
+            path,
+            &RouteOverride::None,
+        ) {
+            Coverage::Covered(rule) => {
+                assert_eq!(rule.name, "r");
+                true
+            }
+            Coverage::Bypass(bypass) => {
+                assert_eq!(bypass, Bypass::NotCovered);
+                false
+            }
+            Coverage::Misconfigured => panic!("no route names a rule"),
+        },
+    )
 }
 
 fn host_matches(pattern: &str, authority: &[u8]) -> bool {
@@ -209,10 +272,15 @@ fn host_matches(pattern: &str, authority: &[u8]) -> bool {
         return true;
     }
     let name = name.strip_suffix(b".").unwrap_or(name);
-    let number = |port: &[u8]| String::from_utf8_lossy(port).trim_start_matches('0').to_owned();
+    let number = |port: &[u8]| {
+        String::from_utf8_lossy(port)
+            .trim_start_matches('0')
+            .to_owned()
+    };
     let (expected, expected_port) = split_port(pattern.as_bytes());
     // A pattern without a port covers every port.
-    if expected_port.is_some_and(|expected| port.map_or(String::new(), number) != number(expected)) {
+    if expected_port.is_some_and(|expected| port.map_or(String::new(), number) != number(expected))
+    {
         return false;
     }
     match expected.strip_prefix(b"*") {
@@ -223,8 +291,14 @@ fn host_matches(pattern: &str, authority: &[u8]) -> bool {
 
 /// Splits off the digits after the last colon, except in an unbracketed IPv6 address.
 fn split_port(authority: &[u8]) -> (&[u8], Option<&[u8]>) {
-    let Some(colon) = authority.iter().rposition(|byte| *byte == b':') else { return (authority, None) };
+    let Some(colon) = authority.iter().rposition(|byte| *byte == b':') else {
+        return (authority, None);
+    };
     let (name, port) = (&authority[..colon], &authority[colon + 1..]);
     let is_address = name.contains(&b':') && !name.ends_with(b"]");
-    if is_address || !port.iter().all(u8::is_ascii_digit) { (authority, None) } else { (name, Some(port)) }
+    if is_address || !port.iter().all(u8::is_ascii_digit) {
+        (authority, None)
+    } else {
+        (name, Some(port))
+    }
 }

@@ -22,18 +22,28 @@ pub fn control_header(data: &[u8]) {
         assert_eq!(parsed, None);
     }
 
-    let config = crate::plugin(r#""scope": "shared", "on_failure": "release", "control": {"header": "c"}"#);
+    let config =
+        crate::plugin(r#""scope": "shared", "on_failure": "release", "control": {"header": "c"}"#);
     let rule = &config.rules[0];
     let headers = HeaderBlock::from_pairs(lines.iter().map(|line| ("c", *line)));
     for status in [103, 200, 307, 409, 500, 503] {
         let verdict = Verdict::of_service(rule, status, &headers);
         if parsed.is_none() || status < 200 {
             let objection = (status >= 200).then_some(Objection::Malformed);
-            assert_eq!(verdict, Verdict { objection, ..Verdict::of_status(rule, status) });
+            assert_eq!(
+                verdict,
+                Verdict {
+                    objection,
+                    ..Verdict::of_status(rule, status)
+                }
+            );
         }
         let end = verdict.terms.claim_end(rule, verdict.outcome(None, b""));
         assert!(status != 200 || !matches!(end, ClaimEnd::Release(_)));
-        for ttl in [verdict.terms.record_ttl(rule), verdict.terms.failed_ttl(rule, Reason::Status(status))] {
+        for ttl in [
+            verdict.terms.record_ttl(rule),
+            verdict.terms.failed_ttl(rule, Reason::Status(status)),
+        ] {
             assert!((rule.lock_ttl * 2..=rule.record_ttl).contains(&ttl));
         }
     }
@@ -41,13 +51,25 @@ pub fn control_header(data: &[u8]) {
 
 /// Reads the members from the library's parsed dictionary.
 fn reference(lines: &[&[u8]]) -> Option<Directives> {
-    let text = |line: &&[u8]| String::from_utf8_lossy(line).trim_matches([' ', '\t']).to_owned();
+    let text = |line: &&[u8]| {
+        String::from_utf8_lossy(line)
+            .trim_matches([' ', '\t'])
+            .to_owned()
+    };
     let value = lines.iter().map(text).collect::<Vec<_>>().join(", ");
     let dictionary: Dictionary = Parser::new(&value).parse().ok()?;
     let mut directives = Directives::default();
     for (name, entry) in &dictionary {
-        let item = if let ListEntry::Item(item) = entry { Some(&item.bare_item) } else { None };
-        match (name.as_str(), item.and_then(BareItem::as_token).map(|token| token.as_str())) {
+        let item = if let ListEntry::Item(item) = entry {
+            Some(&item.bare_item)
+        } else {
+            None
+        };
+        match (
+            name.as_str(),
+            item.and_then(BareItem::as_token)
+                .map(|token| token.as_str()),
+        ) {
             ("outcome", Some("complete")) => directives.outcome = Some(StatusMeaning::Replay),
             ("outcome", Some("fail")) => directives.outcome = Some(StatusMeaning::Failure),
             ("outcome", Some("release")) => directives.outcome = Some(StatusMeaning::Release),

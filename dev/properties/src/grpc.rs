@@ -45,16 +45,27 @@ struct Read {
 /// Reads a call as the filter does, and checks that `explain` finds the same key.
 fn read(encoding: &str, body: &[u8]) -> Read {
     let rule = &plugin(RULE).rules[0];
-    let headers =
-        HeaderBlock::from_pairs([("content-type", "application/grpc"), ("grpc-encoding", encoding)]);
-    let head = RequestHead { headers: &headers, attributes: &NoAttributes };
+    let headers = HeaderBlock::from_pairs([
+        ("content-type", "application/grpc"),
+        ("grpc-encoding", encoding),
+    ]);
+    let head = RequestHead {
+        headers: &headers,
+        attributes: &NoAttributes,
+    };
     let mut hasher = FingerprintHasher::start(rule, &head);
     hasher.update_body(body);
     let digests = hasher.finish();
     let values = read_head(rule, &head).unwrap();
-    let key = digests.found.map_err(drop).and_then(|found| values.key(rule, &found).map_err(drop));
+    let key = digests
+        .found
+        .map_err(drop)
+        .and_then(|found| values.key(rule, &found).map_err(drop));
     assert_eq!(read_key(rule, &head, body).map_err(drop), key);
-    Read { key, fingerprint: digests.current }
+    Read {
+        key,
+        fingerprint: digests.current,
+    }
 }
 
 fn key_by_prost(message: &[u8]) -> Result<Option<IdempotencyKey>, ()> {
@@ -66,7 +77,9 @@ fn key_by_prost(message: &[u8]) -> Result<Option<IdempotencyKey>, ()> {
     match Keys::decode(message).map_err(drop)?.keys.as_slice() {
         [] => Ok(None),
         [key] if key.is_empty() => Ok(None),
-        [key] => IdempotencyKey::from_value(key, &plugin(RULE).rules[0].key).map(Some).map_err(drop),
+        [key] => IdempotencyKey::from_value(key, &plugin(RULE).rules[0].key)
+            .map(Some)
+            .map_err(drop),
         [_, _, ..] => Err(()),
     }
 }
@@ -78,8 +91,14 @@ fn compressed_frame(bytes: &[u8]) -> Vec<u8> {
 /// A gzip member with one uncompressed block (RFC 1951 section 3.2.4), and zeros for its checksum.
 fn stored_gzip(data: &[u8]) -> Vec<u8> {
     let length = u16::try_from(data.len()).unwrap();
-    [&b"\x1f\x8b\x08\0\0\0\0\0\0\x03\x01"[..], &length.to_le_bytes(), &(!length).to_le_bytes(), data, &[0; 8]]
-        .concat()
+    [
+        &b"\x1f\x8b\x08\0\0\0\0\0\0\x03\x01"[..],
+        &length.to_le_bytes(),
+        &(!length).to_le_bytes(),
+        data,
+        &[0; 8],
+    ]
+    .concat()
 }
 
 /// A message as a service reads it.
@@ -112,9 +131,15 @@ impl Written {
     fn random(random: &mut Rng, levels: usize) -> Self {
         let word = |random: &mut Rng| random.below(20).to_string();
         let entries = (0..random.below(levels + 1))
-            .map(|_| Entry { key: word(random), value: Self::random(random, levels - 1) })
+            .map(|_| Entry {
+                key: word(random),
+                value: Self::random(random, levels - 1),
+            })
             .collect();
-        Self { entries, list: (0..random.below(3)).map(|_| word(random)).collect() }
+        Self {
+            entries,
+            list: (0..random.below(3)).map(|_| word(random)).collect(),
+        }
     }
 
     fn shuffle_maps(&mut self, random: &mut Rng) {
@@ -136,7 +161,9 @@ impl Written {
 
     fn has_distinct_keys(&self) -> bool {
         let mut keys = BTreeSet::new();
-        self.entries.iter().all(|entry| keys.insert(&entry.key) && entry.value.has_distinct_keys())
+        self.entries
+            .iter()
+            .all(|entry| keys.insert(&entry.key) && entry.value.has_distinct_keys())
     }
 }
 
@@ -149,9 +176,15 @@ fn reordered_maps(random: &mut Rng) {
         other.change(random);
     }
     let bytes = [&one, &other].map(Message::encode_to_vec);
-    let [value, other_value] = bytes.each_ref().map(|bytes| Tree::decode(bytes.as_slice()).unwrap());
+    let [value, other_value] = bytes
+        .each_ref()
+        .map(|bytes| Tree::decode(bytes.as_slice()).unwrap());
     let [hash, other_hash] = bytes.map(|bytes| read("identity", &grpc_frame(bytes)).fingerprint);
     if hash == other_hash || one.has_distinct_keys() {
-        assert_eq!(hash == other_hash, value == other_value, "{one:?} and {other:?}");
+        assert_eq!(
+            hash == other_hash,
+            value == other_value,
+            "{one:?} and {other:?}"
+        );
     }
 }

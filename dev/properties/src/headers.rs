@@ -20,15 +20,23 @@ pub fn header_map(data: &[u8]) {
     assert_eq!(parsed.as_ref().ok().map(pairs_of), reference);
     let Ok(block) = parsed else { return };
     let pairs = pairs_of(&block);
-    assert_eq!((block.len(), block.is_empty()), (pairs.len(), pairs.is_empty()));
+    assert_eq!(
+        (block.len(), block.is_empty()),
+        (pairs.len(), pairs.is_empty())
+    );
     if !data.is_empty() {
         assert_eq!(serialize_pairs(&pairs), data);
     }
     assert_eq!(pairs_of(&HeaderBlock::from_pairs(borrowed(&pairs))), pairs);
     for (name, value) in &pairs {
-        let Ok(name) = std::str::from_utf8(name) else { continue };
+        let Ok(name) = std::str::from_utf8(name) else {
+            continue;
+        };
         assert!(block.lines(name).any(|line| line == value));
-        let count = pairs.iter().filter(|(other, _)| other.eq_ignore_ascii_case(name.as_bytes())).count();
+        let count = pairs
+            .iter()
+            .filter(|(other, _)| other.eq_ignore_ascii_case(name.as_bytes()))
+            .count();
         assert_eq!(block.lines(&name.to_ascii_uppercase()).count(), count);
     }
     for cut in [data.len() / 2, data.len().saturating_sub(1)] {
@@ -37,11 +45,17 @@ pub fn header_map(data: &[u8]) {
 }
 
 fn pairs_of(block: &HeaderBlock) -> Pairs {
-    block.iter().map(|(name, value)| (name.to_vec(), value.to_vec())).collect()
+    block
+        .iter()
+        .map(|(name, value)| (name.to_vec(), value.to_vec()))
+        .collect()
 }
 
 fn borrowed(pairs: &Pairs) -> Vec<(&[u8], &[u8])> {
-    pairs.iter().map(|(name, value)| (name.as_slice(), value.as_slice())).collect()
+    pairs
+        .iter()
+        .map(|(name, value)| (name.as_slice(), value.as_slice()))
+        .collect()
 }
 
 /// A naive parser written from the format's description.
@@ -50,7 +64,12 @@ fn reference_parse(data: &[u8]) -> Option<Pairs> {
         return Some(Pairs::new());
     }
     let integer = |at: usize| {
-        Some(u32::from_le_bytes([*data.get(at)?, *data.get(at + 1)?, *data.get(at + 2)?, *data.get(at + 3)?]))
+        Some(u32::from_le_bytes([
+            *data.get(at)?,
+            *data.get(at + 1)?,
+            *data.get(at + 2)?,
+            *data.get(at + 3)?,
+        ]))
     };
     let count = integer(0)? as usize;
     if count > data.len() {
@@ -72,7 +91,9 @@ fn reference_parse(data: &[u8]) -> Option<Pairs> {
 
 /// `name: value` lines as a header map.
 pub(super) fn text_block(data: &[u8]) -> HeaderBlock {
-    let lines = data.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
+    let lines = data
+        .split(|byte| *byte == b'\n')
+        .filter(|line| !line.is_empty());
     HeaderBlock::from_pairs(lines.map(|line| super::split_once(line, b": ").unwrap_or((line, b""))))
 }
 
@@ -94,20 +115,41 @@ pub fn response_head(data: &[u8]) {
     for (name, value) in &kept {
         assert!(response.iter().any(|line| line == (*name, *value)));
         assert!(!name.starts_with(b":") && !name.starts_with(b"x-envoy-") && *name != b"x-drop");
-        assert!(![&b"connection"[..], b"transfer-encoding", b"content-length", b"te"].contains(name));
+        assert!(
+            ![
+                &b"connection"[..],
+                b"transfer-encoding",
+                b"content-length",
+                b"te"
+            ]
+            .contains(name)
+        );
         assert!(*name == b"set-cookie" || !options.contains(&name.to_ascii_lowercase()));
     }
-    let cookies = response.iter().filter(|(name, _)| *name == b"set-cookie").count();
-    assert_eq!(kept.iter().filter(|(name, _)| *name == b"set-cookie").count(), cookies);
+    let cookies = response
+        .iter()
+        .filter(|(name, _)| *name == b"set-cookie")
+        .count();
+    assert_eq!(
+        kept.iter()
+            .filter(|(name, _)| *name == b"set-cookie")
+            .count(),
+        cookies
+    );
     for (name, _) in tombstone_headers(&response, rule) {
         assert!([&b"location"[..], b"etag"].contains(&name));
     }
 
-    let Some(mut encoder) = ResponseEncoder::begin(201, kept.iter().copied(), None) else { return };
+    let Some(mut encoder) = ResponseEncoder::begin(201, kept.iter().copied(), None) else {
+        return;
+    };
     encoder.push(b"body");
     let bytes = encoder.finish();
     let stored = StoredResponse::decode(&bytes).expect("what was encoded");
-    assert_eq!((stored.status, &stored.headers, stored.body), (201, &kept, Some(&b"body"[..])));
+    assert_eq!(
+        (stored.status, &stored.headers, stored.body),
+        (201, &kept, Some(&b"body"[..]))
+    );
     let reply = replay(&stored, bytes.len() - 4, rule, None);
     let own = HeaderBlock::parse(reply.headers).expect("a header map");
     assert_eq!(own.first("idempotent-replayed"), Some(&b"true"[..]));
@@ -118,7 +160,10 @@ pub fn response_head(data: &[u8]) {
             let head = HeaderBlock::parse(head).expect("a header map");
             assert_same_lines(&own, &head, &own);
             let others = |block: &HeaderBlock| -> Pairs {
-                pairs_of(block).into_iter().filter(|(name, _)| !is_own(&own, name)).collect()
+                pairs_of(block)
+                    .into_iter()
+                    .filter(|(name, _)| !is_own(&own, name))
+                    .collect()
             };
             assert_eq!(others(&head), others(&made));
         }
@@ -128,12 +173,19 @@ pub fn response_head(data: &[u8]) {
 /// Asserts that `head` matches `expected` for each header name in `own`.
 fn assert_same_lines(own: &HeaderBlock, head: &HeaderBlock, expected: &HeaderBlock) {
     let lines = |block: &HeaderBlock| -> Pairs {
-        pairs_of(block).into_iter().filter(|(name, _)| is_own(own, name)).collect()
+        pairs_of(block)
+            .into_iter()
+            .filter(|(name, _)| is_own(own, name))
+            .collect()
     };
     assert_eq!(lines(head), lines(expected));
 }
 
 fn is_own(own: &HeaderBlock, name: &[u8]) -> bool {
     let is_message = name == b"grpc-message" && own.first("grpc-status").is_some();
-    name == b"content-type" || is_message || own.iter().any(|(known, _)| known.eq_ignore_ascii_case(name))
+    name == b"content-type"
+        || is_message
+        || own
+            .iter()
+            .any(|(known, _)| known.eq_ignore_ascii_case(name))
 }

@@ -39,7 +39,10 @@ fn victims(key: &str) -> Request {
 
 /// Returns the status and body that a client received.
 fn seen(proxy: &Proxy, id: StreamId) -> Option<(u16, &[u8])> {
-    proxy.received.get(&id).map(|Message { status, body, .. }| (*status, body.as_slice()))
+    proxy
+        .received
+        .get(&id)
+        .map(|Message { status, body, .. }| (*status, body.as_slice()))
 }
 
 /// Each line of the input is a step of the attacker. What it sees is the same whether the victim is there or not, and the victim is
@@ -56,16 +59,29 @@ pub fn isolation(data: &[u8]) {
 
     let steps: Vec<&[u8]> = data.split(|byte| *byte == b'\n').take(MOST_STEPS).collect();
     let in_company = attack(&mut shared, &steps);
-    assert_eq!(in_company, attack(&mut alone, &steps), "the attacker sees whether the victim is there");
+    assert_eq!(
+        in_company,
+        attack(&mut alone, &steps),
+        "the attacker sees whether the victim is there"
+    );
 
     assert!(shared.executions.contains(&running) && seen(&shared, running).is_none());
     shared.respond(running, 201, SECRET);
     let fresh = shared.send(&victims("fresh"));
-    assert!(shared.executions.contains(&fresh), "a new request of the victim is refused");
+    assert!(
+        shared.executions.contains(&fresh),
+        "a new request of the victim is refused"
+    );
     for (key, first) in [(KEY, finished), ("running", running)] {
         let retry = shared.send(&victims(key));
-        assert!(!shared.executions.contains(&retry), "a retry of the victim runs again");
-        assert_eq!((seen(&shared, first), seen(&shared, retry)), (Some((201, SECRET)), Some((201, SECRET))));
+        assert!(
+            !shared.executions.contains(&retry),
+            "a retry of the victim runs again"
+        );
+        assert_eq!(
+            (seen(&shared, first), seen(&shared, retry)),
+            (Some((201, SECRET)), Some((201, SECRET)))
+        );
     }
 }
 
@@ -76,11 +92,15 @@ type Sight = (bool, Option<(u16, Vec<u8>)>);
 fn attack(proxy: &mut Proxy, steps: &[&[u8]]) -> Vec<Sight> {
     let mut sent = Vec::new();
     for step in steps {
-        let Some((step, rest)) = step.split_first() else { continue };
+        let Some((step, rest)) = step.split_first() else {
+            continue;
+        };
         match step {
             // The upstream answers the last request, or the client disconnects.
             b'0'..=b'9' | b'x' => {
-                let Some(last) = sent.last().copied().filter(|id| proxy.is_open(*id)) else { continue };
+                let Some(last) = sent.last().copied().filter(|id| proxy.is_open(*id)) else {
+                    continue;
+                };
                 if *step == b'x' {
                     proxy.disconnect(last);
                 } else if proxy.executions.contains(&last) {
@@ -96,7 +116,14 @@ fn attack(proxy: &mut Proxy, steps: &[&[u8]]) -> Vec<Sight> {
         let seen = seen(proxy, *id).map(|(status, body)| {
             // This body reveals the rule's typical request duration across all callers.
             let is_in_flight = status == 409 && body.windows(10).any(|part| part == b"/in-flight");
-            (status, if is_in_flight { b"in flight".to_vec() } else { body.to_vec() })
+            (
+                status,
+                if is_in_flight {
+                    b"in flight".to_vec()
+                } else {
+                    body.to_vec()
+                },
+            )
         });
         (proxy.executions.contains(id), seen)
     };
@@ -117,15 +144,23 @@ fn request(fields: &[u8]) -> Request {
     let mut request = Request::post("", body).with("idempotency-key", key);
     let mut set = BTreeSet::new();
     for field in fields.take(8) {
-        let Some((name, value)) = super::split_once(field, b": ") else { continue };
-        let Ok(name) = std::str::from_utf8(name) else { continue };
+        let Some((name, value)) = super::split_once(field, b": ") else {
+            continue;
+        };
+        let Ok(name) = std::str::from_utf8(name) else {
+            continue;
+        };
         let name = name.to_ascii_lowercase();
         // The proxy rejects repeated pseudo-headers.
         let is_repeated_pseudo = name.starts_with(':') && !set.insert(name.clone());
         if name.is_empty() || name == "x-account-id" || is_repeated_pseudo {
             continue;
         }
-        request = if name.starts_with(':') { request.with(&name, value) } else { request.and(&name, value) };
+        request = if name.starts_with(':') {
+            request.with(&name, value)
+        } else {
+            request.and(&name, value)
+        };
     }
     request.with("x-account-id", "attacker")
 }

@@ -12,7 +12,11 @@ use sfv::{BareItem, Parser, Version};
 const MAX_LENGTH: usize = 40;
 
 fn policy(syntax: KeySyntax, format: KeyFormat) -> KeyPolicy {
-    KeyPolicy { max_length: MAX_LENGTH, format, syntax }
+    KeyPolicy {
+        max_length: MAX_LENGTH,
+        format,
+        syntax,
+    }
 }
 
 fn parse(lines: &[&[u8]], syntax: KeySyntax) -> Result<Option<Vec<u8>>, KeyError> {
@@ -29,7 +33,10 @@ pub fn key_header(data: &[u8]) {
     let lenient = parse(&lines, KeySyntax::Lenient);
     let strict = parse(&lines, KeySyntax::Strict);
     if lines.len() > 1 {
-        assert_eq!((lenient, strict), (Err(KeyError::SeveralLines), Err(KeyError::SeveralLines)));
+        assert_eq!(
+            (lenient, strict),
+            (Err(KeyError::SeveralLines), Err(KeyError::SeveralLines))
+        );
         return;
     }
     let value = trim(lines[0]);
@@ -54,7 +61,10 @@ pub fn key_header(data: &[u8]) {
         let is_bare = is_fit(value)
             && !value.iter().any(|byte| b"\",;\\()".contains(byte))
             && !matches!(value[0], b'?' | b':');
-        assert_eq!(lenient.clone().ok().flatten().as_deref(), is_bare.then_some(value));
+        assert_eq!(
+            lenient.clone().ok().flatten().as_deref(),
+            is_bare.then_some(value)
+        );
     }
     if let Ok(Some(key)) = &lenient {
         // Quoting the key and adding parameters must not change it.
@@ -67,7 +77,10 @@ pub fn key_header(data: &[u8]) {
         }
         quoted.extend_from_slice(b"\";a;b=\"x,y\"\t");
         assert_eq!(parse(&[&quoted], KeySyntax::Strict), Ok(Some(key.clone())));
-        let uuid = parse_key(lines.iter().copied(), &policy(KeySyntax::Lenient, KeyFormat::Uuid));
+        let uuid = parse_key(
+            lines.iter().copied(),
+            &policy(KeySyntax::Lenient, KeyFormat::Uuid),
+        );
         assert_eq!(uuid.is_ok(), is_uuid(key));
     }
 }
@@ -87,12 +100,20 @@ fn is_uuid(key: &[u8]) -> bool {
     let text = String::from_utf8_lossy(key);
     let groups: Vec<&str> = text.split('-').collect();
     groups.iter().map(|group| group.len()).eq([8, 4, 4, 4, 12])
-        && groups.concat().chars().all(|digit| digit.is_ascii_hexdigit())
+        && groups
+            .concat()
+            .chars()
+            .all(|digit| digit.is_ascii_hexdigit())
 }
 
 fn rfc_9651_string(value: &[u8]) -> Option<Vec<u8>> {
-    let item: sfv::Item = Parser::new(value).with_version(Version::Rfc9651).parse().ok()?;
-    let BareItem::String(text) = item.bare_item else { return None };
+    let item: sfv::Item = Parser::new(value)
+        .with_version(Version::Rfc9651)
+        .parse()
+        .ok()?;
+    let BareItem::String(text) = item.bare_item else {
+        return None;
+    };
     Some(text.as_str().as_bytes().to_vec())
 }
 
@@ -107,14 +128,26 @@ pub fn problem_detail(data: &[u8]) {
         check(Problem::InvalidKey { why }, &text, &[]);
     }
     let headers = vec![(b"location".to_vec(), location.to_vec())];
-    let number = u64::from_le_bytes(std::array::from_fn(|at| key.get(at).copied().unwrap_or_default()));
+    let number = u64::from_le_bytes(std::array::from_fn(|at| {
+        key.get(at).copied().unwrap_or_default()
+    }));
     for problem in [
-        Problem::MissingKey { place: text.clone() },
+        Problem::MissingKey {
+            place: text.clone(),
+        },
         Problem::InvalidScope { why: text.clone() },
         Problem::PayloadTooLarge { limit: number },
-        Problem::InFlight { retry_after: number },
-        Problem::Failed { reason: Reason::ALL[key.len() % Reason::ALL.len()] },
-        Problem::ResponseNotKept { status: 201, headers: headers.clone(), end: ClaimEnd::Complete },
+        Problem::InFlight {
+            retry_after: number,
+        },
+        Problem::Failed {
+            reason: Reason::ALL[key.len() % Reason::ALL.len()],
+        },
+        Problem::ResponseNotKept {
+            status: 201,
+            headers: headers.clone(),
+            end: ClaimEnd::Complete,
+        },
         Problem::Abandoned,
         Problem::BodyTimeout,
         Problem::Mismatch,
@@ -135,7 +168,10 @@ fn refusal(line: &[u8]) -> Option<String> {
 
 /// Another key whose bytes are of the same kinds. Parameters stay as they are.
 fn masked(line: &[u8]) -> Vec<u8> {
-    let end = line.iter().position(|byte| *byte == b';').unwrap_or(line.len());
+    let end = line
+        .iter()
+        .position(|byte| *byte == b';')
+        .unwrap_or(line.len());
     let mask = |byte: &u8| match byte {
         b'a'..=b'f' => b'a' + (byte - b'a' + 1) % 6,
         b'A'..=b'F' => b'A' + (byte - b'A' + 1) % 6,
@@ -144,7 +180,11 @@ fn masked(line: &[u8]) -> Vec<u8> {
         b'0'..=b'9' => b'0' + (byte - b'0' + 1) % 10,
         other => *other,
     };
-    line[..end].iter().map(mask).chain(line[end..].iter().copied()).collect()
+    line[..end]
+        .iter()
+        .map(mask)
+        .chain(line[end..].iter().copied())
+        .collect()
 }
 
 fn check(problem: Problem, type_base: &str, more: &[(Vec<u8>, Vec<u8>)]) {
@@ -156,11 +196,24 @@ fn check(problem: Problem, type_base: &str, more: &[(Vec<u8>, Vec<u8>)]) {
     let body: serde_json::Value = serde_json::from_slice(reply.body()).expect("JSON");
     assert_eq!(body["type"], format!("{type_base}{kind}"));
     assert_eq!((reply.status, &body["status"]), (status, &status.into()));
-    assert!(body["title"].is_string() && body["detail"].is_string() && body["error"]["message"].is_string());
+    assert!(
+        body["title"].is_string()
+            && body["detail"].is_string()
+            && body["error"]["message"].is_string()
+    );
     let headers = HeaderBlock::parse(reply.headers).expect("a header map");
-    assert_eq!(headers.first("content-type"), Some(&b"application/problem+json"[..]));
-    assert_eq!(headers.first("x-idempotency-refusal"), Some(kind.as_bytes()));
+    assert_eq!(
+        headers.first("content-type"),
+        Some(&b"application/problem+json"[..])
+    );
+    assert_eq!(
+        headers.first("x-idempotency-refusal"),
+        Some(kind.as_bytes())
+    );
     for (name, value) in more {
-        assert_eq!(headers.first(std::str::from_utf8(name).unwrap()), Some(value.as_slice()));
+        assert_eq!(
+            headers.first(std::str::from_utf8(name).unwrap()),
+            Some(value.as_slice())
+        );
     }
 }

@@ -79,7 +79,9 @@ fn lines<const N: usize>(data: &[u8]) -> [&[u8]; N] {
 
 /// Both sides of the first `separator`.
 fn split_once<'a>(data: &'a [u8], separator: &[u8]) -> Option<(&'a [u8], &'a [u8])> {
-    let at = data.windows(separator.len()).position(|window| window == separator)?;
+    let at = data
+        .windows(separator.len())
+        .position(|window| window == separator)?;
     Some((&data[..at], &data[at + separator.len()..]))
 }
 
@@ -88,7 +90,9 @@ fn plugin(rule: &'static str) -> Rc<Config> {
     thread_local! { static LOADED: RefCell<BTreeMap<&'static str, Rc<Config>>> = RefCell::default(); }
     LOADED.with_borrow_mut(|loaded| {
         let load = || {
-            let json = format!(r#"{{"store": {{"shared_data": {{}}}}, "rules": [{{"name": "r", {rule}}}]}}"#);
+            let json = format!(
+                r#"{{"store": {{"shared_data": {{}}}}, "rules": [{{"name": "r", {rule}}}]}}"#
+            );
             let config = idempotency::config::load(json.as_bytes());
             Rc::new(config.unwrap_or_else(|errors| panic!("{errors}")))
         };

@@ -2,15 +2,18 @@
 
 use idempotency::record::Reason;
 use idempotency::response::outcome::{
-    ClaimEnd, ClosingFacts, Outcome, ResponseFacts, ResponseSource, TELLTALE_BYTES, claim_end, closed_reason,
-    may_become_intermediary, response_source, upstream_outcome,
+    ClaimEnd, ClosingFacts, Outcome, ResponseFacts, ResponseSource, TELLTALE_BYTES, claim_end,
+    closed_reason, may_become_intermediary, response_source, upstream_outcome,
 };
 
 /// Input lines: the details; attempts, flags and status; another hop's mark; the body.
 pub fn outcome(data: &[u8]) {
     let [details, numbers, mark, body] = super::lines(data);
     let mut numbers = numbers.split(|byte| *byte == b' ').map(|number| {
-        std::str::from_utf8(number).ok().and_then(|number| number.parse::<u64>().ok()).unwrap_or_default()
+        std::str::from_utf8(number)
+            .ok()
+            .and_then(|number| number.parse::<u64>().ok())
+            .unwrap_or_default()
     });
     let mut number = || numbers.next().unwrap_or_default();
     let (attempts, flags, status) = (number(), number(), number());
@@ -21,16 +24,29 @@ pub fn outcome(data: &[u8]) {
 }
 
 fn check_source(details: &[u8], attempts: u64, status: u16) {
-    let of =
-        |attempts, trust| response_source(&ResponseFacts { code_details: details, attempts, status }, trust);
+    let of = |attempts, trust| {
+        response_source(
+            &ResponseFacts {
+                code_details: details,
+                attempts,
+                status,
+            },
+            trust,
+        )
+    };
     for trust in [false, true] {
         let (unknown, known) = (of(None, trust), of(Some(attempts), trust));
         for source in [unknown, known] {
-            assert_eq!(source == ResponseSource::Upstream, details == b"via_upstream");
+            assert_eq!(
+                source == ResponseSource::Upstream,
+                details == b"via_upstream"
+            );
             // A claim is released only if the request certainly did not run.
             if source == ResponseSource::NotSent {
                 assert!(!details.starts_with(b"upstream_reset_after_response_started"));
-                assert!(details != b"response_timeout" && !details.starts_with(b"upstream_per_try"));
+                assert!(
+                    details != b"response_timeout" && !details.starts_with(b"upstream_per_try")
+                );
             }
         }
         // An extra attempt never increases certainty.
@@ -48,8 +64,17 @@ fn check_source(details: &[u8], attempts: u64, status: u16) {
 
 fn check_closed(details: &[u8], flags: u64) {
     for started in [false, true] {
-        let reason = closed_reason(&ClosingFacts { code_details: details, flags }, started);
-        assert_eq!(reason == Reason::Redirected, details == b"internal_redirect");
+        let reason = closed_reason(
+            &ClosingFacts {
+                code_details: details,
+                flags,
+            },
+            started,
+        );
+        assert_eq!(
+            reason == Reason::Redirected,
+            details == b"internal_redirect"
+        );
         assert!(!matches!(reason, Reason::Status(_) | Reason::Intermediary));
         assert!(reason != Reason::Truncated || started);
     }
@@ -57,19 +82,30 @@ fn check_closed(details: &[u8], flags: u64) {
 
 fn check_upstream(status: u16, mark: &[u8], body: &[u8]) {
     let retain = super::plugin(r#""scope": "shared""#);
-    let release = super::plugin(r#""scope": "shared", "on_failure": "release", "on_unknown": "release""#);
+    let release =
+        super::plugin(r#""scope": "shared", "on_failure": "release", "on_unknown": "release""#);
     let rule = &retain.rules[0];
     let unmarked = upstream_outcome(rule, status, None, body);
     let marked = upstream_outcome(rule, status, Some(mark), body);
     for outcome in [unmarked, marked] {
         let is_lost = matches!(outcome, Outcome::Failed(_));
-        assert_eq!(matches!(claim_end(rule, outcome), ClaimEnd::Fail(_)), is_lost);
-        assert!(!matches!(claim_end(&release.rules[0], outcome), ClaimEnd::Fail(_)));
-        assert_eq!(outcome == Outcome::Completed, claim_end(rule, outcome) == ClaimEnd::Complete);
+        assert_eq!(
+            matches!(claim_end(rule, outcome), ClaimEnd::Fail(_)),
+            is_lost
+        );
+        assert!(!matches!(
+            claim_end(&release.rules[0], outcome),
+            ClaimEnd::Fail(_)
+        ));
+        assert_eq!(
+            outcome == Outcome::Completed,
+            claim_end(rule, outcome) == ClaimEnd::Complete
+        );
     }
     // A 500 is always a failure, so only the reason varies.
-    let is_lost_text =
-        |body: &[u8]| upstream_outcome(rule, 500, None, body) == Outcome::Failed(Reason::Intermediary);
+    let is_lost_text = |body: &[u8]| {
+        upstream_outcome(rule, 500, None, body) == Outcome::Failed(Reason::Intermediary)
+    };
     let is_lost = is_lost_text(body);
     // A proxy's error body never discards a storable response or releases a claim.
     assert!(unmarked != Outcome::NotProcessed || !is_lost);
@@ -79,7 +115,11 @@ fn check_upstream(status: u16, mark: &[u8], body: &[u8]) {
     );
     // Text around a proxy's error does not hide it. Gzip is recognized only at the start.
     if is_lost && body.len() < TELLTALE_BYTES / 2 && !body.starts_with(b"\x1f\x8b") {
-        assert!(is_lost_text(&[b"{\"message\": \"", body, b"\"}"].concat()), "{}", body.escape_ascii());
+        assert!(
+            is_lost_text(&[b"{\"message\": \"", body, b"\"}"].concat()),
+            "{}",
+            body.escape_ascii()
+        );
     }
     // Each prefix of a candidate is one too, so chunking cannot hide an error.
     if may_become_intermediary(body) {

@@ -20,8 +20,11 @@ pub fn payload(data: &[u8]) {
         }
     }
     let paths: Vec<Vec<String>> = selected.iter().map(path).collect();
-    let values =
-        [one, other].map(|text| std::str::from_utf8(text).ok().and_then(|text| Value::read(text, 0)));
+    let values = [one, other].map(|text| {
+        std::str::from_utf8(text)
+            .ok()
+            .and_then(|text| Value::read(text, 0))
+    });
     for (selection, only) in [
         (Selection::All, None),
         (Selection::Only(selected.clone()), Some(true)),
@@ -38,7 +41,11 @@ pub fn payload(data: &[u8]) {
         }
         if let ([Some(one), Some(other)], [Some(first), Some(second)]) = (&forms, &values) {
             let kept = |value: &Value| match only {
-                Some(only) => value.select(&paths.iter().map(Vec::as_slice).collect::<Vec<_>>(), only, !only),
+                Some(only) => value.select(
+                    &paths.iter().map(Vec::as_slice).collect::<Vec<_>>(),
+                    only,
+                    !only,
+                ),
                 None => Some(value.clone()),
             };
             assert_eq!(
@@ -63,7 +70,11 @@ pub fn form(data: &[u8]) {
         assert_eq!(form.is_some(), fields.is_some(), "{fields:?}");
     }
     if let [Some(first), Some(second)] = &fields {
-        assert_eq!(forms[0] == forms[1], first == second, "{first:?} {second:?}");
+        assert_eq!(
+            forms[0] == forms[1],
+            first == second,
+            "{first:?} {second:?}"
+        );
     }
     let _ = canonical_of(&Kind::Multipart(boundary.to_vec()), other, &Selection::All);
     let sent = [one, other].map(parts);
@@ -71,8 +82,9 @@ pub fn form(data: &[u8]) {
         let mut body = Vec::new();
         for (name, values) in parts {
             for (more, content) in values {
-                let head =
-                    format!("--{boundary}\r\nContent-Disposition: form-data; name=\"{name}\"{more}\r\n\r\n");
+                let head = format!(
+                    "--{boundary}\r\nContent-Disposition: form-data; name=\"{name}\"{more}\r\n\r\n"
+                );
                 body.extend([head.as_bytes(), content, b"\r\n"].concat());
             }
         }
@@ -89,10 +101,16 @@ type Fields = (BTreeMap<String, Vec<String>>, Vec<String>);
 
 fn fields(form: &[u8]) -> Option<Fields> {
     let (mut fields, mut names) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
-    for pair in form.split(|byte| *byte == b'&').filter(|pair| !pair.is_empty()) {
+    for pair in form
+        .split(|byte| *byte == b'&')
+        .filter(|pair| !pair.is_empty())
+    {
         let (name, value) = super::split_once(pair, b"=").unwrap_or((pair, b""));
         names.push(unescaped(name)?);
-        fields.entry(unescaped(name)?).or_default().push(unescaped(value)?);
+        fields
+            .entry(unescaped(name)?)
+            .or_default()
+            .push(unescaped(value)?);
     }
     if !names.iter().any(|name| name.contains("[]")) {
         names.clear();
@@ -101,7 +119,10 @@ fn fields(form: &[u8]) -> Option<Fields> {
 }
 
 fn unescaped(text: &[u8]) -> Option<String> {
-    let text: Vec<u8> = text.iter().map(|byte| if *byte == b'+' { b' ' } else { *byte }).collect();
+    let text: Vec<u8> = text
+        .iter()
+        .map(|byte| if *byte == b'+' { b' ' } else { *byte })
+        .collect();
     let mut parts = text.split(|byte| *byte == b'%');
     let mut bytes = parts.next()?.to_vec();
     for part in parts {
@@ -128,10 +149,16 @@ fn parts(form: &[u8]) -> Parts {
             Some(b'A'..=b'Z') => "\r\nContent-Type: image/png",
             Some(_) | None => "",
         };
-        let name =
-            name.iter().filter(|byte| byte.is_ascii_alphanumeric()).map(|byte| char::from(*byte)).collect();
+        let name = name
+            .iter()
+            .filter(|byte| byte.is_ascii_alphanumeric())
+            .map(|byte| char::from(*byte))
+            .collect();
         if !content.windows(2).any(|bytes| bytes == b"--") {
-            parts.entry(name).or_default().push((more, content.to_vec()));
+            parts
+                .entry(name)
+                .or_default()
+                .push((more, content.to_vec()));
         }
     }
     parts
@@ -143,13 +170,17 @@ fn canonical(text: &[u8], selection: &Selection) -> Option<Vec<u8>> {
 
 fn canonical_of(kind: &Kind, body: &[u8], selection: &Selection) -> Option<Vec<u8>> {
     let mut form = Vec::new();
-    kind.read(body, selection, &[]).ok()?.write(&mut |piece| form.extend_from_slice(piece));
+    kind.read(body, selection, &[])
+        .ok()?
+        .write(&mut |piece| form.extend_from_slice(piece));
     Some(form)
 }
 
 fn path(pointer: &Pointer) -> Vec<String> {
     let segments = pointer.as_str().split('/').skip(1);
-    segments.map(|segment| segment.replace("~1", "/").replace("~0", "~")).collect()
+    segments
+        .map(|segment| segment.replace("~1", "/").replace("~0", "~"))
+        .collect()
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -198,7 +229,10 @@ impl Value {
                 let Members(members) = serde_json::from_str(text).ok()?;
                 let mut read = BTreeMap::new();
                 for (name, value) in members {
-                    if read.insert(name, Self::read(value.get(), depth + 1)?).is_some() {
+                    if read
+                        .insert(name, Self::read(value.get(), depth + 1)?)
+                        .is_some()
+                    {
                         return None;
                     }
                 }
@@ -206,8 +240,10 @@ impl Value {
             }
             b'[' => {
                 let items: Vec<&RawValue> = serde_json::from_str(text).ok()?;
-                let items: Option<Vec<_>> =
-                    items.iter().map(|item| Self::read(item.get(), depth + 1)).collect();
+                let items: Option<Vec<_>> = items
+                    .iter()
+                    .map(|item| Self::read(item.get(), depth + 1))
+                    .collect();
                 Self::List(items?.into_iter().map(Some).collect())
             }
             b'"' => Self::Text(serde_json::from_str(text).ok()?),
@@ -238,15 +274,28 @@ impl Value {
 
     /// Keeps only the values at `paths`, or only the others.
     fn select(&self, paths: &[&[String]], only: bool, is_kept: bool) -> Option<Self> {
-        let is_kept = if paths.iter().any(|path| path.is_empty()) { only } else { is_kept };
+        let is_kept = if paths.iter().any(|path| path.is_empty()) {
+            only
+        } else {
+            is_kept
+        };
         let below = |name: &str| -> Vec<&[String]> {
-            let leads = |path: &&[String]| path.first().is_some_and(|first| first == name || first == "*");
-            paths.iter().copied().filter(leads).map(|path| &path[1..]).collect()
+            let leads = |path: &&[String]| {
+                path.first()
+                    .is_some_and(|first| first == name || first == "*")
+            };
+            paths
+                .iter()
+                .copied()
+                .filter(leads)
+                .map(|path| &path[1..])
+                .collect()
         };
         let (left, is_empty) = match self {
             Self::List(items) => {
                 let select = |(at, item): (usize, &Option<Self>)| {
-                    item.as_ref()?.select(&below(&at.to_string()), only, is_kept)
+                    item.as_ref()?
+                        .select(&below(&at.to_string()), only, is_kept)
                 };
                 let items: Vec<_> = items.iter().enumerate().map(select).collect();
                 let is_empty = items.iter().all(Option::is_none);

@@ -30,7 +30,10 @@ pub fn resp(data: &[u8]) {
         Err(error) => {
             // More input can resolve an incomplete value, but never a malformed one.
             if *error == DecodeError::Malformed {
-                assert_eq!(decode(&[data, b"\r\n:1\r\n"].concat()), Err(DecodeError::Malformed));
+                assert_eq!(
+                    decode(&[data, b"\r\n:1\r\n"].concat()),
+                    Err(DecodeError::Malformed)
+                );
             }
             return;
         }
@@ -38,12 +41,20 @@ pub fn resp(data: &[u8]) {
     let used = data.len() - rest.len();
     assert!(data.ends_with(rest) && used > 0);
     for cut in (0..used).rev().take(64).chain(0..used.min(64)) {
-        assert_eq!(decode(&data[..cut]), Err(DecodeError::Incomplete), "cut at {cut}");
+        assert_eq!(
+            decode(&data[..cut]),
+            Err(DecodeError::Incomplete),
+            "cut at {cut}"
+        );
     }
     let mut again = Vec::new();
     encode(value, &mut again);
     assert_eq!(decode(&again), Ok((value.clone(), &b""[..])));
-    assert_eq!(read(data, 4).map(|(_, end)| end), Some(used), "a reader of its own");
+    assert_eq!(
+        read(data, 4).map(|(_, end)| end),
+        Some(used),
+        "a reader of its own"
+    );
     if let Value::Array(words) = value {
         let _ = (read_claim(words), read_write(words));
     }
@@ -68,7 +79,12 @@ fn encode(value: &Value<'_>, out: &mut Vec<u8>) {
 /// How many values, and where the first one ends.
 fn read(data: &[u8], depth: usize) -> Option<(usize, usize)> {
     let line = data.windows(2).position(|window| window == b"\r\n")?;
-    let number = || std::str::from_utf8(&data[1..line]).ok()?.parse::<i64>().ok();
+    let number = || {
+        std::str::from_utf8(&data[1..line])
+            .ok()?
+            .parse::<i64>()
+            .ok()
+    };
     match data[0] {
         b'+' | b'-' | b':' => Some((1, line + 2)),
         b'$' => match usize::try_from(number()?) {
@@ -97,7 +113,10 @@ pub fn redis_reply(data: &[u8]) {
         let (mut pipeline, mut now) = (Pipeline::default(), Timestamp::from_millis(1_000));
         let mut answers: BTreeMap<u64, Answer> = BTreeMap::new();
         for ticket in 1..=3 {
-            let command = Command::Operation { ticket, operation: operation(ticket) };
+            let command = Command::Operation {
+                ticket,
+                operation: operation(ticket),
+            };
             pipeline.submit(PendingCommand::new(command, now, &context));
         }
         for _ in 0..20 {
@@ -106,7 +125,11 @@ pub fn redis_reply(data: &[u8]) {
                 let (first, second) = data.split_at(cut);
                 let is_well = pipeline.on_data(first.to_vec(), &mut context, now, &mut settled)
                     && pipeline.on_data(second.to_vec(), &mut context, now, &mut settled);
-                let cause = if is_well { Cause::NoAnswer } else { Cause::StrayReply };
+                let cause = if is_well {
+                    Cause::NoAnswer
+                } else {
+                    Cause::StrayReply
+                };
                 pipeline.on_end(cause, &mut context, now, &mut settled);
             }
             now = now.after(TIMEOUT / 10);
@@ -114,9 +137,14 @@ pub fn redis_reply(data: &[u8]) {
             for settled in settled {
                 match settled {
                     Settled::Answered(ticket, answer, _) => {
-                        assert!(answers.insert(ticket, answer).is_none(), "{ticket} was answered twice");
+                        assert!(
+                            answers.insert(ticket, answer).is_none(),
+                            "{ticket} was answered twice"
+                        );
                     }
-                    Settled::Eviction(_) | Settled::Again(_) | Settled::Strayed(_) => panic!("{settled:?}"),
+                    Settled::Eviction(_) | Settled::Again(_) | Settled::Strayed(_) => {
+                        panic!("{settled:?}")
+                    }
                 }
             }
         }
@@ -145,14 +173,38 @@ fn is_claim(ticket: u64) -> bool {
 }
 
 fn operation(ticket: u64) -> Operation {
-    let (key, owner) = (StoreKey::from_bytes([ticket as u8; 32]), Owner::from_bytes([7; 16]));
+    let (key, owner) = (
+        StoreKey::from_bytes([ticket as u8; 32]),
+        Owner::from_bytes([7; 16]),
+    );
     let fingerprint = Fingerprint::from_bytes([9; 32]);
     let second = Duration::from_secs(1);
     if is_claim(ticket) {
         let on_abandoned = OnAbandoned::Takeover;
-        let terms = ClaimTerms { owner, fingerprint, lock_ttl: second, record_ttl: second, on_abandoned };
-        return Operation::Claim(Claim { key, terms, provenance: Default::default() });
+        let terms = ClaimTerms {
+            owner,
+            fingerprint,
+            lock_ttl: second,
+            record_ttl: second,
+            on_abandoned,
+        };
+        return Operation::Claim(Claim {
+            key,
+            terms,
+            provenance: Default::default(),
+        });
     }
-    let write = Write::Complete { response: Rc::from(&b"kept"[..]), record_ttl: second };
-    Operation::Write(ClaimRef { key, owner, fingerprint, attempt: 1 }, write)
+    let write = Write::Complete {
+        response: Rc::from(&b"kept"[..]),
+        record_ttl: second,
+    };
+    Operation::Write(
+        ClaimRef {
+            key,
+            owner,
+            fingerprint,
+            attempt: 1,
+        },
+        write,
+    )
 }

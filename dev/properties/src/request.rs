@@ -22,7 +22,10 @@ impl Attributes for Attribute<'_> {
 }
 
 fn take(config: &Config, headers: &HeaderBlock, chunks: &[&[u8]]) -> Fingerprint {
-    let head = RequestHead { headers, attributes: &Attribute(b"") };
+    let head = RequestHead {
+        headers,
+        attributes: &Attribute(b""),
+    };
     let mut hasher = FingerprintHasher::start(&config.rules[0], &head);
     chunks.iter().for_each(|chunk| hasher.update_body(chunk));
     let plain = hasher.finish().current;
@@ -35,7 +38,9 @@ pub fn query(data: &[u8]) {
     let config = super::plugin(r#""scope": "shared""#);
     compare_targets(&config, one, other);
     // Also try small mutations and possibly equivalent permutations.
-    let Some((path, query)) = super::split_once(one, b"?") else { return };
+    let Some((path, query)) = super::split_once(one, b"?") else {
+        return;
+    };
     let mut pairs: Vec<&[u8]> = query.split(|byte| *byte == b'&').collect();
     let target = |pairs: &[&[u8]]| [path, b"?", &pairs.join(&b'&')].concat();
     pairs.rotate_left(1);
@@ -47,7 +52,10 @@ pub fn query(data: &[u8]) {
     pairs.dedup();
     compare_targets(&config, one, &target(&pairs));
     for (from, to) in [(b'=', b'&'), (b'&', b'='), (b'?', b'&')] {
-        let changed: Vec<u8> = one.iter().map(|byte| if *byte == from { to } else { *byte }).collect();
+        let changed: Vec<u8> = one
+            .iter()
+            .map(|byte| if *byte == from { to } else { *byte })
+            .collect();
         compare_targets(&config, one, &changed);
     }
 }
@@ -67,7 +75,9 @@ type Values = Vec<Option<Vec<u8>>>;
 
 /// Normalises a target to its path and each query parameter's ordered values.
 fn means(target: &[u8]) -> (Vec<u8>, Option<BTreeMap<Vec<u8>, Values>>) {
-    let Some((path, query)) = super::split_once(target, b"?") else { return (target.to_vec(), None) };
+    let Some((path, query)) = super::split_once(target, b"?") else {
+        return (target.to_vec(), None);
+    };
     let mut names: BTreeMap<Vec<u8>, Values> = BTreeMap::new();
     for pair in query.split(|byte| *byte == b'&') {
         let (name, value) = match super::split_once(pair, b"=") {
@@ -82,11 +92,17 @@ fn means(target: &[u8]) -> (Vec<u8>, Option<BTreeMap<Vec<u8>, Values>>) {
 /// Two requests with a line `---` between them: `name: value` lines, an empty line, the body.
 pub fn fingerprint(data: &[u8]) {
     let (one, other) = super::split_once(data, b"\n---\n").unwrap_or((data, data));
-    let config =
-        super::plugin(r#""scope": "shared", "fingerprint": {"headers": ["content-type", "x-part"]}"#);
+    let config = super::plugin(
+        r#""scope": "shared", "fingerprint": {"headers": ["content-type", "x-part"]}"#,
+    );
     compare_requests(&config, one, other);
     // Move a byte across each field boundary.
-    for at in one.iter().enumerate().filter(|(_, byte)| **byte == b'\n').map(|(at, _)| at) {
+    for at in one
+        .iter()
+        .enumerate()
+        .filter(|(_, byte)| **byte == b'\n')
+        .map(|(at, _)| at)
+    {
         let mut moved = one.to_vec();
         if at > 0 {
             moved.swap(at, at - 1);
@@ -108,14 +124,26 @@ fn compare_requests(config: &Config, one: &[u8], other: &[u8]) {
         (whole, means_request(&headers, body))
     };
     let ((one, meant), (other, other_meant)) = (of(one), of(other));
-    assert_eq!(one == other, meant == other_meant, "{meant:?}\n{other_meant:?}");
+    assert_eq!(
+        one == other,
+        meant == other_meant,
+        "{meant:?}\n{other_meant:?}"
+    );
 }
 
-type Meaning = (Vec<u8>, Vec<u8>, (Vec<u8>, Option<BTreeMap<Vec<u8>, Values>>), Vec<Vec<Vec<u8>>>, Vec<u8>);
+type Meaning = (
+    Vec<u8>,
+    Vec<u8>,
+    (Vec<u8>, Option<BTreeMap<Vec<u8>, Values>>),
+    Vec<Vec<Vec<u8>>>,
+    Vec<u8>,
+);
 
 fn means_request(headers: &HeaderBlock, body: &[u8]) -> Meaning {
     let all = |wanted: &str| -> Vec<Vec<u8>> {
-        let named = headers.iter().filter(|(name, _)| name.to_ascii_lowercase() == wanted.as_bytes());
+        let named = headers
+            .iter()
+            .filter(|(name, _)| name.to_ascii_lowercase() == wanted.as_bytes());
         named.map(|(_, value)| trim(value).to_vec()).collect()
     };
     let raw = |wanted: &str| headers.first(wanted).unwrap_or_default().to_vec();
@@ -133,8 +161,9 @@ const LONGEST: usize = 24;
 /// Two callers with a line `---` between them: an attribute in the first line, then `name: value` lines.
 pub fn scope(data: &[u8]) {
     let (one, other) = super::split_once(data, b"\n---\n").unwrap_or((data, data));
-    let by_header =
-        super::plugin(r#""max_scope_length": 24, "scope": [{"header": "x-account"}, {"header": "x-user"}]"#);
+    let by_header = super::plugin(
+        r#""max_scope_length": 24, "scope": [{"header": "x-account"}, {"header": "x-user"}]"#,
+    );
     let by_attribute = super::plugin(
         r#""max_scope_length": 24, "scope": [{"header": "x-account"}, {"property": ["a", "b"]}]"#,
     );
@@ -172,16 +201,23 @@ fn caller(data: &[u8]) -> Caller<'_> {
 
 fn header(of: &Caller<'_>, name: &str) -> Option<Vec<u8>> {
     let lines: Vec<&[u8]> = of.1.lines(name).collect();
-    let [line] = lines.as_slice() else { return None };
+    let [line] = lines.as_slice() else {
+        return None;
+    };
     let value = trim(line);
     let is_fit = (1..=LONGEST).contains(&value.len())
-        && value.iter().all(|byte| !byte.is_ascii_control() && !b" ,".contains(byte));
+        && value
+            .iter()
+            .all(|byte| !byte.is_ascii_control() && !b" ,".contains(byte));
     is_fit.then(|| value.to_vec())
 }
 
 fn resolve(config: &Config, of: &Caller<'_>) -> Option<ScopeValues> {
     let attribute = Attribute(of.0);
-    let head = RequestHead { headers: &of.1, attributes: &attribute };
+    let head = RequestHead {
+        headers: &of.1,
+        attributes: &attribute,
+    };
     let resolved = resolve_scope(&config.rules[0], &head);
     if let Err(error) = &resolved {
         // The message comes from a fixed set and never echoes the input.
@@ -195,7 +231,10 @@ fn resolve(config: &Config, of: &Caller<'_>) -> Option<ScopeValues> {
             "longer",
             "not a string",
         ];
-        assert!(known.iter().any(|text| error.to_string().contains(text)), "{error}");
+        assert!(
+            known.iter().any(|text| error.to_string().contains(text)),
+            "{error}"
+        );
     }
     resolved.ok()
 }
@@ -207,11 +246,23 @@ fn compare<const N: usize>(
     other: &Caller<'_>,
     reference: &dyn Fn(&Caller<'_>) -> Option<[Vec<u8>; N]>,
 ) {
-    let (resolved, expected) = ([one, other].map(|of| resolve(config, of)), [one, other].map(reference));
-    assert_eq!(resolved.each_ref().map(Option::is_some), expected.each_ref().map(Option::is_some));
-    let ([Some(one), Some(other)], [Some(first), Some(second)]) = (resolved, expected) else { return };
+    let (resolved, expected) = (
+        [one, other].map(|of| resolve(config, of)),
+        [one, other].map(reference),
+    );
+    assert_eq!(
+        resolved.each_ref().map(Option::is_some),
+        expected.each_ref().map(Option::is_some)
+    );
+    let ([Some(one), Some(other)], [Some(first), Some(second)]) = (resolved, expected) else {
+        return;
+    };
     assert_eq!(one == other, first == second, "{first:?} {second:?}");
-    let policy = KeyPolicy { max_length: 9, format: KeyFormat::Any, syntax: KeySyntax::Lenient };
+    let policy = KeyPolicy {
+        max_length: 9,
+        format: KeyFormat::Any,
+        syntax: KeySyntax::Lenient,
+    };
     let key = parse_key([&b"k"[..]], &policy).unwrap().unwrap();
     let derive = |scope: &ScopeValues| StoreKey::derive("", scope, &key);
     assert_eq!(derive(&one) == derive(&other), first == second);

@@ -38,7 +38,10 @@ pub fn record_codec(data: &[u8]) {
 fn compression_loses_nothing(data: &[u8]) {
     let mut encoder = ResponseEncoder::begin(201, [(&b"location"[..], &b"/1"[..])], None).unwrap();
     encoder.push(&data.repeat(1 + 600 / data.len().max(1)));
-    for encoded in [encoder.clone().finish(), encoder.finish_with_trailers([(&b"t"[..], data)]).unwrap()] {
+    for encoded in [
+        encoder.clone().finish(),
+        encoder.finish_with_trailers([(&b"t"[..], data)]).unwrap(),
+    ] {
         let stored = compress(encoded.clone());
         assert!(stored == encoded || stored[0] == 3 && stored.len() < encoded.len());
         assert_eq!(tombstone_of(&stored), tombstone_of(&encoded));
@@ -58,12 +61,16 @@ fn decoding_loses_nothing(data: &[u8]) {
         }
     };
     if let Some(text) = stored.seal {
-        return assert_eq!(seal(stored.status, text, stored.body.unwrap()).as_deref(), Some(data));
+        return assert_eq!(
+            seal(stored.status, text, stored.body.unwrap()).as_deref(),
+            Some(data)
+        );
     }
     // Accepted input must re-encode to the same bytes.
     let headers = stored.headers.iter().copied();
     let encode = |cut: usize| {
-        let mut encoder = ResponseEncoder::begin(stored.status, headers.clone(), stored.origin).unwrap();
+        let mut encoder =
+            ResponseEncoder::begin(stored.status, headers.clone(), stored.origin).unwrap();
         let body = stored.body.unwrap_or_default();
         let (left, right) = body.split_at(cut.min(body.len()));
         encoder.push(left);
@@ -74,9 +81,17 @@ fn decoding_loses_nothing(data: &[u8]) {
     match stored.body {
         Some(body) if data[0] == 2 => {
             let trailers = stored.trailers.iter().copied();
-            assert_eq!(encode(body.len() / 2).finish_with_trailers(trailers).as_deref(), Some(data));
+            assert_eq!(
+                encode(body.len() / 2)
+                    .finish_with_trailers(trailers)
+                    .as_deref(),
+                Some(data)
+            );
             // No reader of version 1 takes it for a response without trailers.
-            assert_eq!(StoredResponse::decode(&[&[1], &data[1..]].concat()), Err(DecodeError::Malformed));
+            assert_eq!(
+                StoredResponse::decode(&[&[1], &data[1..]].concat()),
+                Err(DecodeError::Malformed)
+            );
         }
         Some(body) => {
             assert!(stored.trailers.is_empty());
@@ -84,12 +99,18 @@ fn decoding_loses_nothing(data: &[u8]) {
             assert_eq!(encode(1).finish(), data);
         }
         None => {
-            assert_eq!(ResponseEncoder::tombstone(stored.status, headers.clone()).as_deref(), Some(data));
+            assert_eq!(
+                ResponseEncoder::tombstone(stored.status, headers.clone()).as_deref(),
+                Some(data)
+            );
         }
     }
     let tombstone = encode(0).to_tombstone(|name| name.len() % 2 == 0);
     let tombstone = StoredResponse::decode(&tombstone).unwrap();
-    let kept: Vec<_> = headers.clone().filter(|(name, _)| name.len() % 2 == 0).collect();
+    let kept: Vec<_> = headers
+        .clone()
+        .filter(|(name, _)| name.len() % 2 == 0)
+        .collect();
     let expected = StoredResponse {
         status: stored.status,
         headers: kept,
@@ -101,9 +122,15 @@ fn decoding_loses_nothing(data: &[u8]) {
     assert_eq!(tombstone, expected);
     // Truncated or extended input must be rejected.
     for cut in (0..data.len()).rev().take(40) {
-        assert!(StoredResponse::decode(&data[..cut]).is_err(), "cut at {cut}");
+        assert!(
+            StoredResponse::decode(&data[..cut]).is_err(),
+            "cut at {cut}"
+        );
     }
-    assert_eq!(StoredResponse::decode(&[data, b"x"].concat()), Err(DecodeError::Malformed));
+    assert_eq!(
+        StoredResponse::decode(&[data, b"x"].concat()),
+        Err(DecodeError::Malformed)
+    );
 }
 
 /// A store that refuses or takes every write, and counts them.
@@ -124,7 +151,11 @@ impl Store for Taking {
         _now: Timestamp,
     ) -> Result<WriteReply, StoreError> {
         self.keys.push(claim_ref.key);
-        if self.refuses { Err(StoreError::Unavailable) } else { Ok(WriteReply::Applied) }
+        if self.refuses {
+            Err(StoreError::Unavailable)
+        } else {
+            Ok(WriteReply::Applied)
+        }
     }
 }
 
@@ -137,14 +168,25 @@ pub fn outbox_spill(data: &[u8]) {
         outbox
     };
     let mut outbox = adopt(data);
-    assert!(outbox.len() <= data.len() / 100, "{} entries of {} bytes", outbox.len(), data.len());
+    assert!(
+        outbox.len() <= data.len() / 100,
+        "{} entries of {} bytes",
+        outbox.len(),
+        data.len()
+    );
     let count = outbox.len();
     // Spilling and adopting must round-trip.
     let spilled = adopt(data).spill(&[], u64::MAX, now);
     assert_eq!(adopt(&spilled.bytes).spill(&[], u64::MAX, now), spilled);
-    assert_eq!(adopt(&outbox.spill(&spilled.bytes, u64::MAX, now).bytes).len(), 2 * count);
+    assert_eq!(
+        adopt(&outbox.spill(&spilled.bytes, u64::MAX, now).bytes).len(),
+        2 * count
+    );
     // Each write is tried when due, and kept until the store accepts it.
-    let mut store = Taking { refuses: true, keys: Vec::new() };
+    let mut store = Taking {
+        refuses: true,
+        keys: Vec::new(),
+    };
     let mut later = now.after(Duration::from_secs(30));
     outbox.flush(&mut store, later, &mut |_| {});
     let tried: std::collections::BTreeSet<_> = store.keys.drain(..).collect();
@@ -162,7 +204,10 @@ pub fn outbox_spill(data: &[u8]) {
 pub fn embedded_record(data: &[u8]) {
     let [head, bytes] = super::lines(data);
     let mut numbers = head.split(|byte| *byte == b' ').map(|number| {
-        std::str::from_utf8(number).ok().and_then(|number| number.parse::<usize>().ok()).unwrap_or_default()
+        std::str::from_utf8(number)
+            .ok()
+            .and_then(|number| number.parse::<usize>().ok())
+            .unwrap_or_default()
     });
     let (which, at) = (numbers.next().unwrap_or_default(), numbers.next());
     let now = Timestamp::from_millis(1_000);
@@ -182,9 +227,20 @@ pub fn embedded_record(data: &[u8]) {
         when_full: WhenFull::Reject,
     };
     let mut store = SharedDataStore::open(values.clone(), "n", &config, [0; 16]).unwrap();
-    let claim_ref = ClaimRef { key, owner, fingerprint, attempt: 1 };
-    let write = Write::Complete { response: Rc::from(response.as_slice()), record_ttl: second };
-    assert_eq!(store.write(&claim_ref, &write, now), Ok(WriteReply::Applied));
+    let claim_ref = ClaimRef {
+        key,
+        owner,
+        fingerprint,
+        attempt: 1,
+    };
+    let write = Write::Complete {
+        response: Rc::from(response.as_slice()),
+        record_ttl: second,
+    };
+    assert_eq!(
+        store.write(&claim_ref, &write, now),
+        Ok(WriteReply::Applied)
+    );
     let mut names = values.names();
     names.sort();
     let name = &names[which % names.len()];
@@ -192,7 +248,10 @@ pub fn embedded_record(data: &[u8]) {
     let mut value = before.clone();
     match at {
         None => value = bytes.to_vec(),
-        Some(at) => value[at % (before.len() + 1)..].iter_mut().zip(bytes).for_each(|(to, from)| *to = *from),
+        Some(at) => value[at % (before.len() + 1)..]
+            .iter_mut()
+            .zip(bytes)
+            .for_each(|(to, from)| *to = *from),
     }
     values.overwrite(name, &value);
     let is_index = value != before && !before.windows(8).any(|window| window == b"the body");
@@ -203,13 +262,25 @@ pub fn embedded_record(data: &[u8]) {
         record_ttl: second,
         on_abandoned: OnAbandoned::Retain,
     };
-    match store.claim(&Claim { key, terms, provenance: Default::default() }, now) {
+    match store.claim(
+        &Claim {
+            key,
+            terms,
+            provenance: Default::default(),
+        },
+        now,
+    ) {
         Ok(ClaimReply::Completed { response: read, .. }) => {
             let read = StoredResponse::decode(&read).expect("a response");
-            assert!(read.body.is_none_or(|body| body == b"the body that was kept"));
+            assert!(
+                read.body
+                    .is_none_or(|body| body == b"the body that was kept")
+            );
         }
         Ok(ClaimReply::Claimed { .. }) => assert!(is_index, "a spoilt body freed its key"),
-        Ok(ClaimReply::InFlight { .. } | ClaimReply::Abandoned { .. } | ClaimReply::Failed { .. })
+        Ok(
+            ClaimReply::InFlight { .. } | ClaimReply::Abandoned { .. } | ClaimReply::Failed { .. },
+        )
         | Err(_) => {}
     }
 }

@@ -51,7 +51,10 @@ impl fmt::Debug for FakeCas {
 impl FakeCas {
     /// Another worker: the same map, without this handle's faults.
     pub fn another_worker(&self) -> Self {
-        Self { map: Rc::clone(&self.map), fault: Rc::default() }
+        Self {
+            map: Rc::clone(&self.map),
+            fault: Rc::default(),
+        }
     }
 
     /// Runs `other` once, after so many more steps.
@@ -121,7 +124,11 @@ impl FakeCas {
     }
 
     pub fn get(&self, name: &str) -> Option<Vec<u8>> {
-        self.map.values.borrow().get(name).map(|(value, _)| value.clone())
+        self.map
+            .values
+            .borrow()
+            .get(name)
+            .map(|(value, _)| value.clone())
     }
 
     /// Writes a value, bypassing the table.
@@ -133,7 +140,12 @@ impl FakeCas {
     fn begin(&self, step: Step, name: &str) -> Result<bool, CasError> {
         let number = self.fault.steps.get();
         self.fault.steps.set(number + 1);
-        if self.fault.dies_at.get().is_some_and(|dies_at| number >= dies_at) {
+        if self
+            .fault
+            .dies_at
+            .get()
+            .is_some_and(|dies_at| number >= dies_at)
+        {
             return Err(CasError::Host);
         }
         let hook = self.fault.before.borrow_mut().take();
@@ -148,8 +160,12 @@ impl FakeCas {
 impl Map {
     fn insert(&self, name: &str, value: &[u8]) {
         self.last_cas.set(self.last_cas.get() + 1);
-        let old = self.values.borrow_mut().insert(name.to_owned(), (value.to_vec(), self.last_cas.get()));
-        let bytes = self.bytes.get() + value.len() as u64 - old.map_or(0, |(old, _)| old.len() as u64);
+        let old = self
+            .values
+            .borrow_mut()
+            .insert(name.to_owned(), (value.to_vec(), self.last_cas.get()));
+        let bytes =
+            self.bytes.get() + value.len() as u64 - old.map_or(0, |(old, _)| old.len() as u64);
         self.bytes.set(bytes);
         self.peak.set(self.peak.get().max(bytes));
     }
@@ -163,7 +179,10 @@ impl Cas for FakeCas {
             Some((value, cas)) if value.is_empty() => Slot::Emptied { cas: *cas },
             Some((value, cas)) => {
                 self.fault.values.set(self.fault.values.get() + 1);
-                Slot::Present { bytes: value.clone(), cas: *cas }
+                Slot::Present {
+                    bytes: value.clone(),
+                    cas: *cas,
+                }
             }
         })
     }
@@ -180,7 +199,12 @@ impl Cas for FakeCas {
             Seen::Absent => u32::MAX,
             Seen::Version(cas) => cas,
         };
-        let is_other = self.map.values.borrow().get(name).is_some_and(|(_, current)| *current != cas);
+        let is_other = self
+            .map
+            .values
+            .borrow()
+            .get(name)
+            .is_some_and(|(_, current)| *current != cas);
         if is_other && !self.map.forgets_versions.get() {
             return Err(CasError::Lost);
         }

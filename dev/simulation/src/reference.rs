@@ -18,7 +18,8 @@ impl Store for ReferenceStore {
         let found = self.0.get(&claim.key);
         let decision = decide_claim(found, &claim.terms, now);
         if let ClaimDecision::Take { attempt } = decision {
-            self.0.insert(claim.key, in_flight(&claim.terms, attempt, now));
+            self.0
+                .insert(claim.key, in_flight(&claim.terms, attempt, now));
             return Ok(ClaimReply::Claimed { attempt });
         }
         let record = found.expect("only a claim that takes is decided over nothing");
@@ -27,16 +28,28 @@ impl Store for ReferenceStore {
             ClaimDecision::Take { attempt } | ClaimDecision::Own { attempt } => {
                 ClaimReply::Claimed { attempt }
             }
-            ClaimDecision::InFlight { elapsed, remaining } => {
-                ClaimReply::InFlight { fingerprint, elapsed, remaining }
-            }
-            ClaimDecision::Abandoned => ClaimReply::Abandoned { fingerprint, request: String::new() },
-            ClaimDecision::Failed { reason } => {
-                ClaimReply::Failed { fingerprint, reason, request: String::new() }
-            }
+            ClaimDecision::InFlight { elapsed, remaining } => ClaimReply::InFlight {
+                fingerprint,
+                elapsed,
+                remaining,
+            },
+            ClaimDecision::Abandoned => ClaimReply::Abandoned {
+                fingerprint,
+                request: String::new(),
+            },
+            ClaimDecision::Failed { reason } => ClaimReply::Failed {
+                fingerprint,
+                reason,
+                request: String::new(),
+            },
             ClaimDecision::Completed => {
-                let RecordState::Completed { response } = &record.state else { panic!("{record:?}") };
-                ClaimReply::Completed { fingerprint, response: response.clone() }
+                let RecordState::Completed { response } = &record.state else {
+                    panic!("{record:?}")
+                };
+                ClaimReply::Completed {
+                    fingerprint,
+                    response: response.clone(),
+                }
             }
         })
     }
@@ -64,22 +77,47 @@ impl Store for ReferenceStore {
                 return Ok(WriteReply::Applied);
             }
             // Keep the record to preserve the attempt count.
-            Write::Release => {
-                (RecordState::InFlight { lease_until: now }, live.map_or(now, |live| live.expires))
-            }
-            Write::Renew { lock_ttl, record_ttl } => (
-                RecordState::InFlight { lease_until: now.after(*lock_ttl) },
+            Write::Release => (
+                RecordState::InFlight { lease_until: now },
+                live.map_or(now, |live| live.expires),
+            ),
+            Write::Renew {
+                lock_ttl,
+                record_ttl,
+            } => (
+                RecordState::InFlight {
+                    lease_until: now.after(*lock_ttl),
+                },
                 now.after(*record_ttl).max(now.after(*lock_ttl)),
             ),
-            Write::Complete { response, record_ttl } => {
-                (RecordState::Completed { response: response.to_vec() }, now.after(*record_ttl))
-            }
-            Write::Fail { reason, failed_ttl, .. } => {
-                (RecordState::Failed { reason: *reason }, now.after(*failed_ttl))
-            }
+            Write::Complete {
+                response,
+                record_ttl,
+            } => (
+                RecordState::Completed {
+                    response: response.to_vec(),
+                },
+                now.after(*record_ttl),
+            ),
+            Write::Fail {
+                reason, failed_ttl, ..
+            } => (
+                RecordState::Failed { reason: *reason },
+                now.after(*failed_ttl),
+            ),
         };
         let owner = claim_ref.owner;
-        self.0.insert(claim_ref.key, Record { fingerprint, owner, attempt, created, expires, state });
+        self.0.insert(
+            claim_ref.key,
+            Record {
+                fingerprint,
+                owner,
+                attempt,
+                created,
+                expires,
+                state,
+            },
+        );
         Ok(WriteReply::Applied)
     }
 }

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 pub fn project(path: impl AsRef<Path>) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(path)
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("../..")
+        .join(path)
 }
 
 pub fn read(path: impl AsRef<Path>) -> String {
@@ -15,25 +17,43 @@ pub fn read(path: impl AsRef<Path>) -> String {
 /// The targets of the Makefile in `root` and of the files that it includes, each with whether `make help` lists it.
 pub fn make_targets(root: impl AsRef<Path>) -> BTreeMap<String, bool> {
     let root = root.as_ref();
-    let text: String =
-        files(root.join("make"), "mk").into_iter().chain([root.join("Makefile")]).map(read).collect();
-    let names =
-        text.lines().filter_map(|line| line.strip_prefix(".PHONY: ")).filter(|name| !name.starts_with('$'));
-    let is_listed =
-        |name: &str| text.lines().any(|line| line.starts_with(&format!("{name}:")) && line.contains(" ## "));
-    names.map(|name| (name.to_owned(), is_listed(name))).collect()
+    let text: String = files(root.join("make"), "mk")
+        .into_iter()
+        .chain([root.join("Makefile")])
+        .map(read)
+        .collect();
+    let names = text
+        .lines()
+        .filter_map(|line| line.strip_prefix(".PHONY: "))
+        .filter(|name| !name.starts_with('$'));
+    let is_listed = |name: &str| {
+        text.lines()
+            .any(|line| line.starts_with(&format!("{name}:")) && line.contains(" ## "))
+    };
+    names
+        .map(|name| (name.to_owned(), is_listed(name)))
+        .collect()
 }
 
 /// The files with this extension at or below `path`, in order. Hidden and built ones are left out.
 pub fn files(path: impl AsRef<Path>, extension: &str) -> Vec<PathBuf> {
     let path = path.as_ref();
     if !project(path).is_dir() {
-        return Vec::from_iter(path.extension().filter(|own| *own == extension).map(|_| path.to_owned()));
+        return Vec::from_iter(
+            path.extension()
+                .filter(|own| *own == extension)
+                .map(|_| path.to_owned()),
+        );
     }
     let entries = std::fs::read_dir(project(path)).unwrap();
-    let mut names: Vec<_> = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
+    let mut names: Vec<_> = entries
+        .map(|entry| entry.unwrap().file_name().into_string().unwrap())
+        .collect();
     let built = ["target", "dist", "node_modules", "artifacts"];
     names.retain(|name| !name.starts_with('.') && !built.contains(&name.as_str()));
     names.sort();
-    names.iter().flat_map(|name| files(path.join(name), extension)).collect()
+    names
+        .iter()
+        .flat_map(|name| files(path.join(name), extension))
+        .collect()
 }

@@ -28,7 +28,9 @@ use uuid::Uuid;
 
 pub use self::client::grpc;
 pub use self::command::{config_cases, console, findings, manifests, operator, scratch, verify};
-pub use self::envoy::{deployment, execution, link, native, retrying_shop, shipped, table, unusual};
+pub use self::envoy::{
+    deployment, execution, link, native, retrying_shop, shipped, table, unusual,
+};
 pub use self::mesh::mesh_site;
 pub use self::net::{port, relay, tls, wire};
 pub use self::stores::{
@@ -37,7 +39,8 @@ pub use self::stores::{
 pub use self::upstream::{frames, origin, raw_origin};
 
 pub use client::{
-    Client, ClientError, H1, H2, H2Stream, Pending, Protocol, Request, Response, burst, refusal, send_once,
+    Client, ClientError, H1, H2, H2Stream, Pending, Protocol, Request, Response, burst, refusal,
+    send_once,
 };
 pub use console::Console;
 pub use deployment::{
@@ -48,8 +51,8 @@ pub use envoy::shipped::{documents_of, move_cluster, replace_text, shipped};
 pub use envoy::{BodyWay, Envoy, FilterSpec, ListenerSpec, Wasm};
 pub use envoy_configuration as configuration;
 pub use execution::{
-    default_routes, execution_cluster, execution_listener, with_changed_execution, with_direct_execution,
-    with_execution,
+    default_routes, execution_cluster, execution_listener, with_changed_execution,
+    with_direct_execution, with_execution,
 };
 pub use gateway::{TOKEN, Upstash, Webdis, with_gateway};
 pub use link::{Pace, linked_to_cluster, with_changed_link, with_direct_link, with_link};

@@ -35,9 +35,15 @@ impl Process {
             .stderr(output)
             // Ctrl-C goes to the whole foreground group, and this process ends its children itself.
             .process_group(0);
-        let child = spawn(command)
-            .unwrap_or_else(|error| panic!("{name}: {error}; if it is missing: `apt-get install {name}`"));
-        Process { name, child, log, told_to_end: false }
+        let child = spawn(command).unwrap_or_else(|error| {
+            panic!("{name}: {error}; if it is missing: `apt-get install {name}`")
+        });
+        Process {
+            name,
+            child,
+            log,
+            told_to_end: false,
+        }
     }
 
     /// Starts a server and waits until it listens at `addr`. Fails with the log's tail on exit or timeout.
@@ -49,7 +55,9 @@ impl Process {
         let log = log.into();
         blocking(move || {
             let mut process = Process::start(command, log);
-            process.wait_ready(|| TcpStream::connect(addr).is_ok()).map(|()| process)
+            process
+                .wait_ready(|| TcpStream::connect(addr).is_ok())
+                .map(|()| process)
         })
         .await
     }
@@ -61,8 +69,13 @@ impl Process {
             let status = self.exited();
             if status.is_some() || Instant::now() > end {
                 self.told_to_end = true;
-                let why = status.map_or_else(|| "still running".to_owned(), |status| status.to_string());
-                return Err(format!("{} does not serve ({why}):\n{}", self.name, self.log_tail()));
+                let why =
+                    status.map_or_else(|| "still running".to_owned(), |status| status.to_string());
+                return Err(format!(
+                    "{} does not serve ({why}):\n{}",
+                    self.name,
+                    self.log_tail()
+                ));
             }
             std::thread::sleep(PAUSE);
         }
@@ -104,7 +117,12 @@ impl Process {
 
     fn signal(&self, signal: i32) {
         // SAFETY: the child has not been reaped, so its pid is still valid.
-        assert_eq!(unsafe { libc::kill(self.pid().cast_signed(), signal) }, 0, "{}", self.name);
+        assert_eq!(
+            unsafe { libc::kill(self.pid().cast_signed(), signal) },
+            0,
+            "{}",
+            self.name
+        );
     }
 
     /// Sends SIGKILL and waits. Returns the exit status if the process had ended by itself. A crash that is under way
@@ -130,7 +148,8 @@ impl Process {
 
     /// Standard output and standard error.
     pub fn output(&self) -> String {
-        self.read_log().unwrap_or_else(|error| panic!("{}: {error}", self.log.display()))
+        self.read_log()
+            .unwrap_or_else(|error| panic!("{}: {error}", self.log.display()))
     }
 
     fn read_log(&self) -> io::Result<String> {
@@ -140,8 +159,12 @@ impl Process {
     /// The events of this name that a command with `--json` has printed.
     pub fn events(&self, name: &str) -> Vec<Value> {
         let output = self.output();
-        let events = output.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
-        events.filter(|event| event.get("event").is_some_and(|event| event == name)).collect()
+        let events = output
+            .lines()
+            .filter_map(|line| serde_json::from_str::<Value>(line).ok());
+        events
+            .filter(|event| event.get("event").is_some_and(|event| event == name))
+            .collect()
     }
 }
 
@@ -162,7 +185,11 @@ pub(crate) fn tail(log: &str) -> String {
 }
 
 fn name_of(command: &Command) -> String {
-    Path::new(command.get_program()).file_name().unwrap_or_default().to_string_lossy().into_owned()
+    Path::new(command.get_program())
+        .file_name()
+        .unwrap_or_default()
+        .to_string_lossy()
+        .into_owned()
 }
 
 /// Undoes `nohup`, which the command would inherit from the tests.
@@ -179,24 +206,38 @@ pub fn heed_hangups(command: &mut Command) {
 /// Runs a command and returns its output. Panics with the output on failure.
 pub fn run(command: &mut Command) -> String {
     let name = name_of(command);
-    let output = command
-        .output()
-        .unwrap_or_else(|error| panic!("{name}: {error}; if it is missing: `apt-get install {name}`"));
-    let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    assert!(output.status.success(), "{command:?}: {}\n{out}\n{err}", output.status);
+    let output = command.output().unwrap_or_else(|error| {
+        panic!("{name}: {error}; if it is missing: `apt-get install {name}`")
+    });
+    let (out, err) = (
+        String::from_utf8_lossy(&output.stdout),
+        String::from_utf8_lossy(&output.stderr),
+    );
+    assert!(
+        output.status.success(),
+        "{command:?}: {}\n{out}\n{err}",
+        output.status
+    );
     out.into_owned()
 }
 
 /// Returns a process's CPU time, including exited threads.
 pub fn cpu_time(pid: u32) -> Duration {
-    let (mut clock, mut time) = (0, libc::timespec { tv_sec: 0, tv_nsec: 0 });
+    let (mut clock, mut time) = (
+        0,
+        libc::timespec {
+            tv_sec: 0,
+            tv_nsec: 0,
+        },
+    );
     // SAFETY: both pointers are valid for the calls.
     let is_read = unsafe {
         libc::clock_getcpuclockid(pid.cast_signed(), &mut clock) == 0
             && libc::clock_gettime(clock, &mut time) == 0
     };
     assert!(is_read, "process {pid} does not run");
-    Duration::from_secs(time.tv_sec.unsigned_abs()) + Duration::from_nanos(time.tv_nsec.unsigned_abs())
+    Duration::from_secs(time.tv_sec.unsigned_abs())
+        + Duration::from_nanos(time.tv_nsec.unsigned_abs())
 }
 
 /// Resident memory of a process, in bytes.
@@ -211,10 +252,20 @@ pub fn peak_resident_bytes(pid: u32) -> u64 {
 
 /// Raises the soft limit of open files for this process and its later children. Panics if the hard limit is lower.
 pub fn allow_open_files(count: u64) {
-    let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
+    let mut limit = libc::rlimit {
+        rlim_cur: 0,
+        rlim_max: 0,
+    };
     // SAFETY: the pointer is valid for the call.
-    assert_eq!(unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &mut limit) }, 0);
-    assert!(limit.rlim_max >= count, "{count} open files are needed, and `ulimit -Hn` is {}", limit.rlim_max);
+    assert_eq!(
+        unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &mut limit) },
+        0
+    );
+    assert!(
+        limit.rlim_max >= count,
+        "{count} open files are needed, and `ulimit -Hn` is {}",
+        limit.rlim_max
+    );
     limit.rlim_cur = limit.rlim_cur.max(count);
     // SAFETY: the pointer is valid for the call.
     assert_eq!(unsafe { libc::setrlimit(libc::RLIMIT_NOFILE, &limit) }, 0);
@@ -222,8 +273,15 @@ pub fn allow_open_files(count: u64) {
 
 fn memory_status(pid: u32, field: &str) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("a running process");
-    let line = status.lines().find_map(|line| line.strip_prefix(field)).expect(field);
-    let kib: u64 = line.trim().trim_end_matches(" kB").parse().expect("a size in kB");
+    let line = status
+        .lines()
+        .find_map(|line| line.strip_prefix(field))
+        .expect(field);
+    let kib: u64 = line
+        .trim()
+        .trim_end_matches(" kB")
+        .parse()
+        .expect("a size in kB");
     kib * 1024
 }
 

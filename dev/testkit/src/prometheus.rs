@@ -29,14 +29,23 @@ impl History {
     /// Adds the filter's metrics and Envoy's Wasm metrics at `at` seconds.
     pub fn add(&mut self, scrape: &str, instance: &str, at: u64) {
         for line in scrape.lines() {
-            if !["idempotency_", "envoy_wasm_"].iter().any(|own| line.starts_with(own)) {
+            if !["idempotency_", "envoy_wasm_"]
+                .iter()
+                .any(|own| line.starts_with(own))
+            {
                 continue;
             }
             let (series, value) = line.rsplit_once(' ').expect("a sample");
-            let (name, labels) = series.trim_end_matches('}').split_once('{').expect("labels");
+            let (name, labels) = series
+                .trim_end_matches('}')
+                .split_once('{')
+                .expect("labels");
             let comma = if labels.is_empty() { "" } else { "," };
-            writeln!(self.0, "{name}{{job=\"envoy\",instance=\"{instance}\"{comma}{labels}}} {value} {at}")
-                .unwrap();
+            writeln!(
+                self.0,
+                "{name}{{job=\"envoy\",instance=\"{instance}\"{comma}{labels}}} {value} {at}"
+            )
+            .unwrap();
         }
     }
 }
@@ -50,7 +59,12 @@ pub struct Prometheus {
 impl Prometheus {
     /// Starts with the project's alert rules, and scrapes the `live` admin addresses four times a second as job `live`.
     pub async fn start(history: &History, live: &[SocketAddr]) -> Prometheus {
-        Self::with_rules(history, live, &repository().join("observability/alerts.yaml")).await
+        Self::with_rules(
+            history,
+            live,
+            &repository().join("observability/alerts.yaml"),
+        )
+        .await
     }
 
     /// Like `start`, with custom alert rules.
@@ -86,10 +100,16 @@ impl Prometheus {
             .arg(format!("--web.listen-address={addr}"))
             .args(["--storage.tsdb.retention.time=100y", "--log.level=warn"]);
         let process = Process::start(command, at("log"));
-        let prometheus = Prometheus { _process: process, port, _directory: directory };
+        let prometheus = Prometheus {
+            _process: process,
+            port,
+            _directory: directory,
+        };
         poll_until(PATIENCE, "Prometheus is ready", async || {
             let answer = send_once(addr, Protocol::Http1, &Request::get("/-/ready")).await;
-            answer.is_ok_and(|answer| answer.status == 200).then_some(())
+            answer
+                .is_ok_and(|answer| answer.status == 200)
+                .then_some(())
         })
         .await;
         prometheus
@@ -97,7 +117,9 @@ impl Prometheus {
 
     /// Returns the `data` of an API response.
     pub async fn get(&self, path: &str) -> Value {
-        let answer = send_once(self.port.addr(), Protocol::Http1, &Request::get(path)).await.unwrap();
+        let answer = send_once(self.port.addr(), Protocol::Http1, &Request::get(path))
+            .await
+            .unwrap();
         let value: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
         assert_eq!(value["status"], "success", "{path}: {}", answer.text());
         value["data"].clone()
@@ -108,12 +130,18 @@ impl Prometheus {
         let data = self.get("/api/v1/alerts").await;
         let alerts = data["alerts"].as_array().expect("a list").iter();
         let firing = alerts.filter(|alert| alert["state"] == "firing");
-        firing.filter_map(|alert| alert["labels"]["alertname"].as_str()).map(str::to_owned).collect()
+        firing
+            .filter_map(|alert| alert["labels"]["alertname"].as_str())
+            .map(str::to_owned)
+            .collect()
     }
 
     /// Runs an instant query at `at` seconds, or now. Returns each series' labels and value.
     pub async fn query(&self, expr: &str, at: Option<u64>) -> Vec<(BTreeMap<String, String>, f64)> {
-        let mut path = format!("/api/v1/query?query={}", utf8_percent_encode(expr, NON_ALPHANUMERIC));
+        let mut path = format!(
+            "/api/v1/query?query={}",
+            utf8_percent_encode(expr, NON_ALPHANUMERIC)
+        );
         if let Some(at) = at {
             write!(path, "&time={at}").unwrap();
         }
@@ -121,7 +149,10 @@ impl Prometheus {
         let series = data["result"].as_array().expect("a vector");
         let one = |series: &Value| {
             let labels = serde_json::from_value(series["metric"].clone()).unwrap();
-            (labels, series["value"][1].as_str().unwrap().parse().unwrap())
+            (
+                labels,
+                series["value"][1].as_str().unwrap().parse().unwrap(),
+            )
         };
         series.iter().map(one).collect()
     }

@@ -23,22 +23,49 @@ pub(super) fn compare(rule: &SharedSettings, problems: &mut Problems) {
     compare_service_headers(rule, problems);
     compare_cors(rule, problems);
     if let Some(control) = rule.control.get() {
-        compare_ttls(&control.max_ttl, "control.max_ttl", &rule.lock_ttl, problems);
+        compare_ttls(
+            &control.max_ttl,
+            "control.max_ttl",
+            &rule.lock_ttl,
+            problems,
+        );
     }
 }
 
 /// Refuses a header of `control` or `not_processed` to which another setting gives a meaning.
 fn compare_service_headers(rule: &SharedSettings, problems: &mut Problems) {
-    let control = rule.control.get().and_then(|control| control.header.known());
-    let not_processed = rule.not_processed.get().and_then(|setting| setting.header.known());
+    let control = rule
+        .control
+        .get()
+        .and_then(|control| control.header.known());
+    let not_processed = rule
+        .not_processed
+        .get()
+        .and_then(|setting| setting.header.known());
     let kept = rule.keep_response_headers.known().into_iter();
     let kept = kept.flat_map(|(names, at)| names.iter().map(move |name| Some((name, at))));
     let pairs = [
-        (control, not_processed, "control.header and not_processed.header"),
-        (control, rule.replay_header.known(), "control.header and replay_header"),
+        (
+            control,
+            not_processed,
+            "control.header and not_processed.header",
+        ),
+        (
+            control,
+            rule.replay_header.known(),
+            "control.header and replay_header",
+        ),
         (control, rule.header.known(), "control.header and header"),
-        (not_processed, rule.replay_header.known(), "not_processed.header and replay_header"),
-        (not_processed, rule.header.known(), "not_processed.header and header"),
+        (
+            not_processed,
+            rule.replay_header.known(),
+            "not_processed.header and replay_header",
+        ),
+        (
+            not_processed,
+            rule.header.known(),
+            "not_processed.header and header",
+        ),
     ];
     let kept = kept.map(|kept| (control, kept, "control.header and keep_response_headers"));
     for (one, other, settings) in pairs.into_iter().chain(kept) {
@@ -46,7 +73,13 @@ fn compare_service_headers(rule: &SharedSettings, problems: &mut Problems) {
             && one.eq_ignore_ascii_case(other)
             && let Some(at) = most_specific(one_at, other_at)
         {
-            problems.refuse(at, format!("got {} in {settings}, expected it in one of them", quoted(one)));
+            problems.refuse(
+                at,
+                format!(
+                    "got {} in {settings}, expected it in one of them",
+                    quoted(one)
+                ),
+            );
         }
     }
 }
@@ -65,8 +98,15 @@ fn compare_cors(rule: &SharedSettings, problems: &mut Problems) {
     }
 }
 
-fn compare_ttls(ttl: &Field<Duration>, name: &str, lock_ttl: &Field<Duration>, problems: &mut Problems) {
-    let (Some((ttl, ttl_at)), Some((lock_ttl, lock_at))) = (ttl.known(), lock_ttl.known()) else { return };
+fn compare_ttls(
+    ttl: &Field<Duration>,
+    name: &str,
+    lock_ttl: &Field<Duration>,
+    problems: &mut Problems,
+) {
+    let (Some((ttl, ttl_at)), Some((lock_ttl, lock_at))) = (ttl.known(), lock_ttl.known()) else {
+        return;
+    };
     let least = lock_ttl.saturating_mul(2);
     if *ttl >= least {
         return;
@@ -80,20 +120,34 @@ fn compare_ttls(ttl: &Field<Duration>, name: &str, lock_ttl: &Field<Duration>, p
             );
         }
         (_, Some(at)) => {
-            problems
-                .refuse(at, format!("got \"{lock_ttl}\", expected at most half of the {name} of \"{ttl}\""));
+            problems.refuse(
+                at,
+                format!("got \"{lock_ttl}\", expected at most half of the {name} of \"{ttl}\""),
+            );
         }
         (_, None) => {}
     }
 }
 
 fn compare_statuses(rule: &SharedSettings, problems: &mut Problems) {
-    let Some((replay, replay_at)) = rule.replay_statuses.known() else { return };
-    let Some((release, release_at)) = rule.release_statuses.known() else { return };
-    let Some(at) = most_specific(replay_at, release_at) else { return };
+    let Some((replay, replay_at)) = rule.replay_statuses.known() else {
+        return;
+    };
+    let Some((release, release_at)) = rule.release_statuses.known() else {
+        return;
+    };
+    let Some(at) = most_specific(replay_at, release_at) else {
+        return;
+    };
     for listed in replay.iter().filter(|listed| release.contains(listed)) {
-        let ListedStatus::Single(status) = listed else { continue };
-        let origin = if release_at.is_none() { "the default release_statuses" } else { "release_statuses" };
+        let ListedStatus::Single(status) = listed else {
+            continue;
+        };
+        let origin = if release_at.is_none() {
+            "the default release_statuses"
+        } else {
+            "release_statuses"
+        };
         problems.refuse(
             at,
             format!("got {status} in replay_statuses and in {origin}, expected it in one of them"),
@@ -102,9 +156,15 @@ fn compare_statuses(rule: &SharedSettings, problems: &mut Problems) {
 }
 
 fn compare_response_headers(rule: &SharedSettings, problems: &mut Problems) {
-    let Some((kept, kept_at)) = rule.keep_response_headers.known() else { return };
-    let Some((dropped, dropped_at)) = rule.drop_response_headers.known() else { return };
-    let Some(at) = most_specific(kept_at, dropped_at) else { return };
+    let Some((kept, kept_at)) = rule.keep_response_headers.known() else {
+        return;
+    };
+    let Some((dropped, dropped_at)) = rule.drop_response_headers.known() else {
+        return;
+    };
+    let Some(at) = most_specific(kept_at, dropped_at) else {
+        return;
+    };
     let dropped = NameSet::new(dropped.iter().map(String::as_bytes).collect());
     for name in kept.iter().filter(|name| dropped.has(name.as_bytes())) {
         problems.refuse(
@@ -119,7 +179,9 @@ fn compare_response_headers(rule: &SharedSettings, problems: &mut Problems) {
 
 /// Rejects `key.from` together with `header`.
 fn compare_key(rule: &SharedSettings, problems: &mut Problems) {
-    let Some((_, header)) = rule.header.given() else { return };
+    let Some((_, header)) = rule.header.given() else {
+        return;
+    };
     if let Some(key) = rule.key.get()
         && let Some((_, from)) = key.from.given()
         && in_rule(header) == in_rule(from)
@@ -129,10 +191,19 @@ fn compare_key(rule: &SharedSettings, problems: &mut Problems) {
 }
 
 fn compare_scope(rule: &SharedSettings, problems: &mut Problems) {
-    let Some((Scope::Parts(parts), scope_at)) = rule.scope.known() else { return };
-    let Some((header, header_at)) = rule.header.known() else { return };
-    let Some(at) = most_specific(scope_at, header_at) else { return };
-    if parts.iter().any(|part| matches!(part, ScopePart::Header(name) if name == header)) {
+    let Some((Scope::Parts(parts), scope_at)) = rule.scope.known() else {
+        return;
+    };
+    let Some((header, header_at)) = rule.header.known() else {
+        return;
+    };
+    let Some(at) = most_specific(scope_at, header_at) else {
+        return;
+    };
+    if parts
+        .iter()
+        .any(|part| matches!(part, ScopePart::Header(name) if name == header))
+    {
         problems.refuse(
             at,
             format!(
@@ -144,6 +215,14 @@ fn compare_scope(rule: &SharedSettings, problems: &mut Problems) {
 }
 
 /// Picks the path to report: a rule's setting before one in `defaults`, then `first` before `second`.
-pub(super) fn most_specific<'a>(first: Option<&'a str>, second: Option<&'a str>) -> Option<&'a str> {
-    [first, second].into_iter().flatten().find(|path| in_rule(path)).or(first).or(second)
+pub(super) fn most_specific<'a>(
+    first: Option<&'a str>,
+    second: Option<&'a str>,
+) -> Option<&'a str> {
+    [first, second]
+        .into_iter()
+        .flatten()
+        .find(|path| in_rule(path))
+        .or(first)
+        .or(second)
 }

@@ -15,7 +15,10 @@ pub const LEAST_EXECUTION_BYTES: u64 = 1024;
 
 /// Whether the rule is detached in either way, by its own setting or through `defaults`.
 fn is_detached(rule: &SharedSettings) -> bool {
-    matches!(rule.execution.known(), Some((ExecutionKind::Detached | ExecutionKind::DetachedDirect, _)))
+    matches!(
+        rule.execution.known(),
+        Some((ExecutionKind::Detached | ExecutionKind::DetachedDirect, _))
+    )
 }
 
 fn needs_listener(rule: &SharedSettings) -> bool {
@@ -24,7 +27,10 @@ fn needs_listener(rule: &SharedSettings) -> bool {
 
 /// Whether the key can be in the body. The rule then holds each body, whatever its fingerprint is.
 pub(super) fn has_key_in_body(rule: &SharedSettings) -> bool {
-    key_sources(rule).iter().flat_map(|source| &source.0).any(|part| matches!(part, KeyPart::Body(_)))
+    key_sources(rule)
+        .iter()
+        .flat_map(|source| &source.0)
+        .any(|part| matches!(part, KeyPart::Body(_)))
 }
 
 /// Checks the other settings that detached rules require.
@@ -37,7 +43,10 @@ pub(super) fn check_detached(
 ) {
     let any_detached = rules.iter().any(|rule| is_detached(&rule.shared));
     let has_listener = rules.iter().any(|rule| needs_listener(&rule.shared));
-    let given = [cluster.given().map(|(_, at)| at), conditions.given().map(|(_, at)| at)];
+    let given = [
+        cluster.given().map(|(_, at)| at),
+        conditions.given().map(|(_, at)| at),
+    ];
     for at in given.into_iter().flatten().filter(|_| !has_listener) {
         problems.warn(at, "has no effect without execution \"detached\"");
     }
@@ -48,7 +57,9 @@ pub(super) fn check_detached(
         );
     }
     for RuleSettings { shared, .. } in rules.iter().filter(|rule| !is_detached(&rule.shared)) {
-        let given = [&shared.execute_timeout, &shared.respond_timeout].into_iter().filter_map(Field::given);
+        let given = [&shared.execute_timeout, &shared.respond_timeout]
+            .into_iter()
+            .filter_map(Field::given);
         for (_, at) in given.filter(|(_, at)| in_rule(at) || !any_detached) {
             problems.warn(at, "has no effect without execution \"detached\"");
         }
@@ -62,7 +73,11 @@ pub(super) fn check_detached(
             );
         }
         if let Some((respond, at)) = rule.shared.respond_timeout.given()
-            && rule.shared.execute_timeout.get().is_some_and(|execute| respond >= execute)
+            && rule
+                .shared
+                .execute_timeout
+                .get()
+                .is_some_and(|execute| respond >= execute)
         {
             problems.warn(at, "has no effect unless it is below execute_timeout");
         }
@@ -91,8 +106,15 @@ pub(super) fn check_detached(
 
 /// Checks that the largest request fits on an otherwise idle worker.
 fn check_room(rule: &SharedSettings, detached_bytes: &Field<u64>, problems: &mut Problems) {
-    let (Some((room, room_at)), Some((SizeLimit::Bytes(request), request_at)), Some((response, response_at))) =
-        (detached_bytes.known(), rule.max_request_body_bytes.known(), rule.max_response_body_bytes.known())
+    let (
+        Some((room, room_at)),
+        Some((SizeLimit::Bytes(request), request_at)),
+        Some((response, response_at)),
+    ) = (
+        detached_bytes.known(),
+        rule.max_request_body_bytes.known(),
+        rule.max_response_body_bytes.known(),
+    )
     else {
         return;
     };
@@ -100,7 +122,9 @@ fn check_room(rule: &SharedSettings, detached_bytes: &Field<u64>, problems: &mut
     if *room >= least {
         return;
     }
-    let at = room_at.or(most_specific(request_at, response_at)).unwrap_or("limits.detached_bytes");
+    let at = room_at
+        .or(most_specific(request_at, response_at))
+        .unwrap_or("limits.detached_bytes");
     problems.refuse(
         at,
         format!(
@@ -112,17 +136,25 @@ fn check_room(rule: &SharedSettings, detached_bytes: &Field<u64>, problems: &mut
 
 /// Refuses `"unlimited"` for a rule that has to hold the body.
 pub(super) fn check_any_size(path: &str, rule: &SharedSettings, problems: &mut Problems) {
-    let Some((SizeLimit::Unlimited, at)) = rule.max_request_body_bytes.given() else { return };
+    let Some((SizeLimit::Unlimited, at)) = rule.max_request_body_bytes.given() else {
+        return;
+    };
     if let Some(Mode::Off) = rule.mode.get() {
         return;
     }
     let fingerprint = rule.fingerprint.get();
     let body = fingerprint.and_then(|fingerprint| fingerprint.body.get());
-    let mut previous = fingerprint.and_then(|fingerprint| fingerprint.previous.get()).into_iter().flatten();
+    let mut previous = fingerprint
+        .and_then(|fingerprint| fingerprint.previous.get())
+        .into_iter()
+        .flatten();
     let needs = [
         (is_detached(rule), "its execution is not \"inline\""),
         (rule.protects_calls(), "its grpc is \"protect\""),
-        (body.is_some_and(|body| *body != BodyPart::Ignored), "its fingerprint.body is not false"),
+        (
+            body.is_some_and(|body| *body != BodyPart::Ignored),
+            "its fingerprint.body is not false",
+        ),
         (
             previous.any(|spec| spec.body != BodyPart::Ignored),
             "an entry of its fingerprint.previous has the body",
@@ -133,7 +165,9 @@ pub(super) fn check_any_size(path: &str, rule: &SharedSettings, problems: &mut P
     if let Some((_, why)) = needs.iter().find(|(applies, _)| *applies) {
         problems.refuse(
             at,
-            format!("got \"unlimited\", expected a size in bytes: {path} holds each body, because {why}"),
+            format!(
+                "got \"unlimited\", expected a size in bytes: {path} holds each body, because {why}"
+            ),
         );
     }
 }

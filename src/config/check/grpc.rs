@@ -36,27 +36,42 @@ pub(super) fn check_grpc(rules: &[RuleSettings], problems: &mut Problems) {
                 check_sources(path, shared, problems);
                 check_fingerprint(path, shared, problems);
             }
-            Some(GrpcPolicy::Reject | GrpcPolicy::Pass) => check_unused(path, shared, any_protects, problems),
+            Some(GrpcPolicy::Reject | GrpcPolicy::Pass) => {
+                check_unused(path, shared, any_protects, problems)
+            }
             None => {}
         }
     }
 }
 
 fn compare_lists(rule: &SharedSettings, problems: &mut Problems) {
-    let (replay, release) = (rule.grpc_replay_statuses.given(), rule.grpc_release_statuses.given());
+    let (replay, release) = (
+        rule.grpc_replay_statuses.given(),
+        rule.grpc_release_statuses.given(),
+    );
     if let Some((_, at)) = replay.filter(|(codes, _)| !codes.contains(&Code::Ok)) {
-        problems.warn(at, "OK is not replayed: a retry after a success is refused, or runs again");
+        problems.warn(
+            at,
+            "OK is not replayed: a retry after a success is refused, or runs again",
+        );
     }
-    let Some((release, release_at)) = release else { return };
+    let Some((release, release_at)) = release else {
+        return;
+    };
     if release.contains(&Code::Ok) {
         problems.refuse(
             release_at,
             "got OK, expected statuses that mean \"not processed\": every retry of a successful call would run again",
         );
     }
-    let Some((replay, replay_at)) = replay else { return };
+    let Some((replay, replay_at)) = replay else {
+        return;
+    };
     let at = most_specific(Some(replay_at), Some(release_at)).unwrap_or(replay_at);
-    for code in replay.iter().filter(|code| **code != Code::Ok && release.contains(code)) {
+    for code in replay
+        .iter()
+        .filter(|code| **code != Code::Ok && release.contains(code))
+    {
         problems.refuse(
             at,
             format!(
@@ -72,19 +87,27 @@ fn check_statuses(rule: &SharedSettings, problems: &mut Problems) {
     {
         problems.warn(
             at,
-            format!("a client can cause {names} by giving up: its retries then never get the result"),
+            format!(
+                "a client can cause {names} by giving up: its retries then never get the result"
+            ),
         );
     }
     if let Some((codes, at)) = rule.grpc_release_statuses.given()
         && let Some(names) = names_among(codes, &MAY_HAVE_RUN)
     {
-        problems
-            .warn(at, format!("a call can have run and still end with {names}: its retry then runs again"));
+        problems.warn(
+            at,
+            format!("a call can have run and still end with {names}: its retry then runs again"),
+        );
     }
 }
 
 fn names_among(codes: &[Code], risky: &[Code]) -> Option<String> {
-    let names: Vec<_> = risky.iter().filter(|code| codes.contains(code)).map(Code::to_string).collect();
+    let names: Vec<_> = risky
+        .iter()
+        .filter(|code| codes.contains(code))
+        .map(Code::to_string)
+        .collect();
     (!names.is_empty()).then(|| names.join(" or "))
 }
 
@@ -92,7 +115,9 @@ fn check_sources(path: &str, rule: &SharedSettings, problems: &mut Problems) {
     let sources = key_sources(rule);
     let no_call_has = |part: &KeyPart| matches!(part, KeyPart::Body(_) | KeyPart::Query(_));
     if !sources.is_empty()
-        && sources.iter().all(|source| source.0.iter().any(no_call_has))
+        && sources
+            .iter()
+            .all(|source| source.0.iter().any(no_call_has))
         && let Some((_, at)) = rule.key.get().and_then(|key| key.from.given())
     {
         problems.warn(
@@ -125,7 +150,11 @@ fn check_unused(path: &str, rule: &SharedSettings, any_protects: bool, problems:
         rule.grpc_release_statuses.given().map(|(_, at)| at),
         rule.grpc_end_timeout.given().map(|(_, at)| at),
     ];
-    for at in written.into_iter().flatten().filter(|at| in_rule(at) || !any_protects) {
+    for at in written
+        .into_iter()
+        .flatten()
+        .filter(|at| in_rule(at) || !any_protects)
+    {
         problems.warn(at, "has no effect without grpc \"protect\"");
     }
     let mut parts = key_sources(rule).iter().flat_map(|source| &source.0);

@@ -8,19 +8,34 @@ use crate::config::reader::problem::Problems;
 use crate::config::scope::{Scope, ScopePart};
 use crate::config::settings::{SharedSettings, StoreSettings};
 
-pub(super) fn check_labels(rule: &SharedSettings, store: Option<&StoreSettings>, problems: &mut Problems) {
-    let Some((items, at)) = rule.labels.given() else { return };
+pub(super) fn check_labels(
+    rule: &SharedSettings,
+    store: Option<&StoreSettings>,
+    problems: &mut Problems,
+) {
+    let Some((items, at)) = rule.labels.given() else {
+        return;
+    };
     let labels = Labels::of(items);
     labels.check(at, problems);
     if !labels.is_empty() && store.is_some_and(|store| store.redis.is_absent()) {
-        problems.warn(at, "has no effect with the embedded store, whose records no command can read");
+        problems.warn(
+            at,
+            "has no effect with the embedded store, whose records no command can read",
+        );
     }
     if labels.has(LabelWord::Caller)
         && matches!(rule.scope.get(), Some(Scope::Parts(parts)) if parts.iter().any(ScopePart::is_credential))
     {
-        problems.warn(at, "\"caller\" is left out: the scope is a credential, which is never a label");
+        problems.warn(
+            at,
+            "\"caller\" is left out: the scope is a credential, which is never a label",
+        );
     }
-    let body = rule.fingerprint.get().and_then(|fingerprint| fingerprint.body.get());
+    let body = rule
+        .fingerprint
+        .get()
+        .and_then(|fingerprint| fingerprint.body.get());
     let holds_body =
         body != Some(&BodyPart::Ignored) || has_key_in_body(rule) || rule.mcp.get() == Some(&true);
     for value in &labels.values {
@@ -28,7 +43,9 @@ pub(super) fn check_labels(rule: &SharedSettings, store: Option<&StoreSettings>,
             KeyPart::Body(_) if !holds_body => {
                 "the rule doesn't read the body, since fingerprint.body is false"
             }
-            KeyPart::Protobuf(_) if !rule.protects_calls() => "a protobuf field needs \"grpc\": \"protect\"",
+            KeyPart::Protobuf(_) if !rule.protects_calls() => {
+                "a protobuf field needs \"grpc\": \"protect\""
+            }
             KeyPart::Header(_)
             | KeyPart::Query(_)
             | KeyPart::Body(_)

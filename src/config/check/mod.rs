@@ -60,7 +60,13 @@ pub(super) fn check(settings: &mut PluginSettings, problems: &mut Problems) -> O
     if let Some((true, at)) = per_rule.given()
         && rules.len() > MOST_COUNTED_RULES
     {
-        problems.refuse(at, format!("got {} rules, expected at most {MOST_COUNTED_RULES}", rules.len()));
+        problems.refuse(
+            at,
+            format!(
+                "got {} rules, expected at most {MOST_COUNTED_RULES}",
+                rules.len()
+            ),
+        );
     }
     if let Some(store) = settings.store.get() {
         compare_store(store, &rules, problems);
@@ -69,7 +75,13 @@ pub(super) fn check(settings: &mut PluginSettings, problems: &mut Problems) -> O
     let limits = settings.limits.take().unwrap_or_default();
     warn_about_keys(&settings.protect, &rules, problems);
     let protect = check_protect(&settings.protect, problems);
-    check_detached(&settings.execute_cluster, &settings.execute_if, &limits.detached_bytes, &rules, problems);
+    check_detached(
+        &settings.execute_cluster,
+        &settings.execute_if,
+        &limits.detached_bytes,
+        &rules,
+        problems,
+    );
     check_grpc(&rules, problems);
     warn_about_waiting(&rules, problems);
     warn_about_limits(&limits, &rules, problems);
@@ -77,12 +89,20 @@ pub(super) fn check(settings: &mut PluginSettings, problems: &mut Problems) -> O
         compare_rule(rule, problems);
         check_labels(&rule.shared, settings.store.get(), problems);
     }
-    let rules = rules.iter().map(|rule| check_rule(rule).map(Rc::new)).collect::<Option<Vec<_>>>()?;
+    let rules = rules
+        .iter()
+        .map(|rule| check_rule(rule).map(Rc::new))
+        .collect::<Option<Vec<_>>>()?;
     let mut key_headers = Vec::new();
     for rule in &rules {
         let parts = rule.key_from.iter().flat_map(|source| &source.0);
-        let listed =
-            parts.filter_map(|part| if let KeyPart::Header(name) = part { Some(name) } else { None });
+        let listed = parts.filter_map(|part| {
+            if let KeyPart::Header(name) = part {
+                Some(name)
+            } else {
+                None
+            }
+        });
         for header in listed.chain(rule.key_from.is_empty().then_some(&rule.header)) {
             if !key_headers.contains(header) {
                 key_headers.push(header.clone());
@@ -99,7 +119,11 @@ pub(super) fn check(settings: &mut PluginSettings, problems: &mut Problems) -> O
         rules,
         key_headers,
         statuses: statuses.clone(),
-        refusals: Refusals { statuses, cors: None, formats: settings.refusals.value()? },
+        refusals: Refusals {
+            statuses,
+            cors: None,
+            formats: settings.refusals.value()?,
+        },
         problem_type_base: settings.problem_type_base.value()?,
         limits: limits.checked()?,
         protect,
@@ -110,13 +134,19 @@ pub(super) fn check(settings: &mut PluginSettings, problems: &mut Problems) -> O
     })
 }
 
-fn check_protect(protect: &Field<ProtectSettings>, problems: &mut Problems) -> Option<ProtectConfig> {
+fn check_protect(
+    protect: &Field<ProtectSettings>,
+    problems: &mut Problems,
+) -> Option<ProtectConfig> {
     let protect = protect.get()?;
     let keys = protect.keys.value()?;
     if let Some((id, at)) = protect.seal_with.given()
         && !keys.iter().any(|key| key.id == *id)
     {
-        problems.refuse(at, format!("got {}, expected the id of one of the keys", quoted(id)));
+        problems.refuse(
+            at,
+            format!("got {}, expected the id of one of the keys", quoted(id)),
+        );
     }
     Some(ProtectConfig {
         keys,
@@ -131,11 +161,20 @@ fn check_names(rules: &[RuleSettings], problems: &mut Problems) {
     }
     let mut first_named = BTreeMap::new();
     for rule in rules {
-        let Some((name, at)) = rule.own.name.given() else { continue };
+        let Some((name, at)) = rule.own.name.given() else {
+            continue;
+        };
         match first_named.entry(name) {
             Entry::Vacant(entry) => _ = entry.insert(&rule.path),
             Entry::Occupied(other) => {
-                problems.refuse(at, format!("got {}, which {} is named already", quoted(name), other.get()));
+                problems.refuse(
+                    at,
+                    format!(
+                        "got {}, which {} is named already",
+                        quoted(name),
+                        other.get()
+                    ),
+                );
             }
         }
     }
@@ -210,10 +249,13 @@ mod tests {
         leaf.prop_recursive(6, 64, 8, |inner| {
             let name = prop::sample::select(names());
             prop_oneof![
-                prop::collection::vec(inner.clone(), 0..6).prop_map(|items| format!("[{}]", items.join(","))),
+                prop::collection::vec(inner.clone(), 0..6)
+                    .prop_map(|items| format!("[{}]", items.join(","))),
                 prop::collection::vec((name, inner), 0..8).prop_map(|members| {
-                    let members: Vec<_> =
-                        members.iter().map(|(name, value)| format!("\"{name}\":{value}")).collect();
+                    let members: Vec<_> = members
+                        .iter()
+                        .map(|(name, value)| format!("\"{name}\":{value}"))
+                        .collect();
                     format!("{{{}}}", members.join(","))
                 }),
             ]
@@ -237,8 +279,9 @@ mod tests {
     }
 
     fn refusal(rules: &str, defaults: &str) -> String {
-        let json =
-            format!(r#"{{"store": {{"shared_data": {{}}}}, "rules": {rules}, "defaults": {defaults}}}"#);
+        let json = format!(
+            r#"{{"store": {{"shared_data": {{}}}}, "rules": {rules}, "defaults": {defaults}}}"#
+        );
         load(json.as_bytes()).map(|_| ()).unwrap_err().to_string()
     }
 
@@ -246,12 +289,28 @@ mod tests {
     fn a_mistake_in_defaults_is_reported_once_however_many_rules_there_are() {
         let rules = r#"[{"name": "a", "scope": "shared"}, {"name": "b", "scope": "shared"}]"#;
         for (defaults, path, errors) in [
-            (r#"{"lock_ttl": "13h"}"#, "defaults.lock_ttl: got \"13h\"", 2),
-            (r#"{"record_ttl": "1s", "failed_ttl": "3m"}"#, "defaults.record_ttl: got \"1s\"", 1),
+            (
+                r#"{"lock_ttl": "13h"}"#,
+                "defaults.lock_ttl: got \"13h\"",
+                2,
+            ),
+            (
+                r#"{"record_ttl": "1s", "failed_ttl": "3m"}"#,
+                "defaults.record_ttl: got \"1s\"",
+                1,
+            ),
             (r#"{"mode": "on"}"#, "defaults.mode: got \"on\"", 1),
-            (r#"{"scope": [{"header": "idempotency-key"}]}"#, "defaults.scope: got", 1),
+            (
+                r#"{"scope": [{"header": "idempotency-key"}]}"#,
+                "defaults.scope: got",
+                1,
+            ),
         ] {
-            let rules = if defaults.contains("scope") { r#"[{"name": "a"}, {"name": "b"}]"# } else { rules };
+            let rules = if defaults.contains("scope") {
+                r#"[{"name": "a"}, {"name": "b"}]"#
+            } else {
+                rules
+            };
             let message = refusal(rules, defaults);
             assert!(message.starts_with(path), "{message}");
             assert_eq!(message.lines().count(), errors, "{message}");
@@ -267,8 +326,10 @@ mod tests {
 
     #[test]
     fn a_refused_value_raises_no_second_error_by_comparison() {
-        let message =
-            refusal(r#"[{"name": "a", "scope": "shared", "lock_ttl": 1, "record_ttl": "1s"}]"#, "{}");
+        let message = refusal(
+            r#"[{"name": "a", "scope": "shared", "lock_ttl": 1, "record_ttl": "1s"}]"#,
+            "{}",
+        );
         assert_eq!(message.lines().count(), 1, "{message}");
     }
 }

@@ -10,8 +10,8 @@ use crate::config::reader::field::Field;
 use crate::config::reader::value::SizeLimit;
 use crate::config::refusals::Refusals;
 use crate::config::settings::{
-    ExecutionKind, KeyPolicy, MatchSettings, Mode, OnAbandoned, PathSettings, RuleSettings, SharedSettings,
-    Unprotectable, in_rule,
+    ExecutionKind, KeyPolicy, MatchSettings, Mode, OnAbandoned, PathSettings, RuleSettings,
+    SharedSettings, Unprotectable, in_rule,
 };
 use crate::config::statuses::StatusRules;
 use crate::http::grpc::Code;
@@ -20,9 +20,9 @@ pub(super) fn check_rule(RuleSettings { own, shared, .. }: &RuleSettings) -> Opt
     let (kind, _) = shared.execution.known()?;
     let execution = match kind {
         ExecutionKind::Inline => Execution::Inline,
-        ExecutionKind::Detached | ExecutionKind::DetachedDirect => {
-            Execution::Detached { timeout: shared.execute_timeout.value()? }
-        }
+        ExecutionKind::Detached | ExecutionKind::DetachedDirect => Execution::Detached {
+            timeout: shared.execute_timeout.value()?,
+        },
     };
     let on_abandoned = match (shared.on_abandoned.known()?, execution) {
         // If the client has left, the record is the only trace of the execution.
@@ -35,7 +35,13 @@ pub(super) fn check_rule(RuleSettings { own, shared, .. }: &RuleSettings) -> Opt
     let key_from = key_sources(shared).to_vec();
     let parts = key_from.iter().flat_map(|source| &source.0);
     let key_pointers = parts
-        .filter_map(|part| if let KeyPart::Body(pointer) = part { Some(pointer.clone()) } else { None })
+        .filter_map(|part| {
+            if let KeyPart::Body(pointer) = part {
+                Some(pointer.clone())
+            } else {
+                None
+            }
+        })
         .collect();
     let (fingerprint, older_recipes) = shared.fingerprint.get()?.checked()?;
     let (mode, mut matcher) = (shared.mode.value()?, check_match(own.r#match.get()?)?);
@@ -56,12 +62,19 @@ pub(super) fn check_rule(RuleSettings { own, shared, .. }: &RuleSettings) -> Opt
         key_pointers,
         missing_key: shared.missing_key.value()?,
         require_caller: shared.require_caller.value()?,
-        grpc: if grpc == GrpcPolicy::Pass { Unprotectable::Pass } else { Unprotectable::Reject },
-        grpc_calls: if grpc == GrpcPolicy::Protect { Some(grpc_calls(shared)?) } else { None },
-        event_streams: shared
-            .event_streams
-            .get()
-            .map(|it| EventStreams { last_event: it.last_event.value() }),
+        grpc: if grpc == GrpcPolicy::Pass {
+            Unprotectable::Pass
+        } else {
+            Unprotectable::Reject
+        },
+        grpc_calls: if grpc == GrpcPolicy::Protect {
+            Some(grpc_calls(shared)?)
+        } else {
+            None
+        },
+        event_streams: shared.event_streams.get().map(|it| EventStreams {
+            last_event: it.last_event.value(),
+        }),
         mcp: shared.mcp.value()?,
         upgrade: shared.upgrade.value()?,
         namespace: shared.namespace.value()?,
@@ -84,7 +97,10 @@ pub(super) fn check_rule(RuleSettings { own, shared, .. }: &RuleSettings) -> Opt
         lock_ttl: shared.lock_ttl.value()?,
         record_ttl: shared.record_ttl.value()?,
         failed_ttl: shared.failed_ttl.value()?,
-        statuses: StatusRules::new(shared.replay_statuses.get()?, shared.release_statuses.get()?),
+        statuses: StatusRules::new(
+            shared.replay_statuses.get()?,
+            shared.release_statuses.get()?,
+        ),
         on_failure: shared.on_failure.value()?,
         on_unknown: shared.on_unknown.value()?,
         on_abandoned,
@@ -93,10 +109,9 @@ pub(super) fn check_rule(RuleSettings { own, shared, .. }: &RuleSettings) -> Opt
         trust_route_retries: shared.trust_route_retries.value()?,
         execution,
         is_direct: matches!(kind, ExecutionKind::DetachedDirect),
-        respond_timeout: shared
-            .respond_timeout
-            .value()
-            .filter(|respond| matches!(execution, Execution::Detached { timeout } if *respond < timeout)),
+        respond_timeout: shared.respond_timeout.value().filter(
+            |respond| matches!(execution, Execution::Detached { timeout } if *respond < timeout),
+        ),
         labels: Labels::of(shared.labels.get()?),
         commit: shared.commit.value()?,
         replay_header: shared.replay_header.value()?,
@@ -104,10 +119,18 @@ pub(super) fn check_rule(RuleSettings { own, shared, .. }: &RuleSettings) -> Opt
         keep_response_headers: shared.keep_response_headers.value()?,
         refusals: Refusals {
             statuses: shared.statuses.get()?.checked()?,
-            cors: if shared.cors.is_absent() { None } else { Some(shared.cors.get()?.checked()?) },
+            cors: if shared.cors.is_absent() {
+                None
+            } else {
+                Some(shared.cors.get()?.checked()?)
+            },
             formats: shared.refusals.value()?,
         },
-        control: if shared.control.is_absent() { None } else { Some(shared.control.get()?.checked()?) },
+        control: if shared.control.is_absent() {
+            None
+        } else {
+            Some(shared.control.get()?.checked()?)
+        },
         not_processed: if shared.not_processed.is_absent() {
             None
         } else {
@@ -118,10 +141,16 @@ pub(super) fn check_rule(RuleSettings { own, shared, .. }: &RuleSettings) -> Opt
 
 /// The rule's `key.from`; empty if the key is in `header`.
 pub(super) fn key_sources(rule: &SharedSettings) -> &[KeySource] {
-    let Some((sources, at)) = rule.key.get().and_then(|key| key.from.given()) else { return &[] };
+    let Some((sources, at)) = rule.key.get().and_then(|key| key.from.given()) else {
+        return &[];
+    };
     // The rule's own header wins over the `key.from` of `defaults`.
     let has_own_header = rule.header.given().is_some_and(|(_, at)| in_rule(at));
-    if has_own_header && !in_rule(at) { &[] } else { sources }
+    if has_own_header && !in_rule(at) {
+        &[]
+    } else {
+        sources
+    }
 }
 
 fn grpc_calls(rule: &SharedSettings) -> Option<GrpcCalls> {
@@ -143,13 +172,23 @@ fn without_written(list: &Field<Vec<Code>>, other: &Field<Vec<Code>>) -> Option<
 }
 
 fn check_match(settings: &MatchSettings) -> Option<Matcher> {
-    let path = if settings.path.is_absent() { PathMatcher::Any } else { check_path(settings.path.get()?)? };
+    let path = if settings.path.is_absent() {
+        PathMatcher::Any
+    } else {
+        check_path(settings.path.get()?)?
+    };
     let hosts = settings.hosts.value().unwrap_or_default();
-    Some(Matcher { methods: settings.methods.value()?, hosts, path })
+    Some(Matcher {
+        methods: settings.methods.value()?,
+        hosts,
+        path,
+    })
 }
 
 fn check_path(path: &PathSettings) -> Option<PathMatcher> {
     let exact = path.exact.value().map(PathMatcher::Exact);
     let prefix = path.prefix.value().map(PathMatcher::Prefix);
-    exact.or(prefix).or_else(|| path.regex.value().map(PathMatcher::Regex))
+    exact
+        .or(prefix)
+        .or_else(|| path.regex.value().map(PathMatcher::Regex))
 }

@@ -11,8 +11,8 @@ use crate::config::reader::problem::Problems;
 use crate::config::reader::text::Text;
 use crate::config::reader::value::{Value, shown};
 use crate::config::settings::{
-    Dialect, GatewaySettings, InFlight, RedisSettings, RuleSettings, ServiceSettings, SharedSettings,
-    StoreSettings,
+    Dialect, GatewaySettings, InFlight, RedisSettings, RuleSettings, ServiceSettings,
+    SharedSettings, StoreSettings,
 };
 
 pub(super) fn check_store(store: &StoreSettings) -> Option<StoreConfig> {
@@ -25,14 +25,34 @@ pub(super) fn check_store(store: &StoreSettings) -> Option<StoreConfig> {
         }));
     }
     let redis = store.redis.get()?;
-    let urls = redis.urls.value().or_else(|| Some(vec![redis.url.value()?]));
+    let urls = redis
+        .urls
+        .value()
+        .or_else(|| Some(vec![redis.url.value()?]));
     let (sentinel, password_env) = (redis.sentinel.value(), redis.password_env.value());
     let min_replicas = redis.min_replicas.value()?;
-    let server = urls.map(|urls| ServerConfig { urls, sentinel, password_env, min_replicas });
-    let service = if redis.service.is_absent() { None } else { Some(check_service(redis.service.get()?)?) };
-    let gateway = if redis.gateway.is_absent() { None } else { Some(check_gateway(redis.gateway.get()?)?) };
+    let server = urls.map(|urls| ServerConfig {
+        urls,
+        sentinel,
+        password_env,
+        min_replicas,
+    });
+    let service = if redis.service.is_absent() {
+        None
+    } else {
+        Some(check_service(redis.service.get()?)?)
+    };
+    let gateway = if redis.gateway.is_absent() {
+        None
+    } else {
+        Some(check_gateway(redis.gateway.get()?)?)
+    };
     Some(StoreConfig::Redis(RedisConfig {
-        cluster: if server.is_some() { String::new() } else { redis.cluster.value()? },
+        cluster: if server.is_some() {
+            String::new()
+        } else {
+            redis.cluster.value()?
+        },
         server,
         timeout: redis.timeout.value()?,
         key_prefix: redis.key_prefix.value()?,
@@ -46,7 +66,10 @@ pub(super) fn check_store(store: &StoreSettings) -> Option<StoreConfig> {
 }
 
 fn check_service(service: &ServiceSettings) -> Option<ServiceConfig> {
-    Some(ServiceConfig { authority: service.authority.value()?, token_env: service.token_env.value() })
+    Some(ServiceConfig {
+        authority: service.authority.value()?,
+        token_env: service.token_env.value(),
+    })
 }
 
 fn check_gateway(gateway: &GatewaySettings) -> Option<GatewayConfig> {
@@ -60,11 +83,17 @@ fn check_gateway(gateway: &GatewaySettings) -> Option<GatewayConfig> {
 }
 
 /// Compares the settings of a store with each other, and with the rules that use it.
-pub(super) fn compare_store(store: &StoreSettings, rules: &[RuleSettings], problems: &mut Problems) {
+pub(super) fn compare_store(
+    store: &StoreSettings,
+    rules: &[RuleSettings],
+    problems: &mut Problems,
+) {
     if let Some(shared_data) = store.shared_data.get() {
         compare_sizes(&shared_data.max_records, &shared_data.max_bytes, problems);
     }
-    let Some((redis, at)) = store.redis.known() else { return };
+    let Some((redis, at)) = store.redis.known() else {
+        return;
+    };
     if redis.url.is_absent() && redis.urls.is_absent() && redis.cluster.is_absent() {
         let expected = String::expected(&Text::Cluster);
         let cluster = member_path(at.unwrap_or_default(), "cluster");
@@ -76,7 +105,10 @@ pub(super) fn compare_store(store: &StoreSettings, rules: &[RuleSettings], probl
     if let Some(at) = urls.or(url)
         && (has_other || url.is_some() && urls.is_some())
     {
-        problems.refuse(at, "given beside cluster, gateway or url, expected one way to Redis");
+        problems.refuse(
+            at,
+            "given beside cluster, gateway or url, expected one way to Redis",
+        );
     }
     let has_url = !(redis.url.is_absent() && redis.urls.is_absent());
     if let Some((_, at)) = redis.service.given()
@@ -87,7 +119,10 @@ pub(super) fn compare_store(store: &StoreSettings, rules: &[RuleSettings], probl
     if let Some((1.., at)) = redis.min_replicas.given()
         && !has_url
     {
-        problems.refuse(at, "given without url, expected the store service's --min-replicas in its place");
+        problems.refuse(
+            at,
+            "given without url, expected the store service's --min-replicas in its place",
+        );
     }
     for rule in rules {
         compare_with_redis(&rule.shared, redis, problems);
@@ -96,8 +131,12 @@ pub(super) fn compare_store(store: &StoreSettings, rules: &[RuleSettings], probl
 
 /// Checks that the index fits in `max_bytes`.
 fn compare_sizes(max_records: &Field<u32>, max_bytes: &Field<u64>, problems: &mut Problems) {
-    let Some((records, records_at)) = max_records.known() else { return };
-    let Some((bytes, bytes_at)) = max_bytes.known() else { return };
+    let Some((records, records_at)) = max_records.known() else {
+        return;
+    };
+    let Some((bytes, bytes_at)) = max_bytes.known() else {
+        return;
+    };
     let needed = u64::from(*records).saturating_mul(LEAST_BYTES_PER_RECORD);
     if *bytes >= needed {
         return;
@@ -142,7 +181,13 @@ fn compare_with_redis(rule: &SharedSettings, redis: &RedisSettings, problems: &m
     );
     // Every poll is a claim; a wait that ends before the first one is answered has no effect.
     if let Some(InFlight::Wait) = rule.in_flight.get() {
-        refuse_short(&rule.wait_timeout, &redis.timeout, 1, ["the", "the wait_timeout"], problems);
+        refuse_short(
+            &rule.wait_timeout,
+            &redis.timeout,
+            1,
+            ["the", "the wait_timeout"],
+            problems,
+        );
     }
 }
 
@@ -154,7 +199,8 @@ fn refuse_short(
     [more, less]: [&str; 2],
     problems: &mut Problems,
 ) {
-    let (Some((duration, duration_at)), Some((timeout, timeout_at))) = (duration.known(), timeout.known())
+    let (Some((duration, duration_at)), Some((timeout, timeout_at))) =
+        (duration.known(), timeout.known())
     else {
         return;
     };
@@ -170,7 +216,9 @@ fn refuse_short(
             format!("got \"{duration}\", expected at least \"{least}\", {more} store.redis.timeout of \"{timeout}\""),
         );
     } else if let Some(at) = timeout_at {
-        problems
-            .refuse(at, format!("got \"{timeout}\", expected at most \"{most}\", {less} of \"{duration}\""));
+        problems.refuse(
+            at,
+            format!("got \"{timeout}\", expected at most \"{most}\", {less} of \"{duration}\""),
+        );
     }
 }

@@ -18,7 +18,10 @@ pub(crate) struct Field<T> {
 
 impl<T> Default for Field<T> {
     fn default() -> Self {
-        Self { value: None, path: None }
+        Self {
+            value: None,
+            path: None,
+        }
     }
 }
 
@@ -37,13 +40,21 @@ impl<T: Value> Field<T> {
     }
 
     fn set(&mut self, json: &Json, allowed: &T::Allowed, problems: &mut Problems) {
-        self.value = T::read(json, allowed, self.path.as_deref().unwrap_or_default(), problems);
+        self.value = T::read(
+            json,
+            allowed,
+            self.path.as_deref().unwrap_or_default(),
+            problems,
+        );
     }
 
     /// Uses `fallback` if the setting is absent. Objects inherit their missing members.
     pub(crate) fn inherit(&mut self, fallback: &Self) {
         if self.is_absent() {
-            *self = Self { value: fallback.value(), path: fallback.path.clone() };
+            *self = Self {
+                value: fallback.value(),
+                path: fallback.path.clone(),
+            };
         } else if let (Some(value), Some(fallback)) = (&mut self.value, &fallback.value) {
             value.inherit(fallback);
         }
@@ -102,10 +113,21 @@ pub(crate) struct Object<'a> {
 
 impl<'a> Object<'a> {
     /// Begins to read `json`, which must be an object; `expected` says what it is for.
-    pub(crate) fn begin(json: &'a Json, path: &str, expected: &str, problems: &mut Problems) -> Option<Self> {
+    pub(crate) fn begin(
+        json: &'a Json,
+        path: &str,
+        expected: &str,
+        problems: &mut Problems,
+    ) -> Option<Self> {
         if let Json::Object(members) = json {
             let (allowed, handled, given) = (Vec::new(), Vec::new(), Vec::new());
-            return Some(Self { path: path.to_owned(), members, allowed, handled, given });
+            return Some(Self {
+                path: path.to_owned(),
+                members,
+                allowed,
+                handled,
+                given,
+            });
         }
         problems.refuse(path, got(json, expected));
         None
@@ -127,7 +149,11 @@ impl<'a> Object<'a> {
             let message = if other == spelling {
                 "given twice, expected once".to_owned()
             } else {
-                format!("given twice, as {} and {}, expected once", quoted(spelling), quoted(other))
+                format!(
+                    "given twice, as {} and {}, expected once",
+                    quoted(spelling),
+                    quoted(other)
+                )
             };
             problems.refuse(path, message);
             return None;
@@ -150,16 +176,22 @@ impl<'a> Object<'a> {
 
     /// Rejects unknown members and returns the known names that are present.
     pub(crate) fn finish(self, problems: &mut Problems) -> Vec<&'static str> {
-        let (obsolete, unknown): (Vec<_>, Vec<_>) = self.others().partition(|name| self.is_obsolete(name));
+        let (obsolete, unknown): (Vec<_>, Vec<_>) =
+            self.others().partition(|name| self.is_obsolete(name));
         if let Some(first) = obsolete.first() {
             let names = obsolete.join(" and ");
-            problems
-                .warn(&member_path(&self.path, first), format!("no effect since 0.2.0; leave out {names}"));
+            problems.warn(
+                &member_path(&self.path, first),
+                format!("no effect since 0.2.0; leave out {names}"),
+            );
         }
         for spelling in unknown {
             let message = match nearest(spelling, &self.allowed) {
                 Some(name) => format!("unknown field, did you mean \"{name}\"?"),
-                None => format!("unknown field, expected one of: {}", self.allowed.join(", ")),
+                None => format!(
+                    "unknown field, expected one of: {}",
+                    self.allowed.join(", ")
+                ),
             };
             problems.refuse(&member_path(&self.path, spelling), message);
         }
@@ -168,16 +200,27 @@ impl<'a> Object<'a> {
 
     fn is_obsolete(&self, spelling: &str) -> bool {
         self.path == "store.redis"
-            && OBSOLETE_REDIS_SETTINGS.iter().any(|name| *name == spelling || camel_case(name) == spelling)
+            && OBSOLETE_REDIS_SETTINGS
+                .iter()
+                .any(|name| *name == spelling || camel_case(name) == spelling)
     }
 
     /// Returns the unknown members.
     fn others(&self) -> impl Iterator<Item = &'a str> + use<'a> {
-        let known: Vec<_> =
-            self.allowed.iter().chain(&self.handled).map(|name| (*name, camel_case(name))).collect();
-        self.members.iter().map(|(spelling, _)| spelling.as_str()).filter(move |spelling| {
-            !known.iter().any(|(snake, camel)| snake == spelling || camel == spelling)
-        })
+        let known: Vec<_> = self
+            .allowed
+            .iter()
+            .chain(&self.handled)
+            .map(|name| (*name, camel_case(name)))
+            .collect();
+        self.members
+            .iter()
+            .map(|(spelling, _)| spelling.as_str())
+            .filter(move |spelling| {
+                !known
+                    .iter()
+                    .any(|(snake, camel)| snake == spelling || camel == spelling)
+            })
     }
 
     fn spelled(&self, name: &'static str) -> impl Iterator<Item = (&'a str, &'a Json)> + use<'a> {
@@ -192,7 +235,9 @@ impl<'a> Object<'a> {
 pub(crate) fn member_path(parent: &str, name: &str) -> String {
     let plain = !name.is_empty()
         && name.len() <= 64
-        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-'));
+        && name
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-'));
     match (plain, parent.is_empty()) {
         (true, true) => name.to_owned(),
         (true, false) => format!("{parent}.{name}"),
@@ -231,7 +276,10 @@ pub(crate) fn nearest(given: &str, allowed: &[&'static str]) -> Option<&'static 
 
 /// Normalizes a name, so that its spellings compare equal.
 fn bare(name: &str) -> String {
-    name.chars().filter(|c| !matches!(c, '_' | '-' | '.' | ' ')).map(|c| c.to_ascii_lowercase()).collect()
+    name.chars()
+        .filter(|c| !matches!(c, '_' | '-' | '.' | ' '))
+        .map(|c| c.to_ascii_lowercase())
+        .collect()
 }
 
 #[cfg(test)]

@@ -24,7 +24,10 @@ pub(crate) enum Json {
 impl Json {
     /// Parses a whole document. Nesting is bounded by serde_json (128), and so is every recursion over the tree.
     pub(crate) fn parse(bytes: &[u8]) -> Result<Self, String> {
-        if matches!(bytes, [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [b'{', 0, ..] | [0, b'{', ..]) {
+        if matches!(
+            bytes,
+            [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [b'{', 0, ..] | [0, b'{', ..]
+        ) {
             return Err("UTF-16, expected JSON in UTF-8".to_owned());
         }
         // RFC 8259 section 8.1 lets a parser ignore a byte order mark.
@@ -32,17 +35,29 @@ impl Json {
         if bytes.iter().all(u8::is_ascii_whitespace) {
             return Err("empty, expected a JSON object".to_owned());
         }
-        let text = std::str::from_utf8(bytes)
-            .map_err(|error| format!("not UTF-8 from byte {} on, expected JSON", error.valid_up_to()))?;
+        let text = std::str::from_utf8(bytes).map_err(|error| {
+            format!(
+                "not UTF-8 from byte {} on, expected JSON",
+                error.valid_up_to()
+            )
+        })?;
         serde_json::from_str(text).map_err(|error| format!("not valid JSON: {error}"))
     }
 
     pub(crate) fn items(&self) -> Option<&[Self]> {
-        if let Self::List(items) = self { Some(items) } else { None }
+        if let Self::List(items) = self {
+            Some(items)
+        } else {
+            None
+        }
     }
 
     pub(crate) fn text(&self) -> Option<&str> {
-        if let Self::Text(text) = self { Some(text) } else { None }
+        if let Self::Text(text) = self {
+            Some(text)
+        } else {
+            None
+        }
     }
 
     /// The value as JSON on one line, cut off after [`EXCERPT`] characters.
@@ -131,7 +146,9 @@ fn render_text(text: &str, out: &mut Excerpt) -> fmt::Result {
             '\n' => out.write_str("\\n")?,
             '\t' => out.write_str("\\t")?,
             // A no-break space would look like a plain one.
-            _ if c.is_control() || (c.is_whitespace() && c != ' ') => write!(out, "\\u{:04x}", u32::from(c))?,
+            _ if c.is_control() || (c.is_whitespace() && c != ' ') => {
+                write!(out, "\\u{:04x}", u32::from(c))?
+            }
             _ => out.write_char(c)?,
         }
     }
@@ -224,17 +241,40 @@ mod tests {
 
     #[test]
     fn what_is_not_one_json_document_is_refused() {
-        for text in ["{}{}", "{", "{} x", "'a'", "{\"a\": 1,}", "NaN", "1e999", "store: {}"] {
-            assert!(Json::parse(text.as_bytes()).unwrap_err().starts_with("not valid JSON"), "{text}");
+        for text in [
+            "{}{}",
+            "{",
+            "{} x",
+            "'a'",
+            "{\"a\": 1,}",
+            "NaN",
+            "1e999",
+            "store: {}",
+        ] {
+            assert!(
+                Json::parse(text.as_bytes())
+                    .unwrap_err()
+                    .starts_with("not valid JSON"),
+                "{text}"
+            );
         }
-        assert_eq!(Json::parse(b" \n").unwrap_err(), "empty, expected a JSON object");
-        assert_eq!(Json::parse(b"{\"a\xff").unwrap_err(), "not UTF-8 from byte 3 on, expected JSON");
+        assert_eq!(
+            Json::parse(b" \n").unwrap_err(),
+            "empty, expected a JSON object"
+        );
+        assert_eq!(
+            Json::parse(b"{\"a\xff").unwrap_err(),
+            "not UTF-8 from byte 3 on, expected JSON"
+        );
     }
 
     #[test]
     fn an_excerpt_stays_on_one_line_and_is_cut_off() {
         let tree = Json::parse(br#"{"a": [1, -2.5, null, true, "x\ny\"\u007f"]}"#).unwrap();
-        assert_eq!(tree.excerpt(), r#"{"a": [1, -2.5, null, true, "x\ny\"\u007f"]}"#);
+        assert_eq!(
+            tree.excerpt(),
+            r#"{"a": [1, -2.5, null, true, "x\ny\"\u007f"]}"#
+        );
 
         let long = Json::Text("é".repeat(1000)).excerpt();
         assert_eq!(long.chars().count(), 65);

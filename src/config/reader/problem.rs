@@ -61,17 +61,32 @@ impl Problems {
     }
 
     fn push(&mut self, kind: ConfigErrorKind, path: &str, message: String) {
-        let path = if path.is_empty() { "configuration" } else { path };
-        self.errors.push(ConfigError { path: path.to_owned(), message, kind });
+        let path = if path.is_empty() {
+            "configuration"
+        } else {
+            path
+        };
+        self.errors.push(ConfigError {
+            path: path.to_owned(),
+            message,
+            kind,
+        });
     }
 
     pub(crate) fn warn(&mut self, path: &str, message: impl fmt::Display) {
-        self.warnings.push(ConfigWarning { path: path.to_owned(), message: message.to_string() });
+        self.warnings.push(ConfigWarning {
+            path: path.to_owned(),
+            message: message.to_string(),
+        });
     }
 
     /// The warnings, or the errors if there is any.
     pub(crate) fn into_warnings(self) -> Result<Vec<ConfigWarning>, ConfigErrors> {
-        if self.errors.is_empty() { Ok(once(self.warnings)) } else { Err(ConfigErrors(once(self.errors))) }
+        if self.errors.is_empty() {
+            Ok(once(self.warnings))
+        } else {
+            Err(ConfigErrors(once(self.errors)))
+        }
     }
 }
 

@@ -27,7 +27,10 @@ pub(crate) fn metadata_value(metadata: &[u8], path: &[&str]) -> Option<Json> {
 fn map_value<'a>(message: &'a [u8], key: &str) -> Option<&'a [u8]> {
     let mut rest = message;
     while !rest.is_empty() {
-        if let Field { number: 1, value: Wire::Bytes(entry) } = take_field(&mut rest)?
+        if let Field {
+            number: 1,
+            value: Wire::Bytes(entry),
+        } = take_field(&mut rest)?
             && bytes_field(entry, 1).unwrap_or_default() == key.as_bytes()
         {
             return bytes_field(entry, 2);
@@ -39,7 +42,10 @@ fn map_value<'a>(message: &'a [u8], key: &str) -> Option<&'a [u8]> {
 fn bytes_field(message: &[u8], wanted: u64) -> Option<&[u8]> {
     let mut rest = message;
     while !rest.is_empty() {
-        if let Field { number, value: Wire::Bytes(bytes) } = take_field(&mut rest)?
+        if let Field {
+            number,
+            value: Wire::Bytes(bytes),
+        } = take_field(&mut rest)?
             && number == wanted
         {
             return Some(bytes);
@@ -53,7 +59,13 @@ fn read_struct(bytes: &[u8], depth: u32) -> Option<Json> {
     let mut rest = bytes;
     let mut members = Vec::new();
     while !rest.is_empty() {
-        let Field { number: 1, value: Wire::Bytes(entry) } = take_field(&mut rest)? else { return None };
+        let Field {
+            number: 1,
+            value: Wire::Bytes(entry),
+        } = take_field(&mut rest)?
+        else {
+            return None;
+        };
         let (name, value) = read_entry(entry, depth)?;
         members.push((name, value));
     }
@@ -68,8 +80,14 @@ fn read_entry(bytes: &[u8], depth: u32) -> Option<(String, Json)> {
     let (mut name, mut value) = (String::new(), Json::Null);
     while !rest.is_empty() {
         match take_field(&mut rest)? {
-            Field { number: 1, value: Wire::Bytes(text) } => name = String::from_utf8(text.to_vec()).ok()?,
-            Field { number: 2, value: Wire::Bytes(inner) } => value = read_value(inner, depth)?,
+            Field {
+                number: 1,
+                value: Wire::Bytes(text),
+            } => name = String::from_utf8(text.to_vec()).ok()?,
+            Field {
+                number: 2,
+                value: Wire::Bytes(inner),
+            } => value = read_value(inner, depth)?,
             Field { .. } => return None,
         }
     }
@@ -81,14 +99,30 @@ fn read_value(bytes: &[u8], depth: u32) -> Option<Json> {
     let mut value = Json::Null;
     while !rest.is_empty() {
         value = match take_field(&mut rest)? {
-            Field { number: 1, value: Wire::Varint(_) } => Json::Null,
-            Field { number: 2, value: Wire::Fixed64(bits) } => Json::Float(f64::from_bits(bits)),
-            Field { number: 3, value: Wire::Bytes(text) } => {
-                Json::Text(String::from_utf8(text.to_vec()).ok()?)
-            }
-            Field { number: 4, value: Wire::Varint(truth) } => Json::Bool(truth != 0),
-            Field { number: 5, value: Wire::Bytes(inner) } => read_struct(inner, depth)?,
-            Field { number: 6, value: Wire::Bytes(inner) } => read_list(inner, depth)?,
+            Field {
+                number: 1,
+                value: Wire::Varint(_),
+            } => Json::Null,
+            Field {
+                number: 2,
+                value: Wire::Fixed64(bits),
+            } => Json::Float(f64::from_bits(bits)),
+            Field {
+                number: 3,
+                value: Wire::Bytes(text),
+            } => Json::Text(String::from_utf8(text.to_vec()).ok()?),
+            Field {
+                number: 4,
+                value: Wire::Varint(truth),
+            } => Json::Bool(truth != 0),
+            Field {
+                number: 5,
+                value: Wire::Bytes(inner),
+            } => read_struct(inner, depth)?,
+            Field {
+                number: 6,
+                value: Wire::Bytes(inner),
+            } => read_list(inner, depth)?,
             Field { .. } => return None,
         };
     }
@@ -100,7 +134,13 @@ fn read_list(bytes: &[u8], depth: u32) -> Option<Json> {
     let mut rest = bytes;
     let mut items = Vec::new();
     while !rest.is_empty() {
-        let Field { number: 1, value: Wire::Bytes(item) } = take_field(&mut rest)? else { return None };
+        let Field {
+            number: 1,
+            value: Wire::Bytes(item),
+        } = take_field(&mut rest)?
+        else {
+            return None;
+        };
         items.push(read_value(item, depth)?);
     }
     Some(Json::List(items))
@@ -134,7 +174,10 @@ fn take_field<'a>(rest: &mut &'a [u8]) -> Option<Field<'a>> {
         }
         _ => return None,
     };
-    Some(Field { number: tag >> 3, value })
+    Some(Field {
+        number: tag >> 3,
+        value,
+    })
 }
 
 fn take_varint(rest: &mut &[u8]) -> Option<u64> {
@@ -159,11 +202,14 @@ mod tests {
     fn a_struct_seen_from_envoy_is_read() {
         // {"v":[1,"x"]}, as Envoy 1.40.0 hands it over.
         let bytes = [
-            0x0a, 0x17, 0x0a, 0x01, 0x76, 0x12, 0x12, 0x32, 0x10, 0x0a, 0x09, 0x11, 0, 0, 0, 0, 0, 0, 0xf0,
-            0x3f, 0x0a, 0x03, 0x1a, 0x01, 0x78,
+            0x0a, 0x17, 0x0a, 0x01, 0x76, 0x12, 0x12, 0x32, 0x10, 0x0a, 0x09, 0x11, 0, 0, 0, 0, 0,
+            0, 0xf0, 0x3f, 0x0a, 0x03, 0x1a, 0x01, 0x78,
         ];
         let list = Json::List(vec![Json::Float(1.0), Json::Text("x".to_owned())]);
-        assert_eq!(parse_struct(&bytes), Some(Json::Object(vec![("v".to_owned(), list)])));
+        assert_eq!(
+            parse_struct(&bytes),
+            Some(Json::Object(vec![("v".to_owned(), list)]))
+        );
     }
 
     #[test]

@@ -85,8 +85,10 @@ pub(crate) fn duration(mut text: &str) -> Result<Duration, Unreadable> {
 /// # Errors
 /// What is wrong with the text.
 pub fn parse_size(text: &str) -> Result<u64, &'static str> {
-    size(text)
-        .map_err(|why| why.cause().unwrap_or("expected a number of bytes, or one with a unit, such as 10MiB"))
+    size(text).map_err(|why| {
+        why.cause()
+            .unwrap_or("expected a number of bytes, or one with a unit, such as 10MiB")
+    })
 }
 
 /// Parses a size such as `"256KiB"` into bytes.
@@ -109,7 +111,10 @@ pub(crate) fn count(text: &str) -> Result<u64, Unreadable> {
 /// A regular expression for the text of a duration.
 #[must_use]
 pub fn duration_pattern() -> String {
-    let part = format!("{NUMBER} ?({})", unit_pattern(TIME).replace("|[Mm]|", "|m|"));
+    let part = format!(
+        "{NUMBER} ?({})",
+        unit_pattern(TIME).replace("|[Mm]|", "|m|")
+    );
     format!("^{part}( ?{part})*$")
 }
 
@@ -123,13 +128,21 @@ const NUMBER: &str = r"[0-9]+(\.[0-9]{1,9})?";
 
 fn unit_pattern(units: &Units) -> String {
     let letter = |c: char| format!("[{}{c}]", c.to_ascii_uppercase());
-    let names = units.iter().flat_map(|(names, _)| *names).filter(|name| !name.is_empty());
-    names.map(|name| name.chars().map(letter).collect()).collect::<Vec<String>>().join("|")
+    let names = units
+        .iter()
+        .flat_map(|(names, _)| *names)
+        .filter(|name| !name.is_empty());
+    names
+        .map(|name| name.chars().map(letter).collect())
+        .collect::<Vec<String>>()
+        .join("|")
 }
 
 /// Splits off a number and its unit, and returns them with the rest.
 fn split(text: &str) -> Result<(&str, &str, &str), Unreadable> {
-    let (number, rest) = take(text, |byte| byte.is_ascii_digit() || matches!(byte, b'.' | b','));
+    let (number, rest) = take(text, |byte| {
+        byte.is_ascii_digit() || matches!(byte, b'.' | b',')
+    });
     if !number.starts_with(|c: char| c.is_ascii_digit()) {
         return Err(Unreadable::Malformed);
     }
@@ -138,29 +151,39 @@ fn split(text: &str) -> Result<(&str, &str, &str), Unreadable> {
     }
     let mut groups = number.split('.');
     let first = groups.next().unwrap_or_default();
-    if first != number && first.len() <= 3 && !first.starts_with('0') && groups.all(|group| group.len() == 3)
+    if first != number
+        && first.len() <= 3
+        && !first.starts_with('0')
+        && groups.all(|group| group.len() == 3)
     {
         return Err(Unreadable::Grouped);
     }
-    let (unit, after) = take(rest.strip_prefix(' ').unwrap_or(rest), |byte| byte.is_ascii_alphabetic());
+    let (unit, after) = take(rest.strip_prefix(' ').unwrap_or(rest), |byte| {
+        byte.is_ascii_alphabetic()
+    });
     Ok((number, unit, if unit.is_empty() { rest } else { after }))
 }
 
 fn take(text: &str, wanted: fn(u8) -> bool) -> (&str, &str) {
-    text.split_at_checked(text.bytes().take_while(|byte| wanted(*byte)).count()).unwrap_or(("", text))
+    text.split_at_checked(text.bytes().take_while(|byte| wanted(*byte)).count())
+        .unwrap_or(("", text))
 }
 
 fn value_of(unit: &str, units: &Units) -> Result<u64, Unreadable> {
-    let found = units.iter().find(|(names, _)| names.iter().any(|name| name.eq_ignore_ascii_case(unit)));
+    let found = units
+        .iter()
+        .find(|(names, _)| names.iter().any(|name| name.eq_ignore_ascii_case(unit)));
     found.map(|(_, value)| *value).ok_or(Unreadable::Malformed)
 }
 
 /// Multiplies a decimal number by a unit.
 fn scaled(number: &str, unit: u64) -> Result<u64, Unreadable> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, "0"));
-    let (Ok(whole), Ok(numerator), Ok(digits @ 1..=9)) =
-        (whole.parse::<u64>(), fraction.parse::<u64>(), u32::try_from(fraction.len()))
-    else {
+    let (Ok(whole), Ok(numerator), Ok(digits @ 1..=9)) = (
+        whole.parse::<u64>(),
+        fraction.parse::<u64>(),
+        u32::try_from(fraction.len()),
+    ) else {
         return Err(Unreadable::Malformed);
     };
     // Nine digits times the largest unit fit into 60 bits.
@@ -168,7 +191,9 @@ fn scaled(number: &str, unit: u64) -> Result<u64, Unreadable> {
     if !numerator.is_multiple_of(denominator) {
         return Err(Unreadable::Inexact);
     }
-    let value = whole.checked_mul(unit).and_then(|whole| whole.checked_add(numerator / denominator));
+    let value = whole
+        .checked_mul(unit)
+        .and_then(|whole| whole.checked_add(numerator / denominator));
     value.ok_or(Unreadable::Malformed)
 }
 
@@ -222,7 +247,11 @@ mod tests {
             ("1h ", Err(Malformed)),
             ("1mo", Err(Malformed)),
         ];
-        check(|text| Ok(duration(text)?.as_millis().try_into().unwrap()), &duration_pattern(), &cases);
+        check(
+            |text| Ok(duration(text)?.as_millis().try_into().unwrap()),
+            &duration_pattern(),
+            &cases,
+        );
     }
 
     #[test]

@@ -46,7 +46,10 @@ pub(crate) fn read_group<G: Group>(
 
 /// Refuses an object that lacks a required setting.
 pub(crate) fn refuse_absent(path: &str, name: &str, expected: &str, problems: &mut Problems) {
-    problems.refuse_missing(&member_path(path, name), format!("missing, expected {expected}"));
+    problems.refuse_missing(
+        &member_path(path, name),
+        format!("missing, expected {expected}"),
+    );
 }
 
 /// Defines types of settings that are one of several words.

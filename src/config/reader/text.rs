@@ -52,11 +52,14 @@ impl Value for String {
         let parsed = match json.text() {
             Some(value) => text.parse(value),
             None if matches!(json, Json::Bool(_) | Json::Integer(_) | Json::Float(_)) => {
-                Err(text.because("put it in quotes, in YAML also a number or a word such as no or off"))
+                Err(text
+                    .because("put it in quotes, in YAML also a number or a word such as no or off"))
             }
             None => Err(text.expected()),
         };
-        parsed.map_err(|expected| problems.refuse(path, got(json, &expected))).ok()
+        parsed
+            .map_err(|expected| problems.refuse(path, got(json, &expected)))
+            .ok()
     }
 
     fn expected(text: &Text) -> String {
@@ -65,9 +68,13 @@ impl Value for String {
 
     fn kind(text: &Text) -> Kind {
         let refused = match text {
-            Text::Header(lists) | Text::HeaderAsWritten(lists) => {
-                lists.iter().flat_map(|(lists, _)| *lists).copied().flatten().copied().collect()
-            }
+            Text::Header(lists) | Text::HeaderAsWritten(lists) => lists
+                .iter()
+                .flat_map(|(lists, _)| *lists)
+                .copied()
+                .flatten()
+                .copied()
+                .collect(),
             Text::Method => SAFE_METHODS.into_iter().chain(["CONNECT"]).collect(),
             Text::Name
             | Text::Cluster
@@ -80,7 +87,11 @@ impl Value for String {
             | Text::MediaType
             | Text::ProblemTypeBase => Vec::new(),
         };
-        Kind::Text { pattern: text.pattern(), allowed: text.expected(), refused }
+        Kind::Text {
+            pattern: text.pattern(),
+            allowed: text.expected(),
+            refused,
+        }
     }
 }
 
@@ -99,7 +110,9 @@ impl Text {
             Self::Header(_) | Self::HeaderAsWritten(_) => "a header name such as \"x-account-id\"",
             Self::Cookie => "the name of a cookie, such as \"sessionid\"",
             Self::HeaderValue => "1 to 256 visible ASCII characters, with spaces only between them",
-            Self::MediaType => "a media type such as \"application/json\", in at most 256 ASCII characters",
+            Self::MediaType => {
+                "a media type such as \"application/json\", in at most 256 ASCII characters"
+            }
             Self::ProblemTypeBase => {
                 "an absolute http or https URI or a URN, which ends with \"/\" or \"#\" and has no spaces or quotes"
             }
@@ -142,7 +155,9 @@ impl Text {
             Self::Cluster | Self::Authority => (1..=255).contains(&length) && is_visible,
             Self::KeyPrefix => {
                 if text.contains(['{', '}']) {
-                    return Err(self.because("a hash tag puts every key into one slot of a Redis Cluster"));
+                    return Err(
+                        self.because("a hash tag puts every key into one slot of a Redis Cluster")
+                    );
                 }
                 length <= 64 && is_visible
             }
@@ -158,26 +173,34 @@ impl Text {
                     return Err(self.because("the query is no part of it"));
                 }
                 if !is_visible {
-                    return Err(
-                        self.because("it is compared as sent, write other characters percent-encoded")
-                    );
+                    return Err(self.because(
+                        "it is compared as sent, write other characters percent-encoded",
+                    ));
                 }
                 return Ok(String::from_utf8(unescape(text.as_bytes(), true)).unwrap_or_default());
             }
             Self::Header(refused) => {
-                return self.parse_header(text, refused).map(|name| name.to_ascii_lowercase());
+                return self
+                    .parse_header(text, refused)
+                    .map(|name| name.to_ascii_lowercase());
             }
             Self::HeaderAsWritten(refused) => return self.parse_header(text, refused),
             // Browsers take more than RFC 6265's tokens, and frameworks use it, as in `koa:sess`.
             Self::Cookie => {
                 (1..=256).contains(&length)
-                    && text.bytes().all(|it| it.is_ascii_graphic() && !b"\",;=".contains(&it))
+                    && text
+                        .bytes()
+                        .all(|it| it.is_ascii_graphic() && !b"\",;=".contains(&it))
             }
             Self::HeaderValue => is_header_value(text),
             Self::MediaType => is_header_value(text) && is_media_type(text),
             Self::ProblemTypeBase => is_problem_type_base(text),
         };
-        if is_valid { Ok(text.to_owned()) } else { Err(self.expected()) }
+        if is_valid {
+            Ok(text.to_owned())
+        } else {
+            Err(self.expected())
+        }
     }
 
     fn because(self, reason: &str) -> String {
@@ -214,7 +237,10 @@ impl Text {
             Some(begin) => name.starts_with(begin),
             None => name == *listed,
         };
-        match refused.iter().find(|(lists, _)| lists.iter().copied().flatten().any(is_meant)) {
+        match refused
+            .iter()
+            .find(|(lists, _)| lists.iter().copied().flatten().any(is_meant))
+        {
             Some((_, expected)) => Err((*expected).to_owned()),
             None => Ok(text.to_owned()),
         }
@@ -226,7 +252,9 @@ impl Text {
 pub fn in_any_case(name: &str) -> String {
     let pattern = |c: char| match c {
         '*' => ".*".to_owned(),
-        c if c.is_ascii_alphabetic() => format!("[{}{}]", c.to_ascii_uppercase(), c.to_ascii_lowercase()),
+        c if c.is_ascii_alphabetic() => {
+            format!("[{}{}]", c.to_ascii_uppercase(), c.to_ascii_lowercase())
+        }
         c => c.to_string(),
     };
     name.chars().map(pattern).collect()
@@ -240,18 +268,26 @@ fn is_header_value(text: &str) -> bool {
 
 fn is_media_type(text: &str) -> bool {
     let essence = text.split(';').next().unwrap_or_default().trim_end();
-    essence.split_once('/').is_some_and(|(kind, subtype)| is_token(kind) && is_token(subtype))
+    essence
+        .split_once('/')
+        .is_some_and(|(kind, subtype)| is_token(kind) && is_token(subtype))
 }
 
 fn is_problem_type_base(text: &str) -> bool {
-    let rest = text.strip_prefix("https://").or_else(|| text.strip_prefix("http://"));
+    let rest = text
+        .strip_prefix("https://")
+        .or_else(|| text.strip_prefix("http://"));
     let is_address = rest.is_some_and(|rest| rest.len() > 1 && !rest.starts_with(['/', '?', '#']));
-    let is_name = text.strip_prefix("urn:").is_some_and(|rest| rest.len() > 1 && !rest.starts_with(':'));
+    let is_name = text
+        .strip_prefix("urn:")
+        .is_some_and(|rest| rest.len() > 1 && !rest.starts_with(':'));
     (is_address || is_name)
         && text.ends_with(['/', '#'])
         && text.len() <= 512
         && !text.strip_suffix('#').unwrap_or(text).contains('#')
-        && text.bytes().all(|byte| byte.is_ascii_graphic() && !b"\"'<>\\^`{|}".contains(&byte))
+        && text
+            .bytes()
+            .all(|byte| byte.is_ascii_graphic() && !b"\"'<>\\^`{|}".contains(&byte))
 }
 
 #[cfg(test)]
@@ -298,15 +334,21 @@ mod tests {
             ("PO ST", "expected an HTTP method"),
             ("", "expected an HTTP method"),
         ] {
-            assert!(parse(Text::Method, text).unwrap_err().contains(reason), "{text}");
+            assert!(
+                parse(Text::Method, text).unwrap_err().contains(reason),
+                "{text}"
+            );
         }
     }
 
     #[test]
     fn a_problem_type_base_can_stand_in_a_link_header() {
-        for text in
-            ["https://example.com/problems/", "http://a.b/docs#", "https://[::1]:8443/p/?v=1/", "urn:a:b/"]
-        {
+        for text in [
+            "https://example.com/problems/",
+            "http://a.b/docs#",
+            "https://[::1]:8443/p/?v=1/",
+            "urn:a:b/",
+        ] {
             assert!(parse(Text::ProblemTypeBase, text).is_ok(), "{text}");
         }
         for text in [
@@ -337,11 +379,29 @@ mod tests {
     fn a_header_name_is_a_token_without_wildcards() {
         let header = Text::Header(&[(&[&["te", "content-*"]], "another")]);
         assert_eq!(parse(header, "X-Account_ID"), Ok("x-account_id".to_owned()));
-        for text in ["", ":authority", "x account", "x:y", "x-é", "ratelimit-*", "x\n"] {
-            assert!(parse(header, text).unwrap_err().contains("such as \"x-account-id\""), "{text}");
+        for text in [
+            "",
+            ":authority",
+            "x account",
+            "x:y",
+            "x-é",
+            "ratelimit-*",
+            "x\n",
+        ] {
+            assert!(
+                parse(header, text)
+                    .unwrap_err()
+                    .contains("such as \"x-account-id\""),
+                "{text}"
+            );
         }
         for text in ["TE", "Content-Type"] {
-            assert!(parse(header, text).unwrap_err().ends_with("expected another"), "{text}");
+            assert!(
+                parse(header, text)
+                    .unwrap_err()
+                    .ends_with("expected another"),
+                "{text}"
+            );
         }
     }
 }

@@ -17,7 +17,12 @@ pub(crate) trait Value: Clone {
     const ABOUT: &'static str = "";
 
     /// Reads a value, or reports every mistake in it.
-    fn read(json: &Json, allowed: &Self::Allowed, path: &str, problems: &mut Problems) -> Option<Self>;
+    fn read(
+        json: &Json,
+        allowed: &Self::Allowed,
+        path: &str,
+        problems: &mut Problems,
+    ) -> Option<Self>;
 
     /// Describes valid values in errors.
     fn expected(allowed: &Self::Allowed) -> String;
@@ -135,8 +140,15 @@ fn explained<T: Value>(
     path: &str,
     problems: &mut Problems,
 ) -> Option<T> {
-    if let Some(cause) = value.as_ref().err().and_then(|unreadable| unreadable.cause()) {
-        problems.refuse(path, got(json, &format!("{}: {cause}", T::expected(allowed))));
+    if let Some(cause) = value
+        .as_ref()
+        .err()
+        .and_then(|unreadable| unreadable.cause())
+    {
+        problems.refuse(
+            path,
+            got(json, &format!("{}: {cause}", T::expected(allowed))),
+        );
         return None;
     }
     whole(value.ok(), json, allowed, path, problems)
@@ -146,7 +158,11 @@ impl Value for bool {
     type Allowed = ();
 
     fn read(json: &Json, (): &(), path: &str, problems: &mut Problems) -> Option<Self> {
-        let value = if let Json::Bool(value) = json { Some(*value) } else { None };
+        let value = if let Json::Bool(value) = json {
+            Some(*value)
+        } else {
+            None
+        };
         whole(value, json, &(), path, problems)
     }
 
@@ -193,17 +209,27 @@ pub(crate) type StatusRanges = &'static [RangeInclusive<u64>];
 impl Value for u16 {
     type Allowed = StatusRanges;
 
-    fn read(json: &Json, ranges: &StatusRanges, path: &str, problems: &mut Problems) -> Option<Self> {
+    fn read(
+        json: &Json,
+        ranges: &StatusRanges,
+        path: &str,
+        problems: &mut Problems,
+    ) -> Option<Self> {
         let status = number(json, &(0..=u64::MAX), quantity::count).and_then(|number| {
             let is_allowed = ranges.iter().any(|range| range.contains(&number));
-            Self::try_from(number).ok().filter(|_| is_allowed).ok_or(Unreadable::Malformed)
+            Self::try_from(number)
+                .ok()
+                .filter(|_| is_allowed)
+                .ok_or(Unreadable::Malformed)
         });
         explained(status, json, ranges, path, problems)
     }
 
     fn expected(ranges: &StatusRanges) -> String {
-        let ranges: Vec<_> =
-            ranges.iter().map(|range| format!("{} to {}", range.start(), range.end())).collect();
+        let ranges: Vec<_> = ranges
+            .iter()
+            .map(|range| format!("{} to {}", range.start(), range.end()))
+            .collect();
         format!("a status from {}", ranges.join(", or "))
     }
 
@@ -225,11 +251,22 @@ pub(crate) enum SizeLimit {
 impl Value for SizeLimit {
     type Allowed = RangeInclusive<u64>;
 
-    fn read(json: &Json, range: &Self::Allowed, path: &str, problems: &mut Problems) -> Option<Self> {
+    fn read(
+        json: &Json,
+        range: &Self::Allowed,
+        path: &str,
+        problems: &mut Problems,
+    ) -> Option<Self> {
         if json.text() == Some("unlimited") {
             return Some(Self::Unlimited);
         }
-        explained(number(json, range, quantity::size).map(Self::Bytes), json, range, path, problems)
+        explained(
+            number(json, range, quantity::size).map(Self::Bytes),
+            json,
+            range,
+            path,
+            problems,
+        )
     }
 
     fn expected(range: &Self::Allowed) -> String {
@@ -237,7 +274,10 @@ impl Value for SizeLimit {
     }
 
     fn kind(range: &Self::Allowed) -> Kind {
-        Kind::Either(Box::new(u64::kind(range)), Box::new(Kind::Words(vec![("unlimited", "")])))
+        Kind::Either(
+            Box::new(u64::kind(range)),
+            Box::new(Kind::Words(vec![("unlimited", "")])),
+        )
     }
 }
 
@@ -247,12 +287,18 @@ fn number(
     range: &RangeInclusive<u64>,
     parse: fn(&str) -> Result<u64, Unreadable>,
 ) -> Result<u64, Unreadable> {
-    let value = json.text().map_or_else(|| whole_number(json).ok_or(Unreadable::Malformed), parse);
+    let value = json
+        .text()
+        .map_or_else(|| whole_number(json).ok_or(Unreadable::Malformed), parse);
     within(value?, range)
 }
 
 fn within<T: PartialOrd>(value: T, range: &RangeInclusive<T>) -> Result<T, Unreadable> {
-    if range.contains(&value) { Ok(value) } else { Err(Unreadable::Malformed) }
+    if range.contains(&value) {
+        Ok(value)
+    } else {
+        Err(Unreadable::Malformed)
+    }
 }
 
 /// Beyond 2^53 a double no longer holds every integer.
@@ -266,7 +312,12 @@ fn whole_number(json: &Json) -> Option<u64> {
         Json::Float(value) if value.fract() == 0.0 && (0.0..=LAST_EXACT).contains(value) => {
             Some(*value as u64)
         }
-        Json::Float(_) | Json::Null | Json::Bool(_) | Json::Text(_) | Json::List(_) | Json::Object(_) => None,
+        Json::Float(_)
+        | Json::Null
+        | Json::Bool(_)
+        | Json::Text(_)
+        | Json::List(_)
+        | Json::Object(_) => None,
     }
 }
 
@@ -291,12 +342,22 @@ impl Value for Duration {
         };
         // Suggest a unit that puts the number in range.
         let units = [format!("{number}s"), format!("{number}ms")];
-        let write = units.iter().find(|text| parse(text).is_ok()).map_or(span.2, String::as_str);
-        let unit = if write.ends_with("ms") { "milliseconds" } else { "seconds" };
+        let write = units
+            .iter()
+            .find(|text| parse(text).is_ok())
+            .map_or(span.2, String::as_str);
+        let unit = if write.ends_with("ms") {
+            "milliseconds"
+        } else {
+            "seconds"
+        };
         let expected = Self::expected(span);
         problems.refuse(
             path,
-            got(json, &format!("{expected}: a number has no unit, write \"{write}\" for {unit}")),
+            got(
+                json,
+                &format!("{expected}: a number has no unit, write \"{write}\" for {unit}"),
+            ),
         );
         None
     }
@@ -324,14 +385,26 @@ pub fn shown(duration: Duration) -> String {
 }
 
 /// The position of a word among `words`.
-pub(crate) fn read_word(json: &Json, words: &[&str], path: &str, problems: &mut Problems) -> Option<usize> {
+pub(crate) fn read_word(
+    json: &Json,
+    words: &[&str],
+    path: &str,
+    problems: &mut Problems,
+) -> Option<usize> {
     // Envoy and kubectl read `off` without quotes as `false`.
-    let given = if *json == Json::Bool(false) { Some("off") } else { json.text() };
+    let given = if *json == Json::Bool(false) {
+        Some("off")
+    } else {
+        json.text()
+    };
     let at = words.iter().position(|word| given == Some(word));
     if at.is_none() {
         let is_on = *json == Json::Bool(true) && words.contains(&"off");
-        let cause =
-            if is_on { ": YAML reads on and yes as true, which doesn't say which is meant" } else { "" };
+        let cause = if is_on {
+            ": YAML reads on and yes as true, which doesn't say which is meant"
+        } else {
+            ""
+        };
         problems.refuse(path, got(json, &(one_of(words) + cause)));
     }
     at
@@ -340,7 +413,9 @@ pub(crate) fn read_word(json: &Json, words: &[&str], path: &str, problems: &mut 
 /// Formats alternatives for an error.
 pub(crate) fn one_of(words: &[&str]) -> String {
     match words {
-        [first @ .., last] if !first.is_empty() => format!("\"{}\" or \"{last}\"", first.join("\", \"")),
+        [first @ .., last] if !first.is_empty() => {
+            format!("\"{}\" or \"{last}\"", first.join("\", \""))
+        }
         all => format!("\"{}\"", all.join("\", \"")),
     }
 }
@@ -357,8 +432,18 @@ pub(crate) struct Items<T: Value> {
 }
 
 /// A list without duplicates.
-pub(crate) const fn list<T: Value>(of: T::Allowed, least: usize, expected: &'static str) -> Items<T> {
-    Items { of, least, most: usize::MAX, distinct: true, expected }
+pub(crate) const fn list<T: Value>(
+    of: T::Allowed,
+    least: usize,
+    expected: &'static str,
+) -> Items<T> {
+    Items {
+        of,
+        least,
+        most: usize::MAX,
+        distinct: true,
+        expected,
+    }
 }
 
 impl<T: Value + Ord> Value for Vec<T> {
@@ -366,7 +451,8 @@ impl<T: Value + Ord> Value for Vec<T> {
 
     fn read(json: &Json, items: &Items<T>, path: &str, problems: &mut Problems) -> Option<Self> {
         let listed = json.items().unwrap_or_default();
-        let mut is_valid = json.items().is_some() && (items.least..=items.most).contains(&listed.len());
+        let mut is_valid =
+            json.items().is_some() && (items.least..=items.most).contains(&listed.len());
         if !is_valid {
             problems.refuse(path, got(json, items.expected));
         }
@@ -393,8 +479,19 @@ impl<T: Value + Ord> Value for Vec<T> {
     }
 
     fn kind(items: &Items<T>) -> Kind {
-        let Items { of, least, most, distinct, .. } = items;
-        Kind::List { items: Box::new(T::kind(of)), least: *least, most: *most, distinct: *distinct }
+        let Items {
+            of,
+            least,
+            most,
+            distinct,
+            ..
+        } = items;
+        Kind::List {
+            items: Box::new(T::kind(of)),
+            least: *least,
+            most: *most,
+            distinct: *distinct,
+        }
     }
 }
 
@@ -486,14 +583,19 @@ pub(crate) mod tests {
             (Json::Float(f64::NAN), None),
             (Json::Integer(-1), None),
         ] {
-            assert_eq!(read::<u64>(json.clone(), &(0..=u64::MAX)).ok(), value, "{json:?}");
+            assert_eq!(
+                read::<u64>(json.clone(), &(0..=u64::MAX)).ok(),
+                value,
+                "{json:?}"
+            );
         }
     }
 
     #[test]
     fn a_range_includes_its_ends() {
-        let accepted: Vec<_> =
-            (0..=6).filter(|value| read::<u64>(Json::Integer(*value), &(2..=4)).is_ok()).collect();
+        let accepted: Vec<_> = (0..=6)
+            .filter(|value| read::<u64>(Json::Integer(*value), &(2..=4)).is_ok())
+            .collect();
         assert_eq!(accepted, [2, 3, 4]);
     }
 }

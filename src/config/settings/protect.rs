@@ -9,8 +9,11 @@ use crate::config::reader::table::{Group, read_group, refuse_absent};
 use crate::config::reader::text::Text;
 use crate::config::reader::value::{Items, Kind, Members, Setting, Value, description, list};
 
-const SEAL_KEYS: Items<SealKey> =
-    list((), 1, "a list of keys such as [{\"id\": \"2026-12\", \"env\": \"IDEM_KEY_2026_12\"}]");
+const SEAL_KEYS: Items<SealKey> = list(
+    (),
+    1,
+    "a list of keys such as [{\"id\": \"2026-12\", \"env\": \"IDEM_KEY_2026_12\"}]",
+);
 
 settings! {
     /// Encrypts the responses in the store, and computes fingerprints with a secret key, see

@@ -6,8 +6,8 @@ use std::time::Duration;
 use regex_lite::Regex;
 
 use super::policy::{
-    Commit, ExecutionKind, InFlight, KeyFormat, KeySyntax, MissingKey, Mode, OnAbandoned, OnFailure,
-    Unprotectable,
+    Commit, ExecutionKind, InFlight, KeyFormat, KeySyntax, MissingKey, Mode, OnAbandoned,
+    OnFailure, Unprotectable,
 };
 use crate::config::control::{ControlSettings, NotProcessedSettings};
 use crate::config::cors::CorsSettings;
@@ -51,9 +51,16 @@ const REPLAY_HEADER: Text = Text::HeaderAsWritten(&[(
     "a header that has no other meaning",
 )]);
 
-const METHODS: Items<String> = list(Text::Method, 1, "a list of methods such as [\"POST\", \"PATCH\"]");
-const HOSTS: Items<HostPattern> =
-    list((), 1, "a list of hosts such as [\"*.example.com\"]; leave it out to cover every host");
+const METHODS: Items<String> = list(
+    Text::Method,
+    1,
+    "a list of methods such as [\"POST\", \"PATCH\"]",
+);
+const HOSTS: Items<HostPattern> = list(
+    (),
+    1,
+    "a list of hosts such as [\"*.example.com\"]; leave it out to cover every host",
+);
 const KEY_SOURCES: Items<KeySource> = Items {
     of: (),
     least: 1,
@@ -61,8 +68,13 @@ const KEY_SOURCES: Items<KeySource> = Items {
     distinct: true,
     expected: "a list of 1 to 8 sources such as [{\"header\": \"webhook-id\"}, {\"body\": \"/id\"}]",
 };
-const REPLAYED: Items<ListedStatus> = list(Listed::Classes, 0, "a list of statuses such as [\"2xx\", 404]");
-const RELEASED: Items<ListedStatus> = list(Listed::Singles, 0, "a list of statuses such as [429, 503]");
+const REPLAYED: Items<ListedStatus> = list(
+    Listed::Classes,
+    0,
+    "a list of statuses such as [\"2xx\", 404]",
+);
+const RELEASED: Items<ListedStatus> =
+    list(Listed::Singles, 0, "a list of statuses such as [429, 503]");
 
 /// Envoy holds the bodies that this filter holds.
 const BODY_BYTES: RangeInclusive<u64> = 0..=16 * 1024 * 1024;
@@ -264,7 +276,12 @@ impl Value for Vec<RuleSettings> {
     fn kind((): &()) -> Kind {
         let settings = [OwnSettings::settings(), SharedSettings::settings()].concat();
         let items = Box::new(Kind::Object(settings, Members::Any));
-        Kind::List { items, least: 1, most: usize::MAX, distinct: false }
+        Kind::List {
+            items,
+            least: 1,
+            most: usize::MAX,
+            distinct: false,
+        }
     }
 }
 

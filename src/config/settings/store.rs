@@ -44,8 +44,11 @@ words! {
     }
 }
 
-const URLS: Items<String> =
-    list(Text::Printable(1, 512), 1, "a list of addresses such as [\"redis://10.0.0.1:6379\"]");
+const URLS: Items<String> = list(
+    Text::Printable(1, 512),
+    1,
+    "a list of addresses such as [\"redis://10.0.0.1:6379\"]",
+);
 
 /// The size of a table in shared data.
 const TABLE_BYTES: RangeInclusive<u64> = 1024 * 1024..=64 * 1024 * 1024 * 1024;

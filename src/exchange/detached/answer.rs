@@ -39,11 +39,16 @@ pub struct ExecutionResponse<'a> {
 
 impl ExecutionResponse<'_> {
     pub(super) fn status(&self) -> u16 {
-        self.headers.number(":status").and_then(|status| status.try_into().ok()).unwrap_or(502)
+        self.headers
+            .number(":status")
+            .and_then(|status| status.try_into().ok())
+            .unwrap_or(502)
     }
 
     pub(super) fn has_trailers(&self) -> bool {
-        self.trailers.as_ref().is_none_or(|trailers| !trailers.is_empty())
+        self.trailers
+            .as_ref()
+            .is_none_or(|trailers| !trailers.is_empty())
     }
 
     /// Whether nothing followed the headers.

@@ -19,7 +19,11 @@ pub(super) fn judge(
     request_origin: Option<&[u8]>,
     cx: &mut StepContext<'_>,
 ) -> (Outcome, Option<Captured>) {
-    let (headers, status, body) = (response.headers, response.status(), response.body.as_deref());
+    let (headers, status, body) = (
+        response.headers,
+        response.status(),
+        response.body.as_deref(),
+    );
     let report = Report::of(&lease.rule, headers);
     let facts = ExecutionFacts {
         code_details: report.map(|report| report.code_details),
@@ -35,7 +39,11 @@ pub(super) fn judge(
     let source = if report.is_none() && has_service_time(headers) {
         // The callout's router didn't make it, so Envoy's words in it may be those of the service.
         ResponseSource::Failed(Reason::Replaced)
-    } else if report.is_none() && cx.refusal_context.is_grpc() && status == 200 && response.is_only_a_head() {
+    } else if report.is_none()
+        && cx.refusal_context.is_grpc()
+        && status == 200
+        && response.is_only_a_head()
+    {
         grpc_callout_source(headers)
     } else {
         execution_source(&facts, lease.rule.trust_route_retries)
@@ -44,13 +52,14 @@ pub(super) fn judge(
         (Some(report), ResponseSource::NotSent) if report.is_refusal_of_a_hop() => {
             Some(Warning::ExecutionLoops)
         }
-        (None, ResponseSource::NotSent) => Some(Warning::of(NotDispatched::Unreachable, &lease.rule)),
+        (None, ResponseSource::NotSent) => {
+            Some(Warning::of(NotDispatched::Unreachable, &lease.rule))
+        }
         (None, ResponseSource::Failed(Reason::Replaced)) if lease.rule.is_direct => {
             Some(Warning::ServiceTimeMissing)
         }
-        (None, ResponseSource::Failed(Reason::Replaced)) | (Some(Report { attempts: None, .. }), _) => {
-            Some(Warning::ExecutionDetailsMissing)
-        }
+        (None, ResponseSource::Failed(Reason::Replaced))
+        | (Some(Report { attempts: None, .. }), _) => Some(Warning::ExecutionDetailsMissing),
         (Some(_) | None, _) => None,
     };
     if let Some(warning) = warning {
@@ -83,6 +92,10 @@ pub(super) fn judge(
     let mut capture = Capture::start(head, &lease.rule, &lease.client_key, purpose);
     capture.on_rest(body, response.trailers.as_ref(), &lease.rule);
     lease.note_response(&capture, cx);
-    let outcome = if body.is_some() { capture.outcome() } else { capture.outcome_without_body() };
+    let outcome = if body.is_some() {
+        capture.outcome()
+    } else {
+        capture.outcome_without_body()
+    };
     (outcome, capture.finish())
 }

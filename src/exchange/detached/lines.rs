@@ -26,14 +26,23 @@ pub fn execution_lines<'a>(
     for (name, value) in headers.iter() {
         let empty_length = name == b"content-length" && !has_body;
         // The execution listener has the route, which may remove or set this header. A direct callout has none.
-        let selects_host = matches!(target, Target::Cluster(_)) && name == ORIGINAL_DST_HEADER.as_bytes();
-        let ends_here = hop_by_hop.has(name) && !(name == b"te" && value.eq_ignore_ascii_case(b"trailers"));
+        let selects_host =
+            matches!(target, Target::Cluster(_)) && name == ORIGINAL_DST_HEADER.as_bytes();
+        let ends_here =
+            hop_by_hop.has(name) && !(name == b"te" && value.eq_ignore_ascii_case(b"trailers"));
         // The service would give up when the client does. `execute_timeout` is the deadline.
         let is_deadline = name == b"grpc-timeout" && is_grpc;
-        if ends_here || is_deadline || selects_host || (is_listed(&NOT_EXECUTED, name) && !empty_length) {
+        if ends_here
+            || is_deadline
+            || selects_host
+            || (is_listed(&NOT_EXECUTED, name) && !empty_length)
+        {
             continue;
         }
-        lines.push((std::str::from_utf8(name).ok()?, std::str::from_utf8(value).ok()?));
+        lines.push((
+            std::str::from_utf8(name).ok()?,
+            std::str::from_utf8(value).ok()?,
+        ));
     }
     lines.extend(attempt.map(|attempt| (ATTEMPT_HEADER, attempt)));
     if let Target::Listener { route: Some(route) } = target {
@@ -52,12 +61,18 @@ mod tests {
     static LISTENER: Target = Target::Listener { route: None };
 
     #[test]
-    fn what_goes_to_the_execution_listener_is_the_request_without_what_ends_here_or_steers_a_router() {
+    fn what_goes_to_the_execution_listener_is_the_request_without_what_ends_here_or_steers_a_router()
+     {
         let sent = |headers: &[(&str, &str)], attempt: u32, protected, has_body| {
             let attempt = (attempt > 1).then(|| attempt.to_string());
-            let pseudo = [(":method", "POST"), (":path", "/pay"), (":authority", "a.example")];
+            let pseudo = [
+                (":method", "POST"),
+                (":path", "/pay"),
+                (":authority", "a.example"),
+            ];
             let block = HeaderBlock::from_pairs(pseudo.iter().chain(headers).copied());
-            let lines = execution_lines(&block, &LISTENER, attempt.as_deref(), protected, has_body).unwrap();
+            let lines = execution_lines(&block, &LISTENER, attempt.as_deref(), protected, has_body)
+                .unwrap();
             lines
                 .into_iter()
                 .skip(3)
@@ -80,15 +95,46 @@ mod tests {
             ("te", "gzip"),
             ("upgrade", "h2c"),
         ] {
-            assert_eq!(sent(&[steering, ("x", "1")], 1, true, true), "x=1", "{steering:?}");
+            assert_eq!(
+                sent(&[steering, ("x", "1")], 1, true, true),
+                "x=1",
+                "{steering:?}"
+            );
         }
-        assert_eq!(sent(&[("connection", "close, X"), ("x", "1"), ("y", "1")], 1, true, true), "y=1");
-        let call = [("content-type", "application/grpc"), ("grpc-timeout", "1S"), ("te", "trailers")];
-        assert_eq!(sent(&call, 1, true, true), "content-type=application/grpc te=trailers");
-        assert_eq!(sent(&call[1..], 1, true, true), "grpc-timeout=1S te=trailers");
-        assert_eq!(sent(&[("content-length", "0")], 1, true, false), "content-length=0");
-        assert_eq!(sent(&[], 2, false, true), "x-idempotency-attempt=2 idempotency-protection=none");
-        let forwarded = [("x-forwarded-for", "192.0.2.1"), ("x-envoy-external-address", "192.0.2.1")];
+        assert_eq!(
+            sent(
+                &[("connection", "close, X"), ("x", "1"), ("y", "1")],
+                1,
+                true,
+                true
+            ),
+            "y=1"
+        );
+        let call = [
+            ("content-type", "application/grpc"),
+            ("grpc-timeout", "1S"),
+            ("te", "trailers"),
+        ];
+        assert_eq!(
+            sent(&call, 1, true, true),
+            "content-type=application/grpc te=trailers"
+        );
+        assert_eq!(
+            sent(&call[1..], 1, true, true),
+            "grpc-timeout=1S te=trailers"
+        );
+        assert_eq!(
+            sent(&[("content-length", "0")], 1, true, false),
+            "content-length=0"
+        );
+        assert_eq!(
+            sent(&[], 2, false, true),
+            "x-idempotency-attempt=2 idempotency-protection=none"
+        );
+        let forwarded = [
+            ("x-forwarded-for", "192.0.2.1"),
+            ("x-envoy-external-address", "192.0.2.1"),
+        ];
         assert_eq!(
             sent(&forwarded, 1, true, true),
             "x-forwarded-for=192.0.2.1 x-envoy-external-address=192.0.2.1"
@@ -98,7 +144,14 @@ mod tests {
     #[test]
     fn a_map_that_is_no_request_or_no_text_is_not_sent() {
         assert!(
-            execution_lines(&HeaderBlock::from_pairs([("x", "1")]), &LISTENER, None, true, true).is_none()
+            execution_lines(
+                &HeaderBlock::from_pairs([("x", "1")]),
+                &LISTENER,
+                None,
+                true,
+                true
+            )
+            .is_none()
         );
         let lines: [(&[u8], &[u8]); 2] = [(b":path", b"/"), (b"x", b"caf\xe9")];
         let block = HeaderBlock::parse(crate::http::headers::serialize_pairs(&lines)).unwrap();

@@ -68,30 +68,54 @@ impl Request {
             return self.forward(claim, protected, asked_at, cx);
         };
         let body_bytes = self.held.bytes();
-        let ExchangeEnv { detached, reserve, .. } = &*cx.env;
+        let ExchangeEnv {
+            detached, reserve, ..
+        } = &*cx.env;
         let response_bytes = self.rule.max_response_body_bytes;
-        let room =
-            match ExecutionMemory::take(detached, reserve, self.key.caller(), body_bytes, response_bytes) {
-                Ok(room) => room,
-                Err(why) => {
-                    cx.env.records.remove(&claim, cx.now);
-                    cx.push(Effect::Outbox { claim, write: Write::Release, rule: self.rule.clone() });
-                    cx.count(Counter::ReleasedNotSent);
-                    let (problem, counter) = StepContext::no_room(why);
-                    cx.count(counter);
-                    if why == QuotaError::Full {
-                        cx.push(Effect::Warn(Warning::NoRoomToExecute));
-                    }
-                    cx.publish(counter.name(), &self.rule, 0, &self.key);
-                    return cx.refuse_key(problem, &self.client_key, &self.key);
+        let room = match ExecutionMemory::take(
+            detached,
+            reserve,
+            self.key.caller(),
+            body_bytes,
+            response_bytes,
+        ) {
+            Ok(room) => room,
+            Err(why) => {
+                cx.env.records.remove(&claim, cx.now);
+                cx.push(Effect::Outbox {
+                    claim,
+                    write: Write::Release,
+                    rule: self.rule.clone(),
+                });
+                cx.count(Counter::ReleasedNotSent);
+                let (problem, counter) = StepContext::no_room(why);
+                cx.count(counter);
+                if why == QuotaError::Full {
+                    cx.push(Effect::Warn(Warning::NoRoomToExecute));
                 }
-            };
+                cx.publish(counter.name(), &self.rule, 0, &self.key);
+                return cx.refuse_key(problem, &self.client_key, &self.key);
+            }
+        };
         cx.announce(&claim);
         cx.publish_unfinished(&self.rule, &claim, protected);
         cx.count(Counter::Detached);
-        let before = if protected { lease::end(asked_at, &self.rule) } else { cx.now.after(timeout) };
-        let body = self.copy.map_or(HeldBody::Buffered(body_bytes), HeldBody::Copied);
-        cx.push(Effect::Execute { target, timeout, before, attempt: claim.attempt, protected, body });
+        let before = if protected {
+            lease::end(asked_at, &self.rule)
+        } else {
+            cx.now.after(timeout)
+        };
+        let body = self
+            .copy
+            .map_or(HeldBody::Buffered(body_bytes), HeldBody::Copied);
+        cx.push(Effect::Execute {
+            target,
+            timeout,
+            before,
+            attempt: claim.attempt,
+            protected,
+            body,
+        });
         State::Executing(Box::new(Executing {
             request_origin: self.origin,
             lease: Lease::new(self.client_key, claim, self.rule, self.provenance, asked_at),
@@ -114,10 +138,16 @@ impl Executing {
         self.lease.renew_if_due(cx);
         let (rule, elapsed) = (&self.lease.rule, cx.now.since(self.started));
         // The retry of a request without a claim would run again.
-        if self.client_waits && self.protected && rule.respond_timeout.is_some_and(|limit| elapsed >= limit) {
-            let retry_after = retry_after_seconds(cx.env.usual_time(rule), elapsed, self.until.since(cx.now));
+        if self.client_waits
+            && self.protected
+            && rule.respond_timeout.is_some_and(|limit| elapsed >= limit)
+        {
+            let retry_after =
+                retry_after_seconds(cx.env.usual_time(rule), elapsed, self.until.since(cx.now));
             cx.count(Counter::RespondTimeouts);
-            let reply = self.lease.refusal(Problem::StillRunning { retry_after }, cx);
+            let reply = self
+                .lease
+                .refusal(Problem::StillRunning { retry_after }, cx);
             (self.client_waits, self.own_head) = (false, cx.deliver(reply));
         }
     }
@@ -134,7 +164,16 @@ impl Executing {
     }
 
     pub fn on_executed(self, answer: ExecutionAnswer<'_>, cx: &mut StepContext<'_>) -> State {
-        let Self { mut lease, request_origin, started, until, protected, client_waits, room, .. } = self;
+        let Self {
+            mut lease,
+            request_origin,
+            started,
+            until,
+            protected,
+            client_waits,
+            room,
+            ..
+        } = self;
         if !client_waits {
             cx.count(Counter::FinishedWithoutClient);
         }
@@ -145,19 +184,37 @@ impl Executing {
                 (
                     Outcome::NotSent,
                     None,
-                    cx.problem(Problem::ExecutionUnavailable, Some((&lease.client_key, &lease.claim.key))),
+                    cx.problem(
+                        Problem::ExecutionUnavailable,
+                        Some((&lease.client_key, &lease.claim.key)),
+                    ),
                 )
             }
             ExecutionAnswer::Unanswered => {
                 // Envoy's timers count from the start of an event loop iteration, so they may fire early.
-                let reason = if until.since(cx.now) > TIMER_SLACK { Reason::Reset } else { Reason::Timeout };
-                (Outcome::Failed(reason), None, lease.refusal(Problem::NoAnswer { reason }, cx))
+                let reason = if until.since(cx.now) > TIMER_SLACK {
+                    Reason::Reset
+                } else {
+                    Reason::Timeout
+                };
+                (
+                    Outcome::Failed(reason),
+                    None,
+                    lease.refusal(Problem::NoAnswer { reason }, cx),
+                )
             }
             ExecutionAnswer::Answered(answered) => {
                 cx.env.learn_time(&lease.rule, cx.now.since(started));
-                let (outcome, response) = judge(&mut lease, &answered, request_origin.as_deref(), cx);
-                let end = lease.terms.claim_end(&lease.rule, lease.overall(outcome, response.is_some()));
-                (outcome, response, reply_for(outcome, end, answered, protected, &lease, cx))
+                let (outcome, response) =
+                    judge(&mut lease, &answered, request_origin.as_deref(), cx);
+                let end = lease
+                    .terms
+                    .claim_end(&lease.rule, lease.overall(outcome, response.is_some()));
+                (
+                    outcome,
+                    response,
+                    reply_for(outcome, end, answered, protected, &lease, cx),
+                )
             }
         };
         let mut saving = lease.end(outcome, response, Delivery::NoClient, cx);

@@ -10,7 +10,8 @@ use crate::record::Reason;
 use crate::response::outcome::{ClaimEnd, Outcome};
 use crate::response::refusal::Problem;
 use crate::response::replay::{
-    EXECUTED, HopByHop, PROTECTION_HEADER, are_remarks, copy_result_pointers, is_control, is_execution_report,
+    EXECUTED, HopByHop, PROTECTION_HEADER, are_remarks, copy_result_pointers, is_control,
+    is_execution_report,
 };
 use crate::response::reply::{LocalReply, fit_a_reply};
 
@@ -26,7 +27,9 @@ pub(super) fn reply_for(
     let key = (&lease.client_key, &lease.claim.key);
     let report = Report::of(&lease.rule, response.headers);
     match outcome {
-        Outcome::NotSent if report.is_none_or(Report::is_refusal_of_a_hop) || response.body.is_none() => {
+        Outcome::NotSent
+            if report.is_none_or(Report::is_refusal_of_a_hop) || response.body.is_none() =>
+        {
             cx.count(Counter::ExecutionUnavailable);
             cx.problem(Problem::ExecutionUnavailable, Some(key))
         }
@@ -50,7 +53,11 @@ pub(super) fn reply_for(
 /// Tells the client what a tombstone of the response would.
 fn not_kept(response: &ExecutionResponse<'_>, end: ClaimEnd) -> Problem {
     let headers = copy_result_pointers(response.headers, response.grpc_status());
-    Problem::ResponseNotKept { status: response.status(), headers, end }
+    Problem::ResponseNotKept {
+        status: response.status(),
+        headers,
+        end,
+    }
 }
 
 /// Converts the response to a local reply; `None` if a part of it is missing or doesn't fit.
@@ -61,8 +68,11 @@ fn as_reply(response: ExecutionResponse<'_>, protected: bool, rule: &Rule) -> Op
     let is_passed = |(name, _): &(&[u8], &[u8])| is_for_the_client(name, &hop_by_hop, rule);
     let mut lines: Vec<_> = headers.iter().filter(is_passed).collect();
     // A replay lacks Envoy's remarks, too.
-    let trailers: Vec<_> =
-        if are_remarks(&trailers) { Vec::new() } else { trailers.iter().filter(is_passed).collect() };
+    let trailers: Vec<_> = if are_remarks(&trailers) {
+        Vec::new()
+    } else {
+        trailers.iter().filter(is_passed).collect()
+    };
     if !protected {
         lines.retain(|(name, _)| *name != PROTECTION_HEADER.as_bytes());
         lines.push((PROTECTION_HEADER.as_bytes(), b"none"));

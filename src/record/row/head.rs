@@ -71,22 +71,49 @@ impl Head {
     /// Since when it has been without a response. Operators look for those records.
     #[must_use]
     pub fn open_since(&self) -> Option<Timestamp> {
-        self.response_length().is_none().then_some(self.record.created)
+        self.response_length()
+            .is_none()
+            .then_some(self.record.created)
     }
 
     #[must_use]
     pub const fn response_length(&self) -> Option<usize> {
-        if let RecordState::Completed { response } = self.record.state { Some(response) } else { None }
+        if let RecordState::Completed { response } = self.record.state {
+            Some(response)
+        } else {
+            None
+        }
     }
 
-    pub(super) fn in_flight(&self, remaining: Duration, received: Option<usize>, now: Timestamp) -> Reply {
-        let Record { fingerprint, created, .. } = self.record;
-        Reply::InFlight { fingerprint, elapsed: now.since(created), remaining, received }
+    pub(super) fn in_flight(
+        &self,
+        remaining: Duration,
+        received: Option<usize>,
+        now: Timestamp,
+    ) -> Reply {
+        let Record {
+            fingerprint,
+            created,
+            ..
+        } = self.record;
+        Reply::InFlight {
+            fingerprint,
+            elapsed: now.since(created),
+            remaining,
+            received,
+        }
     }
 
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        let Record { fingerprint, owner, attempt, created, state, .. } = &self.record;
+        let Record {
+            fingerprint,
+            owner,
+            attempt,
+            created,
+            state,
+            ..
+        } = &self.record;
         let length = |bytes: usize| u32::try_from(bytes).unwrap_or(u32::MAX).to_be_bytes();
         let mut out = Vec::with_capacity(USUAL_BYTES);
         out.push(FORMAT);
@@ -114,7 +141,12 @@ impl Head {
                 }
             }
         }
-        let Provenance { rule, trace, request, labels } = &self.provenance;
+        let Provenance {
+            rule,
+            trace,
+            request,
+            labels,
+        } = &self.provenance;
         push_texts(&mut out, [rule, trace, request]);
         if self.open_since().is_some() && !(labels.is_empty() && self.error.is_empty()) {
             push_texts(&mut out, [labels, &self.error]);
@@ -130,35 +162,74 @@ impl Head {
     #[must_use]
     pub fn decode(bytes: &[u8], expires: Timestamp) -> Option<Self> {
         let rest = &mut bytes.strip_prefix(&[FORMAT])?;
-        let time = |rest: &mut &[u8]| take(rest).map(u64::from_be_bytes).map(Timestamp::from_millis);
+        let time = |rest: &mut &[u8]| {
+            take(rest)
+                .map(u64::from_be_bytes)
+                .map(Timestamp::from_millis)
+        };
         let length = |rest: &mut &[u8]| usize::try_from(u32::from_be_bytes(take(rest)?)).ok();
-        let (owner, fingerprint) = (Owner::from_bytes(take(rest)?), Fingerprint::from_bytes(take(rest)?));
+        let (owner, fingerprint) = (
+            Owner::from_bytes(take(rest)?),
+            Fingerprint::from_bytes(take(rest)?),
+        );
         let ([fingerprint_version], attempt) = (take(rest)?, u32::from_be_bytes(take(rest)?));
         let (created, claimed_at) = (time(rest)?, u64::from_be_bytes(take(rest)?));
         let [letter] = take(rest)?;
         let state = match letter {
-            b'i' => RecordState::InFlight { lease_until: time(rest)? },
+            b'i' => RecordState::InFlight {
+                lease_until: time(rest)?,
+            },
             b'f' => {
                 let [code] = take(rest)?;
-                RecordState::Failed { reason: Reason::from_code(code, u16::from_be_bytes(take(rest)?))? }
+                RecordState::Failed {
+                    reason: Reason::from_code(code, u16::from_be_bytes(take(rest)?))?,
+                }
             }
-            b'c' | b'u' => RecordState::Completed { response: length(rest)? },
+            b'c' | b'u' => RecordState::Completed {
+                response: length(rest)?,
+            },
             _ => return None,
         };
-        let upload =
-            if letter == b'u' { Some(Upload { until: time(rest)?, total: length(rest)? }) } else { None };
+        let upload = if letter == b'u' {
+            Some(Upload {
+                until: time(rest)?,
+                total: length(rest)?,
+            })
+        } else {
+            None
+        };
         let (rule, trace, request) = (take_text(rest)?, take_text(rest)?, take_text(rest)?);
         let has_labels = matches!(letter, b'i' | b'f') && !rest.is_empty();
-        let (labels, error) =
-            if has_labels { (take_text(rest)?, take_text(rest)?) } else { Default::default() };
-        let provenance = Provenance { rule, trace, request, labels };
+        let (labels, error) = if has_labels {
+            (take_text(rest)?, take_text(rest)?)
+        } else {
+            Default::default()
+        };
+        let provenance = Provenance {
+            rule,
+            trace,
+            request,
+            labels,
+        };
         let resolution = if rest.is_empty() {
             None
         } else {
             let at = u64::from_be_bytes(take(rest)?);
-            Some(Resolution { at, from: take_text(rest)?, by: take_text(rest)?, note: take_text(rest)? })
+            Some(Resolution {
+                at,
+                from: take_text(rest)?,
+                by: take_text(rest)?,
+                note: take_text(rest)?,
+            })
         };
-        let record = Record { fingerprint, owner, attempt, created, expires, state };
+        let record = Record {
+            fingerprint,
+            owner,
+            attempt,
+            created,
+            expires,
+            state,
+        };
         rest.is_empty().then_some(Self {
             record,
             fingerprint_version,

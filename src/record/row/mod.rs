@@ -235,7 +235,11 @@ impl Found {
 
     #[must_use]
     pub fn head(&self) -> Option<&Head> {
-        if let Self::Head(head) = self { Some(head) } else { None }
+        if let Self::Head(head) = self {
+            Some(head)
+        } else {
+            None
+        }
     }
 }
 
@@ -256,9 +260,15 @@ impl Request {
     #[must_use]
     pub fn carried(&self) -> &[u8] {
         match self {
-            Self::Complete { response: bytes, .. }
-            | Self::Resolve { response: bytes, .. }
-            | Self::Outcome { tombstone: bytes, .. }
+            Self::Complete {
+                response: bytes, ..
+            }
+            | Self::Resolve {
+                response: bytes, ..
+            }
+            | Self::Outcome {
+                tombstone: bytes, ..
+            }
             | Self::Part { bytes, .. } => bytes,
             Self::Claim(_)
             | Self::Renew { .. }
@@ -274,8 +284,12 @@ impl Request {
     /// request again.
     #[must_use]
     pub fn reply_without_write(&self, found: &Found, now: Timestamp) -> Option<Reply> {
-        let Self::Claim(claim) = self else { return None };
-        let head = found.head().filter(|head| head.record.owner != claim.terms.owner)?;
+        let Self::Claim(claim) = self else {
+            return None;
+        };
+        let head = found
+            .head()
+            .filter(|head| head.record.owner != claim.terms.owner)?;
         Some(head.in_flight(claim.grace, None, now))
     }
 }

@@ -102,7 +102,8 @@ impl Hashing {
             BodyPart::Bytes => self.update(body),
             // Pointers name nothing in a message, so all of it counts.
             BodyPart::Value(_) => {
-                self.hasher.update([if canonical.is_some() { MESSAGE } else { UNFIT }]);
+                self.hasher
+                    .update([if canonical.is_some() { MESSAGE } else { UNFIT }]);
                 self.update(canonical.unwrap_or(body));
             }
         }
@@ -122,7 +123,10 @@ impl Hashing {
             // self-delimiting.
             self.hasher.update(self.length.to_le_bytes());
         }
-        Plain { hash: self.hasher.finalize().into(), mark: mark_of(recipe) }
+        Plain {
+            hash: self.hasher.finalize().into(),
+            mark: mark_of(recipe),
+        }
     }
 }
 
@@ -138,14 +142,21 @@ fn mark_of(recipe: &FingerprintSpec) -> Option<[u8; 8]> {
             };
             hasher.update([kind]);
             hasher.update(frame_length(pointers.len()));
-            pointers.iter().for_each(|pointer| update_framed(&mut hasher, pointer.as_str().as_bytes()));
+            pointers
+                .iter()
+                .for_each(|pointer| update_framed(&mut hasher, pointer.as_str().as_bytes()));
         }
         (BodyPart::Bytes, AuthorityPart::Host) => hasher.update([BYTES]),
         (BodyPart::Ignored, AuthorityPart::Host) => hasher.update([NO_BODY]),
-        (BodyPart::Bytes | BodyPart::Ignored, AuthorityPart::Whole | AuthorityPart::Ignored) => return None,
+        (BodyPart::Bytes | BodyPart::Ignored, AuthorityPart::Whole | AuthorityPart::Ignored) => {
+            return None;
+        }
     }
     hasher.update([recipe.authority as u8]);
-    recipe.headers.iter().for_each(|name| update_framed(&mut hasher, name.as_bytes()));
+    recipe
+        .headers
+        .iter()
+        .for_each(|name| update_framed(&mut hasher, name.as_bytes()));
     hasher.finalize().first_chunk().copied()
 }
 
@@ -189,7 +200,9 @@ fn split_pair(pair: &[u8]) -> (&[u8], Option<&[u8]>) {
 
 /// Hashes the listed headers with their counts, so that absent and empty headers differ.
 fn update_headers(hasher: &mut Sha256, names: &[String], head: &RequestHead<'_>, is_call: bool) {
-    let names = names.iter().filter(|name| !(is_call && PER_ATTEMPT.contains(&name.as_str())));
+    let names = names
+        .iter()
+        .filter(|name| !(is_call && PER_ATTEMPT.contains(&name.as_str())));
     hasher.update(frame_length(names.clone().count()));
     for name in names {
         update_framed(hasher, name.as_bytes());

@@ -65,8 +65,9 @@ impl FingerprintHasher {
     #[must_use]
     pub fn start(rule: &Rc<Rule>, head: &RequestHead<'_>) -> FingerprintHasher {
         let is_call = is_call(rule, head.headers);
-        let values =
-            (!rule.key_pointers.is_empty()).then(|| HeadValues::read(rule, head, is_call).ok()).flatten();
+        let values = (!rule.key_pointers.is_empty())
+            .then(|| HeadValues::read(rule, head, is_call).ok())
+            .flatten();
         Self::start_with(rule, head, is_call, values.map(Rc::new))
     }
 
@@ -77,7 +78,11 @@ impl FingerprintHasher {
         is_call: bool,
         values: Option<Rc<HeadValues>>,
     ) -> Self {
-        let older = rule.older_recipes.iter().map(|recipe| Hashing::start(recipe, head, is_call)).collect();
+        let older = rule
+            .older_recipes
+            .iter()
+            .map(|recipe| Hashing::start(recipe, head, is_call))
+            .collect();
         let mut hasher = FingerprintHasher {
             rule: Rc::clone(rule),
             kind: Kind::Other,
@@ -101,7 +106,8 @@ impl FingerprintHasher {
     /// Whether the body is needed.
     #[must_use]
     pub fn takes_body(&self) -> bool {
-        self.takes_whole_body() || recipes(&self.rule).any(|recipe| recipe.body != BodyPart::Ignored)
+        self.takes_whole_body()
+            || recipes(&self.rule).any(|recipe| recipe.body != BodyPart::Ignored)
     }
 
     /// Whether [`Self::update_body`] needs the whole body in one call.
@@ -122,11 +128,22 @@ impl FingerprintHasher {
         if let Some(format) = self.call {
             return self.update_call(format, chunk);
         }
-        let Self { rule, kind, current, older, unfit, found, search, .. } = self;
+        let Self {
+            rule,
+            kind,
+            current,
+            older,
+            unfit,
+            found,
+            search,
+            ..
+        } = self;
         // The same pass finds the values of the key.
         match current.update_body(&rule.fingerprint.body, kind, chunk, &rule.key_pointers) {
             Some(Ok(value)) => {
-                *unfit = value.is_empty().then_some(CanonicalizeError::NothingSelected);
+                *unfit = value
+                    .is_empty()
+                    .then_some(CanonicalizeError::NothingSelected);
                 *found = Ok(value.found);
             }
             Some(Err(why)) => (*unfit, *found) = (Some(why), Err(why)),
@@ -146,19 +163,32 @@ impl FingerprintHasher {
 
     /// Opens the message only if the key or a recipe needs it, and then once.
     fn update_call(&mut self, format: MessageFormat, body: &[u8]) {
-        let Self { rule, current, older, unfit, found, inflated_bytes, .. } = self;
+        let Self {
+            rule,
+            current,
+            older,
+            unfit,
+            found,
+            inflated_bytes,
+            ..
+        } = self;
         let (fields, compares_values) = (key_fields(rule), recipes(rule).any(is_by_value));
-        let message =
-            (compares_values || !fields.is_empty()).then(|| format.open(body, rule, inflated_bytes));
+        let message = (compares_values || !fields.is_empty())
+            .then(|| format.open(body, rule, inflated_bytes));
         if let Some(message) = message.as_ref().filter(|_| !fields.is_empty()) {
-            *found = message.as_ref().map_err(|why| *why).and_then(|message| message.strings(&fields));
+            *found = message
+                .as_ref()
+                .map_err(|why| *why)
+                .and_then(|message| message.strings(&fields));
         }
-        let (canonical, why) =
-            match message.filter(|_| compares_values).map(|it| it.map(OpenMessage::into_canonical)) {
-                Some(Ok((canonical, why))) => (Some(canonical), why),
-                Some(Err(why)) => (None, Some(why)),
-                None => (None, None),
-            };
+        let (canonical, why) = match message
+            .filter(|_| compares_values)
+            .map(|it| it.map(OpenMessage::into_canonical))
+        {
+            Some(Ok((canonical, why))) => (Some(canonical), why),
+            Some(Err(why)) => (None, Some(why)),
+            None => (None, None),
+        };
         *unfit = why.filter(|_| is_by_value(&rule.fingerprint));
         for (recipe, hashing) in recipes(rule).zip(std::iter::once(current).chain(older)) {
             hashing.update_call(&recipe.body, body, canonical.as_deref());
@@ -173,11 +203,21 @@ impl FingerprintHasher {
     /// Returns the hashes. An absent body equals an empty one.
     #[must_use]
     pub fn finish(self) -> RequestDigests {
-        let Self { rule, has_body, current, older, unfit, found, .. } = self;
+        let Self {
+            rule,
+            has_body,
+            current,
+            older,
+            unfit,
+            found,
+            ..
+        } = self;
         let older = rule.older_recipes.iter().zip(older);
         RequestDigests {
             current: current.finish(&rule.fingerprint, has_body),
-            older: older.map(|(recipe, hashing)| hashing.finish(recipe, has_body)).collect(),
+            older: older
+                .map(|(recipe, hashing)| hashing.finish(recipe, has_body))
+                .collect(),
             unfit,
             found,
         }

@@ -6,8 +6,11 @@ use super::*;
 use crate::config::AuthorityPart;
 use crate::request::policy::fixture::{self, Request};
 
-const DEFAULT: FingerprintSpec =
-    FingerprintSpec { authority: AuthorityPart::Whole, headers: Vec::new(), body: BodyPart::Bytes };
+const DEFAULT: FingerprintSpec = FingerprintSpec {
+    authority: AuthorityPart::Whole,
+    headers: Vec::new(),
+    body: BodyPart::Bytes,
+};
 
 fn take(policy: &FingerprintSpec, request: &Request, chunks: &[&[u8]]) -> Fingerprint {
     let mut rule = fixture::rule();
@@ -29,7 +32,10 @@ fn of_body(chunks: &[&[u8]]) -> Fingerprint {
 }
 
 fn listing(headers: &[&str]) -> FingerprintSpec {
-    FingerprintSpec { headers: headers.iter().map(|name| (*name).to_owned()).collect(), ..DEFAULT }
+    FingerprintSpec {
+        headers: headers.iter().map(|name| (*name).to_owned()).collect(),
+        ..DEFAULT
+    }
 }
 
 fn assert_all_differ(targets: &[&str]) {
@@ -79,14 +85,19 @@ fn bodyless_requests_to_two_paths_differ() {
 
 #[test]
 fn the_method_counts_as_it_is_written() {
-    let methods = ["POST", "PATCH", "post"].map(|method| take(&DEFAULT, &Request::new().method(method), &[]));
+    let methods =
+        ["POST", "PATCH", "post"].map(|method| take(&DEFAULT, &Request::new().method(method), &[]));
     assert!(methods[0] != methods[1] && methods[0] != methods[2]);
 }
 
 #[test]
 fn the_authority_counts_without_case_unless_switched_off() {
-    let off = FingerprintSpec { authority: AuthorityPart::Ignored, ..DEFAULT };
-    let of = |policy: &FingerprintSpec, host: &str| take(policy, &Request::new().authority(host), &[]);
+    let off = FingerprintSpec {
+        authority: AuthorityPart::Ignored,
+        ..DEFAULT
+    };
+    let of =
+        |policy: &FingerprintSpec, host: &str| take(policy, &Request::new().authority(host), &[]);
     assert_eq!(of(&DEFAULT, "A.Example."), of(&DEFAULT, "a.example"));
     assert_ne!(of(&DEFAULT, "a.example"), of(&DEFAULT, "b.example"));
     assert_eq!(of(&off, "a.example"), of(&off, "b.example"));
@@ -107,7 +118,11 @@ fn only_parameters_of_different_names_may_change_places() {
 fn repeated_names_keep_their_order_among_many() {
     let run = |name: &str| (0..500).map(|n| format!("{name}={n}")).collect::<Vec<_>>();
     let (a, b) = (run("a"), run("b"));
-    let interleaved: Vec<String> = b.iter().zip(&a).flat_map(|(b, a)| [b.clone(), a.clone()]).collect();
+    let interleaved: Vec<String> = b
+        .iter()
+        .zip(&a)
+        .flat_map(|(b, a)| [b.clone(), a.clone()])
+        .collect();
     let grouped = of_target(format!("/p?{}&{}", a.join("&"), b.join("&")));
     assert_eq!(of_target(format!("/p?{}", interleaved.join("&"))), grouped);
 }
@@ -116,7 +131,9 @@ fn repeated_names_keep_their_order_among_many() {
 /// See httpwg/http-extensions#1180 and JSONbored/loopover#2826.
 #[test]
 fn escapes_are_compared_as_they_are_written() {
-    assert_all_differ(&["/~u", "/%7Eu", "/%7eu", "/a/b", "/a%2Fb", "/a%2fb", "/p?a+b", "/p?a%20b"]);
+    assert_all_differ(&[
+        "/~u", "/%7Eu", "/%7eu", "/a/b", "/a%2Fb", "/a%2fb", "/p?a+b", "/p?a%20b",
+    ]);
 }
 
 /// See RFC 3986 section 6.2.3.
@@ -145,7 +162,16 @@ fn degenerate_queries_are_all_different() {
 /// See RFC 3986.
 #[test]
 fn malformed_targets_are_hashed_byte_by_byte() {
-    assert_all_differ(&["/p?%zz", "/p?%", "/p?%C3%28", "/p?%00", "/p#frag", "/p", "/p#f?a", "/p?a#f"]);
+    assert_all_differ(&[
+        "/p?%zz",
+        "/p?%",
+        "/p?%C3%28",
+        "/p?%00",
+        "/p#frag",
+        "/p",
+        "/p#f?a",
+        "/p?a#f",
+    ]);
     assert_ne!(of_target(b"/\xff"), of_target(b"/\xfe"));
     assert_ne!(of_target(b"/p?\xff"), of_target("/p?\u{fffd}"));
 }
@@ -156,9 +182,15 @@ fn large_queries_are_hashed() {
     let descending: Vec<String> = (0..5000).rev().map(|n| format!("a{n:05}={n}")).collect();
     let ascending: Vec<String> = descending.iter().rev().cloned().collect();
     let of_query = |query: String| of_target(format!("/p?{query}"));
-    assert_eq!(of_query(descending.join("&")), of_query(ascending.join("&")));
+    assert_eq!(
+        of_query(descending.join("&")),
+        of_query(ascending.join("&"))
+    );
     assert_ne!(of_query("a=1&".repeat(5000)), of_query("a=1&".repeat(4999)));
-    assert_ne!(of_query("x".repeat(16384) + "a"), of_query("x".repeat(16384) + "b"));
+    assert_ne!(
+        of_query("x".repeat(16384) + "a"),
+        of_query("x".repeat(16384) + "b")
+    );
     assert_ne!(of_query("&".repeat(16384)), of_query("&".repeat(16383)));
 }
 
@@ -168,16 +200,28 @@ fn large_queries_are_hashed() {
 /// On a field that changes with each attempt, see asimons81/wp-chatgpt-publisher#14.
 #[test]
 fn a_body_spelled_differently_is_another_request() {
-    assert_ne!(of_body(&[br#"{"a":1,"b":2}"#]), of_body(&[br#"{"b":2,"a":1}"#]));
+    assert_ne!(
+        of_body(&[br#"{"a":1,"b":2}"#]),
+        of_body(&[br#"{"b":2,"a":1}"#])
+    );
     assert_ne!(of_body(&[b"{}"]), of_body(&[b"{ }"]));
 }
 
 #[test]
 fn without_body_only_the_head_counts() {
-    let head_only = FingerprintSpec { body: BodyPart::Ignored, ..DEFAULT };
+    let head_only = FingerprintSpec {
+        body: BodyPart::Ignored,
+        ..DEFAULT
+    };
     let request = Request::new();
-    assert_eq!(take(&head_only, &request, &[b"x"]), take(&head_only, &request, &[]));
-    assert_ne!(take(&head_only, &request, &[]), take(&DEFAULT, &request, &[]));
+    assert_eq!(
+        take(&head_only, &request, &[b"x"]),
+        take(&head_only, &request, &[])
+    );
+    assert_ne!(
+        take(&head_only, &request, &[]),
+        take(&DEFAULT, &request, &[])
+    );
 }
 
 /// On the media type, see mikkelchokolate/Veil#65.
@@ -188,11 +232,17 @@ fn listed_headers_count_and_others_do_not() {
     let plain = Request::new();
     let overridden = Request::new().line("X-HTTP-Method-Override", "DELETE");
     assert_ne!(take(&policy, &plain, &[]), take(&policy, &overridden, &[]));
-    assert_eq!(take(&DEFAULT, &plain, &[]), take(&DEFAULT, &overridden, &[]));
+    assert_eq!(
+        take(&DEFAULT, &plain, &[]),
+        take(&DEFAULT, &overridden, &[])
+    );
     let json = Request::new().line("content-type", "application/json");
     let text = Request::new().line("content-type", "text/plain");
     assert_ne!(take(&policy, &json, &[b"1"]), take(&policy, &text, &[b"1"]));
-    assert_ne!(take(&policy, &json, &[b"1"]), take(&policy, &plain, &[b"1"]));
+    assert_ne!(
+        take(&policy, &json, &[b"1"]),
+        take(&policy, &plain, &[b"1"])
+    );
 }
 
 #[test]
@@ -217,13 +267,20 @@ fn lines_of_listed_headers_do_not_run_into_each_other() {
     }
     let order = Request::new().line("b", "y").line("a", "x");
     assert_eq!(take(&policy, &order, &[]), take(&policy, &requests[7], &[]));
-    assert_eq!(take(&policy, &Request::new().line("a", " x\t"), &[]), take(&policy, &requests[3], &[]));
+    assert_eq!(
+        take(&policy, &Request::new().line("a", " x\t"), &[]),
+        take(&policy, &requests[3], &[])
+    );
 }
 
 /// A change of the framing needs a new version.
 #[test]
 fn the_framing_of_this_version_is_frozen() {
-    let request = Request::new().method("POST").authority("A").target("/p?b&a=1").line("h", "v");
+    let request = Request::new()
+        .method("POST")
+        .authority("A")
+        .target("/p?b&a=1")
+        .line("h", "v");
     let mut expected = vec![FINGERPRINT_VERSION];
     let mut piece = |bytes: &[u8], flags: &[u8]| {
         expected.extend((bytes.len() as u64).to_le_bytes());
@@ -246,5 +303,8 @@ fn the_framing_of_this_version_is_frozen() {
 
 #[test]
 fn debug_output_is_short() {
-    assert_eq!(format!("{:?}", Fingerprint::from_bytes([0xa5; 32])), "Fingerprint(a5a5a5a5)");
+    assert_eq!(
+        format!("{:?}", Fingerprint::from_bytes([0xa5; 32])),
+        "Fingerprint(a5a5a5a5)"
+    );
 }

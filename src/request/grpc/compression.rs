@@ -2,7 +2,8 @@
 
 use miniz_oxide::inflate::TINFLStatus;
 use miniz_oxide::inflate::core::inflate_flags::{
-    TINFL_FLAG_PARSE_ZLIB_HEADER, TINFL_FLAG_STOP_ON_BLOCK_BOUNDARY, TINFL_FLAG_USING_NON_WRAPPING_OUTPUT_BUF,
+    TINFL_FLAG_PARSE_ZLIB_HEADER, TINFL_FLAG_STOP_ON_BLOCK_BOUNDARY,
+    TINFL_FLAG_USING_NON_WRAPPING_OUTPUT_BUF,
 };
 use miniz_oxide::inflate::core::{DecompressorOxide, decompress};
 
@@ -54,13 +55,15 @@ impl Compression {
             }
             Self::Deflate => (TINFL_FLAG_PARSE_ZLIB_HEADER, compressed, 0),
         };
-        let flags = format | TINFL_FLAG_USING_NON_WRAPPING_OUTPUT_BUF | TINFL_FLAG_STOP_ON_BLOCK_BOUNDARY;
+        let flags =
+            format | TINFL_FLAG_USING_NON_WRAPPING_OUTPUT_BUF | TINFL_FLAG_STOP_ON_BLOCK_BOUNDARY;
         let (most, excess) = most_output(compressed.len(), limit);
         let mut state = Box::<DecompressorOxide>::default();
         let (mut message, mut blocks) = (vec![0; FIRST_BUFFER], 0);
         *written = 0;
         loop {
-            let (status, consumed, added) = decompress(&mut state, rest, &mut message, *written, flags);
+            let (status, consumed, added) =
+                decompress(&mut state, rest, &mut message, *written, flags);
             rest = rest.get(consumed..).unwrap_or_default();
             *written += added;
             blocks += usize::from(status == TINFLStatus::BlockBoundary);
@@ -100,7 +103,9 @@ fn after_gzip_header(member: &[u8]) -> Option<&[u8]> {
     const NAME: u8 = 8;
     const COMMENT: u8 = 16;
     let mut reader = Reader(member);
-    let [0x1f, 0x8b, 8, flags @ ..32, ..] = *reader.array::<10>()? else { return None };
+    let [0x1f, 0x8b, 8, flags @ ..32, ..] = *reader.array::<10>()? else {
+        return None;
+    };
     if flags & EXTRA != 0 {
         let length = u16::from_le_bytes(*reader.array()?);
         reader.take(length.into())?;

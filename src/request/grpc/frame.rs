@@ -21,8 +21,12 @@ impl CallError {
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
-            Self::SecondMessage => "Only unary calls are protected, and this one has a second message",
-            Self::StaysOpen => "Only unary calls are protected, and this one stayed open after its message",
+            Self::SecondMessage => {
+                "Only unary calls are protected, and this one has a second message"
+            }
+            Self::StaysOpen => {
+                "Only unary calls are protected, and this one stayed open after its message"
+            }
             Self::NoMessage => "Only unary calls are protected, and this one has no message",
             Self::Web => "gRPC-Web is protected only behind Envoy's grpc_web filter",
             Self::Cut => "The gRPC message is shorter than its announced length",
@@ -51,12 +55,17 @@ impl Prefix {
     /// # Errors
     /// Fails if the flag is unknown.
     pub fn of(start: &[u8]) -> Result<Option<Self>, CallError> {
-        let Some([flag, length @ ..]) = start.first_chunk::<PREFIX_BYTES>() else { return Ok(None) };
+        let Some([flag, length @ ..]) = start.first_chunk::<PREFIX_BYTES>() else {
+            return Ok(None);
+        };
         if *flag > 1 {
             return Err(CallError::Flag);
         }
         let body_bytes = u64::from(u32::from_be_bytes(*length)) + PREFIX_BYTES as u64;
-        Ok(Some(Self { is_compressed: *flag == 1, body_bytes }))
+        Ok(Some(Self {
+            is_compressed: *flag == 1,
+            body_bytes,
+        }))
     }
 
     /// Whether a body of this size so far has the whole message.
@@ -64,7 +73,11 @@ impl Prefix {
     /// # Errors
     /// Fails if the body goes on after it.
     pub const fn is_whole_at(self, size: u64) -> Result<bool, CallError> {
-        if size > self.body_bytes { Err(CallError::SecondMessage) } else { Ok(size == self.body_bytes) }
+        if size > self.body_bytes {
+            Err(CallError::SecondMessage)
+        } else {
+            Ok(size == self.body_bytes)
+        }
     }
 }
 
@@ -87,5 +100,8 @@ pub fn unary_message(body: &[u8]) -> Result<Message<'_>, CallError> {
     if !prefix.is_whole_at(body.len() as u64)? {
         return Err(CallError::Cut);
     }
-    Ok(Message { is_compressed: prefix.is_compressed, bytes: body.get(PREFIX_BYTES..).unwrap_or_default() })
+    Ok(Message {
+        is_compressed: prefix.is_compressed,
+        bytes: body.get(PREFIX_BYTES..).unwrap_or_default(),
+    })
 }

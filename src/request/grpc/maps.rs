@@ -44,21 +44,27 @@ fn sort_run(message: &mut [u8], run: Range<usize>, count: usize) {
         && let Some(run) = message.get_mut(run)
         && let Some(sorted) = sorted_entries(run)
     {
-        run.iter_mut().zip(sorted).for_each(|(place, byte)| *place = byte);
+        run.iter_mut()
+            .zip(sorted)
+            .for_each(|(place, byte)| *place = byte);
     }
 }
 
 /// Returns `None` unless the fields have the form of a map.
 fn sorted_entries(run: &[u8]) -> Option<Vec<u8>> {
     let entry = |field: Field| Some((entry_key(run, field.value)?, run.get(field.span)?));
-    let mut entries: Vec<_> = Fields::of(run).map(|field| entry(field.ok()?)).collect::<Option<_>>()?;
+    let mut entries: Vec<_> = Fields::of(run)
+        .map(|field| entry(field.ok()?))
+        .collect::<Option<_>>()?;
     entries.sort_unstable_by_key(|(key, _)| *key);
     // Of two entries with one key the last counts, so their order has a meaning.
     if !entries.is_sorted_by(|(one, _), (next, _)| one < next) {
         return None;
     }
     let mut sorted = Vec::with_capacity(run.len());
-    entries.iter().for_each(|(_, entry)| sorted.extend_from_slice(entry));
+    entries
+        .iter()
+        .for_each(|(_, entry)| sorted.extend_from_slice(entry));
     Some(sorted)
 }
 
@@ -70,7 +76,9 @@ enum Key<'a> {
 }
 
 fn entry_key(run: &[u8], entry: Value) -> Option<Key<'_>> {
-    let Value::Delimited(entry) = entry else { return None };
+    let Value::Delimited(entry) = entry else {
+        return None;
+    };
     let entry = run.get(entry)?;
     let mut fields = Fields::of(entry);
     let (key, value) = (fields.next()?.ok()?, fields.next()?.ok()?);

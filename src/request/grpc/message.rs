@@ -31,11 +31,16 @@ pub(crate) struct OpenMessage<'a> {
 impl MessageFormat {
     pub fn of(headers: &HeaderBlock) -> Self {
         let content_type = headers.first("content-type").unwrap_or_default();
-        let is_protobuf =
-            |media_type: &[u8]| matches!(media_type, b"application/grpc" | b"application/grpc+proto");
+        let is_protobuf = |media_type: &[u8]| {
+            matches!(media_type, b"application/grpc" | b"application/grpc+proto")
+        };
         // Clients rarely send anything that needs to be parsed.
-        let is_protobuf = is_protobuf(content_type) || is_protobuf(&split_parameters(content_type).0);
-        Self { compression: Compression::of(headers), is_protobuf }
+        let is_protobuf =
+            is_protobuf(content_type) || is_protobuf(&split_parameters(content_type).0);
+        Self {
+            compression: Compression::of(headers),
+            is_protobuf,
+        }
     }
 
     /// Opens the message in a call's whole body. `inflated` becomes the number of bytes that were inflated, also on failure.
@@ -52,7 +57,10 @@ impl MessageFormat {
         } else {
             Cow::Borrowed(message.bytes)
         };
-        Ok(OpenMessage { bytes, is_protobuf: self.is_protobuf })
+        Ok(OpenMessage {
+            bytes,
+            is_protobuf: self.is_protobuf,
+        })
     }
 }
 
@@ -64,7 +72,11 @@ impl OpenMessage<'_> {
         let mut found = vec![None; numbers.len()];
         for field in Fields::of(&self.bytes) {
             let field = field.map_err(|Malformed| CanonicalizeError::Protobuf)?;
-            for (_, place) in numbers.iter().zip(&mut found).filter(|(number, _)| **number == field.number) {
+            for (_, place) in numbers
+                .iter()
+                .zip(&mut found)
+                .filter(|(number, _)| **number == field.number)
+            {
                 let is_string = |value: &Value| matches!(value, Value::Delimited(_));
                 // Parsers skip a field of another type, and read the string beside it.
                 if place
@@ -79,7 +91,10 @@ impl OpenMessage<'_> {
             Value::Delimited(text) => self.bytes.get(text).filter(|text| !text.is_empty()),
             Value::Number(_) | Value::Group => Some(NO_STRING),
         };
-        Ok(found.into_iter().map(|value| text(value).map(<[u8]>::to_vec)).collect())
+        Ok(found
+            .into_iter()
+            .map(|value| text(value).map(<[u8]>::to_vec))
+            .collect())
     }
 
     /// Returns the message with its maps sorted, and the reason if it had to stay as it is.

@@ -50,7 +50,10 @@ impl<'a> Fields<'a> {
 
     /// Begins with the field at the offset `start`.
     pub fn from(message: &'a [u8], start: usize) -> Self {
-        Self { rest: Reader(message.get(start..).unwrap_or_default()), length: message.len() }
+        Self {
+            rest: Reader(message.get(start..).unwrap_or_default()),
+            length: message.len(),
+        }
     }
 
     const fn offset(&self) -> usize {
@@ -65,7 +68,11 @@ impl<'a> Fields<'a> {
             Token::GroupStart => self.skip_group(number).map(|()| Value::Group)?,
             Token::GroupEnd => return None,
         };
-        Some(Field { number, value, span: start..self.offset() })
+        Some(Field {
+            number,
+            value,
+            span: start..self.offset(),
+        })
     }
 
     fn skip_group(&mut self, number: u32) -> Option<()> {
@@ -74,7 +81,9 @@ impl<'a> Fields<'a> {
             match self.token()? {
                 (_, Token::Value(_)) => {}
                 (number, Token::GroupStart) if open.len() < DEEPEST_GROUP => open.push(number),
-                (number, Token::GroupEnd) if open.last() == Some(&number) => open.truncate(open.len() - 1),
+                (number, Token::GroupEnd) if open.last() == Some(&number) => {
+                    open.truncate(open.len() - 1)
+                }
                 (_, Token::GroupStart | Token::GroupEnd) => return None,
             }
         }
@@ -82,7 +91,9 @@ impl<'a> Fields<'a> {
     }
 
     fn token(&mut self) -> Option<(u32, Token)> {
-        let tag = u32::try_from(self.varint()?).ok().filter(|tag| tag >> 3 != 0)?;
+        let tag = u32::try_from(self.varint()?)
+            .ok()
+            .filter(|tag| tag >> 3 != 0)?;
         let token = match tag & 7 {
             0 => Token::Value(Value::Number(self.varint()?)),
             1 => Token::Value(Value::Number(u64::from_le_bytes(*self.rest.array()?))),
@@ -94,7 +105,9 @@ impl<'a> Fields<'a> {
             }
             3 => Token::GroupStart,
             4 => Token::GroupEnd,
-            5 => Token::Value(Value::Number(u32::from_le_bytes(*self.rest.array()?).into())),
+            5 => Token::Value(Value::Number(
+                u32::from_le_bytes(*self.rest.array()?).into(),
+            )),
             _ => return None,
         };
         Some((tag >> 3, token))

@@ -49,8 +49,14 @@ impl IdempotencyKey {
         if values.len() < 2 {
             return values.pop();
         }
-        let framed =
-            |value: &Self| [itoa::Buffer::new().format(value.0.len()).as_bytes(), b":", &value.0].concat();
+        let framed = |value: &Self| {
+            [
+                itoa::Buffer::new().format(value.0.len()).as_bytes(),
+                b":",
+                &value.0,
+            ]
+            .concat()
+        };
         Some(Self(values.iter().map(framed).collect::<Vec<_>>().concat()))
     }
 
@@ -83,7 +89,9 @@ pub fn parse_key<'a>(
     policy: &KeyPolicy,
 ) -> Result<Option<IdempotencyKey>, KeyError> {
     let mut lines = lines.into_iter();
-    let Some(line) = lines.next() else { return Ok(None) };
+    let Some(line) = lines.next() else {
+        return Ok(None);
+    };
     if lines.next().is_some() {
         return Err(KeyError::SeveralLines);
     }
@@ -134,7 +142,9 @@ fn parse_bare(cursor: &mut Cursor<'_>, max_length: usize) -> Result<Vec<u8>, Key
         let byte = match cursor.bump() {
             None => return Ok(key),
             Some(b',') => return Err(KeyError::List { index }),
-            Some(b'"' | b';' | b'\\' | b'(' | b')') => return Err(KeyError::ForbiddenCharacter { index }),
+            Some(b'"' | b';' | b'\\' | b'(' | b')') => {
+                return Err(KeyError::ForbiddenCharacter { index });
+            }
             Some(byte) => check_visible(byte, index)?,
         };
         push(&mut key, byte, max_length)?;
@@ -167,7 +177,9 @@ fn skip_parameters(cursor: &mut Cursor<'_>) -> Result<(), KeyError> {
         if !cursor.bump().is_some_and(begins_name) {
             return Err(KeyError::InvalidParameter { index });
         }
-        cursor.skip(|byte| begins_name(byte) || byte.is_ascii_digit() || matches!(byte, b'_' | b'-' | b'.'));
+        cursor.skip(|byte| {
+            begins_name(byte) || byte.is_ascii_digit() || matches!(byte, b'_' | b'-' | b'.')
+        });
         if cursor.eat(b'=') {
             skip_bare_item(cursor).ok_or(KeyError::InvalidParameter { index: cursor.at() })?;
         }
@@ -187,7 +199,8 @@ fn skip_bare_item(cursor: &mut Cursor<'_>) -> Option<()> {
         b'-' | b'0'..=b'9' => skip_number(cursor).map(|_| ()),
         b'"' => skip_string(cursor),
         b'*' | b'A'..=b'Z' | b'a'..=b'z' => {
-            cursor.skip(|byte| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~:/".contains(&byte));
+            cursor
+                .skip(|byte| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~:/".contains(&byte));
             Some(())
         }
         b':' => {
@@ -278,7 +291,10 @@ struct Cursor<'a> {
 impl<'a> Cursor<'a> {
     fn new(line: &'a [u8]) -> Cursor<'a> {
         let (begin, rest) = trim_ows(line);
-        Cursor { rest, end: begin + rest.len() }
+        Cursor {
+            rest,
+            end: begin + rest.len(),
+        }
     }
 
     fn at(&self) -> usize {
@@ -318,10 +334,19 @@ impl<'a> Cursor<'a> {
 mod tests {
     use super::*;
 
-    const LENIENT: KeyPolicy =
-        KeyPolicy { max_length: 255, format: KeyFormat::Any, syntax: KeySyntax::Lenient };
-    const STRICT: KeyPolicy = KeyPolicy { syntax: KeySyntax::Strict, ..LENIENT };
-    const UUID: KeyPolicy = KeyPolicy { format: KeyFormat::Uuid, ..LENIENT };
+    const LENIENT: KeyPolicy = KeyPolicy {
+        max_length: 255,
+        format: KeyFormat::Any,
+        syntax: KeySyntax::Lenient,
+    };
+    const STRICT: KeyPolicy = KeyPolicy {
+        syntax: KeySyntax::Strict,
+        ..LENIENT
+    };
+    const UUID: KeyPolicy = KeyPolicy {
+        format: KeyFormat::Uuid,
+        ..LENIENT
+    };
 
     fn parse(line: &[u8]) -> Result<Vec<u8>, KeyError> {
         parse_with(line, &LENIENT)
@@ -339,7 +364,13 @@ mod tests {
 
     #[test]
     fn two_lines_are_refused_in_either_order_even_when_equal() {
-        for lines in [[&b"a"[..], b"b"], [b"b", b"a"], [b"a", b"a"], [b"a", b""], [b"", b"a"]] {
+        for lines in [
+            [&b"a"[..], b"b"],
+            [b"b", b"a"],
+            [b"a", b"a"],
+            [b"a", b""],
+            [b"", b"a"],
+        ] {
             assert_eq!(parse_key(lines, &LENIENT), Err(KeyError::SeveralLines));
             assert_eq!(parse_key(lines, &STRICT), Err(KeyError::SeveralLines));
         }
@@ -358,7 +389,12 @@ mod tests {
             (b"\"a\";v=1,\"b\"", 7),
             (b"\"a\";v=\"x,y\", b", 11),
         ] {
-            assert_eq!(parse(line), Err(KeyError::List { index }), "{}", line.escape_ascii());
+            assert_eq!(
+                parse(line),
+                Err(KeyError::List { index }),
+                "{}",
+                line.escape_ascii()
+            );
         }
         assert_eq!(parse(b"\"a,b\""), Ok(b"a,b".to_vec()));
         assert_eq!(parse(b"\"a\";v=\"x,y\""), Ok(b"a".to_vec()));
@@ -367,15 +403,31 @@ mod tests {
     /// See section 2.1 of the Idempotency-Key draft.
     #[test]
     fn a_string_and_a_bare_token_are_the_same_key_unless_strict() {
-        for key in ["abc", "ord.1", "a/b?c#d%+:*", "8e03978e-40d5-43e8-bc93-6894a57f9324", "@1", "a=b", "'k'"]
-        {
+        for key in [
+            "abc",
+            "ord.1",
+            "a/b?c#d%+:*",
+            "8e03978e-40d5-43e8-bc93-6894a57f9324",
+            "@1",
+            "a=b",
+            "'k'",
+        ] {
             let quoted = format!("\"{key}\"");
             assert_eq!(parse(key.as_bytes()), Ok(key.as_bytes().to_vec()));
             assert_eq!(parse(quoted.as_bytes()), Ok(key.as_bytes().to_vec()));
-            assert_eq!(parse_with(quoted.as_bytes(), &STRICT), Ok(key.as_bytes().to_vec()));
-            assert_eq!(parse_with(key.as_bytes(), &STRICT), Err(KeyError::NotAString { index: 0 }));
+            assert_eq!(
+                parse_with(quoted.as_bytes(), &STRICT),
+                Ok(key.as_bytes().to_vec())
+            );
+            assert_eq!(
+                parse_with(key.as_bytes(), &STRICT),
+                Err(KeyError::NotAString { index: 0 })
+            );
         }
-        assert_eq!(parse_with(b" k", &STRICT), Err(KeyError::NotAString { index: 1 }));
+        assert_eq!(
+            parse_with(b" k", &STRICT),
+            Err(KeyError::NotAString { index: 1 })
+        );
     }
 
     /// See RFC 9651.
@@ -394,7 +446,10 @@ mod tests {
             (br#""k\n""#, Err(KeyError::InvalidEscape { index: 2 })),
             (b":YQ==:", Err(KeyError::OtherType { index: 0 })),
             (b"?1", Err(KeyError::OtherType { index: 0 })),
-            (b"(\"a\" \"b\")", Err(KeyError::ForbiddenCharacter { index: 0 })),
+            (
+                b"(\"a\" \"b\")",
+                Err(KeyError::ForbiddenCharacter { index: 0 }),
+            ),
             (b"%\"a\"", Err(KeyError::ForbiddenCharacter { index: 1 })),
             (b"k;v=1", Err(KeyError::ForbiddenCharacter { index: 1 })),
             (b"k\\", Err(KeyError::ForbiddenCharacter { index: 1 })),
@@ -402,10 +457,18 @@ mod tests {
             (b"k\"k\"", Err(KeyError::ForbiddenCharacter { index: 1 })),
             (b"\"k\"k", Err(KeyError::TrailingCharacters { index: 3 })),
             (b"\"k\" ;v", Err(KeyError::TrailingCharacters { index: 3 })),
-            (b"\"k\"\"k\"", Err(KeyError::TrailingCharacters { index: 3 })),
+            (
+                b"\"k\"\"k\"",
+                Err(KeyError::TrailingCharacters { index: 3 }),
+            ),
             (b"\"k\";v=1\t", Ok(b"k")),
         ] {
-            assert_eq!(parse(line), expected.map(<[u8]>::to_vec), "{}", line.escape_ascii());
+            assert_eq!(
+                parse(line),
+                expected.map(<[u8]>::to_vec),
+                "{}",
+                line.escape_ascii()
+            );
         }
     }
 
@@ -433,7 +496,11 @@ mod tests {
             ";v=%\"\"",
             ";a=1;a=2",
         ] {
-            assert_eq!(parse(format!("\"k\"{parameters}").as_bytes()), Ok(b"k".to_vec()), "{parameters}");
+            assert_eq!(
+                parse(format!("\"k\"{parameters}").as_bytes()),
+                Ok(b"k".to_vec()),
+                "{parameters}"
+            );
         }
         let many = format!("\"k\"{}", ";p=1".repeat(10_000));
         assert_eq!(parse(many.as_bytes()), Ok(b"k".to_vec()));
@@ -476,17 +543,31 @@ mod tests {
             ";v=,",
         ] {
             let parsed = parse(format!("\"k\"{parameters}").as_bytes());
-            assert!(matches!(parsed, Err(KeyError::InvalidParameter { .. })), "{parameters}: {parsed:?}");
+            assert!(
+                matches!(parsed, Err(KeyError::InvalidParameter { .. })),
+                "{parameters}: {parsed:?}"
+            );
         }
         for parameters in [";v=1x", ";v=?1?", ";v=@1.", ";v=1.2.3", ";v\t=1"] {
-            assert!(parse(format!("\"k\"{parameters}").as_bytes()).is_err(), "{parameters}");
+            assert!(
+                parse(format!("\"k\"{parameters}").as_bytes()).is_err(),
+                "{parameters}"
+            );
         }
     }
 
     /// See arun0009/idempotent#225 and saleor/saleor#15009.
     #[test]
     fn a_blank_key_is_an_error_never_a_value() {
-        for line in [&b""[..], b" ", b"\t", b" \t ", b"\"\"", b" \"\" ", b"\"\";v=1"] {
+        for line in [
+            &b""[..],
+            b" ",
+            b"\t",
+            b" \t ",
+            b"\"\"",
+            b" \"\" ",
+            b"\"\";v=1",
+        ] {
             assert_eq!(parse(line), Err(KeyError::Empty), "{}", line.escape_ascii());
         }
         assert_eq!(parse_with(b"", &STRICT), Err(KeyError::Empty));
@@ -502,8 +583,16 @@ mod tests {
                 0x80.. => KeyError::NonAscii { index: 2 },
                 _ => KeyError::ControlCharacter { index: 2 },
             };
-            assert_eq!(parse(&[b'a', b'b', byte, b'c']), Err(expected), "bare {byte:#x}");
-            assert_eq!(parse(&[b'"', b'b', byte, b'c', b'"']), Err(expected), "quoted {byte:#x}");
+            assert_eq!(
+                parse(&[b'a', b'b', byte, b'c']),
+                Err(expected),
+                "bare {byte:#x}"
+            );
+            assert_eq!(
+                parse(&[b'"', b'b', byte, b'c', b'"']),
+                Err(expected),
+                "quoted {byte:#x}"
+            );
         }
     }
 
@@ -514,7 +603,10 @@ mod tests {
         assert_eq!(parse(b"\"k \""), Err(KeyError::Space { index: 2 }));
         let uuid = b"8E03978E-40d5-43e8-bc93-6894a57f9324";
         assert_eq!(parse_with(uuid, &UUID), Ok(uuid.to_vec()));
-        assert_ne!(parse_with(uuid, &UUID), parse_with(&uuid.to_ascii_lowercase(), &UUID));
+        assert_ne!(
+            parse_with(uuid, &UUID),
+            parse_with(&uuid.to_ascii_lowercase(), &UUID)
+        );
     }
 
     #[test]
@@ -528,29 +620,55 @@ mod tests {
             "8e03978e-40d5-43e8-bc93-6894a57f932g",
             "8e03978-e40d5-43e8-bc93-6894a57f9324",
         ] {
-            assert_eq!(parse_with(line.as_bytes(), &UUID), Err(KeyError::NotAUuid), "{line}");
+            assert_eq!(
+                parse_with(line.as_bytes(), &UUID),
+                Err(KeyError::NotAUuid),
+                "{line}"
+            );
         }
         assert!(parse_with(b"\"8e03978e-40d5-43e8-bc93-6894a57f9324\"", &UUID).is_ok());
     }
 
     #[test]
     fn the_length_is_that_of_the_decoded_value() {
-        let policy = KeyPolicy { max_length: 3, ..LENIENT };
+        let policy = KeyPolicy {
+            max_length: 3,
+            ..LENIENT
+        };
         assert_eq!(parse_with(b"abc", &policy), Ok(b"abc".to_vec()));
-        assert_eq!(parse_with(b"abcd", &policy), Err(KeyError::TooLong { max_length: 3 }));
+        assert_eq!(
+            parse_with(b"abcd", &policy),
+            Err(KeyError::TooLong { max_length: 3 })
+        );
         assert_eq!(parse_with(br#""\"\\\"""#, &policy), Ok(br#""\""#.to_vec()));
-        assert_eq!(parse_with(br#""\"\\\"\\""#, &policy), Err(KeyError::TooLong { max_length: 3 }));
-        assert_eq!(parse_with(b"\"abc\";v=\"longer than that\"", &policy), Ok(b"abc".to_vec()));
+        assert_eq!(
+            parse_with(br#""\"\\\"\\""#, &policy),
+            Err(KeyError::TooLong { max_length: 3 })
+        );
+        assert_eq!(
+            parse_with(b"\"abc\";v=\"longer than that\"", &policy),
+            Ok(b"abc".to_vec())
+        );
     }
 
     /// No error and no debug output gives the key away.
     #[test]
     fn errors_and_debug_output_hold_no_byte_of_the_key() {
-        for line in
-            [&b"ZZZ ZZZ"[..], b"ZZZ,ZZZ", b"\"ZZZ", b"\"Z\\Z\"", b"\"Z\"Z", b"\"Z\";Z", b"Z\x7fZ", b"?Z"]
-        {
+        for line in [
+            &b"ZZZ ZZZ"[..],
+            b"ZZZ,ZZZ",
+            b"\"ZZZ",
+            b"\"Z\\Z\"",
+            b"\"Z\"Z",
+            b"\"Z\";Z",
+            b"Z\x7fZ",
+            b"?Z",
+        ] {
             let error = parse(line).unwrap_err();
-            assert!(!format!("{error} {error:?} {}", error.as_str()).contains('Z'), "{error:?}");
+            assert!(
+                !format!("{error} {error:?} {}", error.as_str()).contains('Z'),
+                "{error:?}"
+            );
         }
         let key = parse_key([&b"ZZZ"[..]], &LENIENT).unwrap().unwrap();
         assert_eq!(format!("{key:?}"), "IdempotencyKey(3 bytes)");
@@ -558,9 +676,14 @@ mod tests {
 
     #[test]
     fn messages_name_the_rule_and_the_index() {
-        assert_eq!(parse(b"a b").unwrap_err().to_string(), "a space within the key at byte 1");
         assert_eq!(
-            parse_key([&b"a"[..], b"b"], &LENIENT).unwrap_err().to_string(),
+            parse(b"a b").unwrap_err().to_string(),
+            "a space within the key at byte 1"
+        );
+        assert_eq!(
+            parse_key([&b"a"[..], b"b"], &LENIENT)
+                .unwrap_err()
+                .to_string(),
             "the header occurs more than once"
         );
     }

@@ -41,7 +41,10 @@ impl StoreKey {
         update_framed(&mut hasher, namespace.as_bytes());
         hasher.update(scope.framed());
         update_framed(&mut hasher, key.as_bytes());
-        StoreKey { hash: hasher.finalize().into(), caller: Caller::of(scope) }
+        StoreKey {
+            hash: hasher.finalize().into(),
+            caller: Caller::of(scope),
+        }
     }
 
     /// Derives the store key under a rule. Shadow mode uses a separate namespace.
@@ -61,13 +64,19 @@ impl StoreKey {
         update_framed(&mut hasher, REDIRECT_DOMAIN);
         update_framed(&mut hasher, &self.hash);
         update_framed(&mut hasher, request);
-        StoreKey { hash: hasher.finalize().into(), ..*self }
+        StoreKey {
+            hash: hasher.finalize().into(),
+            ..*self
+        }
     }
 
     /// Wraps an existing hash, with an unknown caller.
     #[must_use]
     pub fn from_bytes(hash: [u8; 32]) -> StoreKey {
-        StoreKey { hash, caller: Caller::UNKNOWN }
+        StoreKey {
+            hash,
+            caller: Caller::UNKNOWN,
+        }
     }
 
     /// Attributes the key to `caller`.
@@ -148,14 +157,22 @@ mod tests {
     use crate::request::scope::resolve_scope;
 
     fn key(value: &str) -> IdempotencyKey {
-        let policy = KeyPolicy { max_length: 255, format: KeyFormat::Any, syntax: KeySyntax::Lenient };
+        let policy = KeyPolicy {
+            max_length: 255,
+            format: KeyFormat::Any,
+            syntax: KeySyntax::Lenient,
+        };
         IdempotencyKey::from_value(value.as_bytes(), &policy).unwrap()
     }
 
     fn constant_scope(values: &[&str]) -> ScopeValues {
         let mut rule = fixture::rule();
-        rule.scope =
-            Scope::Parts(values.iter().map(|value| ScopePart::Constant((*value).to_owned())).collect());
+        rule.scope = Scope::Parts(
+            values
+                .iter()
+                .map(|value| ScopePart::Constant((*value).to_owned()))
+                .collect(),
+        );
         resolve_scope(&rule, &fixture::Request::new().head()).unwrap()
     }
 
@@ -172,7 +189,11 @@ mod tests {
             StoreKey::derive("a", &constant_scope(&["a"]), &key("ord.1")),
         ];
         for (at, one) in derived.iter().enumerate() {
-            assert_eq!(derived.iter().filter(|other| *other == one).count(), 1, "number {at}");
+            assert_eq!(
+                derived.iter().filter(|other| *other == one).count(),
+                1,
+                "number {at}"
+            );
         }
     }
 
@@ -183,7 +204,10 @@ mod tests {
         let store_key = StoreKey::derive("", &constant_scope(&["tenant-a"]), &key("a/b?c#d%+:*"));
         let hex = store_key.hex();
         assert_eq!(hex.len(), 64);
-        assert!(hex.bytes().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f')));
+        assert!(
+            hex.bytes()
+                .all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'))
+        );
         assert_eq!(store_key.short_hex().as_str(), &hex[..8]);
         assert_eq!(format!("{store_key:?}"), format!("StoreKey({})", &hex[..8]));
         assert_eq!(store_key.tag(), store_key.bytes()[..16]);

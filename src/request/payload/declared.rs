@@ -38,22 +38,36 @@ pub(super) enum Encoding {
 
 impl Declared {
     pub fn of(headers: &HeaderBlock) -> Self {
-        let is_encoded = headers.first("content-encoding").is_some_and(|encoding| encoding != b"identity");
-        let (media_type, parameters) = split_parameters(headers.first("content-type").unwrap_or_default());
-        let parameter =
-            |name: &[u8]| parameters.iter().find(|(found, _)| found == name).map(|(_, value)| value);
+        let is_encoded = headers
+            .first("content-encoding")
+            .is_some_and(|encoding| encoding != b"identity");
+        let (media_type, parameters) =
+            split_parameters(headers.first("content-type").unwrap_or_default());
+        let parameter = |name: &[u8]| {
+            parameters
+                .iter()
+                .find(|(found, _)| found == name)
+                .map(|(_, value)| value)
+        };
         let format = match (media_type.as_slice(), parameter(b"boundary")) {
             (b"application/x-www-form-urlencoded", _) => Kind::Form,
             (b"multipart/form-data", Some(boundary)) => Kind::Multipart(boundary.clone()),
             (json, _) if json == b"application/json" || json.ends_with(b"+json") => Kind::Json,
             _ => Kind::Other,
         };
-        let charset = parameter(b"charset").map_or(Encoding::Utf8, |name| Encoding::of_charset(name));
+        let charset =
+            parameter(b"charset").map_or(Encoding::Utf8, |name| Encoding::of_charset(name));
         let sequences = ["ndjson", "jsonl", "jsonlines", "json-seq"];
         Self {
             format,
-            encoding: if is_encoded { Encoding::Opaque } else { charset },
-            is_sequence: sequences.iter().any(|end| media_type.ends_with(end.as_bytes())),
+            encoding: if is_encoded {
+                Encoding::Opaque
+            } else {
+                charset
+            },
+            is_sequence: sequences
+                .iter()
+                .any(|end| media_type.ends_with(end.as_bytes())),
         }
     }
 
@@ -70,10 +84,20 @@ impl Declared {
 impl Encoding {
     fn of_charset(name: &[u8]) -> Self {
         let name = name.to_ascii_lowercase();
-        let families = ["us-ascii", "ascii", "iso-8859-", "latin", "windows-125", "cp125"];
+        let families = [
+            "us-ascii",
+            "ascii",
+            "iso-8859-",
+            "latin",
+            "windows-125",
+            "cp125",
+        ];
         if matches!(&*name, b"utf-8" | b"utf8") {
             Self::Utf8
-        } else if families.iter().any(|family| name.starts_with(family.as_bytes())) {
+        } else if families
+            .iter()
+            .any(|family| name.starts_with(family.as_bytes()))
+        {
             Self::ExtendedAscii
         } else {
             Self::Opaque

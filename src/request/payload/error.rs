@@ -44,10 +44,14 @@ impl CanonicalizeError {
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Kind => "its content-type is neither JSON nor a form",
-            Self::Encoding => "it has a content-encoding, a byte order mark, or another charset than UTF-8",
+            Self::Encoding => {
+                "it has a content-encoding, a byte order mark, or another charset than UTF-8"
+            }
             Self::NotUtf8 => "it is not UTF-8",
             Self::Syntax => "it does not match its content-type",
-            Self::Form => "it is a form that is malformed, not UTF-8, or has more than 100,000 fields",
+            Self::Form => {
+                "it is a form that is malformed, not UTF-8, or has more than 100,000 fields"
+            }
             Self::RepeatedName => "an object has two members of one name",
             Self::LoneSurrogate => "a string has half of a surrogate pair",
             Self::TooDeep => "it is nested more than 127 levels deep",
@@ -55,7 +59,9 @@ impl CanonicalizeError {
             Self::Exponent => "the exponent of a number has more than 18 digits",
             Self::NothingSelected => "it has none of the values that count",
             Self::Protobuf => "its message is not protobuf",
-            Self::Compression => "its message is compressed, and is not one whole gzip or deflate stream",
+            Self::Compression => {
+                "its message is compressed, and is not one whole gzip or deflate stream"
+            }
             Self::InflatedTooLarge => "its message inflates to more than max_request_body_bytes",
             Self::CostlyCompression => {
                 "its message inflates more than 100-fold, or has too many deflate blocks"

@@ -74,7 +74,11 @@ fn take_byte(text: &mut &[u8]) -> Option<u8> {
 impl Fields {
     pub fn of(body: &[u8]) -> Self {
         let longest = body.len().saturating_mul(2).max(ALWAYS_FITS);
-        Self { text: Vec::with_capacity(body.len()), fields: Vec::new(), longest }
+        Self {
+            text: Vec::with_capacity(body.len()),
+            fields: Vec::new(),
+            longest,
+        }
     }
 
     /// Decodes a text up to `end` or `&`, and returns the rest.
@@ -96,7 +100,10 @@ impl Fields {
                     break;
                 }
             }
-            if rest.first().is_none_or(|byte| *byte == b'&' || *byte == end) {
+            if rest
+                .first()
+                .is_none_or(|byte| *byte == b'&' || *byte == end)
+            {
                 return Some(rest);
             }
             push_byte(take_byte(&mut rest)?, &mut self.text);
@@ -109,19 +116,33 @@ impl Fields {
     /// Adds [`Self::text`] from `start` on as a field. `None` if the fields would take too much memory.
     pub fn add(&mut self, start: usize, name_end: usize) -> Option<()> {
         let prefix = prefix(self.text.get(start..)?, name_end - start);
-        self.fields.push(Field { prefix, start, name_end, end: self.text.len(), position: 0 });
+        self.fields.push(Field {
+            prefix,
+            start,
+            name_end,
+            end: self.text.len(),
+            position: 0,
+        });
         // Limit expansion: a two-byte field needs far more memory, and a control character needs six bytes.
         (self.fields.len() <= MOST_FIELDS && self.text.len() <= self.longest).then_some(())
     }
 
     /// Returns a canonical JSON object that maps each name to its ordered values.
     pub fn into_object(self) -> Vec<u8> {
-        let Self { text, mut fields, .. } = self;
+        let Self {
+            text, mut fields, ..
+        } = self;
         let name = |field: &Field| text.get(field.start..field.name_end).unwrap_or_default();
         // Many services group `item[][sku]=a&item[][quantity]=1` into one item. Field order then matters, so positions are
         // appended to the values.
-        if fields.iter().any(|field| name(field).windows(2).any(|pair| pair == b"[]")) {
-            fields.iter_mut().zip(1..).for_each(|(field, position)| field.position = position);
+        if fields
+            .iter()
+            .any(|field| name(field).windows(2).any(|pair| pair == b"[]"))
+        {
+            fields
+                .iter_mut()
+                .zip(1..)
+                .for_each(|(field, position)| field.position = position);
         }
         fields.sort_unstable_by_key(|field| field.prefix);
         for alike in fields.chunk_by_mut(|a, b| a.prefix == b.prefix) {

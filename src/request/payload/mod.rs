@@ -54,7 +54,9 @@ impl Kind {
     ) -> Result<Canonical, CanonicalizeError> {
         let fields = match self {
             Self::Encoded => return Err(CanonicalizeError::Encoding),
-            Self::Json if body.starts_with("\u{feff}".as_bytes()) => return Err(CanonicalizeError::Encoding),
+            Self::Json if body.starts_with("\u{feff}".as_bytes()) => {
+                return Err(CanonicalizeError::Encoding);
+            }
             Self::Json => return json::read(body, selection, sought),
             Self::Form => form::fields(body),
             Self::Multipart(boundary) => multipart::fields(body, boundary),

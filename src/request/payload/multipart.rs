@@ -17,7 +17,9 @@ const BEGIN: &[u8] = b"content-disposition:";
 /// A part with only a name and text becomes a string. Any other becomes an object with its raw headers and content hash.
 pub(super) fn fields(body: &[u8], boundary: &[u8]) -> Option<Fields> {
     let mut fields = Fields::of(body);
-    each_part(body, boundary, |head, content| add_part(head, content, &mut fields))?;
+    each_part(body, boundary, |head, content| {
+        add_part(head, content, &mut fields)
+    })?;
     Some(fields)
 }
 
@@ -82,13 +84,17 @@ fn add_part(head: &[u8], content: &[u8], fields: &mut Fields) -> Option<()> {
 /// Returns the part's name if it has exactly one.
 pub(super) fn only_name(head: &[u8]) -> Option<Vec<u8>> {
     // Services disagree on which of several names applies, including `name*`.
-    let disposition =
-        |line: &&[u8]| line.get(..BEGIN.len()).is_some_and(|begin| begin.eq_ignore_ascii_case(BEGIN));
+    let disposition = |line: &&[u8]| {
+        line.get(..BEGIN.len())
+            .is_some_and(|begin| begin.eq_ignore_ascii_case(BEGIN))
+    };
     let lines = head.split(|byte| *byte == b'\n').filter(disposition);
     let mut names = lines
         .flat_map(|line| split_parameters(line).1)
         .filter(|(parameter, _)| parameter.starts_with(b"name"));
-    let (_, name) = names.next().filter(|(parameter, _)| parameter == b"name" && names.next().is_none())?;
+    let (_, name) = names
+        .next()
+        .filter(|(parameter, _)| parameter == b"name" && names.next().is_none())?;
     Some(name)
 }
 
@@ -96,8 +102,13 @@ pub(super) fn only_name(head: &[u8]) -> Option<Vec<u8>> {
 pub(super) fn plain_name(head: &[u8]) -> Option<&[u8]> {
     const PLAIN: &[u8] = b"content-disposition: form-data; name=\"";
     let (begin, rest) = head.split_at_checked(PLAIN.len())?;
-    let name = rest.strip_suffix(b"\"").filter(|_| begin.eq_ignore_ascii_case(PLAIN))?;
-    (!name.iter().any(|byte| matches!(byte, b'"' | b'\\' | b'\r' | b'\n'))).then_some(name)
+    let name = rest
+        .strip_suffix(b"\"")
+        .filter(|_| begin.eq_ignore_ascii_case(PLAIN))?;
+    (!name
+        .iter()
+        .any(|byte| matches!(byte, b'"' | b'\\' | b'\r' | b'\n')))
+    .then_some(name)
 }
 
 #[cfg(test)]
@@ -114,9 +125,15 @@ mod tests {
     }
 
     fn parts(boundary: &str, parts: &[&str]) -> Result<String, CanonicalizeError> {
-        let mut body: String = parts.iter().map(|part| format!("--{boundary}\r\n{part}\r\n")).collect();
+        let mut body: String = parts
+            .iter()
+            .map(|part| format!("--{boundary}\r\n{part}\r\n"))
+            .collect();
         body += &format!("--{boundary}--\r\n");
-        canonical(&format!("multipart/form-data; boundary=\"{boundary}\""), body)
+        canonical(
+            &format!("multipart/form-data; boundary=\"{boundary}\""),
+            body,
+        )
     }
 
     const AMOUNT: &str = "Content-Disposition: form-data; name=\"amount\"\r\n\r\n100";
@@ -132,7 +149,10 @@ mod tests {
             ),
             "{one}"
         );
-        assert_eq!(parts("----q'()+_,-./:=? x", &[AMOUNT, FILE]), Ok(one.clone()));
+        assert_eq!(
+            parts("----q'()+_,-./:=? x", &[AMOUNT, FILE]),
+            Ok(one.clone())
+        );
         for other in [
             &[AMOUNT][..],
             &[AMOUNT, AMOUNT, FILE],
@@ -141,7 +161,10 @@ mod tests {
             &[AMOUNT, &FILE.replace("b.pdf", "c.pdf")],
             &[AMOUNT, &FILE.replace("application/pdf", "text/html")],
             &[AMOUNT, &FILE.replace("name=\"f\"", "name=\"g\"")],
-            &[&AMOUNT.replace("\r\n\r\n", "\r\nContent-Transfer-Encoding: base64\r\n\r\n"), FILE],
+            &[
+                &AMOUNT.replace("\r\n\r\n", "\r\nContent-Transfer-Encoding: base64\r\n\r\n"),
+                FILE,
+            ],
         ] {
             assert_ne!(parts("abc", other).unwrap(), one, "{other:?}");
         }
@@ -149,8 +172,12 @@ mod tests {
 
     #[test]
     fn names_that_readers_understand_differently_are_compared_as_they_are_written() {
-        let named =
-            |disposition: &str| parts("b", &[&format!("Content-Disposition: {disposition}\r\n\r\n1")]);
+        let named = |disposition: &str| {
+            parts(
+                "b",
+                &[&format!("Content-Disposition: {disposition}\r\n\r\n1")],
+            )
+        };
         let forms = [
             "form-data; name=\"ab\"",
             "form-data; name=\"a\\b\"",
@@ -168,13 +195,18 @@ mod tests {
             "form-data; name=\"ab\"\r\nContent-Disposition: form-data; name=\"c\"",
             "form-data\r\nContent-Type: text/plain; name=\"ab\"",
         ] {
-            assert_eq!(named(disposition), Err(CanonicalizeError::Form), "{disposition}");
+            assert_eq!(
+                named(disposition),
+                Err(CanonicalizeError::Form),
+                "{disposition}"
+            );
         }
     }
 
     #[test]
     fn a_form_of_very_many_fields_is_no_value() {
-        let form = |count: usize| canonical("application/x-www-form-urlencoded", "a&".repeat(count));
+        let form =
+            |count: usize| canonical("application/x-www-form-urlencoded", "a&".repeat(count));
         assert!(form(100_000).is_ok());
         assert_eq!(form(100_001), Err(CanonicalizeError::Form));
     }
@@ -184,26 +216,48 @@ mod tests {
         let whole = format!("--b\r\n{AMOUNT}\r\n--b--");
         assert!(canonical("multipart/form-data; boundary=b", &whole).is_ok());
         for end in 0..whole.len() {
-            assert!(canonical("multipart/form-data; boundary=b", &whole[..end]).is_err(), "{end}");
+            assert!(
+                canonical("multipart/form-data; boundary=b", &whole[..end]).is_err(),
+                "{end}"
+            );
         }
-        assert!(canonical("multipart/form-data; boundary=b", whole.replace("--b\r", "--bc\r")).is_err());
-        for more in [format!("{whole}\r\nx"), format!("{whole}x"), format!("x\r\n{whole}")] {
+        assert!(
+            canonical(
+                "multipart/form-data; boundary=b",
+                whole.replace("--b\r", "--bc\r")
+            )
+            .is_err()
+        );
+        for more in [
+            format!("{whole}\r\nx"),
+            format!("{whole}x"),
+            format!("x\r\n{whole}"),
+        ] {
             assert!(canonical("multipart/form-data; boundary=b", more).is_err());
         }
-        assert_eq!(canonical("multipart/form-data", &whole), Err(CanonicalizeError::Kind));
+        assert_eq!(
+            canonical("multipart/form-data", &whole),
+            Err(CanonicalizeError::Kind)
+        );
         assert!(canonical("multipart/form-data; boundary=", &whole).is_err());
     }
 
     #[test]
     fn a_form_has_the_values_of_each_name_in_order() {
         let form = |body: &str| canonical("application/x-www-form-urlencoded; charset=UTF-8", body);
-        assert_eq!(form("b=1&a=2&b=3&&c"), Ok(r#"{"a":["2"],"b":["1","3"],"c":[""]}"#.to_owned()));
+        assert_eq!(
+            form("b=1&a=2&b=3&&c"),
+            Ok(r#"{"a":["2"],"b":["1","3"],"c":[""]}"#.to_owned())
+        );
         assert_eq!(form("a=x+y%2B%C3%A4&b=1"), form("b=1&a=x%20y%2b%c3%a4"));
         assert_ne!(form("a=1&a=2"), form("a=2&a=1"));
         assert_eq!(form(""), Ok("{}".to_owned()));
         // Whose quantity is it?
         let items = "item[][sku]=a&item[][sku]=b&item[][quantity]=1";
-        assert_ne!(form(items), form("item[][sku]=a&item[][quantity]=1&item[][sku]=b"));
+        assert_ne!(
+            form(items),
+            form("item[][sku]=a&item[][quantity]=1&item[][sku]=b")
+        );
         assert_eq!(form("a[0]=1&a[1]=2"), form("a[1]=2&a[0]=1"));
         for body in ["a=%", "a=%z0", "a=%1", "%FF=1"] {
             assert_eq!(form(body), Err(CanonicalizeError::Form), "{body}");
@@ -212,7 +266,8 @@ mod tests {
 
     #[test]
     fn the_headers_say_what_a_body_is() {
-        let kind = |lines: &[(&str, &str)]| Kind::of(&HeaderBlock::from_pairs(lines.iter().copied()));
+        let kind =
+            |lines: &[(&str, &str)]| Kind::of(&HeaderBlock::from_pairs(lines.iter().copied()));
         let of = |line: &str| kind(&[("content-type", line)]);
         for line in [
             "application/json",
@@ -222,7 +277,13 @@ mod tests {
         ] {
             assert_eq!(of(line), Kind::Json, "{line}");
         }
-        for line in ["", "text/plain", "application/json, text/plain", "json", "application/jsonp"] {
+        for line in [
+            "",
+            "text/plain",
+            "application/json, text/plain",
+            "json",
+            "application/jsonp",
+        ] {
             assert_eq!(of(line), Kind::Other, "{line}");
         }
         assert_eq!(kind(&[]), Kind::Other);
@@ -230,7 +291,13 @@ mod tests {
         assert_eq!(kind(&[json, ("content-encoding", "gzip")]), Kind::Encoded);
         assert_eq!(of("application/json;charset=latin1"), Kind::Encoded);
         assert_eq!(kind(&[json, ("content-encoding", "identity")]), Kind::Json);
-        assert_eq!(of("multipart/form-data; boundary=\"a;b\""), Kind::Multipart(b"a;b".to_vec()));
-        assert_eq!(of("multipart/form-data; a=b; Boundary=x-1"), Kind::Multipart(b"x-1".to_vec()));
+        assert_eq!(
+            of("multipart/form-data; boundary=\"a;b\""),
+            Kind::Multipart(b"a;b".to_vec())
+        );
+        assert_eq!(
+            of("multipart/form-data; a=b; Boundary=x-1"),
+            Kind::Multipart(b"x-1".to_vec())
+        );
     }
 }

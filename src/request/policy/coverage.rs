@@ -96,7 +96,10 @@ pub fn decide_coverage<'c>(
     let rule = match route_override {
         RouteOverride::Off => return Coverage::Bypass(Bypass::RouteOff),
         RouteOverride::Rule(name) => {
-            match rules.iter().find(|rule| rule.name.as_bytes() == name.as_slice()) {
+            match rules
+                .iter()
+                .find(|rule| rule.name.as_bytes() == name.as_slice())
+            {
                 Some(rule) => rule,
                 None => return Coverage::Misconfigured,
             }
@@ -106,15 +109,19 @@ pub fn decide_coverage<'c>(
             // A service may read the path in any of these ways, and none may avoid a stricter rule. Of equally strict rules, the first
             // one applies.
             for path in readings(path_and_query) {
-                for (at, rule) in
-                    rules.iter().enumerate().filter(|(_, rule)| covers(rule, method, authority, &path))
+                for (at, rule) in rules
+                    .iter()
+                    .enumerate()
+                    .filter(|(_, rule)| covers(rule, method, authority, &path))
                 {
                     let rank = (leniency(rule), at);
                     if found.is_none_or(|(best, _)| rank < best) {
                         found = Some((rank, rule));
                     }
                     // An unclear host may be that of any rule. An absent one is that of the first rule that takes all hosts.
-                    if !authority.is_ambiguous && (!authority.may_be_any() || rule.matcher.hosts.is_empty()) {
+                    if !authority.is_ambiguous
+                        && (!authority.may_be_any() || rule.matcher.hosts.is_empty())
+                    {
                         break;
                     }
                 }
@@ -134,7 +141,12 @@ pub fn decide_coverage<'c>(
 /// Orders rules by how many requests they let pass without a claim.
 fn leniency(rule: &Rule) -> (Mode, bool, bool, bool) {
     let [grpc, upgrade] = [rule.grpc, rule.upgrade].map(|policy| policy == Unprotectable::Pass);
-    (rule.mode, rule.missing_key == MissingKey::Pass, grpc, upgrade)
+    (
+        rule.mode,
+        rule.missing_key == MissingKey::Pass,
+        grpc,
+        upgrade,
+    )
 }
 
 /// Whether `..` in the path leads from one enforced rule to another. Either rule is then the wrong one for some services.
@@ -143,15 +155,23 @@ pub fn is_between_rules(rules: &[Rc<Rule>], head: &RequestHead<'_>) -> bool {
     let path = head.path_and_query();
     let is_separator = |byte: &u8| matches!(byte, b'/' | b'\\' | b';');
     if plain_path(path).is_some()
-        || !unescape(path_of(path), false).split(is_separator).any(|segment| segment == b"..")
+        || !unescape(path_of(path), false)
+            .split(is_separator)
+            .any(|segment| segment == b"..")
     {
         return false;
     }
     let (method, authority) = (head.method(), head.authority());
     let mut enforced = readings(path)
-        .filter_map(|path| rules.iter().find(|rule| covers(rule, method, &authority, &path)))
+        .filter_map(|path| {
+            rules
+                .iter()
+                .find(|rule| covers(rule, method, &authority, &path))
+        })
         .filter(|rule| rule.mode == Mode::Enforce);
-    enforced.next().is_some_and(|first| enforced.any(|other| !Rc::ptr_eq(first, other)))
+    enforced
+        .next()
+        .is_some_and(|first| enforced.any(|other| !Rc::ptr_eq(first, other)))
 }
 
 /// Whether the path leads to the rule only by a dot segment or an escaped slash, as `/static/../payments` does. Envoy may give
@@ -168,17 +188,29 @@ pub(crate) fn takes_detour(rule: &Rule, head: &RequestHead<'_>) -> bool {
 
 /// Why no rule matches a request: [`Bypass::Method`] or [`Bypass::NotCovered`].
 #[must_use]
-pub fn why_not_covered(rules: &[Rc<Rule>], authority: &Authority<'_>, path_and_query: &[u8]) -> Bypass {
+pub fn why_not_covered(
+    rules: &[Rc<Rule>],
+    authority: &Authority<'_>,
+    path_and_query: &[u8],
+) -> Bypass {
     let path = path_of(path_and_query);
     let is_place = |rule: &Rc<Rule>| covers_place(rule, authority, path);
-    if rules.iter().any(is_place) { Bypass::Method } else { Bypass::NotCovered }
+    if rules.iter().any(is_place) {
+        Bypass::Method
+    } else {
+        Bypass::NotCovered
+    }
 }
 
 /// Returns the covered method that differs from `method` only in case. Methods are case-sensitive (RFC 9110 section
 /// 9.1), but not every service compares them so.
 #[must_use]
 pub fn misspelt_method<'r>(rule: &'r Rule, method: &[u8]) -> Option<&'r str> {
-    let meant = rule.matcher.methods.iter().find(|one| one.as_bytes().eq_ignore_ascii_case(method))?;
+    let meant = rule
+        .matcher
+        .methods
+        .iter()
+        .find(|one| one.as_bytes().eq_ignore_ascii_case(method))?;
     (meant.as_bytes() != method).then_some(meant)
 }
 

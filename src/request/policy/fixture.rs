@@ -26,18 +26,31 @@ struct FixedAttributes(Vec<(Vec<String>, Vec<u8>)>);
 
 impl Attributes for FixedAttributes {
     fn attribute(&self, path: &[&str]) -> Option<Vec<u8>> {
-        self.0.iter().find(|(known, _)| known == path).map(|(_, value)| value.clone())
+        self.0
+            .iter()
+            .find(|(known, _)| known == path)
+            .map(|(_, value)| value.clone())
     }
 }
 
 impl Request {
     pub(crate) fn new() -> Request {
-        let pseudo = [(":method", "POST"), (":authority", "a.example"), (":path", "/")];
-        Request { headers: HeaderBlock::from_pairs(pseudo), attributes: FixedAttributes::default() }
+        let pseudo = [
+            (":method", "POST"),
+            (":authority", "a.example"),
+            (":path", "/"),
+        ];
+        Request {
+            headers: HeaderBlock::from_pairs(pseudo),
+            attributes: FixedAttributes::default(),
+        }
     }
 
     pub(crate) fn head(&self) -> RequestHead<'_> {
-        RequestHead { headers: &self.headers, attributes: &self.attributes }
+        RequestHead {
+            headers: &self.headers,
+            attributes: &self.attributes,
+        }
     }
 
     pub(crate) fn method(self, method: impl AsRef<[u8]>) -> Request {
@@ -55,7 +68,10 @@ impl Request {
     /// One line more.
     pub(crate) fn line(self, name: &str, value: impl AsRef<[u8]>) -> Request {
         let line = (name.as_bytes(), value.as_ref());
-        Request { headers: HeaderBlock::from_pairs(self.headers.iter().chain([line])), ..self }
+        Request {
+            headers: HeaderBlock::from_pairs(self.headers.iter().chain([line])),
+            ..self
+        }
     }
 
     pub(crate) fn attribute(mut self, path: &[&str], value: &[u8]) -> Request {
@@ -65,10 +81,19 @@ impl Request {
     }
 
     fn replace(self, name: &str, value: impl AsRef<[u8]>) -> Request {
-        let lines = self
-            .headers
-            .iter()
-            .map(|(found, old)| (found, if found == name.as_bytes() { value.as_ref() } else { old }));
-        Request { headers: HeaderBlock::from_pairs(lines), ..self }
+        let lines = self.headers.iter().map(|(found, old)| {
+            (
+                found,
+                if found == name.as_bytes() {
+                    value.as_ref()
+                } else {
+                    old
+                },
+            )
+        });
+        Request {
+            headers: HeaderBlock::from_pairs(lines),
+            ..self
+        }
     }
 }

@@ -25,7 +25,9 @@ impl RuleIndex {
             if let Err(at) = index.lengths.binary_search(&beginning.len()) {
                 index.lengths.insert(at, beginning.len());
             }
-            index.first.insert(extend_hash(0, beginning), position as u64);
+            index
+                .first
+                .insert(extend_hash(0, beginning), position as u64);
         }
         index
     }
@@ -41,7 +43,9 @@ impl RuleIndex {
         route_override: &RouteOverride,
     ) -> Option<&'c [Rc<Rule>]> {
         let is_by_path = matches!(route_override, RouteOverride::None) && method != b"CONNECT";
-        let Some(path) = plain_path(path_and_query).filter(|_| is_by_path) else { return Some(rules) };
+        let Some(path) = plain_path(path_and_query).filter(|_| is_by_path) else {
+            return Some(rules);
+        };
         let (mut hash, mut hashed) = (0, 0);
         let found = self.lengths.iter().map_while(|length| {
             (hash, hashed) = (extend_hash(hash, path.get(hashed..*length)?), *length);
@@ -53,5 +57,7 @@ impl RuleIndex {
 
 /// Applies the steps of FNV-1a, ignoring case.
 fn extend_hash(hash: u64, bytes: &[u8]) -> u64 {
-    bytes.iter().fold(hash, |hash, byte| (hash ^ u64::from(byte | 0x20)).wrapping_mul(0x100_0000_01b3))
+    bytes.iter().fold(hash, |hash, byte| {
+        (hash ^ u64::from(byte | 0x20)).wrapping_mul(0x100_0000_01b3)
+    })
 }

@@ -5,7 +5,11 @@ use crate::http::authority::{Authority, split_port};
 
 pub(super) fn covers(rule: &Rule, method: &[u8], authority: &Authority<'_>, path: &[u8]) -> bool {
     covers_place(rule, authority, path)
-        && rule.matcher.methods.iter().any(|one| one.as_bytes().eq_ignore_ascii_case(method))
+        && rule
+            .matcher
+            .methods
+            .iter()
+            .any(|one| one.as_bytes().eq_ignore_ascii_case(method))
 }
 
 pub(super) fn covers_place(rule: &Rule, authority: &Authority<'_>, path: &[u8]) -> bool {
@@ -16,14 +20,19 @@ pub(super) fn covers_place(rule: &Rule, authority: &Authority<'_>, path: &[u8]) 
 }
 
 fn host_matches(pattern: &HostPattern, authority: &Authority<'_>) -> bool {
-    let (HostPattern::Exact(text) | HostPattern::Suffix(text)) = pattern else { return true };
+    let (HostPattern::Exact(text) | HostPattern::Suffix(text)) = pattern else {
+        return true;
+    };
     // Match, so that the request is refused later.
     if authority.may_be_any() {
         return true;
     }
     let (expected, port) = split_port(text.as_bytes());
     let host = authority.host;
-    let matches = match host.len().checked_sub(expected.len()).and_then(|begin| host.split_at_checked(begin))
+    let matches = match host
+        .len()
+        .checked_sub(expected.len())
+        .and_then(|begin| host.split_at_checked(begin))
     {
         Some((label, end)) => {
             label.is_empty() != matches!(pattern, HostPattern::Suffix(_))
@@ -38,9 +47,12 @@ fn host_matches(pattern: &HostPattern, authority: &Authority<'_>) -> bool {
 /// `is_wide` ignores case and a trailing slash. Rules that are off are exemptions, so they match only as written.
 fn path_matches(matcher: &PathMatcher, path: &[u8], is_wide: bool) -> bool {
     let beginning = matcher.beginning().as_bytes();
-    let Some((begin, rest)) = path.split_at_checked(beginning.len()) else { return false };
+    let Some((begin, rest)) = path.split_at_checked(beginning.len()) else {
+        return false;
+    };
     // The paths of one API begin alike, so the comparison starts at the end.
-    let is_same = |(one, other): (&u8, &u8)| one == other || is_wide && one.eq_ignore_ascii_case(other);
+    let is_same =
+        |(one, other): (&u8, &u8)| one == other || is_wide && one.eq_ignore_ascii_case(other);
     begin.iter().zip(beginning).rev().all(is_same)
         && match matcher {
             PathMatcher::Any => true,

@@ -35,7 +35,10 @@ fn decide(rules: &[Rc<Rule>], method: &str, target: &[u8], route: &RouteOverride
 fn covers_host(patterns: &[HostPattern], authority: &[u8]) -> bool {
     let rule = named("r", |rule| rule.matcher.hosts = patterns.to_vec());
     let authority = Authority::parse(authority, b"http");
-    matches!(decide_coverage(&[rule], b"POST", &authority, b"/", &RouteOverride::None), Coverage::Covered(_))
+    matches!(
+        decide_coverage(&[rule], b"POST", &authority, b"/", &RouteOverride::None),
+        Coverage::Covered(_)
+    )
 }
 
 fn exact(host: &str) -> HostPattern {
@@ -50,15 +53,25 @@ fn suffix(host: &str) -> HostPattern {
 /// On the methods, see ietf-wg-httpapi/idempotency#23 and ietf-wg-httpapi/idempotency#44.
 #[test]
 fn safe_methods_pass_even_where_the_route_names_a_rule() {
-    let rules = [named("r", |rule| rule.matcher.methods = vec!["POST".to_owned(), "PUT".to_owned()])];
-    for route in [RouteOverride::None, RouteOverride::Rule(b"r".to_vec()), RouteOverride::Rule(b"?".to_vec())]
-    {
+    let rules = [named("r", |rule| {
+        rule.matcher.methods = vec!["POST".to_owned(), "PUT".to_owned()]
+    })];
+    for route in [
+        RouteOverride::None,
+        RouteOverride::Rule(b"r".to_vec()),
+        RouteOverride::Rule(b"?".to_vec()),
+    ] {
         for method in ["GET", "HEAD", "OPTIONS", "TRACE"] {
             assert_eq!(decide(&rules, method, b"/", &route), "safe_method");
         }
         assert_eq!(decide(&rules, "CONNECT", b"", &route), "upgrade");
     }
-    for (method, expected) in [("POST", "r"), ("PUT", "r"), ("DELETE", "not_covered"), ("post", "r")] {
+    for (method, expected) in [
+        ("POST", "r"),
+        ("PUT", "r"),
+        ("DELETE", "not_covered"),
+        ("post", "r"),
+    ] {
         assert_eq!(decide(&rules, method, b"/", &RouteOverride::None), expected);
     }
     let misspelt =
@@ -144,7 +157,11 @@ fn no_spelling_of_a_path_leads_past_a_rule_in_force() {
         ("/x/%252e%252e/pay/charges", "exact"),
         ("/caf\u{e9}/x", "escaped"),
     ] {
-        assert_eq!(decide(&rules, "POST", target.as_bytes(), &RouteOverride::None), expected, "{target}");
+        assert_eq!(
+            decide(&rules, "POST", target.as_bytes(), &RouteOverride::None),
+            expected,
+            "{target}"
+        );
     }
 }
 
@@ -179,7 +196,11 @@ fn an_exception_is_no_wider_than_it_is_written() {
         ("/refunds", "all"),
         ("/.well-known/x", "rule_off"),
     ] {
-        assert_eq!(decide(&rules, "POST", target.as_bytes(), &RouteOverride::None), expected, "{target}");
+        assert_eq!(
+            decide(&rules, "POST", target.as_bytes(), &RouteOverride::None),
+            expected,
+            "{target}"
+        );
     }
 }
 
@@ -196,10 +217,19 @@ fn an_ambiguous_host_leads_past_no_rule_in_force() {
         on_host("shadow", "c.example", Mode::Shadow),
         on_host("enforced", "a.example", Mode::Enforce),
     ];
-    for host in ["x@a.example", "a.example,b.example", "a.example:x", "a.example:80:80", "a%2Eexample"] {
+    for host in [
+        "x@a.example",
+        "a.example,b.example",
+        "a.example:x",
+        "a.example:80:80",
+        "a%2Eexample",
+    ] {
         let authority = Authority::parse(host.as_bytes(), b"http");
         let found = decide_coverage(&rules, b"POST", &authority, b"/", &RouteOverride::None);
-        assert!(matches!(&found, Coverage::Covered(rule) if rule.name == "enforced"), "{host}: {found:?}");
+        assert!(
+            matches!(&found, Coverage::Covered(rule) if rule.name == "enforced"),
+            "{host}: {found:?}"
+        );
     }
 }
 
@@ -223,7 +253,15 @@ fn a_route_picks_a_rule_by_name_or_none() {
     ] {
         assert_eq!(decide(&rules, "POST", b"/", &route), expected, "{route:?}");
     }
-    assert_eq!(decide(&rules, "DELETE", b"/", &RouteOverride::Rule(b"second".to_vec())), "second");
+    assert_eq!(
+        decide(
+            &rules,
+            "DELETE",
+            b"/",
+            &RouteOverride::Rule(b"second".to_vec())
+        ),
+        "second"
+    );
 }
 
 #[test]
@@ -275,8 +313,13 @@ fn hosts_match_without_case_and_without_the_port() {
 
 #[test]
 fn upgrades_are_recognised_on_every_protocol() {
-    let upgrade = |request: Request| protocol_bypass(request.head().headers) == Some(Bypass::Upgrade);
-    assert!(upgrade(Request::new().line("upgrade", "websocket").line("connection", "Upgrade")));
+    let upgrade =
+        |request: Request| protocol_bypass(request.head().headers) == Some(Bypass::Upgrade);
+    assert!(upgrade(
+        Request::new()
+            .line("upgrade", "websocket")
+            .line("connection", "Upgrade")
+    ));
     assert!(upgrade(
         Request::new()
             .line("upgrade", "websocket")
@@ -288,16 +331,24 @@ fn upgrades_are_recognised_on_every_protocol() {
     assert!(!upgrade(Request::new()));
     assert!(!upgrade(Request::new().line("upgrade", "websocket")));
     assert!(!upgrade(Request::new().line("connection", "upgrade")));
-    assert!(!upgrade(Request::new().line("upgrade", "h2c").line("connection", "upgrades, close")));
+    assert!(!upgrade(
+        Request::new()
+            .line("upgrade", "h2c")
+            .line("connection", "upgrades, close")
+    ));
 }
 
 #[test]
 fn grpc_is_recognised_by_its_media_type() {
     let bypass = |request: Request| protocol_bypass(request.head().headers);
-    let grpc = |value: &[u8]| bypass(Request::new().line("content-type", value)) == Some(Bypass::Grpc);
-    for value in
-        ["application/grpc", "Application/gRPC+proto", "application/grpc ;x", "application/grpc-Web-text"]
-    {
+    let grpc =
+        |value: &[u8]| bypass(Request::new().line("content-type", value)) == Some(Bypass::Grpc);
+    for value in [
+        "application/grpc",
+        "Application/gRPC+proto",
+        "application/grpc ;x",
+        "application/grpc-Web-text",
+    ] {
         assert!(grpc(value.as_bytes()), "{value}");
     }
     for value in [
@@ -315,10 +366,14 @@ fn grpc_is_recognised_by_its_media_type() {
 
 #[test]
 fn the_index_skips_the_rules_of_other_paths() {
-    let rules =
-        ["/v1/pay", "/v10/pay", "/v2/pay"].map(|path| on_path(path, PathMatcher::Prefix(path.into())));
+    let rules = ["/v1/pay", "/v10/pay", "/v2/pay"]
+        .map(|path| on_path(path, PathMatcher::Prefix(path.into())));
     let index = RuleIndex::of(&rules);
-    for (path, left) in [("/v1/pay", Some(3)), ("/V2/pay/7", Some(1)), ("/v3/pay", None)] {
+    for (path, left) in [
+        ("/v1/pay", Some(3)),
+        ("/V2/pay/7", Some(1)),
+        ("/v3/pay", None),
+    ] {
         let found = index.candidates(&rules, b"POST", path.as_bytes(), &RouteOverride::None);
         assert_eq!(found.map(<[_]>::len), left, "{path}");
     }

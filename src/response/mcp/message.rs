@@ -20,7 +20,12 @@ impl<'a> Response<'a> {
     pub fn of(text: &'a [u8]) -> Option<Self> {
         let [id, result, error] = find_members(text, ["id", "result", "error"])?;
         let [result, error] = [result, error].map(|place| text.get(place?));
-        result.or(error).and(Some(Self { text, id: id?, result, error }))
+        result.or(error).and(Some(Self {
+            text,
+            id: id?,
+            result,
+            error,
+        }))
     }
 
     /// Whether the call is unfinished, and goes on with another request.
@@ -35,7 +40,12 @@ impl<'a> Response<'a> {
 
     pub fn with_id(&self, id: &str) -> Vec<u8> {
         let [before, after] = [self.text.get(..self.id.start), self.text.get(self.id.end..)];
-        [before.unwrap_or_default(), id.as_bytes(), after.unwrap_or_default()].concat()
+        [
+            before.unwrap_or_default(),
+            id.as_bytes(),
+            after.unwrap_or_default(),
+        ]
+        .concat()
     }
 }
 

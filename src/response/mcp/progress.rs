@@ -13,13 +13,19 @@ pub(in crate::response) struct Progress {
 
 impl Progress {
     pub fn new(is_stream: bool) -> Self {
-        Self { events: is_stream.then(Events::default), asks_for_retry: None }
+        Self {
+            events: is_stream.then(Events::default),
+            asks_for_retry: None,
+        }
     }
 
     /// Takes all of the body that has arrived.
     pub fn on_body(&mut self, body: &[u8]) {
         if let (Some(events), None) = (&mut self.events, self.asks_for_retry) {
-            self.asks_for_retry = events.next_response(body).as_deref().and_then(asks_for_retry);
+            self.asks_for_retry = events
+                .next_response(body)
+                .as_deref()
+                .and_then(asks_for_retry);
         }
     }
 

@@ -31,7 +31,9 @@ impl BodyMark {
         let (generation, mark) = mark.split_first_chunk()?;
         let (checksum, mark) = mark.split_first_chunk()?;
         let (tag, mark) = mark.split_first_chunk()?;
-        let (owner, []) = mark.split_first_chunk()? else { return None };
+        let (owner, []) = mark.split_first_chunk()? else {
+            return None;
+        };
         let length = u32::from_le_bytes(*length);
         (response.len() as u64 == u64::from(length)).then_some(Self {
             tag: *tag,
@@ -57,7 +59,13 @@ impl BodyDraft {
         let mut value = Vec::with_capacity(response.len().saturating_add(MARK));
         value.extend_from_slice(response);
         Some(Self {
-            mark: BodyMark { tag, owner, generation: 0, length, checksum: checksum(response) },
+            mark: BodyMark {
+                tag,
+                owner,
+                generation: 0,
+                length,
+                checksum: checksum(response),
+            },
             value,
         })
     }
@@ -69,7 +77,10 @@ impl BodyDraft {
 
     /// The value for this generation, and its mark.
     pub(super) fn stamp(&mut self, generation: u64) -> (&[u8], BodyMark) {
-        let mark = BodyMark { generation, ..self.mark };
+        let mark = BodyMark {
+            generation,
+            ..self.mark
+        };
         self.value.truncate(mark.length as usize);
         self.value.extend_from_slice(&MAGIC);
         self.value.extend_from_slice(&mark.length.to_le_bytes());
@@ -147,11 +158,23 @@ mod tests {
     fn bytes_of_another_record_are_never_taken() {
         let (value, mark) = value(b"one", 7);
         for other in [
-            BodyMark { tag: [9; 16], ..mark },
-            BodyMark { owner: Owner::from_bytes([9; 16]), ..mark },
-            BodyMark { generation: 8, ..mark },
+            BodyMark {
+                tag: [9; 16],
+                ..mark
+            },
+            BodyMark {
+                owner: Owner::from_bytes([9; 16]),
+                ..mark
+            },
+            BodyMark {
+                generation: 8,
+                ..mark
+            },
             BodyMark { length: 2, ..mark },
-            BodyMark { checksum: 0, ..mark },
+            BodyMark {
+                checksum: 0,
+                ..mark
+            },
         ] {
             assert_eq!(take_response(value.clone(), &other), None);
         }

@@ -35,7 +35,11 @@ pub(super) struct Bucket {
 impl Bucket {
     /// A bucket that was never written.
     pub(super) fn unwritten(granted: u32) -> Self {
-        Self { bytes: vec![0; HEADER], version: 0, granted }
+        Self {
+            bytes: vec![0; HEADER],
+            version: 0,
+            granted,
+        }
     }
 
     /// Parses a bucket in any supported format into the current one.
@@ -52,7 +56,10 @@ impl Bucket {
         let (size, sizes) = sizes.split_first_chunk()?;
         let (count, version) = sizes.split_first_chunk()?;
         let (version, granted) = version.split_first_chunk()?;
-        let (version, granted) = (u64::from_le_bytes(*version), u32::from_le_bytes(*granted.first_chunk()?));
+        let (version, granted) = (
+            u64::from_le_bytes(*version),
+            u32::from_le_bytes(*granted.first_chunk()?),
+        );
         let (entries, rest) = entries.as_chunks::<ENTRY>();
         let count = usize::from(u16::from_le_bytes(*count));
         if usize::from(u16::from_le_bytes(*size)) != ENTRY
@@ -71,7 +78,11 @@ impl Bucket {
             }
             taken |= bit;
         }
-        Some(Self { bytes, version, granted })
+        Some(Self {
+            bytes,
+            version,
+            granted,
+        })
     }
 
     /// The version that the next write makes.
@@ -89,18 +100,27 @@ impl Bucket {
     }
 
     pub(super) fn entries(&self) -> impl Iterator<Item = (usize, Entry)> {
-        self.raw_entries().iter().enumerate().filter_map(|(at, bytes)| Some((at, Entry::decode(bytes)?)))
+        self.raw_entries()
+            .iter()
+            .enumerate()
+            .filter_map(|(at, bytes)| Some((at, Entry::decode(bytes)?)))
     }
 
     pub(super) fn find(&self, tag: &[u8; 16]) -> Option<(usize, Entry)> {
-        let at = self.raw_entries().iter().position(|bytes| entry::tag_of(bytes) == *tag)?;
+        let at = self
+            .raw_entries()
+            .iter()
+            .position(|bytes| entry::tag_of(bytes) == *tag)?;
         Some((at, self.get(at)?))
     }
 
     /// The first expired entry at or after index `from`.
     pub(super) fn next_expired(&self, from: usize, now: Timestamp) -> Option<(usize, Entry)> {
         let rest = self.raw_entries().get(from..)?;
-        let at = from + rest.iter().position(|bytes| entry::is_expired(bytes, now))?;
+        let at = from
+            + rest
+                .iter()
+                .position(|bytes| entry::is_expired(bytes, now))?;
         Some((at, self.get(at)?))
     }
 
@@ -117,7 +137,10 @@ impl Bucket {
 
     /// Counts a caller's entries.
     pub(super) fn held_by(&self, caller: Caller) -> u64 {
-        self.raw_entries().iter().filter(|bytes| entry::caller_of(bytes) == caller).count() as u64
+        self.raw_entries()
+            .iter()
+            .filter(|bytes| entry::caller_of(bytes) == caller)
+            .count() as u64
     }
 
     /// Returns the slot bytes used or reserved, including marks.
@@ -127,9 +150,14 @@ impl Bucket {
 
     /// Returns the ledger account for the next version.
     pub(super) fn account(&self) -> Account {
-        let held = self.raw_entries().iter().map(|bytes| (entry::caller_of(bytes), entry::held_bytes(bytes)));
-        let (holder, held) =
-            sum_by_caller(held).into_iter().max_by_key(|(_, held)| *held).unwrap_or_default();
+        let held = self
+            .raw_entries()
+            .iter()
+            .map(|bytes| (entry::caller_of(bytes), entry::held_bytes(bytes)));
+        let (holder, held) = sum_by_caller(held)
+            .into_iter()
+            .max_by_key(|(_, held)| *held)
+            .unwrap_or_default();
         Account {
             granted: self.granted,
             // The low half is enough to tell which of two versions is newer: they lie close together.
@@ -141,16 +169,24 @@ impl Bucket {
 
     /// Counts entries per caller.
     pub(super) fn holders(&self) -> BTreeMap<u64, u64> {
-        sum_by_caller(self.raw_entries().iter().map(|bytes| (entry::caller_of(bytes), 1)))
+        sum_by_caller(
+            self.raw_entries()
+                .iter()
+                .map(|bytes| (entry::caller_of(bytes), 1)),
+        )
     }
 
     /// Finds an unused slot, starting at `start`.
     pub(super) fn free_slot(&self, ways: u8, start: u8) -> Option<u8> {
-        let taken =
-            self.raw_entries().iter().filter_map(|bytes| 1u64.checked_shl(u32::from(entry::slot_of(bytes))));
+        let taken = self
+            .raw_entries()
+            .iter()
+            .filter_map(|bytes| 1u64.checked_shl(u32::from(entry::slot_of(bytes))));
         let taken = taken.fold(0, |all, bit| all | bit);
         let start = start.checked_rem(ways)?;
-        (start..ways).chain(0..start).find(|slot| taken & (1u64 << (slot & 63)) == 0)
+        (start..ways)
+            .chain(0..start)
+            .find(|slot| taken & (1u64 << (slot & 63)) == 0)
     }
 
     /// Replaces the entry at `at`, or appends it.
@@ -167,7 +203,8 @@ impl Bucket {
         let last = self.len().saturating_sub(1);
         let from = HEADER + last * ENTRY;
         if at < last {
-            self.bytes.copy_within(from..from + ENTRY, HEADER + at * ENTRY);
+            self.bytes
+                .copy_within(from..from + ENTRY, HEADER + at * ENTRY);
         }
         if at <= last {
             self.bytes.truncate(from);
@@ -209,7 +246,11 @@ impl Bucket {
     }
 
     fn raw_entries(&self) -> &[[u8; ENTRY]] {
-        self.bytes.get(HEADER..).unwrap_or_default().as_chunks::<ENTRY>().0
+        self.bytes
+            .get(HEADER..)
+            .unwrap_or_default()
+            .as_chunks::<ENTRY>()
+            .0
     }
 }
 

@@ -64,18 +64,35 @@ impl<C: Cas> SharedDataStore<C> {
         let response: &[u8] = &inflated(response).map_err(|_| StoreError::Unreadable)?;
         let decoded = StoredResponse::decode(response).map_err(|_| StoreError::Unreadable)?;
         let place = self.place_of(&claim.key);
-        let is_bare = decoded.body.is_none() && decoded.headers.is_empty() && decoded.origin.is_none();
-        let draft = if is_bare { None } else { BodyDraft::of(place.tag, claim.owner, response) };
+        let is_bare =
+            decoded.body.is_none() && decoded.headers.is_empty() && decoded.origin.is_none();
+        let draft = if is_bare {
+            None
+        } else {
+            BodyDraft::of(place.tag, claim.owner, response)
+        };
         if let Some(draft) = &draft {
             // This is a decaying maximum, because reserving too much is cheaper than another write.
             self.usual_size = draft.size().max(self.usual_size - self.usual_size / 64);
         }
-        let mut saving = Saving { draft, written: None, tried: Tried::Nothing };
-        let completion = Completion { place, claim, decoded, record_ttl, now };
+        let mut saving = Saving {
+            draft,
+            written: None,
+            tried: Tried::Nothing,
+        };
+        let completion = Completion {
+            place,
+            claim,
+            decoded,
+            record_ttl,
+            now,
+        };
         let outcome = self.try_complete(&completion, &mut saving);
         // Whatever is still here was not published.
         if let Some((slot, mark)) = saving.written {
-            clear_if(&self.cas, self.names.slot(place.bucket, slot), |found| *found == mark);
+            clear_if(&self.cas, self.names.slot(place.bucket, slot), |found| {
+                *found == mark
+            });
         }
         outcome
     }
@@ -86,7 +103,13 @@ impl<C: Cas> SharedDataStore<C> {
         completion: &Completion<'_>,
         saving: &mut Saving,
     ) -> Result<WriteReply, StoreError> {
-        let Completion { place, claim, record_ttl, now, .. } = completion;
+        let Completion {
+            place,
+            claim,
+            record_ttl,
+            now,
+            ..
+        } = completion;
         for _ in 0..TRIES {
             // Read the slot before checking ownership in the bucket: see the parent module.
             let slot = self.remembered_slot(&claim.owner);
@@ -121,22 +144,45 @@ impl<C: Cas> SharedDataStore<C> {
                 }
                 let generation = loaded.bucket.next_version();
                 let (value, mark) = draft.stamp(generation);
-                if !swap(&self.cas, self.names.slot(place.bucket, slot), seen, value, &mut self.events)? {
+                if !swap(
+                    &self.cas,
+                    self.names.slot(place.bucket, slot),
+                    seen,
+                    value,
+                    &mut self.events,
+                )? {
                     continue;
                 }
-                if let Some((other, mark)) =
-                    saving.written.replace((slot, mark)).filter(|(other, _)| *other != slot)
+                if let Some((other, mark)) = saving
+                    .written
+                    .replace((slot, mark))
+                    .filter(|(other, _)| *other != slot)
                 {
-                    clear_if(&self.cas, self.names.slot(place.bucket, other), |found| *found == mark);
+                    clear_if(&self.cas, self.names.slot(place.bucket, other), |found| {
+                        *found == mark
+                    });
                 }
-                let BodyMark { length, checksum, .. } = mark;
-                Kept::Body { status, generation, length, checksum }
+                let BodyMark {
+                    length, checksum, ..
+                } = mark;
+                Kept::Body {
+                    status,
+                    generation,
+                    length,
+                    checksum,
+                }
             } else {
                 // An earlier attempt may have left bytes there.
                 loaded.leftovers.push(seat.slot);
                 Kept::Status(status)
             };
-            let record = completed(found.map(|entry| entry.record), claim, kept, *record_ttl, *now);
+            let record = completed(
+                found.map(|entry| entry.record),
+                claim,
+                kept,
+                *record_ttl,
+                *now,
+            );
             if self.publish(place, loaded, &seat, record, *now)? {
                 saving.written = None;
                 if saving.tried < Tried::Tombstone {
@@ -158,7 +204,9 @@ impl<C: Cas> SharedDataStore<C> {
         seat: &Seat,
         saving: &mut Saving,
     ) -> Result<(), StoreError> {
-        let Completion { place, claim, now, .. } = completion;
+        let Completion {
+            place, claim, now, ..
+        } = completion;
         let room = saving.draft.as_ref().map_or(0, BodyDraft::size);
         // For a lost record, reserve an entry tagged with its owner, which claims can't find.
         let entry = loaded.bucket.get(seat.at).unwrap_or_else(|| Entry {
@@ -183,14 +231,21 @@ impl<C: Cas> SharedDataStore<C> {
             self.grant(place, &mut loaded.bucket)
         };
         let missing = match granted {
-            Ok(()) => return self.swap_for_seat(place.bucket, &mut loaded, seat).map(|_| ()),
+            Ok(()) => {
+                return self
+                    .swap_for_seat(place.bucket, &mut loaded, seat)
+                    .map(|_| ());
+            }
             Err(missing) => missing,
         };
         let may_fit = u64::from(room) <= self.group_budget;
         if may_fit && saving.tried < Tried::Sweep && self.sweep_is_due(place.bucket, *now) {
             saving.tried = Tried::Sweep;
             self.sweep(place.bucket, *now, None);
-        } else if may_fit && saving.tried < Tried::Eviction && self.when_full == WhenFull::EvictCompleted {
+        } else if may_fit
+            && saving.tried < Tried::Eviction
+            && self.when_full == WhenFull::EvictCompleted
+        {
             saving.tried = Tried::Eviction;
             self.sweep(place.bucket, *now, Some(missing));
         } else {

@@ -27,7 +27,12 @@ const FAILED: u8 = 4;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kept {
     /// Stored in the entry's slot. `status` is the fallback if the body is lost.
-    Body { status: u16, generation: u64, length: u32, checksum: u64 },
+    Body {
+        status: u16,
+        generation: u64,
+        length: u32,
+        checksum: u64,
+    },
     /// Nothing but the status.
     Status(u16),
 }
@@ -60,10 +65,24 @@ impl Entry {
     /// The mark that the slot's value must carry.
     pub(super) fn body_mark(&self) -> Option<BodyMark> {
         match self.record.state {
-            RecordState::Completed { response: Kept::Body { generation, length, checksum, .. } } => {
-                Some(BodyMark { tag: self.tag, owner: self.record.owner, generation, length, checksum })
+            RecordState::Completed {
+                response:
+                    Kept::Body {
+                        generation,
+                        length,
+                        checksum,
+                        ..
+                    },
+            } => Some(BodyMark {
+                tag: self.tag,
+                owner: self.record.owner,
+                generation,
+                length,
+                checksum,
+            }),
+            RecordState::Completed {
+                response: Kept::Status(_),
             }
-            RecordState::Completed { response: Kept::Status(_) }
             | RecordState::InFlight { .. }
             | RecordState::Failed { .. } => None,
         }
@@ -72,13 +91,21 @@ impl Entry {
     pub(super) fn encode(&self) -> [u8; ENTRY] {
         let record = &self.record;
         let (state, reason, status, length, word, checksum) = match record.state {
-            RecordState::InFlight { lease_until } => (IN_FLIGHT, 0, 0, self.room, lease_until.as_millis(), 0),
-            RecordState::Completed { response: Kept::Body { status, generation, length, checksum } } => {
-                (COMPLETED_BODY, 0, status, length, generation, checksum)
+            RecordState::InFlight { lease_until } => {
+                (IN_FLIGHT, 0, 0, self.room, lease_until.as_millis(), 0)
             }
-            RecordState::Completed { response: Kept::Status(status) } => {
-                (COMPLETED_STATUS, 0, status, 0, 0, 0)
-            }
+            RecordState::Completed {
+                response:
+                    Kept::Body {
+                        status,
+                        generation,
+                        length,
+                        checksum,
+                    },
+            } => (COMPLETED_BODY, 0, status, length, generation, checksum),
+            RecordState::Completed {
+                response: Kept::Status(status),
+            } => (COMPLETED_STATUS, 0, status, 0, 0, 0),
             RecordState::Failed { reason } => (FAILED, reason.code(), reason.status(), 0, 0, 0),
         };
         let mut bytes = [0; ENTRY];
@@ -111,12 +138,23 @@ impl Entry {
         }
         let room = if state == IN_FLIGHT { length } else { 0 };
         let state = match state {
-            IN_FLIGHT => RecordState::InFlight { lease_until: Timestamp::from_millis(word) },
-            COMPLETED_BODY => {
-                RecordState::Completed { response: Kept::Body { status, generation: word, length, checksum } }
-            }
-            COMPLETED_STATUS => RecordState::Completed { response: Kept::Status(status) },
-            FAILED => RecordState::Failed { reason: Reason::from_code(reason, status)? },
+            IN_FLIGHT => RecordState::InFlight {
+                lease_until: Timestamp::from_millis(word),
+            },
+            COMPLETED_BODY => RecordState::Completed {
+                response: Kept::Body {
+                    status,
+                    generation: word,
+                    length,
+                    checksum,
+                },
+            },
+            COMPLETED_STATUS => RecordState::Completed {
+                response: Kept::Status(status),
+            },
+            FAILED => RecordState::Failed {
+                reason: Reason::from_code(reason, status)?,
+            },
             _ => return None,
         };
         Some(Self {
@@ -172,7 +210,11 @@ pub(super) fn held_bytes(bytes: &[u8; ENTRY]) -> u64 {
 
 /// Reads `N` bytes at `at`. All offsets used are in bounds.
 fn array<const N: usize>(bytes: &[u8; ENTRY], at: usize) -> [u8; N] {
-    bytes.get(at..).and_then(|rest| rest.first_chunk()).copied().unwrap_or([0; N])
+    bytes
+        .get(at..)
+        .and_then(|rest| rest.first_chunk())
+        .copied()
+        .unwrap_or([0; N])
 }
 
 struct Fields<'a>(&'a mut [u8]);
@@ -194,35 +236,64 @@ pub(super) mod tests {
 
     pub(in super::super) fn any_entry() -> impl Strategy<Value = Entry> {
         let state = prop_oneof![
-            any::<u64>().prop_map(|at| RecordState::InFlight { lease_until: Timestamp::from_millis(at) }),
-            any::<(u16, u64, u32, u64)>().prop_map(|(status, generation, length, checksum)| {
-                RecordState::Completed { response: Kept::Body { status, generation, length, checksum } }
+            any::<u64>().prop_map(|at| RecordState::InFlight {
+                lease_until: Timestamp::from_millis(at)
             }),
-            any::<u16>().prop_map(|status| RecordState::Completed { response: Kept::Status(status) }),
-            proptest::sample::select(Reason::ALL.to_vec()).prop_map(|reason| RecordState::Failed { reason }),
-        ];
-        (any::<([u8; 16], u8, u8, [u8; 16], [u8; 32], u32, u64, [u64; 2])>(), state).prop_map(
-            |(
-                (tag, slot, fingerprint_version, owner, fingerprint, attempt, created, [expires, caller]),
-                state,
-            )| {
-                Entry {
-                    tag,
-                    slot,
-                    fingerprint_version,
-                    caller: Caller::from_number(caller),
-                    room: if matches!(state, RecordState::InFlight { .. }) { attempt } else { 0 },
-                    record: Record {
-                        fingerprint: Fingerprint::from_bytes(fingerprint),
-                        owner: Owner::from_bytes(owner),
-                        attempt,
-                        created: Timestamp::from_millis(created),
-                        expires: Timestamp::from_millis(expires),
-                        state,
+            any::<(u16, u64, u32, u64)>().prop_map(|(status, generation, length, checksum)| {
+                RecordState::Completed {
+                    response: Kept::Body {
+                        status,
+                        generation,
+                        length,
+                        checksum,
                     },
                 }
-            },
+            }),
+            any::<u16>().prop_map(|status| RecordState::Completed {
+                response: Kept::Status(status)
+            }),
+            proptest::sample::select(Reason::ALL.to_vec())
+                .prop_map(|reason| RecordState::Failed { reason }),
+        ];
+        (
+            any::<([u8; 16], u8, u8, [u8; 16], [u8; 32], u32, u64, [u64; 2])>(),
+            state,
         )
+            .prop_map(
+                |(
+                    (
+                        tag,
+                        slot,
+                        fingerprint_version,
+                        owner,
+                        fingerprint,
+                        attempt,
+                        created,
+                        [expires, caller],
+                    ),
+                    state,
+                )| {
+                    Entry {
+                        tag,
+                        slot,
+                        fingerprint_version,
+                        caller: Caller::from_number(caller),
+                        room: if matches!(state, RecordState::InFlight { .. }) {
+                            attempt
+                        } else {
+                            0
+                        },
+                        record: Record {
+                            fingerprint: Fingerprint::from_bytes(fingerprint),
+                            owner: Owner::from_bytes(owner),
+                            attempt,
+                            created: Timestamp::from_millis(created),
+                            expires: Timestamp::from_millis(expires),
+                            state,
+                        },
+                    }
+                },
+            )
     }
 
     proptest! {

@@ -38,11 +38,17 @@ impl Geometry {
     #[must_use]
     pub fn for_records(max_records: u32) -> Self {
         let max_records = max_records.max(1);
-        let buckets = if max_records <= u32::from(WAYS) { 1 } else { smallest_buckets(max_records) };
+        let buckets = if max_records <= u32::from(WAYS) {
+            1
+        } else {
+            smallest_buckets(max_records)
+        };
         Self {
             buckets,
             ways: u8::try_from(max_records).unwrap_or(WAYS).min(WAYS),
-            groups: (max_records / RECORDS_PER_GROUP).clamp(1, MAX_GROUPS).min(buckets),
+            groups: (max_records / RECORDS_PER_GROUP)
+                .clamp(1, MAX_GROUPS)
+                .min(buckets),
         }
     }
 
@@ -106,21 +112,33 @@ impl Geometry {
 
     /// How many buckets a group has.
     pub(super) fn buckets_in(&self, group: u32) -> u32 {
-        self.buckets.saturating_sub(group).div_ceil(self.groups.max(1))
+        self.buckets
+            .saturating_sub(group)
+            .div_ceil(self.groups.max(1))
     }
 }
 
 impl fmt::Display for Geometry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} buckets of {} ways in {} groups", self.buckets, self.ways, self.groups)
+        write!(
+            f,
+            "{} buckets of {} ways in {} groups",
+            self.buckets, self.ways, self.groups
+        )
     }
 }
 
 impl Geometry {
     /// Validates a geometry read from the host.
     pub(super) fn from_parts(buckets: u32, ways: u32, groups: u32) -> Option<Self> {
-        let ways = u8::try_from(ways).ok().filter(|ways| (1..=WAYS).contains(ways))?;
-        (groups >= 1 && groups <= buckets).then_some(Self { buckets, ways, groups })
+        let ways = u8::try_from(ways)
+            .ok()
+            .filter(|ways| (1..=WAYS).contains(ways))?;
+        (groups >= 1 && groups <= buckets).then_some(Self {
+            buckets,
+            ways,
+            groups,
+        })
     }
 }
 
@@ -130,7 +148,9 @@ fn smallest_buckets(max_records: u32) -> u32 {
     let mut enough = max_records / 8 + 1;
     while enough.saturating_sub(too_few) > 1 {
         let middle = too_few + (enough - too_few) / 2;
-        if f64::from(middle) * overflow_chance(f64::from(max_records) / f64::from(middle)) <= REFUSAL_CHANCE {
+        if f64::from(middle) * overflow_chance(f64::from(max_records) / f64::from(middle))
+            <= REFUSAL_CHANCE
+        {
             enough = middle;
         } else {
             too_few = middle;
@@ -162,7 +182,10 @@ mod tests {
     fn a_tiny_table_has_exactly_the_ways_it_needs() {
         for max_records in [1, 4, 16, 64] {
             let geometry = Geometry::for_records(max_records);
-            assert_eq!((geometry.buckets(), u32::from(geometry.ways())), (1, max_records));
+            assert_eq!(
+                (geometry.buckets(), u32::from(geometry.ways())),
+                (1, max_records)
+            );
         }
         assert_eq!(Geometry::for_records(0), Geometry::for_records(1));
     }
@@ -174,19 +197,32 @@ mod tests {
             let bound = |buckets: u32| {
                 f64::from(buckets) * overflow_chance(f64::from(max_records) / f64::from(buckets))
             };
-            assert!(bound(buckets) <= REFUSAL_CHANCE, "{max_records}: {}", bound(buckets));
-            assert!(bound(buckets - 1) > REFUSAL_CHANCE, "{max_records}: {} buckets too many", buckets);
+            assert!(
+                bound(buckets) <= REFUSAL_CHANCE,
+                "{max_records}: {}",
+                bound(buckets)
+            );
+            assert!(
+                bound(buckets - 1) > REFUSAL_CHANCE,
+                "{max_records}: {} buckets too many",
+                buckets
+            );
         }
     }
 
     #[test]
     fn overflow_chance_is_the_poisson_tail() {
         // Computed with exact fractions.
-        for (mean, tail) in
-            [(8.0, 2.323_575_229_6e-36), (32.0, 2.012_602_759_0e-7), (50.0, 2.360_321_267_7e-2)]
-        {
+        for (mean, tail) in [
+            (8.0, 2.323_575_229_6e-36),
+            (32.0, 2.012_602_759_0e-7),
+            (50.0, 2.360_321_267_7e-2),
+        ] {
             let found = overflow_chance(mean);
-            assert!((found / tail - 1.0).abs() < 1e-9, "{mean}: {found:e} instead of {tail:e}");
+            assert!(
+                (found / tail - 1.0).abs() < 1e-9,
+                "{mean}: {found:e} instead of {tail:e}"
+            );
         }
     }
 
@@ -212,9 +248,13 @@ mod tests {
     #[test]
     fn max_records_random_keys_fit_but_for_one_chance_in_a_thousand() {
         let mut random = fastrand::Rng::with_seed(1);
-        for (max_records, trials) in
-            [(65, 4_000u32), (200, 4_000), (1_000, 2_000), (20_000, 100), (131_072, 10)]
-        {
+        for (max_records, trials) in [
+            (65, 4_000u32),
+            (200, 4_000),
+            (1_000, 2_000),
+            (20_000, 100),
+            (131_072, 10),
+        ] {
             let geometry = Geometry::for_records(max_records);
             let (mut early, mut held, mut least) = (0, 0, u64::MAX);
             for _ in 0..trials {

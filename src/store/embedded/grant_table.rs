@@ -54,7 +54,11 @@ impl GrantTable {
     /// A ledger that was never written.
     pub(super) fn unwritten(buckets: u32, granted: u32) -> Self {
         let total = u64::from(granted) * u64::from(buckets);
-        let account = Account { granted, ..Account::default() }.encode();
+        let account = Account {
+            granted,
+            ..Account::default()
+        }
+        .encode();
         let mut bytes = Vec::with_capacity(HEADER + buckets as usize * ACCOUNT);
         bytes.extend_from_slice(&MAGIC);
         bytes.extend_from_slice(&total.to_le_bytes());
@@ -86,12 +90,23 @@ impl GrantTable {
         let excess = match caller.excess(total, free) {
             0 => 0,
             _ => {
-                let accounts = self.0.get(HEADER..).unwrap_or_default().as_chunks::<ACCOUNT>().0;
-                let held = accounts.iter().map(Account::decode).filter(|account| account.holder == caller);
+                let accounts = self
+                    .0
+                    .get(HEADER..)
+                    .unwrap_or_default()
+                    .as_chunks::<ACCOUNT>()
+                    .0;
+                let held = accounts
+                    .iter()
+                    .map(Account::decode)
+                    .filter(|account| account.holder == caller);
                 caller.excess(held.map(|account| u64::from(account.held)).sum(), free)
             }
         };
-        Shortfall { bytes: bytes.saturating_sub(free).max(excess), of: (excess > 0).then_some(caller) }
+        Shortfall {
+            bytes: bytes.saturating_sub(free).max(excess),
+            of: (excess > 0).then_some(caller),
+        }
     }
 
     /// Grants at least `wanted` for the bucket's next version. Returns the grant or the shortfall.
@@ -112,8 +127,10 @@ impl GrantTable {
             }
             let free = budget.saturating_sub(self.total()).saturating_sub(more);
             let buckets = self.0.len() / ACCOUNT;
-            granted =
-                wanted.granted.saturating_add(first_grant(free, u32::try_from(buckets).unwrap_or(u32::MAX)));
+            granted = wanted.granted.saturating_add(first_grant(
+                free,
+                u32::try_from(buckets).unwrap_or(u32::MAX),
+            ));
         }
         // Written even if nothing changes: a sweep that takes grants back must see that the bucket relies on this one.
         self.settle(position, Account { granted, ..wanted });
@@ -123,22 +140,35 @@ impl GrantTable {
     /// Updates a bucket's account, unless the stored one is newer.
     pub(super) fn settle(&mut self, position: usize, account: Account) {
         let known = self.account(position);
-        let total = self.total().saturating_sub(known.granted.into()).saturating_add(account.granted.into());
+        let total = self
+            .total()
+            .saturating_sub(known.granted.into())
+            .saturating_add(account.granted.into());
         let is_older = account.version.wrapping_sub(known.version) > u32::MAX / 2;
-        let rest = self.0.get_mut(HEADER + position * ACCOUNT..).unwrap_or_default();
+        let rest = self
+            .0
+            .get_mut(HEADER + position * ACCOUNT..)
+            .unwrap_or_default();
         if is_older {
             return;
         }
         if let Some(place) = rest.first_chunk_mut::<ACCOUNT>() {
             *place = account.encode();
-            if let Some(place) = self.0.get_mut(MAGIC.len()..).and_then(<[u8]>::first_chunk_mut) {
+            if let Some(place) = self
+                .0
+                .get_mut(MAGIC.len()..)
+                .and_then(<[u8]>::first_chunk_mut)
+            {
                 *place = total.to_le_bytes();
             }
         }
     }
 
     pub(super) fn account(&self, position: usize) -> Account {
-        let rest = self.0.get(HEADER + position * ACCOUNT..).unwrap_or_default();
+        let rest = self
+            .0
+            .get(HEADER + position * ACCOUNT..)
+            .unwrap_or_default();
         rest.first_chunk().map(Account::decode).unwrap_or_default()
     }
 }
@@ -153,14 +183,22 @@ impl Account {
             granted: field(0),
             version: field(1),
             held: field(2),
-            holder: Caller::from_number(bytes.last_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes))),
+            holder: Caller::from_number(
+                bytes
+                    .last_chunk()
+                    .map_or(0, |bytes| u64::from_le_bytes(*bytes)),
+            ),
         }
     }
 
     fn encode(self) -> [u8; ACCOUNT] {
         let mut bytes = [0; ACCOUNT];
         for (place, field) in
-            bytes.as_chunks_mut::<4>().0.iter_mut().zip([self.granted, self.version, self.held])
+            bytes
+                .as_chunks_mut::<4>()
+                .0
+                .iter_mut()
+                .zip([self.granted, self.version, self.held])
         {
             *place = field.to_le_bytes();
         }
@@ -176,28 +214,49 @@ mod tests {
     use super::*;
 
     const fn says(granted: u32, version: u32) -> Account {
-        Account { granted, version, held: granted, holder: Caller::from_number(1) }
+        Account {
+            granted,
+            version,
+            held: granted,
+            holder: Caller::from_number(1),
+        }
     }
 
     #[test]
     fn a_bucket_that_asks_gets_some_spare_as_long_as_there_is_much() {
         let mut ledger = GrantTable::unwritten(2, first_grant(1_600, 2));
         assert_eq!(ledger.total(), 400);
-        assert_eq!(ledger.grant(0, says(1_000, 1), 1_600, Caller::UNKNOWN), Ok(1_050));
+        assert_eq!(
+            ledger.grant(0, says(1_000, 1), 1_600, Caller::UNKNOWN),
+            Ok(1_050)
+        );
         assert_eq!(ledger.total(), 1_250);
-        let missing = Shortfall { bytes: 450, of: None };
-        assert_eq!(ledger.grant(1, says(1_000, 1), 1_600, Caller::UNKNOWN), Err(missing));
+        let missing = Shortfall {
+            bytes: 450,
+            of: None,
+        };
+        assert_eq!(
+            ledger.grant(1, says(1_000, 1), 1_600, Caller::UNKNOWN),
+            Err(missing)
+        );
         ledger.settle(0, says(500, 2));
-        assert_eq!(ledger.grant(1, says(1_100, 1), 1_600, Caller::UNKNOWN), Ok(1_100));
+        assert_eq!(
+            ledger.grant(1, says(1_100, 1), 1_600, Caller::UNKNOWN),
+            Ok(1_100)
+        );
         assert_eq!(GrantTable::read(ledger.bytes().to_vec(), 2), Some(ledger));
     }
 
     #[test]
     fn versions_are_compared_across_the_wrap() {
         let mut ledger = GrantTable::unwritten(2, 0);
-        for (version, granted, total) in
-            [(0x7000_0000, 1, 1), (0xe000_0000, 2, 2), (1, 3, 3), (0xffff_fffe, 4, 3), (1, 5, 5)]
-        {
+        for (version, granted, total) in [
+            (0x7000_0000, 1, 1),
+            (0xe000_0000, 2, 2),
+            (1, 3, 3),
+            (0xffff_fffe, 4, 3),
+            (1, 5, 5),
+        ] {
             ledger.settle(1, says(granted, version));
             assert_eq!(ledger.total(), total, "{version:x}");
         }
@@ -205,7 +264,10 @@ mod tests {
 
     #[test]
     fn a_ledger_of_other_size_or_magic_is_not_read() {
-        assert_eq!(GrantTable::read(GrantTable::unwritten(3, 1).bytes().to_vec(), 4), None);
+        assert_eq!(
+            GrantTable::read(GrantTable::unwritten(3, 1).bytes().to_vec(), 4),
+            None
+        );
         assert_eq!(GrantTable::read(vec![0; HEADER + 3 * ACCOUNT], 3), None);
         assert_eq!(GrantTable::read(Vec::new(), 0), None);
     }
@@ -267,7 +329,11 @@ mod tests {
                         Step::Idle
                     }
                 };
-                assert!(ledger.total() >= granted.into(), "{granted} of {}", ledger.total());
+                assert!(
+                    ledger.total() >= granted.into(),
+                    "{granted} of {}",
+                    ledger.total()
+                );
             }
         }
         assert!(taken_back > 1_000 && lost > 1_000, "{taken_back}, {lost}");

@@ -29,16 +29,30 @@ pub(super) struct GroupSweep {
 impl<C: Cas> SharedDataStore<C> {
     /// Requests a grant for the bucket's contents. A ledger error denies it, which safely yields a tombstone.
     pub(super) fn grant(&mut self, place: &Place, bucket: &mut Bucket) -> Result<(), Shortfall> {
-        let none = Shortfall { bytes: u64::MAX, of: None };
-        let (group, position) =
-            (self.geometry.group_of(place.bucket), self.geometry.position_of(place.bucket));
+        let none = Shortfall {
+            bytes: u64::MAX,
+            of: None,
+        };
+        let (group, position) = (
+            self.geometry.group_of(place.bucket),
+            self.geometry.position_of(place.bucket),
+        );
         let granted = u32::try_from(bucket.held_bytes()).map_err(|_| none)?;
-        let wanted = Account { granted, ..bucket.account() };
+        let wanted = Account {
+            granted,
+            ..bucket.account()
+        };
         for _ in 0..TRIES {
             let (mut ledger, seen) = self.load_ledger(group).map_err(|_| none)?;
             let granted = ledger.grant(position, wanted, self.group_budget, place.caller)?;
-            if swap(&self.cas, self.names.ledger(group), seen, ledger.bytes(), &mut self.events)
-                .map_err(|_| none)?
+            if swap(
+                &self.cas,
+                self.names.ledger(group),
+                seen,
+                ledger.bytes(),
+                &mut self.events,
+            )
+            .map_err(|_| none)?
             {
                 bucket.granted = granted;
                 return Ok(());
@@ -54,15 +68,21 @@ impl<C: Cas> SharedDataStore<C> {
         let ledger = match slot {
             Slot::Absent => GrantTable::unwritten(buckets, self.first_grant),
             Slot::Emptied { .. } => return Err(StoreError::Unreadable),
-            Slot::Present { bytes, .. } => GrantTable::read(bytes, buckets).ok_or(StoreError::Unreadable)?,
+            Slot::Present { bytes, .. } => {
+                GrantTable::read(bytes, buckets).ok_or(StoreError::Unreadable)?
+            }
         };
         Ok((ledger, seen))
     }
 
     pub(super) fn sweep_is_due(&mut self, bucket: u32, now: Timestamp) -> bool {
         let group = self.geometry.group_of(bucket);
-        let Some(sweep) = self.sweeps.get_mut(group as usize) else { return false };
-        let due = sweep.last.is_none_or(|last| now.since(last) >= SWEEP_INTERVAL);
+        let Some(sweep) = self.sweeps.get_mut(group as usize) else {
+            return false;
+        };
+        let due = sweep
+            .last
+            .is_none_or(|last| now.since(last) >= SWEEP_INTERVAL);
         if due {
             sweep.last = Some(now);
         }
@@ -73,16 +93,24 @@ impl<C: Cas> SharedDataStore<C> {
     /// and stops once enough is free.
     pub(super) fn sweep(&mut self, first: u32, now: Timestamp, wanted: Option<Shortfall>) {
         let group = self.geometry.group_of(first);
-        let Ok((ledger, _)) = self.load_ledger(group) else { return };
+        let Ok((ledger, _)) = self.load_ledger(group) else {
+            return;
+        };
         let buckets = self.geometry.buckets_in(group);
         let (mut settled, mut freed) = (Vec::new(), 0_u64);
         for step in 0..=buckets.min(SWEEP_BUCKETS) {
-            let missing =
-                wanted.map(|wanted| Shortfall { bytes: wanted.bytes.saturating_sub(freed), ..wanted });
+            let missing = wanted.map(|wanted| Shortfall {
+                bytes: wanted.bytes.saturating_sub(freed),
+                ..wanted
+            });
             if missing.is_some_and(|missing| missing.bytes == 0) {
                 break;
             }
-            let bucket = if step == 0 { first } else { self.next_to_sweep(group, buckets) };
+            let bucket = if step == 0 {
+                first
+            } else {
+                self.next_to_sweep(group, buckets)
+            };
             let position = self.geometry.position_of(bucket);
             let granted = ledger.account(position).granted;
             // A bucket keeps its grant if the read or the swap fails.
@@ -92,17 +120,26 @@ impl<C: Cas> SharedDataStore<C> {
             }
         }
         for _ in 0..TRIES {
-            let Ok((mut ledger, seen)) = self.load_ledger(group) else { return };
-            settled.iter().for_each(|(position, account)| ledger.settle(*position, *account));
+            let Ok((mut ledger, seen)) = self.load_ledger(group) else {
+                return;
+            };
+            settled
+                .iter()
+                .for_each(|(position, account)| ledger.settle(*position, *account));
             let name = self.names.ledger(group);
-            if !matches!(swap(&self.cas, name, seen, ledger.bytes(), &mut self.events), Ok(false)) {
+            if !matches!(
+                swap(&self.cas, name, seen, ledger.bytes(), &mut self.events),
+                Ok(false)
+            ) {
                 return;
             }
         }
     }
 
     fn next_to_sweep(&mut self, group: u32, buckets: u32) -> u32 {
-        let Some(sweep) = self.sweeps.get_mut(group as usize) else { return group };
+        let Some(sweep) = self.sweeps.get_mut(group as usize) else {
+            return group;
+        };
         let position = sweep.next.checked_rem(buckets).unwrap_or(0);
         sweep.next = position.wrapping_add(1);
         self.geometry.bucket_at(group, position)
@@ -121,8 +158,9 @@ impl<C: Cas> SharedDataStore<C> {
             self.drop_expired(index, &mut loaded, now);
             // A worker that completes its record requests the room again. A crashed one does not.
             loaded.bucket.take_rooms(&mut loaded.leftovers);
-            let evicted =
-                missing.map_or(0, |missing| self.evict_bodies(index, &mut loaded, granted, missing));
+            let evicted = missing.map_or(0, |missing| {
+                self.evict_bodies(index, &mut loaded, granted, missing)
+            });
             let used = u32::try_from(loaded.bucket.held_bytes()).unwrap_or(u32::MAX);
             if used >= granted && used >= loaded.bucket.granted {
                 return Ok(None);
@@ -140,13 +178,22 @@ impl<C: Cas> SharedDataStore<C> {
     /// Turns the oldest bodies into tombstones until `missing` is free; returns their count.
     ///
     /// Their records stay: the keys are not run again, and retries learn that the response was not kept.
-    fn evict_bodies(&mut self, index: u32, loaded: &mut Loaded, granted: u32, missing: Shortfall) -> u64 {
+    fn evict_bodies(
+        &mut self,
+        index: u32,
+        loaded: &mut Loaded,
+        granted: u32,
+        missing: Shortfall,
+    ) -> u64 {
         let mut evicted = 0;
         while u64::from(granted).saturating_sub(loaded.bucket.held_bytes()) < missing.bytes {
             let bodies = loaded.bucket.entries().filter(|(_, entry)| {
-                entry.body_mark().is_some() && missing.of.is_none_or(|caller| entry.caller == caller)
+                entry.body_mark().is_some()
+                    && missing.of.is_none_or(|caller| entry.caller == caller)
             });
-            let Some((at, mut entry)) = bodies.min_by_key(|(_, entry)| entry.record.created) else { break };
+            let Some((at, mut entry)) = bodies.min_by_key(|(_, entry)| entry.record.created) else {
+                break;
+            };
             self.clear_body(index, &entry);
             if let RecordState::Completed { response } = &mut entry.record.state {
                 *response = Kept::Status(response.status());

@@ -108,7 +108,10 @@ impl<C: Cas> SharedDataStore<C> {
         seed: [u8; 16],
     ) -> Result<Self, OpenError> {
         let geometry = Geometry::for_records(config.max_records);
-        let budget = config.max_bytes.checked_sub(geometry.index_bytes()).filter(|budget| *budget > 0);
+        let budget = config
+            .max_bytes
+            .checked_sub(geometry.index_bytes())
+            .filter(|budget| *budget > 0);
         let Some(budget) = budget else {
             return Err(OpenError::TooFewBytes {
                 max_bytes: config.max_bytes,
@@ -118,8 +121,14 @@ impl<C: Cas> SharedDataStore<C> {
         };
         let group_budget = budget / u64::from(geometry.groups().max(1));
         let first_grant = first_grant(group_budget, geometry.buckets_in(0));
-        let (seed, first_grant) =
-            hold_namespace(&cas, namespace, geometry, config.max_records, first_grant, seed)?;
+        let (seed, first_grant) = hold_namespace(
+            &cas,
+            namespace,
+            geometry,
+            config.max_records,
+            first_grant,
+            seed,
+        )?;
         Ok(Self {
             cas,
             names: Names::of(namespace, &geometry),
@@ -146,7 +155,10 @@ impl<C: Cas> SharedDataStore<C> {
     }
 
     fn remembered_slot(&self, owner: &Owner) -> u8 {
-        self.slots.get(place_of_slot(owner)).copied().unwrap_or_default()
+        self.slots
+            .get(place_of_slot(owner))
+            .copied()
+            .unwrap_or_default()
     }
 }
 
@@ -163,7 +175,10 @@ impl<C: Cas> Store for SharedDataStore<C> {
         for _ in 0..TRIES {
             let loaded = self.load_bucket(place.bucket)?;
             let found = find(&loaded.bucket, &place, now)?;
-            match (decide_claim(found.as_ref().map(|entry| &entry.record), terms, now), found) {
+            match (
+                decide_claim(found.as_ref().map(|entry| &entry.record), terms, now),
+                found,
+            ) {
                 (ClaimDecision::Take { attempt }, _) => {
                     if self.put(&place, loaded, in_flight(terms, attempt, now), now)? {
                         return Ok(ClaimReply::Claimed { attempt });
@@ -171,7 +186,11 @@ impl<C: Cas> Store for SharedDataStore<C> {
                 }
                 (ClaimDecision::Own { attempt }, _) => return Ok(ClaimReply::Claimed { attempt }),
                 (ClaimDecision::InFlight { elapsed, remaining }, Some(Entry { record, .. })) => {
-                    return Ok(ClaimReply::InFlight { fingerprint: record.fingerprint, elapsed, remaining });
+                    return Ok(ClaimReply::InFlight {
+                        fingerprint: record.fingerprint,
+                        elapsed,
+                        remaining,
+                    });
                 }
                 (ClaimDecision::Abandoned, Some(Entry { record, .. })) => {
                     return Ok(ClaimReply::Abandoned {
@@ -196,7 +215,10 @@ impl<C: Cas> Store for SharedDataStore<C> {
                         }
                         None => status_only(&entry)?,
                     };
-                    return Ok(ClaimReply::Completed { fingerprint: entry.record.fingerprint, response });
+                    return Ok(ClaimReply::Completed {
+                        fingerprint: entry.record.fingerprint,
+                        response,
+                    });
                 }
                 // Without a record, the decision is always to grant the claim.
                 (
@@ -211,10 +233,20 @@ impl<C: Cas> Store for SharedDataStore<C> {
         Err(StoreError::Unavailable)
     }
 
-    fn write(&mut self, claim: &ClaimRef, write: &Write, now: Timestamp) -> Result<WriteReply, StoreError> {
+    fn write(
+        &mut self,
+        claim: &ClaimRef,
+        write: &Write,
+        now: Timestamp,
+    ) -> Result<WriteReply, StoreError> {
         match write {
-            Write::Complete { response, record_ttl } => self.complete(claim, response, *record_ttl, now),
-            Write::Renew { .. } | Write::Fail { .. } | Write::Release => self.change(claim, write, now),
+            Write::Complete {
+                response,
+                record_ttl,
+            } => self.complete(claim, response, *record_ttl, now),
+            Write::Renew { .. } | Write::Fail { .. } | Write::Release => {
+                self.change(claim, write, now)
+            }
         }
     }
 
@@ -225,12 +257,22 @@ impl<C: Cas> Store for SharedDataStore<C> {
 
 impl<C: Cas> SharedDataStore<C> {
     /// Applies a renewal, failure or release.
-    fn change(&mut self, claim: &ClaimRef, write: &Write, now: Timestamp) -> Result<WriteReply, StoreError> {
+    fn change(
+        &mut self,
+        claim: &ClaimRef,
+        write: &Write,
+        now: Timestamp,
+    ) -> Result<WriteReply, StoreError> {
         let place = self.place_of(&claim.key);
         for _ in 0..TRIES {
             let mut loaded = self.load_bucket(place.bucket)?;
             let found = find(&loaded.bucket, &place, now)?;
-            match decide_write(found.as_ref().map(|entry| &entry.record), &claim.owner, write.kind(), now) {
+            match decide_write(
+                found.as_ref().map(|entry| &entry.record),
+                &claim.owner,
+                write.kind(),
+                now,
+            ) {
                 WriteDecision::Apply => {}
                 WriteDecision::AlreadyApplied => return Ok(WriteReply::Applied),
                 WriteDecision::Stale => return Ok(WriteReply::Stale),

@@ -21,7 +21,13 @@ impl Names {
     pub(super) fn of(namespace: &str, geometry: &Geometry) -> Self {
         let mut buffer = String::with_capacity(128);
         // Writing into a String doesn't fail.
-        let _ = write!(buffer, "idem:{}:{}x{}:", spelt(namespace), geometry.buckets(), geometry.ways());
+        let _ = write!(
+            buffer,
+            "idem:{}:{}x{}:",
+            spelt(namespace),
+            geometry.buckets(),
+            geometry.ways()
+        );
         let prefix = buffer.len();
         Self { buffer, prefix }
     }
@@ -63,7 +69,11 @@ impl Names {
 fn spelt(namespace: &str) -> String {
     const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'_').remove(b'.').remove(b'-');
     let spelt = utf8_percent_encode(namespace, ESCAPED).to_string();
-    if spelt.len() > LONGEST_SPELT { format!("~{}", hex::encode(Sha256::digest(namespace))) } else { spelt }
+    if spelt.len() > LONGEST_SPELT {
+        format!("~{}", hex::encode(Sha256::digest(namespace)))
+    } else {
+        spelt
+    }
 }
 
 #[cfg(test)]
@@ -77,12 +87,29 @@ mod tests {
         let long = "n".repeat(100);
         let longer = "n".repeat(101);
         let hashed = spelt(&long);
-        let namespaces =
-            ["", "a", "a:b", "a%3Ab", "a%3ab", "a:geometry", "é", "%", "~", &long, &longer, &hashed];
-        let names: BTreeSet<String> = namespaces.iter().map(|namespace| Names::geometry(namespace)).collect();
+        let namespaces = [
+            "",
+            "a",
+            "a:b",
+            "a%3Ab",
+            "a%3ab",
+            "a:geometry",
+            "é",
+            "%",
+            "~",
+            &long,
+            &longer,
+            &hashed,
+        ];
+        let names: BTreeSet<String> = namespaces
+            .iter()
+            .map(|namespace| Names::geometry(namespace))
+            .collect();
         assert_eq!(names.len(), namespaces.len(), "{names:?}");
         assert!(
-            names.iter().all(|name| name.is_ascii() && name.len() < 90 && name.matches(':').count() == 2)
+            names
+                .iter()
+                .all(|name| name.is_ascii() && name.len() < 90 && name.matches(':').count() == 2)
         );
     }
 

@@ -63,11 +63,17 @@ pub(super) fn hold_namespace<C: Cas>(
     seed: Seed,
 ) -> Result<(Seed, u32), OpenError> {
     let name = Names::geometry(namespace);
-    let unreadable = || OpenError::Unreadable { namespace: namespace.to_owned() };
+    let unreadable = || OpenError::Unreadable {
+        namespace: namespace.to_owned(),
+    };
     for _ in 0..TRIES {
         match cas.load(&name).map_err(|_| OpenError::Host)? {
             Slot::Absent => {
-                match cas.swap(&name, Seen::Absent, &encode(&wanted, max_records, first_grant, seed)) {
+                match cas.swap(
+                    &name,
+                    Seen::Absent,
+                    &encode(&wanted, max_records, first_grant, seed),
+                ) {
                     Ok(()) => return Ok((seed, first_grant)),
                     Err(CasError::Lost) => {}
                     Err(CasError::Host) => return Err(OpenError::Host),
@@ -80,7 +86,11 @@ pub(super) fn hold_namespace<C: Cas>(
                     return Ok((seed, first_grant));
                 }
                 let namespace = namespace.to_owned();
-                return Err(OpenError::OtherGeometry { namespace, held, wanted: (wanted, max_records) });
+                return Err(OpenError::OtherGeometry {
+                    namespace,
+                    held,
+                    wanted: (wanted, max_records),
+                });
             }
         }
     }
@@ -108,9 +118,15 @@ pub fn other_rules_warning(namespace: &str) -> String {
 }
 
 /// Records the identifiers of the namespace's rules, and returns whether they changed.
-pub fn has_other_rules<'a>(cas: &impl Cas, namespace: &str, rules: impl Iterator<Item = &'a str>) -> bool {
+pub fn has_other_rules<'a>(
+    cas: &impl Cas,
+    namespace: &str,
+    rules: impl Iterator<Item = &'a str>,
+) -> bool {
     let name = Names::rules(namespace);
-    let Ok(slot) = cas.load(&name) else { return false };
+    let Ok(slot) = cas.load(&name) else {
+        return false;
+    };
     let mut hasher = Sha256::new();
     rules.for_each(|rule| update_framed(&mut hasher, rule.as_bytes()));
     let rules = hasher.finalize();
@@ -141,8 +157,12 @@ fn encode(geometry: &Geometry, max_records: u32, first_grant: u32, seed: Seed) -
 /// The table and the `max_records` it was made for, the first grant and the seed; `None` if this build can't read such a table.
 fn decode(bytes: &[u8]) -> Option<((Geometry, u32), u32, Seed)> {
     let (numbers, seed) = bytes.strip_prefix(&MAGIC)?.split_last_chunk()?;
-    let (numbers, []) = numbers.as_chunks::<4>() else { return None };
-    let &[format, buckets, ways, groups, max_records, first_grant] = numbers else { return None };
+    let (numbers, []) = numbers.as_chunks::<4>() else {
+        return None;
+    };
+    let &[format, buckets, ways, groups, max_records, first_grant] = numbers else {
+        return None;
+    };
     let number = u32::from_le_bytes;
     if number(format) != u32::from(bucket::FORMAT_VERSION) {
         return None;

@@ -31,9 +31,18 @@ impl Place {
     /// Store keys are hashes of what clients send, so a client could look for keys that share a bucket. The table's secret seed decides
     /// where they are. Seed and key have fixed lengths, which makes a plain hash of both as good as an HMAC.
     fn of(key: &StoreKey, geometry: &Geometry, seed: &Seed) -> Self {
-        let hash = Sha256::new().chain_update(seed).chain_update(key.bytes()).finalize();
-        let hash = hash.first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes));
-        Self { bucket: geometry.bucket_of(hash), tag: key.tag(), caller: key.caller() }
+        let hash = Sha256::new()
+            .chain_update(seed)
+            .chain_update(key.bytes())
+            .finalize();
+        let hash = hash
+            .first_chunk()
+            .map_or(0, |bytes| u64::from_le_bytes(*bytes));
+        Self {
+            bucket: geometry.bucket_of(hash),
+            tag: key.tag(),
+            caller: key.caller(),
+        }
     }
 }
 
@@ -98,9 +107,18 @@ impl<C: Cas> SharedDataStore<C> {
         owner: &Owner,
     ) -> Result<Seat, StoreError> {
         // A lost record may have a reserved seat: see `set_aside`.
-        let kept = || bucket.find(owner.bytes()).filter(|(_, entry)| entry.record.owner == *owner);
+        let kept = || {
+            bucket
+                .find(owner.bytes())
+                .filter(|(_, entry)| entry.record.owner == *owner)
+        };
         if let Some((at, entry)) = bucket.find(&place.tag).or_else(kept) {
-            return Ok(Seat { at, slot: entry.slot, room: entry.room, evicted: 0 });
+            return Ok(Seat {
+                at,
+                slot: entry.slot,
+                room: entry.room,
+                evicted: 0,
+            });
         }
         // Seeded hashing makes each bucket a random sample, so it reflects a caller's share of the table.
         let ways = u64::from(self.geometry.ways());
@@ -115,16 +133,26 @@ impl<C: Cas> SharedDataStore<C> {
                 WhenFull::Reject => None,
             };
             let is_to_blame = is_over_share && is_heavy(held, ways);
-            let (at, entry) =
-                oldest.ok_or(if is_to_blame { StoreError::OverShare } else { StoreError::Full })?;
+            let (at, entry) = oldest.ok_or(if is_to_blame {
+                StoreError::OverShare
+            } else {
+                StoreError::Full
+            })?;
             self.clear_body(place.bucket, &entry);
             bucket.remove(at);
             evicted = 1;
         }
         // Start at random, so that workers recreating a lost record rarely pick the same slot.
         let [start, ..] = *owner.bytes();
-        let slot = bucket.free_slot(self.geometry.ways(), start).ok_or(StoreError::Full)?;
-        Ok(Seat { at: bucket.len(), slot, room: 0, evicted })
+        let slot = bucket
+            .free_slot(self.geometry.ways(), start)
+            .ok_or(StoreError::Full)?;
+        Ok(Seat {
+            at: bucket.len(),
+            slot,
+            room: 0,
+            evicted,
+        })
     }
 
     /// Publishes a record in its seat; `false` on a swap conflict.
@@ -140,9 +168,15 @@ impl<C: Cas> SharedDataStore<C> {
         if let RecordState::InFlight { lease_until } = record.state {
             self.remember_slot(&record.owner, seat.slot);
             // Reserve space for a typical response if possible, which saves a write on completion.
-            let more = if now < lease_until { self.usual_size.saturating_sub(seat.room) } else { 0 };
+            let more = if now < lease_until {
+                self.usual_size.saturating_sub(seat.room)
+            } else {
+                0
+            };
             let free = u64::from(loaded.bucket.granted).saturating_sub(loaded.bucket.held_bytes());
-            room = seat.room.saturating_add(if u64::from(more) <= free { more } else { 0 });
+            room = seat
+                .room
+                .saturating_add(if u64::from(more) <= free { more } else { 0 });
         }
         let entry = Entry {
             tag: place.tag,
@@ -176,7 +210,9 @@ impl<C: Cas> SharedDataStore<C> {
         while let Some((at, entry)) = loaded.bucket.next_expired(from, now) {
             match entry.record.state {
                 RecordState::InFlight { .. } => loaded.leftovers.push(entry.slot),
-                RecordState::Completed { .. } | RecordState::Failed { .. } => self.clear_body(index, &entry),
+                RecordState::Completed { .. } | RecordState::Failed { .. } => {
+                    self.clear_body(index, &entry)
+                }
             }
             loaded.bucket.remove(at);
             from = at;
@@ -186,7 +222,9 @@ impl<C: Cas> SharedDataStore<C> {
     /// Clears an entry's body from its slot.
     pub(super) fn clear_body(&mut self, bucket: u32, entry: &Entry) {
         if let Some(mark) = entry.body_mark() {
-            clear_if(&self.cas, self.names.slot(bucket, entry.slot), |found| *found == mark);
+            clear_if(&self.cas, self.names.slot(bucket, entry.slot), |found| {
+                *found == mark
+            });
         }
     }
 
@@ -196,10 +234,14 @@ impl<C: Cas> SharedDataStore<C> {
     fn clear_leftovers(&mut self, index: u32, slot: u8, bucket: &Bucket, version: u64) {
         let mut entries = bucket.entries().filter(|(_, entry)| entry.slot == slot);
         let published = entries.find_map(|(_, entry)| entry.body_mark());
-        let is_leftover = |found: &BodyMark| found.generation <= version && Some(*found) != published;
+        let is_leftover =
+            |found: &BodyMark| found.generation <= version && Some(*found) != published;
         let name = self.names.slot(index, slot);
         if let Ok(found) = self.cas.load(name)
-            && (found.bytes().is_empty() || BodyMark::read(found.bytes()).as_ref().is_some_and(is_leftover))
+            && (found.bytes().is_empty()
+                || BodyMark::read(found.bytes())
+                    .as_ref()
+                    .is_some_and(is_leftover))
         {
             let _ = self.cas.swap(name, found.seen(), &[]);
         }
@@ -210,7 +252,9 @@ impl<C: Cas> SharedDataStore<C> {
         place: &Place,
         entry: &Entry,
     ) -> Result<Option<Vec<u8>>, StoreError> {
-        let Some(mark) = entry.body_mark() else { return status_only(entry).map(Some) };
+        let Some(mark) = entry.body_mark() else {
+            return status_only(entry).map(Some);
+        };
         match load(&self.cas, self.names.slot(place.bucket, entry.slot))? {
             Slot::Present { bytes, .. } => Ok(body::take_response(bytes, &mark)),
             Slot::Absent | Slot::Emptied { .. } => Ok(None),
@@ -226,14 +270,28 @@ impl<C: Cas> SharedDataStore<C> {
             Slot::Emptied { .. } => return Err(StoreError::Unreadable),
             Slot::Present { bytes, .. } => Bucket::read(bytes, self.geometry.ways())?,
         };
-        Ok(Loaded { bucket, seen, leftovers: Vec::new() })
+        Ok(Loaded {
+            bucket,
+            seen,
+            leftovers: Vec::new(),
+        })
     }
 
     /// Swaps a bucket and empties its leftovers; `false` on a swap conflict.
-    pub(super) fn swap_bucket(&mut self, index: u32, loaded: &mut Loaded) -> Result<bool, StoreError> {
+    pub(super) fn swap_bucket(
+        &mut self,
+        index: u32,
+        loaded: &mut Loaded,
+    ) -> Result<bool, StoreError> {
         let version = loaded.bucket.next_version();
         let name = self.names.bucket(index);
-        if !swap(&self.cas, name, loaded.seen, loaded.bucket.seal(), &mut self.events)? {
+        if !swap(
+            &self.cas,
+            name,
+            loaded.seen,
+            loaded.bucket.seal(),
+            &mut self.events,
+        )? {
             return Ok(false);
         }
         for slot in std::mem::take(&mut loaded.leftovers) {
@@ -244,7 +302,11 @@ impl<C: Cas> SharedDataStore<C> {
 }
 
 /// The key's entry, unless its fingerprint can't be compared.
-pub(super) fn find(bucket: &Bucket, place: &Place, now: Timestamp) -> Result<Option<Entry>, StoreError> {
+pub(super) fn find(
+    bucket: &Bucket,
+    place: &Place,
+    now: Timestamp,
+) -> Result<Option<Entry>, StoreError> {
     match bucket.find(&place.tag) {
         Some((_, entry))
             if now < entry.record.expires && entry.fingerprint_version != FINGERPRINT_VERSION =>
@@ -258,25 +320,37 @@ pub(super) fn find(bucket: &Bucket, place: &Place, now: Timestamp) -> Result<Opt
 
 /// The oldest completed record of this caller, or of the one that holds the most records of the bucket.
 fn oldest_completed(bucket: &Bucket, of: Option<Caller>) -> Option<(usize, Entry)> {
-    let completed = bucket.entries().filter(|(_, entry)| match entry.record.state {
-        RecordState::Completed { .. } => of.is_none_or(|caller| entry.caller == caller),
-        RecordState::InFlight { .. } | RecordState::Failed { .. } => false,
-    });
+    let completed = bucket
+        .entries()
+        .filter(|(_, entry)| match entry.record.state {
+            RecordState::Completed { .. } => of.is_none_or(|caller| entry.caller == caller),
+            RecordState::InFlight { .. } | RecordState::Failed { .. } => false,
+        });
     let holders = bucket.holders();
-    completed.min_by_key(|(_, entry)| (Reverse(holders.get(&entry.caller.number())), entry.record.created))
+    completed.min_by_key(|(_, entry)| {
+        (
+            Reverse(holders.get(&entry.caller.number())),
+            entry.record.created,
+        )
+    })
 }
 
 pub(super) fn status_only(entry: &Entry) -> Result<Vec<u8>, StoreError> {
     let status = match &entry.record.state {
         RecordState::Completed { response } => response.status(),
-        RecordState::InFlight { .. } | RecordState::Failed { .. } => return Err(StoreError::Unreadable),
+        RecordState::InFlight { .. } | RecordState::Failed { .. } => {
+            return Err(StoreError::Unreadable);
+        }
     };
     ResponseEncoder::tombstone(status, []).ok_or(StoreError::Unreadable)
 }
 
 /// Clears a slot if `meant` accepts its mark. On failure, entry removal or a sweep retries.
 pub(super) fn clear_if<C: Cas>(cas: &C, name: &str, meant: impl Fn(&BodyMark) -> bool) {
-    if let Ok(Slot::Present { bytes, cas: version }) = cas.load(name)
+    if let Ok(Slot::Present {
+        bytes,
+        cas: version,
+    }) = cas.load(name)
         && BodyMark::read(&bytes).as_ref().is_some_and(meant)
     {
         let _ = cas.swap(name, Seen::Version(version), &[]);

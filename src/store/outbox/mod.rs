@@ -95,7 +95,11 @@ struct Schedule {
 
 impl Schedule {
     const fn new(pace: Pace) -> Self {
-        Self { first_attempts: Due::new(), retries: Due::new(), pace }
+        Self {
+            first_attempts: Due::new(),
+            retries: Due::new(),
+            pace,
+        }
     }
 
     fn clear(&mut self) {
@@ -104,14 +108,21 @@ impl Schedule {
 
     fn next_due(&mut self, entries: &BTreeMap<EntryId, Entry>, now: Timestamp) -> Option<EntryId> {
         let pop = |due: &mut Due| loop {
-            let Reverse((due_at, id)) = *due.peek().filter(|Reverse((due_at, _))| *due_at <= now)?;
+            let Reverse((due_at, id)) =
+                *due.peek().filter(|Reverse((due_at, _))| *due_at <= now)?;
             due.pop();
-            if entries.get(&id).is_some_and(|entry| entry.out == Out::Nothing && entry.due_at() == due_at) {
+            if entries
+                .get(&id)
+                .is_some_and(|entry| entry.out == Out::Nothing && entry.due_at() == due_at)
+            {
                 return Some(id);
             }
         };
         pop(&mut self.first_attempts).or_else(|| {
-            self.pace.has_token(now).then(|| pop(&mut self.retries))?.inspect(|_| self.pace.take(now))
+            self.pace
+                .has_token(now)
+                .then(|| pop(&mut self.retries))?
+                .inspect(|_| self.pace.take(now))
         })
     }
 }
@@ -171,7 +182,10 @@ impl Outbox {
     /// How many of the writes are not releases.
     #[must_use]
     pub fn outcomes(&self) -> usize {
-        self.entries.values().filter(|entry| !entry.is_release()).count()
+        self.entries
+            .values()
+            .filter(|entry| !entry.is_release())
+            .count()
     }
 
     #[must_use]
@@ -199,10 +213,21 @@ impl Outbox {
             *error = None;
         }
         let (lock_ttl, mut record_ttl) = (rule.lock_ttl, in_flight_ttl(rule));
-        if let Write::Complete { record_ttl: ttl, .. } | Write::Fail { failed_ttl: ttl, .. } = write {
+        if let Write::Complete {
+            record_ttl: ttl, ..
+        }
+        | Write::Fail {
+            failed_ttl: ttl, ..
+        } = write
+        {
             record_ttl = record_ttl.max(ttl);
         }
-        let terms = Terms { lock_ttl, record_ttl, first_try: now, give_up: now.after(record_ttl) };
+        let terms = Terms {
+            lock_ttl,
+            record_ttl,
+            first_try: now,
+            give_up: now.after(record_ttl),
+        };
         self.insert(claim, write, &terms, now, count);
     }
 
@@ -225,11 +250,18 @@ impl Outbox {
             };
             (None, place)
         } else {
-            fit(&write, claim.key.caller(), &self.bytes, if is_costly { status_of } else { tombstone_of })
+            fit(
+                &write,
+                claim.key.caller(),
+                &self.bytes,
+                if is_costly { status_of } else { tombstone_of },
+            )
         };
         if smaller.is_some() {
             count(Counter::Tombstones);
-            self.inflated_bytes = self.inflated_bytes.saturating_add(if is_costly { 0 } else { inflated });
+            self.inflated_bytes =
+                self.inflated_bytes
+                    .saturating_add(if is_costly { 0 } else { inflated });
         }
         let write = smaller.unwrap_or(write);
         count(Counter::OutboxQueued);
@@ -256,13 +288,23 @@ impl Outbox {
 
     /// Returns the next due operation, which is in flight until [`Self::settle`].
     pub fn take_due(&mut self, now: Timestamp) -> Option<(EntryId, ClaimRef, Write)> {
-        let Self { entries, writes_due, releases_due, .. } = self;
-        let id = writes_due.next_due(entries, now).or_else(|| releases_due.next_due(entries, now))?;
+        let Self {
+            entries,
+            writes_due,
+            releases_due,
+            ..
+        } = self;
+        let id = writes_due
+            .next_due(entries, now)
+            .or_else(|| releases_due.next_due(entries, now))?;
         let entry = entries.get_mut(&id)?;
         // A write that fails every time must not starve its lease.
         let write = if entry.needs_renewal(now) {
             entry.out = Out::Renewal;
-            Write::Renew { lock_ttl: entry.lock_ttl, record_ttl: entry.record_ttl }
+            Write::Renew {
+                lock_ttl: entry.lock_ttl,
+                record_ttl: entry.record_ttl,
+            }
         } else {
             entry.out = Out::Write;
             entry.write.clone()
@@ -273,7 +315,10 @@ impl Outbox {
     /// Returns when the entry's lease must be renewed. Its write may take until then.
     #[must_use]
     pub fn renewal_of(&self, id: EntryId) -> Option<Timestamp> {
-        self.entries.get(&id).filter(|entry| !entry.is_release()).map(|entry| entry.renew_at)
+        self.entries
+            .get(&id)
+            .filter(|entry| !entry.is_release())
+            .map(|entry| entry.renew_at)
     }
 
     /// Lets every outcome be retried when it is due. Once the store answers, owners have only a short grace to write.
@@ -283,9 +328,19 @@ impl Outbox {
 
     /// Schedules an entry's next operation.
     fn wait(&mut self, id: EntryId) {
-        let Some(entry) = self.entries.get(&id) else { return };
-        let schedule = if entry.is_release() { &mut self.releases_due } else { &mut self.writes_due };
-        let due = if entry.is_retry { &mut schedule.retries } else { &mut schedule.first_attempts };
+        let Some(entry) = self.entries.get(&id) else {
+            return;
+        };
+        let schedule = if entry.is_release() {
+            &mut self.releases_due
+        } else {
+            &mut self.writes_due
+        };
+        let due = if entry.is_retry {
+            &mut schedule.retries
+        } else {
+            &mut schedule.first_attempts
+        };
         due.push(Reverse((entry.due_at(), id)));
     }
 
@@ -297,11 +352,17 @@ impl Outbox {
         now: Timestamp,
         count: &mut dyn FnMut(Counter),
     ) {
-        let Some(entry) = self.entries.get_mut(&id) else { return };
+        let Some(entry) = self.entries.get_mut(&id) else {
+            return;
+        };
         let renewal = entry.out == Out::Renewal;
         entry.out = Out::Nothing;
         if std::mem::replace(&mut entry.is_retry, answer.is_err()) && answer.is_ok() {
-            let schedule = if entry.is_release() { &mut self.releases_due } else { &mut self.writes_due };
+            let schedule = if entry.is_release() {
+                &mut self.releases_due
+            } else {
+                &mut self.writes_due
+            };
             schedule.pace.give_back();
         }
         match answer {
@@ -316,15 +377,22 @@ impl Outbox {
             Ok(WriteReply::Applied | WriteReply::AppliedAsTombstone) if renewal => {
                 entry.renew_at = now.after((entry.lock_ttl / 3).max(SHORTEST_RENEWAL));
                 let has_failed = entry.failures >= FAILURES_OF_A_ROUND;
-                entry.rounds = if has_failed { entry.rounds.saturating_add(1) } else { 0 };
+                entry.rounds = if has_failed {
+                    entry.rounds.saturating_add(1)
+                } else {
+                    0
+                };
                 entry.failures = 0;
                 // Redis is up but this write keeps timing out, so drop its body.
                 let length = held_bytes(&entry.write);
                 if entry.rounds >= FAILED_ROUNDS
-                    && let Some(smaller) = degraded(&entry.write, length.saturating_sub(1), tombstone_of)
+                    && let Some(smaller) =
+                        degraded(&entry.write, length.saturating_sub(1), tombstone_of)
                 {
                     count(Counter::Tombstones);
-                    self.inflated_bytes = self.inflated_bytes.saturating_add(inflated_bytes(&entry.write));
+                    self.inflated_bytes = self
+                        .inflated_bytes
+                        .saturating_add(inflated_bytes(&entry.write));
                     entry.room.shrink_to(held_bytes(&smaller));
                     (entry.write, entry.rounds) = (smaller, 0);
                 }
@@ -368,11 +436,18 @@ impl Outbox {
     /// Makes every write due now, and every release at `releases_at`, because the worker is shutting down.
     pub fn hurry(&mut self, now: Timestamp, releases_at: Timestamp) {
         for entry in self.entries.values_mut() {
-            entry.next_try = if entry.write == Write::Release { releases_at } else { now };
+            entry.next_try = if entry.write == Write::Release {
+                releases_at
+            } else {
+                now
+            };
             entry.renew_at = now.after(entry.lock_ttl);
             entry.is_retry = false;
         }
-        let waiting = self.entries.iter().filter(|(_, entry)| entry.out == Out::Nothing);
+        let waiting = self
+            .entries
+            .iter()
+            .filter(|(_, entry)| entry.out == Out::Nothing);
         let waiting: Vec<EntryId> = waiting.map(|(id, _)| *id).collect();
         self.writes_due.clear();
         self.releases_due.clear();
@@ -380,9 +455,16 @@ impl Outbox {
     }
 
     /// Tries up to [`MAX_AT_ONCE`] due writes on a synchronous store. Returns whether more may be due.
-    pub fn flush(&mut self, store: &mut impl Store, now: Timestamp, count: &mut dyn FnMut(Counter)) -> bool {
+    pub fn flush(
+        &mut self,
+        store: &mut impl Store,
+        now: Timestamp,
+        count: &mut dyn FnMut(Counter),
+    ) -> bool {
         for _ in 0..MAX_AT_ONCE {
-            let Some((id, claim, write)) = self.take_due(now) else { return false };
+            let Some((id, claim, write)) = self.take_due(now) else {
+                return false;
+            };
             let answer = store.write(&claim, &write, now);
             self.settle(id, answer, now, count);
         }
@@ -398,7 +480,12 @@ impl Outbox {
 type Reduce = fn(&[u8]) -> Option<Vec<u8>>;
 
 /// Reserves room for a write. Also returns a smaller write if the response exceeds the budget or the caller's share.
-fn fit(write: &Write, caller: Caller, budget: &Rc<Budget>, reduce: Reduce) -> (Option<Write>, Reservation) {
+fn fit(
+    write: &Write,
+    caller: Caller,
+    budget: &Rc<Budget>,
+    reduce: Reduce,
+) -> (Option<Write>, Reservation) {
     if let Ok(room) = budget.reserve(caller, held_bytes(write)) {
         return (None, room);
     }
@@ -412,16 +499,29 @@ fn fit(write: &Write, caller: Caller, budget: &Rc<Budget>, reduce: Reduce) -> (O
 
 /// Reduces a response to what fits `room` bytes: a tombstone, its status, or else a failure. Returns `None` for other writes.
 fn degraded(write: &Write, room: u64, reduce: Reduce) -> Option<Write> {
-    let Write::Complete { response, record_ttl } = write else { return None };
+    let Write::Complete {
+        response,
+        record_ttl,
+    } = write
+    else {
+        return None;
+    };
     let fits = |kept: &Vec<u8>| kept.len() as u64 <= room;
     let tombstone = Some(reduce(response).unwrap_or_default()).filter(fits);
     // A tombstone can be longer than its compressed response.
-    let kept =
-        tombstone.or_else(|| status_of(response).filter(|status| !is_tombstone(response) && fits(status)));
+    let kept = tombstone
+        .or_else(|| status_of(response).filter(|status| !is_tombstone(response) && fits(status)));
     Some(if let Some(kept) = kept {
-        Write::Complete { response: Rc::from(kept), record_ttl: *record_ttl }
+        Write::Complete {
+            response: Rc::from(kept),
+            record_ttl: *record_ttl,
+        }
     } else {
-        Write::Fail { reason: Reason::Truncated, failed_ttl: *record_ttl, error: None }
+        Write::Fail {
+            reason: Reason::Truncated,
+            failed_ttl: *record_ttl,
+            error: None,
+        }
     })
 }
 
@@ -432,7 +532,11 @@ impl Entry {
 
     /// When the entry's next operation is due.
     fn due_at(&self) -> Timestamp {
-        if self.is_release() { self.next_try } else { self.next_try.min(self.renew_at) }
+        if self.is_release() {
+            self.next_try
+        } else {
+            self.next_try.min(self.renew_at)
+        }
     }
 
     fn needs_renewal(&self, now: Timestamp) -> bool {
@@ -442,7 +546,11 @@ impl Entry {
 
 /// The bytes that are inflated to degrade a write.
 fn inflated_bytes(write: &Write) -> usize {
-    if let Write::Complete { response, .. } = write { inflated_length(response) } else { 0 }
+    if let Write::Complete { response, .. } = write {
+        inflated_length(response)
+    } else {
+        0
+    }
 }
 
 fn held_bytes(write: &Write) -> u64 {

@@ -13,16 +13,25 @@ pub(super) struct Pace {
 
 impl Pace {
     /// 500 a second, so that a shard that is back is found within its grace among the writes for one that is not.
-    pub const OF_OUTCOMES: Self = Self { millis_each: 2, full_at: 0 };
+    pub const OF_OUTCOMES: Self = Self {
+        millis_each: 2,
+        full_at: 0,
+    };
     /// 40 a second. Nothing has run under these claims, and there may be one for each refused request.
-    pub const OF_RELEASES: Self = Self { millis_each: 25, full_at: 0 };
+    pub const OF_RELEASES: Self = Self {
+        millis_each: 25,
+        full_at: 0,
+    };
 
     pub const fn has_token(&self, now: Timestamp) -> bool {
         self.full_at < now.as_millis().saturating_add(1500)
     }
 
     pub fn take(&mut self, now: Timestamp) {
-        self.full_at = self.full_at.max(now.as_millis()).saturating_add(self.millis_each);
+        self.full_at = self
+            .full_at
+            .max(now.as_millis())
+            .saturating_add(self.millis_each);
     }
 
     pub const fn give_back(&mut self) {

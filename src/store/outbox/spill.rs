@@ -55,7 +55,8 @@ impl Spill {
     pub fn keep_in_gauge(&mut self, writes: usize) {
         if writes > 0 {
             let count = u32::try_from(writes).unwrap_or(u32::MAX);
-            self.bytes.extend_from_slice([4, count].map(u32::to_le_bytes).as_flattened());
+            self.bytes
+                .extend_from_slice([4, count].map(u32::to_le_bytes).as_flattened());
         }
     }
 }
@@ -68,10 +69,20 @@ impl Outbox {
         // A VM's memory never shrinks, so a buffer that grows by doubling would take three times its size for good.
         let responses: u64 = self.entries.values().map(|entry| entry.room.bytes()).sum();
         let mut bytes = Vec::with_capacity(
-            1 + earlier.len() + (self.len() + 1) * (FRAMING + FIXED + 2) + responses.min(room) as usize,
+            1 + earlier.len()
+                + (self.len() + 1) * (FRAMING + FIXED + 2)
+                + responses.min(room) as usize,
         );
-        bytes.extend_from_slice(if earlier.is_empty() { &[VERSION] } else { earlier });
-        let mut spill = Spill { bytes, writes: 0, tombstones: 0 };
+        bytes.extend_from_slice(if earlier.is_empty() {
+            &[VERSION]
+        } else {
+            earlier
+        });
+        let mut spill = Spill {
+            bytes,
+            writes: 0,
+            tombstones: 0,
+        };
         let (budget, mut reserved) = (Budget::new(room), Vec::new());
         for (caller, entry) in encoded_entries(earlier) {
             let size = budget.free().min(entry.len().saturating_sub(FIXED) as u64);
@@ -84,14 +95,25 @@ impl Outbox {
             let reduce = if is_costly { status_of } else { tombstone_of };
             let (degraded, room) = super::fit(&entry.write, caller, &budget, reduce);
             reserved.push(room);
-            spill.tombstones = spill.tombstones.saturating_add(u64::from(degraded.is_some()));
+            spill.tombstones = spill
+                .tombstones
+                .saturating_add(u64::from(degraded.is_some()));
             let write = degraded.as_ref().unwrap_or(&entry.write);
             let remaining = entry.give_up.since(now);
             let wait = entry.next_try.since(now);
-            let encoded = encode(&entry.claim, write, entry.lock_ttl, entry.record_ttl, remaining, wait);
+            let encoded = encode(
+                &entry.claim,
+                write,
+                entry.lock_ttl,
+                entry.record_ttl,
+                remaining,
+                wait,
+            );
             for part in [&caller.number().to_le_bytes(), encoded.as_slice()] {
                 // A response is far shorter than 4 GiB.
-                spill.bytes.extend_from_slice(&u32::try_from(part.len()).unwrap_or(0).to_le_bytes());
+                spill
+                    .bytes
+                    .extend_from_slice(&u32::try_from(part.len()).unwrap_or(0).to_le_bytes());
                 spill.bytes.extend_from_slice(part);
             }
             spill.writes = spill.writes.saturating_add(1);
@@ -116,17 +138,26 @@ impl Outbox {
         let body = body_of(bytes);
         let mut reader = Reader(body.get(offset..)?);
         let (mut writes, inflated_before) = (0, self.inflated_bytes);
-        while writes + (self.inflated_bytes - inflated_before).div_ceil(INFLATED_BYTES_PER_WRITE) < limit {
+        while writes + (self.inflated_bytes - inflated_before).div_ceil(INFLATED_BYTES_PER_WRITE)
+            < limit
+        {
             writes += 1;
             let (caller, encoded) = next_entry(&mut reader)?;
             if let Ok(count) = encoded.try_into() {
                 let count = (u32::from_le_bytes(count) as usize).min(super::MAX_WRITES);
                 self.adopted_in_gauge = self.adopted_in_gauge.saturating_add(count);
             }
-            let Some(entry) = decode(caller, encoded) else { continue };
+            let Some(entry) = decode(caller, encoded) else {
+                continue;
+            };
             let give_up = now.after(entry.remaining.min(entry.record_ttl));
             let first_try = now.after(entry.wait);
-            let terms = Terms { lock_ttl: entry.lock_ttl, record_ttl: entry.record_ttl, first_try, give_up };
+            let terms = Terms {
+                lock_ttl: entry.lock_ttl,
+                record_ttl: entry.record_ttl,
+                first_try,
+                give_up,
+            };
             self.insert(entry.claim, entry.write, &terms, now, count);
         }
         Some(body.len() - reader.0.len())
@@ -139,13 +170,28 @@ impl Outbox {
 pub fn spilled_claims(bytes: &[u8]) -> (Vec<ClaimRef>, Duration) {
     let (mut executed, mut released, mut longest) = (Vec::new(), Vec::new(), Duration::ZERO);
     // The owner of a redirect is the same in every store.
-    for Spilled { claim, write, remaining, .. } in
-        entries(bytes).filter(|entry| !entry.claim.is_of_redirect())
+    for Spilled {
+        claim,
+        write,
+        remaining,
+        ..
+    } in entries(bytes).filter(|entry| !entry.claim.is_of_redirect())
     {
         longest = longest.max(remaining);
-        if write == Write::Release { released.push(claim) } else { executed.push(claim) }
+        if write == Write::Release {
+            released.push(claim)
+        } else {
+            executed.push(claim)
+        }
     }
-    (if executed.is_empty() { released } else { executed }, longest)
+    (
+        if executed.is_empty() {
+            released
+        } else {
+            executed
+        },
+        longest,
+    )
 }
 
 fn entries(bytes: &[u8]) -> impl Iterator<Item = Spilled> {
@@ -166,7 +212,9 @@ fn next_entry<'a>(reader: &mut Reader<'a>) -> Option<(Caller, &'a [u8])> {
     loop {
         let length = u32::from_le_bytes(*reader.array()?);
         let entry = reader.take(length as usize)?;
-        let Ok(number) = entry.try_into() else { return Some((caller, entry)) };
+        let Ok(number) = entry.try_into() else {
+            return Some((caller, entry));
+        };
         caller = Caller::from_number(u64::from_le_bytes(number));
     }
 }
@@ -191,8 +239,13 @@ fn encode(
     let nothing: &[u8] = &[];
     let status;
     let (kind, reason, ttl, response) = match write {
-        Write::Complete { response, record_ttl } => (COMPLETE, 0, *record_ttl, response.as_ref()),
-        Write::Fail { reason, failed_ttl, .. } => {
+        Write::Complete {
+            response,
+            record_ttl,
+        } => (COMPLETE, 0, *record_ttl, response.as_ref()),
+        Write::Fail {
+            reason, failed_ttl, ..
+        } => {
             status = reason.status().to_le_bytes();
             (FAIL, reason.code(), *failed_ttl, status.as_slice())
         }
@@ -224,18 +277,43 @@ fn decode(caller: Caller, bytes: &[u8]) -> Option<Spilled> {
     let [kind, reason] = *reader.array::<2>()?;
     let ttl = duration(&mut reader)?;
     let write = match kind {
-        COMPLETE => Write::Complete { response: Rc::from(reader.0), record_ttl: ttl },
+        COMPLETE => Write::Complete {
+            response: Rc::from(reader.0),
+            record_ttl: ttl,
+        },
         FAIL => {
             // Version 0.1.0 wrote no status.
-            let status = reader.array().map_or(0, |status| u16::from_le_bytes(*status));
-            Write::Fail { reason: Reason::from_code(reason, status)?, failed_ttl: ttl, error: None }
+            let status = reader
+                .array()
+                .map_or(0, |status| u16::from_le_bytes(*status));
+            Write::Fail {
+                reason: Reason::from_code(reason, status)?,
+                failed_ttl: ttl,
+                error: None,
+            }
         }
         RELEASE => Write::Release,
         _ => return None,
     };
-    let wait = if write == Write::Release { ttl.min(LONGEST_WAIT) } else { Duration::ZERO };
-    let claim = ClaimRef { key, owner, fingerprint, attempt };
-    Some(Spilled { claim, write, lock_ttl, record_ttl, remaining, wait })
+    let wait = if write == Write::Release {
+        ttl.min(LONGEST_WAIT)
+    } else {
+        Duration::ZERO
+    };
+    let claim = ClaimRef {
+        key,
+        owner,
+        fingerprint,
+        attempt,
+    };
+    Some(Spilled {
+        claim,
+        write,
+        lock_ttl,
+        record_ttl,
+        remaining,
+        wait,
+    })
 }
 
 fn millis(duration: Duration) -> u64 {
@@ -265,20 +343,28 @@ mod tests {
 
     fn of(caller: u8) -> ClaimRef {
         let claim = claim_ref(caller);
-        ClaimRef { key: claim.key.of_caller(Caller::from_number(caller.into())), ..claim }
+        ClaimRef {
+            key: claim.key.of_caller(Caller::from_number(caller.into())),
+            ..claim
+        }
     }
 
     /// A response of about 1 KB.
     fn completion() -> Write {
         let mut encoder = ResponseEncoder::begin(201, [], None).unwrap();
         encoder.push(&[7; 1000]);
-        Write::Complete { response: Rc::from(encoder.finish()), record_ttl: Duration::from_secs(60) }
+        Write::Complete {
+            response: Rc::from(encoder.finish()),
+            record_ttl: Duration::from_secs(60),
+        }
     }
 
     fn adopted(bytes: &[u8], now: Timestamp) -> Vec<(ClaimRef, Write)> {
         let mut taken = Outbox::new(1 << 20);
         taken.adopt(bytes, now, &mut |_| {});
-        std::iter::from_fn(|| taken.take_due(now)).map(|(_, claim_ref, write)| (claim_ref, write)).collect()
+        std::iter::from_fn(|| taken.take_due(now))
+            .map(|(_, claim_ref, write)| (claim_ref, write))
+            .collect()
     }
 
     #[test]
@@ -288,8 +374,15 @@ mod tests {
         let response: Rc<[u8]> = Rc::from(ResponseEncoder::tombstone(201, []).unwrap());
         let record_ttl = Duration::from_secs(60);
         let writes = [
-            Write::Complete { response, record_ttl },
-            Write::Fail { reason: Reason::Status(502), failed_ttl: record_ttl, error: None },
+            Write::Complete {
+                response,
+                record_ttl,
+            },
+            Write::Fail {
+                reason: Reason::Status(502),
+                failed_ttl: record_ttl,
+                error: None,
+            },
             Write::Release,
         ];
         let mut left = Outbox::new(1 << 20);
@@ -298,7 +391,10 @@ mod tests {
         }
         let spill = left.spill(&[], 1 << 20, now);
         assert_eq!((spill.writes, spill.tombstones), (3, 0));
-        assert_eq!(adopted(&spill.bytes, now), (1..).map(claim_ref).zip(writes).collect::<Vec<_>>());
+        assert_eq!(
+            adopted(&spill.bytes, now),
+            (1..).map(claim_ref).zip(writes).collect::<Vec<_>>()
+        );
     }
 
     /// The renewal says how long the record is kept: with the time that is left for trying, a claim that nobody may
@@ -309,7 +405,11 @@ mod tests {
         let (lock_ttl, record_ttl) = (rule.lock_ttl, rule.record_ttl);
         let now = Timestamp::from_millis(5_000);
         let mut left = Outbox::new(1 << 20);
-        let fail = Write::Fail { reason: Reason::Timeout, failed_ttl: record_ttl, error: None };
+        let fail = Write::Fail {
+            reason: Reason::Timeout,
+            failed_ttl: record_ttl,
+            error: None,
+        };
         left.push(claim_ref(1), fail.clone(), &rule, now, &mut |_| {});
         let late = now.after(record_ttl).as_millis() - 10_000;
         let bytes = left.spill(&[], 1 << 20, Timestamp::from_millis(late)).bytes;
@@ -320,9 +420,21 @@ mod tests {
         let due = now.after(lock_ttl / 3);
         assert_eq!(
             taken.take_due(due),
-            Some((EntryId(0), claim_ref(1), Write::Renew { lock_ttl, record_ttl }))
+            Some((
+                EntryId(0),
+                claim_ref(1),
+                Write::Renew {
+                    lock_ttl,
+                    record_ttl
+                }
+            ))
         );
-        taken.settle(EntryId(0), Err(crate::store::StoreError::Unavailable), due, &mut |_| {});
+        taken.settle(
+            EntryId(0),
+            Err(crate::store::StoreError::Unavailable),
+            due,
+            &mut |_| {},
+        );
         assert!(taken.is_empty(), "its time is over as it was before");
     }
 
@@ -350,7 +462,10 @@ mod tests {
             }
             let (taken, case) = (adopted(&bytes, now), format!("{workers} floods of {flood}"));
             let whole = |caller, write: &Write| {
-                taken.iter().filter(|kept| kept.0 == of(caller) && kept.1 == *write).count()
+                taken
+                    .iter()
+                    .filter(|kept| kept.0 == of(caller) && kept.1 == *write)
+                    .count()
             };
             assert!(kept.contains(&whole(1, write)), "{case}");
             assert_eq!(whole(2, own), 1, "{case}");
@@ -367,7 +482,13 @@ mod tests {
         let spill = outbox.spill(&[], 500_000, now);
         assert!(spill.tombstones > 0);
         let taken = adopted(&spill.bytes, now);
-        assert_eq!(taken.iter().filter(|(_, write)| matches!(write, Write::Complete { .. })).count(), 1_200);
+        assert_eq!(
+            taken
+                .iter()
+                .filter(|(_, write)| matches!(write, Write::Complete { .. }))
+                .count(),
+            1_200
+        );
     }
 
     #[test]
@@ -375,9 +496,13 @@ mod tests {
         let rule = Rc::new(fixture::rule());
         let now = Timestamp::from_millis(5_000);
         let response = || {
-            let mut encoder = ResponseEncoder::begin(201, [(&b"location"[..], &b"/1"[..])], None).unwrap();
+            let mut encoder =
+                ResponseEncoder::begin(201, [(&b"location"[..], &b"/1"[..])], None).unwrap();
             encoder.push(&[7; 1000]);
-            Write::Complete { response: Rc::from(encoder.finish()), record_ttl: Duration::from_secs(60) }
+            Write::Complete {
+                response: Rc::from(encoder.finish()),
+                record_ttl: Duration::from_secs(60),
+            }
         };
         let mut left = Outbox::new(1 << 20);
         for index in 1..=4 {
@@ -389,8 +514,12 @@ mod tests {
         let taken = adopted(&spill.bytes, now);
         assert_eq!((taken.len(), &taken[0].1), (4, &response()));
         for (_, write) in &taken[1..] {
-            let is_tombstone = matches!(write, Write::Complete { response, .. } if response.len() <= 1000);
-            assert!(is_tombstone || matches!(write, Write::Fail { .. }), "{write:?}");
+            let is_tombstone =
+                matches!(write, Write::Complete { response, .. } if response.len() <= 1000);
+            assert!(
+                is_tombstone || matches!(write, Write::Fail { .. }),
+                "{write:?}"
+            );
         }
     }
 }

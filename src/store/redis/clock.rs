@@ -14,7 +14,10 @@ pub struct RedisClock {
 
 impl Default for RedisClock {
     fn default() -> Self {
-        Self { ahead: [None; RANGES], latest: None }
+        Self {
+            ahead: [None; RANGES],
+            latest: None,
+        }
     }
 }
 
@@ -22,7 +25,9 @@ impl RedisClock {
     /// Estimates Redis's clock at `now + time`. Returns zero until a reply has reported the time.
     #[must_use]
     pub fn after(&self, range: usize, now: Timestamp, time: Duration) -> u64 {
-        let Some(ahead) = self.ahead.get(range).copied().flatten().or(self.latest) else { return 0 };
+        let Some(ahead) = self.ahead.get(range).copied().flatten().or(self.latest) else {
+            return 0;
+        };
         now.after(time).as_millis().saturating_add_signed(ahead)
     }
 

@@ -159,7 +159,8 @@ impl PendingCommand {
     }
 
     pub(super) fn caller(&self) -> Caller {
-        self.operation().map_or(Caller::UNKNOWN, |operation| operation.store_key().caller())
+        self.operation()
+            .map_or(Caller::UNKNOWN, |operation| operation.store_key().caller())
     }
 
     pub(super) fn class(&self) -> Class {
@@ -172,14 +173,29 @@ impl PendingCommand {
     }
 
     const fn operation(&self) -> Option<&Operation> {
-        if let Command::Operation { operation, .. } = &self.command { Some(operation) } else { None }
+        if let Command::Operation { operation, .. } = &self.command {
+            Some(operation)
+        } else {
+            None
+        }
     }
 
     fn upload(&self) -> Option<Upload<'_>> {
-        let Operation::Write(claim, Write::Complete { response, record_ttl }) = self.operation()? else {
+        let Operation::Write(
+            claim,
+            Write::Complete {
+                response,
+                record_ttl,
+            },
+        ) = self.operation()?
+        else {
             return None;
         };
-        Some(Upload { claim, response, record_ttl: *record_ttl })
+        Some(Upload {
+            claim,
+            response,
+            record_ttl: *record_ttl,
+        })
     }
 
     /// Whether it is a download that has no memory yet.
@@ -190,7 +206,10 @@ impl PendingCommand {
     pub(super) fn reserve_memory(&mut self, context: &Context) {
         let caller = self.caller();
         if let Step::Download(download) = &mut self.step {
-            download.reservation = context.downloads.reserve(caller, download.length as u64).ok();
+            download.reservation = context
+                .downloads
+                .reserve(caller, download.length as u64)
+                .ok();
         }
     }
 
@@ -202,17 +221,26 @@ impl PendingCommand {
             (Step::Whole, Some(upload)) => (upload.response.len(), 0),
             (Step::Upload(offset), Some(upload)) => (upload.part(*offset, room).len(), 0),
             (Step::Download(download), _) => (download.missing().min(room), 0),
-            (Step::Whole, None) if matches!(self.operation(), Some(Operation::Claim(_))) => (0, room),
+            (Step::Whole, None) if matches!(self.operation(), Some(Operation::Claim(_))) => {
+                (0, room)
+            }
             (Step::Whole | Step::Outcome | Step::Upload(_), _) => (0, 0),
         };
-        let script = self.script(&context.scripts).map_or(0, |script| script.called(self.call).1.len());
-        (COMMAND_BYTES + script + carried + self.operation().map_or(0, Operation::label_bytes), offered)
+        let script = self
+            .script(&context.scripts)
+            .map_or(0, |script| script.called(self.call).1.len());
+        (
+            COMMAND_BYTES + script + carried + self.operation().map_or(0, Operation::label_bytes),
+            offered,
+        )
     }
 
     /// Splits a completion whose response is longer than `bytes`, and returns whether it did.
     fn store_outcome_first_above(&mut self, bytes: usize) -> bool {
         let is_split = matches!(self.step, Step::Whole)
-            && self.upload().is_some_and(|upload| upload.response.len() > bytes);
+            && self
+                .upload()
+                .is_some_and(|upload| upload.response.len() > bytes);
         if is_split {
             (self.step, self.call) = (Step::Outcome, Call::Name);
         }
@@ -228,8 +256,14 @@ impl PendingCommand {
     }
 
     /// Whether a waiting job has timed out, if Redis last answered at `replied_at`.
-    pub(super) fn has_expired(&self, replied_at: Timestamp, context: &Context, now: Timestamp) -> bool {
-        now >= self.deadline_after(replied_at, context) || (self.failures == 0 && now >= self.patience)
+    pub(super) fn has_expired(
+        &self,
+        replied_at: Timestamp,
+        context: &Context,
+        now: Timestamp,
+    ) -> bool {
+        now >= self.deadline_after(replied_at, context)
+            || (self.failures == 0 && now >= self.patience)
     }
 
     /// Takes the time that the job has waited for its turn off its timeout.
@@ -243,13 +277,20 @@ impl PendingCommand {
     }
 
     fn deadline_after(&self, replied_at: Timestamp, context: &Context) -> Timestamp {
-        if self.failures == 0 { self.deadline.max(replied_at.after(context.timeout)) } else { self.deadline }
+        if self.failures == 0 {
+            self.deadline.max(replied_at.after(context.timeout))
+        } else {
+            self.deadline
+        }
     }
 
     /// Returns the timeout for an attempt starting now.
     #[must_use]
     pub fn time_for_try(&self, context: &Context, now: Timestamp) -> Duration {
-        context.attempt_timeout().min(self.deadline.since(now)).max(Duration::from_millis(1))
+        context
+            .attempt_timeout()
+            .min(self.deadline.since(now))
+            .max(Duration::from_millis(1))
     }
 
     /// Whether the current attempt has timed out.
@@ -267,12 +308,21 @@ impl PendingCommand {
     pub fn argv(&mut self, context: &mut Context, now: Timestamp) -> Vec<Cow<'_, [u8]>> {
         self.nonce = context.next_nonce();
         self.until = now.after(context.attempt_timeout()).min(self.deadline);
-        let not_after = context.clock.after(range_of_slot(self.slot), now, self.until.since(now));
+        let not_after = context
+            .clock
+            .after(range_of_slot(self.slot), now, self.until.since(now));
         if let (Step::Outcome, Some(upload)) = (&self.step, self.upload()) {
-            context.inflatable_bytes =
-                context.inflatable_bytes.saturating_sub(inflated_length(upload.response));
+            context.inflatable_bytes = context
+                .inflatable_bytes
+                .saturating_sub(inflated_length(upload.response));
         }
-        let Context { key_prefix, scripts, grace, sends_identity, .. } = &*context;
+        let Context {
+            key_prefix,
+            scripts,
+            grace,
+            sends_identity,
+            ..
+        } = &*context;
         let operation = match &self.command {
             Command::Operation { operation, .. } => operation,
             Command::Eviction(range) => return eviction::argv(key_prefix, *range, self.nonce),
@@ -287,11 +337,15 @@ impl PendingCommand {
             (Step::Download(download), _) => download.push_arguments(&mut argv, self.room),
             (Step::Whole | Step::Outcome | Step::Upload(_), _) => {
                 operation.push_arguments(&mut argv);
-                let identity = sends_identity.then(|| operation.identity()).flatten().map(Cow::Owned);
+                let identity = sends_identity
+                    .then(|| operation.identity())
+                    .flatten()
+                    .map(Cow::Owned);
                 if let Operation::Claim(claim) = operation {
                     let outage = text(if self.suspects_outage { "1" } else { "0" });
                     argv.extend([decimal(self.room as u64), millis(*grace), outage]);
-                    let labels = Some(claim.provenance.labels.as_str()).filter(|labels| !labels.is_empty());
+                    let labels =
+                        Some(claim.provenance.labels.as_str()).filter(|labels| !labels.is_empty());
                     argv.extend([
                         identity.unwrap_or(text(ABSENT)),
                         labels.unwrap_or(ABSENT).as_bytes().into(),
@@ -347,7 +401,9 @@ impl PendingCommand {
     /// Returns the operation's result, or moves to its next step.
     fn read(&mut self, words: &[Value<'_>]) -> Result<Option<Answer>, Fault> {
         if let Step::Download(download) = &mut self.step {
-            return Ok(download.on_reply(words)?.map(|reply| Answer::Claim(Ok(reply))));
+            return Ok(download
+                .on_reply(words)?
+                .map(|reply| Answer::Claim(Ok(reply))));
         }
         self.step = if let Some(Operation::Claim(claim)) = self.operation() {
             let asked = claim.terms.fingerprint;
@@ -356,7 +412,8 @@ impl PendingCommand {
                 None => {
                     let reply = read_claim(words)?;
                     let is_same = reply.fingerprint() == Some(asked);
-                    self.arrival = Arrival::follow(self.arrival.take(), &reply, words).filter(|_| is_same);
+                    self.arrival =
+                        Arrival::follow(self.arrival.take(), &reply, words).filter(|_| is_same);
                     if self.arrival.is_none() {
                         return Ok(Some(Answer::Claim(Ok(reply))));
                     }
@@ -377,8 +434,12 @@ impl PendingCommand {
         (self.cause, self.deadline) = (None, now.after(context.timeout));
         // The outbox continues an upload, but a download that ends is lost.
         if let Step::Download(_) = self.step {
-            let end = self.asked_at.after(context.timeout.saturating_mul(TIMEOUTS_OF_A_DOWNLOAD));
-            self.patience = now.after(context.timeout.saturating_mul(TIMEOUTS_OF_PATIENCE)).min(end);
+            let end = self
+                .asked_at
+                .after(context.timeout.saturating_mul(TIMEOUTS_OF_A_DOWNLOAD));
+            self.patience = now
+                .after(context.timeout.saturating_mul(TIMEOUTS_OF_PATIENCE))
+                .min(end);
         }
         Settled::Again(self)
     }
@@ -414,7 +475,12 @@ impl PendingCommand {
     }
 
     /// Handles a failed attempt that has not reached Redis.
-    pub(super) fn fail_unsent(mut self, cause: Cause, context: &mut Context, now: Timestamp) -> Settled {
+    pub(super) fn fail_unsent(
+        mut self,
+        cause: Cause,
+        context: &mut Context,
+        now: Timestamp,
+    ) -> Settled {
         context.note(cause);
         self.cause = Some(cause);
         self.failures = self.failures.saturating_add(1);
@@ -438,15 +504,21 @@ impl PendingCommand {
             {
                 Settled::Answered(ticket, Answer::UploadInterrupted, self.quiet_at)
             }
-            Command::Operation { .. } | Command::Eviction(_) => self.answer_error(StoreError::Unavailable),
+            Command::Operation { .. } | Command::Eviction(_) => {
+                self.answer_error(StoreError::Unavailable)
+            }
         }
     }
 
     fn answer_error(self, error: StoreError) -> Settled {
-        let Command::Operation { ticket, operation } = self.command else { return Settled::Eviction(None) };
+        let Command::Operation { ticket, operation } = self.command else {
+            return Settled::Eviction(None);
+        };
         let answer = match (self.step, operation) {
             (Step::Download(_), _) => Answer::Claim(Err(StoreError::Interrupted)),
-            (_, Operation::Claim(_)) => Answer::Claim(self.arrival.map(|arrival| arrival.reply).ok_or(error)),
+            (_, Operation::Claim(_)) => {
+                Answer::Claim(self.arrival.map(|arrival| arrival.reply).ok_or(error))
+            }
             (_, Operation::Write(..) | Operation::Probe(..)) => Answer::Write(Err(error)),
         };
         Settled::Answered(ticket, answer, self.quiet_at)

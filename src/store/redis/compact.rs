@@ -40,7 +40,12 @@ pub type Fields = Vec<(&'static str, Vec<u8>)>;
 /// Returns the fields that a hash of this record would have, with `response` last. `None` for a foreign or truncated string.
 #[must_use]
 pub fn fields(value: &[u8]) -> Option<Fields> {
-    let Head { mut fields, state, response_bytes, rest } = Head::read(value)?;
+    let Head {
+        mut fields,
+        state,
+        response_bytes,
+        rest,
+    } = Head::read(value)?;
     let (response, parts) = rest.split_at_checked(response_bytes)?;
     if !parts.is_empty() {
         (state == b'u').then(|| fields.push(("part:bytes", text(parts.len()))))?;
@@ -90,20 +95,26 @@ impl<'a> Head<'a> {
         ];
         let response_bytes = usize::try_from(u32::from_be_bytes(take(rest)?)).ok()?;
         let text_bytes = usize::from(u16::from_be_bytes(take(rest)?));
-        let texts = rest.split_off(..text_bytes)?.split_inclusive(|byte| *byte == 0);
+        let texts = rest
+            .split_off(..text_bytes)?
+            .split_inclusive(|byte| *byte == 0);
         let mut is_resolved = false;
         for (name, ended) in TEXTS.into_iter().zip(texts) {
             let content = ended.strip_suffix(&[0])?;
             is_resolved |= name == "resolved_at" && !content.is_empty();
             // Any other empty text only keeps the place for a later one.
-            let may_be_empty =
-                matches!(name, "rule" | "trace" | "request") || is_resolved && name.starts_with("resolved_");
+            let may_be_empty = matches!(name, "rule" | "trace" | "request")
+                || is_resolved && name.starts_with("resolved_");
             if !content.is_empty() || may_be_empty {
                 fields.push((name, content.to_vec()));
             }
         }
         if matches!(state, b'i' | b'u') {
-            let deadline = if state == b'i' { "lease_until" } else { "response_until" };
+            let deadline = if state == b'i' {
+                "lease_until"
+            } else {
+                "response_until"
+            };
             fields.push((deadline, text(f64::from_be_bytes(take(rest)?))));
             let optional = [
                 ("grace_lease", text(f64::from_be_bytes(take(rest)?))),
@@ -113,7 +124,12 @@ impl<'a> Head<'a> {
             fields.extend(optional.into_iter().filter(|(_, number)| number != b"0"));
         }
         let fits = value.len().saturating_sub(rest.len()) <= HEAD_BYTES;
-        fits.then_some(Self { fields, state, response_bytes, rest })
+        fits.then_some(Self {
+            fields,
+            state,
+            response_bytes,
+            rest,
+        })
     }
 }
 

@@ -89,7 +89,10 @@ impl Context {
     /// way: a text is forty times as long as a command, and one is enough.
     pub(super) fn is_first_to_miss(&mut self, sha1: &'static str, nonce: u64) -> bool {
         let age = |nonce: u64| self.last_nonce.wrapping_sub(nonce);
-        let is_first = self.missed.get(sha1).is_none_or(|missed| age(nonce) < age(*missed));
+        let is_first = self
+            .missed
+            .get(sha1)
+            .is_none_or(|missed| age(nonce) < age(*missed));
         if is_first {
             self.missed.insert(sha1, self.last_nonce);
         }
@@ -104,7 +107,8 @@ impl Context {
     /// Whether a script has run within `time`.
     #[must_use]
     pub fn has_replied_within(&self, time: Duration, now: Timestamp) -> bool {
-        self.replied_at.is_some_and(|replied_at| now.since(replied_at) <= time)
+        self.replied_at
+            .is_some_and(|replied_at| now.since(replied_at) <= time)
     }
 
     /// Returns the causes of failures since the last call.

@@ -60,7 +60,10 @@ impl Eviction {
             (Some(maxmemory), policy)
                 if (1..=LONGEST_POLICY).contains(&policy.len()) && policy.iter().all(is_word) =>
             {
-                Self::Drops { policy: String::from_utf8_lossy(policy).into_owned(), maxmemory }
+                Self::Drops {
+                    policy: String::from_utf8_lossy(policy).into_owned(),
+                    maxmemory,
+                }
             }
             (_, _) => Self::Unknown,
         }
@@ -191,24 +194,36 @@ impl EvictionWatch {
 /// Returns a key in this range of slots.
 pub(super) fn key(key_prefix: &str, range: usize) -> String {
     let mut names = (0..MAX_NAMES).map(|number| format!("{key_prefix}{number}:{KEY}"));
-    names.find(|name| range_of(name.as_bytes()) == range).unwrap_or_else(|| [key_prefix, KEY].concat())
+    names
+        .find(|name| range_of(name.as_bytes()) == range)
+        .unwrap_or_else(|| [key_prefix, KEY].concat())
 }
 
 /// The command that asks the server of this range.
 #[must_use]
 pub fn argv(key_prefix: &str, range: usize, nonce: u64) -> Vec<Cow<'static, [u8]>> {
     let words = [&b"EVAL"[..], SCRIPT.as_bytes(), b"1"].map(Cow::Borrowed);
-    let arguments = [key(key_prefix, range), nonce.to_string(), u64::MAX.to_string()];
-    words.into_iter().chain(arguments.map(|argument| Cow::Owned(argument.into_bytes()))).collect()
+    let arguments = [
+        key(key_prefix, range),
+        nonce.to_string(),
+        u64::MAX.to_string(),
+    ];
+    words
+        .into_iter()
+        .chain(arguments.map(|argument| Cow::Owned(argument.into_bytes())))
+        .collect()
 }
 
 /// Parses the script's reply; `None` if it is unexpected.
 #[must_use]
 pub fn read(words: &[Value<'_>]) -> Option<Report> {
     let (eviction, server) = match words {
-        [Value::Bulk(b"memory"), Value::Bulk(maxmemory), Value::Bulk(policy), server @ ..] => {
-            (Eviction::of(maxmemory, policy), server)
-        }
+        [
+            Value::Bulk(b"memory"),
+            Value::Bulk(maxmemory),
+            Value::Bulk(policy),
+            server @ ..,
+        ] => (Eviction::of(maxmemory, policy), server),
         [Value::Bulk(b"memory" | b"unknown"), ..] => (Eviction::Unknown, [].as_slice()),
         _ => return None,
     };
@@ -226,14 +241,23 @@ mod tests {
     use super::*;
 
     fn drops(policy: &str) -> Eviction {
-        Eviction::Drops { policy: policy.to_owned(), maxmemory: 1_048_576 }
+        Eviction::Drops {
+            policy: policy.to_owned(),
+            maxmemory: 1_048_576,
+        }
     }
 
     #[test]
     fn only_a_bound_and_a_policy_that_drops_evict() {
         for (words, expected) in [
-            (&["memory", "1048576", "allkeys-lru"][..], Some(drops("allkeys-lru"))),
-            (&["memory", "1048576", "volatile-ttl"], Some(drops("volatile-ttl"))),
+            (
+                &["memory", "1048576", "allkeys-lru"][..],
+                Some(drops("allkeys-lru")),
+            ),
+            (
+                &["memory", "1048576", "volatile-ttl"],
+                Some(drops("volatile-ttl")),
+            ),
             (&["memory", "1048576", "noeviction"], Some(Eviction::Keeps)),
             (&["memory", "0", "allkeys-lru"], Some(Eviction::Keeps)),
             (&["memory", "1048576"], Some(Eviction::Unknown)),
@@ -243,8 +267,15 @@ mod tests {
             (&["memory", "-1", "allkeys-lru"], Some(Eviction::Unknown)),
             (&["applied"], None),
         ] {
-            let values: Vec<_> = words.iter().map(|word| Value::Bulk(word.as_bytes())).collect();
-            assert_eq!(read(&values).map(|report| report.eviction), expected, "{words:?}");
+            let values: Vec<_> = words
+                .iter()
+                .map(|word| Value::Bulk(word.as_bytes()))
+                .collect();
+            assert_eq!(
+                read(&values).map(|report| report.eviction),
+                expected,
+                "{words:?}"
+            );
         }
     }
 
@@ -252,7 +283,12 @@ mod tests {
     fn it_asks_at_once_and_then_from_time_to_time_and_says_what_is_news() {
         let at = |seconds: u64| Timestamp::from_millis(seconds * 1_000);
         let mut watch = EvictionWatch::new(Duration::from_secs(600));
-        assert!(watch.begin(at(5)) && watch.on_answer(report(Eviction::Keeps, false), at(5)).is_none());
+        assert!(
+            watch.begin(at(5))
+                && watch
+                    .on_answer(report(Eviction::Keeps, false), at(5))
+                    .is_none()
+        );
         assert!(!watch.begin(at(604)));
         let mut now = 5;
         for (found, told, is_evicting) in [
@@ -266,30 +302,54 @@ mod tests {
             now += 600;
             assert!(watch.begin(at(now)));
             assert_eq!(
-                (watch.on_answer(report(found, false), at(now)), watch.is_evicting()),
+                (
+                    watch.on_answer(report(found, false), at(now)),
+                    watch.is_evicting()
+                ),
                 (told, is_evicting)
             );
         }
         // Without an answer nothing is known anew, and the next check comes soon.
         assert!(watch.begin(at(7_000)));
-        assert_eq!((watch.on_answer(None, at(7_000)), watch.is_evicting()), (None, true));
+        assert_eq!(
+            (watch.on_answer(None, at(7_000)), watch.is_evicting()),
+            (None, true)
+        );
         assert!(!watch.begin(at(7_009)) && watch.begin(at(7_010)));
     }
 
     #[test]
     fn on_a_cluster_it_asks_in_every_range_even_if_a_server_is_silent() {
-        let (mut watch, now) = (EvictionWatch::new(Duration::from_secs(600)), Timestamp::default());
+        let (mut watch, now) = (
+            EvictionWatch::new(Duration::from_secs(600)),
+            Timestamp::default(),
+        );
         assert!(watch.begin(now));
         let mut told = Vec::new();
         for range in 0..RANGES {
-            assert_eq!((watch.asking(), range_of(key("idem:", range).as_bytes())), (Some(range), range));
-            let found = if range == 40 { drops("allkeys-lru") } else { Eviction::Keeps };
+            assert_eq!(
+                (watch.asking(), range_of(key("idem:", range).as_bytes())),
+                (Some(range), range)
+            );
+            let found = if range == 40 {
+                drops("allkeys-lru")
+            } else {
+                Eviction::Keeps
+            };
             told.extend(watch.on_answer(report(found, true).filter(|_| range != 20), now));
         }
-        assert_eq!((told, watch.is_evicting(), watch.asking()), (vec![drops("allkeys-lru")], true, None));
+        assert_eq!(
+            (told, watch.is_evicting(), watch.asking()),
+            (vec![drops("allkeys-lru")], true, None)
+        );
     }
 
     fn report(eviction: Eviction, is_cluster: bool) -> Option<Report> {
-        Some(Report { eviction, is_cluster, ignores_min_replicas: false, is_without_aof: false })
+        Some(Report {
+            eviction,
+            is_cluster,
+            ignores_min_replicas: false,
+            is_without_aof: false,
+        })
     }
 }

@@ -142,7 +142,10 @@ impl Cause {
     /// Whether a new connection may do better: the address may lead to another primary by now, or the login may succeed.
     #[must_use]
     pub const fn needs_new_connection(self) -> bool {
-        matches!(self, Self::ReadOnly | Self::Loading | Self::NoReplicas | Self::NotAllowed)
+        matches!(
+            self,
+            Self::ReadOnly | Self::Loading | Self::NoReplicas | Self::NotAllowed
+        )
     }
 
     /// Whether a shorter command may succeed where this one has failed.
@@ -194,8 +197,14 @@ mod tests {
     #[test]
     fn every_error_reply_is_a_fault() {
         for (error, fault) in [
-            ("NOSCRIPT No matching script. Please use EVAL.", Fault::NoScript),
-            ("WRONGTYPE Operation against a key holding the wrong kind of value", Fault::Unreadable),
+            (
+                "NOSCRIPT No matching script. Please use EVAL.",
+                Fault::NoScript,
+            ),
+            (
+                "WRONGTYPE Operation against a key holding the wrong kind of value",
+                Fault::Unreadable,
+            ),
             (
                 "OOM command not allowed when used memory > 'maxmemory'.",
                 Fault::Unavailable(Cause::OutOfMemory),
@@ -205,14 +214,38 @@ mod tests {
                  allowed when used memory > 'maxmemory'.",
                 Fault::Unavailable(Cause::OutOfMemory),
             ),
-            ("READONLY You can't write against a read only replica.", Fault::Unavailable(Cause::ReadOnly)),
-            ("MISCONF Redis is configured to save RDB snapshots", Fault::Unavailable(Cause::Misconfigured)),
-            ("LOADING Redis is loading the dataset in memory", Fault::Unavailable(Cause::Loading)),
-            ("CLUSTERDOWN The cluster is down", Fault::Unavailable(Cause::ClusterDown)),
-            ("MOVED 3999 127.0.0.1:6381", Fault::Unavailable(Cause::Redirected)),
-            ("NOAUTH Authentication required.", Fault::Unavailable(Cause::NotAllowed)),
-            ("upstream failure", Fault::Unavailable(Cause::UpstreamFailure)),
-            ("no upstream host", Fault::Unavailable(Cause::NoUpstreamHost)),
+            (
+                "READONLY You can't write against a read only replica.",
+                Fault::Unavailable(Cause::ReadOnly),
+            ),
+            (
+                "MISCONF Redis is configured to save RDB snapshots",
+                Fault::Unavailable(Cause::Misconfigured),
+            ),
+            (
+                "LOADING Redis is loading the dataset in memory",
+                Fault::Unavailable(Cause::Loading),
+            ),
+            (
+                "CLUSTERDOWN The cluster is down",
+                Fault::Unavailable(Cause::ClusterDown),
+            ),
+            (
+                "MOVED 3999 127.0.0.1:6381",
+                Fault::Unavailable(Cause::Redirected),
+            ),
+            (
+                "NOAUTH Authentication required.",
+                Fault::Unavailable(Cause::NotAllowed),
+            ),
+            (
+                "upstream failure",
+                Fault::Unavailable(Cause::UpstreamFailure),
+            ),
+            (
+                "no upstream host",
+                Fault::Unavailable(Cause::NoUpstreamHost),
+            ),
             ("ERR unknown command", Fault::Unavailable(Cause::OtherError)),
             ("", Fault::Unavailable(Cause::OtherError)),
         ] {
@@ -230,13 +263,18 @@ mod tests {
             "ERR Protocol error: unauthenticated multibulk length",
             "ERR Protocol error: unauthenticated bulk length",
         ] {
-            assert_eq!(Fault::of_error(error.as_bytes()), Fault::Unavailable(Cause::NotAllowed), "{error}");
+            assert_eq!(
+                Fault::of_error(error.as_bytes()),
+                Fault::Unavailable(Cause::NotAllowed),
+                "{error}"
+            );
         }
     }
 
     #[test]
     fn words_are_told_apart() {
-        let words: std::collections::BTreeSet<&str> = Cause::ALL.iter().map(|cause| cause.as_str()).collect();
+        let words: std::collections::BTreeSet<&str> =
+            Cause::ALL.iter().map(|cause| cause.as_str()).collect();
         assert_eq!(words.len(), Cause::ALL.len());
     }
 }

@@ -69,7 +69,11 @@ pub fn encode(dialect: Dialect, argv: &[Cow<'_, [u8]>]) -> Encoded {
             }
         }
     };
-    Encoded { path, headers, body }
+    Encoded {
+        path,
+        headers,
+        body,
+    }
 }
 
 /// Converts the reply to exactly one RESP value.
@@ -80,7 +84,9 @@ pub fn answer(dialect: Dialect, answer: &[u8]) -> Option<Cow<'_, [u8]>> {
         Dialect::Webdis => Cow::Borrowed(answer),
         Dialect::UpstashResp2 => Cow::Borrowed(without_frame(answer).unwrap_or(answer)),
     };
-    decode(&value).is_ok_and(|(_, rest)| rest.is_empty()).then_some(value)
+    decode(&value)
+        .is_ok_and(|(_, rest)| rest.is_empty())
+        .then_some(value)
 }
 
 fn push_segment(path: &mut String, word: &[u8]) {
@@ -90,7 +96,10 @@ fn push_segment(path: &mut String, word: &[u8]) {
 }
 
 fn push_json(out: &mut Vec<u8>, argv: &[Cow<'_, [u8]>]) {
-    let words: Vec<&str> = argv.iter().filter_map(|word| std::str::from_utf8(word).ok()).collect();
+    let words: Vec<&str> = argv
+        .iter()
+        .filter_map(|word| std::str::from_utf8(word).ok())
+        .collect();
     out.extend(serde_json::to_vec(&[words]).unwrap_or_default());
 }
 
@@ -120,8 +129,12 @@ fn from_json(answer: &[u8]) -> Option<Vec<u8>> {
 }
 
 fn push_result(out: &mut Vec<u8>, item: &Json) -> Option<()> {
-    let Json::Object(members) = item else { return None };
-    let [(name, value)] = members.as_slice() else { return None };
+    let Json::Object(members) = item else {
+        return None;
+    };
+    let [(name, value)] = members.as_slice() else {
+        return None;
+    };
     match (name.as_str(), value) {
         ("error", Json::Text(text)) => {
             out.push(b'-');
@@ -166,28 +179,42 @@ mod tests {
     /// No byte of a word can end it, begin a query or choose a format.
     #[test]
     fn webdis_gets_one_command_with_every_byte_that_means_something_encoded() {
-        let encoded = encode(Webdis, &argv(&[b"EVALSHA", b"a/b.c?d#e%f+g:h i\r\n\x00\x80", b""]));
+        let encoded = encode(
+            Webdis,
+            &argv(&[b"EVALSHA", b"a/b.c?d#e%f+g:h i\r\n\x00\x80", b""]),
+        );
         assert_eq!(
             String::from_utf8(encoded.body).unwrap(),
             "EVALSHA/a%2Fb%2Ec%3Fd%23e%25f%2Bg%3Ah%20i%0D%0A%00%80/.raw"
         );
         assert!(answer(Webdis, b"*2\r\n$7\r\nclaimed\r\n$1\r\n1\r\n").is_some());
         assert!(answer(Webdis, b"-NOSCRIPT\r\n").is_some());
-        for broken in [&b""[..], b"*2\r\n$7\r\nclaimed\r\n", b":1\r\n:1\r\n", b"{\"EVALSHA\":[]}"] {
+        for broken in [
+            &b""[..],
+            b"*2\r\n$7\r\nclaimed\r\n",
+            b":1\r\n:1\r\n",
+            b"{\"EVALSHA\":[]}",
+        ] {
             assert_eq!(answer(Webdis, broken), None, "{}", broken.escape_ascii());
         }
     }
 
     #[test]
     fn upstash_gets_text_as_a_pipeline_and_bytes_as_a_body() {
-        let encoded = encode(UpstashResp2, &argv(&[b"EVAL", "return \"\\\n\u{1}\u{e9}\"".as_bytes()]));
+        let encoded = encode(
+            UpstashResp2,
+            &argv(&[b"EVAL", "return \"\\\n\u{1}\u{e9}\"".as_bytes()]),
+        );
         assert_eq!(encoded.path, "/pipeline");
         assert_eq!(
             String::from_utf8(encoded.body).unwrap(),
             "[[\"EVAL\",\"return \\\"\\\\\\n\\u0001\u{e9}\\\"\"]]"
         );
         let encoded = encode(UpstashBase64, &argv(&[b"SET", b"a:b", b"\xff\x00"]));
-        assert_eq!((encoded.path.as_str(), &*encoded.body), ("/SET/a%3Ab", &b"\xff\x00"[..]));
+        assert_eq!(
+            (encoded.path.as_str(), &*encoded.body),
+            ("/SET/a%3Ab", &b"\xff\x00"[..])
+        );
         assert_eq!(encoded.headers, [("upstash-encoding", "base64")]);
     }
 
@@ -197,19 +224,34 @@ mod tests {
         let framed = [&b"*1\r\n"[..], one].concat();
         assert_eq!(answer(UpstashResp2, one).as_deref(), Some(one));
         assert_eq!(answer(UpstashResp2, &framed).as_deref(), Some(one));
-        assert_eq!(answer(UpstashResp2, b"*1\r\n-ERR\r\n").as_deref(), Some(&b"-ERR\r\n"[..]));
+        assert_eq!(
+            answer(UpstashResp2, b"*1\r\n-ERR\r\n").as_deref(),
+            Some(&b"-ERR\r\n"[..])
+        );
         for broken in [&b""[..], &framed[..framed.len() - 1], b"*1\r\n"] {
-            assert_eq!(answer(UpstashResp2, broken), None, "{}", broken.escape_ascii());
+            assert_eq!(
+                answer(UpstashResp2, broken),
+                None,
+                "{}",
+                broken.escape_ascii()
+            );
         }
     }
 
     #[test]
     fn a_json_result_becomes_a_value() {
-        let read =
-            |text: &str| answer(UpstashBase64, text.as_bytes()).map(|value| value.escape_ascii().to_string());
+        let read = |text: &str| {
+            answer(UpstashBase64, text.as_bytes()).map(|value| value.escape_ascii().to_string())
+        };
         for (text, value) in [
-            ("[{\"result\":[\"Y2xhaW1lZA==\",1,null]}]", "*3\\r\\n$7\\r\\nclaimed\\r\\n:1\\r\\n$-1\\r\\n"),
-            ("{\"error\":\"NOSCRIPT no\\r\\n+OK\"}", "-NOSCRIPT no+OK\\r\\n"),
+            (
+                "[{\"result\":[\"Y2xhaW1lZA==\",1,null]}]",
+                "*3\\r\\n$7\\r\\nclaimed\\r\\n:1\\r\\n$-1\\r\\n",
+            ),
+            (
+                "{\"error\":\"NOSCRIPT no\\r\\n+OK\"}",
+                "-NOSCRIPT no+OK\\r\\n",
+            ),
             ("{\"result\":\"/+8=\"}", "$2\\r\\n\\xff\\xef\\r\\n"),
         ] {
             assert_eq!(read(text).as_deref(), Some(value), "{text}");
@@ -239,7 +281,11 @@ mod tests {
             ("Zm9vYg==", b"foob"),
             ("AP/+", b"\x00\xff\xfe"),
         ] {
-            assert_eq!(from_base64(text.as_bytes()).as_deref(), Some(bytes), "{text}");
+            assert_eq!(
+                from_base64(text.as_bytes()).as_deref(),
+                Some(bytes),
+                "{text}"
+            );
         }
         for text in ["Z", "Zg", "Zg=", "Z===", "====", "Zg==Zg==", "Zm9_", "Zm 9"] {
             assert_eq!(from_base64(text.as_bytes()), None, "{text}");

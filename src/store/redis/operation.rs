@@ -53,7 +53,12 @@ impl Operation {
     ) -> Vec<Cow<'a, [u8]>> {
         let (command, script) = script.called(call);
         let mut argv = Vec::with_capacity(20);
-        argv.extend([text(command), text(script), text("1"), owned(self.key(key_prefix))]);
+        argv.extend([
+            text(command),
+            text(script),
+            text("1"),
+            owned(self.key(key_prefix)),
+        ]);
         argv.extend([decimal(nonce), decimal(not_after)]);
         argv
     }
@@ -105,7 +110,12 @@ impl Operation {
     pub(super) fn label_bytes(&self) -> usize {
         match self {
             Self::Claim(claim) => claim.provenance.labels.len(),
-            Self::Write(_, Write::Fail { error: Some(error), .. }) => error.len(),
+            Self::Write(
+                _,
+                Write::Fail {
+                    error: Some(error), ..
+                },
+            ) => error.len(),
             Self::Write(..) | Self::Probe(..) => 0,
         }
     }
@@ -135,24 +145,47 @@ fn push_claim<'a>(argv: &mut Vec<Cow<'a, [u8]>>, claim: &'a Claim) {
         millis(terms.record_ttl.max(terms.lock_ttl)),
         text(on_abandoned),
     ]);
-    let Provenance { rule, trace, request, .. } = &*claim.provenance;
+    let Provenance {
+        rule,
+        trace,
+        request,
+        ..
+    } = &*claim.provenance;
     argv.extend([rule, trace, request].map(|text| Cow::Borrowed(text.as_bytes())));
 }
 
 fn push_write<'a>(argv: &mut Vec<Cow<'a, [u8]>>, claim: &ClaimRef, write: &'a Write) {
     match write {
-        Write::Renew { lock_ttl, record_ttl } => {
+        Write::Renew {
+            lock_ttl,
+            record_ttl,
+        } => {
             push_claim_ref(argv, claim);
             argv.extend([millis(*lock_ttl), millis(*record_ttl.max(lock_ttl))]);
         }
-        Write::Complete { response, record_ttl } => {
+        Write::Complete {
+            response,
+            record_ttl,
+        } => {
             push_claim_ref(argv, claim);
             argv.extend([millis(*record_ttl), Cow::Borrowed(&**response)]);
         }
-        Write::Fail { reason, failed_ttl, error } => {
+        Write::Fail {
+            reason,
+            failed_ttl,
+            error,
+        } => {
             push_claim_ref(argv, claim);
-            argv.extend([millis(*failed_ttl), text(reason.as_str()), decimal(reason.status())]);
-            argv.extend(error.as_deref().map(|error| Cow::Borrowed(error.as_bytes())));
+            argv.extend([
+                millis(*failed_ttl),
+                text(reason.as_str()),
+                decimal(reason.status()),
+            ]);
+            argv.extend(
+                error
+                    .as_deref()
+                    .map(|error| Cow::Borrowed(error.as_bytes())),
+            );
         }
         Write::Release => argv.push(owned(hex(claim.owner.bytes()))),
     }
@@ -160,7 +193,10 @@ fn push_write<'a>(argv: &mut Vec<Cow<'a, [u8]>>, claim: &ClaimRef, write: &'a Wr
 
 /// Appends the owner, and what a script needs to create a lost record again.
 pub(super) fn push_claim_ref(argv: &mut Vec<Cow<'_, [u8]>>, claim: &ClaimRef) {
-    argv.extend([owned(hex(claim.owner.bytes())), owned(hex(claim.fingerprint.bytes()))]);
+    argv.extend([
+        owned(hex(claim.owner.bytes())),
+        owned(hex(claim.fingerprint.bytes())),
+    ]);
     argv.extend([decimal(FINGERPRINT_VERSION), decimal(claim.attempt)]);
 }
 
@@ -186,7 +222,9 @@ pub(super) fn decimal(number: impl Into<u64>) -> Cow<'static, [u8]> {
 /// Returns a [`Fault`] for an unreadable record or invalid reply.
 pub fn read_claim(words: &[Value<'_>]) -> Result<ClaimReply, Fault> {
     let unexpected = || Fault::Unavailable(Cause::UnexpectedReply);
-    let [Value::Bulk(word), rest @ ..] = words else { return Err(unexpected()) };
+    let [Value::Bulk(word), rest @ ..] = words else {
+        return Err(unexpected());
+    };
     let request = |value: Option<&Value<'_>>| match value {
         Some(Value::Bulk(id)) => identifier(Some(id)),
         Some(_) | None => String::new(),
@@ -194,8 +232,12 @@ pub fn read_claim(words: &[Value<'_>]) -> Result<ClaimReply, Fault> {
     let duration = |value: &Value<'_>| value.number().map(Duration::from_millis);
     Ok(match (*word, rest) {
         (b"claimed", [attempt]) => {
-            let attempt = attempt.number().and_then(|attempt| u32::try_from(attempt).ok());
-            ClaimReply::Claimed { attempt: attempt.ok_or_else(unexpected)? }
+            let attempt = attempt
+                .number()
+                .and_then(|attempt| u32::try_from(attempt).ok());
+            ClaimReply::Claimed {
+                attempt: attempt.ok_or_else(unexpected)?,
+            }
         }
         (
             b"in_flight",
@@ -206,13 +248,19 @@ pub fn read_claim(words: &[Value<'_>]) -> Result<ClaimReply, Fault> {
             remaining: duration(remaining).ok_or_else(unexpected)?,
         },
         (b"abandoned", [Value::Bulk(hex), optional @ ..]) if optional.len() <= 1 => {
-            ClaimReply::Abandoned { fingerprint: fingerprint(hex)?, request: request(optional.first()) }
+            ClaimReply::Abandoned {
+                fingerprint: fingerprint(hex)?,
+                request: request(optional.first()),
+            }
         }
-        (b"completed", [Value::Bulk(hex), Value::Bulk(response)]) => {
-            ClaimReply::Completed { fingerprint: fingerprint(hex)?, response: response.to_vec() }
-        }
+        (b"completed", [Value::Bulk(hex), Value::Bulk(response)]) => ClaimReply::Completed {
+            fingerprint: fingerprint(hex)?,
+            response: response.to_vec(),
+        },
         (b"failed", [Value::Bulk(hex), Value::Bulk(word), optional @ ..]) => {
-            let status = optional.first().and_then(|status| u16::try_from(status.number()?).ok());
+            let status = optional
+                .first()
+                .and_then(|status| u16::try_from(status.number()?).ok());
             let mut reasons = status.map(Reason::Status).into_iter().chain(Reason::ALL);
             let reason = reasons.find(|reason| reason.as_str().as_bytes() == *word);
             ClaimReply::Failed {
@@ -243,7 +291,9 @@ pub fn read_write(words: &[Value<'_>]) -> Result<WriteReply, Fault> {
 
 /// A record without a valid fingerprint was not written by this filter.
 pub(super) fn fingerprint(hex: &[u8]) -> Result<Fingerprint, Fault> {
-    parse_hex(hex).map(Fingerprint::from_bytes).ok_or(Fault::Unreadable)
+    parse_hex(hex)
+        .map(Fingerprint::from_bytes)
+        .ok_or(Fault::Unreadable)
 }
 
 #[cfg(test)]
@@ -265,18 +315,31 @@ mod tests {
     }
 
     fn claim(lock_ttl: Duration, record_ttl: Duration) -> Operation {
-        let ClaimRef { key, owner, fingerprint, .. } = claim_ref();
+        let ClaimRef {
+            key,
+            owner,
+            fingerprint,
+            ..
+        } = claim_ref();
         let on_abandoned = OnAbandoned::Takeover;
         Operation::Claim(Claim {
             key,
-            terms: ClaimTerms { owner, fingerprint, lock_ttl, record_ttl, on_abandoned },
+            terms: ClaimTerms {
+                owner,
+                fingerprint,
+                lock_ttl,
+                record_ttl,
+                on_abandoned,
+            },
             provenance: Default::default(),
         })
     }
 
     fn argv(operation: &Operation) -> Vec<String> {
         let argv = operation.argv("idem:", &SCRIPTS, Call::Name, 7, 5_000);
-        argv.iter().map(|argument| String::from_utf8(argument.to_vec()).unwrap()).collect()
+        argv.iter()
+            .map(|argument| String::from_utf8(argument.to_vec()).unwrap())
+            .collect()
     }
 
     /// See kitokoh/leopardo-hr#8052 and adcontextprotocol/adcp#1856.
@@ -306,20 +369,48 @@ mod tests {
             ]
         );
         let text = operation.argv("idem:", &SCRIPTS, Call::Text, 7, 5_000);
-        assert_eq!((&*text[0], &*text[1]), (&b"EVAL"[..], SCRIPTS.claim.source.as_bytes()));
+        assert_eq!(
+            (&*text[0], &*text[1]),
+            (&b"EVAL"[..], SCRIPTS.claim.source.as_bytes())
+        );
     }
 
     #[test]
     fn each_write_names_its_script() {
         let life = Duration::from_millis(1_500);
         for (write, script, last) in [
-            (Write::Renew { lock_ttl: life, record_ttl: Duration::ZERO }, SCRIPTS.renew, "1500"),
-            (Write::Complete { response: Rc::from(*b"kept"), record_ttl: life }, SCRIPTS.complete, "kept"),
-            (Write::Fail { reason: Reason::Status(502), failed_ttl: life, error: None }, SCRIPTS.fail, "502"),
+            (
+                Write::Renew {
+                    lock_ttl: life,
+                    record_ttl: Duration::ZERO,
+                },
+                SCRIPTS.renew,
+                "1500",
+            ),
+            (
+                Write::Complete {
+                    response: Rc::from(*b"kept"),
+                    record_ttl: life,
+                },
+                SCRIPTS.complete,
+                "kept",
+            ),
+            (
+                Write::Fail {
+                    reason: Reason::Status(502),
+                    failed_ttl: life,
+                    error: None,
+                },
+                SCRIPTS.fail,
+                "502",
+            ),
             (Write::Release, SCRIPTS.release, &*"cd".repeat(16)),
         ] {
             let argv = argv(&Operation::Write(claim_ref(), write));
-            assert_eq!((&*argv[1], argv.last().unwrap().as_str()), (script.sha1, last));
+            assert_eq!(
+                (&*argv[1], argv.last().unwrap().as_str()),
+                (script.sha1, last)
+            );
         }
     }
 

@@ -85,7 +85,9 @@ impl Pipeline {
                 Err(DecodeError::Incomplete) => break,
                 Err(DecodeError::Malformed) => return false,
             };
-            let Some(attempt) = self.out.pop_front() else { return false };
+            let Some(attempt) = self.out.pop_front() else {
+                return false;
+            };
             match self.waiting.on_reply(attempt, &reply, context, now) {
                 Ok(done) => settled.extend(done),
                 Err(attempt) => {
@@ -121,7 +123,12 @@ impl Pipeline {
 
     /// Checks timeouts. On `false`, close the stream and call [`Self::on_end`].
     #[must_use]
-    pub fn on_tick(&mut self, context: &Context, now: Timestamp, settled: &mut Vec<Settled>) -> bool {
+    pub fn on_tick(
+        &mut self,
+        context: &Context,
+        now: Timestamp,
+        settled: &mut Vec<Settled>,
+    ) -> bool {
         self.waiting.expire(context, now, settled);
         // Wait one more tick: after a long iteration of the event loop, a tick may precede replies that have already arrived.
         let is_overdue = self.out.iter().any(|attempt| attempt.job.is_overdue(now));

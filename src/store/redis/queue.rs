@@ -28,7 +28,9 @@ impl FairQueue {
 
     /// Takes the oldest job of the next group.
     pub fn pop(&mut self) -> Option<PendingCommand> {
-        let mut later = self.jobs.range((Excluded((self.served, u64::MAX)), Unbounded));
+        let mut later = self
+            .jobs
+            .range((Excluded((self.served, u64::MAX)), Unbounded));
         let position = *later.next().or_else(|| self.jobs.first_key_value())?.0;
         self.served = position.0;
         self.jobs.remove(&position)
@@ -40,7 +42,10 @@ impl FairQueue {
         let end = rest.map(|(position, _)| *position).nth(MAX_SWEPT);
         let start = std::mem::replace(&mut self.swept, end.unwrap_or_default());
         let range = start..end.unwrap_or((u64::MAX, u64::MAX));
-        self.jobs.extract_if(range, |_, job| has_expired(job)).map(|(_, job)| job).collect()
+        self.jobs
+            .extract_if(range, |_, job| has_expired(job))
+            .map(|(_, job)| job)
+            .collect()
     }
 
     pub fn len(&self) -> usize {

@@ -85,7 +85,10 @@ fn push_decimal(out: &mut Vec<u8>, number: usize) {
 /// # Errors
 /// Returns a [`DecodeError`] for incomplete or invalid input.
 pub fn decode(bytes: &[u8]) -> Result<(Value<'_>, &[u8]), DecodeError> {
-    let mut decoder = Decoder { rest: bytes, values: MAX_VALUES };
+    let mut decoder = Decoder {
+        rest: bytes,
+        values: MAX_VALUES,
+    };
     let value = decoder.value(MAX_DEPTH)?;
     Ok((value, decoder.rest))
 }
@@ -112,8 +115,13 @@ impl<'a> Decoder<'a> {
     }
 
     fn bulk(&mut self) -> Result<Value<'a>, DecodeError> {
-        let Some(length) = self.length()? else { return Ok(Value::Null) };
-        let (bulk, rest) = self.rest.split_at_checked(length).ok_or(DecodeError::Incomplete)?;
+        let Some(length) = self.length()? else {
+            return Ok(Value::Null);
+        };
+        let (bulk, rest) = self
+            .rest
+            .split_at_checked(length)
+            .ok_or(DecodeError::Incomplete)?;
         self.rest = match rest {
             [b'\r', b'\n', rest @ ..] => rest,
             [] | [b'\r'] => return Err(DecodeError::Incomplete),
@@ -123,20 +131,27 @@ impl<'a> Decoder<'a> {
     }
 
     fn array(&mut self, depth: u8) -> Result<Value<'a>, DecodeError> {
-        let Some(length) = self.length()? else { return Ok(Value::Null) };
+        let Some(length) = self.length()? else {
+            return Ok(Value::Null);
+        };
         // Check the length before allocating.
         if length > self.values {
             return Err(DecodeError::Malformed);
         }
         let depth = depth.checked_sub(1).ok_or(DecodeError::Malformed)?;
-        (0..length).map(|_| self.value(depth)).collect::<Result<_, _>>().map(Value::Array)
+        (0..length)
+            .map(|_| self.value(depth))
+            .collect::<Result<_, _>>()
+            .map(Value::Array)
     }
 
     /// Returns `None` for the null length, -1.
     fn length(&mut self) -> Result<Option<usize>, DecodeError> {
         match self.number()? {
             -1 => Ok(None),
-            length => usize::try_from(length).map(Some).map_err(|_| DecodeError::Malformed),
+            length => usize::try_from(length)
+                .map(Some)
+                .map_err(|_| DecodeError::Malformed),
         }
     }
 
@@ -144,7 +159,11 @@ impl<'a> Decoder<'a> {
         let near = self.rest.get(..MAX_DIGITS + 2).unwrap_or(self.rest);
         let Some(end) = near.iter().position(|byte| *byte == b'\r') else {
             let is_cut = near.len() == self.rest.len() && near.iter().all(is_of_number);
-            return Err(if is_cut { DecodeError::Incomplete } else { DecodeError::Malformed });
+            return Err(if is_cut {
+                DecodeError::Incomplete
+            } else {
+                DecodeError::Malformed
+            });
         };
         let digits = near.get(..end).unwrap_or_default();
         let number = match digits {
@@ -159,8 +178,15 @@ impl<'a> Decoder<'a> {
     }
 
     fn line(&mut self) -> Result<&'a [u8], DecodeError> {
-        let end = self.rest.iter().position(|byte| *byte == b'\r').ok_or(DecodeError::Incomplete)?;
-        let (line, rest) = self.rest.split_at_checked(end).ok_or(DecodeError::Incomplete)?;
+        let end = self
+            .rest
+            .iter()
+            .position(|byte| *byte == b'\r')
+            .ok_or(DecodeError::Incomplete)?;
+        let (line, rest) = self
+            .rest
+            .split_at_checked(end)
+            .ok_or(DecodeError::Incomplete)?;
         self.rest = match rest {
             [b'\r', b'\n', rest @ ..] => rest,
             [b'\r'] => return Err(DecodeError::Incomplete),
@@ -182,9 +208,14 @@ mod tests {
     #[test]
     fn each_kind_of_value_is_read() {
         use Value::{Array, Bulk, Error, Integer, Null, Simple};
-        let bytes = b"*4\r\n+OK\r\n-ERR no\r\n*2\r\n:-9223372036854775808\r\n$-1\r\n$3\r\n\r\n\xff\r\nrest";
-        let values =
-            vec![Simple(b"OK"), Error(b"ERR no"), Array(vec![Integer(i64::MIN), Null]), Bulk(b"\r\n\xff")];
+        let bytes =
+            b"*4\r\n+OK\r\n-ERR no\r\n*2\r\n:-9223372036854775808\r\n$-1\r\n$3\r\n\r\n\xff\r\nrest";
+        let values = vec![
+            Simple(b"OK"),
+            Error(b"ERR no"),
+            Array(vec![Integer(i64::MIN), Null]),
+            Bulk(b"\r\n\xff"),
+        ];
         assert_eq!(decode(bytes), Ok((Array(values), &b"rest"[..])));
     }
 
@@ -204,13 +235,21 @@ mod tests {
             b"$99999999999999999999999\r\n",
             b"_\r\n",
         ] {
-            assert_eq!(decode(bytes), Err(DecodeError::Malformed), "{}", bytes.escape_ascii());
+            assert_eq!(
+                decode(bytes),
+                Err(DecodeError::Malformed),
+                "{}",
+                bytes.escape_ascii()
+            );
         }
     }
 
     #[test]
     fn neither_depth_nor_lengths_cost_anything() {
-        assert_eq!(decode(&b"*1\r\n".repeat(1_000_000)), Err(DecodeError::Malformed));
+        assert_eq!(
+            decode(&b"*1\r\n".repeat(1_000_000)),
+            Err(DecodeError::Malformed)
+        );
         assert_eq!(decode(b"*1000000000\r\n"), Err(DecodeError::Malformed));
         assert_eq!(decode(b"$1000000000\r\n"), Err(DecodeError::Incomplete));
         let flat = [b"*64\r\n".to_vec(), b":1\r\n".repeat(64)].concat();
@@ -224,7 +263,9 @@ mod tests {
         let response = vec![0x0d; 8 << 20];
         let mut bytes = Vec::new();
         push_bulk(&mut bytes, &response);
-        let (Value::Bulk(read), _) = decode(&bytes).unwrap() else { panic!("no bulk") };
+        let (Value::Bulk(read), _) = decode(&bytes).unwrap() else {
+            panic!("no bulk")
+        };
         assert_eq!(read, response);
         assert!(bytes.as_ptr_range().contains(&read.as_ptr()));
     }

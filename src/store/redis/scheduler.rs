@@ -59,7 +59,11 @@ impl Ranges {
 
     const fn set(&mut self, slot: u16, is_member: bool) {
         let bit = 1 << range_of_slot(slot);
-        self.0 = if is_member { self.0 | bit } else { self.0 & !bit };
+        self.0 = if is_member {
+            self.0 | bit
+        } else {
+            self.0 & !bit
+        };
     }
 }
 
@@ -75,7 +79,11 @@ impl Silence {
     /// The replies for other ranges don't count for a job that waits apart.
     fn since_for(self, job: &PendingCommand, is_suspect: bool) -> Timestamp {
         let is_failing = is_suspect && self.failing_ranges.has(job.slot());
-        if is_failing { self.busy_at } else { self.replied_at.max(self.busy_at) }
+        if is_failing {
+            self.busy_at
+        } else {
+            self.replied_at.max(self.busy_at)
+        }
     }
 }
 
@@ -89,17 +97,27 @@ impl Scheduler {
             self.downloads.push(job.caller().number(), job);
         } else if self.failing_ranges.has(job.slot()) {
             // Ranges take turns, so that each is soon found to work again.
-            let class = if job.class() == Class::Write { Class::SuspectWrite } else { Class::Suspect };
-            self.queues.get_mut(class).push(range_of_slot(job.slot()) as u64, job);
+            let class = if job.class() == Class::Write {
+                Class::SuspectWrite
+            } else {
+                Class::Suspect
+            };
+            self.queues
+                .get_mut(class)
+                .push(range_of_slot(job.slot()) as u64, job);
         } else {
-            self.queues.get_mut(job.class()).push(job.caller().number(), job);
+            self.queues
+                .get_mut(job.class())
+                .push(job.caller().number(), job);
         }
     }
 
     /// Whether no job waits.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        Class::ALL.iter().all(|class| self.queues.get(*class).is_empty())
+        Class::ALL
+            .iter()
+            .all(|class| self.queues.get(*class).is_empty())
             && self.downloads.is_empty()
             && self.expired.is_empty()
     }
@@ -119,7 +137,9 @@ impl Scheduler {
                 && let Some(mut job) = self.queues.get_mut(class).pop()
             {
                 let is_failing = self.failing_ranges.has(job.slot());
-                let replied_at = self.silence(self.replied_at).since_for(&job, class.is_suspect());
+                let replied_at = self
+                    .silence(self.replied_at)
+                    .since_for(&job, class.is_suspect());
                 if job.has_expired(replied_at, context, now) {
                     self.expired.push(job);
                     continue;
@@ -136,26 +156,35 @@ impl Scheduler {
                 }
                 let room = match job.class() {
                     // Under a backlog, every outcome goes before any large response.
-                    Class::Write | Class::SuspectWrite | Class::Suspect => {
-                        (self.window.free() / (1 + self.queues.get(class).len())).max(SMALL_RESPONSE)
-                    }
+                    Class::Write | Class::SuspectWrite | Class::Suspect => (self.window.free()
+                        / (1 + self.queues.get(class).len()))
+                    .max(SMALL_RESPONSE),
                     Class::Claim => self.window.offer(),
                     Class::Download | Class::Upload => self.window.part(),
                 };
                 let (bytes, offered) = job.fit(room, context);
-                return Some(Attempt { job, charge: self.window.charge(class, bytes, offered, now) });
+                return Some(Attempt {
+                    job,
+                    charge: self.window.charge(class, bytes, offered, now),
+                });
             }
         }
         None
     }
 
     const fn silence(&self, replied_at: Timestamp) -> Silence {
-        Silence { replied_at, busy_at: self.busy_at, failing_ranges: self.failing_ranges }
+        Silence {
+            replied_at,
+            busy_at: self.busy_at,
+            failing_ranges: self.failing_ranges,
+        }
     }
 
     fn admit_downloads(&mut self, context: &Context) {
         for _ in 0..MAX_ADMITTED {
-            let Some(mut job) = self.downloads.pop() else { return };
+            let Some(mut job) = self.downloads.pop() else {
+                return;
+            };
             job.reserve_memory(context);
             self.push(job);
         }
@@ -165,7 +194,10 @@ impl Scheduler {
     ///
     /// # Errors
     /// Returns the attempt if the reply is not its own.
-    #[allow(clippy::result_large_err, reason = "the attempt only moves back to where it came from")]
+    #[allow(
+        clippy::result_large_err,
+        reason = "the attempt only moves back to where it came from"
+    )]
     pub fn on_reply(
         &mut self,
         attempt: Attempt,
@@ -187,9 +219,11 @@ impl Scheduler {
             self.replied_at = now;
         }
         if let Value::Error(_) = reply {
-            self.window.on_error(&charge, context.attempt_timeout(), now);
+            self.window
+                .on_error(&charge, context.attempt_timeout(), now);
         } else {
-            self.window.on_delivered(&charge, context.attempt_timeout(), now);
+            self.window
+                .on_delivered(&charge, context.attempt_timeout(), now);
         }
         Ok(self.go_on(settled))
     }
@@ -209,7 +243,12 @@ impl Scheduler {
     }
 
     /// Handles an attempt that never left this process. Returns `None` if the job goes on.
-    pub fn on_unsent(&mut self, attempt: Attempt, context: &mut Context, now: Timestamp) -> Option<Settled> {
+    pub fn on_unsent(
+        &mut self,
+        attempt: Attempt,
+        context: &mut Context,
+        now: Timestamp,
+    ) -> Option<Settled> {
         (self.is_failing, self.is_connected) = (true, false);
         self.window.refund(&attempt.charge);
         self.go_on(attempt.job.fail_unsent(Cause::NoAnswer, context, now))
@@ -222,7 +261,9 @@ impl Scheduler {
     }
 
     fn go_on(&mut self, settled: Settled) -> Option<Settled> {
-        let Settled::Again(job) = settled else { return Some(settled) };
+        let Settled::Again(job) = settled else {
+            return Some(settled);
+        };
         self.push(job);
         None
     }
@@ -232,16 +273,22 @@ impl Scheduler {
         settled.extend(self.expired.drain(..).map(PendingCommand::give_up));
         // After a long iteration of the event loop, a tick may precede replies that have already arrived.
         let awaits_reply = !self.is_failing && self.window.bytes_in_flight() > 0;
-        if self.ticked_at.replace(now).is_some_and(|before| now.since(before) > context.attempt_timeout()) {
+        if self
+            .ticked_at
+            .replace(now)
+            .is_some_and(|before| now.since(before) > context.attempt_timeout())
+        {
             self.busy_at = now;
         }
         let silence = self.silence(if awaits_reply { now } else { self.replied_at });
         let mut sweep = |queue: &mut FairQueue, is_suspect: bool| {
-            let expired =
-                queue.sweep(|job| job.has_expired(silence.since_for(job, is_suspect), context, now));
+            let expired = queue
+                .sweep(|job| job.has_expired(silence.since_for(job, is_suspect), context, now));
             settled.extend(expired.into_iter().map(PendingCommand::give_up));
         };
-        Class::ALL.into_iter().for_each(|class| sweep(self.queues.get_mut(class), class.is_suspect()));
+        Class::ALL
+            .into_iter()
+            .for_each(|class| sweep(self.queues.get_mut(class), class.is_suspect()));
         sweep(&mut self.downloads, false);
     }
 }

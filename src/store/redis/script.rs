@@ -86,12 +86,42 @@ macro_rules! hash_scripts {
                 "bf6470ca2cde9adb48c7dc1714263c22879b6303",
                 "hash_claim.lua"
             ),
-            renew: script!($join, false, "renew.lua", "cebe656e3023d9d18784082e0346108893c5fad8"),
-            complete: script!($join, false, "complete.lua", "c08bd2a5e1d3d6476d5895532fea93d2582f14a9"),
-            fail: script!($join, false, "fail.lua", "451f07097851b0c3fb7a3589ce4c5306bfea701e"),
-            release: script!($join, false, "release.lua", "fe315e916d231be18a185d06742fb9e5c0b112b8"),
-            upload: script!($join, false, "upload.lua", "c084570d327f42fae43f0dff579c10e193ff5172"),
-            download: script!($join, false, "download.lua", "3baee8326702f990fd3e594ba756d6df25bf7701"),
+            renew: script!(
+                $join,
+                false,
+                "renew.lua",
+                "cebe656e3023d9d18784082e0346108893c5fad8"
+            ),
+            complete: script!(
+                $join,
+                false,
+                "complete.lua",
+                "c08bd2a5e1d3d6476d5895532fea93d2582f14a9"
+            ),
+            fail: script!(
+                $join,
+                false,
+                "fail.lua",
+                "451f07097851b0c3fb7a3589ce4c5306bfea701e"
+            ),
+            release: script!(
+                $join,
+                false,
+                "release.lua",
+                "fe315e916d231be18a185d06742fb9e5c0b112b8"
+            ),
+            upload: script!(
+                $join,
+                false,
+                "upload.lua",
+                "c084570d327f42fae43f0dff579c10e193ff5172"
+            ),
+            download: script!(
+                $join,
+                false,
+                "download.lua",
+                "3baee8326702f990fd3e594ba756d6df25bf7701"
+            ),
         }
     };
 }
@@ -107,7 +137,12 @@ macro_rules! compact_scripts {
                 "24df302e4df682805de6e22570b1c0f2394ac695",
                 "compact_claim.lua"
             ),
-            renew: script!($join, true, "renew.lua", "d2e0b9b83eba8856ec7e72434954b09e27553973"),
+            renew: script!(
+                $join,
+                true,
+                "renew.lua",
+                "d2e0b9b83eba8856ec7e72434954b09e27553973"
+            ),
             complete: script!(
                 $join,
                 true,
@@ -115,9 +150,24 @@ macro_rules! compact_scripts {
                 "12536583cee715d4afb96480b6f7385c5338adbf",
                 "compact_complete.lua"
             ),
-            fail: script!($join, true, "fail.lua", "252fb55456ad6e6efbe40cfd9c6998a54675a567"),
-            release: script!($join, true, "release.lua", "4fd4d3dda5eee0175ddd235f4618255f0267a8c1"),
-            upload: script!($join, true, "upload.lua", "f1a75dcb478468f4da6f3b5845a56fac3f0bbd47"),
+            fail: script!(
+                $join,
+                true,
+                "fail.lua",
+                "252fb55456ad6e6efbe40cfd9c6998a54675a567"
+            ),
+            release: script!(
+                $join,
+                true,
+                "release.lua",
+                "4fd4d3dda5eee0175ddd235f4618255f0267a8c1"
+            ),
+            upload: script!(
+                $join,
+                true,
+                "upload.lua",
+                "f1a75dcb478468f4da6f3b5845a56fac3f0bbd47"
+            ),
             ..$hash
         }
     };

@@ -46,8 +46,11 @@ pub struct Upload<'a> {
 impl<'a> Upload<'a> {
     /// Appends the arguments that store the outcome. Retries wait for the response for at least `wait`.
     pub fn push_outcome(&self, argv: &mut Vec<Cow<'a, [u8]>>, wait: Duration) {
-        let tombstone = tombstone_of(self.response).filter(|tombstone| tombstone.len() <= MAX_OUTCOME_BYTES);
-        let tombstone = tombstone.or_else(|| status_of(self.response)).unwrap_or_default();
+        let tombstone =
+            tombstone_of(self.response).filter(|tombstone| tombstone.len() <= MAX_OUTCOME_BYTES);
+        let tombstone = tombstone
+            .or_else(|| status_of(self.response))
+            .unwrap_or_default();
         self.push_common(argv);
         argv.extend([text("outcome"), millis(wait), Cow::Owned(tombstone)]);
     }
@@ -55,7 +58,11 @@ impl<'a> Upload<'a> {
     /// Appends the arguments that store up to `room` bytes from `offset` on.
     pub fn push_part(&self, argv: &mut Vec<Cow<'a, [u8]>>, offset: usize, room: usize) {
         self.push_common(argv);
-        argv.extend([text("part"), decimal(offset as u64), Cow::Borrowed(self.part(offset, room))]);
+        argv.extend([
+            text("part"),
+            decimal(offset as u64),
+            Cow::Borrowed(self.part(offset, room)),
+        ]);
     }
 
     pub fn part(&self, offset: usize, room: usize) -> &'a [u8] {
@@ -100,10 +107,15 @@ impl Arrival {
 
     /// Reads a reply of `claim.lua`. Returns `None` unless the claim is to be repeated.
     pub fn follow(before: Option<Self>, reply: &ClaimReply, words: &[Value<'_>]) -> Option<Self> {
-        let [Value::Bulk(b"in_flight"), _, _, _, received] = words else { return None };
+        let [Value::Bulk(b"in_flight"), _, _, _, received] = words else {
+            return None;
+        };
         let received = received.number()?;
         let (claims, stalls) = before.map_or((1, 0), |before| {
-            (before.claims + 1, before.stalls + u8::from(before.received == received))
+            (
+                before.claims + 1,
+                before.stalls + u8::from(before.received == received),
+            )
         });
         (claims < Self::MAX_CLAIMS && stalls < Self::MAX_STALLS).then(|| Self {
             reply: reply.clone(),
@@ -132,14 +144,24 @@ impl Download {
     /// # Errors
     /// Returns a [`Fault`] for a record that no filter has written.
     pub fn begin(words: &[Value<'_>]) -> Result<Option<Self>, Fault> {
-        let [Value::Bulk(b"large"), Value::Bulk(hex), Value::Bulk(owner), length] = words else {
+        let [
+            Value::Bulk(b"large"),
+            Value::Bulk(hex),
+            Value::Bulk(owner),
+            length,
+        ] = words
+        else {
             return Ok(None);
         };
-        let length = length.number().and_then(|length| usize::try_from(length).ok());
+        let length = length
+            .number()
+            .and_then(|length| usize::try_from(length).ok());
         Ok(Some(Self {
             fingerprint: fingerprint(hex)?,
             owner: owner.to_vec(),
-            length: length.filter(|length| *length <= MAX_RESPONSE_BYTES).ok_or(Fault::Unreadable)?,
+            length: length
+                .filter(|length| *length <= MAX_RESPONSE_BYTES)
+                .ok_or(Fault::Unreadable)?,
             response: Vec::new(),
             reservation: None,
         }))
@@ -162,7 +184,9 @@ impl Download {
     /// Returns a [`Fault`] for an invalid reply, or a record that has changed.
     pub fn on_reply(&mut self, words: &[Value<'_>]) -> Result<Option<ClaimReply>, Fault> {
         match words {
-            [Value::Bulk(b"part"), Value::Bulk(part)] if (1..=self.missing()).contains(&part.len()) => {
+            [Value::Bulk(b"part"), Value::Bulk(part)]
+                if (1..=self.missing()).contains(&part.len()) =>
+            {
                 self.response.reserve_exact(self.missing());
                 self.response.extend_from_slice(part);
                 let fingerprint = self.fingerprint;

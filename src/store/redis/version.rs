@@ -11,7 +11,10 @@ pub const TOO_OLD: &str = "its scripts ignore min-replicas-to-write, so a former
 pub fn ignores_min_replicas(version: &str) -> bool {
     let mut numbers = version.trim().split('.').map(|part| {
         // A vendor may append to the last number, as in "6.2.6-r1".
-        part.split(|character: char| !character.is_ascii_digit()).next()?.parse::<u32>().ok()
+        part.split(|character: char| !character.is_ascii_digit())
+            .next()?
+            .parse::<u32>()
+            .ok()
     });
     let mut next = || numbers.next().flatten();
     match (next(), next(), next()) {
@@ -28,17 +31,37 @@ mod tests {
 
     #[test]
     fn versions_before_6_0_17_and_6_2_7_ignore_min_replicas() {
-        for version in ["5.0.14", "6.0.0", "6.0.16", "6.1.242", "6.2.0", "6.2.6", "6.2.6-r1", "6.2.6\r"] {
+        for version in [
+            "5.0.14", "6.0.0", "6.0.16", "6.1.242", "6.2.0", "6.2.6", "6.2.6-r1", "6.2.6\r",
+        ] {
             assert!(ignores_min_replicas(version), "{version}");
         }
-        for version in ["6.0.17", "6.0.20", "6.2.7", "6.2.14", "7.0.0", "7.2.4", "8.0.2", "255.255.255"] {
+        for version in [
+            "6.0.17",
+            "6.0.20",
+            "6.2.7",
+            "6.2.14",
+            "7.0.0",
+            "7.2.4",
+            "8.0.2",
+            "255.255.255",
+        ] {
             assert!(!ignores_min_replicas(version), "{version}");
         }
     }
 
     #[test]
     fn an_unreadable_version_gives_no_warning() {
-        for version in ["", "6", "6.2", "6.x.1", "unstable", "6.2.99999999999999999999", "..", "é.é.é"] {
+        for version in [
+            "",
+            "6",
+            "6.2",
+            "6.x.1",
+            "unstable",
+            "6.2.99999999999999999999",
+            "..",
+            "é.é.é",
+        ] {
             assert!(!ignores_min_replicas(version), "{version}");
         }
     }

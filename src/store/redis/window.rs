@@ -50,8 +50,14 @@ pub struct ByClass<T> {
 }
 
 impl Class {
-    pub const ALL: [Self; 6] =
-        [Self::Write, Self::SuspectWrite, Self::Claim, Self::Download, Self::Upload, Self::Suspect];
+    pub const ALL: [Self; 6] = [
+        Self::Write,
+        Self::SuspectWrite,
+        Self::Claim,
+        Self::Download,
+        Self::Upload,
+        Self::Suspect,
+    ];
 
     pub const fn is_suspect(self) -> bool {
         matches!(self, Self::SuspectWrite | Self::Suspect)
@@ -135,7 +141,11 @@ impl Window {
     pub fn age(&mut self, now: Timestamp) {
         if now.since(self.confirmed_at) > MEMORY {
             self.size = self.size.min(INITIAL);
-            (self.shortest_round_trip, self.confirmed_at, self.explained_at) = (Duration::MAX, now, now);
+            (
+                self.shortest_round_trip,
+                self.confirmed_at,
+                self.explained_at,
+            ) = (Duration::MAX, now, now);
         }
     }
 
@@ -156,7 +166,10 @@ impl Window {
     }
 
     pub fn bytes_in_flight(&self) -> usize {
-        Class::ALL.iter().map(|class| self.in_flight.get(*class)).sum()
+        Class::ALL
+            .iter()
+            .map(|class| self.in_flight.get(*class))
+            .sum()
     }
 
     /// The size of the next part of a large response.
@@ -176,8 +189,21 @@ impl Window {
         }
         *self.in_flight.get_mut(class) += bytes;
         self.offered += offered;
-        let Self { size, delivered, counted_at, .. } = *self;
-        Charge { class, bytes, offered, sent_at: now, size, delivered, counted_at }
+        let Self {
+            size,
+            delivered,
+            counted_at,
+            ..
+        } = *self;
+        Charge {
+            class,
+            bytes,
+            offered,
+            sent_at: now,
+            size,
+            delivered,
+            counted_at,
+        }
     }
 
     /// Ends an attempt that says nothing about the path.
@@ -195,11 +221,17 @@ impl Window {
         let round_trip = now.since(charge.sent_at);
         self.shortest_round_trip = self.shortest_round_trip.min(round_trip);
         let target = self.target(timeout);
-        let carried = self.delivered.wrapping_sub(charge.delivered).min(charge.size as u64) as usize;
+        let carried = self
+            .delivered
+            .wrapping_sub(charge.delivered)
+            .min(charge.size as u64) as usize;
         if round_trip > target {
             // After a loss, the window returns to its floor reply by reply.
             let floor = MIN_AFTER_DELAY.min(self.size + charge.bytes);
-            self.size = self.size.min(scaled(charge.size, target, round_trip)).max(floor);
+            self.size = self
+                .size
+                .min(scaled(charge.size, target, round_trip))
+                .max(floor);
         } else {
             // A short round trip may end right after a large part that took much longer.
             let time = now.since(charge.counted_at).max(target / 2);
@@ -233,12 +265,16 @@ impl Window {
             return;
         }
         self.lost = (self.lost + charge.bytes).min(MAX);
-        self.size = self.size.min((charge.size / 2).clamp(MIN_AFTER_LOSS, MIN_AFTER_DELAY));
+        self.size = self
+            .size
+            .min((charge.size / 2).clamp(MIN_AFTER_LOSS, MIN_AFTER_DELAY));
     }
 
     /// The round trip that a full window should take.
     fn target(&self, timeout: Duration) -> Duration {
-        let shortest = Some(self.shortest_round_trip).filter(|known| *known < timeout).unwrap_or_default();
+        let shortest = Some(self.shortest_round_trip)
+            .filter(|known| *known < timeout)
+            .unwrap_or_default();
         // The queues of other workers look like a longer path, and each would raise the target of the next.
         let shortest = shortest.min(timeout / 2);
         shortest + ((timeout - shortest) / 3).min(MAX_QUEUEING)
@@ -257,7 +293,12 @@ mod tests {
     const TIMEOUT: Duration = Duration::from_millis(125);
 
     /// Sends one part after the other over a path, and returns the round trips in milliseconds.
-    fn transfer(window: &mut Window, now: &mut Timestamp, bytes_per_milli: usize, delay: u64) -> Vec<u64> {
+    fn transfer(
+        window: &mut Window,
+        now: &mut Timestamp,
+        bytes_per_milli: usize,
+        delay: u64,
+    ) -> Vec<u64> {
         let mut send = || {
             window.age(*now);
             let charge = window.charge(Class::Upload, window.part(), 0, *now);
@@ -277,7 +318,10 @@ mod tests {
         for delay in [0, 40] {
             now = now.after(2 * MEMORY);
             let times = transfer(&mut window, &mut now, 1_250, delay);
-            assert!(times.iter().all(|time| (20..100).contains(time)), "{times:?}");
+            assert!(
+                times.iter().all(|time| (20..100).contains(time)),
+                "{times:?}"
+            );
         }
     }
 
@@ -297,7 +341,10 @@ mod tests {
     fn the_queues_of_other_workers_never_raise_the_target_to_the_timeout_of_the_link() {
         let (mut window, mut now) = (Window::default(), Timestamp::from_millis(5_000));
         transfer(&mut window, &mut now, 125_000, 95);
-        assert!(window.target(TIMEOUT) < Duration::from_millis(90), "{window:?}");
+        assert!(
+            window.target(TIMEOUT) < Duration::from_millis(90),
+            "{window:?}"
+        );
     }
 
     #[test]

@@ -9,7 +9,13 @@ use crate::worker::host::{Host, StreamId};
 /// # Errors
 /// Returns why no reader can provide it.
 pub fn ask_reader<H: Host>(host: &mut H, stream: StreamId, ask: Ask) -> Result<(), Warning> {
-    match host.attribute(stream, &[STATE]).ok().flatten().as_deref().and_then(State::decode) {
+    match host
+        .attribute(stream, &[STATE])
+        .ok()
+        .flatten()
+        .as_deref()
+        .and_then(State::decode)
+    {
         Some(State::Offer { reader }) => host
             .publish(stream, STATE, &State::Ask { reader, ask }.encode())
             .map_err(|_| Warning::ReaderMissing),
@@ -21,12 +27,18 @@ pub fn ask_reader<H: Host>(host: &mut H, stream: StreamId, ask: Ask) -> Result<(
 impl Report {
     /// Returns the event for an exchange that knows of `seen` bytes.
     pub fn take_event(&mut self, seen: usize) -> Event<'_> {
-        let arrived = usize::try_from(self.size).unwrap_or(usize::MAX).saturating_sub(seen);
+        let arrived = usize::try_from(self.size)
+            .unwrap_or(usize::MAX)
+            .saturating_sub(seen);
         match self.progress {
-            Progress::Partial => {
-                Event::RequestBody { chunk: self.body.get(seen..).unwrap_or_default(), arrived, end: false }
-            }
-            Progress::Ended | Progress::EndedWithTrailers if self.body.len() as u64 != self.size => {
+            Progress::Partial => Event::RequestBody {
+                chunk: self.body.get(seen..).unwrap_or_default(),
+                arrived,
+                end: false,
+            },
+            Progress::Ended | Progress::EndedWithTrailers
+                if self.body.len() as u64 != self.size =>
+            {
                 Event::RequestUnreadable
             }
             Progress::Ended | Progress::EndedWithTrailers => Event::RequestCopied {

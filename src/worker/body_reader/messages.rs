@@ -38,9 +38,22 @@ impl State {
     pub fn encode(self) -> String {
         match self {
             Self::Offer { reader } => format!("offer {VERSION} {reader}"),
-            Self::Ask { reader, ask: Ask { queue, exchange, max_bytes, start_bytes } } => {
+            Self::Ask {
+                reader,
+                ask:
+                    Ask {
+                        queue,
+                        exchange,
+                        max_bytes,
+                        start_bytes,
+                    },
+            } => {
                 let ask = format!("ask {VERSION} {reader} {queue} {exchange} {max_bytes}");
-                if start_bytes == 0 { ask } else { format!("{ask} {start_bytes}") }
+                if start_bytes == 0 {
+                    ask
+                } else {
+                    format!("{ask} {start_bytes}")
+                }
             }
             Self::Passed => "passed".to_owned(),
         }
@@ -102,11 +115,20 @@ impl Report {
         let (progress, rest) = bytes.split_last()?;
         let (rest, size) = rest.split_last_chunk()?;
         let (body, exchange) = rest.split_last_chunk()?;
-        let all = [Progress::Partial, Progress::Ended, Progress::EndedWithTrailers];
+        let all = [
+            Progress::Partial,
+            Progress::Ended,
+            Progress::EndedWithTrailers,
+        ];
         let progress = all.into_iter().find(|known| *known as u8 == *progress)?;
         let (exchange, size) = (u64::from_le_bytes(*exchange), u64::from_le_bytes(*size));
         bytes.truncate(body.len());
-        Some(Self { exchange, size, progress, body: bytes })
+        Some(Self {
+            exchange,
+            size,
+            progress,
+            body: bytes,
+        })
     }
 }
 
@@ -118,7 +140,12 @@ mod tests {
     fn version_1_keeps_its_form() {
         let ask = |start_bytes| State::Ask {
             reader: 7,
-            ask: Ask { queue: 2, exchange: 3, max_bytes: 4, start_bytes },
+            ask: Ask {
+                queue: 2,
+                exchange: 3,
+                max_bytes: 4,
+                start_bytes,
+            },
         };
         for (state, text) in [
             (State::Offer { reader: 7 }, "offer 1 7"),
@@ -126,9 +153,17 @@ mod tests {
             (ask(5), "ask 1 7 2 3 4 5"),
             (State::Passed, "passed"),
         ] {
-            assert_eq!((&*state.encode(), State::decode(text.as_bytes())), (text, Some(state)));
+            assert_eq!(
+                (&*state.encode(), State::decode(text.as_bytes())),
+                (text, Some(state))
+            );
         }
-        let report = Report { exchange: 3, size: 2, progress: Progress::Ended, body: b"hi".to_vec() };
+        let report = Report {
+            exchange: 3,
+            size: 2,
+            progress: Progress::Ended,
+            body: b"hi".to_vec(),
+        };
         let bytes = b"hi\x03\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\x01";
         assert_eq!(report.clone().encode(), bytes);
         assert_eq!(Report::decode(bytes.to_vec()), Some(report));
@@ -136,8 +171,18 @@ mod tests {
 
     #[test]
     fn the_offer_of_a_later_reader_is_understood_and_nonsense_is_not() {
-        assert_eq!(State::decode(b"offer 2 7 more"), Some(State::Offer { reader: 7 }));
-        for text in [&b""[..], b"offer", b"offer 0 7", b"ask 2 7 2 3 4", b"ask 1 7 4294967296 3 4", b"\xff"] {
+        assert_eq!(
+            State::decode(b"offer 2 7 more"),
+            Some(State::Offer { reader: 7 })
+        );
+        for text in [
+            &b""[..],
+            b"offer",
+            b"offer 0 7",
+            b"ask 2 7 2 3 4",
+            b"ask 1 7 4294967296 3 4",
+            b"\xff",
+        ] {
             assert_eq!(State::decode(text), None);
         }
         assert_eq!(Report::decode(vec![0; 16]), None);

@@ -47,7 +47,9 @@ impl BodyReader {
             return Self::default();
         }
         host.set_state(&State::Offer { reader: id }.encode());
-        Self { phase: Phase::Offered { id } }
+        Self {
+            phase: Phase::Offered { id },
+        }
     }
 
     /// `size` counts all buffered bytes.
@@ -79,12 +81,18 @@ impl BodyReader {
         match self.phase {
             Phase::Passing | Phase::Offered { .. } => Action::Continue,
             Phase::Holding { ask, size } => {
-                let are_envoys = host.trailers().is_some_and(|trailers| are_remarks(&trailers));
+                let are_envoys = host
+                    .trailers()
+                    .is_some_and(|trailers| are_remarks(&trailers));
                 self.finish(
                     host,
                     ask,
                     size,
-                    if are_envoys { Progress::Ended } else { Progress::EndedWithTrailers },
+                    if are_envoys {
+                        Progress::Ended
+                    } else {
+                        Progress::EndedWithTrailers
+                    },
                 )
             }
             Phase::TooLarge => Action::Pause,
@@ -93,17 +101,29 @@ impl BodyReader {
 
     /// Decides at the first part of a body whether it is held.
     fn look_for_ask(&mut self, host: &mut impl ReaderHost) {
-        let Phase::Offered { id } = self.phase else { return };
+        let Phase::Offered { id } = self.phase else {
+            return;
+        };
         self.phase = Phase::Passing;
         match host.state().as_deref().and_then(State::decode) {
-            Some(State::Ask { reader, ask }) if reader == id => self.phase = Phase::Holding { ask, size: 0 },
-            Some(State::Offer { reader }) if reader == id => host.set_state(&State::Passed.encode()),
+            Some(State::Ask { reader, ask }) if reader == id => {
+                self.phase = Phase::Holding { ask, size: 0 }
+            }
+            Some(State::Offer { reader }) if reader == id => {
+                host.set_state(&State::Passed.encode())
+            }
             Some(State::Ask { .. } | State::Offer { .. } | State::Passed) | None => {}
         }
     }
 
     /// Lets the body go on to the filter, where it waits with its head.
-    fn finish(&mut self, host: &mut impl ReaderHost, ask: Ask, size: usize, progress: Progress) -> Action {
+    fn finish(
+        &mut self,
+        host: &mut impl ReaderHost,
+        ask: Ask,
+        size: usize,
+        progress: Progress,
+    ) -> Action {
         report(host, ask, size, progress);
         self.phase = Phase::Passing;
         Action::Continue
@@ -111,7 +131,24 @@ impl BodyReader {
 }
 
 fn report(host: &mut impl ReaderHost, ask: Ask, size: usize, progress: Progress) {
-    let wanted = if progress == Progress::Partial { size.min(ask.start_bytes) } else { size };
-    let body = if wanted > 0 { host.body(wanted).unwrap_or_default() } else { Vec::new() };
-    host.enqueue(ask.queue, &Report { exchange: ask.exchange, size: size as u64, progress, body }.encode());
+    let wanted = if progress == Progress::Partial {
+        size.min(ask.start_bytes)
+    } else {
+        size
+    };
+    let body = if wanted > 0 {
+        host.body(wanted).unwrap_or_default()
+    } else {
+        Vec::new()
+    };
+    host.enqueue(
+        ask.queue,
+        &Report {
+            exchange: ask.exchange,
+            size: size as u64,
+            progress,
+            body,
+        }
+        .encode(),
+    );
 }

@@ -22,7 +22,8 @@ pub(super) struct Client {
 impl Client {
     pub fn submit<H: Host>(&mut self, host: &H, job: PendingCommand) {
         let shard = host.shard_of(job.slot()) % MAX_SHARDS;
-        self.shards.resize_with(self.shards.len().max(shard + 1), Scheduler::default);
+        self.shards
+            .resize_with(self.shards.len().max(shard + 1), Scheduler::default);
         if let Some(waiting) = self.shards.get_mut(shard) {
             waiting.push(job);
         }
@@ -34,7 +35,11 @@ impl Client {
 
     /// Returns `true`: the client works in any callback.
     pub fn send<H: Host>(&mut self, host: &mut H, session: &mut Session, now: Timestamp) -> bool {
-        for (shard, waiting) in self.shards.iter_mut().enumerate().filter(|(_, waiting)| !waiting.is_empty())
+        for (shard, waiting) in self
+            .shards
+            .iter_mut()
+            .enumerate()
+            .filter(|(_, waiting)| !waiting.is_empty())
         {
             while let Some(mut attempt) = waiting.pop(&session.context, now) {
                 let timeout = attempt.job.time_for_try(&session.context, now);
@@ -58,16 +63,26 @@ impl Client {
         size: AnswerSize,
         now: Timestamp,
     ) {
-        let Some((waiting, attempt)) = self.take(id) else { return };
-        let reply = if size.lines == 0 { None } else { host.answer_body(size.body) };
+        let Some((waiting, attempt)) = self.take(id) else {
+            return;
+        };
+        let reply = if size.lines == 0 {
+            None
+        } else {
+            host.answer_body(size.body)
+        };
         session.on_reply(waiting, attempt, reply.as_deref(), CLIENT_FAILS, now);
     }
 
     /// The client has logged why it has no connection.
     pub fn on_unsent(&mut self, session: &mut Session, id: CalloutId, now: Timestamp) {
-        let Some((waiting, attempt)) = self.take(id) else { return };
+        let Some((waiting, attempt)) = self.take(id) else {
+            return;
+        };
         session.is_answered = false;
-        session.settled.extend(waiting.on_unsent(attempt, &mut session.context, now));
+        session
+            .settled
+            .extend(waiting.on_unsent(attempt, &mut session.context, now));
     }
 
     fn take(&mut self, id: CalloutId) -> Option<(&mut Scheduler, Attempt)> {

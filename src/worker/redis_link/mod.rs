@@ -23,18 +23,25 @@ use crate::store::redis::resp::decode;
 use crate::store::redis::script::Scripts;
 use crate::store::redis::version::TOO_OLD;
 use crate::store::redis::{
-    Answer, Attempt, Cause, Command, Context, Eviction, EvictionWatch, PendingCommand, Scheduler, Settled,
+    Answer, Attempt, Cause, Command, Context, Eviction, EvictionWatch, PendingCommand, Scheduler,
+    Settled,
 };
 
 /// How often each worker asks whether Redis evicts. The tests don't wait that long.
-const EVICTION_CHECK_PAUSE: Duration =
-    Duration::from_millis(if cfg!(feature = "test-hooks") { 300 } else { 600_000 });
+const EVICTION_CHECK_PAUSE: Duration = Duration::from_millis(if cfg!(feature = "test-hooks") {
+    300
+} else {
+    600_000
+});
 /// Redis counts as reachable for this long after a script has run.
 const REACHABLE_FOR: Duration = Duration::from_secs(1);
 
 /// The ways in which Redis can lose records.
-pub const RISK_GAUGES: [Gauge; 3] =
-    [Gauge::RedisEvicting, Gauge::RedisEvictionUnknown, Gauge::RedisWithoutAof];
+pub const RISK_GAUGES: [Gauge; 3] = [
+    Gauge::RedisEvicting,
+    Gauge::RedisEvictionUnknown,
+    Gauge::RedisWithoutAof,
+];
 
 const UNKNOWN_CLUSTER: &str = "Envoy has no cluster of the name in store.redis.cluster";
 const NO_CLIENT: &str = "store.redis.url: only the native module has a Redis client; the Wasm module reaches Redis through Envoy, by \
@@ -85,13 +92,18 @@ impl Link {
     /// # Errors
     /// Returns a message for the operator.
     pub fn open<H: Host>(host: &H, settings: &RedisConfig) -> Result<Self, String> {
-        let mut context =
-            Context::new(settings.key_prefix.clone(), Scripts::writing(settings.format), settings.timeout);
+        let mut context = Context::new(
+            settings.key_prefix.clone(),
+            Scripts::writing(settings.format),
+            settings.timeout,
+        );
         let transport = match (&settings.server, &settings.gateway) {
             (Some(_), _) if H::HAS_REDIS_CLIENT => Transport::Client(Client::default()),
             (Some(_), _) => return Err(NO_CLIENT.to_owned()),
             (None, _) if H::HAS_REDIS_CLIENT => return Err(NO_CLUSTER.to_owned()),
-            (None, Some(gateway)) => Transport::Gateway(Box::new(Gateway::open(&settings.cluster, gateway)?)),
+            (None, Some(gateway)) => {
+                Transport::Gateway(Box::new(Gateway::open(&settings.cluster, gateway)?))
+            }
             (None, None) => Transport::Streams(Streams::open(settings, &context)?),
         };
         if settings.format == RecordFormat::Compact && !matches!(transport, Transport::Gateway(_)) {
@@ -104,7 +116,12 @@ impl Link {
         }
         Ok(Self {
             transport,
-            session: Session { context, settled: Vec::new(), findings: Vec::new(), is_answered: false },
+            session: Session {
+                context,
+                settled: Vec::new(),
+                findings: Vec::new(),
+                is_answered: false,
+            },
             eviction: EvictionWatch::new(EVICTION_CHECK_PAUSE),
             answers: VecDeque::new(),
             held_back: BTreeMap::new(),
@@ -113,8 +130,17 @@ impl Link {
 
     /// Queues an operation; [`Self::send`] sends it.
     pub fn submit<H: Host>(&mut self, host: &H, request: Request) {
-        let Request { ticket, operation, asked_at, wait_until, suspects_outage } = request;
-        let command = Command::Operation { ticket: ticket.0, operation };
+        let Request {
+            ticket,
+            operation,
+            asked_at,
+            wait_until,
+            suspects_outage,
+        } = request;
+        let command = Command::Operation {
+            ticket: ticket.0,
+            operation,
+        };
         let mut job = PendingCommand::new(command, asked_at, &self.session.context);
         job.wait_until(wait_until);
         if suspects_outage {
@@ -150,8 +176,10 @@ impl Link {
 
     fn check_server<H: Host>(&mut self, host: &H, now: Timestamp) {
         if let Some(range) = self.eviction.asking() {
-            self.transport
-                .submit(host, PendingCommand::new(Command::Eviction(range), now, &self.session.context));
+            self.transport.submit(
+                host,
+                PendingCommand::new(Command::Eviction(range), now, &self.session.context),
+            );
         }
     }
 
@@ -179,10 +207,18 @@ impl Link {
     }
 
     /// Handles the result of a gateway callout or client command.
-    pub fn on_callout<H: Host>(&mut self, host: &H, id: CalloutId, size: AnswerSize, now: Timestamp) {
+    pub fn on_callout<H: Host>(
+        &mut self,
+        host: &H,
+        id: CalloutId,
+        size: AnswerSize,
+        now: Timestamp,
+    ) {
         match &mut self.transport {
             Transport::Streams(_) => {}
-            Transport::Gateway(gateway) => gateway.on_callout(host, &mut self.session, id, size, now),
+            Transport::Gateway(gateway) => {
+                gateway.on_callout(host, &mut self.session, id, size, now)
+            }
             Transport::Client(client) => client.on_callout(host, &mut self.session, id, size, now),
         }
         self.settle(host, now);
@@ -213,12 +249,19 @@ impl Link {
                 Settled::Answered(ticket, answer, from) if from > now => {
                     self.held_back.insert((from, Ticket(ticket)), answer);
                 }
-                Settled::Answered(ticket, answer, _) => self.answers.push_back((Ticket(ticket), answer)),
+                Settled::Answered(ticket, answer, _) => {
+                    self.answers.push_back((Ticket(ticket), answer))
+                }
                 Settled::Eviction(report) => {
-                    if report.as_ref().is_some_and(|report| report.ignores_min_replicas) {
+                    if report
+                        .as_ref()
+                        .is_some_and(|report| report.ignores_min_replicas)
+                    {
                         self.session.report(TOO_OLD);
                     }
-                    self.session.findings.extend(self.eviction.on_answer(report, now).map(Finding::Eviction));
+                    self.session
+                        .findings
+                        .extend(self.eviction.on_answer(report, now).map(Finding::Eviction));
                     self.check_server(host, now);
                 }
                 Settled::Again(job) | Settled::Strayed(job) => self.transport.submit(host, job),
@@ -229,7 +272,11 @@ impl Link {
 
     /// The next answer that may be delivered.
     pub fn next_answer(&mut self, now: Timestamp) -> Option<(Ticket, Answer)> {
-        match self.held_back.first_entry().filter(|first| first.key().0 <= now) {
+        match self
+            .held_back
+            .first_entry()
+            .filter(|first| first.key().0 <= now)
+        {
             Some(first) => Some((first.key().1, first.remove())),
             None => self.answers.pop_front(),
         }
@@ -256,7 +303,11 @@ impl Link {
 
     /// What this worker adds to each of [`RISK_GAUGES`].
     pub const fn risks(&self) -> [bool; 3] {
-        [self.eviction.is_evicting(), self.eviction.is_eviction_unknown(), self.eviction.is_without_aof()]
+        [
+            self.eviction.is_evicting(),
+            self.eviction.is_eviction_unknown(),
+            self.eviction.is_without_aof(),
+        ]
     }
 
     /// Returns the findings since the last call.
@@ -266,7 +317,12 @@ impl Link {
 
     /// Why operations failed since the last call, for the log.
     pub fn take_causes(&mut self) -> Vec<&'static str> {
-        self.session.context.take_causes().into_iter().map(Cause::explained).collect()
+        self.session
+            .context
+            .take_causes()
+            .into_iter()
+            .map(Cause::explained)
+            .collect()
     }
 
     /// Closes all streams.
@@ -314,11 +370,11 @@ impl Session {
         let reply = reply.and_then(|reply| decode(reply).ok());
         self.is_answered = reply.is_some();
         let settled = match reply {
-            Some((reply, _)) => {
-                scheduler.on_reply(attempt, &reply, &mut self.context, now).unwrap_or_else(|attempt| {
+            Some((reply, _)) => scheduler
+                .on_reply(attempt, &reply, &mut self.context, now)
+                .unwrap_or_else(|attempt| {
                     scheduler.on_lost(attempt, Cause::StrayReply, &mut self.context, now)
-                })
-            }
+                }),
             None => {
                 self.report(fault);
                 scheduler.on_lost(attempt, Cause::NoAnswer, &mut self.context, now)

@@ -16,7 +16,8 @@ const NO_SERVICE: &str = "what answers on the stream is not the store service: d
     does a proxy in between have a route for store.redis.service.authority?";
 const TOKEN_IS_WRONG: &str = "the store service refuses the token: the variable that store.redis.service.token_env names must have the \
     value of the service's IDEMPOTENCY_STORE_TOKEN";
-const TOKEN_IS_MISSING: &str = "the store service requires a token: set store.redis.service.token_env";
+const TOKEN_IS_MISSING: &str =
+    "the store service requires a token: set store.redis.service.token_env";
 const POLICY_DENIES: &str =
     "a proxy denies the stream to the store service: does the mesh's policy allow this workload?";
 const SERVICE_IS_FULL: &str =
@@ -33,14 +34,30 @@ impl Peer {
     pub fn of(settings: &RedisConfig, attempt_millis: u128) -> Result<(Self, PipeTarget), String> {
         let cluster = settings.cluster.clone();
         let Some(service) = &settings.service else {
-            return Ok((Self::Link, PipeTarget { cluster, authority: None, headers: Vec::new() }));
+            return Ok((
+                Self::Link,
+                PipeTarget {
+                    cluster,
+                    authority: None,
+                    headers: Vec::new(),
+                },
+            ));
         };
         let mut headers = vec![(TIMEOUT_METADATA, attempt_millis.to_string())];
         if let Some(token_env) = &service.token_env {
             headers.push(("authorization", bearer("service", token_env)?));
         }
-        let target = PipeTarget { cluster, authority: Some(service.authority.clone()), headers };
-        Ok((Self::Service { has_token: service.token_env.is_some() }, target))
+        let target = PipeTarget {
+            cluster,
+            authority: Some(service.authority.clone()),
+            headers,
+        };
+        Ok((
+            Self::Service {
+                has_token: service.token_env.is_some(),
+            },
+            target,
+        ))
     }
 
     pub const fn is_service(self) -> bool {
@@ -49,17 +66,27 @@ impl Peer {
 
     /// The advice for a stream on which nothing has arrived.
     pub const fn silence(self) -> &'static str {
-        if self.is_service() { SERVICE_IS_SILENT } else { LINK_IS_SILENT }
+        if self.is_service() {
+            SERVICE_IS_SILENT
+        } else {
+            LINK_IS_SILENT
+        }
     }
 
     /// The advice for a stream on which something unexpected has arrived.
     pub const fn stray_reply(self) -> &'static str {
-        if self.is_service() { NO_SERVICE } else { LINK_STRAYS }
+        if self.is_service() {
+            NO_SERVICE
+        } else {
+            LINK_STRAYS
+        }
     }
 
     /// The advice for a stream that has ended with this gRPC status, if the status names a cause.
     pub const fn refusal(self, status: u32) -> Option<&'static str> {
-        let Self::Service { has_token } = self else { return None };
+        let Self::Service { has_token } = self else {
+            return None;
+        };
         Some(match status {
             status::UNAUTHENTICATED if has_token => TOKEN_IS_WRONG,
             status::UNAUTHENTICATED => TOKEN_IS_MISSING,

@@ -26,9 +26,14 @@ pub(super) enum Reconnect {
 impl Reconnect {
     /// The configurations of a worker share the proxy's connection, so they all fall silent at the same multiple of the period.
     pub fn after(now: Timestamp, attempt_timeout: Duration) -> Self {
-        let period = attempt_timeout.saturating_mul(ATTEMPTS_PER_PERIOD).as_millis();
+        let period = attempt_timeout
+            .saturating_mul(ATTEMPTS_PER_PERIOD)
+            .as_millis();
         let period = u64::try_from(period).unwrap_or(u64::MAX);
-        let due = now.as_millis().saturating_add(1).checked_next_multiple_of(period);
+        let due = now
+            .as_millis()
+            .saturating_add(1)
+            .checked_next_multiple_of(period);
         Self::DueAt(due.map_or(now, Timestamp::from_millis))
     }
 }

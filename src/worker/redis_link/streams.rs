@@ -18,7 +18,8 @@ const PROMPT_REOPENS: u8 = 6;
 
 const NO_STREAM_TO_SERVICE: &str =
     "the stream to the store service can't be opened: store.redis.cluster has no healthy endpoint";
-const NO_STREAM: &str = "the stream to Redis can't be opened: store.redis.cluster has no healthy endpoint";
+const NO_STREAM: &str =
+    "the stream to Redis can't be opened: store.redis.cluster has no healthy endpoint";
 
 #[derive(Debug)]
 pub(super) struct Streams {
@@ -68,7 +69,11 @@ impl Streams {
     pub fn open(settings: &RedisConfig, context: &Context) -> Result<Self, String> {
         let (peer, target) = Peer::of(settings, context.attempt_timeout().as_millis())?;
         Ok(Self {
-            route: Route { peer, target, reopen_pause: settings.timeout / 8 },
+            route: Route {
+                peer,
+                target,
+                reopen_pause: settings.timeout / 8,
+            },
             paused_until: Timestamp::default(),
             reconnect: Reconnect::default(),
             streams: (0..settings.streams).map(|_| Stream::default()).collect(),
@@ -114,13 +119,18 @@ impl Streams {
         context: &mut Context,
         now: Timestamp,
     ) -> Option<bool> {
-        let is_needed = std::mem::take(&mut context.needs_new_connection) && !self.route.peer.is_service();
+        let is_needed =
+            std::mem::take(&mut context.needs_new_connection) && !self.route.peer.is_service();
         match self.reconnect {
             Reconnect::NotNeeded if is_needed => {
                 self.reconnect = Reconnect::after(now, context.attempt_timeout())
             }
             Reconnect::DueAt(due) if now >= due => {
-                if self.streams.iter().any(|stream| stream.pipeline.awaits_reply()) {
+                if self
+                    .streams
+                    .iter()
+                    .any(|stream| stream.pipeline.awaits_reply())
+                {
                     return Some(true);
                 }
                 if self.streams.iter().any(|stream| stream.is_delivering) {
@@ -141,7 +151,9 @@ impl Streams {
 
     fn end_reconnect(&mut self) {
         self.reconnect = Reconnect::NotNeeded;
-        self.streams.iter_mut().for_each(|stream| stream.phase = Phase::Leaving);
+        self.streams
+            .iter_mut()
+            .for_each(|stream| stream.phase = Phase::Leaving);
     }
 
     pub fn on_data<H: Host>(
@@ -153,7 +165,13 @@ impl Streams {
         now: Timestamp,
     ) {
         let data = host.pipe_data(size).unwrap_or_default();
-        let Some(stream) = self.streams.iter_mut().find(|stream| stream.pipe == Some(pipe)) else { return };
+        let Some(stream) = self
+            .streams
+            .iter_mut()
+            .find(|stream| stream.pipe == Some(pipe))
+        else {
+            return;
+        };
         let peer = self.route.peer;
         stream.is_delivering = true;
         if let Reconnect::SilentUntil(_) = self.reconnect {
@@ -178,11 +196,18 @@ impl Streams {
             }
             stream.close(host);
         }
-        stream.pipeline.on_end(Cause::StrayReply, &mut session.context, now, &mut session.settled);
+        stream.pipeline.on_end(
+            Cause::StrayReply,
+            &mut session.context,
+            now,
+            &mut session.settled,
+        );
     }
 
     pub fn end_data(&mut self) {
-        self.streams.iter_mut().for_each(|stream| stream.is_delivering = false);
+        self.streams
+            .iter_mut()
+            .for_each(|stream| stream.is_delivering = false);
     }
 
     pub fn on_end<H: Host>(
@@ -193,7 +218,13 @@ impl Streams {
         status: u32,
         now: Timestamp,
     ) {
-        let Some(stream) = self.streams.iter_mut().find(|stream| stream.pipe == Some(pipe)) else { return };
+        let Some(stream) = self
+            .streams
+            .iter_mut()
+            .find(|stream| stream.pipe == Some(pipe))
+        else {
+            return;
+        };
         let peer = self.route.peer;
         let mut advice = peer.refusal(status);
         if !stream.has_answered {
@@ -208,7 +239,9 @@ impl Streams {
 
     pub fn on_tick<H: Host>(&mut self, host: &mut H, session: &mut Session, now: Timestamp) {
         for stream in &mut self.streams {
-            let is_on_time = stream.pipeline.on_tick(&session.context, now, &mut session.settled);
+            let is_on_time = stream
+                .pipeline
+                .on_tick(&session.context, now, &mut session.settled);
             if !is_on_time || stream.misses_greeting(now) {
                 let advice = (!stream.has_answered).then(|| self.route.peer.silence());
                 stream.give_up(host, session, advice, now);
@@ -217,7 +250,9 @@ impl Streams {
     }
 
     pub fn close<H: Host>(&mut self, host: &mut H) {
-        self.streams.iter_mut().for_each(|stream| stream.close(host));
+        self.streams
+            .iter_mut()
+            .for_each(|stream| stream.close(host));
     }
 }
 
@@ -247,7 +282,9 @@ impl Stream {
             }
             self.open(host, session, route, now);
         }
-        let (Some(pipe), Phase::Ready) = (self.pipe, self.phase) else { return true };
+        let (Some(pipe), Phase::Ready) = (self.pipe, self.phase) else {
+            return true;
+        };
         if self.is_delivering {
             return false;
         }
@@ -259,13 +296,22 @@ impl Stream {
         true
     }
 
-    fn open<H: Host>(&mut self, host: &mut H, session: &mut Session, route: &Route, now: Timestamp) {
+    fn open<H: Host>(
+        &mut self,
+        host: &mut H,
+        session: &mut Session,
+        route: &Route,
+        now: Timestamp,
+    ) {
         match host.open_pipe(&route.target) {
             Ok(pipe) => {
                 (self.pipe, self.has_answered) = (Some(pipe), false);
                 if route.peer.is_service() {
                     let until = now.after(session.context.attempt_timeout());
-                    self.phase = Phase::Opening { until, was_overdue: false };
+                    self.phase = Phase::Opening {
+                        until,
+                        was_overdue: false,
+                    };
                 }
             }
             Err(error) => {
@@ -280,7 +326,13 @@ impl Stream {
     }
 
     /// Returns whether the data was expected.
-    fn receive(&mut self, data: Vec<u8>, peer: Peer, session: &mut Session, now: Timestamp) -> bool {
+    fn receive(
+        &mut self,
+        data: Vec<u8>,
+        peer: Peer,
+        session: &mut Session,
+        now: Timestamp,
+    ) -> bool {
         if let Phase::Opening { .. } = self.phase {
             self.phase = Phase::Ready;
             return data == GREETING;
@@ -289,14 +341,18 @@ impl Stream {
             self.phase = Phase::Leaving;
             return true;
         }
-        let is_expected = self.pipeline.on_data(data, &mut session.context, now, &mut session.settled);
+        let is_expected =
+            self.pipeline
+                .on_data(data, &mut session.context, now, &mut session.settled);
         session.is_answered |= is_expected;
         is_expected
     }
 
     /// Like a reply, the greeting may have arrived already when a tick finds it overdue, so it gets one more.
     fn misses_greeting(&mut self, now: Timestamp) -> bool {
-        let Phase::Opening { until, was_overdue } = &mut self.phase else { return false };
+        let Phase::Opening { until, was_overdue } = &mut self.phase else {
+            return false;
+        };
         std::mem::replace(was_overdue, now >= *until)
     }
 
@@ -314,7 +370,12 @@ impl Stream {
         session.is_answered = false;
         // Close even an ended stream, or Envoy leaks its entry.
         self.close(host);
-        self.pipeline.on_end(Cause::NoAnswer, &mut session.context, now, &mut session.settled);
+        self.pipeline.on_end(
+            Cause::NoAnswer,
+            &mut session.context,
+            now,
+            &mut session.settled,
+        );
     }
 
     fn close<H: Host>(&mut self, host: &mut H) {

@@ -74,7 +74,13 @@ const MAX_HELD: usize = 16 << 10;
 pub fn audit(history: &History) -> Verdict {
     let mut verdict = Verdict::default();
     for (name, key) in &history.keys {
-        KeyAudit { history, name, key, verdict: &mut verdict }.run();
+        KeyAudit {
+            history,
+            name,
+            key,
+            verdict: &mut verdict,
+        }
+        .run();
     }
     for crash in &history.crashes {
         verdict.find(Kind::Crash, crash.clone());
@@ -97,23 +103,38 @@ impl Verdict {
 fn rest_is_quiet(rest: &Rest, verdict: &mut Verdict) {
     // Trapped VMs leak gauge counts, but the leak must not grow after the last trap.
     if rest.traps > 0 && rest.in_flight > rest.in_flight_before {
-        let what = format!("Envoy {}: in_flight {} -> {}", rest.envoy, rest.in_flight_before, rest.in_flight);
+        let what = format!(
+            "Envoy {}: in_flight {} -> {}",
+            rest.envoy, rest.in_flight_before, rest.in_flight
+        );
         verdict.find(Kind::Metric, what);
     }
     if rest.traps == 0 && (rest.in_flight, rest.outbox) != (0, 0) {
-        let what = format!("Envoy {}: in_flight {}, outbox {}", rest.envoy, rest.in_flight, rest.outbox);
+        let what = format!(
+            "Envoy {}: in_flight {}, outbox {}",
+            rest.envoy, rest.in_flight, rest.outbox
+        );
         verdict.find(Kind::Metric, what);
     }
     for (name, count) in rest.anomalies.iter().filter(|(_, count)| **count > 0) {
-        verdict.find(Kind::Metric, format!("Envoy {}: {name} {count}", rest.envoy));
+        verdict.find(
+            Kind::Metric,
+            format!("Envoy {}: {name} {count}", rest.envoy),
+        );
     }
 }
 
 fn memory_is_bounded(history: &History, life: &Life, verdict: &mut Verdict) {
     let during = |run: &&Execution| (life.from..=life.until).contains(&run.start);
-    let runs = history.keys.values().flat_map(|key| &key.executions).filter(during);
+    let runs = history
+        .keys
+        .values()
+        .flat_map(|key| &key.executions)
+        .filter(during);
     // A record's body, its entry, and the host's own copy of both.
-    let records: u64 = runs.map(|run| 2 * (run.length.min(history.largest_kept) as u64 + 256)).sum();
+    let records: u64 = runs
+        .map(|run| 2 * (run.length.min(history.largest_kept) as u64 + 256))
+        .sum();
     let records = match history.store {
         Store::SharedData => records,
         Store::Redis => 0,
@@ -167,7 +188,10 @@ impl KeyAudit<'_> {
         }
         self.settled_stays_settled();
         if let Some(after) = self.key.wedged {
-            self.find(Kind::Wedged, format!("no answer but 409 and 503 for {after} ms after the storm"));
+            self.find(
+                Kind::Wedged,
+                format!("no answer but 409 and 503 for {after} ms after the storm"),
+            );
         }
     }
 
@@ -189,19 +213,41 @@ impl KeyAudit<'_> {
             lines.push((one.sent, format!("{one:?}")));
         }
         let begin = lines.iter().map(|line| line.0).min().unwrap_or(0);
-        let end = self.key.tries.iter().map(|one| one.ended).max().unwrap_or(0);
-        for happened in self.history.faults.iter().filter(|it| it.until >= begin && it.from <= end) {
+        let end = self
+            .key
+            .tries
+            .iter()
+            .map(|one| one.ended)
+            .max()
+            .unwrap_or(0);
+        for happened in self
+            .history
+            .faults
+            .iter()
+            .filter(|it| it.until >= begin && it.from <= end)
+        {
             lines.push((happened.from, format!("{happened:?}")));
         }
         lines.sort();
-        lines.iter().map(|(at, line)| format!("\n    {at:>7} {line}")).collect()
+        lines
+            .iter()
+            .map(|(at, line)| format!("\n    {at:>7} {line}"))
+            .collect()
     }
 
     fn needs_a_licence(&mut self, before: &Execution, next: &Execution) {
         // A run that began after its client disconnected was delayed in transit, so it may be the earlier
         // one.
         let late = self.left_at(next).filter(|at| *at < next.start);
-        let swapped = || self.licence(&Execution { start: late?, ..next.clone() }, before);
+        let swapped = || {
+            self.licence(
+                &Execution {
+                    start: late?,
+                    ..next.clone()
+                },
+                before,
+            )
+        };
         match self.licence(before, next).or_else(swapped) {
             Some(licence) => *self.verdict.licences.entry(licence).or_default() += 1,
             None => {
@@ -221,14 +267,20 @@ impl KeyAudit<'_> {
     fn heard_at(&self, run: &Execution) -> Option<Millis> {
         let own = self.key.tries.iter().find(|one| one.id == run.by)?;
         match &own.got {
-            Got::Whole(Answer { body: Body::Made { nth, .. }, .. }) if *nth == run.nth => Some(own.ended),
+            Got::Whole(Answer {
+                body: Body::Made { nth, .. },
+                ..
+            }) if *nth == run.nth => Some(own.ended),
             Got::Whole(_) | Got::Cut(_) | Got::Lost | Got::HungUp => None,
         }
     }
 
     /// Whether the run's response was stored before its client had it.
     fn is_written(&self, run: &Execution) -> bool {
-        run.length <= MAX_HELD && self.heard_at(run).is_some_and(|at| !self.may_be_unwritten(at))
+        run.length <= MAX_HELD
+            && self
+                .heard_at(run)
+                .is_some_and(|at| !self.may_be_unwritten(at))
     }
 
     fn licence(&self, before: &Execution, next: &Execution) -> Option<Licence> {
@@ -254,10 +306,15 @@ impl KeyAudit<'_> {
             let forwarded = self.key.executions.iter().any(|run| run.by == one.id);
             !forwarded && one.id != next.by && one.ended >= own.sent && one.sent <= next.start
         };
-        let given_back = self.key.tries.iter().filter(between).any(|one| match &one.got {
-            Got::Whole(answer) => answer.is("store-unavailable"),
-            Got::Cut(_) | Got::Lost | Got::HungUp => true,
-        });
+        let given_back = self
+            .key
+            .tries
+            .iter()
+            .filter(between)
+            .any(|one| match &one.got {
+                Got::Whole(answer) => answer.is("store-unavailable"),
+                Got::Cut(_) | Got::Lost | Got::HungUp => true,
+            });
         if !told && !given_back {
             return None;
         }
@@ -266,12 +323,17 @@ impl KeyAudit<'_> {
             let in_time = it.until >= own.sent && it.from <= next.start;
             kills(it.fault) == Some(own.envoy) && in_time && heard.is_none_or(|at| at <= it.until)
         });
-        died.then_some(if told { Licence::TakenOver } else { Licence::Untold })
+        died.then_some(if told {
+            Licence::TakenOver
+        } else {
+            Licence::Untold
+        })
     }
 
     /// Checks that the upstream received what the client sent.
     fn run_is_as_asked(&mut self, run: &Execution) {
-        let asked = |one: &Try| one.id == run.by && one.variant == run.variant && one.sent <= run.start;
+        let asked =
+            |one: &Try| one.id == run.by && one.variant == run.variant && one.sent <= run.start;
         if !self.key.tries.iter().any(asked) {
             self.find(Kind::ForeignBytes, format!("nobody asked for {run:?}"));
         }
@@ -284,12 +346,20 @@ impl KeyAudit<'_> {
         }
         let begin = self.key.tries.iter().map(|one| one.sent).min().unwrap_or(0);
         if self.key.rule.retains() || !self.was_disturbed(begin, run.start) {
-            self.find(Kind::StrangeAnswer, format!("run {} was told attempt {}", run.nth, run.attempt));
+            self.find(
+                Kind::StrangeAnswer,
+                format!("run {} was told attempt {}", run.nth, run.attempt),
+            );
         }
     }
 
     fn answer_is_just(&mut self, one: &Try, answer: &Answer) {
-        let Answer { status, replayed, problem, body } = answer;
+        let Answer {
+            status,
+            replayed,
+            problem,
+            body,
+        } = answer;
         let Some((kind, reason)) = problem else {
             // Envoy generates a 503 after an upstream reset or during a VM reload.
             if *body == Body::Own && matches!(status, 503) && !replayed {
@@ -297,22 +367,47 @@ impl KeyAudit<'_> {
             }
             return self.bytes_are_its_own(one, body, Some(answer));
         };
-        let others = || self.key.tries.iter().any(|it| it.variant != one.variant && it.sent <= one.ended);
+        let others = || {
+            self.key
+                .tries
+                .iter()
+                .any(|it| it.variant != one.variant && it.sent <= one.ended)
+        };
         let begin = self.key.tries.iter().map(|one| one.sent).min().unwrap_or(0);
-        let unheard = || self.key.tries.iter().any(|it| !matches!(it.got, Got::Whole(_)));
+        let unheard = || {
+            self.key
+                .tries
+                .iter()
+                .any(|it| !matches!(it.got, Got::Whole(_)))
+        };
         let broken = || self.key.executions.iter().any(|run| run.broken);
         let just = match (status, kind.as_str()) {
-            (409, "in-flight") => self.key.tries.iter().any(|it| it.id != one.id && it.sent <= one.ended),
+            (409, "in-flight") => self
+                .key
+                .tries
+                .iter()
+                .any(|it| it.id != one.id && it.sent <= one.ended),
             (409, "response-not-kept") => self.key.executions.iter().any(|run| {
                 // If the client disconnects after the response's headers, only the status is stored.
-                let has_left =
-                    self.key.tries.iter().any(|it| it.id == run.by && matches!(it.got, Got::HungUp));
+                let has_left = self
+                    .key
+                    .tries
+                    .iter()
+                    .any(|it| it.id == run.by && matches!(it.got, Got::HungUp));
                 // A crash between the outcome and the last part loses the response. After a failed write, small ones go in parts too.
                 let is_cut_off = self.history.store == Store::Redis
                     && !self.is_written(run)
                     && self.history.faults.iter().any(|it| {
-                        let by = self.key.tries.iter().find(|by| by.id == run.by).map(|by| by.envoy);
-                        by.is_some() && kills(it.fault) == by && it.until >= run.start && it.from <= one.ended
+                        let by = self
+                            .key
+                            .tries
+                            .iter()
+                            .find(|by| by.id == run.by)
+                            .map(|by| by.envoy);
+                        by.is_some()
+                            && kills(it.fault) == by
+                            && it.until >= run.start
+                            && it.from <= one.ended
                     });
                 run.length > self.history.largest_kept
                     || is_cut_off
@@ -331,7 +426,9 @@ impl KeyAudit<'_> {
             },
             (503, "store-unavailable") => true,
             // The answer of a detached execution was cut off, or its listener was not there.
-            (502, "failed") => self.key.rule == Rule::Detached && reason.as_deref() == Some("reset"),
+            (502, "failed") => {
+                self.key.rule == Rule::Detached && reason.as_deref() == Some("reset")
+            }
             (503, "execution-unavailable") => self.key.rule == Rule::Detached,
             _ => false,
         };
@@ -345,13 +442,23 @@ impl KeyAudit<'_> {
 
     /// `whole` is `None` for a truncated response.
     fn bytes_are_its_own(&mut self, one: &Try, body: &Body, whole: Option<&Answer>) {
-        let Body::Made { key, nth, variant, length } = body else {
+        let Body::Made {
+            key,
+            nth,
+            variant,
+            length,
+        } = body
+        else {
             if whole.is_some() || matches!(body, Body::Strange(_)) {
                 self.find(Kind::StrangeAnswer, format!("{one:?}"));
             }
             return;
         };
-        let run = self.key.executions.iter().find(|run| run.nth == *nth && run.variant == *variant);
+        let run = self
+            .key
+            .executions
+            .iter()
+            .find(|run| run.nth == *nth && run.variant == *variant);
         let Some(run) = run.filter(|_| key == self.name && *variant == one.variant) else {
             return self.find(Kind::ForeignBytes, format!("{one:?}"));
         };
@@ -362,23 +469,39 @@ impl KeyAudit<'_> {
             return;
         };
         if answer.status != run.status || *length != run.length || run.broken {
-            self.find(Kind::ForeignBytes, format!("{one:?} is not what {run:?} gave"));
+            self.find(
+                Kind::ForeignBytes,
+                format!("{one:?} is not what {run:?} gave"),
+            );
         } else if answer.replayed && is_released(self.key.rule, run.status) {
-            self.find(Kind::UnjustRefusal, format!("a status that is not kept was replayed: {one:?}"));
+            self.find(
+                Kind::UnjustRefusal,
+                format!("a status that is not kept was replayed: {one:?}"),
+            );
         } else if !answer.replayed && run.by != one.id {
-            self.find(Kind::NotItsOwnRun, format!("{one:?} got the first answer of {run:?}"));
+            self.find(
+                Kind::NotItsOwnRun,
+                format!("{one:?} got the first answer of {run:?}"),
+            );
         }
     }
 
     /// Checks that a key's final result never changes and that nothing runs after it.
     fn settled_stays_settled(&mut self) {
         let key = self.key;
-        let ends: Vec<(&Try, End)> = key.tries.iter().filter_map(|one| Some((one, end_of(one)?))).collect();
+        let ends: Vec<(&Try, End)> = key
+            .tries
+            .iter()
+            .filter_map(|one| Some((one, end_of(one)?)))
+            .collect();
         for (at, (first, end)) in ends.iter().enumerate() {
             for run in key.executions.iter().filter(|run| run.start > first.ended) {
                 let on_its_way = self.left_at(run).is_some_and(|at| at <= first.ended);
                 if !on_its_way && !self.forgot(first.sent, run.start) {
-                    self.find(Kind::RanAfterItsEnd, format!("run {} after {end:?}", run.nth));
+                    self.find(
+                        Kind::RanAfterItsEnd,
+                        format!("run {} after {end:?}", run.nth),
+                    );
                 }
             }
             for (other, also) in ends.iter().skip(at + 1) {
@@ -386,14 +509,22 @@ impl KeyAudit<'_> {
                 let replays = matches!((end, also), (End::Replay(_), End::Replay(_)));
                 let ordered = other.sent > first.ended || first.sent > other.ended;
                 if end != also && (replays || ordered) && !self.forgot(both.start, both.end) {
-                    let kind = if replays { Kind::ReplaysDiffer } else { Kind::Unsettled };
+                    let kind = if replays {
+                        Kind::ReplaysDiffer
+                    } else {
+                        Kind::Unsettled
+                    };
                     self.find(kind, format!("{end:?}, and {also:?}"));
                 }
             }
             for later in key.tries.iter().filter(|later| later.sent > first.ended) {
-                let Got::Whole(answer) = &later.got else { continue };
+                let Got::Whole(answer) = &later.got else {
+                    continue;
+                };
                 let undone = match later.variant == first.variant {
-                    true => answer.is("in-flight") || answer.is("abandoned") || answer.is("mismatch"),
+                    true => {
+                        answer.is("in-flight") || answer.is("abandoned") || answer.is("mismatch")
+                    }
                     false => answer.problem.is_none() && answer.body != Body::Own,
                 };
                 if undone && !self.forgot(first.sent, later.ended) {
@@ -407,14 +538,18 @@ impl KeyAudit<'_> {
     fn forgot(&self, from: Millis, until: Millis) -> bool {
         let ended = |it: &Fault| matches!(it, Fault::EnvoyKilled(_));
         self.history.store == Store::SharedData
-            && self.history.faults.iter().any(|it| ended(&it.fault) && it.until >= from && it.from <= until)
+            && self
+                .history
+                .faults
+                .iter()
+                .any(|it| ended(&it.fault) && it.until >= from && it.from <= until)
     }
 
     /// Whether a fault in the interval could lose a claim.
     fn was_disturbed(&self, from: Millis, until: Millis) -> bool {
         self.history.faults.iter().any(|it| {
-            let loses =
-                kills(it.fault).is_some() || matches!(it.fault, Fault::RedisPaused | Fault::RedisRestarted);
+            let loses = kills(it.fault).is_some()
+                || matches!(it.fault, Fault::RedisPaused | Fault::RedisRestarted);
             loses && it.until >= from && it.from <= until
         })
     }
@@ -431,7 +566,9 @@ impl KeyAudit<'_> {
 /// Returns the Envoy whose claims the fault may lose.
 fn kills(fault: Fault) -> Option<usize> {
     match fault {
-        Fault::EnvoyKilled(envoy) | Fault::TrapAtRequest(envoy) | Fault::TrapAtResponse(envoy) => Some(envoy),
+        Fault::EnvoyKilled(envoy) | Fault::TrapAtRequest(envoy) | Fault::TrapAtResponse(envoy) => {
+            Some(envoy)
+        }
         Fault::Reloaded(_)
         | Fault::RedisPaused
         | Fault::RedisRestarted
@@ -446,7 +583,9 @@ fn is_released(rule: Rule, status: u16) -> bool {
 }
 
 fn end_of(one: &Try) -> Option<End> {
-    let Got::Whole(answer) = &one.got else { return None };
+    let Got::Whole(answer) = &one.got else {
+        return None;
+    };
     match (&answer.body, &answer.problem) {
         (Body::Made { nth, .. }, None) if answer.replayed => Some(End::Replay(*nth)),
         (_, Some((kind, _))) if kind == "response-not-kept" => Some(End::NotKept),

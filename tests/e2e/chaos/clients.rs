@@ -99,7 +99,10 @@ impl Crowd {
         variants.extend(rng.one_in(10).then_some(1));
         let beside = all_at_once(variants.into_iter().map(|variant| {
             let mut rng = Rng::new(rng.next());
-            async move { self.until_final(key, rule, variant, &mut rng, &mut Connections::new()).await }
+            async move {
+                self.until_final(key, rule, variant, &mut rng, &mut Connections::new())
+                    .await
+            }
         }));
         tokio::join!(beside, self.own_tries(key, rule, rng, connections));
     }
@@ -111,13 +114,20 @@ impl Crowd {
                 1 => Leaves::After(Duration::ZERO),
                 _ => Leaves::After(Duration::from_millis(rng.below(150) as u64)),
             };
-            let shape = Shape { leaves, ..self.shape(rng) };
-            self.attempt(key, rule, shape, &mut Connections::new()).await;
+            let shape = Shape {
+                leaves,
+                ..self.shape(rng)
+            };
+            self.attempt(key, rule, shape, &mut Connections::new())
+                .await;
         }
         self.until_final(key, rule, 0, rng, connections).await;
         for variant in [0, 1] {
             if rng.one_in(3) {
-                let shape = Shape { variant, ..self.shape(rng) };
+                let shape = Shape {
+                    variant,
+                    ..self.shape(rng)
+                };
                 self.attempt(key, rule, shape, connections).await;
             }
         }
@@ -142,7 +152,10 @@ impl Crowd {
     ) {
         let begun = Instant::now();
         loop {
-            let shape = Shape { variant, ..self.shape(rng) };
+            let shape = Shape {
+                variant,
+                ..self.shape(rng)
+            };
             let got = self.attempt(key, rule, shape, connections).await;
             if is_final(&got) || begun.elapsed() > OPERATION || self.stop.load(Ordering::Relaxed) {
                 return;
@@ -155,24 +168,45 @@ impl Crowd {
     /// Sends a bodyless request that traps the VM after its claim.
     pub async fn trap(&self, key: &str, envoy: usize) {
         // The fault triggers after the claim, which a bodyless request makes at its headers.
-        let shape = Shape { envoy, variant: BARE, protocol: Protocol::Http1, leaves: Leaves::Never };
+        let shape = Shape {
+            envoy,
+            variant: BARE,
+            protocol: Protocol::Http1,
+            leaves: Leaves::Never,
+        };
         self.ledger.register(key, Rule::Takeover);
         let limit = Duration::from_secs(1);
         self.recorded(key, shape, async |id| {
-            let request = self.request(key, Rule::Takeover, shape, id).header("x-test-fault", "trap");
+            let request = self
+                .request(key, Rule::Takeover, shape, id)
+                .header("x-test-fault", "trap");
             let answer = send_once(self.envoys[envoy], shape.protocol, &request);
-            tokio::time::timeout(limit, answer).await.map_or(Got::HungUp, got)
+            tokio::time::timeout(limit, answer)
+                .await
+                .map_or(Got::HungUp, got)
         })
         .await;
     }
 
     /// Retries a key after the storm. Returns its final response, or the last one on timeout.
     pub async fn probe(&self, key: &str, rule: Rule, variant: u8, envoy: usize) -> Got {
-        let shape = Shape { envoy, variant, protocol: Protocol::BOTH[key.len() % 2], leaves: Leaves::Never };
-        self.attempt(key, rule, shape, &mut Connections::new()).await
+        let shape = Shape {
+            envoy,
+            variant,
+            protocol: Protocol::BOTH[key.len() % 2],
+            leaves: Leaves::Never,
+        };
+        self.attempt(key, rule, shape, &mut Connections::new())
+            .await
     }
 
-    async fn attempt(&self, key: &str, rule: Rule, shape: Shape, connections: &mut Connections) -> Got {
+    async fn attempt(
+        &self,
+        key: &str,
+        rule: Rule,
+        shape: Shape,
+        connections: &mut Connections,
+    ) -> Got {
         self.recorded(key, shape, async |id| {
             let request = self.request(key, rule, shape, id);
             let way = (shape.envoy, shape.protocol == Protocol::Http2);
@@ -180,7 +214,9 @@ impl Crowd {
                 Some(client) => Ok(client),
                 None => Client::try_connect(self.envoys[shape.envoy], shape.protocol).await,
             };
-            let Ok(mut client) = client else { return Got::Lost };
+            let Ok(mut client) = client else {
+                return Got::Lost;
+            };
             match shape.leaves {
                 Leaves::Never => {
                     let answer = client.send_within(&request, PATIENT).await;
@@ -189,11 +225,14 @@ impl Crowd {
                     }
                     got(answer)
                 }
-                Leaves::BeforeItsBody => {
-                    client.leave_within_the_body(&request).await.map_or(Got::Lost, |()| Got::HungUp)
-                }
+                Leaves::BeforeItsBody => client
+                    .leave_within_the_body(&request)
+                    .await
+                    .map_or(Got::Lost, |()| Got::HungUp),
                 Leaves::After(moment) => {
-                    let Ok(pending) = client.start(&request).await else { return Got::Lost };
+                    let Ok(pending) = client.start(&request).await else {
+                        return Got::Lost;
+                    };
                     tokio::time::sleep(moment).await;
                     pending.abort();
                     Got::HungUp
@@ -216,7 +255,16 @@ impl Crowd {
         let got = send(id).await;
         let ended = self.ledger.clock.now();
         let Shape { envoy, variant, .. } = shape;
-        self.ledger.key(key, |it| it.tries.push(Try { id, envoy, variant, sent, ended, got: got.clone() }));
+        self.ledger.key(key, |it| {
+            it.tries.push(Try {
+                id,
+                envoy,
+                variant,
+                sent,
+                ended,
+                got: got.clone(),
+            })
+        });
         got
     }
 }
@@ -226,7 +274,9 @@ type Connections = BTreeMap<(usize, bool), Client>;
 
 /// Whether a client stops retrying.
 pub fn is_final(got: &Got) -> bool {
-    let Got::Whole(answer) = got else { return false };
+    let Got::Whole(answer) = got else {
+        return false;
+    };
     !answer.is("in-flight") && !matches!(answer.status, 429 | 503)
 }
 

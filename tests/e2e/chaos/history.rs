@@ -43,7 +43,13 @@ pub enum Rule {
 }
 
 impl Rule {
-    pub const ALL: [Rule; 5] = [Rule::Takeover, Rule::Wait, Rule::Retain, Rule::Atomic, Rule::Detached];
+    pub const ALL: [Rule; 5] = [
+        Rule::Takeover,
+        Rule::Wait,
+        Rule::Retain,
+        Rule::Atomic,
+        Rule::Detached,
+    ];
 
     /// Whether the rule forbids takeovers.
     pub fn retains(self) -> bool {
@@ -110,7 +116,9 @@ pub struct Answer {
 
 impl Answer {
     pub fn is(&self, problem: &str) -> bool {
-        self.problem.as_ref().is_some_and(|(kind, _)| kind == problem)
+        self.problem
+            .as_ref()
+            .is_some_and(|(kind, _)| kind == problem)
     }
 }
 
@@ -118,7 +126,12 @@ impl Answer {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Body {
     /// The upstream produced it in this run.
-    Made { key: String, nth: usize, variant: u8, length: usize },
+    Made {
+        key: String,
+        nth: usize,
+        variant: u8,
+        length: usize,
+    },
     /// The filter's or Envoy's own text, which names no key.
     Own,
     /// Anything else: mixed, or unreadable.
@@ -139,20 +152,36 @@ const NAMES_A_KEY: &str = "chaos-";
 impl Body {
     /// `header` is the response's `x-execution`, which must agree with the body.
     pub fn read(bytes: &[u8], header: Option<&str>) -> Body {
-        let begin = bytes.split(|byte| *byte == b'\n').next().unwrap_or_default();
+        let begin = bytes
+            .split(|byte| *byte == b'\n')
+            .next()
+            .unwrap_or_default();
         // The header identifies a fragment shorter than a line.
-        let line = if begin.len() < bytes.len() { std::str::from_utf8(begin).ok() } else { header };
-        if let Some((line, (key, nth, variant))) = line.and_then(|line| Some((line, parse_mark(line)?)))
+        let line = if begin.len() < bytes.len() {
+            std::str::from_utf8(begin).ok()
+        } else {
+            header
+        };
+        if let Some((line, (key, nth, variant))) =
+            line.and_then(|line| Some((line, parse_mark(line)?)))
             && header == Some(line)
             && made_body(line, bytes.len()) == bytes
         {
-            return Body::Made { key, nth, variant, length: bytes.len() };
+            return Body::Made {
+                key,
+                nth,
+                variant,
+                length: bytes.len(),
+            };
         }
         let text = String::from_utf8_lossy(bytes);
         if header.is_none() && !text.contains(NAMES_A_KEY) {
             return Body::Own;
         }
-        Body::Strange(format!("{header:?}: {}", text.chars().take(300).collect::<String>()))
+        Body::Strange(format!(
+            "{header:?}: {}",
+            text.chars().take(300).collect::<String>()
+        ))
     }
 }
 

@@ -16,8 +16,16 @@ pub struct Ledger {
 
 impl Ledger {
     pub fn register(&self, key: &str, rule: Rule) {
-        let history = KeyHistory { rule, executions: vec![], tries: vec![], wedged: None };
-        assert!(self.keys().insert(key.to_owned(), history).is_none(), "{key} is not new");
+        let history = KeyHistory {
+            rule,
+            executions: vec![],
+            tries: vec![],
+            wedged: None,
+        };
+        assert!(
+            self.keys().insert(key.to_owned(), history).is_none(),
+            "{key} is not new"
+        );
     }
 
     pub fn next_try(&self) -> TryId {
@@ -35,13 +43,19 @@ impl Ledger {
 
     pub fn happened(&self, fault: Fault, from: Millis) {
         let until = self.clock.now();
-        self.faults.lock().unwrap().push(Happened { fault, from, until });
+        self.faults
+            .lock()
+            .unwrap()
+            .push(Happened { fault, from, until });
     }
 
     /// Lets the latest trap at a response last until now. The upstream notes it before it sends that response.
     pub fn trap_was_seen(&self) {
         let mut faults = self.faults.lock().unwrap();
-        if let Some(trap) = faults.iter_mut().rfind(|it| matches!(it.fault, Fault::TrapAtResponse(_))) {
+        if let Some(trap) = faults
+            .iter_mut()
+            .rfind(|it| matches!(it.fault, Fault::TrapAtResponse(_)))
+        {
             trap.until = self.clock.now();
         }
     }
@@ -55,6 +69,10 @@ impl Ledger {
     }
 
     pub fn key(&self, key: &str, change: impl FnOnce(&mut KeyHistory)) {
-        change(self.keys().get_mut(key).unwrap_or_else(|| panic!("{key} was not registered")));
+        change(
+            self.keys()
+                .get_mut(key)
+                .unwrap_or_else(|| panic!("{key} was not registered")),
+        );
     }
 }

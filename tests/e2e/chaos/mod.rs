@@ -23,8 +23,13 @@ use self::report::{Summary, table};
 use self::storm::{LEAST_RUNS, LOCK_TTL, Plan, Storm};
 
 fn number(variable: &str) -> Option<u64> {
-    let text = std::env::var(variable).ok().filter(|text| !text.is_empty())?;
-    Some(text.parse().unwrap_or_else(|_| panic!("{variable}={text} is not a whole number")))
+    let text = std::env::var(variable)
+        .ok()
+        .filter(|text| !text.is_empty())?;
+    Some(
+        text.parse()
+            .unwrap_or_else(|_| panic!("{variable}={text} is not a whole number")),
+    )
 }
 
 fn plan(store: Store) -> Plan {
@@ -58,7 +63,10 @@ fn plan(store: Store) -> Plan {
 
 fn assert_happened(summary: &Summary, faults: &[&str]) {
     for name in faults {
-        assert!(summary.fault(name) > 0, "nothing of the kind {name:?} happened");
+        assert!(
+            summary.fault(name) > 0,
+            "nothing of the kind {name:?} happened"
+        );
     }
 }
 
@@ -79,21 +87,50 @@ async fn survive(store: Store) -> Summary {
     );
     let table = table(&title, &history, &summary, &verdict);
     println!("{table}");
-    let findings: Vec<_> =
-        verdict.findings.iter().take(20).map(|it| format!("{:?}: {}", it.kind, it.what)).collect();
+    let findings: Vec<_> = verdict
+        .findings
+        .iter()
+        .take(20)
+        .map(|it| format!("{:?}: {}", it.kind, it.what))
+        .collect();
     assert!(findings.is_empty(), "{}", findings.join("\n"));
-    assert!(!history.lives.is_empty(), "no process lived long enough to be weighed");
+    assert!(
+        !history.lives.is_empty(),
+        "no process lived long enough to be weighed"
+    );
     for name in ["client hung up", "connection lost", "cut off"] {
-        assert!(summary.tries.get(name).is_some_and(|count| *count > 0), "no try of the kind {name:?}");
+        assert!(
+            summary.tries.get(name).is_some_and(|count| *count > 0),
+            "no try of the kind {name:?}"
+        );
     }
-    for name in ["replayed", "first answers", "409 in-flight", "422 mismatch", "424 failed"] {
+    for name in [
+        "replayed",
+        "first answers",
+        "409 in-flight",
+        "422 mismatch",
+        "424 failed",
+    ] {
         assert!(summary.answer(name) > 0, "no answer of the kind {name:?}");
     }
-    assert!(summary.executions > LEAST_RUNS, "{} runs are no load", summary.executions);
-    assert_happened(&summary, &["envoy killed and restarted", "listener reloaded"]);
+    assert!(
+        summary.executions > LEAST_RUNS,
+        "{} runs are no load",
+        summary.executions
+    );
+    assert_happened(
+        &summary,
+        &["envoy killed and restarted", "listener reloaded"],
+    );
     if !native::is_asked_for(0) {
-        assert_happened(&summary, &["vm trapped at a request", "vm trapped at a response"]);
-        let traps = (history.traps_logged, summary.fault("vm trapped at a request"));
+        assert_happened(
+            &summary,
+            &["vm trapped at a request", "vm trapped at a response"],
+        );
+        let traps = (
+            history.traps_logged,
+            summary.fault("vm trapped at a request"),
+        );
         assert!(traps.0 > traps.1, "no VM trapped at a response: {traps:?}");
     }
     summary
@@ -117,7 +154,10 @@ async fn storm_on_redis_breaks_no_guarantee() {
     if !native::is_asked_for(0) {
         assert_happened(&summary, &["listeners of the link replaced"]);
     }
-    assert!(summary.answer("503 store-unavailable") > 0, "nobody noticed that Redis was away");
+    assert!(
+        summary.answer("503 store-unavailable") > 0,
+        "nobody noticed that Redis was away"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -43,8 +43,10 @@ impl Summary {
         }
         for key in history.keys.values() {
             summary.executions += key.executions.len();
-            summary.attempts_beyond_first += key.executions.iter().filter(|run| run.attempt > 1).count();
-            let overlaps = |pair: &&[Execution]| pair[0].answered.is_some_and(|at| at > pair[1].start);
+            summary.attempts_beyond_first +=
+                key.executions.iter().filter(|run| run.attempt > 1).count();
+            let overlaps =
+                |pair: &&[Execution]| pair[0].answered.is_some_and(|at| at > pair[1].start);
             summary.overlapping += key.executions.windows(2).filter(overlaps).count();
             for one in &key.tries {
                 let name = match &one.got {
@@ -84,40 +86,85 @@ pub fn table(title: &str, history: &History, summary: &Summary, verdict: &Verdic
     let mut text = format!("\n{title}\n");
     let mut last = "";
     let mut row = |section: &'static str, what: &str, count: &dyn Display| {
-        let section = if std::mem::replace(&mut last, section) == section { "" } else { section };
+        let section = if std::mem::replace(&mut last, section) == section {
+            ""
+        } else {
+            section
+        };
         let _ = writeln!(text, "  {section:<10} {what:<42} {count:>9}");
     };
-    summary.faults.iter().for_each(|(what, count)| row("broken", what, count));
+    summary
+        .faults
+        .iter()
+        .for_each(|(what, count)| row("broken", what, count));
     row("broken", "requests that reached redis late", &history.late);
     row("asked", "keys", &history.keys.len());
-    summary.tries.iter().for_each(|(what, count)| row("asked", what, count));
-    summary.answers.iter().for_each(|(what, count)| row("answers", what, count));
+    summary
+        .tries
+        .iter()
+        .for_each(|(what, count)| row("asked", what, count));
+    summary
+        .answers
+        .iter()
+        .for_each(|(what, count)| row("answers", what, count));
     row("upstream", "runs", &summary.executions);
-    row("upstream", "runs told an attempt beyond the first", &summary.attempts_beyond_first);
-    row("upstream", "runs beside one that was still alive", &summary.overlapping);
+    row(
+        "upstream",
+        "runs told an attempt beyond the first",
+        &summary.attempts_beyond_first,
+    );
+    row(
+        "upstream",
+        "runs beside one that was still alive",
+        &summary.overlapping,
+    );
     for (licence, what) in [
-        (Licence::Released, "released: a status said \"not processed\""),
+        (
+            Licence::Released,
+            "released: a status said \"not processed\"",
+        ),
         (Licence::Unknown, "unknown: the rule releases failures"),
         (Licence::TakenOver, "taken over after the lease"),
         (Licence::Untold, "the same, attempt given back (decision 4)"),
         (Licence::Forgotten, "forgotten with the Envoy process"),
     ] {
-        row("licences", what, verdict.licences.get(&licence).unwrap_or(&0));
+        row(
+            "licences",
+            what,
+            verdict.licences.get(&licence).unwrap_or(&0),
+        );
     }
     for life in &history.lives {
-        let what =
-            format!("Envoy {}, {} s, {} traps", life.envoy, (life.until - life.from) / 1000, life.traps);
-        row("memory", &what, &format!("{} -> {} MiB", life.rss_begin >> 20, life.rss_end >> 20));
+        let what = format!(
+            "Envoy {}, {} s, {} traps",
+            life.envoy,
+            (life.until - life.from) / 1000,
+            life.traps
+        );
+        row(
+            "memory",
+            &what,
+            &format!("{} -> {} MiB", life.rss_begin >> 20, life.rss_end >> 20),
+        );
     }
     for rest in &history.rests {
-        let what = format!("Envoy {}, {} traps in its life: in_flight, outbox", rest.envoy, rest.traps);
-        row("at rest", &what, &format!("{}, {}", rest.in_flight, rest.outbox));
+        let what = format!(
+            "Envoy {}, {} traps in its life: in_flight, outbox",
+            rest.envoy, rest.traps
+        );
+        row(
+            "at rest",
+            &what,
+            &format!("{}, {}", rest.in_flight, rest.outbox),
+        );
     }
     let mut kinds: BTreeMap<Kind, usize> = BTreeMap::new();
     for finding in &verdict.findings {
         *kinds.entry(finding.kind).or_default() += 1;
     }
     row("found", "findings", &verdict.findings.len());
-    kinds.iter().for_each(|(kind, count)| row("found", &format!("{kind:?}"), count));
+    kinds
+        .iter()
+        .for_each(|(kind, count)| row("found", &format!("{kind:?}"), count));
     text
 }

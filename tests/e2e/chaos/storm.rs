@@ -93,8 +93,9 @@ enum Act {
 impl Storm {
     pub async fn run(plan: Plan) -> History {
         let mut storm = Storm::start(plan).await;
-        let clients: Vec<_> =
-            (0..plan.clients).map(|number| tokio::spawn(Arc::clone(&storm.crowd).client(number))).collect();
+        let clients: Vec<_> = (0..plan.clients)
+            .map(|number| tokio::spawn(Arc::clone(&storm.crowd).client(number)))
+            .collect();
         storm.rage().await;
         storm.crowd.stop.store(true, Ordering::Relaxed);
         for client in clients {
@@ -132,7 +133,13 @@ impl Storm {
                 builder = with_link(with_direct_link(builder, "redis-direct", addr), addr, &link);
             }
             let envoy = builder.start().await;
-            envoys.push(Running { envoy, relay, booted: ledger.clock.now(), warm: None, traps_before: 0 });
+            envoys.push(Running {
+                envoy,
+                relay,
+                booted: ledger.clock.now(),
+                warm: None,
+                traps_before: 0,
+            });
         }
         let crowd = Arc::new(Crowd {
             seed: plan.seed,
@@ -172,7 +179,10 @@ impl Storm {
                 bag = self.acts(round, end);
             }
             // Let the load run, so that the next fault hits active requests.
-            let meanwhile = self.plan.pause.mul_f64(0.2 + self.rng.below(80) as f64 / 100.0);
+            let meanwhile = self
+                .plan
+                .pause
+                .mul_f64(0.2 + self.rng.below(80) as f64 / 100.0);
             self.load(meanwhile).await;
             if self.pushed_at.elapsed() >= PUSH_PAUSE {
                 let envoy = self.rng.below(self.envoys.len());
@@ -180,10 +190,14 @@ impl Storm {
             }
             let next = self.rng.below(bag.len());
             let act = bag.swap_remove(next);
-            let beside = (self.rng.one_in(3) && self.redis.is_some()).then(|| bag.pop()).flatten();
+            let beside = (self.rng.one_in(3) && self.redis.is_some())
+                .then(|| bag.pop())
+                .flatten();
             match (act, beside) {
                 // Inject a second fault while Redis is paused.
-                (Act::Pause(long), Some(other)) if !matches!(other, Act::Pause(_) | Act::Restart) => {
+                (Act::Pause(long), Some(other))
+                    if !matches!(other, Act::Pause(_) | Act::Restart) =>
+                {
                     let from = self.pause();
                     self.load(long / 2).await;
                     let happened = self.act(other).await;
@@ -206,7 +220,11 @@ impl Storm {
     }
 
     fn runs(&self) -> usize {
-        self.ledger.keys().values().map(|key| key.executions.len()).sum()
+        self.ledger
+            .keys()
+            .values()
+            .map(|key| key.executions.len())
+            .sum()
     }
 
     /// Returns one fault of each kind. The last Envoy is killed every round and the first only early on, so that one
@@ -231,7 +249,11 @@ impl Storm {
             let share = |rng: &mut Rng| (1 + rng.below(100)) as f64 / 100.0;
             let longer = LOCK_TTL.mul_f64(0.8);
             let outage = longer + (self.plan.longest_outage - longer).mul_f64(share(&mut self.rng));
-            acts.extend([Act::Pause(Duration::from_millis(300)), Act::Pause(outage), Act::Restart]);
+            acts.extend([
+                Act::Pause(Duration::from_millis(300)),
+                Act::Pause(outage),
+                Act::Restart,
+            ]);
             let delay = self.plan.longest_delay.mul_f64(share(&mut self.rng));
             acts.extend([
                 Act::Delay(any(&mut self.rng), delay),
@@ -245,7 +267,10 @@ impl Storm {
         if native::is_asked_for(0) {
             // The native module has no VM or link.
             acts.retain(|act| {
-                !matches!(act, Act::TrapAtRequest(_) | Act::TrapAtResponse | Act::ReplaceLink(_))
+                !matches!(
+                    act,
+                    Act::TrapAtRequest(_) | Act::TrapAtResponse | Act::ReplaceLink(_)
+                )
             });
         }
         acts
@@ -262,7 +287,10 @@ impl Storm {
                 let before = self.traps_logged();
                 self.crowd.trap(&key, envoy).await;
                 // No trap occurs if the VM is down or Redis is unresponsive.
-                if !self.within_a_second(|storm| storm.traps_logged() > before).await {
+                if !self
+                    .within_a_second(|storm| storm.traps_logged() > before)
+                    .await
+                {
                     return false;
                 }
                 self.ledger.happened(Fault::TrapAtRequest(envoy), from);
@@ -271,7 +299,9 @@ impl Storm {
                 let before = self.traps_logged();
                 self.upstream.armed.store(1, Ordering::Relaxed);
                 // There is no response if the client disconnects or Redis is unresponsive.
-                let trapped = self.within_a_second(|storm| storm.traps_logged() > before).await;
+                let trapped = self
+                    .within_a_second(|storm| storm.traps_logged() > before)
+                    .await;
                 if self.upstream.armed.swap(0, Ordering::Relaxed) > 0 {
                     return false;
                 }
@@ -281,7 +311,11 @@ impl Storm {
             Act::Reload(envoy) => {
                 self.pushes += 1;
                 let plugin = plugin(self.plan.store, envoy, self.pushes);
-                self.envoys[envoy].envoy.reload_listener(plugin).await.expect("an accepted listener");
+                self.envoys[envoy]
+                    .envoy
+                    .reload_listener(plugin)
+                    .await
+                    .expect("an accepted listener");
                 self.pushed_at = Instant::now();
                 self.ledger.happened(Fault::Reloaded(envoy), from);
             }
@@ -363,7 +397,10 @@ impl Storm {
         let now = self.ledger.clock.now();
         for (at, running) in self.envoys.iter_mut().enumerate() {
             if !running.envoy.is_running() {
-                self.crashes.push(format!("Envoy {at} ended by itself:\n{}", running.envoy.log_text()));
+                self.crashes.push(format!(
+                    "Envoy {at} ended by itself:\n{}",
+                    running.envoy.log_text()
+                ));
                 running.envoy.expect_death();
             } else if running.warm.is_none() && now >= running.booted + millis(self.plan.warm_up) {
                 running.warm = Some((now, running.envoy.rss_bytes()));
@@ -373,13 +410,22 @@ impl Storm {
 
     fn end_life(&mut self, at: usize) {
         let running = &mut self.envoys[at];
-        let Some((from, rss_begin)) = running.warm.take() else { return };
+        let Some((from, rss_begin)) = running.warm.take() else {
+            return;
+        };
         if !running.envoy.is_running() {
             return;
         }
         let (until, rss_end) = (self.ledger.clock.now(), running.envoy.rss_bytes());
         let traps = traps_of(&running.envoy) - running.traps_before;
-        self.lives.push(Life { envoy: at, from, until, rss_begin, rss_end, traps });
+        self.lives.push(Life {
+            envoy: at,
+            from,
+            until,
+            rss_begin,
+            rss_end,
+            traps,
+        });
     }
 
     fn traps_logged(&self) -> usize {
@@ -393,7 +439,8 @@ impl Storm {
         for at in 0..self.envoys.len() {
             self.end_life(at);
         }
-        let in_flight = all_at_once(self.envoys.iter().map(|it| it.envoy.metric("in_flight"))).await;
+        let in_flight =
+            all_at_once(self.envoys.iter().map(|it| it.envoy.metric("in_flight"))).await;
         let keys: Vec<(String, Rule, u8)> = {
             let keys = self.ledger.keys();
             let asked = |(key, it): (&String, &super::history::KeyHistory)| {
@@ -415,11 +462,17 @@ impl Storm {
             let log = running.envoy.log_text();
             let (asked, trapped) = (traps_of(&running.envoy), log.matches(TRAPPED).count());
             if trapped > asked || log.contains("panicked at") {
-                self.crashes.push(format!("Envoy {at}: {asked} traps asked for, {trapped} seen:\n{log}"));
+                self.crashes.push(format!(
+                    "Envoy {at}: {asked} traps asked for, {trapped} seen:\n{log}"
+                ));
             }
         }
         let traps_logged = self.traps_logged();
-        let late = self.envoys.iter().filter_map(|it| Some(it.relay.as_ref()?.late())).sum();
+        let late = self
+            .envoys
+            .iter()
+            .filter_map(|it| Some(it.relay.as_ref()?.late()))
+            .sum();
         let keys = std::mem::take(&mut *self.ledger.keys());
         History {
             store: self.plan.store,
@@ -443,13 +496,29 @@ impl Storm {
             let metric = async |name: &str| running.envoy.metric(name).await;
             let (in_flight, outbox) = (metric("in_flight").await, metric("outbox").await);
             let traps = traps_of(&running.envoy) - running.traps_before;
-            let at_rest = if traps == 0 { in_flight + outbox == 0 } else { in_flight <= in_flight_before };
+            let at_rest = if traps == 0 {
+                in_flight + outbox == 0
+            } else {
+                in_flight <= in_flight_before
+            };
             if at_rest || Instant::now() > deadline {
                 let mut anomalies = BTreeMap::new();
-                for name in ["unexpected_events", "host_errors", "outbox_dropped", "store_full"] {
+                for name in [
+                    "unexpected_events",
+                    "host_errors",
+                    "outbox_dropped",
+                    "store_full",
+                ] {
                     anomalies.insert(name.to_owned(), metric(name).await);
                 }
-                return Rest { envoy: at, traps, in_flight, outbox, anomalies, in_flight_before };
+                return Rest {
+                    envoy: at,
+                    traps,
+                    in_flight,
+                    outbox,
+                    anomalies,
+                    in_flight_before,
+                };
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
@@ -463,7 +532,8 @@ impl Crowd {
             let begin = Instant::now();
             while !is_final(&self.probe(key, rule, variant, envoy).await) {
                 if begin.elapsed() > UPLOAD_WAIT + WEDGE_SLACK {
-                    self.ledger.key(key, |it| it.wedged = Some(millis(begin.elapsed())));
+                    self.ledger
+                        .key(key, |it| it.wedged = Some(millis(begin.elapsed())));
                     return;
                 }
                 tokio::time::sleep(Duration::from_millis(100)).await;
@@ -493,12 +563,24 @@ fn plugin(store: Store, envoy: usize, push: u64) -> Value {
         deep_merge(&mut json, &more);
         rule_for(&rule.name(), json)
     };
-    let cluster = if envoy == DIRECT { "redis-direct" } else { "redis-link" };
+    let cluster = if envoy == DIRECT {
+        "redis-direct"
+    } else {
+        "redis-link"
+    };
     // The Envoys begin with different formats, and pushes change them.
-    let format = if (envoy as u64 + push).is_multiple_of(2) { "compact" } else { "hash" };
+    let format = if (envoy as u64 + push).is_multiple_of(2) {
+        "compact"
+    } else {
+        "hash"
+    };
     let store = match store {
-        Store::SharedData => json!({"shared_data": {"max_records": 500_000, "max_bytes": 512 << 20}}),
-        Store::Redis => json!({"redis": {"cluster": cluster, "timeout": "500ms", "format": format}}),
+        Store::SharedData => {
+            json!({"shared_data": {"max_records": 500_000, "max_bytes": 512 << 20}})
+        }
+        Store::Redis => {
+            json!({"redis": {"cluster": cluster, "timeout": "500ms", "format": format}})
+        }
     };
     json!({"store": store, "execute_cluster": "idempotency-execute", "rules": Rule::ALL.map(rule)})
 }

@@ -47,7 +47,11 @@ enum PlannedEnd {
 
 impl Upstream {
     pub fn new(seed: u64, ledger: Arc<Ledger>) -> Arc<Upstream> {
-        Arc::new(Upstream { seed, ledger, ..Upstream::default() })
+        Arc::new(Upstream {
+            seed,
+            ledger,
+            ..Upstream::default()
+        })
     }
 
     pub fn behaviour(self: &Arc<Self>) -> Behaviour {
@@ -56,19 +60,36 @@ impl Upstream {
     }
 
     async fn answer(self: Arc<Self>, seen: Seen, nth: usize) -> Reply {
-        let Some(by) = seen.header(TRY_HEADER).and_then(|by| by.parse().ok()).filter(|_| seen.complete)
+        let Some(by) = seen
+            .header(TRY_HEADER)
+            .and_then(|by| by.parse().ok())
+            .filter(|_| seen.complete)
         else {
             return Reply::hang_up();
         };
         let key = seen.header("idempotency-key").expect("a key").to_owned();
-        let attempt = seen.header("x-idempotency-attempt").map_or(1, |n| n.parse().expect("a number"));
-        let variant = VARIANTS.into_iter().find(|variant| request_body(&key, *variant) == seen.body);
+        let attempt = seen
+            .header("x-idempotency-attempt")
+            .map_or(1, |n| n.parse().expect("a number"));
+        let variant = VARIANTS
+            .into_iter()
+            .find(|variant| request_body(&key, *variant) == seen.body);
         let variant = variant.unwrap_or(NO_VARIANT);
         let plan = self.plan(&key, nth);
         let start = self.ledger.clock.now();
         let broken = matches!(plan.end, PlannedEnd::CutOff | PlannedEnd::Reset);
         let (status, length) = (plan.status, plan.length);
-        let run = Execution { nth, attempt, by, variant, start, answered: None, status, length, broken };
+        let run = Execution {
+            nth,
+            attempt,
+            by,
+            variant,
+            start,
+            answered: None,
+            status,
+            length,
+            broken,
+        };
         self.ledger.key(&key, |it| it.executions.push(run));
         // Simulate work. If Envoy cancels the request, the task ends here.
         tokio::time::sleep(plan.delay).await;
@@ -84,8 +105,12 @@ impl Upstream {
         // A callout's response skips the filter, so the header would be stored and every replay would trap.
         let passes = !seen.path.starts_with("/detached");
         let reply = if plan.end == PlannedEnd::Whole && passes && self.traps() {
-            let envoy = seen.header(ENVOY_HEADER).and_then(|envoy| envoy.parse().ok()).expect("an Envoy");
-            self.ledger.happened(Fault::TrapAtResponse(envoy), self.ledger.clock.now());
+            let envoy = seen
+                .header(ENVOY_HEADER)
+                .and_then(|envoy| envoy.parse().ok())
+                .expect("an Envoy");
+            self.ledger
+                .happened(Fault::TrapAtResponse(envoy), self.ledger.clock.now());
             reply.header("x-test-fault", "trap")
         } else {
             reply
@@ -93,25 +118,42 @@ impl Upstream {
         let (begin, rest) = body.split_at(body.len() / 2);
         match plan.end {
             PlannedEnd::Whole => reply.chunk(body),
-            PlannedEnd::Chunked => reply.no_content_length().chunk(begin.to_vec()).chunk(rest.to_vec()),
+            PlannedEnd::Chunked => reply
+                .no_content_length()
+                .chunk(begin.to_vec())
+                .chunk(rest.to_vec()),
             // The barrier flushes earlier chunks before the abort.
             PlannedEnd::CutOff => {
                 let sent = Barrier::new();
                 sent.open();
-                reply.no_content_length().chunk(begin.to_vec()).wait(&sent).abort()
+                reply
+                    .no_content_length()
+                    .chunk(begin.to_vec())
+                    .wait(&sent)
+                    .abort()
             }
             PlannedEnd::Reset => Reply::hang_up(),
         }
     }
 
     fn traps(&self) -> bool {
-        self.armed.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |armed| armed.checked_sub(1)).is_ok()
+        self.armed
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |armed| {
+                armed.checked_sub(1)
+            })
+            .is_ok()
     }
 
     fn plan(&self, key: &str, nth: usize) -> Plan {
         let mut rng = Rng::new(mix(self.seed, &format!("{key}#{nth}")));
         let (delay, end) = (Duration::ZERO, PlannedEnd::Whole);
-        let mut plan = Plan { status: 200, length: 200, delay, end, outlasts_redis: None };
+        let mut plan = Plan {
+            status: 200,
+            length: 200,
+            delay,
+            end,
+            outlasts_redis: None,
+        };
         if self.calm.load(Ordering::Relaxed) {
             return plan;
         }
@@ -145,7 +187,8 @@ impl Upstream {
 
 /// Derives a seed from a name (FNV-1a).
 pub fn mix(seed: u64, name: &str) -> u64 {
-    name.bytes().fold(seed ^ 0xcbf2_9ce4_8422_2325, |hash, byte| {
-        (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3)
-    })
+    name.bytes()
+        .fold(seed ^ 0xcbf2_9ce4_8422_2325, |hash, byte| {
+            (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3)
+        })
 }

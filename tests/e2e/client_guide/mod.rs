@@ -109,7 +109,10 @@ impl Language {
     }
 
     async fn send(&self, intent: &Intent) -> Value {
-        self.send_all(std::slice::from_ref(intent)).await.pop().unwrap()
+        self.send_all(std::slice::from_ref(intent))
+            .await
+            .pop()
+            .unwrap()
     }
 
     /// Sends the intents concurrently. Each result is `{"answer": status, "content": …, "replayed": …}`,
@@ -123,12 +126,18 @@ impl Language {
             }
             Language::Words(name, program, arguments) => {
                 let words: Vec<String> = intents.iter().flat_map(Intent::to_words).collect();
-                run(name, program, arguments, &words).await.lines().map(from_words).collect()
+                run(name, program, arguments, &words)
+                    .await
+                    .lines()
+                    .map(from_words)
+                    .collect()
             }
             Language::Rust => {
                 all_at_once(intents.iter().map(async |intent| {
                     let intent = intent.clone();
-                    tokio::task::spawn_blocking(move || send_by_rust(&intent)).await.unwrap()
+                    tokio::task::spawn_blocking(move || send_by_rust(&intent))
+                        .await
+                        .unwrap()
                 }))
                 .await
             }
@@ -138,31 +147,47 @@ impl Language {
 
 async fn run(name: &str, program: &Path, arguments: &[PathBuf], intents: &[String]) -> String {
     let mut command = Command::new(program);
-    command.args(arguments).args(intents).env("NO_PROXY", "*").kill_on_drop(true);
-    let output = command.output().await.unwrap_or_else(|error| panic!("{program:?}: {error}: install it"));
+    command
+        .args(arguments)
+        .args(intents)
+        .env("NO_PROXY", "*")
+        .kill_on_drop(true);
+    let output = command
+        .output()
+        .await
+        .unwrap_or_else(|error| panic!("{program:?}: {error}: install it"));
     let error = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{name}: {error}");
     String::from_utf8(output.stdout).unwrap()
 }
 
 fn send_by_rust(intent: &Intent) -> Value {
-    let mut request = Request::post(&intent.path).key(&intent.key).body(intent.body).without("x-account-id");
+    let mut request = Request::post(&intent.path)
+        .key(&intent.key)
+        .body(intent.body)
+        .without("x-account-id");
     request = request.authority(&intent.to.to_string());
     if let Some(account) = intent.account {
         request = request.account(account);
     }
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap();
     let post = || -> Result<http::Response<String>, String> {
         runtime.block_on(async {
             let answer = send_once(intent.to, Protocol::Http1, &request);
-            let answer =
-                tokio::time::timeout(intent.timeout, answer).await.map_err(|late| late.to_string())?;
+            let answer = tokio::time::timeout(intent.timeout, answer)
+                .await
+                .map_err(|late| late.to_string())?;
             let answer = answer.map_err(|error| format!("{error:?}"))?;
             let mut response = http::Response::builder().status(answer.status);
             for (name, value) in &answer.headers {
                 response = response.header(name.as_slice(), value.as_slice());
             }
-            response.body(answer.text()).map_err(|error| error.to_string())
+            response
+                .body(answer.text())
+                .map_err(|error| error.to_string())
         })
     };
     match send::send(intent.patience, intent.resent, post) {
@@ -179,7 +204,11 @@ fn send_by_rust(intent: &Intent) -> Value {
 /// The guide's languages; the programs live in `folder`.
 fn languages(folder: &Path) -> Vec<Language> {
     let compile = |program: &Path, arguments: &[&str]| {
-        process::run(std::process::Command::new(program).args(arguments).current_dir(folder))
+        process::run(
+            std::process::Command::new(program)
+                .args(arguments)
+                .current_dir(folder),
+        )
     };
     let place = |name: &str, text: &str| {
         let path = folder.join(name);
@@ -207,17 +236,32 @@ fn languages(folder: &Path) -> Vec<Language> {
         let binary = folder.join("guide");
         let go = |program: &str| Path::new(&go).with_file_name(program);
         compile(&go("go"), &["vet", "./..."]);
-        assert_eq!(compile(&go("gofmt"), &["-l", "."]), "", "gofmt would change these");
+        assert_eq!(
+            compile(&go("gofmt"), &["-l", "."]),
+            "",
+            "gofmt would change these"
+        );
         compile(&go("go"), &["build", "-o", binary.to_str().unwrap(), "."]);
         languages.push(Language::Program("Go", binary, vec![]));
     }
     if let Some(javac) = std::env::var_os("JAVAC_PATH") {
         place("Intent.java", &example("Intent.java"));
         place("Driver.java", include_str!("Driver.java"));
-        let lints = ["--release", "17", "-Xlint:all,-serial", "-Werror", "Intent.java", "Driver.java"];
+        let lints = [
+            "--release",
+            "17",
+            "-Xlint:all,-serial",
+            "-Werror",
+            "Intent.java",
+            "Driver.java",
+        ];
         compile(Path::new(&javac), &lints);
         let java = Path::new(&javac).with_file_name("java");
-        languages.push(Language::Words("Java", java, vec!["-cp".into(), folder.to_owned(), "Driver".into()]));
+        languages.push(Language::Words(
+            "Java",
+            java,
+            vec!["-cp".into(), folder.to_owned(), "Driver".into()],
+        ));
     }
     languages
 }
@@ -231,12 +275,18 @@ async fn payments(origin: &Origin) -> Envoy {
         "defaults": {"max_response_body_bytes": 64},
         "rules": [rule_for("detached", detached), rule_for("inline", json!({}))],
     });
-    let builder = Envoy::builder().workers(2).plugin(plugin).origin_addr(origin.addr());
+    let builder = Envoy::builder()
+        .workers(2)
+        .plugin(plugin)
+        .origin_addr(origin.addr());
     with_execution(builder, &default_routes()).start().await
 }
 
 fn answered(outcome: &Value) -> (u64, bool) {
-    (outcome["answer"].as_u64().unwrap_or_default(), outcome["replayed"] == true)
+    (
+        outcome["answer"].as_u64().unwrap_or_default(),
+        outcome["replayed"] == true,
+    )
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -262,29 +312,67 @@ async fn the_guides_clients_run_an_intent_at_most_once() {
         let at = |path: &str| Intent::new(envoy.addr(), path);
         let runs = |intent: &Intent| origin.executions_of(&intent.key);
         let name = language.name();
-        let (plain, busy, broken, large) =
-            (at("/inline/plain"), at("/inline/busy"), at("/inline/broken"), at("/inline/large"));
-        let nobody = Intent { account: None, ..at("/inline/plain") };
+        let (plain, busy, broken, large) = (
+            at("/inline/plain"),
+            at("/inline/busy"),
+            at("/inline/broken"),
+            at("/inline/large"),
+        );
+        let nobody = Intent {
+            account: None,
+            ..at("/inline/plain")
+        };
 
         let first = [&plain, &busy, &broken, &large, &nobody].map(Intent::clone);
         let first = language.send_all(&first).await;
         assert_eq!(answered(&first[0]), (201, false), "{name}");
         // A 503 was not processed, so it runs again. A 500 may have been, so it does not.
-        assert_eq!((answered(&first[1]), runs(&busy)), ((201, false), 2), "{name}");
-        assert_eq!((&first[2], runs(&broken)), (&json!({"unsettled": "failed"}), 1), "{name}");
+        assert_eq!(
+            (answered(&first[1]), runs(&busy)),
+            ((201, false), 2),
+            "{name}"
+        );
+        assert_eq!(
+            (&first[2], runs(&broken)),
+            (&json!({"unsettled": "failed"}), 1),
+            "{name}"
+        );
         assert_eq!(answered(&first[3]), (201, false), "{name}");
-        assert_eq!((&first[4], runs(&nobody)), (&json!({"rejected": "invalid-scope"}), 0), "{name}");
+        assert_eq!(
+            (&first[4], runs(&nobody)),
+            (&json!({"rejected": "invalid-scope"}), 0),
+            "{name}"
+        );
 
         // Resend after a client crash. Reusing the key for another body is a client error, unless the client cannot
         // know what it sent.
-        let again = Intent { resent: true, ..plain.clone() };
-        let other = Intent { body: "amount=2", ..plain.clone() };
-        let unsure = Intent { resent: true, ..other.clone() };
-        let second = language.send_all(&[again, other, unsure, large.clone()]).await;
-        assert_eq!((answered(&second[0]), &second[0]["content"]), ((201, true), &json!("paid")), "{name}");
+        let again = Intent {
+            resent: true,
+            ..plain.clone()
+        };
+        let other = Intent {
+            body: "amount=2",
+            ..plain.clone()
+        };
+        let unsure = Intent {
+            resent: true,
+            ..other.clone()
+        };
+        let second = language
+            .send_all(&[again, other, unsure, large.clone()])
+            .await;
+        assert_eq!(
+            (answered(&second[0]), &second[0]["content"]),
+            ((201, true), &json!("paid")),
+            "{name}"
+        );
         assert_eq!(second[1], json!({"rejected": "mismatch"}), "{name}");
         assert_eq!(second[2], json!({"unsettled": "mismatch"}), "{name}");
-        assert_eq!(second[3], json!({"unsettled": "response-not-kept"}), "{name}");
+        assert_eq!(
+            second[3],
+            json!({"unsettled": "response-not-kept"}),
+            "{name}"
+        );
         assert_eq!((runs(&plain), runs(&large)), (1, 1), "{name}");
     };
     let refused = async |intent: &Intent, status: &str| {
@@ -305,31 +393,60 @@ async fn the_guides_clients_run_an_intent_at_most_once() {
             barrier.open();
         });
         assert_eq!(answered(&outcome), (201, true), "{name}");
-        assert_eq!(first.await.unwrap().pop().unwrap().unwrap().status, 201, "{name}");
+        assert_eq!(
+            first.await.unwrap().pop().unwrap().unwrap().status,
+            201,
+            "{name}"
+        );
         assert_eq!(origin.executions_of(&intent.key), 1, "{name}");
     };
     let leave = async |language: &Language, path: &str, status: &str| {
         let path = format!("{path}/{}", language.name());
         let barrier = held(&path);
         // The first try must reach the service before it times out, although all the programs start at once.
-        let intent = Intent { timeout: Duration::from_secs(4), ..Intent::new(envoy.addr(), &path) };
+        let intent = Intent {
+            timeout: Duration::from_secs(4),
+            ..Intent::new(envoy.addr(), &path)
+        };
         let outcome = tokio::join!(language.send(&intent), async {
             // By then its first try is over.
             refused(&intent, status).await;
             barrier.open();
         });
-        assert_eq!(origin.executions_of(&intent.key), 1, "{} {path}", language.name());
+        assert_eq!(
+            origin.executions_of(&intent.key),
+            1,
+            "{} {path}",
+            language.name()
+        );
         outcome.0
     };
     let give_up = async |language: &Language| {
         // The timeout exceeds the time a busy machine needs to send a request.
         let (timeout, patience) = (Duration::from_secs(1), Duration::from_secs(6));
-        let intent = Intent { timeout, patience, ..Intent::new(origin.addr(), "/stuck") };
+        let intent = Intent {
+            timeout,
+            patience,
+            ..Intent::new(origin.addr(), "/stuck")
+        };
         let begin = Instant::now();
-        assert_eq!(language.send(&intent).await, json!({"unsettled": "no answer"}), "{}", language.name());
+        assert_eq!(
+            language.send(&intent).await,
+            json!({"unsettled": "no answer"}),
+            "{}",
+            language.name()
+        );
         // This service is unprotected, so every attempt runs.
-        assert!(origin.executions_of(&intent.key) >= 2, "{}: gave up at once", language.name());
-        assert!(begin.elapsed() < PATIENCE, "{}: did not give up", language.name());
+        assert!(
+            origin.executions_of(&intent.key) >= 2,
+            "{}: gave up at once",
+            language.name()
+        );
+        assert!(
+            begin.elapsed() < PATIENCE,
+            "{}: did not give up",
+            language.name()
+        );
     };
 
     all_at_once(languages.iter().map(async |language| {
@@ -340,7 +457,12 @@ async fn the_guides_clients_run_an_intent_at_most_once() {
             give_up(language),
             tell(language),
         );
-        assert_eq!(inline, json!({"unsettled": "failed"}), "{}", language.name());
+        assert_eq!(
+            inline,
+            json!({"unsettled": "failed"}),
+            "{}",
+            language.name()
+        );
         assert_eq!(answered(&detached), (201, true), "{}", language.name());
     }))
     .await;
@@ -361,16 +483,19 @@ enum Advice {
 
 fn refusals() -> Vec<(String, u16, Advice)> {
     let page = testkit::files::read("docs/reference/errors.md");
-    let rows = page.lines().filter(|line| line.starts_with("| [`")).map(|row| {
-        let cells: Vec<&str> = row.split('|').map(str::trim).collect();
-        let kind = cells[1].split('`').nth(1).unwrap();
-        let advice = match (kind, cells[4]) {
-            (_, "`true`") => Advice::Again,
-            ("failed" | "abandoned" | "response-not-kept", _) => Advice::Reconcile,
-            _ => Advice::Reject,
-        };
-        (kind.to_owned(), cells[2].parse().unwrap(), advice)
-    });
+    let rows = page
+        .lines()
+        .filter(|line| line.starts_with("| [`"))
+        .map(|row| {
+            let cells: Vec<&str> = row.split('|').map(str::trim).collect();
+            let kind = cells[1].split('`').nth(1).unwrap();
+            let advice = match (kind, cells[4]) {
+                (_, "`true`") => Advice::Again,
+                ("failed" | "abandoned" | "response-not-kept", _) => Advice::Reconcile,
+                _ => Advice::Reject,
+            };
+            (kind.to_owned(), cells[2].parse().unwrap(), advice)
+        });
     rows.collect()
 }
 
@@ -382,23 +507,40 @@ async fn the_guides_clients_do_what_its_table_says() {
     assert_eq!(table.len(), 18);
     for (kind, status, _) in &table {
         let refusal = Reply::status(*status).header("x-idempotency-refusal", kind);
-        origin.on(&format!("/{kind}/"), Behaviour::Sequence(vec![refusal, Reply::status(201)]));
+        origin.on(
+            &format!("/{kind}/"),
+            Behaviour::Sequence(vec![refusal, Reply::status(201)]),
+        );
     }
     // Request arrival times by path.
     let arrivals: Arc<Mutex<HashMap<String, Vec<Instant>>>> = Arc::default();
     let log = Arc::clone(&arrivals);
     let asked = Behaviour::func(move |seen, nth| {
-        log.lock().unwrap().entry(seen.path).or_default().push(Instant::now());
-        let refusal =
-            Reply::status(409).header("x-idempotency-refusal", "in-flight").header("retry-after", "1");
-        async move { if nth == 1 { refusal } else { Reply::status(201) } }
+        log.lock()
+            .unwrap()
+            .entry(seen.path)
+            .or_default()
+            .push(Instant::now());
+        let refusal = Reply::status(409)
+            .header("x-idempotency-refusal", "in-flight")
+            .header("retry-after", "1");
+        async move {
+            if nth == 1 {
+                refusal
+            } else {
+                Reply::status(201)
+            }
+        }
     });
     origin.on("/asked/", asked);
     let unknown = Reply::status(400).header("x-idempotency-refusal", "of-tomorrow");
     origin.respond("/unknown/", unknown);
     for status in AGAIN.into_iter().chain(FINAL) {
         let first = Reply::status(status).header("location", "/200/");
-        origin.on(&format!("/{status}/"), Behaviour::Sequence(vec![first, Reply::status(201)]));
+        origin.on(
+            &format!("/{status}/"),
+            Behaviour::Sequence(vec![first, Reply::status(201)]),
+        );
     }
     let at = |path: String| Intent::new(origin.addr(), path);
     let tried = |intent: &Intent| origin.executions_of(&intent.key);
@@ -415,7 +557,11 @@ async fn the_guides_clients_do_what_its_table_says() {
             };
             expect(at(format!("/{kind}/{name}")), outcome, tries);
         }
-        expect(at("/unknown/".to_owned()), json!({"unsettled": "of-tomorrow"}), 1);
+        expect(
+            at("/unknown/".to_owned()),
+            json!({"unsettled": "of-tomorrow"}),
+            1,
+        );
         for status in AGAIN {
             expect(at(format!("/{status}/{name}")), answer(201), 2);
         }
@@ -424,8 +570,14 @@ async fn the_guides_clients_do_what_its_table_says() {
         for status in FINAL.into_iter().filter(|status| !hidden(*status)) {
             expect(at(format!("/{status}/{name}")), answer(status), 1);
         }
-        for status in [401, 403, 407].into_iter().filter(|status| !hidden(*status)) {
-            let intent = Intent { resent: true, ..at(format!("/{status}/{name}")) };
+        for status in [401, 403, 407]
+            .into_iter()
+            .filter(|status| !hidden(*status))
+        {
+            let intent = Intent {
+                resent: true,
+                ..at(format!("/{status}/{name}"))
+            };
             expect(intent, json!({"unsettled": format!("status {status}")}), 1);
         }
         expect(at(format!("/asked/{name}")), answer(201), 2);
@@ -437,7 +589,10 @@ async fn the_guides_clients_do_what_its_table_says() {
         // The first back-off has at most half a second of jitter.
         let times = arrivals.lock().unwrap()[&format!("/asked/{name}")].clone();
         let waited = times[1] - times[0];
-        assert!(waited >= Duration::from_secs(1), "{name}: Retry-After, {waited:?}");
+        assert!(
+            waited >= Duration::from_secs(1),
+            "{name}: Retry-After, {waited:?}"
+        );
     }))
     .await;
 }

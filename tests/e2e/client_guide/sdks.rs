@@ -27,19 +27,38 @@ struct Case {
 
 impl Case {
     fn new(path: &str, counts: (usize, usize)) -> Self {
-        Self { path: path.to_owned(), key: "key", texts: vec!["a".to_owned()], error: None, counts }
+        Self {
+            path: path.to_owned(),
+            key: "key",
+            texts: vec!["a".to_owned()],
+            error: None,
+            counts,
+        }
     }
 
     fn sends(self, texts: &[&str]) -> Self {
-        Self { texts: texts.iter().map(ToString::to_string).collect(), ..self }
+        Self {
+            texts: texts.iter().map(ToString::to_string).collect(),
+            ..self
+        }
     }
 
-    fn raises(self, exceptions: [&'static str; 2], code: &'static str, words: &'static str) -> Self {
-        Self { error: Some((exceptions, code, words)), ..self }
+    fn raises(
+        self,
+        exceptions: [&'static str; 2],
+        code: &'static str,
+        words: &'static str,
+    ) -> Self {
+        Self {
+            error: Some((exceptions, code, words)),
+            ..self
+        }
     }
 
     fn has(&self, sdk: usize, outcome: &Value) -> bool {
-        let Some((exceptions, code, words)) = self.error else { return outcome["id"] == "done" };
+        let Some((exceptions, code, words)) = self.error else {
+            return outcome["id"] == "done";
+        };
         outcome["exception"] == exceptions[sdk]
             && outcome["code"] == code
             && outcome["message"].as_str().unwrap().contains(words)
@@ -60,7 +79,10 @@ fn provoked(origin: &Origin) -> Vec<Case> {
     origin.respond("/", done());
     origin.respond("/plain/broken/", Reply::status(500));
     for path in ["/retain/", "/release/"] {
-        origin.on(path, Behaviour::Sequence(vec![done().after(Duration::from_secs(600)), done()]));
+        origin.on(
+            path,
+            Behaviour::Sequence(vec![done().after(Duration::from_secs(600)), done()]),
+        );
     }
     let busy = Reply::status(409).header("stripe-should-retry", "true");
     origin.on("/busy/", Behaviour::Sequence(vec![busy, done()]));
@@ -68,16 +90,30 @@ fn provoked(origin: &Origin) -> Vec<Case> {
     vec![
         Case::new("/plain/replay", (2, 1)).sends(&["a", "a"]),
         Case::new("/other-header", (1, 0)).raises(BAD_KEY, "missing-key", "Send the header x-key"),
-        Case { key: "a b", ..Case::new("/plain/key", (1, 0)) }.raises(BAD_KEY, "invalid-key", "a space"),
-        Case::new("/tenant", (1, 0)).raises(BAD_REQUEST, "invalid-scope", "could not be determined"),
-        Case::new("/small", (1, 0)).raises(OTHER, "payload-too-large", "At most 8 bytes"),
-        Case::new("/plain/mismatch", (2, 1)).sends(&["a", "b"]).raises(
-            ["APIError", "UnprocessableEntityError"],
-            "mismatch",
-            mismatch,
+        Case {
+            key: "a b",
+            ..Case::new("/plain/key", (1, 0))
+        }
+        .raises(BAD_KEY, "invalid-key", "a space"),
+        Case::new("/tenant", (1, 0)).raises(
+            BAD_REQUEST,
+            "invalid-scope",
+            "could not be determined",
         ),
-        Case::new("/like-stripe", (2, 1)).sends(&["a", "b"]).raises(BAD_KEY, "mismatch", mismatch),
-        Case::new("/own-format", (2, 1)).sends(&["a", "b"]).raises(CONFLICT, "reused", mismatch),
+        Case::new("/small", (1, 0)).raises(OTHER, "payload-too-large", "At most 8 bytes"),
+        Case::new("/plain/mismatch", (2, 1))
+            .sends(&["a", "b"])
+            .raises(
+                ["APIError", "UnprocessableEntityError"],
+                "mismatch",
+                mismatch,
+            ),
+        Case::new("/like-stripe", (2, 1))
+            .sends(&["a", "b"])
+            .raises(BAD_KEY, "mismatch", mismatch),
+        Case::new("/own-format", (2, 1))
+            .sends(&["a", "b"])
+            .raises(CONFLICT, "reused", mismatch),
         Case::new("/plain/broken", (2, 1)).raises(OTHER, "failed", "It may have taken effect"),
         Case::new("/forgetful", (2, 1)).sends(&["a", "a"]).raises(
             CONFLICT,
@@ -87,7 +123,11 @@ fn provoked(origin: &Origin) -> Vec<Case> {
         Case::new("/retain", (1, 1)).raises(SERVER, "failed", "did not answer in time"),
         Case::new("/release", (2, 2)),
         Case::new("/busy", (2, 2)),
-        Case::new("/no-such-rule", (1, 0)).raises(SERVER, "misconfigured", "misconfigured for this route"),
+        Case::new("/no-such-rule", (1, 0)).raises(
+            SERVER,
+            "misconfigured",
+            "misconfigured for this route",
+        ),
     ]
 }
 
@@ -95,7 +135,13 @@ fn provoked(origin: &Origin) -> Vec<Case> {
 fn relayed(origin: &Origin) -> Vec<Case> {
     let config = config::load(default_plugin().to_string().as_bytes()).unwrap();
     let refusals = [
-        (Problem::InvalidRequest { why: "The host is ambiguous".to_owned() }, BAD_REQUEST, 1),
+        (
+            Problem::InvalidRequest {
+                why: "The host is ambiguous".to_owned(),
+            },
+            BAD_REQUEST,
+            1,
+        ),
         (Problem::GrpcNotProtected, OTHER, 1),
         (Problem::UpgradeNotProtected, BAD_REQUEST, 1),
         (Problem::Abandoned, OTHER, 1),
@@ -119,33 +165,49 @@ fn relayed(origin: &Origin) -> Vec<Case> {
 }
 
 async fn api(origin: &Origin) -> Envoy {
-    let detached =
-        |on_unknown| json!({"execution": "detached", "execute_timeout": "3s", "on_unknown": on_unknown});
-    let own_format = json!({"mismatch": {"body": {"error": {"code": "reused", "message": "${title}"}}}});
+    let detached = |on_unknown| json!({"execution": "detached", "execute_timeout": "3s", "on_unknown": on_unknown});
+    let own_format =
+        json!({"mismatch": {"body": {"error": {"code": "reused", "message": "${title}"}}}});
     let rules = [
         ("plain", json!({})),
         ("other-header", json!({"header": "x-key"})),
         ("tenant", json!({"scope": [{"header": "x-tenant"}]})),
         ("small", json!({"max_request_body_bytes": 8})),
         ("like-stripe", json!({"statuses": {"mismatch": 400}})),
-        ("own-format", json!({"statuses": {"mismatch": 409}, "refusals": own_format})),
+        (
+            "own-format",
+            json!({"statuses": {"mismatch": 409}, "refusals": own_format}),
+        ),
         ("forgetful", json!({"max_response_body_bytes": 1})),
         ("retain", detached("retain")),
         ("release", detached("release")),
-        ("busy", json!({"not_processed": {"header": "stripe-should-retry", "value": "true"}})),
+        (
+            "busy",
+            json!({"not_processed": {"header": "stripe-should-retry", "value": "true"}}),
+        ),
     ];
     let rules = rules.map(|(name, mut settings)| {
-        settings.as_object_mut().unwrap().entry("scope").or_insert(json!([{"authorization": true}]));
+        settings
+            .as_object_mut()
+            .unwrap()
+            .entry("scope")
+            .or_insert(json!([{"authorization": true}]));
         rule_for(name, settings)
     });
-    let plugin =
-        json!({"store": {"shared_data": {}}, "execute_cluster": "idempotency-execute", "rules": rules});
-    let route =
-        |prefix| json!({"match": {"prefix": prefix}, "route": {"cluster": "origin", "timeout": "120s"}});
+    let plugin = json!({"store": {"shared_data": {}}, "execute_cluster": "idempotency-execute", "rules": rules});
+    let route = |prefix| json!({"match": {"prefix": prefix}, "route": {"cluster": "origin", "timeout": "120s"}});
     let mut misconfigured = route("/no-such-rule");
     misconfigured["metadata"] = json!({"filter_metadata": {"idempotency": {"rule": "unknown"}}});
-    let builder = Envoy::builder().workers(1).plugin(plugin).origin_addr(origin.addr());
-    with_execution(builder.routes(vec![misconfigured, route("/")]), &[route("/")]).start().await
+    let builder = Envoy::builder()
+        .workers(1)
+        .plugin(plugin)
+        .origin_addr(origin.addr());
+    with_execution(
+        builder.routes(vec![misconfigured, route("/")]),
+        &[route("/")],
+    )
+    .start()
+    .await
 }
 
 async fn call(sdk: &str, envoy: &Envoy, cases: &[Case]) -> Vec<Value> {
@@ -153,20 +215,34 @@ async fn call(sdk: &str, envoy: &Envoy, cases: &[Case]) -> Vec<Value> {
     let folder = tempfile::tempdir().unwrap();
     let example = super::example(&format!("with_{sdk}.py"));
     let driver = include_str!("sdk_driver.py").to_owned();
-    for (name, text) in
-        [("intent.py", super::example("intent.py")), ("example.py", example), ("driver.py", driver)]
-    {
+    for (name, text) in [
+        ("intent.py", super::example("intent.py")),
+        ("example.py", example),
+        ("driver.py", driver),
+    ] {
         std::fs::write(folder.path().join(name), text).unwrap();
     }
     let calls = cases.iter().map(|Case { path, key, texts, .. }| {
         json!({"api": format!("http://{}{path}/{sdk}", envoy.addr()), "key": format!("{key}{path}"), "texts": texts})
     });
     let mut python = Command::new("python3");
-    python.arg(folder.path().join("driver.py")).arg(sdk).arg(calls.collect::<Value>().to_string());
+    python
+        .arg(folder.path().join("driver.py"))
+        .arg(sdk)
+        .arg(calls.collect::<Value>().to_string());
     python.env("PYTHONPATH", packages).env("no_proxy", "*");
     // Stripe's SDK keeps a file there.
-    let output = python.env("XDG_CONFIG_HOME", folder.path()).kill_on_drop(true).output().await.unwrap();
-    assert!(output.status.success(), "{sdk}: {}", String::from_utf8_lossy(&output.stderr));
+    let output = python
+        .env("XDG_CONFIG_HOME", folder.path())
+        .kill_on_drop(true)
+        .output()
+        .await
+        .unwrap();
+    assert!(
+        output.status.success(),
+        "{sdk}: {}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     serde_json::from_slice(&output.stdout).unwrap()
 }
 
@@ -177,10 +253,17 @@ async fn the_sdks_say_what_happened_and_retry_only_what_a_retry_can_mend() {
     cases.extend(relayed(&origin));
     // Two calls at once. The one that comes second is refused until it gives up.
     let twin = || Case::new("/plain/twins", (4, 1));
-    cases.extend([twin(), twin().raises(CONFLICT, "in-flight", "still being executed")]);
+    cases.extend([
+        twin(),
+        twin().raises(CONFLICT, "in-flight", "still being executed"),
+    ]);
     let envoy = api(&origin).await;
     let logged = |status: &str, path: &str| {
-        envoy.access_log_lines().iter().filter(|line| line.starts_with(status) && line.contains(path)).count()
+        envoy
+            .access_log_lines()
+            .iter()
+            .filter(|line| line.starts_with(status) && line.contains(path))
+            .count()
     };
 
     let outcomes = all_at_once(SDKS.iter().map(async |sdk| {
@@ -200,15 +283,27 @@ async fn the_sdks_say_what_happened_and_retry_only_what_a_retry_can_mend() {
     .await;
 
     // The only worker logs in order.
-    send_once(envoy.addr(), Protocol::Http1, &Request::post("/last")).await.unwrap();
-    envoy.wait_access_log(|line| line.ends_with("/last"), PATIENCE).await;
+    send_once(envoy.addr(), Protocol::Http1, &Request::post("/last"))
+        .await
+        .unwrap();
+    envoy
+        .wait_access_log(|line| line.ends_with("/last"), PATIENCE)
+        .await;
     for (sdk, mut outcomes) in outcomes.into_iter().enumerate() {
         assert_eq!(outcomes.len(), cases.len());
         outcomes[cases.len() - 2..].sort_by_key(|twin| twin.get("id").is_none());
         for (case, outcome) in cases.iter().zip(outcomes) {
             let path = format!("{}/{}/", case.path, SDKS[sdk]);
-            assert!(case.has(sdk, &outcome), "{path}: {outcome}, expected {:?}", case.error);
-            let runs = origin.requests().iter().filter(|seen| seen.path.starts_with(&path)).count();
+            assert!(
+                case.has(sdk, &outcome),
+                "{path}: {outcome}, expected {:?}",
+                case.error
+            );
+            let runs = origin
+                .requests()
+                .iter()
+                .filter(|seen| seen.path.starts_with(&path))
+                .count();
             assert_eq!((logged("", &path), runs), case.counts, "{path}");
         }
     }

@@ -15,12 +15,19 @@ async fn a_refused_grpc_call_gets_the_status_of_an_error() {
         let call = request.header("content-type", content_type);
         for call in [call.clone(), call.without("idempotency-key")] {
             let response = ask(&envoy, Protocol::Http2, &call).await;
-            assert_eq!((response.status, response.header("grpc-status")), (200, Some("2")), "{response:?}");
+            assert_eq!(
+                (response.status, response.header("grpc-status")),
+                (200, Some("2")),
+                "{response:?}"
+            );
         }
         assert_eq!(origin.executions_of(&key), 0);
     }
     let plain = ask(&envoy, Protocol::Http2, &Request::post("/pay")).await;
-    assert_eq!((plain.kind(), plain.header("grpc-status")), (refusal(400, "missing-key"), None));
+    assert_eq!(
+        (plain.kind(), plain.header("grpc-status")),
+        (refusal(400, "missing-key"), None)
+    );
     assert_eq!(origin.requests().len(), 0);
 }
 
@@ -61,7 +68,11 @@ impl Filter {
 impl Ecds {
     async fn start(store: Store, is_native: bool) -> Self {
         let (origin, redis) = (Origin::start().await, Redis::start().await);
-        let filter = Filter { folder: tempfile::tempdir().unwrap(), store, is_native };
+        let filter = Filter {
+            folder: tempfile::tempdir().unwrap(),
+            store,
+            is_native,
+        };
         filter.write("x-first", &json!({}));
         let discovered = json!({"name": "idempotency", "config_discovery": {
             "config_source": {"path_config_source": {"path": filter.folder.path().join("filter.json")}},
@@ -70,18 +81,33 @@ impl Ecds {
                 "type.googleapis.com/envoy.extensions.filters.http.dynamic_modules.v3.DynamicModuleFilter",
             ],
         }});
-        let builder = Envoy::builder().native(is_native).workers(1).origin_addr(origin.addr());
-        let builder =
-            with_execution(builder.without_filter().filters_before(vec![discovered]), &default_routes());
+        let builder = Envoy::builder()
+            .native(is_native)
+            .workers(1)
+            .origin_addr(origin.addr());
+        let builder = with_execution(
+            builder.without_filter().filters_before(vec![discovered]),
+            &default_routes(),
+        );
         let envoy = linked(builder, redis.addr(), Pace::PATIENT).start().await;
-        Self { envoy, origin, filter, _redis: redis }
+        Self {
+            envoy,
+            origin,
+            filter,
+            _redis: redis,
+        }
     }
 
     /// Returns when the worker uses the new configuration.
     async fn update(&self, version: &str, vm_config: Value) {
         let (_, request) = new_payment("/pay");
         self.filter.write(version, &vm_config);
-        let is_active = async || ask(&self.envoy, Protocol::Http1, &request).await.header(version).is_some();
+        let is_active = async || {
+            ask(&self.envoy, Protocol::Http1, &request)
+                .await
+                .header(version)
+                .is_some()
+        };
         eventually("the new configuration", is_active).await;
     }
 
@@ -90,16 +116,30 @@ impl Ecds {
     }
 
     async fn assert_finishes(&self, (key, request, barrier): (String, Request, Barrier)) {
-        assert_eq!(ask(&self.envoy, Protocol::Http1, &request).await.kind(), refusal(409, "in-flight"));
+        assert_eq!(
+            ask(&self.envoy, Protocol::Http1, &request).await.kind(),
+            refusal(409, "in-flight")
+        );
         barrier.open();
-        let retry = ask_until_decided(&self.envoy, Protocol::Http1, &request).await.0;
-        assert_eq!((retry.status, self.origin.executions_of(&key)), (200, 1), "{retry:?}");
+        let retry = ask_until_decided(&self.envoy, Protocol::Http1, &request)
+            .await
+            .0;
+        assert_eq!(
+            (retry.status, self.origin.executions_of(&key)),
+            (200, 1),
+            "{retry:?}"
+        );
     }
 
     /// The result is recorded, long before the lease would end.
     async fn assert_is_reset(&self, (key, request, _barrier): (String, Request, Barrier)) {
-        let retry = ask_until_decided(&self.envoy, Protocol::Http1, &request).await.0;
-        assert_eq!((retry.kind(), &retry.json()["reason"]), (refusal(424, "failed"), &json!("reset")));
+        let retry = ask_until_decided(&self.envoy, Protocol::Http1, &request)
+            .await
+            .0;
+        assert_eq!(
+            (retry.kind(), &retry.json()["reason"]),
+            (refusal(424, "failed"), &json!("reset"))
+        );
         assert_eq!(self.origin.executions_of(&key), 1);
     }
 }
@@ -112,7 +152,9 @@ async fn an_execution_without_a_client_outlives_its_configuration() {
         ecds.update("x-second", json!({})).await;
         ecds.update("x-third", json!({})).await;
         ecds.assert_finishes(execution).await;
-        ecds.envoy.wait_log("a replaced configuration has ended", PATIENCE).await;
+        ecds.envoy
+            .wait_log("a replaced configuration has ended", PATIENCE)
+            .await;
         ecds.update("x-first", json!({})).await;
         ecds.envoy.settled().await;
         ecds.envoy.assert_sound().await;
@@ -136,8 +178,10 @@ async fn an_execution_that_cannot_outlive_its_configuration_is_recorded_as_faile
         let of_replaced = ecds.leave().await;
         ecds.update("x-third", json!({})).await;
         let of_active = ecds.leave().await;
-        let other_vm = json!({"@type": "type.googleapis.com/google.protobuf.StringValue", "value": "other"});
-        ecds.update("x-fourth", json!({"configuration": other_vm})).await;
+        let other_vm =
+            json!({"@type": "type.googleapis.com/google.protobuf.StringValue", "value": "other"});
+        ecds.update("x-fourth", json!({"configuration": other_vm}))
+            .await;
         ecds.assert_is_reset(of_replaced).await;
         ecds.assert_is_reset(of_active).await;
         ecds.envoy.settled().await;
@@ -164,8 +208,12 @@ async fn an_update_by_ecds_ends_an_execution_without_a_client_only_in_the_native
 
 /// A bootstrap as a release shipped it, in front of this service.
 fn released(version: &str, path: &str, origin: &Origin) -> Value {
-    let all = files::read(format!("crates/cli/tests/released/{version}/configurations.txt"));
-    let text = all.split("\n======== ").find_map(|file| file.strip_prefix(path)?.strip_prefix('\n'));
+    let all = files::read(format!(
+        "crates/cli/tests/released/{version}/configurations.txt"
+    ));
+    let text = all
+        .split("\n======== ")
+        .find_map(|file| file.strip_prefix(path)?.strip_prefix('\n'));
     let mut bootstrap = merge::value_of(text.expect(path));
     move_cluster(&mut bootstrap, "payments", origin.addr());
     bootstrap
@@ -184,18 +232,34 @@ async fn the_capabilities_of_version_0_2_are_enough() {
 async fn the_link_of_version_0_1_works_with_a_warning() {
     let (origin, redis) = (Origin::start().await, Redis::start().await);
     // The link cuts the commands for these responses, and their replies, into several pieces.
-    origin.respond("/large", Reply::ok((0..200_000).map(|at| (at % 251) as u8).collect::<Vec<_>>()));
+    origin.respond(
+        "/large",
+        Reply::ok((0..200_000).map(|at| (at % 251) as u8).collect::<Vec<_>>()),
+    );
     let mut bootstrap = released("0.1.0", "envoy/redis.yaml", &origin);
     move_cluster(&mut bootstrap, "redis", redis.addr());
-    replace_text(&mut bootstrap, "@idempotency-redis", &format!("@idempotency-{}", unique_key()));
+    replace_text(
+        &mut bootstrap,
+        "@idempotency-redis",
+        &format!("@idempotency-{}", unique_key()),
+    );
     // A busy machine needs longer timeouts.
-    replace_text(&mut bootstrap, "\"timeout\": \"250ms\"", "\"timeout\": \"8s\"");
+    replace_text(
+        &mut bootstrap,
+        "\"timeout\": \"250ms\"",
+        "\"timeout\": \"8s\"",
+    );
     replace_text(&mut bootstrap, "0.1s", "3s");
     // This route sends what a filter of version 0.1 sends.
     let routes = "/static_resources/listeners/0/filter_chains/0/filters/0/typed_config/route_config/virtual_hosts/0/routes";
     let to_link = json!({"match": {"path": "/link"}, "route": {"cluster": "redis-link"},
         "metadata": {"filter_metadata": {"idempotency": {"off": true}}}});
-    bootstrap.pointer_mut(routes).unwrap().as_array_mut().unwrap().insert(0, to_link);
+    bootstrap
+        .pointer_mut(routes)
+        .unwrap()
+        .as_array_mut()
+        .unwrap()
+        .insert(0, to_link);
     let envoy = Envoy::shipped(bootstrap).native(false).start().await;
     assert!(envoy.log_contains("the role request_end_hold is deprecated"));
 
@@ -203,15 +267,30 @@ async fn the_link_of_version_0_1_works_with_a_warning() {
         let (key, request) = new_payment(path);
         let first = ask(&envoy, Protocol::Http1, &request).await;
         let retry = ask_until_decided(&envoy, Protocol::Http1, &request).await.0;
-        assert!(first.ran() && retry.replays(&first), "{path}: {}, then {}", first.status, retry.status);
+        assert!(
+            first.ran() && retry.replays(&first),
+            "{path}: {}, then {}",
+            first.status,
+            retry.status
+        );
         assert_eq!(origin.executions_of(&key), 1, "{path}");
     }))
     .await;
-    assert!(!envoy.log_contains("Redis: operations failed"), "{}", envoy.log_text());
+    assert!(
+        !envoy.log_contains("Redis: operations failed"),
+        "{}",
+        envoy.log_text()
+    );
 
     let commands = "*2\r\n$4\r\nINCR\r\n$1\r\nn\r\n*1\r\n$4\r\nQUIT\r\n";
     assert_eq!(
-        ask(&envoy, Protocol::Http1, &Request::post("/link").body(commands)).await.text(),
+        ask(
+            &envoy,
+            Protocol::Http1,
+            &Request::post("/link").body(commands)
+        )
+        .await
+        .text(),
         ":1\r\n+OK\r\n"
     );
     envoy.assert_sound().await;

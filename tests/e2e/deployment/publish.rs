@@ -17,16 +17,25 @@ fn publish(release: &Path, tag: &str, seen: &Path) -> Output {
     Command::new(project("scripts/publish.sh"))
         .arg(release)
         .args([tag, "127.0.0.1:1/Team/Repo"])
-        .env("PATH", format!("{}:{}", seen.display(), std::env::var("PATH").unwrap()))
+        .env(
+            "PATH",
+            format!("{}:{}", seen.display(), std::env::var("PATH").unwrap()),
+        )
         .envs([("GH_TOKEN", "the-token"), ("REGISTRY_USER", "ann")])
-        .envs([("GITHUB_SERVER_URL", "http://127.0.0.1:1"), ("GH_REPO", "Team/Repo")])
+        .envs([
+            ("GITHUB_SERVER_URL", "http://127.0.0.1:1"),
+            ("GH_REPO", "Team/Repo"),
+        ])
         .output()
         .unwrap()
 }
 
 #[test]
 fn only_the_unchanged_release_of_the_tag_is_pushed_and_attached_with_its_sums() {
-    let (release, seen) = (packed_with_commands("pack", ["x86_64"]), tempfile::tempdir().unwrap());
+    let (release, seen) = (
+        packed_with_commands("pack", ["x86_64"]),
+        tempfile::tempdir().unwrap(),
+    );
     let (seen, tag) = (seen.path(), format!("v{VERSION}"));
     for program in ["gh", "skopeo"] {
         symlink(project("tests/publish-stand-in.sh"), seen.join(program)).unwrap();
@@ -41,14 +50,24 @@ fn only_the_unchanged_release_of_the_tag_is_pushed_and_attached_with_its_sums() 
     assert!(!calls.contains("the-token"), "{calls}");
     let notes = read(seen.join("attached/notes.md"));
     let manual = format!("](http://127.0.0.1:1/Team/Repo/blob/{tag}/docs/");
-    assert!(notes.contains(&manual) && !notes.contains("](docs/"), "{notes}");
+    assert!(
+        notes.contains(&manual) && !notes.contains("](docs/"),
+        "{notes}"
+    );
     for image in ["envoy-idempotency", "envoy-idempotency-command"] {
         let name = format!("127.0.0.1:1/team/repo/{image}:{VERSION}");
-        assert!(calls.contains(&format!("docker://{name}\n")) && notes.contains(&name), "{calls}{notes}");
+        assert!(
+            calls.contains(&format!("docker://{name}\n")) && notes.contains(&name),
+            "{calls}{notes}"
+        );
     }
-    let checked =
-        run(Command::new("sha256sum").args(["--check", "SHA256SUMS"]).current_dir(seen.join("attached")));
-    let attached: BTreeSet<&str> = checked.lines().map(|line| line.trim_end_matches(": OK")).collect();
+    let checked = run(Command::new("sha256sum")
+        .args(["--check", "SHA256SUMS"])
+        .current_dir(seen.join("attached")));
+    let attached: BTreeSet<&str> = checked
+        .lines()
+        .map(|line| line.trim_end_matches(": OK"))
+        .collect();
     let expected = [
         "idempotency.wasm".to_owned(),
         format!("idempotency-{VERSION}-linux-x86_64.tar.gz"),

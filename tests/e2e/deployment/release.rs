@@ -26,7 +26,12 @@ fn packed(change: impl FnOnce(&mut Command)) -> tempfile::TempDir {
 fn packed_by(action: &str, change: impl FnOnce(&mut Command)) -> tempfile::TempDir {
     let out = tempfile::tempdir().unwrap();
     let mut command = script("dist.py");
-    command.arg(action).arg("--wasm").arg(Wasm::Dist.path()).arg("--out").arg(out.path());
+    command
+        .arg(action)
+        .arg("--wasm")
+        .arg(Wasm::Dist.path())
+        .arg("--out")
+        .arg(out.path());
     change(&mut command);
     run(&mut command);
     out
@@ -42,10 +47,17 @@ pub(super) fn packed_with_commands<'a>(
         ("certifi-1.dist-info/licenses/LICENSE", "MPL"),
     ]);
     for machine in machines {
-        inputs.put(&format!("commands/idempotency-linux-{machine}"), &format!("\x7fELF {machine}"));
+        inputs.put(
+            &format!("commands/idempotency-linux-{machine}"),
+            &format!("\x7fELF {machine}"),
+        );
     }
     packed_by(action, |command| {
-        command.arg("--commands").arg(inputs.path().join("commands")).arg("--certifi").arg(inputs.path());
+        command
+            .arg("--commands")
+            .arg(inputs.path().join("commands"))
+            .arg("--certifi")
+            .arg(inputs.path());
     })
 }
 
@@ -61,7 +73,10 @@ fn json_of(data: &[u8]) -> Value {
 fn blob(image: &Path, descriptor: &Value) -> Vec<u8> {
     let name = descriptor["digest"].as_str().unwrap();
     let data = std::fs::read(image.join("blobs").join(name.replace(':', "/"))).unwrap();
-    assert_eq!((digest(&data).as_str(), json!(data.len())), (name, descriptor["size"].clone()));
+    assert_eq!(
+        (digest(&data).as_str(), json!(data.len())),
+        (name, descriptor["size"].clone())
+    );
     data
 }
 
@@ -70,21 +85,48 @@ async fn the_image_holds_a_module_that_runs_and_nothing_else() {
     let out = packed(|_| ());
     let image = out.path().join("image");
     let read = |name: &str| std::fs::read(image.join(name)).unwrap();
-    assert_eq!(json_of(&read("oci-layout")), json!({"imageLayoutVersion": "1.0.0"}));
+    assert_eq!(
+        json_of(&read("oci-layout")),
+        json!({"imageLayoutVersion": "1.0.0"})
+    );
     let index = json_of(&read("index.json"));
-    assert_eq!(index["mediaType"], "application/vnd.oci.image.index.v1+json");
-    let [described] = index["manifests"].as_array().unwrap().as_slice() else { panic!("{index}") };
-    assert_eq!(described["annotations"]["org.opencontainers.image.ref.name"], env!("CARGO_PKG_VERSION"));
-    assert_eq!(described["mediaType"], "application/vnd.oci.image.manifest.v1+json");
+    assert_eq!(
+        index["mediaType"],
+        "application/vnd.oci.image.index.v1+json"
+    );
+    let [described] = index["manifests"].as_array().unwrap().as_slice() else {
+        panic!("{index}")
+    };
+    assert_eq!(
+        described["annotations"]["org.opencontainers.image.ref.name"],
+        env!("CARGO_PKG_VERSION")
+    );
+    assert_eq!(
+        described["mediaType"],
+        "application/vnd.oci.image.manifest.v1+json"
+    );
 
     // The "compat" kind: one layer of OCI's own media type, and the annotation that goes with that.
     let manifest = json_of(&blob(&image, described));
     assert_eq!(manifest["mediaType"], described["mediaType"]);
-    assert_eq!(manifest["annotations"]["module.wasm.image/variant"], "compat");
-    assert_eq!(manifest["config"]["mediaType"], "application/vnd.oci.image.config.v1+json");
-    let [layer] = manifest["layers"].as_array().unwrap().as_slice() else { panic!("{manifest}") };
-    assert_eq!(layer["mediaType"], "application/vnd.oci.image.layer.v1.tar+gzip");
-    let blobs = std::fs::read_dir(image.join("blobs/sha256")).unwrap().count();
+    assert_eq!(
+        manifest["annotations"]["module.wasm.image/variant"],
+        "compat"
+    );
+    assert_eq!(
+        manifest["config"]["mediaType"],
+        "application/vnd.oci.image.config.v1+json"
+    );
+    let [layer] = manifest["layers"].as_array().unwrap().as_slice() else {
+        panic!("{manifest}")
+    };
+    assert_eq!(
+        layer["mediaType"],
+        "application/vnd.oci.image.layer.v1.tar+gzip"
+    );
+    let blobs = std::fs::read_dir(image.join("blobs/sha256"))
+        .unwrap()
+        .count();
     assert_eq!(blobs, 3, "manifest, configuration, layer");
 
     let gzipped = blob(&image, layer);
@@ -100,12 +142,29 @@ async fn the_image_holds_a_module_that_runs_and_nothing_else() {
     let shipped = std::fs::read(Wasm::Dist.path()).unwrap();
     let listed: Vec<&str> = listed.split_whitespace().collect();
     let size = shipped.len().to_string();
-    assert_eq!(listed, ["-rw-r--r--", "0/0", size.as_str(), "1970-01-01", "00:00:00", "plugin.wasm"]);
+    assert_eq!(
+        listed,
+        [
+            "-rw-r--r--",
+            "0/0",
+            size.as_str(),
+            "1970-01-01",
+            "00:00:00",
+            "plugin.wasm"
+        ]
+    );
     run(Command::new("gzip").args(["-dk"]).arg(at("layer.tar.gz")));
     let config = json_of(&blob(&image, &manifest["config"]));
     let tar = std::fs::read(at("layer.tar")).unwrap();
-    assert_eq!(config["rootfs"], json!({"type": "layers", "diff_ids": [digest(&tar)]}));
-    run(Command::new("tar").arg("-xf").arg(at("layer.tar")).arg("-C").arg(unpacked.path()));
+    assert_eq!(
+        config["rootfs"],
+        json!({"type": "layers", "diff_ids": [digest(&tar)]})
+    );
+    run(Command::new("tar")
+        .arg("-xf")
+        .arg(at("layer.tar"))
+        .arg("-C")
+        .arg(unpacked.path()));
     assert!(std::fs::read(at("plugin.wasm")).unwrap() == shipped);
 
     let origin = Origin::start().await;
@@ -119,7 +178,10 @@ async fn the_image_holds_a_module_that_runs_and_nothing_else() {
     let request = Request::post("/pay").key(&key).body("amount=1");
     let first = ask(&envoy, Protocol::Http1, &request).await;
     let retry = ask(&envoy, Protocol::Http1, &request).await;
-    assert_eq!((first.status, retry.is_replay(), origin.executions_of(&key)), (200, true, 1));
+    assert_eq!(
+        (first.status, retry.is_replay(), origin.executions_of(&key)),
+        (200, true, 1)
+    );
 }
 
 #[test]
@@ -130,26 +192,35 @@ fn the_commands_image_is_for_both_machines_and_the_chart_names_both_images_by_di
 #[test]
 fn make_images_packs_the_two_images_for_one_machine_and_the_chart_and_nothing_else() {
     let out = assert_images_and_chart("images", &[("x86_64", "amd64")]);
-    let entries =
-        std::fs::read_dir(&out).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
+    let entries = std::fs::read_dir(&out)
+        .unwrap()
+        .map(|entry| entry.unwrap().file_name().into_string().unwrap());
     let chart = format!("envoy-idempotency-{}.tgz", env!("CARGO_PKG_VERSION"));
-    assert_eq!(BTreeSet::from_iter(entries), ["command-image".to_owned(), chart, "image".to_owned()].into());
+    assert_eq!(
+        BTreeSet::from_iter(entries),
+        ["command-image".to_owned(), chart, "image".to_owned()].into()
+    );
 }
 
 /// Runs this action of `dist.py` with a stand-in for each machine's command, and returns what it has written.
 fn assert_images_and_chart(action: &str, machines: &[(&str, &str)]) -> tempfile::TempDir {
     let out = packed_with_commands(action, machines.iter().map(|(machine, _)| *machine));
     let scratch = tempfile::tempdir().unwrap();
-    let tagged =
-        |image: &Path| json_of(&std::fs::read(image.join("index.json")).unwrap())["manifests"][0].take();
-    let unpacked = |archive: &Path, name: &str| run(Command::new("tar").arg("-xzOf").arg(archive).arg(name));
+    let tagged = |image: &Path| {
+        json_of(&std::fs::read(image.join("index.json")).unwrap())["manifests"][0].take()
+    };
+    let unpacked =
+        |archive: &Path, name: &str| run(Command::new("tar").arg("-xzOf").arg(archive).arg(name));
 
     let image = out.path().join("command-image");
     let index = json_of(&blob(&image, &tagged(&image)));
     assert_eq!(index["manifests"].as_array().unwrap().len(), machines.len());
     for (at, &(machine, architecture)) in machines.iter().enumerate() {
         let described = &index["manifests"][at];
-        assert_eq!(described["platform"], json!({"architecture": architecture, "os": "linux"}));
+        assert_eq!(
+            described["platform"],
+            json!({"architecture": architecture, "os": "linux"})
+        );
         let manifest = json_of(&blob(&image, described));
         let config = json_of(&blob(&image, &manifest["config"]));
         assert_eq!(config["architecture"], architecture);
@@ -157,16 +228,33 @@ fn assert_images_and_chart(action: &str, machines: &[(&str, &str)]) -> tempfile:
         assert_eq!(config["config"]["Entrypoint"], json!(["/idempotency"]));
         let layer = scratch.path().join("layer.tar.gz");
         std::fs::write(&layer, blob(&image, &manifest["layers"][0])).unwrap();
-        assert_eq!(unpacked(&layer, "idempotency"), format!("\x7fELF {machine}"));
-        assert_eq!(unpacked(&layer, "etc/ssl/certs/ca-certificates.crt"), "authorities");
+        assert_eq!(
+            unpacked(&layer, "idempotency"),
+            format!("\x7fELF {machine}")
+        );
+        assert_eq!(
+            unpacked(&layer, "etc/ssl/certs/ca-certificates.crt"),
+            "authorities"
+        );
         assert!(
-            run(Command::new("tar").arg("-tvzf").arg(&layer).arg("idempotency")).starts_with("-rwxr-xr-x")
+            run(Command::new("tar")
+                .arg("-tvzf")
+                .arg(&layer)
+                .arg("idempotency"))
+            .starts_with("-rwxr-xr-x")
         );
     }
 
-    let chart = out.path().join(format!("envoy-idempotency-{}.tgz", env!("CARGO_PKG_VERSION")));
-    let values: Value = serde_saphyr::from_str(&unpacked(&chart, "envoy-idempotency/values.yaml")).unwrap();
-    assert_eq!(values["module"]["digest"], tagged(&out.path().join("image"))["digest"]);
+    let chart = out.path().join(format!(
+        "envoy-idempotency-{}.tgz",
+        env!("CARGO_PKG_VERSION")
+    ));
+    let values: Value =
+        serde_saphyr::from_str(&unpacked(&chart, "envoy-idempotency/values.yaml")).unwrap();
+    assert_eq!(
+        values["module"]["digest"],
+        tagged(&out.path().join("image"))["digest"]
+    );
     assert_eq!(values["store"]["digest"], tagged(&image)["digest"]);
     out
 }
@@ -175,14 +263,20 @@ fn assert_images_and_chart(action: &str, machines: &[(&str, &str)]) -> tempfile:
 #[test]
 fn the_module_is_small() {
     let bytes = std::fs::metadata(Wasm::Dist.path()).unwrap().len();
-    assert!(bytes <= 1536 * 1024, "the module has {bytes} B, which is over 1.5 MiB");
+    assert!(
+        bytes <= 1536 * 1024,
+        "the module has {bytes} B, which is over 1.5 MiB"
+    );
 }
 
 #[test]
 fn two_runs_give_the_same_bytes_and_every_file_is_in_the_sums() {
     let [one, two] = [packed(|_| ()), packed(|_| ())];
     let sums = std::fs::read_to_string(one.path().join("SHA256SUMS")).unwrap();
-    assert_eq!(sums, std::fs::read_to_string(two.path().join("SHA256SUMS")).unwrap());
+    assert_eq!(
+        sums,
+        std::fs::read_to_string(two.path().join("SHA256SUMS")).unwrap()
+    );
     let check = |folder: &Path| {
         Command::new("sha256sum")
             .args(["--check", "--strict", "--quiet"])
@@ -193,10 +287,21 @@ fn two_runs_give_the_same_bytes_and_every_file_is_in_the_sums() {
     for out in [&one, &two] {
         assert!(check(out.path()).unwrap().status.success());
     }
-    let listed: BTreeSet<String> =
-        sums.lines().map(|line| line.split_once("  ").unwrap().1.to_owned()).collect();
+    let listed: BTreeSet<String> = sums
+        .lines()
+        .map(|line| line.split_once("  ").unwrap().1.to_owned())
+        .collect();
     let found = run(Command::new("find")
-        .args([".", "-type", "f", "!", "-name", "SHA256SUMS", "-printf", "%P\\n"])
+        .args([
+            ".",
+            "-type",
+            "f",
+            "!",
+            "-name",
+            "SHA256SUMS",
+            "-printf",
+            "%P\\n",
+        ])
         .current_dir(one.path()));
     assert_eq!(listed, found.lines().map(str::to_owned).collect());
     for name in [
@@ -219,7 +324,10 @@ fn runbooks_can_be_published_elsewhere_and_a_schema_goes_along() {
     let schema = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(schema.path(), r#"{"type": "object"}"#).unwrap();
     let out = packed(|command| {
-        command.args(["--runbooks", "https://ops.example/run/"]).arg("--schema").arg(schema.path());
+        command
+            .args(["--runbooks", "https://ops.example/run/"])
+            .arg("--schema")
+            .arg(schema.path());
     });
     let alerts = std::fs::read_to_string(out.path().join("observability/alerts.yaml")).unwrap();
     assert!(alerts.contains("runbook_url: https://ops.example/run/store-unreachable.md\n"));
@@ -231,7 +339,14 @@ fn runbooks_can_be_published_elsewhere_and_a_schema_goes_along() {
 /// Lists a package's crates with `cargo tree`.
 fn crates_in(package: &str, targets: &[&str]) -> BTreeSet<String> {
     let tree = run(Command::new("cargo")
-        .args(["tree", "--locked", "--package", package, "--edges", "normal,no-proc-macro"])
+        .args([
+            "tree",
+            "--locked",
+            "--package",
+            package,
+            "--edges",
+            "normal,no-proc-macro",
+        ])
         .args(["--prefix", "none", "--format", "{p}"])
         .args(targets.iter().flat_map(|target| ["--target", target]))
         .current_dir(repository()));
@@ -246,7 +361,13 @@ fn crates_in(package: &str, targets: &[&str]) -> BTreeSet<String> {
 fn of_scope(bom: &Value, scope: &str) -> BTreeSet<String> {
     let all = bom["components"].as_array().unwrap().iter();
     all.filter(|each| each["scope"] == scope)
-        .map(|each| each["purl"].as_str().unwrap().trim_start_matches("pkg:cargo/").to_owned())
+        .map(|each| {
+            each["purl"]
+                .as_str()
+                .unwrap()
+                .trim_start_matches("pkg:cargo/")
+                .to_owned()
+        })
         .collect()
 }
 
@@ -255,10 +376,19 @@ fn the_bill_of_materials_is_valid_and_names_every_crate_of_the_module() {
     let out = packed(|_| ());
     let path = out.path().join("sbom.cdx.json");
     let packages = testkit::provided::tool("cyclonedx");
-    let check =
-        |path: &Path| script("check-sbom.py").arg(path).env("PYTHONPATH", &packages).output().unwrap();
+    let check = |path: &Path| {
+        script("check-sbom.py")
+            .arg(path)
+            .env("PYTHONPATH", &packages)
+            .output()
+            .unwrap()
+    };
     let checked = check(&path);
-    assert!(checked.status.success(), "{}", String::from_utf8_lossy(&checked.stderr));
+    assert!(
+        checked.status.success(),
+        "{}",
+        String::from_utf8_lossy(&checked.stderr)
+    );
     let bom = json_of(&std::fs::read(&path).unwrap());
     // The check can fail.
     let mut broken = bom.clone();
@@ -267,25 +397,46 @@ fn the_bill_of_materials_is_valid_and_names_every_crate_of_the_module() {
     assert!(!check(&out.path().join("broken.json")).status.success());
 
     let module = std::fs::read(Wasm::Dist.path()).unwrap();
-    let hash = json!([{"alg": "SHA-256", "content": digest(&module).trim_start_matches("sha256:")}]);
-    assert_eq!(bom["metadata"]["component"]["components"][0]["hashes"], hash);
+    let hash =
+        json!([{"alg": "SHA-256", "content": digest(&module).trim_start_matches("sha256:")}]);
+    assert_eq!(
+        bom["metadata"]["component"]["components"][0]["hashes"],
+        hash
+    );
     let linked = of_scope(&bom, "required");
     assert!(linked.len() > 10, "{linked:?}");
     assert_eq!(linked, crates_in("envoy-idempotency", &["wasm32-wasip1"]));
     // Build-time crates are listed as excluded.
-    assert!(of_scope(&bom, "excluded").iter().any(|each| each.starts_with("serde_derive@")));
+    assert!(
+        of_scope(&bom, "excluded")
+            .iter()
+            .any(|each| each.starts_with("serde_derive@"))
+    );
     let lock = std::fs::read_to_string(repository().join("Cargo.lock")).unwrap();
     for component in bom["components"].as_array().unwrap() {
         let checksum = component["hashes"][0]["content"].as_str().unwrap();
-        let entry = format!("name = {}\nversion = {}\n", component["name"], component["version"]);
+        let entry = format!(
+            "name = {}\nversion = {}\n",
+            component["name"], component["version"]
+        );
         let (_, rest) = lock.split_once(&entry).unwrap_or_else(|| panic!("{entry}"));
-        assert!(rest.split("\n\n").next().unwrap().contains(checksum), "{component}");
+        assert!(
+            rest.split("\n\n").next().unwrap().contains(checksum),
+            "{component}"
+        );
     }
     // Dependencies refer only to listed components.
     let edges = bom["dependencies"].as_array().unwrap();
     let refs: Vec<&Value> = edges.iter().map(|each| &each["ref"]).collect();
     for edge in edges {
-        assert!(edge["dependsOn"].as_array().unwrap().iter().all(|each| refs.contains(&each)), "{edge}");
+        assert!(
+            edge["dependsOn"]
+                .as_array()
+                .unwrap()
+                .iter()
+                .all(|each| refs.contains(&each)),
+            "{edge}"
+        );
     }
 }
 
@@ -298,16 +449,28 @@ fn the_command_has_a_bill_of_its_own() {
     });
     let bom = json_of(&std::fs::read(out.path().join("sbom-command.cdx.json")).unwrap());
     let targets = ["x86_64-unknown-linux-musl", "aarch64-unknown-linux-musl"];
-    assert_eq!(of_scope(&bom, "required"), crates_in("idempotency-cli", &targets));
-    assert_eq!(bom["metadata"]["component"]["components"][0]["name"], "idempotency-linux-x86_64");
+    assert_eq!(
+        of_scope(&bom, "required"),
+        crates_in("idempotency-cli", &targets)
+    );
+    assert_eq!(
+        bom["metadata"]["component"]["components"][0]["name"],
+        "idempotency-linux-x86_64"
+    );
     let licences = std::fs::read_to_string(out.path().join("THIRD-PARTY-LICENSES.txt")).unwrap();
     assert!(licences.contains("\nrustls ") && licences.contains("\nclap "));
 }
 
 #[test]
 fn every_crate_of_the_module_is_under_an_allowed_licence_whose_text_is_shipped() {
-    let allowed =
-        |expression: &str| script("dist.py").args(["licence", expression]).output().unwrap().status.success();
+    let allowed = |expression: &str| {
+        script("dist.py")
+            .args(["licence", expression])
+            .output()
+            .unwrap()
+            .status
+            .success()
+    };
     for (expression, expected) in [
         ("MIT", true),
         ("MIT/Apache-2.0", true),
@@ -341,9 +504,10 @@ fn every_crate_of_the_module_is_under_an_allowed_licence_whose_text_is_shipped()
     for expression in expressions {
         assert!(allowed(expression), "{expression}");
     }
-    for phrase in
-        ["Permission is hereby granted, free of charge", "TERMS AND CONDITIONS FOR USE, REPRODUCTION"]
-    {
+    for phrase in [
+        "Permission is hereby granted, free of charge",
+        "TERMS AND CONDITIONS FOR USE, REPRODUCTION",
+    ] {
         assert!(texts.contains(phrase), "{phrase}");
     }
 }

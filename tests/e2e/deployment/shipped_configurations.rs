@@ -13,8 +13,7 @@ use testkit::*;
 
 const REDIS_NAME: &str = "DNS:redis.example.com";
 /// The commands that envoy/redis-tls.yaml grants.
-const GRANTED: &str =
-    "+eval +evalsha +time +hmget +hget +exists +hset +hdel +del +pexpire +set +getrange +setrange +strlen";
+const GRANTED: &str = "+eval +evalsha +time +hmget +hget +exists +hset +hdel +del +pexpire +set +getrange +setrange +strlen";
 
 /// Raises the timeouts to tolerate a busy machine.
 fn unhurried_link(bootstrap: &mut Value) {
@@ -22,9 +21,18 @@ fn unhurried_link(bootstrap: &mut Value) {
 }
 
 fn slow_down_link(bootstrap: &mut Value, timeout: &str, op_timeout: &str) {
-    replace_text(bootstrap, "\"timeout\": \"250ms\"", &format!("\"timeout\": \"{timeout}\""));
-    let listeners = bootstrap["static_resources"]["listeners"].as_array_mut().unwrap();
-    let proxy = listeners.iter_mut().find(|listener| listener["name"] == "redis_proxy").unwrap();
+    replace_text(
+        bootstrap,
+        "\"timeout\": \"250ms\"",
+        &format!("\"timeout\": \"{timeout}\""),
+    );
+    let listeners = bootstrap["static_resources"]["listeners"]
+        .as_array_mut()
+        .unwrap();
+    let proxy = listeners
+        .iter_mut()
+        .find(|listener| listener["name"] == "redis_proxy")
+        .unwrap();
     let settings = &mut proxy["filter_chains"][0]["filters"][0]["typed_config"]["settings"];
     assert_eq!(settings["op_timeout"], "0.1s");
     settings["op_timeout"] = json!(op_timeout);
@@ -33,7 +41,13 @@ fn slow_down_link(bootstrap: &mut Value, timeout: &str, op_timeout: &str) {
 /// A keyed request is refused, and the upstream does not run.
 async fn refuses(addr: SocketAddr, origin: &Origin) -> Response {
     let key = unique_key();
-    let answer = send_once(addr, Protocol::Http1, &Request::post("/pay").key(&key).body("x")).await.unwrap();
+    let answer = send_once(
+        addr,
+        Protocol::Http1,
+        &Request::post("/pay").key(&key).body("x"),
+    )
+    .await
+    .unwrap();
     assert!(answer.status >= 500, "{answer:?}");
     assert_eq!(origin.executions_of(&key), 0);
     answer
@@ -43,29 +57,44 @@ async fn refuses(addr: SocketAddr, origin: &Origin) -> Response {
 async fn the_configurations_that_need_no_more_run_a_key_once() {
     let origin = Origin::start().await;
     for file in ["least-privilege", "detached", "detached-rds"] {
-        let envoy = Envoy::shipped(shipped(&format!("envoy/{file}.yaml"), &[("payments", &[origin.addr()])]))
-            .start()
-            .await;
+        let envoy = Envoy::shipped(shipped(
+            &format!("envoy/{file}.yaml"),
+            &[("payments", &[origin.addr()])],
+        ))
+        .start()
+        .await;
         for path in ["/pay", "/atomic/pay", "/streams/pay"] {
             assert_runs_once(&envoy, &origin, path).await;
         }
         let detached = envoy.stat("wasmcustom.idempotency.detached").await;
-        assert_eq!(detached, if file.starts_with("detached") { 2 } else { 3 }, "{file}");
+        assert_eq!(
+            detached,
+            if file.starts_with("detached") { 2 } else { 3 },
+            "{file}"
+        );
     }
 }
 
 fn with_short_times(file: &str, service: &Port) -> Value {
     let mut bootstrap = shipped(file, &[("payments", &[service.addr()])]);
-    replace_text(&mut bootstrap, "\"rules\": [", &format!("\"rules\": [{},", table::SHORT_TIMES.join(",")));
+    replace_text(
+        &mut bootstrap,
+        "\"rules\": [",
+        &format!("\"rules\": [{},", table::SHORT_TIMES.join(",")),
+    );
     bootstrap
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_configuration_on_shared_data_gives_the_table_until_a_restart() {
     let service = Port::new();
-    let envoy = Envoy::shipped(with_short_times("envoy/embedded.yaml", &service)).start().await;
+    let envoy = Envoy::shipped(with_short_times("envoy/embedded.yaml", &service))
+        .start()
+        .await;
     let table = table::Table::new(&[envoy.addr()]);
-    table.assert_rows_without_a_crash(&table.start_service(service.addr()).await).await;
+    table
+        .assert_rows_without_a_crash(&table.start_service(service.addr()).await)
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -89,10 +118,19 @@ async fn the_configuration_on_redis_gives_the_table() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_configuration_for_grpc_replays_a_call() {
     let origin = Origin::start().await;
-    let envoy = Envoy::shipped(shipped("envoy/grpc.yaml", &[("payments", &[origin.addr()])])).start().await;
+    let envoy = Envoy::shipped(shipped(
+        "envoy/grpc.yaml",
+        &[("payments", &[origin.addr()])],
+    ))
+    .start()
+    .await;
     let (_, request) = grpc::new_call("/payments.v1.Payments/Pay");
     let first = grpc::call(&envoy, &request).await;
-    assert_eq!((first.grpc_status(), first.messages().len()), (Some(0), 1), "{first:?}");
+    assert_eq!(
+        (first.grpc_status(), first.messages().len()),
+        (Some(0), 1),
+        "{first:?}"
+    );
     grpc::assert_replayed(&envoy, &origin, &request, &first).await;
 }
 
@@ -101,14 +139,30 @@ async fn the_least_privileges_are_what_the_module_needs() {
     const CAPABILITIES: &str = "/static_resources/listeners/0/filter_chains/0/filters/0/typed_config/http_filters/0/typed_config/config/\
                                 vm_config/capability_restriction_config/allowed_capabilities";
     let origin = Origin::start().await;
-    let mut bootstrap = shipped("envoy/least-privilege.yaml", &[("payments", &[origin.addr()])]);
-    let allowed = bootstrap.pointer_mut(CAPABILITIES).unwrap().as_object_mut().unwrap();
+    let mut bootstrap = shipped(
+        "envoy/least-privilege.yaml",
+        &[("payments", &[origin.addr()])],
+    );
+    let allowed = bootstrap
+        .pointer_mut(CAPABILITIES)
+        .unwrap()
+        .as_object_mut()
+        .unwrap();
     let mut needed = BTreeSet::new();
-    for section in wasmparser::Parser::new(0).parse_all(&module()).map(Result::unwrap) {
+    for section in wasmparser::Parser::new(0)
+        .parse_all(&module())
+        .map(Result::unwrap)
+    {
         if let wasmparser::Payload::ImportSection(imports) = section {
-            needed.extend(imports.into_imports().map(|import| import.unwrap().name.to_owned()));
+            needed.extend(
+                imports
+                    .into_imports()
+                    .map(|import| import.unwrap().name.to_owned()),
+            );
         } else if let wasmparser::Payload::ExportSection(exports) = section {
-            let names = exports.into_iter().map(|export| export.unwrap().name.to_owned());
+            let names = exports
+                .into_iter()
+                .map(|export| export.unwrap().name.to_owned());
             needed.extend(names.filter(|name| name.starts_with("proxy_on_")));
         }
     }
@@ -118,30 +172,50 @@ async fn the_least_privileges_are_what_the_module_needs() {
     // The list is enforced: the module fails to load if an entry is missing.
     assert!(allowed.remove("proxy_register_shared_queue").is_some());
     let log = Envoy::shipped(bootstrap).try_start().await.err().unwrap();
-    assert!(log.contains("restricted proxy-wasm capability: proxy_register_shared_queue"), "{log}");
+    assert!(
+        log.contains("restricted proxy-wasm capability: proxy_register_shared_queue"),
+        "{log}"
+    );
 }
 
 /// A Redis that speaks TLS, with the user that the documents name.
 async fn tls_redis(tls: &Tls) -> Redis {
     let redis = Redis::start_with(&tls.arguments()).await;
     let text = std::fs::read_to_string(repository().join("envoy/redis-tls.yaml")).unwrap();
-    assert!(text.contains(GRANTED), "the user of this test is not the one that the file names");
-    let user = format!("ACL SETUSER idempotency on >s3cret resetkeys ~idem:* resetchannels -@all {GRANTED}");
+    assert!(
+        text.contains(GRANTED),
+        "the user of this test is not the one that the file names"
+    );
+    let user = format!(
+        "ACL SETUSER idempotency on >s3cret resetkeys ~idem:* resetchannels -@all {GRANTED}"
+    );
     assert_eq!(redis.command(&user).await.lines().next(), Some("+OK"));
     // Restrict the default user, so that the documented one is required.
     assert_eq!(
-        redis.command("ACL SETUSER default -@all +ping +acl +auth +quit +keys allkeys").await.lines().next(),
+        redis
+            .command("ACL SETUSER default -@all +ping +acl +auth +quit +keys allkeys")
+            .await
+            .lines()
+            .next(),
         Some("+OK")
     );
     redis
 }
 
 async fn tls_envoy(redis: &Tls, origin: &Origin, trusted: &Tls, password: &str) -> Envoy {
-    let clusters: [(&str, &[SocketAddr]); 2] = [("payments", &[origin.addr()]), ("redis", &[redis.addr()])];
+    let clusters: [(&str, &[SocketAddr]); 2] =
+        [("payments", &[origin.addr()]), ("redis", &[redis.addr()])];
     let mut bootstrap = shipped("envoy/redis-tls.yaml", &clusters);
     unhurried_link(&mut bootstrap);
-    replace_text(&mut bootstrap, "/etc/ssl/certs/ca-certificates.crt", &trusted.certificate());
-    Envoy::shipped(bootstrap).env("REDIS_PASSWORD", password).start().await
+    replace_text(
+        &mut bootstrap,
+        "/etc/ssl/certs/ca-certificates.crt",
+        &trusted.certificate(),
+    );
+    Envoy::shipped(bootstrap)
+        .env("REDIS_PASSWORD", password)
+        .start()
+        .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -150,14 +224,18 @@ async fn redis_over_tls_with_a_password_runs_a_key_once() {
     let redis = tls_redis(&ours).await;
     let envoy = tls_envoy(&ours, &origin, &ours, "s3cret").await;
     assert_runs_once(&envoy, &origin, "/pay").await;
-    assert!(envoy.stat("cluster.redis.ssl.handshake").await > 0, "no TLS");
+    assert!(
+        envoy.stat("cluster.redis.ssl.handshake").await > 0,
+        "no TLS"
+    );
     assert!(redis.command("KEYS *").await.contains("idem:"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_redis_that_is_not_the_one_meant_or_a_wrong_password_refuses() {
     let origin = Origin::start().await;
-    let [ours, foreign, other_name] = [REDIS_NAME, REDIS_NAME, "DNS:other.example.com"].map(Tls::new);
+    let [ours, foreign, other_name] =
+        [REDIS_NAME, REDIS_NAME, "DNS:other.example.com"].map(Tls::new);
     let (redis, _other) = (tls_redis(&ours).await, tls_redis(&other_name).await);
     for (what, server, trusted, password) in [
         ("another issuer", &ours, &foreign, "s3cret"),
@@ -175,15 +253,25 @@ async fn a_redis_that_is_not_the_one_meant_or_a_wrong_password_refuses() {
 async fn a_wrong_password_or_a_missing_right_is_the_first_cause_in_the_log() {
     let (tls, origin) = (Tls::new(REDIS_NAME), Origin::start().await);
     let redis = tls_redis(&tls).await;
-    for change in ["ACL SETUSER idempotency -set", "ACL SETUSER default resetpass >other"] {
+    for change in [
+        "ACL SETUSER idempotency -set",
+        "ACL SETUSER default resetpass >other",
+    ] {
         assert_eq!(redis.command(change).await.lines().next(), Some("+OK"));
-        let password = if change.contains("resetpass") { "wrong" } else { "s3cret" };
+        let password = if change.contains("resetpass") {
+            "wrong"
+        } else {
+            "s3cret"
+        };
         let envoy = tls_envoy(&tls, &origin, &tls, password).await;
         refuses(envoy.addr(), &origin).await;
         envoy.wait_log("operations failed: ", PATIENCE).await;
         let log = envoy.log_text();
         let (_, causes) = log.split_once("operations failed: ").unwrap();
-        assert!(causes.starts_with("not_allowed") && !causes.contains("other_error"), "{change}: {log}");
+        assert!(
+            causes.starts_with("not_allowed") && !causes.contains("other_error"),
+            "{change}: {log}"
+        );
     }
 }
 
@@ -191,19 +279,43 @@ async fn a_wrong_password_or_a_missing_right_is_the_first_cause_in_the_log() {
 async fn an_envoy_that_starts_while_its_redis_cluster_is_down_serves_other_routes_and_recovers() {
     let (origin, bus) = (Origin::start().await, Port::new());
     let bus = bus.number().to_string();
-    let arguments =
-        ["--cluster-enabled", "yes", "--cluster-port", &bus, "--cluster-announce-ip", "127.0.0.1"];
+    let arguments = [
+        "--cluster-enabled",
+        "yes",
+        "--cluster-port",
+        &bus,
+        "--cluster-announce-ip",
+        "127.0.0.1",
+    ];
     let mut node = Redis::start_with(&arguments).await;
     node.kill();
-    let clusters: [(&str, &[SocketAddr]); 2] = [("payments", &[origin.addr()]), ("redis", &[node.addr()])];
-    let envoy = Envoy::shipped(shipped("envoy/redis-cluster.yaml", &clusters)).start().await;
-    assert_eq!(ask(&envoy, Protocol::Http1, &Request::get("/")).await.status, 200);
-    assert_eq!(refuses(envoy.addr(), &origin).await.kind(), refusal(503, "store-unavailable"));
+    let clusters: [(&str, &[SocketAddr]); 2] =
+        [("payments", &[origin.addr()]), ("redis", &[node.addr()])];
+    let envoy = Envoy::shipped(shipped("envoy/redis-cluster.yaml", &clusters))
+        .start()
+        .await;
+    assert_eq!(
+        ask(&envoy, Protocol::Http1, &Request::get("/"))
+            .await
+            .status,
+        200
+    );
+    assert_eq!(
+        refuses(envoy.addr(), &origin).await.kind(),
+        refusal(503, "store-unavailable")
+    );
 
     node.restart().await;
-    assert!(node.command("CLUSTER ADDSLOTSRANGE 0 16383").await.starts_with("+OK"));
+    assert!(
+        node.command("CLUSTER ADDSLOTSRANGE 0 16383")
+            .await
+            .starts_with("+OK")
+    );
     let (key, request) = new_payment("/pay");
-    eventually("the replay", async || ask(&envoy, Protocol::Http1, &request).await.is_replay()).await;
+    eventually("the replay", async || {
+        ask(&envoy, Protocol::Http1, &request).await.is_replay()
+    })
+    .await;
     assert_eq!(origin.executions_of(&key), 1);
 }
 
@@ -213,16 +325,17 @@ fn module() -> Vec<u8> {
 
 /// `envoy/remote-code.yaml` with this digest, fetching from `artifacts`.
 fn remote_code(artifacts: SocketAddr, origin: &Origin, digest: &str) -> Value {
-    let clusters: [(&str, &[SocketAddr]); 2] = [("payments", &[origin.addr()]), ("artifacts", &[artifacts])];
+    let clusters: [(&str, &[SocketAddr]); 2] =
+        [("payments", &[origin.addr()]), ("artifacts", &[artifacts])];
     let mut bootstrap = shipped("envoy/remote-code.yaml", &clusters);
     replace_text(&mut bootstrap, &"0".repeat(64), digest);
     // The tests of a failing fetch would wait for the retries.
-    let filters = "/static_resources/listeners/0/filter_chains/0/filters/0/typed_config/http_filters/0";
+    let filters =
+        "/static_resources/listeners/0/filter_chains/0/filters/0/typed_config/http_filters/0";
     let remote = format!("{filters}/typed_config/config/vm_config/code/remote/retry_policy");
     let retries = bootstrap.pointer_mut(&remote).unwrap();
     assert_eq!(retries["num_retries"], 5);
-    *retries =
-        json!({"num_retries": 1, "retry_back_off": {"base_interval": "0.01s", "max_interval": "0.02s"}});
+    *retries = json!({"num_retries": 1, "retry_back_off": {"base_interval": "0.01s", "max_interval": "0.02s"}});
     bootstrap
 }
 
@@ -246,11 +359,17 @@ async fn a_module_that_is_not_fetched_lets_nothing_pass() {
     let digest = hex(&Sha256::digest(module()));
     let nobody = Port::new();
     for (what, addr, digest) in [
-        ("another digest", wrong.addr(), hex(&Sha256::digest(b"another"))),
+        (
+            "another digest",
+            wrong.addr(),
+            hex(&Sha256::digest(b"another")),
+        ),
         ("not found", artifacts.addr(), digest.clone()),
         ("nobody listens", nobody.addr(), digest),
     ] {
-        let envoy = Envoy::shipped(remote_code(addr, &origin, &digest)).start().await;
+        let envoy = Envoy::shipped(remote_code(addr, &origin, &digest))
+            .start()
+            .await;
         refuses(envoy.addr(), &origin).await;
         let uncovered = ask(&envoy, Protocol::Http1, &Request::get("/")).await;
         assert!(uncovered.status >= 500, "{what}: {uncovered:?}");
@@ -271,18 +390,33 @@ async fn a_filter_from_ecds_runs_a_key_once_and_keeps_it_over_an_update() {
     };
     std::fs::copy(repository().join("envoy/ecds/idempotency.yaml"), &file).unwrap();
     let mut bootstrap = shipped("envoy/ecds.yaml", &[("payments", &[origin.addr()])]);
-    replace_text(&mut bootstrap, "envoy/ecds", folder.path().to_str().unwrap());
+    replace_text(
+        &mut bootstrap,
+        "envoy/ecds",
+        folder.path().to_str().unwrap(),
+    );
     let envoy = Envoy::shipped(bootstrap).start().await;
-    let (key, count) = (unique_key(), "extension_config_discovery.http_filter.idempotency");
+    let (key, count) = (
+        unique_key(),
+        "extension_config_discovery.http_filter.idempotency",
+    );
     let request = Request::post("/pay").key(&key).body("amount=1");
     let first = ask(&envoy, Protocol::Http1, &request).await;
-    assert_eq!((first.status, first.header("idempotent-replayed")), (200, None), "{first:?}");
+    assert_eq!(
+        (first.status, first.header("idempotent-replayed")),
+        (200, None),
+        "{first:?}"
+    );
     let updated = envoy.stat(&format!("{count}.config_reload")).await;
 
     // A configuration that the filter refuses changes nothing.
     let shipped = documents_of("envoy/ecds/idempotency.yaml").remove(0);
     let mut refused = shipped.clone();
-    replace_text(&mut refused, "\"on_failure\": \"retain\"", "\"on_failure\": \"maybe\"");
+    replace_text(
+        &mut refused,
+        "\"on_failure\": \"retain\"",
+        "\"on_failure\": \"maybe\"",
+    );
     push(&refused);
     eventually("the refusal", async || {
         envoy.stat(&format!("{count}.update_rejected")).await
@@ -290,7 +424,10 @@ async fn a_filter_from_ecds_runs_a_key_once_and_keeps_it_over_an_update() {
             > 0
     })
     .await;
-    assert!(envoy.log_text().contains("maybe"), "the log names the mistake");
+    assert!(
+        envoy.log_text().contains("maybe"),
+        "the log names the mistake"
+    );
     assert_runs_once(&envoy, &origin, "/pay").await;
 
     // A valid configuration applies immediately and keeps the records.
@@ -316,10 +453,19 @@ async fn a_filter_from_ecds_runs_a_key_once_and_keeps_it_over_an_update() {
 async fn a_filter_that_ecds_does_not_have_lets_nothing_pass() {
     let origin = Origin::start().await;
     let folder = tempfile::tempdir().unwrap();
-    std::fs::write(folder.path().join("idempotency.yaml"), json!({"resources": []}).to_string()).unwrap();
+    std::fs::write(
+        folder.path().join("idempotency.yaml"),
+        json!({"resources": []}).to_string(),
+    )
+    .unwrap();
     let mut bootstrap = shipped("envoy/ecds.yaml", &[("payments", &[origin.addr()])]);
-    replace_text(&mut bootstrap, "envoy/ecds", folder.path().to_str().unwrap());
-    let listener = "/static_resources/listeners/0/filter_chains/0/filters/0/typed_config/http_filters/0";
+    replace_text(
+        &mut bootstrap,
+        "envoy/ecds",
+        folder.path().to_str().unwrap(),
+    );
+    let listener =
+        "/static_resources/listeners/0/filter_chains/0/filters/0/typed_config/http_filters/0";
     let source = &mut bootstrap.pointer_mut(listener).unwrap()["config_discovery"];
     assert!(source["default_config"].is_null());
     source["config_source"]["initial_fetch_timeout"] = json!("0.5s");
@@ -333,23 +479,39 @@ async fn a_filter_that_ecds_does_not_have_lets_nothing_pass() {
 async fn what_compose_starts_takes_one_payment_for_two_requests() {
     let compose = documents_of("deploy/compose.yaml").remove(0);
     let command = compose["services"]["redis"]["command"].as_array().unwrap();
-    let command: Vec<&str> = command.iter().skip(1).map(|word| word.as_str().unwrap()).collect();
+    let command: Vec<&str> = command
+        .iter()
+        .skip(1)
+        .map(|word| word.as_str().unwrap())
+        .collect();
     let redis = Redis::start_with(&command).await;
     let (port, log) = (Port::new(), tempfile::tempdir().unwrap());
     let mut command = Command::new("python3");
     command.arg(repository().join("deploy/payments.py"));
-    command.env("ADDRESS", "127.0.0.1").env("PORT", port.number().to_string());
-    let _service = Process::serving(command, log.path().join("log"), port.addr()).await.unwrap();
-    let clusters: [(&str, &[SocketAddr]); 2] = [("payments", &[port.addr()]), ("redis", &[redis.addr()])];
+    command
+        .env("ADDRESS", "127.0.0.1")
+        .env("PORT", port.number().to_string());
+    let _service = Process::serving(command, log.path().join("log"), port.addr())
+        .await
+        .unwrap();
+    let clusters: [(&str, &[SocketAddr]); 2] =
+        [("payments", &[port.addr()]), ("redis", &[redis.addr()])];
     let mut bootstrap = shipped("deploy/envoy.yaml", &clusters);
     unhurried_link(&mut bootstrap);
     let envoy = Envoy::shipped(bootstrap).start().await;
     let key = unique_key();
     let request = Request::post("/payments").key(&key).body("{}");
     let first = ask(&envoy, Protocol::Http1, &request).await;
-    assert_eq!((first.status, first.text().as_str()), (201, "{\"id\": \"pay-1\"}"));
+    assert_eq!(
+        (first.status, first.text().as_str()),
+        (201, "{\"id\": \"pay-1\"}")
+    );
     let retry = ask(&envoy, Protocol::Http1, &request).await;
-    assert_eq!((retry.status, retry.header("idempotent-replayed")), (201, Some("true")), "{retry:?}");
+    assert_eq!(
+        (retry.status, retry.header("idempotent-replayed")),
+        (201, Some("true")),
+        "{retry:?}"
+    );
     let count = ask(&envoy, Protocol::Http1, &Request::get("/count")).await;
     assert_eq!(count.text(), "{\"payments\": 1}");
 }

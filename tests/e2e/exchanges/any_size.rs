@@ -28,7 +28,10 @@ fn small(name: &str, plugin: &Value, body_way: BodyWay) -> ListenerSpec {
         hcm_patch: json!({"http2_protocol_options": {"initial_stream_window_size": SMALL_WINDOW}}),
         ..ListenerSpec::new(
             name,
-            Some(FilterSpec { body_way, ..FilterSpec::new("idempotency", plugin.clone()) }),
+            Some(FilterSpec {
+                body_way,
+                ..FilterSpec::new("idempotency", plugin.clone())
+            }),
         )
     }
 }
@@ -53,7 +56,9 @@ struct Case {
 
 impl Case {
     async fn stat(self, envoy: &Envoy, name: &str) -> u64 {
-        envoy.stat(&format!("http.{}.downstream_{name}", self.listener)).await
+        envoy
+            .stat(&format!("http.{}.downstream_{name}", self.listener))
+            .await
     }
 
     /// Waits until Envoy has stopped reading one more request than `pauses`.
@@ -66,18 +71,32 @@ impl Case {
     async fn check(self, envoy: &Envoy, origin: &Origin) {
         let (key, barrier, body) = (unique_key(), Barrier::new(), content(self.length));
         let (path, addr) = (format!("/{key}"), envoy.addr_of(self.listener));
-        origin.on(&path, Behaviour::first_waits_and_gets(&barrier, || Reply::status(503)));
+        origin.on(
+            &path,
+            Behaviour::first_waits_and_gets(&barrier, || Reply::status(503)),
+        );
         let head = Request::post(&path).key(&key);
-        let earlier = Client::connect(addr, self.protocol).await.start(&head).await.unwrap();
+        let earlier = Client::connect(addr, self.protocol)
+            .await
+            .start(&head)
+            .await
+            .unwrap();
         barrier.wait_arrived(1, PATIENCE).await;
-        let upload = if self.is_chunked { head.body(&body).chunked(&[70_001]) } else { head.body(&body) };
+        let upload = if self.is_chunked {
+            head.body(&body).chunked(&[70_001])
+        } else {
+            head.body(&body)
+        };
         let upload = upload.header("expect", "100-continue");
         let read_before = self.stat(envoy, "cx_rx_bytes_total").await;
         let pauses = self.stat(envoy, "flow_control_paused_reading_total").await;
         let (answer, ()) = tokio::join!(send_once(addr, self.protocol, &upload), async {
             self.wait_for_pause(envoy, pauses).await;
             let read = self.stat(envoy, "cx_rx_bytes_total").await - read_before;
-            assert!(read <= self.most_read as u64, "{self:?}: Envoy has read {read} bytes");
+            assert!(
+                read <= self.most_read as u64,
+                "{self:?}: Envoy has read {read} bytes"
+            );
             assert_eq!(origin.executions_of(&key), 1, "{self:?}");
             barrier.open();
             assert_eq!(earlier.finish().await.unwrap().status, 503);
@@ -95,16 +114,31 @@ impl Case {
 async fn check_deadline(envoy: &Envoy, origin: &Origin) {
     let (key, barrier, addr) = (unique_key(), Barrier::new(), envoy.addr_of("deadline"));
     let path = format!("/{key}");
-    origin.on(&path, Behaviour::first_waits_and_gets(&barrier, || Reply::status(201)));
+    origin.on(
+        &path,
+        Behaviour::first_waits_and_gets(&barrier, || Reply::status(201)),
+    );
     let mut complete = H1::connect(addr).await.unwrap();
-    complete.write_request(&Request::post(&path).key(&key).body("whole")).await.unwrap();
+    complete
+        .write_request(&Request::post(&path).key(&key).body("whole"))
+        .await
+        .unwrap();
     barrier.wait_arrived(1, PATIENCE).await;
     let bytes = client::h1::encode(&Request::post("/late").key(unique_key()).body("part"));
     let mut late = H1::connect(addr).await.unwrap();
     late.write_raw(&bytes[..bytes.len() - 1]).await.unwrap();
-    assert_eq!(late.read_response().await.unwrap().kind(), refusal(504, "failed"));
+    assert_eq!(
+        late.read_response().await.unwrap().kind(),
+        refusal(504, "failed")
+    );
     barrier.open();
-    assert_eq!((complete.read_response().await.unwrap().status, origin.executions_of(&key)), (201, 1));
+    assert_eq!(
+        (
+            complete.read_response().await.unwrap().status,
+            origin.executions_of(&key)
+        ),
+        (201, 1)
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -121,7 +155,11 @@ async fn an_upload_waits_outside_envoy_and_then_reaches_the_service_whole() {
         let mut with_deadline = plugin.clone();
         with_deadline["rules"][0]["body_deadline"] = json!("500ms");
         let builder = builder.listener(small("deadline", &with_deadline, BodyWay::Envoy));
-        let envoy = builder.listener(small("mesh", &plugin, BodyWay::Reader)).plugin(plugin).start().await;
+        let envoy = builder
+            .listener(small("mesh", &plugin, BodyWay::Reader))
+            .plugin(plugin)
+            .start()
+            .await;
         // An HTTP/2 client may send another window after Envoy has stopped reading. By default, that is 16 MiB.
         let listeners = [
             ("main", [(26 * MIB, 3 * MIB), (40 * MIB, 33 * MIB)]),
@@ -131,7 +169,15 @@ async fn an_upload_waits_outside_envoy_and_then_reaches_the_service_whole() {
         all_at_once(listeners.map(async |(listener, sizes)| {
             for (protocol, (length, most_read)) in Protocol::BOTH.into_iter().zip(sizes) {
                 for is_chunked in [false, true] {
-                    Case { listener, protocol, is_chunked, length, most_read }.check(&envoy, &origin).await;
+                    Case {
+                        listener,
+                        protocol,
+                        is_chunked,
+                        length,
+                        most_read,
+                    }
+                    .check(&envoy, &origin)
+                    .await;
                 }
             }
         }))
@@ -146,7 +192,11 @@ async fn an_upload_waits_outside_envoy_and_then_reaches_the_service_whole() {
 async fn a_client_that_reads_only_after_its_upload_gets_the_replay() {
     let origin = Origin::start().await;
     let builder = Envoy::builder().workers(1).origin_addr(origin.addr());
-    let envoy = builder.listener(small("small", &plugin(), BodyWay::Envoy)).plugin(plugin()).start().await;
+    let envoy = builder
+        .listener(small("small", &plugin(), BodyWay::Envoy))
+        .plugin(plugin())
+        .start()
+        .await;
     let addr = envoy.addr_of("small");
     // More than the sockets take, and more than the stream's window.
     for (protocol, length) in Protocol::BOTH.into_iter().zip([20 * MIB, MIB]) {
@@ -154,13 +204,28 @@ async fn a_client_that_reads_only_after_its_upload_gets_the_replay() {
         let head = Request::post("/upload").key(&key);
         let first = send_once(addr, protocol, &head).await.unwrap();
         let upload = head.body(content(length));
-        eventually(&format!("{protocol:?}: an upload is fast enough for its replay"), async || {
-            let began = Instant::now();
-            let answer =
-                async { Client::connect(addr, protocol).await.start(&upload).await?.finish().await }.await;
-            assert!(answer.is_ok() || began.elapsed() >= LONGEST_SILENCE, "{protocol:?}: {answer:?}");
-            answer.inspect(|answer| assert!(answer.replays(&first), "{protocol:?}: {answer:?}")).is_ok()
-        })
+        eventually(
+            &format!("{protocol:?}: an upload is fast enough for its replay"),
+            async || {
+                let began = Instant::now();
+                let answer = async {
+                    Client::connect(addr, protocol)
+                        .await
+                        .start(&upload)
+                        .await?
+                        .finish()
+                        .await
+                }
+                .await;
+                assert!(
+                    answer.is_ok() || began.elapsed() >= LONGEST_SILENCE,
+                    "{protocol:?}: {answer:?}"
+                );
+                answer
+                    .inspect(|answer| assert!(answer.replays(&first), "{protocol:?}: {answer:?}"))
+                    .is_ok()
+            },
+        )
         .await;
         assert_eq!(origin.executions_of(&key), 1);
     }

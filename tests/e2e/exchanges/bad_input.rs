@@ -20,7 +20,11 @@ impl Canary {
         for proto in Protocol::BOTH {
             let request = Request::post("/canary").key(unique_key()).body("amount=1");
             let first = ask(envoy, proto, &request).await;
-            assert_eq!((first.status, first.header("idempotent-replayed")), (200, None), "{first:?}");
+            assert_eq!(
+                (first.status, first.header("idempotent-replayed")),
+                (200, None),
+                "{first:?}"
+            );
             requests.push((proto, request, first));
         }
         Canary { requests }
@@ -33,17 +37,33 @@ impl Canary {
             assert!(again.replays(first), "after {what}: {again:?}");
             let fresh = request.clone().without("idempotency-key").key(unique_key());
             let ran = ask(envoy, *proto, &fresh).await;
-            assert_eq!((ran.status, ran.header("idempotent-replayed")), (200, None), "after {what}: {ran:?}");
+            assert_eq!(
+                (ran.status, ran.header("idempotent-replayed")),
+                (200, None),
+                "after {what}: {ran:?}"
+            );
             let again = ask(envoy, *proto, &fresh).await;
             assert_eq!((again.body, again.status), (ran.body, 200), "after {what}");
         }
-        assert!(!envoy.has_trapped(), "after {what}: a VM trapped\n{}", envoy.log_text());
+        assert!(
+            !envoy.has_trapped(),
+            "after {what}: a VM trapped\n{}",
+            envoy.log_text()
+        );
     }
 
     async fn check_at_the_end(&self, envoy: &Envoy) {
         self.check(envoy, "all of it").await;
-        for stat in ["vm_reload_success", "vm_reload_failure", "vm_reload_backoff"] {
-            assert_eq!(envoy.stat(&format!("wasm.idempotency.{stat}")).await, 0, "{stat}");
+        for stat in [
+            "vm_reload_success",
+            "vm_reload_failure",
+            "vm_reload_backoff",
+        ] {
+            assert_eq!(
+                envoy.stat(&format!("wasm.idempotency.{stat}")).await,
+                0,
+                "{stat}"
+            );
         }
         assert_eq!(envoy.metric("unexpected_events").await, 0);
         assert_eq!(envoy.metric("in_flight").await, 0);
@@ -52,7 +72,11 @@ impl Canary {
 
 /// Starts Envoy with one worker in front of a new origin.
 async fn one_worker(plugin: Value) -> (Envoy, Origin, Canary) {
-    let (envoy, origin) = Envoy::builder().workers(1).plugin(plugin).with_origin().await;
+    let (envoy, origin) = Envoy::builder()
+        .workers(1)
+        .plugin(plugin)
+        .with_origin()
+        .await;
     let canary = Canary::new(&envoy).await;
     (envoy, origin, canary)
 }
@@ -62,7 +86,9 @@ async fn send_raw(envoy: &Envoy, bytes: &[u8]) {
     let mut client = H1::connect(envoy.addr()).await.unwrap();
     // The peer may refuse and close before it has read everything.
     let _ = client.write_raw(bytes).await;
-    let _ = tokio::time::timeout(PATIENCE, client.read_response()).await.expect("an answer or a close");
+    let _ = tokio::time::timeout(PATIENCE, client.read_response())
+        .await
+        .expect("an answer or a close");
 }
 
 // ---- bytes beyond ASCII
@@ -80,9 +106,18 @@ async fn bytes_beyond_utf8_in_any_request_header_never_trap() {
         );
     };
     other("/auth", json!([{"authorization": true}]));
-    other("/property", json!([{"property": ["request", "headers", "x-tenant"]}]));
+    other(
+        "/property",
+        json!([{"property": ["request", "headers", "x-tenant"]}]),
+    );
     let (envoy, origin, canary) = one_worker(plugin).await;
-    let values: [&[u8]; 5] = [b"a\xffb", b"\xff", b"\x80\x81", b"\xc3", b"caf\xe9, \xed\xa0\x80;q=\"\xf8\""];
+    let values: [&[u8]; 5] = [
+        b"a\xffb",
+        b"\xff",
+        b"\x80\x81",
+        b"\xc3",
+        b"caf\xe9, \xed\xa0\x80;q=\"\xf8\"",
+    ];
     for proto in Protocol::BOTH {
         for value in values {
             for name in [
@@ -103,7 +138,10 @@ async fn bytes_beyond_utf8_in_any_request_header_never_trap() {
             ] {
                 let key = unique_key();
                 let what = format!("{proto:?} {name}: {}", value.escape_ascii());
-                let request = Request::post("/pay").key(&key).header(name, value).body("b");
+                let request = Request::post("/pay")
+                    .key(&key)
+                    .header(name, value)
+                    .body("b");
                 let first = ask(&envoy, proto, &request).await;
                 assert!(first.ran(), "{what}: {first:?}");
                 assert_replayed(&envoy, &origin, proto, &request, &first).await;
@@ -120,7 +158,11 @@ async fn bytes_beyond_utf8_in_any_request_header_never_trap() {
                 Request::post("/auth/1").header("authorization", [b"Bearer ", value].concat()),
                 Request::post("/property/1").header("x-tenant", value),
             ] {
-                let what = format!("{proto:?} scope of {} {}", request.path, value.escape_ascii());
+                let what = format!(
+                    "{proto:?} scope of {} {}",
+                    request.path,
+                    value.escape_ascii()
+                );
                 let request = request.key(&key).body("b");
                 let before = origin.executions_of(&key);
                 let first = ask(&envoy, proto, &request).await;
@@ -128,36 +170,66 @@ async fn bytes_beyond_utf8_in_any_request_header_never_trap() {
                 // A space or comma in a header part is refused, as in ASCII.
                 let ran = usize::from(first.status == 200);
                 assert!([200, 400].contains(&first.status), "{what}: {first:?}");
-                assert_eq!((again.status, again.body), (first.status, first.body), "{what}");
+                assert_eq!(
+                    (again.status, again.body),
+                    (first.status, first.body),
+                    "{what}"
+                );
                 assert_eq!(origin.executions_of(&key) - before, ran, "{what}");
             }
             // Such bytes are invalid in a key.
-            for key in [value.to_vec(), [b"\"", value, b"\""].concat(), [b"k", value].concat()] {
+            for key in [
+                value.to_vec(),
+                [b"\"", value, b"\""].concat(),
+                [b"k", value].concat(),
+            ] {
                 let request = Request::post("/pay").key(&key).body("b");
                 let answer = ask(&envoy, proto, &request).await;
-                assert_eq!(answer.kind(), refusal(400, "invalid-key"), "{proto:?} {}", key.escape_ascii());
+                assert_eq!(
+                    answer.kind(),
+                    refusal(400, "invalid-key"),
+                    "{proto:?} {}",
+                    key.escape_ascii()
+                );
                 assert_eq!(origin.executions(|seen| seen.key() == Some(&key)), 0);
             }
             // Envoy may accept or reject framing and routing headers, but nothing may trap.
-            for name in
-                ["connection", "upgrade", "te", "expect", "transfer-encoding", "host", "content-length"]
-            {
+            for name in [
+                "connection",
+                "upgrade",
+                "te",
+                "expect",
+                "transfer-encoding",
+                "host",
+                "content-length",
+            ] {
                 if proto == Protocol::Http1 {
                     let start = format!(
                         "POST /pay HTTP/1.1\r\nx-account-id: alice\r\nidempotency-key: {}",
                         unique_key()
                     );
                     let line = [start.as_bytes(), b"\r\n", name.as_bytes(), b": ", value].concat();
-                    send_raw(&envoy, &[&line[..], b"\r\nconnection: close\r\n\r\n"].concat()).await;
+                    send_raw(
+                        &envoy,
+                        &[&line[..], b"\r\nconnection: close\r\n\r\n"].concat(),
+                    )
+                    .await;
                 }
             }
-            canary.check(&envoy, &format!("{}", value.escape_ascii())).await;
+            canary
+                .check(&envoy, &format!("{}", value.escape_ascii()))
+                .await;
         }
     }
     // Envoy refuses such bytes in a name, and its response passes a filter that has seen no request.
-    let start = b"POST /pay HTTP/1.1\r\nhost: a\r\nx-account-id: alice\r\nidempotency-key: odd-name\r\nx-";
+    let start =
+        b"POST /pay HTTP/1.1\r\nhost: a\r\nx-account-id: alice\r\nidempotency-key: odd-name\r\nx-";
     for name in values {
-        send_raw(&envoy, &[start, name, b": a\r\nconnection: close\r\n\r\n"].concat()).await;
+        send_raw(
+            &envoy,
+            &[start, name, b": a\r\nconnection: close\r\n\r\n"].concat(),
+        )
+        .await;
     }
     assert_eq!(origin.executions_of("odd-name"), 0);
     canary.check_at_the_end(&envoy).await;
@@ -171,8 +243,7 @@ async fn requests_with_thousands_of_headers_are_protected_like_any_other() {
     let mut plugin = plugin_with(json!({}));
     let pass = rule_for("pass", json!({"scope": "shared", "missing_key": "pass"}));
     plugin["rules"].as_array_mut().unwrap().insert(0, pass);
-    let limits =
-        json!({"max_request_headers_kb": 4096, "common_http_protocol_options": {"max_headers_count": 5000}});
+    let limits = json!({"max_request_headers_kb": 4096, "common_http_protocol_options": {"max_headers_count": 5000}});
     let options = Envoy::builder().workers(1).plugin(plugin).hcm_patch(limits);
     let envoy = options.origin_addr(origin.addr()).start().await;
     let canary = Canary::new(&envoy).await;
@@ -202,9 +273,20 @@ async fn requests_with_thousands_of_headers_are_protected_like_any_other() {
         // A key and a caller of absurd size.
         for (request, kind) in [
             (Request::post("/pay").key("k".repeat(60_000)), "invalid-key"),
-            (Request::post("/pay").key(format!("\"{}\"", "\\\"".repeat(10_000))), "invalid-key"),
-            (Request::post("/pay").key(format!("\"k\";{}", "a=1;".repeat(15_000))), "invalid-key"),
-            (Request::post("/pay").key(unique_key()).account("a".repeat(60_000)), "invalid-scope"),
+            (
+                Request::post("/pay").key(format!("\"{}\"", "\\\"".repeat(10_000))),
+                "invalid-key",
+            ),
+            (
+                Request::post("/pay").key(format!("\"k\";{}", "a=1;".repeat(15_000))),
+                "invalid-key",
+            ),
+            (
+                Request::post("/pay")
+                    .key(unique_key())
+                    .account("a".repeat(60_000)),
+                "invalid-scope",
+            ),
         ] {
             let before = origin.requests().len();
             let answer = ask(&envoy, proto, &request.body("b")).await;
@@ -222,33 +304,70 @@ async fn requests_with_thousands_of_headers_are_protected_like_any_other() {
 async fn bodies_that_are_no_value_run_once_and_cost_no_more_than_others() {
     const JSON: &str = "application/json";
     const PARTS: &str = "multipart/form-data; boundary=b";
-    let plugin =
-        plugin_with(json!({"fingerprint": {"body": {"as": "value"}}, "max_request_body_bytes": 16 << 20}));
-    let envoy = Envoy::builder().workers(1).plugin(plugin).per_connection_buffer_limit_bytes(24 << 20);
+    let plugin = plugin_with(
+        json!({"fingerprint": {"body": {"as": "value"}}, "max_request_body_bytes": 16 << 20}),
+    );
+    let envoy = Envoy::builder()
+        .workers(1)
+        .plugin(plugin)
+        .per_connection_buffer_limit_bytes(24 << 20);
     let (envoy, origin) = envoy.with_origin().await;
     let canary = Canary::new(&envoy).await;
     let part = "--b\r\ncontent-disposition: form-data; name=\"a\"\r\n\r\n1";
     let members: Vec<String> = (0..1_000_000).map(|at| format!("\"{at}\":0")).collect();
     let rows = [
         ("not JSON", JSON, "{".to_owned(), "{ "),
-        ("two members of one name", JSON, r#"{"a":1,"a":2}"#.to_owned(), " "),
-        ("100,000 levels", JSON, "[".repeat(100_000) + &"]".repeat(100_000), " "),
-        ("a million members", JSON, format!("{{{}}}", members.join(",")), " "),
+        (
+            "two members of one name",
+            JSON,
+            r#"{"a":1,"a":2}"#.to_owned(),
+            " ",
+        ),
+        (
+            "100,000 levels",
+            JSON,
+            "[".repeat(100_000) + &"]".repeat(100_000),
+            " ",
+        ),
+        (
+            "a million members",
+            JSON,
+            format!("{{{}}}", members.join(",")),
+            " ",
+        ),
         ("half a character", JSON, r#""\ud800""#.to_owned(), " "),
         ("a byte order mark", JSON, "\u{feff}{}".to_owned(), " "),
         ("parts that are cut off", PARTS, part.to_owned(), " "),
-        ("parts without a boundary", "multipart/form-data", format!("{part}\r\n--b--"), " "),
+        (
+            "parts without a boundary",
+            "multipart/form-data",
+            format!("{part}\r\n--b--"),
+            " ",
+        ),
         ("a large exponent", JSON, "1e999999999".to_owned(), "0"),
         ("a long number", JSON, "1".repeat(15 << 20), "0"),
     ];
     let is_value = |what: &str| what.starts_with("a l");
     for (what, content_type, body, more) in &rows {
         let key = unique_key();
-        let send =
-            |body: String| Request::post("/pay").key(&key).header("content-type", *content_type).body(body);
+        let send = |body: String| {
+            Request::post("/pay")
+                .key(&key)
+                .header("content-type", *content_type)
+                .body(body)
+        };
         let first = ask(&envoy, Protocol::Http1, &send(body.clone())).await;
-        assert_eq!((first.status, first.is_replay()), (200, false), "{what}: {first:?}");
-        assert!(ask(&envoy, Protocol::Http2, &send(body.clone())).await.is_replay(), "{what}");
+        assert_eq!(
+            (first.status, first.is_replay()),
+            (200, false),
+            "{what}: {first:?}"
+        );
+        assert!(
+            ask(&envoy, Protocol::Http2, &send(body.clone()))
+                .await
+                .is_replay(),
+            "{what}"
+        );
         let other = ask(&envoy, Protocol::Http1, &send(format!("{body}{more}"))).await;
         assert_eq!(other.kind(), refusal(422, "mismatch"), "{what}");
         assert_eq!(origin.executions_of(&key), 1, "{what}");
@@ -257,8 +376,13 @@ async fn bodies_that_are_no_value_run_once_and_cost_no_more_than_others() {
     // The canary's bodies name no type.
     assert_eq!(envoy.metric("fingerprint.fallback").await, fallbacks + 2);
     let key = unique_key();
-    let longer = Request::post("/pay").key(&key).header("content-type", JSON).body("1".repeat(20 << 20));
-    let refused = send_once(envoy.addr(), Protocol::Http1, &longer).await.unwrap();
+    let longer = Request::post("/pay")
+        .key(&key)
+        .header("content-type", JSON)
+        .body("1".repeat(20 << 20));
+    let refused = send_once(envoy.addr(), Protocol::Http1, &longer)
+        .await
+        .unwrap();
     assert_eq!(refused.kind(), refusal(413, "payload-too-large"));
     assert_eq!(origin.executions_of(&key), 0);
     canary.check_at_the_end(&envoy).await;
@@ -275,13 +399,22 @@ async fn strange_responses_never_trap_and_never_run_twice() {
             "explicit_http_config": {"http_protocol_options": {}}
         }
     }});
-    let envoy = Envoy::builder().workers(1).origin_addr(origin.addr()).cluster_patch(cluster).start().await;
+    let envoy = Envoy::builder()
+        .workers(1)
+        .origin_addr(origin.addr())
+        .cluster_patch(cluster)
+        .start()
+        .await;
     let canary = Canary::new(&envoy).await;
     // (name, status line and headers and body, what a retry gets)
-    let many: String = (0..1500).map(|nth| format!("x-many-{nth}: v\r\n")).collect();
+    let many: String = (0..1500)
+        .map(|nth| format!("x-many-{nth}: v\r\n"))
+        .collect();
     let fitting: String = (0..950).map(|nth| format!("x-many-{nth}: v\r\n")).collect();
     let locations = format!("location: /{}\r\n", "v".repeat(30_000)).repeat(40);
-    let large: String = (0..40).map(|nth| format!("x-large-{nth}: {}\r\n", "v".repeat(30_000))).collect();
+    let large: String = (0..40)
+        .map(|nth| format!("x-large-{nth}: {}\r\n", "v".repeat(30_000)))
+        .collect();
     let ok = "HTTP/1.1 200 OK\r\n";
     let rows: Vec<(&str, Vec<u8>, u16)> = vec![
         ("bytes", [ok.as_bytes(), b"x-b: a\xffb\r\nx-b: \x80\r\ncontent-type: \xfe\r\ncontent-length: 2\r\n\r\n\xff\xfe"].concat(), 200),
@@ -301,15 +434,28 @@ async fn strange_responses_never_trap_and_never_run_twice() {
         ("bad-chunk", b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n4\r\nbody\r\nzz\r\n".to_vec(), 424),
     ];
     for (name, bytes, retry) in rows {
-        origin.set(RawReply::new(&bytes, if name == "cors" { End::Close } else { End::KeepOpen }));
+        origin.set(RawReply::new(
+            &bytes,
+            if name == "cors" {
+                End::Close
+            } else {
+                End::KeepOpen
+            },
+        ));
         for proto in Protocol::BOTH {
             let key = unique_key();
-            let request = Request::post(&format!("/{name}")).key(&key).header("origin", b"\xff").body("b");
+            let request = Request::post(&format!("/{name}"))
+                .key(&key)
+                .header("origin", b"\xff")
+                .body("b");
             let first = send_once(envoy.addr(), proto, &request).await;
             assert_eq!(origin.executions_of(&key), 1, "{name}");
             for _ in 0..2 {
                 let again = ask(&envoy, proto, &request).await;
-                assert_eq!(again.status, retry, "{proto:?} {name}: {first:?}, then {again:?}");
+                assert_eq!(
+                    again.status, retry,
+                    "{proto:?} {name}: {first:?}, then {again:?}"
+                );
                 if retry < 300 {
                     let first = first.as_ref().unwrap();
                     assert!(again.replays(first), "{name}: {again:?}");
@@ -321,7 +467,11 @@ async fn strange_responses_never_trap_and_never_run_twice() {
                         "access-control-allow-origin",
                         "x-many-949",
                     ] {
-                        assert_eq!(again.header_lines(header), first.header_lines(header), "{name} {header}");
+                        assert_eq!(
+                            again.header_lines(header),
+                            first.header_lines(header),
+                            "{name} {header}"
+                        );
                     }
                 }
             }
@@ -423,7 +573,10 @@ async fn random_http1_requests_never_trap_the_filter() {
     let mut rng = Rng::new(0x1d_e2e1);
     let mut answered = 0;
     for round in 0..300 {
-        let mut raw = rng.pick(&["POST", "PATCH", "GET", "PUT", "post", "P\u{e9}"]).as_bytes().to_vec();
+        let mut raw = rng
+            .pick(&["POST", "PATCH", "GET", "PUT", "post", "P\u{e9}"])
+            .as_bytes()
+            .to_vec();
         raw.extend_from_slice(if rng.one_in(5) { b"  /" } else { b" /" });
         raw.extend(noise(&mut rng, 6));
         raw.extend_from_slice(b" HTTP/1.1\r\nhost: api.example.com\r\n");
@@ -446,13 +599,25 @@ async fn random_http1_requests_never_trap_the_filter() {
             0 => b"\r\n".to_vec(),
             2 => {
                 let head = format!("transfer-encoding: chunked\r\n\r\n{length:x}\r\n");
-                [head.as_bytes(), &body, if rng.one_in(3) { b"\r\nzz\r\n" } else { b"\r\n0\r\n\r\n" }]
-                    .concat()
+                [
+                    head.as_bytes(),
+                    &body,
+                    if rng.one_in(3) {
+                        b"\r\nzz\r\n"
+                    } else {
+                        b"\r\n0\r\n\r\n"
+                    },
+                ]
+                .concat()
             }
             // Framing 3 sends less than declared, then disconnects.
             _ => {
                 let declared = length + usize::from(framing == 3);
-                [format!("content-length: {declared}\r\n\r\n").into_bytes(), body].concat()
+                [
+                    format!("content-length: {declared}\r\n\r\n").into_bytes(),
+                    body,
+                ]
+                .concat()
             }
         });
         let corrupted = rng.one_in(3);
@@ -465,11 +630,19 @@ async fn random_http1_requests_never_trap_the_filter() {
         let _ = tokio::io::AsyncWriteExt::write_all(&mut stream, &raw).await;
         let mut answer = [0; 64];
         // An incomplete request gets no response unless a rule covers it.
-        let wait = if corrupted || framing == 3 { Duration::from_millis(100) } else { PATIENCE };
+        let wait = if corrupted || framing == 3 {
+            Duration::from_millis(100)
+        } else {
+            PATIENCE
+        };
         if let Ok(Ok(read)) = tokio::time::timeout(wait, stream.read(&mut answer)).await {
             answered += usize::from(read > 0);
             let status = String::from_utf8_lossy(&answer[..read.min(12)]).into_owned();
-            assert!(!status.starts_with("HTTP/1.1 5"), "round {round}: {status}\n{}", raw.escape_ascii());
+            assert!(
+                !status.starts_with("HTTP/1.1 5"),
+                "round {round}: {status}\n{}",
+                raw.escape_ascii()
+            );
         }
         if round % 50 == 49 {
             canary.check(&envoy, &format!("round {round}")).await;
@@ -504,7 +677,10 @@ async fn random_http2_requests_never_trap_the_filter() {
             .filter(|byte| byte.is_ascii_graphic() && !b"\"<>\\^`{|}#".contains(byte))
             .map(char::from)
             .collect();
-        let mut request = Request::new(rng.pick(&["POST", "PATCH", "GET", "PUT"]), &format!("/{path}"));
+        let mut request = Request::new(
+            rng.pick(&["POST", "PATCH", "GET", "PUT"]),
+            &format!("/{path}"),
+        );
         if rng.one_in(4) {
             request = request.without("x-account-id");
         }
@@ -515,7 +691,15 @@ async fn random_http2_requests_never_trap_the_filter() {
             let name = rng.pick(&NAMES);
             let value = printable(noise(&mut rng, 4));
             // The client refuses to send these on HTTP/2.
-            if !["connection", "upgrade", "te", "transfer-encoding", "host", "content-length"].contains(&name)
+            if ![
+                "connection",
+                "upgrade",
+                "te",
+                "transfer-encoding",
+                "host",
+                "content-length",
+            ]
+            .contains(&name)
             {
                 request = request.header(name, value);
             }
@@ -529,24 +713,33 @@ async fn random_http2_requests_never_trap_the_filter() {
             request = request.trailer("x-trailer", printable(noise(&mut rng, 2)));
         }
         let client = H2::connect(envoy.addr()).await.unwrap();
-        let Ok(mut stream) = client.open(&request, true).await else { continue };
+        let Ok(mut stream) = client.open(&request, true).await else {
+            continue;
+        };
         match rng.below(6) {
             0 => {
                 // Reset after part of the body.
-                let _ = stream.send_data(&request.body[..request.body.len() / 2], false).await;
+                let _ = stream
+                    .send_data(&request.body[..request.body.len() / 2], false)
+                    .await;
                 stream.reset();
                 reset += 1;
             }
             1 => {
                 // Stall mid-body. The body timeout ends a covered request.
-                let _ = stream.send_data(&request.body[..request.body.len() / 2], false).await;
+                let _ = stream
+                    .send_data(&request.body[..request.body.len() / 2], false)
+                    .await;
                 let _ = tokio::time::timeout(Duration::from_millis(100), stream.response()).await;
             }
             _ => {
                 let _ = stream.send_rest(&request).await;
                 if let Ok(Ok(answer)) = tokio::time::timeout(PATIENCE, stream.response()).await {
                     answered += 1;
-                    assert!(answer.status < 500, "round {round}: {request:?}\n{answer:?}");
+                    assert!(
+                        answer.status < 500,
+                        "round {round}: {request:?}\n{answer:?}"
+                    );
                 }
             }
         }
@@ -566,13 +759,22 @@ fn malformed() -> [(Value, &'static str); 6] {
     [
         (json!(""), "configuration: "),
         (json!("[".repeat(100_000)), "configuration: not valid JSON"),
-        (json!({"store": store, "rules": []}), "store.shared_data.max_records: got 0"),
+        (
+            json!({"store": store, "rules": []}),
+            "store.shared_data.max_records: got 0",
+        ),
         (
             plugin_with(json!({"lock_tll": "60s"})),
             "rules[0].lock_tll: unknown field, did you mean \"lock_ttl\"",
         ),
-        (plugin_with(json!({"match": {"path": {"prefix": null, "regex": "(a{1000}){1000}"}}})), "path.regex"),
-        (plugin_with(json!({"max_request_body_bytes": 1e30})), "rules[0].max_request_body_bytes"),
+        (
+            plugin_with(json!({"match": {"path": {"prefix": null, "regex": "(a{1000}){1000}"}}})),
+            "path.regex",
+        ),
+        (
+            plugin_with(json!({"max_request_body_bytes": 1e30})),
+            "rules[0].max_request_body_bytes",
+        ),
     ]
 }
 
@@ -598,18 +800,32 @@ async fn a_bad_reload_is_refused_by_its_path_and_the_old_listener_serves_on() {
             json!({"@type": "type.googleapis.com/google.protobuf.Struct", "value": {"store": {"shared_data": {}}}}),
             "rules",
         ),
-        (json!({"@type": "type.googleapis.com/google.protobuf.Duration", "value": "5s"}), "configuration: "),
+        (
+            json!({"@type": "type.googleapis.com/google.protobuf.Duration", "value": "5s"}),
+            "configuration: ",
+        ),
         (json!(null), "configuration: "),
     ] {
-        let refused =
-            envoy.reload(|main| main.filter_mut().patch = json!({"configuration": configuration})).await;
+        let refused = envoy
+            .reload(|main| main.filter_mut().patch = json!({"configuration": configuration}))
+            .await;
         let log = refused.expect_err(&format!("accepted: {configuration}"));
         // Envoy below 1.40 refuses a plugin without any configuration before it asks the plugin.
-        let says = if configuration.is_null() && envoy::binary_version() < [1, 40, 0] { "" } else { says };
-        assert!(log.contains(says) && !log.contains("Function: proxy_on_"), "{configuration}: {log}");
+        let says = if configuration.is_null() && envoy::binary_version() < [1, 40, 0] {
+            ""
+        } else {
+            says
+        };
+        assert!(
+            log.contains(says) && !log.contains("Function: proxy_on_"),
+            "{configuration}: {log}"
+        );
     }
     canary.check_at_the_end(&envoy).await;
-    envoy.reload_listener(plugin_with(json!({"max_response_body_bytes": 1000}))).await.unwrap();
+    envoy
+        .reload_listener(plugin_with(json!({"max_response_body_bytes": 1000})))
+        .await
+        .unwrap();
     canary.check(&envoy, "a good one").await;
 }
 
@@ -632,11 +848,27 @@ async fn a_struct_configures_the_filter_as_the_text_does() {
         let first = ask(&envoy, proto, &request).await;
         let again = ask(&envoy, proto, &request).await;
         assert_eq!((first.status, &first.body), (again.status, &again.body));
-        assert_eq!((first.header("x-again"), again.header("x-again")), (None, Some("true")), "{again:?}");
+        assert_eq!(
+            (first.header("x-again"), again.header("x-again")),
+            (None, Some("true")),
+            "{again:?}"
+        );
         for (request, status, kind) in [
-            (request.clone().header("content-type", "a/b"), 409, "mismatch"),
-            (request.clone().body(vec![b'x'; 101]), 413, "payload-too-large"),
-            (Request::post("/pay").key("k".repeat(41)).body("b"), 400, "invalid-key"),
+            (
+                request.clone().header("content-type", "a/b"),
+                409,
+                "mismatch",
+            ),
+            (
+                request.clone().body(vec![b'x'; 101]),
+                413,
+                "payload-too-large",
+            ),
+            (
+                Request::post("/pay").key("k".repeat(41)).body("b"),
+                400,
+                "invalid-key",
+            ),
         ] {
             let answer = ask(&envoy, proto, &request).await;
             assert_eq!(answer.kind(), refusal(status, kind), "{answer:?}");
@@ -649,10 +881,18 @@ async fn a_struct_configures_the_filter_as_the_text_does() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_plugin_without_a_configuration_refuses_every_request() {
     let origin = Origin::start().await;
-    let builder = Envoy::builder().wasm(Wasm::TestHooks).origin_addr(origin.addr());
-    let envoy = builder.plugin(json!("{\"test_role\":\"unconfigured\"}")).start().await;
+    let builder = Envoy::builder()
+        .wasm(Wasm::TestHooks)
+        .origin_addr(origin.addr());
+    let envoy = builder
+        .plugin(json!("{\"test_role\":\"unconfigured\"}"))
+        .start()
+        .await;
     for proto in Protocol::BOTH {
-        for request in [Request::post("/pay").key(unique_key()).body("amount=1"), Request::get("/")] {
+        for request in [
+            Request::post("/pay").key(unique_key()).body("amount=1"),
+            Request::get("/"),
+        ] {
             let answer = ask(&envoy, proto, &request).await;
             assert_eq!(answer.status, 503, "{proto:?}: {answer:?}");
         }
@@ -664,16 +904,31 @@ async fn a_plugin_without_a_configuration_refuses_every_request() {
 /// The proxy-wasm crate panics on a header map or a buffer that isn't there.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn header_maps_that_are_not_there_never_trap() {
-    let (envoy, origin) = Envoy::builder().workers(1).wasm(Wasm::TestHooks).with_origin().await;
+    let (envoy, origin) = Envoy::builder()
+        .workers(1)
+        .wasm(Wasm::TestHooks)
+        .with_origin()
+        .await;
     for proto in Protocol::BOTH {
         let key = unique_key();
-        let request = Request::post("/pay").key(&key).header("x-test-fault", "absent").body("amount=1");
+        let request = Request::post("/pay")
+            .key(&key)
+            .header("x-test-fault", "absent")
+            .body("amount=1");
         for is_replay in [false, true] {
             let answer = ask(&envoy, proto, &request).await;
-            assert_eq!((answer.status, answer.is_replay()), (200, is_replay), "{proto:?}: {answer:?}");
+            assert_eq!(
+                (answer.status, answer.is_replay()),
+                (200, is_replay),
+                "{proto:?}: {answer:?}"
+            );
         }
         assert_eq!(origin.executions_of(&key), 1);
     }
-    assert!(envoy.log_contains("test fault: absent: [0"), "{}", envoy.log_text());
+    assert!(
+        envoy.log_contains("test fault: absent: [0"),
+        "{}",
+        envoy.log_text()
+    );
     assert!(!envoy.log_contains("panicked"), "{}", envoy.log_text());
 }

@@ -16,12 +16,18 @@ fn plugin(rules: &[Value]) -> Value {
 /// A filter with a table of its own for the POSTs below each of these paths. All are in one VM, which saves compiling the module.
 fn filter(name: &str, paths: &[&str]) -> FilterSpec {
     let rules: Vec<_> = paths.iter().map(|path| rule_for(path, json!({}))).collect();
-    FilterSpec { vm_id: Some("idempotency".to_owned()), ..FilterSpec::new(name, plugin(&rules)) }
-        .behind_reader()
+    FilterSpec {
+        vm_id: Some("idempotency".to_owned()),
+        ..FilterSpec::new(name, plugin(&rules))
+    }
+    .behind_reader()
 }
 
 fn listener(name: &str, filters: Vec<Value>) -> ListenerSpec {
-    ListenerSpec { filters_before: filters, ..ListenerSpec::new(name, None) }
+    ListenerSpec {
+        filters_before: filters,
+        ..ListenerSpec::new(name, None)
+    }
 }
 
 async fn send(addr: SocketAddr, proto: Protocol, request: &Request) -> Response {
@@ -39,17 +45,36 @@ async fn assert_protected(
 ) {
     let key = unique_key();
     let mut request = request.key(&key);
-    let what = format!("{proto:?} {} {} {:?}", request.path, request.body.len(), request.framing);
+    let what = format!(
+        "{proto:?} {} {} {:?}",
+        request.path,
+        request.body.len(),
+        request.framing
+    );
     let answer = send(first, proto, &request).await;
     assert!(answer.ran(), "{what}: {answer:?}");
     let seen = origin.requests().pop().unwrap();
-    assert!(seen.body == request.body && seen.trailers == request.trailers, "{what}");
-    assert!(send(again, proto, &request).await.replays(&answer), "{what}");
+    assert!(
+        seen.body == request.body && seen.trailers == request.trailers,
+        "{what}"
+    );
+    assert!(
+        send(again, proto, &request).await.replays(&answer),
+        "{what}"
+    );
     let last = request.body.pop();
     request.body.push(last.map_or(0, |byte| byte ^ 1));
-    assert_eq!(send(again, proto, &request).await.kind(), refusal(422, "mismatch"), "{what}");
     assert_eq!(
-        origin.requests().iter().filter(|seen| seen.key() == Some(key.as_bytes())).count(),
+        send(again, proto, &request).await.kind(),
+        refusal(422, "mismatch"),
+        "{what}"
+    );
+    assert_eq!(
+        origin
+            .requests()
+            .iter()
+            .filter(|seen| seen.key() == Some(key.as_bytes()))
+            .count(),
         1,
         "{what}"
     );
@@ -65,7 +90,10 @@ async fn both_kinds_of_envoy_share_the_records_of_all_kinds_of_bodies() {
     };
     let rules = [
         rule_for("pay", limited(json!({}))),
-        rule_for("direct", limited(json!({"execution": "detached_direct", "execute_timeout": "30s"}))),
+        rule_for(
+            "direct",
+            limited(json!({"execution": "detached_direct", "execute_timeout": "30s"})),
+        ),
         rule_for(
             "hook",
             json!({"key": {"from": [{"body": "/id"}]}, "fingerprint": {"body": {"as": "value"}}}),
@@ -83,8 +111,14 @@ async fn both_kinds_of_envoy_share_the_records_of_all_kinds_of_bodies() {
     };
     let (read, ordinary) = tokio::join!(start(BodyWay::ReaderApart), start(BodyWay::Envoy));
     let mut rng = Rng::new(33);
-    for (proto, path) in Protocol::BOTH.into_iter().flat_map(|proto| [(proto, "/pay"), (proto, "/direct")]) {
-        for envoys in [[read.addr(), ordinary.addr()], [ordinary.addr(), read.addr()]] {
+    for (proto, path) in Protocol::BOTH
+        .into_iter()
+        .flat_map(|proto| [(proto, "/pay"), (proto, "/direct")])
+    {
+        for envoys in [
+            [read.addr(), ordinary.addr()],
+            [ordinary.addr(), read.addr()],
+        ] {
             for length in [0, 1, LIMIT] {
                 let request = Request::post(path).body(rng.bytes(length));
                 let chunked = request.clone().chunked(&[1, 8191, 16_000]);
@@ -93,46 +127,84 @@ async fn both_kinds_of_envoy_share_the_records_of_all_kinds_of_bodies() {
                 }
             }
         }
-        let large = Request::post(path).key(unique_key()).body(vec![0; 3 * LIMIT]).chunked(&[16_000]);
+        let large = Request::post(path)
+            .key(unique_key())
+            .body(vec![0; 3 * LIMIT])
+            .chunked(&[16_000]);
         let (before, answer) = (origin.requests().len(), ask(&read, proto, &large).await);
-        assert_eq!((answer.kind(), origin.requests().len()), (refusal(413, "payload-too-large"), before));
+        assert_eq!(
+            (answer.kind(), origin.requests().len()),
+            (refusal(413, "payload-too-large"), before)
+        );
     }
 
-    let event = |body: &str| Request::post("/hook").header("content-type", "application/json").body(body);
-    let first = ask(&read, Protocol::Http1, &event(r#"{"id": "e1", "secret": 1}"#).chunked(&[5])).await;
+    let event = |body: &str| {
+        Request::post("/hook")
+            .header("content-type", "application/json")
+            .body(body)
+    };
+    let first = ask(
+        &read,
+        Protocol::Http1,
+        &event(r#"{"id": "e1", "secret": 1}"#).chunked(&[5]),
+    )
+    .await;
     for envoy in [&read, &ordinary] {
-        assert!(ask(envoy, Protocol::Http2, &event(r#"{"secret":1,"id":"e1"}"#)).await.replays(&first));
+        assert!(
+            ask(envoy, Protocol::Http2, &event(r#"{"secret":1,"id":"e1"}"#))
+                .await
+                .replays(&first)
+        );
     }
     assert_eq!(origin.executions(|seen| seen.path == "/hook"), 1);
-    read.wait_access_log(|line| line.starts_with("/hook "), PATIENCE).await;
+    read.wait_access_log(|line| line.starts_with("/hook "), PATIENCE)
+        .await;
     assert!(!(read.access_log_lines().concat() + &read.log_text()).contains("secret"));
 
     // Each worker gets the reports of its own requests.
     let (key, request) = new_payment("/pay");
     let answers = burst(read.addr(), Protocol::Http1, vec![request; 32]).await;
-    assert!(answers.iter().all(|answer| matches!(answer.as_ref().unwrap().status, 200 | 409)));
-    assert_eq!((origin.executions_of(&key), read.workers_that_served().await), (1, 2));
+    assert!(
+        answers
+            .iter()
+            .all(|answer| matches!(answer.as_ref().unwrap().status, 200 | 409))
+    );
+    assert_eq!(
+        (origin.executions_of(&key), read.workers_that_served().await),
+        (1, 2)
+    );
     read.assert_sound().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_order_of_readers_and_filters_protects_or_refuses() {
-    let (one, two) = (filter("one", &["one", "both"]), filter("two", &["two", "both"]));
-    let [f1, f2, r1, r2] = [&one, &two, &one.reader(false), &two.reader(false)].map(FilterSpec::to_json);
-    let with_setting = FilterSpec { headers_stop_iteration: true, ..filter("set", &["one"]) }.to_json();
+    let (one, two) = (
+        filter("one", &["one", "both"]),
+        filter("two", &["two", "both"]),
+    );
+    let [f1, f2, r1, r2] =
+        [&one, &two, &one.reader(false), &two.reader(false)].map(FilterSpec::to_json);
+    let with_setting = FilterSpec {
+        headers_stop_iteration: true,
+        ..filter("set", &["one"])
+    }
+    .to_json();
     let holding = lua("function envoy_on_request(request) request:body() end");
     let delaying = json!({"name": "bandwidth_limit", "typed_config": {
         "@type": "type.googleapis.com/envoy.extensions.filters.http.bandwidth_limit.v3.BandwidthLimit",
         "stat_prefix": "slow", "enable_mode": "REQUEST", "limit_kbps": 1,
     }});
-    let chain = |name, filters: &[&Value]| listener(name, filters.iter().copied().cloned().collect());
+    let chain =
+        |name, filters: &[&Value]| listener(name, filters.iter().copied().cloned().collect());
     let small = |listener| ListenerSpec {
         per_connection_buffer_limit_bytes: Some(32 << 10),
         hcm_patch: json!({"http2_protocol_options": {"initial_stream_window_size": 65_536}}),
         ..listener
     };
-    let continuing =
-        ListenerSpec { hcm_patch: json!({"proxy_100_continue": true}), ..chain("continuing", &[&r1, &f1]) };
+    let continuing = ListenerSpec {
+        hcm_patch: json!({"proxy_100_continue": true}),
+        ..chain("continuing", &[&r1, &f1])
+    };
     let mut builder = Envoy::builder()
         .workers(1)
         .without_filter()
@@ -147,7 +219,14 @@ async fn every_order_of_readers_and_filters_protects_or_refuses() {
         let mistake = |case, before: &[&Value], behind: &[&Value]| {
             let name = name_of(case, proto);
             let own = filter(&name, &["both"]).to_json();
-            listener(&name, [before, &[&own], behind].concat().into_iter().cloned().collect())
+            listener(
+                &name,
+                [before, &[&own], behind]
+                    .concat()
+                    .into_iter()
+                    .cloned()
+                    .collect(),
+            )
         };
         builder = builder
             .listener(mistake("missing", &[], &[]))
@@ -158,7 +237,11 @@ async fn every_order_of_readers_and_filters_protects_or_refuses() {
             .listener(small(mistake("small", &[&r1], &[])));
     }
     let (envoy, origin) = builder.with_origin().await;
-    let post = |path| Request::post(path).body(Rng::new(1).bytes(LIMIT)).chunked(&[16_000]);
+    let post = |path| {
+        Request::post(path)
+            .body(Rng::new(1).bytes(LIMIT))
+            .chunked(&[16_000])
+    };
     for proto in Protocol::BOTH {
         for (name, request) in [
             ("paired", post("/one")),
@@ -173,31 +256,63 @@ async fn every_order_of_readers_and_filters_protects_or_refuses() {
             assert_protected([envoy.addr_of(name); 2], &origin, proto, request).await;
         }
         // No rule covers it, so Envoy's buffer is no limit.
-        assert!(send(envoy.addr_of("small"), proto, &post("/other")).await.ran());
+        assert!(
+            send(envoy.addr_of("small"), proto, &post("/other"))
+                .await
+                .ran()
+        );
         assert!(origin.requests().pop().unwrap().body == post("/other").body);
 
         let (key, request) = new_payment("/one");
         let client = Client::connect(envoy.addr_of("paired"), proto).await;
         client.leave_within_the_body(&request).await.unwrap();
-        assert!(send(envoy.addr_of("paired"), proto, &request.body("another")).await.ran());
+        assert!(
+            send(envoy.addr_of("paired"), proto, &request.body("another"))
+                .await
+                .ran()
+        );
         assert_eq!(origin.executions_of(&key), 1);
     }
 
     let before = origin.requests().len();
     for proto in Protocol::BOTH {
         for (case, kind, cause) in [
-            ("missing", refusal(500, "misconfigured"), "no body reader is in front of this filter"),
-            ("behind", refusal(500, "misconfigured"), "no body reader is in front of this filter"),
-            ("between", refusal(500, "misconfigured"), "passed the body reader"),
-            ("second", refusal(500, "misconfigured"), "passed the body reader"),
-            ("delayed", refusal(502, "failed"), "delays or changes their body"),
+            (
+                "missing",
+                refusal(500, "misconfigured"),
+                "no body reader is in front of this filter",
+            ),
+            (
+                "behind",
+                refusal(500, "misconfigured"),
+                "no body reader is in front of this filter",
+            ),
+            (
+                "between",
+                refusal(500, "misconfigured"),
+                "passed the body reader",
+            ),
+            (
+                "second",
+                refusal(500, "misconfigured"),
+                "passed the body reader",
+            ),
+            (
+                "delayed",
+                refusal(502, "failed"),
+                "delays or changes their body",
+            ),
             ("small", (413, None), "exceeds Envoy's buffer"),
         ] {
             let name = name_of(case, proto);
             let request = post("/both")
                 .key(format!("{name}-{}", unique_key()))
                 .header("idempotency_body_reader", "offer 1 1");
-            assert_eq!(send(envoy.addr_of(&name), proto, &request).await.kind(), kind, "{name}");
+            assert_eq!(
+                send(envoy.addr_of(&name), proto, &request).await.kind(),
+                kind,
+                "{name}"
+            );
             poll_until(PATIENCE, &format!("{cause:?} from {name}"), async || {
                 envoy
                     .log_text()
@@ -210,7 +325,9 @@ async fn every_order_of_readers_and_filters_protects_or_refuses() {
     }
     // At most the head of a delayed request has reached the service.
     for seen in origin.requests().split_off(before) {
-        assert!(seen.key().unwrap().starts_with(b"delayed") && !seen.complete && seen.body.is_empty());
+        assert!(
+            seen.key().unwrap().starts_with(b"delayed") && !seen.complete && seen.body.is_empty()
+        );
     }
     envoy.assert_sound().await;
 }

@@ -6,14 +6,19 @@ use testkit::*;
 
 fn redirect(status: u16, to: &str) -> Behaviour {
     let location = format!("http://api.example.com{to}");
-    Behaviour::Respond(Reply::status(status).header("location", location).chunk("elsewhere"))
+    Behaviour::Respond(
+        Reply::status(status)
+            .header("location", location)
+            .chunk("elsewhere"),
+    )
 }
 
 /// See envoyproxy/envoy#5123 and envoyproxy/envoy#44128.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_internal_redirect_is_one_exchange_and_its_last_answer_is_kept_once() {
     let route = |prefix: &str| {
-        let policy = json!({"max_internal_redirects": 1, "redirect_response_codes": [302, 303, 307]});
+        let policy =
+            json!({"max_internal_redirects": 1, "redirect_response_codes": [302, 303, 307]});
         json!({"match": {"prefix": prefix}, "route": {"cluster": "origin", "internal_redirect_policy": policy}})
     };
     let mut off = route("/off");
@@ -32,7 +37,10 @@ async fn an_internal_redirect_is_one_exchange_and_its_last_answer_is_kept_once()
         (303, "/fromOff303", "/off/303"),
     ] {
         origin.on(path, redirect(status, target));
-        for (proto, body) in Protocol::BOTH.into_iter().flat_map(|proto| [(proto, "amount=1"), (proto, "")]) {
+        for (proto, body) in Protocol::BOTH
+            .into_iter()
+            .flat_map(|proto| [(proto, "amount=1"), (proto, "")])
+        {
             // Envoy below 1.38.3 crashes by itself when it follows a 303 for a request without a body.
             if status == 303 && body.is_empty() && envoy::binary_version() < [1, 38, 3] {
                 continue;
@@ -46,22 +54,37 @@ async fn an_internal_redirect_is_one_exchange_and_its_last_answer_is_kept_once()
             barrier.wait_arrived(1, PATIENCE).await;
             for duplicate in burst(envoy.addr(), proto, vec![request.clone(); 2]).await {
                 let duplicate = duplicate.unwrap();
-                assert_eq!(duplicate.kind(), refusal(409, "in-flight"), "{what}: {duplicate:?}");
+                assert_eq!(
+                    duplicate.kind(),
+                    refusal(409, "in-flight"),
+                    "{what}: {duplicate:?}"
+                );
             }
             assert_eq!(envoy.metric("in_flight").await, 1, "{what}");
             barrier.open();
             let answer = running.finish().await.unwrap();
             let replay = ask(&envoy, proto, &request).await;
-            assert!(answer.ran() && replay.replays(&answer), "{what}: {answer:?}, then {replay:?}");
+            assert!(
+                answer.ran() && replay.replays(&answer),
+                "{what}: {answer:?}, then {replay:?}"
+            );
             assert_eq!((ran(&key, path), ran(&key, target)), (1, 1), "{what}");
             let seen = origin.requests().pop().expect("the second pass");
             assert_eq!(seen.path, target, "{what}");
-            assert_eq!(seen.method, if status == 303 { "GET" } else { "POST" }, "{what}");
+            assert_eq!(
+                seen.method,
+                if status == 303 { "GET" } else { "POST" },
+                "{what}"
+            );
             if status != 303 {
                 assert_eq!(seen.body, body.as_bytes(), "{what}");
             }
             expected_handovers += 1;
-            assert_eq!(envoy.metric("handed_over").await, expected_handovers, "{what}");
+            assert_eq!(
+                envoy.metric("handed_over").await,
+                expected_handovers,
+                "{what}"
+            );
         }
     }
     assert_eq!(envoy.metric("in_flight").await, 0);
@@ -69,23 +92,35 @@ async fn an_internal_redirect_is_one_exchange_and_its_last_answer_is_kept_once()
     assert_eq!(envoy.metric("retained.redirected").await, 0);
     assert!(envoy.workers_that_served().await >= 2);
     // The first pass logs the redirect.
-    let line = envoy.wait_access_log(|line| line.contains("internal_redirect"), PATIENCE).await;
+    let line = envoy
+        .wait_access_log(|line| line.contains("internal_redirect"), PATIENCE)
+        .await;
     assert!(line.starts_with("302 internal_redirect"), "{line}");
 }
 
 /// The inner filter's scope is shared, so a second caller hits the first caller's record.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_a_second_filter_in_the_chain_refuses_or_replays_is_not_the_outer_ones_answer() {
-    let second = FilterSpec::new("idempotency_second", plugin_with(json!({"scope": "shared"})));
-    let builder = Envoy::builder().workers(4).filters_after(vec![second.to_json()]);
+    let second = FilterSpec::new(
+        "idempotency_second",
+        plugin_with(json!({"scope": "shared"})),
+    );
+    let builder = Envoy::builder()
+        .workers(4)
+        .filters_after(vec![second.to_json()]);
     let (envoy, origin) = builder.with_origin().await;
     origin.respond("/fails", Reply::status(500));
     for (proto, round) in Protocol::BOTH.into_iter().zip(1..) {
         let barrier = origin.hold("/held");
         let key = unique_key();
-        let request =
-            |path: &str, account: &str| Request::post(path).key(&key).account(account).body("amount=1");
-        let send = async |path: &str, account: &str| ask(&envoy, proto, &request(path, account)).await;
+        let request = |path: &str, account: &str| {
+            Request::post(path)
+                .key(&key)
+                .account(account)
+                .body("amount=1")
+        };
+        let send =
+            async |path: &str, account: &str| ask(&envoy, proto, &request(path, account)).await;
         let running = begin(&envoy, proto, &request("/held", "alice")).await;
         barrier.wait_arrived(1, PATIENCE).await;
         let by_the_outer = send("/held", "alice").await;
@@ -93,8 +128,15 @@ async fn what_a_second_filter_in_the_chain_refuses_or_replays_is_not_the_outer_o
         // The outer filter has a claim for bob, the inner one refuses: twice, so nothing was stored.
         for _ in 0..2 {
             let by_the_inner = send("/held", "bob").await;
-            assert_eq!(by_the_inner.problem_type().as_deref(), Some("in-flight"), "{by_the_inner:?}");
-            assert_eq!(by_the_inner.header_lines("x-idempotency-refusal"), [b"in-flight"]);
+            assert_eq!(
+                by_the_inner.problem_type().as_deref(),
+                Some("in-flight"),
+                "{by_the_inner:?}"
+            );
+            assert_eq!(
+                by_the_inner.header_lines("x-idempotency-refusal"),
+                [b"in-flight"]
+            );
         }
         assert_eq!(envoy.metric("released.not_sent").await, 5 * round - 3);
         barrier.open();
@@ -105,7 +147,12 @@ async fn what_a_second_filter_in_the_chain_refuses_or_replays_is_not_the_outer_o
         }
 
         let key = unique_key();
-        let request = |account: &str| Request::post("/fails").key(&key).account(account).body("amount=1");
+        let request = |account: &str| {
+            Request::post("/fails")
+                .key(&key)
+                .account(account)
+                .body("amount=1")
+        };
         assert_eq!(ask(&envoy, proto, &request("alice")).await.status, 500);
         for account in ["alice", "bob"] {
             let refused = ask(&envoy, proto, &request(account)).await;
@@ -114,7 +161,12 @@ async fn what_a_second_filter_in_the_chain_refuses_or_replays_is_not_the_outer_o
         assert_eq!(origin.executions_of(&key), 1);
         assert_eq!(envoy.metric("released.not_sent").await, 5 * round);
     }
-    envoy.wait_access_log(|line| line.starts_with("409 idempotency_in_flight"), PATIENCE).await;
+    envoy
+        .wait_access_log(
+            |line| line.starts_with("409 idempotency_in_flight"),
+            PATIENCE,
+        )
+        .await;
     envoy.settled().await;
     assert!(envoy.workers_that_served().await >= 2);
 }
@@ -126,17 +178,31 @@ async fn a_second_hop_that_sees_the_same_key_runs_it_once() {
         let origin = Origin::start().await;
         origin.respond("/fails", Reply::status(500));
         let inner = Envoy::builder().origin_addr(origin.addr()).start().await;
-        let outer = Envoy::builder().origin_addr(inner.addr()).origin_http2(http2).start().await;
+        let outer = Envoy::builder()
+            .origin_addr(inner.addr())
+            .origin_http2(http2)
+            .start()
+            .await;
         for (proto, round) in Protocol::BOTH.into_iter().zip(1..) {
-            let what = format!("{proto:?}, between the hops HTTP/{}", if http2 { 2 } else { 1 });
+            let what = format!(
+                "{proto:?}, between the hops HTTP/{}",
+                if http2 { 2 } else { 1 }
+            );
             let send = async |envoy: &Envoy, request: &Request| ask(envoy, proto, request).await;
 
             let request = Request::payment(unique_key());
             let first = send(&outer, &request).await;
-            assert_eq!((first.status, first.header("idempotent-replayed")), (200, None), "{what}");
+            assert_eq!(
+                (first.status, first.header("idempotent-replayed")),
+                (200, None),
+                "{what}"
+            );
             assert_replayed(&outer, &origin, proto, &request, &first).await;
             assert_eq!(
-                (outer.metric("replayed").await, inner.metric("replayed").await),
+                (
+                    outer.metric("replayed").await,
+                    inner.metric("replayed").await
+                ),
                 (2 * round - 1, round - 1)
             );
 
@@ -144,8 +210,15 @@ async fn a_second_hop_that_sees_the_same_key_runs_it_once() {
             let running = Running::start(&inner, &origin, proto, "/held").await;
             for _ in 0..2 {
                 let refused = send(&outer, &running.request).await;
-                assert_eq!(refused.kind(), refusal(409, "in-flight"), "{what}: {refused:?}");
-                assert!(refused.header("retry-after").is_some(), "{what}: {refused:?}");
+                assert_eq!(
+                    refused.kind(),
+                    refusal(409, "in-flight"),
+                    "{what}: {refused:?}"
+                );
+                assert!(
+                    refused.header("retry-after").is_some(),
+                    "{what}: {refused:?}"
+                );
             }
             assert_eq!(outer.metric("released.status").await, 2 * round, "{what}");
             let (_, request, first) = running.finish().await;
@@ -161,7 +234,11 @@ async fn a_second_hop_that_sees_the_same_key_runs_it_once() {
             assert_eq!(send(&inner, &request).await.status, 500, "{what}");
             for _ in 0..2 {
                 let refused = send(&outer, &request).await;
-                assert_eq!(refused.kind(), refusal(424, "failed"), "{what}: {refused:?}");
+                assert_eq!(
+                    refused.kind(),
+                    refusal(424, "failed"),
+                    "{what}: {refused:?}"
+                );
             }
             assert_eq!(outer.metric("retained.intermediary").await, round, "{what}");
             assert_eq!(outer.metric("failed_replies").await, round, "{what}");

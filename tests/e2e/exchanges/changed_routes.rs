@@ -6,8 +6,12 @@ use testkit::envoy::config::{http_filter, lua};
 use testkit::*;
 
 /// What the module removes from a request that a client sends with it.
-const FORGED: [&str; 4] =
-    ["x-idempotency-attempt", "idempotency-protection", "x-idempotency-needs-body", "x-idempotency-control"];
+const FORGED: [&str; 4] = [
+    "x-idempotency-attempt",
+    "idempotency-protection",
+    "x-idempotency-needs-body",
+    "x-idempotency-control",
+];
 
 /// `x-route` selects a route that leads to `/lenient/…`. Other requests take the one that names the rule `strict`.
 async fn start(in_front: Vec<Value>) -> (Envoy, Origin) {
@@ -26,9 +30,18 @@ async fn start(in_front: Vec<Value>) -> (Envoy, Origin) {
         lenient("plain", json!({})),
         strict,
     ];
-    let rules = [rule_for("strict", json!({})), rule_for("shadow", json!({"mode": "shadow", "control": {}}))];
+    let rules = [
+        rule_for("strict", json!({})),
+        rule_for("shadow", json!({"mode": "shadow", "control": {}})),
+    ];
     let plugin = json!({"store": {"shared_data": {}}, "rules": rules});
-    Envoy::builder().workers(1).plugin(plugin).routes(routes).filters_before(in_front).with_origin().await
+    Envoy::builder()
+        .workers(1)
+        .plugin(plugin)
+        .routes(routes)
+        .filters_before(in_front)
+        .with_origin()
+        .await
 }
 
 /// Sends a request twice, and returns how often it took the strict route and how often another.
@@ -36,39 +49,60 @@ async fn runs(envoy: &Envoy, origin: &Origin, route: &str, header: &str) -> [usi
     let (key, request) = new_payment("/pay");
     let request = request.header("x-route", route).header(header, "1");
     for proto in Protocol::BOTH {
-        assert_eq!(ask(envoy, proto, &request).await.status, 200, "{route} {header}");
+        assert_eq!(
+            ask(envoy, proto, &request).await.status,
+            200,
+            "{route} {header}"
+        );
     }
-    ["/pay", "/lenient/pay"]
-        .map(|path| origin.executions(|seen| seen.key() == Some(key.as_bytes()) && seen.path == path))
+    ["/pay", "/lenient/pay"].map(|path| {
+        origin.executions(|seen| seen.key() == Some(key.as_bytes()) && seen.path == path)
+    })
 }
 
 fn mutation(name: &str, mutations: Value) -> Value {
-    let mut filter = http_filter("header_mutation.v3.HeaderMutation", json!({"mutations": mutations}));
+    let mut filter = http_filter(
+        "header_mutation.v3.HeaderMutation",
+        json!({"mutations": mutations}),
+    );
     filter["name"] = json!(name);
     filter
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_request_is_protected_on_the_route_that_an_earlier_filter_gives_it() {
-    let mut in_front = vec![lua("function envoy_on_request(h) h:headers():remove('x-route') end")];
+    let mut in_front = vec![lua(
+        "function envoy_on_request(h) h:headers():remove('x-route') end",
+    )];
     // Only the native module can ask Envoy for the new route.
     if !native::is_asked_for(0) {
         in_front.push(mutation("choose-route", json!({})));
     }
     let (envoy, origin) = start(in_front).await;
     for route in ["off", "shadow", "plain"] {
-        assert_eq!(runs(&envoy, &origin, route, "x-other").await, [1, 0], "{route}");
+        assert_eq!(
+            runs(&envoy, &origin, route, "x-other").await,
+            [1, 0],
+            "{route}"
+        );
     }
 }
 
 /// `header_mutation` leaves the route as it is, until a Wasm module changes a header.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_forged_header_takes_no_request_without_a_claim_to_another_route() {
-    let removal = mutation("remove", json!({"request_mutations": [{"remove": "x-route"}]}));
+    let removal = mutation(
+        "remove",
+        json!({"request_mutations": [{"remove": "x-route"}]}),
+    );
     let (envoy, origin) = start(vec![removal, mutation("choose-route", json!({}))]).await;
     for route in ["off", "shadow", "plain"] {
         for header in FORGED {
-            assert_eq!(runs(&envoy, &origin, route, header).await, [0, 2], "{route} {header}");
+            assert_eq!(
+                runs(&envoy, &origin, route, header).await,
+                [0, 2],
+                "{route} {header}"
+            );
         }
     }
 }

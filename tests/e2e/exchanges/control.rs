@@ -17,7 +17,9 @@ fn obliging_service() -> Behaviour {
             let (name, value) = line.split_once(": ").unwrap();
             reply = reply.header(name, value);
         }
-        seen.header_lines(CONTROL).into_iter().fold(reply, |reply, line| reply.header(CONTROL, line))
+        seen.header_lines(CONTROL)
+            .into_iter()
+            .fold(reply, |reply, line| reply.header(CONTROL, line))
     })
 }
 
@@ -31,13 +33,23 @@ async fn the_service_decides_about_its_record_and_the_client_neither_sees_nor_se
         "missing_key": "pass",
     })));
     let mut inline = plugin["rules"][1].clone();
-    inline.as_object_mut().unwrap().retain(|name, _| !name.starts_with("execut"));
-    deep_merge(&mut inline, &json!({"name": "inline", "match": {"hosts": ["inline.example.com"]}}));
+    inline
+        .as_object_mut()
+        .unwrap()
+        .retain(|name, _| !name.starts_with("execut"));
+    deep_merge(
+        &mut inline,
+        &json!({"name": "inline", "match": {"hosts": ["inline.example.com"]}}),
+    );
     plugin["rules"].as_array_mut().unwrap().insert(0, inline);
     let builder = Envoy::builder().plugin(plugin).origin_addr(origin.addr());
     let envoy = with_execution(builder, &default_routes()).start().await;
 
-    for host in ["inline.example.com", "listener.example.com", "direct.example.com"] {
+    for host in [
+        "inline.example.com",
+        "listener.example.com",
+        "direct.example.com",
+    ] {
         // The first response, the status of the retry, and how often the service runs.
         for (status, answer, retry, runs) in [
             (500, "@: outcome=release", 500, 2),
@@ -60,9 +72,17 @@ async fn the_service_decides_about_its_record_and_the_client_neither_sees_nor_se
             let request = request.key(&key);
             let first = ask(&envoy, Protocol::BOTH[0], &request).await;
             let again = ask(&envoy, Protocol::BOTH[1], &request).await;
-            assert_eq!([keyless.status, first.status, again.status], [status, status, retry], "{what}");
+            assert_eq!(
+                [keyless.status, first.status, again.status],
+                [status, status, retry],
+                "{what}"
+            );
             assert_eq!(origin.executions_of(&key), runs, "{what}");
-            assert_eq!(first.header(SHOULD_RETRY).is_some(), answer.starts_with(SHOULD_RETRY), "{what}");
+            assert_eq!(
+                first.header(SHOULD_RETRY).is_some(),
+                answer.starts_with(SHOULD_RETRY),
+                "{what}"
+            );
             for response in [keyless, first, again] {
                 assert_eq!(response.header(CONTROL), None, "{what}");
             }

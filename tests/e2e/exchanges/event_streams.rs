@@ -8,17 +8,21 @@ const LAST: &str = "event: completed\ndata: {}\n\n";
 
 /// On Redis, the last event waits for the record.
 async fn start() -> (Envoy, Origin, Redis) {
-    let rule = json!({"event_streams": {"last_event": "event: completed"}, "on_unknown": "release"});
+    let rule =
+        json!({"event_streams": {"last_event": "event: completed"}, "on_unknown": "release"});
     let (origin, redis) = tokio::join!(Origin::start(), Redis::start());
-    let builder =
-        Envoy::builder().plugin(on_redis(plugin_with(rule), Pace::PATIENT)).origin_addr(origin.addr());
+    let builder = Envoy::builder()
+        .plugin(on_redis(plugin_with(rule), Pace::PATIENT))
+        .origin_addr(origin.addr());
     let envoy = linked(builder, redis.addr(), Pace::PATIENT).start().await;
     first_payment(&envoy).await;
     (envoy, origin, redis)
 }
 
 fn stream_of(first: &'static str, barrier: &Barrier, second: &'static str) -> Reply {
-    let head = Reply::status(200).header("content-type", "text/event-stream").no_content_length();
+    let head = Reply::status(200)
+        .header("content-type", "text/event-stream")
+        .no_content_length();
     head.chunk(first).wait(barrier).chunk(second)
 }
 
@@ -33,9 +37,16 @@ async fn the_first_client_gets_what_follows_the_last_event() {
         pending.head().await.unwrap();
         pending.read_exactly(LAST.len()).await.unwrap();
         barrier.open();
-        assert_eq!(pending.finish().await.unwrap().text(), format!("{LAST}data: [DONE]\n\n"), "{proto:?}");
+        assert_eq!(
+            pending.finish().await.unwrap().text(),
+            format!("{LAST}data: [DONE]\n\n"),
+            "{proto:?}"
+        );
         let retry = ask(&envoy, proto, &request).await;
-        assert_eq!((retry.text().as_str(), origin.executions_of(&key)), (LAST, 1));
+        assert_eq!(
+            (retry.text().as_str(), origin.executions_of(&key)),
+            (LAST, 1)
+        );
     }
 }
 
@@ -51,6 +62,10 @@ async fn a_client_that_leaves_before_the_last_event_leaves_an_unknown_outcome() 
         envoy.settled().await;
         barrier.open();
         let (retry, _) = ask_until_decided(&envoy, proto, &request).await;
-        assert_eq!((retry.ran(), origin.executions_of(&key)), (true, 2), "{proto:?}: {retry:?}");
+        assert_eq!(
+            (retry.ran(), origin.executions_of(&key)),
+            (true, 2),
+            "{proto:?}: {retry:?}"
+        );
     }
 }

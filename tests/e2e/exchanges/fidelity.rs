@@ -28,7 +28,12 @@ fn kept_lines(response: &Response, proto: Protocol) -> Lines {
     let mut lines: Lines = response
         .headers
         .iter()
-        .map(|(name, value)| (String::from_utf8_lossy(name).to_ascii_lowercase(), value.clone()))
+        .map(|(name, value)| {
+            (
+                String::from_utf8_lossy(name).to_ascii_lowercase(),
+                value.clone(),
+            )
+        })
         .filter(|(name, _)| !NOT_COMPARED.contains(&name.as_str()))
         .collect();
     if proto == Protocol::Http2 {
@@ -39,44 +44,91 @@ fn kept_lines(response: &Response, proto: Protocol) -> Lines {
 
 /// Asserts that each replay header occurs once and that the length matches the body.
 fn assert_replay(response: &Response, what: &str) {
-    assert_eq!(response.header_lines("idempotent-replayed"), [b"true"], "{what}: {response:?}");
-    assert_eq!(response.header_lines("cache-control"), [b"no-store"], "{what}: {response:?}");
-    assert_eq!(response.header_lines("date").len(), 1, "{what}: {response:?}");
-    assert_eq!(response.header_lines("transfer-encoding"), [b""; 0], "{what}: {response:?}");
+    assert_eq!(
+        response.header_lines("idempotent-replayed"),
+        [b"true"],
+        "{what}: {response:?}"
+    );
+    assert_eq!(
+        response.header_lines("cache-control"),
+        [b"no-store"],
+        "{what}: {response:?}"
+    );
+    assert_eq!(
+        response.header_lines("date").len(),
+        1,
+        "{what}: {response:?}"
+    );
+    assert_eq!(
+        response.header_lines("transfer-encoding"),
+        [b""; 0],
+        "{what}: {response:?}"
+    );
     let length = response.body.len().to_string();
     match response.header_lines("content-length").as_slice() {
         [] => assert!(response.body.is_empty(), "{what}: {response:?}"),
         lines => {
-            assert!(![204, 304].contains(&response.status), "{what}: {response:?}");
+            assert!(
+                ![204, 304].contains(&response.status),
+                "{what}: {response:?}"
+            );
             assert_eq!(*lines, [length.as_bytes()], "{what}: {response:?}");
         }
     }
 }
 
 /// The first response and its replay over one connection, which serves a further request afterwards.
-async fn first_and_replay(envoy: SocketAddr, proto: Protocol, path: &str, key: &str) -> (Response, Response) {
+async fn first_and_replay(
+    envoy: SocketAddr,
+    proto: Protocol,
+    path: &str,
+    key: &str,
+) -> (Response, Response) {
     let what = format!("{path} {proto:?}");
     let request = Request::post(path).key(key).body("amount=1");
     let mut client = Client::connect(envoy, proto).await;
     let first = client.send(&request).await.expect(&what);
-    assert_eq!(first.header("idempotent-replayed"), None, "{what}: {first:?}");
+    assert_eq!(
+        first.header("idempotent-replayed"),
+        None,
+        "{what}: {first:?}"
+    );
     let replay = client.send(&request).await.expect(&what);
     assert_replay(&replay, &what);
     assert_eq!(replay.status, first.status, "{what}: {replay:?}");
-    assert!(replay.body == first.body, "{what}: {} bytes, then {}", first.body.len(), replay.body.len());
-    assert_eq!(kept_lines(&replay, proto), kept_lines(&first, proto), "{what}");
+    assert!(
+        replay.body == first.body,
+        "{what}: {} bytes, then {}",
+        first.body.len(),
+        replay.body.len()
+    );
+    assert_eq!(
+        kept_lines(&replay, proto),
+        kept_lines(&first, proto),
+        "{what}"
+    );
     // The connection is still usable.
-    let after = client.send(&Request::post("/after").key(unique_key()).body("b")).await.expect(&what);
-    assert_eq!((after.status, after.header("idempotent-replayed")), (200, None), "{what}: {after:?}");
+    let after = client
+        .send(&Request::post("/after").key(unique_key()).body("b"))
+        .await
+        .expect(&what);
+    assert_eq!(
+        (after.status, after.header("idempotent-replayed")),
+        (200, None),
+        "{what}: {after:?}"
+    );
     (first, replay)
 }
 
 /// Paths under `/2/` go to the same origin over HTTP/2.
 fn both_upstreams(builder: envoy::Builder, origin: SocketAddr) -> envoy::Builder {
-    builder.origin_addr(origin).extra_cluster(cluster("http2", origin, true)).routes(vec![
-        json!({"match": {"prefix": "/2/"}, "route": {"cluster": "http2"}}),
-        json!({"match": {"prefix": "/"}, "route": {"cluster": "origin"}}),
-    ])
+    builder
+        .origin_addr(origin)
+        .extra_cluster(cluster("http2", origin, true))
+        .routes(vec![
+            json!({"match": {"prefix": "/2/"}, "route": {"cluster": "http2"}}),
+            json!({"match": {"prefix": "/"}, "route": {"cluster": "origin"}}),
+        ])
 }
 
 const UPSTREAMS: [&str; 2] = ["/1/", "/2/"];
@@ -115,11 +167,16 @@ async fn bodies_are_replayed_byte_for_byte() {
                 reply = reply.chunk(piece.to_vec());
             }
             origin.respond(&format!("{upstream}length/{name}"), reply.clone());
-            origin.respond(&format!("{upstream}stream/{name}"), reply.no_content_length());
+            origin.respond(
+                &format!("{upstream}stream/{name}"),
+                reply.no_content_length(),
+            );
         }
     }
     let rule = plugin_with(json!({"max_response_body_bytes": 1 << 20}));
-    let envoy = both_upstreams(Envoy::builder().plugin(rule), origin.addr()).start().await;
+    let envoy = both_upstreams(Envoy::builder().plugin(rule), origin.addr())
+        .start()
+        .await;
     for proto in Protocol::BOTH {
         for upstream in UPSTREAMS {
             for framing in ["length", "stream"] {
@@ -127,7 +184,11 @@ async fn bodies_are_replayed_byte_for_byte() {
                     let key = unique_key();
                     let path = format!("{upstream}{framing}/{name}");
                     let (first, _) = first_and_replay(envoy.addr(), proto, &path, &key).await;
-                    assert!(first.body == *body, "{path} {proto:?}: {} bytes", first.body.len());
+                    assert!(
+                        first.body == *body,
+                        "{path} {proto:?}: {} bytes",
+                        first.body.len()
+                    );
                     assert_eq!(first.header("x-case"), Some(*name), "{path} {proto:?}");
                     assert_eq!(origin.executions_of(&key), 1, "{path} {proto:?}");
                 }
@@ -141,13 +202,28 @@ async fn bodies_are_replayed_byte_for_byte() {
 /// Raw responses without the leading `HTTP/1.1`, and their bodies.
 const RAW: &[(&str, &str)] = &[
     ("200 OK\r\ncontent-length: 2\r\n\r\nhi", "hi"),
-    ("200 OK\r\ncontent-type: text/csv; charset=latin1\r\ncontent-length: 2\r\n\r\nhi", "hi"),
-    ("200 OK\r\ncontent-type: a/B;c=\"d; e\"\r\ncontent-length: 2\r\n\r\nhi", "hi"),
-    ("200 OK\r\ncontent-type:\r\ncontent-length: 2\r\n\r\nhi", "hi"),
+    (
+        "200 OK\r\ncontent-type: text/csv; charset=latin1\r\ncontent-length: 2\r\n\r\nhi",
+        "hi",
+    ),
+    (
+        "200 OK\r\ncontent-type: a/B;c=\"d; e\"\r\ncontent-length: 2\r\n\r\nhi",
+        "hi",
+    ),
+    (
+        "200 OK\r\ncontent-type:\r\ncontent-length: 2\r\n\r\nhi",
+        "hi",
+    ),
     ("201 Created\r\ncontent-length: 0\r\n\r\n", ""),
-    ("201 Created\r\ncontent-type: application/json\r\ncontent-length: 0\r\n\r\n", ""),
+    (
+        "201 Created\r\ncontent-type: application/json\r\ncontent-length: 0\r\n\r\n",
+        "",
+    ),
     ("200 OK\r\ntransfer-encoding: chunked\r\n\r\n0\r\n\r\n", ""),
-    ("200 OK\r\ncontent-type: a/b\r\ntransfer-encoding: chunked\r\n\r\n0\r\n\r\n", ""),
+    (
+        "200 OK\r\ncontent-type: a/b\r\ntransfer-encoding: chunked\r\n\r\n0\r\n\r\n",
+        "",
+    ),
     (
         "200 OK\r\ncontent-type: a/b\r\ntransfer-encoding: chunked\r\n\r\n2\r\nhi\r\n1\r\n!\r\n0\r\n\r\n",
         "hi!",
@@ -155,12 +231,24 @@ const RAW: &[(&str, &str)] = &[
     ("204 No Content\r\n\r\n", ""),
     ("204 No Content\r\ncontent-type: a/b\r\n\r\n", ""),
     ("304 Not Modified\r\netag: \"1\"\r\n\r\n", ""),
-    ("304 Not Modified\r\netag: \"1\"\r\ncontent-type: a/b\r\ncontent-length: 1234\r\n\r\n", ""),
+    (
+        "304 Not Modified\r\netag: \"1\"\r\ncontent-type: a/b\r\ncontent-length: 1234\r\n\r\n",
+        "",
+    ),
     ("299 Odd\r\ncontent-length: 2\r\n\r\nhi", "hi"),
-    ("103 Early Hints\r\nlink: </a>\r\n\r\nHTTP/1.1 201 Created\r\ncontent-length: 2\r\n\r\nhi", "hi"),
-    ("100 Continue\r\n\r\nHTTP/1.1 201 Created\r\ncontent-length: 2\r\n\r\nhi", "hi"),
+    (
+        "103 Early Hints\r\nlink: </a>\r\n\r\nHTTP/1.1 201 Created\r\ncontent-length: 2\r\n\r\nhi",
+        "hi",
+    ),
+    (
+        "100 Continue\r\n\r\nHTTP/1.1 201 Created\r\ncontent-length: 2\r\n\r\nhi",
+        "hi",
+    ),
     (MANY_LINES, "hi"),
-    ("200 OK\r\nconnection: close\r\n\r\nto the end", "to the end"),
+    (
+        "200 OK\r\nconnection: close\r\n\r\nto the end",
+        "to the end",
+    ),
 ];
 const MANY_LINES: &str = "201 Created\r\nlink: </a>; rel=a\r\nx-one: 1\r\nvary: a\r\nlink: </b>; rel=b\r\nx-warning: 199 - \"a\"\r\n\
     location: /pay/7\r\nvary: b, c\r\netag: W/\"7\"\r\nx-two:\r\nx-warning: 199 - \"b\"\r\nx-one: 1\r\n\
@@ -175,8 +263,14 @@ const MANY_LINES: &str = "201 Created\r\nlink: </a>; rel=a\r\nx-one: 1\r\nvary: 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn heads_are_replayed_line_by_line() {
     let origin = RawOrigin::start_with(|seen, _| {
-        let Ok(row) = seen.path[1..].parse::<usize>() else { return RawReply::whole(200, &[], b"") };
-        let end = if RAW[row].0.contains("connection: close") { End::Close } else { End::KeepOpen };
+        let Ok(row) = seen.path[1..].parse::<usize>() else {
+            return RawReply::whole(200, &[], b"");
+        };
+        let end = if RAW[row].0.contains("connection: close") {
+            End::Close
+        } else {
+            End::KeepOpen
+        };
         RawReply::new(format!("HTTP/1.1 {}", RAW[row].0), end)
     })
     .await;
@@ -184,14 +278,27 @@ async fn heads_are_replayed_line_by_line() {
     for proto in Protocol::BOTH {
         for (row, (sent, body)) in RAW.iter().enumerate() {
             let (what, key) = (format!("{sent:?} {proto:?}"), unique_key());
-            let (first, replay) = first_and_replay(envoy.addr(), proto, &format!("/{row}"), &key).await;
+            let (first, replay) =
+                first_and_replay(envoy.addr(), proto, &format!("/{row}"), &key).await;
             assert_eq!(origin.executions_of(&key), 1, "{what}");
-            let status: u16 = sent.rsplit("HTTP/1.1 ").next().unwrap()[..3].parse().unwrap();
-            let types = sent.lines().filter_map(|line| line.strip_prefix("content-type:"));
+            let status: u16 = sent.rsplit("HTTP/1.1 ").next().unwrap()[..3]
+                .parse()
+                .unwrap();
+            let types = sent
+                .lines()
+                .filter_map(|line| line.strip_prefix("content-type:"));
             let types: Vec<&[u8]> = types.map(|value| value.trim().as_bytes()).collect();
             for response in [&first, &replay] {
-                assert_eq!((response.status, response.text().as_str()), (status, *body), "{what}");
-                assert_eq!(response.header_lines("content-type"), types, "{what}: {response:?}");
+                assert_eq!(
+                    (response.status, response.text().as_str()),
+                    (status, *body),
+                    "{what}"
+                );
+                assert_eq!(
+                    response.header_lines("content-type"),
+                    types,
+                    "{what}: {response:?}"
+                );
             }
             if *sent == MANY_LINES {
                 assert_eq!(
@@ -201,7 +308,11 @@ async fn heads_are_replayed_line_by_line() {
                 );
                 // Envoy joins Vary headers before any filter runs.
                 assert_eq!(replay.header_lines("vary"), [b"a,b, c"], "{what}");
-                assert_eq!(replay.header_lines("x-warning"), [&b"199 - \"a\""[..], b"199 - \"b\""], "{what}");
+                assert_eq!(
+                    replay.header_lines("x-warning"),
+                    [&b"199 - \"a\""[..], b"199 - \"b\""],
+                    "{what}"
+                );
                 assert_eq!(replay.header_lines("x-one"), [b"1", b"1"], "{what}");
                 assert_eq!(replay.header_lines("x-two"), [b""], "{what}");
                 assert_eq!(
@@ -220,36 +331,70 @@ async fn heads_are_replayed_line_by_line() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn trailers_end_a_request_and_are_replayed_with_a_response() {
     let origin = Origin::start().await;
-    origin.respond("/2/trailers", Reply::status(201).chunk("body").trailer("x-sum", "1"));
+    origin.respond(
+        "/2/trailers",
+        Reply::status(201).chunk("body").trailer("x-sum", "1"),
+    );
     origin.respond("/2/only", Reply::status(202).trailer("x-sum", "1"));
-    let announced = Reply::status(203).header("content-length", "4").chunk("body").trailer("x-sum", "1");
+    let announced = Reply::status(203)
+        .header("content-length", "4")
+        .chunk("body")
+        .trailer("x-sum", "1");
     origin.respond("/2/announced", announced);
     let builder = both_upstreams(Envoy::builder(), origin.addr());
-    let envoy = builder.hcm_patch(json!({"http_protocol_options": {"enable_trailers": true}})).start().await;
+    let envoy = builder
+        .hcm_patch(json!({"http_protocol_options": {"enable_trailers": true}}))
+        .start()
+        .await;
     for proto in Protocol::BOTH {
-        for (path, status, body) in
-            [("/2/trailers", 201, "body"), ("/2/only", 202, ""), ("/2/announced", 203, "body")]
-        {
+        for (path, status, body) in [
+            ("/2/trailers", 201, "body"),
+            ("/2/only", 202, ""),
+            ("/2/announced", 203, "body"),
+        ] {
             let (key, request) = new_payment(path);
             let first = ask(&envoy, proto, &request).await;
-            assert_eq!((first.status, first.text().as_str()), (status, body), "{path} {proto:?}");
+            assert_eq!(
+                (first.status, first.text().as_str()),
+                (status, body),
+                "{path} {proto:?}"
+            );
             // HTTP/1 can't carry trailers after a content-length.
             if proto == Protocol::Http2 || path != "/2/announced" {
                 let trailers = first.trailers.as_deref().unwrap_or_default();
-                assert_eq!(trailers, [(b"x-sum".to_vec(), b"1".to_vec())], "{path} {proto:?}");
+                assert_eq!(
+                    trailers,
+                    [(b"x-sum".to_vec(), b"1".to_vec())],
+                    "{path} {proto:?}"
+                );
             }
             let replay = ask(&envoy, proto, &request).await;
             if body.is_empty() {
                 // Envoy loses trailers that follow no body.
-                let found = (replay.header("x-idempotency-refusal"), replay.header("x-sum"));
+                let found = (
+                    replay.header("x-idempotency-refusal"),
+                    replay.header("x-sum"),
+                );
                 assert_eq!(found, (Some("response-not-kept"), None), "{path} {proto:?}");
             } else {
-                assert_eq!(replay.header_lines("idempotent-replayed"), [b"true"], "{path} {proto:?}");
+                assert_eq!(
+                    replay.header_lines("idempotent-replayed"),
+                    [b"true"],
+                    "{path} {proto:?}"
+                );
                 // HTTP/1 sends trailers only after chunks.
                 assert_eq!(replay.header("content-length"), None, "{path} {proto:?}");
-                assert_eq!((replay.status, replay.text().as_str()), (status, body), "{path} {proto:?}");
+                assert_eq!(
+                    (replay.status, replay.text().as_str()),
+                    (status, body),
+                    "{path} {proto:?}"
+                );
                 let trailers = replay.trailers.as_deref().unwrap_or_default();
-                assert_eq!(trailers, [(b"x-sum".to_vec(), b"1".to_vec())], "{path} {proto:?}");
+                assert_eq!(
+                    trailers,
+                    [(b"x-sum".to_vec(), b"1".to_vec())],
+                    "{path} {proto:?}"
+                );
             }
             assert_eq!(origin.executions_of(&key), 1, "{path} {proto:?}");
         }
@@ -258,18 +403,32 @@ async fn trailers_end_a_request_and_are_replayed_with_a_response() {
             for upstream in UPSTREAMS {
                 let key = unique_key();
                 let path = format!("{upstream}request");
-                let request =
-                    Request::post(&path).key(&key).body(body).chunked(&[3]).trailer("x-check", "abc");
+                let request = Request::post(&path)
+                    .key(&key)
+                    .body(body)
+                    .chunked(&[3])
+                    .trailer("x-check", "abc");
                 let first = ask(&envoy, proto, &request).await;
                 let replay = ask(&envoy, proto, &request).await;
                 assert_replay(&replay, &path);
-                assert_eq!((first.status, first.execution()), (200, replay.execution()), "{path} {proto:?}");
+                assert_eq!(
+                    (first.status, first.execution()),
+                    (200, replay.execution()),
+                    "{path} {proto:?}"
+                );
                 assert_eq!(origin.executions_of(&key), 1, "{path} {proto:?}");
-                let seen =
-                    origin.requests().into_iter().find(|seen| seen.key() == Some(key.as_bytes())).unwrap();
+                let seen = origin
+                    .requests()
+                    .into_iter()
+                    .find(|seen| seen.key() == Some(key.as_bytes()))
+                    .unwrap();
                 assert_eq!(seen.body, body.as_bytes(), "{path} {proto:?}");
                 if upstream == "/2/" {
-                    assert_eq!(seen.trailers, [(b"x-check".to_vec(), b"abc".to_vec())], "{path} {proto:?}");
+                    assert_eq!(
+                        seen.trailers,
+                        [(b"x-check".to_vec(), b"abc".to_vec())],
+                        "{path} {proto:?}"
+                    );
                 }
             }
         }
@@ -292,10 +451,19 @@ async fn lines_that_the_route_adds_are_not_doubled_on_a_replay() {
             add("set-cookie", "a=%REQ(x-cookie)%", "APPEND_IF_EXISTS_OR_ADD"),
         ]
     })];
-    let host = json!({"response_headers_to_add": [add("x-host", "host", "OVERWRITE_IF_EXISTS_OR_ADD")]});
-    let (envoy, origin) =
-        Envoy::builder().routes(routes).main(|main| main.virtual_host = host).with_origin().await;
-    origin.respond("/", Reply::ok("hi").header("x-both", "upstream").header("cache-control", "public"));
+    let host =
+        json!({"response_headers_to_add": [add("x-host", "host", "OVERWRITE_IF_EXISTS_OR_ADD")]});
+    let (envoy, origin) = Envoy::builder()
+        .routes(routes)
+        .main(|main| main.virtual_host = host)
+        .with_origin()
+        .await;
+    origin.respond(
+        "/",
+        Reply::ok("hi")
+            .header("x-both", "upstream")
+            .header("cache-control", "public"),
+    );
     for proto in Protocol::BOTH {
         let (key, request) = new_payment("/pay");
         let first = ask(&envoy, proto, &request.clone().header("x-cookie", "1")).await;
@@ -304,7 +472,11 @@ async fn lines_that_the_route_adds_are_not_doubled_on_a_replay() {
         for response in [&first, &replay] {
             assert_eq!(response.header_lines("x-route"), [b"route"], "{response:?}");
             assert_eq!(response.header_lines("x-host"), [b"host"], "{response:?}");
-            assert_eq!(response.header_lines("x-both"), [&b"upstream"[..], b"route"], "{response:?}");
+            assert_eq!(
+                response.header_lines("x-both"),
+                [&b"upstream"[..], b"route"],
+                "{response:?}"
+            );
         }
         assert_eq!(first.header("cache-control"), Some("private"));
         // This header is not stored, so the route adds a fresh value.
@@ -321,7 +493,9 @@ async fn lines_that_the_route_adds_are_not_doubled_on_a_replay() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_slow_response_is_not_delayed() {
     let origin = Origin::start().await;
-    let envoy = both_upstreams(Envoy::builder(), origin.addr()).start().await;
+    let envoy = both_upstreams(Envoy::builder(), origin.addr())
+        .start()
+        .await;
     for proto in Protocol::BOTH {
         for upstream in UPSTREAMS {
             for with_length in [true, false] {
@@ -333,18 +507,30 @@ async fn a_slow_response_is_not_delayed() {
                     .chunk("two")
                     .wait(&barriers[1])
                     .chunk("three");
-                let reply = if with_length { reply } else { reply.no_content_length() };
+                let reply = if with_length {
+                    reply
+                } else {
+                    reply.no_content_length()
+                };
                 origin.respond(&path, reply);
                 let (key, request) = new_payment(&path);
                 let mut pending = begin(&envoy, proto, &request).await;
                 pending.head().await.unwrap();
                 for (chunk, barrier) in ["one", "two"].into_iter().zip(&barriers) {
                     // The origin holds all that follows.
-                    assert_eq!(pending.read_exactly(3).await.unwrap(), chunk.as_bytes(), "{path}");
+                    assert_eq!(
+                        pending.read_exactly(3).await.unwrap(),
+                        chunk.as_bytes(),
+                        "{path}"
+                    );
                     barrier.wait_arrived(1, PATIENCE).await;
                     barrier.open();
                 }
-                assert_eq!(pending.finish().await.unwrap().text(), "onetwothree", "{path}");
+                assert_eq!(
+                    pending.finish().await.unwrap().text(),
+                    "onetwothree",
+                    "{path}"
+                );
                 let replay = ask(&envoy, proto, &request).await;
                 assert_replay(&replay, &path);
                 assert_eq!(
@@ -366,20 +552,32 @@ async fn a_response_that_was_seen_whole_is_replayable_at_once() {
     let body = Rng::new(1).bytes(30_000);
     for upstream in UPSTREAMS {
         origin.respond(&format!("{upstream}length"), Reply::ok(body.clone()));
-        origin.respond(&format!("{upstream}stream"), Reply::ok(body.clone()).no_content_length());
+        origin.respond(
+            &format!("{upstream}stream"),
+            Reply::ok(body.clone()).no_content_length(),
+        );
         origin.respond(&format!("{upstream}head"), Reply::status(204));
     }
-    let envoy = both_upstreams(Envoy::builder().workers(4), origin.addr()).start().await;
+    let envoy = both_upstreams(Envoy::builder().workers(4), origin.addr())
+        .start()
+        .await;
     for round in 0..ROUNDS {
         let proto = Protocol::BOTH[round % 2];
-        let path = format!("{}{}", UPSTREAMS[round / 2 % 2], ["length", "stream", "head"][round % 3]);
+        let path = format!(
+            "{}{}",
+            UPSTREAMS[round / 2 % 2],
+            ["length", "stream", "head"][round % 3]
+        );
         let (key, request) = new_payment(&path);
         // Connect in advance, so that the retry follows immediately.
         let mut other = Client::connect(envoy.addr(), proto).await;
         let first = ask(&envoy, proto, &request).await;
         let replay = other.send(&request).await.unwrap();
         assert_replay(&replay, &path);
-        assert!(replay.body == first.body && replay.status == first.status, "{path}");
+        assert!(
+            replay.body == first.body && replay.status == first.status,
+            "{path}"
+        );
         assert_eq!(origin.executions_of(&key), 1, "{path}");
     }
     assert!(envoy.workers_that_served().await >= 2);
@@ -401,8 +599,14 @@ async fn a_compressor_in_front_works_on_replays_as_on_first_responses() {
         }
     });
     let text = "amount: 1\n".repeat(1000);
-    let (envoy, origin) = Envoy::builder().filters_before(vec![compressor]).with_origin().await;
-    origin.respond("/", Reply::ok(text.clone()).header("content-type", "text/plain"));
+    let (envoy, origin) = Envoy::builder()
+        .filters_before(vec![compressor])
+        .with_origin()
+        .await;
+    origin.respond(
+        "/",
+        Reply::ok(text.clone()).header("content-type", "text/plain"),
+    );
     for proto in Protocol::BOTH {
         let (key, plain) = new_payment("/pay");
         let packed = plain.clone().header("accept-encoding", "gzip");
@@ -410,7 +614,11 @@ async fn a_compressor_in_front_works_on_replays_as_on_first_responses() {
         let first = client.send(&packed).await.unwrap();
         let replay = client.send(&packed).await.unwrap();
         for response in [&first, &replay] {
-            assert_eq!(response.header("content-encoding"), Some("gzip"), "{response:?}");
+            assert_eq!(
+                response.header("content-encoding"),
+                Some("gzip"),
+                "{response:?}"
+            );
             assert!(
                 response.body.len() < text.len() / 4 && response.body.starts_with(b"\x1f\x8b"),
                 "{response:?}"
@@ -432,17 +640,28 @@ async fn a_compressor_in_front_works_on_replays_as_on_first_responses() {
 async fn a_wrong_content_length_over_http2_is_not_kept() {
     let origin = Origin::start().await;
     for (path, length) in [("/2/long", "100"), ("/2/short", "2")] {
-        let reply = Reply::status(200).no_content_length().header("content-length", length).chunk("four");
+        let reply = Reply::status(200)
+            .no_content_length()
+            .header("content-length", length)
+            .chunk("four");
         origin.respond(path, reply);
     }
-    let envoy = both_upstreams(Envoy::builder(), origin.addr()).start().await;
+    let envoy = both_upstreams(Envoy::builder(), origin.addr())
+        .start()
+        .await;
     for proto in Protocol::BOTH {
         for path in ["/2/long", "/2/short"] {
             let (key, request) = new_payment(path);
             let first = send_once(envoy.addr(), proto, &request).await;
             let (retry, _) = ask_until_decided(&envoy, proto, &request).await;
-            assert!(!retry.is_replay(), "{path} {proto:?}: {first:?}, then {retry:?}");
-            assert!([409, 424].contains(&retry.status), "{path} {proto:?}: {first:?}, then {retry:?}");
+            assert!(
+                !retry.is_replay(),
+                "{path} {proto:?}: {first:?}, then {retry:?}"
+            );
+            assert!(
+                [409, 424].contains(&retry.status),
+                "{path} {proto:?}: {first:?}, then {retry:?}"
+            );
             assert_eq!(origin.executions_of(&key), 1, "{path} {proto:?}");
         }
     }
@@ -463,8 +682,17 @@ async fn a_replays_names_have_the_case_that_the_connection_manager_sets() {
         let (key, request) = new_payment("/");
         for is_replay in [false, true] {
             let answer = ask(&envoy, Protocol::Http1, &request).await;
-            assert_eq!((answer.is_replay(), origin.executions_of(&key)), (is_replay, 1));
-            assert!(answer.headers.iter().any(|(found, _)| found == name.as_bytes()), "{name}: {answer:?}");
+            assert_eq!(
+                (answer.is_replay(), origin.executions_of(&key)),
+                (is_replay, 1)
+            );
+            assert!(
+                answer
+                    .headers
+                    .iter()
+                    .any(|(found, _)| found == name.as_bytes()),
+                "{name}: {answer:?}"
+            );
         }
     }
 }

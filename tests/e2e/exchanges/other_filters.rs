@@ -18,7 +18,8 @@ fn routes(named: &[(&str, Value)]) -> Vec<Value> {
             route
         })
         .collect();
-    routes.push(json!({"match": {"prefix": "/"}, "route": {"cluster": "origin", "timeout": "15s"}}));
+    routes
+        .push(json!({"match": {"prefix": "/"}, "route": {"cluster": "origin", "timeout": "15s"}}));
     routes
 }
 
@@ -37,15 +38,24 @@ async fn a_request_rewritten_below_the_filter_keeps_the_record_of_its_claim() {
         "route": {"cluster": "origin", "prefix_rewrite": "/internal/", "host_rewrite_literal": "inner.example"},
         "request_headers_to_remove": ["authorization", "x-account-id", "idempotency-key"]
     });
-    let plugin = plugin_with(json!({"scope": [{"header": "x-account-id"}, {"authorization": true}]}));
-    let (envoy, origin) =
-        Envoy::builder().plugin(plugin).routes(vec![route]).filters_after(vec![rewrite]).with_origin().await;
+    let plugin =
+        plugin_with(json!({"scope": [{"header": "x-account-id"}, {"authorization": true}]}));
+    let (envoy, origin) = Envoy::builder()
+        .plugin(plugin)
+        .routes(vec![route])
+        .filters_after(vec![rewrite])
+        .with_origin()
+        .await;
     for proto in Protocol::BOTH {
         let what = format!("{proto:?}");
         let id = unique_key();
         let request = |account: &str| {
-            let request = Request::post(&format!("/pay/{id}")).account(account).key(&id);
-            request.header("authorization", "Bearer token").body("amount=1")
+            let request = Request::post(&format!("/pay/{id}"))
+                .account(account)
+                .key(&id);
+            request
+                .header("authorization", "Bearer token")
+                .body("amount=1")
         };
         let runs = || origin.executions(|seen| seen.path == format!("/internal/{id}?rewritten=1"));
         let first = ask(&envoy, proto, &request("alice")).await;
@@ -56,14 +66,26 @@ async fn a_request_rewritten_below_the_filter_keeps_the_record_of_its_claim() {
             ("inner.example", &b"amount=1000000"[..])
         );
         assert_eq!(
-            (seen.key(), seen.header("authorization"), seen.header("x-account-id")),
+            (
+                seen.key(),
+                seen.header("authorization"),
+                seen.header("x-account-id")
+            ),
             (None, None, None)
         );
         let replay = ask(&envoy, proto, &request("alice")).await;
-        assert_eq!((replay.is_replay(), &replay.body, runs()), (true, &first.body, 1), "{what}: {replay:?}");
+        assert_eq!(
+            (replay.is_replay(), &replay.body, runs()),
+            (true, &first.body, 1),
+            "{what}: {replay:?}"
+        );
         // Requests that the rewrite makes equal remain distinct here.
         let mismatch = ask(&envoy, proto, &request("alice").body("amount=2")).await;
-        assert_eq!((mismatch.kind(), runs()), (refusal(422, "mismatch"), 1), "{what}");
+        assert_eq!(
+            (mismatch.kind(), runs()),
+            (refusal(422, "mismatch"), 1),
+            "{what}"
+        );
         let bob = ask(&envoy, proto, &request("bob")).await;
         assert_eq!((bob.ran(), runs()), (true, 2), "{what}: {bob:?}");
     }
@@ -118,7 +140,9 @@ fn by_subject() -> Value {
 }
 
 fn authenticating(plugin: Value) -> envoy::Builder {
-    Envoy::builder().plugin(plugin).filters_before(vec![authentication()])
+    Envoy::builder()
+        .plugin(plugin)
+        .filters_before(vec![authentication()])
 }
 
 /// A verified subject is one caller across tokens. An unverified one is refused.
@@ -128,17 +152,28 @@ async fn a_verified_subject_is_one_caller_whatever_its_token() {
     for proto in Protocol::BOTH {
         let what = format!("{proto:?}");
         let key = unique_key();
-        let plain = Request::post("/pay").key(&key).header("x-sub", "alice").body("amount=1");
+        let plain = Request::post("/pay")
+            .key(&key)
+            .header("x-sub", "alice")
+            .body("amount=1");
         let request = |token: &str| plain.clone().header("authorization", token);
         let alices = ask(&envoy, proto, &request(ALICE)).await;
         assert!(alices.ran(), "{what}: {alices:?}");
         let renewed = ask(&envoy, proto, &request(ALICE_ANEW)).await;
-        assert_eq!((renewed.is_replay(), &renewed.body), (true, &alices.body), "{what}: {renewed:?}");
+        assert_eq!(
+            (renewed.is_replay(), &renewed.body),
+            (true, &alices.body),
+            "{what}: {renewed:?}"
+        );
         let bobs = ask(&envoy, proto, &request(BOB)).await;
         assert!(bobs.ran() && bobs.body != alices.body, "{what}: {bobs:?}");
         for forged in FORGED.map(&request).into_iter().chain([plain.clone()]) {
             let refused = ask(&envoy, proto, &forged).await;
-            assert_eq!((refused.status, refused.is_replay()), (401, false), "{what}: {refused:?}");
+            assert_eq!(
+                (refused.status, refused.is_replay()),
+                (401, false),
+                "{what}: {refused:?}"
+            );
             assert!(!refused.text().contains("execution"), "{what}: {refused:?}");
         }
         assert_eq!(origin.executions_of(&key), 2, "{what}");
@@ -174,19 +209,31 @@ const ACCOUNTS: [(&str, bool); 5] = [
 /// reads 1152921504606846977 and …978 as one number.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_claim_that_is_an_object_or_a_large_number_is_refused() {
-    let plugin = plugin_with(json!({"scope": [{"jwt_claim": "account", "metadata_key": "payload"}]}));
+    let plugin =
+        plugin_with(json!({"scope": [{"jwt_claim": "account", "metadata_key": "payload"}]}));
     let (envoy, origin) = authenticating(plugin).with_origin().await;
     for (token, is_accepted) in ACCOUNTS {
         let key = unique_key();
-        let request = Request::post("/pay").key(&key).header("authorization", token).body("amount=1");
+        let request = Request::post("/pay")
+            .key(&key)
+            .header("authorization", token)
+            .body("amount=1");
         for nth in 0..4 {
             let answer = ask(&envoy, Protocol::Http1, &request).await;
             assert_eq!(
                 (answer.status, answer.is_replay()),
-                if is_accepted { (200, nth > 0) } else { (400, false) }
+                if is_accepted {
+                    (200, nth > 0)
+                } else {
+                    (400, false)
+                }
             );
         }
-        assert_eq!(origin.executions_of(&key), usize::from(is_accepted), "{token}");
+        assert_eq!(
+            origin.executions_of(&key),
+            usize::from(is_accepted),
+            "{token}"
+        );
     }
     assert!(envoy.log_contains("rule payments, jwt claim account: not a string"));
 }
@@ -200,24 +247,42 @@ async fn a_replay_does_not_outlive_a_revoked_grant() {
     let mut done = Vec::new();
     for proto in Protocol::BOTH {
         let key = unique_key();
-        let request =
-            |token: &str| Request::post("/pay").key(&key).header("authorization", token).body("amount=1");
+        let request = |token: &str| {
+            Request::post("/pay")
+                .key(&key)
+                .header("authorization", token)
+                .body("amount=1")
+        };
         let (alices, bobs) = (request(ALICE), request(BOB));
         assert!(ask(&envoy, proto, &alices).await.ran() && ask(&envoy, proto, &bobs).await.ran());
         assert!(ask(&envoy, proto, &alices).await.is_replay());
         done.push((proto, key, alices, bobs));
     }
-    envoy.reload(|main| main.filters_before = vec![authentication(), revocation()]).await.unwrap();
+    envoy
+        .reload(|main| main.filters_before = vec![authentication(), revocation()])
+        .await
+        .unwrap();
     for (proto, key, alices, bobs) in &done {
         let refused = ask(&envoy, *proto, alices).await;
-        assert_eq!((refused.status, refused.is_replay()), (403, false), "{refused:?}");
+        assert_eq!(
+            (refused.status, refused.is_replay()),
+            (403, false),
+            "{refused:?}"
+        );
         assert!(!refused.text().contains("execution"), "{refused:?}");
         let anonymous = ask(&envoy, *proto, &alices.clone().without("authorization")).await;
-        assert_eq!((anonymous.status, anonymous.is_replay()), (401, false), "{anonymous:?}");
+        assert_eq!(
+            (anonymous.status, anonymous.is_replay()),
+            (401, false),
+            "{anonymous:?}"
+        );
         assert!(ask(&envoy, *proto, bobs).await.is_replay());
         assert_eq!(origin.executions_of(key), 2);
     }
-    envoy.reload(|main| main.filters_before = vec![authentication()]).await.unwrap();
+    envoy
+        .reload(|main| main.filters_before = vec![authentication()])
+        .await
+        .unwrap();
     for (proto, key, alices, _) in &done {
         assert!(ask(&envoy, *proto, alices).await.is_replay());
         assert_eq!(origin.executions_of(key), 2);
@@ -256,19 +321,36 @@ async fn a_browsers_preflight_is_answered_and_its_replay_is_readable() {
             (200, Some("idempotency-key"))
         );
         let key = unique_key();
-        let request = |from: &str| Request::post("/pay").key(&key).header("origin", from).body("amount=1");
+        let request = |from: &str| {
+            Request::post("/pay")
+                .key(&key)
+                .header("origin", from)
+                .body("amount=1")
+        };
         let first = ask(&envoy, proto, &request("https://a.example")).await;
         assert!(first.ran(), "{first:?}");
         for from in ["https://a.example", "https://b.example"] {
             let replay = ask(&envoy, proto, &request(from)).await;
             assert_eq!((replay.is_replay(), &replay.body), (true, &first.body));
-            assert_eq!(replay.header_lines("access-control-allow-origin"), [from.as_bytes()], "{replay:?}");
+            assert_eq!(
+                replay.header_lines("access-control-allow-origin"),
+                [from.as_bytes()],
+                "{replay:?}"
+            );
             let exposed = replay.header_lines("access-control-expose-headers");
             assert_eq!(exposed, [b"idempotent-replayed, retry-after"], "{replay:?}");
         }
-        let refused = ask(&envoy, proto, &request("https://a.example").body("amount=2")).await;
+        let refused = ask(
+            &envoy,
+            proto,
+            &request("https://a.example").body("amount=2"),
+        )
+        .await;
         assert_eq!(refused.kind(), refusal(422, "mismatch"));
-        assert_eq!(refused.header("access-control-allow-origin"), Some("https://a.example"));
+        assert_eq!(
+            refused.header("access-control-allow-origin"),
+            Some("https://a.example")
+        );
         assert_eq!(origin.executions_of(&key), 1);
     }
 }
@@ -293,13 +375,20 @@ async fn a_body_that_a_later_filter_changed_is_replayed_as_it_was_delivered() {
              handle:body(true):setBytes('a longer body than before')
            end
          end");
-    let hello: &[u8] = b"\x1f\x8b\x08\0\0\0\0\0\0\x03\xcbH\xcd\xc9\xc9\x07\0\x86\xa6\x106\x05\0\0\0";
-    let (envoy, origin) = Envoy::builder().filters_after(vec![rewrite, decompressor]).with_origin().await;
+    let hello: &[u8] =
+        b"\x1f\x8b\x08\0\0\0\0\0\0\x03\xcbH\xcd\xc9\xc9\x07\0\x86\xa6\x106\x05\0\0\0";
+    let (envoy, origin) = Envoy::builder()
+        .filters_after(vec![rewrite, decompressor])
+        .with_origin()
+        .await;
     let packed = Reply::ok(hello).header("content-encoding", "gzip");
     origin.respond("/packed", packed);
     origin.respond("/rewritten", Reply::ok("short").header("x-rewrite", "1"));
     for proto in Protocol::BOTH {
-        for (path, text) in [("/packed", "hello"), ("/rewritten", "a longer body than before")] {
+        for (path, text) in [
+            ("/packed", "hello"),
+            ("/rewritten", "a longer body than before"),
+        ] {
             let what = format!("{proto:?} {path}");
             let (key, request) = new_payment(path);
             let mut client = Client::connect(envoy.addr(), proto).await;
@@ -308,10 +397,22 @@ async fn a_body_that_a_later_filter_changed_is_replayed_as_it_was_delivered() {
             for _ in 0..2 {
                 let replay = client.send(&request).await.unwrap();
                 assert!(replay.is_replay(), "{what}: {replay:?}");
-                assert_eq!((first.text().as_str(), replay.text().as_str()), (text, text), "{what}");
-                assert_eq!(replay.header("content-encoding"), None, "{what}: {replay:?}");
+                assert_eq!(
+                    (first.text().as_str(), replay.text().as_str()),
+                    (text, text),
+                    "{what}"
+                );
+                assert_eq!(
+                    replay.header("content-encoding"),
+                    None,
+                    "{what}: {replay:?}"
+                );
                 let length = text.len().to_string();
-                assert_eq!(replay.header_lines("content-length"), [length.as_bytes()], "{what}: {replay:?}");
+                assert_eq!(
+                    replay.header_lines("content-length"),
+                    [length.as_bytes()],
+                    "{what}: {replay:?}"
+                );
             }
             assert_eq!(origin.executions_of(&key), 1, "{what}");
         }
@@ -328,15 +429,23 @@ async fn route_retries_of_answers_run_a_request_again_and_safe_ones_do_not() {
         json!({"route": {"retry_policy": {"retry_on": on, "num_retries": 2,
         "retry_back_off": {"base_interval": "0.01s"}}}})
     };
-    let named =
-        [("5xx", retries("5xx")), ("safe", retries("connect-failure,refused-stream,reset-before-request"))];
+    let named = [
+        ("5xx", retries("5xx")),
+        (
+            "safe",
+            retries("connect-failure,refused-stream,reset-before-request"),
+        ),
+    ];
     let (envoy, origin) = Envoy::builder().routes(routes(&named)).with_origin().await;
     origin.respond("/busy", Reply::status(503));
     for proto in Protocol::BOTH {
         // The request runs three times under one claim. The first two outcomes are unknown, so the claim is
         // kept.
         let key = unique_key();
-        let request = Request::post("/busy").key(&key).header("x-route", "5xx").body("amount=1");
+        let request = Request::post("/busy")
+            .key(&key)
+            .header("x-route", "5xx")
+            .body("amount=1");
         assert_eq!(ask(&envoy, proto, &request).await.status, 503);
         assert_eq!(origin.executions_of(&key), 3, "{proto:?}");
         let (retry, _) = ask_until_decided(&envoy, proto, &request).await;
@@ -344,7 +453,10 @@ async fn route_retries_of_answers_run_a_request_again_and_safe_ones_do_not() {
         assert_eq!(origin.executions_of(&key), 3, "{proto:?}");
 
         let key = unique_key();
-        let request = Request::post("/busy").key(&key).header("x-route", "safe").body("amount=1");
+        let request = Request::post("/busy")
+            .key(&key)
+            .header("x-route", "safe")
+            .body("amount=1");
         for runs in 1..=2 {
             let (answer, _) = ask_until_decided(&envoy, proto, &request).await;
             assert_eq!(answer.kind(), (503, None), "{proto:?}");
@@ -366,30 +478,53 @@ async fn hedging_and_mirroring_send_more_than_one_request_for_one_claim() {
                 "hedge_policy": {"hedge_on_per_try_timeout": true}
             }}),
         ),
-        ("mirrored", json!({"route": {"request_mirror_policies": [{"cluster": "mirror"}]}})),
+        (
+            "mirrored",
+            json!({"route": {"request_mirror_policies": [{"cluster": "mirror"}]}}),
+        ),
     ];
     let mirror = Origin::start().await;
     let builder = Envoy::builder().routes(routes(&named));
-    let (envoy, origin) = builder.extra_cluster(cluster("mirror", mirror.addr(), false)).with_origin().await;
+    let (envoy, origin) = builder
+        .extra_cluster(cluster("mirror", mirror.addr(), false))
+        .with_origin()
+        .await;
     let slow = Barrier::new();
     origin.on("/slow", Behaviour::first_waits(&slow));
     for proto in Protocol::BOTH {
         let key = unique_key();
-        let request = Request::post("/slow").key(&key).header("x-route", "hedged").body("amount=1");
+        let request = Request::post("/slow")
+            .key(&key)
+            .header("x-route", "hedged")
+            .body("amount=1");
         let first = ask(&envoy, proto, &request).await;
         assert!(first.ran(), "{proto:?}: {first:?}");
         assert_eq!(origin.executions_of(&key), 2, "{proto:?}");
         let replay = ask(&envoy, proto, &request).await;
-        assert_eq!((replay.is_replay(), replay.body), (true, first.body), "{proto:?}");
+        assert_eq!(
+            (replay.is_replay(), replay.body),
+            (true, first.body),
+            "{proto:?}"
+        );
         assert_eq!(origin.executions_of(&key), 2, "{proto:?}");
 
         let key = unique_key();
-        let request = Request::post("/pay").key(&key).header("x-route", "mirrored").body("amount=1");
+        let request = Request::post("/pay")
+            .key(&key)
+            .header("x-route", "mirrored")
+            .body("amount=1");
         let first = ask(&envoy, proto, &request).await;
         mirror.wait_executions_of(&key, 1, PATIENCE).await;
         let replay = ask(&envoy, proto, &request).await;
-        assert_eq!((replay.is_replay(), replay.body), (true, first.body), "{proto:?}");
-        assert_eq!((origin.executions_of(&key), mirror.executions_of(&key)), (1, 1));
+        assert_eq!(
+            (replay.is_replay(), replay.body),
+            (true, first.body),
+            "{proto:?}"
+        );
+        assert_eq!(
+            (origin.executions_of(&key), mirror.executions_of(&key)),
+            (1, 1)
+        );
     }
     slow.open();
     envoy.assert_sound().await;

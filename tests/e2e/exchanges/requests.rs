@@ -34,11 +34,17 @@ async fn websocket_upgrades_and_connect_pass_promptly() {
         let key = unique_key();
         for _ in 0..2 {
             let request = Request::get("/ws").method(method).key(&key);
-            let request = request.header("upgrade", "websocket").header("connection", "Upgrade");
+            let request = request
+                .header("upgrade", "websocket")
+                .header("connection", "Upgrade");
             let mut client = H1::connect(envoy.addr()).await.unwrap();
             client.write_request(&request).await.unwrap();
             assert_eq!(client.read_head().await.unwrap().status, 101, "{method}");
-            assert_eq!(client.read_chunk().await.unwrap().unwrap(), b"hello", "{method}");
+            assert_eq!(
+                client.read_chunk().await.unwrap().unwrap(),
+                b"hello",
+                "{method}"
+            );
         }
         assert_eq!(origin.executions_of(&key), 2, "{method}");
     }
@@ -62,20 +68,36 @@ async fn websocket_upgrades_and_connect_pass_promptly() {
     );
     client.write_raw(connect.as_bytes()).await.unwrap();
     assert_eq!(client.read_head().await.unwrap().status, 200);
-    client.write_raw(b"GET /through HTTP/1.1\r\nhost: a\r\n\r\n").await.unwrap();
-    assert!(client.read_chunk().await.unwrap().unwrap().starts_with(b"HTTP/1.1 101"));
+    client
+        .write_raw(b"GET /through HTTP/1.1\r\nhost: a\r\n\r\n")
+        .await
+        .unwrap();
+    assert!(
+        client
+            .read_chunk()
+            .await
+            .unwrap()
+            .unwrap()
+            .starts_with(b"HTTP/1.1 101")
+    );
     assert_eq!(origin.executions(|seen| seen.path == "/through"), 1);
     assert_eq!(origin.executions(|_| true) - before, 1);
     assert_eq!(envoy.metric("executed").await, 0);
 }
 
-async fn extended_connect(addr: SocketAddr, key: &str) -> (::h2::SendStream<bytes::Bytes>, ::h2::RecvStream) {
+async fn extended_connect(
+    addr: SocketAddr,
+    key: &str,
+) -> (::h2::SendStream<bytes::Bytes>, ::h2::RecvStream) {
     let stream = TcpStream::connect(addr).await.unwrap();
     let (sender, connection) = ::h2::client::handshake(stream).await.unwrap();
     tokio::spawn(connection);
     let mut sender = sender.ready().await.unwrap();
     // The server's settings come first: without them extended CONNECT isn't allowed.
-    eventually("the settings", async || sender.is_extended_connect_protocol_enabled()).await;
+    eventually("the settings", async || {
+        sender.is_extended_connect_protocol_enabled()
+    })
+    .await;
     let request = http::Request::builder()
         .method("CONNECT")
         .uri("http://api.example.com/ws")
@@ -122,9 +144,17 @@ async fn the_routes_metadata_overrides_the_rules_matchers() {
             let request = Request::post(&format!("/{at}/")).key(&key).body("b");
             ask(&envoy, proto, &request).await;
             let answer = ask(&envoy, proto, &request).await;
-            let kind = if *runs == 0 { refusal(500, "misconfigured") } else { (200, None) };
+            let kind = if *runs == 0 {
+                refusal(500, "misconfigured")
+            } else {
+                (200, None)
+            };
             assert_eq!(answer.kind(), kind, "{metadata} {proto:?}: {answer:?}");
-            assert_eq!(answer.header(mark).is_some(), !mark.is_empty(), "{metadata} {proto:?}: {answer:?}");
+            assert_eq!(
+                answer.header(mark).is_some(),
+                !mark.is_empty(),
+                "{metadata} {proto:?}: {answer:?}"
+            );
             assert_eq!(origin.executions_of(&key), *runs, "{metadata} {proto:?}");
         }
     }
@@ -133,7 +163,9 @@ async fn the_routes_metadata_overrides_the_rules_matchers() {
 /// If Envoy's limit is lower, its own 413 comes first and no key is claimed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn envoys_own_limit_claims_nothing_either() {
-    let options = Envoy::builder().workers(1).per_connection_buffer_limit_bytes(32 << 10);
+    let options = Envoy::builder()
+        .workers(1)
+        .per_connection_buffer_limit_bytes(32 << 10);
     let (envoy, origin) = options.with_origin().await;
     for proto in Protocol::BOTH {
         let key = unique_key();
@@ -141,14 +173,35 @@ async fn envoys_own_limit_claims_nothing_either() {
         let small = Request::post(&path).key(&key).body("small");
         // On HTTP/2 the limit is that of the stream's window, which is far larger unless it is set.
         let large = small.clone().body(vec![b'x'; 17 << 20]).chunked(&[16_384]);
-        let large = if proto == Protocol::Http1 { large.body(vec![b'x'; 500_000]) } else { large };
+        let large = if proto == Protocol::Http1 {
+            large.body(vec![b'x'; 500_000])
+        } else {
+            large
+        };
         let answer = ask(&envoy, proto, &large).await;
         assert_eq!(answer.status, 413, "{proto:?}: {answer:?}");
         if proto == Protocol::Http1 {
-            assert_eq!(answer.header("x-idempotency-refusal"), None, "Envoy's own: {answer:?}");
-            envoy.wait_access_log(|line| line.starts_with("413 request_payload_too_large "), PATIENCE).await;
+            assert_eq!(
+                answer.header("x-idempotency-refusal"),
+                None,
+                "Envoy's own: {answer:?}"
+            );
+            envoy
+                .wait_access_log(
+                    |line| line.starts_with("413 request_payload_too_large "),
+                    PATIENCE,
+                )
+                .await;
         }
-        assert_eq!(origin.requests().iter().filter(|seen| seen.path == path).count(), 0, "{proto:?}");
+        assert_eq!(
+            origin
+                .requests()
+                .iter()
+                .filter(|seen| seen.path == path)
+                .count(),
+            0,
+            "{proto:?}"
+        );
         let first = ask(&envoy, proto, &small).await;
         assert_replayed(&envoy, &origin, proto, &small, &first).await;
     }
@@ -161,21 +214,38 @@ async fn envoys_own_limit_claims_nothing_either() {
 async fn every_encoding_of_no_body_is_one_request() {
     let (envoy, origin) = Envoy::builder().with_origin().await;
     let framings = [Framing::Length, Framing::NoLength, Framing::Chunks(vec![1])];
-    let ways = Protocol::BOTH.into_iter().flat_map(|proto| framings.clone().map(|framing| (proto, framing)));
+    let ways = Protocol::BOTH
+        .into_iter()
+        .flat_map(|proto| framings.clone().map(|framing| (proto, framing)));
     let ways: Vec<_> = ways.collect();
     for first in &ways {
         let key = unique_key();
         let send = async |(proto, framing): &(Protocol, Framing)| {
             let request = Request::post("/carts/1/cancel").key(&key);
-            ask(&envoy, *proto, &Request { framing: framing.clone(), ..request }).await
+            ask(
+                &envoy,
+                *proto,
+                &Request {
+                    framing: framing.clone(),
+                    ..request
+                },
+            )
+            .await
         };
         let executed = send(first).await;
         for again in &ways {
             let replay = send(again).await;
-            assert!(replay.replays(&executed), "{first:?}, then {again:?}: {replay:?}");
+            assert!(
+                replay.replays(&executed),
+                "{first:?}, then {again:?}: {replay:?}"
+            );
         }
         let seen = origin.requests().pop().unwrap();
-        assert_eq!((origin.executions_of(&key), seen.body.len()), (1, 0), "{first:?}");
+        assert_eq!(
+            (origin.executions_of(&key), seen.body.len()),
+            (1, 0),
+            "{first:?}"
+        );
     }
 }
 
@@ -196,19 +266,35 @@ async fn large_bodies_arrive_whole_and_duplicates_never_do() {
         ] {
             let key = unique_key();
             let body = rng.bytes(length);
-            let request =
-                Request { framing: framing.clone(), ..Request::post("/large").key(&key).body(&body) };
+            let request = Request {
+                framing: framing.clone(),
+                ..Request::post("/large").key(&key).body(&body)
+            };
             let first = ask(&envoy, proto, &request).await;
-            assert_eq!(first.status, 200, "{proto:?} {length} {framing:?}: {first:?}");
+            assert_eq!(
+                first.status, 200,
+                "{proto:?} {length} {framing:?}: {first:?}"
+            );
             assert_eq!(origin.executions_of(&key), 1);
-            assert!(origin.requests().pop().unwrap().body == body, "{proto:?} {length} {framing:?}");
+            assert!(
+                origin.requests().pop().unwrap().body == body,
+                "{proto:?} {length} {framing:?}"
+            );
             // Different chunking is still the same request.
             let again = request.clone().chunked(&[8192]);
             assert_replayed(&envoy, &origin, proto, &again, &first).await;
             // Only the last byte differs.
             let mut other = body.clone();
             *other.last_mut().unwrap() ^= 1;
-            let other = ask(&envoy, proto, &Request { body: other, ..request.clone() }).await;
+            let other = ask(
+                &envoy,
+                proto,
+                &Request {
+                    body: other,
+                    ..request.clone()
+                },
+            )
+            .await;
             assert_eq!(other.kind(), refusal(422, "mismatch"), "the last byte");
             assert_eq!(origin.executions_of(&key), 1);
         }
@@ -223,13 +309,24 @@ async fn large_bodies_arrive_whole_and_duplicates_never_do() {
             let mut request = held.clone();
             request.body.truncate(length);
             let is_same = length == held.body.len();
-            let kind = if is_same { refusal(409, "in-flight") } else { refusal(422, "mismatch") };
+            let kind = if is_same {
+                refusal(409, "in-flight")
+            } else {
+                refusal(422, "mismatch")
+            };
             assert_eq!(ask(&envoy, proto, &request).await.kind(), kind);
         }
     }
     assert_eq!(envoy.stat("cluster.origin.upstream_rq_total").await, before);
     barrier.open();
-    assert_replayed(&envoy, &origin, Protocol::Http2, &held, &first.finish().await.unwrap()).await;
+    assert_replayed(
+        &envoy,
+        &origin,
+        Protocol::Http2,
+        &held,
+        &first.finish().await.unwrap(),
+    )
+    .await;
 }
 
 /// A client that waits for 100 (Continue) gets it, and every answer, without a deadlock.
@@ -241,12 +338,20 @@ async fn expect_100_continue_does_not_deadlock() {
     let key = unique_key();
     let exchange = async |body: &'static str| {
         let mut stream = TcpStream::connect(envoy.addr()).await.unwrap();
-        let request = Request::payment(&key).header("expect", "100-continue").header("connection", "close");
+        let request = Request::payment(&key)
+            .header("expect", "100-continue")
+            .header("connection", "close");
         let whole = client::h1::encode(&request.body(body));
-        stream.write_all(whole.strip_suffix(body.as_bytes()).unwrap()).await.unwrap();
+        stream
+            .write_all(whole.strip_suffix(body.as_bytes()).unwrap())
+            .await
+            .unwrap();
         let mut interim = [0; 25];
         stream.read_exact(&mut interim).await.unwrap();
-        assert_eq!(String::from_utf8_lossy(&interim), "HTTP/1.1 100 Continue\r\n\r\n");
+        assert_eq!(
+            String::from_utf8_lossy(&interim),
+            "HTTP/1.1 100 Continue\r\n\r\n"
+        );
         stream.write_all(body.as_bytes()).await.unwrap();
         let mut answer = String::new();
         stream.read_to_string(&mut answer).await.unwrap();
@@ -257,7 +362,10 @@ async fn expect_100_continue_does_not_deadlock() {
     assert!(first.starts_with("HTTP/1.1 200 "), "{first}");
     assert_eq!(origin.executions_of(&key), 1);
     let again = within(exchange("b")).await.unwrap();
-    assert!(again.starts_with("HTTP/1.1 200 ") && again.contains("idempotent-replayed: true"), "{again}");
+    assert!(
+        again.starts_with("HTTP/1.1 200 ") && again.contains("idempotent-replayed: true"),
+        "{again}"
+    );
     let other = within(exchange("c")).await.unwrap();
     assert!(other.starts_with("HTTP/1.1 422 "), "{other}");
     assert_eq!(origin.executions_of(&key), 1);
@@ -270,7 +378,10 @@ async fn a_shadow_knows_a_body_that_it_does_not_hold() {
     let (envoy, origin) = Envoy::builder().plugin(plugin).with_origin().await;
     for (round, proto) in (1..).zip(Protocol::BOTH) {
         let body = Rng::new(round).bytes(100_000);
-        let request = Request::post("/pay").key(unique_key()).body(&body).chunked(&[1, 8191, 16_000]);
+        let request = Request::post("/pay")
+            .key(unique_key())
+            .body(&body)
+            .chunked(&[1, 8191, 16_000]);
         let mut other = request.clone();
         *other.body.last_mut().unwrap() ^= 1;
         for request in [&request, &request, &other] {
@@ -278,6 +389,8 @@ async fn a_shadow_knows_a_body_that_it_does_not_hold() {
             assert!(origin.requests().pop().unwrap().body == request.body);
         }
         envoy.wait_metric("shadow.replayed", round, PATIENCE).await;
-        envoy.wait_metric("shadow.mismatches", round, PATIENCE).await;
+        envoy
+            .wait_metric("shadow.mismatches", round, PATIENCE)
+            .await;
     }
 }

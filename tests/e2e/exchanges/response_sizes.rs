@@ -26,7 +26,11 @@ fn longest_body() -> Bytes {
 
 fn listener(name: &str, bound: Option<usize>, store: Store, commit: &str) -> ListenerSpec {
     let plugin = plugin_with(json!({"commit": commit}));
-    let plugin = if store == Store::Redis { on_redis(plugin, Pace::PATIENT) } else { plugin };
+    let plugin = if store == Store::Redis {
+        on_redis(plugin, Pace::PATIENT)
+    } else {
+        plugin
+    };
     let mut filter = FilterSpec::new(&format!("{store:?}-{commit}"), plugin);
     filter.vm_id = Some("sizes".to_owned());
     let mut listener = ListenerSpec::new(name, Some(filter));
@@ -42,18 +46,39 @@ fn listener(name: &str, bound: Option<usize>, store: Store, commit: &str) -> Lis
 }
 
 /// Requests each length twice from one listener.
-async fn try_every_length(envoy: SocketAddr, proto: Protocol, body: Bytes, what: String) -> Vec<String> {
+async fn try_every_length(
+    envoy: SocketAddr,
+    proto: Protocol,
+    body: Bytes,
+    what: String,
+) -> Vec<String> {
     let mut keys = Vec::new();
     let mut client = Client::connect(envoy, proto).await;
     for length in LENGTHS {
         for (writes, _) in WRITES {
             let what = format!("{what}: {length} bytes, {writes}");
             let key = unique_key();
-            let request = Request::post(&format!("/{writes}/{length}")).key(&key).body("amount=1");
-            let first = client.send(&request).await.unwrap_or_else(|error| panic!("{what}: {error:?}"));
-            assert!(first.status == 201 && first.body == body[..length], "{what}: {}", first.body.len());
-            let retry = client.send(&request).await.unwrap_or_else(|error| panic!("{what}: {error:?}"));
-            assert!(retry.status == 409 || retry.body == first.body, "{what}: {}", retry.status);
+            let request = Request::post(&format!("/{writes}/{length}"))
+                .key(&key)
+                .body("amount=1");
+            let first = client
+                .send(&request)
+                .await
+                .unwrap_or_else(|error| panic!("{what}: {error:?}"));
+            assert!(
+                first.status == 201 && first.body == body[..length],
+                "{what}: {}",
+                first.body.len()
+            );
+            let retry = client
+                .send(&request)
+                .await
+                .unwrap_or_else(|error| panic!("{what}: {error:?}"));
+            assert!(
+                retry.status == 409 || retry.body == first.body,
+                "{what}: {}",
+                retry.status
+            );
             keys.push(key);
         }
     }
@@ -76,7 +101,9 @@ async fn every_first_answer_arrives_whole() {
     }
     // This sets the size of Envoy's upstream reads.
     let large_reads: Value = json!({"per_connection_buffer_limit_bytes": 8 * KIB * KIB});
-    let mut builder = Envoy::builder().origin_addr(origin.addr()).cluster_patch(large_reads);
+    let mut builder = Envoy::builder()
+        .origin_addr(origin.addr())
+        .cluster_patch(large_reads);
     let mut names = Vec::new();
     for bound in BOUNDS {
         for store in Store::EACH {
@@ -88,11 +115,18 @@ async fn every_first_answer_arrives_whole() {
         }
     }
     let envoy = linked(builder, redis.addr(), Pace::PATIENT).start().await;
-    let clients = names.iter().flat_map(|name| Protocol::BOTH.map(|proto| (name, proto)));
+    let clients = names
+        .iter()
+        .flat_map(|name| Protocol::BOTH.map(|proto| (name, proto)));
     let clients: Vec<_> = clients
         .map(|(name, proto)| {
             let what = format!("{name} {proto:?}");
-            tokio::spawn(try_every_length(envoy.addr_of(name), proto, body.clone(), what))
+            tokio::spawn(try_every_length(
+                envoy.addr_of(name),
+                proto,
+                body.clone(),
+                what,
+            ))
         })
         .collect();
     for client in clients {

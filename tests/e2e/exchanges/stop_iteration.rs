@@ -29,10 +29,21 @@ async fn without_the_setting_a_body_is_refused_and_nothing_hangs() {
             let began = Instant::now();
             let answer = ask(&envoy, proto, &request).await;
             let took = began.elapsed();
-            assert_eq!(answer.kind(), refusal(408, "body-timeout"), "{what}: {answer:?}");
-            assert!(took >= Duration::from_millis(250) && took < Duration::from_secs(5), "{what}: {took:?}");
+            assert_eq!(
+                answer.kind(),
+                refusal(408, "body-timeout"),
+                "{what}: {answer:?}"
+            );
+            assert!(
+                took >= Duration::from_millis(250) && took < Duration::from_secs(5),
+                "{what}: {took:?}"
+            );
             refused += 1;
-            assert_eq!(envoy.metric("headers_stop_iteration_missing").await, refused, "{what}");
+            assert_eq!(
+                envoy.metric("headers_stop_iteration_missing").await,
+                refused,
+                "{what}"
+            );
             assert_eq!(origin.executions_of(&key), 0, "{what}");
             // Nothing was claimed: the same key without a body is no mismatch, and runs.
             let bodyless = Request::post("/pay").key(&key);
@@ -40,7 +51,11 @@ async fn without_the_setting_a_body_is_refused_and_nothing_hangs() {
             assert!(ask(&envoy, proto, &bodyless).await.is_replay(), "{what}");
         }
     }
-    assert!(envoy.log_contains("allow_on_headers_stop_iteration"), "{}", envoy.log_text());
+    assert!(
+        envoy.log_contains("allow_on_headers_stop_iteration"),
+        "{}",
+        envoy.log_text()
+    );
     assert!(origin.requests().iter().all(|seen| seen.body.is_empty()));
 }
 
@@ -51,19 +66,38 @@ async fn without_the_setting_the_head_alone_still_protects() {
     let (envoy, origin) = envoy(rule).await;
     let mut rng = Rng::new(3);
     for proto in Protocol::BOTH {
-        for (length, sizes) in [(0, None), (10, None), (3000, Some([1, 500].as_slice())), (900 << 10, None)] {
+        for (length, sizes) in [
+            (0, None),
+            (10, None),
+            (3000, Some([1, 500].as_slice())),
+            (900 << 10, None),
+        ] {
             let key = unique_key();
             let body = rng.bytes(length);
-            let request =
-                Request::post("/pay").key(&key).header("content-digest", "sha-256=:YQ==:").body(&body);
+            let request = Request::post("/pay")
+                .key(&key)
+                .header("content-digest", "sha-256=:YQ==:")
+                .body(&body);
             let request = sizes.map_or(request.clone(), |sizes| request.chunked(sizes));
             let what = format!("{proto:?} {length} {sizes:?}");
             let first = ask(&envoy, proto, &request).await;
-            assert!(first.ran() && origin.requests().pop().unwrap().body == body, "{what}: {first:?}");
+            assert!(
+                first.ran() && origin.requests().pop().unwrap().body == body,
+                "{what}: {first:?}"
+            );
             let again = ask(&envoy, proto, &request).await;
-            assert!(again.is_replay() && again.body == first.body, "{what}: {again:?}");
-            let other = request.without("content-digest").header("content-digest", "sha-256=:Yg==:");
-            assert_eq!(ask(&envoy, proto, &other).await.kind(), refusal(422, "mismatch"), "{what}");
+            assert!(
+                again.is_replay() && again.body == first.body,
+                "{what}: {again:?}"
+            );
+            let other = request
+                .without("content-digest")
+                .header("content-digest", "sha-256=:Yg==:");
+            assert_eq!(
+                ask(&envoy, proto, &other).await.kind(),
+                refusal(422, "mismatch"),
+                "{what}"
+            );
             assert_eq!(origin.executions_of(&key), 1, "{what}");
         }
     }

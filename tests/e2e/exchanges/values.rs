@@ -17,7 +17,10 @@ fn body() -> Value {
 }
 
 fn pay(key: &str, body: &str) -> Request {
-    Request::post("/pay").key(key).header("content-type", "application/json").body(body)
+    Request::post("/pay")
+        .key(key)
+        .header("content-type", "application/json")
+        .body(body)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -25,15 +28,23 @@ async fn a_retry_in_other_words_is_replayed_on_both_stores_inline_and_detached()
     for store in [Store::SharedData, Store::Redis] {
         let rule = json!({"fingerprint": {"body": body()}});
         for plugin in [plugin_with(rule.clone()), detached_plugin(rule)] {
-            let setup =
-                Deployment::start(store, plugin, |builder| with_execution(builder, &default_routes())).await;
+            let setup = Deployment::start(store, plugin, |builder| {
+                with_execution(builder, &default_routes())
+            })
+            .await;
             for proto in Protocol::BOTH {
                 let key = unique_key();
-                let send =
-                    async |request: &Request| send_once(setup.first().addr(), proto, request).await.unwrap();
+                let send = async |request: &Request| {
+                    send_once(setup.first().addr(), proto, request)
+                        .await
+                        .unwrap()
+                };
                 let first = send(&pay(&key, WRITTEN[0])).await;
                 assert_eq!((first.status, first.is_replay()), (200, false), "{first:?}");
-                assert_eq!(setup.origin.requests().pop().unwrap().body, WRITTEN[0].as_bytes());
+                assert_eq!(
+                    setup.origin.requests().pop().unwrap().body,
+                    WRITTEN[0].as_bytes()
+                );
                 for written in WRITTEN {
                     for request in [
                         pay(&key, written),
@@ -43,7 +54,10 @@ async fn a_retry_in_other_words_is_replayed_on_both_stores_inline_and_detached()
                         assert!(send(&request).await.is_replay(), "{request:?}");
                     }
                 }
-                assert_eq!(send(&pay(&key, OTHER)).await.kind(), refusal(422, "mismatch"));
+                assert_eq!(
+                    send(&pay(&key, OTHER)).await.kind(),
+                    refusal(422, "mismatch")
+                );
                 assert_eq!(setup.origin.executions_of(&key), 1);
             }
         }
@@ -58,7 +72,10 @@ async fn a_recipe_changes_under_load_and_only_other_requests_get_422() {
     let envoy = async |fingerprint: Value| {
         let mut plugin = on_redis(default_plugin(), Pace::PATIENT);
         plugin["rules"][0]["fingerprint"] = fingerprint;
-        let builder = Envoy::builder().workers(2).plugin(plugin).origin_addr(origin.addr());
+        let builder = Envoy::builder()
+            .workers(2)
+            .plugin(plugin)
+            .origin_addr(origin.addr());
         linked(builder, redis.addr(), Pace::PATIENT).start().await
     };
     let (old, changing, new) = tokio::join!(
@@ -74,15 +91,23 @@ async fn a_recipe_changes_under_load_and_only_other_requests_get_422() {
                 // Both Envoys make records, and both replay each of them.
                 let [first, other] = [addrs[number % 2], addrs[(number + 1) % 2]];
                 let send = async |addr, body| {
-                    send_once(addr, Protocol::BOTH[lane % 2], &pay(&key, body)).await.unwrap()
+                    send_once(addr, Protocol::BOTH[lane % 2], &pay(&key, body))
+                        .await
+                        .unwrap()
                 };
                 // Only records of the new recipe match a re-encoded body.
                 let retried = WRITTEN[usize::from(first == new)];
-                for (addr, body, is_replay) in
-                    [(first, WRITTEN[0], false), (other, retried, true), (first, retried, true)]
-                {
+                for (addr, body, is_replay) in [
+                    (first, WRITTEN[0], false),
+                    (other, retried, true),
+                    (first, retried, true),
+                ] {
                     let answer = send(addr, body).await;
-                    assert_eq!((answer.status, answer.is_replay()), (200, is_replay), "{answer:?}");
+                    assert_eq!(
+                        (answer.status, answer.is_replay()),
+                        (200, is_replay),
+                        "{answer:?}"
+                    );
                 }
                 assert_eq!(send(other, OTHER).await.kind(), refusal(422, "mismatch"));
                 assert_eq!(origin.executions_of(&key), 1, "{key}");

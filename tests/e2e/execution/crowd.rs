@@ -32,7 +32,13 @@ fn bootstrap(file: &str, origin: &Origin) -> Value {
 async fn send_payments(envoy: &Envoy) -> Vec<Payment> {
     let connections = all_at_once((0..CALLERS).map(|_| H2::connect(envoy.addr()))).await;
     let connections: Vec<_> = connections.into_iter().map(Result::unwrap).collect();
-    envoy.wait_stat("http.ingress.downstream_cx_active", CALLERS as u64, PATIENCE).await;
+    envoy
+        .wait_stat(
+            "http.ingress.downstream_cx_active",
+            CALLERS as u64,
+            PATIENCE,
+        )
+        .await;
 
     let mut payments = Vec::new();
     for (caller, connection) in connections.iter().enumerate() {
@@ -41,7 +47,11 @@ async fn send_payments(envoy: &Envoy) -> Vec<Payment> {
             let request = request.account(format!("caller-{caller}"));
             let mut stream = connection.open(&request, false).await.unwrap();
             stream.send_rest(&request).await.unwrap();
-            payments.push(Payment { key, request, stream });
+            payments.push(Payment {
+                key,
+                request,
+                stream,
+            });
         }
     }
 
@@ -49,7 +59,9 @@ async fn send_payments(envoy: &Envoy) -> Vec<Payment> {
 }
 
 fn open_files(envoy: &Envoy) -> usize {
-    std::fs::read_dir(format!("/proc/{}/fd", envoy.pid())).unwrap().count()
+    std::fs::read_dir(format!("/proc/{}/fd", envoy.pid()))
+        .unwrap()
+        .count()
 }
 
 /// `files_of_a_payment` is how many file descriptors a running payment may take.
@@ -63,7 +75,10 @@ async fn assert_all_run_at_once(mut bootstrap: Value, origin: &Origin, files_of_
     let payments = send_payments(&envoy).await;
     barrier.wait_arrived(PAYMENTS, PATIENCE).await;
     let taken_files = open_files(&envoy) - idle_files;
-    assert!(taken_files <= PAYMENTS * files_of_a_payment + OTHER_FILES, "{taken_files} files");
+    assert!(
+        taken_files <= PAYMENTS * files_of_a_payment + OTHER_FILES,
+        "{taken_files} files"
+    );
 
     // Nor do the executions use that limit up.
     assert!(ask(&envoy, Protocol::Http1, &Request::get("/")).await.ran());
@@ -75,11 +90,22 @@ async fn assert_all_run_at_once(mut bootstrap: Value, origin: &Origin, files_of_
         assert_eq!(origin.executions_of(&payment.key), 1);
     }
 
-    eventually("the connections to the execution listener have closed", async || {
-        envoy.stat("cluster.idempotency-execute.upstream_cx_active").await == 0
-    })
+    eventually(
+        "the connections to the execution listener have closed",
+        async || {
+            envoy
+                .stat("cluster.idempotency-execute.upstream_cx_active")
+                .await
+                == 0
+        },
+    )
     .await;
-    assert_eq!(envoy.stat("cluster.idempotency-execute.upstream_cx_total").await, PAYMENTS as u64);
+    assert_eq!(
+        envoy
+            .stat("cluster.idempotency-execute.upstream_cx_total")
+            .await,
+        PAYMENTS as u64
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -112,7 +138,11 @@ async fn the_native_module_protects_a_payment_that_finds_the_backlog_of_its_sock
     let mut refused = Vec::new();
     for mut payment in send_payments(&envoy).await {
         let response = payment.stream.response().await.unwrap();
-        assert_eq!(origin.executions_of(&payment.key), usize::from(response.ran()), "{response:?}");
+        assert_eq!(
+            origin.executions_of(&payment.key),
+            usize::from(response.ran()),
+            "{response:?}"
+        );
         if !response.ran() {
             assert_eq!(response.kind(), refusal(503, "execution-unavailable"));
             refused.push(payment);

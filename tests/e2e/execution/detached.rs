@@ -38,11 +38,17 @@ impl Kind {
     pub const BOTH: [Self; 2] = [Self::Listener, Self::Direct];
 
     pub fn with_each_protocol() -> impl Iterator<Item = (Self, Protocol)> {
-        Self::BOTH.into_iter().flat_map(|kind| Protocol::BOTH.map(|proto| (kind, proto)))
+        Self::BOTH
+            .into_iter()
+            .flat_map(|kind| Protocol::BOTH.map(|proto| (kind, proto)))
     }
 
     pub fn of(self, request: Request) -> Request {
-        if self == Self::Direct { request.authority(DIRECT_HOST) } else { request }
+        if self == Self::Direct {
+            request.authority(DIRECT_HOST)
+        } else {
+            request
+        }
     }
 
     fn payment(self, path: &str) -> (String, Request) {
@@ -51,7 +57,12 @@ impl Kind {
     }
 
     /// A client has left, and its execution waits at the barrier.
-    async fn leave(self, envoy: &Envoy, origin: &Origin, proto: Protocol) -> (String, Request, Barrier) {
+    async fn leave(
+        self,
+        envoy: &Envoy,
+        origin: &Origin,
+        proto: Protocol,
+    ) -> (String, Request, Barrier) {
         let (key, barrier) = (unique_key(), Barrier::new());
         let path = format!("/held/{key}");
         origin.on(&path, Behaviour::first_waits(&barrier));
@@ -59,13 +70,21 @@ impl Kind {
         let pending = begin(envoy, proto, &request).await;
         barrier.wait_arrived(1, PATIENCE).await;
         pending.abort();
-        envoy.wait_access_log(|line| line.contains(&key) && line.contains(" executing "), PATIENCE).await;
+        envoy
+            .wait_access_log(
+                |line| line.contains(&key) && line.contains(" executing "),
+                PATIENCE,
+            )
+            .await;
         (key, request, barrier)
     }
 }
 
 fn builder(origin: &Origin, plugin: Value) -> envoy::Builder {
-    let builder = Envoy::builder().workers(4).plugin(with_direct_rule(plugin)).origin_addr(origin.addr());
+    let builder = Envoy::builder()
+        .workers(4)
+        .plugin(with_direct_rule(plugin))
+        .origin_addr(origin.addr());
     with_execution(builder, &default_routes())
 }
 
@@ -75,10 +94,14 @@ async fn on_each_store(
     rule: Value,
     change: impl Fn(envoy::Builder) -> envoy::Builder,
 ) -> Vec<(&'static str, Envoy, Option<Redis>)> {
-    let embedded = change(builder(origin, detached_plugin(rule.clone()))).start().await;
+    let embedded = change(builder(origin, detached_plugin(rule.clone())))
+        .start()
+        .await;
     let redis = Redis::start().await;
     let shared = builder(origin, on_redis(detached_plugin(rule), Pace::PATIENT));
-    let shared = change(linked(shared, redis.addr(), Pace::PATIENT)).start().await;
+    let shared = change(linked(shared, redis.addr(), Pace::PATIENT))
+        .start()
+        .await;
     vec![("embedded", embedded, None), ("redis", shared, Some(redis))]
 }
 
@@ -101,10 +124,21 @@ async fn a_detached_request_is_executed_once_answered_and_replayed() {
             let key = unique_key();
             let request = kind.of(Request::payment(&key));
             let first = ask(&envoy, proto, &request).await;
-            assert_eq!((first.status, first.header("x-made")), (201, Some("1")), "{what}: {first:?}");
-            assert!(first.header_lines("idempotent-replayed").is_empty(), "{what}");
+            assert_eq!(
+                (first.status, first.header("x-made")),
+                (201, Some("1")),
+                "{what}: {first:?}"
+            );
+            assert!(
+                first.header_lines("idempotent-replayed").is_empty(),
+                "{what}"
+            );
             let again = ask(&envoy, proto, &request).await;
-            assert_eq!((again.status, &again.body, again.is_replay()), (201, &first.body, true), "{what}");
+            assert_eq!(
+                (again.status, &again.body, again.is_replay()),
+                (201, &first.body, true),
+                "{what}"
+            );
             let mut lines = first.headers.iter().chain(&again.headers);
             assert!(
                 !lines.any(|(name, _)| name.starts_with(b"x-idempotency")),
@@ -116,12 +150,29 @@ async fn a_detached_request_is_executed_once_answered_and_replayed() {
         }
         assert_eq!(envoy.metric("detached").await, 4, "{store}");
         assert_eq!(envoy.metric("executed").await, 4, "{store}");
-        assert_eq!(envoy.stat(&format!("cluster.{CLUSTER}.upstream_rq_total")).await, 2, "{store}");
+        assert_eq!(
+            envoy
+                .stat(&format!("cluster.{CLUSTER}.upstream_rq_total"))
+                .await,
+            2,
+            "{store}"
+        );
         assert_eq!(envoy.metric("unexpected_events").await, 0, "{store}");
-        let line = envoy.wait_access_log(|line| line.contains(" executed rule=payments"), PATIENCE).await;
+        let line = envoy
+            .wait_access_log(|line| line.contains(" executed rule=payments"), PATIENCE)
+            .await;
         // Envoy accepts details only for local replies.
-        let details = if native::is_asked_for(0) { "" } else { "idempotency_executed" };
-        assert!(line.starts_with(&format!("201 {details} executed rule=payments attempt=1 key=")), "{line}");
+        let details = if native::is_asked_for(0) {
+            ""
+        } else {
+            "idempotency_executed"
+        };
+        assert!(
+            line.starts_with(&format!(
+                "201 {details} executed rule=payments attempt=1 key="
+            )),
+            "{line}"
+        );
         envoy.settled().await;
     }
 }
@@ -136,21 +187,46 @@ async fn a_client_that_leaves_gets_its_result_on_retry() {
             let what = format!("{store} {kind:?} {proto:?}");
             // Before: half of the body was sent, nothing is claimed, and the retry is the first execution.
             let (key, request) = kind.payment("/before");
-            Client::connect(envoy.addr(), proto).await.leave_within_the_body(&request).await.unwrap();
-            envoy.wait_access_log(|line| line.contains("/before") && line.starts_with("0 "), PATIENCE).await;
+            Client::connect(envoy.addr(), proto)
+                .await
+                .leave_within_the_body(&request)
+                .await
+                .unwrap();
+            envoy
+                .wait_access_log(
+                    |line| line.contains("/before") && line.starts_with("0 "),
+                    PATIENCE,
+                )
+                .await;
             let first = ask_until_decided(&envoy, proto, &request).await.0;
-            assert_eq!((first.status, first.is_replay()), (200, false), "{what}: {first:?}");
+            assert_eq!(
+                (first.status, first.is_replay()),
+                (200, false),
+                "{what}: {first:?}"
+            );
             assert_eq!(origin.executions_of(&key), 1, "{what}");
 
             // During: the upstream works on, duplicates are in flight, and then there is a replay.
             let (key, request, barrier) = kind.leave(&envoy, &origin, proto).await;
-            assert_eq!(ask(&envoy, proto, &request).await.kind(), refusal(409, "in-flight"), "{what}");
+            assert_eq!(
+                ask(&envoy, proto, &request).await.kind(),
+                refusal(409, "in-flight"),
+                "{what}"
+            );
             barrier.open();
             let replay = ask_until_decided(&envoy, proto, &request).await.0;
-            assert_eq!((replay.status, replay.is_replay()), (200, true), "{what}: {replay:?}");
+            assert_eq!(
+                (replay.status, replay.is_replay()),
+                (200, true),
+                "{what}: {replay:?}"
+            );
             assert_eq!(origin.executions_of(&key), 1, "{what}");
             gone += 1;
-            assert_eq!(envoy.metric("finished_without_client").await, gone, "{what}");
+            assert_eq!(
+                envoy.metric("finished_without_client").await,
+                gone,
+                "{what}"
+            );
 
             // After: the client stops reading after the response headers.
             let key = unique_key();
@@ -196,9 +272,13 @@ async fn two_thousand_clients_that_leave_at_once_are_bounded_and_orphan_nothing(
     // An upstream that accepts 2,000 connections at once takes its time on a busy machine.
     let patient = json!({"connect_timeout": "30s", "circuit_breakers": {"thresholds": [
         {"max_connections": 100_000, "max_pending_requests": 100_000, "max_requests": 100_000}]}});
-    let routes = vec![json!({"match": {"prefix": "/"}, "route": {"cluster": "origin", "timeout": "300s"}})];
-    let builder =
-        Envoy::builder().workers(4).plugin(plugin).origin_addr(origin.addr()).cluster_patch(patient);
+    let routes =
+        vec![json!({"match": {"prefix": "/"}, "route": {"cluster": "origin", "timeout": "300s"}})];
+    let builder = Envoy::builder()
+        .workers(4)
+        .plugin(plugin)
+        .origin_addr(origin.addr())
+        .cluster_patch(patient);
     let envoy = with_execution(builder, &routes).start().await;
     let keys: Vec<String> = (0..CLIENTS).map(|_| unique_key()).collect();
     let request = |key: &String| Request::post("/held").key(key).body("amount=1");
@@ -218,7 +298,8 @@ async fn two_thousand_clients_that_leave_at_once_are_bounded_and_orphan_nothing(
         pending.push((client, streams));
     }
     let settled_clients = poll_until(PATIENCE, "every request runs or is refused", async || {
-        let refused = envoy.metric("execution_unavailable").await + envoy.metric("over_share").await;
+        let refused =
+            envoy.metric("execution_unavailable").await + envoy.metric("over_share").await;
         let refused = refused as usize;
         (barrier.arrived() + refused == CLIENTS).then_some(refused)
     })
@@ -226,23 +307,38 @@ async fn two_thousand_clients_that_leave_at_once_are_bounded_and_orphan_nothing(
     let running = barrier.arrived();
     // One caller gets three quarters of the room.
     assert!(running >= 300, "{running} run");
-    assert!(envoy.metric("detached_bytes").await <= 4 * room, "{running} run");
+    assert!(
+        envoy.metric("detached_bytes").await <= 4 * room,
+        "{running} run"
+    );
     for (_client, streams) in pending {
         streams.into_iter().for_each(H2Stream::reset);
     }
     eventually("every client is gone", async || {
-        let gone = envoy.access_log_lines().iter().filter(|line| line.contains(" executing ")).count();
+        let gone = envoy
+            .access_log_lines()
+            .iter()
+            .filter(|line| line.contains(" executing "))
+            .count();
         gone == running
     })
     .await;
     barrier.open();
     envoy.settled().await;
-    assert_eq!(envoy.metric("finished_without_client").await as usize, running);
+    assert_eq!(
+        envoy.metric("finished_without_client").await as usize,
+        running
+    );
 
     // Every retry is a replay, or the first execution of what was refused.
     let mut replays = 0;
     for part in keys.chunks(100) {
-        let answers = burst(envoy.addr(), Protocol::Http2, part.iter().map(request).collect()).await;
+        let answers = burst(
+            envoy.addr(),
+            Protocol::Http2,
+            part.iter().map(request).collect(),
+        )
+        .await;
         for answer in answers {
             let answer = answer.unwrap();
             assert_eq!(answer.status, 200, "{answer:?}");
@@ -265,14 +361,17 @@ async fn two_thousand_clients_that_leave_at_once_are_bounded_and_orphan_nothing(
 async fn a_listener_update_lets_executions_end_or_marks_them_as_failed() {
     let origin = Origin::start().await;
     for (drain_time_s, ends_in_time) in [(600, true), (1, false)] {
-        for (store, mut envoy, _redis) in
-            on_each_store(&origin, json!({}), |builder| builder.drain_time_s(drain_time_s)).await
+        for (store, mut envoy, _redis) in on_each_store(&origin, json!({}), |builder| {
+            builder.drain_time_s(drain_time_s)
+        })
+        .await
         {
             let mut running = Vec::new();
             for kind in Kind::BOTH {
                 running.push((kind, kind.leave(&envoy, &origin, Protocol::Http1).await));
             }
-            let mut changed = with_direct_rule(detached_plugin(json!({"replay_header": "x-replayed"})));
+            let mut changed =
+                with_direct_rule(detached_plugin(json!({"replay_header": "x-replayed"})));
             if store == "redis" {
                 changed = on_redis(changed, Pace::PATIENT);
             }
@@ -296,7 +395,11 @@ async fn a_listener_update_lets_executions_end_or_marks_them_as_failed() {
                     assert_eq!(failed.json()["reason"], "reset", "{what}");
                     barrier.open();
                 }
-                assert_eq!(origin.executions(|seen| seen.key() == Some(key.as_bytes())), 1, "{what}");
+                assert_eq!(
+                    origin.executions(|seen| seen.key() == Some(key.as_bytes())),
+                    1,
+                    "{what}"
+                );
             }
         }
     }
@@ -313,21 +416,32 @@ async fn a_drained_envoy_ends_what_it_executes() {
         .main(|main| main.listener_patch = json!({"traffic_direction": "INBOUND"}))
         .start()
         .await;
-    let other = linked(builder(&origin, plugin()), redis.addr(), Pace::PATIENT).start().await;
+    let other = linked(builder(&origin, plugin()), redis.addr(), Pace::PATIENT)
+        .start()
+        .await;
     let mut running = Vec::new();
     for kind in Kind::BOTH {
         running.push(kind.leave(&drained, &origin, Protocol::Http1).await);
     }
     drained.admin_post("/drain_listeners?inboundonly").await;
     eventually("nothing new is taken", async || {
-        Client::try_connect(drained.addr(), Protocol::Http1).await.is_err()
+        Client::try_connect(drained.addr(), Protocol::Http1)
+            .await
+            .is_err()
     })
     .await;
     for (key, request, barrier) in running {
-        assert_eq!(ask(&other, Protocol::Http1, &request).await.kind(), refusal(409, "in-flight"));
+        assert_eq!(
+            ask(&other, Protocol::Http1, &request).await.kind(),
+            refusal(409, "in-flight")
+        );
         barrier.open();
         let replay = ask_until_decided(&other, Protocol::Http1, &request).await.0;
-        assert_eq!((replay.status, replay.is_replay()), (200, true), "{replay:?}");
+        assert_eq!(
+            (replay.status, replay.is_replay()),
+            (200, true),
+            "{replay:?}"
+        );
         assert_eq!(origin.executions_of(&key), 1);
     }
 }
@@ -336,31 +450,59 @@ async fn a_drained_envoy_ends_what_it_executes() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_missing_unknown_or_looping_execution_listener_is_refused_and_named() {
     let origin = Origin::start().await;
-    let plain = |plugin: Value| Envoy::builder().workers(2).plugin(plugin).origin_addr(origin.addr());
-    let missing = plain(detached_plugin(json!({}))).extra_cluster(execution_cluster()).internal_listeners();
+    let plain = |plugin: Value| {
+        Envoy::builder()
+            .workers(2)
+            .plugin(plugin)
+            .origin_addr(origin.addr())
+    };
+    let missing = plain(detached_plugin(json!({})))
+        .extra_cluster(execution_cluster())
+        .internal_listeners();
     let unknown = plain(detached_plugin(json!({})));
     let nobody = plain(detached_plugin(json!({})))
         .extra_cluster(json!({"name": CLUSTER, "load_assignment": {"cluster_name": CLUSTER}}));
     let filter = FilterSpec::new("idempotency", detached_plugin(json!({})));
-    let looping =
-        with_changed_execution(plain(detached_plugin(json!({}))), &default_routes(), |name, part| {
+    let looping = with_changed_execution(
+        plain(detached_plugin(json!({}))),
+        &default_routes(),
+        |name, part| {
             if name == "listener" {
                 *part = execution_listener(&default_routes(), json!([filter.to_json()]));
             }
-        });
+        },
+    );
     for (name, builder, text) in [
         ("missing", missing, "execute_cluster can't be reached"),
-        ("unknown", unknown, "execute_cluster names no cluster of this Envoy"),
+        (
+            "unknown",
+            unknown,
+            "execute_cluster names no cluster of this Envoy",
+        ),
         ("nobody", nobody, "execute_cluster can't be reached"),
-        ("looping", looping, "the execution listener leads back into this filter"),
+        (
+            "looping",
+            looping,
+            "the execution listener leads back into this filter",
+        ),
     ] {
         let envoy = builder.start().await;
         for proto in Protocol::BOTH {
             let key = unique_key();
             for _ in 0..2 {
-                let refused = ask_until_decided(&envoy, proto, &Request::payment(&key)).await.0;
-                assert_eq!(refused.kind(), refusal(503, "execution-unavailable"), "{name} {proto:?}");
-                assert_eq!(refused.header("x-idempotency-refusal"), Some("execution-unavailable"), "{name}");
+                let refused = ask_until_decided(&envoy, proto, &Request::payment(&key))
+                    .await
+                    .0;
+                assert_eq!(
+                    refused.kind(),
+                    refusal(503, "execution-unavailable"),
+                    "{name} {proto:?}"
+                );
+                assert_eq!(
+                    refused.header("x-idempotency-refusal"),
+                    Some("execution-unavailable"),
+                    "{name}"
+                );
             }
             assert_eq!(origin.executions_of(&key), 0, "{name} {proto:?}");
         }
@@ -375,8 +517,15 @@ async fn a_missing_unknown_or_looping_execution_listener_is_refused_and_named() 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_large_answer_is_delivered_and_not_kept() {
     let origin = Origin::start().await;
-    let body: Vec<u8> = (0..5 * 1024 * 1024_u32).map(|index| (index % 251) as u8).collect();
-    origin.respond("/large", Reply::status(201).header("location", "/pay/1").chunk(body.clone()));
+    let body: Vec<u8> = (0..5 * 1024 * 1024_u32)
+        .map(|index| (index % 251) as u8)
+        .collect();
+    origin.respond(
+        "/large",
+        Reply::status(201)
+            .header("location", "/pay/1")
+            .chunk(body.clone()),
+    );
     for (store, envoy, _redis) in on_each_store(&origin, json!({}), |builder| builder).await {
         for kind in Kind::BOTH {
             let (key, request) = kind.payment("/large");
@@ -401,7 +550,8 @@ async fn a_large_answer_is_delivered_and_not_kept() {
 async fn an_execution_without_a_whole_answer_is_unknown() {
     let origin = RawOrigin::start(RawReply::hang()).await;
     let rule = json!({"execute_timeout": "1s"});
-    let routes = vec![json!({"match": {"prefix": "/"}, "route": {"cluster": "origin", "timeout": "300s"}})];
+    let routes =
+        vec![json!({"match": {"prefix": "/"}, "route": {"cluster": "origin", "timeout": "300s"}})];
     let builder = Envoy::builder()
         .workers(2)
         .plugin(with_direct_rule(detached_plugin(rule)))
@@ -411,14 +561,25 @@ async fn an_execution_without_a_whole_answer_is_unknown() {
         (RawReply::hang(), 504, "timeout"),
         (RawReply::reset_before_response(), 503, "reset"),
         (RawReply::truncated(100, b"half", End::Close), 502, "reset"),
-        (RawReply::truncated(100, b"half", End::HangForever), 504, "timeout"),
+        (
+            RawReply::truncated(100, b"half", End::HangForever),
+            504,
+            "timeout",
+        ),
     ] {
         let what = format!("{reply:?}");
         origin.set(reply);
-        for (kind, client_stays) in Kind::BOTH.into_iter().flat_map(|kind| [(kind, true), (kind, false)]) {
+        for (kind, client_stays) in Kind::BOTH
+            .into_iter()
+            .flat_map(|kind| [(kind, true), (kind, false)])
+        {
             let what = format!("{kind:?} {what}");
             // Only the execution listener responds with Envoy's own 503.
-            let status = if kind == Kind::Direct && status == 503 { 502 } else { status };
+            let status = if kind == Kind::Direct && status == 503 {
+                502
+            } else {
+                status
+            };
             let key = unique_key();
             let request = kind.of(Request::payment(&key));
             let pending = begin(&envoy, Protocol::Http1, &request).await;
@@ -434,7 +595,11 @@ async fn an_execution_without_a_whole_answer_is_unknown() {
             }
             let retry = ask_until_decided(&envoy, Protocol::Http1, &request).await.0;
             assert_eq!(retry.kind(), refusal(424, "failed"), "{what}");
-            assert_eq!(retry.json()["reason"], reason, "{what}, client stays: {client_stays}");
+            assert_eq!(
+                retry.json()["reason"],
+                reason,
+                "{what}, client stays: {client_stays}"
+            );
             assert_eq!(origin.executions_of(&key), 1, "{what}");
         }
     }
@@ -445,21 +610,35 @@ async fn an_execution_without_a_whole_answer_is_unknown() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_redirect_inside_the_execution_is_followed_and_never_released() {
     let origin = Origin::start().await;
-    origin.respond("/first", Reply::status(302).header("location", "http://api.example.com/second"));
+    origin.respond(
+        "/first",
+        Reply::status(302).header("location", "http://api.example.com/second"),
+    );
     origin.respond("/second", Reply::status(503).chunk("busy"));
     let routes = vec![json!({"match": {"prefix": "/"}, "route": {
         "cluster": "origin",
         "internal_redirect_policy": {"max_internal_redirects": 3, "redirect_response_codes": [302]},
     }})];
-    let builder = Envoy::builder().workers(2).plugin(detached_plugin(json!({}))).origin_addr(origin.addr());
+    let builder = Envoy::builder()
+        .workers(2)
+        .plugin(detached_plugin(json!({})))
+        .origin_addr(origin.addr());
     let envoy = with_execution(builder, &routes).start().await;
     let (key, request) = new_payment("/first");
     let first = ask(&envoy, Protocol::Http1, &request).await;
-    assert_eq!((first.status, first.body.as_slice()), (503, &b"busy"[..]), "{first:?}");
+    assert_eq!(
+        (first.status, first.body.as_slice()),
+        (503, &b"busy"[..]),
+        "{first:?}"
+    );
     let retry = ask(&envoy, Protocol::Http1, &request).await;
     assert_eq!(retry.kind(), refusal(424, "failed"));
     assert_eq!(retry.json()["reason"], "redirected");
-    assert_eq!(origin.executions(|seen| seen.key() == Some(key.as_bytes())), 2, "once each");
+    assert_eq!(
+        origin.executions(|seen| seen.key() == Some(key.as_bytes())),
+        2,
+        "once each"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -473,11 +652,23 @@ async fn a_client_that_has_waited_for_respond_timeout_gets_its_result_on_retry()
             let path = format!("/slow/{key}");
             origin.on(&path, Behaviour::first_waits(&barrier));
             let request = kind.of(Request::post(&path).key(&key).body("amount=1"));
-            assert_eq!(ask(&envoy, proto, &request).await.kind(), refusal(504, "in-flight"), "{what}");
-            assert_eq!(ask(&envoy, proto, &request).await.kind(), refusal(409, "in-flight"), "{what}");
+            assert_eq!(
+                ask(&envoy, proto, &request).await.kind(),
+                refusal(504, "in-flight"),
+                "{what}"
+            );
+            assert_eq!(
+                ask(&envoy, proto, &request).await.kind(),
+                refusal(409, "in-flight"),
+                "{what}"
+            );
             barrier.open();
             let replay = ask_until_decided(&envoy, proto, &request).await.0;
-            assert_eq!((replay.status, replay.is_replay()), (200, true), "{what}: {replay:?}");
+            assert_eq!(
+                (replay.status, replay.is_replay()),
+                (200, true),
+                "{what}: {replay:?}"
+            );
             assert_eq!(origin.executions_of(&key), 1, "{what}");
         }
         envoy.settled().await;

@@ -9,20 +9,35 @@ use testkit::*;
 
 /// What the upstream sees differently, and why.
 const REQUEST_DIFFERENCES: [(&str, &str); 4] = [
-    ("x-envoy-expected-rq-timeout-ms", "what is left of the route's time after a retry"),
-    ("transfer-encoding", "a callout knows the length of its body"),
+    (
+        "x-envoy-expected-rq-timeout-ms",
+        "what is left of the route's time after a retry",
+    ),
+    (
+        "transfer-encoding",
+        "a callout knows the length of its body",
+    ),
     ("content-length", "the same"),
     ("x-request-id", "new for every request"),
 ];
 
 /// What the client sees differently, and why.
 const RESPONSE_DIFFERENCES: [(&str, &str); 6] = [
-    ("connection", "Envoy closes an HTTP/1.1 connection after some failing statuses that it sends itself"),
-    ("transfer-encoding", "the whole answer is there before it is sent"),
+    (
+        "connection",
+        "Envoy closes an HTTP/1.1 connection after some failing statuses that it sends itself",
+    ),
+    (
+        "transfer-encoding",
+        "the whole answer is there before it is sent",
+    ),
     ("content-length", "the same"),
     ("date", "another second"),
     ("x-envoy-upstream-service-time", "a measurement"),
-    ("x-idempotency-refused-key", "each way is tried with a key of its own"),
+    (
+        "x-idempotency-refused-key",
+        "each way is tried with a key of its own",
+    ),
 ];
 
 /// The cases that depend on the route's timeout or retries, or get the filter's answer in place of Envoy's.
@@ -41,12 +56,24 @@ struct Case {
 
 fn case(name: &'static str, request: Request, reply: Reply) -> Case {
     let status = reply.status;
-    Case { name, request, reply: Some(reply), status, executions: 1 }
+    Case {
+        name,
+        request,
+        reply: Some(reply),
+        status,
+        executions: 1,
+    }
 }
 
 /// A case without a response from the origin.
 fn unanswered(name: &'static str, path: &str, status: u16, executions: usize) -> Case {
-    Case { name, request: Request::post(path).body("amount=1"), reply: None, status, executions }
+    Case {
+        name,
+        request: Request::post(path).body("amount=1"),
+        reply: None,
+        status,
+        executions,
+    }
 }
 
 fn every_byte(length: usize) -> Vec<u8> {
@@ -54,19 +81,45 @@ fn every_byte(length: usize) -> Vec<u8> {
 }
 
 fn cases() -> Vec<Case> {
-    let made = || Reply::status(201).header("content-type", "application/json").chunk("{\"id\":1}");
+    let made = || {
+        Reply::status(201)
+            .header("content-type", "application/json")
+            .chunk("{\"id\":1}")
+    };
     let post = |path: &str| Request::post(path).body("amount=1");
     let mut cases = vec![
         case("POST", post("/post"), made()),
         case("PATCH", post("/patch").method("PATCH"), made()),
         case("PUT", post("/put").method("PUT"), made()),
-        case("DELETE without a body", Request::new("DELETE", "/delete"), Reply::status(204)),
+        case(
+            "DELETE without a body",
+            Request::new("DELETE", "/delete"),
+            Reply::status(204),
+        ),
         case("no body", Request::post("/empty"), made()),
-        case("no body, no length", Request::post("/no-length").no_content_length(), made()),
+        case(
+            "no body, no length",
+            Request::post("/no-length").no_content_length(),
+            made(),
+        ),
         case("1 byte", Request::post("/one").body("x"), made()),
-        case("64 KiB", Request::post("/64k").body(every_byte(65_536)), made()),
-        case("the limit", Request::post("/limit").body(every_byte(1 << 20)), made()),
-        case("chunked", Request::post("/chunked").body(every_byte(30_000)).chunked(&[1, 8192, 3]), made()),
+        case(
+            "64 KiB",
+            Request::post("/64k").body(every_byte(65_536)),
+            made(),
+        ),
+        case(
+            "the limit",
+            Request::post("/limit").body(every_byte(1 << 20)),
+            made(),
+        ),
+        case(
+            "chunked",
+            Request::post("/chunked")
+                .body(every_byte(30_000))
+                .chunked(&[1, 8192, 3]),
+            made(),
+        ),
         case(
             "query and repeated lines",
             post("/query?b=2&a=1&b=%2F")
@@ -79,7 +132,10 @@ fn cases() -> Vec<Case> {
             "what a proxy before this one says",
             post("/forwarded")
                 .header("x-forwarded-for", "192.0.2.1, 192.0.2.2")
-                .header("traceparent", "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01")
+                .header(
+                    "traceparent",
+                    "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01",
+                )
                 .header("cookie", "a=b")
                 .header("authorization", "Bearer x")
                 .header("origin", "https://a.example"),
@@ -107,15 +163,35 @@ fn cases() -> Vec<Case> {
                 .header("content-type", "application/json")
                 .header("content-encoding", "gzip"),
         ),
-        case("chunked response", post("/chunked-response"), made().chunk("more").no_content_length()),
-        case("302", post("/redirect"), Reply::status(302).header("location", "/elsewhere")),
+        case(
+            "chunked response",
+            post("/chunked-response"),
+            made().chunk("more").no_content_length(),
+        ),
+        case(
+            "302",
+            post("/redirect"),
+            Reply::status(302).header("location", "/elsewhere"),
+        ),
         case("200 without a body", post("/empty-200"), Reply::status(200)),
-        case("304", post("/304"), Reply::status(304).header("etag", "\"1\"")),
-        case("over the limit", post("/large"), Reply::ok(every_byte(600_000))),
+        case(
+            "304",
+            post("/304"),
+            Reply::status(304).header("etag", "\"1\""),
+        ),
+        case(
+            "over the limit",
+            post("/large"),
+            Reply::ok(every_byte(600_000)),
+        ),
     ];
     for status in [400, 401, 404, 409, 429, 500, 503] {
         let path = format!("/status/{status}");
-        cases.push(case("a status", post(&path), Reply::status(status).header("x-why", "z").chunk("why")));
+        cases.push(case(
+            "a status",
+            post(&path),
+            Reply::status(status).header("x-why", "z").chunk("why"),
+        ));
     }
     let slow = Reply::echo(200).after(std::time::Duration::from_millis(300));
     cases.push(case("slow", post("/slow"), slow));
@@ -123,7 +199,11 @@ fn cases() -> Vec<Case> {
     cases.push(unanswered("time-out of the route", "/hang", 504, 1));
     cases.push(unanswered("no route", "/nowhere", 404, 0));
     cases.push(unanswered("an answer of the route", "/direct", 418, 0));
-    cases.push(case("a retry after a connect failure", post("/retried"), made()));
+    cases.push(case(
+        "a retry after a connect failure",
+        post("/retried"),
+        made(),
+    ));
     cases
 }
 
@@ -137,7 +217,9 @@ fn by_name(
         let name = String::from_utf8_lossy(name).to_lowercase();
         let is_skipped = kind == Kind::Direct && OF_THE_ROUTE.contains(&name.as_str());
         if !is_skipped && !differences.iter().any(|(listed, _)| *listed == name) {
-            map.entry(name).or_default().push(String::from_utf8_lossy(value).into_owned());
+            map.entry(name)
+                .or_default()
+                .push(String::from_utf8_lossy(value).into_owned());
         }
     }
     map
@@ -151,12 +233,17 @@ async fn inline_and_detached_look_the_same_to_both_sides() {
     let hanging = origin.hold("/hang");
     for case in cases() {
         if let Some(reply) = case.reply {
-            let path = case.request.path.split('?').next().unwrap_or_default().to_owned();
+            let path = case
+                .request
+                .path
+                .split('?')
+                .next()
+                .unwrap_or_default()
+                .to_owned();
             origin.respond(&path, reply);
         }
     }
-    let route =
-        |prefix: &str, action: serde_json::Value| json!({"match": {"prefix": prefix}, "route": action});
+    let route = |prefix: &str, action: serde_json::Value| json!({"match": {"prefix": prefix}, "route": action});
     let routes = vec![
         route("/refused", json!({"cluster": "refused"})),
         route("/hang", json!({"cluster": "origin", "timeout": "0.5s"})),
@@ -176,7 +263,8 @@ async fn inline_and_detached_look_the_same_to_both_sides() {
         }),
     ];
     let mut half = envoy::config::cluster("half", refused.addr(), false);
-    half["load_assignment"]["endpoints"] = envoy::config::endpoints(&[refused.addr(), origin.addr()]);
+    half["load_assignment"]["endpoints"] =
+        envoy::config::endpoints(&[refused.addr(), origin.addr()]);
     let rule = json!({"match": {"methods": ["POST", "PATCH", "PUT", "DELETE"]}, "trust_route_retries": true});
     let mut inline = detached_plugin(rule.clone());
     inline["rules"][0]["execution"] = json!("inline");
@@ -191,54 +279,95 @@ async fn inline_and_detached_look_the_same_to_both_sides() {
         .listener(ListenerSpec {
             routes: routes.clone(),
             per_connection_buffer_limit_bytes: Some(4 << 20),
-            ..ListenerSpec::new("inline", Some(FilterSpec::new("idempotency_inline", inline)))
+            ..ListenerSpec::new(
+                "inline",
+                Some(FilterSpec::new("idempotency_inline", inline)),
+            )
         });
-    let envoy = with_execution(with_direct_execution(builder), &routes).start().await;
+    let envoy = with_execution(with_direct_execution(builder), &routes)
+        .start()
+        .await;
 
     for (kind, proto) in Kind::with_each_protocol() {
-        let applies =
-            |case: &Case| kind == Kind::Listener || !NOT_DIRECT.contains(&case.request.path.as_str());
+        let applies = |case: &Case| {
+            kind == Kind::Listener || !NOT_DIRECT.contains(&case.request.path.as_str())
+        };
         for case in cases().into_iter().filter(applies) {
-            let what = format!("{} ({}), {kind:?} over {proto:?}", case.name, case.request.path);
+            let what = format!(
+                "{} ({}), {kind:?} over {proto:?}",
+                case.name, case.request.path
+            );
             let mut sides = Vec::new();
             for listener in ["inline", "main"] {
                 let key = unique_key();
                 let request = kind.of(case.request.clone().key(&key));
-                let answer = send_once(envoy.addr_of(listener), proto, &request).await.unwrap();
+                let answer = send_once(envoy.addr_of(listener), proto, &request)
+                    .await
+                    .unwrap();
                 assert_eq!(answer.status, case.status, "{what}, {listener}: {answer:?}");
-                eventually(&what, async || origin.executions_of(&key) == case.executions).await;
-                let mut seen: Vec<Seen> =
-                    origin.requests().into_iter().filter(|seen| seen.key() == Some(key.as_bytes())).collect();
-                let retry = send_once(envoy.addr_of(listener), proto, &request).await.unwrap();
+                eventually(&what, async || {
+                    origin.executions_of(&key) == case.executions
+                })
+                .await;
+                let mut seen: Vec<Seen> = origin
+                    .requests()
+                    .into_iter()
+                    .filter(|seen| seen.key() == Some(key.as_bytes()))
+                    .collect();
+                let retry = send_once(envoy.addr_of(listener), proto, &request)
+                    .await
+                    .unwrap();
                 sides.push((key, answer, seen.pop(), retry));
             }
-            let [(inline_key, inline, inline_seen, inline_retry), (key, detached, seen, retry)] =
-                <[_; 2]>::try_from(sides).ok().unwrap();
-            let lines = |response: &Response| by_name(&response.headers, &RESPONSE_DIFFERENCES, kind);
+            let [
+                (inline_key, inline, inline_seen, inline_retry),
+                (key, detached, seen, retry),
+            ] = <[_; 2]>::try_from(sides).ok().unwrap();
+            let lines =
+                |response: &Response| by_name(&response.headers, &RESPONSE_DIFFERENCES, kind);
             assert_eq!(lines(&inline), lines(&detached), "{what}");
             assert!(inline.body == detached.body, "{what}: the body");
             // Retries also get the same response.
             assert_eq!(inline_retry.kind(), retry.kind(), "{what}");
             assert_eq!(lines(&inline_retry), lines(&retry), "{what}: the retry");
-            assert_eq!(origin.executions_of(&inline_key), origin.executions_of(&key), "{what}");
+            assert_eq!(
+                origin.executions_of(&inline_key),
+                origin.executions_of(&key),
+                "{what}"
+            );
             match (inline_seen, seen) {
                 (None, None) => assert_eq!(case.executions, 0, "{what}"),
                 (Some(inline), Some(detached)) => {
-                    let head = |seen: &Seen| (seen.method.clone(), seen.path.clone(), seen.authority.clone());
+                    let head = |seen: &Seen| {
+                        (
+                            seen.method.clone(),
+                            seen.path.clone(),
+                            seen.authority.clone(),
+                        )
+                    };
                     assert_eq!(head(&inline), head(&detached), "{what}");
-                    assert!(inline.body == detached.body, "{what}: the body at the upstream");
+                    assert!(
+                        inline.body == detached.body,
+                        "{what}: the body at the upstream"
+                    );
                     let lines = |seen: &Seen, key: &str| {
                         let lines: Vec<_> = seen
                             .headers
                             .iter()
                             .filter(|(_, value)| value != key.as_bytes())
                             // Envoy adds its own address to what a native module sends.
-                            .filter(|(name, _)| !native::is_asked_for(0) || name != b"x-forwarded-for")
+                            .filter(|(name, _)| {
+                                !native::is_asked_for(0) || name != b"x-forwarded-for"
+                            })
                             .cloned()
                             .collect();
                         by_name(&lines, &REQUEST_DIFFERENCES, kind)
                     };
-                    assert_eq!(lines(&inline, &inline_key), lines(&detached, &key), "{what}");
+                    assert_eq!(
+                        lines(&inline, &inline_key),
+                        lines(&detached, &key),
+                        "{what}"
+                    );
                 }
                 (inline, detached) => panic!("{what}: {inline:?} and {detached:?}"),
             }

@@ -7,7 +7,8 @@ use testkit::envoy::config::{cluster, lua};
 use testkit::*;
 
 fn direct_plugin() -> Value {
-    let mut plugin = detached_plugin(json!({"execution": "detached_direct", "trust_route_retries": true}));
+    let mut plugin =
+        detached_plugin(json!({"execution": "detached_direct", "trust_route_retries": true}));
     plugin.as_object_mut().unwrap().remove("execute_cluster");
     plugin
 }
@@ -26,7 +27,10 @@ async fn a_direct_execution_goes_once_to_the_cluster_that_envoy_chose_and_mislea
         json!({"match": {"prefix": "/tier", "headers": [{"name": "x-tier"}]}, "route": {"cluster": "other"}}),
         json!({"match": {"prefix": "/tea"}, "direct_response": {"status": 418}}),
         json!({"match": {"prefix": "/moved"}, "redirect": {"path_redirect": "/pay", "response_code": "PERMANENT_REDIRECT"}}),
-        route("/weighted", json!({"weighted_clusters": {"clusters": weights}})),
+        route(
+            "/weighted",
+            json!({"weighted_clusters": {"clusters": weights}}),
+        ),
         route("/refused", json!({"cluster": "refused"})),
         route("/original", json!({"cluster": "original"})),
         json!({"match": {"safe_regex": {"regex": "/[^n].*"}}, "route": {"cluster": "origin"}}),
@@ -70,22 +74,43 @@ async fn a_direct_execution_goes_once_to_the_cluster_that_envoy_chose_and_mislea
         let first = ask(&envoy, Protocol::Http1, &request).await;
         let retry = ask_until_decided(&envoy, Protocol::Http1, &request).await.0;
         let runs = [origin.executions_of(&key), other.executions_of(&key)];
-        assert_eq!(([first.status, retry.status], runs), expected, "{path}: {first:?} {retry:?}");
+        assert_eq!(
+            ([first.status, retry.status], runs),
+            expected,
+            "{path}: {first:?} {retry:?}"
+        );
     }
     assert_eq!(envoy.metric("execution_unavailable").await, 4);
-    envoy.wait_log("the cluster of a route can't be reached", PATIENCE).await;
+    envoy
+        .wait_log("the cluster of a route can't be reached", PATIENCE)
+        .await;
 
     let (key, request) = new_payment("/caller");
-    ask(&envoy, Protocol::Http1, &request.header("x-forwarded-for", "192.0.2.1")).await;
-    let seen = origin.requests().into_iter().find(|seen| seen.key() == Some(key.as_bytes())).unwrap();
+    ask(
+        &envoy,
+        Protocol::Http1,
+        &request.header("x-forwarded-for", "192.0.2.1"),
+    )
+    .await;
+    let seen = origin
+        .requests()
+        .into_iter()
+        .find(|seen| seen.key() == Some(key.as_bytes()))
+        .unwrap();
     let value = |name: &str| {
-        let line = seen.headers.iter().find(|(found, _)| found == name.as_bytes());
+        let line = seen
+            .headers
+            .iter()
+            .find(|(found, _)| found == name.as_bytes());
         line.map(|(_, value)| String::from_utf8_lossy(value).into_owned())
     };
     assert_eq!(value("x-envoy-internal"), None);
     let forwarded = value("x-forwarded-for").unwrap();
     let hops: Vec<_> = forwarded.split(',').collect();
     // Envoy adds its own address to what a native module sends.
-    assert_eq!((hops[0], hops.len()), ("192.0.2.1", 1 + usize::from(native::is_asked_for(0))));
+    assert_eq!(
+        (hops[0], hops.len()),
+        ("192.0.2.1", 1 + usize::from(native::is_asked_for(0)))
+    );
     envoy.settled().await;
 }

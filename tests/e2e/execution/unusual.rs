@@ -12,11 +12,16 @@ pub const NATIVE_FILE: &str = "envoy/native.yaml";
 /// Moves the socket of the native module's execution listener into `folder`.
 pub fn move_socket(bootstrap: &mut Value, folder: &Scratch) {
     let socket = folder.path().join("execute.sock");
-    replace_text(bootstrap, "/tmp/idempotency-execute.sock", socket.to_str().unwrap());
+    replace_text(
+        bootstrap,
+        "/tmp/idempotency-execute.sock",
+        socket.to_str().unwrap(),
+    );
 }
 
 fn use_http2_to_the_service(bootstrap: &mut Value) {
-    let options = &mut bootstrap["static_resources"]["clusters"][0]["typed_extension_protocol_options"];
+    let options =
+        &mut bootstrap["static_resources"]["clusters"][0]["typed_extension_protocol_options"];
     options["envoy.extensions.upstreams.http.v3.HttpProtocolOptions"]["explicit_http_config"] =
         json!({"http2_protocol_options": {}});
 }
@@ -27,7 +32,10 @@ async fn assert_table(file: &str, to_service: Protocol, change: impl FnOnce(&mut
     widen_shipped_rules(&mut bootstrap);
     change(&mut bootstrap);
 
-    let envoy = Envoy::shipped(bootstrap.clone()).native(false).start().await;
+    let envoy = Envoy::shipped(bootstrap.clone())
+        .native(false)
+        .start()
+        .await;
     assert_like_plain_envoy(envoy.addr(), bootstrap, &service).await;
 }
 

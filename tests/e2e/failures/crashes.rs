@@ -13,13 +13,22 @@ const LEASE: Duration = Duration::from_millis(1500);
 const TRAP: (&str, &str) = ("x-test-fault", "trap");
 
 async fn trapping_envoy() -> (Envoy, Origin) {
-    Envoy::builder().workers(4).wasm(Wasm::TestHooks).plugin(leases("1500ms")).with_origin().await
+    Envoy::builder()
+        .workers(4)
+        .wasm(Wasm::TestHooks)
+        .plugin(leases("1500ms"))
+        .with_origin()
+        .await
 }
 
 /// The reloads of the VM so far.
 async fn reloads(envoy: &Envoy) -> u64 {
     let stats = envoy.stats("wasm.").await;
-    stats.iter().filter(|(name, _)| name.ends_with("vm_reload_success")).map(|(_, count)| count).sum()
+    stats
+        .iter()
+        .filter(|(name, _)| name.ends_with("vm_reload_success"))
+        .map(|(_, count)| count)
+        .sum()
 }
 
 pub fn traps(envoy: &Envoy) -> usize {
@@ -32,7 +41,9 @@ async fn all_alive(envoy: &Envoy) {
         let probes = vec![Request::get("/uncovered"); 8];
         let answers = burst(envoy.addr(), Protocol::Http1, probes).await;
         assert!(
-            answers.iter().all(|answer| matches!(answer, Ok(answer) if [200, 503].contains(&answer.status)))
+            answers
+                .iter()
+                .all(|answer| matches!(answer, Ok(answer) if [200, 503].contains(&answer.status)))
         );
         reloads(envoy).await as usize == traps(envoy)
     })
@@ -69,7 +80,11 @@ async fn crash_and_heal(envoy: &Envoy, origin: &Origin, proto: Protocol, crash: 
     all_alive(envoy).await;
     let before = traps(envoy);
     let claimed = Instant::now();
-    let crashed = Client::connect(envoy.addr(), proto).await.start(&first).await.unwrap();
+    let crashed = Client::connect(envoy.addr(), proto)
+        .await
+        .start(&first)
+        .await
+        .unwrap();
     eventually("the trap", async || traps(envoy) == before + 1).await;
     assert_eq!(origin.executions_of(&key), ran, "{what}");
 
@@ -81,10 +96,17 @@ async fn crash_and_heal(envoy: &Envoy, origin: &Origin, proto: Protocol, crash: 
             assert_eq!(answer.status, 503, "{what}: {answer:?}");
             continue;
         }
-        assert_eq!((answer.status, answer.problem_type().as_deref()), (409, Some("in-flight")), "{what}");
+        assert_eq!(
+            (answer.status, answer.problem_type().as_deref()),
+            (409, Some("in-flight")),
+            "{what}"
+        );
         refused += 1;
     }
-    assert!(refused >= 2, "{what}: only {refused} refusals within the lease");
+    assert!(
+        refused >= 2,
+        "{what}: only {refused} refusals within the lease"
+    );
     assert_eq!(origin.executions_of(&key), ran, "{what}");
 
     let healed = poll_until(PATIENCE, "the lease to run out", async || {
@@ -92,24 +114,47 @@ async fn crash_and_heal(envoy: &Envoy, origin: &Origin, proto: Protocol, crash: 
         (answer.problem_type().as_deref() != Some("in-flight")).then_some(answer)
     })
     .await;
-    assert!(claimed.elapsed() >= LEASE, "{what}: healed after {:?}", claimed.elapsed());
-    assert!(claimed.elapsed() < LEASE * 4, "{what}: healed after {:?}", claimed.elapsed());
+    assert!(
+        claimed.elapsed() >= LEASE,
+        "{what}: healed after {:?}",
+        claimed.elapsed()
+    );
+    assert!(
+        claimed.elapsed() < LEASE * 4,
+        "{what}: healed after {:?}",
+        claimed.elapsed()
+    );
     // The crashed request gets no response, or a bare 503.
     let crashed = tokio::time::timeout(Duration::from_millis(50), crashed.finish()).await;
-    assert!(!matches!(&crashed, Ok(Ok(answer)) if answer.status != 503), "{what}: {crashed:?}");
+    assert!(
+        !matches!(&crashed, Ok(Ok(answer)) if answer.status != 503),
+        "{what}: {crashed:?}"
+    );
     let again = ask(envoy, proto, &request).await;
     if path.starts_with("/retain") {
         for answer in [healed, again] {
-            assert_eq!(answer.kind(), refusal(424, "abandoned"), "{what}: {answer:?}");
+            assert_eq!(
+                answer.kind(),
+                refusal(424, "abandoned"),
+                "{what}: {answer:?}"
+            );
             assert_eq!(answer.header("retry-after"), None, "{what}");
         }
         assert_eq!(origin.executions_of(&key), ran, "{what}");
         return;
     }
-    assert_eq!((healed.status, healed.header("idempotent-replayed")), (200, None), "{what}: {healed:?}");
+    assert_eq!(
+        (healed.status, healed.header("idempotent-replayed")),
+        (200, None),
+        "{what}: {healed:?}"
+    );
     assert_eq!(origin.executions_of(&key), ran + 1, "{what}");
     let expected = vec![None; ran].into_iter().chain([Some("2".to_owned())]);
-    assert_eq!(attempts(origin, &key), expected.collect::<Vec<_>>(), "{what}");
+    assert_eq!(
+        attempts(origin, &key),
+        expected.collect::<Vec<_>>(),
+        "{what}"
+    );
     assert!(again.replays(&healed), "{what}: {again:?}");
     assert_eq!(origin.executions_of(&key), ran + 1, "{what}");
 }
@@ -121,7 +166,11 @@ async fn a_crash_between_claim_and_completion_heals_after_the_lease() {
     for path in ["/takeover", "/retain"] {
         let first_traps = |_: Seen, nth| async move {
             let reply = Reply::echo(200);
-            if nth == 1 { reply.header(TRAP.0, TRAP.1) } else { reply }
+            if nth == 1 {
+                reply.header(TRAP.0, TRAP.1)
+            } else {
+                reply
+            }
         };
         origin.on(&format!("{path}/response"), Behaviour::func(first_traps));
     }
@@ -129,7 +178,11 @@ async fn a_crash_between_claim_and_completion_heals_after_the_lease() {
     for (proto, crash, path) in [
         (Protocol::Http1, Crash::AtTheResponse, "/takeover/response"),
         (Protocol::Http2, Crash::AtTheResponse, "/retain/response"),
-        (Protocol::Http2, Crash::BeforeForwarding, "/takeover/request"),
+        (
+            Protocol::Http2,
+            Crash::BeforeForwarding,
+            "/takeover/request",
+        ),
         (Protocol::Http1, Crash::BeforeForwarding, "/retain/request"),
     ] {
         crash_and_heal(&envoy, &origin, proto, crash, path).await;
@@ -144,7 +197,10 @@ async fn a_crash_between_claim_and_completion_heals_after_the_lease() {
 /// Open connections of the main listener by worker.
 async fn connections_by_worker(envoy: &Envoy) -> BTreeMap<String, u64> {
     let stats = envoy.stats("listener.main.worker_").await;
-    stats.into_iter().filter(|(name, _)| name.ends_with(".downstream_cx_active")).collect()
+    stats
+        .into_iter()
+        .filter(|(name, _)| name.ends_with(".downstream_cx_active"))
+        .collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -166,7 +222,10 @@ async fn a_trap_on_one_worker_leaves_the_others_and_every_record_alone() {
         }
         barrier.wait_arrived(HELD, PATIENCE).await;
         let before = connections_by_worker(&envoy).await;
-        assert!(before.values().filter(|count| **count > 0).count() >= 2, "{before:?}");
+        assert!(
+            before.values().filter(|count| **count > 0).count() >= 2,
+            "{before:?}"
+        );
         assert_eq!(before.values().sum::<u64>(), HELD as u64);
 
         // Connect before sending the fault, to identify the worker.
@@ -176,17 +235,26 @@ async fn a_trap_on_one_worker_leaves_the_others_and_every_record_alone() {
             (after.values().sum::<u64>() == HELD as u64 + 1).then_some(after)
         })
         .await;
-        let trapped = before.keys().find(|name| before[*name] < after[*name]).expect("a worker");
+        let trapped = before
+            .keys()
+            .find(|name| before[*name] < after[*name])
+            .expect("a worker");
         let traps_before = traps(&envoy);
-        let fault = Request::post("/retain/victim").key(unique_key()).header(TRAP.0, TRAP.1);
+        let fault = Request::post("/retain/victim")
+            .key(unique_key())
+            .header(TRAP.0, TRAP.1);
         let answer = victim.send_within(&fault, Duration::from_secs(1)).await;
-        assert!(!matches!(&answer, Ok(answer) if answer.status != 503), "{answer:?}");
+        assert!(
+            !matches!(&answer, Ok(answer) if answer.status != 503),
+            "{answer:?}"
+        );
         eventually("the trap", async || traps(&envoy) > traps_before).await;
 
         barrier.open();
         let survivors = HELD - before[trapped] as usize;
-        let answers =
-            held.into_iter().map(|pending| tokio::time::timeout(Duration::from_secs(2), pending.finish()));
+        let answers = held
+            .into_iter()
+            .map(|pending| tokio::time::timeout(Duration::from_secs(2), pending.finish()));
         let mut finished = Vec::new();
         for (key, answer) in keys.iter().zip(all_at_once(answers).await) {
             match answer {
@@ -196,7 +264,11 @@ async fn a_trap_on_one_worker_leaves_the_others_and_every_record_alone() {
                 Ok(Err(_)) | Err(_) => {}
             }
         }
-        assert_eq!(finished.len(), survivors, "{proto:?}: {before:?}, {trapped} trapped");
+        assert_eq!(
+            finished.len(),
+            survivors,
+            "{proto:?}: {before:?}, {trapped} trapped"
+        );
         // Earlier records and those of other workers survive.
         for (key, answer) in finished {
             let replay = ask(&envoy, proto, &Request::post(&path).key(key)).await;
@@ -205,7 +277,10 @@ async fn a_trap_on_one_worker_leaves_the_others_and_every_record_alone() {
         }
         let replay = ask(&envoy, proto, &done).await;
         assert!(replay.replays(&first), "{replay:?}");
-        assert_eq!(origin.executions_of(done.value("idempotency-key").unwrap()), 1);
+        assert_eq!(
+            origin.executions_of(done.value("idempotency-key").unwrap()),
+            1
+        );
     }
     assert!(envoy.workers_that_served().await >= 2);
 }
@@ -214,8 +289,7 @@ async fn a_trap_on_one_worker_leaves_the_others_and_every_record_alone() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_upload_from_before_a_trap_does_no_harm_to_the_next_vm() {
     let filter = |name: &str| {
-        let plugin =
-            json!({"store": {"shared_data": {}}, "rules": [rule_for(name, json!({"lock_ttl": "4s"}))]});
+        let plugin = json!({"store": {"shared_data": {}}, "rules": [rule_for(name, json!({"lock_ttl": "4s"}))]});
         FilterSpec {
             vm_id: Some("filters".to_owned()),
             wasm: Wasm::TestHooks,
@@ -225,14 +299,27 @@ async fn an_upload_from_before_a_trap_does_no_harm_to_the_next_vm() {
         }
     };
     let [pay, upload] = ["pay", "upload"].map(filter);
-    let filters = [pay.reader(true), pay.behind_reader(), upload.behind_reader()].map(|it| it.to_json());
-    let builder = Envoy::builder().workers(1).without_filter().filters_before(filters.to_vec());
+    let filters = [
+        pay.reader(true),
+        pay.behind_reader(),
+        upload.behind_reader(),
+    ]
+    .map(|it| it.to_json());
+    let builder = Envoy::builder()
+        .workers(1)
+        .without_filter()
+        .filters_before(filters.to_vec());
     let (envoy, origin) = builder.with_origin().await;
     // Envoy handles the streams of one connection in their order.
     let client = H2::connect(envoy.addr()).await.unwrap();
     let mut upload = client.open(&new_payment("/upload").1, true).await.unwrap();
-    let _trapping =
-        client.open(&Request::post("/pay").key("trap").header(TRAP.0, TRAP.1), false).await.unwrap();
+    let _trapping = client
+        .open(
+            &Request::post("/pay").key("trap").header(TRAP.0, TRAP.1),
+            false,
+        )
+        .await
+        .unwrap();
     eventually("the trap", async || traps(&envoy) == 1).await;
 
     let barrier = Barrier::new();
@@ -247,6 +334,10 @@ async fn an_upload_from_before_a_trap_does_no_harm_to_the_next_vm() {
         Some(ask(&envoy, Protocol::Http2, &request).await).filter(|answer| answer.status != 409)
     })
     .await;
-    assert_eq!((origin.executions_of(&key), retry.is_replay()), (1, true), "{retry:?}");
+    assert_eq!(
+        (origin.executions_of(&key), retry.is_replay()),
+        (1, true),
+        "{retry:?}"
+    );
     assert!(!envoy.log_contains("panicked at"));
 }

@@ -23,13 +23,21 @@ async fn on(
     plugin: &Value,
     pace: Pace,
 ) -> Envoy {
-    let builder = Envoy::builder().native(native::is_asked_for(number)).origin_addr(origin.addr());
-    linked(builder.plugin(on_redis(plugin.clone(), pace)), redis, pace).start().await
+    let builder = Envoy::builder()
+        .native(native::is_asked_for(number))
+        .origin_addr(origin.addr());
+    linked(builder.plugin(on_redis(plugin.clone(), pace)), redis, pace)
+        .start()
+        .await
 }
 
 pub fn attempts(origin: &Origin, key: &str) -> Vec<Option<String>> {
-    let seen = origin.requests().into_iter().filter(|seen| seen.key() == Some(key.as_bytes()));
-    seen.map(|seen| seen.header("x-idempotency-attempt").map(str::to_owned)).collect()
+    let seen = origin
+        .requests()
+        .into_iter()
+        .filter(|seen| seen.key() == Some(key.as_bytes()));
+    seen.map(|seen| seen.header("x-idempotency-attempt").map(str::to_owned))
+        .collect()
 }
 
 async fn assert_failed(envoy: &Envoy, proto: Protocol, request: &Request, reason: &str) {
@@ -43,7 +51,11 @@ async fn run_each(envoy: &Envoy, origin: &Origin) -> Vec<(Protocol, &'static str
     let mut running = Vec::new();
     for proto in Protocol::BOTH {
         for rule in ["/takeover", "/retain"] {
-            running.push((proto, rule, Running::start(envoy, origin, proto, rule).await));
+            running.push((
+                proto,
+                rule,
+                Running::start(envoy, origin, proto, rule).await,
+            ));
         }
     }
     running
@@ -65,7 +77,12 @@ async fn assert_abandoned(
     } else {
         assert_eq!(answer.kind(), refusal(424, "abandoned"), "{answer:?}");
     }
-    assert_eq!(attempts(origin, request.value("idempotency-key").unwrap()), expected, "{}", request.path);
+    assert_eq!(
+        attempts(origin, request.value("idempotency-key").unwrap()),
+        expected,
+        "{}",
+        request.path
+    );
     (answer, refused)
 }
 
@@ -79,10 +96,15 @@ async fn each_store_gives_each_record_its_answer_on_every_envoy() {
         json!({"match": {"prefix": "/"}, "route": {"cluster": "origin", "timeout": "15s"}}),
     ];
     for store in Store::EACH {
-        let world =
-            Deployment::start(store, plugin_with(json!({})), |builder| builder.routes(routes.clone())).await;
+        let world = Deployment::start(store, plugin_with(json!({})), |builder| {
+            builder.routes(routes.clone())
+        })
+        .await;
         let origin = &world.origin;
-        origin.on("/busy", Behaviour::Sequence(vec![Reply::status(503), Reply::echo(200)]));
+        origin.on(
+            "/busy",
+            Behaviour::Sequence(vec![Reply::status(503), Reply::echo(200)]),
+        );
         for proto in Protocol::BOTH {
             let what = format!("{store:?} {proto:?}");
             let (first, other) = (world.first(), world.other());
@@ -92,7 +114,11 @@ async fn each_store_gives_each_record_its_answer_on_every_envoy() {
             let request = running.request.clone();
             for envoy in [other, first] {
                 for _ in 0..2 {
-                    assert_eq!(ask(envoy, proto, &request).await.kind(), refusal(409, "in-flight"), "{what}");
+                    assert_eq!(
+                        ask(envoy, proto, &request).await.kind(),
+                        refusal(409, "in-flight"),
+                        "{what}"
+                    );
                     let mismatch = ask(envoy, proto, &request.clone().body("amount=2")).await;
                     assert_eq!(mismatch.kind(), refusal(422, "mismatch"), "{what}");
                 }
@@ -106,10 +132,21 @@ async fn each_store_gives_each_record_its_answer_on_every_envoy() {
 
             // A duplicate never gets a success for an execution that later fails.
             let ((key, request), barrier) = (new_payment("/fails"), Barrier::new());
-            origin.on("/fails", Behaviour::Barrier(barrier.clone(), Reply::status(500)));
-            let pending = Client::connect(first.addr(), proto).await.start(&request).await.unwrap();
+            origin.on(
+                "/fails",
+                Behaviour::Barrier(barrier.clone(), Reply::status(500)),
+            );
+            let pending = Client::connect(first.addr(), proto)
+                .await
+                .start(&request)
+                .await
+                .unwrap();
             barrier.wait_arrived(1, PATIENCE).await;
-            assert_eq!(ask(other, proto, &request).await.kind(), refusal(409, "in-flight"), "{what}");
+            assert_eq!(
+                ask(other, proto, &request).await.kind(),
+                refusal(409, "in-flight"),
+                "{what}"
+            );
             barrier.open();
             assert_eq!(pending.finish().await.unwrap().status, 500, "{what}");
             for envoy in [other, first] {
@@ -148,18 +185,37 @@ async fn each_store_gives_each_record_its_answer_on_every_envoy() {
                 "idem:0",
                 "\"\\\"q\\\"\"",
             ]
-            .map(|key| if key.starts_with('"') { key.to_owned() } else { format!("{salt}{key}") });
+            .map(|key| {
+                if key.starts_with('"') {
+                    key.to_owned()
+                } else {
+                    format!("{salt}{key}")
+                }
+            });
             let mut bodies = std::collections::BTreeSet::new();
             for key in &keys {
-                let request = Request::post("/keys").account(&salt).key(key).body("amount=1");
+                let request = Request::post("/keys")
+                    .account(&salt)
+                    .key(key)
+                    .body("amount=1");
                 let first_answer = ask(first, proto, &request).await;
-                assert_eq!((first_answer.status, first_answer.is_replay()), (200, false), "{what} {key}");
+                assert_eq!(
+                    (first_answer.status, first_answer.is_replay()),
+                    (200, false),
+                    "{what} {key}"
+                );
                 assert!(bodies.insert(first_answer.body), "{what} {key}");
             }
             for key in &keys {
-                let request = Request::post("/keys").account(&salt).key(key).body("amount=1");
+                let request = Request::post("/keys")
+                    .account(&salt)
+                    .key(key)
+                    .body("amount=1");
                 let replay = ask(other, proto, &request).await;
-                assert!(replay.is_replay() && bodies.remove(&replay.body), "{what} {key}: {replay:?}");
+                assert!(
+                    replay.is_replay() && bodies.remove(&replay.body),
+                    "{what} {key}: {replay:?}"
+                );
             }
             assert_eq!(
                 origin.executions(|seen| seen.header("x-account-id") == Some(&salt)),
@@ -177,15 +233,17 @@ async fn each_store_gives_each_record_its_answer_on_every_envoy() {
 async fn two_hundred_duplicates_wait_for_one_execution_and_share_its_end() {
     const WAITERS: usize = 200;
     for store in Store::EACH {
-        let rule = plugin_with(json!({"in_flight": "wait", "wait_timeout": "60s", "lock_ttl": "60s"}));
+        let rule =
+            plugin_with(json!({"in_flight": "wait", "wait_timeout": "60s", "lock_ttl": "60s"}));
         let world = Deployment::start(store, rule, |builder| builder).await;
         for (round, status) in (1..).zip([500, 200]) {
             let what = format!("{store:?} {status}");
             let path = format!("/held/{status}");
             let barrier = Barrier::new();
-            world
-                .origin
-                .on(&path, Behaviour::Barrier(barrier.clone(), Reply::status(status).chunk("the end")));
+            world.origin.on(
+                &path,
+                Behaviour::Barrier(barrier.clone(), Reply::status(status).chunk("the end")),
+            );
             let (key, request) = new_payment(&path);
             let first = begin(world.first(), Protocol::Http1, &request).await;
             barrier.wait_arrived(1, PATIENCE).await;
@@ -206,7 +264,11 @@ async fn two_hundred_duplicates_wait_for_one_execution_and_share_its_end() {
             for answer in waiting {
                 let answer = answer.await.unwrap().unwrap();
                 if status == 200 {
-                    assert_eq!((answer.status, answer.is_replay()), (200, true), "{what}: {answer:?}");
+                    assert_eq!(
+                        (answer.status, answer.is_replay()),
+                        (200, true),
+                        "{what}: {answer:?}"
+                    );
                     assert_eq!(answer.text(), "the end", "{what}");
                 } else {
                     assert_eq!(answer.kind(), refusal(424, "failed"), "{what}: {answer:?}");
@@ -231,17 +293,22 @@ async fn a_claim_whose_envoy_died_before_it_forwarded_heals_after_its_lease() {
         on(redis.addr(), 1, &origin, &plugin, Pace::STEADY)
     );
     // A claim is one command once Redis knows the scripts, and the connection's worker knows Redis's clock.
-    let mut clients = all_at_once(Protocol::BOTH.map(|proto| Client::connect(doomed.addr(), proto))).await;
+    let mut clients =
+        all_at_once(Protocol::BOTH.map(|proto| Client::connect(doomed.addr(), proto))).await;
     for client in &mut clients {
-        eventually("the store works", async || client.send(&new_payment("/pay").1).await.unwrap().ran())
-            .await;
+        eventually("the store works", async || {
+            client.send(&new_payment("/pay").1).await.unwrap().ran()
+        })
+        .await;
     }
     redis.command("FLUSHDB").await;
     relay.mute(redis.addr());
     let mut claimed = Vec::new();
     for (client, rule) in clients.into_iter().zip(["takeover", "retain"]) {
         let key = unique_key();
-        let request = Request::post(&format!("/{rule}/{key}")).key(&key).body("amount=1");
+        let request = Request::post(&format!("/{rule}/{key}"))
+            .key(&key)
+            .body("amount=1");
         let pending = client.start(&request).await.unwrap();
         claimed.push((rule, key, request, pending));
     }
@@ -251,7 +318,8 @@ async fn a_claim_whose_envoy_died_before_it_forwarded_heals_after_its_lease() {
     for (rule, key, request, pending) in claimed {
         pending.finish().await.unwrap_err();
         assert_eq!(origin.executions_of(&key), 0, "{rule}");
-        let (healed, refused) = assert_abandoned(&envoy, &origin, Protocol::Http1, &request, 0).await;
+        let (healed, refused) =
+            assert_abandoned(&envoy, &origin, Protocol::Http1, &request, 0).await;
         seen_alive += refused;
         if rule == "takeover" {
             assert_replayed(&envoy, &origin, Protocol::Http2, &request, &healed).await;
@@ -283,7 +351,11 @@ async fn a_silent_owner(silence: Silence) {
         Silence::CutOff => {
             relay.cut();
             let refused = ask(&silent, Protocol::Http1, &running[0].2.request).await;
-            assert_eq!(refused.kind(), refusal(503, "store-unavailable"), "{refused:?}");
+            assert_eq!(
+                refused.kind(),
+                refusal(503, "store-unavailable"),
+                "{refused:?}"
+            );
         }
     }
     let mut seen_alive = 0;
@@ -294,7 +366,10 @@ async fn a_silent_owner(silence: Silence) {
         seen_alive += refused;
         decided.push((what, proto, rule, owner, answer));
     }
-    assert!(seen_alive > 0, "{silence:?}: the leases were never seen alive");
+    assert!(
+        seen_alive > 0,
+        "{silence:?}: the leases were never seen alive"
+    );
     if silence == Silence::Asleep {
         silent.resume();
     }
@@ -311,12 +386,20 @@ async fn a_silent_owner(silence: Silence) {
     silent.wait_metric("stale_writes", 2, PATIENCE).await;
     silent.settled().await;
     for (what, proto, rule, key, request, first, answer) in ended {
-        let (kept, runs) = if rule == "/takeover" { (answer, 2) } else { (first.clone(), 1) };
+        let (kept, runs) = if rule == "/takeover" {
+            (answer, 2)
+        } else {
+            (first.clone(), 1)
+        };
         for envoy in [&envoy, &silent] {
             let (replay, _) = ask_until_decided(envoy, proto, &request).await;
             assert!(replay.replays(&kept), "{what}: {replay:?}");
         }
-        assert_eq!(first.execution() != kept.execution(), rule == "/takeover", "{what}");
+        assert_eq!(
+            first.execution() != kept.execution(),
+            rule == "/takeover",
+            "{what}"
+        );
         assert_eq!(origin.executions_of(&key), runs, "{what}");
     }
     assert_eq!(envoy.metric("takeovers").await, 2);
@@ -353,7 +436,11 @@ async fn what_redis_missed_while_it_was_lost_is_told_it_afterwards() {
     redis.pause();
     for proto in Protocol::BOTH {
         let duplicate = ask(&envoy, proto, &running.request).await;
-        assert_eq!(duplicate.kind(), refusal(503, "store-unavailable"), "{duplicate:?}");
+        assert_eq!(
+            duplicate.kind(),
+            refusal(503, "store-unavailable"),
+            "{duplicate:?}"
+        );
     }
     let (gone_key, gone) = leaving.leave();
     envoy.wait_metric("outbox_queued", 1, PATIENCE).await;
@@ -362,10 +449,16 @@ async fn what_redis_missed_while_it_was_lost_is_told_it_afterwards() {
     redis.resume();
     assert_failed(&envoy, Protocol::Http2, &gone, "client_gone").await;
     assert_eq!(origin.executions_of(&gone_key), 1);
-    assert_eq!(ask(&envoy, Protocol::Http2, &running.request).await.kind(), refusal(409, "in-flight"));
+    assert_eq!(
+        ask(&envoy, Protocol::Http2, &running.request).await.kind(),
+        refusal(409, "in-flight")
+    );
     let (key, request, first) = running.finish().await;
     let (replay, _) = ask_until_decided(&envoy, Protocol::Http2, &request).await;
-    assert_eq!((replay.is_replay(), replay.body, origin.executions_of(&key)), (true, first.body, 1));
+    assert_eq!(
+        (replay.is_replay(), replay.body, origin.executions_of(&key)),
+        (true, first.body, 1)
+    );
     for orphan in orphans {
         assert_abandoned(&envoy, &origin, Protocol::Http1, &orphan.request, 1).await;
     }
@@ -380,30 +473,56 @@ async fn a_restart_of_envoy_loses_nothing_that_redis_holds() {
     let (redis, origin) = (Redis::start().await, Origin::start().await);
     origin.respond("/fails", Reply::status(500));
     let mut envoy = on(redis.addr(), 0, &origin, &leases("1600ms"), Pace::BRISK).await;
-    redis.command("CONFIG SET maxmemory-policy noeviction").await;
+    redis
+        .command("CONFIG SET maxmemory-policy noeviction")
+        .await;
     let done = Request::payment(unique_key());
     let first = ask(&envoy, Protocol::Http1, &done).await;
     let (fails_key, fails) = new_payment("/fails");
     assert_eq!(ask(&envoy, Protocol::Http2, &fails).await.status, 500);
-    let (gone_key, gone) = Running::start(&envoy, &origin, Protocol::Http1, "/pay").await.leave();
+    let (gone_key, gone) = Running::start(&envoy, &origin, Protocol::Http1, "/pay")
+        .await
+        .leave();
     assert_failed(&envoy, Protocol::Http1, &gone, "client_gone").await;
 
     let names = redis.command("KEYS *").await;
-    let names: Vec<&str> = names.lines().filter(|line| line.starts_with("idem:")).collect();
-    assert_eq!((names.len(), redis.command("DBSIZE").await.lines().next()), (3, Some(":3")));
+    let names: Vec<&str> = names
+        .lines()
+        .filter(|line| line.starts_with("idem:"))
+        .collect();
+    assert_eq!(
+        (names.len(), redis.command("DBSIZE").await.lines().next()),
+        (3, Some(":3"))
+    );
     for name in names {
         let hash = name.trim().strip_prefix("idem:").unwrap();
-        assert!(hash.len() == 64 && hash.bytes().all(|byte| byte.is_ascii_hexdigit()), "{name}");
-        let life: u64 =
-            redis.command(&format!("PTTL {name}")).await.lines().next().unwrap()[1..].parse().unwrap();
-        assert!((86_340_000..=86_400_000).contains(&life), "{name}: {life} ms");
+        assert!(
+            hash.len() == 64 && hash.bytes().all(|byte| byte.is_ascii_hexdigit()),
+            "{name}"
+        );
+        let life: u64 = redis
+            .command(&format!("PTTL {name}"))
+            .await
+            .lines()
+            .next()
+            .unwrap()[1..]
+            .parse()
+            .unwrap();
+        assert!(
+            (86_340_000..=86_400_000).contains(&life),
+            "{name}: {life} ms"
+        );
     }
 
     let running = run_each(&envoy, &origin).await;
-    let orphans: Vec<Request> = running.iter().map(|(.., owner)| owner.request.clone()).collect();
+    let orphans: Vec<Request> = running
+        .iter()
+        .map(|(.., owner)| owner.request.clone())
+        .collect();
     // Two requests get responses, but the process dies before storing them.
-    let (unwritten, _running): (Vec<_>, Vec<_>) =
-        running.into_iter().partition(|(proto, ..)| *proto == Protocol::Http2);
+    let (unwritten, _running): (Vec<_>, Vec<_>) = running
+        .into_iter()
+        .partition(|(proto, ..)| *proto == Protocol::Http2);
     redis.command("CONFIG SET maxmemory 1").await;
     all_at_once(unwritten.into_iter().map(|(.., owner)| owner.finish())).await;
     envoy.wait_metric("outbox_queued", 2, PATIENCE).await;
@@ -414,7 +533,13 @@ async fn a_restart_of_envoy_loses_nothing_that_redis_holds() {
     assert_replayed(&envoy, &origin, Protocol::Http2, &done, &first).await;
     assert_failed(&envoy, Protocol::Http1, &fails, "status").await;
     assert_failed(&envoy, Protocol::Http2, &gone, "client_gone").await;
-    assert_eq!((origin.executions_of(&fails_key), origin.executions_of(&gone_key)), (1, 1));
+    assert_eq!(
+        (
+            origin.executions_of(&fails_key),
+            origin.executions_of(&gone_key)
+        ),
+        (1, 1)
+    );
     for request in orphans {
         assert_abandoned(&envoy, &origin, Protocol::Http1, &request, 1).await;
     }
@@ -424,15 +549,29 @@ async fn a_restart_of_envoy_loses_nothing_that_redis_holds() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restart_of_envoy_forgets_the_embedded_store() {
     let (mut envoy, origin) = Envoy::builder().with_origin().await;
-    envoy.wait_log("records live in this Envoy process only", PATIENCE).await;
+    envoy
+        .wait_log("records live in this Envoy process only", PATIENCE)
+        .await;
     let running = Running::start(&envoy, &origin, Protocol::Http1, "/pay").await;
-    let (gone_key, gone) = Running::start(&envoy, &origin, Protocol::Http2, "/pay").await.leave();
-    let (done_key, done, _) = Running::start(&envoy, &origin, Protocol::Http2, "/pay").await.finish().await;
+    let (gone_key, gone) = Running::start(&envoy, &origin, Protocol::Http2, "/pay")
+        .await
+        .leave();
+    let (done_key, done, _) = Running::start(&envoy, &origin, Protocol::Http2, "/pay")
+        .await
+        .finish()
+        .await;
     assert_failed(&envoy, Protocol::Http1, &gone, "client_gone").await;
-    assert_eq!(ask(&envoy, Protocol::Http2, &running.request).await.kind(), refusal(409, "in-flight"));
+    assert_eq!(
+        ask(&envoy, Protocol::Http2, &running.request).await.kind(),
+        refusal(409, "in-flight")
+    );
     assert!(ask(&envoy, Protocol::Http1, &done).await.is_replay());
     envoy.restart().await;
-    for (key, request) in [(&running.key, &running.request), (&gone_key, &gone), (&done_key, &done)] {
+    for (key, request) in [
+        (&running.key, &running.request),
+        (&gone_key, &gone),
+        (&done_key, &done),
+    ] {
         let again = ask(&envoy, Protocol::Http1, request).await;
         assert_eq!((again.status, again.is_replay()), (200, false), "{again:?}");
         assert_eq!(attempts(&origin, key), [None, None]);
@@ -454,7 +593,9 @@ async fn a_listener_update_keeps_failures_and_renews_leases() {
             builder = linked(builder, redis.addr(), Pace::BRISK);
         }
         let mut envoy = builder.plugin(plugin.clone()).start().await;
-        let (gone_key, gone) = Running::start(&envoy, &origin, Protocol::Http1, "/pay").await.leave();
+        let (gone_key, gone) = Running::start(&envoy, &origin, Protocol::Http1, "/pay")
+            .await
+            .leave();
         assert_failed(&envoy, Protocol::Http1, &gone, "client_gone").await;
         let running = run_each(&envoy, &origin).await;
         plugin["rules"][2]["replay_header"] = json!("x-new");
@@ -464,7 +605,11 @@ async fn a_listener_update_keeps_failures_and_renews_leases() {
         eventually("a lease and a half", async || {
             for (.., owner) in &running {
                 let duplicate = ask(&envoy, Protocol::Http1, &owner.request).await;
-                assert_eq!(duplicate.kind(), refusal(409, "in-flight"), "{store:?}: {duplicate:?}");
+                assert_eq!(
+                    duplicate.kind(),
+                    refusal(409, "in-flight"),
+                    "{store:?}: {duplicate:?}"
+                );
                 refused += 1;
             }
             updated.elapsed().as_millis() > 2500
@@ -474,7 +619,11 @@ async fn a_listener_update_keeps_failures_and_renews_leases() {
         for (.., owner) in running {
             let (key, request, first) = owner.finish().await;
             let (replay, _) = ask_until_decided(&envoy, Protocol::Http2, &request).await;
-            assert_eq!((replay.is_replay(), replay.body), (true, first.body), "{store:?}");
+            assert_eq!(
+                (replay.is_replay(), replay.body),
+                (true, first.body),
+                "{store:?}"
+            );
             assert_eq!(origin.executions_of(&key), 1, "{store:?}");
         }
         assert_failed(&envoy, Protocol::Http2, &gone, "client_gone").await;
@@ -495,7 +644,9 @@ async fn a_push_loses_no_result_when_no_request_follows_it() {
 async fn push_without_requests(is_renamed: bool) {
     let (redis, origin) = (Redis::start().await, Origin::start().await);
     let mut plugin = on_redis(leases("1600ms"), Pace::BRISK);
-    let builder = Envoy::builder().origin_addr(origin.addr()).plugin(plugin.clone());
+    let builder = Envoy::builder()
+        .origin_addr(origin.addr())
+        .plugin(plugin.clone());
     let builder = with_direct_link(builder, "renamed", redis.addr());
     let mut envoy = linked(builder, redis.addr(), Pace::BRISK).start().await;
     let mut running = Vec::new();
@@ -517,10 +668,16 @@ async fn push_without_requests(is_renamed: bool) {
     envoy.reload_listener(plugin).await.unwrap();
     // The drain ends by closing the connections and destroying the old configuration.
     envoy.wait_drained(PATIENCE).await;
-    eventually("the results are spilled", async || envoy.metric("outbox_spilled").await >= 4).await;
+    eventually("the results are spilled", async || {
+        envoy.metric("outbox_spilled").await >= 4
+    })
+    .await;
     redis.command("CONFIG SET min-replicas-to-write 0").await;
     let drained = std::time::Instant::now();
-    eventually("two leases without a request", async || drained.elapsed().as_millis() > 3200).await;
+    eventually("two leases without a request", async || {
+        drained.elapsed().as_millis() > 3200
+    })
+    .await;
     for owner in running {
         let (key, request) = owner.leave();
         assert_failed(&envoy, Protocol::Http1, &request, "client_gone").await;

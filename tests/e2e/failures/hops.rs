@@ -6,11 +6,23 @@ use testkit::*;
 
 /// An Envoy without the filter. The first part of a request's path chooses the format of its local replies.
 async fn sidecar(service: &RawOrigin, nowhere: &Port) -> Envoy {
-    let page = format!("<html><style>{}</style><p>%LOCAL_REPLY_BODY%</p></html>", "p{margin:0}".repeat(500));
+    let page = format!(
+        "<html><style>{}</style><p>%LOCAL_REPLY_BODY%</p></html>",
+        "p{margin:0}".repeat(500)
+    );
     let formats = [
-        ("/json", json!({"json_format": {"code": "%RESPONSE_CODE%", "message": "%LOCAL_REPLY_BODY%"}})),
-        ("/html", json!({"content_type": "text/html", "text_format_source": {"inline_string": page}})),
-        ("/details", json!({"json_format": {"error": "%RESPONSE_CODE_DETAILS%"}})),
+        (
+            "/json",
+            json!({"json_format": {"code": "%RESPONSE_CODE%", "message": "%LOCAL_REPLY_BODY%"}}),
+        ),
+        (
+            "/html",
+            json!({"content_type": "text/html", "text_format_source": {"inline_string": page}}),
+        ),
+        (
+            "/details",
+            json!({"json_format": {"error": "%RESPONSE_CODE_DETAILS%"}}),
+        ),
     ];
     let mappers = formats.map(|(prefix, format)| {
         let path = json!({"name": ":path", "string_match": {"prefix": prefix}});
@@ -22,7 +34,8 @@ async fn sidecar(service: &RawOrigin, nowhere: &Port) -> Envoy {
             "@type": "type.googleapis.com/envoy.extensions.compression.gzip.compressor.v3.Gzip",
         }},
     }});
-    let closed = json!({"match": {"safe_regex": {"regex": ".*/closed"}}, "route": {"cluster": "closed"}});
+    let closed =
+        json!({"match": {"safe_regex": {"regex": ".*/closed"}}, "route": {"cluster": "closed"}});
     Envoy::builder()
         .without_filter()
         .origin_addr(service.addr())
@@ -36,29 +49,51 @@ async fn sidecar(service: &RawOrigin, nowhere: &Port) -> Envoy {
 
 /// The same rule, inline and detached.
 fn plugins() -> [Value; 2] {
-    [default_plugin(), crate::execution::detached::detached_plugin(json!({}))]
+    [
+        default_plugin(),
+        crate::execution::detached::detached_plugin(json!({})),
+    ]
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_request_that_a_second_envoy_lost_runs_once_whatever_the_format_of_its_error() {
-    let (service, nowhere) = (RawOrigin::start(RawReply::reset_before_response()).await, Port::new());
+    let (service, nowhere) = (
+        RawOrigin::start(RawReply::reset_before_response()).await,
+        Port::new(),
+    );
     let sidecar = sidecar(&service, &nowhere).await;
     for plugin in plugins() {
-        let builder = Envoy::builder().plugin(plugin.clone()).origin_addr(sidecar.addr());
+        let builder = Envoy::builder()
+            .plugin(plugin.clone())
+            .origin_addr(sidecar.addr());
         let envoy = with_execution(builder, &default_routes()).start().await;
-        for (path, encoding) in
-            [("/json", None), ("/html", None), ("/details", None), ("/json", Some("gzip"))]
-        {
+        for (path, encoding) in [
+            ("/json", None),
+            ("/html", None),
+            ("/details", None),
+            ("/json", Some("gzip")),
+        ] {
             // A refused connection shows that nothing ran, so its retry is forwarded.
             for (suffix, retry_status, runs) in [("/lost", 424, 1), ("/closed", 503, 0)] {
-                let what = format!("{path}{suffix} {encoding:?} {}", plugin["rules"][0]["execution"]);
+                let what = format!(
+                    "{path}{suffix} {encoding:?} {}",
+                    plugin["rules"][0]["execution"]
+                );
                 let (key, request) = new_payment(&format!("{path}{suffix}"));
                 let request = request.header("accept-encoding", encoding.unwrap_or("identity"));
                 let first = ask(&envoy, Protocol::Http1, &request).await;
-                assert_eq!((first.status, first.header("content-encoding")), (503, encoding), "{what}");
+                assert_eq!(
+                    (first.status, first.header("content-encoding")),
+                    (503, encoding),
+                    "{what}"
+                );
                 assert_ne!(first.header("content-type"), Some("text/plain"), "{what}");
                 let (retry, _) = ask_until_decided(&envoy, Protocol::Http1, &request).await;
-                assert_eq!((retry.status, service.executions_of(&key)), (retry_status, runs), "{what}");
+                assert_eq!(
+                    (retry.status, service.executions_of(&key)),
+                    (retry_status, runs),
+                    "{what}"
+                );
             }
         }
         assert_eq!(envoy.metric("retained.intermediary").await, 4);
@@ -68,7 +103,8 @@ async fn a_request_that_a_second_envoy_lost_runs_once_whatever_the_format_of_its
 /// Envoy reports such a timeout like that of a request which it has sent.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_timeout_in_the_connection_pool_is_an_unknown_outcome() {
-    let hasty = json!({"match": {"path": "/queued"}, "route": {"cluster": "origin", "timeout": "0.1s"}});
+    let hasty =
+        json!({"match": {"path": "/queued"}, "route": {"cluster": "origin", "timeout": "0.1s"}});
     let (envoy, origin) = Envoy::builder()
         .workers(1)
         .routes([vec![hasty], default_routes()].concat())
@@ -79,6 +115,15 @@ async fn a_timeout_in_the_connection_pool_is_an_unknown_outcome() {
     let (key, request) = new_payment("/queued");
     assert_eq!(ask(&envoy, Protocol::Http1, &request).await.status, 504);
     running.finish().await;
-    assert_eq!(ask(&envoy, Protocol::Http1, &request).await.kind(), refusal(424, "failed"));
-    assert_eq!((origin.executions_of(&key), envoy.metric("retained.timeout").await), (0, 1));
+    assert_eq!(
+        ask(&envoy, Protocol::Http1, &request).await.kind(),
+        refusal(424, "failed")
+    );
+    assert_eq!(
+        (
+            origin.executions_of(&key),
+            envoy.metric("retained.timeout").await
+        ),
+        (0, 1)
+    );
 }

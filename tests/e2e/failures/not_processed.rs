@@ -35,18 +35,23 @@ fn refusing_service(refusal: Refusal, executions: Arc<AtomicUsize>) -> Server {
 
 /// The same rule, inline and detached.
 fn plugins() -> [Value; 2] {
-    [default_plugin(), crate::execution::detached::detached_plugin(json!({}))]
+    [
+        default_plugin(),
+        crate::execution::detached::detached_plugin(json!({})),
+    ]
 }
 
 /// See RFC 9113 section 8.7.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_refused_stream_runs_at_the_retry() {
     for plugin in plugins() {
-        let services = [Refusal::Reset, Refusal::GoAway].map(|refusal| (refusal, format!("/{refusal:?}")));
-        let route =
-            |(_, name): &(Refusal, String)| json!({"match": {"path": name}, "route": {"cluster": name}});
+        let services =
+            [Refusal::Reset, Refusal::GoAway].map(|refusal| (refusal, format!("/{refusal:?}")));
+        let route = |(_, name): &(Refusal, String)| json!({"match": {"path": name}, "route": {"cluster": name}});
         let routes: Vec<Value> = services.iter().map(route).collect();
-        let mut builder = Envoy::builder().plugin(plugin.clone()).routes(routes.clone());
+        let mut builder = Envoy::builder()
+            .plugin(plugin.clone())
+            .routes(routes.clone());
         let mut refusing = Vec::new();
         for (refusal, name) in services {
             let executions = Arc::<AtomicUsize>::default();
@@ -59,7 +64,11 @@ async fn a_refused_stream_runs_at_the_retry() {
             let what = format!("{path} {}", plugin["rules"][0]["execution"]);
             let request = Request::post(&path).key(unique_key()).body("amount=1");
             let refused = ask(&envoy, Protocol::Http1, &request).await;
-            assert_eq!((refused.status, executions.load(Ordering::SeqCst)), (503, 0), "{what}: {refused:?}");
+            assert_eq!(
+                (refused.status, executions.load(Ordering::SeqCst)),
+                (503, 0),
+                "{what}: {refused:?}"
+            );
             for replayed in [None, Some("true")] {
                 let answer = ask(&envoy, Protocol::Http1, &request).await;
                 assert_eq!(
@@ -79,40 +88,76 @@ async fn a_client_that_follows_a_307_or_308_runs_once() {
     let origin = Origin::start().await;
     for (status, path) in [(307, "/service307"), (308, "/service308")] {
         let there = Reply::status(status).header("location", format!("{path}/"));
-        origin.on(path, Behaviour::Respond(there)).on(&format!("{path}/"), Behaviour::Echo);
+        origin
+            .on(path, Behaviour::Respond(there))
+            .on(&format!("{path}/"), Behaviour::Echo);
     }
     let redirect = |path: &str, code: &str| json!({"match": {"path": path}, "redirect": {"path_redirect": format!("{path}/"), "response_code": code}});
-    let mut routes =
-        vec![redirect("/route307", "TEMPORARY_REDIRECT"), redirect("/route308", "PERMANENT_REDIRECT")];
+    let mut routes = vec![
+        redirect("/route307", "TEMPORARY_REDIRECT"),
+        redirect("/route308", "PERMANENT_REDIRECT"),
+    ];
     routes.extend(default_routes());
     for plugin in plugins() {
-        let builder = Envoy::builder().plugin(plugin).origin_addr(origin.addr()).routes(routes.clone());
+        let builder = Envoy::builder()
+            .plugin(plugin)
+            .origin_addr(origin.addr())
+            .routes(routes.clone());
         let envoy = with_execution(builder, &routes).start().await;
         for proto in Protocol::BOTH {
-            for (status, path) in
-                [(307, "/service307"), (308, "/service308"), (307, "/route307"), (308, "/route308")]
-            {
+            for (status, path) in [
+                (307, "/service307"),
+                (308, "/service308"),
+                (307, "/route307"),
+                (308, "/route308"),
+            ] {
                 let key = unique_key();
                 let request = |path: &str| Request::post(path).key(&key).body("amount=1");
-                let first = send_once(envoy.addr(), proto, &request(path)).await.unwrap();
+                let first = send_once(envoy.addr(), proto, &request(path))
+                    .await
+                    .unwrap();
                 assert_eq!(first.status, status, "{path}: {first:?}");
                 let target = first.header("location").unwrap();
                 let target = &target[target.rfind(path).unwrap()..];
-                let answer = send_once(envoy.addr(), proto, &request(target)).await.unwrap();
+                let answer = send_once(envoy.addr(), proto, &request(target))
+                    .await
+                    .unwrap();
                 assert_eq!(answer.status, 200, "{path}: {answer:?}");
-                let retry = send_once(envoy.addr(), proto, &request(target)).await.unwrap();
-                assert_eq!((retry.status, &retry.body), (200, &answer.body), "{path}: {retry:?}");
+                let retry = send_once(envoy.addr(), proto, &request(target))
+                    .await
+                    .unwrap();
+                assert_eq!(
+                    (retry.status, &retry.body),
+                    (200, &answer.body),
+                    "{path}: {retry:?}"
+                );
                 // The redirect is stored asynchronously.
-                let again =
-                    poll_until(PATIENCE / 10, &format!("the redirect of {path} once more"), async || {
-                        let again = send_once(envoy.addr(), proto, &request(path)).await.unwrap();
+                let again = poll_until(
+                    PATIENCE / 10,
+                    &format!("the redirect of {path} once more"),
+                    async || {
+                        let again = send_once(envoy.addr(), proto, &request(path))
+                            .await
+                            .unwrap();
                         (again.status != 422).then_some(again)
-                    })
-                    .await;
-                assert_eq!((again.status, again.header("location")), (status, first.header("location")));
-                assert_eq!(again.header("idempotent-replayed"), Some("true"), "{path}: {again:?}");
+                    },
+                )
+                .await;
+                assert_eq!(
+                    (again.status, again.header("location")),
+                    (status, first.header("location"))
+                );
+                assert_eq!(
+                    again.header("idempotent-replayed"),
+                    Some("true"),
+                    "{path}: {again:?}"
+                );
                 let ran = origin.executions(|seen| seen.key() == Some(key.as_bytes()));
-                assert_eq!(ran, if path.starts_with("/service") { 2 } else { 1 }, "{path}");
+                assert_eq!(
+                    ran,
+                    if path.starts_with("/service") { 2 } else { 1 },
+                    "{path}"
+                );
             }
         }
     }

@@ -38,7 +38,14 @@ const fn fault(
     ran: usize,
     reason: Option<&'static str>,
 ) -> Fault {
-    Fault { name, status, details, attempts, ran, reason }
+    Fault {
+        name,
+        status,
+        details,
+        attempts,
+        ran,
+        reason,
+    }
 }
 
 const CONNECT: &str = "upstream_reset_before_response_started{remote_connection_failure";
@@ -52,7 +59,14 @@ const FAULTS: &[Fault] = &[
     fault("no_cluster", Some(503), "cluster_not_found", "0", 0, None),
     fault("no_host", Some(503), "no_healthy_upstream", "1", 0, None),
     fault("direct", Some(409), "direct_response", "0", 0, None),
-    fault("drop_overload", Some(503), "unconditional_drop_overload", "0", 0, None),
+    fault(
+        "drop_overload",
+        Some(503),
+        "unconditional_drop_overload",
+        "0",
+        0,
+        None,
+    ),
     fault("rbac", Some(403), "rbac_access_denied", "0", 0, None),
     fault("lua_respond", Some(402), "lua_response", "0", 0, None),
     fault("fault_abort", Some(418), "fault_filter_abort", "0", 0, None),
@@ -60,10 +74,38 @@ const FAULTS: &[Fault] = &[
     fault("connect_timeout", Some(503), CONNECT_TIMEOUT, "1", 0, None),
     // What an earlier attempt did is not known.
     fault("refused_retried", Some(503), CONNECT, "2", 0, Some("reset")),
-    fault("route_timeout", Some(504), "response_timeout", "1", 1, Some("timeout")),
-    fault("try_timeout", Some(504), "upstream_per_try_timeout", "1", 1, Some("timeout")),
-    fault("idle_timeout", Some(504), "stream_idle_timeout", "1", 1, Some("timeout")),
-    fault("max_duration", Some(504), "max_duration_timeout", "1", 1, Some("timeout")),
+    fault(
+        "route_timeout",
+        Some(504),
+        "response_timeout",
+        "1",
+        1,
+        Some("timeout"),
+    ),
+    fault(
+        "try_timeout",
+        Some(504),
+        "upstream_per_try_timeout",
+        "1",
+        1,
+        Some("timeout"),
+    ),
+    fault(
+        "idle_timeout",
+        Some(504),
+        "stream_idle_timeout",
+        "1",
+        1,
+        Some("timeout"),
+    ),
+    fault(
+        "max_duration",
+        Some(504),
+        "max_duration_timeout",
+        "1",
+        1,
+        Some("timeout"),
+    ),
     fault(
         "upstream_max_duration",
         Some(504),
@@ -81,14 +123,31 @@ const FAULTS: &[Fault] = &[
     fault("cut_chunked_fin", None, CUT, "1", 1, Some("truncated")),
     fault("cut_chunked_rst", None, CUT, "1", 1, Some("truncated")),
     fault("cut_garbage", None, CUT, "1", 1, Some("truncated")),
-    fault("cut_idle", None, "stream_idle_timeout", "1", 1, Some("truncated")),
-    fault("lua_buffer", Some(500), "response_payload_too_large", "1", 1, Some("replaced")),
+    fault(
+        "cut_idle",
+        None,
+        "stream_idle_timeout",
+        "1",
+        1,
+        Some("truncated"),
+    ),
+    fault(
+        "lua_buffer",
+        Some(500),
+        "response_payload_too_large",
+        "1",
+        1,
+        Some("replaced"),
+    ),
 ];
 
 /// What the raw upstream does, by `x-fault`.
 fn raw_answer(seen: &Seen) -> RawReply {
     let chunked = |rest: &str, end| {
-        RawReply::new(format!("HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n{rest}"), end)
+        RawReply::new(
+            format!("HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n{rest}"),
+            end,
+        )
     };
     match seen.header("x-fault").unwrap_or_default() {
         "rst" => RawReply::reset_before_response(),
@@ -149,18 +208,34 @@ fn fault_routes() -> Vec<Value> {
         deep_merge(&mut action, &more);
         route(name, json!({"route": action}))
     };
-    let retrying =
-        |name: &str, cluster: &str, policy: Value| to(name, cluster, json!({"retry_policy": policy}));
+    let retrying = |name: &str, cluster: &str, policy: Value| {
+        to(name, cluster, json!({"retry_policy": policy}))
+    };
     let mut routes = vec![
-        to("no_cluster", "origin", json!({"cluster": null, "cluster_header": "x-cluster"})),
+        to(
+            "no_cluster",
+            "origin",
+            json!({"cluster": null, "cluster_header": "x-cluster"}),
+        ),
         to("no_host", "no_host", json!({})),
-        route("direct", json!({"direct_response": {"status": 409, "body": {"inline_string": "closed"}}})),
+        route(
+            "direct",
+            json!({"direct_response": {"status": 409, "body": {"inline_string": "closed"}}}),
+        ),
         to("drop_overload", "drop_overload", json!({})),
         to("refused", "refused", json!({})),
         to("connect_timeout", "unanswering", json!({})),
-        retrying("refused_retried", "refused", json!({"retry_on": "connect-failure", "num_retries": 1})),
+        retrying(
+            "refused_retried",
+            "refused",
+            json!({"retry_on": "connect-failure", "num_retries": 1}),
+        ),
         to("route_timeout", "raw", json!({"timeout": "0.25s"})),
-        retrying("try_timeout", "raw", json!({"retry_on": "refused-stream", "per_try_timeout": "0.25s"})),
+        retrying(
+            "try_timeout",
+            "raw",
+            json!({"retry_on": "refused-stream", "per_try_timeout": "0.25s"}),
+        ),
         to("idle_timeout", "raw", json!({"idle_timeout": "0.25s"})),
         to("cut_idle", "raw", json!({"idle_timeout": "0.25s"})),
         to(
@@ -168,7 +243,11 @@ fn fault_routes() -> Vec<Value> {
             "raw",
             json!({"timeout": "0s", "max_stream_duration": {"max_stream_duration": "0.25s"}}),
         ),
-        to("upstream_max_duration", "raw_max_duration", json!({"timeout": "0s"})),
+        to(
+            "upstream_max_duration",
+            "raw_max_duration",
+            json!({"timeout": "0s"}),
+        ),
     ];
     // The first route that matches is taken.
     let others = FAULTS.iter().filter(|fault| fault.name != "no_route");
@@ -186,7 +265,9 @@ async fn unanswering() -> (TcpListener, Vec<TcpStream>) {
     socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
     let (listener, mut queued) = (socket.listen(1).unwrap(), vec![]);
     let addr = listener.local_addr().unwrap();
-    while let Ok(stream) = tokio::time::timeout(Duration::from_millis(200), TcpStream::connect(addr)).await {
+    while let Ok(stream) =
+        tokio::time::timeout(Duration::from_millis(200), TcpStream::connect(addr)).await
+    {
         queued.push(stream.unwrap());
     }
     (listener, queued)
@@ -242,7 +323,13 @@ impl Faulty {
             builder = builder.extra_cluster(cluster);
         }
         let envoy = builder.start().await;
-        Faulty { envoy, origin, raw, _refused: refused, _unanswering: unanswering }
+        Faulty {
+            envoy,
+            origin,
+            raw,
+            _refused: refused,
+            _unanswering: unanswering,
+        }
     }
 
     fn ran(&self, key: &str) -> usize {
@@ -253,31 +340,72 @@ impl Faulty {
     async fn play(&self, fault: &Fault, proto: Protocol) {
         let what = format!("{} {proto:?}", fault.name);
         let (key, clean) = new_payment("/pay");
-        let faulty = clean.clone().header("x-fault", fault.name).header("x-cluster", "nowhere");
+        let faulty = clean
+            .clone()
+            .header("x-fault", fault.name)
+            .header("x-cluster", "nowhere");
         let first = send_once(self.envoy.addr(), proto, &faulty).await;
-        let line = self.envoy.wait_access_log(|line| line.starts_with(&key), PATIENCE).await;
-        assert_eq!(first.as_ref().ok().map(|response| response.status), fault.status, "{what}: {line}");
+        let line = self
+            .envoy
+            .wait_access_log(|line| line.starts_with(&key), PATIENCE)
+            .await;
+        assert_eq!(
+            first.as_ref().ok().map(|response| response.status),
+            fault.status,
+            "{what}: {line}"
+        );
         let details = line.split(' ').nth(2).unwrap();
         assert!(details.starts_with(fault.details), "{what}: {line}");
         let attempts = line.split(' ').nth(4).unwrap();
-        assert_eq!(attempts, format!("attempts={}", fault.attempts), "{what}: {line}");
-        assert_eq!(self.ran(&key), fault.ran, "{what}: the fault happened another way: {line}");
-        let word = fault.reason.map_or("released.not_sent".to_owned(), |reason| format!("failed.{reason}"));
-        assert!(line.contains(&format!(" {word} rule=payments attempt=1 key=")), "{what}: {line}");
-        let retries = [ask(&self.envoy, proto, &clean).await, ask(&self.envoy, proto, &clean).await];
+        assert_eq!(
+            attempts,
+            format!("attempts={}", fault.attempts),
+            "{what}: {line}"
+        );
+        assert_eq!(
+            self.ran(&key),
+            fault.ran,
+            "{what}: the fault happened another way: {line}"
+        );
+        let word = fault
+            .reason
+            .map_or("released.not_sent".to_owned(), |reason| {
+                format!("failed.{reason}")
+            });
+        assert!(
+            line.contains(&format!(" {word} rule=payments attempt=1 key=")),
+            "{what}: {line}"
+        );
+        let retries = [
+            ask(&self.envoy, proto, &clean).await,
+            ask(&self.envoy, proto, &clean).await,
+        ];
         if let Some(reason) = fault.reason {
-            retries.iter().for_each(|retry| assert_failed(retry, reason, &what));
+            retries
+                .iter()
+                .for_each(|retry| assert_failed(retry, reason, &what));
             assert_eq!(self.ran(&key), fault.ran, "{what}");
         } else {
             let [retry, again] = retries;
-            assert!(retry.ran() && again.replays(&retry), "{what}: {retry:?}, {again:?}");
-            assert_eq!((self.origin.executions_of(&key), self.ran(&key)), (1, fault.ran + 1), "{what}");
+            assert!(
+                retry.ran() && again.replays(&retry),
+                "{what}: {retry:?}, {again:?}"
+            );
+            assert_eq!(
+                (self.origin.executions_of(&key), self.ran(&key)),
+                (1, fault.ran + 1),
+                "{what}"
+            );
         }
     }
 }
 
 fn assert_failed(response: &Response, reason: &str, what: &str) {
-    assert_eq!(response.kind(), refusal(424, "failed"), "{what}: {response:?}");
+    assert_eq!(
+        response.kind(),
+        refusal(424, "failed"),
+        "{what}: {response:?}"
+    );
     assert_eq!(response.json()["reason"], reason, "{what}: {response:?}");
 }
 
@@ -303,8 +431,11 @@ async fn what_was_not_sent_is_released_and_what_may_have_run_is_retained() {
     let mut plays = vec![];
     let mut expected = BTreeMap::<String, u64>::new();
     for fault in FAULTS {
-        let ended =
-            fault.reason.map_or("released.not_sent".to_owned(), |reason| format!("retained.{reason}"));
+        let ended = fault
+            .reason
+            .map_or("released.not_sent".to_owned(), |reason| {
+                format!("retained.{reason}")
+            });
         *expected.entry(ended).or_default() += 2;
         plays.extend(Protocol::BOTH.map(|proto| faulty.play(fault, proto)));
     }
@@ -347,13 +478,24 @@ async fn an_envoy_behind_that_lost_the_request_is_an_intermediary_failure() {
             let plays = CASES.map(async |(fault, status, keeps, ran)| {
                 let what = format!("{fault} {proto:?} on_failure: {on_failure}");
                 let (key, clean) = new_payment("/pay");
-                let faulty = clean.clone().header("x-fault", fault).header("x-cluster", "nowhere");
+                let faulty = clean
+                    .clone()
+                    .header("x-fault", fault)
+                    .header("x-cluster", "nowhere");
                 let first = ask(&outer, proto, &faulty).await;
                 assert_eq!(first.status, status, "{what}");
-                let line = inner.envoy.wait_access_log(|line| line.starts_with(&key), PATIENCE).await;
+                let line = inner
+                    .envoy
+                    .wait_access_log(|line| line.starts_with(&key), PATIENCE)
+                    .await;
                 let expected = FAULTS.iter().find(|row| row.name == fault).unwrap().details;
-                assert!(line.split(' ').nth(2).unwrap().starts_with(expected), "{what}: {line}");
-                let line = outer.wait_access_log(|line| line.starts_with(&key), PATIENCE).await;
+                assert!(
+                    line.split(' ').nth(2).unwrap().starts_with(expected),
+                    "{what}: {line}"
+                );
+                let line = outer
+                    .wait_access_log(|line| line.starts_with(&key), PATIENCE)
+                    .await;
                 assert!(line.contains("via_upstream"), "{what}: {line}");
                 let retry = ask(&outer, proto, &clean).await;
                 if keeps {
@@ -388,7 +530,9 @@ async fn an_overflow_is_released() {
     let envoy = Envoy::builder()
         .workers(1)
         .origin_addr(origin.addr())
-        .cluster_patch(breaker(json!({"max_connections": 1, "max_pending_requests": 1})))
+        .cluster_patch(breaker(
+            json!({"max_connections": 1, "max_pending_requests": 1}),
+        ))
         .extra_cluster(http2)
         .routes(vec![
             json!({"match": {"prefix": "/http2"}, "route": {"cluster": "http2"}}),
@@ -403,18 +547,35 @@ async fn an_overflow_is_released() {
             let barrier = origin.hold(&path);
             let mut filling = vec![];
             for nth in 1..=fillers {
-                filling.push(begin(&envoy, proto, &Request::post(&path).key(unique_key()).body("a")).await);
-                let stat = if nth == 1 { "upstream_rq_active" } else { "upstream_rq_pending_active" };
-                envoy.wait_stat(&format!("cluster.{cluster}.{stat}"), 1, PATIENCE).await;
+                filling.push(
+                    begin(
+                        &envoy,
+                        proto,
+                        &Request::post(&path).key(unique_key()).body("a"),
+                    )
+                    .await,
+                );
+                let stat = if nth == 1 {
+                    "upstream_rq_active"
+                } else {
+                    "upstream_rq_pending_active"
+                };
+                envoy
+                    .wait_stat(&format!("cluster.{cluster}.{stat}"), 1, PATIENCE)
+                    .await;
             }
             barrier.wait_arrived(1, PATIENCE).await;
             let key = unique_key();
             let request = Request::post(&path).key(&key).body("a");
             let refused = ask(&envoy, proto, &request).await;
             assert_eq!(refused.status, 503);
-            let line = envoy.wait_access_log(|line| line.starts_with(&key), PATIENCE).await;
+            let line = envoy
+                .wait_access_log(|line| line.starts_with(&key), PATIENCE)
+                .await;
             assert!(
-                line.contains("{overflow} UO attempts=1 released.not_sent rule=payments attempt=1 "),
+                line.contains(
+                    "{overflow} UO attempts=1 released.not_sent rule=payments attempt=1 "
+                ),
                 "{line}"
             );
             assert_eq!(origin.executions_of(&key), 0);
@@ -427,7 +588,10 @@ async fn an_overflow_is_released() {
             assert_replayed(&envoy, &origin, proto, &request, &retry).await;
         }
     }
-    assert_eq!(ended_claims(&envoy).await, BTreeMap::from([("released.not_sent".to_owned(), 4)]));
+    assert_eq!(
+        ended_claims(&envoy).await,
+        BTreeMap::from([("released.not_sent".to_owned(), 4)])
+    );
     envoy.assert_sound().await;
 }
 
@@ -465,10 +629,17 @@ async fn a_client_that_leaves_is_an_unknown_outcome_unless_the_status_had_decide
                 }
                 let reply = Reply::status(status.unwrap_or(200)).no_content_length();
                 let reply = reply.chunk("first").wait(&rest).chunk("rest");
-                origin.on(&path, Behaviour::first_waits_and_gets(&head, move || reply.clone()));
+                origin.on(
+                    &path,
+                    Behaviour::first_waits_and_gets(&head, move || reply.clone()),
+                );
                 let (key, request) = new_payment(&path);
                 let client = Client::connect(envoy.addr(), proto).await;
-                let connection = if let Client::Http2(h2) = &client { Some(h2.clone()) } else { None };
+                let connection = if let Client::Http2(h2) = &client {
+                    Some(h2.clone())
+                } else {
+                    None
+                };
                 let mut pending = client.start(&request).await.unwrap();
                 if let Some(status) = status {
                     assert_eq!(pending.head().await.unwrap().status, status, "{what}");
@@ -482,8 +653,13 @@ async fn a_client_that_leaves_is_an_unknown_outcome_unless_the_status_had_decide
                     connection.into_iter().for_each(H2::abort);
                     drop(pending);
                 }
-                let line = envoy.wait_access_log(|line| line.starts_with(&key), PATIENCE).await;
-                assert!(line.contains(&format!(" {word} rule=payments attempt=1 key=")), "{what}: {line}");
+                let line = envoy
+                    .wait_access_log(|line| line.starts_with(&key), PATIENCE)
+                    .await;
+                assert!(
+                    line.contains(&format!(" {word} rule=payments attempt=1 key=")),
+                    "{what}: {line}"
+                );
                 let details = line.split(' ').nth(2).unwrap();
                 // A client that closes an HTTP/2 connection may get to reset its streams first.
                 let left: &[&str] = match (proto, how) {
@@ -499,13 +675,19 @@ async fn a_client_that_leaves_is_an_unknown_outcome_unless_the_status_had_decide
                     Some(reason) => assert_failed(&retry, reason, &what),
                     // The status is kept; the body was not whole.
                     None if word == "executed" => {
-                        assert_eq!(retry.problem_type().as_deref(), Some("response-not-kept"), "{what}");
+                        assert_eq!(
+                            retry.problem_type().as_deref(),
+                            Some("response-not-kept"),
+                            "{what}"
+                        );
                     }
                     None => assert_eq!(retry.status, 200, "{what}"),
                 }
                 assert_eq!(origin.executions_of(&key), ran, "{what}");
                 if word != "executed" {
-                    *expected.entry(word.replace("failed.", "retained.")).or_default() += 1;
+                    *expected
+                        .entry(word.replace("failed.", "retained."))
+                        .or_default() += 1;
                 }
                 head.open();
                 rest.open();

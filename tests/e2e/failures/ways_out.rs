@@ -33,7 +33,9 @@ fn post(path: &str) -> Request {
 /// Returns the cases for both protocols.
 fn requests() -> Vec<(Request, Outcome)> {
     let with = |lines: &[(&str, &str)]| {
-        lines.iter().fold(post(PATH), |request, (name, value)| request.header(name, value))
+        lines.iter().fold(post(PATH), |request, (name, value)| {
+            request.header(name, value)
+        })
     };
     let mut requests: Vec<_> = [
         "/pay/charges?a=b",
@@ -69,18 +71,58 @@ fn requests() -> Vec<(Request, Outcome)> {
     let methods = ["post", "Post", "pOST"];
     requests.extend(methods.map(|method| (post(PATH).method(method), Never)));
     requests.extend(["TRACE", "PURGE"].map(|method| (post(PATH).method(method), Uncovered)));
-    requests.push((post(PATH).method("GET").header("x-http-method-override", "POST"), Uncovered));
+    requests.push((
+        post(PATH)
+            .method("GET")
+            .header("x-http-method-override", "POST"),
+        Uncovered,
+    ));
     // No route allows a tunnel.
     requests.push((post(PATH).method("CONNECT"), Never));
     let lines: &[(&[(&str, &str)], Outcome)] = &[
         (&[("content-type", "application/grpc")], Never),
-        (&[("content-type", "Application/gRPC-Web+proto; a=b")], Never),
+        (
+            &[("content-type", "Application/gRPC-Web+proto; a=b")],
+            Never,
+        ),
         (&[("content-type", "application/grpcx")], Once),
-        (&[("x-http-method-override", "GET"), ("x-method-override", "GET"), ("x-http-method", "GET")], Once),
-        (&[("x-original-url", "/elsewhere"), ("x-rewrite-url", "/elsewhere")], Once),
-        (&[("x-envoy-original-path", "/elsewhere"), ("x-envoy-original-url", "http://a/elsewhere")], Once),
-        (&[("x-forwarded-host", "elsewhere"), ("x-forwarded-proto", "https"), ("forwarded", "host=a")], Once),
-        (&[("x-envoy-internal", "true"), ("x-envoy-external-address", "127.0.0.1")], Once),
+        (
+            &[
+                ("x-http-method-override", "GET"),
+                ("x-method-override", "GET"),
+                ("x-http-method", "GET"),
+            ],
+            Once,
+        ),
+        (
+            &[
+                ("x-original-url", "/elsewhere"),
+                ("x-rewrite-url", "/elsewhere"),
+            ],
+            Once,
+        ),
+        (
+            &[
+                ("x-envoy-original-path", "/elsewhere"),
+                ("x-envoy-original-url", "http://a/elsewhere"),
+            ],
+            Once,
+        ),
+        (
+            &[
+                ("x-forwarded-host", "elsewhere"),
+                ("x-forwarded-proto", "https"),
+                ("forwarded", "host=a"),
+            ],
+            Once,
+        ),
+        (
+            &[
+                ("x-envoy-internal", "true"),
+                ("x-envoy-external-address", "127.0.0.1"),
+            ],
+            Once,
+        ),
         (
             &[
                 ("x-envoy-retry-on", "retriable-status-codes,5xx"),
@@ -99,18 +141,46 @@ fn requests() -> Vec<(Request, Outcome)> {
             ],
             Once,
         ),
-        (&[("x-idempotency-attempt", "7"), ("idempotency-protection", "none")], Once),
-        (&[("x-idempotency-refusal", "in-flight"), ("idempotent-replayed", "true")], Once),
-        (&[("x-idempotency-execution-details", "a"), ("x-idempotency-execution-attempts", "0")], Once),
+        (
+            &[
+                ("x-idempotency-attempt", "7"),
+                ("idempotency-protection", "none"),
+            ],
+            Once,
+        ),
+        (
+            &[
+                ("x-idempotency-refusal", "in-flight"),
+                ("idempotent-replayed", "true"),
+            ],
+            Once,
+        ),
+        (
+            &[
+                ("x-idempotency-execution-details", "a"),
+                ("x-idempotency-execution-attempts", "0"),
+            ],
+            Once,
+        ),
         (&[("idempotency-key", "another")], Never),
         (&[("idempotency_key", "another")], Once),
         (&[("x-account-id", "bob")], Never),
-        (&[("cache-control", "no-cache"), ("pragma", "no-cache"), ("range", "bytes=0-0")], Once),
+        (
+            &[
+                ("cache-control", "no-cache"),
+                ("pragma", "no-cache"),
+                ("range", "bytes=0-0"),
+            ],
+            Once,
+        ),
         (&[("if-none-match", "*"), ("if-match", "*")], Once),
     ];
     requests.extend(lines.iter().map(|(lines, outcome)| (with(lines), *outcome)));
     requests.push((
-        post(PATH).chunked(&[3]).trailer("idempotency-key", "another").trailer("x-account-id", "bob"),
+        post(PATH)
+            .chunked(&[3])
+            .trailer("idempotency-key", "another")
+            .trailer("x-account-id", "bob"),
         Once,
     ));
     requests.push((post(PATH).chunked(&[1]), Once));
@@ -119,28 +189,70 @@ fn requests() -> Vec<(Request, Outcome)> {
 
 /// HTTP/1.1-only cases: the request line and headers. The key, caller and body are appended.
 const HTTP1: &[(&str, Outcome)] = &[
-    ("POST http://api.example.com/pay/charges HTTP/1.1\r\nhost: elsewhere\r\n", Once),
-    ("POST HTTP://API.EXAMPLE.COM:80/pay/charges HTTP/1.1\r\nhost: elsewhere\r\n", Once),
-    ("POST /pay/charges#fragment HTTP/1.1\r\nhost: api.example.com\r\n", Never),
-    ("POST /pay\\charges HTTP/1.1\r\nhost: api.example.com\r\n", Once),
-    ("POST /pay/charges HTTP/1.1\r\nHOST:api.example.com\r\n", Once),
-    ("POST /pay/charges HTTP/1.1\r\nhost: api.example.com\r\nhost: elsewhere\r\n", Never),
+    (
+        "POST http://api.example.com/pay/charges HTTP/1.1\r\nhost: elsewhere\r\n",
+        Once,
+    ),
+    (
+        "POST HTTP://API.EXAMPLE.COM:80/pay/charges HTTP/1.1\r\nhost: elsewhere\r\n",
+        Once,
+    ),
+    (
+        "POST /pay/charges#fragment HTTP/1.1\r\nhost: api.example.com\r\n",
+        Never,
+    ),
+    (
+        "POST /pay\\charges HTTP/1.1\r\nhost: api.example.com\r\n",
+        Once,
+    ),
+    (
+        "POST /pay/charges HTTP/1.1\r\nHOST:api.example.com\r\n",
+        Once,
+    ),
+    (
+        "POST /pay/charges HTTP/1.1\r\nhost: api.example.com\r\nhost: elsewhere\r\n",
+        Never,
+    ),
     (
         "POST /pay/charges HTTP/1.1\r\nhost: api.example.com\r\nupgrade: websocket\r\nconnection: upgrade\r\n",
         Never,
     ),
-    ("POST /pay/charges HTTP/1.1\r\nhost: api.example.com\r\nupgrade: websocket\r\n", Once),
+    (
+        "POST /pay/charges HTTP/1.1\r\nhost: api.example.com\r\nupgrade: websocket\r\n",
+        Once,
+    ),
     (
         "POST /pay/charges HTTP/1.1\r\nhost: api.example.com\r\nupgrade: h2c\r\nhttp2-settings: AAMAAABk\r\nconnection: upgrade, http2-settings\r\n",
         Once,
     ),
-    ("POST /pay/charges HTTP/1.1\r\nhost: api.example.com\r\nconnection: close, idempotency-key\r\n", Never),
-    ("POST /pay/charges HTTP/1.1\r\nhost: api.example.com\r\nexpect: 100-continue\r\n", Once),
-    ("POST /pay/charges HTTP/1.0\r\nhost: api.example.com\r\n", Never),
-    ("POST /pay/charges HTTP/1.1\r\nhost: api.example.com\r\ntransfer-encoding: identity\r\n", Never),
-    ("POST /pay/charges HTTP/1.1\r\nhost: api.example.com\r\ntransfer-encoding: chunked\r\n", Never),
-    ("POST /pay/charges HTTP/1.1\r\nhost: api.example.com\r\ntransfer-encoding : chunked\r\n", Never),
-    ("POST /pay/charges HTTP/1.1\r\nhost: api.example.com\r\ncontent-length: 0\r\n", Never),
+    (
+        "POST /pay/charges HTTP/1.1\r\nhost: api.example.com\r\nconnection: close, idempotency-key\r\n",
+        Never,
+    ),
+    (
+        "POST /pay/charges HTTP/1.1\r\nhost: api.example.com\r\nexpect: 100-continue\r\n",
+        Once,
+    ),
+    (
+        "POST /pay/charges HTTP/1.0\r\nhost: api.example.com\r\n",
+        Never,
+    ),
+    (
+        "POST /pay/charges HTTP/1.1\r\nhost: api.example.com\r\ntransfer-encoding: identity\r\n",
+        Never,
+    ),
+    (
+        "POST /pay/charges HTTP/1.1\r\nhost: api.example.com\r\ntransfer-encoding: chunked\r\n",
+        Never,
+    ),
+    (
+        "POST /pay/charges HTTP/1.1\r\nhost: api.example.com\r\ntransfer-encoding : chunked\r\n",
+        Never,
+    ),
+    (
+        "POST /pay/charges HTTP/1.1\r\nhost: api.example.com\r\ncontent-length: 0\r\n",
+        Never,
+    ),
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -151,20 +263,28 @@ async fn no_way_of_writing_a_request_runs_it_twice() {
         "internal_address_config": {"cidr_ranges": [{"address_prefix": "127.0.0.1", "prefix_len": 32}]},
         "upgrade_configs": [{"upgrade_type": "websocket"}],
     });
-    let (envoy, origin) = Envoy::builder().plugin(plugin()).hcm_patch(permissive).with_origin().await;
+    let (envoy, origin) = Envoy::builder()
+        .plugin(plugin())
+        .hcm_patch(permissive)
+        .with_origin()
+        .await;
     let mut wrong = vec![];
-    let mut judge = |what: String, answers: [Option<Response>; 2], runs: usize, expected: Outcome| {
-        let is_right = match (expected, &answers) {
-            (Once, [Some(first), Some(again)]) => first.ran() && again.is_replay() && runs == 1,
-            (Never, _) => runs == 0,
-            (Uncovered, _) => runs == 2,
-            _ => false,
+    let mut judge =
+        |what: String, answers: [Option<Response>; 2], runs: usize, expected: Outcome| {
+            let is_right = match (expected, &answers) {
+                (Once, [Some(first), Some(again)]) => first.ran() && again.is_replay() && runs == 1,
+                (Never, _) => runs == 0,
+                (Uncovered, _) => runs == 2,
+                _ => false,
+            };
+            if !is_right {
+                let shown =
+                    answers.map(|answer| answer.map(|answer| (answer.kind(), answer.is_replay())));
+                wrong.push(format!(
+                    "{what}: ran {runs} times, {shown:?}, expected {expected:?}"
+                ));
+            }
         };
-        if !is_right {
-            let shown = answers.map(|answer| answer.map(|answer| (answer.kind(), answer.is_replay())));
-            wrong.push(format!("{what}: ran {runs} times, {shown:?}, expected {expected:?}"));
-        }
-    };
     for proto in Protocol::BOTH {
         for (request, expected) in requests() {
             // Count all requests, because an attack may change any header, including the key.
@@ -181,7 +301,10 @@ async fn no_way_of_writing_a_request_runs_it_twice() {
                 .map(|(name, value)| format!("{}: {}", name.escape_ascii(), value.escape_ascii()))
                 .collect();
             judge(
-                format!("{proto:?} {} {} {} {lines:?}", request.method, request.authority, request.path),
+                format!(
+                    "{proto:?} {} {} {} {lines:?}",
+                    request.method, request.authority, request.path
+                ),
                 answers,
                 runs,
                 expected,
@@ -201,14 +324,23 @@ async fn no_way_of_writing_a_request_runs_it_twice() {
             client.write_raw(raw.as_bytes()).await.unwrap();
             *answer = client.read_response().await.ok();
         }
-        judge(format!("{head:?}"), answers, origin.requests().len() - before, *expected);
+        judge(
+            format!("{head:?}"),
+            answers,
+            origin.requests().len() - before,
+            *expected,
+        );
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 
     // Control: a clearly different path is not covered.
     let key = unique_key();
     for _ in 0..2 {
-        assert!(ask(&envoy, Protocol::Http1, &post("/pay/charges/1").key(&key)).await.ran());
+        assert!(
+            ask(&envoy, Protocol::Http1, &post("/pay/charges/1").key(&key))
+                .await
+                .ran()
+        );
     }
     assert_eq!(origin.executions_of(&key), 2);
 }

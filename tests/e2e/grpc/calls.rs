@@ -19,7 +19,10 @@ async fn assert_only_unary_calls_run(way: BodyWay) {
     let origin = Origin::start().await;
     origin.respond("/", Reply::trailers_only(5, "no such account"));
     let rules = [
-        rule_for("open", json!({"grpc": "protect", "grpc_end_timeout": "100ms"})),
+        rule_for(
+            "open",
+            json!({"grpc": "protect", "grpc_end_timeout": "100ms"}),
+        ),
         rule_for("pay", json!({"grpc": "protect", "grpc_end_timeout": "30s"})),
         rule_for(
             "field",
@@ -39,9 +42,15 @@ async fn assert_only_unary_calls_run(way: BodyWay) {
     let send = async |request: &Request, parts: &[&[u8]], end: bool| {
         let mut stream = client.open(request, true).await.unwrap();
         for (at, part) in parts.iter().enumerate() {
-            stream.send_data(part, end && at + 1 == parts.len()).await.unwrap();
+            stream
+                .send_data(part, end && at + 1 == parts.len())
+                .await
+                .unwrap();
         }
-        tokio::time::timeout(PATIENCE, stream.response()).await.expect("an answer").unwrap()
+        tokio::time::timeout(PATIENCE, stream.response())
+            .await
+            .expect("an answer")
+            .unwrap()
     };
 
     let one = frame("a");
@@ -51,14 +60,33 @@ async fn assert_only_unary_calls_run(way: BodyWay) {
         ("/pay", [&one, &one], true, "second message"),
     ] {
         let answer = send(&new_call(path).1, &parts, end).await;
-        assert_eq!(answer.grpc_kind(), refusal(12, "grpc-not-protected"), "{cause}");
-        assert!(answer.trailer("grpc-message").unwrap().contains(cause), "{answer:?}");
+        assert_eq!(
+            answer.grpc_kind(),
+            refusal(12, "grpc-not-protected"),
+            "{cause}"
+        );
+        assert!(
+            answer.trailer("grpc-message").unwrap().contains(cause),
+            "{answer:?}"
+        );
     }
     assert_eq!(origin.requests().len(), 0);
 
-    let request = Request::grpc("/field", [field(1, [7; 50_000]), field(3, unique_key())].concat());
+    let request = Request::grpc(
+        "/field",
+        [field(1, [7; 50_000]), field(3, unique_key())].concat(),
+    );
     let first = send(&request, &[&request.body[..3], &request.body[3..]], true).await;
     let retry = call(&envoy, &request).await;
-    assert!(first.grpc_status() == Some(5) && retry.replays_call(&first), "{first:?}, then {retry:?}");
-    assert_eq!((origin.requests().len(), origin.executions(|seen| seen.body == request.body)), (1, 1));
+    assert!(
+        first.grpc_status() == Some(5) && retry.replays_call(&first),
+        "{first:?}, then {retry:?}"
+    );
+    assert_eq!(
+        (
+            origin.requests().len(),
+            origin.executions(|seen| seen.body == request.body)
+        ),
+        (1, 1)
+    );
 }

@@ -46,7 +46,12 @@ async fn a_detached_call_runs_once_and_its_answer_outlives_its_client() {
         a_client_cancels(&envoy, &origin, kind).await;
         failures_free_only_a_call_that_never_left(&envoy, &origin, kind).await;
     }
-    envoy.wait_log("a detached gRPC call was answered without grpc-status", PATIENCE).await;
+    envoy
+        .wait_log(
+            "a detached gRPC call was answered without grpc-status",
+            PATIENCE,
+        )
+        .await;
     let never = origin.hold("/slow");
     tokio::join!(
         time_runs_out(&envoy, &origin, Kind::Listener),
@@ -54,16 +59,42 @@ async fn a_detached_call_runs_once_and_its_answer_outlives_its_client() {
     );
     never.open();
     envoy.settled().await;
-    assert_eq!((envoy.metric("unexpected_events").await, envoy.metric("detached_inline").await), (0, 0));
+    assert_eq!(
+        (
+            envoy.metric("unexpected_events").await,
+            envoy.metric("detached_inline").await
+        ),
+        (0, 0)
+    );
 }
 
 async fn answers_are_passed_on_and_replayed(envoy: &Envoy, origin: &Origin, kind: Kind) {
     let large = field(1, vec![b'x'; 200_000]);
     for (path, reply, code, messages) in [
-        ("/small", Reply::grpc_ok("paid").trailer("x-sum", "1"), Some(0), vec![b"paid".as_slice()]),
-        ("/large", Reply::grpc_ok(&large).trailer("x-sum", "1"), Some(0), vec![&large]),
-        ("/head", Reply::trailers_only(5, "no such account").header("x-sum", "1"), Some(5), vec![]),
-        ("/empty", Reply::grpc().grpc_status(9).trailer("x-sum", "1"), Some(9), vec![]),
+        (
+            "/small",
+            Reply::grpc_ok("paid").trailer("x-sum", "1"),
+            Some(0),
+            vec![b"paid".as_slice()],
+        ),
+        (
+            "/large",
+            Reply::grpc_ok(&large).trailer("x-sum", "1"),
+            Some(0),
+            vec![&large],
+        ),
+        (
+            "/head",
+            Reply::trailers_only(5, "no such account").header("x-sum", "1"),
+            Some(5),
+            vec![],
+        ),
+        (
+            "/empty",
+            Reply::grpc().grpc_status(9).trailer("x-sum", "1"),
+            Some(9),
+            vec![],
+        ),
     ] {
         origin.respond(path, reply);
         let request = new_call_of(kind, path).1;
@@ -74,11 +105,23 @@ async fn answers_are_passed_on_and_replayed(envoy: &Envoy, origin: &Origin, kind
             "{kind:?} {path}: {first:?}"
         );
         assert!(first.messages() == messages, "{kind:?} {path}");
-        assert!(!first.headers.iter().any(|(name, _)| name.starts_with(b"x-idempotency")), "{first:?}");
+        assert!(
+            !first
+                .headers
+                .iter()
+                .any(|(name, _)| name.starts_with(b"x-idempotency")),
+            "{first:?}"
+        );
         assert_replayed(envoy, origin, &request, &first).await;
     }
 
-    origin.respond("/plain", Reply::status(201).no_content_length().chunk("made").trailer("x-sum", "1"));
+    origin.respond(
+        "/plain",
+        Reply::status(201)
+            .no_content_length()
+            .chunk("made")
+            .trailer("x-sum", "1"),
+    );
     let request = kind.of(new_payment("/plain").1);
     let first = call(envoy, &request).await;
     assert_eq!(
@@ -91,30 +134,64 @@ async fn answers_are_passed_on_and_replayed(envoy: &Envoy, origin: &Origin, kind
 async fn a_client_cancels(envoy: &Envoy, origin: &Origin, kind: Kind) {
     let path = format!("/held/{kind:?}");
     let (barrier, (key, request)) = (origin.hold(&path), new_call_of(kind, &path));
-    let pending = begin(envoy, Protocol::Http2, &request.clone().header("grpc-timeout", "1M")).await;
+    let pending = begin(
+        envoy,
+        Protocol::Http2,
+        &request.clone().header("grpc-timeout", "1M"),
+    )
+    .await;
     barrier.wait_arrived(1, PATIENCE).await;
     pending.abort();
-    envoy.wait_access_log(|line| line.contains(&path) && line.contains(" executing "), PATIENCE).await;
-    assert_eq!(call(envoy, &request).await.grpc_kind(), refusal(14, "in-flight"), "{kind:?}");
+    envoy
+        .wait_access_log(
+            |line| line.contains(&path) && line.contains(" executing "),
+            PATIENCE,
+        )
+        .await;
+    assert_eq!(
+        call(envoy, &request).await.grpc_kind(),
+        refusal(14, "in-flight"),
+        "{kind:?}"
+    );
     barrier.open();
     let replay = call_until_decided(envoy, &request).await;
     assert_eq!(
-        (replay.grpc_status(), replay.messages().len(), replay.is_replay()),
+        (
+            replay.grpc_status(),
+            replay.messages().len(),
+            replay.is_replay()
+        ),
         (Some(0), 1, true),
         "{replay:?}"
     );
     assert_eq!(origin.executions_of(&key), 1, "{kind:?}");
-    let seen = origin.requests().into_iter().find(|seen| seen.path == path).unwrap();
-    assert_eq!((seen.header("te"), seen.header("grpc-timeout")), (Some("trailers"), None), "{kind:?}");
+    let seen = origin
+        .requests()
+        .into_iter()
+        .find(|seen| seen.path == path)
+        .unwrap();
+    assert_eq!(
+        (seen.header("te"), seen.header("grpc-timeout")),
+        (Some("trailers"), None),
+        "{kind:?}"
+    );
 }
 
 async fn failures_free_only_a_call_that_never_left(envoy: &Envoy, origin: &Origin, kind: Kind) {
     let released = envoy.metric("released.not_sent").await;
     let request = new_call_of(kind, "/down").1;
     for _ in 0..2 {
-        assert_eq!(call(envoy, &request).await.grpc_status(), Some(14), "{kind:?}");
+        assert_eq!(
+            call(envoy, &request).await.grpc_status(),
+            Some(14),
+            "{kind:?}"
+        );
     }
-    assert_eq!(envoy.metric("released.not_sent").await, released + 2, "{kind:?}");
+    assert_eq!(
+        envoy.metric("released.not_sent").await,
+        released + 2,
+        "{kind:?}"
+    );
 
     for (path, reply) in [
         ("/reset", Reply::hang_up()),
@@ -127,8 +204,15 @@ async fn failures_free_only_a_call_that_never_left(envoy: &Envoy, origin: &Origi
         origin.respond(path, reply);
         let (key, request) = new_call_of(kind, path);
         let first = call(envoy, &request).await;
-        assert!(first.grpc_status().is_some_and(|code| code != 0), "{kind:?} {path}: {first:?}");
-        assert_eq!(call(envoy, &request).await.grpc_kind(), refusal(9, "failed"), "{kind:?} {path}");
+        assert!(
+            first.grpc_status().is_some_and(|code| code != 0),
+            "{kind:?} {path}: {first:?}"
+        );
+        assert_eq!(
+            call(envoy, &request).await.grpc_kind(),
+            refusal(9, "failed"),
+            "{kind:?} {path}"
+        );
         assert_eq!(origin.executions_of(&key), 1, "{kind:?} {path}");
     }
 }
@@ -138,9 +222,18 @@ async fn time_runs_out(envoy: &Envoy, origin: &Origin, kind: Kind) {
     let (key, request) = new_call_of(kind, &path);
     for _ in 0..2 {
         let answer = call(envoy, &request).await;
-        assert_eq!(answer.grpc_kind(), refusal(9, "failed"), "{kind:?}: {answer:?}");
+        assert_eq!(
+            answer.grpc_kind(),
+            refusal(9, "failed"),
+            "{kind:?}: {answer:?}"
+        );
     }
-    envoy.wait_access_log(|line| line.contains(&path) && line.contains(" failed.timeout "), PATIENCE).await;
+    envoy
+        .wait_access_log(
+            |line| line.contains(&path) && line.contains(" failed.timeout "),
+            PATIENCE,
+        )
+        .await;
     // On a busy machine, the time may be over before the call has arrived.
     assert!(origin.executions_of(&key) <= 1, "{kind:?}");
 }

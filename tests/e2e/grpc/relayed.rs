@@ -11,9 +11,10 @@ use testkit::*;
 async fn a_handler_that_passes_on_no_healthy_upstream_runs_once() {
     let origin = Origin::start().await;
     let relayed = Reply::trailers_only(14, "no healthy upstream");
-    origin.respond("/", relayed.clone()).respond("/named", relayed.header("server", "Kestrel"));
-    let route =
-        |prefix: &str, cluster: &str| json!({"match": {"prefix": prefix}, "route": {"cluster": cluster}});
+    origin
+        .respond("/", relayed.clone())
+        .respond("/named", relayed.header("server", "Kestrel"));
+    let route = |prefix: &str, cluster: &str| json!({"match": {"prefix": prefix}, "route": {"cluster": cluster}});
     let sidecar = Envoy::builder()
         .without_filter()
         .origin_addr(origin.addr())
@@ -23,14 +24,25 @@ async fn a_handler_that_passes_on_no_healthy_upstream_runs_once() {
         .start()
         .await;
     let mut plugin = with_direct_rule(detached_plugin(json!({"grpc": "protect"})));
-    let mut inline =
-        plugin_with(json!({"name": "inline", "grpc": "protect", "match": {"hosts": ["inline.example.com"]}}));
-    plugin["rules"].as_array_mut().unwrap().insert(0, inline["rules"][0].take());
+    let mut inline = plugin_with(
+        json!({"name": "inline", "grpc": "protect", "match": {"hosts": ["inline.example.com"]}}),
+    );
+    plugin["rules"]
+        .as_array_mut()
+        .unwrap()
+        .insert(0, inline["rules"][0].take());
     let routes = [route("/sidecar", "sidecar"), route("/", "origin")];
-    let builder = Envoy::builder().grpc().plugin(plugin).origin_addr(origin.addr()).routes(routes.to_vec());
-    let envoy = with_execution(builder.extra_cluster(cluster("sidecar", sidecar.addr(), true)), &routes)
-        .start()
-        .await;
+    let builder = Envoy::builder()
+        .grpc()
+        .plugin(plugin)
+        .origin_addr(origin.addr())
+        .routes(routes.to_vec());
+    let envoy = with_execution(
+        builder.extra_cluster(cluster("sidecar", sidecar.addr(), true)),
+        &routes,
+    )
+    .start()
+    .await;
     for kind in [Some(Kind::Listener), Some(Kind::Direct), None] {
         for (path, retried, runs) in [
             ("/pay", refusal(9, "failed"), 1),
@@ -39,11 +51,21 @@ async fn a_handler_that_passes_on_no_healthy_upstream_runs_once() {
             ("/sidecar/down", (Some(14), None), 0),
         ] {
             let (key, request) = new_call(path);
-            let request = kind
-                .map_or_else(|| request.clone().authority("inline.example.com"), |it| it.of(request.clone()));
+            let request = kind.map_or_else(
+                || request.clone().authority("inline.example.com"),
+                |it| it.of(request.clone()),
+            );
             let (first, retry) = (call(&envoy, &request).await, call(&envoy, &request).await);
-            assert_eq!(first.trailer("grpc-message"), Some("no healthy upstream"), "{kind:?} {path}");
-            assert_eq!((origin.executions_of(&key), retry.grpc_kind()), (runs, retried), "{kind:?} {path}");
+            assert_eq!(
+                first.trailer("grpc-message"),
+                Some("no healthy upstream"),
+                "{kind:?} {path}"
+            );
+            assert_eq!(
+                (origin.executions_of(&key), retry.grpc_kind()),
+                (runs, retried),
+                "{kind:?} {path}"
+            );
         }
     }
 }

@@ -7,8 +7,8 @@ use testkit::envoy::config::lua;
 use testkit::frames::frame;
 use testkit::grpc::refusal;
 use testkit::{
-    BodyWay, Envoy, FilterSpec, H2, ListenerSpec, Origin, PATIENCE, Protocol, Reply, Request, Response,
-    plugin_with, send_once,
+    BodyWay, Envoy, FilterSpec, H2, ListenerSpec, Origin, PATIENCE, Protocol, Reply, Request,
+    Response, plugin_with, send_once,
 };
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
@@ -24,9 +24,11 @@ const MARKER: &str = "x-idempotency-needs-body";
 
 /// All listeners share one table.
 fn plugin() -> Value {
-    let mut plugin =
-        plugin_with(json!({"grpc": "protect", "max_response_body_bytes": 2 * LARGEST, "control": {}}));
-    plugin["store"]["shared_data"] = json!({"namespace": "sizes", "max_records": 64, "max_bytes": 1 << 30});
+    let mut plugin = plugin_with(
+        json!({"grpc": "protect", "max_response_body_bytes": 2 * LARGEST, "control": {}}),
+    );
+    plugin["store"]["shared_data"] =
+        json!({"namespace": "sizes", "max_records": 64, "max_bytes": 1 << 30});
     plugin
 }
 
@@ -53,19 +55,33 @@ fn listeners() -> [ListenerSpec; 8] {
     tight.filters_before = buffered.filters_before.clone();
     // This one holds the head until a call of its own is answered.
     let mut paused = listener("paused", 16 * KIB, SMALLEST_WINDOW);
-    let call =
-        r#"h:httpCall("origin", {[":method"] = "GET", [":path"] = "/", [":authority"] = "a"}, "", 60000)"#;
+    let call = r#"h:httpCall("origin", {[":method"] = "GET", [":path"] = "/", [":authority"] = "a"}, "", 60000)"#;
     paused.filters_before = vec![lua(&format!("function envoy_on_response(h) {call} end"))];
     let mut formatted = listener("formatted", 16 * KIB, SMALLEST_WINDOW);
     formatted.hcm_patch["local_reply_config"] =
         json!({"body_format": {"json_format": {"error": "%LOCAL_REPLY_BODY%"}}});
-    let no_lua = ListenerSpec { grpc_lua: false, ..listener("no_lua", 16 * KIB, SMALLEST_WINDOW) };
-    let mut web = ListenerSpec { name: "web".to_owned(), ..no_lua.clone() };
+    let no_lua = ListenerSpec {
+        grpc_lua: false,
+        ..listener("no_lua", 16 * KIB, SMALLEST_WINDOW)
+    };
+    let mut web = ListenerSpec {
+        name: "web".to_owned(),
+        ..no_lua.clone()
+    };
     web.filters_before = vec![json!({
         "name": "envoy.filters.http.grpc_web",
         "typed_config": {"@type": "type.googleapis.com/envoy.extensions.filters.http.grpc_web.v3.GrpcWeb"},
     })];
-    [listener("large", 1024 * KIB, 1024 * KIB), reader, buffered, tight, paused, formatted, no_lua, web]
+    [
+        listener("large", 1024 * KIB, 1024 * KIB),
+        reader,
+        buffered,
+        tight,
+        paused,
+        formatted,
+        no_lua,
+        web,
+    ]
 }
 
 /// A request that has run, and its response.
@@ -80,27 +96,53 @@ impl Case {
         let path = format!("/{}/{size}/", if is_grpc { "grpc" } else { "http" });
         let bytes = |size| (0..=250).collect::<Vec<u8>>().repeat(size / 251 + 1)[..size].to_vec();
         let (request, reply) = if is_grpc {
-            (Request::grpc(&path, "pay"), Reply::grpc_ok(bytes(size as usize - 5)))
+            (
+                Request::grpc(&path, "pay"),
+                Reply::grpc_ok(bytes(size as usize - 5)),
+            )
         } else {
-            (Request::post(&path).body("pay"), Reply::ok(bytes(size as usize)).no_content_length())
+            (
+                Request::post(&path).body("pay"),
+                Reply::ok(bytes(size as usize)).no_content_length(),
+            )
         };
         origin.respond(
             &path,
-            reply.header(MARKER, "of the service").trailer("x-sum", "1").trailer("x-sum", "2"),
+            reply
+                .header(MARKER, "of the service")
+                .trailer("x-sum", "1")
+                .trailer("x-sum", "2"),
         );
         let request = request.key(testkit::unique_key());
         // The service's marker makes Lua buffer the response.
-        let first = send_once(envoy.addr_of("buffered"), Protocol::Http2, &request).await.unwrap();
-        assert_eq!((first.body.len(), first.header(MARKER)), (size as usize, None), "{path}");
+        let first = send_once(envoy.addr_of("buffered"), Protocol::Http2, &request)
+            .await
+            .unwrap();
+        assert_eq!(
+            (first.body.len(), first.header(MARKER)),
+            (size as usize, None),
+            "{path}"
+        );
         Self { request, first }
     }
 
     fn assert_replay(&self, retry: &Response, place: &str) {
         let is_whole = retry.replays(&self.first) && retry.trailers == self.first.trailers;
-        let is_clean =
-            [MARKER, "x-idempotency-refusal", "grpc-message"].map(|name| retry.header(name)) == [None; 3];
-        let seen = (retry.status, retry.grpc_kind(), retry.body.len(), retry.trailer("x-sum"), is_clean);
-        assert!(is_whole && is_clean, "{} on {place}: {seen:?}", self.request.path);
+        let is_clean = [MARKER, "x-idempotency-refusal", "grpc-message"]
+            .map(|name| retry.header(name))
+            == [None; 3];
+        let seen = (
+            retry.status,
+            retry.grpc_kind(),
+            retry.body.len(),
+            retry.trailer("x-sum"),
+            is_clean,
+        );
+        assert!(
+            is_whole && is_clean,
+            "{} on {place}: {seen:?}",
+            self.request.path
+        );
     }
 
     async fn replay(&self, addr: SocketAddr, protocol: Protocol, place: &str) {
@@ -114,7 +156,9 @@ impl Case {
 
     /// Leaves after the head, and within the body.
     async fn leave(&self, addr: SocketAddr) {
-        for (reads_body, drops_connection) in [(false, false), (true, false), (false, true), (true, true)] {
+        for (reads_body, drops_connection) in
+            [(false, false), (true, false), (false, true), (true, true)]
+        {
             let connection = H2::connect(addr).await.unwrap();
             let mut stream = connection.open(&self.request, false).await.unwrap();
             stream.send_rest(&self.request).await.unwrap();
@@ -122,35 +166,70 @@ impl Case {
             if reads_body {
                 stream.chunk().await.unwrap();
             }
-            if drops_connection { connection.abort() } else { stream.reset() }
+            if drops_connection {
+                connection.abort()
+            } else {
+                stream.reset()
+            }
         }
     }
 
     /// Sends retries with their resets in one write, so that each is cancelled while its head is paused.
     async fn cancel_at_once(&self, envoy: &Envoy, count: u32) {
         const CANCEL: [u8; 4] = 8_u32.to_be_bytes();
-        let Request { path, authority, headers, body, .. } = &self.request;
-        let pseudo = [(":method", "POST"), (":scheme", "http"), (":authority", authority), (":path", path)];
-        let lines = pseudo.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes()));
+        let Request {
+            path,
+            authority,
+            headers,
+            body,
+            ..
+        } = &self.request;
+        let pseudo = [
+            (":method", "POST"),
+            (":scheme", "http"),
+            (":authority", authority),
+            (":path", path),
+        ];
+        let lines = pseudo
+            .iter()
+            .map(|(name, value)| (name.as_bytes(), value.as_bytes()));
         let lines = lines.chain(headers.iter().map(|(name, value)| (&name[..], &value[..])));
         // HPACK literals.
         let head: Vec<u8> = lines
-            .flat_map(|(name, value)| [&[0, name.len() as u8], name, &[value.len() as u8], value].concat())
+            .flat_map(|(name, value)| {
+                [&[0, name.len() as u8], name, &[value.len() as u8], value].concat()
+            })
             .collect();
-        let mut bytes = [b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".as_slice(), &frame(4, 0, 0, &[])].concat();
+        let mut bytes = [
+            b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".as_slice(),
+            &frame(4, 0, 0, &[]),
+        ]
+        .concat();
         for id in (0..count).map(|at| 2 * at + 1) {
-            bytes.extend([frame(1, 4, id, &head), frame(0, 1, id, body), frame(3, 0, id, &CANCEL)].concat());
+            bytes.extend(
+                [
+                    frame(1, 4, id, &head),
+                    frame(0, 1, id, body),
+                    frame(3, 0, id, &CANCEL),
+                ]
+                .concat(),
+            );
         }
         let replayed = envoy.metric("replayed").await;
         let mut connection = TcpStream::connect(envoy.addr()).await.unwrap();
         connection.write_all(&bytes).await.unwrap();
-        envoy.wait_metric("replayed", replayed + u64::from(count), PATIENCE).await;
+        envoy
+            .wait_metric("replayed", replayed + u64::from(count), PATIENCE)
+            .await;
     }
 
     /// Sends retries while Envoy is stopped, so that it finds them together. Every third one leaves after its head.
     async fn burst(&self, envoy: &Envoy, count: usize) {
         let connection = H2::connect(envoy.addr()).await.unwrap();
-        self.assert_replay(&connection.send(&self.request).await.unwrap(), "a new connection");
+        self.assert_replay(
+            &connection.send(&self.request).await.unwrap(),
+            "a new connection",
+        );
         let mut answers = JoinSet::new();
         envoy.pause();
         for at in 0..count {
@@ -158,36 +237,72 @@ impl Case {
             stream.send_rest(&self.request).await.unwrap();
             answers.spawn(async move {
                 stream.head().await.unwrap();
-                if at % 3 == 0 { None } else { Some(stream.response().await.unwrap()) }
+                if at % 3 == 0 {
+                    None
+                } else {
+                    Some(stream.response().await.unwrap())
+                }
             });
         }
         envoy.resume();
-        let answers = tokio::time::timeout(PATIENCE, answers.join_all()).await.expect("all answers");
-        answers.iter().flatten().for_each(|retry| self.assert_replay(retry, "a burst"));
+        let answers = tokio::time::timeout(PATIENCE, answers.join_all())
+            .await
+            .expect("all answers");
+        answers
+            .iter()
+            .flatten()
+            .for_each(|retry| self.assert_replay(retry, "a burst"));
     }
 }
 
 /// Behind `grpc_web`, the trailers are the body's last frame.
 async fn assert_web_replay(envoy: &Envoy, case: &Case) {
-    let request = case.request.clone().without("content-type").header("content-type", "application/grpc-web");
-    let retry = send_once(envoy.addr_of("web"), Protocol::Http1, &request).await.unwrap();
-    let rest = retry.body.strip_prefix(case.first.body.as_slice()).expect("the messages");
+    let request = case
+        .request
+        .clone()
+        .without("content-type")
+        .header("content-type", "application/grpc-web");
+    let retry = send_once(envoy.addr_of("web"), Protocol::Http1, &request)
+        .await
+        .unwrap();
+    let rest = retry
+        .body
+        .strip_prefix(case.first.body.as_slice())
+        .expect("the messages");
     let trailers = String::from_utf8_lossy(&rest[5..]);
-    assert!(retry.is_replay() && rest[0] == 0x80 && trailers.contains("grpc-status:0\r\n"), "{trailers}");
+    assert!(
+        retry.is_replay() && rest[0] == 0x80 && trailers.contains("grpc-status:0\r\n"),
+        "{trailers}"
+    );
     assert_eq!(retry.header(MARKER), None);
 }
 
 /// The native module needs no Lua.
 async fn assert_fallback_without_lua(envoy: &Envoy, case: &Case) {
     if testkit::native::is_asked_for(0) {
-        return case.replay(envoy.addr_of("no_lua"), Protocol::Http2, "no_lua").await;
+        return case
+            .replay(envoy.addr_of("no_lua"), Protocol::Http2, "no_lua")
+            .await;
     }
     let replayed = envoy.metric("replayed").await;
-    let retry = send_once(envoy.addr_of("no_lua"), Protocol::Http2, &case.request).await.unwrap();
-    assert_eq!((retry.grpc_kind(), retry.header(MARKER)), (refusal(6, "response-not-kept"), None));
+    let retry = send_once(envoy.addr_of("no_lua"), Protocol::Http2, &case.request)
+        .await
+        .unwrap();
+    assert_eq!(
+        (retry.grpc_kind(), retry.header(MARKER)),
+        (refusal(6, "response-not-kept"), None)
+    );
     assert!(!retry.is_replay() && retry.body.is_empty());
-    assert_eq!((envoy.metric("replay_needs_lua").await, envoy.metric("replayed").await), (1, replayed));
-    envoy.wait_log("the Lua filter for gRPC replays", PATIENCE).await;
+    assert_eq!(
+        (
+            envoy.metric("replay_needs_lua").await,
+            envoy.metric("replayed").await
+        ),
+        (1, replayed)
+    );
+    envoy
+        .wait_log("the Lua filter for gRPC replays", PATIENCE)
+        .await;
 }
 
 /// `local_reply_config` changes the message of neither a replay nor a refusal that is one head.
@@ -196,14 +311,29 @@ async fn assert_heads_keep_their_message(envoy: &Envoy, origin: &Origin) {
     let key = testkit::unique_key();
     let send = async |place, message| {
         let request = Request::grpc("/missing/", message).key(&key);
-        send_once(envoy.addr_of(place), Protocol::Http2, &request).await.unwrap()
+        send_once(envoy.addr_of(place), Protocol::Http2, &request)
+            .await
+            .unwrap()
     };
     send("large", "pay").await;
     let retry = send("formatted", "pay").await;
-    assert_eq!((retry.is_replay(), retry.grpc_status(), retry.header("grpc-message")), (true, Some(5), None));
-    let (plain, formatted) = (send("large", "other").await, send("formatted", "other").await);
+    assert_eq!(
+        (
+            retry.is_replay(),
+            retry.grpc_status(),
+            retry.header("grpc-message")
+        ),
+        (true, Some(5), None)
+    );
+    let (plain, formatted) = (
+        send("large", "other").await,
+        send("formatted", "other").await,
+    );
     assert_eq!(formatted.header("x-idempotency-refusal"), Some("mismatch"));
-    assert_eq!(formatted.header("grpc-message"), plain.header("grpc-message"));
+    assert_eq!(
+        formatted.header("grpc-message"),
+        plain.header("grpc-message")
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -211,10 +341,15 @@ async fn replays_with_trailers_arrive_whole_around_each_limit_of_envoys_buffers(
     let builder = Envoy::builder().workers(1).grpc().main(|main| {
         *main = listener(&main.name, 16 * KIB, SMALLEST_WINDOW);
     });
-    let builder = listeners().into_iter().fold(builder, |builder, listener| builder.listener(listener));
+    let builder = listeners()
+        .into_iter()
+        .fold(builder, |builder, listener| builder.listener(listener));
     let (envoy, origin) = builder.with_origin().await;
     let limits = [16 * KIB, 32 * KIB, SMALLEST_WINDOW, 1024 * KIB];
-    let sizes = limits.into_iter().flat_map(|limit| limit - 1..=limit + 1).chain([5, OF_A_BURST, LARGEST]);
+    let sizes = limits
+        .into_iter()
+        .flat_map(|limit| limit - 1..=limit + 1)
+        .chain([5, OF_A_BURST, LARGEST]);
     assert_heads_keep_their_message(&envoy, &origin).await;
     let mut executions = 1;
     for (size, is_grpc) in sizes.flat_map(|size| [(size, true), (size, false)]) {
@@ -230,7 +365,9 @@ async fn replays_with_trailers_arrive_whole_around_each_limit_of_envoys_buffers(
             }
         }
         // Envoy answers in the filter's place if a filter in front buffers more than fits.
-        let retry = send_once(envoy.addr_of("tight"), Protocol::Http2, &case.request).await.unwrap();
+        let retry = send_once(envoy.addr_of("tight"), Protocol::Http2, &case.request)
+            .await
+            .unwrap();
         if size <= SMALLEST_WINDOW || retry.is_replay() {
             case.assert_replay(&retry, "tight");
         }

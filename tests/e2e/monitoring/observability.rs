@@ -13,7 +13,8 @@ use testkit::prometheus::{History, Prometheus, tools};
 use testkit::*;
 
 fn read(path: &str) -> String {
-    std::fs::read_to_string(repository().join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
+    std::fs::read_to_string(repository().join(path))
+        .unwrap_or_else(|error| panic!("{path}: {error}"))
 }
 
 /// Every query of the dashboard as (panel, legend, expression).
@@ -23,7 +24,11 @@ fn queries() -> Vec<(String, String, String)> {
     for panel in dashboard["panels"].as_array().unwrap() {
         for target in panel["targets"].as_array().into_iter().flatten() {
             let text = |value: &Value| value.as_str().unwrap().to_owned();
-            found.push((text(&panel["title"]), text(&target["legendFormat"]), text(&target["expr"])));
+            found.push((
+                text(&panel["title"]),
+                text(&target["legendFormat"]),
+                text(&target["expr"]),
+            ));
         }
     }
     assert!(found.len() > 60, "{}", found.len());
@@ -81,8 +86,10 @@ async fn scrape(envoy: &Envoy) -> String {
 }
 
 fn value_of(scrape: &str, series: &str) -> Option<f64> {
-    let line =
-        scrape.lines().find(|line| line.strip_prefix(series).is_some_and(|rest| rest.starts_with(' ')))?;
+    let line = scrape.lines().find(|line| {
+        line.strip_prefix(series)
+            .is_some_and(|rest| rest.starts_with(' '))
+    })?;
     line.rsplit_once(' ')?.1.parse().ok()
 }
 
@@ -90,8 +97,11 @@ fn value_of(scrape: &str, series: &str) -> Option<f64> {
 async fn abandon(redis: &Redis, in_flight: usize, known: &BTreeSet<String>) -> BTreeSet<String> {
     let keys = poll_until(PATIENCE, "the claims in Redis", async || {
         let reply = redis.command("KEYS idem:*").await;
-        let keys: BTreeSet<String> =
-            reply.lines().filter(|line| line.starts_with("idem:")).map(str::to_owned).collect();
+        let keys: BTreeSet<String> = reply
+            .lines()
+            .filter(|line| line.starts_with("idem:"))
+            .map(str::to_owned)
+            .collect();
         (keys.len() == known.len() + in_flight).then_some(keys)
     })
     .await;
@@ -140,15 +150,24 @@ async fn every_query_of_the_dashboard_tells_what_happened() {
     origin.on("/busy", Behaviour::Respond(Reply::status(503)));
     for _ in 0..4 {
         let key = unique_key();
-        assert_eq!((ask(&pay("/fails", &key)).await, ask(&pay("/fails", &key)).await), (500, 424));
+        assert_eq!(
+            (
+                ask(&pay("/fails", &key)).await,
+                ask(&pay("/fails", &key)).await
+            ),
+            (500, 424)
+        );
     }
     assert_eq!(ask(&pay("/busy", &unique_key())).await, 503);
 
     let barrier = Barrier::new();
     origin.on("/held", Behaviour::BarrierEcho(barrier.clone()));
     let reply = redis.command("KEYS idem:*").await;
-    let known: BTreeSet<String> =
-        reply.lines().filter(|line| line.starts_with("idem:")).map(str::to_owned).collect();
+    let known: BTreeSet<String> = reply
+        .lines()
+        .filter(|line| line.starts_with("idem:"))
+        .map(str::to_owned)
+        .collect();
     let (lost, held) = (unique_key(), [unique_key(), unique_key()]);
     let addr = envoy.addr();
     let start = |key: &str| tokio::spawn(burst(addr, Protocol::Http1, vec![pay("/held", key)]));
@@ -173,8 +192,13 @@ async fn every_query_of_the_dashboard_tells_what_happened() {
 
     redis.kill();
     for _ in 0..3 {
-        let answer = send_once(addr, Protocol::Http1, &pay("/pay", &unique_key())).await.unwrap();
-        assert_eq!((answer.status, answer.header("idempotency-protection")), (200, Some("none")));
+        let answer = send_once(addr, Protocol::Http1, &pay("/pay", &unique_key()))
+            .await
+            .unwrap();
+        assert_eq!(
+            (answer.status, answer.header("idempotency-protection")),
+            (200, Some("none"))
+        );
     }
     envoy.wait_metric("outbox", 3, PATIENCE).await;
     let before = value_of(&at_held, "idempotency_store_ms_count{}").expect("store_ms");
@@ -189,7 +213,8 @@ async fn every_query_of_the_dashboard_tells_what_happened() {
     history.add(&at_end, "a", END);
 
     let forwarded = origin.executions(|_| true);
-    let unprotected = origin.executions(|seen| seen.header("idempotency-protection") == Some("none"));
+    let unprotected =
+        origin.executions(|seen| seen.header("idempotency-protection") == Some("none"));
     assert_eq!((forwarded, unprotected), (7 + 4 + 1 + 4 + 3, 3));
     // This counts unanswered claims and completions, plus ongoing outbox retries.
     let errors = value_of(&at_end, "idempotency_store_errors{}").expect("store_errors") as usize;
@@ -207,7 +232,12 @@ async fn every_query_of_the_dashboard_tells_what_happened() {
         ("Outcomes", "409 in flight", WINDOW, 5),
         ("Outcomes", "422 mismatch", WINDOW, 3),
         ("Outcomes", "424 failed", WINDOW, 4),
-        ("Requests by rule", "{{rule}}", WINDOW, forwarded + 11 + 5 + 3 + 4 + 6),
+        (
+            "Requests by rule",
+            "{{rule}}",
+            WINDOW,
+            forwarded + 11 + 5 + 3 + 4 + 6,
+        ),
         ("Refused before any claim", "no key", WINDOW, 6),
         ("Failed records by reason", "status", WINDOW, 4),
         ("Abandoned and lost claims", "taken over", WINDOW, 1),
@@ -219,8 +249,10 @@ async fn every_query_of_the_dashboard_tells_what_happened() {
         ("Outbox flow", "queued", WINDOW, 3),
     ];
     let prometheus = Prometheus::start(&history, &[envoy.admin_addr()]).await;
-    let mut left: BTreeMap<(&str, &str), (u64, usize)> =
-        expected.iter().map(|&(panel, legend, times, count)| ((panel, legend), (times, count))).collect();
+    let mut left: BTreeMap<(&str, &str), (u64, usize)> = expected
+        .iter()
+        .map(|&(panel, legend, times, count)| ((panel, legend), (times, count)))
+        .collect();
     let queries = queries();
     for (panel, legend, expr) in &queries {
         let expr = filled_in(expr, &format!("{WINDOW}s"));
@@ -236,7 +268,10 @@ async fn every_query_of_the_dashboard_tells_what_happened() {
         assert!(value.is_finite(), "{panel}, {legend}: {expr} gave {value}");
         if let Some((times, count)) = left.remove(&(panel.as_str(), legend.as_str())) {
             let counted = value * times as f64;
-            assert!((counted - count as f64).abs() < 1e-6, "{panel}, {legend}: {counted}, not {count}");
+            assert!(
+                (counted - count as f64).abs() < 1e-6,
+                "{panel}, {legend}: {counted}, not {count}"
+            );
         }
         // The gauges, while requests were held.
         for gauge in ["In flight", "Claims held"] {
@@ -254,17 +289,27 @@ async fn every_query_of_the_dashboard_tells_what_happened() {
 
     // Prometheus itself can scrape it, and finds there what the upstream saw.
     poll_until(PATIENCE, "a live scrape", async || {
-        let up = prometheus.query("up{job=\"live\"} == 1 and on (instance) idempotency_executed", None).await;
+        let up = prometheus
+            .query(
+                "up{job=\"live\"} == 1 and on (instance) idempotency_executed",
+                None,
+            )
+            .await;
         (up.len() == 1).then_some(())
     })
     .await;
-    let live = prometheus.query("idempotency_executed{job=\"live\"}", None).await;
+    let live = prometheus
+        .query("idempotency_executed{job=\"live\"}", None)
+        .await;
     assert_eq!(live[0].1, forwarded as f64);
     // Each alert is evaluated without an error.
     poll_until(PATIENCE, "all alert rules evaluated", async || {
         let data = prometheus.get("/api/v1/rules").await;
         let rules = data["groups"][0]["rules"].as_array().unwrap().clone();
-        let bad: Vec<&Value> = rules.iter().filter(|rule| rule["health"] == "err").collect();
+        let bad: Vec<&Value> = rules
+            .iter()
+            .filter(|rule| rule["health"] == "err")
+            .collect();
         assert!(bad.is_empty(), "{bad:?}");
         (rules.len() >= 18 && rules.iter().all(|rule| rule["health"] == "ok")).then_some(())
     })
@@ -272,23 +317,38 @@ async fn every_query_of_the_dashboard_tells_what_happened() {
 
     // The scrape has every metric that the dashboard, the alerts and the filter use.
     let scraped = names_scraped(&at_end);
-    let mut asked: BTreeSet<String> = queries.iter().flat_map(|(_, _, expr)| names_in(expr)).collect();
+    let mut asked: BTreeSet<String> = queries
+        .iter()
+        .flat_map(|(_, _, expr)| names_in(expr))
+        .collect();
     let rules = prometheus.get("/api/v1/rules").await;
     for rule in rules["groups"][0]["rules"].as_array().unwrap() {
         asked.extend(names_in(rule["query"].as_str().unwrap()));
     }
-    assert!(asked.remove("idempotency_panics"), "the native module's own");
+    assert!(
+        asked.remove("idempotency_panics"),
+        "the native module's own"
+    );
     let absent: Vec<_> = asked.difference(&scraped).collect();
-    assert!(absent.is_empty(), "not in Envoy's /stats/prometheus: {absent:?}");
+    assert!(
+        absent.is_empty(),
+        "not in Envoy's /stats/prometheus: {absent:?}"
+    );
     let types = |kind: &str, names: Vec<&'static str>| {
         for name in names {
             let line = format!("# TYPE idempotency_{} {kind}\n", name.replace('.', "_"));
             assert!(at_end.contains(&line), "{line}");
         }
     };
-    types("counter", Counter::ALL.iter().map(|each| each.name()).collect());
+    types(
+        "counter",
+        Counter::ALL.iter().map(|each| each.name()).collect(),
+    );
     types("gauge", Gauge::ALL.iter().map(|each| each.name()).collect());
-    types("histogram", Histogram::ALL.iter().map(|each| each.name()).collect());
+    types(
+        "histogram",
+        Histogram::ALL.iter().map(|each| each.name()).collect(),
+    );
 }
 
 #[test]
@@ -301,10 +361,19 @@ fn each_alert_fires_when_it_should_and_not_else() {
         .args(["test", "rules", "alerts_test.yaml"])
         .current_dir(repository().join("observability")));
     // Each alert has a test of each kind.
-    let (rules, tests) = (read("observability/alerts.yaml"), read("observability/alerts_test.yaml"));
-    for alert in rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")) {
+    let (rules, tests) = (
+        read("observability/alerts.yaml"),
+        read("observability/alerts_test.yaml"),
+    );
+    for alert in rules
+        .lines()
+        .filter_map(|line| line.trim().strip_prefix("- alert: "))
+    {
         for kind in ["fires", "stays quiet"] {
-            assert!(tests.contains(&format!("- name: {alert} {kind}\n")), "{alert} {kind}");
+            assert!(
+                tests.contains(&format!("- name: {alert} {kind}\n")),
+                "{alert} {kind}"
+            );
         }
     }
 }
@@ -321,7 +390,9 @@ async fn a_vm_that_traps_shows_in_the_metrics_that_the_alert_watches() {
         .await;
     let reloads = "envoy_wasm_idempotency_vm_reload_success{}";
     assert_eq!(value_of(&scrape(&envoy).await, reloads), Some(0.0));
-    let trapped = Request::post("/pay").key(unique_key()).header("x-test-fault", "trap");
+    let trapped = Request::post("/pay")
+        .key(unique_key())
+        .header("x-test-fault", "trap");
     let _ = send_once(envoy.addr(), Protocol::Http1, &trapped).await;
     poll_until(PATIENCE, "a reload that is counted", async || {
         let _ = send_once(envoy.addr(), Protocol::Http1, &pay("/pay", &unique_key())).await;
@@ -343,22 +414,32 @@ async fn a_module_that_never_came_shows_as_the_alert_on_an_absent_filter_asks() 
         .workers(1)
         .plugin(plugin_with(json!({})))
         .main(|main| {
-            main.filter_mut().patch = json!({"vm_config": {"code": {"local": null, "remote": remote}}})
+            main.filter_mut().patch =
+                json!({"vm_config": {"code": {"local": null, "remote": remote}}})
         })
         .extra_cluster(cluster("modules", nowhere.addr(), false))
         .origin_addr(origin.addr())
         .start()
         .await;
-    envoy.wait_stat("wasm.remote_load_fetch_failures", 1, PATIENCE).await;
-    let answer = send_once(envoy.addr(), Protocol::Http1, &pay("/pay", &unique_key())).await.unwrap();
+    envoy
+        .wait_stat("wasm.remote_load_fetch_failures", 1, PATIENCE)
+        .await;
+    let answer = send_once(envoy.addr(), Protocol::Http1, &pay("/pay", &unique_key()))
+        .await
+        .unwrap();
     assert_eq!((answer.status, origin.executions(|_| true)), (503, 0));
     let mut history = History::default();
     history.add(&scrape(&envoy).await, "a", START);
     let prometheus = Prometheus::start(&history, &[]).await;
     let rules = prometheus.get("/api/v1/rules").await;
     let rules = rules["groups"][0]["rules"].as_array().unwrap();
-    let absent = rules.iter().find(|rule| rule["name"] == "IdempotencyFilterAbsent").unwrap();
-    let fires = prometheus.query(absent["query"].as_str().unwrap(), Some(START)).await;
+    let absent = rules
+        .iter()
+        .find(|rule| rule["name"] == "IdempotencyFilterAbsent")
+        .unwrap();
+    let fires = prometheus
+        .query(absent["query"].as_str().unwrap(), Some(START))
+        .await;
     assert_eq!(fires.len(), 1, "{fires:?}");
 }
 
@@ -386,8 +467,11 @@ async fn the_access_log_says_what_the_filter_did() {
         ask(&envoy, Protocol::Http1, request).await;
     }
     let lines: Vec<Value> = poll_until(PATIENCE, "a line for each request", async || {
-        let lines: Vec<Value> =
-            envoy.log_text().lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
+        let lines: Vec<Value> = envoy
+            .log_text()
+            .lines()
+            .filter_map(|line| serde_json::from_str(line).ok())
+            .collect();
         (lines.len() >= asked.len()).then_some(lines)
     })
     .await;
@@ -397,7 +481,10 @@ async fn the_access_log_says_what_the_filter_did() {
         .expect("a key")
         .1
         .to_owned();
-    assert!(key.len() == 8 && key.bytes().all(|byte| byte.is_ascii_hexdigit()), "{key}");
+    assert!(
+        key.len() == 8 && key.bytes().all(|byte| byte.is_ascii_hexdigit()),
+        "{key}"
+    );
     let expected = [
         json!({"status": 200, "details": "via_upstream", "replayed": null, "refusal": null,
                "idempotency": format!("executed rule=payments attempt=1 key={key}"), "path": "/pay"}),
@@ -416,10 +503,16 @@ async fn the_access_log_says_what_the_filter_did() {
         }
     }
     let failure = lines[3]["idempotency"].as_str().unwrap();
-    assert!(failure.starts_with("failed.status rule=payments attempt=1 key="), "{failure}");
+    assert!(
+        failure.starts_with("failed.status rule=payments attempt=1 key="),
+        "{failure}"
+    );
     assert_eq!(origin.executions_of(&paid), 1);
     // The log contains no key, caller or query.
     for secret in [paid.as_str(), failed.as_str(), "alice", "1234"] {
-        assert!(!lines.iter().any(|line| line.to_string().contains(secret)), "{secret}: {lines:?}");
+        assert!(
+            !lines.iter().any(|line| line.to_string().contains(secret)),
+            "{secret}: {lines:?}"
+        );
     }
 }

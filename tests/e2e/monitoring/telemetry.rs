@@ -15,21 +15,40 @@ use testkit::*;
 
 /// Returns the collector's protobuf payloads as searchable text.
 fn texts(collector: &Origin, path: &str) -> Vec<String> {
-    let sent = collector.requests().into_iter().filter(|seen| seen.path.starts_with(path));
-    sent.map(|seen| String::from_utf8_lossy(&seen.body).into_owned()).collect()
+    let sent = collector
+        .requests()
+        .into_iter()
+        .filter(|seen| seen.path.starts_with(path));
+    sent.map(|seen| String::from_utf8_lossy(&seen.body).into_owned())
+        .collect()
 }
 
 fn spans(collector: &Origin) -> impl Iterator<Item = Span> {
-    let sent =
-        collector.requests().into_iter().filter(|seen| seen.complete && seen.path.starts_with("/v1/traces"));
-    sent.flat_map(|seen| ExportTraceServiceRequest::decode(&*seen.body).unwrap().resource_spans)
-        .flat_map(|resource| resource.scope_spans)
-        .flat_map(|scope| scope.spans)
+    let sent = collector
+        .requests()
+        .into_iter()
+        .filter(|seen| seen.complete && seen.path.starts_with("/v1/traces"));
+    sent.flat_map(|seen| {
+        ExportTraceServiceRequest::decode(&*seen.body)
+            .unwrap()
+            .resource_spans
+    })
+    .flat_map(|resource| resource.scope_spans)
+    .flat_map(|scope| scope.spans)
 }
 
 fn tag<'a>(span: &'a Span, name: &str) -> Option<&'a str> {
-    let value = span.attributes.iter().find(|attribute| attribute.key == name)?.value.as_ref()?;
-    if let Some(StringValue(text)) = &value.value { Some(text) } else { None }
+    let value = span
+        .attributes
+        .iter()
+        .find(|attribute| attribute.key == name)?
+        .value
+        .as_ref()?;
+    if let Some(StringValue(text)) = &value.value {
+        Some(text)
+    } else {
+        None
+    }
 }
 
 /// An Envoy with everything that the recipes add.
@@ -43,7 +62,11 @@ async fn envoy(origin: &Origin, collector: &Origin, trail: &Path) -> Result<Envo
     for recipe in [&mut loggers, &mut tracing] {
         replace_text(recipe, "1s", "30s");
     }
-    replace_text(&mut loggers, "/var/log/envoy/idempotency-audit.log", trail.to_str().unwrap());
+    replace_text(
+        &mut loggers,
+        "/var/log/envoy/idempotency-audit.log",
+        trail.to_str().unwrap(),
+    );
     let filters: Vec<Value> = tracing["http_filters"].take().as_array().unwrap().clone();
     Envoy::builder()
         .workers(1)
@@ -68,18 +91,35 @@ async fn a_replay_names_the_first_trace_and_no_request_waits_for_the_collector()
     }
     let envoy = started.unwrap();
     let pay = async |key: &str| {
-        ask(&envoy, Protocol::Http1, &Request::post("/pay?card=4111").key(key).body("amount=1")).await
+        ask(
+            &envoy,
+            Protocol::Http1,
+            &Request::post("/pay?card=4111").key(key).body("amount=1"),
+        )
+        .await
     };
     let key = unique_key();
     assert_eq!(pay(&key).await.status, 200);
-    let traced = origin.requests()[0].header("traceparent").unwrap().split('-').nth(1).unwrap().to_owned();
+    let traced = origin.requests()[0]
+        .header("traceparent")
+        .unwrap()
+        .split('-')
+        .nth(1)
+        .unwrap()
+        .to_owned();
     for _ in 0..6 {
         assert!(pay(&key).await.is_replay());
     }
-    let (first, replay) = poll_until(PATIENCE, "the spans of the execution and a replay", async || {
-        let of = |outcome| spans(&collector).find(|span| tag(span, "idempotency.outcome") == Some(outcome));
-        of("executed").zip(of("replayed"))
-    })
+    let (first, replay) = poll_until(
+        PATIENCE,
+        "the spans of the execution and a replay",
+        async || {
+            let of = |outcome| {
+                spans(&collector).find(|span| tag(span, "idempotency.outcome") == Some(outcome))
+            };
+            of("executed").zip(of("replayed"))
+        },
+    )
     .await;
     assert_eq!(tag(&replay, "idempotency.first_trace"), Some(&*traced));
     for (span, trace) in [(&replay, &*traced), (&first, "")] {
@@ -87,22 +127,52 @@ async fn a_replay_names_the_first_trace_and_no_request_waits_for_the_collector()
         assert_eq!(tag(span, "idempotency.first_trace_url"), Some(&*link));
     }
     assert_ne!(idempotency::request::key::hex(&replay.trace_id), traced);
-    assert!(tag(&replay, "idempotency.age").unwrap().parse::<u64>().unwrap() < PATIENCE.as_secs());
+    assert!(
+        tag(&replay, "idempotency.age")
+            .unwrap()
+            .parse::<u64>()
+            .unwrap()
+            < PATIENCE.as_secs()
+    );
     let entry = |outcome: &'static str| {
         let collector = &collector;
-        async move || texts(collector, "/v1/logs").iter().any(|text| text.contains(outcome)).then_some(())
+        async move || {
+            texts(collector, "/v1/logs")
+                .iter()
+                .any(|text| text.contains(outcome))
+                .then_some(())
+        }
     };
     poll_until(PATIENCE, "the audit trail", entry("replayed rule=payments")).await;
     let written = poll_until(PATIENCE, "the audit trail's file", async || {
-        std::fs::read_to_string(trail.path()).ok().filter(|text| text.matches('\n').count() == 7)
+        std::fs::read_to_string(trail.path())
+            .ok()
+            .filter(|text| text.matches('\n').count() == 7)
     })
     .await;
-    let lines: Vec<Value> = written.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
-    let of = |outcome: &str| lines.iter().find(|line| line["outcome"] == outcome).unwrap();
-    assert_eq!([&of("executed")["trace"], &of("replayed")["first_trace"]], [&json!(traced); 2]);
-    assert_eq!(["record", "caller"].map(|name| of("executed")[name].as_str().unwrap().len()), [8; 2]);
+    let lines: Vec<Value> = written
+        .lines()
+        .map(|line| serde_json::from_str(line).unwrap())
+        .collect();
+    let of = |outcome: &str| {
+        lines
+            .iter()
+            .find(|line| line["outcome"] == outcome)
+            .unwrap()
+    };
+    assert_eq!(
+        [&of("executed")["trace"], &of("replayed")["first_trace"]],
+        [&json!(traced); 2]
+    );
+    assert_eq!(
+        ["record", "caller"].map(|name| of("executed")[name].as_str().unwrap().len()),
+        [8; 2]
+    );
     for secret in [key.as_str(), "card=", "alice", "amount=1"] {
-        assert!(!(texts(&collector, "/v1/logs").concat() + &written).contains(secret), "{secret}");
+        assert!(
+            !(texts(&collector, "/v1/logs").concat() + &written).contains(secret),
+            "{secret}"
+        );
     }
 
     // Each fault lasts until an export has met it. A request that waited for the collector would take 30 s.
@@ -112,12 +182,19 @@ async fn a_replay_names_the_first_trace_and_no_request_waits_for_the_collector()
         poll_until(PATIENCE, until, async || {
             let (is_met, began) = (envoy.stat(&stat).await > before, Instant::now());
             assert_eq!(pay(&unique_key()).await.status, 200, "{until}");
-            assert!(began.elapsed() < Duration::from_secs(15), "{until}: {:?}", began.elapsed());
+            assert!(
+                began.elapsed() < Duration::from_secs(15),
+                "{until}: {:?}",
+                began.elapsed()
+            );
             is_met.then_some(())
         })
         .await;
     };
-    collector.on("/v1", Behaviour::Respond(Reply::status(200).after(Duration::from_secs(30))));
+    collector.on(
+        "/v1",
+        Behaviour::Respond(Reply::status(200).after(Duration::from_secs(30))),
+    );
     hurry("upstream_rq_total").await;
     collector.on("/v1", Behaviour::Respond(Reply::status(503)));
     hurry("upstream_rq_503").await;
@@ -137,31 +214,54 @@ async fn each_of_up_to_64_rules_has_counters_of_its_own() {
     let origin = Origin::start().await;
     origin.on("/63/fails", Behaviour::Respond(Reply::status(500)));
     let plugin = |rules: usize, per_rule: bool| {
-        let rule =
-            |nth| json!({"name": format!("v1.r-{nth}"), "match": {"path": {"prefix": format!("/{nth}/")}}});
+        let rule = |nth| json!({"name": format!("v1.r-{nth}"), "match": {"path": {"prefix": format!("/{nth}/")}}});
         json!({"store": {"shared_data": {}}, "metrics": {"per_rule": per_rule},
                "defaults": {"scope": [{"header": "x-account-id"}]}, "rules": (0..rules).map(rule).collect::<Vec<_>>()})
     };
     let labels = documents_of("observability/by-rule.yaml").remove(0);
-    let builder = Envoy::builder().workers(2).plugin(plugin(65, false)).origin_addr(origin.addr());
+    let builder = Envoy::builder()
+        .workers(2)
+        .plugin(plugin(65, false))
+        .origin_addr(origin.addr());
     let mut envoy = builder.bootstrap_patch(labels).start().await;
     assert!(!envoy.admin_get("/stats").await.contains("by_rule"));
-    let refused = idempotency::config::load(plugin(65, true).to_string().as_bytes()).unwrap_err().to_string();
-    assert!(refused.contains("metrics.per_rule: got 65 rules, expected at most 64"), "{refused}");
+    let refused = idempotency::config::load(plugin(65, true).to_string().as_bytes())
+        .unwrap_err()
+        .to_string();
+    assert!(
+        refused.contains("metrics.per_rule: got 65 rules, expected at most 64"),
+        "{refused}"
+    );
     envoy.reload_listener(plugin(64, true)).await.unwrap();
 
     let (paid, failed) = (unique_key(), unique_key());
-    for (path, key, statuses) in [("/0/pay", &paid, [200; 3]), ("/63/fails", &failed, [500, 424, 424])] {
+    for (path, key, statuses) in [
+        ("/0/pay", &paid, [200; 3]),
+        ("/63/fails", &failed, [500, 424, 424]),
+    ] {
         for status in statuses {
-            assert_eq!(ask(&envoy, Protocol::Http1, &Request::post(path).key(key)).await.status, status);
+            assert_eq!(
+                ask(&envoy, Protocol::Http1, &Request::post(path).key(key))
+                    .await
+                    .status,
+                status
+            );
         }
         assert_eq!(origin.executions_of(key), 1);
     }
-    assert_eq!(ask(&envoy, Protocol::Http1, &Request::post("/7/pay")).await.status, 400);
+    assert_eq!(
+        ask(&envoy, Protocol::Http1, &Request::post("/7/pay"))
+            .await
+            .status,
+        400
+    );
     let scrape = envoy.admin_get("/stats/prometheus").await;
-    let by_rule = scrape.lines().filter_map(|line| Some(line.split_once("idempotency_by_rule")?.1));
-    let mut counted: Vec<&str> =
-        by_rule.filter(|line| line.starts_with('{') && !line.ends_with(" 0")).collect();
+    let by_rule = scrape
+        .lines()
+        .filter_map(|line| Some(line.split_once("idempotency_by_rule")?.1));
+    let mut counted: Vec<&str> = by_rule
+        .filter(|line| line.starts_with('{') && !line.ends_with(" 0"))
+        .collect();
     counted.sort_unstable();
     let expected = [
         r#"{outcome="executed",rule="v1.r-0"} 1"#,

@@ -38,7 +38,8 @@ impl Site {
                 return asked.saturating_duration_since(due);
             };
             if asked > due + RECOVERY {
-                self.clients.report("service did not return to normal", symptom);
+                self.clients
+                    .report("service did not return to normal", symptom);
                 return asked - due;
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
@@ -50,11 +51,20 @@ impl Site {
         let growth = peak_resident_bytes(self.front.pid()).saturating_sub(self.idle_bytes) as usize;
         let bound = MAX_FILTER_BYTES + allowance.bytes;
         if growth > bound {
-            let seen = format!("by {} MiB, and {} MiB are allowed", growth / MIB, bound / MIB);
+            let seen = format!(
+                "by {} MiB, and {} MiB are allowed",
+                growth / MIB,
+                bound / MIB
+            );
             self.clients.report("memory grew beyond its bounds", seen);
         }
-        let payments: Vec<Payment> =
-            self.clients.log().payments.values().map(|it| it.payment.clone()).collect();
+        let payments: Vec<Payment> = self
+            .clients
+            .log()
+            .payments
+            .values()
+            .map(|it| it.payment.clone())
+            .collect();
         self.check_records(&payments).await;
         // The wire stays slow while the second Envoy is asked, unless that uses it too: missing writes get no help.
         if self.storage.nodes.len() > 1 {
@@ -73,10 +83,13 @@ impl Site {
 
     /// One line for each kind of violation.
     pub fn findings(&self) -> String {
-        self.clients.log().findings.iter().fold(String::new(), |mut text, (kind, (count, example))| {
-            writeln!(text, "{count} x {kind}: {example}").unwrap();
-            text
-        })
+        self.clients.log().findings.iter().fold(
+            String::new(),
+            |mut text, (kind, (count, example))| {
+                writeln!(text, "{count} x {kind}: {example}").unwrap();
+                text
+            },
+        )
     }
 
     async fn check_service(&self) -> Result<(), String> {
@@ -95,7 +108,9 @@ impl Site {
         for expected in [Outcome::Ran, Outcome::Replayed] {
             let outcome = self.clients.pay(self.front.addr(), &payment).await;
             if outcome != expected {
-                return Err(format!("a new caller got {outcome:?} in place of {expected:?}"));
+                return Err(format!(
+                    "a new caller got {outcome:?} in place of {expected:?}"
+                ));
             }
         }
         Ok(())
@@ -113,17 +128,22 @@ impl Site {
         if in_flight.is_empty() {
             return;
         }
-        for payment in payments.iter().filter(|payment| self.service.executions_of(payment) > 0) {
+        for payment in payments
+            .iter()
+            .filter(|payment| self.service.executions_of(payment) > 0)
+        {
             if let Some(left) = in_flight.get(&self.storage.name_of(payment)) {
                 let seen = format!("{payment:?}: {left} ms of its lease are left");
-                self.clients.report("a finished execution is in flight in Redis", seen);
+                self.clients
+                    .report("a finished execution is in flight in Redis", seen);
             }
         }
     }
 
     async fn retry_all(&self, envoy: SocketAddr, payments: &[Payment]) {
         let shares = payments.chunks(payments.len().div_ceil(RETRY_CONNECTIONS));
-        let retries = shares.map(|share| tokio::spawn(retry(self.clients.clone(), envoy, share.to_vec())));
+        let retries =
+            shares.map(|share| tokio::spawn(retry(self.clients.clone(), envoy, share.to_vec())));
         for retried in all_at_once(retries).await {
             retried.expect("a client");
         }
@@ -132,11 +152,13 @@ impl Site {
     fn check_payments(&self, allowance: Allowance) {
         let payments = self.clients.log().payments.clone();
         for tries in payments.values() {
-            let (executions, had) =
-                (self.service.executions_of(&tries.payment), |it| tries.outcomes.contains(&it));
+            let (executions, had) = (self.service.executions_of(&tries.payment), |it| {
+                tries.outcomes.contains(&it)
+            });
             let kind = if executions > 1 {
                 "A PAYMENT RAN TWICE"
-            } else if had(Outcome::NotKept) && !allowance.drops_responses && !had(Outcome::Drained) {
+            } else if had(Outcome::NotKept) && !allowance.drops_responses && !had(Outcome::Drained)
+            {
                 "a response that fits the limits was not kept"
             } else if had(Outcome::Failed) && !had(Outcome::Drained) {
                 "a payment failed although nothing interrupted it"
@@ -147,20 +169,35 @@ impl Site {
             };
             let mut outcomes = tries.outcomes.clone();
             outcomes.dedup();
-            self.clients.report(kind, format!("{:?}: {executions} executions, {outcomes:?}", tries.payment));
+            self.clients.report(
+                kind,
+                format!("{:?}: {executions} executions, {outcomes:?}", tries.payment),
+            );
         }
     }
 
     async fn check_envoy(&self, envoy: &Envoy) {
         if envoy.has_trapped() {
             let log = envoy.log_text();
-            let cause = log.lines().find(|line| line.contains("Function: ") || line.contains("panicked at"));
-            self.clients.report("the VM crashed", cause.unwrap_or("see the access log").to_owned());
+            let cause = log
+                .lines()
+                .find(|line| line.contains("Function: ") || line.contains("panicked at"));
+            self.clients.report(
+                "the VM crashed",
+                cause.unwrap_or("see the access log").to_owned(),
+            );
         }
-        for name in ["unexpected_events", "host_errors", "claims_lost", "takeovers", "unprotected"] {
+        for name in [
+            "unexpected_events",
+            "host_errors",
+            "claims_lost",
+            "takeovers",
+            "unprotected",
+        ] {
             let count = envoy.metric(name).await;
             if count > 0 {
-                self.clients.report("a metric counts an error", format!("{name} is {count}"));
+                self.clients
+                    .report("a metric counts an error", format!("{name} is {count}"));
             }
         }
     }
@@ -175,20 +212,33 @@ async fn retry(clients: Clients, envoy: SocketAddr, mut payments: Vec<Payment>) 
         for payment in payments {
             // An Envoy that refuses everything slowly would take minutes.
             let is_hopeless = last_progress.elapsed() > RETRY_TIME;
-            if is_hopeless || clients.pay_on(&mut connection, &payment).await.asks_for_retry() {
+            if is_hopeless
+                || clients
+                    .pay_on(&mut connection, &payment)
+                    .await
+                    .asks_for_retry()
+            {
                 undecided.push(payment);
             } else {
                 last_progress = Instant::now();
             }
         }
         payments = undecided;
-        if payments.is_empty() || Instant::now() > *deadline.get_or_insert(last_progress + RETRY_TIME) {
+        if payments.is_empty()
+            || Instant::now() > *deadline.get_or_insert(last_progress + RETRY_TIME)
+        {
             break;
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     for payment in payments {
-        let last = clients.log().payments[&payment.key].outcomes.last().copied();
-        clients.report("a key got no final response", format!("{payment:?}: {last:?}"));
+        let last = clients.log().payments[&payment.key]
+            .outcomes
+            .last()
+            .copied();
+        clients.report(
+            "a key got no final response",
+            format!("{payment:?}: {last:?}"),
+        );
     }
 }

@@ -22,28 +22,45 @@ fn short_lease() -> Value {
 }
 
 fn payments(count: usize, payment: impl Fn(&str) -> Payment) -> Vec<Payment> {
-    (0..count).map(|number| payment(&format!("caller-{number}"))).collect()
+    (0..count)
+        .map(|number| payment(&format!("caller-{number}")))
+        .collect()
 }
 
 fn with_flaw(flaw: Flaw, payments: Vec<Payment>) -> Vec<(Payment, Flaw)> {
-    payments.into_iter().map(|payment| (payment, flaw)).collect()
+    payments
+        .into_iter()
+        .map(|payment| (payment, flaw))
+        .collect()
 }
 
 /// Asserts what must hold after any load, once the site has had until `due` for its backlog.
 async fn assert_unharmed(site: &Site, due: Instant, allowance: Allowance) {
     let late = site.recover(due).await;
     let growth = site.audit(allowance).await;
-    println!("normal after {late:.1?}, +{} MiB, {:?}", growth / MIB, site.clients.log().outcomes);
+    println!(
+        "normal after {late:.1?}, +{} MiB, {:?}",
+        growth / MIB,
+        site.clients.log().outcomes
+    );
     assert!(site.findings().is_empty(), "{}", site.findings());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn hundreds_of_claims_that_fail_together_get_503_and_a_running_payment_runs_once() {
     let site = Site::start(Kind::Server, Inline, compact(short_lease())).await;
-    let burst = site.prepare(with_flaw(Flaw::None, payments(CROWD, |it| Payment::new(it, SMALL)))).await;
+    let burst = site
+        .prepare(with_flaw(
+            Flaw::None,
+            payments(CROWD, |it| Payment::new(it, SMALL)),
+        ))
+        .await;
     let running = site.begin(&[Payment::new("payer", SMALL).held()]).await;
     let leases: Vec<i64> = site.storage.in_flight().await.into_values().collect();
-    assert!(leases.iter().any(|left| left.abs() < 60_000), "the audit sees a compact claim: {leases:?}");
+    assert!(
+        leases.iter().any(|left| left.abs() < 60_000),
+        "the audit sees a compact claim: {leases:?}"
+    );
     site.wire.stall();
     // Envoy finds all requests at once, so their timeouts end together.
     site.front.pause();
@@ -61,10 +78,14 @@ async fn hundreds_of_claims_that_fail_together_get_503_and_a_running_payment_run
 async fn hundreds_of_waiters_get_their_replay_together() {
     let site = Site::start(Kind::Embedded, Inline, json!({})).await;
     let first = Payment::new("payer", SMALL).held().awaited();
-    let burst = site.prepare(with_flaw(Flaw::None, vec![first.clone(); CROWD])).await;
+    let burst = site
+        .prepare(with_flaw(Flaw::None, vec![first.clone(); CROWD]))
+        .await;
     let running = site.begin(&[first]).await;
     let crowd = burst.send(&site.clients).await;
-    site.front.wait_metric("waited", CROWD as u64, PATIENCE).await;
+    site.front
+        .wait_metric("waited", CROWD as u64, PATIENCE)
+        .await;
     site.service.release_all();
     // All waiters are due in the tick after the pause.
     running.finish().await;
@@ -80,17 +101,33 @@ async fn hundreds_of_waiters_and_unfinished_bodies_time_out_in_one_tick() {
     let timeouts = json!({"defaults": {"wait_timeout": "1s", "body_timeout": "1s"}});
     let site = Site::start(Kind::Embedded, Inline, timeouts).await;
     let first = Payment::new("payer", SMALL).held().awaited();
-    let unfinished = with_flaw(Flaw::Unfinished, payments(CROWD, |it| Payment::new(it, SMALL)));
-    let burst = site.prepare([unfinished, with_flaw(Flaw::None, vec![first.clone(); CROWD])].concat()).await;
+    let unfinished = with_flaw(
+        Flaw::Unfinished,
+        payments(CROWD, |it| Payment::new(it, SMALL)),
+    );
+    let burst = site
+        .prepare(
+            [
+                unfinished,
+                with_flaw(Flaw::None, vec![first.clone(); CROWD]),
+            ]
+            .concat(),
+        )
+        .await;
     let running = site.begin(&[first]).await;
     let crowd = burst.send(&site.clients).await;
-    site.front.wait_metric("waited", CROWD as u64, PATIENCE).await;
+    site.front
+        .wait_metric("waited", CROWD as u64, PATIENCE)
+        .await;
     pause_for(&site.front, Duration::from_secs(1)).await;
     let outcomes = crowd.finish().await;
     site.service.release_all();
     running.finish().await;
     assert_unharmed(&site, Instant::now(), Allowance::default()).await;
-    assert_eq!(outcomes, [(Outcome::InFlight, CROWD), (Outcome::BodyTimeout, CROWD)].into());
+    assert_eq!(
+        outcomes,
+        [(Outcome::InFlight, CROWD), (Outcome::BodyTimeout, CROWD)].into()
+    );
 }
 
 async fn pause_for(envoy: &Envoy, time: Duration) {
@@ -106,10 +143,19 @@ async fn pay_beside_backlog(site: &Site, direction: Direction, bytes: usize, due
     while site.wire.carried(direction) - before < bytes && Instant::now() < due + RECOVERY {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    let answered = site.clients.log().payments.values().filter(|it| it.payment.account == "light").count();
+    let answered = site
+        .clients
+        .log()
+        .payments
+        .values()
+        .filter(|it| it.payment.account == "light")
+        .count();
     println!("light caller: {}", light.stop(&[]).await);
     if answered < 3 {
-        site.clients.report("a light caller waited behind the backlog", format!("{answered} responses"));
+        site.clients.report(
+            "a light caller waited behind the backlog",
+            format!("{answered} responses"),
+        );
     }
     if site.wire.carried(direction) - before < bytes {
         site.clients.report(
@@ -121,14 +167,20 @@ async fn pay_beside_backlog(site: &Site, direction: Direction, bytes: usize, due
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn large_responses_that_end_together_are_stored_over_a_slow_path() {
-    let (site, speed) = (Site::start(Kind::Server, Inline, compact(short_lease())).await, Speed::new(100, 1));
+    let (site, speed) = (
+        Site::start(Kind::Server, Inline, compact(short_lease())).await,
+        Speed::new(100, 1),
+    );
     let heavy = payments(100, |_| Payment::new("heavy", LARGE).held());
     let running = site.begin(&heavy).await;
     site.wire.set_speed(speed);
     let due = Instant::now() + speed.time_for(heavy.len() * LARGE);
-    tokio::join!(pay_beside_backlog(&site, Direction::ToServer, heavy.len() * LARGE, due), async {
-        site.service.release_all();
-    });
+    tokio::join!(
+        pay_beside_backlog(&site, Direction::ToServer, heavy.len() * LARGE, due),
+        async {
+            site.service.release_all();
+        }
+    );
     let outcomes = running.finish().await;
     assert_unharmed(&site, due, Allowance::default()).await;
     assert_eq!(outcomes, [(Outcome::Ran, heavy.len())].into());
@@ -136,16 +188,24 @@ async fn large_responses_that_end_together_are_stored_over_a_slow_path() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn large_replays_that_begin_together_arrive_over_a_slow_path() {
-    let (site, speed) = (Site::start(Kind::Server, Inline, compact(json!({}))).await, Speed::new(100, 1));
+    let (site, speed) = (
+        Site::start(Kind::Server, Inline, compact(json!({}))).await,
+        Speed::new(100, 1),
+    );
     let heavy = payments(100, |_| Payment::new("heavy", LARGE));
     site.complete(&heavy).await;
     site.wire.set_speed(speed);
     let sending_time = speed.time_for(heavy.len() * LARGE);
     let due = Instant::now() + sending_time;
-    let ((), outcomes) =
-        tokio::join!(pay_beside_backlog(&site, Direction::ToClient, heavy.len() * LARGE, due), async {
-            site.clients.start(site.front.addr(), &heavy, sending_time + RECOVERY).finish().await
-        });
+    let ((), outcomes) = tokio::join!(
+        pay_beside_backlog(&site, Direction::ToClient, heavy.len() * LARGE, due),
+        async {
+            site.clients
+                .start(site.front.addr(), &heavy, sending_time + RECOVERY)
+                .finish()
+                .await
+        }
+    );
     assert_unharmed(&site, due, Allowance::default()).await;
     assert_eq!(outcomes, [(Outcome::Replayed, heavy.len())].into());
 }
@@ -153,10 +213,16 @@ async fn large_replays_that_begin_together_arrive_over_a_slow_path() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn payments_that_ended_while_their_shard_hung_are_not_taken_over_when_it_returns() {
     // The shard has to hang for longer than a lease.
-    let site = Site::start(Kind::Cluster, Inline, compact(json!({"defaults": {"lock_ttl": "2s"}}))).await;
+    let site = Site::start(
+        Kind::Cluster,
+        Inline,
+        compact(json!({"defaults": {"lock_ttl": "2s"}})),
+    )
+    .await;
     let on_shard = |shard: usize| {
         let mut any = std::iter::repeat_with(|| Payment::new("payer", SMALL));
-        any.find(|payment| site.storage.shard_of(payment) == shard).unwrap()
+        any.find(|payment| site.storage.shard_of(payment) == shard)
+            .unwrap()
     };
     let hung = payments(12, |_| on_shard(1).held());
     let running = site.begin(&hung).await;
@@ -169,13 +235,20 @@ async fn payments_that_ended_while_their_shard_hung_are_not_taken_over_when_it_r
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     running.finish().await;
-    assert!(site.front.metric("outbox").await >= hung.len() as u64, "the results could not be written");
+    assert!(
+        site.front.metric("outbox").await >= hung.len() as u64,
+        "the results could not be written"
+    );
     // The retries reach the shard before the owners' writes.
     site.front.pause();
     // By then, the writes that wait in the shard's socket are too late.
     tokio::time::sleep(Duration::from_millis(300)).await;
     site.storage.nodes[1].resume();
-    let outcomes = site.clients.start(site.other().addr(), &hung, Duration::ZERO).finish().await;
+    let outcomes = site
+        .clients
+        .start(site.other().addr(), &hung, Duration::ZERO)
+        .finish()
+        .await;
     site.front.resume();
     assert_unharmed(&site, Instant::now(), Allowance::default()).await;
     assert!(!outcomes.contains_key(&Outcome::Ran), "{outcomes:?}");
@@ -191,7 +264,10 @@ async fn requests_that_were_refused_in_an_outage_leave_an_idle_envoy_idle() {
         let mut connection = Connection::to(site.front.addr()).await;
         for _ in 0..EACH {
             let payment = Payment::new(&format!("caller-{number}"), SMALL);
-            assert_eq!(site.clients.pay_on(&mut connection, &payment).await, Outcome::StoreUnavailable);
+            assert_eq!(
+                site.clients.pay_on(&mut connection, &payment).await,
+                Outcome::StoreUnavailable
+            );
         }
     }))
     .await;
@@ -201,10 +277,16 @@ async fn requests_that_were_refused_in_an_outage_leave_an_idle_envoy_idle() {
     let before = site.front.metric("store_errors").await;
     tokio::time::sleep(Duration::from_millis(1500)).await;
     let retries = site.front.metric("store_errors").await - before;
-    let seen = format!("{retries} operations in 1.5 s, outbox {}", site.front.metric("outbox").await);
+    let seen = format!(
+        "{retries} operations in 1.5 s, outbox {}",
+        site.front.metric("outbox").await
+    );
     println!("{seen}");
     if retries as usize > CONNECTIONS * EACH / 10 {
-        site.clients.report("an idle Envoy repeats operations for refused requests", seen);
+        site.clients.report(
+            "an idle Envoy repeats operations for refused requests",
+            seen,
+        );
     }
     site.storage.nodes[0].restart().await;
     assert_unharmed(&site, Instant::now(), Allowance::default()).await;
@@ -221,17 +303,37 @@ async fn huge_responses_stay_within_the_budgets_while_redis_stands_still() {
     // Two at a time, so that Envoy's own buffers stay small.
     for released in (2..=huge.len()).step_by(2) {
         site.service.release(2);
-        eventually("the responses arrive", async || running.finished() >= released).await;
+        eventually("the responses arrive", async || {
+            running.finished() >= released
+        })
+        .await;
     }
     let errors = site.front.metric("store_errors").await;
-    site.front.wait_metric("store_errors", errors + 1, PATIENCE).await;
+    site.front
+        .wait_metric("store_errors", errors + 1, PATIENCE)
+        .await;
     site.storage.nodes[0].resume();
     let outcomes = running.finish().await;
     let due = Instant::now() + Speed::new(1000, 0).time_for(64 * MIB);
-    assert_unharmed(&site, due, Allowance { bytes: 0, drops_responses: true }).await;
+    assert_unharmed(
+        &site,
+        due,
+        Allowance {
+            bytes: 0,
+            drops_responses: true,
+        },
+    )
+    .await;
     assert_eq!(outcomes, [(Outcome::Ran, huge.len())].into());
     let log = site.clients.log();
-    let is_kept = |payment: &&Payment| log.payments[&payment.key].outcomes.contains(&Outcome::Replayed);
+    let is_kept = |payment: &&Payment| {
+        log.payments[&payment.key]
+            .outcomes
+            .contains(&Outcome::Replayed)
+    };
     let kept = huge.iter().filter(is_kept).count();
-    assert!((4..=8).contains(&kept), "{kept} responses of 8 MiB were kept in a budget of 64 MiB");
+    assert!(
+        (4..=8).contains(&kept),
+        "{kept} responses of 8 MiB were kept in a budget of 64 MiB"
+    );
 }

@@ -40,7 +40,10 @@ impl Outcome {
     }
 
     pub fn asks_for_retry(self) -> bool {
-        matches!(self, Outcome::InFlight | Outcome::StoreUnavailable | Outcome::QuotaError)
+        matches!(
+            self,
+            Outcome::InFlight | Outcome::StoreUnavailable | Outcome::QuotaError
+        )
     }
 }
 
@@ -82,7 +85,10 @@ pub struct Connection {
 impl Connection {
     pub async fn to(envoy: SocketAddr) -> Connection {
         let opened = Instant::now();
-        Connection { stream: H1::connect(envoy).await.expect("Envoy accepts connections"), opened }
+        Connection {
+            stream: H1::connect(envoy).await.expect("Envoy accepts connections"),
+            opened,
+        }
     }
 
     async fn write(&mut self, bytes: &[u8]) {
@@ -98,7 +104,12 @@ impl Burst {
     pub async fn prepare(envoy: SocketAddr, requests: Vec<(Payment, Flaw)>) -> Burst {
         let mut prepared = Vec::new();
         for (payment, flaw) in requests {
-            prepared.push((Connection::to(envoy).await, encode(&payment, flaw), payment, flaw));
+            prepared.push((
+                Connection::to(envoy).await,
+                encode(&payment, flaw),
+                payment,
+                flaw,
+            ));
         }
         Burst(prepared)
     }
@@ -175,10 +186,13 @@ impl Clients {
     }
 
     async fn receive(&self, connection: &mut Connection, payment: &Payment, flaw: Flaw) -> Outcome {
-        let response = tokio::time::timeout(CLIENT_TIMEOUT, connection.stream.read_response()).await;
+        let response =
+            tokio::time::timeout(CLIENT_TIMEOUT, connection.stream.read_response()).await;
         let judged = match response.unwrap_or(Err(ClientError::TimedOut)) {
             Ok(response) => judge(&response, payment, flaw),
-            Err(ClientError::Closed(_) | ClientError::Truncated(..)) if self.is_drained(connection) => {
+            Err(ClientError::Closed(_) | ClientError::Truncated(..))
+                if self.is_drained(connection) =>
+            {
                 Ok(Outcome::Drained)
             }
             Err(error) => Err(("a request got no response", format!("{error:?}"))),
@@ -190,8 +204,15 @@ impl Clients {
         let mut log = self.log();
         *log.outcomes.entry(outcome).or_default() += 1;
         if flaw == Flaw::None {
-            let first = || Tries { payment: payment.clone(), outcomes: Vec::new() };
-            log.payments.entry(payment.key.clone()).or_insert_with(first).outcomes.push(outcome);
+            let first = || Tries {
+                payment: payment.clone(),
+                outcomes: Vec::new(),
+            };
+            log.payments
+                .entry(payment.key.clone())
+                .or_insert_with(first)
+                .outcomes
+                .push(outcome);
         }
         outcome
     }
@@ -215,24 +236,42 @@ fn encode(payment: &Payment, flaw: Flaw) -> Vec<u8> {
 }
 
 /// Returns the outcome, or the kind of the finding and what was seen.
-fn judge(response: &Response, payment: &Payment, flaw: Flaw) -> Result<Outcome, (&'static str, String)> {
-    Ok(match (flaw, response.status, response.header("x-idempotency-refusal")) {
-        (Flaw::None, 200, None) if !payment.has_body(&response.body) => {
-            let begin = response.body[..response.body.len().min(40)].escape_ascii();
-            let seen = format!("{} bytes, replay: {}: {begin}", response.body.len(), response.is_replay());
-            return Err(("a body is not that of the first execution", seen));
-        }
-        (Flaw::None, 200, None) if response.is_replay() => Outcome::Replayed,
-        (Flaw::None, 200, None) => Outcome::Ran,
-        (Flaw::None, 409, Some("in-flight")) => Outcome::InFlight,
-        (Flaw::None, 409, Some("response-not-kept")) => Outcome::NotKept,
-        (Flaw::None, 424, Some("failed")) => Outcome::Failed,
-        (Flaw::None | Flaw::OtherBody, 503, Some("store-unavailable")) => Outcome::StoreUnavailable,
-        (Flaw::None | Flaw::OtherBody, 429, Some("over-share"))
-        | (Flaw::None | Flaw::OtherBody, 503, Some("execution-unavailable")) => Outcome::QuotaError,
-        (Flaw::OtherBody, 422, Some("mismatch")) => Outcome::Mismatch,
-        (Flaw::NoKey, 400, Some("missing-key")) => Outcome::MissingKey,
-        (Flaw::Unfinished, 408, Some("body-timeout")) => Outcome::BodyTimeout,
-        _ => return Err(("a request got a wrong response", format!("{response:?}"))),
-    })
+fn judge(
+    response: &Response,
+    payment: &Payment,
+    flaw: Flaw,
+) -> Result<Outcome, (&'static str, String)> {
+    Ok(
+        match (
+            flaw,
+            response.status,
+            response.header("x-idempotency-refusal"),
+        ) {
+            (Flaw::None, 200, None) if !payment.has_body(&response.body) => {
+                let begin = response.body[..response.body.len().min(40)].escape_ascii();
+                let seen = format!(
+                    "{} bytes, replay: {}: {begin}",
+                    response.body.len(),
+                    response.is_replay()
+                );
+                return Err(("a body is not that of the first execution", seen));
+            }
+            (Flaw::None, 200, None) if response.is_replay() => Outcome::Replayed,
+            (Flaw::None, 200, None) => Outcome::Ran,
+            (Flaw::None, 409, Some("in-flight")) => Outcome::InFlight,
+            (Flaw::None, 409, Some("response-not-kept")) => Outcome::NotKept,
+            (Flaw::None, 424, Some("failed")) => Outcome::Failed,
+            (Flaw::None | Flaw::OtherBody, 503, Some("store-unavailable")) => {
+                Outcome::StoreUnavailable
+            }
+            (Flaw::None | Flaw::OtherBody, 429, Some("over-share"))
+            | (Flaw::None | Flaw::OtherBody, 503, Some("execution-unavailable")) => {
+                Outcome::QuotaError
+            }
+            (Flaw::OtherBody, 422, Some("mismatch")) => Outcome::Mismatch,
+            (Flaw::NoKey, 400, Some("missing-key")) => Outcome::MissingKey,
+            (Flaw::Unfinished, 408, Some("body-timeout")) => Outcome::BodyTimeout,
+            _ => return Err(("a request got a wrong response", format!("{response:?}"))),
+        },
+    )
 }

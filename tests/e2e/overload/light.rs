@@ -33,7 +33,11 @@ impl LightCaller {
             }
             tries
         });
-        LightCaller { clients: clients.clone(), is_stopped, tries }
+        LightCaller {
+            clients: clients.clone(),
+            is_stopped,
+            tries,
+        }
     }
 
     /// Reports if the caller was not served. Payments that overlap an `excused` time don't count. Returns a summary.
@@ -44,13 +48,27 @@ impl LightCaller {
         let mut tries = self.tries.await.expect("the light caller");
         tries.retain(|(time, outcome)| {
             *outcome != Outcome::Drained
-                && !excused.iter().any(|it| it.start < time.end && time.start < it.end)
+                && !excused
+                    .iter()
+                    .any(|it| it.start < time.end && time.start < it.end)
         });
-        let refused = tries.iter().filter(|(_, outcome)| !outcome.is_served()).count();
-        let slowest = tries.iter().map(|(time, _)| time.end - time.start).max().unwrap_or_default();
-        let summary = format!("{} of {} served, slowest {slowest:.2?}", tries.len() - refused, tries.len());
+        let refused = tries
+            .iter()
+            .filter(|(_, outcome)| !outcome.is_served())
+            .count();
+        let slowest = tries
+            .iter()
+            .map(|(time, _)| time.end - time.start)
+            .max()
+            .unwrap_or_default();
+        let summary = format!(
+            "{} of {} served, slowest {slowest:.2?}",
+            tries.len() - refused,
+            tries.len()
+        );
         if refused > tries.len().div_ceil(5) {
-            self.clients.report("a light caller was refused", summary.clone());
+            self.clients
+                .report("a light caller was refused", summary.clone());
         }
         summary
     }

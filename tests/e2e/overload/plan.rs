@@ -58,7 +58,10 @@ impl Round {
         use Execution::{Detached, Inline};
         use Fault::{Hang, Push, Stall};
         let round = |seed, kind, execution, speed, bytes, faults: &[(u64, Fault)]| {
-            let faults = faults.iter().map(|(at, fault)| (millis(*at), *fault)).collect();
+            let faults = faults
+                .iter()
+                .map(|(at, fault)| (millis(*at), *fault))
+                .collect();
             Round {
                 seed,
                 kind,
@@ -81,8 +84,22 @@ impl Round {
                 8 * MIB,
                 &[(0, Push), (500, Stall(millis(1700)))],
             ),
-            round(3, Kind::Cluster, Inline, Speed::new(1000, 1), 8 * MIB, &hang),
-            round(4, Kind::Embedded, Inline, Speed::UNLIMITED, 8 * MIB, &[(0, Push)]),
+            round(
+                3,
+                Kind::Cluster,
+                Inline,
+                Speed::new(1000, 1),
+                8 * MIB,
+                &hang,
+            ),
+            round(
+                4,
+                Kind::Embedded,
+                Inline,
+                Speed::UNLIMITED,
+                8 * MIB,
+                &[(0, Push)],
+            ),
             round(5, Kind::Embedded, Detached, Speed::UNLIMITED, 8 * MIB, &[]),
         ]
     }
@@ -104,12 +121,16 @@ impl Round {
         ]);
         let execution = rng.pick(&[Execution::Inline, Execution::Detached]);
         let speed = Speed::new(rng.pick(&[10, 100, 1000]), rng.pick(&[0, 1, 5, 10, 20]));
-        let speed = if kind == Kind::Embedded { Speed::UNLIMITED } else { speed };
+        let speed = if kind == Kind::Embedded {
+            Speed::UNLIMITED
+        } else {
+            speed
+        };
         let mut volume = || match kind {
             Kind::Embedded => rng.pick(&[0, 8, 8, 24]) * MIB,
-            Kind::Server | Kind::Cluster => {
-                speed.bytes_in(millis(rng.pick(&[0, 1000, 3000, 8000]))).min(24 * MIB)
-            }
+            Kind::Server | Kind::Cluster => speed
+                .bytes_in(millis(rng.pick(&[0, 1000, 3000, 8000])))
+                .min(24 * MIB),
         };
         let (mut writes, replays) = (volume(), volume());
         // More than the budgets. A detached rule would refuse to start that many executions.
@@ -128,7 +149,16 @@ impl Round {
         let mut moment = || millis(rng.pick(&[0, 100, 500, 2000]) + rng.below(100) as u64);
         let mut faults: Vec<_> = faults.into_iter().map(|fault| (moment(), fault)).collect();
         faults.sort_by_key(|(at, _)| *at);
-        Round { seed, kind, execution, speed, writes, replays, release: moment(), faults }
+        Round {
+            seed,
+            kind,
+            execution,
+            speed,
+            writes,
+            replays,
+            release: moment(),
+            faults,
+        }
     }
 
     /// Whether the limits let the filter keep every response.
@@ -140,17 +170,28 @@ impl Round {
     }
 
     pub fn has_push(&self) -> bool {
-        self.faults.iter().any(|(_, fault)| matches!(fault, Fault::Push))
+        self.faults
+            .iter()
+            .any(|(_, fault)| matches!(fault, Fault::Push))
     }
 
     pub fn load(&self) -> Load {
         let mut rng = Rng::new(!self.seed);
         let stored: Vec<_> = (0..CALLERS).map(|_| ordinary(&mut rng)).collect();
-        let running = |rng: &mut Rng| Payment { length: SMALL, ..ordinary(rng) }.held();
+        let running = |rng: &mut Rng| {
+            Payment {
+                length: SMALL,
+                ..ordinary(rng)
+            }
+            .held()
+        };
         let awaited: Vec<_> = (0..20).map(|_| running(&mut rng).awaited()).collect();
         let guarded: Vec<_> = (0..10).map(|_| running(&mut rng)).collect();
         let (writes, replays) = (heavy(&mut rng, self.writes), heavy(&mut rng, self.replays));
-        let mut burst: Vec<_> = replays.iter().map(|payment| (payment.clone(), Flaw::None)).collect();
+        let mut burst: Vec<_> = replays
+            .iter()
+            .map(|payment| (payment.clone(), Flaw::None))
+            .collect();
         while burst.len() < BURST {
             let any = |rng: &mut Rng, of: &[Payment]| of[rng.below(of.len())].clone();
             let request = match rng.below(20) {
@@ -163,16 +204,33 @@ impl Round {
             };
             burst.insert(rng.below(burst.len() + 1), request);
         }
-        let held = writes.into_iter().map(Payment::held).chain(awaited).chain(guarded).collect();
-        Load { completed: [stored, replays].concat(), held, burst }
+        let held = writes
+            .into_iter()
+            .map(Payment::held)
+            .chain(awaited)
+            .chain(guarded)
+            .collect();
+        Load {
+            completed: [stored, replays].concat(),
+            held,
+            burst,
+        }
     }
 }
 
 impl fmt::Display for Round {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "seed {}: {:?}, {:?}", self.seed, self.kind, self.execution)?;
+        write!(
+            f,
+            "seed {}: {:?}, {:?}",
+            self.seed, self.kind, self.execution
+        )?;
         if self.kind != Kind::Embedded {
-            write!(f, ", {} Mbit/s, {:?}", self.speed.megabits, self.speed.round_trip)?;
+            write!(
+                f,
+                ", {} Mbit/s, {:?}",
+                self.speed.megabits, self.speed.round_trip
+            )?;
         }
         write!(
             f,
@@ -181,7 +239,9 @@ impl fmt::Display for Round {
             self.release,
             self.replays >> 10
         )?;
-        self.faults.iter().try_for_each(|(at, fault)| write!(f, ", {fault:?} at {at:?}"))
+        self.faults
+            .iter()
+            .try_for_each(|(at, fault)| write!(f, ", {fault:?} at {at:?}"))
     }
 }
 
@@ -203,7 +263,11 @@ fn ordinary(rng: &mut Rng) -> Payment {
 fn heavy(rng: &mut Rng, mut bytes: usize) -> Vec<Payment> {
     let mut payments = Vec::new();
     while bytes > 0 {
-        let length = if rng.one_in(2) { MAX_KEPT } else { MAX_KEPT - rng.below(MAX_KEPT * 3 / 4) };
+        let length = if rng.one_in(2) {
+            MAX_KEPT
+        } else {
+            MAX_KEPT - rng.below(MAX_KEPT * 3 / 4)
+        };
         payments.push(Payment::new("heavy", length));
         bytes = bytes.saturating_sub(length);
     }

@@ -12,8 +12,12 @@ pub const SMALL: usize = 200;
 pub const MAX_LENGTH: usize = 8 << 20;
 
 /// Bodies are slices of this, so that they cost no time to make. Its period is a prime: parts in a wrong order differ.
-static FILLING: LazyLock<Bytes> =
-    LazyLock::new(|| Rng::new(0).bytes(65_537).repeat(MAX_LENGTH / 65_537 + 2).into());
+static FILLING: LazyLock<Bytes> = LazyLock::new(|| {
+    Rng::new(0)
+        .bytes(65_537)
+        .repeat(MAX_LENGTH / 65_537 + 2)
+        .into()
+});
 
 #[derive(Clone, Debug)]
 pub struct Payment {
@@ -29,22 +33,37 @@ pub struct Payment {
 
 impl Payment {
     pub fn new(account: &str, length: usize) -> Payment {
-        Payment { account: account.to_owned(), key: unique_key(), length, is_awaited: false, is_held: false }
+        Payment {
+            account: account.to_owned(),
+            key: unique_key(),
+            length,
+            is_awaited: false,
+            is_held: false,
+        }
     }
 
     pub fn held(self) -> Payment {
-        Payment { is_held: true, ..self }
+        Payment {
+            is_held: true,
+            ..self
+        }
     }
 
     pub fn awaited(self) -> Payment {
-        Payment { is_awaited: true, ..self }
+        Payment {
+            is_awaited: true,
+            ..self
+        }
     }
 
     pub fn request(&self) -> Request {
         let rule = if self.is_awaited { "wait" } else { "pay" };
         let pace = if self.is_held { "held" } else { "quick" };
         let path = format!("/{rule}/{pace}/{}", self.length);
-        Request::post(&path).account(&self.account).key(&self.key).body("amount=1")
+        Request::post(&path)
+            .account(&self.account)
+            .key(&self.key)
+            .body("amount=1")
     }
 
     /// Whether this is the body of the first execution, byte for byte.
@@ -66,9 +85,15 @@ struct State {
 
 impl Service {
     pub async fn start() -> Service {
-        let state = Arc::new(State { executions: Mutex::default(), released: Semaphore::new(0) });
+        let state = Arc::new(State {
+            executions: Mutex::default(),
+            released: Semaphore::new(0),
+        });
         let (origin, shared) = (Origin::start().await, Arc::clone(&state));
-        origin.on("/", Behaviour::func(move |seen, _| Arc::clone(&shared).execute(seen)));
+        origin.on(
+            "/",
+            Behaviour::func(move |seen, _| Arc::clone(&shared).execute(seen)),
+        );
         Service { origin, state }
     }
 
@@ -77,7 +102,13 @@ impl Service {
     }
 
     pub fn executions_of(&self, payment: &Payment) -> usize {
-        self.state.executions.lock().unwrap().get(&payment.key).copied().unwrap_or(0)
+        self.state
+            .executions
+            .lock()
+            .unwrap()
+            .get(&payment.key)
+            .copied()
+            .unwrap_or(0)
     }
 
     /// Lets this many held executions respond.
@@ -96,8 +127,16 @@ impl State {
         if !seen.complete {
             return Reply::hang_up();
         }
-        let key = seen.header("idempotency-key").expect("the filter forwards no request without a key");
-        let nth = *self.executions.lock().unwrap().entry(key.to_owned()).and_modify(|n| *n += 1).or_insert(1);
+        let key = seen
+            .header("idempotency-key")
+            .expect("the filter forwards no request without a key");
+        let nth = *self
+            .executions
+            .lock()
+            .unwrap()
+            .entry(key.to_owned())
+            .and_modify(|n| *n += 1)
+            .or_insert(1);
         let (path, length) = seen.path.rsplit_once('/').unwrap();
         if nth == 1
             && path.ends_with("held")

@@ -14,8 +14,14 @@ use super::service::{Payment, SMALL, Service};
 use super::storage::{Kind, Storage};
 
 /// The timeouts of `envoy/redis.yaml` and `envoy/redis-cluster.yaml`.
-const SHIPPED: Pace = Pace { timeout: "250ms", op_timeout: "0.1s" };
-const SHIPPED_FOR_CLUSTER: Pace = Pace { timeout: "400ms", op_timeout: "0.1s" };
+const SHIPPED: Pace = Pace {
+    timeout: "250ms",
+    op_timeout: "0.1s",
+};
+const SHIPPED_FOR_CLUSTER: Pace = Pace {
+    timeout: "400ms",
+    op_timeout: "0.1s",
+};
 
 /// A site takes the whole machine.
 static MACHINE: Mutex<()> = Mutex::const_new(());
@@ -51,8 +57,9 @@ impl Site {
         let mut plugin = plugin(kind, execution);
         deep_merge(&mut plugin, &settings);
         let start = |number: usize, redis: &[SocketAddr]| {
-            let builder =
-                envoy(&service, execution).plugin(plugin.clone()).native(native::is_asked_for(number));
+            let builder = envoy(&service, execution)
+                .plugin(plugin.clone())
+                .native(native::is_asked_for(number));
             match kind {
                 Kind::Embedded => builder.start(),
                 Kind::Server => linked(builder, redis[0], SHIPPED).start(),
@@ -61,14 +68,28 @@ impl Site {
         };
         let direct: Vec<_> = storage.nodes.iter().map(Redis::addr).collect();
         let (front, second) = tokio::join!(start(0, &storage.over_wire), async {
-            if kind == Kind::Embedded { None } else { Some(start(1, &direct).await) }
+            if kind == Kind::Embedded {
+                None
+            } else {
+                Some(start(1, &direct).await)
+            }
         });
         for node in storage.nodes.iter().filter(|_| kind == Kind::Cluster) {
             node.wait_reply("CLUSTER INFO", "cluster_state:ok").await;
         }
         all_at_once(second.iter().chain([&front]).map(warm_up)).await;
         let (idle_bytes, clients) = (front.rss_bytes(), Clients::default());
-        Site { front, second, service, storage, wire, clients, idle_bytes, plugin, _machine: machine }
+        Site {
+            front,
+            second,
+            service,
+            storage,
+            wire,
+            clients,
+            idle_bytes,
+            plugin,
+            _machine: machine,
+        }
     }
 
     /// The second Envoy, or the only one.
@@ -79,8 +100,16 @@ impl Site {
     /// Executes payments through the other Envoy, and waits until their records are written.
     pub async fn complete(&self, payments: &[Payment]) {
         for some in payments.chunks(8) {
-            let outcomes = self.clients.start(self.other().addr(), some, PATIENCE).finish().await;
-            assert_eq!(outcomes, [(Outcome::Ran, some.len())].into(), "before any load");
+            let outcomes = self
+                .clients
+                .start(self.other().addr(), some, PATIENCE)
+                .finish()
+                .await;
+            assert_eq!(
+                outcomes,
+                [(Outcome::Ran, some.len())].into(),
+                "before any load"
+            );
         }
         self.other().settled().await;
     }
@@ -89,7 +118,10 @@ impl Site {
     pub async fn begin(&self, payments: &[Payment]) -> Crowd {
         let crowd = self.clients.start(self.front.addr(), payments, PATIENCE);
         for payment in payments {
-            eventually("a payment runs", async || self.service.executions_of(payment) > 0).await;
+            eventually("a payment runs", async || {
+                self.service.executions_of(payment) > 0
+            })
+            .await;
         }
         crowd
     }
@@ -110,13 +142,19 @@ pub async fn push(envoy: &mut Envoy, plugin: &Value, clients: &Clients) {
     let mut plugin = plugin.clone();
     plugin["problem_type_base"] = json!(format!("urn:push-{number}:problems/"));
     clients.log().pushes.push((Instant::now(), None));
-    envoy.reload_listener(plugin).await.expect("an accepted configuration");
+    envoy
+        .reload_listener(plugin)
+        .await
+        .expect("an accepted configuration");
     clients.log().pushes[number].1 = Some(Instant::now());
 }
 
 /// Adds the record format of new installations to the settings of a site on Redis.
 pub fn compact(mut settings: Value) -> Value {
-    deep_merge(&mut settings, &json!({"store": {"redis": {"format": "compact"}}}));
+    deep_merge(
+        &mut settings,
+        &json!({"store": {"redis": {"format": "compact"}}}),
+    );
     settings
 }
 
@@ -140,15 +178,20 @@ fn plugin(kind: Kind, execution: Execution) -> Value {
     });
     if execution == Execution::Detached {
         let detached = json!({"execution": "detached", "execute_timeout": "40s"});
-        deep_merge(&mut plugin, &json!({"execute_cluster": "idempotency-execute", "defaults": detached}));
+        deep_merge(
+            &mut plugin,
+            &json!({"execute_cluster": "idempotency-execute", "defaults": detached}),
+        );
     }
     plugin
 }
 
 fn envoy(service: &Service, execution: Execution) -> Builder {
-    let routes = vec![json!({"match": {"prefix": "/"}, "route": {"cluster": "origin", "timeout": "35s"}})];
+    let routes =
+        vec![json!({"match": {"prefix": "/"}, "route": {"cluster": "origin", "timeout": "35s"}})];
     // Envoy's own limit of 1,024 requests would refuse a part of each burst.
-    let breakers = json!({"thresholds": [{"max_pending_requests": 10_000, "max_requests": 10_000}]});
+    let breakers =
+        json!({"thresholds": [{"max_pending_requests": 10_000, "max_requests": 10_000}]});
     // With Envoy's large default window, its own buffers would hide the memory of the filter.
     let window = json!({"envoy.extensions.upstreams.http.v3.HttpProtocolOptions": {
         "explicit_http_config": {"http2_protocol_options": {"initial_stream_window_size": 256 * 1024}},
@@ -160,16 +203,25 @@ fn envoy(service: &Service, execution: Execution) -> Builder {
         .hcm_patch(json!({"delayed_close_timeout": "30s"}))
         .origin_addr(service.addr())
         .origin_http2(true)
-        .cluster_patch(json!({"circuit_breakers": breakers, "typed_extension_protocol_options": window}))
+        .cluster_patch(
+            json!({"circuit_breakers": breakers, "typed_extension_protocol_options": window}),
+        )
         .routes(routes.clone());
-    if execution == Execution::Detached { with_execution(builder, &routes) } else { builder }
+    if execution == Execution::Detached {
+        with_execution(builder, &routes)
+    } else {
+        builder
+    }
 }
 
 /// Waits until several payments in a row have run. Their records are not audited.
 async fn warm_up(envoy: &Envoy) {
     let (clients, mut in_a_row) = (Clients::default(), 0);
     poll_until(Duration::from_secs(30), "the store works", async || {
-        let ran = clients.pay(envoy.addr(), &Payment::new("warm-up", SMALL)).await == Outcome::Ran;
+        let ran = clients
+            .pay(envoy.addr(), &Payment::new("warm-up", SMALL))
+            .await
+            == Outcome::Ran;
         in_a_row = if ran { in_a_row + 1 } else { 0 };
         (in_a_row == 8).then_some(())
     })

@@ -56,7 +56,10 @@ pub struct Storage {
 
 impl Storage {
     pub async fn start(kind: Kind, wire: &mut Wire) -> Storage {
-        let buses: Vec<Port> = (0..SHARDS).filter(|_| kind == Kind::Cluster).map(|_| Port::new()).collect();
+        let buses: Vec<Port> = (0..SHARDS)
+            .filter(|_| kind == Kind::Cluster)
+            .map(|_| Port::new())
+            .collect();
         let nodes = match kind {
             Kind::Embedded => vec![],
             Kind::Server => vec![Redis::start().await],
@@ -67,21 +70,39 @@ impl Storage {
             join(&nodes, &buses, &over_wire).await;
         }
         let config = load(default_plugin().to_string().as_bytes()).unwrap();
-        Storage { nodes, over_wire, config, _buses: buses }
+        Storage {
+            nodes,
+            over_wire,
+            config,
+            _buses: buses,
+        }
     }
 
     /// The key of a payment's record in Redis.
     pub fn name_of(&self, payment: &Payment) -> String {
         let headers = HeaderBlock::from_pairs([("x-account-id", payment.account.as_str())]);
         let rule = &self.config.rules[0];
-        let scope = resolve_scope(rule, &RequestHead { headers: &headers, attributes: &NoAttributes });
-        let key = parse_key([payment.key.as_bytes()], &rule.key).unwrap().unwrap();
-        format!("{PREFIX}{}", StoreKey::derive("", &scope.unwrap(), &key).hex())
+        let scope = resolve_scope(
+            rule,
+            &RequestHead {
+                headers: &headers,
+                attributes: &NoAttributes,
+            },
+        );
+        let key = parse_key([payment.key.as_bytes()], &rule.key)
+            .unwrap()
+            .unwrap();
+        format!(
+            "{PREFIX}{}",
+            StoreKey::derive("", &scope.unwrap(), &key).hex()
+        )
     }
 
     pub fn shard_of(&self, payment: &Payment) -> usize {
         let slot = slot_of(self.name_of(payment).as_bytes());
-        (0..SHARDS).find(|shard| slot < first_slot(shard + 1)).unwrap()
+        (0..SHARDS)
+            .find(|shard| slot < first_slot(shard + 1))
+            .unwrap()
     }
 
     /// Returns the names of the in-flight records, and the milliseconds that are left of their leases.
@@ -114,12 +135,19 @@ async fn join(nodes: &[Redis], buses: &[Port], over_wire: &[SocketAddr]) {
     for (shard, node) in nodes.iter().enumerate() {
         let (first, last) = (first_slot(shard), first_slot(shard + 1) - 1);
         let mut commands = vec![
-            format!("CONFIG SET cluster-announce-port {}", over_wire[shard].port()),
+            format!(
+                "CONFIG SET cluster-announce-port {}",
+                over_wire[shard].port()
+            ),
             format!("CLUSTER SET-CONFIG-EPOCH {}", shard + 1),
             format!("CLUSTER ADDSLOTSRANGE {first} {last}"),
         ];
         let meet = |other: usize| {
-            format!("CLUSTER MEET 127.0.0.1 {} {}", over_wire[other].port(), buses[other].number())
+            format!(
+                "CLUSTER MEET 127.0.0.1 {} {}",
+                over_wire[other].port(),
+                buses[other].number()
+            )
         };
         commands.extend((0..shard).map(meet));
         for command in commands {
@@ -127,6 +155,7 @@ async fn join(nodes: &[Redis], buses: &[Port], over_wire: &[SocketAddr]) {
         }
     }
     for node in nodes {
-        node.wait_reply("CLUSTER INFO", &format!("cluster_slots_assigned:{SLOTS}")).await;
+        node.wait_reply("CLUSTER INFO", &format!("cluster_slots_assigned:{SLOTS}"))
+            .await;
     }
 }

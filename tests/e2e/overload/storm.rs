@@ -39,7 +39,8 @@ async fn a_storm_runs_nothing_twice_and_service_returns() {
     let (begin, mut summary) = (Instant::now(), Summary::default());
     let minutes = number("OVERLOAD_MINUTES");
     if let Some(minutes) = minutes {
-        let first = number("OVERLOAD_SEED").unwrap_or_else(|| RandomState::new().hash_one(()) >> 40);
+        let first =
+            number("OVERLOAD_SEED").unwrap_or_else(|| RandomState::new().hash_one(()) >> 40);
         while summary.rounds == 0 || begin.elapsed().as_secs() < minutes * 60 {
             run(&Round::random(first + summary.rounds as u64), &mut summary).await;
         }
@@ -48,7 +49,12 @@ async fn a_storm_runs_nothing_twice_and_service_returns() {
             run(&round, &mut summary).await;
         }
     }
-    let Summary { rounds, outcomes, waiters, failures } = summary;
+    let Summary {
+        rounds,
+        outcomes,
+        waiters,
+        failures,
+    } = summary;
     println!(
         "{rounds} rounds in {:.0?}, {} with findings; {} requests, {waiters} of them waited: {outcomes:?}",
         begin.elapsed(),
@@ -59,22 +65,45 @@ async fn a_storm_runs_nothing_twice_and_service_returns() {
     // A single round may refuse its whole burst.
     if minutes != Some(0) {
         use Outcome::{InFlight, Mismatch, MissingKey, Ran, Replayed, StoreUnavailable};
-        for outcome in [Ran, Replayed, InFlight, Mismatch, MissingKey, StoreUnavailable] {
-            assert!(outcomes.contains_key(&outcome), "no request had the outcome {outcome:?}");
+        for outcome in [
+            Ran,
+            Replayed,
+            InFlight,
+            Mismatch,
+            MissingKey,
+            StoreUnavailable,
+        ] {
+            assert!(
+                outcomes.contains_key(&outcome),
+                "no request had the outcome {outcome:?}"
+            );
         }
         assert!(waiters > 0, "no duplicate waited");
     }
 }
 
 fn number(variable: &str) -> Option<u64> {
-    let text = std::env::var(variable).ok().filter(|text| !text.is_empty())?;
-    Some(text.parse().unwrap_or_else(|_| panic!("{variable}={text} is not a whole number")))
+    let text = std::env::var(variable)
+        .ok()
+        .filter(|text| !text.is_empty())?;
+    Some(
+        text.parse()
+            .unwrap_or_else(|_| panic!("{variable}={text} is not a whole number")),
+    )
 }
 
 async fn run(round: &Round, summary: &mut Summary) {
     let started = Instant::now();
-    let settings = if round.kind == Kind::Cluster { shipped_for_cluster() } else { json!({}) };
-    let settings = if round.is_compact() { compact(settings) } else { settings };
+    let settings = if round.kind == Kind::Cluster {
+        shipped_for_cluster()
+    } else {
+        json!({})
+    };
+    let settings = if round.is_compact() {
+        compact(settings)
+    } else {
+        settings
+    };
     let mut site = Site::start(round.kind, round.execution, settings).await;
     let load = round.load();
     let (allowance, sending_time) = (allowance(round, &load), sending_time(round, &load));
@@ -86,9 +115,17 @@ async fn run(round: &Round, summary: &mut Summary) {
     let light = LightCaller::start(&site.clients, site.front.addr());
     // Clients that lost their connection ask the other Envoy while the responses are on their way to Redis.
     let has_good_path = round.kind == Kind::Server;
-    let impatient = load.held.iter().filter(|it| has_good_path && !it.is_awaited).step_by(8).cloned();
-    let impatient =
-        site.clients.start(site.other().addr(), &impatient.collect::<Vec<_>>(), sending_time + RECOVERY);
+    let impatient = load
+        .held
+        .iter()
+        .filter(|it| has_good_path && !it.is_awaited)
+        .step_by(8)
+        .cloned();
+    let impatient = site.clients.start(
+        site.other().addr(),
+        &impatient.collect::<Vec<_>>(),
+        sending_time + RECOVERY,
+    );
     let clients = site.clients.clone();
     let ((burst, answered), (outages, calm)) = tokio::join!(
         async {
@@ -121,12 +158,22 @@ async fn run(round: &Round, summary: &mut Summary) {
     for (outcome, count) in &site.clients.log().outcomes {
         *summary.outcomes.entry(*outcome).or_default() += count;
     }
-    summary.failures.extend((!findings.is_empty()).then(|| format!("{round}\n{findings}")));
+    summary
+        .failures
+        .extend((!findings.is_empty()).then(|| format!("{round}\n{findings}")));
 }
 
 /// Plays the faults and ends the held executions. Returns the times in which callers may be refused, and when all was over.
 async fn disturb(site: &mut Site, round: &Round) -> (Vec<Range<Instant>>, Instant) {
-    let Site { front, wire, storage, service, clients, plugin, .. } = site;
+    let Site {
+        front,
+        wire,
+        storage,
+        service,
+        clients,
+        plugin,
+        ..
+    } = site;
     let begin = tokio::time::Instant::now();
     let outage = async |(at, fault): &(Duration, Fault)| {
         sleep_until(begin + *at).await;
@@ -135,7 +182,10 @@ async fn disturb(site: &mut Site, round: &Round) -> (Vec<Range<Instant>>, Instan
             Fault::Stall(length) => {
                 wire.stall();
                 tokio::time::sleep(length).await;
-                eventually("the stall holds a packet", async || wire.stalled_packets() > 0).await;
+                eventually("the stall holds a packet", async || {
+                    wire.stalled_packets() > 0
+                })
+                .await;
                 wire.resume();
             }
             Fault::Hang(shard, length) => {
@@ -149,7 +199,11 @@ async fn disturb(site: &mut Site, round: &Round) -> (Vec<Range<Instant>>, Instan
     };
     let pushes = async {
         let mut drained = begin;
-        for (at, _) in round.faults.iter().filter(|(_, fault)| matches!(fault, Fault::Push)) {
+        for (at, _) in round
+            .faults
+            .iter()
+            .filter(|(_, fault)| matches!(fault, Fault::Push))
+        {
             sleep_until(begin + *at).await;
             push(front, plugin, clients).await;
             drained = tokio::time::Instant::now() + DRAIN_TIME;
@@ -161,9 +215,16 @@ async fn disturb(site: &mut Site, round: &Round) -> (Vec<Range<Instant>>, Instan
         sleep_until(begin + round.release).await;
         service.release_all();
     };
-    let (outages, (), ()) = tokio::join!(all_at_once(round.faults.iter().map(outage)), pushes, release);
+    let (outages, (), ()) = tokio::join!(
+        all_at_once(round.faults.iter().map(outage)),
+        pushes,
+        release
+    );
     let calm = Instant::now();
-    if round.faults.iter().any(|(_, fault)| matches!(fault, Fault::Hang(_, length) if *length >= NOTICEABLE))
+    if round
+        .faults
+        .iter()
+        .any(|(_, fault)| matches!(fault, Fault::Hang(_, length) if *length >= NOTICEABLE))
     {
         front.wait_metric("store_errors", 1, RECOVERY).await;
     }
@@ -172,19 +233,33 @@ async fn disturb(site: &mut Site, round: &Round) -> (Vec<Range<Instant>>, Instan
 
 /// The bytes of the responses that the burst asks for.
 fn burst_bytes(load: &Load) -> usize {
-    load.burst.iter().filter(|(_, flaw)| *flaw == Flaw::None).map(|(payment, _)| payment.length).sum()
+    load.burst
+        .iter()
+        .filter(|(_, flaw)| *flaw == Flaw::None)
+        .map(|(payment, _)| payment.length)
+        .sum()
 }
 
 /// How long the wire needs for the round's bytes, in the direction that has more.
 fn sending_time(round: &Round, load: &Load) -> Duration {
     let ordinary = burst_bytes(load) - round.replays + BURST * OPERATION_BYTES;
-    round.speed.time_for(round.writes.max(round.replays) + ordinary)
+    round
+        .speed
+        .time_for(round.writes.max(round.replays) + ordinary)
 }
 
 fn allowance(round: &Round, load: &Load) -> Allowance {
-    let table = if round.kind == Kind::Embedded { round.writes + burst_bytes(load) } else { 0 };
+    let table = if round.kind == Kind::Embedded {
+        round.writes + burst_bytes(load)
+    } else {
+        0
+    };
     let spills = round.has_push() && round.kind != Kind::Embedded;
-    let spill = if spills { COPIES_OF_A_SPILL * round.writes.min(MAX_SPILL) } else { 0 };
+    let spill = if spills {
+        COPIES_OF_A_SPILL * round.writes.min(MAX_SPILL)
+    } else {
+        0
+    };
     Allowance {
         bytes: (BURST + load.held.len()) * CONNECTION_BYTES + table + spill,
         drops_responses: !round.fits(),

@@ -23,13 +23,24 @@ async fn round_trip(addr: std::net::SocketAddr, bytes: &[u8]) -> Vec<u8> {
 
 #[tokio::test]
 async fn connections_share_the_bandwidth_of_a_wire_and_lose_nothing() {
-    let (server, mut wire, bytes) = (echo(), Wire::new(Speed::new(10, 20)), Rng::new(1).bytes(50_000));
+    let (server, mut wire, bytes) = (
+        echo(),
+        Wire::new(Speed::new(10, 20)),
+        Rng::new(1).bytes(50_000),
+    );
     let (entrances, begin) = ([(); 4].map(|()| wire.lead_to(server.addr)), Instant::now());
     let echoes = all_at_once(entrances.map(|entrance| round_trip(entrance, &bytes))).await;
     assert!(echoes.iter().all(|echoed| *echoed == bytes));
     // 160 ms for the bytes and 20 ms of delay, less what the wire may catch up.
-    assert!(begin.elapsed() >= Duration::from_millis(170), "{:?}", begin.elapsed());
-    assert_eq!([Direction::ToServer, Direction::ToClient].map(|way| wire.carried(way)), [200_000; 2]);
+    assert!(
+        begin.elapsed() >= Duration::from_millis(170),
+        "{:?}",
+        begin.elapsed()
+    );
+    assert_eq!(
+        [Direction::ToServer, Direction::ToClient].map(|way| wire.carried(way)),
+        [200_000; 2]
+    );
 }
 
 #[tokio::test]

@@ -70,7 +70,10 @@ impl Site {
     /// A path and a request that no other case has.
     fn case(&self, api: &Api, name: &str) -> (String, Request) {
         let path = format!("{}/{name}", api.prefix);
-        let key = format!("0197a1b2-0000-7000-8000-{:012}", self.origin.requests().len());
+        let key = format!(
+            "0197a1b2-0000-7000-8000-{:012}",
+            self.origin.requests().len()
+        );
         let request = (api.request)(&path, &key);
         (path, request)
     }
@@ -80,13 +83,27 @@ impl Api {
     #[track_caller]
     fn assert_refuses(&self, answer: &Response, (status, kind): (u16, &str)) {
         assert_eq!(answer.status, status, "{}: {answer:?}", self.prefix);
-        assert_eq!(answer.header("content-type"), Some("application/json"), "{}", self.prefix);
+        assert_eq!(
+            answer.header("content-type"),
+            Some("application/json"),
+            "{}",
+            self.prefix
+        );
         let body = answer.json();
         assert_eq!(body.pointer(self.kind), Some(&json!(kind)), "{body}");
         let error = body.get("error").unwrap_or(&body);
-        assert!(error["message"].as_str().is_some_and(|message| !message.is_empty()), "{body}");
+        assert!(
+            error["message"]
+                .as_str()
+                .is_some_and(|message| !message.is_empty()),
+            "{body}"
+        );
         // Clients of Iceberg and of Google's APIs go by the status in the body.
-        assert!(body.get("error").is_none_or(|error| error["code"] == status), "{body}");
+        assert!(
+            body.get("error")
+                .is_none_or(|error| error["code"] == status),
+            "{body}"
+        );
     }
 }
 
@@ -94,12 +111,16 @@ impl Api {
 async fn each_api_runs_a_request_as_often_as_its_specification_says() {
     let origin = Origin::start().await;
     let bootstrap = shipped("envoy/recipes/apis.yaml", &[("payments", &[origin.addr()])]);
-    let site = Site { envoy: Envoy::shipped(bootstrap).start().await, origin };
+    let site = Site {
+        envoy: Envoy::shipped(bootstrap).start().await,
+        origin,
+    };
     tool_calls_with_the_same_id_each_run(&site).await;
     a_tool_call_with_a_key_runs_once(&site).await;
     a_tool_calls_event_stream_is_replayed(&site).await;
     super::openai::a_stream_runs_once_and_is_kept_if_it_is_whole(&site.envoy, &site.origin).await;
-    super::openai::only_a_status_says_that_a_call_was_not_processed(&site.envoy, &site.origin).await;
+    super::openai::only_a_status_says_that_a_call_was_not_processed(&site.envoy, &site.origin)
+        .await;
     for api in [ICEBERG, CHECKOUT, AIP_155] {
         a_client_that_times_out_gets_the_result(&site, &api).await;
         a_retry_after_a_5xx(&site, &api).await;
@@ -113,7 +134,9 @@ async fn each_api_runs_a_request_as_often_as_its_specification_says() {
 fn tool_call(id: u8, amount: u8, meta: &Value) -> Request {
     let params = json!({"name": "pay", "arguments": {"amount": amount}, "_meta": meta});
     let call = json!({"jsonrpc": "2.0", "id": id, "method": "tools/call", "params": params});
-    Request::post("/mcp").header("mcp-session-id", "s").json(&call)
+    Request::post("/mcp")
+        .header("mcp-session-id", "s")
+        .json(&call)
 }
 
 async fn tool_calls_with_the_same_id_each_run(site: &Site) {
@@ -127,12 +150,16 @@ async fn tool_calls_with_the_same_id_each_run(site: &Site) {
 async fn a_tool_call_with_a_key_runs_once(site: &Site) {
     let key = unique_key();
     let call = |id, token: u8| tool_call(id, 1, &json!({"progressToken": token})).key(&key);
-    site.origin.respond("/mcp", Reply::ok(r#"{"jsonrpc":"2.0","id":1,"result":{}}"#));
+    site.origin
+        .respond("/mcp", Reply::ok(r#"{"jsonrpc":"2.0","id":1,"result":{}}"#));
     let first = site.send(&call(1, 1)).await;
     assert!(site.send(&call(1, 2)).await.replays(&first));
     let other = site.send(&tool_call(2, 2, &json!({})).key(&key)).await;
     let body = other.json();
-    assert_eq!((other.status, &body["jsonrpc"], body.get("id")), (422, &json!("2.0"), Some(&json!(2))));
+    assert_eq!(
+        (other.status, &body["jsonrpc"], body.get("id")),
+        (422, &json!("2.0"), Some(&json!(2)))
+    );
     assert_eq!(body["error"]["data"]["refusal"], "mismatch");
     assert_eq!(site.origin.executions_of(&key), 1);
 }
@@ -140,12 +167,21 @@ async fn a_tool_call_with_a_key_runs_once(site: &Site) {
 async fn a_tool_calls_event_stream_is_replayed(site: &Site) {
     const PROGRESS: &str = "data: {\"jsonrpc\":\"2.0\",\"method\":\"notifications/progress\"}\n\n";
     const RESULT: &str = "data: {\"jsonrpc\":\"2.0\",\"id\":1,\"result\":{}}\n\n";
-    let (call, barrier) = (tool_call(1, 1, &json!({})).key(unique_key()), Barrier::new());
-    let head = Reply::status(200).header("content-type", "text/event-stream").no_content_length();
-    site.origin.respond("/mcp", head.chunk(PROGRESS).wait(&barrier).chunk(RESULT));
+    let (call, barrier) = (
+        tool_call(1, 1, &json!({})).key(unique_key()),
+        Barrier::new(),
+    );
+    let head = Reply::status(200)
+        .header("content-type", "text/event-stream")
+        .no_content_length();
+    site.origin
+        .respond("/mcp", head.chunk(PROGRESS).wait(&barrier).chunk(RESULT));
     let mut stream = begin(&site.envoy, Protocol::Http1, &call).await;
     stream.head().await.unwrap();
-    assert_eq!(stream.read_exactly(PROGRESS.len()).await.unwrap(), PROGRESS.as_bytes());
+    assert_eq!(
+        stream.read_exactly(PROGRESS.len()).await.unwrap(),
+        PROGRESS.as_bytes()
+    );
     barrier.open();
     let first = stream.finish().await.unwrap();
     assert_eq!(first.text(), [PROGRESS, RESULT].concat());
@@ -155,8 +191,15 @@ async fn a_tool_calls_event_stream_is_replayed(site: &Site) {
 async fn a_client_that_times_out_gets_the_result(site: &Site, api: &Api) {
     let (path, request) = site.case(api, "slow");
     let barrier = Barrier::new();
-    site.origin.on(&path, Behaviour::Barrier(barrier.clone(), Reply::ok("done")));
-    let first = Client::connect(site.envoy.addr(), Protocol::Http1).await.start(&request).await.unwrap();
+    site.origin.on(
+        &path,
+        Behaviour::Barrier(barrier.clone(), Reply::ok("done")),
+    );
+    let first = Client::connect(site.envoy.addr(), Protocol::Http1)
+        .await
+        .start(&request)
+        .await
+        .unwrap();
     barrier.wait_arrived(1, PATIENCE).await;
     let early = site.send(&request).await;
     api.assert_refuses(&early, api.in_flight);
@@ -168,12 +211,24 @@ async fn a_client_that_times_out_gets_the_result(site: &Site, api: &Api) {
         Some(site.send(&request).await).filter(|answer| answer.status != api.in_flight.0)
     })
     .await;
-    assert_eq!((last.status, last.text().as_str(), last.is_replay()), (200, "done", true), "{path}");
+    assert_eq!(
+        (last.status, last.text().as_str(), last.is_replay()),
+        (200, "done", true),
+        "{path}"
+    );
 
     let mut body: Value = serde_json::from_slice(&request.pieces().concat()).unwrap();
-    assert!(site.send(&request.clone().body(format!("{body:#}"))).await.is_replay(), "{path}");
+    assert!(
+        site.send(&request.clone().body(format!("{body:#}")))
+            .await
+            .is_replay(),
+        "{path}"
+    );
     body["title"] = json!("b");
-    api.assert_refuses(&site.send(&request.body(body.to_string())).await, api.mismatch);
+    api.assert_refuses(
+        &site.send(&request.body(body.to_string())).await,
+        api.mismatch,
+    );
     assert_eq!(site.runs(&path), 1, "{path}");
 }
 
@@ -203,7 +258,14 @@ async fn a_retry_after_a_lost_response_does_not_run(site: &Site, api: &Api) {
         let (path, request) = site.case(api, name);
         site.origin.respond(&path, reply);
         let first = site.send(&request).await;
-        assert!(if name == "large" { first.body.len() == 300 << 10 } else { first.status >= 500 }, "{path}");
+        assert!(
+            if name == "large" {
+                first.body.len() == 300 << 10
+            } else {
+                first.status >= 500
+            },
+            "{path}"
+        );
         api.assert_refuses(&site.send(&request).await, refusal);
         assert_eq!(site.runs(&path), 1, "{path}");
     }
@@ -214,10 +276,17 @@ async fn a_checkout_needs_a_key_for_its_path(site: &Site) {
     let missing = site.send(&request.without("idempotency-key")).await;
     CHECKOUT.assert_refuses(&missing, (400, "idempotency_key_required"));
     assert_eq!(missing.json()["type"], "invalid_request");
-    CHECKOUT.assert_refuses(&site.send(&with_header(&path, &"k".repeat(256))).await, (400, "invalid-key"));
+    CHECKOUT.assert_refuses(
+        &site.send(&with_header(&path, &"k".repeat(256))).await,
+        (400, "invalid-key"),
+    );
     assert_eq!(site.runs(&path), 0);
     let key = unique_key();
-    for path in ["/checkout_sessions/1", "/checkout_sessions/2", "/checkout_sessions/1"] {
+    for path in [
+        "/checkout_sessions/1",
+        "/checkout_sessions/2",
+        "/checkout_sessions/1",
+    ] {
         assert_eq!(site.send(&with_header(path, &key)).await.status, 200);
     }
     assert_eq!(site.origin.executions_of(&key), 2);
@@ -234,7 +303,10 @@ async fn a_failed_commit_is_replayed(site: &Site) {
 }
 
 async fn a_request_id_is_optional_and_may_be_in_the_query(site: &Site) {
-    for (query, runs) in [("?requestId=8e03978e-40d5-43e8-bc93-6894a57f9324", 1), ("", 2)] {
+    for (query, runs) in [
+        ("?requestId=8e03978e-40d5-43e8-bc93-6894a57f9324", 1),
+        ("", 2),
+    ] {
         let before = site.origin.requests().len();
         for _ in 0..2 {
             let request = Request::post(&format!("/v1/shelves/1{query}")).method("DELETE");

@@ -3,8 +3,8 @@
 use prost::Message as _;
 use prost_types::field_descriptor_proto::{Label, Type};
 use prost_types::{
-    DescriptorProto, FieldDescriptorProto, FileDescriptorProto, FileDescriptorSet, MethodDescriptorProto,
-    ServiceDescriptorProto,
+    DescriptorProto, FieldDescriptorProto, FileDescriptorProto, FileDescriptorSet,
+    MethodDescriptorProto, ServiceDescriptorProto,
 };
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -15,10 +15,21 @@ use testkit::*;
 /// The first YAML or JSON below a heading of these pages.
 fn recipe(heading: &str, language: &str) -> Value {
     let read = |page| std::fs::read_to_string(repository().join(page)).unwrap();
-    let text =
-        ["docs/deploy/envoy.md", "docs/guides/uploads.md", "docs/reference/limits.md"].map(read).concat();
+    let text = [
+        "docs/deploy/envoy.md",
+        "docs/guides/uploads.md",
+        "docs/reference/limits.md",
+    ]
+    .map(read)
+    .concat();
     let (_, text) = text.split_once(&format!("# {heading}\n")).unwrap();
-    let code = text.split(&format!("```{language}\n")).nth(1).unwrap().split("```").next().unwrap();
+    let code = text
+        .split(&format!("```{language}\n"))
+        .nth(1)
+        .unwrap()
+        .split("```")
+        .next()
+        .unwrap();
     serde_saphyr::from_str(code).unwrap()
 }
 
@@ -32,8 +43,11 @@ fn payments() -> FileDescriptorSet {
         r#type: Some(Type::Int32.into()),
         ..FieldDescriptorProto::default()
     };
-    let payment =
-        DescriptorProto { name: text("Payment"), field: vec![amount], ..DescriptorProto::default() };
+    let payment = DescriptorProto {
+        name: text("Payment"),
+        field: vec![amount],
+        ..DescriptorProto::default()
+    };
     let create = MethodDescriptorProto {
         name: text("Create"),
         input_type: text(".payments.v1.Payment"),
@@ -65,13 +79,22 @@ async fn a_transcoded_response_is_replayed() {
     let mut filters = recipe("gRPC behind the JSON transcoder", "yaml");
     filters[0]["typed_config"]["proto_descriptor"] = json!(descriptor.path());
     let filters = filters.as_array().unwrap().clone();
-    let envoy =
-        Envoy::builder().origin_addr(origin.addr()).origin_http2(true).filters_after(filters).start().await;
+    let envoy = Envoy::builder()
+        .origin_addr(origin.addr())
+        .origin_http2(true)
+        .filters_after(filters)
+        .start()
+        .await;
     // A message of two bytes: field 1 is 7.
     let frame = [0, 0, 0, 0, 2, 0x08, 7];
     for (grpc_status, reply, status, json) in [
         ("0", Reply::ok(frame.to_vec()), 200, json!({"amount": 7})),
-        ("5", Reply::status(200), 404, json!({"code": 5, "message": "gone"})),
+        (
+            "5",
+            Reply::status(200),
+            404,
+            json!({"code": 5, "message": "gone"}),
+        ),
     ] {
         let reply = reply
             .header("content-type", "application/grpc")
@@ -82,7 +105,11 @@ async fn a_transcoded_response_is_replayed() {
             let key = unique_key();
             let request = Request::post(PATH).key(&key).json(&json!({"amount": 7}));
             let first = ask(&envoy, proto, &request).await;
-            assert_eq!((first.status, first.json()), (status, json.clone()), "{first:?}");
+            assert_eq!(
+                (first.status, first.json()),
+                (status, json.clone()),
+                "{first:?}"
+            );
             let retry = ask(&envoy, proto, &request).await;
             assert!(retry.is_replay(), "{retry:?}");
             assert_eq!((retry.status, &retry.body), (status, &first.body));
@@ -98,12 +125,20 @@ async fn a_large_upload_is_known_by_its_digest() {
     let body = vec![b'x'; 12 << 20];
     for proto in Protocol::BOTH {
         let key = unique_key();
-        let upload =
-            |digest: &str| Request::post("/uploads/1").key(&key).header("content-digest", digest).body(&body);
+        let upload = |digest: &str| {
+            Request::post("/uploads/1")
+                .key(&key)
+                .header("content-digest", digest)
+                .body(&body)
+        };
         let first = ask(&envoy, proto, &upload("sha-256=:YQ==:")).await;
         assert_eq!((first.status, first.is_replay()), (200, false), "{first:?}");
         assert!(origin.requests().pop().unwrap().body == body);
-        assert!(ask(&envoy, proto, &upload("sha-256=:YQ==:")).await.is_replay());
+        assert!(
+            ask(&envoy, proto, &upload("sha-256=:YQ==:"))
+                .await
+                .is_replay()
+        );
         let other = ask(&envoy, proto, &upload("sha-256=:Yg==:")).await;
         assert_eq!(other.kind(), refusal(422, "mismatch"));
         assert_eq!(origin.executions_of(&key), 1);
@@ -112,8 +147,9 @@ async fn a_large_upload_is_known_by_its_digest() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_request_runs_after_a_402_or_419_that_the_rule_lists() {
-    let plugin =
-        testkit::plugin_with(json!({"release_statuses": [401, 402, 407, 408, 419, 421, 425, 429, 501, 503]}));
+    let plugin = testkit::plugin_with(
+        json!({"release_statuses": [401, 402, 407, 408, 419, 421, 425, 429, 501, 503]}),
+    );
     let (envoy, origin) = Envoy::builder().plugin(plugin).with_origin().await;
     let (key, request) = new_payment("/purchases");
     for (status, runs) in [(402, 1), (419, 2), (201, 3), (201, 3)] {
@@ -128,16 +164,28 @@ async fn a_routes_buffer_limit_admits_a_body_beyond_the_http2_window() {
     let mut routes = default_routes();
     routes.insert(0, json!({"match": {"path": "/raised"}, "route": {"cluster": "origin"}, "request_body_buffer_limit": 2 << 20}));
     let window = json!({"http2_protocol_options": {"initial_stream_window_size": 65_536}});
-    let (envoy, origin) = Envoy::builder().routes(routes).hcm_patch(window).with_origin().await;
-    for (path, runs) in
-        [("/default", 0), ("/raised", usize::from(testkit::envoy::binary_version() >= [1, 37, 0]))]
-    {
+    let (envoy, origin) = Envoy::builder()
+        .routes(routes)
+        .hcm_patch(window)
+        .with_origin()
+        .await;
+    for (path, runs) in [
+        ("/default", 0),
+        (
+            "/raised",
+            usize::from(testkit::envoy::binary_version() >= [1, 37, 0]),
+        ),
+    ] {
         let key = unique_key();
         let request = Request::post(path).key(&key).body(vec![b'x'; 500_000]);
         for _ in 0..2 {
             let answer = send_once(envoy.addr(), Protocol::Http2, &request).await;
             let is_served = answer.is_ok_and(|answer| answer.status == 200);
-            assert_eq!((is_served, origin.executions_of(&key)), (runs == 1, runs), "{path}");
+            assert_eq!(
+                (is_served, origin.executions_of(&key)),
+                (runs == 1, runs),
+                "{path}"
+            );
         }
     }
 }
@@ -155,19 +203,37 @@ async fn an_idle_timeout_keeps_requests_off_connections_that_the_service_closes(
                 head.push(stream.read_u8().await.unwrap());
             }
             executed.send(()).unwrap();
-            stream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await.unwrap();
+            stream
+                .write_all(b"HTTP/1.1 204 No Content\r\n\r\n")
+                .await
+                .unwrap();
             tokio::spawn(async move { stream.read_u8().await });
         }
     });
-    for (timeout, closed, statuses, runs) in [("3600s", 0, [503, 424], 1), ("1s", 1, [204, 204], 2)] {
-        let options = recipe("Connections to the service", "yaml").to_string().replace("4s", timeout);
-        let builder = Envoy::builder().workers(1).cluster_patch(options.parse().unwrap());
+    for (timeout, closed, statuses, runs) in [("3600s", 0, [503, 424], 1), ("1s", 1, [204, 204], 2)]
+    {
+        let options = recipe("Connections to the service", "yaml")
+            .to_string()
+            .replace("4s", timeout);
+        let builder = Envoy::builder()
+            .workers(1)
+            .cluster_patch(options.parse().unwrap());
         let envoy = builder.origin_addr(addr).start().await;
-        let send = async |key| ask(&envoy, Protocol::Http1, &Request::post("/pay").key(key)).await.status;
+        let send = async |key| {
+            ask(&envoy, Protocol::Http1, &Request::post("/pay").key(key))
+                .await
+                .status
+        };
         assert_eq!(send("first").await, 204);
-        envoy.wait_stat("cluster.origin.upstream_cx_idle_timeout", closed, PATIENCE).await;
+        envoy
+            .wait_stat("cluster.origin.upstream_cx_idle_timeout", closed, PATIENCE)
+            .await;
         let answers = [send("second").await, send("second").await];
-        assert_eq!((answers, executions.try_iter().count()), (statuses, runs), "{timeout}");
+        assert_eq!(
+            (answers, executions.try_iter().count()),
+            (statuses, runs),
+            "{timeout}"
+        );
     }
 }
 
@@ -177,12 +243,21 @@ async fn a_limit_behind_the_filter_counts_new_keys_only() {
     let filters = recipe("Limit new keys", "yaml").as_array().unwrap().clone();
     let (envoy, origin) = Envoy::builder().filters_after(filters).with_origin().await;
     let mut client = Client::connect(envoy.addr(), Protocol::Http1).await;
-    let pay = |account: &str, key: &str| Request::post("/pay").account(account).key(key).body("amount=1");
+    let pay = |account: &str, key: &str| {
+        Request::post("/pay")
+            .account(account)
+            .key(key)
+            .body("amount=1")
+    };
     let keys: Vec<String> = (0..NEW_KEYS).map(|_| unique_key()).collect();
     for is_retry in [false, true, true] {
         for key in &keys {
             let answer = client.send(&pay("alice", key)).await.unwrap();
-            assert_eq!((answer.status, answer.is_replay()), (200, is_retry), "{answer:?}");
+            assert_eq!(
+                (answer.status, answer.is_replay()),
+                (200, is_retry),
+                "{answer:?}"
+            );
         }
     }
     // The limit refills more slowly than the test sends.
@@ -194,9 +269,19 @@ async fn a_limit_behind_the_filter_counts_new_keys_only() {
         assert!(more < NEW_KEYS, "there is no limit");
         late = unique_key();
     }
-    assert_eq!(client.send(&pay("bob", &unique_key())).await.unwrap().status, 200);
+    assert_eq!(
+        client
+            .send(&pay("bob", &unique_key()))
+            .await
+            .unwrap()
+            .status,
+        200
+    );
     assert_eq!(origin.executions_of(&late), 0);
-    assert_eq!(envoy.metric("released.status").await + envoy.metric("released.not_sent").await, 1);
+    assert_eq!(
+        envoy.metric("released.status").await + envoy.metric("released.not_sent").await,
+        1
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -206,9 +291,18 @@ async fn a_key_can_come_from_the_filter_state_of_another_filter() {
         "on_request_headers": [{"object_key": "call", "factory_key": "envoy.string",
             "format_string": {"text_format_source": {"inline_string": "%REQ(x-call)%"}}}]}});
     let plugin = plugin_with(json!({"key": {"from": [{"property": ["filter_state", "call"]}]}}));
-    let (envoy, origin) = Envoy::builder().plugin(plugin).filters_before(vec![filter]).with_origin().await;
+    let (envoy, origin) = Envoy::builder()
+        .plugin(plugin)
+        .filters_before(vec![filter])
+        .with_origin()
+        .await;
     for (call, is_replay) in [("a", false), ("a", true), ("b", false)] {
-        let answer = ask(&envoy, Protocol::Http2, &Request::post("/pay").header("x-call", call)).await;
+        let answer = ask(
+            &envoy,
+            Protocol::Http2,
+            &Request::post("/pay").header("x-call", call),
+        )
+        .await;
         assert_eq!((answer.status, answer.is_replay()), (200, is_replay));
     }
     assert_eq!(origin.requests().len(), 2);

@@ -21,8 +21,9 @@ fn chunk(text: &str) -> String {
 /// The beginning of the key says how the stream ends.
 fn completion(key: &str) -> Reply {
     const DONE: &str = "data: [DONE]\n\n";
-    let head =
-        Reply::status(200).header("content-type", "text/event-stream; charset=utf-8").no_content_length();
+    let head = Reply::status(200)
+        .header("content-type", "text/event-stream; charset=utf-8")
+        .no_content_length();
     let begun = head.chunk(chunk("Hello")).chunk(chunk(&unique_key()));
     match key.split('-').next() {
         Some("lingers") => begun.chunk(DONE).wait(&Barrier::new()),
@@ -40,41 +41,68 @@ async fn stream_twice(envoy: &Envoy, keys: &[String]) -> Vec<[Value; 2]> {
     let mut python = std::process::Command::new("python3");
     python.arg(repository().join("tests/e2e/recipes/openai_driver.py"));
     python.arg(format!("http://{}/v1", envoy.addr())).args(keys);
-    python.env("PYTHONPATH", provided::installed("openai").await).env("no_proxy", "*");
-    let output = tokio::task::spawn_blocking(move || process::run(&mut python)).await.unwrap();
+    python
+        .env("PYTHONPATH", provided::installed("openai").await)
+        .env("no_proxy", "*");
+    let output = tokio::task::spawn_blocking(move || process::run(&mut python))
+        .await
+        .unwrap();
     serde_json::from_str(&output).unwrap()
 }
 
 pub async fn a_stream_runs_once_and_is_kept_if_it_is_whole(envoy: &Envoy, origin: &Origin) {
     origin.on(
         PATH,
-        Behaviour::func(async |seen, _| completion(seen.header("idempotency-key").unwrap_or_default())),
+        Behaviour::func(async |seen, _| {
+            completion(seen.header("idempotency-key").unwrap_or_default())
+        }),
     );
-    let repeated = (0..REPEATS).flat_map(|number| [format!("ends-{number}"), format!("lingers-{number}")]);
-    let keys: Vec<String> = repeated.chain(["long", "cut", "error", ""].map(str::to_owned)).collect();
+    let repeated =
+        (0..REPEATS).flat_map(|number| [format!("ends-{number}"), format!("lingers-{number}")]);
+    let keys: Vec<String> = repeated
+        .chain(["long", "cut", "error", ""].map(str::to_owned))
+        .collect();
     let calls = stream_twice(envoy, &keys).await;
     assert_eq!(calls.len(), keys.len());
     for (key, [first, retry]) in keys.iter().zip(calls) {
         let chunks = first["chunks"].as_array().map(Vec::len);
         match key.as_str() {
             "" => {
-                assert!(chunks == Some(2) && first["chunks"] != retry["chunks"], "{first}, then {retry}");
-                assert_eq!(origin.executions(|seen| seen.path == PATH && seen.key().is_none()), 2);
+                assert!(
+                    chunks == Some(2) && first["chunks"] != retry["chunks"],
+                    "{first}, then {retry}"
+                );
+                assert_eq!(
+                    origin.executions(|seen| seen.path == PATH && seen.key().is_none()),
+                    2
+                );
                 continue;
             }
             "cut" | "error" => {
                 // The SDK doesn't notice that a stream is cut.
                 assert!(
-                    if key == "cut" { chunks == Some(2) } else { first["code"] == "own" },
+                    if key == "cut" {
+                        chunks == Some(2)
+                    } else {
+                        first["code"] == "own"
+                    },
                     "{key}: {first}"
                 );
                 let refusal = json!({"exception": "ConflictError", "code": "response-not-kept", "type": "invalid_request_error"});
                 assert_eq!(retry, refusal, "{key}");
             }
             _ => {
-                assert_eq!(chunks, Some(if key == "long" { LONG + 2 } else { 2 }), "{key}: {first}");
+                assert_eq!(
+                    chunks,
+                    Some(if key == "long" { LONG + 2 } else { 2 }),
+                    "{key}: {first}"
+                );
                 assert_eq!(first["is_replay"], false, "{key}");
-                assert_eq!(retry, json!({"chunks": first["chunks"], "is_replay": true}), "{key}");
+                assert_eq!(
+                    retry,
+                    json!({"chunks": first["chunks"], "is_replay": true}),
+                    "{key}"
+                );
             }
         }
         assert_eq!(origin.executions_of(key), 1, "{key}");
@@ -89,6 +117,10 @@ pub async fn only_a_status_says_that_a_call_was_not_processed(envoy: &Envoy, ori
         origin.on(PATH, Behaviour::Sequence(vec![refusal, Reply::ok("{}")]));
         assert_eq!(ask(envoy, Protocol::Http1, &call).await.status, status);
         let retry = ask(envoy, Protocol::Http1, &call).await;
-        assert_eq!((retry.status, origin.executions_of(&key)), expected, "after {status}");
+        assert_eq!(
+            (retry.status, origin.executions_of(&key)),
+            expected,
+            "after {status}"
+        );
     }
 }

@@ -16,29 +16,48 @@ impl Site {
     async fn expect(&self, deliveries: &[(&Request, usize)]) {
         for (at, (request, runs)) in deliveries.iter().enumerate() {
             let answer = ask(&self.envoy, Protocol::BOTH[at % 2], request).await;
-            let seen = (answer.status, self.origin.executions(|seen| seen.path == request.path));
-            assert_eq!(seen, (200, *runs), "delivery {at} to {}: {answer:?}", request.path);
+            let seen = (
+                answer.status,
+                self.origin.executions(|seen| seen.path == request.path),
+            );
+            assert_eq!(
+                seen,
+                (200, *runs),
+                "delivery {at} to {}: {answer:?}",
+                request.path
+            );
         }
     }
 
     /// The client disconnects while the handler has its request. The handler then answers `status`.
     async fn abandon(&self, request: &Request, status: u16) {
         let barrier = Barrier::new();
-        self.origin
-            .on(&request.path, Behaviour::first_waits_and_gets(&barrier, move || Reply::status(status)));
-        let pending = Client::connect(self.envoy.addr(), Protocol::Http1).await.start(request).await.unwrap();
+        self.origin.on(
+            &request.path,
+            Behaviour::first_waits_and_gets(&barrier, move || Reply::status(status)),
+        );
+        let pending = Client::connect(self.envoy.addr(), Protocol::Http1)
+            .await
+            .start(request)
+            .await
+            .unwrap();
         barrier.wait_arrived(1, PATIENCE).await;
         let left = self.envoy.stat(LEFT).await;
         pending.abort();
         self.envoy.wait_stat(LEFT, left + 1, PATIENCE).await;
-        assert_eq!(ask(&self.envoy, Protocol::Http1, request).await.kind(), refusal(503, "in-flight"));
+        assert_eq!(
+            ask(&self.envoy, Protocol::Http1, request).await.kind(),
+            refusal(503, "in-flight")
+        );
         barrier.open();
         self.envoy.settled().await;
     }
 }
 
 fn post(path: &str, media_type: &str, body: impl AsRef<[u8]>) -> Request {
-    Request::post(&format!("/webhooks/{path}")).header("content-type", media_type).body(body)
+    Request::post(&format!("/webhooks/{path}"))
+        .header("content-type", media_type)
+        .body(body)
 }
 
 fn event(path: &str, body: impl AsRef<[u8]>) -> Request {
@@ -49,8 +68,14 @@ fn event(path: &str, body: impl AsRef<[u8]>) -> Request {
 async fn the_shipped_recipes_lose_no_event_and_acknowledge_each_duplicate() {
     let origin = Origin::start().await;
     origin.respond("/webhooks/", Reply::ok("done"));
-    let bootstrap = shipped("envoy/recipes/webhooks.yaml", &[("payments", &[origin.addr()])]);
-    let site = Site { envoy: Envoy::shipped(bootstrap).start().await, origin };
+    let bootstrap = shipped(
+        "envoy/recipes/webhooks.yaml",
+        &[("payments", &[origin.addr()])],
+    );
+    let site = Site {
+        envoy: Envoy::shipped(bootstrap).start().await,
+        origin,
+    };
     a_payment_that_failed_first_is_paid(&site).await;
     a_handler_that_is_slower_than_its_sender_runs_once(&site).await;
     an_unknown_outcome_or_a_forged_call_leaves_the_event_to_run(&site).await;
@@ -61,15 +86,27 @@ async fn the_shipped_recipes_lose_no_event_and_acknowledge_each_duplicate() {
 
 async fn a_payment_that_failed_first_is_paid(site: &Site) {
     // Adyen writes a string.
-    for (path, [no, yes]) in
-        [("adyen", [json!("false"), json!("true")]), ("adyen/2", [json!(false), json!(true)])]
-    {
+    for (path, [no, yes]) in [
+        ("adyen", [json!("false"), json!("true")]),
+        ("adyen/2", [json!(false), json!(true)]),
+    ] {
         let notice = |success, date| {
             let item = json!({"eventCode": "AUTHORISATION", "pspReference": "P1", "success": success, "eventDate": date});
-            event(path, json!({"notificationItems": [{"NotificationRequestItem": item}]}).to_string())
+            event(
+                path,
+                json!({"notificationItems": [{"NotificationRequestItem": item}]}).to_string(),
+            )
         };
-        let (failed, paid) = (notice(&no, "2026-01-01T10:00:00Z"), notice(&yes, "2026-01-01T10:01:00Z"));
-        site.expect(&[(&failed, 1), (&paid, 2), (&notice(&yes, "2026-01-01T10:09:00Z"), 2)]).await;
+        let (failed, paid) = (
+            notice(&no, "2026-01-01T10:00:00Z"),
+            notice(&yes, "2026-01-01T10:01:00Z"),
+        );
+        site.expect(&[
+            (&failed, 1),
+            (&paid, 2),
+            (&notice(&yes, "2026-01-01T10:09:00Z"), 2),
+        ])
+        .await;
     }
 }
 
@@ -82,26 +119,45 @@ async fn a_handler_that_is_slower_than_its_sender_runs_once(site: &Site) {
 async fn an_unknown_outcome_or_a_forged_call_leaves_the_event_to_run(site: &Site) {
     let [dropped, forged] =
         ["dropped", "forged"].map(|path| event(&format!("stripe/{path}"), r#"{"id":"evt_1"}"#));
-    site.origin.on(&dropped.path, Behaviour::Sequence(vec![Reply::hang_up(), Reply::ok("done")]));
-    assert_eq!(ask(&site.envoy, Protocol::Http1, &dropped).await.status, 503);
+    site.origin.on(
+        &dropped.path,
+        Behaviour::Sequence(vec![Reply::hang_up(), Reply::ok("done")]),
+    );
+    assert_eq!(
+        ask(&site.envoy, Protocol::Http1, &dropped).await.status,
+        503
+    );
     site.expect(&[(&dropped, 2), (&dropped, 2)]).await;
 
     site.abandon(&forged, 401).await;
-    let real = forged.header("stripe-signature", "t=1,v1=5257a8").body(r#"{"id":"evt_1","object":"event"}"#);
+    let real = forged
+        .header("stripe-signature", "t=1,v1=5257a8")
+        .body(r#"{"id":"evt_1","object":"event"}"#);
     site.expect(&[(&real, 2), (&real, 2)]).await;
 }
 
 async fn only_the_bytes_of_the_key_count(site: &Site) {
     let binary = |source| {
-        event("cloudevents", r#"{"id":17,"source":"web"}"#).header("ce-id", "1").header("ce-source", source)
+        event("cloudevents", r#"{"id":17,"source":"web"}"#)
+            .header("ce-id", "1")
+            .header("ce-source", source)
     };
     let (plain, with_comma) = (binary("/orders"), binary("/orders/a,b"));
-    site.expect(&[(&plain, 1), (&plain, 1), (&with_comma, 2), (&with_comma, 2)]).await;
+    site.expect(&[(&plain, 1), (&plain, 1), (&with_comma, 2), (&with_comma, 2)])
+        .await;
 
-    let form = post("paypal-ipn", "application/x-www-form-urlencoded", "txn_id=T3&last_name=M%FCller");
+    let form = post(
+        "paypal-ipn",
+        "application/x-www-form-urlencoded",
+        "txn_id=T3&last_name=M%FCller",
+    );
     site.expect(&[(&form, 1), (&form, 1)]).await;
 
-    let text = post("sns", "text/plain; charset=UTF-8", r#"{"Type":"Notification","MessageId":"m1"}"#);
+    let text = post(
+        "sns",
+        "text/plain; charset=UTF-8",
+        r#"{"Type":"Notification","MessageId":"m1"}"#,
+    );
     site.expect(&[(&text, 1), (&text, 1)]).await;
 }
 
@@ -117,7 +173,8 @@ async fn a_large_push_is_delivered_once(site: &Site) {
 async fn each_endpoint_gets_the_event(site: &Site) {
     let to = |path| event(path, r#"{"event_id":"e1"}"#);
     let (first, other_host) = (to("square"), to("square").authority("other.test"));
-    site.expect(&[(&first, 1), (&other_host, 2), (&first, 2), (&other_host, 2)]).await;
+    site.expect(&[(&first, 1), (&other_host, 2), (&first, 2), (&other_host, 2)])
+        .await;
     let other_query = to("square?shop=2");
     site.expect(&[(&other_query, 1), (&other_query, 1)]).await;
 }

@@ -11,10 +11,14 @@ async fn duplicates_run_once_and_each_response_is_replayed_from_a_sealed_string(
     let (redis, origin) = (Redis::start().await, Origin::start().await);
     let mut plugin = on_redis(default_plugin(), Pace::PATIENT);
     plugin["store"]["redis"]["format"] = json!("compact");
-    plugin["protect"] =
-        json!({"keys": [{"id": "1", "env": "SEAL_KEY"}], "seal_with": "1", "hash_key_env": "HASH_KEY"});
-    let builder = Envoy::builder().workers(2).plugin(plugin).origin_addr(origin.addr());
-    let builder = builder.vm_env("SEAL_KEY", &"1".repeat(64)).vm_env("HASH_KEY", &"2".repeat(64));
+    plugin["protect"] = json!({"keys": [{"id": "1", "env": "SEAL_KEY"}], "seal_with": "1", "hash_key_env": "HASH_KEY"});
+    let builder = Envoy::builder()
+        .workers(2)
+        .plugin(plugin)
+        .origin_addr(origin.addr());
+    let builder = builder
+        .vm_env("SEAL_KEY", &"1".repeat(64))
+        .vm_env("HASH_KEY", &"2".repeat(64));
     let envoy = linked(builder, redis.addr(), Pace::PATIENT).start().await;
 
     // The last body stays too large for one command.
@@ -23,18 +27,31 @@ async fn duplicates_run_once_and_each_response_is_replayed_from_a_sealed_string(
         ("/compressible", ITEM.repeat(4000).into_bytes(), 0..2000),
         ("/large", Rng::new(1).bytes(200_000), 200_000..201_000),
     ] {
-        origin.respond(path, Reply::status(201).header("location", "/cards/7").chunk(body.clone()));
+        origin.respond(
+            path,
+            Reply::status(201)
+                .header("location", "/cards/7")
+                .chunk(body.clone()),
+        );
         let (key, request) = new_payment(path);
         let protocols = Protocol::BOTH.into_iter().cycle().take(16);
         let answers = all_at_once(protocols.map(|protocol| ask(&envoy, protocol, &request))).await;
-        let first = answers.iter().find(|answer| answer.status == 201 && !answer.is_replay()).unwrap();
+        let first = answers
+            .iter()
+            .find(|answer| answer.status == 201 && !answer.is_replay())
+            .unwrap();
         assert!(first.body == body, "{path}");
         for protocol in Protocol::BOTH {
             let (retry, _) = ask_until_decided(&envoy, protocol, &request).await;
             assert!(retry.replays(first), "{path}: {}", retry.status);
             assert_eq!(retry.header("location"), Some("/cards/7"));
         }
-        assert_eq!(ask(&envoy, Protocol::Http1, &request.clone().body("amount=2")).await.status, 422);
+        assert_eq!(
+            ask(&envoy, Protocol::Http1, &request.clone().body("amount=2"))
+                .await
+                .status,
+            422
+        );
         assert_eq!(origin.executions_of(&key), 1, "{path}");
 
         envoy.assert_sound().await;
@@ -42,7 +59,10 @@ async fn duplicates_run_once_and_each_response_is_replayed_from_a_sealed_string(
         let length: usize = redis.ask(&["STRLEN", &record]).await.parse().unwrap();
         assert!(stored_bytes.contains(&length), "{path}: {length} B");
         let value = redis.command(&format!("GET {record}")).await;
-        assert!(!value.contains("4111 1111") && !value.contains("/cards/7"), "{path}");
+        assert!(
+            !value.contains("4111 1111") && !value.contains("/cards/7"),
+            "{path}"
+        );
         redis.ask(&["DEL", &record]).await;
     }
 }

@@ -28,11 +28,21 @@ impl Pair {
         for plugin in plugins {
             let road = Relay::to(primary.addr()).await;
             // With one worker, one request proves that the link is up.
-            let builder = Envoy::builder().workers(1).plugin(plugin).origin_addr(origin.addr());
+            let builder = Envoy::builder()
+                .workers(1)
+                .plugin(plugin)
+                .origin_addr(origin.addr());
             envoys.push(linked(builder, road.addr(), Pace::STEADY).start().await);
             roads.push(road);
         }
-        Pair { primary, replica, replication, origin, roads, envoys }
+        Pair {
+            primary,
+            replica,
+            replication,
+            origin,
+            roads,
+            envoys,
+        }
     }
 
     /// Waits until the replica has caught up.
@@ -45,13 +55,20 @@ impl Pair {
 
     async fn stop_replication(&self) {
         self.replication.cut();
-        self.primary.wait_reply("INFO replication", "connected_slaves:0").await;
+        self.primary
+            .wait_reply("INFO replication", "connected_slaves:0")
+            .await;
     }
 
     /// Kills the primary and promotes the replica.
     async fn fail_over(&mut self) {
         self.primary.kill();
-        assert!(self.replica.command("REPLICAOF NO ONE").await.starts_with("+OK"));
+        assert!(
+            self.replica
+                .command("REPLICAOF NO ONE")
+                .await
+                .starts_with("+OK")
+        );
         for (road, envoy) in self.roads.iter().zip(&mut self.envoys) {
             road.lead_to(self.replica.addr());
             if envoy.is_running() {
@@ -77,15 +94,24 @@ async fn a_failover_that_loses_nothing_changes_nothing() {
     let (done_key, done) = new_payment("/pay");
     let first = ask(&pair.envoys[0], Protocol::Http1, &done).await;
     let (key, fails) = new_payment("/fails");
-    assert_eq!(ask(&pair.envoys[0], Protocol::Http2, &fails).await.status, 500);
+    assert_eq!(
+        ask(&pair.envoys[0], Protocol::Http2, &fails).await.status,
+        500
+    );
     let running = Running::start(&pair.envoys[0], &pair.origin, Protocol::Http2, "/held").await;
     pair.replicated().await;
     pair.fail_over().await;
     let envoy = &pair.envoys[0];
     let replay = ask(envoy, Protocol::Http2, &done).await;
     assert_eq!((replay.is_replay(), replay.body), (true, first.body));
-    assert_eq!(ask(envoy, Protocol::Http1, &fails).await.kind(), refusal(424, "failed"));
-    assert_eq!(ask(envoy, Protocol::Http1, &running.request).await.kind(), refusal(409, "in-flight"));
+    assert_eq!(
+        ask(envoy, Protocol::Http1, &fails).await.kind(),
+        refusal(424, "failed")
+    );
+    assert_eq!(
+        ask(envoy, Protocol::Http1, &running.request).await.kind(),
+        refusal(409, "in-flight")
+    );
     let (held_key, held, first) = running.finish().await;
     let (replay, _) = ask_until_decided(envoy, Protocol::Http1, &held).await;
     assert_eq!((replay.is_replay(), replay.body), (true, first.body));
@@ -110,17 +136,25 @@ async fn a_failover_that_loses_an_acknowledged_write_runs_its_key_again() {
     pair.stop_replication().await;
 
     let origin = pair.origin.clone();
-    let [one, other, doomed] = pair.envoys.as_mut_slice() else { panic!("three Envoys") };
+    let [one, other, doomed] = pair.envoys.as_mut_slice() else {
+        panic!("three Envoys")
+    };
     let (done_key, done) = new_payment("/pay");
     let done_answer = ask(one, Protocol::Http1, &done).await;
     for envoy in [&*other, &*one] {
         for (request, answer) in [(&kept, &kept_answer), (&done, &done_answer)] {
             let replay = ask(envoy, Protocol::Http2, request).await;
-            assert_eq!((replay.is_replay(), &replay.body), (true, &answer.body), "the replica lags");
+            assert_eq!(
+                (replay.is_replay(), &replay.body),
+                (true, &answer.body),
+                "the replica lags"
+            );
         }
     }
     let running = Running::start(other, &origin, Protocol::Http1, "/held").await;
-    let (gone_key, gone) = Running::start(other, &origin, Protocol::Http2, "/held").await.leave();
+    let (gone_key, gone) = Running::start(other, &origin, Protocol::Http2, "/held")
+        .await
+        .leave();
     let (failed, _) = ask_until_decided(one, Protocol::Http1, &gone).await;
     assert_eq!(failed.kind(), refusal(424, "failed"));
     // One Envoy dies with a running execution and an unanswered claim.
@@ -130,7 +164,10 @@ async fn a_failover_that_loses_an_acknowledged_write_runs_its_key_again() {
     let client = Client::connect(doomed.addr(), Protocol::Http1).await;
     pair.roads[2].mute(pair.primary.addr());
     let unanswered = client.start(&claimed).await.unwrap();
-    eventually("the claim", async || pair.primary.command("DBSIZE").await != before).await;
+    eventually("the claim", async || {
+        pair.primary.command("DBSIZE").await != before
+    })
+    .await;
     doomed.kill9();
     unanswered.finish().await.unwrap_err();
 
@@ -146,17 +183,31 @@ async fn a_failover_that_loses_an_acknowledged_write_runs_its_key_again() {
     assert_ne!(first.execution(), second.execution());
     other.wait_metric("stale_writes", 1, PATIENCE).await;
     let replay = ask(other, Protocol::Http2, &held).await;
-    assert_eq!((replay.is_replay(), replay.body, origin.executions_of(&held_key)), (true, second.body, 2));
-    for (key, request, runs) in
-        [(&gone_key, &gone, 2), (&crashed.key, &crashed.request, 2), (&claimed_key, &claimed, 1)]
-    {
+    assert_eq!(
+        (
+            replay.is_replay(),
+            replay.body,
+            origin.executions_of(&held_key)
+        ),
+        (true, second.body, 2)
+    );
+    for (key, request, runs) in [
+        (&gone_key, &gone, 2),
+        (&crashed.key, &crashed.request, 2),
+        (&claimed_key, &claimed, 1),
+    ] {
         assert!(ask(other, Protocol::Http1, request).await.ran());
         assert_eq!(origin.executions_of(key), runs);
         assert!(ask(one, Protocol::Http2, request).await.is_replay());
         assert_eq!(origin.executions_of(key), runs);
     }
     // Nothing tells the upstream that these are second runs.
-    assert!(origin.requests().iter().all(|seen| seen.header("x-idempotency-attempt").is_none()));
+    assert!(
+        origin
+            .requests()
+            .iter()
+            .all(|seen| seen.header("x-idempotency-attempt").is_none())
+    );
 }
 
 /// A claim that was lost is only lost until its owner renews it.
@@ -166,25 +217,47 @@ async fn a_running_claim_that_a_failover_lost_is_made_again_by_its_renewal() {
     let mut pair = Pair::start(&[], vec![plugin(rule)]).await;
     pair.stop_replication().await;
     let running = Running::start(&pair.envoys[0], &pair.origin, Protocol::Http1, "/held").await;
-    let name = pair.primary.command("KEYS *").await.lines().nth(2).unwrap().trim().to_owned();
+    let name = pair
+        .primary
+        .command("KEYS *")
+        .await
+        .lines()
+        .nth(2)
+        .unwrap()
+        .trim()
+        .to_owned();
     assert!(name.starts_with("idem:"), "{name}");
     pair.fail_over().await;
     assert_eq!(pair.origin.executions_of(&running.key), 1);
-    pair.replica.wait_reply(&format!("EXISTS {name}"), ":1").await;
+    pair.replica
+        .wait_reply(&format!("EXISTS {name}"), ":1")
+        .await;
     for proto in Protocol::BOTH {
         let duplicate = ask(&pair.envoys[0], proto, &running.request).await;
         assert_eq!(duplicate.kind(), refusal(409, "in-flight"), "{duplicate:?}");
     }
     let (key, request, first) = running.finish().await;
     let (replay, _) = ask_until_decided(&pair.envoys[0], Protocol::Http2, &request).await;
-    assert_eq!((replay.is_replay(), replay.body, pair.origin.executions_of(&key)), (true, first.body, 1));
+    assert_eq!(
+        (
+            replay.is_replay(),
+            replay.body,
+            pair.origin.executions_of(&key)
+        ),
+        (true, first.body, 1)
+    );
 }
 
 /// With `min-replicas-to-write`, a primary without replicas refuses claims, and results wait for a writable
 /// primary.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn min_replicas_to_write_refuses_claims_that_a_failover_would_lose() {
-    let primary = ["--min-replicas-to-write", "1", "--min-replicas-max-lag", "10"];
+    let primary = [
+        "--min-replicas-to-write",
+        "1",
+        "--min-replicas-max-lag",
+        "10",
+    ];
     let mut pair = Pair::start(&primary, vec![plugin(json!({}))]).await;
     first_payment(&pair.envoys[0]).await;
     let running = Running::start(&pair.envoys[0], &pair.origin, Protocol::Http1, "/held").await;
@@ -193,25 +266,44 @@ async fn min_replicas_to_write_refuses_claims_that_a_failover_would_lose() {
     let (new_key, new) = new_payment("/pay");
     for proto in Protocol::BOTH {
         let refused = ask(&pair.envoys[0], proto, &new).await;
-        assert_eq!(refused.kind(), refusal(503, "store-unavailable"), "{refused:?}");
-        assert_eq!(ask(&pair.envoys[0], proto, &running.request).await.kind(), refusal(409, "in-flight"));
+        assert_eq!(
+            refused.kind(),
+            refusal(503, "store-unavailable"),
+            "{refused:?}"
+        );
+        assert_eq!(
+            ask(&pair.envoys[0], proto, &running.request).await.kind(),
+            refusal(409, "in-flight")
+        );
     }
     assert_eq!(pair.origin.executions_of(&new_key), 0);
     pair.envoys[0].wait_log("no_replicas", PATIENCE).await;
     let (held_key, held, first) = running.finish().await;
-    assert_eq!(ask(&pair.envoys[0], Protocol::Http1, &held).await.kind(), refusal(409, "in-flight"));
+    assert_eq!(
+        ask(&pair.envoys[0], Protocol::Http1, &held).await.kind(),
+        refusal(409, "in-flight")
+    );
     pair.fail_over().await;
     let (replay, _) = ask_until_decided(&pair.envoys[0], Protocol::Http2, &held).await;
-    assert_eq!((replay.replays(&first), pair.origin.executions_of(&held_key)), (true, 1));
+    assert_eq!(
+        (replay.replays(&first), pair.origin.executions_of(&held_key)),
+        (true, 1)
+    );
     let run = ask(&pair.envoys[0], Protocol::Http1, &new).await;
-    assert_eq!((run.ran(), pair.origin.executions_of(&new_key)), (true, 1), "{run:?}");
+    assert_eq!(
+        (run.ran(), pair.origin.executions_of(&new_key)),
+        (true, 1),
+        "{run:?}"
+    );
 }
 
 /// Fills Redis with other keys until `enough`.
 async fn flood(redis: &Redis, mut enough: impl AsyncFnMut(&str) -> bool) {
     let filling = "x".repeat(1000);
     for batch in 0..200 {
-        let sets: Vec<String> = (0..100).map(|nth| format!("SET other:{batch}:{nth} {filling}")).collect();
+        let sets: Vec<String> = (0..100)
+            .map(|nth| format!("SET other:{batch}:{nth} {filling}"))
+            .collect();
         let replies = redis.command(&sets.join("\r\n")).await;
         if enough(&replies).await {
             return;
@@ -226,21 +318,42 @@ async fn flood(redis: &Redis, mut enough: impl AsyncFnMut(&str) -> bool) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_noeviction_keeps_a_claim_in_a_full_redis() {
     for policy in ["noeviction", "allkeys-lru", "volatile-lru"] {
-        let (redis, origin) =
-            (Redis::start_with(&["--maxmemory-policy", policy]).await, Origin::start().await);
-        let builder = Envoy::builder().plugin(plugin(json!({}))).origin_addr(origin.addr());
+        let (redis, origin) = (
+            Redis::start_with(&["--maxmemory-policy", policy]).await,
+            Origin::start().await,
+        );
+        let builder = Envoy::builder()
+            .plugin(plugin(json!({})))
+            .origin_addr(origin.addr());
         let envoy = linked(builder, redis.addr(), Pace::STEADY).start().await;
         first_payment(&envoy).await;
         redis.command("FLUSHDB").await;
         let running = Running::start(&envoy, &origin, Protocol::Http1, "/held").await;
-        let name = redis.command("KEYS *").await.lines().nth(2).unwrap().trim().to_owned();
+        let name = redis
+            .command("KEYS *")
+            .await
+            .lines()
+            .nth(2)
+            .unwrap()
+            .trim()
+            .to_owned();
         let used = redis.command("INFO memory").await;
-        let used: u64 =
-            used.lines().find_map(|line| line.strip_prefix("used_memory:")).unwrap().trim().parse().unwrap();
-        redis.command(&format!("CONFIG SET maxmemory {}", used + 500_000)).await;
+        let used: u64 = used
+            .lines()
+            .find_map(|line| line.strip_prefix("used_memory:"))
+            .unwrap()
+            .trim()
+            .parse()
+            .unwrap();
+        redis
+            .command(&format!("CONFIG SET maxmemory {}", used + 500_000))
+            .await;
         flood(&redis, async |replies| match policy {
             "noeviction" => replies.contains("-OOM"),
-            _ => redis.command(&format!("EXISTS {name}")).await.starts_with(":0"),
+            _ => redis
+                .command(&format!("EXISTS {name}"))
+                .await
+                .starts_with(":0"),
         })
         .await;
         if policy != "noeviction" {
@@ -252,19 +365,34 @@ async fn only_noeviction_keeps_a_claim_in_a_full_redis() {
         if policy != "noeviction" {
             assert!(duplicate.ran(), "{policy}: {duplicate:?}");
             assert_eq!(origin.executions_of(&running.key), 2, "{policy}");
-            assert_ne!(running.finish().await.2.execution(), duplicate.execution(), "{policy}");
+            assert_ne!(
+                running.finish().await.2.execution(),
+                duplicate.execution(),
+                "{policy}"
+            );
             continue;
         }
         assert_eq!(duplicate.kind(), refusal(409, "in-flight"), "{duplicate:?}");
         // The flood's own connections take memory too; without them there would be a little room again.
-        redis.command(&format!("CONFIG SET maxmemory {}", used + 100_000)).await;
+        redis
+            .command(&format!("CONFIG SET maxmemory {}", used + 100_000))
+            .await;
         let (new_key, new) = new_payment("/pay");
-        assert_eq!(ask(&envoy, Protocol::Http1, &new).await.kind(), refusal(503, "store-unavailable"));
+        assert_eq!(
+            ask(&envoy, Protocol::Http1, &new).await.kind(),
+            refusal(503, "store-unavailable")
+        );
         assert_eq!(origin.executions_of(&new_key), 0);
         let (key, request, first) = running.finish().await;
-        assert_eq!(ask(&envoy, Protocol::Http1, &request).await.kind(), refusal(409, "in-flight"));
+        assert_eq!(
+            ask(&envoy, Protocol::Http1, &request).await.kind(),
+            refusal(409, "in-flight")
+        );
         redis.command("CONFIG SET maxmemory 0").await;
         let (replay, _) = ask_until_decided(&envoy, Protocol::Http1, &request).await;
-        assert_eq!((replay.is_replay(), replay.body, origin.executions_of(&key)), (true, first.body, 1));
+        assert_eq!(
+            (replay.is_replay(), replay.body, origin.executions_of(&key)),
+            (true, first.body, 1)
+        );
     }
 }

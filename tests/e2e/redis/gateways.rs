@@ -26,8 +26,10 @@ async fn gateway(dialect: &str, redis: &Redis) -> (SocketAddr, Box<dyn Send>) {
 }
 
 async fn envoy(gateway: SocketAddr, origin: &Origin, plugin: Value, token: &str) -> Envoy {
-    let builder =
-        Envoy::builder().plugin(plugin).vm_env("UPSTASH_REDIS_REST_TOKEN", token).origin_addr(origin.addr());
+    let builder = Envoy::builder()
+        .plugin(plugin)
+        .vm_env("UPSTASH_REDIS_REST_TOKEN", token)
+        .origin_addr(origin.addr());
     with_gateway(builder, gateway).start().await
 }
 
@@ -38,36 +40,73 @@ async fn runs_each_key_once(dialect: &str) {
     let (redis, origin) = (Redis::start().await, Origin::start().await);
     let (gateway, _running) = gateway(dialect, &redis).await;
     let body: Vec<u8> = (0..=255).cycle().take(5_000).collect();
-    let reply = Reply::status(201).header("x-part", b"\xe9b").chunk(body.clone());
+    let reply = Reply::status(201)
+        .header("x-part", b"\xe9b")
+        .chunk(body.clone());
     origin.respond("/pay", reply);
     let writing = |format| envoy(gateway, &origin, plugin(dialect, format), TOKEN);
     let (one, two) = tokio::join!(writing("hash"), writing("compact"));
     let keys: Vec<String> = (0..KEYS).map(|_| unique_key()).collect();
     // One Envoy may win every race, so each gets a key of its own first.
     for (envoy, key, kind) in [(&one, &keys[0], "hash"), (&two, &keys[1], "string")] {
-        assert_eq!(ask(envoy, Protocol::Http1, &Request::payment(key)).await.status, 201, "{kind}");
-        let records = redis.command(&format!("SCAN 0 COUNT 100 TYPE {kind}")).await;
+        assert_eq!(
+            ask(envoy, Protocol::Http1, &Request::payment(key))
+                .await
+                .status,
+            201,
+            "{kind}"
+        );
+        let records = redis
+            .command(&format!("SCAN 0 COUNT 100 TYPE {kind}"))
+            .await;
         assert_eq!(records.matches("idem:").count(), 1, "{kind}: {records}");
     }
-    let racers = keys.iter().flat_map(|key| (0..DUPLICATES).map(move |nth| (key, nth)));
+    let racers = keys
+        .iter()
+        .flat_map(|key| (0..DUPLICATES).map(move |nth| (key, nth)));
     let racers = racers.map(async |(key, nth)| {
-        ask([&one, &two][nth % 2], Protocol::BOTH[nth / 2 % 2], &Request::payment(key)).await
+        ask(
+            [&one, &two][nth % 2],
+            Protocol::BOTH[nth / 2 % 2],
+            &Request::payment(key),
+        )
+        .await
     });
     for answer in all_at_once(racers).await {
         let is_refused = answer.kind() == refusal(409, "in-flight");
-        assert!(is_refused || answer.status == 201, "{answer:?}\n{}", one.log_text());
+        assert!(
+            is_refused || answer.status == 201,
+            "{answer:?}\n{}",
+            one.log_text()
+        );
     }
     for key in &keys {
         for envoy in [&one, &two] {
-            let (replay, _) = ask_until_decided(envoy, Protocol::Http1, &Request::payment(key)).await;
-            assert_eq!((replay.status, replay.is_replay()), (201, true), "{replay:?}");
-            assert!(replay.body == body && replay.header_lines("x-part") == [b"\xe9b"], "{replay:?}");
+            let (replay, _) =
+                ask_until_decided(envoy, Protocol::Http1, &Request::payment(key)).await;
+            assert_eq!(
+                (replay.status, replay.is_replay()),
+                (201, true),
+                "{replay:?}"
+            );
+            assert!(
+                replay.body == body && replay.header_lines("x-part") == [b"\xe9b"],
+                "{replay:?}"
+            );
             let other = Request::post("/pay").key(key).body("amount=2");
-            assert_eq!(ask(envoy, Protocol::Http2, &other).await.kind(), refusal(422, "mismatch"));
+            assert_eq!(
+                ask(envoy, Protocol::Http2, &other).await.kind(),
+                refusal(422, "mismatch")
+            );
         }
         assert_eq!(origin.executions_of(key), 1, "{key}");
     }
-    assert!(redis.command("DBSIZE").await.starts_with(&format!(":{KEYS}\r")));
+    assert!(
+        redis
+            .command("DBSIZE")
+            .await
+            .starts_with(&format!(":{KEYS}\r"))
+    );
     tokio::join!(one.assert_sound(), two.assert_sound());
 }
 
@@ -87,9 +126,17 @@ async fn each_key_runs_once_over_the_rest_dialect_of_upstash() {
 async fn a_gateway_that_fails_or_refuses_forwards_nothing() {
     for (dialect, token, says) in [
         ("webdis", TOKEN, "the gateway sent no valid reply in time"),
-        ("upstash_resp2", "stolen", "the gateway rejects the commands"),
+        (
+            "upstash_resp2",
+            "stolen",
+            "the gateway rejects the commands",
+        ),
         // The gateway's Redis is down.
-        ("upstash_base64", TOKEN, "the gateway sent no valid reply in time"),
+        (
+            "upstash_base64",
+            TOKEN,
+            "the gateway sent no valid reply in time",
+        ),
     ] {
         let (mut redis, origin) = (Redis::start().await, Origin::start().await);
         let (gateway, _running) = gateway(dialect, &redis).await;
@@ -97,14 +144,21 @@ async fn a_gateway_that_fails_or_refuses_forwards_nothing() {
         redis.kill();
         let key = unique_key();
         let refused = ask(&envoy, Protocol::Http1, &Request::payment(&key)).await;
-        assert_eq!(refused.kind(), refusal(503, "store-unavailable"), "{dialect}: {refused:?}");
+        assert_eq!(
+            refused.kind(),
+            refusal(503, "store-unavailable"),
+            "{dialect}: {refused:?}"
+        );
         assert_eq!(origin.executions_of(&key), 0);
         envoy.wait_log(says, PATIENCE).await;
         assert!(!envoy.log_contains(token));
         redis.restart().await;
         if token == TOKEN {
             eventually("the store is back", async || {
-                ask(&envoy, Protocol::Http2, &Request::payment(&key)).await.status == 200
+                ask(&envoy, Protocol::Http2, &Request::payment(&key))
+                    .await
+                    .status
+                    == 200
             })
             .await;
             assert_eq!(origin.executions_of(&key), 1, "{dialect}");
@@ -114,7 +168,10 @@ async fn a_gateway_that_fails_or_refuses_forwards_nothing() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_envoy_without_the_token_does_not_start() {
-    let refused = Envoy::builder().plugin(plugin("upstash_resp2", "hash")).try_start().await;
+    let refused = Envoy::builder()
+        .plugin(plugin("upstash_resp2", "hash"))
+        .try_start()
+        .await;
     let log = refused.err().expect("it does not start");
     assert!(
         log.contains("the VM has no token in its environment variable UPSTASH_REDIS_REST_TOKEN"),

@@ -12,24 +12,39 @@ use testkit::*;
 /// Pays with a new key.
 async fn pay(envoy: &Envoy) -> (String, Response) {
     let key = unique_key();
-    let answer = ask(envoy, Protocol::Http1, &Request::post("/pay").key(&key).body("amount=1")).await;
+    let answer = ask(
+        envoy,
+        Protocol::Http1,
+        &Request::post("/pay").key(&key).body("amount=1"),
+    )
+    .await;
     (key, answer)
 }
 
 /// All servers are in Envoy's cluster, and the health check lets only the primary in.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_sentinel_failover_is_followed() {
-    let own =
-        ["--min-replicas-to-write", "1", "--min-replicas-max-lag", "2", "--repl-diskless-sync-delay", "0"];
+    let own = [
+        "--min-replicas-to-write",
+        "1",
+        "--min-replicas-max-lag",
+        "2",
+        "--repl-diskless-sync-delay",
+        "0",
+    ];
     let mut old = Redis::start_with(&own).await;
     let of = format!("127.0.0.1 {}", old.addr().port());
     let replica = async || Redis::start_with(&[&own[..], &["--replicaof", &of]].concat()).await;
     let (one, two) = tokio::join!(replica(), replica());
-    old.wait_reply("INFO replication", "min_slaves_good_slaves:2").await;
+    old.wait_reply("INFO replication", "min_slaves_good_slaves:2")
+        .await;
     let _sentinel = redis::Sentinel::of(&old).await;
     let origin = Origin::start().await;
     let plugin = on_redis(plugin_with(json!({"lock_ttl": "5s"})), Pace::STEADY);
-    let builder = Envoy::builder().workers(1).plugin(plugin).origin_addr(origin.addr());
+    let builder = Envoy::builder()
+        .workers(1)
+        .plugin(plugin)
+        .origin_addr(origin.addr());
     let patch = json!({
         "settings": {"op_timeout": Pace::STEADY.op_timeout},
         "redis_cluster": {
@@ -49,15 +64,26 @@ async fn a_sentinel_failover_is_followed() {
         firsts.push(pay(&envoy).await);
     }
     eventually("the replicas have it", async || {
-        let sizes = [one.command("DBSIZE").await, two.command("DBSIZE").await, old.command("DBSIZE").await];
+        let sizes = [
+            one.command("DBSIZE").await,
+            two.command("DBSIZE").await,
+            old.command("DBSIZE").await,
+        ];
         sizes[0] == sizes[2] && sizes[1] == sizes[2]
     })
     .await;
     old.kill();
     let killed = Instant::now();
     first_payment(&envoy).await;
-    println!("the store works again {:?} after its primary was killed", killed.elapsed());
-    assert!(killed.elapsed() < Duration::from_secs(15), "{:?}", killed.elapsed());
+    println!(
+        "the store works again {:?} after its primary was killed",
+        killed.elapsed()
+    );
+    assert!(
+        killed.elapsed() < Duration::from_secs(15),
+        "{:?}",
+        killed.elapsed()
+    );
     // No new key goes to a replica either.
     for _ in 0..12 {
         firsts.push(pay(&envoy).await);
@@ -69,11 +95,21 @@ async fn a_sentinel_failover_is_followed() {
             (answer.status == 200).then_some(answer)
         })
         .await;
-        assert_eq!((replay.is_replay(), &replay.body, origin.executions_of(key)), (true, &first.body, 1));
+        assert_eq!(
+            (replay.is_replay(), &replay.body, origin.executions_of(key)),
+            (true, &first.body, 1)
+        );
     }
-    let runs = origin.requests().into_iter().filter(|seen| seen.complete).count();
-    let keys: std::collections::BTreeSet<_> =
-        origin.requests().into_iter().map(|seen| seen.key().map(<[u8]>::to_vec)).collect();
+    let runs = origin
+        .requests()
+        .into_iter()
+        .filter(|seen| seen.complete)
+        .count();
+    let keys: std::collections::BTreeSet<_> = origin
+        .requests()
+        .into_iter()
+        .map(|seen| seen.key().map(<[u8]>::to_vec))
+        .collect();
     assert_eq!(runs, keys.len(), "a key ran twice");
 }
 
@@ -84,7 +120,12 @@ async fn dns(last: Arc<AtomicU8>) -> u16 {
     tokio::spawn(async move {
         let mut query = [0; 512];
         while let Ok((length, from)) = socket.recv_from(&mut query).await {
-            let _ = socket.send_to(&answer(&query[..length], last.load(Ordering::Relaxed)), from).await;
+            let _ = socket
+                .send_to(
+                    &answer(&query[..length], last.load(Ordering::Relaxed)),
+                    from,
+                )
+                .await;
         }
     });
     port
@@ -95,7 +136,12 @@ fn answer(query: &[u8], last: u8) -> Vec<u8> {
     let name = 12 + query[12..].iter().position(|byte| *byte == 0).unwrap() + 1;
     let question = &query[12..name + 4];
     let is_ipv4 = question[question.len() - 4..] == [0, 1, 0, 1];
-    let mut answer = [&query[..2], &[0x81, 0x80, 0, 1, 0, u8::from(is_ipv4), 0, 0, 0, 0], question].concat();
+    let mut answer = [
+        &query[..2],
+        &[0x81, 0x80, 0, 1, 0, u8::from(is_ipv4), 0, 0, 0, 0],
+        question,
+    ]
+    .concat();
     if is_ipv4 {
         answer.extend([0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 1, 0, 4, 127, 0, 0, last]);
     }
@@ -113,7 +159,10 @@ async fn a_name_that_moves_to_the_new_primary_is_followed() {
         let last = Arc::new(AtomicU8::new(1));
         let (dns, origin) = (dns(Arc::clone(&last)).await, Origin::start().await);
         let plugin = on_redis(plugin_with(json!({"lock_ttl": "5s"})), Pace::STEADY);
-        let builder = Envoy::builder().workers(1).plugin(plugin).origin_addr(origin.addr());
+        let builder = Envoy::builder()
+            .workers(1)
+            .plugin(plugin)
+            .origin_addr(origin.addr());
         let patch = json!({
             "settings": {"op_timeout": Pace::STEADY.op_timeout},
             "redis_cluster": {
@@ -128,8 +177,10 @@ async fn a_name_that_moves_to_the_new_primary_is_followed() {
         });
         let envoy = with_link(builder, old.addr(), &patch).start().await;
         let (key, first) = first_payment(&envoy).await;
-        eventually("the replica has it", async || new.command("DBSIZE").await == old.command("DBSIZE").await)
-            .await;
+        eventually("the replica has it", async || {
+            new.command("DBSIZE").await == old.command("DBSIZE").await
+        })
+        .await;
         assert!(new.command("REPLICAOF NO ONE").await.starts_with("+OK"));
         if dies {
             old.kill();
@@ -139,12 +190,26 @@ async fn a_name_that_moves_to_the_new_primary_is_followed() {
         }
         let moved = Instant::now();
         let (refused, answer) = pay(&envoy).await;
-        assert_eq!(answer.kind(), refusal(503, "store-unavailable"), "{dies}: {answer:?}");
+        assert_eq!(
+            answer.kind(),
+            refusal(503, "store-unavailable"),
+            "{dies}: {answer:?}"
+        );
         assert_eq!(origin.executions_of(&refused), 0);
         last.store(2, Ordering::Relaxed);
         first_payment(&envoy).await;
-        println!("dies: {dies}: the store works again after {:?}", moved.elapsed());
-        assert_replayed(&envoy, &origin, Protocol::Http2, &Request::payment(key), &first).await;
+        println!(
+            "dies: {dies}: the store works again after {:?}",
+            moved.elapsed()
+        );
+        assert_replayed(
+            &envoy,
+            &origin,
+            Protocol::Http2,
+            &Request::payment(key),
+            &first,
+        )
+        .await;
     }
 }
 
@@ -153,12 +218,19 @@ async fn a_name_that_moves_to_the_new_primary_is_followed() {
 async fn an_address_that_follows_the_primary_gets_a_new_connection() {
     for (is_direct, is_demoted) in [(false, true), (false, false), (true, true)] {
         let old = Redis::start_with(&["--repl-diskless-sync-delay", "0"]).await;
-        let (new, address) = (Redis::replica_of(old.addr()).await, Relay::to(old.addr()).await);
+        let (new, address) = (
+            Redis::replica_of(old.addr()).await,
+            Relay::to(old.addr()).await,
+        );
         let origin = Origin::start().await;
-        let builder = Envoy::builder().workers(1).plugin(on_redis(default_plugin(), Pace::STEADY));
+        let builder = Envoy::builder()
+            .workers(1)
+            .plugin(on_redis(default_plugin(), Pace::STEADY));
         let builder = builder.origin_addr(origin.addr());
         let envoy = if is_direct {
-            with_direct_link(builder.native(false), "redis-link", address.addr()).start().await
+            with_direct_link(builder.native(false), "redis-link", address.addr())
+                .start()
+                .await
         } else {
             linked(builder, address.addr(), Pace::STEADY).start().await
         };
@@ -169,10 +241,13 @@ async fn an_address_that_follows_the_primary_gets_a_new_connection() {
         if is_demoted {
             old.fail_over_to(&new).await;
         } else {
-            old.wait_reply("PUBLISH mark 1\r\nWAIT 1 100", ":1\r\n+OK").await;
-            old.ask(&["CONFIG", "SET", "min-replicas-to-write", "1"]).await;
+            old.wait_reply("PUBLISH mark 1\r\nWAIT 1 100", ":1\r\n+OK")
+                .await;
+            old.ask(&["CONFIG", "SET", "min-replicas-to-write", "1"])
+                .await;
             new.ask(&["REPLICAOF", "NO", "ONE"]).await;
-            old.wait_reply("INFO replication", "connected_slaves:0").await;
+            old.wait_reply("INFO replication", "connected_slaves:0")
+                .await;
         }
         address.follow(new.addr());
         barrier.open();

@@ -16,8 +16,13 @@ use testkit::*;
 async fn envoy(cluster: &RedisCluster, origin: &Origin, pace: Pace, workers: usize) -> Envoy {
     let mut plugin = on_redis(plugin_with(rule(pace)), pace);
     plugin["store"]["redis"]["streams"] = json!(16);
-    let builder = Envoy::builder().workers(workers).plugin(plugin).origin_addr(origin.addr());
-    let envoy = linked_to_cluster(builder, &cluster.addrs(), pace).start().await;
+    let builder = Envoy::builder()
+        .workers(workers)
+        .plugin(plugin)
+        .origin_addr(origin.addr());
+    let envoy = linked_to_cluster(builder, &cluster.addrs(), pace)
+        .start()
+        .await;
     eventually("Envoy knows the cluster", async || {
         let nodes = envoy.stat("cluster.redis.membership_total").await;
         nodes == cluster.nodes.len() as u64
@@ -48,9 +53,19 @@ struct Shot {
 
 async fn shoot(client: &mut Client, key: &str) -> Shot {
     let at = Instant::now();
-    let answer = client.send(&Request::payment(key)).await.expect("an answer");
+    let answer = client
+        .send(&Request::payment(key))
+        .await
+        .expect("an answer");
     let (status, kind) = answer.kind();
-    Shot { key: key.to_owned(), at, took: at.elapsed(), status, kind, is_replay: answer.is_replay() }
+    Shot {
+        key: key.to_owned(),
+        at,
+        took: at.elapsed(),
+        status,
+        kind,
+        is_replay: answer.is_replay(),
+    }
 }
 
 /// Clients that pay with new keys until they are stopped: each key until it is replayed, or `tries` times.
@@ -68,11 +83,21 @@ impl Load {
         keys: impl Fn() -> String + Send + Sync + 'static,
     ) -> Load {
         let (stop, shots, keys) = (Arc::default(), Arc::default(), Arc::new(keys));
-        let mut load = Load { stop, shots, clients: Vec::new() };
+        let mut load = Load {
+            stop,
+            shots,
+            clients: Vec::new(),
+        };
         for number in 0..clients {
-            let (stop, shots, keys) = (Arc::clone(&load.stop), Arc::clone(&load.shots), Arc::clone(&keys));
-            let (addr, protocol) =
-                (envoys[number % envoys.len()].addr(), Protocol::BOTH[number / envoys.len() % 2]);
+            let (stop, shots, keys) = (
+                Arc::clone(&load.stop),
+                Arc::clone(&load.shots),
+                Arc::clone(&keys),
+            );
+            let (addr, protocol) = (
+                envoys[number % envoys.len()].addr(),
+                Protocol::BOTH[number / envoys.len() % 2],
+            );
             load.clients.push(tokio::spawn(async move {
                 let mut client = Client::connect(addr, protocol).await;
                 while !stop.load(Ordering::Relaxed) {
@@ -96,7 +121,12 @@ impl Load {
     }
 
     fn count(&self, which: impl Fn(&Shot) -> bool) -> usize {
-        self.shots.lock().unwrap().iter().filter(|shot| which(shot)).count()
+        self.shots
+            .lock()
+            .unwrap()
+            .iter()
+            .filter(|shot| which(shot))
+            .count()
     }
 
     async fn wait(&self, count: usize, what: &str, which: impl Fn(&Shot) -> bool) {
@@ -118,7 +148,10 @@ async fn audit(envoy: &Envoy, origin: &Origin, keys: BTreeSet<String>) -> BTreeM
     let probes = all.chunks(all.len().div_ceil(16).max(1)).map(async |part| {
         let mut client = Client::connect(envoy.addr(), Protocol::Http2).await;
         for key in part {
-            eventually(&format!("a replay of {key}"), async || shoot(&mut client, key).await.is_replay).await;
+            eventually(&format!("a replay of {key}"), async || {
+                shoot(&mut client, key).await.is_replay
+            })
+            .await;
         }
     });
     all_at_once(probes).await;
@@ -146,26 +179,41 @@ fn summary<'a>(shots: impl Iterator<Item = &'a Shot>) -> (BTreeMap<String, usize
         times.push(shot.took);
     }
     times.sort();
-    let share = |of: usize| times.get(times.len() * of / 100).or(times.last()).copied().unwrap_or_default();
+    let share = |of: usize| {
+        times
+            .get(times.len() * of / 100)
+            .or(times.last())
+            .copied()
+            .unwrap_or_default()
+    };
     (kinds, [share(50), share(99), share(100)])
 }
 
 async fn redirects(envoy: &Envoy) -> u64 {
-    envoy.stat("cluster.redis.upstream_internal_redirect_succeeded_total").await
+    envoy
+        .stat("cluster.redis.upstream_internal_redirect_succeeded_total")
+        .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn keys_are_spread_over_the_shards_and_each_runs_once() {
     let (cluster, origin) = (RedisCluster::start(&[]).await, Origin::start().await);
-    let (one, two) =
-        tokio::join!(envoy(&cluster, &origin, Pace::PATIENT, 2), envoy(&cluster, &origin, Pace::PATIENT, 2));
+    let (one, two) = tokio::join!(
+        envoy(&cluster, &origin, Pace::PATIENT, 2),
+        envoy(&cluster, &origin, Pace::PATIENT, 2)
+    );
     // Send the same keys through both Envoys at once.
-    let lanes: Vec<Vec<String>> = (0..16).map(|_| (0..20).map(|_| unique_key()).collect()).collect();
+    let lanes: Vec<Vec<String>> = (0..16)
+        .map(|_| (0..20).map(|_| unique_key()).collect())
+        .collect();
     let race = async |envoy: &Envoy, nth: usize| {
         let mut client = Client::connect(envoy.addr(), Protocol::BOTH[nth % 2]).await;
         for key in &lanes[nth] {
             let shot = shoot(&mut client, key).await;
-            assert!(shot.status == 200 || shot.kind.as_deref() == Some("in-flight"), "{shot:?}");
+            assert!(
+                shot.status == 200 || shot.kind.as_deref() == Some("in-flight"),
+                "{shot:?}"
+            );
         }
     };
     all_at_once((0..lanes.len()).flat_map(|nth| [race(&one, nth), race(&two, nth)])).await;
@@ -173,12 +221,18 @@ async fn keys_are_spread_over_the_shards_and_each_runs_once() {
     assert_eq!(runs.len(), 320);
     assert!(runs.values().all(|runs| *runs == 1), "{runs:?}");
     for envoy in [&one, &two] {
-        assert_eq!((redirects(envoy).await, envoy.metric("store_errors").await), (0, 0));
+        assert_eq!(
+            (redirects(envoy).await, envoy.metric("store_errors").await),
+            (0, 0)
+        );
         let (streams, operations) = (
             envoy.stat("cluster.redis-link.upstream_rq_total").await,
             envoy.stat("redis.redis.command.evalsha.total").await,
         );
-        assert!(operations > streams, "{operations} operations on {streams} streams");
+        assert!(
+            operations > streams,
+            "{operations} operations on {streams} streams"
+        );
     }
     let keys = cluster.keys().await;
     assert!(keys[..SHARDS].iter().all(|keys| *keys > 60), "{keys:?}");
@@ -189,11 +243,17 @@ async fn keys_are_spread_over_the_shards_and_each_runs_once() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn slots_that_move_under_load_lose_no_key_and_no_answer() {
     const MOVED: Range<usize> = 1_000..1_060;
-    let by_name =
-        ["--cluster-announce-hostname", "localhost", "--cluster-preferred-endpoint-type", "hostname"];
+    let by_name = [
+        "--cluster-announce-hostname",
+        "localhost",
+        "--cluster-preferred-endpoint-type",
+        "hostname",
+    ];
     let (cluster, origin) = (RedisCluster::start(&by_name).await, Origin::start().await);
-    let (one, two) =
-        tokio::join!(envoy(&cluster, &origin, Pace::PATIENT, 2), envoy(&cluster, &origin, Pace::PATIENT, 2));
+    let (one, two) = tokio::join!(
+        envoy(&cluster, &origin, Pace::PATIENT, 2),
+        envoy(&cluster, &origin, Pace::PATIENT, 2)
+    );
     let slots = slots_of_keys();
     let some_move = move || slots.key_in(&if fastrand::bool() { MOVED } else { 0..SLOTS });
     let load = Load::start(&[&one, &two], 16, usize::MAX, some_move);
@@ -202,27 +262,63 @@ async fn slots_that_move_under_load_lose_no_key_and_no_answer() {
         cluster.begin_move(slot, 0, 1).await;
     }
     let before = redirects(&one).await;
-    load.wait(load.count(|shot| shot.is_replay) + 200, "load while slots move", |shot| shot.is_replay).await;
+    load.wait(
+        load.count(|shot| shot.is_replay) + 200,
+        "load while slots move",
+        |shot| shot.is_replay,
+    )
+    .await;
     for slot in MOVED {
         cluster.end_move(slot, 0, 1).await;
     }
     let end = load.count(|shot| shot.is_replay);
-    load.wait(end + 200, "load after it", |shot| shot.is_replay).await;
+    load.wait(end + 200, "load after it", |shot| shot.is_replay)
+        .await;
     let shots = load.end().await;
     let redirected = redirects(&one).await + redirects(&two).await;
-    println!("moved 60 slots: {:?}, {redirected} redirects", summary(shots.iter()));
-    assert!(cluster.nodes[1].command("INFO commandstats").await.contains("cmdstat_asking"));
-    assert!(cluster.nodes[0].command("INFO errorstats").await.contains("errorstat_ASK"));
+    println!(
+        "moved 60 slots: {:?}, {redirected} redirects",
+        summary(shots.iter())
+    );
+    assert!(
+        cluster.nodes[1]
+            .command("INFO commandstats")
+            .await
+            .contains("cmdstat_asking")
+    );
+    assert!(
+        cluster.nodes[0]
+            .command("INFO errorstats")
+            .await
+            .contains("errorstat_ASK")
+    );
     assert!(redirects(&one).await > before);
     for envoy in [&one, &two] {
-        assert_eq!(envoy.stat("cluster.redis.upstream_internal_redirect_failed_total").await, 0);
-        assert_eq!(envoy.metric("store_errors").await, 0, "{}", envoy.log_text());
+        assert_eq!(
+            envoy
+                .stat("cluster.redis.upstream_internal_redirect_failed_total")
+                .await,
+            0
+        );
+        assert_eq!(
+            envoy.metric("store_errors").await,
+            0,
+            "{}",
+            envoy.log_text()
+        );
     }
-    assert!(shots.iter().all(|shot| shot.status == 200), "{:?}", summary(shots.iter()));
+    assert!(
+        shots.iter().all(|shot| shot.status == 200),
+        "{:?}",
+        summary(shots.iter())
+    );
     let runs = audit(&one, &origin, keys_of(&shots)).await;
     assert!(runs.values().all(|runs| *runs == 1), "{runs:?}");
     // Envoy refreshes its slot map and uses the new owner directly.
-    let (slots, mut client) = (slots_of_keys(), Client::connect(one.addr(), Protocol::Http1).await);
+    let (slots, mut client) = (
+        slots_of_keys(),
+        Client::connect(one.addr(), Protocol::Http1).await,
+    );
     eventually("no redirect any more", async || {
         let before = redirects(&one).await;
         for _ in 0..8 {
@@ -243,49 +339,91 @@ async fn a_dead_shard_fails_its_own_keys_only() {
     load.wait(200, "load", |shot| shot.is_replay).await;
     cluster.nodes[0].pause();
     let dead = Instant::now();
-    load.wait(100, "a dead shard", |shot| shot.at > dead && shot.status == 503).await;
+    load.wait(100, "a dead shard", |shot| {
+        shot.at > dead && shot.status == 503
+    })
+    .await;
     // By now the filter knows which slots don't answer.
     let known = Instant::now();
     // The live slots in the dead shard's last range wait with its keys. Few random keys are among them.
     let range_of = |slot: usize| range_of_slot(slot.try_into().unwrap());
-    let apart = (0..SLOTS).find(|slot| range_of(*slot) > range_of(SLOTS / SHARDS - 1)).unwrap();
+    let apart = (0..SLOTS)
+        .find(|slot| range_of(*slot) > range_of(SLOTS / SHARDS - 1))
+        .unwrap();
     let keys = slots_of_keys();
-    let at_border = Load::start(&[&envoy], 4, 1, move || keys.key_in(&(SLOTS / SHARDS..apart)));
-    load.wait(500, "load beside it", |shot| shot.at > known && shot.status == 200).await;
+    let at_border = Load::start(&[&envoy], 4, 1, move || {
+        keys.key_in(&(SLOTS / SHARDS..apart))
+    });
+    load.wait(500, "load beside it", |shot| {
+        shot.at > known && shot.status == 200
+    })
+    .await;
     at_border.wait(12, "load at its border", |_| true).await;
     let end = Instant::now();
     let (shots, of_border) = tokio::join!(load.end(), at_border.end());
-    let within = |from: Instant| shots.iter().filter(move |shot| shot.at > from && shot.at + shot.took < end);
+    let within = |from: Instant| {
+        shots
+            .iter()
+            .filter(move |shot| shot.at > from && shot.at + shot.took < end)
+    };
     let is_live = |shot: &&Shot| slots.shard_of(&shot.key) != 0;
-    println!("before      {:?}", summary(shots.iter().filter(|shot| shot.at + shot.took < dead)));
-    println!("live, first {:?}", summary(within(dead).filter(|shot| shot.at < known).filter(is_live)));
+    println!(
+        "before      {:?}",
+        summary(shots.iter().filter(|shot| shot.at + shot.took < dead))
+    );
+    println!(
+        "live, first {:?}",
+        summary(within(dead).filter(|shot| shot.at < known).filter(is_live))
+    );
     println!("live, then  {:?}", summary(within(known).filter(is_live)));
-    println!("dead        {:?}", summary(within(dead).filter(|shot| !is_live(shot))));
+    println!(
+        "dead        {:?}",
+        summary(within(dead).filter(|shot| !is_live(shot)))
+    );
     println!("border      {:?}", summary(of_border.iter()));
     let failed: BTreeSet<String> = shots
         .iter()
         .filter(|shot| shot.at > dead && shot.status == 503 && !is_live(shot))
         .map(|shot| shot.key.clone())
         .collect();
-    let before: BTreeSet<String> =
-        shots.iter().filter(|shot| shot.at < dead).map(|shot| shot.key.clone()).collect();
+    let before: BTreeSet<String> = shots
+        .iter()
+        .filter(|shot| shot.at < dead)
+        .map(|shot| shot.key.clone())
+        .collect();
     for key in failed.difference(&before) {
         assert_eq!(origin.executions_of(key), 0, "{key}");
     }
-    let of_live: Vec<&Shot> = within(known).filter(|shot| slots.of(&shot.key) >= apart).collect();
-    assert!(of_live.iter().all(|shot| shot.status == 200), "{:?}", summary(of_live.iter().copied()));
+    let of_live: Vec<&Shot> = within(known)
+        .filter(|shot| slots.of(&shot.key) >= apart)
+        .collect();
+    assert!(
+        of_live.iter().all(|shot| shot.status == 200),
+        "{:?}",
+        summary(of_live.iter().copied())
+    );
     let [half, ..] = summary(of_live.iter().copied()).1;
     let [of_dead, ..] = summary(within(known).filter(|shot| !is_live(shot))).1;
     assert!(half < of_dead / 4, "{half:?} beside {of_dead:?}");
     // A claim and a write, where a dead key has only the claim. docs/dev/flow-control.md bounds a wait by 8 timeouts.
     let (kinds, [half, _, longest]) = summary(of_border.iter());
     let timeout = parse_duration(Pace::CLUSTER.timeout).unwrap();
-    assert!(half < 4 * of_dead && longest < 8 * timeout, "{half:?}, {longest:?} beside {of_dead:?}");
+    assert!(
+        half < 4 * of_dead && longest < 8 * timeout,
+        "{half:?}, {longest:?} beside {of_dead:?}"
+    );
     assert!(kinds.contains_key("200 first"), "{kinds:?}");
     for shot in &of_border {
         let has_run = shot.status == 200;
-        assert!(has_run || shot.kind.as_deref() == Some("store-unavailable"), "{shot:?}");
-        assert_eq!(origin.executions_of(&shot.key), usize::from(has_run), "{shot:?}");
+        assert!(
+            has_run || shot.kind.as_deref() == Some("store-unavailable"),
+            "{shot:?}"
+        );
+        assert_eq!(
+            origin.executions_of(&shot.key),
+            usize::from(has_run),
+            "{shot:?}"
+        );
     }
     cluster.nodes[0].resume();
     let runs = audit(&envoy, &origin, keys_of(&[shots, of_border].concat())).await;
@@ -296,12 +434,19 @@ async fn a_dead_shard_fails_its_own_keys_only() {
 /// replicated may run once more.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn storm_of_failovers_runs_nothing_twice_but_what_a_primary_took_with_it() {
-    let minutes: Option<u64> = std::env::var("CHAOS_MINUTES").ok().and_then(|minutes| minutes.parse().ok());
+    let minutes: Option<u64> = std::env::var("CHAOS_MINUTES")
+        .ok()
+        .and_then(|minutes| minutes.parse().ok());
     let end = Instant::now() + Duration::from_secs(minutes.unwrap_or(0) * 20);
-    let (mut cluster, origin, slots) =
-        (RedisCluster::start(&[]).await, Origin::start().await, slots_of_keys());
-    let (one, two) =
-        tokio::join!(envoy(&cluster, &origin, Pace::CLUSTER, 2), envoy(&cluster, &origin, Pace::CLUSTER, 2));
+    let (mut cluster, origin, slots) = (
+        RedisCluster::start(&[]).await,
+        Origin::start().await,
+        slots_of_keys(),
+    );
+    let (one, two) = tokio::join!(
+        envoy(&cluster, &origin, Pace::CLUSTER, 2),
+        envoy(&cluster, &origin, Pace::CLUSTER, 2)
+    );
     let mut round = 0;
     while round < 2 || Instant::now() < end {
         let (shard, dies) = (round % SHARDS, round % 2 == 0);
@@ -317,7 +462,10 @@ async fn storm_of_failovers_runs_nothing_twice_but_what_a_primary_took_with_it()
             cluster.nodes[old].pause();
         }
         let gone = Instant::now();
-        eventually("the replica takes over", async || cluster.owner_of(range.start).await == new).await;
+        eventually("the replica takes over", async || {
+            cluster.owner_of(range.start).await == new
+        })
+        .await;
         let elected = fault.elapsed();
         let is_hit = |shot: &Shot| range.contains(&slots.of(&shot.key));
         load.wait(50, "the shard is back", |shot| {
@@ -332,24 +480,42 @@ async fn storm_of_failovers_runs_nothing_twice_but_what_a_primary_took_with_it()
         cluster.wait_replicas().await;
         let shots = load.end().await;
         let after = |shot: &&Shot| shot.at > fault;
-        let back =
-            shots.iter().filter(after).filter(|shot| is_hit(shot) && shot.status == 200 && !shot.is_replay);
+        let back = shots
+            .iter()
+            .filter(after)
+            .filter(|shot| is_hit(shot) && shot.status == 200 && !shot.is_replay);
         let back = back.map(|shot| shot.at + shot.took - fault).min().unwrap();
         println!(
             "round {round}: shard {shard} {}, replica elected after {elected:?}, first answer after {back:?}",
             if dies { "killed" } else { "paused" }
         );
-        println!("  its keys     {:?}", summary(shots.iter().filter(after).filter(|shot| is_hit(shot))));
-        println!("  other shards {:?}", summary(shots.iter().filter(after).filter(|shot| !is_hit(shot))));
+        println!(
+            "  its keys     {:?}",
+            summary(shots.iter().filter(after).filter(|shot| is_hit(shot)))
+        );
+        println!(
+            "  other shards {:?}",
+            summary(shots.iter().filter(after).filter(|shot| !is_hit(shot)))
+        );
         assert!(back < Duration::from_secs(10), "{back:?}");
-        let refused = shots.iter().filter(after).filter(|shot| is_hit(shot) && shot.status == 503).count();
+        let refused = shots
+            .iter()
+            .filter(after)
+            .filter(|shot| is_hit(shot) && shot.status == 503)
+            .count();
         assert!(refused > 0, "nobody noticed");
         let runs = audit(&one, &origin, keys_of(&shots)).await;
-        let again: Vec<&String> = runs.iter().filter(|(_, runs)| **runs != 1).map(|(key, _)| key).collect();
+        let again: Vec<&String> = runs
+            .iter()
+            .filter(|(_, runs)| **runs != 1)
+            .map(|(key, _)| key)
+            .collect();
         println!("  {} keys, {} ran again", runs.len(), again.len());
         for key in &again {
             let at_the_fault = shots.iter().any(|shot| {
-                shot.key == **key && shot.at < gone && shot.at + shot.took + Duration::from_secs(1) > fault
+                shot.key == **key
+                    && shot.at < gone
+                    && shot.at + shot.took + Duration::from_secs(1) > fault
             });
             assert!(
                 at_the_fault && range.contains(&slots.of(key)) && runs[*key] == 2,

@@ -11,14 +11,25 @@ async fn world(redis: &Redis, wasm: Wasm) -> (Origin, Envoy) {
     let origin = Origin::start().await;
     let mut plugin = plugin_with(json!({}));
     plugin["store"] = json!({"redis": {"cluster": "redis-link", "timeout": "2s"}});
-    let builder = Envoy::builder().workers(1).wasm(wasm).plugin(plugin).origin_addr(origin.addr());
-    let envoy = with_link(builder, redis.addr(), &json!({"settings": {"op_timeout": "0.9s"}})).start().await;
+    let builder = Envoy::builder()
+        .workers(1)
+        .wasm(wasm)
+        .plugin(plugin)
+        .origin_addr(origin.addr());
+    let envoy = with_link(
+        builder,
+        redis.addr(),
+        &json!({"settings": {"op_timeout": "0.9s"}}),
+    )
+    .start()
+    .await;
     (origin, envoy)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_redis_that_evicts_is_told_of_with_what_to_set() {
-    let redis = Redis::start_with(&["--maxmemory", "100mb", "--maxmemory-policy", "allkeys-lru"]).await;
+    let redis =
+        Redis::start_with(&["--maxmemory", "100mb", "--maxmemory-policy", "allkeys-lru"]).await;
     let (origin, envoy) = world(&redis, Wasm::Dist).await;
     assert_runs_once(&envoy, &origin, "/pay").await;
     envoy.wait_metric("redis.evicting", 1, PATIENCE).await;
@@ -31,22 +42,39 @@ async fn a_redis_that_evicts_is_told_of_with_what_to_set() {
     assert!(line.contains("set maxmemory-policy noeviction"), "{line}");
     // Requests neither wait for the check nor repeat it.
     assert_runs_once(&envoy, &origin, "/pay").await;
-    assert!(redis.command("INFO commandstats").await.contains("cmdstat_info:calls=1,"));
-    assert_eq!((envoy.metric("redis.evicting").await, envoy.metric("store_errors").await), (1, 0));
+    assert!(
+        redis
+            .command("INFO commandstats")
+            .await
+            .contains("cmdstat_info:calls=1,")
+    );
+    assert_eq!(
+        (
+            envoy.metric("redis.evicting").await,
+            envoy.metric("store_errors").await
+        ),
+        (1, 0)
+    );
     // The check writes no key.
     assert_eq!(redis.command("DBSIZE").await.lines().next(), Some(":2"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_acl_without_info_and_a_redis_that_is_gone_are_no_store_errors() {
-    let mut redis = Redis::start_with(&["--maxmemory", "100mb", "--maxmemory-policy", "allkeys-lru"]).await;
+    let mut redis =
+        Redis::start_with(&["--maxmemory", "100mb", "--maxmemory-policy", "allkeys-lru"]).await;
     let reply = redis.command("ACL SETUSER default -info").await;
     assert!(reply.starts_with("+OK"), "{reply}");
     let (origin, envoy) = world(&redis, Wasm::TestHooks).await;
     assert_runs_once(&envoy, &origin, "/pay").await;
-    envoy.wait_log("Redis: whether it evicts records is unknown", PATIENCE).await;
+    envoy
+        .wait_log("Redis: whether it evicts records is unknown", PATIENCE)
+        .await;
     assert_runs_once(&envoy, &origin, "/pay").await;
-    let counts = (envoy.metric("redis.evicting").await, envoy.metric("store_errors").await);
+    let counts = (
+        envoy.metric("redis.evicting").await,
+        envoy.metric("store_errors").await,
+    );
     assert_eq!((counts, envoy.log_contains(TOLD)), ((0, 0), false));
 
     // Without the ACL, the check succeeds. The gauge then survives a Redis outage.
@@ -59,7 +87,12 @@ async fn an_acl_without_info_and_a_redis_that_is_gone_are_no_store_errors() {
     })
     .await;
     redis.kill();
-    let gone = ask(&envoy, Protocol::Http1, &Request::post("/pay").key(unique_key())).await;
+    let gone = ask(
+        &envoy,
+        Protocol::Http1,
+        &Request::post("/pay").key(unique_key()),
+    )
+    .await;
     assert_eq!(gone.status, 503);
     assert_eq!(envoy.metric("redis.evicting").await, 1);
 }
@@ -70,13 +103,24 @@ async fn a_redis_that_hides_its_policy_is_warned_of_and_so_is_a_loss() {
     let (origin, envoy) = world(&redis, Wasm::Dist).await;
     let (key, request) = new_payment("/pay");
     assert!(ask(&envoy, Protocol::Http1, &request).await.ran());
-    envoy.wait_metric("redis.eviction_unknown", 1, PATIENCE).await;
-    envoy.wait_log("whether it evicts records is unknown", PATIENCE).await;
-    assert!(envoy.log_text().lines().any(|line| line.contains("is unknown") && line.contains("[warning]")));
+    envoy
+        .wait_metric("redis.eviction_unknown", 1, PATIENCE)
+        .await;
+    envoy
+        .wait_log("whether it evicts records is unknown", PATIENCE)
+        .await;
+    assert!(
+        envoy
+            .log_text()
+            .lines()
+            .any(|line| line.contains("is unknown") && line.contains("[warning]"))
+    );
 
     redis.ask(&["FLUSHALL"]).await;
     assert!(ask(&envoy, Protocol::Http1, &request).await.ran());
     envoy.wait_metric("redis.losses", 1, PATIENCE).await;
-    envoy.wait_log("Redis: it has lost a record", PATIENCE).await;
+    envoy
+        .wait_log("Redis: it has lost a record", PATIENCE)
+        .await;
     assert_eq!(origin.executions_of(&key), 2);
 }

@@ -25,7 +25,10 @@ impl Wiring {
 async fn envoy(link: Wiring, redis: SocketAddr, origin: &Origin, rule: Value) -> Envoy {
     let mut plugin = plugin_with(rule);
     plugin["store"] = json!({"redis": {"cluster": "redis-link"}});
-    let builder = Envoy::builder().workers(4).plugin(plugin).origin_addr(origin.addr());
+    let builder = Envoy::builder()
+        .workers(4)
+        .plugin(plugin)
+        .origin_addr(origin.addr());
     match link {
         Wiring::Proxied => with_link(builder, redis, &json!({})),
         Wiring::Direct => with_direct_link(builder, "redis-link", redis),
@@ -51,18 +54,34 @@ async fn send(envoy: &Envoy, request: &Request) -> Response {
 
 /// Releases a held request and asserts a timely response.
 async fn finish(running: Running) -> (String, Request, Response) {
-    tokio::time::timeout(BOUND, running.finish()).await.expect("an answer in time")
+    tokio::time::timeout(BOUND, running.finish())
+        .await
+        .expect("an answer in time")
 }
 
 fn assert_unavailable(answer: &Response) {
-    assert_eq!(answer.kind(), refusal(503, "store-unavailable"), "{answer:?}");
+    assert_eq!(
+        answer.kind(),
+        refusal(503, "store-unavailable"),
+        "{answer:?}"
+    );
     assert!(answer.header("retry-after").is_some(), "{answer:?}");
 }
 
 /// Asserts that a retry replays the first response without executing.
-async fn assert_kept(envoy: &Envoy, origin: &Origin, key: &str, request: &Request, first: &Response) {
+async fn assert_kept(
+    envoy: &Envoy,
+    origin: &Origin,
+    key: &str,
+    request: &Request,
+    first: &Response,
+) {
     let retry = send(envoy, request).await;
-    assert_eq!((retry.is_replay(), &retry.body), (true, &first.body), "{retry:?}");
+    assert_eq!(
+        (retry.is_replay(), &retry.body),
+        (true, &first.body),
+        "{retry:?}"
+    );
     assert_eq!(origin.executions_of(key), 1);
 }
 
@@ -72,7 +91,10 @@ async fn send_until_ok(envoy: &Envoy, request: &Request) -> Response {
     let refusals = [refusal(503, "store-unavailable"), refusal(409, "in-flight")];
     poll_until(PATIENCE, "the store is back", async || {
         let answer = send(envoy, request).await;
-        assert!(answer.status == 200 || refusals.contains(&answer.kind()), "{answer:?}");
+        assert!(
+            answer.status == 200 || refusals.contains(&answer.kind()),
+            "{answer:?}"
+        );
         (answer.status == 200).then_some(answer)
     })
     .await
@@ -140,7 +162,10 @@ async fn a_redis_that_hangs_during_a_completion_costs_a_timeout_and_the_result_i
         redis.pause();
         let start = Instant::now();
         let (key, request, first) = finish(running).await;
-        assert!(start.elapsed() >= Duration::from_millis(100), "nobody waited for the store");
+        assert!(
+            start.elapsed() >= Duration::from_millis(100),
+            "nobody waited for the store"
+        );
         envoy.wait_metric("outbox_queued", 1, PATIENCE).await;
         assert_unavailable(&send(&envoy, &request).await);
         redis.resume();
@@ -156,11 +181,22 @@ async fn the_lease_of_a_long_execution_is_renewed_in_redis() {
     let running = Running::start(&envoy, &origin, Protocol::Http1, "/held").await;
     let claimed = Instant::now();
     let record = redis.ask(&["KEYS", "*"]).await;
-    let lease_until = async || redis.ask(&["HGET", &record, "lease_until"]).await.parse::<u64>().unwrap();
+    let lease_until = async || {
+        redis
+            .ask(&["HGET", &record, "lease_until"])
+            .await
+            .parse::<u64>()
+            .unwrap()
+    };
     let first_lease = lease_until().await;
     eventually("more than three leases", async || {
         let duplicate = send(&envoy, &running.request).await;
-        assert_eq!(duplicate.kind(), refusal(409, "in-flight"), "after {:?}", claimed.elapsed());
+        assert_eq!(
+            duplicate.kind(),
+            refusal(409, "in-flight"),
+            "after {:?}",
+            claimed.elapsed()
+        );
         claimed.elapsed() > LEASE * 7 / 2
     })
     .await;
@@ -182,7 +218,10 @@ async fn what_arrives_seconds_late_neither_holds_nor_revives_a_key() {
     for delay in [3_000, 10_000].map(Duration::from_millis) {
         let busy = Barrier::new();
         // The first execution is not processed, so its claim is released.
-        origin.on("/busy", Behaviour::first_waits_and_gets(&busy, || Reply::status(503)));
+        origin.on(
+            "/busy",
+            Behaviour::first_waits_and_gets(&busy, || Reply::status(503)),
+        );
         let mut keys = Vec::new();
         let mut running = Vec::new();
         for _ in 0..4 {
@@ -214,7 +253,10 @@ async fn what_arrives_seconds_late_neither_holds_nor_revives_a_key() {
             if origin.executions_of(&key) == runs {
                 // Its claim took a new connection, and its client left during or after the execution.
                 let retry = send(&envoy, &request).await;
-                assert!(retry.is_replay() || retry.kind() == refusal(424, "failed"), "{retry:?}");
+                assert!(
+                    retry.is_replay() || retry.kind() == refusal(424, "failed"),
+                    "{retry:?}"
+                );
                 assert_eq!(origin.executions_of(&key), runs, "{delay:?}");
                 continue;
             }
@@ -231,7 +273,12 @@ async fn what_arrives_seconds_late_neither_holds_nor_revives_a_key() {
         }
     }
     assert!(late_claims > 0, "every client left during its execution");
-    assert!(origin.requests().iter().all(|seen| seen.header("x-idempotency-attempt").is_none()));
+    assert!(
+        origin
+            .requests()
+            .iter()
+            .all(|seen| seen.header("x-idempotency-attempt").is_none())
+    );
 }
 
 /// After a lost reply, `redis_proxy` pairs each command with the reply of the next, for as long as commands keep coming.
@@ -240,22 +287,45 @@ async fn the_link_recovers_from_a_lost_reply_under_steady_load() {
     let (redis, origin) = (Redis::start().await, Origin::start().await);
     let relay = Relay::to(redis.addr()).await;
     let plugin = on_redis(default_plugin(), Pace::STEADY);
-    let builder = Envoy::builder().workers(1).plugin(plugin).origin_addr(origin.addr());
+    let builder = Envoy::builder()
+        .workers(1)
+        .plugin(plugin)
+        .origin_addr(origin.addr());
     let envoy = linked(builder, relay.addr(), Pace::STEADY).start().await;
-    assert_eq!(ask(&envoy, Protocol::Http1, &new_payment("/pay").1).await.status, 200);
+    assert_eq!(
+        ask(&envoy, Protocol::Http1, &new_payment("/pay").1)
+            .await
+            .status,
+        200
+    );
     relay.damage_next_reply(Some(Damage::Dropped));
     // Requests arrive at a fixed rate, however slow the answers are.
-    let (mut arrivals, mut payments) = (tokio::time::interval(Duration::from_millis(20)), JoinSet::new());
+    let (mut arrivals, mut payments) = (
+        tokio::time::interval(Duration::from_millis(20)),
+        JoinSet::new(),
+    );
     let (addr, deadline, mut paid_since) = (envoy.addr(), Instant::now() + PATIENCE, 0);
     while paid_since < 20 {
         assert!(Instant::now() < deadline, "the link stays out of step");
         arrivals.tick().await;
         let ((key, request), is_after_loss) = (new_payment("/pay"), relay.damaged() > 0);
         payments.spawn(async move {
-            (key, send_once(addr, Protocol::Http1, &request).await.unwrap().status, is_after_loss)
+            (
+                key,
+                send_once(addr, Protocol::Http1, &request)
+                    .await
+                    .unwrap()
+                    .status,
+                is_after_loss,
+            )
         });
-        while let Some((key, status, is_after_loss)) = payments.try_join_next().map(Result::unwrap) {
-            assert_eq!(origin.executions_of(&key), usize::from(status == 200), "{status}");
+        while let Some((key, status, is_after_loss)) = payments.try_join_next().map(Result::unwrap)
+        {
+            assert_eq!(
+                origin.executions_of(&key),
+                usize::from(status == 200),
+                "{status}"
+            );
             paid_since += usize::from(status == 200 && is_after_loss);
         }
     }

@@ -10,28 +10,56 @@ const RACERS: usize = 20;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn of_racing_duplicates_on_two_envoys_one_runs() {
-    let world = Deployment::start(Store::Redis, default_plugin(), |builder| builder.workers(4)).await;
+    let world =
+        Deployment::start(Store::Redis, default_plugin(), |builder| builder.workers(4)).await;
     let lanes = (0..LANES).map(async |_| {
-        let connect =
-            |racer: usize| Client::connect(world.envoys[racer % 2].addr(), Protocol::BOTH[racer / 2 % 2]);
+        let connect = |racer: usize| {
+            Client::connect(
+                world.envoys[racer % 2].addr(),
+                Protocol::BOTH[racer / 2 % 2],
+            )
+        };
         let mut racers = all_at_once((0..RACERS).map(connect)).await;
         for _ in 0..KEYS_OF_A_LANE {
             let (key, request) = new_payment("/pay");
             let answers = all_at_once(racers.iter_mut().map(|racer| racer.send(&request))).await;
-            let (firsts, others): (Vec<_>, Vec<_>) =
-                answers.into_iter().map(Result::unwrap).partition(Response::ran);
-            assert_eq!((world.origin.executions_of(&key), firsts.len()), (1, 1), "{key}");
+            let (firsts, others): (Vec<_>, Vec<_>) = answers
+                .into_iter()
+                .map(Result::unwrap)
+                .partition(Response::ran);
+            assert_eq!(
+                (world.origin.executions_of(&key), firsts.len()),
+                (1, 1),
+                "{key}"
+            );
             for other in others {
-                assert!(other.replays(&firsts[0]) || other.kind() == refusal(409, "in-flight"), "{other:?}");
+                assert!(
+                    other.replays(&firsts[0]) || other.kind() == refusal(409, "in-flight"),
+                    "{other:?}"
+                );
             }
         }
     });
     all_at_once(lanes).await;
     assert!(world.metric("conflicts").await > 0, "no race at all");
-    assert!(world.redis.as_ref().unwrap().command("DBSIZE").await.starts_with(":200\r"));
+    assert!(
+        world
+            .redis
+            .as_ref()
+            .unwrap()
+            .command("DBSIZE")
+            .await
+            .starts_with(":200\r")
+    );
     world.settled().await;
     assert_eq!(world.metric("executed").await, 200);
-    assert_eq!((world.metric("store_errors").await, world.metric("stale_writes").await), (0, 0));
+    assert_eq!(
+        (
+            world.metric("store_errors").await,
+            world.metric("stale_writes").await
+        ),
+        (0, 0)
+    );
     for envoy in &world.envoys {
         assert!(envoy.workers_that_served().await >= 2);
     }
@@ -42,16 +70,28 @@ async fn is_named(cluster: &str, says: &[&str], change: impl Fn(&str, &mut Value
     let (redis, origin) = (Redis::start().await, Origin::start().await);
     let mut plugin = plugin_with(json!({}));
     plugin["store"] = json!({"redis": {"cluster": cluster, "timeout": "500ms"}});
-    let builder = Envoy::builder().workers(1).plugin(plugin).origin_addr(origin.addr());
-    let envoy = with_changed_link(builder, redis.addr(), change).start().await;
+    let builder = Envoy::builder()
+        .workers(1)
+        .plugin(plugin)
+        .origin_addr(origin.addr());
+    let envoy = with_changed_link(builder, redis.addr(), change)
+        .start()
+        .await;
     for proto in Protocol::BOTH {
         let key = unique_key();
         let answer = ask(&envoy, proto, &Request::payment(&key)).await;
         let log = envoy.log_text();
-        assert_eq!(answer.kind(), refusal(503, "store-unavailable"), "{says:?}: {answer:?}\n{log}");
+        assert_eq!(
+            answer.kind(),
+            refusal(503, "store-unavailable"),
+            "{says:?}: {answer:?}\n{log}"
+        );
         assert_eq!(origin.executions_of(&key), 0, "{says:?}");
     }
-    eventually("the log names the mistake", async || says.iter().any(|says| envoy.log_contains(says))).await;
+    eventually("the log names the mistake", async || {
+        says.iter().any(|says| envoy.log_contains(says))
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -62,15 +102,31 @@ async fn a_mistake_in_the_link_is_named() {
         "a reply on the stream to Redis was not the expected one",
     ];
     tokio::join!(
-        is_named("no-such-cluster", &["Envoy has no cluster of the name in store.redis.cluster"], |_, _| ()),
+        is_named(
+            "no-such-cluster",
+            &["Envoy has no cluster of the name in store.redis.cluster"],
+            |_, _| ()
+        ),
         is_named("origin", &WRONG_WAY, |_, _| ()),
         is_named("redis", &WRONG_WAY, |_, _| ()),
-        is_named("redis-link", &WRONG_WAY, |name, part| if name == "link_cluster" {
-            let filters = part.pointer_mut(FILTERS).and_then(Value::as_array_mut).unwrap();
-            assert_eq!(filters.remove(0)["name"], "framing");
+        is_named("redis-link", &WRONG_WAY, |name, part| {
+            if name == "link_cluster" {
+                let filters = part
+                    .pointer_mut(FILTERS)
+                    .and_then(Value::as_array_mut)
+                    .unwrap();
+                assert_eq!(filters.remove(0)["name"], "framing");
+            }
         }),
-        is_named("redis-link", &WRONG_WAY, |name, part| if name == "link_cluster" {
-            assert!(part.as_object_mut().unwrap().remove("upstream_config").is_some());
+        is_named("redis-link", &WRONG_WAY, |name, part| {
+            if name == "link_cluster" {
+                assert!(
+                    part.as_object_mut()
+                        .unwrap()
+                        .remove("upstream_config")
+                        .is_some()
+                );
+            }
         }),
     );
 }

@@ -9,14 +9,30 @@ const ASKED: &str = "redis.redis.downstream_rq_total";
 /// How many requests went out to the upstream, whole or not.
 const SENT: &str = "cluster.origin.upstream_rq_total";
 
-async fn envoy(redis: &Redis, plugin: Value, change: impl FnOnce(envoy::Builder) -> envoy::Builder) -> Envoy {
-    let builder = Envoy::builder().workers(2).plugin(on_redis(plugin, Pace::PATIENT));
-    linked(change(builder), redis.addr(), Pace::PATIENT).start().await
+async fn envoy(
+    redis: &Redis,
+    plugin: Value,
+    change: impl FnOnce(envoy::Builder) -> envoy::Builder,
+) -> Envoy {
+    let builder = Envoy::builder()
+        .workers(2)
+        .plugin(on_redis(plugin, Pace::PATIENT));
+    linked(change(builder), redis.addr(), Pace::PATIENT)
+        .start()
+        .await
 }
 
 /// Loads the scripts, so that each later operation is one command.
 async fn warm(envoy: &Envoy) {
-    assert!(ask(envoy, Protocol::Http1, &Request::post("/warm").key(unique_key())).await.ran());
+    assert!(
+        ask(
+            envoy,
+            Protocol::Http1,
+            &Request::post("/warm").key(unique_key())
+        )
+        .await
+        .ran()
+    );
 }
 
 /// If Envoy times out during a claim, the claim's reply causes no second response and leaves no claim behind.
@@ -25,7 +41,9 @@ async fn warm(envoy: &Envoy) {
 async fn envoys_own_time_out_while_a_claim_is_asked_for_is_the_only_answer() {
     let (redis, origin) = (Redis::start().await, Origin::start().await);
     let envoy = envoy(&redis, default_plugin(), |builder| {
-        builder.hcm_patch(json!({"stream_idle_timeout": "0.4s"})).origin_addr(origin.addr())
+        builder
+            .hcm_patch(json!({"stream_idle_timeout": "0.4s"}))
+            .origin_addr(origin.addr())
     })
     .await;
     warm(&envoy).await;
@@ -35,17 +53,31 @@ async fn envoys_own_time_out_while_a_claim_is_asked_for_is_the_only_answer() {
         let request = Request::post("/pay").key(&key).body("amount=1");
         let mut client = Client::connect(envoy.addr(), proto).await;
         let answer = client.send(&request).await.unwrap();
-        assert!([408, 504].contains(&answer.status) && answer.problem_type().is_none(), "{answer:?}");
+        assert!(
+            [408, 504].contains(&answer.status) && answer.problem_type().is_none(),
+            "{answer:?}"
+        );
         let timed_out = |line: &str| line.contains("stream_idle_timeout");
         eventually("the time-out in the access log", async || {
-            envoy.access_log_lines().iter().filter(|line| timed_out(line)).count() == nth
+            envoy
+                .access_log_lines()
+                .iter()
+                .filter(|line| timed_out(line))
+                .count()
+                == nth
         })
         .await;
         assert_eq!(origin.executions_of(&key), 0);
         redis.resume();
         // If the connection is still open, it must be usable.
         if answer.header("connection") != Some("close") && proto == Protocol::Http2 {
-            assert!(client.send(&Request::post("/pay").key(&other_key).body("b")).await.unwrap().ran());
+            assert!(
+                client
+                    .send(&Request::post("/pay").key(&other_key).body("b"))
+                    .await
+                    .unwrap()
+                    .ran()
+            );
         }
         let (retry, _) = ask_until_decided(&envoy, proto, &request).await;
         assert!(retry.ran(), "{retry:?}");
@@ -61,12 +93,16 @@ fn patient_processor() -> Server {
     const MESSAGE: &[u8] = b"\0\0\0\0\x02\x1a\0";
     Server::start(Port::new().listen(), async |socket| {
         let mut server = ::h2::server::Builder::new();
-        server.initial_window_size(16 << 20).initial_connection_window_size(16 << 20);
+        server
+            .initial_window_size(16 << 20)
+            .initial_connection_window_size(16 << 20);
         let mut connection = server.handshake::<_, bytes::Bytes>(socket).await.unwrap();
         while let Some(Ok((request, mut respond))) = connection.accept().await {
             tokio::spawn(async move {
                 let head = http::Response::builder().header("content-type", "application/grpc");
-                let mut replies = respond.send_response(head.body(()).unwrap(), false).unwrap();
+                let mut replies = respond
+                    .send_response(head.body(()).unwrap(), false)
+                    .unwrap();
                 let (mut body, mut unread) = (request.into_body(), Vec::new());
                 while let Some(Ok(data)) = body.data().await {
                     let _ = body.flow_control().release_capacity(data.len());
@@ -123,7 +159,10 @@ async fn bodies_are_held_while_redis_is_slow_and_go_on_whole_or_not_at_all() {
             let what = format!("{proto:?} {length}");
             let key = unique_key();
             let body = rng.bytes(length);
-            let request = Request::post("/large").key(&key).body(&body).chunked(&[chunk]);
+            let request = Request::post("/large")
+                .key(&key)
+                .body(&body)
+                .chunked(&[chunk]);
             let mut other = request.clone();
             *other.body.last_mut().unwrap() ^= 1;
             let mut first: Option<Response> = None;
@@ -138,16 +177,28 @@ async fn bodies_are_held_while_redis_is_slow_and_go_on_whole_or_not_at_all() {
                 assert_eq!(envoy.stat(SENT).await, sent, "{what}");
                 redis.resume();
                 let answer = pending.await.unwrap().unwrap();
-                assert_eq!(envoy.stat(SENT).await, sent + u64::from(!duplicate), "{what}");
+                assert_eq!(
+                    envoy.stat(SENT).await,
+                    sent + u64::from(!duplicate),
+                    "{what}"
+                );
                 match &first {
                     None => {
                         assert!(answer.ran(), "{what}: {answer:?}");
                         let seen = origin.requests().pop().unwrap();
-                        assert!(seen.complete && seen.body == body, "{what}: {} bytes", seen.body.len());
+                        assert!(
+                            seen.complete && seen.body == body,
+                            "{what}: {} bytes",
+                            seen.body.len()
+                        );
                         first = Some(answer);
                     }
                     Some(first) if request.body == body => {
-                        assert_eq!((answer.is_replay(), &answer.body), (true, &first.body), "{what}");
+                        assert_eq!(
+                            (answer.is_replay(), &answer.body),
+                            (true, &first.body),
+                            "{what}"
+                        );
                     }
                     Some(_) => assert_eq!(answer.kind(), refusal(422, "mismatch"), "{what}"),
                 }
@@ -163,11 +214,18 @@ async fn bodies_are_held_while_redis_is_slow_and_go_on_whole_or_not_at_all() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_way_to_redis_without_hosts_is_a_store_failure() {
     let (redis, origin) = (Redis::start().await, Origin::start().await);
-    let cases = [("link_cluster", "deny"), ("link_cluster", "allow"), ("redis_cluster", "deny")];
+    let cases = [
+        ("link_cluster", "deny"),
+        ("link_cluster", "allow"),
+        ("redis_cluster", "deny"),
+    ];
     all_at_once(cases.map(async |(empty, on_store_error)| {
         let mut plugin = on_redis(default_plugin(), Pace::BRISK);
         plugin["on_store_error"] = json!(on_store_error);
-        let builder = Envoy::builder().workers(1).plugin(plugin).origin_addr(origin.addr());
+        let builder = Envoy::builder()
+            .workers(1)
+            .plugin(plugin)
+            .origin_addr(origin.addr());
         let envoy = with_changed_link(builder, redis.addr(), |name, part| {
             if name == empty {
                 part["load_assignment"]["endpoints"] = json!([]);
@@ -181,11 +239,19 @@ async fn a_way_to_redis_without_hosts_is_a_store_failure() {
             for runs in 1..=2 {
                 let answer = ask(&envoy, proto, &request).await;
                 if on_store_error == "deny" {
-                    assert_eq!(answer.kind(), refusal(503, "store-unavailable"), "{what}: {answer:?}");
+                    assert_eq!(
+                        answer.kind(),
+                        refusal(503, "store-unavailable"),
+                        "{what}: {answer:?}"
+                    );
                     assert_eq!(origin.executions_of(&key), 0, "{what}");
                 } else {
                     let mark = answer.header("idempotency-protection");
-                    assert_eq!((answer.status, mark), (200, Some("none")), "{what}: {answer:?}");
+                    assert_eq!(
+                        (answer.status, mark),
+                        (200, Some("none")),
+                        "{what}: {answer:?}"
+                    );
                     assert_eq!(origin.executions_of(&key), runs, "{what}");
                 }
             }
@@ -202,7 +268,8 @@ async fn claims_answered_between_the_pieces_of_a_body_lose_none_of_them() {
     const LANES: usize = 8;
     const ROUNDS: usize = 125;
     let (redis, origin) = (Redis::start().await, Origin::start().await);
-    let plugin = plugin_with(json!({"fingerprint": {"body": false, "headers": ["content-digest"]}}));
+    let plugin =
+        plugin_with(json!({"fingerprint": {"body": false, "headers": ["content-digest"]}}));
     let envoy = envoy(&redis, plugin, |builder| builder.origin_addr(origin.addr())).await;
     let pieces: [&[u8]; 4] = [&[b'a'; 1500], b"b", &[b'c'; 9000], b"end"];
     let lanes = (0..LANES).map(async |lane| {
@@ -219,10 +286,14 @@ async fn claims_answered_between_the_pieces_of_a_body_lose_none_of_them() {
                 Client::Http1(client) => {
                     // Strip the final chunk, which is sent later.
                     let head = client::h1::encode(&head.chunked(&[1]));
-                    client.write_raw(head.strip_suffix(b"0\r\n\r\n").unwrap()).await.unwrap();
+                    client
+                        .write_raw(head.strip_suffix(b"0\r\n\r\n").unwrap())
+                        .await
+                        .unwrap();
                     for (nth, piece) in pieces.iter().enumerate() {
                         pause(nth).await;
-                        let framed = [format!("{:x}\r\n", piece.len()).as_bytes(), piece, b"\r\n"].concat();
+                        let framed =
+                            [format!("{:x}\r\n", piece.len()).as_bytes(), piece, b"\r\n"].concat();
                         client.write_raw(&framed).await.unwrap();
                     }
                     client.write_raw(b"0\r\n\r\n").await.unwrap();
@@ -232,7 +303,10 @@ async fn claims_answered_between_the_pieces_of_a_body_lose_none_of_them() {
                     let mut stream = client.open(&head.no_content_length(), true).await.unwrap();
                     for (nth, piece) in pieces.iter().enumerate() {
                         pause(nth).await;
-                        stream.send_data(piece, nth + 1 == pieces.len()).await.unwrap();
+                        stream
+                            .send_data(piece, nth + 1 == pieces.len())
+                            .await
+                            .unwrap();
                     }
                     stream.response().await.unwrap()
                 }
@@ -241,10 +315,17 @@ async fn claims_answered_between_the_pieces_of_a_body_lose_none_of_them() {
             assert_eq!(origin.executions_of(&key), 1);
         }
     });
-    tokio::time::timeout(PATIENCE * 2, all_at_once(lanes)).await.expect("no lane hangs");
+    tokio::time::timeout(PATIENCE * 2, all_at_once(lanes))
+        .await
+        .expect("no lane hangs");
     assert_eq!(origin.requests().len(), LANES * ROUNDS);
     let body = pieces.concat();
-    assert!(origin.requests().iter().all(|seen| seen.complete && seen.body == body));
+    assert!(
+        origin
+            .requests()
+            .iter()
+            .all(|seen| seen.complete && seen.body == body)
+    );
     assert_eq!(envoy.metric("unexpected_events").await, 0);
     assert!(!envoy.has_trapped(), "{}", envoy.log_text());
 }
@@ -271,6 +352,12 @@ async fn records_of_every_size_come_back_from_redis_whole() {
             assert_replayed(world.other(), &world.origin, proto, &request, &first).await;
         }
     }
-    assert_eq!((world.metric("tombstones").await, world.metric("store_errors").await), (0, 0));
+    assert_eq!(
+        (
+            world.metric("tombstones").await,
+            world.metric("store_errors").await
+        ),
+        (0, 0)
+    );
     world.settled().await;
 }

@@ -5,13 +5,21 @@ use serde_json::json;
 use testkit::replicated::{Losses, Replicated, lose_writes_in_a_failover};
 use testkit::*;
 
-async fn start(min_replicas: u32, on_abandoned: &str, on_store_error: &str) -> (Replicated, Envoy, Origin) {
+async fn start(
+    min_replicas: u32,
+    on_abandoned: &str,
+    on_store_error: &str,
+) -> (Replicated, Envoy, Origin) {
     let redis = Replicated::start(&[]).await;
     let mut plugin = plugin_with(json!({"lock_ttl": "4800ms", "on_abandoned": on_abandoned}));
     plugin["on_store_error"] = json!(on_store_error);
-    plugin["store"] =
-        json!({"redis": {"url": redis.url(), "timeout": Pace::STEADY.timeout, "min_replicas": min_replicas}});
-    let (envoy, origin) = Envoy::builder().native(true).workers(1).plugin(plugin).with_origin().await;
+    plugin["store"] = json!({"redis": {"url": redis.url(), "timeout": Pace::STEADY.timeout, "min_replicas": min_replicas}});
+    let (envoy, origin) = Envoy::builder()
+        .native(true)
+        .workers(1)
+        .plugin(plugin)
+        .with_origin()
+        .await;
     (redis, envoy, origin)
 }
 
@@ -53,16 +61,25 @@ async fn too_few_replicas_refuse_new_keys_block_none_and_leave_replays_alone() {
     let payments: Vec<_> = (0..20).map(|_| new_payment("/pay")).collect();
     for (key, request) in &payments {
         let refused = ask(&envoy, Protocol::Http1, request).await;
-        assert_eq!((refused.kind(), origin.executions_of(key)), (refusal(503, "store-unavailable"), 0));
+        assert_eq!(
+            (refused.kind(), origin.executions_of(key)),
+            (refusal(503, "store-unavailable"), 0)
+        );
     }
-    envoy.wait_log("too few replicas of 127.0.0.1", PATIENCE).await;
+    envoy
+        .wait_log("too few replicas of 127.0.0.1", PATIENCE)
+        .await;
     assert_replayed(&envoy, &origin, Protocol::Http2, &done, &first).await;
 
     redis.mend_replication().await;
     first_payment(&envoy).await;
     for (key, request) in &payments {
         let (answer, _) = ask_until_decided(&envoy, Protocol::Http1, request).await;
-        assert_eq!((answer.ran(), origin.executions_of(key)), (true, 1), "{answer:?}");
+        assert_eq!(
+            (answer.ran(), origin.executions_of(key)),
+            (true, 1),
+            "{answer:?}"
+        );
     }
     envoy.settled().await;
 }

@@ -32,7 +32,15 @@ fn on_virtual_time() -> Scripts {
         source: Box::leak([clock.as_str(), script.source].concat().into_boxed_str()),
         sha1: "0000000000000000000000000000000000000000",
     };
-    let Scripts { claim, renew, complete, fail, release, upload, download } = SCRIPTS;
+    let Scripts {
+        claim,
+        renew,
+        complete,
+        fail,
+        release,
+        upload,
+        download,
+    } = SCRIPTS;
     Scripts {
         claim: script(claim),
         renew: script(renew),
@@ -78,7 +86,9 @@ impl Way {
 
     /// The reply to one command.
     fn call(&self, argv: &[Cow<'_, [u8]>]) -> Vec<u8> {
-        let Road::Gateway(dialect) = self.road else { return self.call_proxy(argv) };
+        let Road::Gateway(dialect) = self.road else {
+            return self.call_proxy(argv);
+        };
         let encoded = gateway::encode(dialect, argv);
         let mut request = Request::new("POST", &encoded.path).body(&encoded.body);
         for (name, value) in encoded.headers {
@@ -87,10 +97,14 @@ impl Way {
         if dialect != Dialect::Webdis {
             request = request.header("authorization", format!("Bearer {TOKEN}"));
         }
-        let response =
-            self.runtime.block_on(send_once(self.addr, Protocol::Http1, &request)).expect("an answer");
+        let response = self
+            .runtime
+            .block_on(send_once(self.addr, Protocol::Http1, &request))
+            .expect("an answer");
         assert!(gateway::reads(dialect, response.status), "{response:?}");
-        gateway::answer(dialect, &response.body).unwrap_or_else(|| panic!("{response:?}")).into_owned()
+        gateway::answer(dialect, &response.body)
+            .unwrap_or_else(|| panic!("{response:?}"))
+            .into_owned()
     }
 
     fn call_proxy(&self, argv: &[Cow<'_, [u8]>]) -> Vec<u8> {
@@ -118,8 +132,14 @@ impl Way {
 
     fn run(&mut self, operation: Operation) -> Answer {
         self.set_clock(&operation.key(PREFIX));
-        let mut job =
-            PendingCommand::new(Command::Operation { ticket: 1, operation }, self.now, &self.context);
+        let mut job = PendingCommand::new(
+            Command::Operation {
+                ticket: 1,
+                operation,
+            },
+            self.now,
+            &self.context,
+        );
         loop {
             let argv: Vec<Cow<'_, [u8]>> = job
                 .argv(&mut self.context, self.now)
@@ -141,7 +161,9 @@ impl suite::Subject for Way {
     fn claim(&mut self, claim: &Claim) -> Result<ClaimReply, StoreError> {
         match self.run(Operation::Claim(claim.clone())) {
             Answer::Claim(answer) => answer,
-            answer @ (Answer::Write(_) | Answer::NotSent | Answer::UploadInterrupted) => panic!("{answer:?}"),
+            answer @ (Answer::Write(_) | Answer::NotSent | Answer::UploadInterrupted) => {
+                panic!("{answer:?}")
+            }
         }
     }
 
@@ -172,7 +194,8 @@ async fn keeps_the_contract(addr: SocketAddr, road: Road) -> Vec<String> {
 /// An Envoy with nothing but a link, and a port that leads to its `redis_proxy`.
 async fn link(change: impl FnOnce(envoy::Builder) -> envoy::Builder) -> (Envoy, Port) {
     let port = Port::new();
-    let builder = change(Envoy::builder().without_filter()).extra_listener(proxy_on_port(port.number()));
+    let builder =
+        change(Envoy::builder().without_filter()).extra_listener(proxy_on_port(port.number()));
     (builder.start().await, port)
 }
 
@@ -186,7 +209,8 @@ async fn the_contract_holds_over_the_link() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_contract_holds_over_the_link_with_tls_and_a_password() {
     let tls = Tls::new("IP:127.0.0.1");
-    let _redis = Redis::start_with(&[tls.arguments(), vec!["--requirepass", "secret"]].concat()).await;
+    let _redis =
+        Redis::start_with(&[tls.arguments(), vec!["--requirepass", "secret"]].concat()).await;
     let (envoy, port) = link(|builder| {
         let patch = json!({"settings": {"op_timeout": "3s"}, "redis_cluster": {
             "transport_socket": tls.socket(),
@@ -205,11 +229,16 @@ async fn the_contract_holds_over_the_link_with_tls_and_a_password() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_contract_holds_over_a_redis_cluster() {
     let cluster = RedisCluster::start(&[]).await;
-    let (_envoy, port) = link(|builder| linked_to_cluster(builder, &cluster.addrs(), Pace::PATIENT)).await;
+    let (_envoy, port) =
+        link(|builder| linked_to_cluster(builder, &cluster.addrs(), Pace::PATIENT)).await;
     let keys = keeps_the_contract(port.addr(), Road::Proxy).await;
     for shard in 0..SHARDS {
         let range = shard * SLOTS / SHARDS..(shard + 1) * SLOTS / SHARDS;
-        assert!(keys.iter().any(|key| range.contains(&slot_of(key.as_bytes()))), "no key in shard {shard}");
+        assert!(
+            keys.iter()
+                .any(|key| range.contains(&slot_of(key.as_bytes()))),
+            "no key in shard {shard}"
+        );
     }
 }
 

@@ -30,12 +30,17 @@ struct Wire(Client, Handle);
 impl Wire {
     fn connect(addr: SocketAddr) -> Self {
         let runtime = Handle::current();
-        Self(runtime.block_on(Client::connect(addr, Protocol::Http1)), runtime)
+        Self(
+            runtime.block_on(Client::connect(addr, Protocol::Http1)),
+            runtime,
+        )
     }
 
     fn call<T: DeserializeOwned>(&mut self, operation: &Value) -> T {
-        let answer =
-            self.1.block_on(self.0.send(&Request::post("/").json(operation))).expect("the driver answers");
+        let answer = self
+            .1
+            .block_on(self.0.send(&Request::post("/").json(operation)))
+            .expect("the driver answers");
         assert_eq!(answer.status, 200, "{answer:?}");
         serde_json::from_slice(&answer.body).expect("a reply")
     }
@@ -49,8 +54,7 @@ struct Driven {
 
 impl Driven {
     fn call<T: DeserializeOwned>(&mut self, kind: &str, arguments: Value) -> T {
-        let operation =
-            json!({"max_records": 1_000, "max_bytes": 64 << 20, "now_ms": self.now_ms, kind: arguments});
+        let operation = json!({"max_records": 1_000, "max_bytes": 64 << 20, "now_ms": self.now_ms, kind: arguments});
         self.wires.rotate_left(1);
         self.wires[0].call(&operation)
     }
@@ -76,7 +80,10 @@ async fn the_store_contract_holds_through_the_compiled_filter_on_every_worker() 
     let addr = envoy.addr();
     tokio::task::spawn_blocking(move || {
         // Twice on one table: a case relies on nothing that is in the store already.
-        let mut subject = Driven { wires: (0..12).map(|_| Wire::connect(addr)).collect(), now_ms: 1_000_000 };
+        let mut subject = Driven {
+            wires: (0..12).map(|_| Wire::connect(addr)).collect(),
+            now_ms: 1_000_000,
+        };
         suite::run_all(&mut subject);
         suite::run_all(&mut subject);
     })
@@ -120,14 +127,26 @@ where
         }
     };
     std::thread::scope(|scope| {
-        let threads: Vec<_> =
-            (0..2 * CALLERS).map(|number| scope.spawn(lane(number / CALLERS, number % CALLERS))).collect();
-        let replies = threads.into_iter().map(|thread| thread.join().expect("a caller"));
-        let replies: Vec<Vec<T>> =
-            replies.map(|calls| calls.into_iter().map(|reply| reply.expect("an answer")).collect()).collect();
+        let threads: Vec<_> = (0..2 * CALLERS)
+            .map(|number| scope.spawn(lane(number / CALLERS, number % CALLERS)))
+            .collect();
+        let replies = threads
+            .into_iter()
+            .map(|thread| thread.join().expect("a caller"));
+        let replies: Vec<Vec<T>> = replies
+            .map(|calls| {
+                calls
+                    .into_iter()
+                    .map(|reply| reply.expect("an answer"))
+                    .collect()
+            })
+            .collect();
         let of_key = |key: usize| {
             let lane = key % 2 * CALLERS;
-            replies[lane..lane + CALLERS].iter().map(|replies| replies[key / 2].clone()).collect()
+            replies[lane..lane + CALLERS]
+                .iter()
+                .map(|replies| replies[key / 2].clone())
+                .collect()
         };
         (0..KEYS).map(of_key).collect()
     })
@@ -136,10 +155,14 @@ where
 /// The one caller of each key that got `claimed`; all others must have found it in flight.
 fn winners(replies: &[Vec<ClaimReply>]) -> Vec<usize> {
     let winner = |replies: &Vec<ClaimReply>| {
-        let mut won = (0..CALLERS).filter(|caller| matches!(replies[*caller], ClaimReply::Claimed { .. }));
+        let mut won =
+            (0..CALLERS).filter(|caller| matches!(replies[*caller], ClaimReply::Claimed { .. }));
         let winner = won.next().unwrap_or_else(|| panic!("nobody: {replies:?}"));
         assert_eq!(won.next(), None, "{replies:?}");
-        let lost = replies.iter().filter(|reply| matches!(reply, ClaimReply::InFlight { .. })).count();
+        let lost = replies
+            .iter()
+            .filter(|reply| matches!(reply, ClaimReply::InFlight { .. }))
+            .count();
         assert_eq!(lost, CALLERS - 1, "{replies:?}");
         winner
     };
@@ -158,28 +181,42 @@ async fn of_racing_claims_exactly_one_is_claimed() {
         ..record::claim_ref(0, u8::try_from(round * CALLERS + caller).unwrap())
     };
     tokio::task::spawn_blocking(move || {
-        let first = winners(&fire(addr, |key, caller| record::claim(&hold(key, 1, caller))));
+        let first = winners(&fire(addr, |key, caller| {
+            record::claim(&hold(key, 1, caller))
+        }));
         let different: std::collections::BTreeSet<_> = first.iter().collect();
         assert!(different.len() >= 2, "no race at all: {first:?}");
         // All callers release, but only the winner's release applies.
-        let released =
-            fire::<WriteReply>(addr, |key, caller| Operation::Write(hold(key, 1, caller), Write::Release));
+        let released = fire::<WriteReply>(addr, |key, caller| {
+            Operation::Write(hold(key, 1, caller), Write::Release)
+        });
         for (replies, winner) in released.iter().zip(&first) {
             assert_eq!(replies[*winner], WriteReply::Applied, "{replies:?}");
         }
-        let second = winners(&fire(addr, |key, caller| record::claim(&hold(key, 2, caller))));
+        let second = winners(&fire(addr, |key, caller| {
+            record::claim(&hold(key, 2, caller))
+        }));
         // The winners of both rounds complete at the same time: the first round's are stale.
         let response = record::response(b"done");
         let completed = fire::<WriteReply>(addr, |key, caller| {
-            let (round, winner) = if caller % 2 == 0 { (1, first[key]) } else { (2, second[key]) };
+            let (round, winner) = if caller % 2 == 0 {
+                (1, first[key])
+            } else {
+                (2, second[key])
+            };
             record::complete(&hold(key, round, winner), &response)
         });
         for replies in completed {
-            assert_eq!(replies, [WriteReply::Stale, WriteReply::Applied].repeat(CALLERS / 2));
+            assert_eq!(
+                replies,
+                [WriteReply::Stale, WriteReply::Applied].repeat(CALLERS / 2)
+            );
         }
         let found = fire(addr, |key, caller| record::claim(&hold(key, 3, caller)));
         for reply in found.iter().flatten() {
-            assert!(matches!(reply, ClaimReply::Completed { response: kept, .. } if *kept == response));
+            assert!(
+                matches!(reply, ClaimReply::Completed { response: kept, .. } if *kept == response)
+            );
         }
     })
     .await

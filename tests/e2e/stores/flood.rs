@@ -9,32 +9,48 @@ use testkit::*;
 
 const CONNECTIONS: usize = 24;
 const PIPELINED: usize = 50;
-const BODY: &str = "paid-paid-paid-paid-paid-paid-paid-paid-paid-paid-paid-paid-paid-paid-paid-paid-";
+const BODY: &str =
+    "paid-paid-paid-paid-paid-paid-paid-paid-paid-paid-paid-paid-paid-paid-paid-paid-";
 
 /// Sends `count` distinct keys. Returns the number of upstream responses and the duration.
 async fn flood(addr: SocketAddr, salt: &str, count: u64) -> (u64, Duration) {
     let (started, keys) = (Instant::now(), Vec::from_iter(0..count));
     // There are enough callers that none exceeds its share.
-    let request =
-        |key: &u64| Request::post("/flood").account(format!("a{}", key % 16)).key(format!("{salt}{key}"));
-    let connections = keys.chunks(keys.len().div_ceil(CONNECTIONS)).map(async |keys| {
-        let (mut client, mut fine) = (H1::connect(addr).await.unwrap(), 0);
-        for keys in keys.chunks(PIPELINED) {
-            let requests: Vec<_> = keys.iter().map(|key| client::h1::encode(&request(key))).collect();
-            client.write_raw(&requests.concat()).await.unwrap();
-            for _ in keys {
-                let answer = tokio::time::timeout(PATIENCE, client.read_response()).await.unwrap().unwrap();
-                fine += u64::from(answer.status == 200 && answer.body == BODY.as_bytes());
+    let request = |key: &u64| {
+        Request::post("/flood")
+            .account(format!("a{}", key % 16))
+            .key(format!("{salt}{key}"))
+    };
+    let connections = keys
+        .chunks(keys.len().div_ceil(CONNECTIONS))
+        .map(async |keys| {
+            let (mut client, mut fine) = (H1::connect(addr).await.unwrap(), 0);
+            for keys in keys.chunks(PIPELINED) {
+                let requests: Vec<_> = keys
+                    .iter()
+                    .map(|key| client::h1::encode(&request(key)))
+                    .collect();
+                client.write_raw(&requests.concat()).await.unwrap();
+                for _ in keys {
+                    let answer = tokio::time::timeout(PATIENCE, client.read_response())
+                        .await
+                        .unwrap()
+                        .unwrap();
+                    fine += u64::from(answer.status == 200 && answer.body == BODY.as_bytes());
+                }
             }
-        }
-        fine
-    });
-    (all_at_once(connections).await.into_iter().sum(), started.elapsed())
+            fine
+        });
+    (
+        all_at_once(connections).await.into_iter().sum(),
+        started.elapsed(),
+    )
 }
 
 /// `/flood` goes to the cheapest upstream, the rest to `origin`.
 async fn flooded(plugin: Value, answering: &Server) -> (Envoy, Origin) {
-    let flood = |prefix: &str| json!({"match": {"prefix": prefix}, "route": {"cluster": "answering"}});
+    let flood =
+        |prefix: &str| json!({"match": {"prefix": prefix}, "route": {"cluster": "answering"}});
     let rest = json!({"match": {"prefix": "/"}, "route": {"cluster": "origin", "timeout": "900s"}});
     Envoy::builder()
         .plugin(plugin)
@@ -53,10 +69,14 @@ async fn floods_of_distinct_keys_leave_memory_bounded_and_live_claims_alone() {
     const MAX_RECORDS: u64 = 10_000;
     // The table is full after some 15,000 keys. From then on nothing may grow: not over the 90,000 keys that end the
     // first flood, nor over the second flood.
-    const PARTS: [(&str, u64); 3] =
-        [("the first quarter", 30_000), ("the first flood", 90_000), ("the second flood", 20_000)];
+    const PARTS: [(&str, u64); 3] = [
+        ("the first quarter", 30_000),
+        ("the first flood", 90_000),
+        ("the second flood", 20_000),
+    ];
     let mut plugin = plugin_with(json!({"lock_ttl": "4s"}));
-    plugin["store"]["shared_data"] = json!({"max_records": MAX_RECORDS, "when_full": "evict_completed"});
+    plugin["store"]["shared_data"] =
+        json!({"max_records": MAX_RECORDS, "when_full": "evict_completed"});
     let answering = frames::start(|stream| frames::ok(stream, BODY.as_bytes()));
     let (envoy, origin) = flooded(plugin, &answering).await;
     let barrier = origin.hold("/held");
@@ -72,7 +92,10 @@ async fn floods_of_distinct_keys_leave_memory_bounded_and_live_claims_alone() {
     let mut memory = Vec::new();
     for (number, (name, count)) in PARTS.into_iter().enumerate() {
         let (fine, took) = flood(envoy.addr(), ["a", "b", "c"][number], count).await;
-        assert_eq!(fine, count, "{name}: every request is answered by the upstream");
+        assert_eq!(
+            fine, count,
+            "{name}: every request is answered by the upstream"
+        );
         sent += count;
         let rss = envoy.rss_bytes();
         println!(
@@ -84,7 +107,11 @@ async fn floods_of_distinct_keys_leave_memory_bounded_and_live_claims_alone() {
         memory.push(rss);
         for (proto, key, request, _) in &live {
             let duplicate = ask(&envoy, *proto, request).await;
-            assert_eq!(duplicate.kind(), refusal(409, "in-flight"), "{name}, {proto:?}: {duplicate:?}");
+            assert_eq!(
+                duplicate.kind(),
+                refusal(409, "in-flight"),
+                "{name}, {proto:?}: {duplicate:?}"
+            );
             assert_eq!(origin.executions_of(key), 1);
         }
     }
@@ -92,15 +119,25 @@ async fn floods_of_distinct_keys_leave_memory_bounded_and_live_claims_alone() {
     assert_eq!(envoy.metric("store_full").await, 0);
     assert_eq!(envoy.metric("stale_writes").await, 0);
     let evictions = envoy.metric("evictions").await;
-    assert!((sent - 2 * MAX_RECORDS..sent).contains(&evictions), "{evictions} evictions of {sent}");
+    assert!(
+        (sent - 2 * MAX_RECORDS..sent).contains(&evictions),
+        "{evictions} evictions of {sent}"
+    );
     for later in &memory[1..] {
-        assert!(*later <= memory[0] + memory[0] / 25, "memory grows: {memory:?}");
+        assert!(
+            *later <= memory[0] + memory[0] / 25,
+            "memory grows: {memory:?}"
+        );
     }
 
     barrier.open();
     for (proto, _, request, pending) in live {
         let answer = pending.finish().await.unwrap();
-        assert_eq!((answer.status, answer.header("idempotent-replayed")), (200, None), "{proto:?}");
+        assert_eq!(
+            (answer.status, answer.header("idempotent-replayed")),
+            (200, None),
+            "{proto:?}"
+        );
         assert_replayed(&envoy, &origin, proto, &request, &answer).await;
     }
 }

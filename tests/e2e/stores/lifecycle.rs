@@ -15,8 +15,10 @@ fn with_store(store: Value) -> Value {
 /// Starting empty would run live keys again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_changed_geometry_is_refused_until_it_gets_a_namespace_of_its_own() {
-    let (mut envoy, origin) =
-        Envoy::builder().plugin(with_store(json!({"max_records": 1000}))).with_origin().await;
+    let (mut envoy, origin) = Envoy::builder()
+        .plugin(with_store(json!({"max_records": 1000})))
+        .with_origin()
+        .await;
     let payments = Protocol::BOTH.map(|proto| (proto, new_payment("/pay")));
     let pay = async |envoy: &Envoy, is_replay: bool, runs: usize| {
         for (proto, (key, request)) in &payments {
@@ -28,21 +30,36 @@ async fn a_changed_geometry_is_refused_until_it_gets_a_namespace_of_its_own() {
         }
     };
     pay(&envoy, false, 1).await;
-    let why = envoy.reload_listener(with_store(json!({"max_records": 5000}))).await.unwrap_err();
+    let why = envoy
+        .reload_listener(with_store(json!({"max_records": 5000})))
+        .await
+        .unwrap_err();
     for part in ["1000", "5000", "namespace", "restart Envoy"] {
         assert!(why.contains(part), "{part:?} is not in {why}");
     }
     assert_eq!(envoy.stat("listener_manager.lds.update_rejected").await, 1);
     pay(&envoy, true, 1).await;
     // These settings do not affect the geometry.
-    let other_bounds = json!({"max_records": 1000, "max_bytes": 67_108_864, "when_full": "evict_completed"});
-    envoy.reload_listener(with_store(other_bounds)).await.unwrap();
+    let other_bounds =
+        json!({"max_records": 1000, "max_bytes": 67_108_864, "when_full": "evict_completed"});
+    envoy
+        .reload_listener(with_store(other_bounds))
+        .await
+        .unwrap();
     pay(&envoy, true, 1).await;
-    envoy.reload_listener(with_store(json!({"max_records": 5000, "namespace": "larger"}))).await.unwrap();
+    envoy
+        .reload_listener(with_store(
+            json!({"max_records": 5000, "namespace": "larger"}),
+        ))
+        .await
+        .unwrap();
     pay(&envoy, false, 2).await;
     pay(&envoy, true, 2).await;
     // The original table still exists.
-    envoy.reload_listener(with_store(json!({"max_records": 1000}))).await.unwrap();
+    envoy
+        .reload_listener(with_store(json!({"max_records": 1000})))
+        .await
+        .unwrap();
     pay(&envoy, true, 2).await;
 }
 
@@ -58,8 +75,18 @@ async fn plugins_of_one_vm_share_records_only_where_they_name_one_namespace() {
     for (listener, name, root_id, store) in [
         ("by_name", "other", "idempotency", json!({})),
         ("by_root", "idempotency", "other", json!({})),
-        ("joined", "third", "idempotency", json!({"namespace": "joined"})),
-        ("joined_too", "fourth", "idempotency", json!({"namespace": "joined"})),
+        (
+            "joined",
+            "third",
+            "idempotency",
+            json!({"namespace": "joined"}),
+        ),
+        (
+            "joined_too",
+            "fourth",
+            "idempotency",
+            json!({"namespace": "joined"}),
+        ),
     ] {
         let mut filter = FilterSpec::new("idempotency", with_store(store));
         (filter.plugin_name, filter.root_id) = (Some(name.to_owned()), root_id.to_owned());
@@ -67,16 +94,32 @@ async fn plugins_of_one_vm_share_records_only_where_they_name_one_namespace() {
     }
     let envoy = builder.start().await;
     assert!(alone > 0);
-    assert_eq!(envoy.stat(active).await, alone, "the listeners share their VMs");
+    assert_eq!(
+        envoy.stat(active).await,
+        alone,
+        "the listeners share their VMs"
+    );
     for proto in Protocol::BOTH {
         let (key, request) = new_payment("/pay");
         let mut runs = 0;
-        for (name, shared) in
-            [("main", false), ("by_name", false), ("by_root", false), ("joined", false), ("joined_too", true)]
-        {
-            let first = send_once(envoy.addr_of(name), proto, &request).await.unwrap();
-            assert_eq!((first.status, first.is_replay()), (200, shared), "{proto:?} {name}: {first:?}");
-            let retry = send_once(envoy.addr_of(name), proto, &request).await.unwrap();
+        for (name, shared) in [
+            ("main", false),
+            ("by_name", false),
+            ("by_root", false),
+            ("joined", false),
+            ("joined_too", true),
+        ] {
+            let first = send_once(envoy.addr_of(name), proto, &request)
+                .await
+                .unwrap();
+            assert_eq!(
+                (first.status, first.is_replay()),
+                (200, shared),
+                "{proto:?} {name}: {first:?}"
+            );
+            let retry = send_once(envoy.addr_of(name), proto, &request)
+                .await
+                .unwrap();
             assert!(retry.replays(&first), "{proto:?} {name}");
             runs += usize::from(!shared);
             assert_eq!(origin.executions_of(&key), runs, "{proto:?} {name}");
@@ -85,12 +128,23 @@ async fn plugins_of_one_vm_share_records_only_where_they_name_one_namespace() {
         let barrier = origin.hold("/held");
         let (key, request) = new_payment("/held");
         let names = ["main", "by_name", "by_root", "joined"];
-        let start = async |name| Client::connect(envoy.addr_of(name), proto).await.start(&request).await;
+        let start = async |name| {
+            Client::connect(envoy.addr_of(name), proto)
+                .await
+                .start(&request)
+                .await
+        };
         let running = all_at_once(names.map(start)).await;
         barrier.wait_arrived(names.len(), PATIENCE).await;
         for name in names.into_iter().chain(["joined_too"]) {
-            let refused = send_once(envoy.addr_of(name), proto, &request).await.unwrap();
-            assert_eq!(refused.problem_type().as_deref(), Some("in-flight"), "{proto:?} {name}");
+            let refused = send_once(envoy.addr_of(name), proto, &request)
+                .await
+                .unwrap();
+            assert_eq!(
+                refused.problem_type().as_deref(),
+                Some("in-flight"),
+                "{proto:?} {name}"
+            );
         }
         barrier.open();
         for answer in running {
@@ -111,14 +165,19 @@ async fn race(envoy: &Envoy, origin: &Origin, proto: Protocol, keys: usize, time
     let executed = envoy.metric("executed").await;
     let conflicts = envoy.metric("conflicts").await;
     let shared = if proto == Protocol::Http2 { times } else { 0 };
-    let shared = all_at_once((0..shared).map(async |_| H2::connect(envoy.addr()).await.unwrap())).await;
+    let shared =
+        all_at_once((0..shared).map(async |_| H2::connect(envoy.addr()).await.unwrap())).await;
     for key in &keys {
         for nth in 0..times {
             let client = match shared.get(nth) {
                 Some(connection) => Client::Http2(connection.clone()),
                 None => Client::connect(envoy.addr(), proto).await,
             };
-            clients.push((key.clone(), Request::post(&path).key(key).body("amount=1"), client));
+            clients.push((
+                key.clone(),
+                Request::post(&path).key(key).body("amount=1"),
+                client,
+            ));
         }
     }
     let racing = clients.into_iter().map(|(key, request, mut client)| {
@@ -127,17 +186,30 @@ async fn race(envoy: &Envoy, origin: &Origin, proto: Protocol, keys: usize, time
     let racing: Vec<_> = racing.collect();
     let losers = (keys.len() * (times - 1)) as u64;
     barrier.wait_arrived(keys.len(), PATIENCE).await;
-    envoy.wait_metric("conflicts", conflicts + losers, PATIENCE).await;
-    assert_eq!(envoy.metric("in_flight").await, keys.len() as u64, "{proto:?}");
+    envoy
+        .wait_metric("conflicts", conflicts + losers, PATIENCE)
+        .await;
+    assert_eq!(
+        envoy.metric("in_flight").await,
+        keys.len() as u64,
+        "{proto:?}"
+    );
     barrier.open();
     let mut won = BTreeMap::new();
     let mut refused = 0;
     for answer in racing {
         let (key, answer) = answer.await.unwrap();
         if answer.status == 200 && answer.header("idempotent-replayed").is_none() {
-            assert!(won.insert(key, answer.body).is_none(), "{proto:?}: two winners");
+            assert!(
+                won.insert(key, answer.body).is_none(),
+                "{proto:?}: two winners"
+            );
         } else {
-            assert_eq!(answer.kind(), refusal(409, "in-flight"), "{proto:?}: {answer:?}");
+            assert_eq!(
+                answer.kind(),
+                refusal(409, "in-flight"),
+                "{proto:?}: {answer:?}"
+            );
             refused += 1;
         }
     }
@@ -146,7 +218,12 @@ async fn race(envoy: &Envoy, origin: &Origin, proto: Protocol, keys: usize, time
         assert_eq!(origin.executions_of(key), 1, "{proto:?}");
     }
     for key in keys.iter().step_by(10) {
-        let replay = ask(envoy, proto, &Request::post(&path).key(key).body("amount=1")).await;
+        let replay = ask(
+            envoy,
+            proto,
+            &Request::post(&path).key(key).body("amount=1"),
+        )
+        .await;
         assert!(replay.is_replay());
         assert_eq!(&replay.body, &won[key]);
     }

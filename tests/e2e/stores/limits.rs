@@ -14,14 +14,23 @@ async fn pay(envoy: &Envoy, origin: &Origin, path: &str, accounts: Range<usize>)
     let mut ran = 0;
     for account in accounts {
         let key = unique_key();
-        ask(envoy, Protocol::Http1, &payment(path, &key, &account.to_string())).await;
+        ask(
+            envoy,
+            Protocol::Http1,
+            &payment(path, &key, &account.to_string()),
+        )
+        .await;
         ran += origin.executions_of(&key);
     }
     ran
 }
 
 fn payment(path: &str, key: &str, account: &str) -> Request {
-    Request::post(path).key(key).without("x-account-id").header("x-account-id", account).body("amount=1")
+    Request::post(path)
+        .key(key)
+        .without("x-account-id")
+        .header("x-account-id", account)
+        .body("amount=1")
 }
 
 fn limited(store: Value, rule: Value) -> Value {
@@ -35,7 +44,10 @@ async fn ten_callers_get_ten_records_in_redis_and_ten_more_when_it_is_empty() {
     let (origin, redis) = (Origin::start().await, Redis::start().await);
     let mut plugin = on_redis(default_plugin(), Pace::PATIENT);
     plugin["store"]["redis"]["max_records"] = json!(10);
-    let builder = Envoy::builder().workers(2).plugin(plugin).origin_addr(origin.addr());
+    let builder = Envoy::builder()
+        .workers(2)
+        .plugin(plugin)
+        .origin_addr(origin.addr());
     let envoy = linked(builder, redis.addr(), Pace::PATIENT).start().await;
     assert_eq!(pay(&envoy, &origin, "/pay", 0..15).await, 10);
     envoy.settled().await;
@@ -56,7 +68,11 @@ async fn shadow_traffic_leaves_the_whole_table_to_a_shared_scope() {
         {"name": "trial", "match": {"path": {"exact": "/trial"}}, "mode": "shadow", "scope": "shared"},
         {"name": "payments", "scope": "shared"},
     ]);
-    let (envoy, origin) = Envoy::builder().workers(2).plugin(plugin).with_origin().await;
+    let (envoy, origin) = Envoy::builder()
+        .workers(2)
+        .plugin(plugin)
+        .with_origin()
+        .await;
     assert_eq!(pay(&envoy, &origin, "/trial", 0..30).await, 30);
     assert_eq!(pay(&envoy, &origin, "/pay", 0..25).await, 20);
 }
@@ -67,7 +83,10 @@ async fn a_redirect_is_replayed_right_after_it_was_followed() {
     origin.respond("/from", Reply::status(307).header("location", "/to"));
     let builder = || Envoy::builder().workers(2).origin_addr(origin.addr());
     let on_redis = builder().plugin(on_redis(default_plugin(), Pace::PATIENT));
-    for builder in [builder().plugin(default_plugin()), linked(on_redis, redis.addr(), Pace::PATIENT)] {
+    for builder in [
+        builder().plugin(default_plugin()),
+        linked(on_redis, redis.addr(), Pace::PATIENT),
+    ] {
         let envoy = builder.start().await;
         for _ in 0..10 {
             let (key, mut answers) = (unique_key(), Vec::new());
@@ -89,7 +108,9 @@ async fn run_at_once(
     barrier: &Barrier,
     count: usize,
 ) -> (Vec<Request>, tokio::task::JoinHandle<Vec<(u16, usize)>>) {
-    let requests: Vec<_> = (0..count).map(|_| payment("/detached/held", &unique_key(), "alice")).collect();
+    let requests: Vec<_> = (0..count)
+        .map(|_| payment("/detached/held", &unique_key(), "alice"))
+        .collect();
     let mut streams = Vec::new();
     for part in requests.chunks(50) {
         let client = H2::connect(envoy.addr()).await.unwrap();
@@ -102,7 +123,11 @@ async fn run_at_once(
         barrier.wait_arrived(streams.len(), PATIENCE).await;
     }
     let answers = streams.into_iter().map(async |mut stream| {
-        stream.response().await.map(|answer| (answer.status, answer.body.len())).unwrap()
+        stream
+            .response()
+            .await
+            .map(|answer| (answer.status, answer.body.len()))
+            .unwrap()
     });
     (requests, tokio::spawn(all_at_once(answers)))
 }
@@ -110,7 +135,10 @@ async fn run_at_once(
 /// Another caller is served meanwhile. Afterwards, each client and each retry has the whole response.
 async fn assert_all_are_served(envoy: &Envoy, origin: &Origin, count: usize, bytes: usize) {
     let barrier = Barrier::new();
-    origin.respond("/detached/held", Reply::status(201).wait(&barrier).chunk(vec![b'x'; bytes]));
+    origin.respond(
+        "/detached/held",
+        Reply::status(201).wait(&barrier).chunk(vec![b'x'; bytes]),
+    );
     let (requests, answers) = run_at_once(envoy, &barrier, count).await;
     assert_eq!(pay(envoy, origin, "/detached/pay", 0..1).await, 1);
     barrier.open();
@@ -118,7 +146,10 @@ async fn assert_all_are_served(envoy: &Envoy, origin: &Origin, count: usize, byt
     let client = H2::connect(envoy.addr()).await.unwrap();
     for request in &requests {
         let retry = client.send(request).await.unwrap();
-        assert_eq!((retry.status, retry.is_replay(), retry.body.len()), (201, true, bytes));
+        assert_eq!(
+            (retry.status, retry.is_replay(), retry.body.len()),
+            (201, true, bytes)
+        );
     }
     assert_eq!(origin.executions(|_| true), count + 1);
 }
@@ -127,17 +158,31 @@ async fn assert_all_are_served(envoy: &Envoy, origin: &Origin, count: usize, byt
 #[tokio::test(flavor = "multi_thread")]
 async fn the_shipped_configuration_runs_over_a_thousand_detached_payments_of_one_caller() {
     let origin = Origin::start().await;
-    let envoy =
-        Envoy::shipped(shipped("envoy/detached.yaml", &[("payments", &[origin.addr()])])).start().await;
+    let envoy = Envoy::shipped(shipped(
+        "envoy/detached.yaml",
+        &[("payments", &[origin.addr()])],
+    ))
+    .start()
+    .await;
     assert_all_are_served(&envoy, &origin, 1_050, 200).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn detached_payments_that_all_return_the_largest_response_keep_it_in_redis() {
-    let count = std::env::var("IDEMPOTENCY_DETACHED_PAYMENTS").map_or(300, |count| count.parse().unwrap());
+    let count =
+        std::env::var("IDEMPOTENCY_DETACHED_PAYMENTS").map_or(300, |count| count.parse().unwrap());
     let (origin, redis) = (Origin::start().await, Redis::start().await);
     let plugin = on_redis(detached_plugin(json!({})), Pace::PATIENT);
-    let builder = Envoy::builder().workers(1).plugin(plugin).origin_addr(origin.addr());
-    let envoy = linked(with_execution(builder, &default_routes()), redis.addr(), Pace::PATIENT).start().await;
+    let builder = Envoy::builder()
+        .workers(1)
+        .plugin(plugin)
+        .origin_addr(origin.addr());
+    let envoy = linked(
+        with_execution(builder, &default_routes()),
+        redis.addr(),
+        Pace::PATIENT,
+    )
+    .start()
+    .await;
     assert_all_are_served(&envoy, &origin, count, LARGEST_RESPONSE).await;
 }

@@ -10,9 +10,15 @@ const KEYS_OF_A_LANE: usize = 40;
 
 async fn envoy(redis: &Redis, origin: &Origin, keys: &[&str], seal_with: &str) -> Envoy {
     let mut plugin = on_redis(default_plugin(), Pace::PATIENT);
-    let listed: Vec<_> = keys.iter().map(|id| json!({"id": id, "env": format!("KEY_{id}")})).collect();
+    let listed: Vec<_> = keys
+        .iter()
+        .map(|id| json!({"id": id, "env": format!("KEY_{id}")}))
+        .collect();
     plugin["protect"] = json!({"keys": listed, "seal_with": seal_with, "hash_key_env": "KEY_0"});
-    let mut builder = Envoy::builder().workers(2).plugin(plugin).origin_addr(origin.addr());
+    let mut builder = Envoy::builder()
+        .workers(2)
+        .plugin(plugin)
+        .origin_addr(origin.addr());
     for id in ["0", "1", "2"] {
         builder = builder.vm_env(&format!("KEY_{id}"), &id.repeat(64));
     }
@@ -22,7 +28,12 @@ async fn envoy(redis: &Redis, origin: &Origin, keys: &[&str], seal_with: &str) -
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn keys_change_under_load_and_redis_shows_nothing() {
     let (redis, origin) = (Redis::start().await, Origin::start().await);
-    origin.respond("/pay", Reply::status(201).header("location", "/cards/7").chunk(SECRET));
+    origin.respond(
+        "/pay",
+        Reply::status(201)
+            .header("location", "/cards/7")
+            .chunk(SECRET),
+    );
     let (old, changing, new) = tokio::join!(
         envoy(&redis, &origin, &["1"], "1"),
         envoy(&redis, &origin, &["1", "2"], "1"),
@@ -36,9 +47,16 @@ async fn keys_change_under_load_and_redis_shows_nothing() {
                 let send = |envoy| ask(envoy, Protocol::BOTH[lane % 2], &request);
                 let (one, other) = tokio::join!(send(pair[0]), send(pair[1]));
                 let is_conflict = |answer: &Response| answer.status == 409;
-                assert!(!is_conflict(&one) || !is_conflict(&other), "{one:?} {other:?}");
+                assert!(
+                    !is_conflict(&one) || !is_conflict(&other),
+                    "{one:?} {other:?}"
+                );
                 let retry = send(pair[number % 2]).await;
-                assert_eq!((retry.status, retry.text().as_str()), (201, SECRET), "{retry:?}");
+                assert_eq!(
+                    (retry.status, retry.text().as_str()),
+                    (201, SECRET),
+                    "{retry:?}"
+                );
                 assert_eq!(retry.header("location"), Some("/cards/7"));
                 assert!(retry.is_replay());
                 assert_eq!(origin.executions_of(&key), 1, "{key}");
@@ -49,7 +67,10 @@ async fn keys_change_under_load_and_redis_shows_nothing() {
     let script = "local all = '' for _, k in ipairs(redis.call('KEYS', '*')) do \
         all = all .. table.concat(redis.call('HGETALL', k), ' ') .. ' ' end return all";
     let all = redis.command(&format!("EVAL \"{script}\" 0")).await;
-    assert_eq!(all.matches("state completed").count(), 2 * LANES * KEYS_OF_A_LANE);
+    assert_eq!(
+        all.matches("state completed").count(),
+        2 * LANES * KEYS_OF_A_LANE
+    );
     for secret in [SECRET, "4111 1111", "/cards/7"] {
         assert!(!all.contains(secret), "{secret}");
     }
@@ -60,10 +81,15 @@ async fn a_configuration_without_its_keys_is_refused_by_the_name_of_the_variable
     let mut plugin = default_plugin();
     plugin["protect"] =
         json!({"keys": [{"id": "1", "env": "KEY_1"}], "seal_with": "1", "hash_key_env": "KEY_0"});
-    let failed = Envoy::builder().plugin(plugin).vm_env("KEY_1", "s3cret").try_start().await;
+    let failed = Envoy::builder()
+        .plugin(plugin)
+        .vm_env("KEY_1", "s3cret")
+        .try_start()
+        .await;
     let log = failed.err().unwrap();
     assert!(
-        log.contains("protect: the environment variable KEY_1 has no key") && !log.contains("s3cret"),
+        log.contains("protect: the environment variable KEY_1 has no key")
+            && !log.contains("s3cret"),
         "{log}"
     );
 }

@@ -22,20 +22,29 @@ fn assert_hidden(setup: &mut Setup, request: Request, control: &str) {
     setup.respond(id, 201, &[(CONTROL, control), (CONTROL, "a=1")], "it");
     setup.redis.pass(&mut setup.proxy, SECOND * 3);
     let response = &setup.proxy.received[&id];
-    assert_eq!((response.status, response.line(CONTROL)), (201, None), "{}", setup.name);
+    assert_eq!(
+        (response.status, response.line(CONTROL)),
+        (201, None),
+        "{}",
+        setup.name
+    );
 }
 
 #[test]
 fn neither_a_response_nor_its_record_has_the_header() {
-    for (control, retry) in
-        [("ttl=600", "replayed 201 it"), ("response=omit", "409 response-not-kept"), ("(", "replayed 201 it")]
-    {
+    for (control, retry) in [
+        ("ttl=600", "replayed 201 it"),
+        ("response=omit", "409 response-not-kept"),
+        ("(", "replayed 201 it"),
+    ] {
         for mut setup in Setup::each(&json!({})) {
             assert_hidden(&mut setup, Request::post("k", "b"), control);
             let again = setup.assert_retry(retry, control);
             assert_eq!(setup.proxy.received[&again].line(CONTROL), None);
             for record in setup.redis.store.0.values() {
-                let RecordState::Completed { response } = &record.state else { panic!("{record:?}") };
+                let RecordState::Completed { response } = &record.state else {
+                    panic!("{record:?}")
+                };
                 assert!(!String::from_utf8_lossy(response).contains(CONTROL));
             }
         }
@@ -56,8 +65,11 @@ fn a_request_without_a_claim_neither_brings_nor_gets_the_header() {
         assert_eq!(setup.runs(), 2);
     }
     for execution in EXECUTIONS {
-        let mut setup =
-            Setup::new(json!({"store": redis(), "on_store_error": "allow"}), execution, &json!({}));
+        let mut setup = Setup::new(
+            json!({"store": redis(), "on_store_error": "allow"}),
+            execution,
+            &json!({}),
+        );
         setup.redis.is_down = true;
         assert_hidden(&mut setup, Request::post("k", "b"), "ttl=600");
         assert_eq!(setup.proxy.count(Counter::Unprotected), 1);
@@ -72,7 +84,10 @@ fn the_header_is_obeyed_and_removed_after_an_internal_redirect() {
     let second = setup.send(&request);
     setup.respond(second, 500, &[(CONTROL, "outcome=complete")], "it");
     assert_eq!(setup.proxy.received[&second].line(CONTROL), None);
-    assert_eq!((setup.proxy.retry("b").as_str(), setup.runs()), ("replayed 500 it", 2));
+    assert_eq!(
+        (setup.proxy.retry("b").as_str(), setup.runs()),
+        ("replayed 500 it", 2)
+    );
 }
 
 #[test]
@@ -81,7 +96,10 @@ fn a_record_from_before_the_setting_does_not_replay_the_header() {
     let mut old = Proxy::new(&memory, &configuration(&json!({}), &json!({})));
     let id = old.post("k", "b");
     old.respond_with(id, 201, &[(CONTROL, "ttl=600")], "it");
-    let mut new = Proxy::new(&memory, &configuration(&json!({}), &json!({"control": {"header": CONTROL}})));
+    let mut new = Proxy::new(
+        &memory,
+        &configuration(&json!({}), &json!({"control": {"header": CONTROL}})),
+    );
     for (proxy, line) in [(&mut old, Some("ttl=600")), (&mut new, None)] {
         let again = proxy.post("k", "b");
         assert_eq!(proxy.outcome(again), "replayed 201 it");
@@ -91,7 +109,11 @@ fn a_record_from_before_the_setting_does_not_replay_the_header() {
 
 #[test]
 fn in_shadow_mode_the_setting_changes_no_count_of_a_response_that_overtakes_its_request() {
-    let counts = [json!({"mode": "shadow"}), json!({"mode": "shadow", "control": {}})].map(|rule| {
+    let counts = [
+        json!({"mode": "shadow"}),
+        json!({"mode": "shadow", "control": {}}),
+    ]
+    .map(|rule| {
         let mut proxy = crate::with_rule(rule);
         let id = proxy.begin(&Request::post("k", ""));
         proxy.response_head(id, 201, &[], false);

@@ -19,7 +19,8 @@ fn a_record_lives_as_long_as_asked_within_the_limits_of_its_rule() {
         (201, 999_999_999_999_999_u64, Some("2h"), 7_200),
         (201, 0, None, 120),
     ] {
-        let mut rule = json!({"record_ttl": "1h", "failed_ttl": "10m", "control": {"header": CONTROL}});
+        let mut rule =
+            json!({"record_ttl": "1h", "failed_ttl": "10m", "control": {"header": CONTROL}});
         if let Some(max_ttl) = max_ttl {
             rule["control"]["max_ttl"] = json!(max_ttl);
         }
@@ -27,11 +28,21 @@ fn a_record_lives_as_long_as_asked_within_the_limits_of_its_rule() {
             let control = format!("ttl={asked}");
             setup.execute(status, &control);
             setup.skip(seconds - 1);
-            setup.assert_retry(if status == 201 { "replayed 201 it" } else { "424 failed" }, &control);
+            setup.assert_retry(
+                if status == 201 {
+                    "replayed 201 it"
+                } else {
+                    "424 failed"
+                },
+                &control,
+            );
             setup.skip(2);
             setup.assert_retry("runs", &control);
             let overruled = usize::from(asked != seconds);
-            assert_eq!(setup.proxy.count(Counter::ControlOverruled), overruled as u64);
+            assert_eq!(
+                setup.proxy.count(Counter::ControlOverruled),
+                overruled as u64
+            );
             assert_eq!(setup.warnings().len(), overruled);
         }
     }
@@ -41,8 +52,12 @@ fn a_record_lives_as_long_as_asked_within_the_limits_of_its_rule() {
 fn an_unknown_outcome_lives_as_long_as_the_rule_says() {
     let mut setup = Setup::inline(&json!({}));
     let id = setup.post();
-    setup.proxy.response_head(id, 201, &[(CONTROL, "ttl=120")], false);
-    setup.proxy.cut(id, "upstream_reset_after_response_started{remote_reset}", 0);
+    setup
+        .proxy
+        .response_head(id, 201, &[(CONTROL, "ttl=120")], false);
+    setup
+        .proxy
+        .cut(id, "upstream_reset_after_response_started{remote_reset}", 0);
     setup.skip(600);
     setup.assert_retry("424 failed", "");
 }
@@ -50,14 +65,19 @@ fn an_unknown_outcome_lives_as_long_as_the_rule_says() {
 #[test]
 fn a_longer_life_outlasts_the_outbox_and_its_worker() {
     let control = json!({"header": CONTROL, "max_ttl": "1h"});
-    let rule = json!({"lock_ttl": "1s", "record_ttl": "2s", "failed_ttl": "2s", "control": control});
+    let rule =
+        json!({"lock_ttl": "1s", "record_ttl": "2s", "failed_ttl": "2s", "control": control});
     for (status, retry) in [(201, "replayed 201 it"), (500, "424 failed")] {
         let mut old = Setup::inline(&rule);
         let id = old.post();
         old.proxy.shared_data().die_at(0);
         old.respond(id, status, &[(CONTROL, "ttl=600")], "it");
         old.proxy.pass(SECOND * 5);
-        assert_eq!(old.proxy.gauge(Gauge::Outbox), 1, "the write outlives the rule's record_ttl");
+        assert_eq!(
+            old.proxy.gauge(Gauge::Outbox),
+            1,
+            "the write outlives the rule's record_ttl"
+        );
         old.proxy.shared_data().reset();
         old.proxy.end();
         let mut new = old.proxy.another();
@@ -65,7 +85,10 @@ fn a_longer_life_outlasts_the_outbox_and_its_worker() {
         new.memory.pass(SECOND * 580);
         assert_eq!((new.retry("b").as_str(), new.executions.len()), (retry, 0));
         new.memory.pass(SECOND * 30);
-        assert_eq!((new.retry("b").as_str(), new.executions.len()), ("forwarded", 1));
+        assert_eq!(
+            (new.retry("b").as_str(), new.executions.len()),
+            ("forwarded", 1)
+        );
     }
 }
 
@@ -82,7 +105,10 @@ fn a_response_takes_its_room_in_redis_for_as_long_as_it_lives() {
             setup.respond(id, 201, &[(CONTROL, control)], &body);
             setup.proxy.count(Counter::Tombstones) == before
         };
-        assert!((0..20).any(|key| !is_kept(&mut setup, &key.to_string())), "the room is used up");
+        assert!(
+            (0..20).any(|key| !is_kept(&mut setup, &key.to_string())),
+            "the room is used up"
+        );
         setup.skip(pause);
         assert_eq!(is_kept(&mut setup, "later"), has_room, "{control}");
     }

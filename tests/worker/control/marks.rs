@@ -20,14 +20,20 @@ fn a_client_cannot_set_the_mark_through_a_service_that_echoes_headers() {
             Some(callout) => callout.lines.first(MARK).is_some(),
             None => setup.proxy.forwarded[&id].line(MARK).is_some(),
         };
-        setup.respond(id, 500, has_arrived.then_some((MARK, "true")).as_slice(), "it");
+        setup.respond(
+            id,
+            500,
+            has_arrived.then_some((MARK, "true")).as_slice(),
+            "it",
+        );
         setup.assert_retry("424 failed", "");
     }
 }
 
 #[test]
 fn the_mark_in_an_inner_filters_refusal_releases_nothing_whatever_its_key() {
-    let detached = json!({"execution": "detached", "execute_timeout": "10s", "on_unknown": "release"});
+    let detached =
+        json!({"execution": "detached", "execute_timeout": "10s", "on_unknown": "release"});
     let whole = configuration(&json!({"execute_cluster": "execute"}), &detached);
     let mut inner = Proxy::new(&Memory::default(), &whole);
     let refused = inner.post("another", "b");

@@ -43,7 +43,12 @@ impl Setup {
             whole["rules"][0]["execution"] = json!(execution);
             whole["rules"][0]["execute_timeout"] = json!("10s");
         }
-        Self { proxy: Proxy::new(&Memory::default(), &whole), redis: Redis::default(), answered: 0, name }
+        Self {
+            proxy: Proxy::new(&Memory::default(), &whole),
+            redis: Redis::default(),
+            answered: 0,
+            name,
+        }
     }
 
     fn inline(rule: &Value) -> Self {
@@ -52,7 +57,9 @@ impl Setup {
 
     fn each(rule: &Value) -> impl Iterator<Item = Self> {
         let stores = [json!({}), json!({"store": redis()})];
-        stores.into_iter().flat_map(|top| EXECUTIONS.map(|kind| Self::new(top.clone(), kind, rule)))
+        stores
+            .into_iter()
+            .flat_map(|top| EXECUTIONS.map(|kind| Self::new(top.clone(), kind, rule)))
     }
 
     fn send(&mut self, request: &Request) -> StreamId {
@@ -76,7 +83,13 @@ impl Setup {
     }
 
     /// Ends a detached execution with the details and the attempts that its listener reports.
-    fn answer_callout(&mut self, report: (&str, &str), status: u16, lines: &[(&str, &str)], body: &str) {
+    fn answer_callout(
+        &mut self,
+        report: (&str, &str),
+        status: u16,
+        lines: &[(&str, &str)],
+        body: &str,
+    ) {
         let status = status.to_string();
         let head = [
             (":status", status.as_str()),
@@ -91,7 +104,12 @@ impl Setup {
     fn execute(&mut self, status: u16, control: &str) -> StreamId {
         let id = self.post();
         self.respond(id, status, &[(CONTROL, control)], "it");
-        assert_eq!(self.proxy.outcome(id), format!("{status} it"), "{}", self.name);
+        assert_eq!(
+            self.proxy.outcome(id),
+            format!("{status} it"),
+            "{}",
+            self.name
+        );
         id
     }
 
@@ -104,9 +122,18 @@ impl Setup {
     fn assert_retry(&mut self, expected: &str, case: &str) -> StreamId {
         let id = self.post();
         let outcome = self.proxy.outcome(id);
-        let found = if matches!(outcome.as_str(), "held" | "forwarded") { "runs" } else { &outcome };
+        let found = if matches!(outcome.as_str(), "held" | "forwarded") {
+            "runs"
+        } else {
+            &outcome
+        };
         let runs = if expected == "runs" { 2 } else { 1 };
-        assert_eq!((found, self.runs()), (expected, runs), "{case}: {}", self.name);
+        assert_eq!(
+            (found, self.runs()),
+            (expected, runs),
+            "{case}: {}",
+            self.name
+        );
         id
     }
 
@@ -117,6 +144,8 @@ impl Setup {
 
     fn warnings(&mut self) -> Vec<String> {
         let all = self.proxy.host().warnings.iter();
-        all.filter(|line| line.contains("control header")).cloned().collect()
+        all.filter(|line| line.contains("control header"))
+            .cloned()
+            .collect()
     }
 }

@@ -6,8 +6,7 @@ use serde_json::json;
 use super::{CONTROL, Setup};
 
 const SHOULD_RETRY: &str = "stripe-should-retry";
-const LOST: &str =
-    "upstream connect error or disconnect/reset before headers. reset reason: connection termination";
+const LOST: &str = "upstream connect error or disconnect/reset before headers. reset reason: connection termination";
 
 #[test]
 fn the_stated_outcome_wins_over_the_status_lists_and_on_failure() {
@@ -17,7 +16,12 @@ fn the_stated_outcome_wins_over_the_status_lists_and_on_failure() {
         (500, "outcome=complete", "release", "replayed 500 it"),
         (503, "outcome=complete", "retain", "replayed 503 it"),
         (307, "outcome=complete", "retain", "replayed 307 it"),
-        (500, "outcome=complete, response=omit", "retain", "409 response-not-kept"),
+        (
+            500,
+            "outcome=complete, response=omit",
+            "retain",
+            "409 response-not-kept",
+        ),
         (201, "response=omit", "retain", "409 response-not-kept"),
         (500, "response=omit", "retain", "424 failed"),
         (200, "outcome=fail", "release", "424 failed"),
@@ -29,8 +33,14 @@ fn the_stated_outcome_wins_over_the_status_lists_and_on_failure() {
             let first = setup.execute(status, control);
             setup.assert_retry(retry, control);
             let is_released = control == "outcome=release";
-            assert_eq!(setup.proxy.count(Counter::ReleasedHeader), u64::from(is_released));
-            assert_eq!(setup.proxy.log(first).starts_with("released.header "), is_released);
+            assert_eq!(
+                setup.proxy.count(Counter::ReleasedHeader),
+                u64::from(is_released)
+            );
+            assert_eq!(
+                setup.proxy.log(first).starts_with("released.header "),
+                is_released
+            );
             assert_eq!(setup.warnings(), [""; 0]);
         }
     }
@@ -39,11 +49,22 @@ fn the_stated_outcome_wins_over_the_status_lists_and_on_failure() {
 #[test]
 fn a_success_is_released_only_with_consent() {
     for (consent, retry) in [(false, "replayed 200 it"), (true, "runs")] {
-        for mut setup in Setup::each(&json!({"control": {"header": CONTROL, "release_success": consent}})) {
+        for mut setup in
+            Setup::each(&json!({"control": {"header": CONTROL, "release_success": consent}}))
+        {
             setup.execute(200, "outcome=release");
             setup.assert_retry(retry, "");
-            assert_eq!(setup.proxy.count(Counter::ControlOverruled), u64::from(!consent));
-            assert_eq!(setup.warnings().concat().contains("control.release_success"), !consent);
+            assert_eq!(
+                setup.proxy.count(Counter::ControlOverruled),
+                u64::from(!consent)
+            );
+            assert_eq!(
+                setup
+                    .warnings()
+                    .concat()
+                    .contains("control.release_success"),
+                !consent
+            );
         }
     }
 }
@@ -52,11 +73,21 @@ fn a_success_is_released_only_with_consent() {
 fn a_malformed_header_is_ignored_as_a_whole_and_logged_without_its_value() {
     for mut setup in Setup::each(&json!({})) {
         let id = setup.post();
-        setup.respond(id, 500, &[(CONTROL, "outcome=release"), (CONTROL, "ttl=secret")], "it");
+        setup.respond(
+            id,
+            500,
+            &[(CONTROL, "outcome=release"), (CONTROL, "ttl=secret")],
+            "it",
+        );
         setup.assert_retry("424 failed", "");
         assert_eq!(setup.proxy.count(Counter::ControlMalformed), 1);
-        let [warning] = &setup.warnings()[..] else { panic!("{:?}", setup.warnings()) };
-        assert!(warning.ends_with("rule payments") && !warning.contains("secret"), "{warning}");
+        let [warning] = &setup.warnings()[..] else {
+            panic!("{:?}", setup.warnings())
+        };
+        assert!(
+            warning.ends_with("rule payments") && !warning.contains("secret"),
+            "{warning}"
+        );
     }
 }
 
@@ -64,9 +95,17 @@ fn a_malformed_header_is_ignored_as_a_whole_and_logged_without_its_value() {
 fn a_rule_without_the_setting_neither_obeys_nor_removes_the_header() {
     let mut proxy = crate::proxy();
     let id = proxy.post("k", "b");
-    proxy.respond_with(id, 500, &[(CONTROL, "outcome=release"), (SHOULD_RETRY, "true")], "it");
+    proxy.respond_with(
+        id,
+        500,
+        &[(CONTROL, "outcome=release"), (SHOULD_RETRY, "true")],
+        "it",
+    );
     assert_eq!(proxy.received[&id].line(CONTROL), Some("outcome=release"));
-    assert_eq!((proxy.retry("b").as_str(), proxy.executions.len()), ("424 failed", 1));
+    assert_eq!(
+        (proxy.retry("b").as_str(), proxy.executions.len()),
+        ("424 failed", 1)
+    );
 }
 
 #[test]
@@ -80,13 +119,20 @@ fn the_mark_of_not_processed_releases_all_but_a_success_and_reaches_the_client()
         (200, &[mark], "replayed 200 it"),
         (409, &[(SHOULD_RETRY, "false")], "replayed 409 it"),
         (409, &[mark, (SHOULD_RETRY, "false")], "replayed 409 it"),
-        (409, &[mark, (CONTROL, "outcome=complete")], "replayed 409 it"),
+        (
+            409,
+            &[mark, (CONTROL, "outcome=complete")],
+            "replayed 409 it",
+        ),
         (409, &[mark, (CONTROL, "outcome=fail")], "424 failed"),
     ] {
         for mut setup in Setup::each(&rule) {
             let id = setup.post();
             setup.respond(id, status, lines, "it");
-            assert_eq!(setup.proxy.received[&id].line(SHOULD_RETRY), Some(lines[0].1));
+            assert_eq!(
+                setup.proxy.received[&id].line(SHOULD_RETRY),
+                Some(lines[0].1)
+            );
             setup.assert_retry(retry, &format!("{status} {lines:?}"));
         }
     }
@@ -127,8 +173,13 @@ fn the_refusal_of_an_inner_filter_is_not_the_services_word() {
     inner.execute(500, "no");
     let refused = inner.post("k", "b");
     let text = |bytes| std::str::from_utf8(bytes).unwrap();
-    let lines = inner.received[&refused].lines.iter().map(|(name, value)| (text(name), text(value)));
-    let marks: Vec<_> = lines.filter(|(name, _)| name.starts_with("x-idempotency-")).collect();
+    let lines = inner.received[&refused]
+        .lines
+        .iter()
+        .map(|(name, value)| (text(name), text(value)));
+    let marks: Vec<_> = lines
+        .filter(|(name, _)| name.starts_with("x-idempotency-"))
+        .collect();
     for control in ["outcome=release", "outcome=complete", "("] {
         for mut setup in Setup::each(&json!({})) {
             let id = setup.post();
@@ -142,7 +193,10 @@ fn the_refusal_of_an_inner_filter_is_not_the_services_word() {
 #[test]
 fn a_release_counts_only_from_the_service_and_at_its_only_attempt() {
     let rule = json!({"control": {"header": CONTROL, "release_success": true}});
-    let lines = [(CONTROL, "outcome=release"), ("x-envoy-upstream-service-time", "3")];
+    let lines = [
+        (CONTROL, "outcome=release"),
+        ("x-envoy-upstream-service-time", "3"),
+    ];
     for (details, attempts, status, retry) in [
         ("via_upstream", 1, 200, "runs"),
         ("via_upstream", 2, 200, "424 failed"),
@@ -152,7 +206,9 @@ fn a_release_counts_only_from_the_service_and_at_its_only_attempt() {
     ] {
         let mut inline = Setup::inline(&rule);
         let id = inline.post();
-        inline.proxy.begin_response(id, (details, Some(attempts)), status, &lines, true);
+        inline
+            .proxy
+            .begin_response(id, (details, Some(attempts)), status, &lines, true);
         let mut detached = Setup::new(json!({}), "detached", &rule);
         detached.post();
         detached.answer_callout((details, &attempts.to_string()), status, &lines, "");
@@ -171,12 +227,16 @@ fn a_stated_outcome_stands_if_the_body_is_cut_off() {
         (200, "outcome=fail", "424 failed"),
         (500, "outcome=release", "runs"),
     ] {
-        for details in ["downstream_remote_disconnect", "upstream_reset_after_response_started{remote_reset}"]
-        {
+        for details in [
+            "downstream_remote_disconnect",
+            "upstream_reset_after_response_started{remote_reset}",
+        ] {
             let on_unknown = if retry == "runs" { "retain" } else { "release" };
             let mut setup = Setup::inline(&json!({"on_unknown": on_unknown}));
             let id = setup.post();
-            setup.proxy.response_head(id, status, &[(CONTROL, control)], false);
+            setup
+                .proxy
+                .response_head(id, status, &[(CONTROL, control)], false);
             setup.proxy.response_body(id, "half", false);
             setup.proxy.cut(id, details, 0);
             setup.assert_retry(retry, &format!("{control} {details}"));
@@ -188,7 +248,12 @@ fn a_stated_outcome_stands_if_the_body_is_cut_off() {
 fn a_release_that_is_cut_off_before_it_can_show_its_sender_is_unknown() {
     let mut setup = Setup::inline(&json!({}));
     let id = setup.post();
-    setup.proxy.response_head(id, 504, &[(CONTROL, "outcome=release"), ("server", "envoy")], false);
+    setup.proxy.response_head(
+        id,
+        504,
+        &[(CONTROL, "outcome=release"), ("server", "envoy")],
+        false,
+    );
     setup.proxy.disconnect(id);
     setup.assert_retry("424 failed", "");
 }

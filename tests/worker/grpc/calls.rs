@@ -30,9 +30,15 @@ pub(super) fn executions(proxy: &mut Proxy) -> usize {
 }
 
 /// Sends the head and these parts of a body, without its end.
-fn open<'a>(proxy: &mut Proxy, request: &Request, parts: impl IntoIterator<Item = &'a [u8]>) -> StreamId {
+fn open<'a>(
+    proxy: &mut Proxy,
+    request: &Request,
+    parts: impl IntoIterator<Item = &'a [u8]>,
+) -> StreamId {
     let id = proxy.begin(request);
-    parts.into_iter().for_each(|part| proxy.request_body(id, part, false));
+    parts
+        .into_iter()
+        .for_each(|part| proxy.request_body(id, part, false));
     id
 }
 
@@ -42,8 +48,14 @@ fn call() -> Request {
 
 /// The gRPC status and the kind of a refusal, or `held` or `forwarded`.
 pub(super) fn verdict(proxy: &Proxy, id: StreamId) -> String {
-    let Some(response) = proxy.received.get(&id) else { return proxy.outcome(id) };
-    format!("{} {}", response.grpc_status().unwrap(), response.line("x-idempotency-refusal").unwrap())
+    let Some(response) = proxy.received.get(&id) else {
+        return proxy.outcome(id);
+    };
+    format!(
+        "{} {}",
+        response.grpc_status().unwrap(),
+        response.line("x-idempotency-refusal").unwrap()
+    )
 }
 
 #[track_caller]
@@ -61,15 +73,26 @@ fn a_unary_call_runs_once_however_its_body_is_cut_and_ended() {
             let (last, parts) = (body.chunks(size).last().unwrap(), body.chunks(size).count());
             let first = open(&mut proxy, &call(), body.chunks(size).take(parts - 1));
             proxy.request_body(first, last, true);
-            let [empty_end, trailers] = [(); 2].map(|()| open(&mut proxy, &call(), body.chunks(size)));
+            let [empty_end, trailers] =
+                [(); 2].map(|()| open(&mut proxy, &call(), body.chunks(size)));
             proxy.request_body(empty_end, "", true);
             proxy.request_trailers(trailers, &[("checksum", "1")]);
-            assert_eq!([empty_end, trailers].map(|id| verdict(&proxy, id)), ["14 in-flight"; 2]);
+            assert_eq!(
+                [empty_end, trailers].map(|id| verdict(&proxy, id)),
+                ["14 in-flight"; 2]
+            );
             assert!(size == 1 || verdict(&proxy, first) == "14 in-flight");
         }
         assert_eq!(executions(&mut proxy), 1);
-        let sent = proxy.host().callouts.first().map(|callout| callout.body.clone());
-        assert_eq!(sent.unwrap_or_else(|| proxy.forwarded[&proxy.executions[0]].body.clone()), body);
+        let sent = proxy
+            .host()
+            .callouts
+            .first()
+            .map(|callout| callout.body.clone());
+        assert_eq!(
+            sent.unwrap_or_else(|| proxy.forwarded[&proxy.executions[0]].body.clone()),
+            body
+        );
     }
 }
 
@@ -111,9 +134,13 @@ fn a_call_may_stay_open_for_a_second_after_its_whole_message() {
 fn body_timeout_applies_until_the_message_is_whole() {
     let body = grpc_frame("a");
     for mut proxy in proxies(json!({"body_timeout": "2s", "grpc_end_timeout": "5s"})) {
-        let [silent, cut, whole] = [0, 5, 6].map(|size| open(&mut proxy, &call(), body[..size].chunks(6)));
+        let [silent, cut, whole] =
+            [0, 5, 6].map(|size| open(&mut proxy, &call(), body[..size].chunks(6)));
         proxy.pass(3 * SECOND);
-        assert_eq!([silent, cut].map(|id| verdict(&proxy, id)), ["14 body-timeout"; 2]);
+        assert_eq!(
+            [silent, cut].map(|id| verdict(&proxy, id)),
+            ["14 body-timeout"; 2]
+        );
         proxy.request_body(whole, "", true);
         assert_eq!(proxy.executions, [whole]);
     }
@@ -124,7 +151,9 @@ fn a_reader_is_asked_for_the_start_of_calls_only() {
     let [_, mut proxy] = proxies(json!({}));
     let words = [call(), Request::post("k", "")].map(|request| {
         let id = proxy.begin(&request);
-        let ask = idempotency::worker::host::Host::attribute(proxy.host(), id, &[STATE]).unwrap().unwrap();
+        let ask = idempotency::worker::host::Host::attribute(proxy.host(), id, &[STATE])
+            .unwrap()
+            .unwrap();
         ask.split(|byte| *byte == b' ').count()
     });
     assert_eq!(words, [7, 6]);
@@ -145,9 +174,14 @@ fn a_body_that_is_not_one_whole_message_is_refused() {
             proxy.request_body(whole, body, true);
             let in_parts = open(&mut proxy, &call(), body.chunks(2));
             proxy.request_trailers(in_parts, &[("checksum", "1")]);
-            assert_eq!([whole, in_parts].map(|id| verdict(&proxy, id)), [expected; 2], "{body:?}");
+            assert_eq!(
+                [whole, in_parts].map(|id| verdict(&proxy, id)),
+                [expected; 2],
+                "{body:?}"
+            );
         }
-        let head_only = proxy.send(&Request::post("k", "").with("content-type", "application/grpc"));
+        let head_only =
+            proxy.send(&Request::post("k", "").with("content-type", "application/grpc"));
         assert_not_unary(&proxy, head_only, "no message");
         assert_eq!(executions(&mut proxy), 0);
     }
@@ -156,8 +190,12 @@ fn a_body_that_is_not_one_whole_message_is_refused() {
 #[test]
 fn an_announced_length_over_the_limit_is_refused_at_once() {
     for mut proxy in proxies(json!({"max_request_body_bytes": 1024})) {
-        let ids = [1019, 1020].map(|size| open(&mut proxy, &call(), [&grpc_frame(vec![0; size])[..5]]));
-        assert_eq!(ids.map(|id| verdict(&proxy, id)), ["held", "8 payload-too-large"]);
+        let ids =
+            [1019, 1020].map(|size| open(&mut proxy, &call(), [&grpc_frame(vec![0; size])[..5]]));
+        assert_eq!(
+            ids.map(|id| verdict(&proxy, id)),
+            ["held", "8 payload-too-large"]
+        );
         assert_eq!(executions(&mut proxy), 0);
     }
 }
@@ -165,10 +203,17 @@ fn an_announced_length_over_the_limit_is_refused_at_once() {
 #[test]
 fn a_stream_without_a_key_passes_untouched_if_the_rule_says_so() {
     let from = json!([{"header": "idempotency-key"}, {"body": "/id"}]);
-    let rules = [json!({"missing_key": "pass"}), json!({"missing_key": "pass", "key": {"from": from}})];
+    let rules = [
+        json!({"missing_key": "pass"}),
+        json!({"missing_key": "pass", "key": {"from": from}}),
+    ];
     for mut proxy in rules.into_iter().flat_map(proxies) {
         let message = grpc_frame("a");
-        let id = open(&mut proxy, &call().without("idempotency-key"), [&message[..]; 2]);
+        let id = open(
+            &mut proxy,
+            &call().without("idempotency-key"),
+            [&message[..]; 2],
+        );
         proxy.pass(60 * SECOND);
         assert_eq!(
             (verdict(&proxy, id), &proxy.forwarded[&id].body),
@@ -183,7 +228,11 @@ fn a_stream_without_a_key_passes_untouched_if_the_rule_says_so() {
 #[test]
 fn grpc_web_is_refused_unless_envoy_has_converted_it() {
     let [mut proxy, _] = proxies(json!({}));
-    for kind in ["application/grpc-web", "application/grpc-web+proto", "Application/GRPC-Web-Text"] {
+    for kind in [
+        "application/grpc-web",
+        "application/grpc-web+proto",
+        "Application/GRPC-Web-Text",
+    ] {
         let id = proxy.send(&call().with("content-type", kind));
         assert_not_unary(&proxy, id, "grpc_web filter");
     }
@@ -194,8 +243,13 @@ fn grpc_web_is_refused_unless_envoy_has_converted_it() {
 #[test]
 fn a_client_cannot_make_envoy_retry_its_call() {
     let [mut proxy, _] = proxies(json!({}));
-    let id = proxy.send(&call().with("x-envoy-retry-grpc-on", "unavailable").with("grpc-timeout", "1S"));
-    let lines = ["x-envoy-retry-grpc-on", "grpc-timeout"].map(|name| proxy.forwarded[&id].line(name));
+    let id = proxy.send(
+        &call()
+            .with("x-envoy-retry-grpc-on", "unavailable")
+            .with("grpc-timeout", "1S"),
+    );
+    let lines =
+        ["x-envoy-retry-grpc-on", "grpc-timeout"].map(|name| proxy.forwarded[&id].line(name));
     assert_eq!(lines, [None, Some("1S")]);
 }
 
@@ -212,7 +266,11 @@ fn shadow_mode_counts_the_calls_that_would_be_refused_and_passes_them() {
             let id = open(&mut proxy, &call(), message[..size].chunks(2));
             proxy.request_body(id, "", true);
         }
-        let counters = [Counter::ShadowRejected, Counter::ShadowExecuted, Counter::ShadowConflicts];
+        let counters = [
+            Counter::ShadowRejected,
+            Counter::ShadowExecuted,
+            Counter::ShadowConflicts,
+        ];
         assert_eq!(counters.map(|counter| proxy.count(counter)), [3, 1, 1]);
         assert_eq!((proxy.executions.len(), proxy.received.len()), (5, 0));
     }

@@ -27,9 +27,18 @@ fn call() -> Request {
 fn assert_replay(proxy: &Proxy, id: StreamId, message: &[u8]) {
     let retry = &proxy.received[&id];
     assert!(retry.is_whole && retry.body == grpc_frame(message));
-    assert_eq!((retry.line("idempotent-replayed"), retry.grpc_status()), (Some("true"), Some(0)));
-    for name in [NEEDS_BODY, "x-idempotency-refusal", "grpc-status", "grpc-message", "content-length", "link"]
-    {
+    assert_eq!(
+        (retry.line("idempotent-replayed"), retry.grpc_status()),
+        (Some("true"), Some(0))
+    );
+    for name in [
+        NEEDS_BODY,
+        "x-idempotency-refusal",
+        "grpc-status",
+        "grpc-message",
+        "content-length",
+        "link",
+    ] {
         assert_eq!(retry.line(name), None, "{name}");
     }
     assert_eq!(proxy.executions.len(), 1);
@@ -38,11 +47,17 @@ fn assert_replay(proxy: &Proxy, id: StreamId, message: &[u8]) {
 #[test]
 fn messages_beyond_envoys_buffer_are_replayed() {
     let message = vec![7; 100_000];
-    for (top, rule) in [(json!({}), json!({"control": {}})), (json!({"body_from": "reader"}), json!({}))] {
+    for (top, rule) in [
+        (json!({}), json!({"control": {}})),
+        (json!({"body_from": "reader"}), json!({})),
+    ] {
         let mut proxy = after_call(top, rule, &message);
         let retry = proxy.send(&call());
         assert_replay(&proxy, retry, &message);
-        assert_eq!([Counter::Replayed, Counter::NotKeptReplies].map(|counter| proxy.count(counter)), [1, 0]);
+        assert_eq!(
+            [Counter::Replayed, Counter::NotKeptReplies].map(|counter| proxy.count(counter)),
+            [1, 0]
+        );
         assert!(proxy.log(retry).starts_with("replayed "));
     }
 }
@@ -54,11 +69,24 @@ fn without_lua_the_client_gets_the_fallback_and_nothing_claims_a_replay() {
     let retry = proxy.send(&call());
     assert_eq!(proxy.outcome(retry), "200 response-not-kept");
     let answer = &proxy.received[&retry];
-    assert_eq!((answer.grpc_status(), answer.line(NEEDS_BODY)), (Some(6), None));
-    let counters = [Counter::Replayed, Counter::NotKeptReplies, Counter::ReplayNeedsLua];
+    assert_eq!(
+        (answer.grpc_status(), answer.line(NEEDS_BODY)),
+        (Some(6), None)
+    );
+    let counters = [
+        Counter::Replayed,
+        Counter::NotKeptReplies,
+        Counter::ReplayNeedsLua,
+    ];
     assert_eq!(counters.map(|counter| proxy.count(counter)), [0, 1, 1]);
     assert!(proxy.log(retry).starts_with("response_not_kept "));
-    assert!(proxy.host().warnings.iter().any(|warning| warning.contains("Lua")));
+    assert!(
+        proxy
+            .host()
+            .warnings
+            .iter()
+            .any(|warning| warning.contains("Lua"))
+    );
 
     let web = proxy.send(&call().through_grpc_web());
     assert_replay(&proxy, web, b"paid");
@@ -75,7 +103,10 @@ fn the_marker_of_a_client_or_a_service_goes_nowhere() {
     let retry = proxy.send(&call());
     for id in [first, retry] {
         assert_eq!(
-            (proxy.received[&id].line(NEEDS_BODY), proxy.received[&id].grpc_status()),
+            (
+                proxy.received[&id].line(NEEDS_BODY),
+                proxy.received[&id].grpc_status()
+            ),
             (None, Some(5))
         );
     }
@@ -86,7 +117,9 @@ fn the_marker_of_a_client_or_a_service_goes_nowhere() {
 fn a_burst_is_resumed_in_parts_and_clients_may_leave_meanwhile() {
     let mut proxy = after_call(json!({}), json!({}), b"paid");
     proxy.host().refused.push(Call::Wake);
-    let (gone, stay): (Vec<_>, Vec<_>) = (0..900).map(|_| proxy.send(&call())).partition(|id| id.0 % 3 == 0);
+    let (gone, stay): (Vec<_>, Vec<_>) = (0..900)
+        .map(|_| proxy.send(&call()))
+        .partition(|id| id.0 % 3 == 0);
     gone.iter().step_by(2).for_each(|id| proxy.disconnect(*id));
     // Without wakes, a tick resumes the first heads, whose bodies then pause.
     proxy.pass(SECOND);
@@ -98,7 +131,8 @@ fn a_burst_is_resumed_in_parts_and_clients_may_leave_meanwhile() {
     }
     proxy.host().refused.clear();
     proxy.pass(SECOND);
-    stay.into_iter().for_each(|id| assert_replay(&proxy, id, b"paid"));
+    stay.into_iter()
+        .for_each(|id| assert_replay(&proxy, id, b"paid"));
     assert_eq!(proxy.worker.exchanges(), 0);
 }
 
@@ -111,7 +145,10 @@ fn waiting_messages_have_a_budget_of_which_no_caller_gets_all() {
     proxy.respond_grpc(first, "paid");
     proxy.host().refused.push(Call::Wake);
     let retries: Vec<_> = (0..50).map(|_| proxy.send(&call())).collect();
-    assert_eq!([0, 49].map(|at| proxy.outcome(retries[at])), ["held", "200 store-unavailable"]);
+    assert_eq!(
+        [0, 49].map(|at| proxy.outcome(retries[at])),
+        ["held", "200 store-unavailable"]
+    );
     let refused = &proxy.received[&retries[49]];
     assert_eq!(refused.grpc_status(), Some(14));
     assert!(!refused.line("grpc-message").unwrap().contains("executed"));
@@ -121,21 +158,37 @@ fn waiting_messages_have_a_budget_of_which_no_caller_gets_all() {
     proxy.host().refused.clear();
     proxy.pass(SECOND);
     let again = proxy.send(&call());
-    assert_eq!([retries[0], of_bob, again].map(|id| proxy.received[&id].grpc_status()), [Some(0); 3]);
+    assert_eq!(
+        [retries[0], of_bob, again].map(|id| proxy.received[&id].grpc_status()),
+        [Some(0); 3]
+    );
     assert_eq!(proxy.executions.len(), 2);
 }
 
 #[test]
 fn a_replay_that_the_host_refuses_in_part_is_broken_off() {
     let calls = [Call::Change, Call::ReplaceBody, Call::AddTrailers];
-    for (refused, adds_trailers) in calls.into_iter().flat_map(|call| [(call, false), (call, true)]) {
+    for (refused, adds_trailers) in calls
+        .into_iter()
+        .flat_map(|call| [(call, false), (call, true)])
+    {
         let mut proxy = after_call(json!({}), json!({}), b"paid");
         proxy.host().chain.adds_trailers = adds_trailers;
         proxy.host().refused.push(refused);
         let retry = proxy.send(&call());
         assert!(!proxy.is_open(retry), "{refused:?}");
-        assert!(proxy.received.get(&retry).is_none_or(|answer| !answer.is_whole), "{refused:?}");
-        assert_eq!((proxy.count(Counter::HostErrors), proxy.executions.len()), (1, 1), "{refused:?}");
+        assert!(
+            proxy
+                .received
+                .get(&retry)
+                .is_none_or(|answer| !answer.is_whole),
+            "{refused:?}"
+        );
+        assert_eq!(
+            (proxy.count(Counter::HostErrors), proxy.executions.len()),
+            (1, 1),
+            "{refused:?}"
+        );
     }
 }
 
@@ -143,7 +196,10 @@ fn a_replay_that_the_host_refuses_in_part_is_broken_off() {
 fn a_replay_with_trailers_waits_for_the_end_of_an_upload() {
     let rule = json!({"max_request_body_bytes": "unlimited", "fingerprint": {"body": false}});
     let mut proxy = crate::with_rule(rule);
-    let (body, upload) = (vec![7; 100_000], Request::post("k", "").with("content-length", "100000"));
+    let (body, upload) = (
+        vec![7; 100_000],
+        Request::post("k", "").with("content-length", "100000"),
+    );
     let first = proxy.begin(&upload);
     proxy.request_body(first, &body, true);
     proxy.respond_with_trailers(first, 201, &[], &body, &[("x-sum", "1")]);
@@ -154,7 +210,11 @@ fn a_replay_with_trailers_waits_for_the_end_of_an_upload() {
     let answer = &proxy.received[&retry];
     assert!(answer.is_whole && answer.body == body);
     assert_eq!(
-        (answer.status, answer.trailer("x-sum"), answer.line("content-length")),
+        (
+            answer.status,
+            answer.trailer("x-sum"),
+            answer.line("content-length")
+        ),
         (201, Some("1"), None)
     );
     assert_eq!(proxy.executions, [first]);
@@ -165,10 +225,18 @@ fn local_reply_config_gives_no_message_to_a_status_that_had_none() {
     let mut proxy = crate::with_rule(json!({"grpc": "protect"}));
     proxy.host().chain.formatted_message = Some(r#"{"error":""}"#);
     let first = proxy.send(&call());
-    proxy.respond_with(first, 200, &[("content-type", "application/grpc"), ("grpc-status", "5")], "");
+    proxy.respond_with(
+        first,
+        200,
+        &[("content-type", "application/grpc"), ("grpc-status", "5")],
+        "",
+    );
     let retry = proxy.send(&call());
     let answer = &proxy.received[&retry];
-    assert_eq!((answer.grpc_status(), answer.line("grpc-message")), (Some(5), None));
+    assert_eq!(
+        (answer.grpc_status(), answer.line("grpc-message")),
+        (Some(5), None)
+    );
     assert_eq!(proxy.executions, [first]);
 }
 
@@ -186,8 +254,18 @@ fn a_replay_that_only_envoy_takes_for_grpc_stays_as_envoy_makes_it() {
     proxy.host().chain.hides_grpc = true;
     let retry = proxy.post("k", "pay");
     let answer = &proxy.received[&retry];
-    assert_eq!(answer.lines.lines("grpc-status").collect::<Vec<_>>(), [b"2"]);
-    assert_eq!((answer.status, answer.line("grpc-message"), proxy.executions.len()), (200, Some("made"), 1));
+    assert_eq!(
+        answer.lines.lines("grpc-status").collect::<Vec<_>>(),
+        [b"2"]
+    );
+    assert_eq!(
+        (
+            answer.status,
+            answer.line("grpc-message"),
+            proxy.executions.len()
+        ),
+        (200, Some("made"), 1)
+    );
 }
 
 #[test]
@@ -195,7 +273,10 @@ fn a_plain_replay_with_trailers_obeys_a_status_mapper() {
     let mut proxy = after_request();
     proxy.host().chain.mapped_status = Some(202);
     let retry = proxy.post("k", "pay");
-    assert_eq!((proxy.outcome(retry).as_str(), proxy.executions.len()), ("replayed 202 made", 1));
+    assert_eq!(
+        (proxy.outcome(retry).as_str(), proxy.executions.len()),
+        ("replayed 202 made", 1)
+    );
 }
 
 #[test]

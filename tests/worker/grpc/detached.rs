@@ -29,8 +29,16 @@ fn sites_with(top: &Value, mut rule: Value) -> Vec<Site> {
         let whole = kind.configuration(top, &rule);
         let remote = Proxy::with_remote_store(&Memory::default(), &whole);
         [
-            Site { kind, proxy: Proxy::new(&Memory::default(), &whole), store: None },
-            Site { kind, proxy: remote, store: Some(ReferenceStore::default()) },
+            Site {
+                kind,
+                proxy: Proxy::new(&Memory::default(), &whole),
+                store: None,
+            },
+            Site {
+                kind,
+                proxy: remote,
+                store: Some(ReferenceStore::default()),
+            },
         ]
     };
     KINDS.into_iter().flat_map(on_each_store).collect()
@@ -66,7 +74,11 @@ impl Site {
     /// The service answers, and Envoy adds its report.
     fn respond(&mut self, head: Lines<'_>, body: impl AsRef<[u8]>, trailers: Lines<'_>) {
         let report: Lines<'_> = match self.kind {
-            Kind::Listener => &[(SERVICE_TIME, "3"), (DETAILS, "via_upstream"), (ATTEMPTS, "1")],
+            Kind::Listener => &[
+                (SERVICE_TIME, "3"),
+                (DETAILS, "via_upstream"),
+                (ATTEMPTS, "1"),
+            ],
             Kind::Direct => &[(SERVICE_TIME, "3")],
         };
         self.end_callout(Answer::new(&[head, report].concat(), body).with_trailers(trailers));
@@ -78,21 +90,35 @@ impl Site {
 
     /// Describes a call: `held`, or its status and whether that is a refusal or a replay.
     fn outcome(&self, id: StreamId) -> String {
-        let Some(response) = self.proxy.received.get(&id) else { return "held".to_owned() };
+        let Some(response) = self.proxy.received.get(&id) else {
+            return "held".to_owned();
+        };
         let replayed = response.line("idempotent-replayed").map(|_| "replayed");
-        let source = response.line("x-idempotency-refusal").or(replayed).unwrap_or("passed on");
+        let source = response
+            .line("x-idempotency-refusal")
+            .or(replayed)
+            .unwrap_or("passed on");
         format!("{} {source}", response.grpc_status().expect("a status"))
     }
 
     /// What the first client got, what a retry gets, and how often the call was sent.
     fn then_retry(&mut self, first: StreamId) -> String {
         let retry = self.call();
-        format!("{}, {}, {}", self.outcome(first), self.outcome(retry), self.proxy.runs())
+        format!(
+            "{}, {}, {}",
+            self.outcome(first),
+            self.outcome(retry),
+            self.proxy.runs()
+        )
     }
 }
 
 fn trailers_only<'a>(code: &'a str, message: &'a str) -> Vec<(&'a str, &'a str)> {
-    [&GRPC[..], &[("grpc-status", code), ("grpc-message", message)]].concat()
+    [
+        &GRPC[..],
+        &[("grpc-status", code), ("grpc-message", message)],
+    ]
+    .concat()
 }
 
 #[test]
@@ -110,10 +136,16 @@ fn a_client_whose_deadline_expires_gets_the_one_answer_on_its_retry() {
         assert_eq!(site.outcome(early), "14 in-flight");
         site.respond(&GRPC, grpc_frame("paid"), &OK);
         let retry = site.call();
-        assert_eq!((site.outcome(retry).as_str(), site.proxy.runs()), ("0 replayed", 1));
+        assert_eq!(
+            (site.outcome(retry).as_str(), site.proxy.runs()),
+            ("0 replayed", 1)
+        );
         assert_eq!(site.received(retry).body, grpc_frame("paid"));
         assert_eq!(
-            (site.proxy.gauge(Gauge::DetachedBytes), site.proxy.count(Counter::UnexpectedEvents)),
+            (
+                site.proxy.gauge(Gauge::DetachedBytes),
+                site.proxy.count(Counter::UnexpectedEvents)
+            ),
             (0, 0)
         );
     }
@@ -130,7 +162,10 @@ fn the_first_client_gets_the_messages_and_trailers_that_a_retry_gets() {
                     let first = site.call();
                     site.respond(&GRPC, &body, &OK);
                     let retry = site.call();
-                    assert_eq!([first, retry].map(|id| site.outcome(id)), ["0 passed on", "0 replayed"]);
+                    assert_eq!(
+                        [first, retry].map(|id| site.outcome(id)),
+                        ["0 passed on", "0 replayed"]
+                    );
                     for response in [first, retry].map(|id| site.received(id)) {
                         assert!(
                             response.body == body && response.trailer("x-sum") == Some("1"),
@@ -161,8 +196,11 @@ fn the_services_status_decides_wherever_it_stands_and_reaches_the_client() {
             (&GRPC, grpc_frame("part"), &status),
         ] {
             // A message shows that the handler ran.
-            let expected =
-                if code == "16" && !body.is_empty() { "16 passed on, 9 failed, 1" } else { expected };
+            let expected = if code == "16" && !body.is_empty() {
+                "16 passed on, 9 failed, 1"
+            } else {
+                expected
+            };
             for mut site in sites() {
                 let first = site.call();
                 site.respond(head, &body, trailers);
@@ -179,24 +217,42 @@ fn an_error_of_the_callouts_router_frees_only_a_call_that_never_left() {
     for (message, expected, word) in [
         ("no healthy upstream", free, "released.not_sent"),
         (
-            &format!("{RESET}. reset reason: remote connection failure, transport failure reason: 111"),
+            &format!(
+                "{RESET}. reset reason: remote connection failure, transport failure reason: 111"
+            ),
             free,
             "released.not_sent",
         ),
-        (&format!("{RESET}. reset reason: overflow"), free, "released.not_sent"),
-        (&format!("{RESET}. reset reason: connection termination"), failed, "failed.reset"),
+        (
+            &format!("{RESET}. reset reason: overflow"),
+            free,
+            "released.not_sent",
+        ),
+        (
+            &format!("{RESET}. reset reason: connection termination"),
+            failed,
+            "failed.reset",
+        ),
         (
             &format!("{RESET}. retried and the latest reset reason: remote connection failure"),
             failed,
             "failed.reset",
         ),
         ("upstream request timeout", failed, "failed.timeout"),
-        ("never heard of", "14 passed on, 9 failed, 1", "failed.replaced"),
+        (
+            "never heard of",
+            "14 passed on, 9 failed, 1",
+            "failed.replaced",
+        ),
     ] {
         for mut site in sites() {
             let first = site.call();
             site.end_callout(Answer::new(&trailers_only("14", message), ""));
-            assert!(site.proxy.log(first).starts_with(word), "{message}: {}", site.proxy.log(first));
+            assert!(
+                site.proxy.log(first).starts_with(word),
+                "{message}: {}",
+                site.proxy.log(first)
+            );
             assert_eq!(site.then_retry(first), expected, "{message}");
         }
     }
@@ -206,13 +262,18 @@ fn an_error_of_the_callouts_router_frees_only_a_call_that_never_left() {
 #[test]
 fn envoys_words_in_a_longer_response_free_nothing() {
     let head = trailers_only("14", "no healthy upstream");
-    for (head, body, trailers) in
-        [(&head[..], grpc_frame("part"), &[][..]), (&head, Vec::new(), &OK), (&GRPC, Vec::new(), &head[2..])]
-    {
+    for (head, body, trailers) in [
+        (&head[..], grpc_frame("part"), &[][..]),
+        (&head, Vec::new(), &OK),
+        (&GRPC, Vec::new(), &head[2..]),
+    ] {
         for mut site in sites() {
             let first = site.call();
             site.end_callout(Answer::new(head, &body).with_trailers(trailers));
-            assert!(site.then_retry(first).ends_with(", 9 failed, 1"), "{head:?} {trailers:?}");
+            assert!(
+                site.then_retry(first).ends_with(", 9 failed, 1"),
+                "{head:?} {trailers:?}"
+            );
         }
     }
 }
@@ -227,9 +288,14 @@ fn the_report_of_the_execution_listener_counts_and_not_its_message() {
         ("response_timeout", "1", "14 passed on, 9 failed, 1"),
     ] {
         let details = details.replace('{', "upstream_reset_before_response_started{");
-        let head =
-            [trailers_only("14", "no healthy upstream"), vec![(DETAILS, &details), (ATTEMPTS, attempts)]];
-        for mut site in sites().into_iter().filter(|site| site.kind == Kind::Listener) {
+        let head = [
+            trailers_only("14", "no healthy upstream"),
+            vec![(DETAILS, &details), (ATTEMPTS, attempts)],
+        ];
+        for mut site in sites()
+            .into_iter()
+            .filter(|site| site.kind == Kind::Listener)
+        {
             let first = site.call();
             site.end_callout(Answer::new(&head.concat(), ""));
             assert_eq!(site.then_retry(first), expected, "{details} {attempts}");
@@ -255,7 +321,13 @@ fn a_response_that_lost_its_trailers_has_failed_and_the_log_says_why() {
         let first = site.call();
         site.respond(&GRPC, grpc_frame("paid"), &[]);
         assert_eq!(site.then_retry(first), "9 response-not-kept, 9 failed, 1");
-        assert!(site.proxy.host().warnings.iter().any(|line| line.contains("without grpc-status")));
+        assert!(
+            site.proxy
+                .host()
+                .warnings
+                .iter()
+                .any(|line| line.contains("without grpc-status"))
+        );
     }
 }
 
@@ -265,8 +337,17 @@ fn without_lua_a_call_runs_once_and_the_log_says_why_its_answer_is_lost() {
         site.proxy.host().chain.has_lua = false;
         let first = site.call();
         site.respond(&GRPC, grpc_frame("paid"), &OK);
-        assert!(site.proxy.host().warnings.iter().any(|line| line.contains("Lua")));
-        assert_eq!(site.then_retry(first), "6 response-not-kept, 6 response-not-kept, 1");
+        assert!(
+            site.proxy
+                .host()
+                .warnings
+                .iter()
+                .any(|line| line.contains("Lua"))
+        );
+        assert_eq!(
+            site.then_retry(first),
+            "6 response-not-kept, 6 response-not-kept, 1"
+        );
         assert_eq!(site.proxy.count(Counter::ReplayNeedsLua), 2);
     }
 }
@@ -274,15 +355,25 @@ fn without_lua_a_call_runs_once_and_the_log_says_why_its_answer_is_lost() {
 #[test]
 fn an_http_response_keeps_its_trailers_except_the_filters_own_and_envoys_remarks() {
     let remark = ("x-envoy-decompressor-gzip-compressed-bytes", "28");
-    for (trailers, sum) in
-        [(&[("x-sum", "1"), ("idempotency-control", "ttl=60")][..], Some("1")), (&[remark], None)]
-    {
-        for mut site in sites_with(&json!({}), json!({"control": {"header": "idempotency-control"}})) {
+    for (trailers, sum) in [
+        (
+            &[("x-sum", "1"), ("idempotency-control", "ttl=60")][..],
+            Some("1"),
+        ),
+        (&[remark], None),
+    ] {
+        for mut site in sites_with(
+            &json!({}),
+            json!({"control": {"header": "idempotency-control"}}),
+        ) {
             let request = Request::post("k", "amount=1");
             let first = site.send(&request);
             site.respond(&[(":status", "201")], "made", trailers);
             let retry = site.send(&request);
-            assert_eq!([first, retry].map(|id| site.proxy.outcome(id)), ["201 made", "replayed 201 made"]);
+            assert_eq!(
+                [first, retry].map(|id| site.proxy.outcome(id)),
+                ["201 made", "replayed 201 made"]
+            );
             for response in [first, retry].map(|id| site.received(id)) {
                 let count = response.trailers.as_ref().map(|trailers| trailers.len());
                 assert_eq!((response.trailer("x-sum"), count), (sum, sum.map(|_| 1)));
@@ -300,8 +391,8 @@ fn waiting_first_responses_keep_their_own_room_and_leave_that_of_replays() {
         let mut site = sites_with(&top, json!({"commit": commit})).remove(0);
         site.call();
         site.respond(&GRPC, grpc_frame("paid"), &OK);
-        let large =
-            ["a", "b", "c"].map(|key| site.send(&Request::grpc(key, "1").with("x-account-id", "bob")));
+        let large = ["a", "b", "c"]
+            .map(|key| site.send(&Request::grpc(key, "1").with("x-account-id", "bob")));
         site.proxy.host().refused.push(Call::Wake);
         for _ in large {
             site.respond(&GRPC, grpc_frame(vec![7; LARGE]), &OK);
@@ -312,34 +403,61 @@ fn waiting_first_responses_keep_their_own_room_and_leave_that_of_replays() {
         site.proxy.host().refused.clear();
         site.proxy.pass(5 * SECOND);
         assert_eq!(large.map(|id| site.outcome(id)), ["0 passed on"; 3]);
-        assert_eq!((site.outcome(retry).as_str(), site.proxy.runs()), ("0 replayed", 4));
+        assert_eq!(
+            (site.outcome(retry).as_str(), site.proxy.runs()),
+            ("0 replayed", 4)
+        );
         assert_eq!(site.proxy.gauge(Gauge::DetachedBytes), 0);
     }
 }
 
 #[test]
-fn envoys_words_in_a_response_of_the_service_free_a_call_only_if_a_proxy_behind_the_listener_made_it() {
+fn envoys_words_in_a_response_of_the_service_free_a_call_only_if_a_proxy_behind_the_listener_made_it()
+ {
     const SERVER: &str = "x-idempotency-execution-server";
     let (time, server) = ((SERVICE_TIME, "3"), ("server", "envoy"));
     let (details, attempts) = ((DETAILS, "via_upstream"), (ATTEMPTS, "1"));
     let (free, failed) = ("14 passed on, held, 2", "14 passed on, 9 failed, 1");
     for (kind, lines, expected) in [
         // The listener adds `server`, or replaces that of the service.
-        (Kind::Listener, &[time, details, attempts, server][..], failed),
+        (
+            Kind::Listener,
+            &[time, details, attempts, server][..],
+            failed,
+        ),
         (Kind::Listener, &[server, time, details, attempts], failed),
-        (Kind::Listener, &[server, time, details, attempts, (SERVER, "Kestrel")], failed),
+        (
+            Kind::Listener,
+            &[server, time, details, attempts, (SERVER, "Kestrel")],
+            failed,
+        ),
         // It lacks the filter that reports.
         (Kind::Listener, &[time, server], failed),
-        (Kind::Listener, &[server, time, details, attempts, (SERVER, "envoy")], free),
-        (Kind::Listener, &[time, server, details, attempts, (SERVER, "envoy")], failed),
+        (
+            Kind::Listener,
+            &[server, time, details, attempts, (SERVER, "envoy")],
+            free,
+        ),
+        (
+            Kind::Listener,
+            &[time, server, details, attempts, (SERVER, "envoy")],
+            failed,
+        ),
         (Kind::Direct, &[server, time], free),
         (Kind::Direct, &[time, server], failed),
         // The bootstrap has a `header_prefix`.
-        (Kind::Direct, &[("x-acme-upstream-service-time", "3")], failed),
+        (
+            Kind::Direct,
+            &[("x-acme-upstream-service-time", "3")],
+            failed,
+        ),
     ] {
         for mut site in sites().into_iter().filter(|site| site.kind == kind) {
             let first = site.call();
-            site.end_callout(Answer::new(&[&trailers_only("14", "no healthy upstream"), lines].concat(), ""));
+            site.end_callout(Answer::new(
+                &[&trailers_only("14", "no healthy upstream"), lines].concat(),
+                "",
+            ));
             assert_eq!(site.then_retry(first), expected, "{kind:?} {lines:?}");
         }
     }
@@ -347,15 +465,24 @@ fn envoys_words_in_a_response_of_the_service_free_a_call_only_if_a_proxy_behind_
 
 #[test]
 fn the_first_client_gets_a_response_that_has_trailers_and_no_body() {
-    for (trailer, retried) in [("server-timing", "replayed 201"), ("x-sum", "409 response-not-kept")] {
+    for (trailer, retried) in [
+        ("server-timing", "replayed 201"),
+        ("x-sum", "409 response-not-kept"),
+    ] {
         for mut site in sites() {
             let request = Request::post("k", "amount=1");
             let first = site.send(&request);
             site.respond(&[(":status", "201")], "", &[(trailer, "1")]);
             let retry = site.send(&request);
-            assert_eq!([first, retry].map(|id| site.proxy.outcome(id)), ["201", retried]);
+            assert_eq!(
+                [first, retry].map(|id| site.proxy.outcome(id)),
+                ["201", retried]
+            );
             let response = site.received(first);
-            assert_eq!((response.trailer(trailer), response.line("content-type")), (Some("1"), None));
+            assert_eq!(
+                (response.trailer(trailer), response.line("content-type")),
+                (Some("1"), None)
+            );
             assert_eq!(site.proxy.runs(), 1);
         }
     }

@@ -21,13 +21,19 @@ fn keyless(message: impl AsRef<[u8]>) -> Request {
 fn compressed(encoding: &str, bytes: &[u8]) -> Request {
     let body = [&[1], &grpc_frame(bytes)[1..]].concat();
     let request = Request::post("", body).without("idempotency-key");
-    request.with("content-type", "application/grpc").with("grpc-encoding", encoding)
+    request
+        .with("content-type", "application/grpc")
+        .with("grpc-encoding", encoding)
 }
 
 /// A gzip member with all optional fields, and zeros for its checksums.
 fn gzip(message: &[u8]) -> Vec<u8> {
-    [&b"\x1f\x8b\x08\x1e\0\0\0\0\0\x03\x02\0exname\0comment\0\0\0"[..], &compress_to_vec(message, 1), &[0; 8]]
-        .concat()
+    [
+        &b"\x1f\x8b\x08\x1e\0\0\0\0\0\x03\x02\0exname\0comment\0\0\0"[..],
+        &compress_to_vec(message, 1),
+        &[0; 8],
+    ]
+    .concat()
 }
 
 fn entry(number: u32, key: &str, value: impl AsRef<[u8]>) -> Vec<u8> {
@@ -51,7 +57,13 @@ fn assert_verdicts(rule: Value, calls: &[(Request, &str)]) -> [Proxy; 2] {
             let id = proxy.send(request);
             assert_eq!(verdict(proxy, id), *expected, "call {at}");
         }
-        assert_eq!(proxy.executions.len(), calls.iter().filter(|(_, expected)| *expected == NEW).count());
+        assert_eq!(
+            proxy.executions.len(),
+            calls
+                .iter()
+                .filter(|(_, expected)| *expected == NEW)
+                .count()
+        );
     }
     proxies
 }
@@ -93,17 +105,31 @@ fn a_message_that_may_hide_a_key_never_passes() {
         b"\x08\xff\xff\xff\xff\xff\xff\xff\xff\xff\x02",
         &too_deep,
     ];
-    let mut calls: Vec<_> = unreadable.map(|bytes| (keyless([&key, bytes].concat()), INVALID)).into();
+    let mut calls: Vec<_> = unreadable
+        .map(|bytes| (keyless([&key, bytes].concat()), INVALID))
+        .into();
     calls.extend([
         (keyless(field(3, "a b")), INVALID),
-        (keyless(r#"{"id": "k"}"#).with("content-type", "application/grpc+json"), INVALID),
+        (
+            keyless(r#"{"id": "k"}"#).with("content-type", "application/grpc+json"),
+            INVALID,
+        ),
         (compressed("snappy", &key), INVALID),
         (compressed("identity", &key), INVALID),
         (compressed("gzip", &key), INVALID),
         (compressed("gzip", &gzip(&key)[..30]), INVALID),
-        (compressed("gzip", &[gzip(b""), gzip(&key)].concat()), INVALID),
-        (compressed("gzip", &gzip(&key)).and("grpc-encoding", "deflate"), INVALID),
-        (compressed("gzip", &gzip(&field(1, [0; 8190]))), "8 payload-too-large"),
+        (
+            compressed("gzip", &[gzip(b""), gzip(&key)].concat()),
+            INVALID,
+        ),
+        (
+            compressed("gzip", &gzip(&key)).and("grpc-encoding", "deflate"),
+            INVALID,
+        ),
+        (
+            compressed("gzip", &gzip(&field(1, [0; 8190]))),
+            "8 payload-too-large",
+        ),
         (compressed("gzip", &gzip(&field(1, [0; 8189]))), NEW),
         (keyless(field(1, "no key")), NEW),
         (keyless(field(1, "no key")), NEW),
@@ -114,14 +140,20 @@ fn a_message_that_may_hide_a_key_never_passes() {
 #[test]
 fn a_compressed_message_has_the_same_key_and_value() {
     let message = [field(1, [7; 5000]), field(3, "k")].concat();
-    for (fingerprint, expected) in [(json!({}), OTHER), (by_value()["fingerprint"].clone(), SAME)] {
+    for (fingerprint, expected) in [
+        (json!({}), OTHER),
+        (by_value()["fingerprint"].clone(), SAME),
+    ] {
         assert_verdicts(
             json!({"key": {"from": [{"protobuf": 3}]}, "fingerprint": fingerprint}),
             &[
                 (keyless(&message), NEW),
                 (keyless(&message).with("grpc-encoding", "snappy"), SAME),
                 (compressed("gzip", &gzip(&message)), expected),
-                (compressed("deflate", &compress_to_vec_zlib(&message, 1)), expected),
+                (
+                    compressed("deflate", &compress_to_vec_zlib(&message, 1)),
+                    expected,
+                ),
             ],
         );
     }
@@ -138,9 +170,15 @@ fn a_field_goes_together_with_other_sources() {
             (Request::grpc("k", field(3, "k")), NEW),
             (keyless(field(3, "k")), SAME),
             (Request::grpc("k", ""), OTHER),
-            (compressed("snappy", b"?").with("idempotency-key", "k"), OTHER),
+            (
+                compressed("snappy", b"?").with("idempotency-key", "k"),
+                OTHER,
+            ),
             (Request::grpc("l", field(3, "m")), INVALID),
-            (Request::grpc("l", [field(3, "l"), field(3, "m")].concat()), INVALID),
+            (
+                Request::grpc("l", [field(3, "l"), field(3, "m")].concat()),
+                INVALID,
+            ),
             (json, NEW),
             (keyless(field(3, "j")), OTHER),
         ],
@@ -162,15 +200,27 @@ fn a_field_goes_together_with_other_sources() {
 
 /// Bytes that hardly compress.
 fn noise(size: usize) -> Vec<u8> {
-    let states = std::iter::successors(Some(1_u32), |x| Some(x.wrapping_mul(1_664_525).wrapping_add(1)));
-    states.take(size).map(|state| state.to_be_bytes()[0]).collect()
+    let states = std::iter::successors(Some(1_u32), |x| {
+        Some(x.wrapping_mul(1_664_525).wrapping_add(1))
+    });
+    states
+        .take(size)
+        .map(|state| state.to_be_bytes()[0])
+        .collect()
 }
 
 #[test]
 fn a_message_has_a_bounded_number_of_deflate_blocks() {
     let after_empty_blocks = |fours: usize, key: &str| {
-        let blocks = [b"\x02\x08\x20\x80\0".repeat(fours), compress_to_vec(&field(3, key), 1)].concat();
-        compressed("gzip", &[&b"\x1f\x8b\x08\0\0\0\0\0\0\x03"[..], &blocks, &[0; 8]].concat())
+        let blocks = [
+            b"\x02\x08\x20\x80\0".repeat(fours),
+            compress_to_vec(&field(3, key), 1),
+        ]
+        .concat();
+        compressed(
+            "gzip",
+            &[&b"\x1f\x8b\x08\0\0\0\0\0\0\x03"[..], &blocks, &[0; 8]].concat(),
+        )
     };
     let stored_block = [&b"\0\0\x04\xff\xfb"[..], &field(1, [0; 1021])].concat();
     let long = [stored_block.repeat(100), compress_to_vec(&field(3, "d"), 1)].concat();
@@ -180,7 +230,13 @@ fn a_message_has_a_bounded_number_of_deflate_blocks() {
             (after_empty_blocks(4, "a"), NEW),
             (after_empty_blocks(5, "b"), INVALID),
             (after_empty_blocks(209_000, "c"), INVALID),
-            (compressed("gzip", &[&b"\x1f\x8b\x08\0\0\0\0\0\0\x03"[..], &long, &[0; 8]].concat()), NEW),
+            (
+                compressed(
+                    "gzip",
+                    &[&b"\x1f\x8b\x08\0\0\0\0\0\0\x03"[..], &long, &[0; 8]].concat(),
+                ),
+                NEW,
+            ),
         ],
     );
 }
@@ -188,28 +244,49 @@ fn a_message_has_a_bounded_number_of_deflate_blocks() {
 #[test]
 fn a_long_message_inflates_to_at_most_100_times_its_size() {
     let call = |key: &str, zeros: usize, others: usize| {
-        let message = [field(1, vec![0; zeros]), field(2, noise(others)), field(3, key)].concat();
+        let message = [
+            field(1, vec![0; zeros]),
+            field(2, noise(others)),
+            field(3, key),
+        ]
+        .concat();
         compressed("deflate", &compress_to_vec_zlib(&message, 6))
     };
     assert_verdicts(
         json!({"key": {"from": [{"protobuf": 3}]}}),
-        &[(call("a", 65_000, 0), NEW), (call("b", 66_000, 0), INVALID), (call("c", 100_000, 1100), NEW)],
+        &[
+            (call("a", 65_000, 0), NEW),
+            (call("b", 66_000, 0), INVALID),
+            (call("c", 100_000, 1100), NEW),
+        ],
     );
 }
 
 #[test]
 fn inflated_bytes_count_towards_the_work_of_a_callback() {
     let [_, mut proxy] = proxies(json!({"key": {"from": [{"protobuf": 3}]}}));
-    let message = [field(1, vec![0; 1_000_000]), field(2, noise(11_000)), field(3, "k")].concat();
+    let message = [
+        field(1, vec![0; 1_000_000]),
+        field(2, noise(11_000)),
+        field(3, "k"),
+    ]
+    .concat();
     let call = compressed("gzip", &gzip(&message));
     proxy.host().chain.delays_reports = true;
     for _ in 0..7 {
         proxy.send(&call);
     }
     proxy.worker.on_reports();
-    assert_eq!(proxy.host().reports.len(), 3, "a callback ends after about 4 MiB");
+    assert_eq!(
+        proxy.host().reports.len(),
+        3,
+        "a callback ends after about 4 MiB"
+    );
     proxy.deliver_reports();
-    assert_eq!((proxy.executions.len(), proxy.count(Counter::Conflicts)), (1, 6));
+    assert_eq!(
+        (proxy.executions.len(), proxy.count(Counter::Conflicts)),
+        (1, 6)
+    );
 }
 
 #[test]
@@ -219,8 +296,14 @@ fn no_fallback_stands_in_for_a_field_that_cannot_be_read() {
         from(json!([{"all": [header, {"protobuf": 3}]}, header])),
         &[
             (Request::grpc("k", field(3, "m")), NEW),
-            (compressed("snappy", b"?").with("idempotency-key", "k"), INVALID),
-            (compressed("gzip", &gzip(&[0; 9000])).with("idempotency-key", "k"), "8 payload-too-large"),
+            (
+                compressed("snappy", b"?").with("idempotency-key", "k"),
+                INVALID,
+            ),
+            (
+                compressed("gzip", &gzip(&[0; 9000])).with("idempotency-key", "k"),
+                "8 payload-too-large",
+            ),
             (Request::grpc("k", "\x0f"), INVALID),
             (Request::grpc("k", "\x18\x01"), INVALID),
             (Request::grpc("k", ""), NEW),
@@ -237,10 +320,22 @@ fn a_number_in_one_field_hides_no_key_in_another_or_the_same() {
             (keyless([number, number, &field(4, "k")].concat()), NEW),
             (keyless([number, number, &field(4, "k")].concat()), SAME),
             (keyless(number), INVALID),
-            (Request::grpc("l", [number, &field(3, "m")].concat()), INVALID),
-            (Request::grpc("l", [&field(3, "m"), number].concat()), INVALID),
-            (Request::grpc("l", [number, &field(4, "m")].concat()), INVALID),
-            (Request::grpc("l", [number, &field(4, "l"), &field(4, "m")].concat()), INVALID),
+            (
+                Request::grpc("l", [number, &field(3, "m")].concat()),
+                INVALID,
+            ),
+            (
+                Request::grpc("l", [&field(3, "m"), number].concat()),
+                INVALID,
+            ),
+            (
+                Request::grpc("l", [number, &field(4, "m")].concat()),
+                INVALID,
+            ),
+            (
+                Request::grpc("l", [number, &field(4, "l"), &field(4, "m")].concat()),
+                INVALID,
+            ),
             (Request::grpc("l", number), NEW),
         ],
     );
@@ -251,20 +346,58 @@ fn by_value_only_the_order_of_map_entries_is_ignored() {
     let (a, b, c) = (entry(4, "a", "1"), entry(4, "b", "2"), entry(4, "c", "3"));
     let longer = |key: &str| field(4, [field(1, key), field(2, "1"), field(3, "1")].concat());
     let as_key = |map: [&[u8]; 2]| field(5, [field(1, map.concat()), field(2, "")].concat());
-    let (one, one_padded) = (field(4, b"\x08\x01\x10\x01"), field(4, b"\x08\x81\x00\x10\x02"));
+    let (one, one_padded) = (
+        field(4, b"\x08\x01\x10\x01"),
+        field(4, b"\x08\x81\x00\x10\x02"),
+    );
     for (first, second, expected) in [
         ([&*a, &b, &c].concat(), [&*c, &a, &b].concat(), SAME),
-        (entry(1, "x", [&*a, &b].concat()), entry(1, "x", [&*b, &a].concat()), SAME),
-        ([as_key([&a, &c]), as_key([&b, &b])].concat(), [as_key([&c, &a]), as_key([&b, &b])].concat(), SAME),
-        ([&*a, &b].concat(), [entry(4, "a", "2"), entry(4, "b", "1")].concat(), OTHER),
-        ([a.clone(), entry(4, "a", "2")].concat(), [entry(4, "a", "2"), a.clone()].concat(), OTHER),
-        ([&*one, &one_padded].concat(), [&*one_padded, &one].concat(), OTHER),
-        ([longer("a"), longer("b")].concat(), [longer("b"), longer("a")].concat(), OTHER),
-        ([field(4, "a"), field(4, "b")].concat(), [field(4, "b"), field(4, "a")].concat(), OTHER),
-        ([a.clone(), entry(5, "b", "2")].concat(), [entry(5, "b", "2"), a.clone()].concat(), OTHER),
+        (
+            entry(1, "x", [&*a, &b].concat()),
+            entry(1, "x", [&*b, &a].concat()),
+            SAME,
+        ),
+        (
+            [as_key([&a, &c]), as_key([&b, &b])].concat(),
+            [as_key([&c, &a]), as_key([&b, &b])].concat(),
+            SAME,
+        ),
+        (
+            [&*a, &b].concat(),
+            [entry(4, "a", "2"), entry(4, "b", "1")].concat(),
+            OTHER,
+        ),
+        (
+            [a.clone(), entry(4, "a", "2")].concat(),
+            [entry(4, "a", "2"), a.clone()].concat(),
+            OTHER,
+        ),
+        (
+            [&*one, &one_padded].concat(),
+            [&*one_padded, &one].concat(),
+            OTHER,
+        ),
+        (
+            [longer("a"), longer("b")].concat(),
+            [longer("b"), longer("a")].concat(),
+            OTHER,
+        ),
+        (
+            [field(4, "a"), field(4, "b")].concat(),
+            [field(4, "b"), field(4, "a")].concat(),
+            OTHER,
+        ),
+        (
+            [a.clone(), entry(5, "b", "2")].concat(),
+            [entry(5, "b", "2"), a.clone()].concat(),
+            OTHER,
+        ),
     ] {
         let [first, second] = [first, second].map(|message| Request::grpc("k", message));
-        assert_verdicts(by_value(), &[(first.clone(), NEW), (second.clone(), expected)]);
+        assert_verdicts(
+            by_value(),
+            &[(first.clone(), NEW), (second.clone(), expected)],
+        );
         assert_verdicts(json!({}), &[(first, NEW), (second, OTHER)]);
     }
 }
@@ -308,9 +441,18 @@ fn pointers_leave_nothing_out_of_a_message() {
         assert_verdicts(
             json!({"fingerprint": {"body": {"as": "value", selection: ["/1"]}}}),
             &[
-                (Request::grpc("k", [field(1, "a"), field(2, "a")].concat()), NEW),
-                (Request::grpc("k", [field(1, "b"), field(2, "a")].concat()), OTHER),
-                (Request::grpc("k", [field(1, "a"), field(2, "b")].concat()), OTHER),
+                (
+                    Request::grpc("k", [field(1, "a"), field(2, "a")].concat()),
+                    NEW,
+                ),
+                (
+                    Request::grpc("k", [field(1, "b"), field(2, "a")].concat()),
+                    OTHER,
+                ),
+                (
+                    Request::grpc("k", [field(1, "a"), field(2, "b")].concat()),
+                    OTHER,
+                ),
             ],
         );
     }
@@ -322,8 +464,10 @@ fn a_previous_recipe_recognises_a_call() {
     let (bytes, value) = (json!({}), by_value()["fingerprint"].clone());
     for (old, mut new) in [(bytes.clone(), value.clone()), (value, bytes)] {
         new["previous"] = json!([old]);
-        let [before, _] =
-            assert_verdicts(json!({"fingerprint": old}), &[(Request::grpc("k", &message), NEW)]);
+        let [before, _] = assert_verdicts(
+            json!({"fingerprint": old}),
+            &[(Request::grpc("k", &message), NEW)],
+        );
         let rule = json!({"grpc": "protect", "fingerprint": new});
         let mut after = Proxy::new(&before.memory, &crate::configuration(&json!({}), &rule));
         let id = after.send(&Request::grpc("k", &message));
@@ -338,7 +482,12 @@ fn the_headers_of_an_attempt_never_count() {
         json!({"fingerprint": {"headers": ["grpc-timeout", "grpc-previous-rpc-attempts", "x-region"]}}),
         &[
             (call.clone(), NEW),
-            (call.clone().with("grpc-timeout", "4S").with("grpc-previous-rpc-attempts", "1"), SAME),
+            (
+                call.clone()
+                    .with("grpc-timeout", "4S")
+                    .with("grpc-previous-rpc-attempts", "1"),
+                SAME,
+            ),
             (call.with("x-region", "eu"), OTHER),
         ],
     );

@@ -42,16 +42,31 @@ struct ErrorInfo {
 
 /// Decodes the details, which must agree with the headers.
 fn details(headers: &HeaderBlock) -> (Status, ErrorInfo) {
-    let encoded = STANDARD_NO_PAD.decode(headers.first("grpc-status-details-bin").unwrap()).unwrap();
+    let encoded = STANDARD_NO_PAD
+        .decode(headers.first("grpc-status-details-bin").unwrap())
+        .unwrap();
     let status = Status::decode(encoded.as_slice()).unwrap();
     let message = headers.first("grpc-message").unwrap();
     assert!(message.iter().all(|byte| (b' '..=b'~').contains(byte)));
-    assert_eq!(percent_encoding::percent_decode(message).decode_utf8().unwrap(), status.message);
-    assert_eq!(headers.lines("grpc-status").collect::<Vec<_>>(), [status.code.to_string().as_bytes()]);
-    let [detail] = status.details.as_slice() else { panic!("{status:?}") };
+    assert_eq!(
+        percent_encoding::percent_decode(message)
+            .decode_utf8()
+            .unwrap(),
+        status.message
+    );
+    assert_eq!(
+        headers.lines("grpc-status").collect::<Vec<_>>(),
+        [status.code.to_string().as_bytes()]
+    );
+    let [detail] = status.details.as_slice() else {
+        panic!("{status:?}")
+    };
     assert_eq!(detail.type_url, "type.googleapis.com/google.rpc.ErrorInfo");
     let info = ErrorInfo::decode(detail.value.as_slice()).unwrap();
-    assert_eq!(headers.first("x-idempotency-refusal"), Some(info.reason.as_bytes()));
+    assert_eq!(
+        headers.first("x-idempotency-refusal"),
+        Some(info.reason.as_bytes())
+    );
     assert_eq!(info.domain, "envoy-idempotency");
     (status, info)
 }
@@ -68,7 +83,11 @@ fn each_problem_has_its_code_and_only_a_passing_one_has_a_pushback() {
     let request = HeaderBlock::from_pairs([("content-type", "application/grpc+proto")]);
     let context = RefusalContext::of_request(&config.rules[0], &request);
     let why = || "100%41 näive\n".to_owned();
-    let not_kept = |end| Problem::ResponseNotKept { status: 200, headers: Vec::new(), end };
+    let not_kept = |end| Problem::ResponseNotKept {
+        status: 200,
+        headers: Vec::new(),
+        end,
+    };
     for (problem, code, pushback) in [
         (Problem::InFlight { retry_after: 3 }, 14, Some(3000)),
         (Problem::StoreUnavailable, 14, Some(1000)),
@@ -82,8 +101,20 @@ fn each_problem_has_its_code_and_only_a_passing_one_has_a_pushback() {
         (Problem::InvalidScope { why: why() }, 3, None),
         (Problem::InvalidRequest { why: why() }, 3, None),
         (Problem::Mismatch, 3, None),
-        (Problem::Failed { reason: Reason::Reset }, 9, None),
-        (Problem::NoAnswer { reason: Reason::Timeout }, 9, None),
+        (
+            Problem::Failed {
+                reason: Reason::Reset,
+            },
+            9,
+            None,
+        ),
+        (
+            Problem::NoAnswer {
+                reason: Reason::Timeout,
+            },
+            9,
+            None,
+        ),
         (Problem::Abandoned, 9, None),
         (not_kept(ClaimEnd::Complete), 6, None),
         (not_kept(ClaimEnd::Fail(Reason::Truncated)), 9, None),
@@ -91,11 +122,19 @@ fn each_problem_has_its_code_and_only_a_passing_one_has_a_pushback() {
         (Problem::Misconfigured, 13, None),
     ] {
         let reply = context.reply(&problem, &config, None);
-        assert_eq!((reply.status, reply.body(), reply.trailers.len()), (200, &[][..], 0), "{problem:?}");
+        assert_eq!(
+            (reply.status, reply.body(), reply.trailers.len()),
+            (200, &[][..], 0),
+            "{problem:?}"
+        );
         let headers = HeaderBlock::parse(reply.headers).unwrap();
         let (status, info) = details(&headers);
         assert_eq!((status.code, info.reason.as_str()), (code, problem.kind()));
-        assert_eq!(headers.number("grpc-retry-pushback-ms"), pushback, "{problem:?}");
+        assert_eq!(
+            headers.number("grpc-retry-pushback-ms"),
+            pushback,
+            "{problem:?}"
+        );
         assert_eq!(headers.first("retry-after"), None);
         assert!(!status.message.contains("200"), "{status:?}");
     }
@@ -118,13 +157,19 @@ fn the_statuses_and_formats_of_a_rule_are_for_http_and_its_cors_is_for_both() {
         assert_eq!(refusal.line("content-type"), Some("application/grpc"));
         assert_eq!(refusal.line("access-control-allow-origin"), Some(SHOP));
         let exposed = refusal.line("access-control-expose-headers").unwrap();
-        assert!(exposed.contains("grpc-status, grpc-message, grpc-status-details-bin"), "{exposed}");
+        assert!(
+            exposed.contains("grpc-status, grpc-message, grpc-status-details-bin"),
+            "{exposed}"
+        );
         let details = details(&refusal.lines);
         assert!(details.1.metadata["instance"].starts_with("urn:envoy-idempotency:records/"));
         assert!(!format!("{details:?}").contains("the-key"));
     }
     proxy.post("k", "b");
-    assert_eq!((proxy.retry("b").as_str(), proxy.executions.len()), ("425 in-flight", 2));
+    assert_eq!(
+        (proxy.retry("b").as_str(), proxy.executions.len()),
+        ("425 in-flight", 2)
+    );
 }
 
 #[test]
@@ -134,16 +179,31 @@ fn a_response_that_was_not_kept_is_named_by_its_grpc_status() {
     let id = proxy.send(&call);
     proxy.respond_grpc(id, [0; 200]);
     let (status, info) = details(&answer(&mut proxy, &call).lines);
-    assert_eq!((status.code, info.metadata["original_status"].as_str()), (6, "OK"));
-    assert!(status.message.contains("The service answered OK;"), "{status:?}");
+    assert_eq!(
+        (status.code, info.metadata["original_status"].as_str()),
+        (6, "OK")
+    );
+    assert!(
+        status.message.contains("The service answered OK;"),
+        "{status:?}"
+    );
     assert_eq!(proxy.executions, [id]);
 }
 
 /// Gives `outer` the one head with which an inner hop has answered.
 fn pass_on(outer: &mut Proxy, id: StreamId, head: &Message) {
-    let lines = head.lines.iter().filter(|(name, _)| !name.starts_with(b":"));
-    let lines: Vec<_> =
-        lines.map(|(name, value)| (str::from_utf8(name).unwrap(), str::from_utf8(value).unwrap())).collect();
+    let lines = head
+        .lines
+        .iter()
+        .filter(|(name, _)| !name.starts_with(b":"));
+    let lines: Vec<_> = lines
+        .map(|(name, value)| {
+            (
+                str::from_utf8(name).unwrap(),
+                str::from_utf8(value).unwrap(),
+            )
+        })
+        .collect();
     outer.response_head(id, head.status, &lines, true);
 }
 
@@ -177,12 +237,19 @@ fn a_call_on_a_misconfigured_route_gets_internal_if_a_rule_protects_calls() {
     for (rule, is_in_grpc_form) in [(json!({"grpc": "protect"}), true), (json!({}), false)] {
         let mut proxy = with_rule(rule);
         let [call, post] = [Request::grpc("k", "pay"), Request::post("k", "b")].map(|request| {
-            proxy.send(&request.attribute(route, "{}").attribute(&format!("{route}/rule"), "unknown"))
+            proxy.send(
+                &request
+                    .attribute(route, "{}")
+                    .attribute(&format!("{route}/rule"), "unknown"),
+            )
         });
         let call = &proxy.received[&call];
         assert_eq!(call.line("x-idempotency-refusal"), Some("misconfigured"));
         assert_eq!(call.grpc_status() == Some(13), is_in_grpc_form);
-        assert_eq!((proxy.received[&post].status, proxy.executions.len()), (500, 0));
+        assert_eq!(
+            (proxy.received[&post].status, proxy.executions.len()),
+            (500, 0)
+        );
     }
 }
 
@@ -192,6 +259,9 @@ fn a_call_that_cannot_be_read_is_refused_with_a_pushback() {
     proxy.host().refused.push(Call::Headers);
     let id = proxy.send(&Request::grpc("k", "pay"));
     let answer = &proxy.received[&id];
-    assert_eq!((answer.grpc_status(), proxy.executions.len()), (Some(14), 0));
+    assert_eq!(
+        (answer.grpc_status(), proxy.executions.len()),
+        (Some(14), 0)
+    );
     assert!(answer.line("grpc-retry-pushback-ms").is_some());
 }

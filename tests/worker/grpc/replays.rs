@@ -34,7 +34,10 @@ fn retry(proxy: &mut Proxy, request: &Request) -> Message {
 
 /// A remote store with the completed record of [`call`].
 fn completed() -> (Proxy, ReferenceStore) {
-    let (mut proxy, mut store) = (with_remote_store(json!({"grpc": "protect"})), ReferenceStore::default());
+    let (mut proxy, mut store) = (
+        with_remote_store(json!({"grpc": "protect"})),
+        ReferenceStore::default(),
+    );
     let id = proxy.send(&call());
     proxy.serve_from(&mut store);
     proxy.respond_grpc(id, "paid");
@@ -43,7 +46,8 @@ fn completed() -> (Proxy, ReferenceStore) {
 }
 
 fn response_in(store: &mut ReferenceStore) -> &mut Vec<u8> {
-    let RecordState::Completed { response } = &mut store.0.values_mut().next().unwrap().state else {
+    let RecordState::Completed { response } = &mut store.0.values_mut().next().unwrap().state
+    else {
         panic!("the record is not completed")
     };
     response
@@ -53,10 +57,22 @@ fn response_in(store: &mut ReferenceStore) -> &mut Vec<u8> {
 fn an_http_response_is_replayed_with_its_trailers_in_order() {
     let mut proxy = proxy();
     let id = proxy.post("k", "b");
-    proxy.respond_with_trailers(id, 201, &[], "paid", &[("x-sum", "1"), ("x-b", ""), ("x-sum", "2")]);
+    proxy.respond_with_trailers(
+        id,
+        201,
+        &[],
+        "paid",
+        &[("x-sum", "1"), ("x-b", ""), ("x-sum", "2")],
+    );
     let replay = retry(&mut proxy, &Request::post("k", "b"));
     assert_eq!((replay.status, replay.body.as_slice()), (201, &b"paid"[..]));
-    assert_eq!((replay.line("idempotent-replayed"), replay.line("content-length")), (Some("true"), None));
+    assert_eq!(
+        (
+            replay.line("idempotent-replayed"),
+            replay.line("content-length")
+        ),
+        (Some("true"), None)
+    );
     assert_eq!(replay.trailers, proxy.received[&id].trailers);
 }
 
@@ -68,18 +84,27 @@ fn http_trailers_without_a_body_never_become_headers() {
         let id = proxy.post("k", "b");
         proxy.respond_with_trailers(id, 200, head, "", &[OK, ("x-sum", "1"), ("location", "/x")]);
         let answer = retry(&mut proxy, &Request::post("k", "b"));
-        assert_eq!(answer.line("x-idempotency-refusal"), Some("response-not-kept"));
-        assert_eq!(["grpc-status", "x-sum", "location"].map(|name| answer.line(name)), [None; 3]);
+        assert_eq!(
+            answer.line("x-idempotency-refusal"),
+            Some("response-not-kept")
+        );
+        assert_eq!(
+            ["grpc-status", "x-sum", "location"].map(|name| answer.line(name)),
+            [None; 3]
+        );
     }
 }
 
 #[test]
 fn a_response_that_is_cut_off_before_its_announced_trailers_is_not_replayed() {
-    for (line, expected) in
-        [(("trailer", "x-sum"), "response-not-kept"), (GRPC, "response-not-kept"), (("x", "1"), "replayed")]
-    {
+    for (line, expected) in [
+        (("trailer", "x-sum"), "response-not-kept"),
+        (GRPC, "response-not-kept"),
+        (("x", "1"), "replayed"),
+    ] {
         for mut post in Scenario::each(&json!({}), &Request::post("k", "b")) {
-            post.proxy.response_head(post.first, 200, &[("content-length", "4"), line], false);
+            post.proxy
+                .response_head(post.first, 200, &[("content-length", "4"), line], false);
             post.proxy.response_body(post.first, "paid", false);
             post.proxy.disconnect(post.first);
             post.assert_retry(expected, line.0);
@@ -94,19 +119,31 @@ fn drop_response_headers_leaves_what_a_client_needs_to_read_a_call() {
         let mut proxy = with_rule(json!({"grpc": "protect", "drop_response_headers": dropped}));
         let id = proxy.send(&call());
         if code == 0 {
-            proxy.respond_with_trailers(id, 200, &[GRPC], grpc_frame("paid"), &[OK, ("x-sum", "1")]);
+            proxy.respond_with_trailers(
+                id,
+                200,
+                &[GRPC],
+                grpc_frame("paid"),
+                &[OK, ("x-sum", "1")],
+            );
         } else {
             proxy.respond_trailers_only(id, code, &[("x-sum", "1")]);
         }
         let replay = retry(&mut proxy, &call());
-        assert_eq!((replay.grpc_status(), replay.line("idempotent-replayed")), (Some(code), Some("true")));
+        assert_eq!(
+            (replay.grpc_status(), replay.line("idempotent-replayed")),
+            (Some(code), Some("true"))
+        );
         assert_eq!(replay.line("x-sum").or(replay.trailer("x-sum")), None);
     }
 }
 
 #[test]
 fn a_grpc_response_without_a_message_is_replayed_as_one_head() {
-    let status = [("grpc-message", "no%20card"), ("grpc-status-details-bin", "CAU")];
+    let status = [
+        ("grpc-message", "no%20card"),
+        ("grpc-status-details-bin", "CAU"),
+    ];
     for has_trailers in [false, true] {
         let mut proxy = protecting();
         let id = proxy.send(&call());
@@ -117,9 +154,22 @@ fn a_grpc_response_without_a_message_is_replayed_as_one_head() {
             proxy.respond_trailers_only(id, 5, &[("x-shard", "7"), status[0], status[1]]);
         }
         let replay = retry(&mut proxy, &call());
-        assert_eq!((replay.status, replay.grpc_status(), &replay.trailers), (200, Some(5), &None));
-        for (name, value) in [GRPC, status[0], status[1], ("x-shard", "7"), ("idempotent-replayed", "true")] {
-            assert_eq!(replay.lines.lines(name).collect::<Vec<_>>(), [value.as_bytes()], "{name}");
+        assert_eq!(
+            (replay.status, replay.grpc_status(), &replay.trailers),
+            (200, Some(5), &None)
+        );
+        for (name, value) in [
+            GRPC,
+            status[0],
+            status[1],
+            ("x-shard", "7"),
+            ("idempotent-replayed", "true"),
+        ] {
+            assert_eq!(
+                replay.lines.lines(name).collect::<Vec<_>>(),
+                [value.as_bytes()],
+                "{name}"
+            );
         }
     }
 }
@@ -143,7 +193,8 @@ fn a_compressed_message_is_replayed_only_to_a_client_that_accepts_its_encoding()
             "{accepted}"
         );
         assert_eq!(answer.body == body, code == 0);
-        let counts = [Counter::Replayed, Counter::NotKeptReplies].map(|counter| proxy.count(counter));
+        let counts =
+            [Counter::Replayed, Counter::NotKeptReplies].map(|counter| proxy.count(counter));
         assert_eq!(counts, if code == 0 { [1, 0] } else { [0, 1] });
     }
 }
@@ -163,7 +214,9 @@ fn a_call_that_finds_another_kind_of_response_gets_a_grpc_status_that_is_true() 
         (200, &[GRPC], 6, false, false),
         (200, &[GRPC, OK], 0, true, true),
     ] {
-        let fields = headers.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes()));
+        let fields = headers
+            .iter()
+            .map(|(name, value)| (name.as_bytes(), value.as_bytes()));
         let mut encoder = ResponseEncoder::begin(status, fields, None).unwrap();
         encoder.push(&grpc_frame("paid"));
         *response_in(&mut store) = encoder.finish();
@@ -171,9 +224,20 @@ fn a_call_that_finds_another_kind_of_response_gets_a_grpc_status_that_is_true() 
         proxy.serve_from(&mut store);
         proxy.pass(SECOND);
         let answer = &proxy.received[&id];
-        assert_eq!((answer.status, answer.grpc_status()), (200, Some(code)), "{status} {headers:?}");
-        assert_eq!(answer.line("idempotent-replayed").is_some(), is_replay, "{status} {headers:?}");
-        assert_eq!((answer.line("content-type"), !answer.body.is_empty()), (Some(GRPC.1), has_body));
+        assert_eq!(
+            (answer.status, answer.grpc_status()),
+            (200, Some(code)),
+            "{status} {headers:?}"
+        );
+        assert_eq!(
+            answer.line("idempotent-replayed").is_some(),
+            is_replay,
+            "{status} {headers:?}"
+        );
+        assert_eq!(
+            (answer.line("content-type"), !answer.body.is_empty()),
+            (Some(GRPC.1), has_body)
+        );
         assert_eq!(answer.line("grpc-status").is_none(), has_body);
     }
     assert_eq!(proxy.executions.len(), 1);
@@ -190,15 +254,20 @@ fn a_plain_request_never_gets_the_response_of_a_call() {
 
 #[test]
 fn trailers_survive_a_seal_the_outbox_and_its_spill() {
-    let protect =
-        json!({"keys": [{"id": "1", "env": "KEY_1"}], "seal_with": "1", "hash_key_env": "KEY_hash"});
+    let protect = json!({"keys": [{"id": "1", "env": "KEY_1"}], "seal_with": "1", "hash_key_env": "KEY_hash"});
     for (top, is_shown) in [(json!({}), true), (json!({"protect": protect}), false)] {
         let configuration = configuration(&top, &json!({"grpc": "protect"}));
         let mut old = Proxy::with_remote_store(&Memory::default(), &configuration);
         let mut store = ReferenceStore::default();
         let id = old.send(&call());
         old.serve_from(&mut store);
-        old.respond_with_trailers(id, 200, &[GRPC], grpc_frame("paid"), &[OK, ("x-card", "4111-1111")]);
+        old.respond_with_trailers(
+            id,
+            200,
+            &[GRPC],
+            grpc_frame("paid"),
+            &[OK, ("x-card", "4111-1111")],
+        );
         let write = old.next_request().unwrap();
         old.answer(write.ticket, Answer::NotSent);
         old.end();
@@ -207,13 +276,24 @@ fn trailers_survive_a_seal_the_outbox_and_its_spill() {
         let mut new = old.another();
         new.pass(SECOND);
         new.serve_from(&mut store);
-        assert_eq!(response_in(&mut store).windows(9).any(|part| part == b"4111-1111"), is_shown);
+        assert_eq!(
+            response_in(&mut store)
+                .windows(9)
+                .any(|part| part == b"4111-1111"),
+            is_shown
+        );
         let id = new.send(&call());
         new.serve_from(&mut store);
         new.pass(SECOND);
         let replay = &new.received[&id];
-        assert_eq!((&replay.body, replay.grpc_status()), (&grpc_frame("paid"), Some(0)));
-        assert_eq!((replay.trailer("x-card"), new.executions.len()), (Some("4111-1111"), 0));
+        assert_eq!(
+            (&replay.body, replay.grpc_status()),
+            (&grpc_frame("paid"), Some(0))
+        );
+        assert_eq!(
+            (replay.trailer("x-card"), new.executions.len()),
+            (Some("4111-1111"), 0)
+        );
     }
 }
 
@@ -221,8 +301,10 @@ fn trailers_survive_a_seal_the_outbox_and_its_spill() {
 #[test]
 fn only_grpc_and_trailers_are_stored_in_a_version_that_the_releases_refuse() {
     let version = |request: &Request, respond: fn(&mut Proxy, _)| {
-        let (mut proxy, mut store) =
-            (with_remote_store(json!({"grpc": "protect"})), ReferenceStore::default());
+        let (mut proxy, mut store) = (
+            with_remote_store(json!({"grpc": "protect"})),
+            ReferenceStore::default(),
+        );
         let id = proxy.send(request);
         proxy.serve_from(&mut store);
         respond(&mut proxy, id);
@@ -230,13 +312,28 @@ fn only_grpc_and_trailers_are_stored_in_a_version_that_the_releases_refuse() {
         response_in(&mut store)[0]
     };
     let post = Request::post("k", "b");
-    assert_eq!(version(&post, |proxy, id| proxy.respond(id, 201, "paid")), 1);
     assert_eq!(
-        version(&post, |proxy, id| proxy.respond_with_trailers(id, 201, &[], "paid", &[("x", "1")])),
+        version(&post, |proxy, id| proxy.respond(id, 201, "paid")),
+        1
+    );
+    assert_eq!(
+        version(&post, |proxy, id| proxy.respond_with_trailers(
+            id,
+            201,
+            &[],
+            "paid",
+            &[("x", "1")]
+        )),
         2
     );
-    assert_eq!(version(&call(), |proxy, id| proxy.respond_grpc(id, "paid")), 2);
-    assert_eq!(version(&call(), |proxy, id| proxy.respond_trailers_only(id, 5, &[])), 2);
+    assert_eq!(
+        version(&call(), |proxy, id| proxy.respond_grpc(id, "paid")),
+        2
+    );
+    assert_eq!(
+        version(&call(), |proxy, id| proxy.respond_trailers_only(id, 5, &[])),
+        2
+    );
 }
 
 /// Quotas, the outbox and transfers in parts all fall back to this tombstone.
@@ -255,7 +352,10 @@ fn the_tombstone_of_a_stored_grpc_response_is_of_version_1_and_keeps_the_status(
 fn the_tombstone_of_an_http_response_has_no_grpc_status() {
     let status = (OK.0.as_bytes(), OK.1.as_bytes());
     let head = [(&b"content-type"[..], &b"application/json"[..]), status];
-    let encoded = ResponseEncoder::begin(200, head, None).unwrap().finish_with_trailers([status]).unwrap();
+    let encoded = ResponseEncoder::begin(200, head, None)
+        .unwrap()
+        .finish_with_trailers([status])
+        .unwrap();
     let tombstone = tombstone_of(&encoded).unwrap();
     assert_eq!(StoredResponse::decode(&tombstone).unwrap().headers, []);
 }

@@ -9,8 +9,10 @@ use crate::both_stores::Scenario;
 type Lines<'a> = [(&'a str, &'a str)];
 
 /// With the router's mark, which spares the filter a look at the attempts of a success.
-const HEAD: [(&str, &str); 2] =
-    [("content-type", "application/grpc"), ("x-envoy-upstream-service-time", "3")];
+const HEAD: [(&str, &str); 2] = [
+    ("content-type", "application/grpc"),
+    ("x-envoy-upstream-service-time", "3"),
+];
 const CONTROL: &str = "x-idempotency-control";
 const PUSHBACK: &str = "grpc-retry-pushback-ms";
 const ENVOY: (&str, &str) = ("server", "envoy");
@@ -32,11 +34,14 @@ fn calls(mut rule: Value) -> [Scenario; 2] {
 fn respond(call: &mut Scenario, form: Form, trailers: &Lines<'_>) {
     if form == TrailersOnly {
         // The router appends its mark.
-        return call.proxy.response_head(call.first, 200, &[trailers, &HEAD].concat(), true);
+        return call
+            .proxy
+            .response_head(call.first, 200, &[trailers, &HEAD].concat(), true);
     }
     call.proxy.response_head(call.first, 200, &HEAD, false);
     if form == WithMessage {
-        call.proxy.response_body(call.first, grpc_frame("paid"), false);
+        call.proxy
+            .response_body(call.first, grpc_frame("paid"), false);
     }
     call.proxy.response_trailers(call.first, trailers);
 }
@@ -52,8 +57,14 @@ fn check(rule: &Value, form: Form, trailers: &Lines<'_>, expected: &str) {
 #[test]
 fn a_call_that_grpcio_sheds_runs_on_its_retry_with_the_setting_that_the_page_shows() {
     let page = testkit::files::read("docs/reference/grpc.md");
-    let setting = page.lines().find(|line| line.starts_with("grpc_release_statuses:")).unwrap();
-    let shed = [("grpc-status", "8"), ("grpc-message", "Concurrent RPC limit exceeded!")];
+    let setting = page
+        .lines()
+        .find(|line| line.starts_with("grpc_release_statuses:"))
+        .unwrap();
+    let shed = [
+        ("grpc-status", "8"),
+        ("grpc-message", "Concurrent RPC limit exceeded!"),
+    ];
     check(&json!({}), TrailersOnly, &shed, "failed.status");
     let rule = serde_saphyr::from_str(setting).unwrap();
     check(&rule, TrailersOnly, &shed, "runs");
@@ -71,9 +82,17 @@ fn each_status_has_its_outcome_and_none_releases_after_a_message() {
     ] {
         for code in codes {
             for form in [TrailersOnly, WithoutMessage, WithMessage] {
-                let expected =
-                    if form == WithMessage && expected == "runs" { "failed.status" } else { expected };
-                check(&json!({}), form, &[("grpc-status", &code.to_string())], expected);
+                let expected = if form == WithMessage && expected == "runs" {
+                    "failed.status"
+                } else {
+                    expected
+                };
+                check(
+                    &json!({}),
+                    form,
+                    &[("grpc-status", &code.to_string())],
+                    expected,
+                );
             }
         }
     }
@@ -86,8 +105,16 @@ fn the_lists_and_the_two_policies_decide() {
         (json!({"on_failure": "release"}), "4", "failed.timeout"),
         (json!({"on_unknown": "release"}), "13", "failed.status"),
         (json!({"on_unknown": "release"}), "1", "runs"),
-        (json!({"grpc_release_statuses": ["UNAVAILABLE"]}), "14", "runs"),
-        (json!({"grpc_replay_statuses": ["OK", "INTERNAL"]}), "13", "replayed"),
+        (
+            json!({"grpc_release_statuses": ["UNAVAILABLE"]}),
+            "14",
+            "runs",
+        ),
+        (
+            json!({"grpc_replay_statuses": ["OK", "INTERNAL"]}),
+            "13",
+            "replayed",
+        ),
     ] {
         check(&rule, TrailersOnly, &[("grpc-status", code)], expected);
     }
@@ -96,7 +123,16 @@ fn the_lists_and_the_two_policies_decide() {
 #[test]
 fn a_missing_repeated_or_malformed_status_is_unknown() {
     let rule = json!({"on_failure": "release"});
-    for values in [&[][..], &["0", "0"], &["12", "0"], &[""], &["OK"], &["+0"], &["12,0"], &["4294967308"]] {
+    for values in [
+        &[][..],
+        &["0", "0"],
+        &["12", "0"],
+        &[""],
+        &["OK"],
+        &["+0"],
+        &["12,0"],
+        &["4294967308"],
+    ] {
         let mut lines: Vec<_> = values.iter().map(|value| ("grpc-status", *value)).collect();
         lines.push(("x-sum", "1"));
         for form in [TrailersOnly, WithMessage] {
@@ -104,7 +140,12 @@ fn a_missing_repeated_or_malformed_status_is_unknown() {
         }
     }
     for mut call in calls(rule) {
-        call.proxy.respond_with(call.first, 200, &[HEAD[0], ("grpc-status", "0")], grpc_frame("paid"));
+        call.proxy.respond_with(
+            call.first,
+            200,
+            &[HEAD[0], ("grpc-status", "0")],
+            grpc_frame("paid"),
+        );
         call.assert_retry("failed.truncated", "a body that ends the stream");
     }
 }
@@ -113,41 +154,93 @@ fn a_missing_repeated_or_malformed_status_is_unknown() {
 fn unavailable_and_exhausted_release_only_with_a_proof() {
     let overflow = format!("{RESET} overflow");
     for (form, code, lines, expected) in [
-        (TrailersOnly, "14", &[("grpc-message", "no healthy upstream"), ENVOY][..], "runs"),
         (
             TrailersOnly,
             "14",
-            &[("grpc-message", "no%20healthy%20upstream"), ("server", "istio-envoy")],
+            &[("grpc-message", "no healthy upstream"), ENVOY][..],
             "runs",
         ),
-        (TrailersOnly, "8", &[("grpc-message", &overflow), ENVOY], "runs"),
+        (
+            TrailersOnly,
+            "14",
+            &[
+                ("grpc-message", "no%20healthy%20upstream"),
+                ("server", "istio-envoy"),
+            ],
+            "runs",
+        ),
+        (
+            TrailersOnly,
+            "8",
+            &[("grpc-message", &overflow), ENVOY],
+            "runs",
+        ),
         // A handler passes on the error of a call of its own.
-        (TrailersOnly, "14", &[("grpc-message", "no healthy upstream")], "failed.status"),
-        (TrailersOnly, "14", &[("grpc-message", "no healthy upstream"), HEAD[1], ENVOY], "failed.status"),
-        (TrailersOnly, "8", &[("grpc-message", &overflow), ("server", "nginx")], "failed.status"),
+        (
+            TrailersOnly,
+            "14",
+            &[("grpc-message", "no healthy upstream")],
+            "failed.status",
+        ),
+        (
+            TrailersOnly,
+            "14",
+            &[("grpc-message", "no healthy upstream"), HEAD[1], ENVOY],
+            "failed.status",
+        ),
+        (
+            TrailersOnly,
+            "8",
+            &[("grpc-message", &overflow), ("server", "nginx")],
+            "failed.status",
+        ),
         (TrailersOnly, "14", &[(PUSHBACK, "0")], "runs"),
         (TrailersOnly, "8", &[(PUSHBACK, "250")], "runs"),
         (WithoutMessage, "8", &[(PUSHBACK, "250")], "failed.status"),
         (
             TrailersOnly,
             "14",
-            &[("grpc-message", "the bank says: no healthy upstream"), ENVOY],
+            &[
+                ("grpc-message", "the bank says: no healthy upstream"),
+                ENVOY,
+            ],
             "failed.status",
         ),
-        (WithoutMessage, "14", &[("grpc-message", "no healthy upstream"), ENVOY], "failed.status"),
+        (
+            WithoutMessage,
+            "14",
+            &[("grpc-message", "no healthy upstream"), ENVOY],
+            "failed.status",
+        ),
         (TrailersOnly, "14", &[(PUSHBACK, "-1")], "failed.status"),
-        (TrailersOnly, "14", &[(PUSHBACK, "1"), (PUSHBACK, "-1")], "failed.status"),
+        (
+            TrailersOnly,
+            "14",
+            &[(PUSHBACK, "1"), (PUSHBACK, "-1")],
+            "failed.status",
+        ),
         (TrailersOnly, "13", &[(PUSHBACK, "1")], "failed.status"),
         (WithMessage, "14", &[(PUSHBACK, "1")], "failed.status"),
-        (TrailersOnly, "14", &[(PUSHBACK, "1"), ("x-idempotency-refusal", "in-flight")], "failed.status"),
+        (
+            TrailersOnly,
+            "14",
+            &[(PUSHBACK, "1"), ("x-idempotency-refusal", "in-flight")],
+            "failed.status",
+        ),
     ] {
-        check(&json!({}), form, &[&[("grpc-status", code)], lines].concat(), expected);
+        check(
+            &json!({}),
+            form,
+            &[&[("grpc-status", code)], lines].concat(),
+            expected,
+        );
     }
 }
 
 #[test]
 fn a_call_that_another_envoy_lost_is_never_released() {
-    let rule = json!({"grpc_release_statuses": ["UNAVAILABLE"], "on_failure": "release", "control": {}});
+    let rule =
+        json!({"grpc_release_statuses": ["UNAVAILABLE"], "on_failure": "release", "control": {}});
     for (code, text) in [
         ("14", format!("{RESET} connection termination").as_str()),
         ("14", &format!("{RESET} remote reset").replace('/', "%2F")),
@@ -165,7 +258,12 @@ fn a_call_that_another_envoy_lost_is_never_released() {
 fn the_routers_mark_releases_nothing() {
     let not_processed = json!({"not_processed": {"header": "x-not-processed", "value": "1"}});
     for (rule, made, trailers, expected) in [
-        (&json!({}), ("lua_response", Some(1)), &[("grpc-status", "12")][..], "failed.truncated"),
+        (
+            &json!({}),
+            ("lua_response", Some(1)),
+            &[("grpc-status", "12")][..],
+            "failed.truncated",
+        ),
         (
             &not_processed,
             ("via_upstream", Some(1)),
@@ -180,7 +278,8 @@ fn the_routers_mark_releases_nothing() {
         ),
     ] {
         for mut call in calls(rule.clone()) {
-            call.proxy.begin_response(call.first, made, 200, &HEAD, false);
+            call.proxy
+                .begin_response(call.first, made, 200, &HEAD, false);
             call.proxy.response_trailers(call.first, trailers);
             call.assert_retry(expected, &format!("{made:?} {trailers:?}"));
         }
@@ -202,9 +301,14 @@ fn envoys_report_and_the_http_status_come_first() {
     ] {
         for mut call in calls(json!({})) {
             let mark = (made.0 == "via_upstream").then_some(HEAD[1]);
-            let head: Vec<_> = [HEAD[0], ("grpc-status", code)].into_iter().chain(mark).collect();
-            call.proxy.begin_response(call.first, made, status, &head, false);
-            call.proxy.response_trailers(call.first, &[("grpc-status", code)]);
+            let head: Vec<_> = [HEAD[0], ("grpc-status", code)]
+                .into_iter()
+                .chain(mark)
+                .collect();
+            call.proxy
+                .begin_response(call.first, made, status, &head, false);
+            call.proxy
+                .response_trailers(call.first, &[("grpc-status", code)]);
             call.assert_retry(expected, &format!("{made:?} {status} {code}"));
         }
     }
@@ -212,9 +316,11 @@ fn envoys_report_and_the_http_status_come_first() {
 
 #[test]
 fn an_inner_hops_refusal_counts_only_for_its_own_key() {
-    for (inner_key, has_failed, expected) in
-        [("k", false, "runs"), ("k", true, "failed.intermediary"), ("other", false, "failed.status")]
-    {
+    for (inner_key, has_failed, expected) in [
+        ("k", false, "runs"),
+        ("k", true, "failed.intermediary"),
+        ("other", false, "failed.status"),
+    ] {
         let request = Request::grpc(inner_key, "pay");
         let [mut inner, _] = Scenario::each(&json!({"grpc": "protect"}), &request);
         if has_failed {
@@ -222,8 +328,13 @@ fn an_inner_hops_refusal_counts_only_for_its_own_key() {
         }
         let id = inner.proxy.send(&request);
         let text = |bytes| std::str::from_utf8(bytes).unwrap();
-        let lines = inner.proxy.received[&id].lines.iter().map(|(name, value)| (text(name), text(value)));
-        let lines: Vec<_> = lines.filter(|(name, _)| ![":status", "content-type"].contains(name)).collect();
+        let lines = inner.proxy.received[&id]
+            .lines
+            .iter()
+            .map(|(name, value)| (text(name), text(value)));
+        let lines: Vec<_> = lines
+            .filter(|(name, _)| ![":status", "content-type"].contains(name))
+            .collect();
         check(&json!({}), TrailersOnly, &lines, expected);
     }
 }
@@ -232,12 +343,20 @@ fn an_inner_hops_refusal_counts_only_for_its_own_key() {
 fn a_success_with_the_headers_of_an_inner_refusal_is_replayed() {
     let [mut inner, _] = calls(json!({}));
     let id = inner.proxy.send(&Request::grpc("k", "pay"));
-    let copied = ["grpc-status", "x-idempotency-refusal", "x-idempotency-refused-key"]
-        .map(|name| (name, inner.proxy.received[&id].line(name).unwrap()));
+    let copied = [
+        "grpc-status",
+        "x-idempotency-refusal",
+        "x-idempotency-refused-key",
+    ]
+    .map(|name| (name, inner.proxy.received[&id].line(name).unwrap()));
     let assert_replayed = |mut exchange: Scenario, case: &str| {
         // The replay has the copied mark too.
         let retry = exchange.assert_retry("in-flight", case);
-        assert_eq!(exchange.proxy.received[&retry].line("idempotent-replayed"), Some("true"), "{case}");
+        assert_eq!(
+            exchange.proxy.received[&retry].line("idempotent-replayed"),
+            Some("true"),
+            "{case}"
+        );
     };
     for (status, end) in [(201, false), (201, true), (200, true)] {
         for mut post in Scenario::each(&json!({}), &Request::post("k", "b")) {
@@ -250,7 +369,13 @@ fn a_success_with_the_headers_of_an_inner_refusal_is_replayed() {
     }
     for mut call in calls(json!({})) {
         let head = [&HEAD[..], &copied].concat();
-        call.proxy.respond_with_trailers(call.first, 200, &head, grpc_frame("paid"), &[("grpc-status", "0")]);
+        call.proxy.respond_with_trailers(
+            call.first,
+            200,
+            &head,
+            grpc_frame("paid"),
+            &[("grpc-status", "0")],
+        );
         assert_replayed(call, "a call");
     }
 }
@@ -261,8 +386,14 @@ fn a_client_that_cancels_before_the_status_leaves_the_outcome_unknown() {
     for sent in [None, Some(0), Some(3), Some(message.len())] {
         for mut call in calls(json!({"on_failure": "release"})) {
             if let Some(sent) = sent {
-                call.proxy.response_head(call.first, 200, &[HEAD[0], ("content-length", "9")], false);
-                call.proxy.response_body(call.first, &message[..sent], false);
+                call.proxy.response_head(
+                    call.first,
+                    200,
+                    &[HEAD[0], ("content-length", "9")],
+                    false,
+                );
+                call.proxy
+                    .response_body(call.first, &message[..sent], false);
             }
             call.proxy.cut(call.first, "http2.remote_reset", 0);
             call.assert_retry("failed.client_gone", &format!("{sent:?}"));
@@ -275,7 +406,11 @@ fn the_status_waits_for_the_record_and_no_message_does() {
     for form in [TrailersOnly, WithMessage] {
         let [_, mut call] = calls(json!({}));
         respond(&mut call, form, &[("grpc-status", "0")]);
-        let seen = call.proxy.received.get(&call.first).map(|seen| (seen.body.len(), seen.is_whole));
+        let seen = call
+            .proxy
+            .received
+            .get(&call.first)
+            .map(|seen| (seen.body.len(), seen.is_whole));
         assert_eq!(seen, (form == WithMessage).then_some((9, false)));
         call.serve();
         assert_eq!(call.proxy.received[&call.first].grpc_status(), Some(0));
@@ -288,14 +423,17 @@ fn a_server_stream_runs_once_and_is_replayed_if_it_fits() {
         for mut call in calls(json!({"max_response_body_bytes": 100})) {
             call.proxy.response_head(call.first, 200, &HEAD, false);
             for _ in 0..messages {
-                call.proxy.response_body(call.first, grpc_frame("paid"), false);
+                call.proxy
+                    .response_body(call.first, grpc_frame("paid"), false);
             }
-            call.proxy.response_trailers(call.first, &[("grpc-status", "0"), ("x-sum", "1")]);
+            call.proxy
+                .response_trailers(call.first, &[("grpc-status", "0"), ("x-sum", "1")]);
             let retry = call.assert_retry(expected, "");
             let [first, retry] = [call.first, retry].map(|id| &call.proxy.received[&id]);
             assert_eq!(first.body.len(), messages * 9);
             assert!(
-                expected != "replayed" || (&first.body, &first.trailers) == (&retry.body, &retry.trailers)
+                expected != "replayed"
+                    || (&first.body, &first.trailers) == (&retry.body, &retry.trailers)
             );
         }
     }
@@ -318,16 +456,24 @@ fn the_service_speaks_in_trailers_and_no_client_sees_its_control_header() {
                 respond(&mut call, form, &[("grpc-status", code), line]);
                 call.assert_retry(expected, &format!("{code} {line:?} {form:?}"));
                 assert!(
-                    call.proxy.received.values().all(|it| it.line(CONTROL).or(it.trailer(CONTROL)).is_none())
+                    call.proxy
+                        .received
+                        .values()
+                        .all(|it| it.line(CONTROL).or(it.trailer(CONTROL)).is_none())
                 );
             }
         }
     }
     let keyless = Request::grpc("k", "pay").without("idempotency-key");
-    for mut call in
-        Scenario::each(&json!({"grpc": "protect", "control": {}, "missing_key": "pass"}), &keyless)
-    {
-        respond(&mut call, WithMessage, &[("grpc-status", "0"), (CONTROL, "ttl=600")]);
+    for mut call in Scenario::each(
+        &json!({"grpc": "protect", "control": {}, "missing_key": "pass"}),
+        &keyless,
+    ) {
+        respond(
+            &mut call,
+            WithMessage,
+            &[("grpc-status", "0"), (CONTROL, "ttl=600")],
+        );
         let seen = &call.proxy.received[&call.first];
         assert_eq!((seen.grpc_status(), seen.trailer(CONTROL)), (Some(0), None));
     }
@@ -342,9 +488,12 @@ fn a_control_header_in_the_head_waits_for_the_status() {
         ("outcome=complete", None, "response-not-kept"),
     ] {
         for mut call in calls(json!({"control": {}})) {
-            call.proxy.response_head(call.first, 200, &[HEAD[0], (CONTROL, control)], false);
+            call.proxy
+                .response_head(call.first, 200, &[HEAD[0], (CONTROL, control)], false);
             match code {
-                Some(code) => call.proxy.response_trailers(call.first, &[("grpc-status", code)]),
+                Some(code) => call
+                    .proxy
+                    .response_trailers(call.first, &[("grpc-status", code)]),
                 None => call.proxy.disconnect(call.first),
             }
             call.assert_retry(expected, &format!("{control} {code:?}"));
@@ -354,7 +503,10 @@ fn a_control_header_in_the_head_waits_for_the_status() {
 
 #[test]
 fn shadow_mode_counts_by_the_status() {
-    for (code, counter) in [("0", Counter::ShadowReplayed), ("13", Counter::ShadowFailedReplies)] {
+    for (code, counter) in [
+        ("0", Counter::ShadowReplayed),
+        ("13", Counter::ShadowFailedReplies),
+    ] {
         for mut call in calls(json!({"mode": "shadow"})) {
             respond(&mut call, WithMessage, &[("grpc-status", code)]);
             assert!(call.proxy.received[&call.first].is_whole);

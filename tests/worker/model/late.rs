@@ -15,8 +15,14 @@ use crate::redis::{Redis, on_redis};
 /// The worker's tick: a tenth of its time-out.
 const STEP: Duration = Duration::from_millis(25);
 /// A message's delay in milliseconds, and whether its replies arrive. An operation is retried after 125 ms and times out after 250 ms.
-const FATES: [(u64, bool); 6] =
-    [(0, true), (0, false), (100, true), (125, false), (300, false), (10_000, false)];
+const FATES: [(u64, bool); 6] = [
+    (0, true),
+    (0, false),
+    (100, true),
+    (125, false),
+    (300, false),
+    (10_000, false),
+];
 
 /// The scenario for the first request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -96,8 +102,16 @@ impl Sea<'_> {
                 }
             }
             let now = self.workers[0].memory.now();
-            let Some(at) = self.messages.iter().position(|message| message.due <= now) else { return };
-            let Message { from, pipe, commands, is_answered, .. } = self.messages.remove(at);
+            let Some(at) = self.messages.iter().position(|message| message.due <= now) else {
+                return;
+            };
+            let Message {
+                from,
+                pipe,
+                commands,
+                is_answered,
+                ..
+            } = self.messages.remove(at);
             let replies = self.redis.answer(&commands, now);
             if is_answered && self.workers[from].host().pipes.contains_key(&pipe) {
                 self.workers[from].receive_from(pipe, &replies);
@@ -106,15 +120,32 @@ impl Sea<'_> {
     }
 
     fn send(&mut self, from: usize, pipe: PipeId, commands: Vec<u8>) {
-        let fates = if self.mishaps == 0 { &FATES[..1] } else { &FATES };
+        let fates = if self.mishaps == 0 {
+            &FATES[..1]
+        } else {
+            &FATES
+        };
         let fate = self.choices.pick(fates);
         self.mishaps -= u8::from(fate != FATES[0]);
-        let due = self.workers[0].memory.now().after(Duration::from_millis(fate.0));
+        let due = self.workers[0]
+            .memory
+            .now()
+            .after(Duration::from_millis(fate.0));
         // A connection preserves message order.
-        let before = self.messages.iter().rfind(|message| (message.from, message.pipe) == (from, pipe));
-        let (due, is_answered) =
-            before.map_or((due, fate.1), |before| (due.max(before.due), fate.1 && before.is_answered));
-        self.messages.push(Message { due, from, pipe, commands, is_answered });
+        let before = self
+            .messages
+            .iter()
+            .rfind(|message| (message.from, message.pipe) == (from, pipe));
+        let (due, is_answered) = before.map_or((due, fate.1), |before| {
+            (due.max(before.due), fate.1 && before.is_answered)
+        });
+        self.messages.push(Message {
+            due,
+            from,
+            pipe,
+            commands,
+            is_answered,
+        });
     }
 }
 
@@ -132,7 +163,13 @@ fn run(choices: &mut Choices, mishaps: u8, is_careless: bool) -> Result<(), Stri
     redis.ignores_time = is_careless;
 
     let story = choices.pick(&[Story::Leaves, Story::Replaced, Story::NotSent, Story::Paid]);
-    let mut sea = Sea { workers: [old, new], redis, messages: Vec::new(), mishaps, choices };
+    let mut sea = Sea {
+        workers: [old, new],
+        redis,
+        messages: Vec::new(),
+        mishaps,
+        choices,
+    };
     let first = sea.workers[0].post("k", "b");
     let is_renewed = matches!(story, Story::NotSent | Story::Paid);
     if is_renewed {
@@ -183,7 +220,13 @@ fn run(choices: &mut Choices, mishaps: u8, is_careless: bool) -> Result<(), Stri
         (true, false) => outcome == "424 failed",
         (false, true) => outcome == "replayed 201 paid",
     };
-    if is_right { Ok(()) } else { Err(format!("{story:?}, ran {has_run} and {ran_again}, then {outcome}")) }
+    if is_right {
+        Ok(())
+    } else {
+        Err(format!(
+            "{story:?}, ran {has_run} and {ran_again}, then {outcome}"
+        ))
+    }
 }
 
 /// Returns the number of runs, or the first failure.
@@ -202,7 +245,11 @@ fn all(mishaps: u8, is_careless: bool) -> Result<u32, String> {
 #[test]
 fn whatever_comes_late_no_key_is_held_for_nobody_and_none_runs_twice() {
     // Two mishaps take half a minute.
-    let mishaps = if from_environment("MODEL_RUNS", RUNS) > RUNS { 2 } else { 1 };
+    let mishaps = if from_environment("MODEL_RUNS", RUNS) > RUNS {
+        2
+    } else {
+        1
+    };
     let runs = all(mishaps, false).unwrap_or_else(|why| panic!("{why}"));
     println!("{runs} runs");
     assert!(runs > 500);

@@ -32,20 +32,34 @@ impl World {
             let (ticket, operation) = (request.ticket, request.operation);
             let owner = *operation.owner();
             if let Operation::Probe(..) = operation {
-                let answer =
-                    if self.is_away() { Answer::NotSent } else { Answer::Write(Ok(WriteReply::Applied)) };
+                let answer = if self.is_away() {
+                    Answer::NotSent
+                } else {
+                    Answer::Write(Ok(WriteReply::Applied))
+                };
                 self.call(worker, None, |proxy| proxy.answer(ticket, answer))?;
                 continue;
             }
-            let id =
-                *self.owners.entry(owner).or_insert_with(|| acting.expect("a claim of a stream's callback"));
+            let id = *self
+                .owners
+                .entry(owner)
+                .or_insert_with(|| acting.expect("a claim of a stream's callback"));
             let stream = self.stream(id);
             stream.store_key.get_or_insert(*operation.store_key());
             stream.asked += 1;
             let op_id = OpId(id, stream.asked);
             let asked_at = self.now();
-            self.ops
-                .insert(op_id, Op { worker, ticket, operation, asked_at, answer: None, is_awaited: true });
+            self.ops.insert(
+                op_id,
+                Op {
+                    worker,
+                    ticket,
+                    operation,
+                    asked_at,
+                    answer: None,
+                    is_awaited: true,
+                },
+            );
             let thread = self.seats[&worker].thread;
             if self.is_away() {
                 self.count("the store was away");
@@ -55,7 +69,11 @@ impl World {
                 if fails != Some(false) {
                     self.carry(op_id)?;
                 }
-                if fails.is_some() { self.give_up(op_id)? } else { self.answer(op_id, false)? }
+                if fails.is_some() {
+                    self.give_up(op_id)?
+                } else {
+                    self.answer(op_id, false)?
+                }
             }
         }
         Ok(())
@@ -69,11 +87,17 @@ impl World {
     pub fn carry(&mut self, id: OpId) -> Verdict {
         let (now, at, is_away) = (self.now(), self.store_now(), self.is_away());
         let is_in_time = |op: &&mut Op| !is_away && now < op.asked_at + TIMEOUT;
-        let Some(op) = self.ops.get_mut(&id).filter(is_in_time) else { return Ok(()) };
+        let Some(op) = self.ops.get_mut(&id).filter(is_in_time) else {
+            return Ok(());
+        };
         let operation = op.operation.clone();
         let is_late = !op.is_awaited;
-        let answer =
-            carry_out_with(self.settings.mistake, &mut self.store, &operation, Timestamp::from_millis(at));
+        let answer = carry_out_with(
+            self.settings.mistake,
+            &mut self.store,
+            &operation,
+            Timestamp::from_millis(at),
+        );
         op.answer = Some(answer.clone());
         if is_late {
             self.ops.remove(&id);
@@ -86,11 +110,16 @@ impl World {
         if let Answer::Write(Ok(WriteReply::Stale)) = answer {
             self.count("a stale write");
         }
-        self.oracle.carried_out(id.0, self.key_and_body(id.0), &operation, &answer, at)
+        self.oracle
+            .carried_out(id.0, self.key_and_body(id.0), &operation, &answer, at)
     }
 
     pub fn answer(&mut self, id: OpId, twice: bool) -> Verdict {
-        let Some((op, answer)) = self.ops.get(&id).and_then(|op| Some((op, op.answer.clone()?))) else {
+        let Some((op, answer)) = self
+            .ops
+            .get(&id)
+            .and_then(|op| Some((op, op.answer.clone()?)))
+        else {
             return Ok(());
         };
         let (worker, ticket) = (op.worker, op.ticket);
@@ -105,19 +134,32 @@ impl World {
     /// Times out overdue operations. A busy thread gets its answers later.
     pub fn give_up_late(&mut self, busy: Option<usize>) -> Verdict {
         let now = self.now();
-        self.ops.retain(|_, op| op.is_awaited || now < op.asked_at + TIMEOUT);
-        let late = self.ops.iter().filter(|(_, op)| now >= op.asked_at + TIMEOUT);
+        self.ops
+            .retain(|_, op| op.is_awaited || now < op.asked_at + TIMEOUT);
+        let late = self
+            .ops
+            .iter()
+            .filter(|(_, op)| now >= op.asked_at + TIMEOUT);
         let late = late.filter(|(_, op)| Some(self.seats[&op.worker].thread) != busy);
-        late.map(|(id, _)| *id).collect::<Vec<_>>().into_iter().try_for_each(|id| self.give_up(id))
+        late.map(|(id, _)| *id)
+            .collect::<Vec<_>>()
+            .into_iter()
+            .try_for_each(|id| self.give_up(id))
     }
 
     pub fn give_up(&mut self, id: OpId) -> Verdict {
-        let Some(op) = self.ops.get(&id).filter(|op| op.is_awaited) else { return Ok(()) };
+        let Some(op) = self.ops.get(&id).filter(|op| op.is_awaited) else {
+            return Ok(());
+        };
         let answer = match op.answer {
             Some(_) => unavailable(&op.operation),
             None => Answer::NotSent,
         };
-        self.count(if op.answer.is_some() { "a reply is lost" } else { "an operation is lost" });
+        self.count(if op.answer.is_some() {
+            "a reply is lost"
+        } else {
+            "an operation is lost"
+        });
         if self.settings.mistake == Some(Mistake::Silence) {
             self.ops.remove(&id);
             return Ok(());
@@ -127,9 +169,13 @@ impl World {
 
     /// Delivers an operation's result to its worker.
     fn tell(&mut self, id: OpId, answer: Answer) -> Verdict {
-        let Op { worker, ticket, operation, .. } = self.ops.remove(&id).expect("an operation that is out");
-        let is_end =
-            matches!(&operation, Operation::Write(_, write) if !matches!(write, Write::Renew { .. }));
+        let Op {
+            worker,
+            ticket,
+            operation,
+            ..
+        } = self.ops.remove(&id).expect("an operation that is out");
+        let is_end = matches!(&operation, Operation::Write(_, write) if !matches!(write, Write::Renew { .. }));
         self.stream(id.0).waits_for_record &= !is_end;
         let is_answered = matches!(answer, Answer::Claim(Ok(_)) | Answer::Write(Ok(_)));
         if !is_answered && !self.is_away() {

@@ -21,6 +21,9 @@ fn each_mistake_is_caught() {
     ] {
         let mut failures = (1..=MOST_RUNS).filter_map(|seed| run(seed, STEPS, Some(mistake)).err());
         let is_caught = failures.any(|failure| failure.violation.broken == expected);
-        assert!(is_caught, "{mistake:?} did not show as {expected:?} in {MOST_RUNS} runs");
+        assert!(
+            is_caught,
+            "{mistake:?} did not show as {expected:?} in {MOST_RUNS} runs"
+        );
     }
 }

@@ -48,7 +48,11 @@ impl fmt::Display for Failure {
                 meets.map_or(String::new(), |meets| format!(", inside: {meets:?}"))
             )?;
         }
-        write!(f, "again: MODEL_SEED={} MODEL_RUNS=1 cargo test --test worker model::random", self.seed)
+        write!(
+            f,
+            "again: MODEL_SEED={} MODEL_RUNS=1 cargo test --test worker model::random",
+            self.seed
+        )
     }
 }
 
@@ -72,7 +76,12 @@ fn run(seed: u64, steps: u64, mistake: Option<Mistake>) -> Result<(Tally, usize)
         return Ok((std::mem::take(&mut world.tally), world.most_executions()));
     };
     let (steps, violation) = shorten(&settings, taken, violation);
-    Err(Box::new(Failure { seed, settings, steps, violation }))
+    Err(Box::new(Failure {
+        seed,
+        settings,
+        steps,
+        violation,
+    }))
 }
 
 /// Converts a proxy or worker panic into a violation. It silences the panic, which shrinking repeats many times.
@@ -94,7 +103,8 @@ fn judge(act: impl FnOnce() -> Verdict) -> Verdict {
         let why = panic.downcast_ref::<String>().cloned();
         broken(
             Broken::Punished,
-            why.or_else(|| panic.downcast_ref::<&str>().map(|why| (*why).to_owned())).unwrap_or_default(),
+            why.or_else(|| panic.downcast_ref::<&str>().map(|why| (*why).to_owned()))
+                .unwrap_or_default(),
         )
     })
 }
@@ -109,7 +119,11 @@ fn repeat(settings: &Settings, steps: &[Step]) -> Verdict {
 }
 
 /// Removes steps as long as the same guarantee is violated.
-fn shorten(settings: &Settings, mut steps: Vec<Step>, mut violation: Violation) -> (Vec<Step>, Violation) {
+fn shorten(
+    settings: &Settings,
+    mut steps: Vec<Step>,
+    mut violation: Violation,
+) -> (Vec<Step>, Violation) {
     let mut length = steps.len().div_ceil(2);
     while length > 0 {
         let mut at = 0;
@@ -117,7 +131,9 @@ fn shorten(settings: &Settings, mut steps: Vec<Step>, mut violation: Violation) 
             let end = (at + length).min(steps.len());
             let shorter = [&steps[..at], &steps[end..]].concat();
             match repeat(settings, &shorter) {
-                Err(found) if found.broken == violation.broken => (steps, violation) = (shorter, found),
+                Err(found) if found.broken == violation.broken => {
+                    (steps, violation) = (shorter, found)
+                }
                 Ok(()) | Err(_) => at = end,
             }
         }
@@ -127,20 +143,28 @@ fn shorten(settings: &Settings, mut steps: Vec<Step>, mut violation: Violation) 
 }
 
 fn from_environment(name: &str, default: u64) -> u64 {
-    std::env::var(name)
-        .map_or(default, |value| value.parse().unwrap_or_else(|_| panic!("{name}={value} is not a number")))
+    std::env::var(name).map_or(default, |value| {
+        value
+            .parse()
+            .unwrap_or_else(|_| panic!("{name}={value} is not a number"))
+    })
 }
 
 #[test]
 fn random_interleavings_break_no_guarantee() {
-    let (seed, runs) = (from_environment("MODEL_SEED", 1), from_environment("MODEL_RUNS", RUNS));
+    let (seed, runs) = (
+        from_environment("MODEL_SEED", 1),
+        from_environment("MODEL_RUNS", RUNS),
+    );
     let steps = from_environment("MODEL_STEPS", STEPS);
     println!("MODEL_SEED={seed} MODEL_RUNS={runs} MODEL_STEPS={steps}");
     let (mut tally, mut most) = (Tally::new(), 0);
     for seed in seed..seed.saturating_add(runs) {
         match run(seed, steps, None) {
             Ok((happened, executions)) => {
-                happened.into_iter().for_each(|(what, times)| *tally.entry(what).or_default() += times);
+                happened
+                    .into_iter()
+                    .for_each(|(what, times)| *tally.entry(what).or_default() += times);
                 most = most.max(executions);
             }
             Err(failure) => panic!("{failure}"),
@@ -150,7 +174,11 @@ fn random_interleavings_break_no_guarantee() {
     // A model in which nothing happens proves nothing.
     if runs >= RUNS && steps >= STEPS {
         for what in HAPPENS {
-            assert!(tally.get(what).is_some_and(|times| *times >= 5), "{what}: {:?}", tally.get(what));
+            assert!(
+                tally.get(what).is_some_and(|times| *times >= 5),
+                "{what}: {:?}",
+                tally.get(what)
+            );
         }
         assert!(most > 1, "no key was ever executed again");
     }
@@ -179,7 +207,8 @@ const HAPPENS: [&str; 17] = [
 #[test]
 fn a_seed_repeats_its_run() {
     for seed in 1..20 {
-        let [first, second] = [(); 2].map(|()| run(seed, STEPS, None).map_err(|failure| failure.to_string()));
+        let [first, second] =
+            [(); 2].map(|()| run(seed, STEPS, None).map_err(|failure| failure.to_string()));
         assert_eq!(first, second);
     }
 }

@@ -50,7 +50,10 @@ pub struct Violation {
 pub type Verdict = Result<(), Violation>;
 
 pub fn broken(broken: Broken, why: impl Into<String>) -> Verdict {
-    Err(Violation { broken, why: why.into() })
+    Err(Violation {
+        broken,
+        why: why.into(),
+    })
 }
 
 /// How an execution ended, as the upstream or the client made it end.
@@ -77,9 +80,17 @@ enum Due {
 impl Rules {
     /// `ran_before`: an attempt before the one that ended may have run, by the route's retries or a redirect.
     fn due(&self, ending: Ending, ran_before: bool) -> Due {
-        let unknown = if self.release_unknown { Due::Release } else { Due::Fail };
+        let unknown = if self.release_unknown {
+            Due::Release
+        } else {
+            Due::Fail
+        };
         let not_run = if ran_before { unknown } else { Due::Release };
-        let failure = if self.release_failure { Due::Release } else { Due::Fail };
+        let failure = if self.release_failure {
+            Due::Release
+        } else {
+            Due::Fail
+        };
         match ending {
             Ending::NotSent | Ending::Whole(429 | 503) | Ending::CutOff(429 | 503) => not_run,
             Ending::Whole(200..=499) => Due::Keep,
@@ -115,7 +126,12 @@ struct Run {
 impl Run {
     /// Retains the result from `at`.
     fn keep(&mut self, at: u64, rules: &Rules) {
-        self.expires = at + if self.due == Some(Due::Fail) { rules.failed_ttl } else { rules.record_ttl };
+        self.expires = at
+            + if self.due == Some(Due::Fail) {
+                rules.failed_ttl
+            } else {
+                rules.record_ttl
+            };
         self.lease = self.expires;
     }
 }
@@ -139,18 +155,33 @@ pub struct Oracle {
 
 impl Oracle {
     pub fn new(rules: Rules) -> Self {
-        Self { rules, ..Self::default() }
+        Self {
+            rules,
+            ..Self::default()
+        }
     }
 
     /// How often requests with this key went to the upstream.
     pub fn executions(&self, key: u8) -> usize {
-        self.runs.values().filter(|run| run.key == key && run.is_executed).count()
+        self.runs
+            .values()
+            .filter(|run| run.key == key && run.is_executed)
+            .count()
     }
 
     /// The store granted a claim.
     pub fn claimed(&mut self, id: u32, (key, body): (u8, u8), attempt: u32, at: u64) -> Verdict {
-        let Rules { takeover, lock_ttl, record_ttl, .. } = self.rules;
-        for (other, run) in self.runs.iter_mut().filter(|(other, run)| **other != id && run.key == key) {
+        let Rules {
+            takeover,
+            lock_ttl,
+            record_ttl,
+            ..
+        } = self.rules;
+        for (other, run) in self
+            .runs
+            .iter_mut()
+            .filter(|(other, run)| **other != id && run.key == key)
+        {
             let is_free = !run.is_executed || run.is_superseded || run.due == Some(Due::Release);
             if !is_free && at < run.expires {
                 if attempt == 1 || !takeover || at < run.lease.max(run.guarded) {
@@ -160,15 +191,25 @@ impl Oracle {
                     );
                 }
                 if run.body != body {
-                    return broken(Broken::MismatchReplayed, format!("{id} took {key} over from {other}"));
+                    return broken(
+                        Broken::MismatchReplayed,
+                        format!("{id} took {key} over from {other}"),
+                    );
                 }
             }
             run.is_superseded = true;
         }
         self.shown.remove(&key);
-        let run = self.runs.entry(id).or_insert_with(|| Run { key, body, ..Run::default() });
+        let run = self.runs.entry(id).or_insert_with(|| Run {
+            key,
+            body,
+            ..Run::default()
+        });
         if run.is_released {
-            return broken(Broken::Wedged, format!("a late claim of {id} holds {key} for nobody"));
+            return broken(
+                Broken::Wedged,
+                format!("a late claim of {id} holds {key} for nobody"),
+            );
         }
         if at >= run.expires {
             (run.lease, run.expires) = (at + lock_ttl, at + record_ttl);
@@ -180,12 +221,23 @@ impl Oracle {
     /// Records that a request was forwarded.
     pub fn forwarded(&mut self, id: u32, (key, body): (u8, u8), is_protected: bool) -> Verdict {
         if !is_protected {
-            let run = self.runs.entry(id).or_insert_with(|| Run { key, body, ..Run::default() });
+            let run = self.runs.entry(id).or_insert_with(|| Run {
+                key,
+                body,
+                ..Run::default()
+            });
             (run.is_executed, run.is_superseded) = (true, true);
-            return if self.rules.allow { Ok(()) } else { broken(Broken::NoClaim, format!("{id} has none")) };
+            return if self.rules.allow {
+                Ok(())
+            } else {
+                broken(Broken::NoClaim, format!("{id} has none"))
+            };
         }
         match self.runs.get_mut(&id) {
-            None => broken(Broken::NoClaim, format!("{id} was forwarded with no claim to {key}")),
+            None => broken(
+                Broken::NoClaim,
+                format!("{id} was forwarded with no claim to {key}"),
+            ),
             Some(run) if run.is_superseded => broken(
                 Broken::RanAgain,
                 format!("{id} was forwarded after another request had claimed {key}"),
@@ -217,15 +269,25 @@ impl Oracle {
         let (key, body) = key_and_body;
         if reply != WriteReply::Stale && *write != Write::Release {
             // The write replaces an expired record, even if the clock is later set back.
-            let others = self.runs.iter_mut().filter(|(other, run)| **other != id && run.key == key);
+            let others = self
+                .runs
+                .iter_mut()
+                .filter(|(other, run)| **other != id && run.key == key);
             others.for_each(|(_, run)| run.is_superseded |= at >= run.expires);
         }
-        let run = self.runs.entry(id).or_insert_with(|| Run { key, body, ..Run::default() });
+        let run = self.runs.entry(id).or_insert_with(|| Run {
+            key,
+            body,
+            ..Run::default()
+        });
         match write {
             Write::Release => run.is_released = true,
             _ if reply == WriteReply::Stale => {
                 if at < run.expires && !run.is_superseded && !run.is_recorded && !run.is_released {
-                    return broken(Broken::Overwritten, format!("a write of {id} is stale at {at}: {run:?}"));
+                    return broken(
+                        Broken::Overwritten,
+                        format!("a write of {id} is stale at {at}: {run:?}"),
+                    );
                 }
                 run.is_superseded |= !run.is_recorded;
             }
@@ -253,8 +315,16 @@ impl Oracle {
     /// Forbids a takeover, because the execution's worker is alive and hindered at most by a store outage. `is_written`
     /// means that the store has been up long enough to renew the lease or write the result.
     pub fn cared_for(&mut self, id: u32, at: u64, is_written: bool) {
-        let Rules { lock_ttl, record_ttl, .. } = self.rules;
-        let Some(run) = self.runs.get_mut(&id).filter(|run| run.is_executed && !run.is_recorded) else {
+        let Rules {
+            lock_ttl,
+            record_ttl,
+            ..
+        } = self.rules;
+        let Some(run) = self
+            .runs
+            .get_mut(&id)
+            .filter(|run| run.is_executed && !run.is_recorded)
+        else {
             return;
         };
         if at >= run.lease.max(run.guarded) {
@@ -284,7 +354,11 @@ impl Oracle {
     /// An execution ended; `answer` is the body that the upstream sent.
     pub fn ended(&mut self, id: u32, ending: Ending, ran_before: bool, answer: &[u8], at: u64) {
         let due = self.rules.due(ending, ran_before);
-        if let Some(run) = self.runs.get_mut(&id).filter(|run| run.is_executed && run.due.is_none()) {
+        if let Some(run) = self
+            .runs
+            .get_mut(&id)
+            .filter(|run| run.is_executed && run.due.is_none())
+        {
             (run.due, run.ended_at) = (Some(due), at);
             // A failed record expires sooner than an in-flight one.
             run.expires = run.expires.min(at + self.rules.failed_ttl);
@@ -301,20 +375,34 @@ impl Oracle {
 
     /// Whether an execution ended in a way that has to be written, and was not.
     pub fn is_owed(&self, id: u32, at: u64) -> bool {
-        let run = self.runs.get(&id).filter(|run| matches!(run.due, Some(Due::Keep | Due::Fail)));
+        let run = self
+            .runs
+            .get(&id)
+            .filter(|run| matches!(run.due, Some(Due::Keep | Due::Fail)));
         // The write is retried until the record would expire.
         let is_due = |run: &Run| at < run.expires.min(run.ended_at + self.rules.failed_ttl);
         run.is_some_and(|run| !run.is_recorded && !run.is_superseded && is_due(run))
     }
 
     /// A client was sent a replay.
-    pub fn replayed(&mut self, (key, body): (u8, u8), status: u16, bytes: &[u8], at: u64) -> Verdict {
+    pub fn replayed(
+        &mut self,
+        (key, body): (u8, u8),
+        status: u16,
+        bytes: &[u8],
+        at: u64,
+    ) -> Verdict {
         let answer = (status, bytes.to_vec());
         let of_key = self.runs.values().filter(|run| run.key == key);
-        let sources: Vec<_> = of_key.filter(|run| run.answer.as_ref() == Some(&answer)).collect();
+        let sources: Vec<_> = of_key
+            .filter(|run| run.answer.as_ref() == Some(&answer))
+            .collect();
         let before = self.shown.get(&key).filter(|shown| at < shown.until);
         if sources.is_empty() || before.is_some_and(|shown| shown.answer != answer) {
-            return broken(Broken::ReplayDiffers, format!("{answer:?} for {key}, after {before:?}"));
+            return broken(
+                Broken::ReplayDiffers,
+                format!("{answer:?} for {key}, after {before:?}"),
+            );
         }
         let Some(source) = sources.iter().find(|run| run.body == body) else {
             return broken(
@@ -336,6 +424,9 @@ impl Oracle {
         if self.runs.iter().any(explains) {
             return Ok(());
         }
-        broken(Broken::Wedged, format!("{id} was refused {key}, and no other request has it"))
+        broken(
+            Broken::Wedged,
+            format!("{id} was refused {key}, and no other request has it"),
+        )
     }
 }

@@ -212,10 +212,16 @@ impl Search {
         let (mut tickets, mut operations, mut ticks) = (Vec::new(), Vec::new(), 0);
         let (mut forwarded, mut response, mut outbox) = (None, None, 0);
         for (at, told) in &log {
-            memory.pass(Duration::from_millis((at + ticks * PAUSE).saturating_sub(memory.now().as_millis())));
+            memory.pass(Duration::from_millis(
+                (at + ticks * PAUSE).saturating_sub(memory.now().as_millis()),
+            ));
             match told {
-                Told::Request => assert_eq!(proxy.post("k", [self.bodies[usize::from(client)]]), STREAM),
-                Told::Answered(nth, answer) => proxy.answer(tickets[usize::from(*nth)], answer.clone()),
+                Told::Request => {
+                    assert_eq!(proxy.post("k", [self.bodies[usize::from(client)]]), STREAM)
+                }
+                Told::Answered(nth, answer) => {
+                    proxy.answer(tickets[usize::from(*nth)], answer.clone())
+                }
                 Told::Status(status) => proxy.respond(STREAM, *status, ""),
                 Told::Head => proxy.response_head(STREAM, 200, &[], false),
                 Told::Body => proxy.response_body(STREAM, self::response(client), true),
@@ -247,12 +253,23 @@ impl Search {
                 operations.push(request.operation);
             }
             let request = proxy.forwarded.get(&STREAM);
-            forwarded = forwarded.or(request.map(|request| request.line("idempotency-protection").is_none()));
-            response = proxy.received.get(&STREAM).filter(|response| response.is_whole).cloned();
+            forwarded = forwarded
+                .or(request.map(|request| request.line("idempotency-protection").is_none()));
+            response = proxy
+                .received
+                .get(&STREAM)
+                .filter(|response| response.is_whole)
+                .cloned();
         }
         outbox += proxy.gauge(Gauge::Outbox);
         let is_at_rest = proxy.worker.exchanges() == 0 && outbox == 0 && !has_spill(&mut proxy);
-        Known { log, operations, forwarded, response, is_at_rest }
+        Known {
+            log,
+            operations,
+            forwarded,
+            response,
+            is_at_rest,
+        }
     }
 
     /// Delivers an event to a client's worker and applies its effects.
@@ -263,7 +280,13 @@ impl Search {
         client.log = Some(log);
         let (phase, known) = (client.phase, known(log));
         for nth in before..known.operations.len() {
-            state.ops.insert((id, u8::try_from(nth).unwrap()), Op { answer: None, is_awaited: true });
+            state.ops.insert(
+                (id, u8::try_from(nth).unwrap()),
+                Op {
+                    answer: None,
+                    is_awaited: true,
+                },
+            );
         }
         let key_and_body = (0, self.bodies[usize::from(id)]);
         let oracle = Arc::make_mut(&mut state.oracle);
@@ -273,7 +296,12 @@ impl Search {
                 let refusal = response.line("x-idempotency-refusal");
                 self.saw(refusal.unwrap_or("a replay"));
                 if refusal.is_none() {
-                    return oracle.replayed(key_and_body, response.status, &response.body, state.now);
+                    return oracle.replayed(
+                        key_and_body,
+                        response.status,
+                        &response.body,
+                        state.now,
+                    );
                 }
             }
             (Phase::Held, None) => {
@@ -291,7 +319,11 @@ impl Search {
                     Operation::Write(_, write) => !matches!(write, Write::Renew { .. }),
                     Operation::Claim(_) | Operation::Probe(..) => false,
                 };
-                if state.ops.iter().any(|((of, nth), op)| *of == id && op.is_awaited && is_end(*nth)) {
+                if state
+                    .ops
+                    .iter()
+                    .any(|((of, nth), op)| *of == id && op.is_awaited && is_end(*nth))
+                {
                     return broken(Broken::SeenBeforeStored, format!("client {id}"));
                 }
             }
@@ -301,7 +333,12 @@ impl Search {
     }
 
     fn saw(&self, what: &str) {
-        *self.seen.lock().unwrap().entry(what.to_owned()).or_default() += 1;
+        *self
+            .seen
+            .lock()
+            .unwrap()
+            .entry(what.to_owned())
+            .or_default() += 1;
     }
 
     /// Applies an operation to the store.
@@ -311,10 +348,21 @@ impl Search {
         let op = state.ops.get_mut(&id).expect("an operation that is out");
         let client = u32::from(id.0);
         let store = Arc::make_mut(&mut state.store);
-        let answer = carry_out_with(self.mistake, store, operation, Timestamp::from_millis(state.now));
+        let answer = carry_out_with(
+            self.mistake,
+            store,
+            operation,
+            Timestamp::from_millis(state.now),
+        );
         let key_and_body = (0, self.bodies[usize::from(id.0)]);
         let told = if operation.store_key() == known(log).operations[0].store_key() {
-            Arc::make_mut(&mut state.oracle).carried_out(client, key_and_body, operation, &answer, state.now)
+            Arc::make_mut(&mut state.oracle).carried_out(
+                client,
+                key_and_body,
+                operation,
+                &answer,
+                state.now,
+            )
         } else {
             // This is a redirect lookup.
             Ok(())
@@ -333,20 +381,33 @@ impl Search {
         if self.mistake == Some(Mistake::Silence) {
             return Ok(());
         }
-        self.tell(state, id.0, Told::Answered(id.1, unavailable(&known(log).operations[usize::from(id.1)])))
+        self.tell(
+            state,
+            id.0,
+            Told::Answered(id.1, unavailable(&known(log).operations[usize::from(id.1)])),
+        )
     }
 
     fn end(&self, state: &mut State, id: u8, ending: Ending) {
-        let body =
-            if state.clients[usize::from(id)].phase == Phase::Responding { response(id) } else { Vec::new() };
+        let body = if state.clients[usize::from(id)].phase == Phase::Responding {
+            response(id)
+        } else {
+            Vec::new()
+        };
         Arc::make_mut(&mut state.oracle).ended(id.into(), ending, false, &body, state.now);
         state.clients[usize::from(id)].phase = Phase::Ended;
     }
 
     /// Orphans a worker's operations. The store may still apply some.
     fn orphan(state: &mut State, client: u8) {
-        state.ops.retain(|(of, _), op| *of != client || op.answer.is_none());
-        state.ops.iter_mut().filter(|((of, _), _)| *of == client).for_each(|(_, op)| op.is_awaited = false);
+        state
+            .ops
+            .retain(|(of, _), op| *of != client || op.answer.is_none());
+        state
+            .ops
+            .iter_mut()
+            .filter(|((of, _), _)| *of == client)
+            .for_each(|(_, op)| op.is_awaited = false);
     }
 
     fn step(&self, state: &mut State, action: Action) -> Verdict {
@@ -401,7 +462,15 @@ impl Search {
             Action::ClientGone(id) => {
                 budget.clients_gone -= 1;
                 let is_responding = state.clients[usize::from(id)].phase == Phase::Responding;
-                self.end(state, id, if is_responding { Ending::CutOff(200) } else { Ending::Unknown });
+                self.end(
+                    state,
+                    id,
+                    if is_responding {
+                        Ending::CutOff(200)
+                    } else {
+                        Ending::Unknown
+                    },
+                );
                 state.clients[usize::from(id)].phase = Phase::Over;
                 self.tell(state, id, Told::ClientGone)
             }
@@ -425,8 +494,12 @@ impl Search {
             }
             Action::Outage => {
                 budget.outages -= 1;
-                let out: Vec<OpId> =
-                    state.ops.iter().filter(|(_, op)| op.is_awaited).map(|(id, _)| *id).collect();
+                let out: Vec<OpId> = state
+                    .ops
+                    .iter()
+                    .filter(|(_, op)| op.is_awaited)
+                    .map(|(id, _)| *id)
+                    .collect();
                 out.into_iter().try_for_each(|id| {
                     state.ops.remove(&id);
                     self.tell(state, id.0, Told::Answered(id.1, Answer::NotSent))
@@ -465,13 +538,17 @@ impl Search {
                     may(u8::from(is_next), Action::Start(id));
                 }
                 Phase::Forwarded => {
-                    self.statuses.iter().for_each(|status| may(1, Action::Respond(id, *status)));
+                    self.statuses
+                        .iter()
+                        .for_each(|status| may(1, Action::Respond(id, *status)));
                     may(budget.resets, Action::Reset(id));
                 }
                 Phase::Responding => may(1, Action::Body(id)),
                 Phase::Held | Phase::Ended | Phase::Over => {}
             }
-            let Some(log) = client.log.filter(|_| !client.is_crashed) else { continue };
+            let Some(log) = client.log.filter(|_| !client.is_crashed) else {
+                continue;
+            };
             may(u8::from(self.would_ask(state, id, log)), Action::Tick(id));
             may(budget.crashes, Action::Crash(id));
             if is_open {
@@ -480,7 +557,10 @@ impl Search {
                 may(budget.pushes, Action::Push(id));
             }
         }
-        let is_out = state.ops.values().any(|op| op.is_awaited && op.answer.is_none());
+        let is_out = state
+            .ops
+            .values()
+            .any(|op| op.is_awaited && op.answer.is_none());
         for (id, op) in &state.ops {
             may(1, Action::Serve(*id));
             if op.is_awaited && op.answer.is_none() {
@@ -510,8 +590,15 @@ fn known(log: LogId) -> Rc<Known> {
 /// Whether a stopped worker left a spill that is not yet adopted.
 fn has_spill(proxy: &mut Proxy) -> bool {
     let shared_data = proxy.shared_data();
-    let mut spills = shared_data.names().into_iter().filter(|name| name.starts_with("idem:outbox:"));
-    spills.any(|name| shared_data.get(&name).is_some_and(|bytes| !bytes.is_empty()))
+    let mut spills = shared_data
+        .names()
+        .into_iter()
+        .filter(|name| name.starts_with("idem:outbox:"));
+    spills.any(|name| {
+        shared_data
+            .get(&name)
+            .is_some_and(|bytes| !bytes.is_empty())
+    })
 }
 
 impl Model for Search {
@@ -519,7 +606,11 @@ impl Model for Search {
     type Action = Action;
 
     fn init_states(&self) -> Vec<State> {
-        let client = Client { phase: Phase::NotStarted, log: None, is_crashed: false };
+        let client = Client {
+            phase: Phase::NotStarted,
+            log: None,
+            is_crashed: false,
+        };
         vec![State {
             now: Memory::default().now().as_millis(),
             store: Arc::default(),
@@ -555,7 +646,9 @@ impl Model for Search {
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
-            Property::always("no guarantee is broken", |_, state: &State| state.broken.is_none()),
+            Property::always("no guarantee is broken", |_, state: &State| {
+                state.broken.is_none()
+            }),
             Property::always(
                 "where nothing can happen any more, nothing waits",
                 |model: &Self, state: &State| {
@@ -565,13 +658,17 @@ impl Model for Search {
                     let is_owed = |(id, client): (u32, &Client)| {
                         !client.is_crashed && state.oracle.is_owed(id, state.now)
                     };
-                    let is_at_rest =
-                        clients().all(|(_, client)| client.log.is_none()) && !clients().any(is_owed);
+                    let is_at_rest = clients().all(|(_, client)| client.log.is_none())
+                        && !clients().any(is_owed);
                     state.broken.is_some() || !actions.is_empty() || is_at_rest
                 },
             ),
             Property::eventually("every client is answered", |_, state: &State| {
-                state.broken.is_some() || state.clients.iter().all(|client| client.phase == Phase::Over)
+                state.broken.is_some()
+                    || state
+                        .clients
+                        .iter()
+                        .all(|client| client.phase == Phase::Over)
             }),
         ]
     }
@@ -579,7 +676,13 @@ impl Model for Search {
 
 fn search(name: &'static str, on_abandoned: &str, bodies: &[u8], budget: Budget) -> Search {
     let takeover = on_abandoned == "takeover";
-    let rules = Rules { takeover, lock_ttl: LOCK_TTL, record_ttl: DAY, failed_ttl: DAY, ..Rules::default() };
+    let rules = Rules {
+        takeover,
+        lock_ttl: LOCK_TTL,
+        record_ttl: DAY,
+        failed_ttl: DAY,
+        ..Rules::default()
+    };
     Search {
         name,
         rules,
@@ -605,7 +708,10 @@ fn visit(search: Search, least: usize, witnesses: &[&str]) {
     assert!(checker.is_done());
     assert!(states >= least, "only {states} states");
     for witness in witnesses {
-        assert!(seen.lock().unwrap().contains_key(*witness), "never seen: {witness}");
+        assert!(
+            seen.lock().unwrap().contains_key(*witness),
+            "never seen: {witness}"
+        );
     }
 }
 
@@ -621,12 +727,27 @@ const NOTHING: Budget = Budget {
     resets: 0,
 };
 
-const ONE_OF_EACH: Budget = Budget { crashes: 1, lost_replies: 1, late_replies: 1, lease_ends: 1, ..NOTHING };
+const ONE_OF_EACH: Budget = Budget {
+    crashes: 1,
+    lost_replies: 1,
+    late_replies: 1,
+    lease_ends: 1,
+    ..NOTHING
+};
 
 #[test]
 fn every_state_under_takeover() {
     let search = search("takeover", "takeover", &[0; 3], ONE_OF_EACH);
-    visit(search, 1_000, &["a replay", "in-flight", "store-unavailable", "the upstream runs again"]);
+    visit(
+        search,
+        1_000,
+        &[
+            "a replay",
+            "in-flight",
+            "store-unavailable",
+            "the upstream runs again",
+        ],
+    );
 }
 
 #[test]
@@ -637,35 +758,78 @@ fn every_state_under_retain() {
 
 #[test]
 fn every_state_with_another_request_among_them() {
-    let budget = Budget { crashes: 1, lease_ends: 1, lost_replies: 1, ..NOTHING };
+    let budget = Budget {
+        crashes: 1,
+        lease_ends: 1,
+        lost_replies: 1,
+        ..NOTHING
+    };
     let search = search("mismatch", "takeover", &[0, 1, 0], budget);
-    visit(search, 1_000, &["a replay", "mismatch", "the upstream runs again"]);
+    visit(
+        search,
+        1_000,
+        &["a replay", "mismatch", "the upstream runs again"],
+    );
 }
 
 #[test]
 fn every_state_with_a_push_and_an_outage() {
-    let budget = Budget { pushes: 1, outages: 1, clients_gone: 1, lease_ends: 1, ..NOTHING };
+    let budget = Budget {
+        pushes: 1,
+        outages: 1,
+        clients_gone: 1,
+        lease_ends: 1,
+        ..NOTHING
+    };
     let search = search("push", "takeover", &[0; 2], budget);
-    visit(search, 1_000, &["a replay", "a worker left something behind", "failed"]);
+    visit(
+        search,
+        1_000,
+        &["a replay", "a worker left something behind", "failed"],
+    );
 }
 
 #[test]
 fn every_state_with_a_renewal_and_a_failing_upstream() {
-    let budget = Budget { renewals: 1, lease_ends: 1, resets: 1, pushes: 1, ..NOTHING };
-    let search = Search { statuses: vec![200, 500], ..search("renewal", "takeover", &[0; 2], budget) };
+    let budget = Budget {
+        renewals: 1,
+        lease_ends: 1,
+        resets: 1,
+        pushes: 1,
+        ..NOTHING
+    };
+    let search = Search {
+        statuses: vec![200, 500],
+        ..search("renewal", "takeover", &[0; 2], budget)
+    };
     visit(search, 1_000, &["a replay", "failed"]);
 }
 
 #[test]
 fn every_state_with_a_client_that_leaves() {
-    let budget = Budget { clients_gone: 1, lease_ends: 1, lost_replies: 1, crashes: 1, ..NOTHING };
-    let search = Search { statuses: vec![200, 503], ..search("client gone", "retain", &[0; 2], budget) };
+    let budget = Budget {
+        clients_gone: 1,
+        lease_ends: 1,
+        lost_replies: 1,
+        crashes: 1,
+        ..NOTHING
+    };
+    let search = Search {
+        statuses: vec![200, 503],
+        ..search("client gone", "retain", &[0; 2], budget)
+    };
     visit(search, 1_000, &["a replay", "failed", "abandoned"]);
 }
 
 #[test]
 fn every_state_where_an_unknown_outcome_is_released() {
-    let budget = Budget { clients_gone: 1, resets: 1, lease_ends: 1, late_replies: 1, ..NOTHING };
+    let budget = Budget {
+        clients_gone: 1,
+        resets: 1,
+        lease_ends: 1,
+        late_replies: 1,
+        ..NOTHING
+    };
     let mut search = search("release", "takeover", &[0; 2], budget);
     search.rules.release_unknown = true;
     visit(search, 1_000, &["a replay", "the upstream runs again"]);
@@ -673,11 +837,25 @@ fn every_state_where_an_unknown_outcome_is_released() {
 
 /// Searches for the violation that a mistake causes. `None` expects a hung client.
 fn is_found(search: Search, mistake: Mistake, expected: Option<Broken>) {
-    let search = Search { mistake: Some(mistake), ..search };
-    let checker = search.checker().finish_when(HasDiscoveries::AnyFailures).spawn_bfs().join();
-    let (property, path) = checker.discoveries().into_iter().next().expect("something breaks");
+    let search = Search {
+        mistake: Some(mistake),
+        ..search
+    };
+    let checker = search
+        .checker()
+        .finish_when(HasDiscoveries::AnyFailures)
+        .spawn_bfs()
+        .join();
+    let (property, path) = checker
+        .discoveries()
+        .into_iter()
+        .next()
+        .expect("something breaks");
     let found = path.last_state().broken;
-    println!("{mistake:?} breaks {property:?} ({found:?}): {:?}", path.into_actions());
+    println!(
+        "{mistake:?} breaks {property:?} ({found:?}): {:?}",
+        path.into_actions()
+    );
     assert_eq!(found, expected);
 }
 
@@ -689,12 +867,28 @@ fn a_store_that_does_not_fence_is_found() {
 
 #[test]
 fn a_release_when_the_client_leaves_is_found() {
-    let search = search("early release", "retain", &[0; 2], Budget { clients_gone: 1, ..NOTHING });
+    let search = search(
+        "early release",
+        "retain",
+        &[0; 2],
+        Budget {
+            clients_gone: 1,
+            ..NOTHING
+        },
+    );
     is_found(search, Mistake::ReleaseOnClientGone, Some(Broken::RanAgain));
 }
 
 #[test]
 fn a_client_that_waits_for_ever_is_found() {
-    let search = search("silence", "takeover", &[0; 2], Budget { lost_replies: 1, ..NOTHING });
+    let search = search(
+        "silence",
+        "takeover",
+        &[0; 2],
+        Budget {
+            lost_replies: 1,
+            ..NOTHING
+        },
+    );
     is_found(search, Mistake::Silence, None);
 }

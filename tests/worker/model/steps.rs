@@ -10,29 +10,49 @@ pub struct OpId(pub u32, pub u32);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Action {
-    Start { id: u32, thread: usize, key: u8, body: u8 },
-    RequestEnd { id: u32, trailers: bool },
+    Start {
+        id: u32,
+        thread: usize,
+        key: u8,
+        body: u8,
+    },
+    RequestEnd {
+        id: u32,
+        trailers: bool,
+    },
     // The client leaves.
     Abort(u32),
     // Envoy answers a request that is held.
     IdleTimeout(u32),
     Upstream(u32, Move),
     // Envoy follows a redirect. The next pass arrives, or never does.
-    Redirect { id: u32, arrives: bool },
+    Redirect {
+        id: u32,
+        arrives: bool,
+    },
     // The store carries an operation out, perhaps for the second time.
     Carry(OpId),
     // Its answer arrives, perhaps twice.
-    Answer { op: OpId, twice: bool },
+    Answer {
+        op: OpId,
+        twice: bool,
+    },
     // The operation or its reply is lost, and the worker sees an unavailable store.
     GiveUp(OpId),
     // The next reply to this thread is lost, whether or not the operation was applied.
-    FailNext { thread: usize, carried_out: bool },
+    FailNext {
+        thread: usize,
+        carried_out: bool,
+    },
     // A store outage, in milliseconds.
     Away(u64),
     // The store's clock jumps.
     StepStore(i64),
     // Time passes. A busy thread does nothing meanwhile.
-    Pass { millis: u64, busy: Option<usize> },
+    Pass {
+        millis: u64,
+        busy: Option<usize>,
+    },
     // A VM traps: the workers of its thread are gone.
     Trap(usize),
     // An Envoy is gone, with its shared data.
@@ -75,8 +95,10 @@ const DETAILS: [&str; 4] = [
     "lua_response",
     "upstream_per_try_timeout",
 ];
-const DETAILS_NOT_SENT: [&str; 2] =
-    ["no_healthy_upstream", "upstream_reset_before_response_started{remote_connection_failure}"];
+const DETAILS_NOT_SENT: [&str; 2] = [
+    "no_healthy_upstream",
+    "upstream_reset_before_response_started{remote_connection_failure}",
+];
 const STATUSES: [u16; 8] = [200, 201, 204, 302, 404, 429, 500, 503];
 
 impl World {
@@ -84,7 +106,10 @@ impl World {
     pub fn choose(&self, rng: &mut Rng, next_id: u32) -> Step {
         let action = self.choose_action(rng, next_id);
         let other = (rng.below(8), self.choose_action(rng, next_id + 1));
-        Step { action, meets: Some(other).filter(|(_, other)| self.can_meet(action, *other)) }
+        Step {
+            action,
+            meets: Some(other).filter(|(_, other)| self.can_meet(action, *other)),
+        }
     }
 
     /// Whether two steps are callbacks of streams on two threads.
@@ -123,32 +148,67 @@ impl World {
         self.offer_workers(rng, &mut choices);
         let thread = rng.below(self.threads());
         let pass = |millis| Action::Pass { millis, busy: None };
-        choices.add(7, pass(rng.pick(&[5, 30, 400, 1_500, 6_000, 21_000, LOCK_TTL + 1_000])));
+        choices.add(
+            7,
+            pass(rng.pick(&[5, 30, 400, 1_500, 6_000, 21_000, LOCK_TTL + 1_000])),
+        );
         choices.add(usize::from(rng.one_in(8)), pass(RECORD_TTL));
         // Claims that come as soon as the store is back.
         let left = self.away_until.saturating_sub(self.now());
         choices.add(if left > 0 { 2 } else { 0 }, pass(left));
         let millis = rng.pick(&[1_000, LOCK_TTL / 2, LOCK_TTL + TICK]);
-        choices.add(usize::from(rng.one_in(2)), Action::Pass { millis, busy: Some(thread) });
+        choices.add(
+            usize::from(rng.one_in(2)),
+            Action::Pass {
+                millis,
+                busy: Some(thread),
+            },
+        );
         choices.pick(rng)
     }
 
     fn offer_streams(&self, rng: &mut Rng, next_id: u32, choices: &mut Choices) {
-        if self.streams.values().filter(|stream| stream.is_open).count() < 6 {
-            let (thread, key) = (rng.below(self.threads()), rng.below(usize::from(self.settings.keys)));
+        if self
+            .streams
+            .values()
+            .filter(|stream| stream.is_open)
+            .count()
+            < 6
+        {
+            let (thread, key) = (
+                rng.below(self.threads()),
+                rng.below(usize::from(self.settings.keys)),
+            );
             let (key, body) = (u8::try_from(key).unwrap(), u8::from(rng.one_in(6)));
-            choices.add(8, Action::Start { id: next_id, thread, key, body });
+            choices.add(
+                8,
+                Action::Start {
+                    id: next_id,
+                    thread,
+                    key,
+                    body,
+                },
+            );
         }
         for (&id, stream) in &self.streams {
             let is_held = stream.is_sent && (!stream.is_executed || stream.callout.is_some());
             if stream.is_open {
                 choices.add(1, Action::Abort(id));
-                let end = Action::RequestEnd { id, trailers: rng.one_in(4) };
+                let end = Action::RequestEnd {
+                    id,
+                    trailers: rng.one_in(4),
+                };
                 choices.add(if stream.is_sent { 0 } else { 6 }, end);
-                choices.add(usize::from(is_held && rng.one_in(3)), Action::IdleTimeout(id));
+                choices.add(
+                    usize::from(is_held && rng.one_in(3)),
+                    Action::IdleTimeout(id),
+                );
             }
             // Where the store often fails, the upstream is slow: its leases have to be renewed meanwhile.
-            if !stream.is_executed || stream.has_ended || (self.settings.is_unsteady && !rng.one_in(8)) {
+            if !stream.is_executed
+                || stream.has_ended
+                || (self.settings.is_unsteady && !rng.one_in(8))
+            {
                 continue;
             }
             let mut offer = |weight, to| choices.add(weight, Action::Upstream(id, to));
@@ -160,14 +220,32 @@ impl World {
             }
             if stream.has_reached {
                 let status = rng.pick(&STATUSES);
-                offer(2, Move::Whole { status, attempts: if rng.one_in(3) { 2 } else { 1 } });
-                offer(4, Move::Head { status, announced: rng.one_in(2) });
+                offer(
+                    2,
+                    Move::Whole {
+                        status,
+                        attempts: if rng.one_in(3) { 2 } else { 1 },
+                    },
+                );
+                offer(
+                    4,
+                    Move::Head {
+                        status,
+                        announced: rng.one_in(2),
+                    },
+                );
                 offer(1, Move::Local(rng.pick(&DETAILS)));
             } else {
                 offer(6, Move::Reach);
                 offer(1, Move::Local(rng.pick(&DETAILS_NOT_SENT)));
             }
-            choices.add(usize::from(rng.one_in(2)), Action::Redirect { id, arrives: !rng.one_in(3) });
+            choices.add(
+                usize::from(rng.one_in(2)),
+                Action::Redirect {
+                    id,
+                    arrives: !rng.one_in(3),
+                },
+            );
         }
     }
 
@@ -175,13 +253,22 @@ impl World {
         for (&id, op) in &self.ops {
             choices.add(if op.answer.is_some() { 1 } else { 6 }, Action::Carry(id));
             if op.answer.is_some() {
-                choices.add(8, Action::Answer { op: id, twice: rng.one_in(8) });
+                choices.add(
+                    8,
+                    Action::Answer {
+                        op: id,
+                        twice: rng.one_in(8),
+                    },
+                );
             }
             choices.add(usize::from(op.is_awaited), Action::GiveUp(id));
         }
         if self.settings.remote {
             let often = if self.settings.is_unsteady { 6 } else { 1 };
-            let fail = Action::FailNext { thread: rng.below(self.threads()), carried_out: rng.one_in(2) };
+            let fail = Action::FailNext {
+                thread: rng.below(self.threads()),
+                carried_out: rng.one_in(2),
+            };
             choices.add(if self.settings.at_once { often } else { 0 }, fail);
             let away = Action::Away(rng.pick(&[500, 15_000, 40_000, 3 * LOCK_TTL]));
             choices.add(usize::from(rng.one_in(3)), away);
@@ -198,16 +285,24 @@ impl World {
         for seat in self.seats.values().filter(|seat| seat.is_replaced) {
             choices.add(3, Action::End(seat.thread));
         }
-        let owes = |id: u32| self.settings.remote && self.oracle.is_response_owed(id, self.store_now());
+        let owes =
+            |id: u32| self.settings.remote && self.oracle.is_response_owed(id, self.store_now());
         for (_, stream) in self.streams.iter().filter(|(id, _)| owes(**id)) {
             choices.add(
-                if self.seats.contains_key(&stream.worker) { 4 } else { 0 },
+                if self.seats.contains_key(&stream.worker) {
+                    4
+                } else {
+                    0
+                },
                 Action::Replace(stream.thread),
             );
         }
         if !self.settings.is_unsteady {
             choices.add(usize::from(rng.one_in(6)), Action::Trap(thread));
-            choices.add(usize::from(self.settings.remote && rng.one_in(8)), Action::Crash(envoy));
+            choices.add(
+                usize::from(self.settings.remote && rng.one_in(8)),
+                Action::Crash(envoy),
+            );
         }
     }
 }

@@ -36,7 +36,10 @@ pub fn carry_out_with(
     operation: &Operation,
     now: Timestamp,
 ) -> Answer {
-    let found = store.0.get(operation.store_key()).map(|found| (found.owner, found.fingerprint));
+    let found = store
+        .0
+        .get(operation.store_key())
+        .map(|found| (found.owner, found.fingerprint));
     let mut operation = operation.clone();
     match (mistake, &mut operation) {
         (Some(Mistake::NoFencing), Operation::Write(claim_ref, _)) => {
@@ -45,11 +48,24 @@ pub fn carry_out_with(
         (Some(Mistake::LeaseIsRecordTtl), Operation::Claim(claim)) => {
             claim.terms.lock_ttl = claim.terms.record_ttl;
         }
-        (Some(Mistake::LeaseIsRecordTtl), Operation::Write(_, Write::Renew { lock_ttl, record_ttl })) => {
+        (
+            Some(Mistake::LeaseIsRecordTtl),
+            Operation::Write(
+                _,
+                Write::Renew {
+                    lock_ttl,
+                    record_ttl,
+                },
+            ),
+        ) => {
             *lock_ttl = *record_ttl;
         }
         (Some(Mistake::ReleaseOnClientGone), Operation::Write(_, write)) => {
-            if let Write::Fail { reason: Reason::ClientGone, .. } = write {
+            if let Write::Fail {
+                reason: Reason::ClientGone,
+                ..
+            } = write
+            {
                 *write = Write::Release;
             }
         }
@@ -60,7 +76,8 @@ pub fn carry_out_with(
             claim.terms.on_abandoned = OnAbandoned::Takeover;
         }
         (Some(Mistake::FingerprintIgnored), Operation::Claim(claim)) => {
-            claim.terms.fingerprint = found.map_or(claim.terms.fingerprint, |(_, fingerprint)| fingerprint);
+            claim.terms.fingerprint =
+                found.map_or(claim.terms.fingerprint, |(_, fingerprint)| fingerprint);
         }
         _ => {}
     }

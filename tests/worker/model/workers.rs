@@ -23,11 +23,22 @@ pub struct Seat {
 impl World {
     pub fn seat(&mut self, thread: usize, proxy: Proxy) {
         self.last_seat += 1;
-        self.seats.insert(self.last_seat, Seat { thread, proxy, is_replaced: false });
+        self.seats.insert(
+            self.last_seat,
+            Seat {
+                thread,
+                proxy,
+                is_replaced: false,
+            },
+        );
     }
 
     pub fn proxy(&mut self, worker: usize) -> &mut Proxy {
-        &mut self.seats.get_mut(&worker).expect("a worker that lives").proxy
+        &mut self
+            .seats
+            .get_mut(&worker)
+            .expect("a worker that lives")
+            .proxy
     }
 
     pub const fn threads(&self) -> usize {
@@ -45,7 +56,10 @@ impl World {
 
     /// The worker of a thread that takes new requests.
     pub fn newest(&self, thread: usize) -> usize {
-        let newest = self.seats.iter().find(|(_, seat)| seat.thread == thread && !seat.is_replaced);
+        let newest = self
+            .seats
+            .iter()
+            .find(|(_, seat)| seat.thread == thread && !seat.is_replaced);
         *newest.expect("each thread has one").0
     }
 
@@ -66,14 +80,19 @@ impl World {
                 Some(_) => TICK,
             });
             left -= time;
-            self.envoys.iter().for_each(|memory| memory.pass(Duration::from_millis(time)));
+            self.envoys
+                .iter()
+                .for_each(|memory| memory.pass(Duration::from_millis(time)));
             // The last operations may stay pending for later steps.
             self.is_prompt = left > 0;
             if let Some(thread) = busy {
                 self.disturb(self.envoy_of(thread));
             }
             self.give_up_late(busy)?;
-            let ticking = self.seats.iter().filter(|(_, seat)| Some(seat.thread) != busy);
+            let ticking = self
+                .seats
+                .iter()
+                .filter(|(_, seat)| Some(seat.thread) != busy);
             for worker in ticking.map(|(worker, _)| *worker).collect::<Vec<_>>() {
                 self.call(worker, None, |proxy| proxy.pass(Duration::ZERO))?;
             }
@@ -124,7 +143,10 @@ impl World {
         let envoy = self.threads_of(self.envoy_of(thread));
         self.seats.retain(|_, seat| seat.thread != thread);
         // This worker may have adopted an earlier worker's spill.
-        let gone = self.streams.iter_mut().filter(|(_, stream)| !self.seats.contains_key(&stream.worker));
+        let gone = self
+            .streams
+            .iter_mut()
+            .filter(|(_, stream)| !self.seats.contains_key(&stream.worker));
         for (id, stream) in gone.filter(|(_, stream)| envoy.contains(&stream.thread)) {
             (stream.is_open, stream.has_ended, stream.is_lost) = (false, true, true);
             self.oracle.lost(*id);
@@ -135,8 +157,11 @@ impl World {
     /// Orphans the operations of dead workers.
     fn orphan(&mut self) {
         let seats = &self.seats;
-        self.ops.retain(|_, op| seats.contains_key(&op.worker) || op.answer.is_none());
-        self.ops.values_mut().for_each(|op| op.is_awaited &= seats.contains_key(&op.worker));
+        self.ops
+            .retain(|_, op| seats.contains_key(&op.worker) || op.answer.is_none());
+        self.ops
+            .values_mut()
+            .for_each(|op| op.is_awaited &= seats.contains_key(&op.worker));
     }
 
     pub fn push(&mut self, envoy: usize) {
@@ -144,23 +169,41 @@ impl World {
         for thread in self.threads_of(envoy) {
             let worker = self.newest(thread);
             let next = self.proxy(worker).another();
-            self.seats.get_mut(&worker).expect("a worker that lives").is_replaced = true;
+            self.seats
+                .get_mut(&worker)
+                .expect("a worker that lives")
+                .is_replaced = true;
             self.seat(thread, next);
         }
     }
 
     pub fn replace(&mut self, thread: usize) -> Verdict {
         self.push(self.envoy_of(thread));
-        let of_thread = self.streams.iter().filter(|(_, stream)| stream.thread == thread);
-        of_thread.map(|(id, _)| *id).collect::<Vec<_>>().into_iter().try_for_each(|id| self.abort(id))?;
+        let of_thread = self
+            .streams
+            .iter()
+            .filter(|(_, stream)| stream.thread == thread);
+        of_thread
+            .map(|(id, _)| *id)
+            .collect::<Vec<_>>()
+            .into_iter()
+            .try_for_each(|id| self.abort(id))?;
         (0..self.seats.len()).try_for_each(|_| self.end_worker(thread))
     }
 
     /// The oldest replaced worker of a thread ends, once its streams have closed. Its callouts are cancelled.
     pub fn end_worker(&mut self, thread: usize) -> Verdict {
-        let mut replaced = self.seats.iter().filter(|(_, seat)| seat.thread == thread && seat.is_replaced);
-        let Some((&worker, _)) = replaced.next() else { return Ok(()) };
-        let of_worker = self.streams.iter().filter(|(_, stream)| stream.worker == worker);
+        let mut replaced = self
+            .seats
+            .iter()
+            .filter(|(_, seat)| seat.thread == thread && seat.is_replaced);
+        let Some((&worker, _)) = replaced.next() else {
+            return Ok(());
+        };
+        let of_worker = self
+            .streams
+            .iter()
+            .filter(|(_, stream)| stream.worker == worker);
         let ids: Vec<u32> = of_worker.map(|(id, _)| *id).collect();
         if ids.iter().any(|id| self.streams[id].is_open) {
             return Ok(());
@@ -175,13 +218,17 @@ impl World {
         if self.settings.remote && ids.iter().any(|id| self.oracle.is_owed(*id, at)) {
             self.count("a worker left an end behind");
         }
-        if self.settings.is_spill_full && ids.iter().any(|id| self.oracle.is_response_owed(*id, at)) {
+        if self.settings.is_spill_full && ids.iter().any(|id| self.oracle.is_response_owed(*id, at))
+        {
             self.fill_spill(worker);
         }
         self.call(worker, None, Proxy::end)?;
         self.disturb(self.envoy_of(thread));
         self.is_at_rest(worker)?;
-        let (envoy, left) = (self.envoy_of(thread), self.proxy(worker).gauge(Gauge::Outbox));
+        let (envoy, left) = (
+            self.envoy_of(thread),
+            self.proxy(worker).gauge(Gauge::Outbox),
+        );
         self.left_in_outbox[envoy] = self.left_in_outbox[envoy].map(|earlier| earlier + left);
         self.seats.remove(&worker);
         self.orphan();
@@ -209,14 +256,20 @@ impl World {
         if proxy.worker.exchanges() == 0 && gauges == [0; 2] {
             return Ok(());
         }
-        let why = format!("worker {worker}: {} exchanges, gauges {gauges:?}", proxy.worker.exchanges());
+        let why = format!(
+            "worker {worker}: {} exchanges, gauges {gauges:?}",
+            proxy.worker.exchanges()
+        );
         broken(Broken::LeftWaiting, why)
     }
 
     /// Checks the gauge `outbox`. A worker takes off what another has spilled, so only an Envoy's sum is balanced.
     pub fn is_drained(&mut self, envoy: usize) -> Verdict {
         let threads = self.threads_of(envoy);
-        let seats = self.seats.values_mut().filter(|seat| threads.contains(&seat.thread));
+        let seats = self
+            .seats
+            .values_mut()
+            .filter(|seat| threads.contains(&seat.thread));
         let shares: Vec<i64> = seats.map(|seat| seat.proxy.gauge(Gauge::Outbox)).collect();
         let left = self.left_in_outbox[envoy];
         if shares.iter().all(|share| *share <= 0)

@@ -72,7 +72,11 @@ impl Settings {
             is_unsteady: remote && at_once && rng.one_in(2),
             is_spill_full: remote && rng.one_in(2),
             envoys: if remote { 1 + rng.below(2) } else { 1 },
-            threads_per_envoy: if remote { 1 + rng.below(2) } else { 2 + rng.below(2) },
+            threads_per_envoy: if remote {
+                1 + rng.below(2)
+            } else {
+                2 + rng.below(2)
+            },
             keys: 1 + u8::try_from(rng.below(3)).unwrap(),
             mistake,
         }
@@ -199,15 +203,24 @@ impl World {
 
     /// Takes a step, or skips it if shrinking has made it impossible.
     pub fn step(&mut self, step: Step) -> Verdict {
-        self.meets = step.meets.filter(|(_, other)| self.can_meet(step.action, *other));
+        self.meets = step
+            .meets
+            .filter(|(_, other)| self.can_meet(step.action, *other));
         self.act(step.action)?;
         // Nothing in the step looked at shared data.
-        self.meets.take().map_or(Ok(()), |(_, other)| self.act(other))
+        self.meets
+            .take()
+            .map_or(Ok(()), |(_, other)| self.act(other))
     }
 
     pub fn act(&mut self, action: Action) -> Verdict {
         match action {
-            Action::Start { id, thread, key, body } => return self.start(id, thread, key, body),
+            Action::Start {
+                id,
+                thread,
+                key,
+                body,
+            } => return self.start(id, thread, key, body),
             Action::RequestEnd { id, trailers } => return self.request_end(id, trailers),
             Action::Abort(id) => return self.abort(id),
             Action::IdleTimeout(id) => return self.idle_timeout(id),
@@ -219,7 +232,10 @@ impl World {
             Action::Pass { millis, busy } => return self.pass(millis, busy),
             Action::End(thread) => return self.end_worker(thread),
             Action::Replace(thread) => return self.replace(thread),
-            Action::FailNext { thread, carried_out } => drop(self.fails_next.insert(thread, carried_out)),
+            Action::FailNext {
+                thread,
+                carried_out,
+            } => drop(self.fails_next.insert(thread, carried_out)),
             Action::Away(millis) => self.away_until = self.now() + millis,
             Action::StepStore(millis) => {
                 self.store_offset += millis;
@@ -233,7 +249,11 @@ impl World {
     }
 
     /// Runs a worker callback, possibly interrupted by another thread's step.
-    pub fn run<T>(&mut self, worker: usize, handle: impl FnOnce(&mut Proxy) -> T) -> Result<T, Violation> {
+    pub fn run<T>(
+        &mut self,
+        worker: usize,
+        handle: impl FnOnce(&mut Proxy) -> T,
+    ) -> Result<T, Violation> {
         let mut seat = self.seats.remove(&worker).expect("a worker that lives");
         let Some((at, other)) = self.meets.take() else {
             let result = handle(&mut seat.proxy);
@@ -259,7 +279,12 @@ impl World {
     }
 
     /// Like [`Self::run`], and applies the effects. `id` is the callback's request.
-    pub fn call(&mut self, worker: usize, id: Option<u32>, handle: impl FnOnce(&mut Proxy)) -> Verdict {
+    pub fn call(
+        &mut self,
+        worker: usize,
+        id: Option<u32>,
+        handle: impl FnOnce(&mut Proxy),
+    ) -> Verdict {
         self.run(worker, handle)?;
         self.observe(worker, id)
     }
@@ -272,16 +297,26 @@ impl World {
     fn start(&mut self, id: u32, thread: usize, key: u8, body: u8) -> Verdict {
         let worker = self.newest(thread);
         // `x-request` identifies the request to the upstream and the execution listener.
-        let request =
-            Request::post(&format!("k{key}"), [b'b', b'0' + body]).with("x-request", id.to_string());
+        let request = Request::post(&format!("k{key}"), [b'b', b'0' + body])
+            .with("x-request", id.to_string());
         let at = self.run(worker, |proxy| proxy.begin(&request))?;
-        let stream = Stream { thread, worker, at, key, body, is_open: true, ..Stream::default() };
+        let stream = Stream {
+            thread,
+            worker,
+            at,
+            key,
+            body,
+            is_open: true,
+            ..Stream::default()
+        };
         self.streams.insert(id, stream);
         self.observe(worker, None)
     }
 
     fn request_end(&mut self, id: u32, trailers: bool) -> Verdict {
-        let Some(stream) = self.open(id).filter(|stream| !stream.is_sent) else { return Ok(()) };
+        let Some(stream) = self.open(id).filter(|stream| !stream.is_sent) else {
+            return Ok(());
+        };
         stream.is_sent = true;
         let body = [b'b', b'0' + stream.body];
         self.on_stream(id, |proxy, at| {
@@ -293,7 +328,9 @@ impl World {
     }
 
     pub fn abort(&mut self, id: u32) -> Verdict {
-        let Some(stream) = self.open(id) else { return Ok(()) };
+        let Some(stream) = self.open(id) else {
+            return Ok(());
+        };
         if stream.callout.is_none() {
             let ending = stream.cut_off();
             self.end(id, ending);
@@ -303,16 +340,24 @@ impl World {
     }
 
     fn idle_timeout(&mut self, id: u32) -> Verdict {
-        let is_held =
-            |stream: &&mut Stream| stream.is_sent && (!stream.is_executed || stream.callout.is_some());
-        let Some(stream) = self.open(id).filter(is_held) else { return Ok(()) };
+        let is_held = |stream: &&mut Stream| {
+            stream.is_sent && (!stream.is_executed || stream.callout.is_some())
+        };
+        let Some(stream) = self.open(id).filter(is_held) else {
+            return Ok(());
+        };
         stream.waits_for_record = false;
-        self.on_stream(id, |proxy, at| proxy.respond_as(at, ("stream_idle_timeout", None), 408))
+        self.on_stream(id, |proxy, at| {
+            proxy.respond_as(at, ("stream_idle_timeout", None), 408)
+        })
     }
 
     fn upstream(&mut self, id: u32, to: Move) -> Verdict {
-        let Some(stream) = self.streams.get_mut(&id) else { return Ok(()) };
-        if !stream.is_executed || stream.has_ended || !(stream.is_open || stream.callout.is_some()) {
+        let Some(stream) = self.streams.get_mut(&id) else {
+            return Ok(());
+        };
+        if !stream.is_executed || stream.has_ended || !(stream.is_open || stream.callout.is_some())
+        {
             return Ok(());
         }
         // Half of a body, unique to the stream.
@@ -325,7 +370,12 @@ impl World {
             }
             (Move::Whole { status, attempts }, None) if stream.has_reached => {
                 stream.ran_before |= attempts > 1;
-                self.respond(id, Ending::Whole(status), ("via_upstream", Some(attempts)), status)
+                self.respond(
+                    id,
+                    Ending::Whole(status),
+                    ("via_upstream", Some(attempts)),
+                    status,
+                )
             }
             (Move::Local(details), None) if stream.has_reached => {
                 self.respond(id, Ending::Unknown, (details, Some(1)), 504)
@@ -334,13 +384,17 @@ impl World {
                 let attempts = details.starts_with("upstream").then_some(1);
                 self.respond(id, Ending::NotSent, (details, attempts), 503)
             }
-            (Move::Head { status, announced }, None) if stream.has_reached && stream.callout.is_none() => {
+            (Move::Head { status, announced }, None)
+                if stream.has_reached && stream.callout.is_none() =>
+            {
                 stream.head = Some(status);
                 stream.announced = announced.then_some(chunk.len() * 2);
                 let length = (chunk.len() * 2).to_string();
                 let lines = [("x-run", "1"), ("content-length", &length)];
                 let lines = &lines[..1 + usize::from(announced)];
-                self.on_stream(id, |proxy, at| proxy.response_head(at, status, lines, false))
+                self.on_stream(id, |proxy, at| {
+                    proxy.response_head(at, status, lines, false)
+                })
             }
             (Move::Chunk { end }, Some(status)) => {
                 let left = stream.announced.map(|length| length - stream.sent.len());
@@ -357,11 +411,16 @@ impl World {
                 self.on_stream(id, |proxy, at| proxy.response_body(at, chunk, end))
             }
             (Move::Trailers, Some(status)) => {
-                if stream.announced.is_some_and(|length| length != stream.sent.len()) {
+                if stream
+                    .announced
+                    .is_some_and(|length| length != stream.sent.len())
+                {
                     return Ok(());
                 }
                 self.end_response(id, Ending::Whole(status));
-                self.on_stream(id, |proxy, at| proxy.response_trailers(at, &[("x-checksum", "1")]))
+                self.on_stream(id, |proxy, at| {
+                    proxy.response_trailers(at, &[("x-checksum", "1")])
+                })
             }
             (Move::CutOff, Some(_)) => {
                 let ending = stream.cut_off();
@@ -374,13 +433,24 @@ impl World {
     }
 
     /// A whole response without a body, made by the upstream or in its place; or the execution listener's answer to a callout.
-    fn respond(&mut self, id: u32, ending: Ending, made: (&str, Option<u64>), status: u16) -> Verdict {
+    fn respond(
+        &mut self,
+        id: u32,
+        ending: Ending,
+        made: (&str, Option<u64>),
+        status: u16,
+    ) -> Verdict {
         self.end_response(id, ending);
-        let Stream { worker, callout, .. } = self.streams[&id];
+        let Stream {
+            worker, callout, ..
+        } = self.streams[&id];
         let Some(callout) = callout else {
             return self.on_stream(id, |proxy, at| proxy.respond_as(at, made, status));
         };
-        let (status, attempts) = (status.to_string(), made.1.map_or("-".to_owned(), |made| made.to_string()));
+        let (status, attempts) = (
+            status.to_string(),
+            made.1.map_or("-".to_owned(), |made| made.to_string()),
+        );
         let lines = [
             (":status", status.as_str()),
             ("x-idempotency-execution-details", made.0),
@@ -393,9 +463,14 @@ impl World {
 
     fn redirect(&mut self, id: u32, arrives: bool) -> Verdict {
         let can_redirect = |stream: &&mut Stream| {
-            stream.is_executed && !stream.has_ended && stream.head.is_none() && stream.callout.is_none()
+            stream.is_executed
+                && !stream.has_ended
+                && stream.head.is_none()
+                && stream.callout.is_none()
         };
-        let Some(stream) = self.open(id).filter(can_redirect) else { return Ok(()) };
+        let Some(stream) = self.open(id).filter(can_redirect) else {
+            return Ok(());
+        };
         (stream.ran_before, stream.has_reached) = (true, false);
         self.count("a claim was handed over");
         if !arrives {
@@ -413,14 +488,19 @@ impl World {
 
     /// Processes the effects of a worker's callback.
     pub fn observe(&mut self, worker: usize, acting: Option<u32>) -> Verdict {
-        let of_worker = self.streams.iter().filter(|(_, stream)| stream.worker == worker && !stream.is_over);
+        let of_worker = self
+            .streams
+            .iter()
+            .filter(|(_, stream)| stream.worker == worker && !stream.is_over);
         let ids: Vec<u32> = of_worker.map(|(id, _)| *id).collect();
         for &id in &ids {
-            let Stream { callout, has_ended, .. } = self.streams[&id];
+            let Stream {
+                callout, has_ended, ..
+            } = self.streams[&id];
             let callouts = &self.proxy(worker).host().callouts;
-            if callout
-                .is_some_and(|callout| !has_ended && callouts.iter().all(|running| running.id != callout))
-            {
+            if callout.is_some_and(|callout| {
+                !has_ended && callouts.iter().all(|running| running.id != callout)
+            }) {
                 // The callout timed out.
                 self.end(id, Ending::Unknown);
             }
@@ -432,21 +512,44 @@ impl World {
     /// Checks a request's progress.
     fn look_at(&mut self, id: u32) -> Verdict {
         let at = self.store_now();
-        let Stream { worker, at: stream_id, key, body, .. } = self.streams[&id];
+        let Stream {
+            worker,
+            at: stream_id,
+            key,
+            body,
+            ..
+        } = self.streams[&id];
         if !self.streams[&id].is_executed {
             let proxy = self.proxy(worker);
             let is_its = |lines: &idempotency::http::headers::HeaderBlock| {
                 lines.first("x-request") == Some(id.to_string().as_bytes())
             };
-            let callout = proxy.host().callouts.iter().find(|callout| is_its(&callout.lines)).cloned();
-            let forwarded = proxy.forwarded.get(&stream_id).map(|request| request.lines.clone());
-            if let Some(lines) = callout.as_ref().map(|callout| callout.lines.clone()).or(forwarded) {
+            let callout = proxy
+                .host()
+                .callouts
+                .iter()
+                .find(|callout| is_its(&callout.lines))
+                .cloned();
+            let forwarded = proxy
+                .forwarded
+                .get(&stream_id)
+                .map(|request| request.lines.clone());
+            if let Some(lines) = callout
+                .as_ref()
+                .map(|callout| callout.lines.clone())
+                .or(forwarded)
+            {
                 let stream = self.stream(id);
                 (stream.is_executed, stream.callout) = (true, callout.map(|callout| callout.id));
-                let attempt =
-                    lines.first("x-idempotency-attempt").map_or(1, |line| u32::from(line[0] - b'0'));
+                let attempt = lines
+                    .first("x-idempotency-attempt")
+                    .map_or(1, |line| u32::from(line[0] - b'0'));
                 let is_protected = lines.first("idempotency-protection").is_none();
-                self.count(if is_protected { "executed" } else { "executed unprotected" });
+                self.count(if is_protected {
+                    "executed"
+                } else {
+                    "executed unprotected"
+                });
                 *self.tally.entry("a takeover ran").or_default() += u64::from(attempt > 1);
                 if !self.settings.remote {
                     self.oracle.claimed(id, (key, body), attempt, at)?;
@@ -454,9 +557,18 @@ impl World {
                 self.oracle.forwarded(id, (key, body), is_protected)?;
             }
         }
-        let Stream { is_open, has_ended, is_handed_over, callout, .. } = self.streams[&id];
+        let Stream {
+            is_open,
+            has_ended,
+            is_handed_over,
+            callout,
+            ..
+        } = self.streams[&id];
         if callout.is_some() && self.proxy(worker).forwarded.contains_key(&stream_id) {
-            return broken(Broken::RanAgain, format!("{id} was executed detached, and went on by itself"));
+            return broken(
+                Broken::RanAgain,
+                format!("{id} was executed detached, and went on by itself"),
+            );
         }
         if !self.settings.remote && has_ended && !is_handed_over {
             // Written in the same callback.
@@ -468,7 +580,11 @@ impl World {
             return Ok(());
         }
         let proxy = self.proxy(worker);
-        let received = proxy.received.get(&stream_id).filter(|response| response.is_whole).cloned();
+        let received = proxy
+            .received
+            .get(&stream_id)
+            .filter(|response| response.is_whole)
+            .cloned();
         let is_open = proxy.is_open(stream_id);
         self.stream(id).is_open = is_open;
         received.map_or(Ok(()), |response| self.answered(id, &response))
@@ -476,18 +592,38 @@ impl World {
 
     /// Checks a client's complete response.
     fn answered(&mut self, id: u32, response: &Message) -> Verdict {
-        let Stream { key, body, waits_for_record, .. } = self.streams[&id];
+        let Stream {
+            key,
+            body,
+            waits_for_record,
+            ..
+        } = self.streams[&id];
         if response.line("idempotent-replayed").is_some() {
             self.count("a replay");
-            return self.oracle.replayed((key, body), response.status, &response.body, self.store_now());
+            return self.oracle.replayed(
+                (key, body),
+                response.status,
+                &response.body,
+                self.store_now(),
+            );
         }
         let refusal = response.line("x-idempotency-refusal");
-        if refusal.is_none() && waits_for_record && self.settings.remote && !self.settings.after_response {
-            return broken(Broken::SeenBeforeStored, format!("{id} ended before its record was stored"));
+        if refusal.is_none()
+            && waits_for_record
+            && self.settings.remote
+            && !self.settings.after_response
+        {
+            return broken(
+                Broken::SeenBeforeStored,
+                format!("{id} ended before its record was stored"),
+            );
         }
         match refusal {
             Some("in-flight") if self.is_probing => {
-                return broken(Broken::Wedged, format!("{key} is in flight, and nothing executes it"));
+                return broken(
+                    Broken::Wedged,
+                    format!("{key} is in flight, and nothing executes it"),
+                );
             }
             Some("in-flight") => self.count("refused: in flight"),
             Some("mismatch") => self.count("refused: mismatch"),
@@ -506,22 +642,37 @@ impl World {
         self.away_until = 0;
         for round in 0..40 {
             self.settle_once()?;
-            if round > 2 && self.ops.is_empty() && !self.streams.values().any(|stream| stream.is_open) {
+            if round > 2
+                && self.ops.is_empty()
+                && !self.streams.values().any(|stream| stream.is_open)
+            {
                 break;
             }
         }
         if let Some((id, _)) = self.streams.iter().find(|(_, stream)| stream.is_open) {
-            return broken(Broken::LeftWaiting, format!("the client of {id} still waits"));
+            return broken(
+                Broken::LeftWaiting,
+                format!("the client of {id} still waits"),
+            );
         }
         let workers: Vec<usize> = self.seats.keys().copied().collect();
-        workers.into_iter().try_for_each(|worker| self.is_at_rest(worker))?;
+        workers
+            .into_iter()
+            .try_for_each(|worker| self.is_at_rest(worker))?;
         (0..self.settings.envoys).try_for_each(|envoy| self.is_drained(envoy))
     }
 
     fn settle_once(&mut self) -> Verdict {
         for id in self.streams.keys().copied().collect::<Vec<_>>() {
             self.request_end(id, false)?;
-            for to in [Move::Reach, Move::Whole { status: 200, attempts: 1 }, Move::Chunk { end: true }] {
+            for to in [
+                Move::Reach,
+                Move::Whole {
+                    status: 200,
+                    attempts: 1,
+                },
+                Move::Chunk { end: true },
+            ] {
                 self.upstream(id, to)?;
             }
         }
@@ -541,15 +692,24 @@ impl World {
         for is_probing in [false, true] {
             self.is_probing = is_probing;
             let first = u32::MAX - u32::from(is_probing) * 256;
-            (0..self.settings.keys).try_for_each(|key| self.start(first - u32::from(key), 0, key, 0))?;
+            (0..self.settings.keys)
+                .try_for_each(|key| self.start(first - u32::from(key), 0, key, 0))?;
             self.settle()?;
             self.pass(TICK, None)?;
         }
-        let is_owed =
-            |(id, stream): &(&u32, &Stream)| !stream.is_lost && self.oracle.is_owed(**id, self.store_now());
-        let owed = self.streams.iter().find(is_owed).filter(|_| self.settings.remote);
+        let is_owed = |(id, stream): &(&u32, &Stream)| {
+            !stream.is_lost && self.oracle.is_owed(**id, self.store_now())
+        };
+        let owed = self
+            .streams
+            .iter()
+            .find(is_owed)
+            .filter(|_| self.settings.remote);
         owed.map_or(Ok(()), |(id, _)| {
-            broken(Broken::LeftWaiting, format!("the end of {id} was never written"))
+            broken(
+                Broken::LeftWaiting,
+                format!("the end of {id} was never written"),
+            )
         })
     }
 
@@ -563,7 +723,8 @@ impl World {
         let stream = self.streams.get_mut(&id).expect("a known stream");
         if stream.is_executed && !stream.has_ended {
             stream.has_ended = true;
-            self.oracle.ended(id, ending, stream.ran_before, &stream.sent, at);
+            self.oracle
+                .ended(id, ending, stream.ran_before, &stream.sent, at);
         }
     }
 
@@ -585,7 +746,10 @@ impl World {
 
     /// Returns the highest execution count of any key.
     pub fn most_executions(&self) -> usize {
-        (0..self.settings.keys).map(|key| self.oracle.executions(key)).max().unwrap_or(0)
+        (0..self.settings.keys)
+            .map(|key| self.oracle.executions(key))
+            .max()
+            .unwrap_or(0)
     }
 }
 

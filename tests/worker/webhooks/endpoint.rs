@@ -36,7 +36,9 @@ pub enum Store {
 pub const STORES: [Store; 2] = [Store::SharedData, Store::Redis];
 
 pub fn each_sender_and_store() -> impl Iterator<Item = (Sender, Store)> {
-    SENDERS.into_iter().flat_map(|sender| STORES.map(|store| (sender, store)))
+    SENDERS
+        .into_iter()
+        .flat_map(|sender| STORES.map(|store| (sender, store)))
 }
 
 pub struct Endpoint {
@@ -54,17 +56,29 @@ impl Endpoint {
 
     /// `settings` replace those of the recipe.
     pub fn with(sender: Sender, store: Store, settings: &Value) -> Self {
-        let recipe = std::fs::read_to_string(Path::new(RECIPES).join(format!("{}.yaml", sender.recipe)));
+        let recipe =
+            std::fs::read_to_string(Path::new(RECIPES).join(format!("{}.yaml", sender.recipe)));
         let mut rules: Value = serde_saphyr::from_str(&recipe.unwrap()).unwrap();
-        rules[0].as_object_mut().unwrap().extend(settings.as_object().unwrap().clone());
+        rules[0]
+            .as_object_mut()
+            .unwrap()
+            .extend(settings.as_object().unwrap().clone());
         // A test that fails shows its sender in the last of these lines.
         println!("{store:?}, {sender:?}");
         let (store, redis) = match store {
             Store::SharedData => (json!({"shared_data": {"max_records": 1024}}), None),
-            Store::Redis => (json!({"redis": {"cluster": "redis-link"}}), Some(Redis::default())),
+            Store::Redis => (
+                json!({"redis": {"cluster": "redis-link"}}),
+                Some(Redis::default()),
+            ),
         };
         let configuration = json!({"store": store, "execute_cluster": "execute", "rules": rules});
-        Self { proxy: Proxy::new(&Memory::default(), &configuration), redis, sender, runs: 0 }
+        Self {
+            proxy: Proxy::new(&Memory::default(), &configuration),
+            redis,
+            sender,
+            runs: 0,
+        }
     }
 
     /// Lets the store answer what the filter has asked.
@@ -102,9 +116,19 @@ impl Endpoint {
     }
 
     /// Answers the detached execution as the execution listener does.
-    fn end_execution(&mut self, status: u16, details: &str, lines: &[(&str, &str)], body: impl AsRef<[u8]>) {
+    fn end_execution(
+        &mut self,
+        status: u16,
+        details: &str,
+        lines: &[(&str, &str)],
+        body: impl AsRef<[u8]>,
+    ) {
         let status = status.to_string();
-        let report = [(":status", status.as_str()), (DETAILS, details), (ATTEMPTS, "1")];
+        let report = [
+            (":status", status.as_str()),
+            (DETAILS, details),
+            (ATTEMPTS, "1"),
+        ];
         self.proxy.answer_callout(&[&report, lines].concat(), body);
     }
 
@@ -143,7 +167,9 @@ impl Endpoint {
         let (before, id) = (self.sent(), self.proxy.send(request));
         self.serve();
         let deadline = self.proxy.memory.now().after(self.sender.timeout);
-        while self.proxy.outcome(id) == "held" && self.sent() == before && self.proxy.memory.now() < deadline
+        while self.proxy.outcome(id) == "held"
+            && self.sent() == before
+            && self.proxy.memory.now() < deadline
         {
             self.pass(SECOND);
         }
@@ -166,8 +192,13 @@ impl Endpoint {
         let (start, runs) = (self.proxy.memory.now(), self.runs);
         for (attempt, due) in [0].iter().chain(self.sender.retries).enumerate() {
             let due = start.after(Duration::from_secs(*due)).as_millis();
-            self.idle(Duration::from_millis(due.saturating_sub(self.proxy.memory.now().as_millis())));
-            let handling = troubles.get(self.runs - runs).copied().unwrap_or(Handling::Answers(200));
+            self.idle(Duration::from_millis(
+                due.saturating_sub(self.proxy.memory.now().as_millis()),
+            ));
+            let handling = troubles
+                .get(self.runs - runs)
+                .copied()
+                .unwrap_or(Handling::Answers(200));
             match self.attempt(&self.sender.delivery(event, attempt), handling) {
                 Some(200..300) => return true,
                 Some(status) if !(self.sender.is_retried)(status) => return false,
@@ -203,7 +234,11 @@ impl Endpoint {
                 self.proxy.disconnect(id);
             }
             Handling::DropsTheConnection => {
-                self.lose(id, 503, "upstream_reset_before_response_started{connection_termination}");
+                self.lose(
+                    id,
+                    503,
+                    "upstream_reset_before_response_started{connection_termination}",
+                );
             }
             Handling::OutlastsTheRoute => self.lose(id, 504, "response_timeout"),
             Handling::EnvoyCrashes => self.proxy = self.proxy.another(),

@@ -18,14 +18,20 @@ const OK: Option<u16> = Some(200);
 #[test]
 fn each_recipe_has_a_sender_and_says_that_the_handler_may_run_twice() {
     let mut recipes = BTreeSet::new();
-    for path in std::fs::read_dir(RECIPES).unwrap().map(|entry| entry.unwrap().path()) {
+    for path in std::fs::read_dir(RECIPES)
+        .unwrap()
+        .map(|entry| entry.unwrap().path())
+    {
         let text = std::fs::read_to_string(&path).unwrap();
         if text.contains("/webhooks/") {
             assert!(text.contains("may run twice"), "{path:?}");
             recipes.insert(path.file_stem().unwrap().to_str().unwrap().to_owned());
         }
     }
-    assert_eq!(recipes, SENDERS.map(|sender| sender.recipe.to_owned()).into());
+    assert_eq!(
+        recipes,
+        SENDERS.map(|sender| sender.recipe.to_owned()).into()
+    );
 }
 
 #[test]
@@ -38,15 +44,32 @@ fn each_event_runs_once_for_each_endpoint_and_subscriber() {
             at(first.clone(), "other.test", path),
             at(first.clone(), "hooks.test", &format!("{path}/other")),
             at(first.clone(), "hooks.test", &format!("{path}?shop=1")),
-            at(first.clone(), "hooks.test", &format!("{path}?shop=2&token={}", "t".repeat(2000))),
+            at(
+                first.clone(),
+                "hooks.test",
+                &format!("{path}?shop=2&token={}", "t".repeat(2000)),
+            ),
         ];
-        distinct.extend(sender.siblings.iter().map(|change| sender.changed("e1", 0, *change)));
+        distinct.extend(
+            sender
+                .siblings
+                .iter()
+                .map(|change| sender.changed("e1", 0, *change)),
+        );
         let mut endpoint = Endpoint::of(sender, store);
         for (before, request) in distinct.iter().enumerate() {
-            assert_eq!((endpoint.send(request), endpoint.runs), (OK, before + 1), "{request:?}");
+            assert_eq!(
+                (endpoint.send(request), endpoint.runs),
+                (OK, before + 1),
+                "{request:?}"
+            );
         }
         for request in &distinct {
-            assert_eq!((endpoint.send(request), endpoint.runs), (OK, distinct.len()), "{request:?}");
+            assert_eq!(
+                (endpoint.send(request), endpoint.runs),
+                (OK, distinct.len()),
+                "{request:?}"
+            );
         }
     }
 }
@@ -66,7 +89,11 @@ fn a_duplicate_is_acknowledged_until_the_last_retry_whatever_changed() {
             duplicates.push(sender.changed("e1", 1, ("&verify_sign", "&resend=true&verify_sign")));
         }
         for duplicate in duplicates {
-            assert_eq!((endpoint.send(&duplicate), endpoint.runs), (OK, 1), "{duplicate:?}");
+            assert_eq!(
+                (endpoint.send(&duplicate), endpoint.runs),
+                (OK, 1),
+                "{duplicate:?}"
+            );
         }
     }
 }
@@ -74,8 +101,12 @@ fn a_duplicate_is_acknowledged_until_the_last_retry_whatever_changed() {
 #[test]
 fn a_cloudevent_is_the_same_in_both_modes() {
     let mut endpoint = Endpoint::of(named("cloudevents"), Store::SharedData);
-    let modes = SENDERS.iter().filter(|sender| sender.recipe == "cloudevents");
-    let statuses: Vec<_> = modes.map(|sender| endpoint.send(&sender.delivery("e1", 0))).collect();
+    let modes = SENDERS
+        .iter()
+        .filter(|sender| sender.recipe == "cloudevents");
+    let statuses: Vec<_> = modes
+        .map(|sender| endpoint.send(&sender.delivery("e1", 0)))
+        .collect();
     assert_eq!((statuses, endpoint.runs), (vec![OK, OK], 1));
 }
 
@@ -86,7 +117,10 @@ fn a_duplicate_is_acknowledged_if_the_response_was_not_kept() {
         let first = endpoint.begin(&sender.delivery("e1", 0));
         endpoint.respond(first, 200, vec![b'x'; 300_000]);
         let again = endpoint.begin(&sender.delivery("e1", 1));
-        assert_eq!((endpoint.proxy.outcome(again).as_str(), endpoint.runs), ("200 response-not-kept", 1));
+        assert_eq!(
+            (endpoint.proxy.outcome(again).as_str(), endpoint.runs),
+            ("200 response-not-kept", 1)
+        );
     }
 }
 
@@ -96,7 +130,10 @@ fn a_duplicate_of_a_running_event_is_retried() {
         for (status, runs) in [(200, 1), (500, 2)] {
             let mut endpoint = Endpoint::of(sender, store);
             let first = endpoint.begin(&sender.delivery("e1", 0));
-            assert_eq!((endpoint.send(&sender.delivery("e1", 1)), endpoint.runs), (Some(503), 1));
+            assert_eq!(
+                (endpoint.send(&sender.delivery("e1", 1)), endpoint.runs),
+                (Some(503), 1)
+            );
             endpoint.respond(first, status, "");
             assert_eq!((endpoint.deliver("e1", &[]), endpoint.runs), (true, runs));
         }
@@ -112,10 +149,15 @@ fn an_event_that_meets_a_failed_store_or_stalls_is_retried() {
         if endpoint.proxy.executions.contains(&stalled) {
             endpoint.proxy.disconnect(stalled);
         } else {
-            assert!((sender.is_retried)(endpoint.proxy.received[&stalled].status));
+            assert!((sender.is_retried)(
+                endpoint.proxy.received[&stalled].status
+            ));
         }
         endpoint.set_store_down(true);
-        assert_eq!((endpoint.send(&sender.delivery("e1", 1)), endpoint.runs), (Some(503), 0));
+        assert_eq!(
+            (endpoint.send(&sender.delivery("e1", 1)), endpoint.runs),
+            (Some(503), 0)
+        );
         endpoint.set_store_down(false);
         assert_eq!((endpoint.deliver("e1", &[]), endpoint.runs), (true, 1));
     }
@@ -123,7 +165,9 @@ fn an_event_that_meets_a_failed_store_or_stalls_is_retried() {
 
 #[test]
 fn an_event_runs_again_after_a_failure_or_an_unknown_outcome() {
-    use Handling::{Answers, DropsTheConnection, EnvoyCrashes, OutlastsTheRoute, OutlastsTheSender};
+    use Handling::{
+        Answers, DropsTheConnection, EnvoyCrashes, OutlastsTheRoute, OutlastsTheSender,
+    };
     for (sender, store) in each_sender_and_store() {
         for troubles in [
             &[Answers(500)][..],
@@ -136,7 +180,11 @@ fn an_event_runs_again_after_a_failure_or_an_unknown_outcome() {
             let mut endpoint = Endpoint::of(sender, store);
             for delivery in [troubles, &[]] {
                 let is_delivered = endpoint.deliver("e1", delivery);
-                assert_eq!((is_delivered, endpoint.runs), (true, troubles.len() + 1), "{troubles:?}");
+                assert_eq!(
+                    (is_delivered, endpoint.runs),
+                    (true, troubles.len() + 1),
+                    "{troubles:?}"
+                );
             }
         }
     }
@@ -146,21 +194,40 @@ fn an_event_runs_again_after_a_failure_or_an_unknown_outcome() {
 fn a_handler_that_is_slower_than_its_sender_runs_once_if_the_rule_holds_the_body() {
     for (sender, store) in each_sender_and_store() {
         let takes_any_size = ["github", "shopify", "standard-webhooks"].contains(&sender.recipe);
-        let expected = if takes_any_size { (false, sender.retries.len() + 1) } else { (true, 1) };
+        let expected = if takes_any_size {
+            (false, sender.retries.len() + 1)
+        } else {
+            (true, 1)
+        };
         let mut endpoint = Endpoint::of(sender, store);
-        assert_eq!((endpoint.deliver("e1", &[Handling::AnswersLate; 5]), endpoint.runs), expected);
+        assert_eq!(
+            (
+                endpoint.deliver("e1", &[Handling::AnswersLate; 5]),
+                endpoint.runs
+            ),
+            expected
+        );
     }
 }
 
 #[test]
 fn a_recipe_of_any_size_can_be_detached_as_the_page_shows() {
     let page = testkit::files::read("docs/reference/recipes.md");
-    let block = page.split("```").find_map(|block| block.strip_prefix("yaml\n")).unwrap();
+    let block = page
+        .split("```")
+        .find_map(|block| block.strip_prefix("yaml\n"))
+        .unwrap();
     let mut settings: serde_json::Value = serde_saphyr::from_str(block).unwrap();
     settings["max_request_body_bytes"] = json!("1MiB");
     for recipe in ["github", "shopify", "standard-webhooks"] {
         let mut endpoint = Endpoint::with(named(recipe), Store::SharedData, &settings);
-        assert_eq!((endpoint.deliver("e1", &[Handling::AnswersLate; 5]), endpoint.runs), (true, 1));
+        assert_eq!(
+            (
+                endpoint.deliver("e1", &[Handling::AnswersLate; 5]),
+                endpoint.runs
+            ),
+            (true, 1)
+        );
     }
 }
 
@@ -173,8 +240,14 @@ fn both_spellings_of_a_header_name_the_same_event() {
         let mut endpoint = Endpoint::of(named(recipe), Store::SharedData);
         let nameless = endpoint.sender.delivery("", 0).without(usual);
         for names in [&[other][..], &[usual], &[usual, other]] {
-            let request = names.iter().fold(nameless.clone(), |request, name| request.with(name, "e1"));
-            assert_eq!((endpoint.send(&request), endpoint.runs), (OK, 1), "{names:?}");
+            let request = names
+                .iter()
+                .fold(nameless.clone(), |request, name| request.with(name, "e1"));
+            assert_eq!(
+                (endpoint.send(&request), endpoint.runs),
+                (OK, 1),
+                "{names:?}"
+            );
         }
     }
 }
@@ -200,7 +273,11 @@ fn a_forged_call_that_is_refused_or_disconnects_leaves_the_event_its_place() {
             let is_detached = endpoint.proxy.executions.is_empty();
             if is_detached && matches!(handling, Handling::OutlastsTheSender) {
                 // The forged call is still running, so the event may take a retry.
-                assert_eq!((endpoint.deliver("e1", &[]), endpoint.runs), (true, 2), "{handling:?}");
+                assert_eq!(
+                    (endpoint.deliver("e1", &[]), endpoint.runs),
+                    (true, 2),
+                    "{handling:?}"
+                );
             } else {
                 assert_eq!(
                     (endpoint.send(&sender.delivery("e1", 0)), endpoint.runs),
@@ -226,11 +303,20 @@ fn githubs_only_delivery_waits_for_the_end_of_a_forged_call() {
 
 #[test]
 fn a_handler_for_slack_or_paypal_may_answer_before_it_verifies() {
-    for sender in SENDERS.into_iter().filter(|sender| ["slack", "paypal-ipn"].contains(&sender.recipe)) {
+    for sender in SENDERS
+        .into_iter()
+        .filter(|sender| ["slack", "paypal-ipn"].contains(&sender.recipe))
+    {
         let mut endpoint = Endpoint::of(sender, Store::SharedData);
         assert_eq!(endpoint.send(&sender.forgery("e1")), OK);
-        let without_a_secret = sender.body.replace("token", "other").replace("verify_sign", "other");
-        assert_eq!(endpoint.send(&sender.changed("e1", 0, (sender.body, &without_a_secret))), OK);
+        let without_a_secret = sender
+            .body
+            .replace("token", "other")
+            .replace("verify_sign", "other");
+        assert_eq!(
+            endpoint.send(&sender.changed("e1", 0, (sender.body, &without_a_secret))),
+            OK
+        );
         assert_eq!((endpoint.deliver("e1", &[]), endpoint.runs), (true, 3));
     }
 }
@@ -241,7 +327,12 @@ fn a_handler_that_answers_200_to_a_forged_call_can_release_the_event() {
     for (sender, store) in each_sender_and_store() {
         let mut endpoint = Endpoint::with(sender, store, &control);
         let forged = endpoint.begin(&sender.forgery("e1"));
-        endpoint.respond_with(forged, 200, &[("x-idempotency-control", "outcome=release")], "");
+        endpoint.respond_with(
+            forged,
+            200,
+            &[("x-idempotency-control", "outcome=release")],
+            "",
+        );
         assert_eq!((endpoint.deliver("e1", &[]), endpoint.runs), (true, 2));
     }
 }
@@ -255,16 +346,40 @@ fn handshakes_and_formats_without_an_id_reach_the_handler_each_time() {
             "application/json",
             r#"{"type": "url_verification", "token": "t", "challenge": "c"}"#,
         ),
-        ("slack", "POST", "application/x-www-form-urlencoded", "token=t&command=%2Fdeploy"),
+        (
+            "slack",
+            "POST",
+            "application/x-www-form-urlencoded",
+            "token=t&command=%2Fdeploy",
+        ),
         ("cloudevents", "OPTIONS", "text/plain", ""),
-        ("cloudevents", "POST", "application/cloudevents-batch+json", r#"[{"id": "1", "source": "/a"}]"#),
+        (
+            "cloudevents",
+            "POST",
+            "application/cloudevents-batch+json",
+            r#"[{"id": "1", "source": "/a"}]"#,
+        ),
         ("adyen", "POST", "text/xml", "<Envelope/>"),
-        ("adyen", "POST", "application/json", r#"{"type": "balancePlatform.transfer.created", "data": {}}"#),
+        (
+            "adyen",
+            "POST",
+            "application/json",
+            r#"{"type": "balancePlatform.transfer.created", "data": {}}"#,
+        ),
     ] {
         let mut endpoint = Endpoint::of(named(recipe), Store::SharedData);
-        let request =
-            post(endpoint.sender.path, body).with(":method", method).with("content-type", media_type);
-        assert_eq!((endpoint.send(&request), endpoint.send(&request), endpoint.runs), (OK, OK, 2), "{body}");
+        let request = post(endpoint.sender.path, body)
+            .with(":method", method)
+            .with("content-type", media_type);
+        assert_eq!(
+            (
+                endpoint.send(&request),
+                endpoint.send(&request),
+                endpoint.runs
+            ),
+            (OK, OK, 2),
+            "{body}"
+        );
     }
 }
 
@@ -274,5 +389,12 @@ fn the_confirmation_of_an_sns_subscription_runs_once() {
     let mut endpoint = Endpoint::of(sender, Store::SharedData);
     let confirmation = sender.changed("e1", 0, ("Notification", "SubscriptionConfirmation"));
     let confirmation = confirmation.without("x-amz-sns-subscription-arn");
-    assert_eq!((endpoint.send(&confirmation), endpoint.send(&confirmation), endpoint.runs), (OK, OK, 1));
+    assert_eq!(
+        (
+            endpoint.send(&confirmation),
+            endpoint.send(&confirmation),
+            endpoint.runs
+        ),
+        (OK, OK, 1)
+    );
 }

@@ -11,7 +11,14 @@ fn a_resent_paypal_message_with_a_new_signature_runs_again() {
     let sender = named("paypal-ipn");
     let mut endpoint = Endpoint::of(sender, Store::SharedData);
     let resent = sender.changed("e1", 1, ("SECRET", "another&resend=true"));
-    assert_eq!((endpoint.deliver("e1", &[]), endpoint.send(&resent), endpoint.runs), (true, OK, 2));
+    assert_eq!(
+        (
+            endpoint.deliver("e1", &[]),
+            endpoint.send(&resent),
+            endpoint.runs
+        ),
+        (true, OK, 2)
+    );
 }
 
 /// Asserts that each request is an event of its own, and runs once.
@@ -19,7 +26,11 @@ fn assert_each_runs_once(recipe: &str, requests: &[Request]) {
     for store in STORES {
         let mut endpoint = Endpoint::of(named(recipe), store);
         for (before, request) in requests.iter().enumerate() {
-            let seen = (endpoint.send(request), endpoint.send(request), endpoint.runs);
+            let seen = (
+                endpoint.send(request),
+                endpoint.send(request),
+                endpoint.runs,
+            );
             assert_eq!(seen, (OK, OK, before + 1), "{request:?}");
         }
     }
@@ -36,21 +47,37 @@ fn an_event_with_a_missing_empty_or_unusual_part_runs_once() {
         "txn_id=T1&payment_status=Completed",
         "txn_id=T1&last_name=M%FCller",
     ];
-    assert_each_runs_once("paypal-ipn", &messages.map(|body| paypal.changed("", 0, (paypal.body, body))));
+    assert_each_runs_once(
+        "paypal-ipn",
+        &messages.map(|body| paypal.changed("", 0, (paypal.body, body))),
+    );
     for (recipe, part) in [("slack", r#""first-SECRET""#), ("adyen", r#""ShopEU""#)] {
-        let values = [("e1", "null"), ("e2", r#""""#), ("e2", r#""a b""#), ("e2", r#""a ü""#)];
-        assert_each_runs_once(recipe, &values.map(|(id, value)| named(recipe).changed(id, 0, (part, value))));
+        let values = [
+            ("e1", "null"),
+            ("e2", r#""""#),
+            ("e2", r#""a b""#),
+            ("e2", r#""a ü""#),
+        ];
+        assert_each_runs_once(
+            recipe,
+            &values.map(|(id, value)| named(recipe).changed(id, 0, (part, value))),
+        );
     }
     let without_headers = |id| {
         let request = named("sns").delivery(id, 0);
-        request.without("x-amz-sns-message-id").without("x-amz-sns-subscription-arn")
+        request
+            .without("x-amz-sns-message-id")
+            .without("x-amz-sns-subscription-arn")
     };
     assert_each_runs_once("sns", &["m1", "m2"].map(without_headers));
 }
 
 #[test]
 fn a_cloudevent_runs_once_whatever_characters_its_id_has() {
-    let modes: Vec<_> = SENDERS.iter().filter(|sender| sender.recipe == "cloudevents").collect();
+    let modes: Vec<_> = SENDERS
+        .iter()
+        .filter(|sender| sender.recipe == "cloudevents")
+        .collect();
     let ids = ["order 1", "order 2", "a, b", "größe", "grüße", "注文 1"];
     for sender in &modes {
         assert_each_runs_once("cloudevents", &ids.map(|id| sender.delivery(id, 0)));
@@ -62,6 +89,16 @@ fn a_cloudevent_runs_once_whatever_characters_its_id_has() {
 #[test]
 fn an_event_whose_id_is_empty_passes() {
     let sender = named("adyen");
-    let (mut endpoint, request) = (Endpoint::of(sender, Store::SharedData), sender.delivery("", 0));
-    assert_eq!((endpoint.send(&request), endpoint.send(&request), endpoint.runs), (OK, OK, 2));
+    let (mut endpoint, request) = (
+        Endpoint::of(sender, Store::SharedData),
+        sender.delivery("", 0),
+    );
+    assert_eq!(
+        (
+            endpoint.send(&request),
+            endpoint.send(&request),
+            endpoint.runs
+        ),
+        (OK, OK, 2)
+    );
 }

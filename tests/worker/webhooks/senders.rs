@@ -36,29 +36,46 @@ impl Sender {
     pub fn changed(&self, event: &str, attempt: usize, (from, to): (&str, &str)) -> Request {
         let fill = |text: &str| {
             let text = text.replace(from, to).replace("SECRET", "genuine");
-            text.replace("EVENT", event).replace("ATTEMPT", &"1".repeat(attempt + 1))
+            text.replace("EVENT", event)
+                .replace("ATTEMPT", &"1".repeat(attempt + 1))
         };
         let request = post(self.path, &fill(self.body));
-        self.headers.iter().fold(request, |request, (name, value)| request.with(name, fill(value)))
+        self.headers.iter().fold(request, |request, (name, value)| {
+            request.with(name, fill(value))
+        })
     }
 }
 
 pub fn post(path: &str, body: &str) -> Request {
-    let request = Request::post("", body).without("idempotency-key").without("x-account-id");
-    at(request.with("content-length", body.len().to_string()), "hooks.test", path)
+    let request = Request::post("", body)
+        .without("idempotency-key")
+        .without("x-account-id");
+    at(
+        request.with("content-length", body.len().to_string()),
+        "hooks.test",
+        path,
+    )
 }
 
 pub fn at(request: Request, host: &str, path: &str) -> Request {
     let request = request.with(":authority", host).with(":path", path);
-    request.attribute("request/host", host).attribute("request/path", path)
+    request
+        .attribute("request/host", host)
+        .attribute("request/path", path)
 }
 
 pub fn named(recipe: &str) -> Sender {
-    *SENDERS.iter().find(|sender| sender.recipe == recipe).unwrap()
+    *SENDERS
+        .iter()
+        .find(|sender| sender.recipe == recipe)
+        .unwrap()
 }
 
 const JSON: (&str, &str) = ("content-type", "application/json");
-const SUBSCRIPTION: (&str, &str) = ("x-amz-sns-subscription-arn", "arn:aws:sns:eu-west-1:1:orders:first");
+const SUBSCRIPTION: (&str, &str) = (
+    "x-amz-sns-subscription-arn",
+    "arn:aws:sns:eu-west-1:1:orders:first",
+);
 
 const STRIPE: Sender = Sender {
     recipe: "stripe",
@@ -74,7 +91,12 @@ const STRIPE: Sender = Sender {
 const CLOUDEVENTS: Sender = Sender {
     recipe: "cloudevents",
     path: "/webhooks/cloudevents",
-    headers: &[JSON, ("ce-specversion", "1.0"), ("ce-id", "EVENT"), ("ce-source", "/shops/a,b")],
+    headers: &[
+        JSON,
+        ("ce-specversion", "1.0"),
+        ("ce-id", "EVENT"),
+        ("ce-source", "/shops/a,b"),
+    ],
     body: r#"{"id": 17, "source": "web", "sent": ATTEMPT}"#,
     retries: &[10, 40, 100, DAY],
     // The specification leaves it open, so this is the least that senders do.
@@ -115,7 +137,11 @@ pub const SENDERS: [Sender; 14] = [
     Sender {
         recipe: "github",
         path: "/webhooks/github",
-        headers: &[JSON, ("x-github-delivery", "EVENT"), ("x-github-hook-id", "1001")],
+        headers: &[
+            JSON,
+            ("x-github-delivery", "EVENT"),
+            ("x-github-hook-id", "1001"),
+        ],
         body: r#"{"action": "opened"}"#,
         // Someone asks for these redeliveries.
         retries: &[HOUR, DAY, 3 * DAY],
@@ -125,10 +151,19 @@ pub const SENDERS: [Sender; 14] = [
     Sender {
         recipe: "standard-webhooks",
         path: "/webhooks/standard",
-        headers: &[JSON, ("webhook-id", "EVENT"), ("webhook-timestamp", "ATTEMPT")],
+        headers: &[
+            JSON,
+            ("webhook-id", "EVENT"),
+            ("webhook-timestamp", "ATTEMPT"),
+        ],
         body: r#"{"type": "invoice.paid"}"#,
         timeout: Duration::from_secs(15),
-        retries: &[5, 5 * MINUTE + 5, 35 * MINUTE + 5, 75 * HOUR + 35 * MINUTE + 5],
+        retries: &[
+            5,
+            5 * MINUTE + 5,
+            35 * MINUTE + 5,
+            75 * HOUR + 35 * MINUTE + 5,
+        ],
         ..STRIPE
     },
     Sender {
@@ -138,7 +173,11 @@ pub const SENDERS: [Sender; 14] = [
         body: r#"{"live": "true", "notificationItems": [{"NotificationRequestItem": {"eventCode": "AUTHORISATION",
             "pspReference": "EVENT", "success": "false", "merchantAccountCode": "ShopEU", "eventDate": "ATTEMPT"}}]}"#,
         retries: &[2 * MINUTE, 7 * MINUTE, 17 * MINUTE, 30 * DAY],
-        siblings: &[("false", "true"), ("AUTHORISATION", "CAPTURE"), ("ShopEU", "ShopUS")],
+        siblings: &[
+            ("false", "true"),
+            ("AUTHORISATION", "CAPTURE"),
+            ("ShopEU", "ShopUS"),
+        ],
         ..STRIPE
     },
     CLOUDEVENTS,
@@ -158,7 +197,11 @@ pub const SENDERS: [Sender; 14] = [
     Sender {
         recipe: "shopify",
         path: "/webhooks/shopify",
-        headers: &[JSON, ("x-shopify-event-id", "shared"), ("x-shopify-webhook-id", "EVENT-first")],
+        headers: &[
+            JSON,
+            ("x-shopify-event-id", "shared"),
+            ("x-shopify-webhook-id", "EVENT-first"),
+        ],
         body: r#"{"id": 820982911946154508}"#,
         timeout: Duration::from_secs(5),
         retries: &[MINUTE, 3 * MINUTE, 7 * MINUTE, 4 * HOUR],
@@ -168,7 +211,11 @@ pub const SENDERS: [Sender; 14] = [
     Sender {
         recipe: "slack",
         path: "/webhooks/slack",
-        headers: &[JSON, ("x-slack-retry-num", "ATTEMPT"), ("x-slack-signature", "v0=ATTEMPT")],
+        headers: &[
+            JSON,
+            ("x-slack-retry-num", "ATTEMPT"),
+            ("x-slack-signature", "v0=ATTEMPT"),
+        ],
         body: r#"{"type": "event_callback", "token": "first-SECRET", "event_id": "EVENT"}"#,
         timeout: Duration::from_secs(3),
         retries: &[0, MINUTE, 6 * MINUTE, 25 * HOUR],
@@ -183,8 +230,16 @@ pub const SENDERS: [Sender; 14] = [
         ..SNS
     },
     PAYPAL,
-    Sender { body: "txn_type=new_case&txn_id=T1&verify_sign=EVENT-SECRET", siblings: &[], ..PAYPAL },
-    Sender { body: "txn_type=subscr_cancel&subscr_id=I-1&verify_sign=EVENT-SECRET", siblings: &[], ..PAYPAL },
+    Sender {
+        body: "txn_type=new_case&txn_id=T1&verify_sign=EVENT-SECRET",
+        siblings: &[],
+        ..PAYPAL
+    },
+    Sender {
+        body: "txn_type=subscr_cancel&subscr_id=I-1&verify_sign=EVENT-SECRET",
+        siblings: &[],
+        ..PAYPAL
+    },
 ];
 
 const fn is_server_error_or_429(status: u16) -> bool {

@@ -10,7 +10,9 @@ use crate::output::Output;
 
 /// Print the completions for a shell.
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Example: idempotency completions bash > /etc/bash_completion.d/idempotency")]
+#[command(
+    after_help = "Example: idempotency completions bash > /etc/bash_completion.d/idempotency"
+)]
 pub struct Args {
     /// The shell to print completions for.
     shell: Shell,
@@ -18,7 +20,12 @@ pub struct Args {
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let mut script = Vec::new();
-    clap_complete::generate(args.shell, &mut visible(&Cli::command()), "idempotency", &mut script);
+    clap_complete::generate(
+        args.shell,
+        &mut visible(&Cli::command()),
+        "idempotency",
+        &mut script,
+    );
     output.print(&String::from_utf8_lossy(&script));
     Ok(Exit::Ok)
 }
@@ -28,9 +35,19 @@ fn visible(command: &Command) -> Command {
     // The groups are left behind, and so is what refers to them.
     let unrelated = |arg: &Arg| arg.clone().conflicts_with(Reset).requires(Reset);
     let shown = Command::new(command.get_name().to_owned())
-        .args(command.get_arguments().filter(|arg| !arg.is_hide_set()).map(unrelated))
+        .args(
+            command
+                .get_arguments()
+                .filter(|arg| !arg.is_hide_set())
+                .map(unrelated),
+        )
         .subcommands(command.get_subcommands().map(visible));
-    let shown =
-        command.get_version().into_iter().fold(shown, |shown, version| shown.version(version.to_owned()));
-    command.get_about().into_iter().fold(shown, |shown, about| shown.about(about.clone()))
+    let shown = command
+        .get_version()
+        .into_iter()
+        .fold(shown, |shown, version| shown.version(version.to_owned()));
+    command
+        .get_about()
+        .into_iter()
+        .fold(shown, |shown, about| shown.about(about.clone()))
 }

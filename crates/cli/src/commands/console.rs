@@ -63,14 +63,25 @@ pub struct Args {
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let stats = args.admin.as_deref().map(stats_reader).transpose()?;
-    let is_pipe =
-        |file: &Path| file.as_os_str() == "-" || file.metadata().is_ok_and(|found| !found.is_file());
+    let is_pipe = |file: &Path| {
+        file.as_os_str() == "-" || file.metadata().is_ok_and(|found| !found.is_file())
+    };
     if args.config.as_deref().is_some_and(is_pipe) {
-        return Err(Failure::usage("--config: each page reads it again, so name a regular file"));
+        return Err(Failure::usage(
+            "--config: each page reads it again, so name a regular file",
+        ));
     }
-    let wanted = Wanted { path: args.config.as_deref(), filter: args.filter.as_deref(), is_needed: false };
+    let wanted = Wanted {
+        path: args.config.as_deref(),
+        filter: args.filter.as_deref(),
+        is_needed: false,
+    };
     let source = args.source.source(wanted, output)?;
-    let key_prefix = args.key_prefix.as_deref().unwrap_or(source.key_prefix()).to_owned();
+    let key_prefix = args
+        .key_prefix
+        .as_deref()
+        .unwrap_or(source.key_prefix())
+        .to_owned();
     let options = Options {
         store: source.store,
         key_prefix,
@@ -95,9 +106,12 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let url = console.url.clone();
     // Once the address is known, a signal must end the console in order.
     let stop = async {
-        let [Ok(mut terminate), Ok(mut interrupt), Ok(mut hangup)] =
-            [SignalKind::terminate(), SignalKind::interrupt(), SignalKind::hangup()].map(signal)
-        else {
+        let [Ok(mut terminate), Ok(mut interrupt), Ok(mut hangup)] = [
+            SignalKind::terminate(),
+            SignalKind::interrupt(),
+            SignalKind::hangup(),
+        ]
+        .map(signal) else {
             return output.print_error(&error_line("the console can't wait for signals"));
         };
         if output.json {
@@ -113,7 +127,9 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         // The wait for an audit line has no end if the reader of the output stalls.
         Signals::exit_at_next(Exit::Findings as i32);
     };
-    console.serve(options, stop).map_err(|error| Failure::usage(format!("can't start: {error}")))?;
+    console
+        .serve(options, stop)
+        .map_err(|error| Failure::usage(format!("can't start: {error}")))?;
     Ok(Exit::Ok)
 }
 
@@ -142,20 +158,29 @@ fn audit(log: Option<&Path>) -> Result<WriteAudit, Failure> {
 }
 
 fn stats_reader(url: &str) -> Result<ReadStats, Failure> {
-    let admin = parse_admin(url).map_err(str::to_owned).and_then(|url| Admin::from_url(&url));
+    let admin = parse_admin(url)
+        .map_err(str::to_owned)
+        .and_then(|url| Admin::from_url(&url));
     let admin = admin.map_err(|why| Failure::usage(format!("--admin: {why}")))?;
     Ok(Box::new(move || admin.stats_text("idempotency")))
 }
 
 fn parse_admin(text: &str) -> Result<Url, &'static str> {
-    let url = Url::parse(&if text.contains("://") { text.to_owned() } else { format!("http://{text}") }).ok();
+    let url = Url::parse(&if text.contains("://") {
+        text.to_owned()
+    } else {
+        format!("http://{text}")
+    })
+    .ok();
     url.filter(|url| url.scheme() == "http" && !url.authority().contains('@'))
         .ok_or("expected http://HOST:PORT, such as http://127.0.0.1:9901")
 }
 
 fn parse_trace_url(text: &str) -> Result<String, &'static str> {
     if !Url::parse(text).is_ok_and(|url| matches!(url.scheme(), "http" | "https")) {
-        return Err("expected http:// or https://, such as https://jaeger.internal/trace/{trace_id}");
+        return Err(
+            "expected http:// or https://, such as https://jaeger.internal/trace/{trace_id}",
+        );
     }
     let end = match () {
         () if text.contains(TRACE_ID) => return Ok(text.to_owned()),

@@ -36,9 +36,16 @@ pub struct Args {
 }
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
-    let source = args.source.source(args.target.wanted(args.reveal), output)?;
+    let source = args
+        .source
+        .source(args.target.wanted(args.reveal), output)?;
     let keys = if args.reveal {
-        Some(seal::keys(args.target.settings(&source)?.and_then(|settings| settings.protect).as_ref())?)
+        Some(seal::keys(
+            args.target
+                .settings(&source)?
+                .and_then(|settings| settings.protect)
+                .as_ref(),
+        )?)
     } else {
         None
     };
@@ -72,7 +79,10 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     if let Some(keys) = &keys {
         seal::reveal(&mut found, keys)
             .map_err(Failure::from)
-            .map_err(|failure| Failure { message: format!("--reveal: {failure}"), ..failure })?;
+            .map_err(|failure| Failure {
+                message: format!("--reveal: {failure}"),
+                ..failure
+            })?;
     }
     if output.json {
         print_json(show::to_json(&found, args.show_body));
@@ -86,10 +96,15 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
 fn search(args: &Args, source: &source::Source) -> Result<(Vec<Found>, Searched), Failure> {
     // It refuses an unknown rule.
     args.target.settings(source)?;
-    let selection = Selection { only_open: true, ..Selection::all(source.key_prefix()) };
+    let selection = Selection {
+        only_open: true,
+        ..Selection::all(source.key_prefix())
+    };
     let is_wanted = |found: &Found| args.target.rule().is_none_or(|rule| rule == found.rule);
     let mut found = Vec::new();
-    let searched = args.find.search(source, selection, is_wanted, |record| found.push(record))?;
+    let searched = args
+        .find
+        .search(source, selection, is_wanted, |record| found.push(record))?;
     found.sort_by_key(|found| found.created_ms);
     searched.tell_blind_spots();
     Ok((found, searched))
@@ -97,12 +112,21 @@ fn search(args: &Args, source: &source::Source) -> Result<(Vec<Found>, Searched)
 
 /// Shows the records to choose from.
 fn several(found: &[Found], searched: &Searched, output: &Output) -> Result<Exit, Failure> {
-    let message = format!("{} records fit: name one of them, or add another --find", found.len());
+    let message = format!(
+        "{} records fit: name one of them, or add another --find",
+        found.len()
+    );
     if !output.json {
         output.print(&show::table(found));
         return Err(Failure::usage(message));
     }
-    let records: Vec<_> = found.iter().map(|found| show::to_json(found, false)).collect();
-    show::print_json(output, &searched.annotate(json!({ "error": message, "records": records })));
+    let records: Vec<_> = found
+        .iter()
+        .map(|found| show::to_json(found, false))
+        .collect();
+    show::print_json(
+        output,
+        &searched.annotate(json!({ "error": message, "records": records })),
+    );
     Ok(Exit::Usage)
 }

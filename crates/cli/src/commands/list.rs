@@ -110,7 +110,11 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let source = args.source(output)?;
     let prefix = args.key_prefix.as_deref().unwrap_or(source.key_prefix());
     let digits = args.beginning(prefix)?;
-    let selection = Selection { prefix, beginnings: &[&digits], only_open: args.wants_only_open() };
+    let selection = Selection {
+        prefix,
+        beginnings: &[&digits],
+        only_open: args.wants_only_open(),
+    };
     if args.find.is_given() {
         return search(args, &source, selection, output);
     }
@@ -133,10 +137,16 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         return Ok(Exit::Ok);
     }
     if listing.unreadable > 0 {
-        output.warn(&format!("{} unreadable: --state unreadable lists them", listing.unreadable));
+        output.warn(&format!(
+            "{} unreadable: --state unreadable lists them",
+            listing.unreadable
+        ));
     }
     if scanned.moved > 0 {
-        output.warn(&format!("{} moved to another server meanwhile: run it again", scanned.moved));
+        output.warn(&format!(
+            "{} moved to another server meanwhile: run it again",
+            scanned.moved
+        ));
     }
     if let (0, Some(digits)) = (listing.listed, &args.digits) {
         return Err(Failure::findings(format!(
@@ -147,17 +157,30 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     Ok(Exit::Ok)
 }
 
-fn search(args: &Args, source: &Source, selection: Selection<'_>, output: &Output) -> Result<Exit, Failure> {
+fn search(
+    args: &Args,
+    source: &Source,
+    selection: Selection<'_>,
+    output: &Output,
+) -> Result<Exit, Failure> {
     let mut listing = Listing::default();
-    let searched =
-        args.find.search(source, selection, |found| args.wants(found), |found| listing.add(args, found))?;
+    let searched = args.find.search(
+        source,
+        selection,
+        |found| args.wants(found),
+        |found| listing.add(args, found),
+    )?;
     listing.unreadable = searched.unreadable;
     listing.print(args, &searched.scanned, Some(&searched), output);
     if args.object {
         return Ok(Exit::Ok);
     }
     searched.tell_blind_spots();
-    if listing.listed == 0 { searched.nothing(output) } else { Ok(Exit::Ok) }
+    if listing.listed == 0 {
+        searched.nothing(output)
+    } else {
+        Ok(Exit::Ok)
+    }
 }
 
 /// The wanted records, or their summary.
@@ -173,7 +196,10 @@ impl Listing {
     fn add(&mut self, args: &Args, record: Found) {
         self.listed += 1;
         if args.summary {
-            let group = self.groups.entry((record.state.words(), record.rule)).or_default();
+            let group = self
+                .groups
+                .entry((record.state.words(), record.rule))
+                .or_default();
             *group = (group.0 + 1, group.1.max(record.age));
             return;
         }
@@ -186,11 +212,26 @@ impl Listing {
         }
     }
 
-    fn print(&mut self, args: &Args, scanned: &Scanned, searched: Option<&Searched>, output: &Output) {
+    fn print(
+        &mut self,
+        args: &Args,
+        scanned: &Scanned,
+        searched: Option<&Searched>,
+        output: &Output,
+    ) {
         args.order(&mut self.found);
-        let Self { found, groups, listed, unreadable } = &*self;
+        let Self {
+            found,
+            groups,
+            listed,
+            unreadable,
+        } = &*self;
         let left_out = listed.saturating_sub(found.len());
-        let annotated = |json: Value| searched.into_iter().fold(json, |json, it| it.annotate(json));
+        let annotated = |json: Value| {
+            searched
+                .into_iter()
+                .fold(json, |json, it| it.annotate(json))
+        };
         let records = found.iter().map(|found| show::to_json(found, false));
         if args.object {
             let object = json!({
@@ -206,7 +247,9 @@ impl Listing {
             let groups = groups.iter().map(|((state, rule), (count, oldest))| {
                 json!({ "state": state, "rule": rule, "count": count, "oldest_ms": oldest.as_millis() as u64 })
             });
-            records.chain(groups).for_each(|line| show::print_json_line(output, &annotated(line)));
+            records
+                .chain(groups)
+                .for_each(|line| show::print_json_line(output, &annotated(line)));
         } else if args.summary {
             output.print(&summary(groups));
         } else if !found.is_empty() {
@@ -217,7 +260,11 @@ impl Listing {
         } else {
             String::new()
         };
-        let open = if scanned.is_only_open { " that are not completed" } else { "" };
+        let open = if scanned.is_only_open {
+            " that are not completed"
+        } else {
+            ""
+        };
         eprintln!("{listed} of {} records{open}{limited}", scanned.records);
     }
 }
@@ -227,19 +274,35 @@ type Groups = BTreeMap<(String, String), (usize, Duration)>;
 
 impl Args {
     fn source(&self, output: &Output) -> Result<Source, Failure> {
-        let source =
-            |path| self.source.source(source::Wanted { path, filter: None, is_needed: false }, output);
+        let source = |path| {
+            self.source.source(
+                source::Wanted {
+                    path,
+                    filter: None,
+                    is_needed: false,
+                },
+                output,
+            )
+        };
         if self.key_prefix.is_none() || !self.source.store.is_named() || self.find.is_given() {
             return source(self.config.as_deref());
         }
         // This command line is complete, so a configuration can only add the keys of sealed labels.
-        let rules = self.config.as_deref().and_then(|path| self.source.resolve(Some(path), None).ok()?.rules);
-        Ok(Source { rules, ..source(None)? })
+        let rules = self
+            .config
+            .as_deref()
+            .and_then(|path| self.source.resolve(Some(path), None).ok()?.rules);
+        Ok(Source {
+            rules,
+            ..source(None)?
+        })
     }
 
     /// What the store keys of the wanted records begin with.
     fn beginning(&self, prefix: &str) -> Result<String, Failure> {
-        let Some(digits) = &self.digits else { return Ok(String::new()) };
+        let Some(digits) = &self.digits else {
+            return Ok(String::new());
+        };
         let digits = pasted(digits);
         let whole = digits.strip_prefix(prefix).unwrap_or(digits);
         if whole.is_empty() || !whole.bytes().all(|byte| byte.is_ascii_hexdigit()) {
@@ -251,13 +314,18 @@ impl Args {
     }
 
     fn wants_only_open(&self) -> bool {
-        let is_open = |state: &Wanted| matches!(state, Wanted::Failed | Wanted::InFlight | Wanted::Abandoned);
+        let is_open =
+            |state: &Wanted| matches!(state, Wanted::Failed | Wanted::InFlight | Wanted::Abandoned);
         !self.reason.is_empty()
             || ((self.find.is_given() || !self.state.is_empty()) && self.state.iter().all(is_open))
     }
 
     fn wants(&self, found: &Found) -> bool {
-        let reason = if let State::Failed { reason } = found.state { reason.as_str() } else { "" };
+        let reason = if let State::Failed { reason } = found.state {
+            reason.as_str()
+        } else {
+            ""
+        };
         (self.state.is_empty() || self.state.iter().any(|wanted| wanted.is(&found.state)))
             && (self.reason.is_empty() || self.reason.contains(&reason))
             && self.rule.as_ref().is_none_or(|rule| *rule == found.rule)
@@ -276,11 +344,23 @@ impl Args {
 }
 
 fn summary(groups: &Groups) -> String {
-    let width = groups.keys().map(|(state, _)| state.len()).max().unwrap_or_default().max(5);
-    let mut out = format!("{STRONG}{:>8}  {:>8}  {:<width$}  RULE{STRONG:#}\n", "RECORDS", "OLDEST", "STATE");
+    let width = groups
+        .keys()
+        .map(|(state, _)| state.len())
+        .max()
+        .unwrap_or_default()
+        .max(5);
+    let mut out = format!(
+        "{STRONG}{:>8}  {:>8}  {:<width$}  RULE{STRONG:#}\n",
+        "RECORDS", "OLDEST", "STATE"
+    );
     for ((state, rule), (count, oldest)) in groups {
         let rule = if rule.is_empty() { "-" } else { rule };
-        let _ = writeln!(out, "{count:>8}  {:>8}  {state:<width$}  {rule}", show::coarse(*oldest));
+        let _ = writeln!(
+            out,
+            "{count:>8}  {:>8}  {state:<width$}  {rule}",
+            show::coarse(*oldest)
+        );
     }
     out
 }

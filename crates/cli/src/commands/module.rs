@@ -27,13 +27,18 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         return print().map(|()| Exit::Ok).map_err(failed);
     }
     write(&args.file).map_err(failed)?;
-    let (version, sha256) = (env!("CARGO_PKG_VERSION"), hex::encode(Sha256::digest(MODULE)));
+    let (version, sha256) = (
+        env!("CARGO_PKG_VERSION"),
+        hex::encode(Sha256::digest(MODULE)),
+    );
     if output.json {
         output.print_json(
             &json!({ "file": name, "version": version, "bytes": MODULE.len(), "sha256": sha256 }),
         );
     } else {
-        output.print(&format!("wrote {name}: version {version}, SHA-256 {sha256}\n"));
+        output.print(&format!(
+            "wrote {name}: version {version}, SHA-256 {sha256}\n"
+        ));
     }
     Ok(Exit::Ok)
 }
@@ -41,7 +46,9 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
 fn print() -> io::Result<()> {
     let mut stdout = io::stdout();
     if stdout.is_terminal() {
-        return Err(io::Error::other("the module is binary; redirect the output, or name a file"));
+        return Err(io::Error::other(
+            "the module is binary; redirect the output, or name a file",
+        ));
     }
     stdout.write_all(MODULE).and_then(|()| stdout.flush())
 }
@@ -50,13 +57,16 @@ fn print() -> io::Result<()> {
 fn write(file: &Path) -> io::Result<()> {
     let file = fs::canonicalize(file).or_else(|_| std::path::absolute(file))?;
     if file.exists() && !is_replaceable(&file)? {
-        return Err(io::Error::other("it exists and is not a Wasm module; name another file"));
+        return Err(io::Error::other(
+            "it exists and is not a Wasm module; name another file",
+        ));
     }
     let mut new = tempfile::NamedTempFile::new_in(file.parent().unwrap_or(&file))
         .map_err(|error| io::Error::from(error.kind()))?;
     new.write_all(MODULE)?;
     // Envoy often runs as another user.
-    new.as_file().set_permissions(Permissions::from_mode(0o644))?;
+    new.as_file()
+        .set_permissions(Permissions::from_mode(0o644))?;
     new.persist(&file)?;
     Ok(())
 }

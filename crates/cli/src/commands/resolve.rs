@@ -53,28 +53,53 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
             "--body: standard input is used for the records, so name a file or use --data",
         ));
     }
-    if args.answer.body.as_ref().is_some_and(|file| file.as_os_str() == "-") && !args.change.yes {
-        return Err(Failure::usage("--body -: standard input is used for the body, so add --yes"));
+    if args
+        .answer
+        .body
+        .as_ref()
+        .is_some_and(|file| file.as_os_str() == "-")
+        && !args.change.yes
+    {
+        return Err(Failure::usage(
+            "--body -: standard input is used for the body, so add --yes",
+        ));
     }
-    let source = args.source.source(args.target.wanted(!args.release), output)?;
+    let source = args
+        .source
+        .source(args.target.wanted(!args.release), output)?;
     let settings = args.target.settings(&source)?;
-    let chosen = settings.as_ref().and_then(|settings| settings.rule.as_ref());
+    let chosen = settings
+        .as_ref()
+        .and_then(|settings| settings.rule.as_ref());
     // With a known rule, mistakes in the response are named before the store is asked.
-    let mut answer = chosen.filter(|_| !args.release).map(|rule| args.answer.answer(rule)).transpose()?;
+    let mut answer = chosen
+        .filter(|_| !args.release)
+        .map(|rule| args.answer.answer(rule))
+        .transpose()?;
     let protection = seal::keys(
-        settings.as_ref().filter(|_| !args.release).and_then(|settings| settings.protect.as_ref()),
+        settings
+            .as_ref()
+            .filter(|_| !args.release)
+            .and_then(|settings| settings.protect.as_ref()),
     )?;
     let keys = args.target.keys(&source, args.change.is_unseen(), output)?;
     let mut records = source.open()?;
     if let (None, Some(settings), false) = (&answer, &settings, args.release) {
-        answer = Some(args.answer.answer(rule_of_records(settings, &keys, &mut *records)?)?);
+        answer = Some(
+            args.answer
+                .answer(rule_of_records(settings, &keys, &mut *records)?)?,
+        );
     }
     let rule = answer.as_ref().map(|answer| &answer.rule).or(chosen);
     let refuses = |found: &Found| {
         // Any rule may stand in for one that the configuration no longer has.
         let (own, rule) = (settings.as_ref()?.rule_named(&found.rule)?, rule?);
-        (own.name != rule.name)
-            .then(|| format!("--rule: the record belongs to the rule {}, not to {}", own.name, rule.name))
+        (own.name != rule.name).then(|| {
+            format!(
+                "--rule: the record belongs to the rule {}, not to {}",
+                own.name, rule.name
+            )
+        })
     };
     let question;
     let job = if let Some(answer) = &answer {
@@ -82,11 +107,13 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
             output.warn(&format!("{name}: not kept by the rule, left out"));
         }
         answer.doubt.iter().for_each(|doubt| output.warn(doubt));
-        let mut more =
-            json!({ "status": answer.status, "body_bytes": answer.body_bytes, "left_out": answer.left_out });
+        let mut more = json!({ "status": answer.status, "body_bytes": answer.body_bytes, "left_out": answer.left_out });
         let mut status = format!("status {}", answer.status);
         if let (Some(code), Some(more)) = (answer.grpc_status, more.as_object_mut()) {
-            more.insert("grpc".to_owned(), json!({ "status": code.number(), "name": code.name() }));
+            more.insert(
+                "grpc".to_owned(),
+                json!({ "status": code.number(), "name": code.name() }),
+            );
             status = format!("the gRPC status {code}");
         }
         question = format!(
@@ -94,7 +121,11 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
             answer.lines, answer.body_bytes
         );
         Job {
-            change: Change::Resolve { answer, protection: &protection, replaces: args.replace },
+            change: Change::Resolve {
+                answer,
+                protection: &protection,
+                replaces: args.replace,
+            },
             refuses: &refuses,
             questions: [&question; 2],
             more,
@@ -128,12 +159,19 @@ fn rule_of_records<'a>(
         names.extend(records.read(key)?.map(|found| found.rule));
     }
     let why = match (names.pop_first(), names.is_empty()) {
-        (None, _) => return Err(Failure::findings(format!("{}: no record", keys.keys.join(", ")))),
+        (None, _) => {
+            return Err(Failure::findings(format!(
+                "{}: no record",
+                keys.keys.join(", ")
+            )));
+        }
         (Some(name), true) => match settings.rule_named(&name) {
             Some(rule) => return Ok(rule),
             None => "the record names no rule of this configuration",
         },
         (Some(_), false) => "the records belong to several rules",
     };
-    Err(Failure::usage(format!("--rule is needed, which says what is kept and how long: {why}")))
+    Err(Failure::usage(format!(
+        "--rule is needed, which says what is kept and how long: {why}"
+    )))
 }

@@ -5,8 +5,8 @@ use std::ops::RangeInclusive;
 
 use clap::CommandFactory as _;
 use idempotency::config::{
-    Kind, Members, OBSOLETE_REDIS_SETTINGS, Setting, camel_case, duration_pattern, in_any_case, settings,
-    size_pattern,
+    Kind, Members, OBSOLETE_REDIS_SETTINGS, Setting, camel_case, duration_pattern, in_any_case,
+    settings, size_pattern,
 };
 use idempotency::http::header_names::{TABLE, Trait};
 use idempotency_settings::RunMember;
@@ -39,7 +39,9 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
 fn schema() -> Value {
     let mut root = object(&settings(), Members::Any);
     if let Some(redis) = root.pointer_mut("/properties/store/properties/redis") {
-        let names = OBSOLETE_REDIS_SETTINGS.iter().flat_map(|name| [(*name).to_owned(), camel_case(name)]);
+        let names = OBSOLETE_REDIS_SETTINGS
+            .iter()
+            .flat_map(|name| [(*name).to_owned(), camel_case(name)]);
         let pattern = format!("^({})$", names.collect::<Vec<_>>().join("|"));
         let obsolete = json!({ "deprecated": true, "description": "No effect since 0.2.0." });
         // As a pattern, editors accept these names but don't offer them.
@@ -47,8 +49,7 @@ fn schema() -> Value {
     }
     // A scope is required, in the rule or in the defaults.
     let everywhere = json!({ "properties": { "rules": { "items": { "required": ["scope"] } } } });
-    let in_defaults =
-        json!({ "required": ["defaults"], "properties": { "defaults": { "required": ["scope"] } } });
+    let in_defaults = json!({ "required": ["defaults"], "properties": { "defaults": { "required": ["scope"] } } });
     extend(
         &mut root,
         json!({
@@ -69,11 +70,21 @@ fn schema() -> Value {
 /// The options of `idempotency run`, with the help of their flags.
 fn run_member() -> Value {
     let command = Cli::command();
-    let flags = || command.find_subcommand("run").into_iter().flat_map(clap::Command::get_arguments);
+    let flags = || {
+        command
+            .find_subcommand("run")
+            .into_iter()
+            .flat_map(clap::Command::get_arguments)
+    };
     let spellings = |(name, comment): (&str, &str)| {
-        let help = flags().find(|flag| flag.get_id() == name).and_then(clap::Arg::get_help);
+        let help = flags()
+            .find(|flag| flag.get_id() == name)
+            .and_then(clap::Arg::get_help);
         let schema = json!({ "description": help.map_or(comment.to_owned(), ToString::to_string) });
-        [(name.to_owned(), schema.clone()), (camel_case(name), schema)]
+        [
+            (name.to_owned(), schema.clone()),
+            (camel_case(name), schema),
+        ]
     };
     json!({
         "description": "The options of `idempotency run`, by the names of its flags. The filter doesn't get them.",
@@ -97,24 +108,34 @@ fn object(settings: &[Setting], members: Members) -> Value {
     for setting in settings {
         let (value, camel) = (described(setting), camel_case(setting.name));
         if camel != setting.name {
-            exclusive.insert(camel.clone(), json!({ "not": { "required": [setting.name] } }));
+            exclusive.insert(
+                camel.clone(),
+                json!({ "not": { "required": [setting.name] } }),
+            );
             properties.insert(camel, value.clone());
         }
         properties.insert(setting.name.to_owned(), value);
     }
-    let mut schema = json!({ "type": "object", "properties": properties, "additionalProperties": false });
+    let mut schema =
+        json!({ "type": "object", "properties": properties, "additionalProperties": false });
     if !exclusive.is_empty() {
         extend(&mut schema, json!({ "dependentSchemas": exclusive }));
     }
-    let required: Vec<_> =
-        settings.iter().filter(|setting| setting.is_required).map(|setting| setting.name).collect();
+    let required: Vec<_> = settings
+        .iter()
+        .filter(|setting| setting.is_required)
+        .map(|setting| setting.name)
+        .collect();
     if !required.is_empty() {
         extend(&mut schema, json!({ "required": required }));
     }
     let given = |name: &str| json!({ "anyOf": [{ "required": [name] }, { "required": [camel_case(name)] }] });
     match members {
         Members::Any => {}
-        Members::One => extend(&mut schema, json!({ "minProperties": 1, "maxProperties": 1 })),
+        Members::One => extend(
+            &mut schema,
+            json!({ "minProperties": 1, "maxProperties": 1 }),
+        ),
         Members::OneOrPair(one, other) => {
             let pair = [given(one), given(other)];
             extend(
@@ -136,11 +157,17 @@ fn object(settings: &[Setting], members: Members) -> Value {
 fn described(setting: &Setting) -> Value {
     let mut value = shaped(&setting.kind);
     let mut description = plain(setting.description);
-    if matches!(setting.kind, Kind::Duration(..) | Kind::Words(_) | Kind::Text { .. }) {
+    if matches!(
+        setting.kind,
+        Kind::Duration(..) | Kind::Words(_) | Kind::Text { .. }
+    ) {
         let _ = write!(description, " Allowed: {}", plain(&allowed(&setting.kind)));
     }
     extend(&mut value, json!({ "description": description }));
-    if let Some(default) = setting.default.and_then(|text| serde_json::from_str::<Value>(text).ok()) {
+    if let Some(default) = setting
+        .default
+        .and_then(|text| serde_json::from_str::<Value>(text).ok())
+    {
         extend(&mut value, json!({ "default": default }));
     }
     value
@@ -167,15 +194,25 @@ fn shaped(kind: &Kind) -> Value {
             words.push(json!(false));
             json!({ "type": ["string", "boolean"], "enum": words })
         }
-        Kind::Text { pattern, refused, .. } => {
+        Kind::Text {
+            pattern, refused, ..
+        } => {
             let mut text = json!({ "type": "string", "pattern": pattern });
             if !refused.is_empty() {
                 let names: Vec<String> = refused.iter().map(|name| in_any_case(name)).collect();
-                extend(&mut text, json!({ "not": { "pattern": format!("^({})$", names.join("|")) } }));
+                extend(
+                    &mut text,
+                    json!({ "not": { "pattern": format!("^({})$", names.join("|")) } }),
+                );
             }
             text
         }
-        Kind::List { items, least, most, distinct } => {
+        Kind::List {
+            items,
+            least,
+            most,
+            distinct,
+        } => {
             let mut list = json!({
                 "type": "array",
                 "items": shaped(items),
@@ -227,23 +264,37 @@ fn reference() -> String {
         ("limits", inner(&top, "limits")),
     ];
     let tables = tables.map(|(name, settings)| {
-        let headers = if name == "rule" { headers() } else { String::new() };
-        format!("<!-- settings: {name} -->\n{}{headers}<!-- end of settings -->\n", table(settings))
+        let headers = if name == "rule" {
+            headers()
+        } else {
+            String::new()
+        };
+        format!(
+            "<!-- settings: {name} -->\n{}{headers}<!-- end of settings -->\n",
+            table(settings)
+        )
     });
     tables.join("\n")
 }
 
 /// Returns the nested settings of the named object or list.
 fn inner<'a>(settings: &'a [Setting], name: &str) -> &'a [Setting] {
-    settings.iter().find(|setting| setting.name == name).map_or(&[], |setting| setting.kind.settings())
+    settings
+        .iter()
+        .find(|setting| setting.name == name)
+        .map_or(&[], |setting| setting.kind.settings())
 }
 
 /// Renders the table of specially handled headers.
 fn headers() -> String {
-    let mut text = "\n### Headers\n\n| header | treatment | defined in |\n|---|---|---|\n".to_owned();
+    let mut text =
+        "\n### Headers\n\n| header | treatment | defined in |\n|---|---|---|\n".to_owned();
     for row in TABLE {
         let is_prefix = row.traits.contains(&Trait::NotKeptPrefix);
-        let names = row.names.iter().map(|name| format!("`{name}{}`", if is_prefix { "*" } else { "" }));
+        let names = row
+            .names
+            .iter()
+            .map(|name| format!("`{name}{}`", if is_prefix { "*" } else { "" }));
         let treatment = row.traits.iter().map(|known| match known {
             Trait::HopByHop => "hop-by-hop",
             Trait::NotKept | Trait::NotKeptPrefix => "not kept",
@@ -256,27 +307,42 @@ fn headers() -> String {
         if treatment.is_empty() {
             treatment.push("sent on");
         }
-        let _ = writeln!(text, "| {} | {} | {} |", names.join(", "), treatment.join(", "), row.source);
+        let _ = writeln!(
+            text,
+            "| {} | {} | {} |",
+            names.join(", "),
+            treatment.join(", "),
+            row.source
+        );
     }
     text
 }
 
 fn table(settings: &[Setting]) -> String {
-    let mut text = "| setting | type | default | meaning | allowed |\n|---|---|---|---|---|\n".to_owned();
+    let mut text =
+        "| setting | type | default | meaning | allowed |\n|---|---|---|---|---|\n".to_owned();
     add_rows(settings, "", &mut text);
     text
 }
 
 /// Settings with tables of their own.
-const SECTIONS: [&str; 7] = ["store", "defaults", "rules", "match", "statuses", "refusals", "limits"];
+const SECTIONS: [&str; 7] = [
+    "store", "defaults", "rules", "match", "statuses", "refusals", "limits",
+];
 
 /// Settings whose fields repeat those of their parent, which has the rows.
-const NESTED: [(&str, &str); 2] = [("key.from.all", "key.from"), ("fingerprint.previous", "fingerprint")];
+const NESTED: [(&str, &str); 2] = [
+    ("key.from.all", "key.from"),
+    ("fingerprint.previous", "fingerprint"),
+];
 
 /// Frequent kinds of strings, which the tables abbreviate.
 const TERMS: [(&str, &str); 2] = [
     ("1 to 64 letters, digits, `_`, `.` or `-`", "a *name*"),
-    ("a string of 1 to 256 bytes without control characters", "a *text*"),
+    (
+        "a string of 1 to 256 bytes without control characters",
+        "a *text*",
+    ),
 ];
 
 fn add_rows(settings: &[Setting], parent: &str, text: &mut String) {
@@ -289,16 +355,28 @@ fn add_rows(settings: &[Setting], parent: &str, text: &mut String) {
             None => String::new(),
         };
         let has_table = SECTIONS.contains(&setting.name);
-        let mut allowed = if has_table { String::new() } else { allowed(&setting.kind) };
+        let mut allowed = if has_table {
+            String::new()
+        } else {
+            allowed(&setting.kind)
+        };
         for (definition, term) in TERMS {
             allowed = allowed.replace(definition, term);
         }
         let nested = NESTED.iter().find(|(nested, _)| *nested == name);
         if let Some((_, parent)) = nested {
-            allowed = allowed.replace("the fields below", &format!("the other fields of `{parent}`"));
+            allowed = allowed.replace(
+                "the fields below",
+                &format!("the other fields of `{parent}`"),
+            );
         }
-        let row =
-            [&format!("`{name}`"), &type_name(&setting.kind), &default, setting.description.trim(), &allowed];
+        let row = [
+            &format!("`{name}`"),
+            &type_name(&setting.kind),
+            &default,
+            setting.description.trim(),
+            &allowed,
+        ];
         for cell in row {
             let _ = write!(text, "| {}", cell.replace('|', "\\|"));
             text.push_str(if cell.is_empty() { "" } else { " " });
@@ -322,7 +400,11 @@ fn type_name(kind: &Kind) -> String {
         Kind::Object(..) => "object",
         Kind::Either(one, other) => {
             let (one, other) = (type_name(one), type_name(other));
-            return if one == other { one } else { format!("{one} or {other}") };
+            return if one == other {
+                one
+            } else {
+                format!("{one} or {other}")
+            };
         }
     };
     name.to_owned()
@@ -339,11 +421,21 @@ fn allowed(kind: &Kind) -> String {
         Kind::Words(words) => {
             let have_meanings = words.iter().all(|(_, meaning)| !meaning.is_empty());
             let word = |(word, meaning): &(&str, &str)| {
-                if have_meanings { format!("`\"{word}\"`:{meaning}") } else { format!("`\"{word}\"`") }
+                if have_meanings {
+                    format!("`\"{word}\"`:{meaning}")
+                } else {
+                    format!("`\"{word}\"`")
+                }
             };
-            words.iter().map(word).collect::<Vec<_>>().join(if have_meanings { "<br>" } else { ", " })
+            words
+                .iter()
+                .map(word)
+                .collect::<Vec<_>>()
+                .join(if have_meanings { "<br>" } else { ", " })
         }
-        Kind::Text { allowed, refused, .. } => {
+        Kind::Text {
+            allowed, refused, ..
+        } => {
             let allowed = allowed.replace('"', "`");
             if refused.is_empty() {
                 return allowed;
@@ -351,9 +443,15 @@ fn allowed(kind: &Kind) -> String {
             let refused: Vec<_> = refused.iter().map(|name| format!("`{name}`")).collect();
             format!("{allowed}, but none of {}", refused.join(", "))
         }
-        Kind::List { items, least, most, .. } => {
+        Kind::List {
+            items, least, most, ..
+        } => {
             let least = if *least == 0 { "" } else { "at least one, " };
-            let most = if *most == usize::MAX { String::new() } else { format!("at most {most}, ") };
+            let most = if *most == usize::MAX {
+                String::new()
+            } else {
+                format!("at most {most}, ")
+            };
             format!("{least}{most}each item: {}", allowed(items))
         }
         Kind::Object(_, Members::Any) => "any of the fields below".to_owned(),

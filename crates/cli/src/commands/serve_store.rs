@@ -65,10 +65,19 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     }
     // The usual soft limit of 1,024 files is below the bound for connections.
     let files = getrlimit(Resource::Nofile);
-    let _ = setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files });
+    let _ = setrlimit(
+        Resource::Nofile,
+        Rlimit {
+            current: files.maximum,
+            ..files
+        },
+    );
     let store = args.open(output)?;
     let cannot_start = |error: io::Error| Failure::usage(format!("can't start: {error}"));
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(cannot_start)?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .map_err(cannot_start)?;
     let service = runtime.block_on(async {
         let mut terminate = signal(SignalKind::terminate()).map_err(cannot_start)?;
         let mut interrupt = signal(SignalKind::interrupt()).map_err(cannot_start)?;
@@ -91,9 +100,14 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
 
 impl Args {
     fn open(&self, output: &Output) -> Result<Store, Failure> {
-        let settings = resolved::Settings::resolve(&Given::from(&self.store), None, Client::Service)?;
+        let settings =
+            resolved::Settings::resolve(&Given::from(&self.store), None, Client::Service)?;
         output.warn_of(&settings.warnings);
-        let Database { location, size_limit, .. } = match settings.store {
+        let Database {
+            location,
+            size_limit,
+            ..
+        } = match settings.store {
             resolved::Store::Redis(redis) => {
                 return Redis::start(redis.access()?, self.min_replicas)
                     .map(Store::Redis)
@@ -111,18 +125,34 @@ impl Args {
                 "--min-replicas: only for Redis; PostgreSQL has synchronous_standby_names",
             ));
         }
-        let opened = location.serve(Purpose::Service, size_limit).map_err(idempotency_runner::Error::from)?;
-        log::info!("records are in {location}{}", if opened.is_new { ", in a new table" } else { "" });
-        opened.risks.iter().for_each(|risk| log::warn!("the database: {risk}"));
+        let opened = location
+            .serve(Purpose::Service, size_limit)
+            .map_err(idempotency_runner::Error::from)?;
+        log::info!(
+            "records are in {location}{}",
+            if opened.is_new {
+                ", in a new table"
+            } else {
+                ""
+            }
+        );
+        opened
+            .risks
+            .iter()
+            .for_each(|risk| log::warn!("the database: {risk}"));
         Ok(Store::Database(opened.engine))
     }
 
     fn tokens(&self) -> Result<Vec<Token>, Failure> {
         let mut tokens = Vec::new();
         for name in [TOKEN, SECOND_TOKEN] {
-            let Some(text) = std::env::var_os(name).filter(|text| !text.is_empty()) else { continue };
+            let Some(text) = std::env::var_os(name).filter(|text| !text.is_empty()) else {
+                continue;
+            };
             if self.no_token {
-                return Err(Failure::usage(format!("--no-token: {name} is set; leave out one of the two")));
+                return Err(Failure::usage(format!(
+                    "--no-token: {name} is set; leave out one of the two"
+                )));
             }
             tokens.push(Token::parse(text.as_encoded_bytes()).ok_or_else(|| {
                 Failure::usage(format!(
@@ -169,7 +199,12 @@ impl Log for StandardError {
     fn log(&self, record: &Record<'_>) {
         if self.enabled(record.metadata()) {
             let time = humantime::format_rfc3339_millis(SystemTime::now());
-            let _ = writeln!(io::stderr().lock(), "{time} {} {}", record.level(), record.args());
+            let _ = writeln!(
+                io::stderr().lock(),
+                "{time} {} {}",
+                record.level(),
+                record.args()
+            );
         }
     }
 

@@ -65,30 +65,56 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let wrong_url = |why: String| Failure::usage(format!("--url: {why}"));
     let endpoint = Endpoint::parse(&args.url).map_err(|why| wrong_url(why.to_owned()))?;
     let secret = Secret::from_environment().map_err(Failure::usage)?;
-    let is_pipe =
-        |file: &Path| file.as_os_str() == "-" || file.metadata().is_ok_and(|found| !found.is_file());
+    let is_pipe = |file: &Path| {
+        file.as_os_str() == "-" || file.metadata().is_ok_and(|found| !found.is_file())
+    };
     if args.config.as_deref().is_some_and(is_pipe) {
-        return Err(Failure::usage("--config: its changes are followed, so name a regular file"));
+        return Err(Failure::usage(
+            "--config: its changes are followed, so name a regular file",
+        ));
     }
-    let wanted = Wanted { path: args.config.as_deref(), filter: args.filter.as_deref(), is_needed: true };
+    let wanted = Wanted {
+        path: args.config.as_deref(),
+        filter: args.filter.as_deref(),
+        is_needed: true,
+    };
     let source = args.source.source(wanted, output)?;
-    let rules = source.rules.ok_or_else(|| Failure::usage("--config FILE is missing"))?;
+    let rules = source
+        .rules
+        .ok_or_else(|| Failure::usage("--config FILE is missing"))?;
     let bytes = limits::read(&rules.path).ok();
-    let mut file = Watched { path: &rules.path, filter: wanted.filter, settings: &source.settings, bytes };
+    let mut file = Watched {
+        path: &rules.path,
+        filter: wanted.filter,
+        settings: &source.settings,
+        bytes,
+    };
     let config = file.load()?;
     if let Ok(proxy) = source.settings.proxy() {
         endpoint.check_not(proxy.listen).map_err(wrong_url)?;
     }
 
     let cannot_start = |error: io::Error| Failure::usage(format!("can't start: {error}"));
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(cannot_start)?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .map_err(cannot_start)?;
     let metrics = Arc::new(Metrics::default());
-    let admin = args.admin_listen.map(|address| runtime.block_on(listen(address, &metrics))).transpose()?;
+    let admin = args
+        .admin_listen
+        .map(|address| runtime.block_on(listen(address, &metrics)))
+        .transpose()?;
     let signals = Signals::register()?;
 
     let started = if output.json {
-        let (url, admin) = (endpoint.to_string(), admin.map(|address| address.to_string()));
-        format!("{}\n", json!({ "event": "settle", "url": url, "admin_listen": admin }))
+        let (url, admin) = (
+            endpoint.to_string(),
+            admin.map(|address| address.to_string()),
+        );
+        format!(
+            "{}\n",
+            json!({ "event": "settle", "url": url, "admin_listen": admin })
+        )
     } else {
         let admin = admin.map(|address| format!("The metrics are at http://{address}/metrics\n"));
         format!(
@@ -123,7 +149,9 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
                 _ = reload.tick() => file.pass_change_to(&settler, output),
             }
         }
-        Err(Failure::findings("its work has ended unexpectedly".to_owned()))
+        Err(Failure::findings(
+            "its work has ended unexpectedly".to_owned(),
+        ))
     })?;
     // The wait for an audit line has no end if the reader of the output stalls.
     Signals::exit_at_next(Exit::Findings as i32);
@@ -132,7 +160,10 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
 
 impl Watched<'_> {
     fn load(&self) -> Result<String, Failure> {
-        Ok(self.settings.load(&ConfigFile::read(self.path, self.filter)?)?.json)
+        Ok(self
+            .settings
+            .load(&ConfigFile::read(self.path, self.filter)?)?
+            .json)
     }
 
     fn pass_change_to(&mut self, settler: &Settler, output: &Output) {

@@ -12,7 +12,13 @@ use crate::config_file;
 use crate::exit::{Exit, Failure};
 use crate::output::{DIM, ERROR, GOOD, Output, STRONG, WARNING};
 
-const STYLES: Styles = Styles { error: ERROR, warning: WARNING, good: GOOD, strong: STRONG, dim: DIM };
+const STYLES: Styles = Styles {
+    error: ERROR,
+    warning: WARNING,
+    good: GOOD,
+    strong: STRONG,
+    dim: DIM,
+};
 
 /// Check a plugin configuration, or the files of Envoy, Istio or Envoy Gateway as one set.
 ///
@@ -110,28 +116,51 @@ fn check_files(args: &Args, output: &Output) -> Result<Exit, Failure> {
         };
         Some(settings.and_then(|settings| {
             warnings.extend(settings.warnings.iter().cloned());
-            settings.judge(plugin).map(|Completed { json, warnings, .. }| (json, warnings))
+            settings
+                .judge(plugin)
+                .map(|Completed { json, warnings, .. }| (json, warnings))
         }))
     })?;
     output.warn_of(warnings);
     if let Some(flag) = of_flags.store.named_by().filter(|_| !is_store_used) {
-        output.warn(&format!("{flag} has no effect: a file of Envoy or of a mesh names its own store"));
+        output.warn(&format!(
+            "{flag} has no effect: a file of Envoy or of a mesh names its own store"
+        ));
     }
     if output.json {
         output.print_json(&validation.to_json());
     } else {
         output.print(&validation.to_text(&STYLES));
     }
-    Ok(if validation.has_passed() { Exit::Ok } else { Exit::Findings })
+    Ok(if validation.has_passed() {
+        Exit::Ok
+    } else {
+        Exit::Findings
+    })
 }
 
 /// The settings that `run` would have with this member, after the checks that need no server.
-fn under_run(run: &RunMember, plugin: &Plugin, flags: &StoreArgs) -> Result<Settings, Vec<ConfigError>> {
-    let store = if flags.is_named() { flags.clone() } else { StoreArgs::from_environment() };
-    let setting = if plugin.run().is_some_and(|run| run.get("redis").is_some()) { "redis" } else { "store" };
+fn under_run(
+    run: &RunMember,
+    plugin: &Plugin,
+    flags: &StoreArgs,
+) -> Result<Settings, Vec<ConfigError>> {
+    let store = if flags.is_named() {
+        flags.clone()
+    } else {
+        StoreArgs::from_environment()
+    };
+    let setting = if plugin.run().is_some_and(|run| run.get("redis").is_some()) {
+        "redis"
+    } else {
+        "store"
+    };
     let in_store = |InputError(why)| vec![Mistake::new(setting, why).in_file()];
-    let settings = Settings::resolve(&Given::from(&store), Some(run), Client::Envoy).map_err(in_store)?;
-    settings.check_proxy().map_err(|mistake| vec![mistake.in_file()])?;
+    let settings =
+        Settings::resolve(&Given::from(&store), Some(run), Client::Envoy).map_err(in_store)?;
+    settings
+        .check_proxy()
+        .map_err(|mistake| vec![mistake.in_file()])?;
     settings.store.check_files().map_err(in_store)?;
     Ok(settings)
 }

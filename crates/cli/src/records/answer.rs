@@ -24,7 +24,12 @@ pub struct Args {
     #[arg(long, value_name = "NAME", value_parser = grpc_answer::parse_code)]
     grpc_status: Option<Code>,
     /// The text that goes with --grpc-status.
-    #[arg(long, value_name = "TEXT", requires = "grpc_status", conflicts_with = "status")]
+    #[arg(
+        long,
+        value_name = "TEXT",
+        requires = "grpc_status",
+        conflicts_with = "status"
+    )]
     grpc_message: Option<String>,
     /// The request was plain HTTP, although its rule also protects gRPC calls. A record doesn't show which it was.
     #[arg(long, requires = "status", conflicts_with = "grpc_status")]
@@ -40,7 +45,12 @@ pub struct Args {
     #[arg(long, value_name = "FILE", requires = "answer")]
     pub body: Option<PathBuf>,
     /// The body of the response as text.
-    #[arg(long, value_name = "TEXT", requires = "answer", conflicts_with = "body")]
+    #[arg(
+        long,
+        value_name = "TEXT",
+        requires = "answer",
+        conflicts_with = "body"
+    )]
     data: Option<String>,
 }
 
@@ -68,15 +78,22 @@ impl Args {
                 grpc_message: "--grpc-message",
                 header: "--header",
                 trailer: "--trailer",
-                body: if self.data.is_some() { "--data" } else { "--body" },
+                body: if self.data.is_some() {
+                    "--data"
+                } else {
+                    "--body"
+                },
             },
         };
         Ok(Answer::of(draft, rule)?)
     }
 
     fn read_body(&self) -> Result<Option<Vec<u8>>, Failure> {
-        let Some(file) = &self.body else { return Ok(self.data.clone().map(String::into_bytes)) };
+        let Some(file) = &self.body else {
+            return Ok(self.data.clone().map(String::into_bytes));
+        };
         let read = idempotency_manifest::limits::read(file);
-        read.map(Some).map_err(|failure| Failure::usage(format!("--body: {failure}")))
+        read.map(Some)
+            .map_err(|failure| Failure::usage(format!("--body: {failure}")))
     }
 }

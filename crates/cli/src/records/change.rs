@@ -40,7 +40,12 @@ pub struct Args {
     )]
     by: String,
     /// The reason, such as a ticket number.
-    #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
+    #[arg(
+        long,
+        value_name = "TEXT",
+        default_value = "",
+        hide_default_value = true
+    )]
     note: String,
 }
 
@@ -89,8 +94,10 @@ pub fn run(
             Err(failure) => return Err(failure),
         }
     }
-    for found in wanted.iter().filter(|it| job.rules.is_some_and(|rules| is_foreign(it, &rules.config.rules)))
-    {
+    for found in wanted.iter().filter(|it| {
+        job.rules
+            .is_some_and(|rules| is_foreign(it, &rules.config.rules))
+    }) {
         output.warn(&format!(
             "{}: no rule of this configuration has made it: it is another application's, or of an earlier namespace or scope",
             found.redis_key
@@ -112,13 +119,23 @@ pub fn run(
         return Ok(Exit::Ok);
     }
     let [one, many] = job.questions;
-    let question = if several { format!("{} records: {many}", wanted.len()) } else { one.to_owned() };
+    let question = if several {
+        format!("{} records: {many}", wanted.len())
+    } else {
+        one.to_owned()
+    };
     confirm(&question, args.yes, several)?;
     let mut progress = Progress::default();
     for (index, found) in wanted.iter().enumerate() {
         progress.tell(|| format!("{index} of {} records", wanted.len()));
-        let signature = Signature { by: &args.by, note: &args.note };
-        match records.apply(found, &job.change, signature).map_err(Failure::from) {
+        let signature = Signature {
+            by: &args.by,
+            note: &args.note,
+        };
+        match records
+            .apply(found, &job.change, signature)
+            .map_err(Failure::from)
+        {
             Ok(()) => report(args, job, found, several, output),
             Err(failure) if several && failure.exit != Exit::StoreUnreachable => {
                 progress.end();
@@ -137,10 +154,24 @@ pub fn run(
 }
 
 /// Reads a record and checks that it can be changed.
-fn read(args: &Args, job: &Job<'_>, key: &str, records: &mut dyn Records) -> Result<Option<Found>, Failure> {
-    let Some(mut found) = records.read(key)? else { return Ok(None) };
-    if !found.is_denied() && args.owner.as_ref().is_some_and(|owner| *owner != found.owner) {
-        return Err(Failure::changed("changed meanwhile: the record has another owner. Nothing was changed"));
+fn read(
+    args: &Args,
+    job: &Job<'_>,
+    key: &str,
+    records: &mut dyn Records,
+) -> Result<Option<Found>, Failure> {
+    let Some(mut found) = records.read(key)? else {
+        return Ok(None);
+    };
+    if !found.is_denied()
+        && args
+            .owner
+            .as_ref()
+            .is_some_and(|owner| *owner != found.owner)
+    {
+        return Err(Failure::changed(
+            "changed meanwhile: the record has another owner. Nothing was changed",
+        ));
     }
     job.change.check(&found)?;
     reveal_labels(&mut found, &job.label_keys);
@@ -153,8 +184,7 @@ fn read(args: &Args, job: &Job<'_>, key: &str, records: &mut dyn Records) -> Res
 fn report(args: &Args, job: &Job<'_>, found: &Found, several: bool, output: &Output) {
     let (word, sentence) = (job.change.done(), job.change.result());
     if output.json {
-        let mut line =
-            json!({ "done": word, "by": args.by, "note": args.note, "was": show::to_json(found, false) });
+        let mut line = json!({ "done": word, "by": args.by, "note": args.note, "was": show::to_json(found, false) });
         if let (Some(line), Some(more)) = (line.as_object_mut(), job.more.as_object()) {
             line.extend(more.clone());
         }

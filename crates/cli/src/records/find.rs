@@ -14,7 +14,8 @@ use crate::exit::{Exit, Failure};
 use crate::output::Output;
 
 /// For whoever has given a key or a label where a record's name belongs.
-pub const HINT: &str = "`idempotency list --find VALUE` searches by key, caller, label or request id";
+pub const HINT: &str =
+    "`idempotency list --find VALUE` searches by key, caller, label or request id";
 
 #[derive(Debug, clap::Args)]
 #[group(skip)]
@@ -46,9 +47,16 @@ impl Args {
         is_wanted: impl Fn(&Found) -> bool,
         mut take: impl FnMut(Found),
     ) -> Result<Searched, Failure> {
-        let rules = source.rules.as_ref().map_or(&[][..], |rules| &rules.config.rules);
+        let rules = source
+            .rules
+            .as_ref()
+            .map_or(&[][..], |rules| &rules.config.rules);
         let mut search = Search::new(self.find.clone(), rules, selection.prefix);
-        let (computed, needs_scan, keys) = (search.store_keys(), search.needs_scan(), source.label_keys());
+        let (computed, needs_scan, keys) = (
+            search.store_keys(),
+            search.needs_scan(),
+            source.label_keys(),
+        );
         let mut unreadable = 0;
         let mut offer = |mut found: Found| {
             reveal_labels(&mut found, &keys);
@@ -64,17 +72,27 @@ impl Args {
         for key in &computed {
             if let Some(found) = records.read(key)? {
                 read += 1;
-                offer(Found { response: None, ..found });
+                offer(Found {
+                    response: None,
+                    ..found
+                });
             }
         }
         let mut scanned = if needs_scan {
-            scan::scan_where(records, selection, |key| !computed.iter().any(|known| known == key), offer)?
+            scan::scan_where(
+                records,
+                selection,
+                |key| !computed.iter().any(|known| known == key),
+                offer,
+            )?
         } else {
             Scanned::default()
         };
         scanned.records += read;
         let advice = match (needs_scan, &source.rules) {
-            (false, _) => "Check the spelling of key and caller; or the record has expired or was released",
+            (false, _) => {
+                "Check the spelling of key and caller; or the record has expired or was released"
+            }
             (true, Some(_)) if search.has_key_and_caller() => {
                 "Check the spelling of key and caller, and give a --find caller=… for each part of the scope"
             }
@@ -101,20 +119,26 @@ impl Searched {
     /// Adds the member `not_searched` to an object.
     pub fn annotate(&self, mut json: Value) -> Value {
         if let Some(object) = json.as_object_mut() {
-            object
-                .insert("not_searched".to_owned(), self.blind_spots.iter().map(BlindSpot::to_json).collect());
+            object.insert(
+                "not_searched".to_owned(),
+                self.blind_spots.iter().map(BlindSpot::to_json).collect(),
+            );
         }
         json
     }
 
     pub fn tell_blind_spots(&self) {
-        self.blind_spots.iter().for_each(|spot| eprintln!("not searched: {spot}"));
+        self.blind_spots
+            .iter()
+            .for_each(|spot| eprintln!("not searched: {spot}"));
     }
 
     /// Reports that no record fits, which doesn't mean that there is none.
     pub fn nothing(&self, output: &Output) -> Result<Exit, Failure> {
-        let message =
-            format!("none of the searched records fits, but it may be among the others. {}", self.advice);
+        let message = format!(
+            "none of the searched records fits, but it may be among the others. {}",
+            self.advice
+        );
         if !output.json {
             return Err(Failure::findings(message));
         }

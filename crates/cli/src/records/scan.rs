@@ -35,18 +35,34 @@ pub fn completions<'a>(
 ) -> Result<BTreeMap<&'a str, Vec<String>>, Failure> {
     let lengths: BTreeSet<usize> = beginnings.iter().map(|beginning| beginning.len()).collect();
     let beginnings_of = |key: &str| -> Vec<&'a str> {
-        lengths.iter().filter_map(|length| beginnings.get(key.get(..*length)?).copied()).collect()
+        lengths
+            .iter()
+            .filter_map(|length| beginnings.get(key.get(..*length)?).copied())
+            .collect()
     };
     let mut found = BTreeMap::<_, Vec<_>>::new();
     let take = |record: Found| {
         for beginning in beginnings_of(&record.redis_key) {
-            found.entry(beginning).or_default().push(record.redis_key.clone());
+            found
+                .entry(beginning)
+                .or_default()
+                .push(record.redis_key.clone());
         }
     };
-    let digits: Vec<&str> =
-        beginnings.iter().filter_map(|beginning| beginning.strip_prefix(prefix)).collect();
-    let selection = Selection { beginnings: &digits, ..Selection::all(prefix) };
-    scan_where(records, selection, |key| !beginnings_of(key).is_empty(), take)?;
+    let digits: Vec<&str> = beginnings
+        .iter()
+        .filter_map(|beginning| beginning.strip_prefix(prefix))
+        .collect();
+    let selection = Selection {
+        beginnings: &digits,
+        ..Selection::all(prefix)
+    };
+    scan_where(
+        records,
+        selection,
+        |key| !beginnings_of(key).is_empty(),
+        take,
+    )?;
     Ok(found)
 }
 
@@ -57,7 +73,8 @@ pub fn scan_where(
     is_wanted: impl Fn(&str) -> bool,
     mut take: impl FnMut(Found),
 ) -> Result<Scanned, Failure> {
-    let (mut scanned, mut seen, mut progress) = (Scanned::default(), HashSet::new(), Progress::default());
+    let (mut scanned, mut seen, mut progress) =
+        (Scanned::default(), HashSet::new(), Progress::default());
     for mut scan in records.scans(selection)? {
         scanned.is_only_open |= scan.is_only_open();
         while !scan.is_done() {
@@ -67,7 +84,11 @@ pub fn scan_where(
             read.found.into_iter().for_each(&mut take);
             let (passed, keys) = scan.progress();
             progress.tell(|| {
-                format!("{}: {passed} of about {keys} keys, {} records", scan.server(), scanned.records)
+                format!(
+                    "{}: {passed} of about {keys} keys, {} records",
+                    scan.server(),
+                    scanned.records
+                )
             });
         }
     }

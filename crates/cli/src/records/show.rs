@@ -56,7 +56,10 @@ pub fn to_json(found: &Found, show_body: bool) -> Value {
         }),
     });
     if let (Some(response), Some(object)) = (&found.response, json.as_object_mut()) {
-        object.insert("response".to_owned(), show_response::to_json(response, show_body));
+        object.insert(
+            "response".to_owned(),
+            show_response::to_json(response, show_body),
+        );
     }
     json
 }
@@ -72,7 +75,11 @@ pub fn to_text(found: &Found, show_body: bool) -> String {
         let _ = writeln!(out, "  {DIM}{name:<12}{DIM:#} {value}");
     };
     line("state", &state(&found.state));
-    for (name, value) in [("rule", &found.rule), ("trace", &found.trace), ("request", &found.request)] {
+    for (name, value) in [
+        ("rule", &found.rule),
+        ("trace", &found.trace),
+        ("request", &found.request),
+    ] {
         if !value.is_empty() {
             line(name, &plain::text(value));
         }
@@ -83,26 +90,52 @@ pub fn to_text(found: &Found, show_body: bool) -> String {
     if !found.owner.is_empty() {
         line("attempt", &found.attempt.to_string());
         line("owner", &found.owner);
-        line("claimed", &format!("{}, {} ago", moment(found.created_ms), span(found.age)));
+        line(
+            "claimed",
+            &format!("{}, {} ago", moment(found.created_ms), span(found.age)),
+        );
     }
     match &found.state {
-        State::InFlight { remaining } => line("lease", &format!("holds for {} more", span(*remaining))),
+        State::InFlight { remaining } => {
+            line("lease", &format!("holds for {} more", span(*remaining)))
+        }
         State::Abandoned { since } => line("lease", &format!("ended {} ago", span(*since))),
         State::Completed | State::Failed { .. } | State::Unreadable { .. } => {}
     }
     line(
         "expires",
-        &found.expires_in.map_or_else(|| "never".to_owned(), |left| format!("in {}", span(left))),
+        &found
+            .expires_in
+            .map_or_else(|| "never".to_owned(), |left| format!("in {}", span(left))),
     );
     if !found.fingerprint.is_empty() {
-        line("fingerprint", &format!("{} (version {})", found.fingerprint, found.fingerprint_version));
+        line(
+            "fingerprint",
+            &format!(
+                "{} (version {})",
+                found.fingerprint, found.fingerprint_version
+            ),
+        );
     }
     if !found.format.is_empty() {
         line("format", &found.format);
     }
-    if let Some(Resolved { at_ms, from, by, note }) = &found.resolved {
+    if let Some(Resolved {
+        at_ms,
+        from,
+        by,
+        note,
+    }) = &found.resolved
+    {
         let by = if by.is_empty() { "an operator" } else { by };
-        line("resolved", &format!("{} by {}; it was: {from}", moment(*at_ms), text(by.as_bytes())));
+        line(
+            "resolved",
+            &format!(
+                "{} by {}; it was: {from}",
+                moment(*at_ms),
+                text(by.as_bytes())
+            ),
+        );
         if !note.is_empty() {
             line("note", &text(note.as_bytes()));
         }
@@ -114,12 +147,20 @@ pub fn to_text(found: &Found, show_body: bool) -> String {
                 let (status, left, store) = (response.status, span(left), found.store.name());
                 line(
                     "response",
-                    &format!("{status}, still on its way to {store}: retries get 409 for up to {left}"),
+                    &format!(
+                        "{status}, still on its way to {store}: retries get 409 for up to {left}"
+                    ),
                 );
             }
             Ok(response) if response.seal.is_some() => {
                 let key = text(sealed_with(&response).unwrap_or_default().as_bytes());
-                line("response", &format!("{}, encrypted with the key {key}: see --reveal", response.status));
+                line(
+                    "response",
+                    &format!(
+                        "{}, encrypted with the key {key}: see --reveal",
+                        response.status
+                    ),
+                );
             }
             Ok(response) => {
                 for (name, value) in show_response::lines(&response) {
@@ -139,8 +180,15 @@ pub fn to_text(found: &Found, show_body: bool) -> String {
 fn labels(found: &Found) -> Vec<String> {
     let labels = &found.labels;
     let names = labels.shown().into_iter().map(|(name, _)| name);
-    let pairs = names.flat_map(|name| labels.texts(name).into_iter().map(move |value| pair(name, value)));
-    let sealed = labels.sealed_with().map(|id| format!("(encrypted with the key {})", plain::text(id)));
+    let pairs = names.flat_map(|name| {
+        labels
+            .texts(name)
+            .into_iter()
+            .map(move |value| pair(name, value))
+    });
+    let sealed = labels
+        .sealed_with()
+        .map(|id| format!("(encrypted with the key {})", plain::text(id)));
     pairs.chain(sealed).collect()
 }
 
@@ -160,7 +208,10 @@ pub fn state(state: &State) -> String {
         State::Abandoned { .. } => format!("{WARNING}abandoned{WARNING:#}"),
         State::Completed => format!("{GOOD}completed{GOOD:#}"),
         State::Failed { reason } => {
-            let status = state.status().map(|status| format!(" {status}")).unwrap_or_default();
+            let status = state
+                .status()
+                .map(|status| format!(" {status}"))
+                .unwrap_or_default();
             format!("{ERROR}failed{ERROR:#} ({}{status})", reason.as_str())
         }
         State::Unreadable { why } => format!("{WARNING}unreadable{WARNING:#}: {why}"),
@@ -170,21 +221,38 @@ pub fn state(state: &State) -> String {
 /// Formats one line per record: `--redis-key -` takes the first word of a line, which no client may choose.
 pub fn table(records: &[Found]) -> String {
     let width = |of: fn(&Found) -> usize| records.iter().map(of).max().unwrap_or_default();
-    let (key, rule) = (width(|found| found.redis_key.len()), width(|found| found.rule.len()).max(4));
+    let (key, rule) = (
+        width(|found| found.redis_key.len()),
+        width(|found| found.rule.len()).max(4),
+    );
     let states = width(state_width).max(5);
     let requests: Vec<String> = records.iter().map(request).collect();
     let has_requests = requests.iter().any(|request| !request.is_empty());
-    let last = if has_requests { format!("{:<states$}  REQUEST", "STATE") } else { "STATE".to_owned() };
+    let last = if has_requests {
+        format!("{:<states$}  REQUEST", "STATE")
+    } else {
+        "STATE".to_owned()
+    };
     let mut out = format!(
         "{STRONG}{:<key$}  {:>11}  {:>8}  {:>7}  {:<rule$}  {last}{STRONG:#}\n",
-        format!("KEY IN {}", records.first().map_or("", |found| found.store.name()).to_uppercase()),
+        format!(
+            "KEY IN {}",
+            records
+                .first()
+                .map_or("", |found| found.store.name())
+                .to_uppercase()
+        ),
         "CLAIMED",
         "EXPIRES",
         "ATTEMPT",
         "RULE"
     );
     for (found, request) in records.iter().zip(requests) {
-        let gap = if request.is_empty() { 0 } else { states + 2 - state_width(found) };
+        let gap = if request.is_empty() {
+            0
+        } else {
+            states + 2 - state_width(found)
+        };
         let ago = format!("{} ago", coarse(found.age));
         let expires = found.expires_in.map_or_else(|| "never".to_owned(), coarse);
         let _ = writeln!(
@@ -192,7 +260,11 @@ pub fn table(records: &[Found]) -> String {
             "{:<key$}  {ago:>11}  {expires:>8}  {:>7}  {:<rule$}  {}{:gap$}{request}",
             found.redis_key,
             found.attempt,
-            if found.rule.is_empty() { "-" } else { &found.rule },
+            if found.rule.is_empty() {
+                "-"
+            } else {
+                &found.rule
+            },
             state(&found.state),
             ""
         );
@@ -201,7 +273,9 @@ pub fn table(records: &[Found]) -> String {
 }
 
 fn state_width(found: &Found) -> usize {
-    anstream::adapter::strip_str(&state(&found.state)).map(str::len).sum()
+    anstream::adapter::strip_str(&state(&found.state))
+        .map(str::len)
+        .sum()
 }
 
 /// What tells people which request it was.

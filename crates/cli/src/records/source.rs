@@ -7,7 +7,9 @@ use idempotency::config::{Config, ConfigWarning, DEFAULT_KEY_PREFIX, RedisConfig
 use idempotency::record::encryption::Protection;
 use idempotency_records::seal;
 use idempotency_records::store::{Records, Store};
-use idempotency_settings::{Client, ConfigFile, Given, Settings, StoreArgs, for_reading, parse_duration};
+use idempotency_settings::{
+    Client, ConfigFile, Given, Settings, StoreArgs, for_reading, parse_duration,
+};
 
 use crate::config_file;
 use crate::exit::Failure;
@@ -63,14 +65,20 @@ impl Args {
         };
         let source = self.resolve(path.as_deref(), wanted.filter)?;
         output.warn_of(
-            source.settings.warnings.iter().chain(source.rules.iter().flat_map(|rules| &rules.warning)),
+            source
+                .settings
+                .warnings
+                .iter()
+                .chain(source.rules.iter().flat_map(|rules| &rules.warning)),
         );
         Ok(source)
     }
 
     /// The same with this file or none. It prints nothing.
     pub fn resolve(&self, path: Option<&Path>, filter: Option<&str>) -> Result<Source, Failure> {
-        let file = path.map(|path| ConfigFile::read(path, filter)).transpose()?;
+        let file = path
+            .map(|path| ConfigFile::read(path, filter))
+            .transpose()?;
         let run = file.as_ref().and_then(|file| file.run.as_ref());
         let settings = Settings::resolve(&Given::from(&self.store), run, Client::Reader)?;
         let missing = || {
@@ -83,9 +91,15 @@ impl Args {
             ))
         };
         let store = settings.store.records(self.timeout)?.ok_or_else(missing)?;
-        let rules =
-            path.zip(file).map(|(path, file)| Rules::new(path.to_owned(), &file, &settings)).transpose()?;
-        Ok(Source { settings, store, rules })
+        let rules = path
+            .zip(file)
+            .map(|(path, file)| Rules::new(path.to_owned(), &file, &settings))
+            .transpose()?;
+        Ok(Source {
+            settings,
+            store,
+            rules,
+        })
     }
 }
 
@@ -96,11 +110,17 @@ impl Source {
 
     /// The keys at hand that open sealed labels.
     pub fn label_keys(&self) -> Protection {
-        seal::label_keys(self.rules.as_ref().and_then(|rules| rules.config.protect.as_ref()))
+        seal::label_keys(
+            self.rules
+                .as_ref()
+                .and_then(|rules| rules.config.protect.as_ref()),
+        )
     }
 
     pub fn key_prefix(&self) -> &str {
-        self.rules.as_ref().map_or(DEFAULT_KEY_PREFIX, |rules| &rules.redis.key_prefix)
+        self.rules
+            .as_ref()
+            .map_or(DEFAULT_KEY_PREFIX, |rules| &rules.redis.key_prefix)
     }
 }
 
@@ -113,6 +133,11 @@ impl Rules {
                 path.display()
             )));
         };
-        Ok(Self { path, config, redis, warning: file.warning() })
+        Ok(Self {
+            path,
+            config,
+            redis,
+            warning: file.warning(),
+        })
     }
 }

@@ -69,14 +69,21 @@ impl Settings {
 
 impl Args {
     fn redis_key(&self) -> Option<&str> {
-        self.record.as_deref().or(self.redis_key.as_deref()).map(pasted)
+        self.record
+            .as_deref()
+            .or(self.redis_key.as_deref())
+            .map(pasted)
     }
 
     /// `is_needed` says that another option needs the configuration.
     pub fn wanted(&self, is_needed: bool) -> Wanted<'_> {
         let names_caller = !self.scope.is_empty() || !self.scope_file.is_empty();
         let is_needed = is_needed || names_caller || self.rule.is_some() || self.key.is_some();
-        Wanted { path: self.config.as_deref(), filter: self.filter.as_deref(), is_needed }
+        Wanted {
+            path: self.config.as_deref(),
+            filter: self.filter.as_deref(),
+            is_needed,
+        }
     }
 
     pub fn rule(&self) -> Option<&str> {
@@ -92,7 +99,12 @@ impl Args {
         let is_number = |name: &&String| {
             (1..LOGGED_DIGITS).contains(&name.len()) && name.bytes().all(|it| it.is_ascii_digit())
         };
-        if let Some(number) = self.record.iter().chain(&self.redis_key).find(is_number).filter(|_| is_unseen)
+        if let Some(number) = self
+            .record
+            .iter()
+            .chain(&self.redis_key)
+            .find(is_number)
+            .filter(|_| is_unseen)
         {
             return Err(Failure::usage(format!(
                 "{number} may be an order's number, and would select whichever record's hash begins so: with --yes, give at least \
@@ -100,7 +112,11 @@ impl Args {
             )));
         }
         if !self.reads_stdin() {
-            return Ok(Keys { keys: vec![self.key(source)?], from_stdin: false, ambiguous: 0 });
+            return Ok(Keys {
+                keys: vec![self.key(source)?],
+                from_stdin: false,
+                ambiguous: 0,
+            });
         }
         let lines = String::from_utf8(File::read("-".as_ref())?.text_bytes()?.to_vec());
         let lines = lines.map_err(|error| Failure::usage(format!("--redis-key -: {error}")))?;
@@ -133,20 +149,44 @@ impl Args {
         let (Some(settings), Some(key)) = (settings, &self.key) else {
             return Err(Failure::usage("--config and --key, or --redis-key"));
         };
-        let Some(rule) = &settings.rule else { return Err(Failure::usage("--rule: there are several")) };
+        let Some(rule) = &settings.rule else {
+            return Err(Failure::usage("--rule: there are several"));
+        };
         let key = parse_key([key.as_bytes()], &rule.key)
             .map_err(|error| Failure::usage(format!("--key: {error}")))?
             .ok_or_else(|| Failure::usage("--key: the key is empty"))?;
         let scope = self.caller_values(rule)?.scope(rule).map_err(|error| {
-            Failure::usage(format!("--scope: {error}; needed: {}. {HINT}", needed(rule).join(", ")))
+            Failure::usage(format!(
+                "--scope: {error}; needed: {}. {HINT}",
+                needed(rule).join(", ")
+            ))
         })?;
-        Ok([&*settings.redis.key_prefix, &StoreKey::under(rule, &scope, &key).hex()].concat())
+        Ok([
+            &*settings.redis.key_prefix,
+            &StoreKey::under(rule, &scope, &key).hex(),
+        ]
+        .concat())
     }
 
     /// What the configuration says, if there is one.
     pub fn settings(&self, source: &Source) -> Result<Option<Settings>, Failure> {
-        let Some(Rules { path: file, config, redis, .. }) = &source.rules else { return Ok(None) };
-        let names = || config.rules.iter().map(|rule| rule.name.as_str()).collect::<Vec<_>>().join(", ");
+        let Some(Rules {
+            path: file,
+            config,
+            redis,
+            ..
+        }) = &source.rules
+        else {
+            return Ok(None);
+        };
+        let names = || {
+            config
+                .rules
+                .iter()
+                .map(|rule| rule.name.as_str())
+                .collect::<Vec<_>>()
+                .join(", ")
+        };
         let rule = match (&self.rule, config.rules.as_slice()) {
             (Some(name), rules) => {
                 let rule = rules.iter().find(|rule| rule.name == *name);
@@ -160,7 +200,10 @@ impl Args {
             }
             (None, [only]) => Some(Rc::clone(only)),
             (None, _) if self.key.is_some() => {
-                return Err(Failure::usage(format!("--rule is needed: one of {}. {HINT}", names())));
+                return Err(Failure::usage(format!(
+                    "--rule is needed: one of {}. {HINT}",
+                    names()
+                )));
             }
             (None, _) => None,
         };
@@ -177,7 +220,10 @@ impl Args {
         let mut open = caller_parts(rule);
         let mut caller = CallerValues::default();
         let values = self.scope.iter().map(|argument| ("--scope", argument));
-        let files = self.scope_file.iter().map(|argument| ("--scope-file", argument));
+        let files = self
+            .scope_file
+            .iter()
+            .map(|argument| ("--scope-file", argument));
         for (option, argument) in values.chain(files) {
             let found = open.iter().enumerate().find_map(|(at, part)| {
                 let (kind, value) = parse_scope_argument(&part_name(part), argument)?;
@@ -206,24 +252,35 @@ impl Args {
 
 /// Finds the record whose key begins with these digits; `None` if `key` is not shortened.
 fn complete(key: &str, source: &Source) -> Result<Option<String>, Failure> {
-    let Some(beginning) = shortened(key, source.key_prefix()) else { return Ok(None) };
+    let Some(beginning) = shortened(key, source.key_prefix()) else {
+        return Ok(None);
+    };
     let mut found = Vec::new();
     let prefix = source.key_prefix();
     let selection = Selection {
         beginnings: &[beginning.strip_prefix(prefix).unwrap_or_default()],
         ..Selection::all(prefix)
     };
-    scan::scan(source.open()?, selection, |record| found.push(record.redis_key))?;
+    scan::scan(source.open()?, selection, |record| {
+        found.push(record.redis_key)
+    })?;
     match found.as_slice() {
         [one] => Ok(Some(one.clone())),
         [] => {
-            let hint = if source.rules.is_none() { "; for another key_prefix, add --config" } else { "" };
+            let hint = if source.rules.is_none() {
+                "; for another key_prefix, add --config"
+            } else {
+                ""
+            };
             Err(Failure::findings(format!(
                 "no record's key begins with {beginning}: it expired, was released, or is in another {}{hint}. {HINT}",
                 source.store.kind().noun()
             )))
         }
-        all => Err(Failure::usage(format!("several records have this short ID:\n{}", all.join("\n")))),
+        all => Err(Failure::usage(format!(
+            "several records have this short ID:\n{}",
+            all.join("\n")
+        ))),
     }
 }
 
@@ -236,7 +293,11 @@ fn needed(rule: &Rule) -> Vec<String> {
         .into_iter()
         .map(|part| format!("{}=VALUE ({})", part_name(part), label(part)))
         .collect();
-    if needed.is_empty() { vec!["nothing: the scope is constant".to_owned()] } else { needed }
+    if needed.is_empty() {
+        vec!["nothing: the scope is constant".to_owned()]
+    } else {
+        needed
+    }
 }
 
 fn parse_scope_argument<'a>(name: &str, argument: &'a str) -> Option<(ValueKind, &'a str)> {

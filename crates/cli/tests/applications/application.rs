@@ -27,22 +27,35 @@ impl Application {
 
     pub async fn express() -> Self {
         let mut node = Command::new("node");
-        node.arg(format!("{APPS}/express_shop.cjs")).env("NODE_PATH", installed("express").await);
+        node.arg(format!("{APPS}/express_shop.cjs"))
+            .env("NODE_PATH", installed("express").await);
         Self::start(node).await
     }
 
     async fn python(framework: &str) -> Self {
-        let packages = format!("{}:{}", installed(framework).await, installed("uvicorn").await);
+        let packages = format!(
+            "{}:{}",
+            installed(framework).await,
+            installed("uvicorn").await
+        );
         let mut python = Command::new("python3");
-        python.arg(format!("{APPS}/{framework}_shop.py")).env("PYTHONPATH", packages);
+        python
+            .arg(format!("{APPS}/{framework}_shop.py"))
+            .env("PYTHONPATH", packages);
         Self::start(python).await
     }
 
     async fn start(mut command: Command) -> Self {
         let (port, folder) = (Port::new(), tempfile::tempdir().unwrap());
-        command.arg(port.number().to_string()).arg(folder.path().join("database"));
+        command
+            .arg(port.number().to_string())
+            .arg(folder.path().join("database"));
         let process = Process::serving(command, folder.path().join("log"), port.addr()).await;
-        Self { _process: process.unwrap_or_else(|why| panic!("{why}")), port, _folder: folder }
+        Self {
+            _process: process.unwrap_or_else(|why| panic!("{why}")),
+            port,
+            _folder: folder,
+        }
     }
 
     pub fn addr(&self) -> SocketAddr {
@@ -61,6 +74,9 @@ impl Application {
 
     async fn get(&self, path: &str) -> Value {
         let request = Request::get(path).authority("127.0.0.1");
-        send_once(self.addr(), Protocol::Http1, &request).await.unwrap().json()
+        send_once(self.addr(), Protocol::Http1, &request)
+            .await
+            .unwrap()
+            .json()
     }
 }

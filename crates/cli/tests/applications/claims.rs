@@ -20,14 +20,19 @@ pub async fn serves_its_clients(site: &Site<'_>, caller: (&str, &str)) {
 
 pub async fn a_payment_runs_once_across_a_refresh(site: &Site<'_>, issuer: &Issuer) {
     let (key, before) = (unique_key(), site.application.runs("payments").await);
-    let pay =
-        |bearer: &str| Answer::to(payment(site.post("/api/payments"), &key).header("authorization", bearer));
+    let pay = |bearer: &str| {
+        Answer::to(payment(site.post("/api/payments"), &key).header("authorization", bearer))
+    };
     let (token, refreshed) = (issuer.bearer("alice"), issuer.bearer("alice"));
     assert_ne!(token, refreshed);
     let first = pay(&token).await.expect(201);
     assert_eq!(first.json()["authorization"], token);
     assert_eq!(pay(&refreshed).await.expect(201).text, first.text);
-    let forged = format!("{}.{}", refreshed.rsplit_once('.').unwrap().0, token.rsplit_once('.').unwrap().1);
+    let forged = format!(
+        "{}.{}",
+        refreshed.rsplit_once('.').unwrap().0,
+        token.rsplit_once('.').unwrap().1
+    );
     pay(&forged).await.expect(401);
     assert_eq!(site.application.runs("payments").await, before + 1);
 
@@ -36,7 +41,9 @@ pub async fn a_payment_runs_once_across_a_refresh(site: &Site<'_>, issuer: &Issu
 }
 
 pub fn payment(post: RequestBuilder, key: &str) -> RequestBuilder {
-    post.header("idempotency-key", key).header("content-type", "application/json").body(r#"{"amount":5}"#)
+    post.header("idempotency-key", key)
+        .header("content-type", "application/json")
+        .body(r#"{"amount":5}"#)
 }
 
 async fn a_websocket_echoes(site: &Site<'_>) {
@@ -48,14 +55,23 @@ async fn a_websocket_echoes(site: &Site<'_>) {
         .header("sec-websocket-key", "dGhlIHNhbXBsZSBub25jZQ==");
     let response = handshake.send().await.unwrap();
     assert_eq!(response.status(), 101);
-    assert_eq!(response.headers()["sec-websocket-accept"], "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=");
+    assert_eq!(
+        response.headers()["sec-websocket-accept"],
+        "s3pPLMBiTxaQ9kYGzzhZRbK+xOo="
+    );
     let mut socket = response.upgrade().await.unwrap();
     for _ in 0..2 {
         // "Hello" with and without a mask, from RFC 6455, section 5.7.
-        socket.write_all(b"\x81\x85\x37\xfa\x21\x3d\x7f\x9f\x4d\x51\x58").await.unwrap();
+        socket
+            .write_all(b"\x81\x85\x37\xfa\x21\x3d\x7f\x9f\x4d\x51\x58")
+            .await
+            .unwrap();
         socket.flush().await.unwrap();
         let mut echo = [0; 7];
-        tokio::time::timeout(PATIENCE, socket.read_exact(&mut echo)).await.unwrap().unwrap();
+        tokio::time::timeout(PATIENCE, socket.read_exact(&mut echo))
+            .await
+            .unwrap()
+            .unwrap();
         assert_eq!(&echo, b"\x81\x05Hello");
     }
 }
@@ -68,7 +84,10 @@ async fn events_arrive_one_by_one(site: &Site<'_>) {
         while !event.ends_with(b"\n\n") {
             event.extend(stream.chunk().await.unwrap().expect("an event"));
         }
-        assert_eq!(String::from_utf8(event).unwrap(), format!("data: {number}\n\n"));
+        assert_eq!(
+            String::from_utf8(event).unwrap(),
+            format!("data: {number}\n\n")
+        );
         site.application.tick().await;
     }
     assert_eq!(stream.chunk().await.unwrap(), None);
@@ -79,7 +98,13 @@ async fn an_upload_with_another_boundary_runs_once(site: &Site<'_>, caller: (&st
     const SIZE: usize = 1_100_000;
     let (key, before) = (unique_key(), site.application.runs("uploads").await);
     let send = |boundary, byte| {
-        Answer::to(upload(site.post("/api/uploads"), caller, &key, boundary, &vec![byte; SIZE]))
+        Answer::to(upload(
+            site.post("/api/uploads"),
+            caller,
+            &key,
+            boundary,
+            &vec![byte; SIZE],
+        ))
     };
     let first = send("first", 0xff).await.expect(201);
     assert_eq!(first.json(), json!({"title": "receipt", "size": SIZE}));
@@ -96,16 +121,36 @@ fn upload(
     file: &[u8],
 ) -> RequestBuilder {
     let part = format!("--{boundary}\r\nContent-Disposition: form-data; name=");
-    let head = format!("{part}\"title\"\r\n\r\nreceipt\r\n{part}\"file\"; filename=\"scan.bin\"\r\n\r\n");
+    let head =
+        format!("{part}\"title\"\r\n\r\nreceipt\r\n{part}\"file\"; filename=\"scan.bin\"\r\n\r\n");
     post.header(caller.0, caller.1)
         .header("idempotency-key", key)
-        .header("content-type", format!("multipart/form-data; boundary={boundary}"))
-        .body([head.as_bytes(), file, format!("\r\n--{boundary}--\r\n").as_bytes()].concat())
+        .header(
+            "content-type",
+            format!("multipart/form-data; boundary={boundary}"),
+        )
+        .body(
+            [
+                head.as_bytes(),
+                file,
+                format!("\r\n--{boundary}--\r\n").as_bytes(),
+            ]
+            .concat(),
+        )
 }
 
 async fn forged_headers_are_replaced(site: &Site<'_>) {
     const FORGED: &str = "203.0.113.7";
-    let forwarded = ["for", "proto", "host", "port", "client-cert", "prefix", "scheme", "ssl"];
+    let forwarded = [
+        "for",
+        "proto",
+        "host",
+        "port",
+        "client-cert",
+        "prefix",
+        "scheme",
+        "ssl",
+    ];
     let others = [
         "forwarded",
         "x-real-ip",
@@ -114,13 +159,20 @@ async fn forged_headers_are_replaced(site: &Site<'_>) {
         "x-idempotency-forwarded-for",
         "upgrade",
     ];
-    let names =
-        forwarded.map(|name| format!("x-forwarded-{name}")).into_iter().chain(others.map(str::to_owned));
-    let request = names.fold(site.get("/seen"), |request, name| request.header(name, FORGED));
+    let names = forwarded
+        .map(|name| format!("x-forwarded-{name}"))
+        .into_iter()
+        .chain(others.map(str::to_owned));
+    let request = names.fold(site.get("/seen"), |request, name| {
+        request.header(name, FORGED)
+    });
     let answer = Answer::to(request).await.expect(200);
     assert!(!answer.text.contains(FORGED), "{}", answer.text);
 
-    let (seen, host) = (answer.json(), site.nginx.url.strip_prefix("https://").unwrap());
+    let (seen, host) = (
+        answer.json(),
+        site.nginx.url.strip_prefix("https://").unwrap(),
+    );
     assert_eq!(seen["scheme"], "https");
     for (name, value) in [
         ("host", host),
@@ -132,24 +184,35 @@ async fn forged_headers_are_replaced(site: &Site<'_>) {
         ("forwarded", "for=127.0.0.1;proto=https"),
     ] {
         assert_eq!(
-            seen["headers"][name].as_str().map(|it| it.replace(' ', "")).as_deref(),
+            seen["headers"][name]
+                .as_str()
+                .map(|it| it.replace(' ', ""))
+                .as_deref(),
             Some(value),
             "{name}"
         );
     }
     // Envoy's own would be a UUID, with hyphens.
-    assert_eq!(seen["headers"]["x-request-id"].as_str().map(str::len), Some(32), "{seen}");
+    assert_eq!(
+        seen["headers"]["x-request-id"].as_str().map(str::len),
+        Some(32),
+        "{seen}"
+    );
 }
 
 /// It speaks HTTP/1.0 to `run`.
 async fn a_stock_nginx_is_served(site: &Site<'_>, caller: (&str, &str)) {
     let nginx = Nginx::with_only(&format!("proxy_pass http://{}", site.port.addr())).await;
-    let seen = Answer::to(site.client.get(format!("{}/seen", nginx.url))).await.expect(200);
+    let seen = Answer::to(site.client.get(format!("{}/seen", nginx.url)))
+        .await
+        .expect(200);
     assert_eq!(seen.json()["scheme"], "http");
     let (key, before) = (unique_key(), site.application.runs("uploads").await);
     for boundary in ["first", "second"] {
         let post = site.client.post(format!("{}/api/uploads", nginx.url));
-        let answer = Answer::to(upload(post, caller, &key, boundary, b"scan")).await.expect(201);
+        let answer = Answer::to(upload(post, caller, &key, boundary, b"scan"))
+            .await
+            .expect(201);
         assert_eq!(answer.json(), json!({"title": "receipt", "size": 4}));
     }
     assert_eq!(site.application.runs("uploads").await, before + 1);

@@ -11,12 +11,21 @@ pub const BINARY: &str = env!("CARGO_BIN_EXE_idempotency");
 /// The command in `folder`, with nothing of the user's environment.
 pub fn command(folder: &Path, arguments: &[&str]) -> Command {
     let mut command = Command::new(BINARY);
-    command.args(arguments).current_dir(folder).env_clear().env("ENVOY_PATH", binary()).env("TMPDIR", folder);
+    command
+        .args(arguments)
+        .current_dir(folder)
+        .env_clear()
+        .env("ENVOY_PATH", binary())
+        .env("TMPDIR", folder);
     command
 }
 
 pub fn shipped(name: &str) -> String {
-    std::fs::read_to_string(format!("{}/../../deploy/run/{name}", env!("CARGO_MANIFEST_DIR"))).unwrap()
+    std::fs::read_to_string(format!(
+        "{}/../../deploy/run/{name}",
+        env!("CARGO_MANIFEST_DIR")
+    ))
+    .unwrap()
 }
 
 /// Panics if `text` lacks one of the parts to replace.
@@ -36,7 +45,10 @@ pub struct Run {
 impl Run {
     pub async fn start(command: Command, folder: &Path) -> Self {
         let log = folder.join("run.log");
-        let mut run = Self { process: Process::start(command, &log), log };
+        let mut run = Self {
+            process: Process::start(command, &log),
+            log,
+        };
         run.line_with("listening on").await;
         run
     }
@@ -45,11 +57,18 @@ impl Run {
     pub async fn begin_stop(&mut self) -> u64 {
         self.process.terminate();
         let line = self.line_with(" s at most").await;
-        line.split_whitespace().rev().nth(3).unwrap().parse().unwrap_or_else(|_| panic!("{line}"))
+        line.split_whitespace()
+            .rev()
+            .nth(3)
+            .unwrap()
+            .parse()
+            .unwrap_or_else(|_| panic!("{line}"))
     }
 
     pub async fn exit_code(&mut self) -> Option<i32> {
-        poll_until(PATIENCE, "run ends", async || self.process.exited()).await.code()
+        poll_until(PATIENCE, "run ends", async || self.process.exited())
+            .await
+            .code()
     }
 
     async fn line_with(&mut self, text: &str) -> String {

@@ -15,7 +15,11 @@ pub struct Held {
 impl Held {
     pub async fn begin(origin: &Origin, run: SocketAddr, request: &Request) -> Self {
         let barrier = origin.hold("/");
-        let pending = Client::connect(run, Protocol::Http1).await.start(request).await.unwrap();
+        let pending = Client::connect(run, Protocol::Http1)
+            .await
+            .start(request)
+            .await
+            .unwrap();
         barrier.wait_arrived(1, PATIENCE).await;
         Self { barrier, pending }
     }

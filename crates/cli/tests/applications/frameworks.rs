@@ -19,21 +19,43 @@ async fn fastapi_works_with_keys_from_a_file() {
 #[tokio::test]
 async fn express_works_with_keys_from_a_url() {
     let issuer = Issuer::new();
-    let keys = Nginx::with_only(&format!("root {}", issuer.key_set().trim_end_matches("/jwks.json"))).await;
-    works_with_tokens(&Application::express().await, &issuer, &format!("{}/jwks.json", keys.url)).await;
+    let keys = Nginx::with_only(&format!(
+        "root {}",
+        issuer.key_set().trim_end_matches("/jwks.json")
+    ))
+    .await;
+    works_with_tokens(
+        &Application::express().await,
+        &issuer,
+        &format!("{}/jwks.json", keys.url),
+    )
+    .await;
 }
 
 #[tokio::test]
 async fn django_works_with_its_admin_login_and_sessions() {
     let django = Application::django().await;
-    let site = Site::start(&django, &[["--scope", "cookie:sessionid"], UPLOADS].concat()).await;
-    let (alice, bob, key) =
-        (Session::log_in(&site, "alice").await, Session::log_in(&site, "bob").await, unique_key());
+    let site = Site::start(
+        &django,
+        &[["--scope", "cookie:sessionid"], UPLOADS].concat(),
+    )
+    .await;
+    let (alice, bob, key) = (
+        Session::log_in(&site, "alice").await,
+        Session::log_in(&site, "bob").await,
+        unique_key(),
+    );
     let first = alice.check_out(&site, &key, "theme=light").await;
     assert_eq!(first.json()["user"], "alice");
-    assert_eq!(alice.check_out(&site, &key, "theme=dark").await.text, first.text);
+    assert_eq!(
+        alice.check_out(&site, &key, "theme=dark").await.text,
+        first.text
+    );
     assert_eq!(django.runs("payments").await, 1);
-    assert_eq!(bob.check_out(&site, &key, "theme=light").await.json()["user"], "bob");
+    assert_eq!(
+        bob.check_out(&site, &key, "theme=light").await.json()["user"],
+        "bob"
+    );
     assert_eq!(django.runs("payments").await, 2);
 
     serves_its_clients(&site, ("cookie", &alice.cookies)).await;
@@ -41,11 +63,19 @@ async fn django_works_with_its_admin_login_and_sessions() {
 
 #[tokio::test]
 async fn a_payment_of_django_that_timed_out_is_resolved_by_its_instance_alone() {
-    let (django, redis, issuer) = (Application::django().await, Redis::start().await, Issuer::new());
+    let (django, redis, issuer) = (
+        Application::django().await,
+        Redis::start().await,
+        Issuer::new(),
+    );
     let (jwks, url) = (issuer.key_set(), redis.blocking().url());
     let site = Site::start(
         &django,
-        &[&Issuer::options(&jwks)[..], &["--redis", &url, "--timeout=4s", "--execute-timeout=4s"]].concat(),
+        &[
+            &Issuer::options(&jwks)[..],
+            &["--redis", &url, "--timeout=4s", "--execute-timeout=4s"],
+        ]
+        .concat(),
     )
     .await;
     a_payment_runs_once_across_a_refresh(&site, &issuer).await;
@@ -53,23 +83,39 @@ async fn a_payment_of_django_that_timed_out_is_resolved_by_its_instance_alone() 
     let (key, before) = (unique_key(), django.runs("payments").await);
     let pay = || {
         Answer::to(
-            payment(site.post("/api/payments?held"), &key).header("authorization", issuer.bearer("alice")),
+            payment(site.post("/api/payments?held"), &key)
+                .header("authorization", issuer.bearer("alice")),
         )
     };
     pay().await.expect(504);
-    let refusal =
-        poll_until(PATIENCE, "the claim ends", async || Some(pay().await).filter(|it| it.status != 409))
-            .await;
+    let refusal = poll_until(PATIENCE, "the claim ends", async || {
+        Some(pay().await).filter(|it| it.status != 409)
+    })
+    .await;
     let problem = refusal.expect(424).json();
     // nginx's ids have 32 digits, and Envoy's have hyphens.
-    assert_eq!(problem["request_id"].as_str().unwrap().len(), 32, "{problem}");
-    site.operate(&["resolve", problem["instance"].as_str().unwrap(), "--status", "201", "--yes"]);
+    assert_eq!(
+        problem["request_id"].as_str().unwrap().len(),
+        32,
+        "{problem}"
+    );
+    site.operate(&[
+        "resolve",
+        problem["instance"].as_str().unwrap(),
+        "--status",
+        "201",
+        "--yes",
+    ]);
     pay().await.expect(201);
     assert_eq!(django.runs("payments").await, before + 1);
 }
 
 async fn works_with_tokens(application: &Application, issuer: &Issuer, jwks: &str) {
-    let site = Site::start(application, &[&Issuer::options(jwks)[..], &UPLOADS].concat()).await;
+    let site = Site::start(
+        application,
+        &[&Issuer::options(jwks)[..], &UPLOADS].concat(),
+    )
+    .await;
     a_payment_runs_once_across_a_refresh(&site, issuer).await;
     serves_its_clients(&site, ("authorization", &issuer.bearer("alice"))).await;
 }
@@ -92,20 +138,41 @@ impl Session {
             .next()
             .unwrap();
         let submit = |origin: &str| {
-            let form =
-                format!("csrfmiddlewaretoken={token}&username={user}&password=correct+horse&next=/admin/");
-            let post = site.post("/admin/login/").header("content-type", "application/x-www-form-urlencoded");
+            let form = format!(
+                "csrfmiddlewaretoken={token}&username={user}&password=correct+horse&next=/admin/"
+            );
+            let post = site
+                .post("/admin/login/")
+                .header("content-type", "application/x-www-form-urlencoded");
             let cookie = format!("csrftoken={}", page.cookie("csrftoken"));
-            Answer::to(post.header("origin", origin).header("cookie", cookie).body(form))
+            Answer::to(
+                post.header("origin", origin)
+                    .header("cookie", cookie)
+                    .body(form),
+            )
         };
         // Django compares the origin with the scheme and the host that reach it.
-        submit(&site.nginx.url.replace("https:", "http:")).await.expect(403);
+        submit(&site.nginx.url.replace("https:", "http:"))
+            .await
+            .expect(403);
         let login = submit(&site.nginx.url).await.expect(302);
         let csrf_token = login.cookie("csrftoken");
-        let cookies = format!("csrftoken={csrf_token}; sessionid={}", login.cookie("sessionid"));
-        let index = Answer::to(site.get("/admin/").header("cookie", &cookies)).await.expect(200);
-        assert!(index.text.contains(&format!("<strong>{user}</strong>")), "{}", index.text);
-        Self { cookies, csrf_token }
+        let cookies = format!(
+            "csrftoken={csrf_token}; sessionid={}",
+            login.cookie("sessionid")
+        );
+        let index = Answer::to(site.get("/admin/").header("cookie", &cookies))
+            .await
+            .expect(200);
+        assert!(
+            index.text.contains(&format!("<strong>{user}</strong>")),
+            "{}",
+            index.text
+        );
+        Self {
+            cookies,
+            csrf_token,
+        }
     }
 
     async fn check_out(&self, site: &Site<'_>, key: &str, other_cookie: &str) -> Answer {

@@ -31,25 +31,44 @@ impl Nginx {
     /// A server without TLS whose only location has this one directive.
     pub async fn with_only(directive: &str) -> Self {
         let port = Port::new();
-        let server = format!("server {{ listen {}; location / {{ {directive}; }} }}", port.addr());
+        let server = format!(
+            "server {{ listen {}; location / {{ {directive}; }} }}",
+            port.addr()
+        );
         Self::start("http", port, &server).await
     }
 
     async fn start(scheme: &str, port: Port, server: &str) -> Self {
         let folder = tempfile::tempdir().unwrap();
-        let paths =
-            ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map(|it| format!("{it}_temp_path {it};"));
+        let paths = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
+            .map(|it| format!("{it}_temp_path {it};"));
         // Workers would outlive a killed master.
         let main = "daemon off; master_process off; pid pid; error_log stderr; events {}";
-        let text = format!("{main}\nhttp {{ access_log off; {}\n{server}\n}}", paths.concat());
+        let text = format!(
+            "{main}\nhttp {{ access_log off; {}\n{server}\n}}",
+            paths.concat()
+        );
         std::fs::write(folder.path().join("nginx.conf"), text).unwrap();
         let mut nginx = Command::new("nginx");
         // Debian's PATH has no sbin, except for root.
-        nginx.env("PATH", format!("{}:/usr/sbin", std::env::var("PATH").unwrap()));
-        nginx.arg("-p").arg(folder.path()).args(["-c", "nginx.conf"]);
+        nginx.env(
+            "PATH",
+            format!("{}:/usr/sbin", std::env::var("PATH").unwrap()),
+        );
+        nginx
+            .arg("-p")
+            .arg(folder.path())
+            .args(["-c", "nginx.conf"]);
         let process = Process::serving(nginx, folder.path().join("log"), port.addr()).await;
-        let (process, url) =
-            (process.unwrap_or_else(|why| panic!("{why}")), format!("{scheme}://{}", port.addr()));
-        Self { _process: process, url, _port: port, _folder: folder }
+        let (process, url) = (
+            process.unwrap_or_else(|why| panic!("{why}")),
+            format!("{scheme}://{}", port.addr()),
+        );
+        Self {
+            _process: process,
+            url,
+            _port: port,
+            _folder: folder,
+        }
     }
 }

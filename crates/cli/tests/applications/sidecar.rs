@@ -9,62 +9,120 @@ use crate::drain::{ENVOY_END, Held};
 
 #[tokio::test]
 async fn the_sidecar_answers_its_probes_and_stops_within_its_grace_period() {
-    let [map, deployment, service] = <[Value; 3]>::try_from(documents_of("deploy/run/sidecar.yaml")).unwrap();
+    let [map, deployment, service] =
+        <[Value; 3]>::try_from(documents_of("deploy/run/sidecar.yaml")).unwrap();
     let pod = &deployment["spec"]["template"]["spec"];
     let container = &pod["containers"][0];
     let mount = &container["volumeMounts"][0];
-    assert_eq!(named(&pod["volumes"], &mount["name"])["configMap"]["name"], map["metadata"]["name"]);
+    assert_eq!(
+        named(&pod["volumes"], &mount["name"])["configMap"]["name"],
+        map["metadata"]["name"]
+    );
     let version = include_str!("../../../../.envoy-version").trim();
     assert!(shipped("sidecar.yaml").contains(&format!("FROM envoyproxy/envoy:v{version}\n")));
 
     let folder = tempfile::tempdir().unwrap();
-    let (file, text) =
-        (folder.path().join("idempotency.yaml"), map["data"]["idempotency.yaml"].as_str().unwrap());
+    let (file, text) = (
+        folder.path().join("idempotency.yaml"),
+        map["data"]["idempotency.yaml"].as_str().unwrap(),
+    );
     std::fs::write(&file, text).unwrap();
     run(&mut command(folder.path(), &["validate"]));
 
-    let (origin, redis, http, admin) =
-        (Origin::start().await, Redis::start().await, Port::new(), Port::new());
-    assert!(redis.command("CONFIG SET requirepass sesame").await.contains("OK"));
-    let address = |port: &Value| format!("0.0.0.0:{}", named(&container["ports"], port)["containerPort"]);
-    let [startup, readiness, liveness] =
-        ["startupProbe", "readinessProbe", "livenessProbe"].map(|probe| &container[probe]["httpGet"]);
+    let (origin, redis, http, admin) = (
+        Origin::start().await,
+        Redis::start().await,
+        Port::new(),
+        Port::new(),
+    );
+    assert!(
+        redis
+            .command("CONFIG SET requirepass sesame")
+            .await
+            .contains("OK")
+    );
+    let address = |port: &Value| {
+        format!(
+            "0.0.0.0:{}",
+            named(&container["ports"], port)["containerPort"]
+        )
+    };
+    let [startup, readiness, liveness] = ["startupProbe", "readinessProbe", "livenessProbe"]
+        .map(|probe| &container[probe]["httpGet"]);
     assert!(startup["port"] == readiness["port"] && liveness["port"] == readiness["port"]);
     let changes = [
         ("127.0.0.1:8080", &*origin.addr().to_string()),
         ("redis://redis:6379", &redis.blocking().url()),
-        (&address(&service["spec"]["ports"][0]["targetPort"]), &http.addr().to_string()),
+        (
+            &address(&service["spec"]["ports"][0]["targetPort"]),
+            &http.addr().to_string(),
+        ),
         (&address(&readiness["port"]), &admin.addr().to_string()),
     ];
     std::fs::write(&file, replaced(text, &changes)).unwrap();
-    let words = container["command"].as_array().unwrap()[1..].iter().map(|word| word.as_str().unwrap());
+    let words = container["command"].as_array().unwrap()[1..]
+        .iter()
+        .map(|word| word.as_str().unwrap());
     let mut start = command(folder.path(), &[]);
-    start.args(
-        words.map(|word| word.replace(mount["mountPath"].as_str().unwrap(), folder.path().to_str().unwrap())),
-    );
+    start.args(words.map(|word| {
+        word.replace(
+            mount["mountPath"].as_str().unwrap(),
+            folder.path().to_str().unwrap(),
+        )
+    }));
     start.env(container["env"][1]["name"].as_str().unwrap(), "sesame");
     let mut sidecar = Run::start(start, folder.path()).await;
 
     let probe = async |probe: &Value| {
         let request = Request::get(probe["path"].as_str().unwrap());
-        send_once(admin.addr(), Protocol::Http1, &request).await.unwrap().status
+        send_once(admin.addr(), Protocol::Http1, &request)
+            .await
+            .unwrap()
+            .status
     };
-    assert_eq!([probe(startup).await, probe(readiness).await, probe(liveness).await], [200; 3]);
-    let payment = || Request::post("/api/payments").account("alice").key(unique_key());
+    assert_eq!(
+        [
+            probe(startup).await,
+            probe(readiness).await,
+            probe(liveness).await
+        ],
+        [200; 3]
+    );
+    let payment = || {
+        Request::post("/api/payments")
+            .account("alice")
+            .key(unique_key())
+    };
     let request = payment();
-    let first = send_once(http.addr(), Protocol::Http1, &request).await.unwrap();
-    assert!(send_once(http.addr(), Protocol::Http1, &request).await.unwrap().replays(&first));
+    let first = send_once(http.addr(), Protocol::Http1, &request)
+        .await
+        .unwrap();
+    assert!(
+        send_once(http.addr(), Protocol::Http1, &request)
+            .await
+            .unwrap()
+            .replays(&first)
+    );
     assert_eq!(origin.requests().len(), 1);
 
     let held = Held::begin(&origin, http.addr(), &payment()).await;
     let drain = sidecar.begin_stop().await;
     assert_eq!([probe(readiness).await, probe(liveness).await], [503, 200]);
-    let pause = container["lifecycle"]["preStop"]["sleep"]["seconds"].as_u64().unwrap();
-    assert!(pod["terminationGracePeriodSeconds"].as_u64().unwrap() > pause + drain + ENVOY_END, "{drain}");
+    let pause = container["lifecycle"]["preStop"]["sleep"]["seconds"]
+        .as_u64()
+        .unwrap();
+    assert!(
+        pod["terminationGracePeriodSeconds"].as_u64().unwrap() > pause + drain + ENVOY_END,
+        "{drain}"
+    );
     held.finish().await;
     assert_eq!(sidecar.exit_code().await, Some(0));
 }
 
 fn named<'a>(list: &'a Value, name: &Value) -> &'a Value {
-    list.as_array().unwrap().iter().find(|item| item["name"] == *name).unwrap_or_else(|| panic!("no {name}"))
+    list.as_array()
+        .unwrap()
+        .iter()
+        .find(|item| item["name"] == *name)
+        .unwrap_or_else(|| panic!("no {name}"))
 }

@@ -24,20 +24,44 @@ pub struct Site<'a> {
 impl<'a> Site<'a> {
     /// `options` are those of `init`.
     pub async fn start(application: &'a Application, options: &[&str]) -> Self {
-        let (folder, port, tls) = (tempfile::tempdir().unwrap(), Port::new(), Tls::new("IP:127.0.0.1"));
-        let (upstream, listen) = (format!("http://{}", application.addr()), port.addr().to_string());
-        let init = ["init", "--upstream", &upstream, "--listen", &listen, "--path", "/api/"];
+        let (folder, port, tls) = (
+            tempfile::tempdir().unwrap(),
+            Port::new(),
+            Tls::new("IP:127.0.0.1"),
+        );
+        let (upstream, listen) = (
+            format!("http://{}", application.addr()),
+            port.addr().to_string(),
+        );
+        let init = [
+            "init",
+            "--upstream",
+            &upstream,
+            "--listen",
+            &listen,
+            "--path",
+            "/api/",
+        ];
         run(command(folder.path(), &init).args(options));
         let running = Run::start(command(folder.path(), &["run"]), folder.path()).await;
         let nginx = Nginx::shipped(&tls, port.addr()).await;
         // Another test may have installed it.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let client = Client::builder()
-            .tls_certs_only([Certificate::from_pem(&std::fs::read(tls.certificate()).unwrap()).unwrap()])
+            .tls_certs_only([
+                Certificate::from_pem(&std::fs::read(tls.certificate()).unwrap()).unwrap(),
+            ])
             .redirect(reqwest::redirect::Policy::none())
             .no_proxy()
             .timeout(PATIENCE);
-        Self { application, nginx, client: client.build().unwrap(), _run: running, port, folder }
+        Self {
+            application,
+            nginx,
+            client: client.build().unwrap(),
+            _run: running,
+            port,
+            folder,
+        }
     }
 
     pub fn get(&self, path: &str) -> RequestBuilder {
@@ -66,7 +90,11 @@ impl Answer {
     pub async fn to(request: RequestBuilder) -> Self {
         let response = request.send().await.unwrap();
         let (status, headers) = (response.status().as_u16(), response.headers().clone());
-        Self { status, headers, text: response.text().await.unwrap() }
+        Self {
+            status,
+            headers,
+            text: response.text().await.unwrap(),
+        }
     }
 
     #[track_caller]
@@ -81,8 +109,16 @@ impl Answer {
 
     /// The value of a cookie that it sets.
     pub fn cookie(&self, name: &str) -> String {
-        let mut lines = self.headers.get_all("set-cookie").iter().map(|line| line.to_str().unwrap());
+        let mut lines = self
+            .headers
+            .get_all("set-cookie")
+            .iter()
+            .map(|line| line.to_str().unwrap());
         let rest = lines.find_map(|line| line.strip_prefix(name)?.strip_prefix('='));
-        rest.unwrap_or_else(|| panic!("no {name}: {self:#?}")).split(';').next().unwrap().to_owned()
+        rest.unwrap_or_else(|| panic!("no {name}: {self:#?}"))
+            .split(';')
+            .next()
+            .unwrap()
+            .to_owned()
     }
 }

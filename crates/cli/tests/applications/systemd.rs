@@ -16,72 +16,140 @@ fn the_unit_is_valid_and_hardened() {
     let analyze = |arguments: &[&str], text: &str| {
         let file = folder.path().join("idempotency.service");
         std::fs::write(&file, text).unwrap();
-        let output =
-            Command::new("systemd-analyze").args(arguments).arg(&file).output().expect("systemd-analyze");
-        (output.status.success(), String::from_utf8(output.stderr).unwrap())
+        let output = Command::new("systemd-analyze")
+            .args(arguments)
+            .arg(&file)
+            .output()
+            .expect("systemd-analyze");
+        (
+            output.status.success(),
+            String::from_utf8(output.stderr).unwrap(),
+        )
     };
     let verify = ["verify", "--man=no"];
     assert_eq!(analyze(&verify, &unit), (true, String::new()));
-    assert!(analyze(&verify, &replaced(&unit, &[("KillMode", "KillMood")])).1.contains("KillMood"));
+    assert!(
+        analyze(&verify, &replaced(&unit, &[("KillMode", "KillMood")]))
+            .1
+            .contains("KillMood")
+    );
     // An exposure of at most 2 on a scale up to 10.
     let security = ["security", "--offline=true", "--threshold=20"];
     assert_eq!(analyze(&security, &unit), (true, String::new()));
-    assert!(!analyze(&security, &replaced(&unit, &[("DynamicUser=yes", ""), ("SystemCallFilter", "#")])).0);
+    assert!(
+        !analyze(
+            &security,
+            &replaced(&unit, &[("DynamicUser=yes", ""), ("SystemCallFilter", "#")])
+        )
+        .0
+    );
     assert_eq!(values(&unit, "MemoryDenyWriteExecute"), ["no"]);
     // At a reboot, it must stop before them.
-    let after: Vec<_> = values(&unit, "After").into_iter().flat_map(|line| line.split(' ')).collect();
-    for earlier in ["postgresql.service", "redis-server.service", "your-service.service"] {
+    let after: Vec<_> = values(&unit, "After")
+        .into_iter()
+        .flat_map(|line| line.split(' '))
+        .collect();
+    for earlier in [
+        "postgresql.service",
+        "redis-server.service",
+        "your-service.service",
+    ] {
         assert!(after.contains(&earlier), "{after:?}");
     }
 }
 
 #[tokio::test]
 async fn the_units_command_serves_and_its_stop_loses_no_result() {
-    let (origin, port, folder) = (Origin::start().await, Port::new(), tempfile::tempdir().unwrap());
+    let (origin, port, folder) = (
+        Origin::start().await,
+        Port::new(),
+        tempfile::tempdir().unwrap(),
+    );
     let root = folder.path();
     let unit = install(root);
     let (upstream, listen) = (format!("http://{}", origin.addr()), port.addr().to_string());
-    let store = unit.split_once("--store ").unwrap().1.lines().next().unwrap();
+    let store = unit
+        .split_once("--store ")
+        .unwrap()
+        .1
+        .lines()
+        .next()
+        .unwrap();
     // The service may write nowhere else.
-    assert!(Path::new(store).starts_with(root.join("state").join(values(&unit, "StateDirectory")[0])));
-    run(command(&root.join("etc"), &["init", "--upstream", &upstream, "--listen", &listen])
-        .args(["--store", store]));
+    assert!(
+        Path::new(store).starts_with(root.join("state").join(values(&unit, "StateDirectory")[0]))
+    );
+    run(command(
+        &root.join("etc"),
+        &["init", "--upstream", &upstream, "--listen", &listen],
+    )
+    .args(["--store", store]));
 
     let mut service = Run::start(exec_start(&unit), root).await;
-    let files = || std::fs::read_dir(root.join("run/idempotency")).unwrap().count();
+    let files = || {
+        std::fs::read_dir(root.join("run/idempotency"))
+            .unwrap()
+            .count()
+    };
     assert_eq!(files(), 1);
     let request = Request::payment(unique_key());
     let held = Held::begin(&origin, port.addr(), &request).await;
     assert_eq!(values(&unit, "KillMode"), ["mixed"]);
     let drain = service.begin_stop().await;
-    assert!(values(&unit, "TimeoutStopSec")[0].parse::<u64>().unwrap() > drain + ENVOY_END, "{drain}");
+    assert!(
+        values(&unit, "TimeoutStopSec")[0].parse::<u64>().unwrap() > drain + ENVOY_END,
+        "{drain}"
+    );
     let first = held.finish().await;
     assert_eq!((service.exit_code().await, files()), (Some(0), 0));
 
     std::fs::remove_file(root.join("run.log")).unwrap();
     let _restarted = Run::start(exec_start(&unit), root).await;
-    assert!(send_once(port.addr(), Protocol::Http1, &request).await.unwrap().replays(&first));
+    assert!(
+        send_once(port.addr(), Protocol::Http1, &request)
+            .await
+            .unwrap()
+            .replays(&first)
+    );
     assert_eq!(origin.requests().len(), 1);
 }
 
 fn unit() -> String {
-    replaced(&shipped("idempotency.service"), &[("/usr/local/bin/idempotency", BINARY)])
+    replaced(
+        &shipped("idempotency.service"),
+        &[("/usr/local/bin/idempotency", BINARY)],
+    )
 }
 
 fn values<'a>(unit: &'a str, key: &str) -> Vec<&'a str> {
-    unit.lines().filter_map(|line| line.strip_prefix(key)?.strip_prefix('=')).collect()
+    unit.lines()
+        .filter_map(|line| line.strip_prefix(key)?.strip_prefix('='))
+        .collect()
 }
 
 /// Makes the unit's folders below `root`, with Envoy where a download leaves it. Returns the unit with those paths.
 fn install(root: &Path) -> String {
-    let [etc, state, runtime] = ["etc", "state", "run"].map(|name| format!("{}/{name}", root.display()));
+    let [etc, state, runtime] =
+        ["etc", "state", "run"].map(|name| format!("{}/{name}", root.display()));
     let unit = replaced(
         &unit(),
-        &[("/var/lib", &state), ("%S", &state), ("%t", &runtime), ("/etc/idempotency", &etc)],
+        &[
+            ("/var/lib", &state),
+            ("%S", &state),
+            ("%t", &runtime),
+            ("/etc/idempotency", &etc),
+        ],
     );
     let version = include_str!("../../../../.envoy-version").trim();
-    let download = format!("{state}/{}/envoy-{version}", values(&unit, "StateDirectory")[0]);
-    for folder in [&etc, &download, &format!("{runtime}/{}", values(&unit, "RuntimeDirectory")[0])] {
+    let download = format!(
+        "{state}/{}/envoy-{version}",
+        values(&unit, "StateDirectory")[0]
+    );
+    for folder in [
+        &etc,
+        &download,
+        &format!("{runtime}/{}", values(&unit, "RuntimeDirectory")[0]),
+    ] {
         std::fs::create_dir_all(folder).unwrap();
     }
     std::os::unix::fs::symlink(binary(), format!("{download}/envoy")).unwrap();
@@ -92,7 +160,11 @@ fn exec_start(unit: &str) -> Command {
     let words = shlex::split(values(unit, "ExecStart")[0]).unwrap();
     let mut command = Command::new(&words[0]);
     command.args(&words[1..]).current_dir("/").env_clear();
-    command.envs(values(unit, "Environment").iter().map(|pair| pair.split_once('=').unwrap()));
+    command.envs(
+        values(unit, "Environment")
+            .iter()
+            .map(|pair| pair.split_once('=').unwrap()),
+    );
     // If `run` overlooks that Envoy, it must fail and not download one.
     command.env("PIP_INDEX_URL", "no URL");
     command

@@ -60,9 +60,17 @@ pages! {
 #[test]
 fn each_guide_and_each_page_with_marks_is_followed() {
     let contents = read("docs/SUMMARY.md");
-    let part = contents.split("\n# ").find(|part| part.starts_with("Guides")).unwrap();
-    let guides = part.split("](").skip(1).map(|link| format!("docs/{}", link.split_once(')').unwrap().0));
-    let pages = files("docs", "md").into_iter().map(|page| page.display().to_string());
+    let part = contents
+        .split("\n# ")
+        .find(|part| part.starts_with("Guides"))
+        .unwrap();
+    let guides = part
+        .split("](")
+        .skip(1)
+        .map(|link| format!("docs/{}", link.split_once(')').unwrap().0));
+    let pages = files("docs", "md")
+        .into_iter()
+        .map(|page| page.display().to_string());
     for page in guides.chain(pages.filter(|page| !steps::steps(page).is_empty())) {
         assert!(PAGES.contains(&page.as_str()), "{page} is not in the list");
     }

@@ -3,7 +3,9 @@
 /// Returns the first shown line that is missing. A page may leave lines out, and `…` stands for any text.
 pub fn first_missing<'a>(shown: &'a str, printed: &str) -> Option<&'a str> {
     let mut printed = printed.lines().map(words);
-    let mut shown = shown.lines().filter(|line| !matches!(line.trim(), "" | "…"));
+    let mut shown = shown
+        .lines()
+        .filter(|line| !matches!(line.trim(), "" | "…"));
     shown.find(|line| !printed.any(|it| fits(&words(line), &it)))
 }
 
@@ -13,9 +15,14 @@ fn words(line: &str) -> String {
 }
 
 fn fits(pattern: &str, line: &str) -> bool {
-    let Some((head, tail)) = pattern.split_once('…') else { return pattern == line };
-    line.strip_prefix(head)
-        .is_some_and(|rest| (0..=rest.len()).filter_map(|at| rest.get(at..)).any(|end| fits(tail, end)))
+    let Some((head, tail)) = pattern.split_once('…') else {
+        return pattern == line;
+    };
+    line.strip_prefix(head).is_some_and(|rest| {
+        (0..=rest.len())
+            .filter_map(|at| rest.get(at..))
+            .any(|end| fits(tail, end))
+    })
 }
 
 #[test]
@@ -24,5 +31,8 @@ fn a_shown_line_must_be_printed_whole_and_in_its_order() {
     assert_eq!(first_missing("HTTP/1.1 201 …\n…\nruns: 12", printed), None);
     assert_eq!(first_missing("runs: 1", printed), Some("runs: 1"));
     assert_eq!(first_missing("runs: 12\ndate: …", printed), Some("date: …"));
-    assert_eq!(first_missing("runs: 12\nruns: 12", printed), Some("runs: 12"));
+    assert_eq!(
+        first_missing("runs: 12\nruns: 12", printed),
+        Some("runs: 12")
+    );
 }

@@ -12,7 +12,9 @@ pub struct Ports {
 
 impl Ports {
     pub fn reserve(&mut self, shown: u16) {
-        self.real.entry(shown).or_insert_with(|| self.reserved.push_mut(Port::new()).number());
+        self.real
+            .entry(shown)
+            .or_insert_with(|| self.reserved.push_mut(Port::new()).number());
     }
 
     /// For a server that has its port already.
@@ -26,9 +28,13 @@ impl Ports {
 
     /// Replaces each word that is one of the ports.
     pub fn replace(&self, text: &str) -> String {
-        let words = text.as_bytes().chunk_by(|a, b| a.is_ascii_alphanumeric() == b.is_ascii_alphanumeric());
+        let words = text
+            .as_bytes()
+            .chunk_by(|a, b| a.is_ascii_alphanumeric() == b.is_ascii_alphanumeric());
         let real = |word: &str| Some(self.real.get(&word.parse().ok()?)?.to_string());
         let words = words.map(|word| std::str::from_utf8(word).unwrap());
-        words.map(|word| real(word).unwrap_or_else(|| word.to_owned())).collect()
+        words
+            .map(|word| real(word).unwrap_or_else(|| word.to_owned()))
+            .collect()
     }
 }

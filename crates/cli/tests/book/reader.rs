@@ -52,7 +52,12 @@ struct Reader {
 
 pub async fn follow(page: &str) {
     let steps = steps(page);
-    assert!(steps.iter().any(|(_, step)| matches!(step, Step::Prints(_))), "{page} checks no result");
+    assert!(
+        steps
+            .iter()
+            .any(|(_, step)| matches!(step, Step::Prints(_))),
+        "{page} checks no result"
+    );
     let mut reader = Reader::new();
     for (_, step) in &steps {
         reader.prepare(step).await;
@@ -61,7 +66,11 @@ pub async fn follow(page: &str) {
     for (line, step) in &steps {
         println!("{page}:{line}");
         if let Err(why) = reader.take(step) {
-            let screens: String = reader.servers.iter().map(|(_, terminal)| terminal.screen()).collect();
+            let screens: String = reader
+                .servers
+                .iter()
+                .map(|(_, terminal)| terminal.screen())
+                .collect();
             panic!("{page}:{line}: {why}\nThe servers have printed:\n{screens}");
         }
     }
@@ -76,7 +85,16 @@ impl Reader {
         let folder = home.path().join("empty");
         fs::create_dir(&folder).unwrap();
         let (servers, printed, tools) = Default::default();
-        Self { servers, printed, ports, tools, needs_service: false, folder, postgres: None, home }
+        Self {
+            servers,
+            printed,
+            ports,
+            tools,
+            needs_service: false,
+            folder,
+            postgres: None,
+            home,
+        }
     }
 
     async fn prepare(&mut self, step: &Step) {
@@ -94,7 +112,10 @@ impl Reader {
                 self.ports.reserve(SERVICE);
                 self.needs_service = true;
             } else if name == "postgres" {
-                self.ports.insert(POSTGRES, self.postgres.insert(Postgres::start()).addr().port());
+                self.ports.insert(
+                    POSTGRES,
+                    self.postgres.insert(Postgres::start()).addr().port(),
+                );
             } else {
                 self.tools.push(installed(name).await);
             }
@@ -102,14 +123,23 @@ impl Reader {
     }
 
     fn install(&mut self) {
-        COPIED.iter().for_each(|folder| self.copy(Path::new(folder)));
+        COPIED
+            .iter()
+            .for_each(|folder| self.copy(Path::new(folder)));
         let programs = self.home.path().join("bin");
         self.save(&programs.join("idempotency"), COMMAND);
         fs::set_permissions(programs.join("idempotency"), Permissions::from_mode(0o755)).unwrap();
         symlink(binary(), programs.join("envoy")).unwrap();
         if self.needs_service {
-            let script = format!("python3 {}/examples/service.py", self.clone_root().display());
-            self.take(&Step::Start { ports: vec![SERVICE], script }).unwrap();
+            let script = format!(
+                "python3 {}/examples/service.py",
+                self.clone_root().display()
+            );
+            self.take(&Step::Start {
+                ports: vec![SERVICE],
+                script,
+            })
+            .unwrap();
         }
     }
 
@@ -133,7 +163,9 @@ impl Reader {
             Step::Save { file, text } => self.save(&self.folder.join(file), text),
             Step::Shows { file, text } => {
                 let indented = |depth| -> String {
-                    text.split_inclusive('\n').map(|line| " ".repeat(depth) + line).collect()
+                    text.split_inclusive('\n')
+                        .map(|line| " ".repeat(depth) + line)
+                        .collect()
                 };
                 let content = read(file);
                 if !(0..20).any(|depth| content.contains(&indented(depth))) {
@@ -142,12 +174,20 @@ impl Reader {
             }
             Step::Start { ports, script } => {
                 let mut terminal = self.terminal(script);
-                ports.iter().try_for_each(|port| terminal.wait_until_it_serves(self.ports.real(*port)))?;
+                ports
+                    .iter()
+                    .try_for_each(|port| terminal.wait_until_it_serves(self.ports.real(*port)))?;
                 self.servers.push((ports.clone(), terminal));
             }
             Step::Stop { port } => {
-                let index = self.servers.iter().position(|(ports, _)| ports.contains(port));
-                self.servers.remove(index.ok_or("nothing serves this port")?).1.press_ctrl_c();
+                let index = self
+                    .servers
+                    .iter()
+                    .position(|(ports, _)| ports.contains(port));
+                self.servers
+                    .remove(index.ok_or("nothing serves this port")?)
+                    .1
+                    .press_ctrl_c();
             }
             Step::Run { status, script } => {
                 let mut terminal = self.terminal(&[SESSION, script].concat());
@@ -169,17 +209,46 @@ impl Reader {
 
     fn terminal(&self, script: &str) -> Terminal {
         let (home, tools) = (self.home.path(), self.tools.join(":"));
-        let programs: String = self.tools.iter().flat_map(|tool| [tool, ":", tool, "/bin:"]).collect();
-        let path = format!("{}/bin:{programs}{}:/usr/sbin", home.display(), std::env::var("PATH").unwrap());
+        let programs: String = self
+            .tools
+            .iter()
+            .flat_map(|tool| [tool, ":", tool, "/bin:"])
+            .collect();
+        let path = format!(
+            "{}/bin:{programs}{}:/usr/sbin",
+            home.display(),
+            std::env::var("PATH").unwrap()
+        );
         // A test that runs in the background inherits that Ctrl-C is ignored.
         let mut shell = Command::new("env");
-        shell.args(["--default-signal=INT", "bash", "-e", "-c", &self.ports.replace(script)]);
-        shell.current_dir(&self.folder).env("TMPDIR", home).env("SESSION", home.join("session"));
-        shell.env("PATH", path).env("PYTHONPATH", &tools).env("NODE_PATH", &tools);
-        shell.env("REAL_COMMAND", env!("CARGO_BIN_EXE_idempotency")).env("ENVOY_PATH", binary());
-        shell.env("CHART", self.clone_root().join("deploy/helm/envoy-idempotency"));
-        shell.env("no_proxy", "127.0.0.1,localhost").env("PYTHONUNBUFFERED", "1");
-        shell.env_remove("IDEMPOTENCY_STORE_URL").env_remove("IDEMPOTENCY_REDIS_URL");
+        shell.args([
+            "--default-signal=INT",
+            "bash",
+            "-e",
+            "-c",
+            &self.ports.replace(script),
+        ]);
+        shell
+            .current_dir(&self.folder)
+            .env("TMPDIR", home)
+            .env("SESSION", home.join("session"));
+        shell
+            .env("PATH", path)
+            .env("PYTHONPATH", &tools)
+            .env("NODE_PATH", &tools);
+        shell
+            .env("REAL_COMMAND", env!("CARGO_BIN_EXE_idempotency"))
+            .env("ENVOY_PATH", binary());
+        shell.env(
+            "CHART",
+            self.clone_root().join("deploy/helm/envoy-idempotency"),
+        );
+        shell
+            .env("no_proxy", "127.0.0.1,localhost")
+            .env("PYTHONUNBUFFERED", "1");
+        shell
+            .env_remove("IDEMPOTENCY_STORE_URL")
+            .env_remove("IDEMPOTENCY_REDIS_URL");
         Terminal::open(shell)
     }
 

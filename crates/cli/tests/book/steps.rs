@@ -53,16 +53,35 @@ fn parse(mark: &str, rest: &[&str]) -> Option<Step> {
     let words: Vec<&str> = mark.strip_suffix("-->")?.split_whitespace().collect();
     Some(match words[..] {
         ["in", folder] => Step::In(folder.to_owned()),
-        ["needs", ref names @ ..] => Step::Needs(names.iter().map(|&name| name.to_owned()).collect()),
-        ["save", file] => Step::Save { file: file.to_owned(), text: block(rest)? },
-        ["shows", file] => Step::Shows { file: file.to_owned(), text: block(rest)? },
+        ["needs", ref names @ ..] => {
+            Step::Needs(names.iter().map(|&name| name.to_owned()).collect())
+        }
+        ["save", file] => Step::Save {
+            file: file.to_owned(),
+            text: block(rest)?,
+        },
+        ["shows", file] => Step::Shows {
+            file: file.to_owned(),
+            text: block(rest)?,
+        },
         ["start", ref ports @ ..] if !ports.is_empty() => Step::Start {
-            ports: ports.iter().map(|port| port.parse().ok()).collect::<Option<_>>()?,
+            ports: ports
+                .iter()
+                .map(|port| port.parse().ok())
+                .collect::<Option<_>>()?,
             script: block(rest)?,
         },
-        ["stop", port] => Step::Stop { port: port.parse().ok()? },
-        ["run"] => Step::Run { status: 0, script: block(rest)? },
-        ["run", "exit", status] => Step::Run { status: status.parse().ok()?, script: block(rest)? },
+        ["stop", port] => Step::Stop {
+            port: port.parse().ok()?,
+        },
+        ["run"] => Step::Run {
+            status: 0,
+            script: block(rest)?,
+        },
+        ["run", "exit", status] => Step::Run {
+            status: status.parse().ok()?,
+            script: block(rest)?,
+        },
         ["prints"] => Step::Prints(block(rest)?),
         _ => return None,
     })
@@ -73,5 +92,8 @@ fn block(lines: &[&str]) -> Option<String> {
     let mut lines = lines.iter().skip_while(|line| line.trim().is_empty());
     let (indentation, _) = lines.next()?.split_once(FENCE)?;
     let code = lines.take_while(|line| line.trim() != FENCE);
-    Some(code.flat_map(|line| [line.strip_prefix(indentation).unwrap_or(line), "\n"]).collect())
+    Some(
+        code.flat_map(|line| [line.strip_prefix(indentation).unwrap_or(line), "\n"])
+            .collect(),
+    )
 }

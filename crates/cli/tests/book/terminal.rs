@@ -17,11 +17,15 @@ pub struct Terminal {
 impl Terminal {
     pub fn open(command: Command) -> Self {
         let log = NamedTempFile::new().unwrap();
-        Self { shell: Process::start(command, log.path()), _log: log }
+        Self {
+            shell: Process::start(command, log.path()),
+            _log: log,
+        }
     }
 
     pub fn wait_until_it_serves(&mut self, port: u16) -> Result<(), String> {
-        self.shell.wait_ready(|| TcpStream::connect(("127.0.0.1", port)).is_ok())
+        self.shell
+            .wait_ready(|| TcpStream::connect(("127.0.0.1", port)).is_ok())
     }
 
     pub fn wait_for_exit(&mut self) -> Option<i32> {

@@ -23,8 +23,17 @@ pub struct Browser {
 
 impl Browser {
     pub async fn start() -> Self {
-        let browser = Self { chromium: Chromium::start().await, clicks: Cell::new(0) };
-        browser.chromium.devtools("Emulation.setFocusEmulationEnabled", json!({"enabled": true})).await;
+        let browser = Self {
+            chromium: Chromium::start().await,
+            clicks: Cell::new(0),
+        };
+        browser
+            .chromium
+            .devtools(
+                "Emulation.setFocusEmulationEnabled",
+                json!({"enabled": true}),
+            )
+            .await;
         browser
     }
 
@@ -38,7 +47,11 @@ impl Browser {
 
     /// Runs the body of a function in the page.
     pub async fn run(&self, script: &str) -> Value {
-        self.chromium.client.execute(script, vec![]).await.unwrap_or_else(|error| panic!("{script}: {error}"))
+        self.chromium
+            .client
+            .execute(script, vec![])
+            .await
+            .unwrap_or_else(|error| panic!("{script}: {error}"))
     }
 
     /// Waits until a page has loaded in which the expression is true.
@@ -46,7 +59,12 @@ impl Browser {
         let script = format!("return document.readyState === 'complete' && Boolean({expression})");
         eventually(expression, async || {
             // A script fails if its page is left meanwhile.
-            let holds = self.chromium.client.execute(&script, vec![]).await.is_ok_and(|holds| holds == true);
+            let holds = self
+                .chromium
+                .client
+                .execute(&script, vec![])
+                .await
+                .is_ok_and(|holds| holds == true);
             if !holds {
                 tokio::time::sleep(BETWEEN_LOOKS).await;
             }
@@ -56,7 +74,8 @@ impl Browser {
     }
 
     pub async fn wait_for(&self, selector: &str) {
-        self.wait_until(&format!("document.querySelector({selector:?})")).await;
+        self.wait_until(&format!("document.querySelector({selector:?})"))
+            .await;
     }
 
     /// Waits until the page has the element, and has stopped filling in.
@@ -68,25 +87,41 @@ impl Browser {
     }
 
     pub async fn count(&self, selector: &str) -> u64 {
-        self.run(&format!("return document.querySelectorAll({selector:?}).length")).await.as_u64().unwrap()
+        self.run(&format!(
+            "return document.querySelectorAll({selector:?}).length"
+        ))
+        .await
+        .as_u64()
+        .unwrap()
     }
 
     /// The visible text of an element, or the value of a field.
     pub async fn text(&self, selector: &str) -> String {
         self.wait_for(selector).await;
-        let script =
-            format!("const it = document.querySelector({selector:?}); return it.value ?? it.innerText");
+        let script = format!(
+            "const it = document.querySelector({selector:?}); return it.value ?? it.innerText"
+        );
         self.run(&script).await.as_str().unwrap().to_owned()
     }
 
     pub async fn assert_shows(&self, selector: &str, expected: &str) {
         let text = self.text(selector).await;
-        assert!(text.contains(expected), "{selector}: expected {expected:?} in {text:?}");
+        assert!(
+            text.contains(expected),
+            "{selector}: expected {expected:?} in {text:?}"
+        );
     }
 
     pub async fn click(&self, selector: &str) {
         self.wait_for(selector).await;
-        self.chromium.client.find(Locator::Css(selector)).await.unwrap().click().await.unwrap();
+        self.chromium
+            .client
+            .find(Locator::Css(selector))
+            .await
+            .unwrap()
+            .click()
+            .await
+            .unwrap();
         self.clicks.set(self.clicks.get() + 1);
     }
 
@@ -98,7 +133,9 @@ impl Browser {
     pub async fn press(&self, keys: &[char]) {
         let down = keys.iter().map(|&value| KeyAction::Down { value });
         let up = keys.iter().rev().map(|&value| KeyAction::Up { value });
-        let actions = down.chain(up).fold(KeyActions::new("keyboard".to_owned()), KeyActions::then);
+        let actions = down
+            .chain(up)
+            .fold(KeyActions::new("keyboard".to_owned()), KeyActions::then);
         self.chromium.client.perform_actions(actions).await.unwrap();
     }
 
@@ -119,7 +156,9 @@ impl Browser {
     pub async fn fill(&self, fields: &[(&str, &str)]) {
         for (selector, text) in fields {
             self.tab_to(selector).await;
-            self.chromium.devtools("Input.insertText", json!({"text": text})).await;
+            self.chromium
+                .devtools("Input.insertText", json!({"text": text}))
+                .await;
         }
     }
 
@@ -153,6 +192,8 @@ impl Browser {
         let log = self.chromium.take_log().await;
         let lines = log.iter().filter(|entry| entry["level"] != "DEBUG");
         let lines = lines.map(|entry| entry["message"].as_str().unwrap().to_owned());
-        lines.filter(|line| !line.contains("the server responded with a status of")).collect()
+        lines
+            .filter(|line| !line.contains("the server responded with a status of"))
+            .collect()
     }
 }

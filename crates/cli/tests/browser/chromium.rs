@@ -49,20 +49,35 @@ struct Group(Process);
 impl Chromium {
     /// The driver is attached to a running browser: one that it had started itself would outlive it.
     pub async fn start() -> Self {
-        for (program, package) in [("chromium", "chromium"), ("chromedriver", "chromium-driver")] {
+        for (program, package) in [
+            ("chromium", "chromium"),
+            ("chromedriver", "chromium-driver"),
+        ] {
             let path = std::env::var_os("PATH").unwrap_or_default();
-            let is_installed = std::env::split_paths(&path).any(|folder| folder.join(program).is_file());
-            assert!(is_installed, "{program} is missing: apt-get install {package}");
+            let is_installed =
+                std::env::split_paths(&path).any(|folder| folder.join(program).is_file());
+            assert!(
+                is_installed,
+                "{program} is missing: apt-get install {package}"
+            );
         }
-        let (home, browser_port, driver_port) = (tempfile::tempdir().unwrap(), Port::new(), Port::new());
+        let (home, browser_port, driver_port) =
+            (tempfile::tempdir().unwrap(), Port::new(), Port::new());
         let serve = async |program: &str, arguments: &[&str], port: &Port| {
             let mut command = Command::new(program);
-            command.args(arguments).env_clear().env("PATH", std::env::var_os("PATH").unwrap());
+            command
+                .args(arguments)
+                .env_clear()
+                .env("PATH", std::env::var_os("PATH").unwrap());
             command.env("HOME", home.path()).env("TMPDIR", home.path());
             // Chromium would otherwise look for the machine's buses.
-            command.env("DBUS_SESSION_BUS_ADDRESS", "disabled:").env("DBUS_SYSTEM_BUS_ADDRESS", "disabled:");
+            command
+                .env("DBUS_SESSION_BUS_ADDRESS", "disabled:")
+                .env("DBUS_SYSTEM_BUS_ADDRESS", "disabled:");
             let log = home.path().join(format!("{program}.log"));
-            Process::serving(command, log, port.addr()).await.unwrap_or_else(|why| panic!("{why}"))
+            Process::serving(command, log, port.addr())
+                .await
+                .unwrap_or_else(|why| panic!("{why}"))
         };
         let debugging = format!("--remote-debugging-port={}", browser_port.number());
         let profile = format!("--user-data-dir={}/profile", home.path().display());
@@ -70,8 +85,12 @@ impl Chromium {
         // The sandbox doesn't start as root.
         arguments.extend(geteuid().is_root().then_some("--no-sandbox"));
         let browser = Group(serve("chromium", &arguments, &browser_port).await);
-        let driver =
-            serve("chromedriver", &[&format!("--port={}", driver_port.number())], &driver_port).await;
+        let driver = serve(
+            "chromedriver",
+            &[&format!("--port={}", driver_port.number())],
+            &driver_port,
+        )
+        .await;
         let capabilities = json!({
             "goog:chromeOptions": {"debuggerAddress": browser_port.addr().to_string()},
             "goog:loggingPrefs": {"browser": "ALL"},
@@ -81,18 +100,32 @@ impl Chromium {
             .connect(&format!("http://{}", driver_port.addr()))
             .await
             .expect("a session of chromedriver");
-        Self { client, _driver: driver, _browser: browser, _home: home }
+        Self {
+            client,
+            _driver: driver,
+            _browser: browser,
+            _home: home,
+        }
     }
 
     /// Calls a method of the DevTools protocol in the current tab.
     pub async fn devtools(&self, method: &str, parameters: Value) -> Value {
-        let call = Extension("goog/cdp/execute", json!({"cmd": method, "params": parameters}));
-        self.client.issue_cmd(call).await.unwrap_or_else(|error| panic!("{method}: {error}"))
+        let call = Extension(
+            "goog/cdp/execute",
+            json!({"cmd": method, "params": parameters}),
+        );
+        self.client
+            .issue_cmd(call)
+            .await
+            .unwrap_or_else(|error| panic!("{method}: {error}"))
     }
 
     /// The entries of the browser's log since the last call.
     pub async fn take_log(&self) -> Vec<Value> {
-        let entries = self.client.issue_cmd(Extension("se/log", json!({"type": "browser"}))).await;
+        let entries = self
+            .client
+            .issue_cmd(Extension("se/log", json!({"type": "browser"})))
+            .await;
         serde_json::from_value(entries.unwrap()).unwrap()
     }
 }
@@ -100,7 +133,10 @@ impl Chromium {
 impl Drop for Group {
     fn drop(&mut self) {
         // The group has the id of its first process, which `Process` reaps only after this.
-        let _ = kill_process_group(Pid::from_raw(self.0.pid().cast_signed()).unwrap(), Signal::KILL);
+        let _ = kill_process_group(
+            Pid::from_raw(self.0.pid().cast_signed()).unwrap(),
+            Signal::KILL,
+        );
     }
 }
 

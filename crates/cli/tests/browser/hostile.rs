@@ -8,7 +8,8 @@ use crate::looks;
 use crate::shop::{Shop, charge, page, record_page, redis_key};
 
 /// Leaves an attribute and a text area. It has no space, so it is a valid request id, and a line can't break in it.
-const MARKUP: &str = r#""'></textarea><script>ran=1</script><img/src=x/onerror=ran=1><i/id=planted>&lt;"#;
+const MARKUP: &str =
+    r#""'></textarea><script>ran=1</script><img/src=x/onerror=ran=1><i/id=planted>&lt;"#;
 
 /// With one long word.
 pub fn hostile(label: &str, length: usize) -> String {
@@ -25,7 +26,9 @@ async fn hostile_texts_are_shown_as_text_and_fit_a_phone() {
 
     shop.redis.kill();
     browser.open(&page(&console, "/")).await;
-    browser.assert_shows(".notice", "Redis is not available").await;
+    browser
+        .assert_shows(".notice", "Redis is not available")
+        .await;
     looks::check(&browser, "redis-down").await;
     a_planted_script_is_blocked_and_logged(&browser).await;
 }
@@ -34,7 +37,9 @@ async fn signing_in(console: &Console, browser: &Browser) {
     browser.open(&page(console, "/")).await;
     looks::check(browser, "sign-in").await;
     browser.wait_for("input:focus").await;
-    browser.paste(console.url().split_once("token=").unwrap().1).await;
+    browser
+        .paste(console.url().split_once("token=").unwrap().1)
+        .await;
     browser.enter().await;
     browser.wait_for("#survey").await;
     assert_eq!(browser.address().await, page(console, "/"));
@@ -42,19 +47,27 @@ async fn signing_in(console: &Console, browser: &Browser) {
 }
 
 async fn from_a_service(shop: &Shop, console: &Console, browser: &Browser) {
-    let (header, body) =
-        (hostile("header", 300), format!("\n</pre>{}\n\u{202e}reversed", hostile("body", 600)));
-    let reply = Reply::ok(body.clone()).header("content-type", "text/html").header("x-note", &header);
+    let (header, body) = (
+        hostile("header", 300),
+        format!("\n</pre>{}\n\u{202e}reversed", hostile("body", 600)),
+    );
+    let reply = Reply::ok(body.clone())
+        .header("content-type", "text/html")
+        .header("x-note", &header);
     shop.service.respond("/orders/hostile", reply);
     let request = charge("/orders/hostile");
     assert_eq!(shop.send(&request).await.status, 200);
-    browser.open(&record_page(console, &shop.digits_of(&request).await)).await;
+    browser
+        .open(&record_page(console, &shop.digits_of(&request).await))
+        .await;
     assert_eq!(browser.text("#body").await, body);
     assert_inert(browser, "hostile-response", &[&header]).await;
 
     browser.tab_to("#show-forget").await;
     browser.enter().await;
-    browser.fill(&[("#by", "Ada"), ("#note", "a test order")]).await;
+    browser
+        .fill(&[("#by", "Ada"), ("#note", "a test order")])
+        .await;
     browser.click("#forget").await;
     browser.wait_for("#confirm").await;
     looks::check(browser, "forget").await;
@@ -65,13 +78,25 @@ async fn from_a_service(shop: &Shop, console: &Console, browser: &Browser) {
 }
 
 async fn from_a_client_and_an_operator(shop: &Shop, console: &Console, browser: &Browser) {
-    let (id, trace, rule) = (hostile("id", 128), hostile("trace", 128), hostile("rule", 200));
-    let request = new_payment("/payments/declined").1.header("x-request-id", &id);
+    let (id, trace, rule) = (
+        hostile("id", 128),
+        hostile("trace", 128),
+        hostile("rule", 200),
+    );
+    let request = new_payment("/payments/declined")
+        .1
+        .header("x-request-id", &id);
     let failure = shop.fail(request.header("x-b3-traceid", &trace)).await;
     shop.fail(charge("/payments/reset")).await;
     // Only another program can write such a name. The reason is the longest, and so is the age.
-    let widest = [("rule", rule.as_str()), ("reason", "intermediary"), ("created", "1")];
-    shop.redis.blocking().set_fields(&redis_key(&failure.digits), &widest);
+    let widest = [
+        ("rule", rule.as_str()),
+        ("reason", "intermediary"),
+        ("created", "1"),
+    ];
+    shop.redis
+        .blocking()
+        .set_fields(&redis_key(&failure.digits), &widest);
     browser.open(&page(console, "/?again")).await;
     browser.wait_for_final("#unknown a").await;
     assert_inert(browser, "hostile-overview", &[&id, &rule]).await;
@@ -83,15 +108,23 @@ async fn from_a_client_and_an_operator(shop: &Shop, console: &Console, browser: 
 
     browser.click("#matches a").await;
     let (by, note) = (hostile("by", 100), hostile("note", 300));
-    let (header, body) = (format!("x-note: {}", hostile("header", 300)), hostile("body", 600));
+    let (header, body) = (
+        format!("x-note: {}", hostile("header", 300)),
+        hostile("body", 600),
+    );
     browser.fill(&[("#by", &by), ("#note", &note)]).await;
     browser.tab_to("select").await;
     browser.press(&['p']).await;
     let response = [("#status", MARKUP), ("#headers", &header), ("#data", &body)];
     browser.fill(&response).await;
     browser.click("#resolve").await;
-    browser.assert_shows(".notice", "Status: expected a number").await;
-    for (field, entered) in [("#by", by.as_str()), ("#note", &note)].into_iter().chain(response) {
+    browser
+        .assert_shows(".notice", "Status: expected a number")
+        .await;
+    for (field, entered) in [("#by", by.as_str()), ("#note", &note)]
+        .into_iter()
+        .chain(response)
+    {
         assert_eq!(browser.text(field).await, entered);
     }
     assert_inert(browser, "hostile-form", &[&id, &trace, &rule]).await;
@@ -105,14 +138,26 @@ async fn from_a_client_and_an_operator(shop: &Shop, console: &Console, browser: 
     browser.assert_shows(".notice", "Resolved").await;
     assert_inert(browser, "hostile-resolved", &[&by, &note, &header, &body]).await;
     let retry = shop.send(&failure.request).await;
-    assert_eq!((retry.status, retry.text(), shop.executions(&failure.request)), (201, body, 1));
+    assert_eq!(
+        (
+            retry.status,
+            retry.text(),
+            shop.executions(&failure.request)
+        ),
+        (201, body, 1)
+    );
 }
 
 /// Without this, a log that reports nothing would pass all other checks.
 async fn a_planted_script_is_blocked_and_logged(browser: &Browser) {
-    browser.run("document.body.insertAdjacentHTML('beforeend', '<img src=/icon.svg onload=ran=1>')").await;
+    browser
+        .run("document.body.insertAdjacentHTML('beforeend', '<img src=/icon.svg onload=ran=1>')")
+        .await;
     let is_violation = |line: &String| line.contains("Content Security Policy");
-    eventually("a violation in the log", async || browser.complaints().await.iter().any(is_violation)).await;
+    eventually("a violation in the log", async || {
+        browser.complaints().await.iter().any(is_violation)
+    })
+    .await;
     assert_eq!(browser.run("return 'ran' in window").await, false);
 }
 
@@ -122,6 +167,10 @@ pub async fn assert_inert(browser: &Browser, name: &str, texts: &[&str]) {
     for text in texts {
         browser.assert_shows("main", text).await;
     }
-    assert_eq!(browser.count("#planted, img, body script").await, 0, "{name}");
+    assert_eq!(
+        browser.count("#planted, img, body script").await,
+        0,
+        "{name}"
+    );
     assert_eq!(browser.run("return 'ran' in window").await, false, "{name}");
 }

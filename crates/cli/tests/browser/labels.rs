@@ -11,27 +11,49 @@ use crate::shop::{Shop, charge, page};
 async fn an_order_number_finds_its_record_and_several_are_released_at_once() {
     let (shop, browser) = tokio::join!(Shop::start(), Browser::start());
     let console = shop.console(&[]);
-    shop.service.respond("/payments/busy", Reply::status(500).chunk("the ledger is locked"));
+    shop.service.respond(
+        "/payments/busy",
+        Reply::status(500).chunk("the ledger is locked"),
+    );
     let long = hostile("order", 400);
-    let wanted = shop.fail(charge("/payments/busy").header("x-order", "100482")).await;
+    let wanted = shop
+        .fail(charge("/payments/busy").header("x-order", "100482"))
+        .await;
     let resets = [
-        shop.fail(charge("/payments/reset").header("x-order", "A-17\u{202e}81")).await,
-        shop.fail(charge("/orders/reset").header("x-order", &long)).await,
+        shop.fail(charge("/payments/reset").header("x-order", "A-17\u{202e}81"))
+            .await,
+        shop.fail(charge("/orders/reset").header("x-order", &long))
+            .await,
     ];
     browser.open(console.url()).await;
     browser.wait_for_final("#unknown a").await;
-    assert_inert(&browser, "labels-overview", &["A-17\\u{202e}81", &long[..120]]).await;
+    assert_inert(
+        &browser,
+        "labels-overview",
+        &["A-17\\u{202e}81", &long[..120]],
+    )
+    .await;
 
     browser.fill(&[("#q", "100482")]).await;
     browser.enter().await;
-    browser.wait_for_final(&format!("#listed #record-{}", wanted.digits)).await;
+    browser
+        .wait_for_final(&format!("#listed #record-{}", wanted.digits))
+        .await;
     let key = wanted.request.value("idempotency-key").unwrap();
-    let facts = ["500", "/payments/busy", key, "100482", "the ledger is locked"];
+    let facts = [
+        "500",
+        "/payments/busy",
+        key,
+        "100482",
+        "the ledger is locked",
+    ];
     assert_inert(&browser, "labels-search", &facts).await;
     browser.click("#listed a").await;
     browser.wait_for("#request").await;
     assert_inert(&browser, "labels-record", &facts).await;
-    browser.open(&page(&console, &format!("/records/{}", resets[1].digits))).await;
+    browser
+        .open(&page(&console, &format!("/records/{}", resets[1].digits)))
+        .await;
     assert_inert(&browser, "labels-hostile", &[&long]).await;
 
     browser.open(&page(&console, "/")).await;
@@ -41,10 +63,14 @@ async fn an_order_number_finds_its_record_and_several_are_released_at_once() {
     browser.wait_for_final("#listed a").await;
     browser.click("#choose-all").await;
     // The list is replaced, as it is while a pass goes on.
-    browser.run("document.getElementById('matches').append('outdated'); return refresh()").await;
+    browser
+        .run("document.getElementById('matches').append('outdated'); return refresh()")
+        .await;
     assert_eq!(browser.count("input:checked").await, 2);
     browser.click("#release-chosen").await;
-    browser.fill(&[("#by", "Ada"), ("#note", "neither has reached the service")]).await;
+    browser
+        .fill(&[("#by", "Ada"), ("#note", "neither has reached the service")])
+        .await;
     looks::check(&browser, "release-several").await;
     browser.click("#confirm").await;
     browser.wait_for("#released").await;

@@ -42,42 +42,81 @@ struct Text {
 pub async fn check(browser: &Browser, name: &str) {
     let folder = project("target/screenshots");
     std::fs::create_dir_all(&folder).unwrap();
-    for (variant, scheme, width) in
-        [("360", "light", PHONE), ("dark", "dark", DESKTOP), ("light", "light", DESKTOP)]
-    {
-        let (name, page) = (format!("{name}-{variant}"), show(browser, scheme, width).await);
+    for (variant, scheme, width) in [
+        ("360", "light", PHONE),
+        ("dark", "dark", DESKTOP),
+        ("light", "light", DESKTOP),
+    ] {
+        let (name, page) = (
+            format!("{name}-{variant}"),
+            show(browser, scheme, width).await,
+        );
         screenshot(browser, &page, &folder.join(format!("{name}.png")), true).await;
         assert_eq!(page.width, width, "{name} scrolls sideways");
-        assert!(page.outgrown.is_empty() && page.broken.is_empty(), "{name}: {page:?}");
         assert!(
-            if scheme == "dark" { page.brightness < 0.1 } else { page.brightness > 0.8 },
+            page.outgrown.is_empty() && page.broken.is_empty(),
+            "{name}: {page:?}"
+        );
+        assert!(
+            if scheme == "dark" {
+                page.brightness < 0.1
+            } else {
+                page.brightness > 0.8
+            },
             "{name}: {page:?}"
         );
         let Text { text, ratio } = &page.faintest;
-        assert!(page.texts >= 3 && *ratio >= MIN_CONTRAST, "{name}: {text:?} has a contrast of {ratio}");
+        assert!(
+            page.texts >= 3 && *ratio >= MIN_CONTRAST,
+            "{name}: {text:?} has a contrast of {ratio}"
+        );
     }
     assert_eq!(browser.complaints().await, [""; 0], "{name}");
 }
 
 /// Writes the current page to a file of the documents.
 pub async fn publish(browser: &Browser, path: &str) {
-    screenshot(browser, &show(browser, "light", DESKTOP).await, &project(path), false).await;
+    screenshot(
+        browser,
+        &show(browser, "light", DESKTOP).await,
+        &project(path),
+        false,
+    )
+    .await;
 }
 
 async fn show(browser: &Browser, scheme: &str, width: u64) -> Measures {
     let screen = json!({"width": width, "height": 800, "deviceScaleFactor": 1, "mobile": false});
-    browser.chromium.devtools("Emulation.setDeviceMetricsOverride", screen).await;
+    browser
+        .chromium
+        .devtools("Emulation.setDeviceMetricsOverride", screen)
+        .await;
     let media = json!({"features": [{"name": "prefers-color-scheme", "value": scheme}]});
-    browser.chromium.devtools("Emulation.setEmulatedMedia", media).await;
-    serde_json::from_value(browser.run(concat!(include_str!("measure.js"), "return measure();")).await)
-        .unwrap()
+    browser
+        .chromium
+        .devtools("Emulation.setEmulatedMedia", media)
+        .await;
+    serde_json::from_value(
+        browser
+            .run(concat!(include_str!("measure.js"), "return measure();"))
+            .await,
+    )
+    .unwrap()
 }
 
 /// Takes the whole page, and nothing below its end. A quick one is a larger file.
 async fn screenshot(browser: &Browser, page: &Measures, file: &Path, is_quick: bool) {
     let height = page.height.min(MAX_SCREENSHOT_HEIGHT);
     let clip = json!({"x": 0, "y": 0, "width": page.width, "height": height, "scale": 1});
-    let options = json!({"clip": clip, "captureBeyondViewport": true, "optimizeForSpeed": is_quick});
-    let image = browser.chromium.devtools("Page.captureScreenshot", options).await;
-    std::fs::write(file, STANDARD.decode(image["data"].as_str().unwrap()).unwrap()).unwrap();
+    let options =
+        json!({"clip": clip, "captureBeyondViewport": true, "optimizeForSpeed": is_quick});
+    let image = browser
+        .chromium
+        .devtools("Page.captureScreenshot", options)
+        .await;
+    std::fs::write(
+        file,
+        STANDARD.decode(image["data"].as_str().unwrap()).unwrap(),
+    )
+    .unwrap();
 }

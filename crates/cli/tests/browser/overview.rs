@@ -33,16 +33,29 @@ async fn the_overview_fills_in_and_refreshes_and_keeps_the_focus() {
 /// Leaves five failed records and an abandoned one of the last hours, and a request that runs.
 async fn have_incidents(shop: &Shop) -> Running {
     let redis = shop.redis.blocking();
-    let paths = ["payments/slow", "payments/reset", "orders/declined", "payments/slow", "refunds/declined"];
+    let paths = [
+        "payments/slow",
+        "payments/reset",
+        "orders/declined",
+        "payments/slow",
+        "refunds/declined",
+    ];
     let ages_in_seconds = [95, 412, 1_310, 2_875, 8_040, 11_520];
-    for (path, age) in paths.into_iter().chain(["orders/reset"]).zip(ages_in_seconds) {
+    for (path, age) in paths
+        .into_iter()
+        .chain(["orders/reset"])
+        .zip(ages_in_seconds)
+    {
         let key = redis_key(&shop.fail(charge(&format!("/{path}"))).await.digits);
         let created = redis.field(&key, "created").parse::<u64>().unwrap() - age * 1000;
         redis.set_fields(&key, &[("created", &created.to_string())]);
         if path == "orders/reset" {
             redis.set_fields(
                 &key,
-                &[("state", "in_flight"), ("lease_until", &(created + 60_000).to_string())],
+                &[
+                    ("state", "in_flight"),
+                    ("lease_until", &(created + 60_000).to_string()),
+                ],
             );
         }
     }
@@ -56,9 +69,10 @@ async fn the_chart_follows_the_traffic(shop: &Shop, browser: &Browser) {
     browser.wait_for("#running a").await;
     browser.fill(&[("#q", "half typed")]).await;
     browser.tab_to("#running a").await;
-    browser.run("window.chart = document.querySelector('#traffic svg')").await;
-    let refreshed =
-        "window.chart?.isConnected === false && !/: 0\\b/.test(document.querySelector('.legend').innerText)";
+    browser
+        .run("window.chart = document.querySelector('#traffic svg')")
+        .await;
+    let refreshed = "window.chart?.isConnected === false && !/: 0\\b/.test(document.querySelector('.legend').innerText)";
     let is_refreshed = Cell::new(false);
     let wait = async {
         browser.wait_until(refreshed).await;
@@ -67,7 +81,13 @@ async fn the_chart_follows_the_traffic(shop: &Shop, browser: &Browser) {
     tokio::join!(wait, trade(shop, |_| is_refreshed.get()));
     assert!(browser.has_focus("#running a").await);
     assert_eq!(browser.text("#q").await, "half typed");
-    assert_eq!((browser.count("#unknown a").await, browser.count("polyline").await), (6, 3));
+    assert_eq!(
+        (
+            browser.count("#unknown a").await,
+            browser.count("polyline").await
+        ),
+        (6, 3)
+    );
     looks::check(browser, "overview").await;
 
     if std::env::var_os("SCREENSHOTS").is_some_and(|value| value == "1") {
@@ -80,10 +100,15 @@ async fn the_chart_follows_the_traffic(shop: &Shop, browser: &Browser) {
 
     drop(console);
     browser.run("return refresh()").await;
-    browser.assert_shows("#survey [role=alert]", "The console no longer answers").await;
+    browser
+        .assert_shows("#survey [role=alert]", "The console no longer answers")
+        .await;
     browser.open("about:blank").await;
     let complaints = browser.complaints().await;
-    assert!(complaints.iter().all(|line| line.contains("net::ERR_")), "{complaints:?}");
+    assert!(
+        complaints.iter().all(|line| line.contains("net::ERR_")),
+        "{complaints:?}"
+    );
 }
 
 /// Sends purchases in waves, some retries, and a few reused keys. `is_over` gets the seconds so far.
@@ -115,31 +140,49 @@ async fn many_records_fill_in_without_a_reload(shop: &Shop, browser: &Browser) {
     assert_eq!(shop.send(&completed).await.status, 201);
     let failed = shop.fail(charge("/payments/reset")).await.digits;
     for (digits, copies) in [(shop.digits_of(&completed).await, "19999"), (failed, "89")] {
-        shop.redis.ask(&["EVAL", COPY, "1", &redis_key(&digits), copies]).await;
+        shop.redis
+            .ask(&["EVAL", COPY, "1", &redis_key(&digits), copies])
+            .await;
     }
     let rest = Barrier::new();
     let gate = gate(shop.redis.addr(), 1_000_000, &rest);
     let console = shop.console_on(gate.addr, &["--timeout", "2m"]);
     browser.open(console.url()).await;
     browser
-        .wait_until("document.querySelector('progress')?.value > 0 && document.querySelector('#unknown a')")
+        .wait_until(
+            "document.querySelector('progress')?.value > 0 && document.querySelector('#unknown a')",
+        )
         .await;
     browser.assert_shows("#survey", "so far").await;
     browser.tab_to("#unknown a").await;
-    let row = browser.run("window.link = document.activeElement; return window.link.id").await;
+    let row = browser
+        .run("window.link = document.activeElement; return window.link.id")
+        .await;
     looks::check(browser, "filling-in").await;
 
     rest.wait_arrived(1, PATIENCE).await;
     rest.open();
     // On a busy machine, a survey rests long between its steps.
     for percent in (10..100).step_by(10) {
-        browser.wait_until(&format!("(document.querySelector('progress')?.value ?? 100) > {percent}")).await;
+        browser
+            .wait_until(&format!(
+                "(document.querySelector('progress')?.value ?? 100) > {percent}"
+            ))
+            .await;
     }
     browser.wait_for_final("#unknown a").await;
     browser.assert_shows("#survey", "20,090 records").await;
     assert_eq!(browser.count("#unknown a").await, 90);
-    assert_eq!(browser.run("return window.link?.isConnected").await, false, "the same page, with a new list");
-    assert!(browser.has_focus(&format!("#{}", row.as_str().unwrap())).await);
+    assert_eq!(
+        browser.run("return window.link?.isConnected").await,
+        false,
+        "the same page, with a new list"
+    );
+    assert!(
+        browser
+            .has_focus(&format!("#{}", row.as_str().unwrap()))
+            .await
+    );
     assert_eq!(browser.complaints().await, [""; 0]);
 }
 

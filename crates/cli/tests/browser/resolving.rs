@@ -12,19 +12,34 @@ const RECEIPT: &str = "{\n  \"id\": \"pay_7\",\n  \"amount\": 4200\n}";
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn operators_resolve_failed_charges_and_none_runs_twice() {
     let (shop, browser, traces) = tokio::join!(Shop::start(), Browser::start(), Origin::start());
-    let console = shop.console(&["--trace-url", &format!("http://{}/trace/{{trace_id}}", traces.addr())]);
+    let console = shop.console(&[
+        "--trace-url",
+        &format!("http://{}/trace/{{trace_id}}", traces.addr()),
+    ]);
     a_pasted_424_becomes_a_201_within_five_clicks(&shop, &console, &browser).await;
     the_trace_server_gets_no_referrer(&traces, &console, &browser).await;
     the_keyboard_is_enough(&shop, &console, &browser).await;
     the_second_operator_is_told_and_the_first_response_stays(&shop, &console, &browser).await;
-    let names: Vec<_> = console.audit_lines().iter().map(|line| line["by"].clone()).collect();
+    let names: Vec<_> = console
+        .audit_lines()
+        .iter()
+        .map(|line| line["by"].clone())
+        .collect();
     assert_eq!(names, ["Ada", "Kim", "Ada"]);
 }
 
-async fn a_pasted_424_becomes_a_201_within_five_clicks(shop: &Shop, console: &Console, browser: &Browser) {
+async fn a_pasted_424_becomes_a_201_within_five_clicks(
+    shop: &Shop,
+    console: &Console,
+    browser: &Browser,
+) {
     let failure = shop.fail(charge("/payments/reset")).await;
     browser.open(console.url()).await;
-    assert_eq!(browser.address().await, page(console, "/"), "the token has left the address");
+    assert_eq!(
+        browser.address().await,
+        page(console, "/"),
+        "the token has left the address"
+    );
     browser.wait_for("#q:focus").await;
     browser.paste(&failure.refusal).await;
     assert_eq!(browser.text("#q").await, failure.refusal.trim_end());
@@ -41,8 +56,16 @@ async fn a_pasted_424_becomes_a_201_within_five_clicks(shop: &Shop, console: &Co
     // It would send the change again, and the operator would read that it was not made.
     let second_click = "new MouseEvent('click', {detail: 2, bubbles: true, cancelable: true})";
     let click = format!("return document.querySelector('#confirm').dispatchEvent({second_click})");
-    assert_eq!(browser.run(&click).await, false, "a double click counts once");
-    assert_eq!(shop.send(&failure.request).await.status, 424, "a preview changes nothing");
+    assert_eq!(
+        browser.run(&click).await,
+        false,
+        "a double click counts once"
+    );
+    assert_eq!(
+        shop.send(&failure.request).await.status,
+        424,
+        "a preview changes nothing"
+    );
     browser.click("#confirm").await;
     browser.assert_shows(".notice", "Resolved").await;
     assert_resolved(shop, &failure, RECEIPT).await;
@@ -57,13 +80,24 @@ async fn the_trace_server_gets_no_referrer(traces: &Origin, console: &Console, b
     let visit = poll_until(PATIENCE, "the trace is opened", visit).await;
     assert_eq!(visit.header("referer"), None);
     let token = console.url().split_once("token=").unwrap().1;
-    assert!(visit.headers.iter().all(|(_, value)| !String::from_utf8_lossy(value).contains(token)));
+    assert!(
+        visit
+            .headers
+            .iter()
+            .all(|(_, value)| !String::from_utf8_lossy(value).contains(token))
+    );
     let client = &browser.chromium.client;
-    client.switch_to_window(client.window().await.unwrap()).await.unwrap();
+    client
+        .switch_to_window(client.window().await.unwrap())
+        .await
+        .unwrap();
 }
 
 async fn the_keyboard_is_enough(shop: &Shop, console: &Console, browser: &Browser) {
-    let (failure, clicks) = (shop.fail(charge("/payments/declined")).await, browser.clicks());
+    let (failure, clicks) = (
+        shop.fail(charge("/payments/declined")).await,
+        browser.clicks(),
+    );
     browser.open(&page(console, "/")).await;
     browser.wait_for("#q:focus").await;
     browser.paste(&failure.refusal).await;
@@ -89,7 +123,10 @@ async fn the_second_operator_is_told_and_the_first_response_stays(
     console: &Console,
     browser: &Browser,
 ) {
-    let (failure, client) = (shop.fail(charge("/payments/declined")).await, &browser.chromium.client);
+    let (failure, client) = (
+        shop.fail(charge("/payments/declined")).await,
+        &browser.chromium.client,
+    );
     let preview = async |by: &str, body: &str| {
         browser.open(&record_page(console, &failure.digits)).await;
         describe_response(browser, by, body).await;
@@ -98,18 +135,27 @@ async fn the_second_operator_is_told_and_the_first_response_stays(
     };
     preview("Ben", r#"{"id":"pay_8"}"#).await;
     let second = client.window().await.unwrap();
-    client.switch_to_window(client.new_window(true).await.unwrap().handle).await.unwrap();
+    client
+        .switch_to_window(client.new_window(true).await.unwrap().handle)
+        .await
+        .unwrap();
     preview("Ada", RECEIPT).await;
     browser.click("#confirm").await;
     browser.assert_shows(".notice", "Resolved").await;
 
     client.switch_to_window(second).await.unwrap();
     browser.click("#confirm").await;
-    browser.assert_shows(".notice", "The record has changed meanwhile").await;
+    browser
+        .assert_shows(".notice", "The record has changed meanwhile")
+        .await;
     browser.assert_shows(".time-line", "Resolved by Ada").await;
     assert_eq!(browser.text("#body").await, RECEIPT);
     assert_resolved(shop, &failure, RECEIPT).await;
-    assert_eq!(browser.text("#note").await, "", "the reason to resolve is no reason to forget");
+    assert_eq!(
+        browser.text("#note").await,
+        "",
+        "the reason to resolve is no reason to forget"
+    );
     looks::check(browser, "second-operator").await;
 }
 
@@ -117,13 +163,22 @@ async fn describe_response(browser: &Browser, by: &str, body: &str) {
     let why = "INC-4711: the bank has booked it";
     let location = "location: /payments/pay_7";
     browser
-        .fill(&[("#by", by), ("#note", why), ("#status", "201"), ("#headers", location), ("#data", body)])
+        .fill(&[
+            ("#by", by),
+            ("#note", why),
+            ("#status", "201"),
+            ("#headers", location),
+            ("#data", body),
+        ])
         .await;
 }
 
 async fn assert_resolved(shop: &Shop, failure: &Failure, body: &str) {
     let retry = shop.send(&failure.request).await;
-    assert_eq!((retry.status, retry.is_replay(), retry.text().as_str()), (201, true, body));
+    assert_eq!(
+        (retry.status, retry.is_replay(), retry.text().as_str()),
+        (201, true, body)
+    );
     assert_eq!(retry.header("location"), Some("/payments/pay_7"));
     assert_eq!(shop.executions(&failure.request), 1);
 }

@@ -40,16 +40,29 @@ impl Shop {
             routes
                 .push(json!({"match": {"prefix": slow}, "route": {"cluster": "origin", "timeout": "0.2s"}}));
         }
-        routes.push(json!({"match": {"prefix": "/"}, "route": {"cluster": "origin", "timeout": "0s"}}));
+        routes.push(
+            json!({"match": {"prefix": "/"}, "route": {"cluster": "origin", "timeout": "0s"}}),
+        );
         let order = json!({"name": "order", "from": {"header": "x-order"}});
         let labels = json!({"labels": ["method", "path", "key", "caller", "error", order]});
-        let plugin =
-            on_redis(json!({"rules": names.map(|name| rule_for(name, labels.clone()))}), Pace::PATIENT);
+        let plugin = on_redis(
+            json!({"rules": names.map(|name| rule_for(name, labels.clone()))}),
+            Pace::PATIENT,
+        );
         let config = NamedTempFile::with_suffix(".json").unwrap();
         std::fs::write(&config, plugin.to_string()).unwrap();
-        let builder = Envoy::builder().workers(1).plugin(plugin).routes(routes).origin_addr(service.addr());
+        let builder = Envoy::builder()
+            .workers(1)
+            .plugin(plugin)
+            .routes(routes)
+            .origin_addr(service.addr());
         let envoy = linked(builder, redis.addr(), Pace::PATIENT).start().await;
-        Self { envoy, redis, service, config }
+        Self {
+            envoy,
+            redis,
+            service,
+            config,
+        }
     }
 
     pub fn console(&self, arguments: &[&str]) -> Console {
@@ -58,7 +71,12 @@ impl Shop {
 
     pub fn console_on(&self, redis: SocketAddr, arguments: &[&str]) -> Console {
         let mut command = Command::new(env!("CARGO_BIN_EXE_idempotency"));
-        command.env_clear().args(["console", "--redis", &format!("redis://{redis}"), "--config"]);
+        command.env_clear().args([
+            "console",
+            "--redis",
+            &format!("redis://{redis}"),
+            "--config",
+        ]);
         command.arg(self.config.path()).args(arguments);
         Console::start(command)
     }
@@ -72,29 +90,45 @@ impl Shop {
         assert!(self.send(&request).await.status >= 500);
         let (retry, _) = ask_until_decided(&self.envoy, Protocol::Http1, &request).await;
         assert_eq!(retry.kind(), refusal(424, "failed"));
-        Failure { request, refusal: retry.text(), digits: self.digits_in(&retry).await }
+        Failure {
+            request,
+            refusal: retry.text(),
+            digits: self.digits_in(&retry).await,
+        }
     }
 
     /// The digits of a request's record, which the refusal of another request with its key names.
     pub async fn digits_of(&self, request: &Request) -> String {
-        self.digits_in(&self.send(&request.clone().body("another body")).await).await
+        self.digits_in(&self.send(&request.clone().body("another body")).await)
+            .await
     }
 
     /// A refusal has only the first of them.
     async fn digits_in(&self, refusal: &Response) -> String {
         let body = refusal.json();
-        let first = body["instance"].as_str().expect("an instance").rsplit('/').next().unwrap();
-        self.redis.ask(&["KEYS", &format!("{}*", redis_key(first))]).await.replace(record::PREFIX, "")
+        let first = body["instance"]
+            .as_str()
+            .expect("an instance")
+            .rsplit('/')
+            .next()
+            .unwrap();
+        self.redis
+            .ask(&["KEYS", &format!("{}*", redis_key(first))])
+            .await
+            .replace(record::PREFIX, "")
     }
 
     pub fn executions(&self, request: &Request) -> usize {
-        self.service.executions_of(request.value("idempotency-key").unwrap())
+        self.service
+            .executions_of(request.value("idempotency-key").unwrap())
     }
 }
 
 /// A request with a new key.
 pub fn charge(path: &str) -> Request {
-    new_payment(path).1.header("traceparent", format!("00-{TRACE_ID}-00f067aa0ba902b7-01"))
+    new_payment(path)
+        .1
+        .header("traceparent", format!("00-{TRACE_ID}-00f067aa0ba902b7-01"))
 }
 
 /// An address of the console, without the token.

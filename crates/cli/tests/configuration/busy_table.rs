@@ -6,7 +6,8 @@ use serde_json::{Value, json};
 use testkit::merge::value_of;
 use testkit::table::{SHORT_TIMES, Table};
 use testkit::{
-    Envoy, Origin, Protocol, Request, Wasm, all_at_once, move_cluster, send_once, unique_key, unusual,
+    Envoy, Origin, Protocol, Request, Wasm, all_at_once, move_cluster, send_once, unique_key,
+    unusual,
 };
 
 use super::Scratch;
@@ -19,7 +20,10 @@ const PAYERS: usize = 8;
 fn rules() -> String {
     let defaults = "{ scope: [{ header: x-account-id }], execution: detached, execute_timeout: 1m, in_flight: wait, wait_timeout: 30s }";
 
-    format!("defaults: {defaults}\nrules:\n- {}\n- {{ name: all }}\n", SHORT_TIMES.join("\n- "))
+    format!(
+        "defaults: {defaults}\nrules:\n- {}\n- {{ name: all }}\n",
+        SHORT_TIMES.join("\n- ")
+    )
 }
 
 /// Each row of the table meets a route that would retry it.
@@ -41,7 +45,9 @@ fn retrying_routes() -> Value {
 
 async fn assert_table_holds_among_others(proxy: SocketAddr, origin: &Origin) {
     let rows = async {
-        Table::new(&[proxy]).assert_rows_without_a_crash(origin).await;
+        Table::new(&[proxy])
+            .assert_rows_without_a_crash(origin)
+            .await;
         unusual::send_requests(proxy).await;
     };
     let unusual_requests = async {
@@ -63,7 +69,10 @@ async fn assert_table_holds_among_others(proxy: SocketAddr, origin: &Origin) {
 async fn keep_paying(proxy: SocketAddr, origin: Origin, payer: usize) {
     loop {
         let key = unique_key();
-        let request = Request::post("/load").account(format!("payer-{payer}")).key(&key).body("amount=1");
+        let request = Request::post("/load")
+            .account(format!("payer-{payer}"))
+            .key(&key)
+            .body("amount=1");
 
         let first = send_once(proxy, Protocol::Http1, &request).await.unwrap();
         let retry = send_once(proxy, Protocol::Http2, &request).await.unwrap();
@@ -78,7 +87,8 @@ async fn the_table_holds_through_run() {
     let scratch = Scratch::new();
     let config = scratch.put("idempotency.yaml", &rules());
 
-    let running = Running::start(&format!("http://{}", origin.addr()), &["--config", &config]).await;
+    let running =
+        Running::start(&format!("http://{}", origin.addr()), &["--config", &config]).await;
     assert_table_holds_among_others(running.addr, &origin).await;
 }
 
@@ -88,14 +98,22 @@ async fn the_table_holds_in_a_users_file_whose_routes_retry() {
     let mut shop = value_of(SHOP);
     move_cluster(&mut shop, "shop", origin.addr());
     unusual::relax_listener(&mut shop);
-    let manager =
-        &mut shop["static_resources"]["listeners"][0]["filter_chains"][0]["filters"][0]["typed_config"];
+    let manager = &mut shop["static_resources"]["listeners"][0]["filter_chains"][0]["filters"][0]["typed_config"];
     manager["route_config"]["virtual_hosts"][0]["routes"] = retrying_routes();
 
-    let scratch = Scratch::with_files(&[("idempotency.yaml", &rules()), ("envoy.json", &shop.to_string())]);
+    let scratch = Scratch::with_files(&[
+        ("idempotency.yaml", &rules()),
+        ("envoy.json", &shop.to_string()),
+    ]);
     let module = Wasm::Dist.path();
-    let line =
-        ["envoy-snippet", "idempotency.yaml", "--into", "envoy.json", "--module", module.to_str().unwrap()];
+    let line = [
+        "envoy-snippet",
+        "idempotency.yaml",
+        "--into",
+        "envoy.json",
+        "--module",
+        module.to_str().unwrap(),
+    ];
     let protected = value_of(&run_in(scratch.path(), &line).expect(0, "").out);
 
     let envoy = Envoy::shipped(protected).native(false).start().await;

@@ -6,12 +6,25 @@ use super::Scratch;
 use crate::records::command::{Ended, run};
 
 fn explain(more: &[&str]) -> Ended {
-    let headers = ["accept", "authorization", "cookie", "referer", "user-agent", "x-note"];
+    let headers = [
+        "accept",
+        "authorization",
+        "cookie",
+        "referer",
+        "user-agent",
+        "x-note",
+    ];
     let rule = json!({"name": "a", "scope": "shared", "fingerprint": {"headers": headers}});
     let scratch = Scratch::new();
-    let file =
-        scratch.put("plugin.json", &json!({"store": {"shared_data": {}}, "rules": [rule]}).to_string());
-    run(&[&["--json", "explain", &file, "-H", "idempotency-key: k"], more].concat())
+    let file = scratch.put(
+        "plugin.json",
+        &json!({"store": {"shared_data": {}}, "rules": [rule]}).to_string(),
+    );
+    run(&[
+        &["--json", "explain", &file, "-H", "idempotency-key: k"],
+        more,
+    ]
+    .concat())
 }
 
 fn claim(more: &[&str]) -> Value {
@@ -21,26 +34,103 @@ fn claim(more: &[&str]) -> Value {
 #[test]
 fn a_command_is_read_as_bash_and_curl_read_it() {
     for (rest, path, header, body) in [
-        (r#"a.test/p --data-raw $'{"n":"O\'Neil\u0021\r\n\\"}'"#, "/p", None, "{\"n\":\"O'Neil!\r\n\\\"}"),
-        (r"a.test/p -d $'\x41\101\u00e9\xc3\xa9\q' -H $'x-note: \u0021'", "/p", Some("x-note: !"), "AAéé\\q"),
-        ("a.test/p \\\r\n -d 'a\\\nb'\"c\\\nd\" # e", "/p", None, "a\\\nbcd"),
-        (r#"a.test/p -d "\$a \"b\" \c 5$"'$HOME'"#, "/p", None, r#"$a "b" \c 5$$HOME"#),
-        (r#"a.test/p -J --output-dir out -d $"a b""#, "/p", None, "a b"),
-        ("a.test/p --oauth2-bearer t -u a:b -d 1", "/p", Some("authorization: Bearer t"), "1"),
-        ("a.test/p -e 'http://b.test/;auto' -d 1", "/p", Some("referer: http://b.test/"), "1"),
-        ("a.test/p?a=%C3%A9&b=2 -d c=3&d=4", "/p?a=%C3%A9&b=2", None, "c=3&d=4"),
-        (r"'http://a.test:80/p?f\[a\]=\{b\}' -d 1", "/p?f[a]={b}", None, "1"),
-        ("-g 'a.test/p?f={b}' -d 1 --tlsv1.2 --connect-to ::b.test:", "/p?f={b}", None, "1"),
+        (
+            r#"a.test/p --data-raw $'{"n":"O\'Neil\u0021\r\n\\"}'"#,
+            "/p",
+            None,
+            "{\"n\":\"O'Neil!\r\n\\\"}",
+        ),
+        (
+            r"a.test/p -d $'\x41\101\u00e9\xc3\xa9\q' -H $'x-note: \u0021'",
+            "/p",
+            Some("x-note: !"),
+            "AAéé\\q",
+        ),
+        (
+            "a.test/p \\\r\n -d 'a\\\nb'\"c\\\nd\" # e",
+            "/p",
+            None,
+            "a\\\nbcd",
+        ),
+        (
+            r#"a.test/p -d "\$a \"b\" \c 5$"'$HOME'"#,
+            "/p",
+            None,
+            r#"$a "b" \c 5$$HOME"#,
+        ),
+        (
+            r#"a.test/p -J --output-dir out -d $"a b""#,
+            "/p",
+            None,
+            "a b",
+        ),
+        (
+            "a.test/p --oauth2-bearer t -u a:b -d 1",
+            "/p",
+            Some("authorization: Bearer t"),
+            "1",
+        ),
+        (
+            "a.test/p -e 'http://b.test/;auto' -d 1",
+            "/p",
+            Some("referer: http://b.test/"),
+            "1",
+        ),
+        (
+            "a.test/p?a=%C3%A9&b=2 -d c=3&d=4",
+            "/p?a=%C3%A9&b=2",
+            None,
+            "c=3&d=4",
+        ),
+        (
+            r"'http://a.test:80/p?f\[a\]=\{b\}' -d 1",
+            "/p?f[a]={b}",
+            None,
+            "1",
+        ),
+        (
+            "-g 'a.test/p?f={b}' -d 1 --tlsv1.2 --connect-to ::b.test:",
+            "/p?f={b}",
+            None,
+            "1",
+        ),
         ("a.test/x/../p/./q/..?a=/../ -d 1", "/p/?a=/../", None, "1"),
         ("a.test/x/../p --path-as-is -d 1", "/x/../p", None, "1"),
-        ("http://a:b@a.test/p -d 1", "/p", Some("authorization: Basic YTpi"), "1"),
-        ("a.test/p -A one -H 'User-Agent: two' -H 'x-note:' -d 1", "/p", Some("user-agent: two"), "1"),
+        (
+            "http://a:b@a.test/p -d 1",
+            "/p",
+            Some("authorization: Basic YTpi"),
+            "1",
+        ),
+        (
+            "a.test/p -A one -H 'User-Agent: two' -H 'x-note:' -d 1",
+            "/p",
+            Some("user-agent: two"),
+            "1",
+        ),
         ("a.test/p -H 'x-note;' -d 1", "/p", Some("x-note:"), "1"),
-        ("a.test/p --data-urlencode 'a=~* é'", "/p", None, "a=~%2A+%C3%A9"),
+        (
+            "a.test/p --data-urlencode 'a=~* é'",
+            "/p",
+            None,
+            "a=~%2A+%C3%A9",
+        ),
     ] {
-        let mut plain = vec!["--authority=a.test", "--path", path, "--data", body, "-H", "accept: */*"];
+        let mut plain = vec![
+            "--authority=a.test",
+            "--path",
+            path,
+            "--data",
+            body,
+            "-H",
+            "accept: */*",
+        ];
         plain.extend(header.into_iter().flat_map(|line| ["-H", line]));
-        assert_eq!(claim(&["--curl", &format!("curl {rest}")]), claim(&plain), "{rest}");
+        assert_eq!(
+            claim(&["--curl", &format!("curl {rest}")]),
+            claim(&plain),
+            "{rest}"
+        );
     }
     assert_eq!(
         claim(&["--curl", "curl a.test/p -X POST -G -d a=1 --url-query b=2"]),
@@ -51,7 +141,10 @@ fn a_command_is_read_as_bash_and_curl_read_it() {
 #[test]
 fn a_part_that_is_not_read_is_named_without_its_value() {
     for (rest, says) in [
-        (r#"-d 1 -H "authorization: Bearer $TOKEN""#, "after -H: only a shell can expand $TOKEN"),
+        (
+            r#"-d 1 -H "authorization: Bearer $TOKEN""#,
+            "after -H: only a shell can expand $TOKEN",
+        ),
         ("-d 1 -u a:pa$sesame", "after -u: only a shell can expand $"),
         (r#"-d "costs $5""#, "$5"),
         ("-d ${BODY}", "${"),
@@ -84,24 +177,38 @@ fn a_part_that_is_not_read_is_named_without_its_value() {
         let ended = explain(&["--curl", &format!("curl http://a.test/p {rest}")]).expect(2, says);
         assert!(!format!("{ended:?}").contains("sesame"), "{ended:?}");
     }
-    for (url, says) in [("{a,b}", "several URLs"), ("[1-3]", "several URLs"), ("é", "outside ASCII")] {
+    for (url, says) in [
+        ("{a,b}", "several URLs"),
+        ("[1-3]", "several URLs"),
+        ("é", "outside ASCII"),
+    ] {
         explain(&["--curl", &format!("curl 'http://a.test/{url}' -d 1")]).expect(2, says);
     }
 }
 
 #[test]
 fn a_variable_in_a_header_that_no_rule_reads_gets_a_warning() {
-    let with = ["--curl", r#"curl a.test/p -d 1 -H "x-token: Bearer $TOKEN""#];
-    explain(&with).expect(0, "the header x-token has something that only a shell can expand");
+    let with = [
+        "--curl",
+        r#"curl a.test/p -d 1 -H "x-token: Bearer $TOKEN""#,
+    ];
+    explain(&with).expect(
+        0,
+        "the header x-token has something that only a shell can expand",
+    );
     assert_eq!(claim(&with), claim(&["--curl", "curl a.test/p -d 1"]));
     explain(&["--curl", r#"curl a.test/p -d 1 -H "content-type: $TYPE""#]).expect(2, "$TYPE");
 }
 
 #[test]
 fn a_saved_request_without_the_text_of_its_body_needs_another() {
-    let request = json!({"method": "POST", "url": "http://a.test/", "postData": {"params": [{"name": "a"}]}});
+    let request =
+        json!({"method": "POST", "url": "http://a.test/", "postData": {"params": [{"name": "a"}]}});
     let scratch = Scratch::new();
     let har = scratch.put("saved.har", &json!({"request": request}).to_string());
     explain(&["--har", &har]).expect(2, "--body FILE");
-    assert_eq!(claim(&["--har", &har, "--data=a"]), claim(&["--path=/", "--authority=a.test", "--data=a"]));
+    assert_eq!(
+        claim(&["--har", &har, "--data=a"]),
+        claim(&["--path=/", "--authority=a.test", "--data=a"])
+    );
 }

@@ -18,17 +18,35 @@ fn plugin() -> Value {
 fn whole(host: &str) -> Value {
     let scratch = Scratch::new();
     let file = scratch.put("plugin.json", &plugin().to_string());
-    value_of(&run(&["envoy-snippet", &file, "--whole", "--host", host]).expect(0, "").out)
+    value_of(
+        &run(&["envoy-snippet", &file, "--whole", "--host", host])
+            .expect(0, "")
+            .out,
+    )
 }
 
 /// The severity and code of each finding.
 fn findings(documents: &[&Value]) -> Vec<String> {
     let scratch = Scratch::new();
-    let text: Vec<_> = documents.iter().map(|document| format!("{document:#}")).collect();
-    let checked = run(&["--json", "validate", &scratch.put("envoy.yaml", &text.join("\n---\n"))]).json();
+    let text: Vec<_> = documents
+        .iter()
+        .map(|document| format!("{document:#}"))
+        .collect();
+    let checked = run(&[
+        "--json",
+        "validate",
+        &scratch.put("envoy.yaml", &text.join("\n---\n")),
+    ])
+    .json();
     let findings = checked["files"][0]["findings"].as_array().unwrap().iter();
     findings
-        .map(|it| format!("{} {}", it["severity"].as_str().unwrap(), it["code"].as_str().unwrap()))
+        .map(|it| {
+            format!(
+                "{} {}",
+                it["severity"].as_str().unwrap(),
+                it["code"].as_str().unwrap()
+            )
+        })
         .collect()
 }
 
@@ -38,15 +56,20 @@ fn patched(mut file: Value, pointer: &str, patch: &Value) -> Value {
 }
 
 fn http_filter(kind: &str, settings: &Value) -> Value {
-    let filter =
-        json!({"name": kind, "typed_config": {"@type": format!("type.googleapis.com/envoy.v3.{kind}")}});
+    let filter = json!({"name": kind, "typed_config": {"@type": format!("type.googleapis.com/envoy.v3.{kind}")}});
     patched(filter, "/typed_config", settings)
 }
 
 #[test]
 fn the_snippet_has_no_execution_listener_and_only_the_native_module_leaves_a_warning() {
     let (wasm, native) = (whole("wasm"), whole("native"));
-    assert_eq!(wasm["static_resources"]["listeners"].as_array().unwrap().len(), 1);
+    assert_eq!(
+        wasm["static_resources"]["listeners"]
+            .as_array()
+            .unwrap()
+            .len(),
+        1
+    );
     assert_eq!(findings(&[&wasm]), [""; 0]);
     assert_eq!(findings(&[&native]), ["warning direct-caller"]);
     assert_eq!(findings(&[&plugin()]), ["warning direct-unchecked"]);
@@ -71,27 +94,91 @@ fn what_a_direct_execution_skips_or_a_client_could_steer_is_an_error() {
     };
     for (pointer, patch, code) in [
         (&*action, json!({"prefix_rewrite": "/v2/"}), "direct-skips"),
-        (&action, json!({"hostRewriteLiteral": "inner"}), "direct-skips"),
+        (
+            &action,
+            json!({"hostRewriteLiteral": "inner"}),
+            "direct-skips",
+        ),
         (&action, json!({"auto_host_rewrite": true}), "direct-skips"),
-        (&action, json!({"internal_redirect_policy": {}}), "direct-skips"),
-        (&action, weighted(json!({"request_headers_to_add": added})), "direct-skips"),
-        (&action, weighted(json!({"host_rewrite_literal": "inner"})), "direct-skips"),
-        (&route, json!({"request_headers_to_remove": ["x-admin"]}), "direct-skips"),
-        (&host, json!({"request_headers_to_add": added}), "direct-skips"),
-        (&table, json!({"response_headers_to_remove": ["x-debug"]}), "direct-skips"),
-        (&action, json!({"cluster_header": "x-cluster"}), "direct-target"),
-        (&action, weighted(json!({"cluster_header": "x-cluster"})), "direct-target"),
-        (&action, json!({"weighted_clusters": {"header_name": "x-dice"}}), "direct-target"),
+        (
+            &action,
+            json!({"internal_redirect_policy": {}}),
+            "direct-skips",
+        ),
+        (
+            &action,
+            weighted(json!({"request_headers_to_add": added})),
+            "direct-skips",
+        ),
+        (
+            &action,
+            weighted(json!({"host_rewrite_literal": "inner"})),
+            "direct-skips",
+        ),
+        (
+            &route,
+            json!({"request_headers_to_remove": ["x-admin"]}),
+            "direct-skips",
+        ),
+        (
+            &host,
+            json!({"request_headers_to_add": added}),
+            "direct-skips",
+        ),
+        (
+            &table,
+            json!({"response_headers_to_remove": ["x-debug"]}),
+            "direct-skips",
+        ),
+        (
+            &action,
+            json!({"cluster_header": "x-cluster"}),
+            "direct-target",
+        ),
+        (
+            &action,
+            weighted(json!({"cluster_header": "x-cluster"})),
+            "direct-target",
+        ),
+        (
+            &action,
+            json!({"weighted_clusters": {"header_name": "x-dice"}}),
+            "direct-target",
+        ),
         (cluster, json!({"type": "ORIGINAL_DST"}), "direct-target"),
         (cluster, json!({"lb_policy": "RING_HASH"}), "direct-target"),
-        (cluster, json!({"cluster_type": {"name": "envoy.clusters.dynamic_forward_proxy"}}), "direct-target"),
+        (
+            cluster,
+            json!({"cluster_type": {"name": "envoy.clusters.dynamic_forward_proxy"}}),
+            "direct-target",
+        ),
         (&options, json!({"http_filters": []}), "direct-caller"),
-        (&options, json!({"retry_policy": {"retry_on": "5xx"}}), "route-retries"),
-        (MANAGER, json!({"stream_idle_timeout": "30s"}), "stream-idle-timeout"),
+        (
+            &options,
+            json!({"retry_policy": {"retry_on": "5xx"}}),
+            "route-retries",
+        ),
+        (
+            MANAGER,
+            json!({"stream_idle_timeout": "30s"}),
+            "stream-idle-timeout",
+        ),
         ("", json!({"header_prefix": "x-acme"}), "direct-prefix"),
-        (cluster, json!({"lb_subset_config": {"fallback_policy": "ANY_ENDPOINT"}}), "direct-skips"),
-        (cluster, json!({"transport_socket": proxied}), "direct-caller"),
-        (cluster, json!({"transport_socket_matches": [{"transport_socket": proxied}]}), "direct-caller"),
+        (
+            cluster,
+            json!({"lb_subset_config": {"fallback_policy": "ANY_ENDPOINT"}}),
+            "direct-skips",
+        ),
+        (
+            cluster,
+            json!({"transport_socket": proxied}),
+            "direct-caller",
+        ),
+        (
+            cluster,
+            json!({"transport_socket_matches": [{"transport_socket": proxied}]}),
+            "direct-caller",
+        ),
     ] {
         assert_eq!(
             findings(&[&patched(file.clone(), pointer, &patch)]),
@@ -105,11 +192,18 @@ fn what_a_direct_execution_skips_or_a_client_could_steer_is_an_error() {
         patched(off, "", &rewrite),
         json!({"route": {"auto_host_rewrite": false}, "request_headers_to_add": []}),
     ] {
-        assert_eq!(findings(&[&patched(file.clone(), &route, &harmless)]), [""; 0], "{harmless}");
+        assert_eq!(
+            findings(&[&patched(file.clone(), &route, &harmless)]),
+            [""; 0],
+            "{harmless}"
+        );
     }
     let elsewhere = patched(json!({"match": {"prefix": "/other"}}), "", &rewrite);
     let mut file = file;
-    file.pointer_mut(&host).unwrap()["routes"].as_array_mut().unwrap().insert(0, elsewhere);
+    file.pointer_mut(&host).unwrap()["routes"]
+        .as_array_mut()
+        .unwrap()
+        .insert(0, elsewhere);
     assert_eq!(findings(&[&file]), [""; 0]);
 }
 
@@ -118,9 +212,11 @@ fn later_filters_and_earlier_ones_that_change_the_route_are_errors() {
     let mut file = whole("wasm");
     let pointer = format!("{MANAGER}/http_filters");
     let [own, router] =
-        <[Value; 2]>::try_from(file.pointer(&pointer).unwrap().as_array().unwrap().clone()).unwrap();
+        <[Value; 2]>::try_from(file.pointer(&pointer).unwrap().as_array().unwrap().clone())
+            .unwrap();
     let bare = json!({"name": "idempotency", "typed_config": own["typed_config"]["extension_config"]["typed_config"]});
-    let [lua, rbac, mutation] = ["Lua", "RBAC", "HeaderMutation"].map(|kind| http_filter(kind, &json!({})));
+    let [lua, rbac, mutation] =
+        ["Lua", "RBAC", "HeaderMutation"].map(|kind| http_filter(kind, &json!({})));
     let rerouting = http_filter("ExtAuthz", &json!({"clear_route_cache": true}));
     let wrapped = http_filter("ExtensionWithMatcher", &json!({"extension_config": lua}));
     let discovered = json!({"name": "later", "config_discovery": {"type_urls": []}});
@@ -128,14 +224,20 @@ fn later_filters_and_earlier_ones_that_change_the_route_are_errors() {
         ["golang.v3alpha.Config", "StatefulSession"].map(|kind| http_filter(kind, &json!({})));
     let disabled = patched(mutation.clone(), "", &json!({"disabled": true}));
     for (filters, expected) in [
-        (json!([own, rbac, router]), &["error filter-order", "error direct-filters"][..]),
+        (
+            json!([own, rbac, router]),
+            &["error filter-order", "error direct-filters"][..],
+        ),
         (json!([own, lua, router]), &["error direct-filters"]),
         (json!([lua, bare, router]), &["error direct-route"]),
         (json!([rerouting, bare, router]), &["error direct-route"]),
         (json!([wrapped, bare, router]), &["error direct-route"]),
         (json!([discovered, bare, router]), &["error direct-route"]),
         (json!([golang, bare, router]), &["error direct-route"]),
-        (json!([lua, disabled, bare, router]), &["error direct-route"]),
+        (
+            json!([lua, disabled, bare, router]),
+            &["error direct-route"],
+        ),
         (json!([session, own, router]), &["error direct-skips"]),
         (json!([rbac, bare, router]), &[]),
         (json!([lua, mutation, bare, router]), &[]),
@@ -152,24 +254,60 @@ fn route_metadata_behind_a_filter_that_changes_the_route_is_an_error() {
     let pointer = format!("{MANAGER}/http_filters");
     let router = http_filter("Router", &json!({}));
     let filters = inline.pointer(&pointer).unwrap().as_array().unwrap();
-    let own = filters.iter().find(|filter| filter["name"].as_str().unwrap().contains("idempotency")).unwrap();
+    let own = filters
+        .iter()
+        .find(|filter| filter["name"].as_str().unwrap().contains("idempotency"))
+        .unwrap();
     let bare = own["typed_config"].get("extension_config").unwrap_or(own);
     let [lua, tagging, mutation] =
         ["Lua", "IPTagging", "HeaderMutation"].map(|kind| http_filter(kind, &json!({})));
     let with_metadata: Value = value_of(&super::read("envoy/recipes/apis.yaml"));
-    let mut shipped = with_metadata.pointer(&pointer).unwrap().as_array().unwrap().clone();
+    let mut shipped = with_metadata
+        .pointer(&pointer)
+        .unwrap()
+        .as_array()
+        .unwrap()
+        .clone();
     shipped.insert(0, lua.clone());
     for (metadata, filters, expected) in [
-        (json!({"idempotency": {"off": true}}), json!([lua, bare, router]), &["error route-stale"][..]),
-        (json!({"idempotency": {"rule": "payments"}}), json!([lua, bare, router]), &["error route-stale"]),
-        (json!({"idempotency": {"off": true}}), json!([lua, mutation, bare, router]), &[]),
-        (json!({"idempotency": {"off": true}}), json!([tagging, bare, router]), &["error route-stale"]),
+        (
+            json!({"idempotency": {"off": true}}),
+            json!([lua, bare, router]),
+            &["error route-stale"][..],
+        ),
+        (
+            json!({"idempotency": {"rule": "payments"}}),
+            json!([lua, bare, router]),
+            &["error route-stale"],
+        ),
+        (
+            json!({"idempotency": {"off": true}}),
+            json!([lua, mutation, bare, router]),
+            &[],
+        ),
+        (
+            json!({"idempotency": {"off": true}}),
+            json!([tagging, bare, router]),
+            &["error route-stale"],
+        ),
         (json!({"idempotency": {"off": true}}), json!(shipped), &[]),
-        (json!({"idempotency": {"off": true}}), json!([bare, router]), &[]),
-        (json!({"other": {"off": true}}), json!([lua, bare, router]), &[]),
+        (
+            json!({"idempotency": {"off": true}}),
+            json!([bare, router]),
+            &[],
+        ),
+        (
+            json!({"other": {"off": true}}),
+            json!([lua, bare, router]),
+            &[],
+        ),
     ] {
         let route = format!("{MANAGER}/route_config/virtual_hosts/0/routes/0");
-        let mut file = patched(inline.clone(), &route, &json!({"metadata": {"filter_metadata": metadata}}));
+        let mut file = patched(
+            inline.clone(),
+            &route,
+            &json!({"metadata": {"filter_metadata": metadata}}),
+        );
         *file.pointer_mut(&pointer).unwrap() = filters.clone();
         let mut found = findings(&[&file]);
         found.retain(|finding| finding.contains("route-stale"));
@@ -186,26 +324,40 @@ fn a_route_without_protection_that_a_client_selects_and_a_filter_can_leave_is_fo
         ["Lua", "HeaderMutation", "Router"].map(|kind| http_filter(kind, &json!({})));
     let off = json!({"metadata": {"filter_metadata": {"idempotency": {"off": true}}}});
     let without = |filter: &Value| {
-        let setting =
-            json!({"@type": "type.googleapis.com/envoy.config.route.v3.FilterConfig", "disabled": true});
+        let setting = json!({"@type": "type.googleapis.com/envoy.config.route.v3.FilterConfig", "disabled": true});
         json!({"typed_per_filter_config": {filter["name"].as_str().unwrap(): setting}})
     };
     for (settings, filters, is_found) in [
         (off.clone(), json!([own, lua, router]), true),
         (off.clone(), json!([lua, mutation, own, router]), false),
-        (patched(off.clone(), "", &without(&mutation)), json!([lua, mutation, own, router]), true),
-        (patched(off.clone(), "", &without(&lua)), json!([own, lua, router]), false),
+        (
+            patched(off.clone(), "", &without(&mutation)),
+            json!([lua, mutation, own, router]),
+            true,
+        ),
+        (
+            patched(off.clone(), "", &without(&lua)),
+            json!([own, lua, router]),
+            false,
+        ),
         (without(&own), json!([lua, mutation, own, router]), true),
         (without(&own), json!([own, router]), false),
         (json!({}), json!([own, lua, router]), false),
     ] {
-        for headers in [json!([]), json!([{"name": "x-internal", "present_match": true}])] {
+        for headers in [
+            json!([]),
+            json!([{"name": "x-internal", "present_match": true}]),
+        ] {
             let route = format!("{MANAGER}/route_config/virtual_hosts/0/routes/0");
             let file = patched(inline.clone(), &route, &settings);
             let mut file = patched(file, &route, &json!({"match": {"headers": headers}}));
             *file.pointer_mut(&pointer).unwrap() = filters.clone();
             let warns = findings(&[&file]).contains(&"warning route-stale".to_owned());
-            assert_eq!(warns, is_found && headers != json!([]), "{settings} {filters} {headers}");
+            assert_eq!(
+                warns,
+                is_found && headers != json!([]),
+                "{settings} {filters} {headers}"
+            );
         }
     }
 }
@@ -225,7 +377,10 @@ fn a_header_prefix_is_found_in_a_config_dump_and_in_a_patch() {
 fn the_retries_of_a_cluster_that_is_not_in_the_file_are_named() {
     let action = format!("{MANAGER}/route_config/virtual_hosts/0/routes/0/route");
     let scratch = Scratch::new();
-    for file in [plugin(), patched(whole("wasm"), &action, &json!({"cluster": "elsewhere"}))] {
+    for file in [
+        plugin(),
+        patched(whole("wasm"), &action, &json!({"cluster": "elsewhere"})),
+    ] {
         run(&["validate", &scratch.put("file.json", &file.to_string())]).expect(0, "retry_policy");
     }
 }
@@ -241,7 +396,11 @@ fn the_rewrites_and_header_changes_of_a_mesh_are_errors() {
     ] {
         let mut found = findings(&[&extension, &route]);
         found.retain(|finding| finding.contains("direct-"));
-        assert_eq!(found, ["error direct-skips", "warning direct-unchecked"], "{route}");
+        assert_eq!(
+            found,
+            ["error direct-skips", "warning direct-unchecked"],
+            "{route}"
+        );
     }
 }
 
@@ -260,5 +419,8 @@ fn explain_names_the_execution() {
         "x-account-id: a",
     ]);
     let text = explained.expect(0, "").out;
-    assert!(text.contains("detached_direct") && text.contains("executed detached as attempt 1"), "{text}");
+    assert!(
+        text.contains("detached_direct") && text.contains("executed detached as attempt 1"),
+        "{text}"
+    );
 }

@@ -20,36 +20,67 @@ const PLUGIN: &str = r#"{
 fn explain(code: i32, arguments: &[&str]) -> Value {
     let scratch = Scratch::new();
     let file = scratch.put("plugin.json", PLUGIN);
-    run(&[&["--json", "explain", &file], arguments].concat()).expect(code, "").json()
+    run(&[&["--json", "explain", &file], arguments].concat())
+        .expect(code, "")
+        .json()
 }
 
 const KEY: [&str; 2] = ["-H", "Idempotency-Key: k1"];
 
 #[test]
 fn the_rule_that_covers_and_the_reasons_of_the_others_are_told() {
-    let told = explain(0, &[&["--path", "/x?q=1", "-H", "x-account-id: a"][..], &KEY].concat());
+    let told = explain(
+        0,
+        &[&["--path", "/x?q=1", "-H", "x-account-id: a"][..], &KEY].concat(),
+    );
     assert_eq!(told["covered"]["rule"], "rest");
     let why = |index: usize| told["rules"][index]["why_not"].as_str().unwrap().to_owned();
-    assert!(why(0).contains("host localhost is not one of *.example.com"), "{}", why(0));
+    assert!(
+        why(0).contains("host localhost is not one of *.example.com"),
+        "{}",
+        why(0)
+    );
     assert!(why(0).contains("does not match prefix /orders"));
     assert!(why(1).contains("exact /dark"));
     assert_eq!(told["rules"][5]["why_not"], Value::Null);
 
-    let orders =
-        explain(0, &[&["--path", "/orders/1", "--authority", "API.example.com:8443"][..], &KEY].concat());
+    let orders = explain(
+        0,
+        &[
+            &["--path", "/orders/1", "--authority", "API.example.com:8443"][..],
+            &KEY,
+        ]
+        .concat(),
+    );
     assert_eq!(orders["covered"]["rule"], "orders");
-    assert_eq!(orders["rules"][5]["why_not"], "it matches, but orders comes first");
+    assert_eq!(
+        orders["rules"][5]["why_not"],
+        "it matches, but orders comes first"
+    );
     let off = explain(0, &["--path", "/off"]);
-    assert_eq!((&off["covered"], &off["verdict"]["why"]), (&Value::Null, &json!("rule_off")));
+    assert_eq!(
+        (&off["covered"], &off["verdict"]["why"]),
+        (&Value::Null, &json!("rule_off"))
+    );
 }
 
 #[test]
 fn what_passes_and_what_is_refused_is_told_with_its_reason() {
     let account = ["-H", "x-account-id: a"];
     for (arguments, code, kind, why) in [
-        (&["--path", "/x", "-X", "GET"][..], 0, "bypassed", "safe_method"),
+        (
+            &["--path", "/x", "-X", "GET"][..],
+            0,
+            "bypassed",
+            "safe_method",
+        ),
         (&["--path", "/x"], 0, "bypassed", "no_key"),
-        (&["--path", "/passes", "-H", "content-type: application/grpc"], 0, "bypassed", "grpc"),
+        (
+            &["--path", "/passes", "-H", "content-type: application/grpc"],
+            0,
+            "bypassed",
+            "grpc",
+        ),
         (&["--path", "/x", "--route-off"], 0, "bypassed", "route_off"),
     ] {
         let told = explain(code, &[arguments, &account].concat());
@@ -60,51 +91,117 @@ fn what_passes_and_what_is_refused_is_told_with_its_reason() {
         );
     }
     for (arguments, status, kind) in [
-        (&["--path", "/orders", "--authority", "a.example.com"][..], 400, "missing-key"),
-        (&["--path", "/x", "-H", "Idempotency-Key: a,b"], 400, "invalid-key"),
-        (&["--path", "/x", "-H", "Idempotency-Key: a"], 400, "invalid-scope"),
         (
-            &["--path", "/x", "-H", "Idempotency-Key: a", "-H", "x-account-id: a", "--data", "12345"],
+            &["--path", "/orders", "--authority", "a.example.com"][..],
+            400,
+            "missing-key",
+        ),
+        (
+            &["--path", "/x", "-H", "Idempotency-Key: a,b"],
+            400,
+            "invalid-key",
+        ),
+        (
+            &["--path", "/x", "-H", "Idempotency-Key: a"],
+            400,
+            "invalid-scope",
+        ),
+        (
+            &[
+                "--path",
+                "/x",
+                "-H",
+                "Idempotency-Key: a",
+                "-H",
+                "x-account-id: a",
+                "--data",
+                "12345",
+            ],
             413,
             "payload-too-large",
         ),
-        (&["--path", "/x", "-H", "content-type: application/grpc"], 415, "grpc-not-protected"),
+        (
+            &["--path", "/x", "-H", "content-type: application/grpc"],
+            415,
+            "grpc-not-protected",
+        ),
         (&["--path", "/x", "-X", "post"], 400, "invalid-request"),
-        (&["--path", "/x", "--route-rule", "nobody"], 500, "misconfigured"),
+        (
+            &["--path", "/x", "--route-rule", "nobody"],
+            500,
+            "misconfigured",
+        ),
     ] {
         let told = explain(1, arguments);
         let reply = &told["verdict"]["reply"];
-        assert_eq!((&reply["status"], &reply["type"]), (&json!(status), &json!(kind)), "{arguments:?}");
+        assert_eq!(
+            (&reply["status"], &reply["type"]),
+            (&json!(status), &json!(kind)),
+            "{arguments:?}"
+        );
     }
 }
 
 fn answer<'a>(told: &'a Value, record: &str) -> &'a str {
     let answers = told["answers"].as_array().unwrap();
-    let found = answers.iter().find(|answer| answer["record"] == record).unwrap();
+    let found = answers
+        .iter()
+        .find(|answer| answer["record"] == record)
+        .unwrap();
     found["answer"].as_str().unwrap()
 }
 
 #[test]
 fn every_state_of_the_record_has_its_answer() {
-    let told = explain(0, &[&["--path", "/x", "-H", "x-account-id: a", "--data", "1234"][..], &KEY].concat());
+    let told = explain(
+        0,
+        &[
+            &["--path", "/x", "-H", "x-account-id: a", "--data", "1234"][..],
+            &KEY,
+        ]
+        .concat(),
+    );
     assert!(answer(&told, "no record").starts_with("forwarded"));
-    assert_eq!(answer(&told, "in flight, with a valid lease"), "409 in-flight, Retry-After: 1");
-    assert_eq!(answer(&told, "abandoned: its lease has expired"), "forwarded with x-idempotency-attempt: 2");
-    assert_eq!(answer(&told, "completed (with 201, say)"), "201, replayed from the record");
+    assert_eq!(
+        answer(&told, "in flight, with a valid lease"),
+        "409 in-flight, Retry-After: 1"
+    );
+    assert_eq!(
+        answer(&told, "abandoned: its lease has expired"),
+        "forwarded with x-idempotency-attempt: 2"
+    );
+    assert_eq!(
+        answer(&told, "completed (with 201, say)"),
+        "201, replayed from the record"
+    );
     assert_eq!(answer(&told, "failed"), "424 failed");
     assert_eq!(answer(&told, "that of a different request"), "422 mismatch");
     assert!(answer(&told, "the store gives no answer").starts_with("503 store-unavailable"));
     let statuses = |what: &str| {
         let all = told["upstream_answers"].as_array().unwrap();
-        all.iter().find(|group| group["what"].as_str().unwrap().contains(what)).unwrap()["statuses"].clone()
+        all.iter()
+            .find(|group| group["what"].as_str().unwrap().contains(what))
+            .unwrap()["statuses"]
+            .clone()
     };
-    assert_eq!(statuses("released"), "307-308, 401, 407-408, 421, 425, 429, 501, 503");
+    assert_eq!(
+        statuses("released"),
+        "307-308, 401, 407-408, 421, 425, 429, 501, 503"
+    );
     assert_eq!(statuses("kept as failed"), "500, 502, 504-599");
 
-    let who = ["--claim", "sub=alice", "--certificate", "uri_san=spiffe://a"];
+    let who = [
+        "--claim",
+        "sub=alice",
+        "--certificate",
+        "uri_san=spiffe://a",
+    ];
     let waits = explain(0, &[&["--path", "/waits"][..], &KEY, &who].concat());
     assert!(answer(&waits, "in flight, with a valid lease").starts_with("waits"));
-    assert_eq!(answer(&waits, "abandoned: its lease has expired"), "424 abandoned");
+    assert_eq!(
+        answer(&waits, "abandoned: its lease has expired"),
+        "424 abandoned"
+    );
     explain(1, &[&["--path", "/waits"][..], &KEY].concat());
 }
 
@@ -113,7 +210,9 @@ fn a_request_that_is_let_through_without_a_claim_is_not_called_protected() {
     let scratch = Scratch::new();
     let plugin = r#"{"store": {"shared_data": {}}, "on_store_error": "allow", "rules": [{"name": "a", "scope": "shared"}]}"#;
     let file = scratch.put("plugin.json", plugin);
-    let told = run(&[&["--json", "explain", &file, "--path", "/"][..], &KEY].concat()).expect(0, "").json();
+    let told = run(&[&["--json", "explain", &file, "--path", "/"][..], &KEY].concat())
+        .expect(0, "")
+        .json();
     assert!(answer(&told, "the store gives no answer").starts_with("forwarded without protection"));
     assert!(answer(&told, "no record, and the table is full").starts_with("503 store-full"));
     let over_share = answer(&told, "no record, caller over its share");
@@ -123,22 +222,44 @@ fn a_request_that_is_let_through_without_a_claim_is_not_called_protected() {
 #[test]
 fn the_same_key_in_two_spellings_is_one_record_and_another_body_is_another_request() {
     let claim = |key: &str, data: &str, account: &str| {
-        let (key, account) = (format!("Idempotency-Key: {key}"), format!("x-account-id: {account}"));
-        explain(0, &["--path", "/x", "-H", &key, "-H", &account, "--data", data])["claim"].clone()
+        let (key, account) = (
+            format!("Idempotency-Key: {key}"),
+            format!("x-account-id: {account}"),
+        );
+        explain(
+            0,
+            &["--path", "/x", "-H", &key, "-H", &account, "--data", data],
+        )["claim"]
+            .clone()
     };
     let first = claim("k1", "1", "a");
     assert_eq!(first, claim("\"k1\"", "1", "a"));
-    assert_eq!(first["redis_key"], format!("pay:{}", first["store_key"].as_str().unwrap()));
+    assert_eq!(
+        first["redis_key"],
+        format!("pay:{}", first["store_key"].as_str().unwrap())
+    );
     let other = claim("k1", "2", "a");
-    assert!(first["store_key"] == other["store_key"] && first["fingerprint"] != other["fingerprint"]);
+    assert!(
+        first["store_key"] == other["store_key"] && first["fingerprint"] != other["fingerprint"]
+    );
     assert_ne!(first["store_key"], claim("k1", "1", "b")["store_key"]);
 }
 
 #[test]
 fn a_shadow_keeps_its_own_records_and_credentials_are_not_shown() {
     let dark = explain(0, &[&["--path", "/dark"][..], &KEY].concat());
-    assert_eq!((&dark["covered"]["mode"], &dark["answers"]), (&json!("shadow"), &json!([])));
-    let orders = explain(0, &[&["--path", "/orders", "--authority", "a.example.com"][..], &KEY].concat());
+    assert_eq!(
+        (&dark["covered"]["mode"], &dark["answers"]),
+        (&json!("shadow"), &json!([]))
+    );
+    let orders = explain(
+        0,
+        &[
+            &["--path", "/orders", "--authority", "a.example.com"][..],
+            &KEY,
+        ]
+        .concat(),
+    );
     assert_ne!(dark["claim"]["store_key"], orders["claim"]["store_key"]);
 
     let scratch = Scratch::new();
@@ -146,8 +267,18 @@ fn a_shadow_keeps_its_own_records_and_credentials_are_not_shown() {
         "p.json",
         r#"{"store": {"shared_data": {}}, "rules": [{"name": "a", "scope": [{"authorization": true}]}]}"#,
     );
-    let told =
-        run(&[&["explain", &file, "--path", "/", "-H", "authorization: Bearer sesame"][..], &KEY].concat());
+    let told = run(&[
+        &[
+            "explain",
+            &file,
+            "--path",
+            "/",
+            "-H",
+            "authorization: Bearer sesame",
+        ][..],
+        &KEY,
+    ]
+    .concat());
     assert!(!told.expect(0, "hashed").out.contains("sesame"));
 }
 
@@ -157,7 +288,10 @@ fn a_curl_command_and_a_browsers_entry_are_read_as_the_request_they_send() {
     let scratch = Scratch::new();
     let file = scratch.put("plugin.json", PLUGIN);
     let claim = |more: &[&str]| {
-        run(&[&["--json", "explain", &file], more].concat()).expect(0, "").json()["claim"].clone()
+        run(&[&["--json", "explain", &file], more].concat())
+            .expect(0, "")
+            .json()["claim"]
+            .clone()
     };
     let plain = claim(&[
         "--path",
@@ -175,7 +309,10 @@ fn a_curl_command_and_a_browsers_entry_are_read_as_the_request_they_send() {
     ]);
     let curl = "curl -sS -XPOST 'https://api.example.com/x?a=1' \\\n  -H 'Idempotency-Key: k1' -H 'x-account-id: alice' -d abc -o out";
     assert_eq!(claim(&["--curl", curl]), plain);
-    assert_eq!(claim(&["--curl", &curl.replace("-XPOST", "--max-time 5")]), plain);
+    assert_eq!(
+        claim(&["--curl", &curl.replace("-XPOST", "--max-time 5")]),
+        plain
+    );
     let har = scratch.put(
         "saved.har",
         r#"{"log": {"entries": [
@@ -193,9 +330,13 @@ fn a_curl_command_and_a_browsers_entry_are_read_as_the_request_they_send() {
     assert!(text.lines().count() <= 40, "{text}");
     run(&["explain", &file, "--curl", "curl -F a=b http://a/"]).expect(2, "--body");
     run(&["explain", &file, "--curl", "curl 'http://a/"]).expect(2, "quote");
-    let secret =
-        "curl http://api.example.com/x -u alice:sesame -H 'idempotency-key: k' -H 'x-account-id: a' -d 1";
-    assert!(!run(&["explain", &file, "--curl", secret]).expect(0, "").out.contains("sesame"));
+    let secret = "curl http://api.example.com/x -u alice:sesame -H 'idempotency-key: k' -H 'x-account-id: a' -d 1";
+    assert!(
+        !run(&["explain", &file, "--curl", secret])
+            .expect(0, "")
+            .out
+            .contains("sesame")
+    );
 }
 
 #[test]
@@ -206,10 +347,15 @@ fn a_body_is_shown_as_it_is_compared() {
     let file = scratch.put("plugin.json", plugin);
     let explain = |content_type: &str, data: &str| {
         let line = format!("content-type: {content_type}");
-        let arguments = ["--json", "explain", &file, "--path", "/", "-H", &line, "--data", data];
+        let arguments = [
+            "--json", "explain", &file, "--path", "/", "-H", &line, "--data", data,
+        ];
         run(&arguments).expect(0, "").json()["covered"].clone()
     };
-    let covered = explain("application/json", r#"{"sent_at": 7, "id": "e1", "amount": 1.50}"#);
+    let covered = explain(
+        "application/json",
+        r#"{"sent_at": 7, "id": "e1", "amount": 1.50}"#,
+    );
     assert_eq!(covered["key"]["value"], "e1");
     let part = |source: &str, value: &str| json!({"source": source, "value": value});
     let expected = json!([
@@ -225,8 +371,11 @@ fn the_default_port_of_a_url_is_not_part_of_the_fingerprint() {
     let scratch = Scratch::new();
     let file = scratch.put_case("minimal");
     let fingerprint = |url: &str| {
-        let curl = format!("curl {url}/pay -H 'Idempotency-Key: 1' -H 'x-account-id: alice' -d amount=1");
-        let report = run(&["explain", "--json", &file, "--curl", &curl]).expect(0, "").json();
+        let curl =
+            format!("curl {url}/pay -H 'Idempotency-Key: 1' -H 'x-account-id: alice' -d amount=1");
+        let report = run(&["explain", "--json", &file, "--curl", &curl])
+            .expect(0, "")
+            .json();
         report["claim"]["fingerprint"].as_str().unwrap().to_owned()
     };
     assert_eq!(fingerprint("https://shop:443"), fingerprint("https://shop"));
@@ -242,10 +391,21 @@ fn a_rules_own_status_format_and_service_headers_are_told() {
     }]});
     let scratch = Scratch::new();
     let file = scratch.put("plugin.json", &plugin.to_string());
-    let told = run(&["--json", "explain", &file, "--path", "/"]).expect(1, "").json();
+    let told = run(&["--json", "explain", &file, "--path", "/"])
+        .expect(1, "")
+        .json();
     let reply = &told["verdict"]["reply"];
-    assert_eq!((&reply["status"], &reply["body"]), (&json!(428), &json!(r#"{"detail":"missing-key"}"#)));
-    assert!(reply["detail"].as_str().unwrap().contains("idempotency-key"), "{reply}");
+    assert_eq!(
+        (&reply["status"], &reply["body"]),
+        (&json!(428), &json!(r#"{"detail":"missing-key"}"#))
+    );
+    assert!(
+        reply["detail"]
+            .as_str()
+            .unwrap()
+            .contains("idempotency-key"),
+        "{reply}"
+    );
     run(&["explain", &file, "--path", "/", KEY[0], KEY[1]])
         .expect(0, "400 mismatch")
         .expect(0, "with x-idempotency-control");

@@ -35,28 +35,68 @@ fn a_call_is_shown_with_its_key_its_fingerprint_and_the_statuses_of_grpc() {
     assert_eq!(one["claim"]["store_key"], other["claim"]["store_key"]);
     assert_ne!(one["claim"]["fingerprint"], other["claim"]["fingerprint"]);
 
-    let answers: Vec<&Value> = one["answers"].as_array().unwrap().iter().map(|it| &it["answer"]).collect();
-    assert_eq!(answers[1], "UNAVAILABLE in-flight, grpc-retry-pushback-ms: 1000");
+    let answers: Vec<&Value> = one["answers"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|it| &it["answer"])
+        .collect();
+    assert_eq!(
+        answers[1],
+        "UNAVAILABLE in-flight, grpc-retry-pushback-ms: 1000"
+    );
     assert_eq!(
         answers[3..6],
-        ["OK, replayed from the record", "FAILED_PRECONDITION failed", "INVALID_ARGUMENT mismatch"]
+        [
+            "OK, replayed from the record",
+            "FAILED_PRECONDITION failed",
+            "INVALID_ARGUMENT mismatch"
+        ]
     );
-    let released =
-        json!({"what": "the claim is released: a retry runs", "statuses": "UNIMPLEMENTED, UNAUTHENTICATED"});
-    assert!(one["upstream_answers"].as_array().unwrap().contains(&released), "{one:#}");
-    explain(&[], &call(["a", "b"])).expect(0, "gRPC message: 25 bytes").expect(0, "compared as: protobuf");
+    let released = json!({"what": "the claim is released: a retry runs", "statuses": "UNIMPLEMENTED, UNAUTHENTICATED"});
+    assert!(
+        one["upstream_answers"]
+            .as_array()
+            .unwrap()
+            .contains(&released),
+        "{one:#}"
+    );
+    explain(&[], &call(["a", "b"]))
+        .expect(0, "gRPC message: 25 bytes")
+        .expect(0, "compared as: protobuf");
 }
 
 #[test]
 fn a_refused_call_is_shown_with_its_grpc_status_and_the_cause() {
     for (body, name, kind, why) in [
-        (frame(field(1, "no key")), "INVALID_ARGUMENT", "missing-key", "field 2"),
-        (call(["a", "b"]).repeat(2), "UNIMPLEMENTED", "grpc-not-protected", "second message"),
-        (field(2, "without the prefix"), "INVALID_ARGUMENT", "invalid-request", "gRPC message"),
+        (
+            frame(field(1, "no key")),
+            "INVALID_ARGUMENT",
+            "missing-key",
+            "field 2",
+        ),
+        (
+            call(["a", "b"]).repeat(2),
+            "UNIMPLEMENTED",
+            "grpc-not-protected",
+            "second message",
+        ),
+        (
+            field(2, "without the prefix"),
+            "INVALID_ARGUMENT",
+            "invalid-request",
+            "gRPC message",
+        ),
     ] {
         let told = explain(&["--json"], &body).expect(1, "").json();
         let reply = &told["verdict"]["reply"];
-        assert_eq!((&reply["grpc"]["name"], &reply["type"]), (&json!(name), &json!(kind)), "{told:#}");
-        explain(&[], &body).expect(1, &format!("{name} {kind}")).expect(1, why);
+        assert_eq!(
+            (&reply["grpc"]["name"], &reply["type"]),
+            (&json!(name), &json!(kind)),
+            "{told:#}"
+        );
+        explain(&[], &body)
+            .expect(1, &format!("{name} {kind}"))
+            .expect(1, why);
     }
 }

@@ -19,7 +19,10 @@ fn validate(name: &str, content: impl AsRef<[u8]>) -> Ended {
 }
 
 fn config_map(entry: &str, text: &str) -> String {
-    format!("kind: ConfigMap\ndata:\n  alerts: 'rules: []'\n  {entry}: |\n{}", indented(text))
+    format!(
+        "kind: ConfigMap\ndata:\n  alerts: 'rules: []'\n  {entry}: |\n{}",
+        indented(text)
+    )
 }
 
 #[test]
@@ -28,23 +31,41 @@ fn every_form_of_a_configuration_gives_the_filter_the_same_settings() {
         validate(name, text).expect(0, "ok, rule no");
         let snippet = on_file(&["envoy-snippet"], name, text).expect(0, "").out;
         let json = &snippet[snippet.find("value: |").unwrap() + "value: |".len()..];
-        let mut plugin =
-            serde_json::Deserializer::from_str(json).into_iter::<Value>().next().unwrap().unwrap();
+        let mut plugin = serde_json::Deserializer::from_str(json)
+            .into_iter::<Value>()
+            .next()
+            .unwrap()
+            .unwrap();
         plugin.as_object_mut().unwrap().remove("$schema");
         plugin
     };
     let expected: Value = serde_json::from_str(JSON).unwrap();
     for (name, text) in [
-        ("plugin.json", format!("\u{feff}{}", JSON.replace('\n', "\r\n"))),
-        ("plugin.json", JSON.replacen('{', "{ \"$schema\": \"schema.json\",", 1)),
+        (
+            "plugin.json",
+            format!("\u{feff}{}", JSON.replace('\n', "\r\n")),
+        ),
+        (
+            "plugin.json",
+            JSON.replacen('{', "{ \"$schema\": \"schema.json\",", 1),
+        ),
         ("plugin.json", JSON.replace("  ", "\t")),
         ("plugin.yaml", YAML.to_owned()),
-        ("plugin", format!("\u{feff}---\n{YAML}---\n").replace('\n', "\r\n")),
+        (
+            "plugin",
+            format!("\u{feff}---\n{YAML}---\n").replace('\n', "\r\n"),
+        ),
         ("plugin.yml", YAML.replace(": ", ":\t")),
         ("flow.yaml", JSON.replace('"', "")),
         ("map.yaml", config_map("plugin.json", JSON)),
         ("map.yaml", config_map("plugin.yaml", YAML)),
-        ("list.yaml", format!("kind: List\nitems:\n  -\n{}", indented(&config_map("plugin.yaml", YAML)))),
+        (
+            "list.yaml",
+            format!(
+                "kind: List\nitems:\n  -\n{}",
+                indented(&config_map("plugin.yaml", YAML))
+            ),
+        ),
     ] {
         assert_eq!(given_to_the_filter(name, &text), expected, "{text}");
     }
@@ -55,50 +76,146 @@ fn a_mistake_has_its_line_in_every_form() {
     let yaml = YAML.replace("namespace: 010", "lock_ttl: 1M");
     let json = JSON.replace("\"namespace\": \"010\"", "\"lock_ttl\": \"1M\"");
     let on_one_line = format!("kind: ConfigMap\ndata:\n  plugin.json: {}\n", json!(json));
-    for (text, line) in
-        [(&yaml, 8), (&config_map("a", &yaml), 12), (&config_map("a", &json), 8), (&on_one_line, 3)]
-    {
-        validate("file.yaml", text).expect(1, &format!("line {line}, ")).expect(1, "minutes or months");
-        on_file(&["envoy-snippet"], "file.yaml", text).expect(2, &format!("line {line}: rules[0].lock_ttl"));
+    for (text, line) in [
+        (&yaml, 8),
+        (&config_map("a", &yaml), 12),
+        (&config_map("a", &json), 8),
+        (&on_one_line, 3),
+    ] {
+        validate("file.yaml", text)
+            .expect(1, &format!("line {line}, "))
+            .expect(1, "minutes or months");
+        on_file(&["envoy-snippet"], "file.yaml", text)
+            .expect(2, &format!("line {line}: rules[0].lock_ttl"));
     }
     let grouped = YAML.replace("namespace: 010", "max_request_body_bytes: 1.000");
     validate("file.yaml", grouped).expect(1, "a fraction or thousands");
-    let grouped = JSON.replace("\"namespace\": \"010\"", "\"max_request_body_bytes\": 1.000");
+    let grouped = JSON.replace(
+        "\"namespace\": \"010\"",
+        "\"max_request_body_bytes\": 1.000",
+    );
     validate("file.json", grouped).expect(0, "warning[ambiguous-number] line 4");
 }
 
 #[test]
 fn a_syntax_error_names_its_cause_and_its_line() {
-    let utf16 = |text: String| text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>();
-    let latin1 =
-        |text: &str| text.bytes().map(|byte| if byte == b'x' { 0xe4 } else { byte }).collect::<Vec<_>>();
+    let utf16 = |text: String| {
+        text.encode_utf16()
+            .flat_map(u16::to_le_bytes)
+            .collect::<Vec<_>>()
+    };
+    let latin1 = |text: &str| {
+        text.bytes()
+            .map(|byte| if byte == b'x' { 0xe4 } else { byte })
+            .collect::<Vec<_>>()
+    };
     for (name, content, line, cause) in [
-        ("a.json", format!("// Payments\n{JSON}").into_bytes(), 1, "JSON has no comments"),
-        ("a.json", format!("/* Pay\nments */\n{JSON}").into(), 1, "JSON has no comments"),
-        ("a.json", JSON.replace("true", "True").into(), 4, "in lower case"),
-        ("a.json", JSON.replace("\"store\"", "“store”").into(), 2, "typographic quote"),
-        ("a.json", JSON.replace("\"store\"", "store").into(), 2, "quotes around each name"),
-        ("a.json", JSON.replace("  \"rules", "\u{a0}\"rules").into(), 3, "no-break space"),
-        ("a.json", format!("```json\n{JSON}```").into(), 1, "code fence"),
-        ("a.json", JSON.replace("true", "NaN").into(), 4, "finite numbers"),
-        ("a.json", JSON.replace("\"no\"", r#""\\\ud83d\ude00""#).into(), 4, "rules[0].name"),
+        (
+            "a.json",
+            format!("// Payments\n{JSON}").into_bytes(),
+            1,
+            "JSON has no comments",
+        ),
+        (
+            "a.json",
+            format!("/* Pay\nments */\n{JSON}").into(),
+            1,
+            "JSON has no comments",
+        ),
+        (
+            "a.json",
+            JSON.replace("true", "True").into(),
+            4,
+            "in lower case",
+        ),
+        (
+            "a.json",
+            JSON.replace("\"store\"", "“store”").into(),
+            2,
+            "typographic quote",
+        ),
+        (
+            "a.json",
+            JSON.replace("\"store\"", "store").into(),
+            2,
+            "quotes around each name",
+        ),
+        (
+            "a.json",
+            JSON.replace("  \"rules", "\u{a0}\"rules").into(),
+            3,
+            "no-break space",
+        ),
+        (
+            "a.json",
+            format!("```json\n{JSON}```").into(),
+            1,
+            "code fence",
+        ),
+        (
+            "a.json",
+            JSON.replace("true", "NaN").into(),
+            4,
+            "finite numbers",
+        ),
+        (
+            "a.json",
+            JSON.replace("\"no\"", r#""\\\ud83d\ude00""#).into(),
+            4,
+            "rules[0].name",
+        ),
         ("a.json", latin1(JSON), 4, "as UTF-8"),
         ("a.json", utf16(JSON.to_owned()), 1, "UTF-16"),
         ("a.yaml", utf16(format!("\u{feff}{YAML}")), 1, "UTF-16"),
         ("a.yaml", latin1(YAML), 7, "as UTF-8"),
         ("a.yaml", YAML.replace('#', "//").into(), 1, "begins with #"),
-        ("a.yaml", YAML.replace("  shared", "\tshared").into(), 3, "a tab"),
-        ("a.yaml", YAML.replace("    scope", "\tscope").into(), 6, "a tab"),
-        ("a.yaml", YAML.replace("    namespace", "  \tnamespace").into(), 8, "a tab"),
-        ("a.yaml", YAML.replace("  shared", "\u{a0}\u{a0}shared").into(), 3, "no-break space"),
-        ("a.yaml", YAML.replace("- header", "-\u{a0}header").into(), 7, "no-break space"),
-        ("a.yaml", YAML.replace("namespace: ", "namespace:\u{a0}").into(), 8, "no-break space"),
+        (
+            "a.yaml",
+            YAML.replace("  shared", "\tshared").into(),
+            3,
+            "a tab",
+        ),
+        (
+            "a.yaml",
+            YAML.replace("    scope", "\tscope").into(),
+            6,
+            "a tab",
+        ),
+        (
+            "a.yaml",
+            YAML.replace("    namespace", "  \tnamespace").into(),
+            8,
+            "a tab",
+        ),
+        (
+            "a.yaml",
+            YAML.replace("  shared", "\u{a0}\u{a0}shared").into(),
+            3,
+            "no-break space",
+        ),
+        (
+            "a.yaml",
+            YAML.replace("- header", "-\u{a0}header").into(),
+            7,
+            "no-break space",
+        ),
+        (
+            "a.yaml",
+            YAML.replace("namespace: ", "namespace:\u{a0}").into(),
+            8,
+            "no-break space",
+        ),
     ] {
         for command in ["validate", "envoy-snippet"] {
             let ended = on_file(&[command], name, &content);
             let said = format!("{}{}", ended.out, ended.err);
-            let has_line = [':', ','].iter().any(|end| said.contains(&format!("line {line}{end}")));
-            assert!(ended.code != 0 && has_line && said.contains(cause), "{line}, {cause}: {said}");
+            let has_line = [':', ',']
+                .iter()
+                .any(|end| said.contains(&format!("line {line}{end}")));
+            assert!(
+                ended.code != 0 && has_line && said.contains(cause),
+                "{line}, {cause}: {said}"
+            );
         }
     }
 }
@@ -107,7 +224,8 @@ fn a_syntax_error_names_its_cause_and_its_line() {
 fn a_password_that_envoy_would_send_with_a_newline_is_an_error() {
     let scratch = Scratch::new();
     let check = |source: &str| {
-        let text = read("envoy/redis-tls.yaml").replace("environment_variable: REDIS_PASSWORD", source);
+        let text =
+            read("envoy/redis-tls.yaml").replace("environment_variable: REDIS_PASSWORD", source);
         run(&["validate", &scratch.put("envoy.yaml", &text)])
     };
     for (content, code, says) in [
@@ -117,14 +235,28 @@ fn a_password_that_envoy_would_send_with_a_newline_is_an_error() {
         ("\u{feff}hunter2", 1, "byte order mark"),
     ] {
         scratch.put("password.txt", content);
-        assert!(!check("filename: password.txt").expect(code, says).out.contains("hunter2"));
+        assert!(
+            !check("filename: password.txt")
+                .expect(code, says)
+                .out
+                .contains("hunter2")
+        );
     }
     check("inline_bytes: aHVudGVyMgo=").expect(1, "the value ends with a newline");
     check("filename: in-the-container.txt").expect(0, "");
-    let validated = run_with(&["validate", "-"], read("envoy/redis-tls.yaml").as_bytes(), |command| {
-        command.env("REDIS_PASSWORD", "hunter2\n");
-    });
-    assert!(!validated.expect(0, "REDIS_PASSWORD ends with a newline").out.contains("hunter2"));
+    let validated = run_with(
+        &["validate", "-"],
+        read("envoy/redis-tls.yaml").as_bytes(),
+        |command| {
+            command.env("REDIS_PASSWORD", "hunter2\n");
+        },
+    );
+    assert!(
+        !validated
+            .expect(0, "REDIS_PASSWORD ends with a newline")
+            .out
+            .contains("hunter2")
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -141,24 +273,52 @@ async fn the_filter_loads_these_spellings_from_a_struct_and_its_config_dump_is_r
     });
     let route = |prefix: &str, metadata: Value| json!({"match": {"prefix": prefix}, "route": {"cluster": "origin"}, "metadata": {"filter_metadata": metadata}});
     // What kubectl makes of `{ off: true }`.
-    let routes = vec![route("/open", json!({"idempotency": {"false": true}})), route("/", json!({}))];
+    let routes = vec![
+        route("/open", json!({"idempotency": {"false": true}})),
+        route("/", json!({})),
+    ];
     let builder = Envoy::builder().plugin(plugin).routes(routes);
-    let (envoy, origin) = builder.main(|main| main.filter_mut().plugin_as_struct = true).with_origin().await;
+    let (envoy, origin) = builder
+        .main(|main| main.filter_mut().plugin_as_struct = true)
+        .with_origin()
+        .await;
     let send = async |path: &str, key: &str, body: &str| {
-        ask(&envoy, Protocol::Http1, &Request::post(path).key(key).body(body)).await.status
+        ask(
+            &envoy,
+            Protocol::Http1,
+            &Request::post(path).key(key).body(body),
+        )
+        .await
+        .status
     };
     for (path, runs) in [("/payments", 1), ("/health", 2), ("/open", 2)] {
         let key = unique_key();
-        assert_eq!([send(path, &key, "a").await, send(path, &key, "a").await], [200; 2], "{path}");
+        assert_eq!(
+            [send(path, &key, "a").await, send(path, &key, "a").await],
+            [200; 2],
+            "{path}"
+        );
         assert_eq!(origin.executions_of(&key), runs, "{path}");
     }
     let key = unique_key();
     assert_eq!(send("/payments", &key, &"a".repeat(1001)).await, 413);
     assert_eq!(send("/payments", &key, &"a".repeat(1000)).await, 200);
-    assert_eq!((send("/payments", &key, "b").await, origin.executions_of(&key)), (412, 1));
+    assert_eq!(
+        (
+            send("/payments", &key, "b").await,
+            origin.executions_of(&key)
+        ),
+        (412, 1)
+    );
 
     let dump = envoy.admin_get("/config_dump").await;
-    validate("dump.json", &dump).expect(0, "found 1 filter").expect(0, "rules health, payments");
-    on_file(&["explain", "--path", "/p", "-H", "idempotency-key: a"], "dump.json", &dump)
-        .expect(0, "payments");
+    validate("dump.json", &dump)
+        .expect(0, "found 1 filter")
+        .expect(0, "rules health, payments");
+    on_file(
+        &["explain", "--path", "/p", "-H", "idempotency-key: a"],
+        "dump.json",
+        &dump,
+    )
+    .expect(0, "payments");
 }

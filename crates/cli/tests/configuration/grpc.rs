@@ -13,8 +13,15 @@ const MANAGER: &str = "/static_resources/listeners/0/filter_chains/0/filters/0/t
 /// The bootstrap for the file of `init --grpc`.
 fn bootstrap(init: &[&str], snippet: &[&str]) -> Value {
     let scratch = Scratch::new();
-    let file = scratch.put("own.yaml", &run(&[&["init", "-", "--grpc"], init].concat()).expect(0, "").out);
-    let whole = run(&[&["envoy-snippet", &file, "--whole"], snippet].concat()).expect(0, "").out;
+    let file = scratch.put(
+        "own.yaml",
+        &run(&[&["init", "-", "--grpc"], init].concat())
+            .expect(0, "")
+            .out,
+    );
+    let whole = run(&[&["envoy-snippet", &file, "--whole"], snippet].concat())
+        .expect(0, "")
+        .out;
     documents_of(&scratch.put("envoy.yaml", &whole)).remove(0)
 }
 
@@ -26,7 +33,9 @@ fn changed(bootstrap: &Value, pointer: &str, change: impl FnOnce(&mut Value)) ->
 
 /// The chain begins as the filter, Lua and the router.
 fn with_chain(bootstrap: &Value, change: impl FnOnce(&mut Vec<Value>)) -> String {
-    changed(bootstrap, &format!("{MANAGER}/http_filters"), |filters| change(filters.as_array_mut().unwrap()))
+    changed(bootstrap, &format!("{MANAGER}/http_filters"), |filters| {
+        change(filters.as_array_mut().unwrap())
+    })
 }
 
 fn entry(package: &str, kind: &str) -> Value {
@@ -38,7 +47,8 @@ fn entry(package: &str, kind: &str) -> Value {
 fn skipping(filters: &mut [Value], header: &str, value: &str) {
     let mut wrapped = filters[0].clone();
     wrapped["name"] = json!("lua");
-    wrapped["typed_config"]["extension_config"] = filters[1]["typed_config"]["extension_config"].take();
+    wrapped["typed_config"]["extension_config"] =
+        filters[1]["typed_config"]["extension_config"].take();
     let tree = &mut wrapped["typed_config"]["xds_matcher"]["matcher_tree"];
     tree["input"]["typed_config"]["header_name"] = json!(header);
     tree["exact_match_map"]["map"] = json!({value: tree["exact_match_map"]["map"]["GET"]});
@@ -55,25 +65,45 @@ fn a_chain_without_lua_is_an_error_only_if_it_is_certain_and_the_rule_is_detache
     let mut cases = Cases::default();
     let off = json!({"idempotency-grpc": {"@type": "type.googleapis.com/envoy.config.route.v3.FilterConfig", "disabled": true}});
     let route = |number: usize| format!("{MANAGER}/route_config/virtual_hosts/0/routes/{number}");
-    for (base, lack) in [(&inline, "warning/grpc-lua ALREADY_EXISTS"), (&detached, "error/grpc-lua neither")]
-    {
+    for (base, lack) in [
+        (&inline, "warning/grpc-lua ALREADY_EXISTS"),
+        (&detached, "error/grpc-lua neither"),
+    ] {
         let doubt = "warning/grpc-lua can't tell";
         cases.add(with_chain(base, |_| {}), &[]);
         cases.add(with_chain(base, |filters| drop(filters.remove(1))), &[lack]);
         cases.add(with_chain(base, |filters| filters.swap(0, 1)), &[lack]);
-        cases.add(with_chain(base, |filters| filters[1]["disabled"] = json!(true)), &[lack]);
+        cases.add(
+            with_chain(base, |filters| filters[1]["disabled"] = json!(true)),
+            &[lack],
+        );
         for (old, new, findings) in [
             ("h:body(true)", "h:body()", &[lack][..]),
             ("envoy_on_response", "envoy_on_request", &[lack]),
             ("function envoy", "-- function envoy", &[lack]),
             ("h:body(true)", r"--[=[ ]]\n h:body(true) ]=]", &[lack]),
-            ("function envoy", r"-- [a] note\n--[[ another ]] function envoy", &[]),
+            (
+                "function envoy",
+                r"-- [a] note\n--[[ another ]] function envoy",
+                &[],
+            ),
         ] {
             cases.add(edit(&with_chain(base, |_| {}), old, new), findings);
         }
-        cases.add(with_chain(base, |filters| skipping(filters, ":method", "POST")), &[lack]);
-        cases.add(with_chain(base, |filters| skipping(filters, ":method", "GET")), &[]);
-        cases.add(with_chain(base, |filters| skipping(filters, "content-type", "text/html")), &[doubt]);
+        cases.add(
+            with_chain(base, |filters| skipping(filters, ":method", "POST")),
+            &[lack],
+        );
+        cases.add(
+            with_chain(base, |filters| skipping(filters, ":method", "GET")),
+            &[],
+        );
+        cases.add(
+            with_chain(base, |filters| {
+                skipping(filters, "content-type", "text/html")
+            }),
+            &[doubt],
+        );
         let from_file = json!({"filename": "grpc.lua"});
         cases.add(
             with_chain(base, |filters| {
@@ -83,8 +113,11 @@ fn a_chain_without_lua_is_an_error_only_if_it_is_certain_and_the_rule_is_detache
             &[doubt],
         );
     }
-    let disabled_on =
-        |number| changed(&inline, &route(number), |route| route["typed_per_filter_config"] = off.clone());
+    let disabled_on = |number| {
+        changed(&inline, &route(number), |route| {
+            route["typed_per_filter_config"] = off.clone()
+        })
+    };
     cases.add(disabled_on(0), &["warning/grpc-lua disabled"]);
     // The first route takes all calls.
     cases.add(disabled_on(1), &[]);
@@ -97,7 +130,10 @@ fn a_chain_without_lua_is_an_error_only_if_it_is_certain_and_the_rule_is_detache
     cases.add(edit(&only_web, "HTTP1", "AUTO"), &["error/grpc-lua"]);
     cases.add(only_web, &[]);
     let native = bootstrap(&[], &["--host", "native"]).to_string();
-    assert!(!native.contains("idempotency-grpc") && native.contains("payments-grpc"), "{native}");
+    assert!(
+        !native.contains("idempotency-grpc") && native.contains("payments-grpc"),
+        "{native}"
+    );
     assert!(
         !run(&["validate", &Scratch::new().put("native.json", &native)])
             .expect(0, "ok")
@@ -110,10 +146,14 @@ fn a_chain_without_lua_is_an_error_only_if_it_is_certain_and_the_rule_is_detache
 #[test]
 fn a_filter_between_the_module_and_lua_is_an_error_for_any_rule() {
     let mut cases = Cases::default();
-    let findings = ["error/execute-filters HTTPFault", "error/grpc-lua can crash Envoy"];
-    for (base, findings) in
-        [(bootstrap(&["--inline"], &[]), &findings[1..]), (bootstrap(&[], &[]), &findings)]
-    {
+    let findings = [
+        "error/execute-filters HTTPFault",
+        "error/grpc-lua can crash Envoy",
+    ];
+    for (base, findings) in [
+        (bootstrap(&["--inline"], &[]), &findings[1..]),
+        (bootstrap(&[], &[]), &findings),
+    ] {
         // A doubt about Lua's matcher must not hide the error.
         for has_matcher in [false, true] {
             let apart = with_chain(&base, |filters| {
@@ -137,14 +177,17 @@ fn calls_need_http2_no_retry_on_their_status_and_their_translators_on_the_right_
             base,
             &format!("/static_resources/clusters/{number}/typed_extension_protocol_options"),
             |options| {
-                let options = &mut options["envoy.extensions.upstreams.http.v3.HttpProtocolOptions"];
+                let options =
+                    &mut options["envoy.extensions.upstreams.http.v3.HttpProtocolOptions"];
                 options["explicit_http_config"] = json!({"http_protocol_options": {}});
             },
         )
     };
     cases.add(http1(&inline, 1), &["error/grpc-http2 payments-grpc"]);
-    cases
-        .add(http1(&detached, 2), &["error/grpc-http2 idempotency-execute speaks HTTP/1.1 without trailers"]);
+    cases.add(
+        http1(&detached, 2),
+        &["error/grpc-http2 idempotency-execute speaks HTTP/1.1 without trailers"],
+    );
     let following = |base: &Value| {
         edit(
             &base.to_string(),
@@ -153,28 +196,53 @@ fn calls_need_http2_no_retry_on_their_status_and_their_translators_on_the_right_
         )
     };
     cases.add(following(&inline), &[]);
-    let direct =
-        edit(&following(&inline), r#"\"inline\""#, r#"\"detached_direct\", \"execute_timeout\": \"5s\""#);
+    let direct = edit(
+        &following(&inline),
+        r#"\"inline\""#,
+        r#"\"detached_direct\", \"execute_timeout\": \"5s\""#,
+    );
     run(&["validate", &Scratch::new().put("direct.json", &direct)])
         .expect(1, "payments-grpc speaks HTTP/1.1");
     let routes = format!("{MANAGER}/route_config/virtual_hosts/0/routes");
-    let one_route = changed(&inline, &routes, |routes| drop(routes.as_array_mut().unwrap().remove(0)));
-    cases.add(one_route, &["warning/grpc-http2 no route of the rule has HTTP/2"]);
-    for status in ["cancelled", "deadline-exceeded", "internal", "resource-exhausted", "unavailable"] {
+    let one_route = changed(&inline, &routes, |routes| {
+        drop(routes.as_array_mut().unwrap().remove(0))
+    });
+    cases.add(
+        one_route,
+        &["warning/grpc-http2 no route of the rule has HTTP/2"],
+    );
+    for status in [
+        "cancelled",
+        "deadline-exceeded",
+        "internal",
+        "resource-exhausted",
+        "unavailable",
+    ] {
         let retrying = changed(&inline, &routes, |routes| {
             routes[0]["route"]["retry_policy"] = json!({"retry_on": status})
         });
         cases.add(retrying, &["error/route-retries"]);
     }
-    let (web, transcoder) =
-        (entry("grpc_web", "GrpcWeb"), entry("grpc_json_transcoder", "GrpcJsonTranscoder"));
-    cases.add(with_chain(&inline, |filters| filters.insert(0, web.clone())), &[]);
-    cases.add(with_chain(&inline, |filters| filters.insert(2, web)), &["warning/grpc-web"]);
+    let (web, transcoder) = (
+        entry("grpc_web", "GrpcWeb"),
+        entry("grpc_json_transcoder", "GrpcJsonTranscoder"),
+    );
+    cases.add(
+        with_chain(&inline, |filters| filters.insert(0, web.clone())),
+        &[],
+    );
+    cases.add(
+        with_chain(&inline, |filters| filters.insert(2, web)),
+        &["warning/grpc-web"],
+    );
     cases.add(
         with_chain(&inline, |filters| filters.insert(0, transcoder.clone())),
         &["warning/grpc-transcoder"],
     );
-    cases.add(with_chain(&inline, |filters| filters.insert(2, transcoder)), &[]);
+    cases.add(
+        with_chain(&inline, |filters| filters.insert(2, transcoder)),
+        &[],
+    );
     cases.check();
 }
 
@@ -183,25 +251,53 @@ fn a_rule_that_refuses_calls_is_found_beside_a_filter_that_is_there_for_them() {
     let (protecting, mut cases) = (bootstrap(&["--inline"], &[]), Cases::default());
     let with = |place, package, kind, setting| {
         edit(
-            &with_chain(&protecting, |filters| filters.insert(place, entry(package, kind))),
+            &with_chain(&protecting, |filters| {
+                filters.insert(place, entry(package, kind))
+            }),
             r#"\"protect\""#,
             setting,
         )
     };
-    let (reject, only_rest) = (r#"\"reject\""#, r#"\"path\": { \"prefix\": \"/v1/\" }, \"methods\""#);
-    cases.add(with(0, "grpc_web", "GrpcWeb", reject), &["warning/grpc-web rule default refuses"]);
-    cases.add(with(2, "grpc_web", "GrpcWeb", reject), &["warning/grpc-web rule default refuses"]);
-    cases.add(edit(&with(0, "grpc_web", "GrpcWeb", reject), r#"\"methods\""#, only_rest), &[]);
+    let (reject, only_rest) = (
+        r#"\"reject\""#,
+        r#"\"path\": { \"prefix\": \"/v1/\" }, \"methods\""#,
+    );
     cases.add(
-        edit(&with(0, "grpc_web", "GrpcWeb", reject), r#"\"methods\""#, &only_rest.replace("v1", "Payments")),
+        with(0, "grpc_web", "GrpcWeb", reject),
         &["warning/grpc-web rule default refuses"],
     );
-    cases.add(with(0, "connect_grpc_bridge", "FilterConfig", reject), &["warning/grpc-refused"]);
+    cases.add(
+        with(2, "grpc_web", "GrpcWeb", reject),
+        &["warning/grpc-web rule default refuses"],
+    );
+    cases.add(
+        edit(
+            &with(0, "grpc_web", "GrpcWeb", reject),
+            r#"\"methods\""#,
+            only_rest,
+        ),
+        &[],
+    );
+    cases.add(
+        edit(
+            &with(0, "grpc_web", "GrpcWeb", reject),
+            r#"\"methods\""#,
+            &only_rest.replace("v1", "Payments"),
+        ),
+        &["warning/grpc-web rule default refuses"],
+    );
+    cases.add(
+        with(0, "connect_grpc_bridge", "FilterConfig", reject),
+        &["warning/grpc-refused"],
+    );
     cases.add(
         with(0, "grpc_json_transcoder", "GrpcJsonTranscoder", reject),
         &["warning/grpc-transcoder refuses"],
     );
-    cases.add(with(2, "grpc_json_transcoder", "GrpcJsonTranscoder", reject), &[]);
+    cases.add(
+        with(2, "grpc_json_transcoder", "GrpcJsonTranscoder", reject),
+        &[],
+    );
     cases.check();
 }
 
@@ -249,6 +345,13 @@ fn the_resources_of_a_mesh_show_where_lua_is() {
     let order = "filterOrder: [{ name: envoy.filters.http.lua, after: envoy.filters.http.wasm }]";
     cases.add(format!("{bare}{}", buffer()), &[doubt]);
     cases.add(format!("{with_lua}{}", buffer()), &[in_front]);
-    cases.add(format!("{with_lua}{}{}", buffer(), resource("EnvoyProxy", "own", order)), &[]);
+    cases.add(
+        format!(
+            "{with_lua}{}{}",
+            buffer(),
+            resource("EnvoyProxy", "own", order)
+        ),
+        &[],
+    );
     cases.check();
 }

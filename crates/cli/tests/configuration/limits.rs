@@ -15,13 +15,18 @@ const DEPTH: &str = "the limit of 100 levels";
 /// Runs the command with 1 GB of address space.
 fn run(arguments: &[&str], input: &str) -> Ended {
     run_with(arguments, input.as_bytes(), |command| {
-        let limit = libc::rlimit { rlim_cur: 1_000_000_000, rlim_max: 1_000_000_000 };
+        let limit = libc::rlimit {
+            rlim_cur: 1_000_000_000,
+            rlim_max: 1_000_000_000,
+        };
         // SAFETY: `setrlimit` is one system call, which is safe between fork and exec.
         unsafe {
-            command.pre_exec(move || match libc::setrlimit(libc::RLIMIT_AS, &raw const limit) {
-                0 => Ok(()),
-                _ => Err(std::io::Error::last_os_error()),
-            });
+            command.pre_exec(
+                move || match libc::setrlimit(libc::RLIMIT_AS, &raw const limit) {
+                    0 => Ok(()),
+                    _ => Err(std::io::Error::last_os_error()),
+                },
+            );
         }
     })
 }
@@ -29,12 +34,18 @@ fn run(arguments: &[&str], input: &str) -> Ended {
 /// Each level repeats the one before it ten times.
 fn laughs(first: &str, levels: usize) -> String {
     let level = |n: usize| format!("a{n}: &a{n} [{}]\n", format!("*a{}, ", n - 1).repeat(10));
-    format!("a0: &a0 {first}\n{}", (1..=levels).map(level).collect::<String>())
+    format!(
+        "a0: &a0 {first}\n{}",
+        (1..=levels).map(level).collect::<String>()
+    )
 }
 
 fn config_map(entries: &[&str]) -> String {
-    let data: serde_json::Map<_, _> =
-        entries.iter().zip(0..).map(|(text, n)| (format!("e{n}"), json!(text))).collect();
+    let data: serde_json::Map<_, _> = entries
+        .iter()
+        .zip(0..)
+        .map(|(text, n)| (format!("e{n}"), json!(text)))
+        .collect();
     json!({"kind": "ConfigMap", "data": data}).to_string()
 }
 
@@ -52,38 +63,70 @@ fn an_endless_input_is_refused_wherever_a_file_is_read() {
         "resolve --redis redis://127.0.0.1:1 --config PLUGIN --redis-key a --status 200 --yes --body /dev/zero",
         "inspect --redis redis://127.0.0.1:1 --config /dev/zero --key a",
     ] {
-        let arguments: Vec<&str> =
-            line.split(' ').map(|word| if word == "PLUGIN" { &plugin } else { word }).collect();
+        let arguments: Vec<&str> = line
+            .split(' ')
+            .map(|word| if word == "PLUGIN" { &plugin } else { word })
+            .collect();
         run(&arguments, "").expect(2, SIZE);
     }
-    run(&["explain", &plugin, "--curl", "curl -d @/dev/zero http://127.0.0.1:1/"], "").expect(2, SIZE);
+    run(
+        &[
+            "explain",
+            &plugin,
+            "--curl",
+            "curl -d @/dev/zero http://127.0.0.1:1/",
+        ],
+        "",
+    )
+    .expect(2, SIZE);
     run(&["validate", "-"], &" ".repeat((64 << 20) + 1)).expect(2, SIZE);
 }
 
 #[test]
 fn a_password_and_a_key_set_have_limits_of_their_own() {
     let scratch = Scratch::new();
-    let keys = scratch.put("keys.json", &format!(r#"{{"keys": [{}0]}}"#, "0,".repeat(20 << 20)));
+    let keys = scratch.put(
+        "keys.json",
+        &format!(r#"{{"keys": [{}0]}}"#, "0,".repeat(20 << 20)),
+    );
     let start = "run --upstream http://127.0.0.1:1 --listen 127.0.0.1:0 --scope";
     for (rest, limit) in [
-        ("shared --redis 127.0.0.1:1 --redis-password-file /dev/zero", "the limit of 64 KiB"),
-        ("shared --store postgres://a@127.0.0.1:1/a --store-password-file /dev/zero", "the limit of 64 KiB"),
-        (&format!("jwt:sub --jwt-issuer a --jwt-audience b --jwks {keys}"), "the limit of 4 MiB"),
+        (
+            "shared --redis 127.0.0.1:1 --redis-password-file /dev/zero",
+            "the limit of 64 KiB",
+        ),
+        (
+            "shared --store postgres://a@127.0.0.1:1/a --store-password-file /dev/zero",
+            "the limit of 64 KiB",
+        ),
+        (
+            &format!("jwt:sub --jwt-issuer a --jwt-audience b --jwks {keys}"),
+            "the limit of 4 MiB",
+        ),
     ] {
-        run(&format!("{start} {rest}").split(' ').collect::<Vec<_>>(), "").expect(2, limit);
+        run(
+            &format!("{start} {rest}").split(' ').collect::<Vec<_>>(),
+            "",
+        )
+        .expect(2, limit);
     }
 }
 
 #[test]
 fn a_limit_holds_in_a_file_in_its_strings_and_in_the_files_that_it_names() {
     let scratch = Scratch::new();
-    let aliases_in_aliases = (1..200).map(|n| format!("a{n}: &a{n} [*a{}]\n", n - 1)).collect::<String>();
+    let aliases_in_aliases = (1..200)
+        .map(|n| format!("a{n}: &a{n} [*a{}]\n", n - 1))
+        .collect::<String>();
     for (text, limit) in [
         ("- ".repeat(100_000), DEPTH),
         ("? ".repeat(100_000), DEPTH),
         ("[".repeat(100_000), DEPTH),
         ("{\"a\":".repeat(100_000), DEPTH),
-        (format!("{}1{}", "{\"a\":".repeat(10_000), "}".repeat(10_000)), DEPTH),
+        (
+            format!("{}1{}", "{\"a\":".repeat(10_000), "}".repeat(10_000)),
+            DEPTH,
+        ),
         (format!("a0: &a0 1\n{aliases_in_aliases}"), DEPTH),
         (laughs("a", 9), VALUES),
         (laughs(&"a".repeat(10_000), 4), SIZE),
@@ -92,8 +135,11 @@ fn a_limit_holds_in_a_file_in_its_strings_and_in_the_files_that_it_names() {
         run(&["validate", &file], "").expect(2, limit);
         run(&["envoy-snippet", "-"], &text).expect(2, limit);
         run(&["validate", "-"], &config_map(&[&config_map(&[&text])])).expect(2, limit);
-        let bootstrap = json!({"dynamic_resources": {"lds_config": {"path_config_source": {"path": file}}}});
-        run(&["validate", "-"], &bootstrap.to_string()).expect(2, limit).expect(2, "deep.yaml: line ");
+        let bootstrap =
+            json!({"dynamic_resources": {"lds_config": {"path_config_source": {"path": file}}}});
+        run(&["validate", "-"], &bootstrap.to_string())
+            .expect(2, limit)
+            .expect(2, "deep.yaml: line ");
     }
     let unclosed = format!("[\"{}", "\n".repeat(1_001_000));
     run(&["validate", "-"], &unclosed).expect(2, "the limit of 1000000 separators");
@@ -109,8 +155,13 @@ fn the_documents_in_strings_share_the_limits_of_their_file() {
 
 #[test]
 fn a_file_at_the_limit_of_nesting_is_read() {
-    let nested =
-        |levels: usize| format!("kind: Other\nspec: {}{}", "[".repeat(levels - 1), "]".repeat(levels - 1));
+    let nested = |levels: usize| {
+        format!(
+            "kind: Other\nspec: {}{}",
+            "[".repeat(levels - 1),
+            "]".repeat(levels - 1)
+        )
+    };
     run(&["validate", "-"], &nested(100)).expect(1, "no-filter");
     run(&["validate", "-"], &nested(101)).expect(2, DEPTH);
 }

@@ -22,11 +22,19 @@ fn the_matcher_of_the_snippet_skips_nothing_that_a_rule_covers() {
     for plugin in paths.iter().map(one).chain([several]) {
         let scratch = Scratch::new();
         let file = scratch.put("plugin.json", &plugin.to_string());
-        let printed = run(&["envoy-snippet", &file, "--skip-uncovered", "--whole"]).expect(0, "").out;
+        let printed = run(&["envoy-snippet", &file, "--skip-uncovered", "--whole"])
+            .expect(0, "")
+            .out;
         let matched = scratch.put("envoy.yaml", &printed);
         let report = run(&["--json", "validate", &matched]).expect(0, "").json();
         let findings = report["files"][0]["findings"].as_array().unwrap();
-        assert!(findings.iter().all(|finding| finding["code"] == "config"), "{report:#}\n{printed}");
+        assert!(
+            findings.iter().all(|finding| finding["code"] == "config"),
+            "{report:#}\n{printed}"
+        );
     }
-    assert!(!read("envoy/embedded.yaml").contains("ExtensionWithMatcher"), "the shipped files stay short");
+    assert!(
+        !read("envoy/embedded.yaml").contains("ExtensionWithMatcher"),
+        "the shipped files stay short"
+    );
 }

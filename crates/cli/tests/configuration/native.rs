@@ -20,7 +20,9 @@ fn errors(text: &str) -> Vec<String> {
     let checked = run(&["--json", "validate", &scratch.put("envoy.yaml", text)]).json();
     let findings = checked["files"][0]["findings"].as_array().unwrap().iter();
     let errors = findings.filter(|finding| finding["severity"] == "error");
-    let mut codes: Vec<_> = errors.map(|finding| finding["code"].as_str().unwrap().to_owned()).collect();
+    let mut codes: Vec<_> = errors
+        .map(|finding| finding["code"].as_str().unwrap().to_owned())
+        .collect();
     codes.dedup();
     codes
 }
@@ -32,27 +34,53 @@ fn each_module_gets_a_snippet_for_its_own_way_to_redis_only() {
     let by_cluster = scratch.put("cluster.json", &detached_on(json!({"cluster": "link"})));
     run(&["envoy-snippet", &by_url, "--host", "wasm"]).expect(2, "is for the native module");
     run(&["envoy-snippet", &by_cluster, "--host", "native"]).expect(2, "is for the Wasm module");
-    let whole = run(&["envoy-snippet", &by_url, "--whole"]).expect(0, "").out;
-    assert!(whole.contains("DynamicModuleFilter") && errors(&whole).is_empty(), "{whole}");
-    let socket = whole.lines().rfind(|line| line.contains("pipe:")).unwrap().trim();
-    let internal =
-        whole.replace(socket, "envoy_internal_address: { server_listener_name: idempotency_execute }");
-    assert!(errors(&internal).contains(&"execute-socket".to_owned()), "{internal}");
+    let whole = run(&["envoy-snippet", &by_url, "--whole"])
+        .expect(0, "")
+        .out;
+    assert!(
+        whole.contains("DynamicModuleFilter") && errors(&whole).is_empty(),
+        "{whole}"
+    );
+    let socket = whole
+        .lines()
+        .rfind(|line| line.contains("pipe:"))
+        .unwrap()
+        .trim();
+    let internal = whole.replace(
+        socket,
+        "envoy_internal_address: { server_listener_name: idempotency_execute }",
+    );
+    assert!(
+        errors(&internal).contains(&"execute-socket".to_owned()),
+        "{internal}"
+    );
 }
 
 #[test]
 fn what_the_native_module_cannot_do_is_found() {
     let right = read("envoy/native.yaml");
-    let store = right.lines().find(|line| line.contains("\"shared_data\"")).unwrap().trim();
+    let store = right
+        .lines()
+        .find(|line| line.contains("\"shared_data\""))
+        .unwrap()
+        .trim();
     for (from, to, code) in [
         (store, r#""redis": { "cluster": "link" }"#, "redis-url"),
-        (r#""header": "x-account-id""#, r#""property": ["destination", "port"]"#, "native-attribute"),
+        (
+            r#""header": "x-account-id""#,
+            r#""property": ["destination", "port"]"#,
+            "native-attribute",
+        ),
         (
             r#""lock_ttl": "60s""#,
             r#""key": { "from": [{ "property": ["metadata", "id"] }] }"#,
             "native-attribute",
         ),
-        ("  name: idempotency\n", "  module: { remote: { sha256: a } }\n", "remote-module"),
+        (
+            "  name: idempotency\n",
+            "  module: { remote: { sha256: a } }\n",
+            "remote-module",
+        ),
     ] {
         assert_eq!(errors(&right.replacen(from, to, 1)), [code], "{to}");
     }
@@ -60,15 +88,20 @@ fn what_the_native_module_cannot_do_is_found() {
 
 #[test]
 fn claims_have_to_be_copied_after_they_are_verified() {
-    let by_claim = read("envoy/native.yaml")
-        .replace(r#""header": "x-account-id""#, r#""jwt_claim": "sub", "metadata_key": "payload""#);
+    let by_claim = read("envoy/native.yaml").replace(
+        r#""header": "x-account-id""#,
+        r#""jwt_claim": "sub", "metadata_key": "payload""#,
+    );
     let verify = json!({"name": "jwt", "typed_config": {
         "@type": "type.googleapis.com/envoy.extensions.filters.http.jwt_authn.v3.JwtAuthentication",
         "providers": {"issuer": {"payload_in_metadata": "payload"}},
     }});
     let copy = native::claims_filter();
     let behind = |filters: &[&Value]| {
-        let lines: String = filters.iter().map(|filter| format!("\n          - {filter}")).collect();
+        let lines: String = filters
+            .iter()
+            .map(|filter| format!("\n          - {filter}"))
+            .collect();
         errors(&by_claim.replacen("http_filters:", &format!("http_filters:{lines}"), 1))
     };
     assert_eq!(behind(&[&verify]), ["native-claims"]);
@@ -96,11 +129,30 @@ async fn a_request_runs_once_through_the_native_snippet() {
     ]);
     let file = scratch.put("envoy.yaml", &printed.expect(0, "").out);
     let mut command = Command::new(binary());
-    command.args(["--disable-hot-restart", "--concurrency", "1", "-l", "warning", "-c", &file]);
-    let _envoy = Process::serving(command, scratch.0.path().join("log"), port.addr()).await.unwrap();
+    command.args([
+        "--disable-hot-restart",
+        "--concurrency",
+        "1",
+        "-l",
+        "warning",
+        "-c",
+        &file,
+    ]);
+    let _envoy = Process::serving(command, scratch.0.path().join("log"), port.addr())
+        .await
+        .unwrap();
     let key = unique_key();
     for is_replay in [false, true] {
-        let answer = send_once(port.addr(), Protocol::Http1, &Request::payment(&key)).await.unwrap();
-        assert_eq!((answer.status, answer.is_replay(), origin.executions_of(&key)), (200, is_replay, 1));
+        let answer = send_once(port.addr(), Protocol::Http1, &Request::payment(&key))
+            .await
+            .unwrap();
+        assert_eq!(
+            (
+                answer.status,
+                answer.is_replay(),
+                origin.executions_of(&key)
+            ),
+            (200, is_replay, 1)
+        );
     }
 }

@@ -27,7 +27,11 @@ fn the_schema_accepts_every_good_configuration() {
     let accepts = judge();
     assert!(config_cases::accepted().count() > 20);
     for case in config_cases::accepted() {
-        assert!(accepts(&serde_json::from_str(&case.input).unwrap()), "{}", case.name);
+        assert!(
+            accepts(&serde_json::from_str(&case.input).unwrap()),
+            "{}",
+            case.name
+        );
     }
     let camel = r#"{"store": {"sharedData": {}}, "rules": [{"name": "a", "scope": "shared"}]}"#;
     assert!(load(camel.as_bytes()).is_ok());
@@ -113,7 +117,9 @@ fn the_schema_refuses_every_bad_configuration_that_a_schema_can_refuse() {
     let mut accepted = Vec::new();
     for case in config_cases::refused() {
         // A schema does not apply to invalid JSON.
-        let Ok(document) = serde_json::from_str::<Value>(&case.input) else { continue };
+        let Ok(document) = serde_json::from_str::<Value>(&case.input) else {
+            continue;
+        };
         if accepts(&document) {
             accepted.push(case.name.as_str());
         }
@@ -169,7 +175,11 @@ fn with(place: &[&str], value: Value) -> Value {
 fn refusals(config: &Value) -> Vec<(String, String)> {
     match load(config.to_string().as_bytes()) {
         Ok(_) => Vec::new(),
-        Err(errors) => errors.0.into_iter().map(|error| (error.path, error.message)).collect(),
+        Err(errors) => errors
+            .0
+            .into_iter()
+            .map(|error| (error.path, error.message))
+            .collect(),
     }
 }
 
@@ -178,13 +188,21 @@ fn objects(schema: &Value) -> Vec<(Vec<&str>, &Map<String, Value>)> {
     let mut found = Vec::new();
     let mut open = vec![(Vec::new(), schema)];
     while let Some((place, node)) = open.pop() {
-        for branch in node["anyOf"].as_array().into_iter().flatten().filter(|_| !place.is_empty()) {
+        for branch in node["anyOf"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter(|_| !place.is_empty())
+        {
             open.push((place.clone(), branch));
         }
         if node["items"].is_object() {
             open.push(([&place[..], &["*"]].concat(), &node["items"]));
         }
-        if let Some(properties) = node["properties"].as_object().filter(|_| node["type"] == "object") {
+        if let Some(properties) = node["properties"]
+            .as_object()
+            .filter(|_| node["type"] == "object")
+        {
             open.extend(members(&place, properties));
             found.push((place, properties));
         }
@@ -193,9 +211,16 @@ fn objects(schema: &Value) -> Vec<(Vec<&str>, &Map<String, Value>)> {
 }
 
 /// The members of an object in snake case, each with its place.
-fn members<'a>(place: &[&'a str], properties: &'a Map<String, Value>) -> Vec<(Vec<&'a str>, &'a Value)> {
-    let members = properties.iter().filter(|(name, _)| !name.contains(char::is_uppercase));
-    members.map(|(name, value)| ([place, &[name]].concat(), value)).collect()
+fn members<'a>(
+    place: &[&'a str],
+    properties: &'a Map<String, Value>,
+) -> Vec<(Vec<&'a str>, &'a Value)> {
+    let members = properties
+        .iter()
+        .filter(|(name, _)| !name.contains(char::is_uppercase));
+    members
+        .map(|(name, value)| ([place, &[name]].concat(), value))
+        .collect()
 }
 
 #[test]
@@ -215,17 +240,27 @@ fn the_schema_names_exactly_the_fields_that_the_loader_knows() {
             })
             .unwrap_or_else(|| panic!("{place:?}: {refusals:?}"));
         let known: BTreeSet<&str> = known.split(", ").collect();
-        let described: BTreeSet<&str> =
-            properties.keys().map(String::as_str).filter(|name| !name.contains(char::is_uppercase)).collect();
+        let described: BTreeSet<&str> = properties
+            .keys()
+            .map(String::as_str)
+            .filter(|name| !name.contains(char::is_uppercase))
+            .collect();
         assert_eq!(described, known, "{place:?}");
         let camel = properties.len() - described.len();
-        assert_eq!(camel, known.iter().filter(|name| name.contains('_')).count(), "{place:?}");
+        assert_eq!(
+            camel,
+            known.iter().filter(|name| name.contains('_')).count(),
+            "{place:?}"
+        );
     }
 }
 
 /// Returns the settings and their paths.
 fn settings(schema: &Value) -> Vec<(Vec<&str>, &Value)> {
-    objects(schema).iter().flat_map(|(place, properties)| members(place, properties)).collect()
+    objects(schema)
+        .iter()
+        .flat_map(|(place, properties)| members(place, properties))
+        .collect()
 }
 
 /// Whether the loader rejects the value itself, rather than a combination.
@@ -247,7 +282,9 @@ fn is_refused(place: &[&str], value: Value) -> bool {
 fn the_schemas_bounds_and_words_are_the_loaders() {
     let (mut integers, mut durations, mut choices) = (0, 0, 0);
     for (place, setting) in settings(&schema()) {
-        if let (Some(least), Some(most)) = (setting["minimum"].as_u64(), setting["maximum"].as_u64()) {
+        if let (Some(least), Some(most)) =
+            (setting["minimum"].as_u64(), setting["maximum"].as_u64())
+        {
             integers += 1;
             for (value, refused) in [
                 (json!(least), false),
@@ -255,10 +292,16 @@ fn the_schemas_bounds_and_words_are_the_loaders() {
                 (json!(most + 1), true),
                 (json!(i128::from(least) as i64 - 1), true),
             ] {
-                assert_eq!(is_refused(&place, value.clone()), refused, "{place:?} {value}");
+                assert_eq!(
+                    is_refused(&place, value.clone()),
+                    refused,
+                    "{place:?} {value}"
+                );
             }
         }
-        if let (Some(least), Some(most)) = (setting["x-minimum"].as_str(), setting["x-maximum"].as_str()) {
+        if let (Some(least), Some(most)) =
+            (setting["x-minimum"].as_str(), setting["x-maximum"].as_str())
+        {
             durations += 1;
             let millis = |text| parse_duration(text).unwrap().as_millis();
             let (below, above) = (millis(least) - 1, millis(most) + 1);
@@ -268,37 +311,51 @@ fn the_schemas_bounds_and_words_are_the_loaders() {
                 (format!("{below}ms"), true),
                 (format!("{above}ms"), true),
             ] {
-                assert_eq!(is_refused(&place, json!(value)), refused, "{place:?} {value}");
+                assert_eq!(
+                    is_refused(&place, json!(value)),
+                    refused,
+                    "{place:?} {value}"
+                );
             }
         }
-        if let Some(words) = setting["enum"].as_array().filter(|_| setting["type"] != "boolean") {
+        if let Some(words) = setting["enum"]
+            .as_array()
+            .filter(|_| setting["type"] != "boolean")
+        {
             choices += 1;
             for word in words {
                 assert!(!is_refused(&place, word.clone()), "{place:?} {word}");
             }
             let listed = refusals(&with(&place, json!("quite another word")));
             let words: BTreeSet<&str> = words.iter().filter_map(Value::as_str).collect();
-            let (_, message) =
-                listed.iter().find(|(_, message)| message.contains("quite another word")).unwrap();
+            let (_, message) = listed
+                .iter()
+                .find(|(_, message)| message.contains("quite another word"))
+                .unwrap();
             let expected = message.split("expected ").nth(1).unwrap();
             let known: BTreeSet<&str> = expected.split('"').skip(1).step_by(2).collect();
             assert_eq!(words, known, "{place:?}");
         }
     }
-    assert!(integers > 25 && durations > 10 && choices > 15, "{integers} {durations} {choices}");
+    assert!(
+        integers > 25 && durations > 10 && choices > 15,
+        "{integers} {durations} {choices}"
+    );
 }
 
 #[test]
 fn a_default_that_is_written_out_changes_nothing() {
     let loaded = |config: &Value| -> Config {
-        let mut config =
-            load(config.to_string().as_bytes()).unwrap_or_else(|errors| panic!("{config}: {errors}"));
+        let mut config = load(config.to_string().as_bytes())
+            .unwrap_or_else(|errors| panic!("{config}: {errors}"));
         config.warnings.clear();
         config
     };
     let mut count = 0;
     for (place, setting) in settings(&schema()) {
-        let Some(default) = setting.get("default") else { continue };
+        let Some(default) = setting.get("default") else {
+            continue;
+        };
         // A rule's settings are the same in `defaults`, but for those of a path that matches nothing by itself.
         let (holder, name) = place.split_at(place.len() - 1);
         let without = loaded(&with(holder, json!({})));
@@ -312,16 +369,23 @@ fn a_default_that_is_written_out_changes_nothing() {
 #[test]
 fn the_markdown_has_seven_tables_with_a_row_for_each_setting() {
     let tables = run(&["schema", "--markdown"]).expect(0, "").out;
-    let marks = tables.lines().filter_map(|line| line.strip_prefix("<!-- settings: ")?.strip_suffix(" -->"));
+    let marks = tables
+        .lines()
+        .filter_map(|line| line.strip_prefix("<!-- settings: ")?.strip_suffix(" -->"));
     assert_eq!(
         marks.collect::<Vec<_>>(),
-        ["top", "store", "rule", "match", "statuses", "refusals", "limits"]
+        [
+            "top", "store", "rule", "match", "statuses", "refusals", "limits"
+        ]
     );
     assert_eq!(tables.matches("<!-- end of settings -->\n").count(), 7);
     for (place, _) in settings(&schema()) {
         // The members of `refusals` share one table.
         if place.iter().rev().nth(1) != Some(&"refusals") {
-            assert!(tables.contains(&format!("{}` | ", place.last().unwrap())), "{place:?}");
+            assert!(
+                tables.contains(&format!("{}` | ", place.last().unwrap())),
+                "{place:?}"
+            );
         }
     }
     for part in [

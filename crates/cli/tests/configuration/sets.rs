@@ -8,7 +8,10 @@ use super::{Scratch, read};
 use crate::records::command::{Ended, run_in, run_with};
 
 fn validate(scratch: &Scratch, arguments: &str) -> Ended {
-    run_in(scratch.path(), &[vec!["validate"], arguments.split(' ').collect()].concat())
+    run_in(
+        scratch.path(),
+        &[vec!["validate"], arguments.split(' ').collect()].concat(),
+    )
 }
 
 fn all(ended: &Ended, member: &str) -> Vec<String> {
@@ -17,19 +20,44 @@ fn all(ended: &Ended, member: &str) -> Vec<String> {
 
 #[test]
 fn retries_are_reported_in_their_own_file_however_the_files_are_given() {
-    let scratch = Scratch::with_files(&[("m/filter.yaml", &filter()), ("m/sub/routes.yml", &routes("pay"))]);
-    for paths in ["m", "m/filter.yaml m/sub/routes.yml", "m/sub m/filter.yaml", "m m/sub m/filter.yaml"] {
-        let ended = validate(&scratch, &format!("--json {paths}")).expect(1, r#""path": "spec.http[0]""#);
-        assert_eq!(all(&ended, "findings"), ["m/sub/routes.yml:7 error/route-retries"], "{paths}");
-        assert_eq!(ended.json()["files"].as_array().unwrap().len(), 2, "{paths}");
+    let scratch = Scratch::with_files(&[
+        ("m/filter.yaml", &filter()),
+        ("m/sub/routes.yml", &routes("pay")),
+    ]);
+    for paths in [
+        "m",
+        "m/filter.yaml m/sub/routes.yml",
+        "m/sub m/filter.yaml",
+        "m m/sub m/filter.yaml",
+    ] {
+        let ended =
+            validate(&scratch, &format!("--json {paths}")).expect(1, r#""path": "spec.http[0]""#);
+        assert_eq!(
+            all(&ended, "findings"),
+            ["m/sub/routes.yml:7 error/route-retries"],
+            "{paths}"
+        );
+        assert_eq!(
+            ended.json()["files"].as_array().unwrap().len(),
+            2,
+            "{paths}"
+        );
     }
-    let piped =
-        run_with(&["validate", "--json", "m/filter.yaml", "-"], routes("pay").as_bytes(), |command| {
+    let piped = run_with(
+        &["validate", "--json", "m/filter.yaml", "-"],
+        routes("pay").as_bytes(),
+        |command| {
             command.current_dir(scratch.path());
-        });
+        },
+    );
     assert_eq!(all(&piped, "findings"), ["-:7 error/route-retries"]);
     assert_eq!(piped.json()["files"][0]["filters"][0]["path"], "spec");
-    assert!(!validate(&scratch, "m").expect(1, "m/filter.yaml: no findings here").out.contains(": ok"));
+    assert!(
+        !validate(&scratch, "m")
+            .expect(1, "m/filter.yaml: no findings here")
+            .out
+            .contains(": ok")
+    );
     assert_eq!(
         all(&validate(&scratch, "--json --separately m"), "findings"),
         ["m/sub/routes.yml:null error/no-filter"]
@@ -40,38 +68,68 @@ fn retries_are_reported_in_their_own_file_however_the_files_are_given() {
 fn a_bootstrap_has_no_neighbours_but_its_xds_files() {
     let scratch = Scratch::with_files(&[
         ("envoy/a.yaml", &read("envoy/detached-rds.yaml")),
-        ("envoy/rds/routes.yaml", &edit(&read("envoy/rds/routes.yaml"), "connect-failure,", "5xx,")),
+        (
+            "envoy/rds/routes.yaml",
+            &edit(&read("envoy/rds/routes.yaml"), "connect-failure,", "5xx,"),
+        ),
         ("envoy/x.yaml", &routes("pay")),
         ("envoy/y.yaml", "static_resources: {}"),
     ]);
-    let line =
-        read("envoy/rds/routes.yaml").lines().position(|it| it.contains("connect-failure,")).unwrap() + 1;
+    let line = read("envoy/rds/routes.yaml")
+        .lines()
+        .position(|it| it.contains("connect-failure,"))
+        .unwrap()
+        + 1;
     let retries = format!("envoy/rds/routes.yaml:{line} error/route-retries");
     let mut found = all(&validate(&scratch, "--json envoy"), "findings");
     found.dedup();
     assert_eq!(
         found,
-        [&retries, "envoy/x.yaml:null warning/no-filter", "envoy/y.yaml:null warning/no-filter"]
+        [
+            &retries,
+            "envoy/x.yaml:null warning/no-filter",
+            "envoy/y.yaml:null warning/no-filter"
+        ]
     );
 }
 
 #[test]
 fn allow_names_one_place_and_says_what_it_did_not_find() {
-    let scratch =
-        Scratch::with_files(&[("f.yaml", &filter()), ("a.yaml", &routes("a")), ("b.yaml", &routes("b"))]);
-    for place in
-        ["a.yaml", "./a.yaml:7", "a.yaml:spec.http[0]", "VirtualService/a", "a.yaml:virtualservice/shop/a"]
-    {
+    let scratch = Scratch::with_files(&[
+        ("f.yaml", &filter()),
+        ("a.yaml", &routes("a")),
+        ("b.yaml", &routes("b")),
+    ]);
+    for place in [
+        "a.yaml",
+        "./a.yaml:7",
+        "a.yaml:spec.http[0]",
+        "VirtualService/a",
+        "a.yaml:virtualservice/shop/a",
+    ] {
         let ended = validate(&scratch, &format!("--json . --allow route-retries@{place}"));
-        assert_eq!(all(&ended, "findings"), ["./b.yaml:7 error/route-retries"], "{place}");
+        assert_eq!(
+            all(&ended, "findings"),
+            ["./b.yaml:7 error/route-retries"],
+            "{place}"
+        );
         assert_eq!(ended.json()["allow_mistakes"], json!([]), "{place}");
     }
-    for place in ["a.yaml:8", "a.yaml:spec.ht", "VirtualService/other/a", "f.yaml", ""] {
+    for place in [
+        "a.yaml:8",
+        "a.yaml:spec.ht",
+        "VirtualService/other/a",
+        "f.yaml",
+        "",
+    ] {
         let ended = validate(&scratch, &format!(". --allow route-retries@{place}"));
         ended.expect(1, "matches no finding").expect(1, "2 errors");
     }
     validate(&scratch, ". --allow route-retry").expect(1, "no such code or setting");
-    let ended = validate(&scratch, "--json . --allow route-retries --allow hedging --allow on_failure");
+    let ended = validate(
+        &scratch,
+        "--json . --allow route-retries --allow hedging --allow on_failure",
+    );
     assert_eq!(ended.expect(0, "").json()["allow_mistakes"], json!([]));
 }
 
@@ -82,14 +140,26 @@ fn a_missing_module_is_a_note_unless_it_is_required() {
         ("b.yaml", &read("envoy/native.yaml")),
     ]);
     let validate = |flag: &str| {
-        run_with(&["validate", "--json", flag, "a.yaml", "b.yaml"], b"", |command| {
-            command.current_dir(scratch.path()).env("ENVOY_DYNAMIC_MODULES_SEARCH_PATH", "lib");
-        })
+        run_with(
+            &["validate", "--json", flag, "a.yaml", "b.yaml"],
+            b"",
+            |command| {
+                command
+                    .current_dir(scratch.path())
+                    .env("ENVOY_DYNAMIC_MODULES_SEARCH_PATH", "lib");
+            },
+        )
     };
     let ended = validate("--strict").expect(0, "dist/idempotency.wasm does not exist");
-    assert_eq!((all(&ended, "findings").len(), all(&ended, "notes").len()), (0, 2));
+    assert_eq!(
+        (all(&ended, "findings").len(), all(&ended, "notes").len()),
+        (0, 2)
+    );
     validate("--require-module").expect(1, "lib/libidempotency.so does not exist");
     scratch.put("dist/idempotency.wasm", "");
     scratch.put("lib/libidempotency.so", "");
-    assert_eq!(all(&validate("--require-module").expect(0, ""), "notes"), [""; 0]);
+    assert_eq!(
+        all(&validate("--require-module").expect(0, ""), "notes"),
+        [""; 0]
+    );
 }

@@ -7,7 +7,9 @@ use serde_json::json;
 use super::Scratch;
 use crate::records::command::run;
 use testkit::envoy::binary;
-use testkit::{Origin, Port, Process, Protocol, Redis, Request, Wasm, new_payment, send_once, unique_key};
+use testkit::{
+    Origin, Port, Process, Protocol, Redis, Request, Wasm, new_payment, send_once, unique_key,
+};
 
 fn plugin(store: &str, detached: bool) -> String {
     let has_reader = store == "service";
@@ -38,9 +40,20 @@ fn plugin(store: &str, detached: bool) -> String {
 fn whole(scratch: &Scratch, plugin: &str, more: &[&str]) -> String {
     let plugin = scratch.put("plugin.json", plugin);
     let module = Wasm::Dist.path();
-    let command = ["envoy-snippet", &plugin, "--whole", "--module", module.to_str().unwrap()];
-    let file = scratch.put("envoy.yaml", &run(&[&command, more].concat()).expect(0, "").out);
-    let checked = run(&["--json", "validate", "--strict", &file]).expect(0, "").json();
+    let command = [
+        "envoy-snippet",
+        &plugin,
+        "--whole",
+        "--module",
+        module.to_str().unwrap(),
+    ];
+    let file = scratch.put(
+        "envoy.yaml",
+        &run(&[&command, more].concat()).expect(0, "").out,
+    );
+    let checked = run(&["--json", "validate", "--strict", &file])
+        .expect(0, "")
+        .json();
     assert_eq!(checked["files"][0]["filters"][0]["rules"], json!(["p"]));
     file
 }
@@ -52,17 +65,23 @@ fn a_rule_of_any_size_needs_no_larger_buffer() {
     any_size["rules"][0]["fingerprint"] = json!({"body": false, "headers": ["content-digest"]});
     any_size["rules"][0]["max_request_body_bytes"] = json!("unlimited");
     let file = std::fs::read_to_string(whole(&Scratch::new(), &any_size.to_string(), &[])).unwrap();
-    assert!(file.contains("per_connection_buffer_limit_bytes: 2097152"), "{file}");
+    assert!(
+        file.contains("per_connection_buffer_limit_bytes: 2097152"),
+        "{file}"
+    );
 }
 
 /// The smallest configuration trusts no retries, so Envoy makes none.
 #[test]
 fn the_snippet_of_the_quick_start_has_nothing_to_find() {
-    let smallest =
-        r#"{"store": {"shared_data": {}}, "rules": [{"name": "p", "scope": [{"header": "x-account-id"}]}]}"#;
+    let smallest = r#"{"store": {"shared_data": {}}, "rules": [{"name": "p", "scope": [{"header": "x-account-id"}]}]}"#;
     let scratch = Scratch::new();
     let file = whole(&scratch, smallest, &[]);
-    assert!(!std::fs::read_to_string(file).unwrap().contains("retry_policy"));
+    assert!(
+        !std::fs::read_to_string(file)
+            .unwrap()
+            .contains("retry_policy")
+    );
 }
 
 #[test]
@@ -88,12 +107,27 @@ fn an_envoy_takes_every_topology() {
         (
             "redis",
             false,
-            &["--topology", "redis-cluster", "--redis", "a.internal:6379", "--redis", "b.internal:6379"],
+            &[
+                "--topology",
+                "redis-cluster",
+                "--redis",
+                "a.internal:6379",
+                "--redis",
+                "b.internal:6379",
+            ],
         ),
         (
             "redis",
             false,
-            &["--redis", "redis.internal:6379", "--tls", "--password-file", &secret, "--user", "idem"],
+            &[
+                "--redis",
+                "redis.internal:6379",
+                "--tls",
+                "--password-file",
+                &secret,
+                "--user",
+                "idem",
+            ],
         ),
     ] {
         let scratch = Scratch::new();
@@ -103,8 +137,8 @@ fn an_envoy_takes_every_topology() {
             .args(["--mode", "validate", "-l", "error", "-c", &file])
             .output()
             .unwrap();
-        let said =
-            String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
+        let said = String::from_utf8_lossy(&output.stdout).into_owned()
+            + &String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "{store} {more:?}\n{said}");
     }
 }
@@ -115,7 +149,9 @@ fn the_parts_are_one_document_and_the_whole_is_made_of_them() {
     let file = scratch.put("plugin.json", &plugin("redis", true));
     let parts = run(&["snippet", &file]).expect(0, "").out;
     let parts_file = scratch.put("parts.yaml", &parts);
-    let checked = run(&["--json", "validate", &parts_file]).expect(0, "").json();
+    let checked = run(&["--json", "validate", &parts_file])
+        .expect(0, "")
+        .json();
     assert_eq!(checked["files"][0]["errors"], 0, "{checked:#}");
     for mark in [
         "http_filters:",
@@ -125,15 +161,22 @@ fn the_parts_are_one_document_and_the_whole_is_made_of_them() {
         "- name: idempotency_execute",
         "- name: the-execution",
     ] {
-        assert!(parts.lines().any(|line| line.trim_start() == mark), "{mark}\n{parts}");
+        assert!(
+            parts.lines().any(|line| line.trim_start() == mark),
+            "{mark}\n{parts}"
+        );
     }
     let whole = std::fs::read_to_string(whole(&scratch, &plugin("redis", true), &[])).unwrap();
-    for line in
-        parts.lines().filter(|line| !line.trim_start().starts_with('#') && !line.contains("filename:"))
+    for line in parts
+        .lines()
+        .filter(|line| !line.trim_start().starts_with('#') && !line.contains("filename:"))
     {
         let line = line.trim();
         let is_heading = matches!(line, "http_filters:" | "listeners:" | "clusters:");
-        assert!(is_heading || whole.lines().any(|other| other.trim() == line), "{line}");
+        assert!(
+            is_heading || whole.lines().any(|other| other.trim() == line),
+            "{line}"
+        );
     }
     run(&["envoy-snippet", &file, "--topology", "embedded"]).expect(2, "store is redis");
 }
@@ -145,13 +188,29 @@ async fn a_request_goes_through_the_snippet_and_its_record_has_the_explained_key
     let (port, admin) = (Port::new(), Port::new());
     let (redis_addr, upstream) = (redis.addr().to_string(), origin.addr().to_string());
     let (port_text, admin_text) = (port.number().to_string(), admin.number().to_string());
-    let places =
-        ["--redis", &redis_addr, "--upstream", &upstream, "--port", &port_text, "--admin-port", &admin_text];
+    let places = [
+        "--redis",
+        &redis_addr,
+        "--upstream",
+        &upstream,
+        "--port",
+        &port_text,
+        "--admin-port",
+        &admin_text,
+    ];
     let file = whole(&scratch, &plugin("redis", true), &places);
 
     let (envoy, log) = (port.addr(), scratch.0.path().join("log"));
     let mut command = Command::new(binary());
-    command.args(["--disable-hot-restart", "--concurrency", "1", "-l", "warning", "-c", &file]);
+    command.args([
+        "--disable-hot-restart",
+        "--concurrency",
+        "1",
+        "-l",
+        "warning",
+        "-c",
+        &file,
+    ]);
     let _envoy = Process::serving(command, &log, envoy).await.unwrap();
 
     let (key, request) = new_payment("/pay?b=2&a=1");
@@ -172,8 +231,10 @@ async fn a_request_goes_through_the_snippet_and_its_record_has_the_explained_key
         .or(seen.header(":authority"))
         .map(str::to_owned)
         .unwrap_or_else(|| envoy.to_string());
-    let (key_line, plugin) =
-        (format!("Idempotency-Key: {key}"), scratch.put("explained.json", &plugin("redis", true)));
+    let (key_line, plugin) = (
+        format!("Idempotency-Key: {key}"),
+        scratch.put("explained.json", &plugin("redis", true)),
+    );
     let request = [
         "--path",
         "/pay?b=2&a=1",
@@ -187,11 +248,18 @@ async fn a_request_goes_through_the_snippet_and_its_record_has_the_explained_key
         "amount=1",
     ];
     for source in [&plugin, &file] {
-        let told = run(&[&["--json", "explain", source], &request[..]].concat()).expect(0, "").json();
+        let told = run(&[&["--json", "explain", source], &request[..]].concat())
+            .expect(0, "")
+            .json();
         let record = told["claim"]["redis_key"].as_str().unwrap();
-        let kept = redis.command(&format!("HMGET {record} state fingerprint")).await;
+        let kept = redis
+            .command(&format!("HMGET {record} state fingerprint"))
+            .await;
         let fingerprint = told["claim"]["fingerprint"].as_str().unwrap();
-        assert!(kept.contains("completed") && kept.contains(fingerprint), "{kept:?} is not {told:#}");
+        assert!(
+            kept.contains("completed") && kept.contains(fingerprint),
+            "{kept:?} is not {told:#}"
+        );
     }
     assert!(redis.command("DBSIZE").await.starts_with(":1"));
 }
@@ -202,16 +270,34 @@ async fn only_paths_that_no_spelling_makes_a_covered_one_skip_the_filter() {
     let origin = Origin::start().await;
     let scratch = Scratch::new();
     let (port, admin) = (Port::new(), Port::new());
-    let (upstream, port_text, admin_text) =
-        (origin.addr().to_string(), port.number().to_string(), admin.number().to_string());
+    let (upstream, port_text, admin_text) = (
+        origin.addr().to_string(),
+        port.number().to_string(),
+        admin.number().to_string(),
+    );
     let plugin = r#"{"store": {"shared_data": {}}, "rules": [
         {"name": "p", "scope": [{"header": "x-account-id"}], "match": {"path": {"prefix": "/pay/"}}}]}"#;
-    let places =
-        ["--skip-uncovered", "--upstream", &upstream, "--port", &port_text, "--admin-port", &admin_text];
+    let places = [
+        "--skip-uncovered",
+        "--upstream",
+        &upstream,
+        "--port",
+        &port_text,
+        "--admin-port",
+        &admin_text,
+    ];
     let file = whole(&scratch, plugin, &places);
     let (envoy, log) = (port.addr(), scratch.0.path().join("log"));
     let mut command = Command::new(binary());
-    command.args(["--disable-hot-restart", "--concurrency", "1", "-l", "warning", "-c", &file]);
+    command.args([
+        "--disable-hot-restart",
+        "--concurrency",
+        "1",
+        "-l",
+        "warning",
+        "-c",
+        &file,
+    ]);
     let _envoy = Process::serving(command, &log, envoy).await.unwrap();
     for (path, executions, skips) in [
         ("/other", 2, true),
@@ -226,9 +312,20 @@ async fn only_paths_that_no_spelling_makes_a_covered_one_skip_the_filter() {
         for _ in 0..2 {
             // The filter strips this header from every request it sees.
             let request = Request::post(path).key(&key).header(MARK, "7");
-            assert_eq!(send_once(envoy, Protocol::BOTH[0], &request).await.unwrap().status, 200, "{path}");
+            assert_eq!(
+                send_once(envoy, Protocol::BOTH[0], &request)
+                    .await
+                    .unwrap()
+                    .status,
+                200,
+                "{path}"
+            );
         }
         let seen = origin.requests().last().unwrap().header(MARK).is_some();
-        assert_eq!((origin.executions_of(&key), seen), (executions, skips), "{path}");
+        assert_eq!(
+            (origin.executions_of(&key), seen),
+            (executions, skips),
+            "{path}"
+        );
     }
 }

@@ -38,16 +38,17 @@ const DEFAULTS: [(&str, &str); 5] = [
 
 fn listener(mark: &str, text: &str) -> String {
     let listener = LISTENER.replace('\n', " ");
-    DEFAULTS
-        .iter()
-        .fold(listener, |all, (it, default)| all.replace(it, if *it == mark { text } else { default }))
+    DEFAULTS.iter().fold(listener, |all, (it, default)| {
+        all.replace(it, if *it == mark { text } else { default })
+    })
 }
 
 /// Each case with a finding, and whether it is expected.
 fn cases() -> Vec<(String, &'static str, bool)> {
     let mut cases = Vec::new();
-    let mut add =
-        |mark, text: String, finding, is_expected| cases.push((listener(mark, &text), finding, is_expected));
+    let mut add = |mark, text: String, finding, is_expected| {
+        cases.push((listener(mark, &text), finding, is_expected))
+    };
     for (policy, is_open) in [
         ("fail_open", true),
         ("Fail_Open", true),
@@ -61,9 +62,19 @@ fn cases() -> Vec<(String, &'static str, bool)> {
         ("FAIL_OPEN, failure_policy: FAIL_RELOAD", false),
         ("FAIL_RELOAD, !ignore failure_policy: FAIL_OPEN", false),
     ] {
-        add("POLICY", format!("failure_policy: {policy}"), "fail-open", is_open);
+        add(
+            "POLICY",
+            format!("failure_policy: {policy}"),
+            "fail-open",
+            is_open,
+        );
     }
-    add("POLICY", "!ignore policy: &open FAIL_OPEN, failurePolicy: *open".into(), "fail-open", true);
+    add(
+        "POLICY",
+        "!ignore policy: &open FAIL_OPEN, failurePolicy: *open".into(),
+        "fail-open",
+        true,
+    );
     add("POLICY", "fail_open: 'true'".into(), "fail-open", true);
     for (flag, is_set) in [
         ("yes", true),
@@ -74,9 +85,20 @@ fn cases() -> Vec<(String, &'static str, bool)> {
         ("'no'", false),
         ("{}", false),
     ] {
-        add("STOP", format!("allowOnHeadersStopIteration: {flag}"), "stop-iteration", !is_set);
+        add(
+            "STOP",
+            format!("allowOnHeadersStopIteration: {flag}"),
+            "stop-iteration",
+            !is_set,
+        );
     }
-    for (action, keeps) in [("keep_unchanged", true), ("0", true), ("1", true), ("2", false), ("4", false)] {
+    for (action, keeps) in [
+        ("keep_unchanged", true),
+        ("0", true),
+        ("1", true),
+        ("2", false),
+        ("4", false),
+    ] {
         let text = format!(
             "normalize_path: {{ value: true }}, merge_slashes: 'true', path_with_escaped_slashes_action: {action}"
         );
@@ -93,7 +115,12 @@ fn cases() -> Vec<(String, &'static str, bool)> {
         (route("{ retry_on: 5xx, num_retries: { value: 0 } }"), false),
         (route("{ retry_on: 5xx, num_retries: '0' }"), false),
     ] {
-        add("ROUTES", format!("routes: {routes}"), "route-retries", retries);
+        add(
+            "ROUTES",
+            format!("routes: {routes}"),
+            "route-retries",
+            retries,
+        );
     }
     // The loader's message shows the value that it got.
     for value in [
@@ -117,39 +144,74 @@ fn cases() -> Vec<(String, &'static str, bool)> {
             true,
         );
     }
-    add("RULE", "<<: { record_ttl: 24h }".into(), "unknown field", true);
+    add(
+        "RULE",
+        "<<: { record_ttl: 24h }".into(),
+        "unknown field",
+        true,
+    );
     cases
 }
 
 /// What Envoy prints for these messages. It parses the typed metadata of a cluster, and makes no use of it.
 async fn as_envoy_reads(messages: &[String]) -> Vec<Value> {
     let scratch = Scratch::new();
-    let metadata: String =
-        messages.iter().zip(0..).map(|(text, n)| format!("        m{n}: {text}\n")).collect();
+    let metadata: String = messages
+        .iter()
+        .zip(0..)
+        .map(|(text, n)| format!("        m{n}: {text}\n"))
+        .collect();
     let bootstrap = format!(
         "admin: {{ address: {{ socket_address: {{ address: 127.0.0.1, port_value: 0 }} }} }}\n\
          static_resources:\n  clusters:\n  - name: a\n    metadata:\n      typed_filter_metadata:\n{metadata}"
     );
     let address_file = scratch.put("admin", "");
     let mut envoy = tokio::process::Command::from(envoy(&scratch.put("envoy.yaml", &bootstrap)));
-    let mut envoy = envoy.args(["--admin-address-path", &address_file]).kill_on_drop(true).spawn().unwrap();
+    let mut envoy = envoy
+        .args(["--admin-address-path", &address_file])
+        .kill_on_drop(true)
+        .spawn()
+        .unwrap();
     let address = wait_until(PATIENCE, "Envoy's admin address", || {
         assert_eq!(envoy.try_wait().unwrap(), None, "Envoy refuses a case");
-        std::fs::read_to_string(&address_file).ok()?.parse::<std::net::SocketAddr>().ok()
+        std::fs::read_to_string(&address_file)
+            .ok()?
+            .parse::<std::net::SocketAddr>()
+            .ok()
     });
     let _ = rustls::crypto::ring::default_provider().install_default();
-    let client = reqwest::Client::builder().no_proxy().tls_certs_only([]).build().unwrap();
-    let dump = client.get(format!("http://{address}/config_dump")).send().await.unwrap().text().await;
+    let client = reqwest::Client::builder()
+        .no_proxy()
+        .tls_certs_only([])
+        .build()
+        .unwrap();
+    let dump = client
+        .get(format!("http://{address}/config_dump"))
+        .send()
+        .await
+        .unwrap()
+        .text()
+        .await;
     envoy.kill().await.unwrap();
     let dump: Value = serde_json::from_str(&dump.unwrap()).unwrap();
     let read = &dump["configs"][0]["bootstrap"]["static_resources"]["clusters"][0]["metadata"]["typed_filter_metadata"];
-    (0..messages.len()).map(|n| read[format!("m{n}")].clone()).collect()
+    (0..messages.len())
+        .map(|n| read[format!("m{n}")].clone())
+        .collect()
 }
 
 fn envoy(file: &str) -> Command {
     let mut command = Command::new(testkit::envoy::binary());
     command
-        .args(["--disable-hot-restart", "--concurrency", "1", "-l", "critical", "-c", file])
+        .args([
+            "--disable-hot-restart",
+            "--concurrency",
+            "1",
+            "-l",
+            "critical",
+            "-c",
+            file,
+        ])
         .stdout(Stdio::null());
     command
 }
@@ -157,8 +219,13 @@ fn envoy(file: &str) -> Command {
 /// The codes and messages of the findings, in the order of the alphabet.
 fn findings(listener: &str) -> Vec<String> {
     let report = run_with(&["validate", "--json", "-"], listener.as_bytes(), |_| {}).json();
-    let found = report["files"][0]["findings"].as_array().unwrap_or_else(|| panic!("{report}: {listener}"));
-    let mut found: Vec<String> = found.iter().map(|it| format!("{} {}", it["code"], it["message"])).collect();
+    let found = report["files"][0]["findings"]
+        .as_array()
+        .unwrap_or_else(|| panic!("{report}: {listener}"));
+    let mut found: Vec<String> = found
+        .iter()
+        .map(|it| format!("{} {}", it["code"], it["message"]))
+        .collect();
     found.sort();
     found
 }
@@ -166,31 +233,53 @@ fn findings(listener: &str) -> Vec<String> {
 #[tokio::test]
 async fn every_spelling_gets_the_findings_of_what_envoy_reads() {
     let cases = cases();
-    let read = as_envoy_reads(&cases.iter().map(|(text, ..)| text.clone()).collect::<Vec<_>>()).await;
+    let read = as_envoy_reads(
+        &cases
+            .iter()
+            .map(|(text, ..)| text.clone())
+            .collect::<Vec<_>>(),
+    )
+    .await;
     for ((text, finding, is_expected), read) in cases.iter().zip(read) {
         let found = findings(&format!("resources:\n- {text}"));
-        assert_eq!(found, findings(&json!({"resources": [read]}).to_string()), "{text}");
-        assert_eq!(found.iter().any(|it| it.contains(finding)), *is_expected, "{text}: {found:?}");
+        assert_eq!(
+            found,
+            findings(&json!({"resources": [read]}).to_string()),
+            "{text}"
+        );
+        assert_eq!(
+            found.iter().any(|it| it.contains(finding)),
+            *is_expected,
+            "{text}: {found:?}"
+        );
     }
 }
 
 #[test]
 fn a_merge_key_is_refused_as_envoy_refuses_it() {
-    let text = "static_resources:\n  clusters:\n  - &first { name: a }\n  - <<: *first\n    name: b\n";
+    let text =
+        "static_resources:\n  clusters:\n  - &first { name: a }\n  - <<: *first\n    name: b\n";
     let scratch = Scratch::new();
-    let verdict = envoy(&scratch.put("envoy.yaml", text)).args(["--mode", "validate"]).output().unwrap();
+    let verdict = envoy(&scratch.put("envoy.yaml", text))
+        .args(["--mode", "validate"])
+        .output()
+        .unwrap();
     assert!(
         !verdict.status.success() && String::from_utf8_lossy(&verdict.stderr).contains("'<<'"),
         "{verdict:?}"
     );
-    run_with(&["validate", "-"], text.as_bytes(), |_| {}).expect(2, "line 4: Envoy has no merge keys");
+    run_with(&["validate", "-"], text.as_bytes(), |_| {})
+        .expect(2, "line 4: Envoy has no merge keys");
 }
 
 #[test]
 fn a_field_in_both_spellings_is_refused() {
     let text = format!(
         "resources:\n- {}",
-        listener("POLICY", "failure_policy: FAIL_RELOAD, failurePolicy: FAIL_OPEN")
+        listener(
+            "POLICY",
+            "failure_policy: FAIL_RELOAD, failurePolicy: FAIL_OPEN"
+        )
     );
     run_with(&["validate", "-"], text.as_bytes(), |_| {})
         .expect(2, "failure_policy and failurePolicy are one field");

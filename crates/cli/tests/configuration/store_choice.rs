@@ -34,12 +34,18 @@ impl Stores {
     /// The options of a row such as `store=file redis=url`, each with its address.
     fn options(&self, place: usize, row: &'static str) -> Vec<(&'static str, String)> {
         let pairs = row.split(' ').filter_map(|option| option.split_once('='));
-        pairs.map(|(name, kind)| (name, self.address(place, kind))).collect()
+        pairs
+            .map(|(name, kind)| (name, self.address(place, kind)))
+            .collect()
     }
 
     /// The exit code, and the store or the kind of store that the output shows.
     fn meant(&self, ended: &Ended) -> String {
-        let lines = ended.out.lines().chain(ended.err.lines()).filter(|line| !line.starts_with("warning:"));
+        let lines = ended
+            .out
+            .lines()
+            .chain(ended.err.lines())
+            .filter(|line| !line.starts_with("warning:"));
         let said: String = lines.collect();
         let by_address = PLACES.iter().enumerate().flat_map(|(place, name)| {
             [
@@ -60,29 +66,38 @@ impl Stores {
             ("Envoy's memory", "memory"),
             ("shared_data", "memory"),
         ];
-        let mut signs = by_address.chain(by_kind.map(|(sign, store)| (sign.to_owned(), store.to_owned())));
-        let store =
-            signs.find(|(sign, _)| said.contains(sign)).map_or("no store".to_owned(), |(_, store)| store);
+        let mut signs =
+            by_address.chain(by_kind.map(|(sign, store)| (sign.to_owned(), store.to_owned())));
+        let store = signs
+            .find(|(sign, _)| said.contains(sign))
+            .map_or("no store".to_owned(), |(_, store)| store);
         format!("{} {store}", ended.code)
     }
 }
 
 #[test]
 fn each_flag_variable_and_file_mean_the_store_that_they_meant_in_0_4_0() {
-    let (stores, scratch) = (Stores([Port::new(), Port::new(), Port::new()]), Scratch::new());
+    let (stores, scratch) = (
+        Stores([Port::new(), Port::new(), Port::new()]),
+        Scratch::new(),
+    );
     let one = ["-", "store=file", "store=url", "redis=url"];
     let up_to_two = [&one[..], &["store=file redis=url"]].concat();
     let mut table = format!("flags | variables | file | {}\n", SUBCOMMANDS.join(" | "));
     for in_file in one {
-        let members: String =
-            stores.options(2, in_file).iter().map(|(name, url)| format!(", {name}: \"{url}\"")).collect();
+        let members: String = stores
+            .options(2, in_file)
+            .iter()
+            .map(|(name, url)| format!(", {name}: \"{url}\""))
+            .collect();
         let rules = "rules: [{ name: pay, scope: shared }]";
         scratch.put(
             "idempotency.yaml",
             &format!("run: {{ upstream: \"127.0.0.1:1\", listen: 0{members} }}\n{rules}\n"),
         );
-        for (flags, variables) in
-            up_to_two.iter().flat_map(|flags| up_to_two.iter().map(move |variables| (flags, variables)))
+        for (flags, variables) in up_to_two
+            .iter()
+            .flat_map(|flags| up_to_two.iter().map(move |variables| (flags, variables)))
         {
             write!(table, "{flags} | {variables} | {in_file}").unwrap();
             for subcommand in SUBCOMMANDS {
@@ -90,12 +105,19 @@ fn each_flag_variable_and_file_mean_the_store_that_they_meant_in_0_4_0() {
                 if subcommand.starts_with("envoy-snippet") && *flags != "-" {
                     continue;
                 }
-                let flags: Vec<_> =
-                    stores.options(0, flags).iter().map(|(name, url)| format!("--{name}={url}")).collect();
-                let arguments: Vec<&str> =
-                    subcommand.split(' ').chain(flags.iter().map(String::as_str)).collect();
+                let flags: Vec<_> = stores
+                    .options(0, flags)
+                    .iter()
+                    .map(|(name, url)| format!("--{name}={url}"))
+                    .collect();
+                let arguments: Vec<&str> = subcommand
+                    .split(' ')
+                    .chain(flags.iter().map(String::as_str))
+                    .collect();
                 let ended = run_with(&arguments, b"", |command| {
-                    command.current_dir(scratch.path()).env("ENVOY_PATH", testkit::envoy::binary());
+                    command
+                        .current_dir(scratch.path())
+                        .env("ENVOY_PATH", testkit::envoy::binary());
                     for (name, url) in stores.options(1, variables) {
                         command.env(format!("IDEMPOTENCY_{}_URL", name.to_uppercase()), url);
                     }
@@ -105,5 +127,8 @@ fn each_flag_variable_and_file_mean_the_store_that_they_meant_in_0_4_0() {
             table.push('\n');
         }
     }
-    assert!(table == read("crates/cli/tests/configuration/store_choice.txt"), "\n{table}");
+    assert!(
+        table == read("crates/cli/tests/configuration/store_choice.txt"),
+        "\n{table}"
+    );
 }

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 use testkit::{
-    Envoy, Operator, Origin, PATIENCE, Port, Process, Protocol, Redis, ask, first_payment, new_payment,
-    poll_until, unique_key,
+    Envoy, Operator, Origin, PATIENCE, Port, Process, Protocol, Redis, ask, first_payment,
+    new_payment, poll_until, unique_key,
 };
 
 use super::Scratch;
@@ -21,97 +21,236 @@ type Case = (&'static str, &'static str);
 
 const OF_EVERY_CLIENT: &[Case] = &[
     ("--store missing/own.db", "own.db"),
-    ("--store postgres://u@NOWHERE/d --store-password-file no-password", "no-password"),
-    ("--redis REDIS --store-password-file no-password", "no-password"),
-    ("--redis REDIS --redis-password-file no-password", "no-password"),
+    (
+        "--store postgres://u@NOWHERE/d --store-password-file no-password",
+        "no-password",
+    ),
+    (
+        "--redis REDIS --store-password-file no-password",
+        "no-password",
+    ),
+    (
+        "--redis REDIS --redis-password-file no-password",
+        "no-password",
+    ),
     (
         "--redis REDIS --redis-password-file password --store-password-file password",
         "--store-password-file: has no effect",
     ),
-    ("--redis REDIS --redis-password-file password --redis-user nobody", "check --redis-user"),
+    (
+        "--redis REDIS --redis-password-file password --redis-user nobody",
+        "check --redis-user",
+    ),
     ("--redis redis://REDIS/1 --cluster", "database 0"),
-    ("--redis rediss://REDIS --redis-ca no-authority", "no-authority"),
+    (
+        "--redis rediss://REDIS --redis-ca no-authority",
+        "no-authority",
+    ),
     (
         "--redis rediss://REDIS --redis-client-key password --redis-client-cert no-certificate",
         "no-certificate",
     ),
-    ("--redis rediss://REDIS --redis-client-cert password --redis-client-key no-key", "no-key"),
+    (
+        "--redis rediss://REDIS --redis-client-cert password --redis-client-key no-key",
+        "no-key",
+    ),
     ("--redis REDIS --store-limit 1MiB", "not for Redis"),
     ("--redis-user nobody --store own.db", "need its address"),
 ];
-const OF_READERS: &[Case] = &[("--store missing/own.db --store-limit 1MiB", "--store-limit: has no effect")];
+const OF_READERS: &[Case] = &[(
+    "--store missing/own.db --store-limit 1MiB",
+    "--store-limit: has no effect",
+)];
 const OF_OWN_CLIENT: &[Case] = &[("--redis REDIS --sentinel primary", "SENTINEL")];
 const OF_ENVOY: &[Case] = &[
     ("--store own.db --store-limit 3MiB", "up to 3 MiB"),
     ("--redis REDIS --sentinel primary", "can't ask Sentinels"),
 ];
 const OF_RUN: &[Case] = &[
-    ("--config login.yaml --redis NOWHERE", "run.redis_user: has no effect"),
+    (
+        "--config login.yaml --redis NOWHERE",
+        "run.redis_user: has no effect",
+    ),
     ("--config both.yaml", "store.shared_data: has no effect"),
 ];
 const OF_FILES: &[Case] = &[
-    ("init - --upstream NOWHERE --store own.db", "store: \"own.db\""),
-    ("init - --upstream NOWHERE --store-limit 3MiB", "store_limit: \"3MiB\""),
-    ("init - --upstream NOWHERE --redis REDIS --store-password-file own", "store_password_file: \"own\""),
-    ("init - --upstream NOWHERE --redis REDIS --redis-password-file own", "redis_password_file: \"own\""),
-    ("init - --upstream NOWHERE --redis REDIS --redis-user own", "redis_user: \"own\""),
-    ("init - --upstream NOWHERE --redis REDIS --cluster", "cluster: true"),
-    ("init - --upstream NOWHERE --redis REDIS --redis-ca own", "redis_ca: \"own\""),
+    (
+        "init - --upstream NOWHERE --store own.db",
+        "store: \"own.db\"",
+    ),
+    (
+        "init - --upstream NOWHERE --store-limit 3MiB",
+        "store_limit: \"3MiB\"",
+    ),
+    (
+        "init - --upstream NOWHERE --redis REDIS --store-password-file own",
+        "store_password_file: \"own\"",
+    ),
+    (
+        "init - --upstream NOWHERE --redis REDIS --redis-password-file own",
+        "redis_password_file: \"own\"",
+    ),
+    (
+        "init - --upstream NOWHERE --redis REDIS --redis-user own",
+        "redis_user: \"own\"",
+    ),
+    (
+        "init - --upstream NOWHERE --redis REDIS --cluster",
+        "cluster: true",
+    ),
+    (
+        "init - --upstream NOWHERE --redis REDIS --redis-ca own",
+        "redis_ca: \"own\"",
+    ),
     (
         "init - --upstream NOWHERE --redis REDIS --redis-client-cert one --redis-client-key own",
         "redis_client_key: \"own\"",
     ),
-    ("init - --upstream NOWHERE --redis REDIS --sentinel primary", "can't ask Sentinels"),
-    ("IDEMPOTENCY_STORE_URL=own.db init - --upstream NOWHERE", "IDEMPOTENCY_STORE_URL: has no effect"),
+    (
+        "init - --upstream NOWHERE --redis REDIS --sentinel primary",
+        "can't ask Sentinels",
+    ),
+    (
+        "IDEMPOTENCY_STORE_URL=own.db init - --upstream NOWHERE",
+        "IDEMPOTENCY_STORE_URL: has no effect",
+    ),
     ("validate --json memory.yaml --redis REDIS", NO_TABLE),
     ("validate --json memory.yaml --store own.db", NO_TABLE),
     ("validate envoy.yaml --redis REDIS", "--redis has no effect"),
-    ("validate --strict login.yaml --store own.db", "run.redis_user: has no effect"),
-    ("validate both.yaml", "has no effect, because run.store names the store"),
+    (
+        "validate --strict login.yaml --store own.db",
+        "run.redis_user: has no effect",
+    ),
+    (
+        "validate both.yaml",
+        "has no effect, because run.store names the store",
+    ),
     (
         "explain --path /payments -H idempotency-key:0123456789abcdef memory.yaml --store own.db",
         "database key",
     ),
-    ("explain --path /payments -H idempotency-key:0123456789abcdef memory.yaml --redis REDIS", "Redis key"),
-    ("explain --path /payments envoy.yaml --store own.db", "--store has no effect"),
-    ("explain --path /payments both.yaml", "store.shared_data: has no effect"),
-    ("explain --path /payments limit.yaml", "its store is left out: --store-limit"),
+    (
+        "explain --path /payments -H idempotency-key:0123456789abcdef memory.yaml --redis REDIS",
+        "Redis key",
+    ),
+    (
+        "explain --path /payments envoy.yaml --store own.db",
+        "--store has no effect",
+    ),
+    (
+        "explain --path /payments both.yaml",
+        "store.shared_data: has no effect",
+    ),
+    (
+        "explain --path /payments limit.yaml",
+        "its store is left out: --store-limit",
+    ),
     (
         "IDEMPOTENCY_REDIS_URL=REDIS explain --path /payments login.yaml",
         "IDEMPOTENCY_REDIS_URL: has no effect",
     ),
-    ("list --config both.yaml", "store.shared_data: has no effect"),
-    ("list --config login.yaml --redis REDIS", "run.redis_user: has no effect"),
-    ("envoy-snippet memory.yaml --redis redis.test:6379", "redis.test"),
-    ("envoy-snippet memory.yaml --redis one.test:6379,two.test:6379", "envoy.clusters.redis"),
-    ("envoy-snippet envoy.yaml --redis redis.test:6379", "redis.test"),
-    ("envoy-snippet both.yaml --redis redis.test:6379", "redis.test"),
-    ("envoy-snippet memory.yaml --redis redis.test:6379 --host native", "store.redis.url"),
-    ("envoy-snippet memory.yaml --redis redis.test:6379 --tls --ca own.pem", "own.pem"),
-    ("envoy-snippet memory.yaml --redis redis.test:6379 --password-file own --user someone", "someone"),
-    ("envoy-snippet memory.yaml --redis redis.test:6379 --topology redis-cluster", "envoy.clusters.redis"),
-    ("envoy-snippet memory.yaml --redis redis.test:6379 --topology embedded", "--redis has no effect"),
+    (
+        "list --config both.yaml",
+        "store.shared_data: has no effect",
+    ),
+    (
+        "list --config login.yaml --redis REDIS",
+        "run.redis_user: has no effect",
+    ),
+    (
+        "envoy-snippet memory.yaml --redis redis.test:6379",
+        "redis.test",
+    ),
+    (
+        "envoy-snippet memory.yaml --redis one.test:6379,two.test:6379",
+        "envoy.clusters.redis",
+    ),
+    (
+        "envoy-snippet envoy.yaml --redis redis.test:6379",
+        "redis.test",
+    ),
+    (
+        "envoy-snippet both.yaml --redis redis.test:6379",
+        "redis.test",
+    ),
+    (
+        "envoy-snippet memory.yaml --redis redis.test:6379 --host native",
+        "store.redis.url",
+    ),
+    (
+        "envoy-snippet memory.yaml --redis redis.test:6379 --tls --ca own.pem",
+        "own.pem",
+    ),
+    (
+        "envoy-snippet memory.yaml --redis redis.test:6379 --password-file own --user someone",
+        "someone",
+    ),
+    (
+        "envoy-snippet memory.yaml --redis redis.test:6379 --topology redis-cluster",
+        "envoy.clusters.redis",
+    ),
+    (
+        "envoy-snippet memory.yaml --redis redis.test:6379 --topology embedded",
+        "--redis has no effect",
+    ),
     ("envoy-snippet memory.yaml --tls", "--tls has no effect"),
-    ("envoy-snippet memory.yaml --ca own.pem", "--ca has no effect"),
-    ("envoy-snippet memory.yaml --password-file own --user someone", "--user has no effect"),
-    ("envoy-snippet native.yaml --redis redis.test:6379", "--redis has no effect"),
-    ("envoy-snippet native.yaml --topology redis", "--topology has no effect"),
-    ("envoy-snippet both.yaml --store-service store.test:9000", "store.test"),
+    (
+        "envoy-snippet memory.yaml --ca own.pem",
+        "--ca has no effect",
+    ),
+    (
+        "envoy-snippet memory.yaml --password-file own --user someone",
+        "--user has no effect",
+    ),
+    (
+        "envoy-snippet native.yaml --redis redis.test:6379",
+        "--redis has no effect",
+    ),
+    (
+        "envoy-snippet native.yaml --topology redis",
+        "--topology has no effect",
+    ),
+    (
+        "envoy-snippet both.yaml --store-service store.test:9000",
+        "store.test",
+    ),
     ("envoy-snippet login.yaml", "the field `run` is left out"),
-    ("IDEMPOTENCY_REDIS_URL=REDIS envoy-snippet memory.yaml", "IDEMPOTENCY_REDIS_URL: has no effect"),
+    (
+        "IDEMPOTENCY_REDIS_URL=REDIS envoy-snippet memory.yaml",
+        "IDEMPOTENCY_REDIS_URL: has no effect",
+    ),
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_option_of_the_store_has_an_effect_or_a_warning_in_each_subcommand() {
     let (redis, nowhere, scratch) = (Redis::start().await, Port::new(), Scratch::new());
-    let with_run =
-        |more: &str| format!("run: {{ upstream: \"{}\", listen: 0, {more} }}\n{RULES}", nowhere.addr());
+    let with_run = |more: &str| {
+        format!(
+            "run: {{ upstream: \"{}\", listen: 0, {more} }}\n{RULES}",
+            nowhere.addr()
+        )
+    };
     scratch.put("password", "sesame");
-    scratch.put("memory.yaml", &format!("store: {{ shared_data: {{}} }}\n{RULES}"));
-    scratch.put("native.yaml", &format!("store: {{ redis: {{ url: \"redis://127.0.0.1:1\" }} }}\n{RULES}"));
-    scratch.put("both.yaml", &(with_run("store: both.db") + "store: { shared_data: {} }\n"));
-    scratch.put("login.yaml", &with_run("redis: \"127.0.0.1:1\", redis_user: own"));
-    scratch.put("limit.yaml", &with_run("redis: \"127.0.0.1:1\", store_limit: 1MiB"));
+    scratch.put(
+        "memory.yaml",
+        &format!("store: {{ shared_data: {{}} }}\n{RULES}"),
+    );
+    scratch.put(
+        "native.yaml",
+        &format!("store: {{ redis: {{ url: \"redis://127.0.0.1:1\" }} }}\n{RULES}"),
+    );
+    scratch.put(
+        "both.yaml",
+        &(with_run("store: both.db") + "store: { shared_data: {} }\n"),
+    );
+    scratch.put(
+        "login.yaml",
+        &with_run("redis: \"127.0.0.1:1\", redis_user: own"),
+    );
+    scratch.put(
+        "limit.yaml",
+        &with_run("redis: \"127.0.0.1:1\", store_limit: 1MiB"),
+    );
     scratch.put("envoy.yaml", &super::read("envoy/minimal.yaml"));
     let readers = [
         "list".to_owned(),
@@ -121,10 +260,15 @@ async fn each_option_of_the_store_has_an_effect_or_a_warning_in_each_subcommand(
         "console".to_owned(),
         "settle --url http://NOWHERE/settle --config memory.yaml".to_owned(),
     ];
-    let mut cases: Vec<(String, &str)> =
-        OF_FILES.iter().map(|(line, sign)| ((*line).to_owned(), *sign)).collect();
+    let mut cases: Vec<(String, &str)> = OF_FILES
+        .iter()
+        .map(|(line, sign)| ((*line).to_owned(), *sign))
+        .collect();
     let mut add = |subcommand: &str, own: &'static [Case]| {
-        cases.extend(own.iter().map(|(options, sign)| (format!("{subcommand} {options}"), *sign)));
+        cases.extend(
+            own.iter()
+                .map(|(options, sign)| (format!("{subcommand} {options}"), *sign)),
+        );
     };
     for reader in &readers {
         add(reader, OF_EVERY_CLIENT);
@@ -133,33 +277,50 @@ async fn each_option_of_the_store_has_an_effect_or_a_warning_in_each_subcommand(
     }
     add("serve-store --listen 127.0.0.1:0", OF_EVERY_CLIENT);
     add("serve-store --listen 127.0.0.1:0", OF_OWN_CLIENT);
-    add("run --upstream NOWHERE --listen 0 --config memory.yaml", OF_EVERY_CLIENT);
-    add("run --upstream NOWHERE --listen 0 --config memory.yaml", OF_ENVOY);
+    add(
+        "run --upstream NOWHERE --listen 0 --config memory.yaml",
+        OF_EVERY_CLIENT,
+    );
+    add(
+        "run --upstream NOWHERE --listen 0 --config memory.yaml",
+        OF_ENVOY,
+    );
     add("run", OF_RUN);
     assert_covers_the_help(&cases);
 
     for (line, sign) in cases {
-        let line = line.replace("=REDIS", "=redis://REDIS").replace(" REDIS", " redis://REDIS");
+        let line = line
+            .replace("=REDIS", "=redis://REDIS")
+            .replace(" REDIS", " redis://REDIS");
         let line = line
             .replace("//REDIS", &format!("//{}", redis.addr()))
             .replace("NOWHERE", &nowhere.addr().to_string());
         let mut words: Vec<&str> = line.split(' ').collect();
         let variable = words[0].split_once('=').inspect(|_| _ = words.remove(0));
         let mut command = command(&words);
-        command.current_dir(scratch.path()).envs(variable).env("ENVOY_PATH", testkit::envoy::binary());
         command
-            .env("TMPDIR", scratch.path())
-            .env("IDEMPOTENCY_SETTLE_SECRET", format!("whsec_{}", "a".repeat(44)));
+            .current_dir(scratch.path())
+            .envs(variable)
+            .env("ENVOY_PATH", testkit::envoy::binary());
+        command.env("TMPDIR", scratch.path()).env(
+            "IDEMPOTENCY_SETTLE_SECRET",
+            format!("whsec_{}", "a".repeat(44)),
+        );
         let mut process = Process::start(command, scratch.path().join(unique_key()));
         poll_until(PATIENCE, &format!("{line}: {sign}"), async || {
             let (has_ended, mut said) = (process.exited().is_some(), process.output());
             // The console connects for a page.
-            if let Some((_, url)) =
-                said.trim_end().split_once("The console is at ").filter(|_| !said.contains(sign))
+            if let Some((_, url)) = said
+                .trim_end()
+                .split_once("The console is at ")
+                .filter(|_| !said.contains(sign))
             {
                 said = Operator::sign_in(url).await.get("/").await.html;
             }
-            assert!(said.contains(sign) || !has_ended, "{line}: expected {sign:?}:\n{said}");
+            assert!(
+                said.contains(sign) || !has_ended,
+                "{line}: expected {sign:?}:\n{said}"
+            );
             said.contains(sign).then_some(())
         })
         .await;
@@ -170,7 +331,13 @@ async fn each_option_of_the_store_has_an_effect_or_a_warning_in_each_subcommand(
 /// Fails if the help of a subcommand has an option of the store that no case tries.
 fn assert_covers_the_help(cases: &[(String, &str)]) {
     let help = run(&["--help"]).out;
-    let listed = help.split_once("Commands:\n").unwrap().1.split("\n\n").next().unwrap();
+    let listed = help
+        .split_once("Commands:\n")
+        .unwrap()
+        .1
+        .split("\n\n")
+        .next()
+        .unwrap();
     let subcommands = listed
         .lines()
         .filter(|line| !line.starts_with("   "))
@@ -181,10 +348,15 @@ fn assert_covers_the_help(cases: &[(String, &str)]) {
             .map(|(line, _)| line)
             .filter(|line| line.split(' ').take(2).any(|word| word == subcommand));
         let tried: BTreeSet<&str> = own.flat_map(|line| line.split(' ')).collect();
-        for line in run(&[subcommand, "--help"]).out.lines().filter(|line| line.starts_with("      --")) {
+        for line in run(&[subcommand, "--help"])
+            .out
+            .lines()
+            .filter(|line| line.starts_with("      --"))
+        {
             let flag = line.split_whitespace().next().unwrap();
-            let is_of_store =
-                ["--store", "--redis", "--cluster", "--sentinel"].iter().any(|start| flag.starts_with(start));
+            let is_of_store = ["--store", "--redis", "--cluster", "--sentinel"]
+                .iter()
+                .any(|start| flag.starts_with(start));
             assert!(
                 !is_of_store || flag == "--redis-key" || tried.contains(flag),
                 "{subcommand} {flag} has no case"
@@ -197,8 +369,11 @@ fn assert_covers_the_help(cases: &[(String, &str)]) {
 async fn two_envoys_from_the_file_of_init_and_redis_run_a_payment_once() {
     let (origin, redis, scratch) = (Origin::start().await, Redis::start().await, Scratch::new());
     run_in(scratch.path(), &["init"]).expect(0, "wrote");
-    let (service, store, module) =
-        (origin.addr().to_string(), redis.addr().to_string(), testkit::Wasm::Dist.path());
+    let (service, store, module) = (
+        origin.addr().to_string(),
+        redis.addr().to_string(),
+        testkit::Wasm::Dist.path(),
+    );
     let line = [
         "envoy-snippet",
         "idempotency.yaml",
@@ -209,11 +384,17 @@ async fn two_envoys_from_the_file_of_init_and_redis_run_a_payment_once() {
         &service,
         "--module",
     ];
-    let snippet =
-        run_in(scratch.path(), &[&line[..], &[module.to_str().unwrap()]].concat()).expect(0, "listeners:");
-    let bootstrap: Value = testkit::documents_of(&scratch.put("envoy.yaml", &snippet.out)).remove(0);
-    let (one, other) =
-        tokio::join!(Envoy::shipped(bootstrap.clone()).start(), Envoy::shipped(bootstrap).start());
+    let snippet = run_in(
+        scratch.path(),
+        &[&line[..], &[module.to_str().unwrap()]].concat(),
+    )
+    .expect(0, "listeners:");
+    let bootstrap: Value =
+        testkit::documents_of(&scratch.put("envoy.yaml", &snippet.out)).remove(0);
+    let (one, other) = tokio::join!(
+        Envoy::shipped(bootstrap.clone()).start(),
+        Envoy::shipped(bootstrap).start()
+    );
     tokio::join!(first_payment(&one), first_payment(&other));
     let (key, payment) = new_payment("/pay");
     let payment = payment.authority("shop.test");
@@ -228,7 +409,10 @@ fn against_compares_where_the_store_is_and_not_how_it_is_written() {
     let scratch = Scratch::new();
     std::fs::create_dir(scratch.path().join("old")).unwrap();
     let absolute = format!("store: {}/records.db", scratch.path().display());
-    let (redis, postgres) = ("redis: \"redis://one.test:6379\"", "store: \"postgres://u@one.test/d\"");
+    let (redis, postgres) = (
+        "redis: \"redis://one.test:6379\"",
+        "store: \"postgres://u@one.test/d\"",
+    );
     for (old, new, moved) in [
         (redis, "redis: \"redis://two.test:6379\"", Some("run.redis")),
         (redis, "redis: \"redis://one.test:6380\"", Some("run.redis")),
@@ -236,31 +420,62 @@ fn against_compares_where_the_store_is_and_not_how_it_is_written() {
         (redis, "store: records.db", Some("run.store")),
         ("store: records.db", redis, Some("run.redis")),
         ("store: records.db", "store: other.db", Some("run.store")),
-        (postgres, "store: \"postgres://u@one.test/other\"", Some("run.store")),
-        (postgres, "store: \"postgres://other@one.test/d\"", Some("run.store")),
+        (
+            postgres,
+            "store: \"postgres://u@one.test/other\"",
+            Some("run.store"),
+        ),
+        (
+            postgres,
+            "store: \"postgres://other@one.test/d\"",
+            Some("run.store"),
+        ),
         (redis, "redis: \"ONE.test:6379\"", None),
         (redis, "store: \"rediss://one.test\"", None),
         ("store: records.db", "store: ./records.db", None),
         ("store: records.db", &absolute, None),
         ("store: ../records.db", "store: records.db", None),
-        (postgres, "store: \"postgresql://u@one.test:5432/d?sslmode=require\"", None),
+        (
+            postgres,
+            "store: \"postgresql://u@one.test:5432/d?sslmode=require\"",
+            None,
+        ),
     ] {
         for (name, store) in [("old/idempotency.yaml", old), ("idempotency.yaml", new)] {
-            scratch.put(name, &format!("run: {{ upstream: \"127.0.0.1:1\", {store} }}\n{RULES}"));
+            scratch.put(
+                name,
+                &format!("run: {{ upstream: \"127.0.0.1:1\", {store} }}\n{RULES}"),
+            );
         }
         let ended = run_in(
             scratch.path(),
-            &["validate", "--strict", "--allow=scope", "--against", "old/idempotency.yaml"],
+            &[
+                "validate",
+                "--strict",
+                "--allow=scope",
+                "--against",
+                "old/idempotency.yaml",
+            ],
         );
-        let says = moved
-            .map_or("0 warnings".to_owned(), |setting| format!("another {setting} would lose the records"));
+        let says = moved.map_or("0 warnings".to_owned(), |setting| {
+            format!("another {setting} would lose the records")
+        });
         assert!(
             ended.code == i32::from(moved.is_some()) && ended.out.contains(&says),
             "{old}, then {new}: {ended:#?}"
         );
-        let with_flag = ["validate", "--against", "old/idempotency.yaml", "--store", "given.db"];
+        let with_flag = [
+            "validate",
+            "--against",
+            "old/idempotency.yaml",
+            "--store",
+            "given.db",
+        ];
         assert!(
-            !run_in(scratch.path(), &with_flag).expect(0, "").out.contains("changed-store"),
+            !run_in(scratch.path(), &with_flag)
+                .expect(0, "")
+                .out
+                .contains("changed-store"),
             "{old}, then {new}"
         );
     }

@@ -51,12 +51,23 @@ const LENIENT_SHOP: &str = r#"static_resources:
 "#;
 
 fn snippet(options: &[&str]) -> Value {
-    let config = format!("store: {{ shared_data: {{}} }}\nexecute_cluster: idempotency-execute\n{RULES}");
-    let scratch = Scratch::with_files(&[("idempotency.yaml", &config), ("envoy.yaml", LENIENT_SHOP)]);
+    let config =
+        format!("store: {{ shared_data: {{}} }}\nexecute_cluster: idempotency-execute\n{RULES}");
+    let scratch =
+        Scratch::with_files(&[("idempotency.yaml", &config), ("envoy.yaml", LENIENT_SHOP)]);
     let module = Wasm::Dist.path();
-    let line = ["envoy-snippet", "idempotency.yaml", "--module", module.to_str().unwrap()];
+    let line = [
+        "envoy-snippet",
+        "idempotency.yaml",
+        "--module",
+        module.to_str().unwrap(),
+    ];
 
-    value_of(&run_in(scratch.path(), &[&line, options].concat()).expect(0, "").out)
+    value_of(
+        &run_in(scratch.path(), &[&line, options].concat())
+            .expect(0, "")
+            .out,
+    )
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -64,7 +75,10 @@ async fn no_case_harms_another_payment_in_a_whole_bootstrap() {
     let service = Service::start(Protocol::Http1).await;
     let bootstrap = snippet(&["--whole", "--upstream", &service.addr().to_string()]);
 
-    let envoy = Envoy::shipped(bootstrap.clone()).native(false).start().await;
+    let envoy = Envoy::shipped(bootstrap.clone())
+        .native(false)
+        .start()
+        .await;
     assert_like_plain_envoy(envoy.addr(), bootstrap, &service).await;
 }
 

@@ -27,7 +27,10 @@ fn a_wrong_argument_is_a_usage_error_and_help_is_none() {
         "completions",
         "man",
     ] {
-        assert!(help.lines().any(|line| line.trim_start().starts_with(name)), "{name}");
+        assert!(
+            help.lines().any(|line| line.trim_start().starts_with(name)),
+            "{name}"
+        );
         run(&[name, "--help"]).expect(0, "Usage:");
     }
 }
@@ -35,17 +38,35 @@ fn a_wrong_argument_is_a_usage_error_and_help_is_none() {
 #[test]
 fn a_failure_is_json_where_json_was_asked_for() {
     let failed = run(&["--json", "validate", "/nowhere.json"]).expect(2, "");
-    assert!(failed.json()["error"].as_str().unwrap().contains("/nowhere.json"));
+    assert!(
+        failed.json()["error"]
+            .as_str()
+            .unwrap()
+            .contains("/nowhere.json")
+    );
 }
 
 #[test]
 fn a_pipe_has_no_colour_unless_it_is_asked_for() {
     let scratch = Scratch::new();
     let file = &scratch.put_case("minimal");
-    assert!(!run(&["validate", file]).expect(0, "ok").out.contains('\u{1b}'));
-    assert!(run(&["--color", "always", "validate", file]).expect(0, "ok").out.contains('\u{1b}'));
-    let output =
-        command(&["validate", file]).env("NO_COLOR", "1").env("CLICOLOR_FORCE", "0").output().unwrap();
+    assert!(
+        !run(&["validate", file])
+            .expect(0, "ok")
+            .out
+            .contains('\u{1b}')
+    );
+    assert!(
+        run(&["--color", "always", "validate", file])
+            .expect(0, "ok")
+            .out
+            .contains('\u{1b}')
+    );
+    let output = command(&["validate", file])
+        .env("NO_COLOR", "1")
+        .env("CLICOLOR_FORCE", "0")
+        .output()
+        .unwrap();
     assert!(!output.stdout.contains(&0x1b));
 }
 

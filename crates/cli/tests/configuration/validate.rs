@@ -11,7 +11,12 @@ use crate::records::command::{run, run_with};
 #[test]
 fn a_file_without_the_filter_and_standard_input() {
     let scratch = Scratch::new();
-    run(&["--json", "validate", &scratch.put("file.yaml", "static_resources: {}\n")]).expect(1, "no-filter");
+    run(&[
+        "--json",
+        "validate",
+        &scratch.put("file.yaml", "static_resources: {}\n"),
+    ])
+    .expect(1, "no-filter");
     let text = &config_cases::named("minimal").input;
     run_with(&["validate", "-"], text.as_bytes(), |_| {}).expect(0, "found 1 filter");
 }
@@ -19,7 +24,10 @@ fn a_file_without_the_filter_and_standard_input() {
 #[test]
 fn strict_makes_a_warning_fail() {
     let scratch = Scratch::new();
-    let file = scratch.put("file.yaml", &read("envoy/embedded.yaml").replace("FAIL_RELOAD", "FAIL_CLOSED"));
+    let file = scratch.put(
+        "file.yaml",
+        &read("envoy/embedded.yaml").replace("FAIL_RELOAD", "FAIL_CLOSED"),
+    );
     run(&["validate", &file]).expect(0, "warning[failure-policy]");
     run(&["validate", "--strict", &file]).expect(1, "warning[failure-policy]");
 }
@@ -29,15 +37,24 @@ fn explain_prints_the_meaning_and_the_remedy_of_a_code() {
     let (meaning, remedy) = (Code::Hedging.meaning(), Code::Hedging.remedy());
     let text = run(&["validate", "--explain", "hedging"]).expect(0, "").out;
     assert_eq!(text, format!("hedging: {meaning}\n  -> {remedy}\n"));
-    let told = run(&["validate", "--json", "--explain", "hedging"]).expect(0, "").json();
-    assert_eq!(told, json!({ "code": "hedging", "meaning": meaning, "remedy": remedy }));
+    let told = run(&["validate", "--json", "--explain", "hedging"])
+        .expect(0, "")
+        .json();
+    assert_eq!(
+        told,
+        json!({ "code": "hedging", "meaning": meaning, "remedy": remedy })
+    );
 }
 
 #[test]
 fn explain_needs_a_known_code_and_nothing_to_check() {
-    run(&["validate", "--explain", "hedgin"]).expect(2, "there is no such code (did you mean hedging?)");
+    run(&["validate", "--explain", "hedgin"])
+        .expect(2, "there is no such code (did you mean hedging?)");
     let failed = run(&["--json", "validate", "--explain", "nonsense"]).expect(2, "");
-    assert_eq!(failed.json()["error"], "--explain nonsense: there is no such code");
+    assert_eq!(
+        failed.json()["error"],
+        "--explain nonsense: there is no such code"
+    );
     run(&["validate", "--explain", "hedging", "envoy.yaml"]).expect(2, "cannot be used with");
     run(&["validate", "--explain", "hedging", "--strict"]).expect(2, "cannot be used with");
     run(&["validate", "--strict"]).expect(2, "FILE is missing");

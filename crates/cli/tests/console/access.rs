@@ -13,8 +13,16 @@ const STEPS: [&str; 3] = ["preview", "edit", "change"];
 fn assert_restricted(page: &Page, referrer_policy: &str) {
     let header = |name| page.response.header(name).unwrap_or_default();
     let policy = header("content-security-policy");
-    for part in ["default-src 'none'", "form-action 'self'", "base-uri 'none'", "frame-ancestors 'none'"] {
-        assert!(policy.contains(part) && !policy.contains("unsafe") && !policy.contains('*'), "{policy}");
+    for part in [
+        "default-src 'none'",
+        "form-action 'self'",
+        "base-uri 'none'",
+        "frame-ancestors 'none'",
+    ] {
+        assert!(
+            policy.contains(part) && !policy.contains("unsafe") && !policy.contains('*'),
+            "{policy}"
+        );
     }
     let others = ["referrer-policy", "x-content-type-options", "cache-control"].map(header);
     assert_eq!(others, [referrer_policy, "nosniff", "no-store"]);
@@ -30,24 +38,41 @@ async fn every_page_asset_and_form_needs_the_token() {
     let (key, operator) = (redis.failed(1), OnCall::start(&redis.url(), &[]).await);
     assert!(operator.console.addr().ip().is_loopback());
     let (before, form) = (redis.record(&key), operator.form(&key, &RELEASE).await);
-    let (record, token) = (path_of(&key), operator.console.url().split_once('=').unwrap().1);
+    let (record, token) = (
+        path_of(&key),
+        operator.console.url().split_once('=').unwrap().1,
+    );
     let cookie = operator.request("/").value("cookie").unwrap().to_owned();
     let name = cookie.split_once('=').unwrap().0;
 
-    let paths = ["/", "/search?q=0000", &record, "/nothing"].into_iter().chain(ASSETS);
+    let paths = ["/", "/search?q=0000", &record, "/nothing"]
+        .into_iter()
+        .chain(ASSETS);
     let pages: Vec<Request> = paths.map(|path| operator.request(path)).collect();
     let forms = STEPS.map(|step| operator.submission(&form.clone().to(step)));
     for request in pages.iter().chain(&forms) {
         let stranger = request.clone().without("cookie");
         let with_token = |token: &str| {
             let separator = if request.path.contains('?') { '&' } else { '?' };
-            Request { path: format!("{}{separator}token={token}", request.path), ..stranger.clone() }
+            Request {
+                path: format!("{}{separator}token={token}", request.path),
+                ..stranger.clone()
+            }
         };
         for (refused, says) in [
             (stranger.clone(), "needs its token"),
-            (with(request, "cookie", &format!("{name}=")), "needs its token"),
-            (with(request, "cookie", &format!("{name}={token}")), "needs its token"),
-            (with(request, "cookie", &cookie[..cookie.len() - 1]), "needs its token"),
+            (
+                with(request, "cookie", &format!("{name}=")),
+                "needs its token",
+            ),
+            (
+                with(request, "cookie", &format!("{name}={token}")),
+                "needs its token",
+            ),
+            (
+                with(request, "cookie", &cookie[..cookie.len() - 1]),
+                "needs its token",
+            ),
             (with_token(""), "token is wrong"),
             (with_token(&token[1..]), "token is wrong"),
         ] {
@@ -56,11 +81,23 @@ async fn every_page_asset_and_form_needs_the_token() {
             assert_eq!(page.response.header("set-cookie"), None);
         }
     }
-    assert_eq!((redis.record(&key), operator.audited("done")), (before, vec![]));
+    assert_eq!(
+        (redis.record(&key), operator.audited("done")),
+        (before, vec![])
+    );
 
     for request in &pages {
-        let page = operator.send(&with(request, "cookie", &format!("other=1; {cookie}; last=2"))).await;
-        assert_eq!(page.response.status, if request.path == "/nothing" { 404 } else { 200 });
+        let page = operator
+            .send(&with(
+                request,
+                "cookie",
+                &format!("other=1; {cookie}; last=2"),
+            ))
+            .await;
+        assert_eq!(
+            page.response.status,
+            if request.path == "/nothing" { 404 } else { 200 }
+        );
         assert_restricted(&page, "same-origin");
         assert!(!page.html.contains(token), "{}", request.path);
     }
@@ -80,13 +117,22 @@ async fn the_token_leaves_the_address_and_that_of_a_file_is_never_printed() {
         (format!("/?token={TOKEN}"), "/"),
         (format!("/search?q=a+b&token={encoded}"), "/search?q=a%20b"),
         (format!("/records/00?token={encoded}"), "/records/00"),
-        (format!("//other.invalid/?token={encoded}"), "/other.invalid/"),
+        (
+            format!("//other.invalid/?token={encoded}"),
+            "/other.invalid/",
+        ),
     ] {
-        let page = Operator::stranger(console.addr()).get(&path).await.expect(303, "");
+        let page = Operator::stranger(console.addr())
+            .get(&path)
+            .await
+            .expect(303, "");
         assert_eq!(page.response.header("location"), Some(target));
         assert_restricted(&page, "no-referrer");
         let cookie = page.response.header("set-cookie").unwrap();
-        assert!(cookie.contains("; HttpOnly") && cookie.contains("; SameSite="), "{cookie}");
+        assert!(
+            cookie.contains("; HttpOnly") && cookie.contains("; SameSite="),
+            "{cookie}"
+        );
         assert!(!cookie.contains("vN1xY7"), "{cookie}");
     }
     let operator = Operator::sign_in(&format!("{}?token={encoded}", console.url())).await;
@@ -101,44 +147,87 @@ async fn only_its_own_names_and_pages_can_change_a_record() {
     let operator = OnCall::start(&redis.url(), &["--allow-host", "Console.Internal"]).await;
     let (before, form) = (redis.record(&key), operator.preview(&key, &RELEASE).await);
     let (change, own) = (operator.submission(&form), operator.console.addr());
-    let under =
-        |request: &Request, host: &str| with(request, "origin", &format!("https://{host}")).authority(host);
+    let under = |request: &Request, host: &str| {
+        with(request, "origin", &format!("https://{host}")).authority(host)
+    };
 
-    for host in ["localhost", "LOCALHOST:8080", "127.0.0.1:1", "[::1]:8080", "console.internal:443"] {
-        operator.send(&operator.request(&path_of(&key)).authority(host)).await.expect(200, "failed");
+    for host in [
+        "localhost",
+        "LOCALHOST:8080",
+        "127.0.0.1:1",
+        "[::1]:8080",
+        "console.internal:443",
+    ] {
+        operator
+            .send(&operator.request(&path_of(&key)).authority(host))
+            .await
+            .expect(200, "failed");
     }
     let sign_in = operator.request(&operator.console.url()[format!("http://{own}").len()..]);
-    for host in
-        ["other.invalid", "localhost.other.invalid", "a.console.internal", "a@localhost", "192.0.2.1", ""]
-    {
+    for host in [
+        "other.invalid",
+        "localhost.other.invalid",
+        "a.console.internal",
+        "a@localhost",
+        "192.0.2.1",
+        "",
+    ] {
         for request in [&operator.request("/"), &sign_in, &change] {
-            let page = operator.send(&under(request, host)).await.expect(421, "--allow-host");
+            let page = operator
+                .send(&under(request, host))
+                .await
+                .expect(421, "--allow-host");
             assert_restricted(&page, "no-referrer");
         }
     }
 
     let neighbour = format!("http://127.0.0.1:{}", own.port() ^ 1);
-    for origin in ["http://other.invalid", "null", "", &neighbour, &format!("http://{own}.other.invalid")] {
+    for origin in [
+        "http://other.invalid",
+        "null",
+        "",
+        &neighbour,
+        &format!("http://{own}.other.invalid"),
+    ] {
         for request in [&operator.request("/"), &change] {
-            operator.send(&with(request, "origin", origin)).await.expect(403, "doesn't come from a page");
+            operator
+                .send(&with(request, "origin", origin))
+                .await
+                .expect(403, "doesn't come from a page");
         }
     }
-    operator.send(&change.clone().without("origin")).await.expect(403, "doesn't come from a page");
-    operator.send(&change.clone().method("GET")).await.expect(405, "");
+    operator
+        .send(&change.clone().without("origin"))
+        .await
+        .expect(403, "doesn't come from a page");
+    operator
+        .send(&change.clone().method("GET"))
+        .await
+        .expect(405, "");
 
     let another = OnCall::start(&redis.url(), &[]).await.form(&key, &[]).await;
     let mut without = form.clone();
     without.fields.remove("csrf");
-    let wrong = ["", "0", &another.fields["csrf"]].map(|token| form.clone().with(&[("csrf", token)]));
+    let wrong =
+        ["", "0", &another.fields["csrf"]].map(|token| form.clone().with(&[("csrf", token)]));
     for form in wrong.iter().chain([&without]) {
         for step in STEPS {
-            let page = operator.submit(&form.clone().to(step)).await.expect(403, "Nothing was changed");
+            let page = operator
+                .submit(&form.clone().to(step))
+                .await
+                .expect(403, "Nothing was changed");
             assert!(!page.html.contains("name=\"csrf\""));
         }
     }
-    assert_eq!((redis.record(&key), operator.audited("done")), (before, vec![]));
+    assert_eq!(
+        (redis.record(&key), operator.audited("done")),
+        (before, vec![])
+    );
 
     // As behind a proxy with TLS.
-    operator.send(&under(&change, "console.internal")).await.expect(200, "Released");
+    operator
+        .send(&under(&change, "console.internal"))
+        .await
+        .expect(200, "Released");
     assert_eq!(redis.record(&key), "");
 }

@@ -9,10 +9,17 @@ use crate::records::command::{Config, run, run_with};
 fn a_wrong_argument_is_named() {
     let (redis, config) = (RedisServer::start(), Config::payments(json!({})));
     let (url, taken, file) = (redis.url(), redis.addr().to_string(), config.file());
-    let embedded = testkit::files::project("envoy/embedded.yaml").display().to_string();
-    let (broken, missing) = (config.put("broken.json", b"{\"rules\": 1}"), format!("{file}.d/missing"));
-    let (short, words) =
-        (config.put("short", b"s3cret-s3cret-s\n"), config.put("words", b"s3cret s3cret s3cret"));
+    let embedded = testkit::files::project("envoy/embedded.yaml")
+        .display()
+        .to_string();
+    let (broken, missing) = (
+        config.put("broken.json", b"{\"rules\": 1}"),
+        format!("{file}.d/missing"),
+    );
+    let (short, words) = (
+        config.put("short", b"s3cret-s3cret-s\n"),
+        config.put("words", b"s3cret s3cret s3cret"),
+    );
     for (arguments, says) in [
         (&["--token-file", &short][..], "at least 16"),
         (&["--token-file", &words], "one word"),
@@ -22,11 +29,23 @@ fn a_wrong_argument_is_named() {
         (&["--config", &missing], "missing"),
         (&["--config", &broken], "rules"),
         (&["--config", &embedded], "shared_data"),
-        (&["--config", &file, "--key-prefix", "a:"], "cannot be used with"),
+        (
+            &["--config", &file, "--key-prefix", "a:"],
+            "cannot be used with",
+        ),
         (&["--filter", "a"], "--config"),
-        (&["--admin", &format!("https://{taken}")], "expected http://HOST:PORT"),
-        (&["--admin", &format!("http://ann:s3cret@{taken}")], "expected http://HOST:PORT"),
-        (&["--trace-url", "javascript:{trace_id}"], "expected http:// or https://"),
+        (
+            &["--admin", &format!("https://{taken}")],
+            "expected http://HOST:PORT",
+        ),
+        (
+            &["--admin", &format!("http://ann:s3cret@{taken}")],
+            "expected http://HOST:PORT",
+        ),
+        (
+            &["--trace-url", "javascript:{trace_id}"],
+            "expected http:// or https://",
+        ),
         (&["--allow-host", "console.internal:8080"], "without a port"),
         (&["--audit-log", &missing], "--audit-log"),
         (&["--timeout", "0s"], "--timeout"),
@@ -38,7 +57,10 @@ fn a_wrong_argument_is_named() {
 
     // Each page reads the configuration again, which a pipe can't serve. The port is taken, so the console ends in any case.
     for pipe in ["-", "/dev/stdin"] {
-        let arguments = ["console", "--redis", &url, "--listen", &taken, "--config", pipe];
-        run_with(&arguments, &std::fs::read(&file).unwrap(), |_| {}).expect(2, "name a regular file");
+        let arguments = [
+            "console", "--redis", &url, "--listen", &taken, "--config", pipe,
+        ];
+        run_with(&arguments, &std::fs::read(&file).unwrap(), |_| {})
+            .expect(2, "name a regular file");
     }
 }

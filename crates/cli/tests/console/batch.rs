@@ -20,48 +20,95 @@ pub fn select_all(page: &Page) -> Form {
 
 /// The form of the preview for all that a page lists, signed.
 pub async fn preview_all(operator: &OnCall, page: &Page) -> Form {
-    operator.submit(&select_all(page)).await.expect(200, "Release").form().with(&SIGNED)
+    operator
+        .submit(&select_all(page))
+        .await
+        .expect(200, "Release")
+        .form()
+        .with(&SIGNED)
 }
 
 #[tokio::test]
 async fn only_the_records_that_were_shown_are_released_each_with_its_audit_line() {
     for redis in RedisServer::of_each_format() {
         let operator = OnCall::start(&redis.url(), &[]).await;
-        let released = [labelled(&redis, 1, &json!({"order": "A-17"})), redis.abandoned(2)];
+        let released = [
+            labelled(&redis, 1, &json!({"order": "A-17"})),
+            redis.abandoned(2),
+        ];
         let [early, late, gone] = [3, 4, 5].map(|number| redis.failed(number));
         let (renewed, running) = (redis.abandoned(6), redis.in_flight(7));
         let overview = operator.overview().await;
         let selection = select_all(&overview);
         assert_eq!(selection.fields.len(), 1 + 6);
-        operator.submit(&overview.form()).await.expect(422, "Select the records");
+        operator
+            .submit(&overview.form())
+            .await
+            .expect(422, "Select the records");
 
         let other_owner = "07".repeat(16);
         redis.set_fields(&early, &[("owner", &other_owner)]);
-        let preview = operator.submit(&selection).await.expect(200, "Release 5 records?").expect(200, "A-17");
+        let preview = operator
+            .submit(&selection)
+            .await
+            .expect(200, "Release 5 records?")
+            .expect(200, "A-17");
         assert_eq!(preview.records("others"), [&*early]);
-        operator.submit(&preview.form()).await.expect(422, "Who and Why");
+        operator
+            .submit(&preview.form())
+            .await
+            .expect(422, "Who and Why");
         let form = preview.form().with(&SIGNED);
-        operator.submit(&form.clone().with(&[("csrf", "0")])).await.expect(403, "Nothing was changed");
-        operator.send(&operator.submission(&form).without("origin")).await.expect(403, "");
+        operator
+            .submit(&form.clone().with(&[("csrf", "0")]))
+            .await
+            .expect(403, "Nothing was changed");
+        operator
+            .send(&operator.submission(&form).without("origin"))
+            .await
+            .expect(403, "");
         assert!(operator.audited("done").is_empty());
 
         redis.set_fields(&late, &[("owner", &other_owner)]);
         redis.set_fields(&renewed, &[("lease_until", "9999999999999")]);
         redis.command(&["DEL", &gone]);
-        let result = operator.submit(&form).await.expect(409, "Released 2 of 5 records");
+        let result = operator
+            .submit(&form)
+            .await
+            .expect(409, "Released 2 of 5 records");
         assert_eq!(result.records("released"), released);
         assert_eq!(result.records("others"), [&*late, &gone, &renewed]);
         let others = result.part("others");
-        assert_eq!(["Changed meanwhile", "Gone meanwhile"].map(|fate| others.matches(fate).count()), [2, 1]);
+        assert_eq!(
+            ["Changed meanwhile", "Gone meanwhile"].map(|fate| others.matches(fate).count()),
+            [2, 1]
+        );
         assert!(released.iter().all(|key| redis.record(key).is_empty()));
-        assert!([&early, &late, &renewed, &running].iter().all(|key| !redis.record(key).is_empty()));
-        assert_eq!(operator.filled_in("/?poll").await.records("unknown").len(), 2);
+        assert!(
+            [&early, &late, &renewed, &running]
+                .iter()
+                .all(|key| !redis.record(key).is_empty())
+        );
+        assert_eq!(
+            operator.filled_in("/?poll").await.records("unknown").len(),
+            2
+        );
 
-        operator.submit(&form).await.expect(409, "Released 0 of 5 records");
+        operator
+            .submit(&form)
+            .await
+            .expect(409, "Released 0 of 5 records");
         assert_eq!(operator.audited("redis_key"), released);
         assert_eq!(operator.audited("note"), ["outage 7"; 2]);
-        let decisions = operator.get("/decisions").await.expect(200, "released by ann").expect(200, "A-17");
-        assert_eq!(decisions.records("decisions"), [&*released[1], &released[0]]);
+        let decisions = operator
+            .get("/decisions")
+            .await
+            .expect(200, "released by ann")
+            .expect(200, "A-17");
+        assert_eq!(
+            decisions.records("decisions"),
+            [&*released[1], &released[0]]
+        );
         assert!(!operator.console.output().contains("A-17"));
     }
 }
@@ -70,35 +117,67 @@ async fn only_the_records_that_were_shown_are_released_each_with_its_audit_line(
 async fn a_denial_or_a_lost_audit_line_ends_the_batch() {
     let redis = RedisServer::start();
     let keys = [1, 2, 3].map(|number| redis.failed(number));
-    let rights = "ACL SETUSER reader on >s3cret ~idem:* +hmget +hexists +pttl +time +scan +dbsize +getrange";
+    let rights =
+        "ACL SETUSER reader on >s3cret ~idem:* +hmget +hexists +pttl +time +scan +dbsize +getrange";
     redis.command(&rights.split(' ').collect::<Vec<_>>());
     let mut command = console(&redis.url(), &["--redis-user", "reader"]);
     command.env("REDIS_PASSWORD", "s3cret");
     let reader = OnCall::of(command).await;
-    let result = reader.submit(&preview_all(&reader, &reader.overview().await).await).await;
+    let result = reader
+        .submit(&preview_all(&reader, &reader.overview().await).await)
+        .await;
     let others = result.expect(403, "Released 0 of 3 records").part("others");
-    assert_eq!(["Denied", "Not tried"].map(|fate| others.matches(fate).count()), [1, 2]);
+    assert_eq!(
+        ["Denied", "Not tried"].map(|fate| others.matches(fate).count()),
+        [1, 2]
+    );
     assert!(reader.audited("done").is_empty());
     reader.get("/decisions").await.expect(200, "None.");
 
     let operator = OnCall::start(&redis.url(), &["--audit-log", "/dev/full"]).await;
-    let result = operator.submit(&preview_all(&operator, &operator.overview().await).await).await;
-    result.expect(500, "Released 1 of 3 records").expect(500, "keep it yourself");
-    assert_eq!(keys.map(|key| redis.record(&key).is_empty()), [true, false, false]);
+    let result = operator
+        .submit(&preview_all(&operator, &operator.overview().await).await)
+        .await;
+    result
+        .expect(500, "Released 1 of 3 records")
+        .expect(500, "keep it yourself");
+    assert_eq!(
+        keys.map(|key| redis.record(&key).is_empty()),
+        [true, false, false]
+    );
 }
 
 #[tokio::test]
 async fn a_batch_and_the_decisions_are_bounded() {
-    const COPY: &str = "for n = 1, 1001 do redis.call('COPY', KEYS[1], string.format('idem:%064x', n)) end";
+    const COPY: &str =
+        "for n = 1, 1001 do redis.call('COPY', KEYS[1], string.format('idem:%064x', n)) end";
     let redis = RedisServer::start();
     redis.command(&["EVAL", &format!("{COPY} return 1"), "1", &redis.failed(1)]);
     let operator = OnCall::start(&redis.url(), &[]).await;
-    let list = operator.filled_in("/search?state=failed&poll").await.expect(200, "And 2 more");
+    let list = operator
+        .filled_in("/search?state=failed&poll")
+        .await
+        .expect(200, "And 2 more");
     let too_many = select_all(&list).with(&[(&"f".repeat(64), "")]);
-    operator.submit(&too_many).await.expect(422, "from 1 to 1,000 records");
-    operator.submit(&preview_all(&operator, &list).await).await.expect(200, "Released 1,000 of 1,000");
+    operator
+        .submit(&too_many)
+        .await
+        .expect(422, "from 1 to 1,000 records");
+    operator
+        .submit(&preview_all(&operator, &list).await)
+        .await
+        .expect(200, "Released 1,000 of 1,000");
     let rest = preview_all(&operator, &operator.overview().await).await;
     operator.submit(&rest).await.expect(200, "Released 2 of 2");
-    let decisions = operator.get("/decisions").await.expect(200, "And 2 earlier");
-    assert_eq!((decisions.records("decisions").len(), operator.audited("done").len()), (1_000, 1_002));
+    let decisions = operator
+        .get("/decisions")
+        .await
+        .expect(200, "And 2 earlier");
+    assert_eq!(
+        (
+            decisions.records("decisions").len(),
+            operator.audited("done").len()
+        ),
+        (1_000, 1_002)
+    );
 }

@@ -13,8 +13,10 @@ const CHANGED: &str = "The record has changed meanwhile";
 /// The rules `payments`, for HTTP, and `calls`, for gRPC too.
 fn two_rules() -> Config {
     let small = json!({"max_response_body_bytes": 100});
-    let rules =
-        [testkit::rule_for("payments", small), testkit::rule_for("calls", json!({"grpc": "protect"}))];
+    let rules = [
+        testkit::rule_for("payments", small),
+        testkit::rule_for("calls", json!({"grpc": "protect"})),
+    ];
     Config::of(json!(rules))
 }
 
@@ -25,7 +27,15 @@ fn failed_under(redis: &RedisServer, number: u64, rule: &str) -> String {
 }
 
 fn inspect(redis: &RedisServer, key: &str) -> Value {
-    run(&["inspect", "--json", "--show-body", "--redis", &redis.url(), key]).json()
+    run(&[
+        "inspect",
+        "--json",
+        "--show-body",
+        "--redis",
+        &redis.url(),
+        key,
+    ])
+    .json()
 }
 
 #[tokio::test]
@@ -33,33 +43,60 @@ async fn each_change_follows_its_preview_and_leaves_one_audit_line() {
     for redis in RedisServer::of_each_format() {
         let config = two_rules();
         let log = config.put("audit", b"earlier\n");
-        let operator = OnCall::start(&redis.url(), &["--config", &config.file(), "--audit-log", &log]).await;
+        let operator = OnCall::start(
+            &redis.url(),
+            &["--config", &config.file(), "--audit-log", &log],
+        )
+        .await;
         let (failed, abandoned) = (failed_under(&redis, 1, "payments"), redis.abandoned(2));
         let (before, kind) = (redis.record(&failed), redis.command(&["TYPE", &failed]));
 
         let body = "\n{\n  \"card\": \"4111 ü\"\n}";
-        let fields = [("headers", "X-Card: 4111\n\nset-cookie: a=4111"), ("body", body), ("by", " ann ")];
+        let fields = [
+            ("headers", "X-Card: 4111\n\nset-cookie: a=4111"),
+            ("body", body),
+            ("by", " ann "),
+        ];
         let form = operator.form(&failed, &RESOLVE).await.with(&fields);
-        let preview = operator.submit(&form).await.expect(200, "x-card: 4111").expect(200, "For 1 day,");
+        let preview = operator
+            .submit(&form)
+            .await
+            .expect(200, "x-card: 4111")
+            .expect(200, "For 1 day,");
         assert!(preview.part("left-out").ends_with("set-cookie"));
         let back = operator.submit(&preview.form().to("edit")).await.form();
         assert_eq!(back.fields["body"].replace("\r\n", "\n"), body);
         operator.preview(&failed, &RELEASE).await;
-        assert_eq!((redis.record(&failed), operator.audited("done")), (before, vec![]));
+        assert_eq!(
+            (redis.record(&failed), operator.audited("done")),
+            (before, vec![])
+        );
 
-        let page = operator.submit(&preview.form()).await.expect(200, "ticket 7");
-        page.expect(200, "Outcome unknown The service responded with an error. Resolved by ann");
+        let page = operator
+            .submit(&preview.form())
+            .await
+            .expect(200, "ticket 7");
+        page.expect(
+            200,
+            "Outcome unknown The service responded with an error. Resolved by ann",
+        );
         let stored = inspect(&redis, &failed);
         assert_eq!(
             stored["response"]["headers"],
             json!([["x-card", "4111"], ["content-type", "application/json"]])
         );
-        assert_eq!([&stored["response"]["body"], &stored["resolved"]["by"]], [body, "ann"]);
+        assert_eq!(
+            [&stored["response"]["body"], &stored["resolved"]["by"]],
+            [body, "ann"]
+        );
         assert_eq!(redis.command(&["TYPE", &failed]), kind);
         // A reload sends the form again.
         operator.submit(&preview.form()).await.expect(409, CHANGED);
 
-        operator.change(&abandoned, &RELEASE).await.expect(200, "Released");
+        operator
+            .change(&abandoned, &RELEASE)
+            .await
+            .expect(200, "Released");
         let forget = operator.preview(&failed, &FORGET).await;
         assert_eq!(redis.field(&failed, "state"), "completed");
         operator.submit(&forget).await.expect(200, "Removed");
@@ -71,11 +108,23 @@ async fn each_change_follows_its_preview_and_leaves_one_audit_line() {
             "owner": "01".repeat(16), "attempt": 1});
         assert_eq!(lines[0], first);
         assert!(humantime::parse_rfc3339(lines[0]["time"].as_str().unwrap()).is_ok());
-        assert_eq!(operator.audited("done"), ["resolved", "released", "forgotten"]);
-        assert_eq!(operator.audited("was"), ["failed status", "abandoned", "completed"]);
-        assert_eq!(operator.audited("redis_key"), [&*failed, &abandoned, &failed]);
+        assert_eq!(
+            operator.audited("done"),
+            ["resolved", "released", "forgotten"]
+        );
+        assert_eq!(
+            operator.audited("was"),
+            ["failed status", "abandoned", "completed"]
+        );
+        assert_eq!(
+            operator.audited("redis_key"),
+            [&*failed, &abandoned, &failed]
+        );
         let logged: String = lines.iter().map(|line| format!("{line}\n")).collect();
-        assert_eq!(std::fs::read_to_string(&log).unwrap(), format!("earlier\n{logged}"));
+        assert_eq!(
+            std::fs::read_to_string(&log).unwrap(),
+            format!("earlier\n{logged}")
+        );
         assert!(!operator.console.output().contains("card"));
     }
 }
@@ -86,11 +135,22 @@ async fn a_resolution_is_corrected_once_by_a_form_that_has_seen_it() {
         let config = two_rules();
         let operator = OnCall::start(&redis.url(), &["--config", &config.file()]).await;
         let key = failed_under(&redis, 1, "payments");
-        let typo = operator.form(&key, &RESOLVE).await.with(&[("body", "{\"id\": 7")]);
-        let preview = operator.submit(&typo).await.expect(200, "it is no valid JSON");
-        assert_eq!(operator.submit(&preview.form()).await.actions(), ["replace", "forget"]);
+        let typo = operator
+            .form(&key, &RESOLVE)
+            .await
+            .with(&[("body", "{\"id\": 7")]);
+        let preview = operator
+            .submit(&typo)
+            .await
+            .expect(200, "it is no valid JSON");
+        assert_eq!(
+            operator.submit(&preview.form()).await.actions(),
+            ["replace", "forget"]
+        );
 
-        let replace = operator.preview(&key, &[&[("action", "replace")], &RESOLVE[1..]].concat()).await;
+        let replace = operator
+            .preview(&key, &[&[("action", "replace")], &RESOLVE[1..]].concat())
+            .await;
         operator.submit(&replace).await.expect(200, "Replaced");
         operator.submit(&replace).await.expect(409, CHANGED);
         let stored = inspect(&redis, &key);
@@ -99,7 +159,13 @@ async fn a_resolution_is_corrected_once_by_a_form_that_has_seen_it() {
             [RESOLVE[3].1, "failed status"]
         );
         assert_eq!(operator.audited("done"), ["resolved", "replaced"]);
-        assert_eq!(operator.record(&redis.completed(2, b"paid")).await.actions(), ["forget"]);
+        assert_eq!(
+            operator
+                .record(&redis.completed(2, b"paid"))
+                .await
+                .actions(),
+            ["forget"]
+        );
     }
 }
 
@@ -107,17 +173,39 @@ async fn a_resolution_is_corrected_once_by_a_form_that_has_seen_it() {
 async fn a_mistake_is_named_keeps_what_was_typed_and_changes_nothing() {
     let (redis, config) = (RedisServer::start(), two_rules());
     let operator = OnCall::start(&redis.url(), &["--config", &config.file()]).await;
-    let (http, call) = (failed_under(&redis, 1, "payments"), failed_under(&redis, 2, "calls"));
-    let (before, long) = ([&http, &call].map(|key| redis.record(key)), "x".repeat(2048));
+    let (http, call) = (
+        failed_under(&redis, 1, "payments"),
+        failed_under(&redis, 2, "calls"),
+    );
+    let (before, long) = (
+        [&http, &call].map(|key| redis.record(key)),
+        "x".repeat(2048),
+    );
     let grpc = |kind, body| [("kind", kind), ("status", ""), ("body", body)];
     let mut wrong = Vec::new();
     for (key, fields, says) in [
-        (&http, &[("status", "500")][..], "Status: 500 is not one that rule \"payments\" replays"),
+        (
+            &http,
+            &[("status", "500")][..],
+            "Status: 500 is not one that rule \"payments\" replays",
+        ),
         (&http, &[("status", "")], "Status: expected a number"),
         (&http, &[("status", "70000")], "Status: expected a number"),
-        (&http, &[("status", "204")], "Body: a response with status 204 has none"),
-        (&http, &[("headers", "no colon")], "Headers: expected 'name: value'"),
-        (&http, &[("trailers", "x-sum: 7"), ("body", "")], "Trailers: Envoy can't send them without a body"),
+        (
+            &http,
+            &[("status", "204")],
+            "Body: a response with status 204 has none",
+        ),
+        (
+            &http,
+            &[("headers", "no colon")],
+            "Headers: expected 'name: value'",
+        ),
+        (
+            &http,
+            &[("trailers", "x-sum: 7"), ("body", "")],
+            "Trailers: Envoy can't send them without a body",
+        ),
         (&http, &[("body", &long)], "max_response_body_bytes"),
         (&http, &[("base64", "on")], "Body: expected base64"),
         (&http, &[("by", " ")], "Who and Why: both are needed"),
@@ -127,13 +215,29 @@ async fn a_mistake_is_named_keeps_what_was_typed_and_changes_nothing() {
         (&http, &[("action", "delete")], "Choose to resolve"),
         (&call, &[], "gRPC status: choose one, or plain HTTP"),
         (&call, &grpc("OK", "{}"), "not binary protobuf"),
-        (&call, &grpc("OK", "CgVwYXktNw=="), "Body: this looks like base64"),
+        (
+            &call,
+            &grpc("OK", "CgVwYXktNw=="),
+            "Body: this looks like base64",
+        ),
         // This is also protobuf, twice the field 13.
         (&call, &grpc("OK", "hAhA"), "Body: this looks like base64"),
         (&call, &grpc("UNAVAILABLE", ""), "grpc_replay_statuses"),
-        (&call, &grpc("NOT_FOUND", "gone"), "give its text in gRPC message"),
-        (&call, &[("kind", "OK"), ("status", "404"), ("body", "")], "Status: only plain HTTP has one"),
-        (&call, &[("kind", "http"), ("grpc_message", "gone")], "gRPC message: plain HTTP has none"),
+        (
+            &call,
+            &grpc("NOT_FOUND", "gone"),
+            "give its text in gRPC message",
+        ),
+        (
+            &call,
+            &[("kind", "OK"), ("status", "404"), ("body", "")],
+            "Status: only plain HTTP has one",
+        ),
+        (
+            &call,
+            &[("kind", "http"), ("grpc_message", "gone")],
+            "gRPC message: plain HTTP has none",
+        ),
     ] {
         let mut form = operator.form(key, &RESOLVE).await.with(fields);
         for step in ["preview", "change"] {
@@ -143,13 +247,27 @@ async fn a_mistake_is_named_keeps_what_was_typed_and_changes_nothing() {
                 break;
             }
             form = form.to("preview");
-            assert_eq!(page.form().with(&[("action", &form.fields["action"])]).fields, form.fields);
+            assert_eq!(
+                page.form()
+                    .with(&[("action", &form.fields["action"])])
+                    .fields,
+                form.fields
+            );
         }
     }
     assert!(wrong.is_empty(), "{wrong:#?}");
-    assert_eq!(([&http, &call].map(|key| redis.record(key)), operator.audited("done")), (before, vec![]));
+    assert_eq!(
+        (
+            [&http, &call].map(|key| redis.record(key)),
+            operator.audited("done")
+        ),
+        (before, vec![])
+    );
 
-    operator.change(&call, &[&RESOLVE[..], &[("kind", "http")]].concat()).await.expect(200, "Resolved");
+    operator
+        .change(&call, &[&RESOLVE[..], &[("kind", "http")]].concat())
+        .await
+        .expect(200, "Resolved");
     assert_eq!(inspect(&redis, &call)["response"]["status"], 201);
 }
 
@@ -162,17 +280,36 @@ async fn a_record_is_resolved_only_under_a_rule_and_under_its_own_if_it_has_one(
             let form = operator.form(&key, &RESOLVE).await;
             operator.submit(&form).await.expect(422, "Rule: choose");
             let preview = operator.submit(&form.with(&[("rule", "payments")])).await;
-            operator.submit(&preview.form()).await.expect(200, "Resolved");
+            operator
+                .submit(&preview.form())
+                .await
+                .expect(200, "Resolved");
         }
         let (key, long) = (failed_under(&redis, 3, "payments"), "x".repeat(101));
         let other = [("rule", "calls"), ("kind", "http"), ("body", &long)];
-        operator.submit(&operator.form(&key, &RESOLVE).await.with(&other)).await.expect(422, "at most");
+        operator
+            .submit(&operator.form(&key, &RESOLVE).await.with(&other))
+            .await
+            .expect(422, "at most");
 
         let operator = OnCall::start(&redis.url(), &[]).await;
-        assert_eq!(operator.record(&key).await.expect(200, "--config").actions(), ["release"]);
+        assert_eq!(
+            operator
+                .record(&key)
+                .await
+                .expect(200, "--config")
+                .actions(),
+            ["release"]
+        );
         let form = operator.form(&key, &RESOLVE).await.to("change");
-        operator.submit(&form).await.expect(409, "Start the console with --config");
-        operator.change(&key, &RELEASE).await.expect(200, "Released");
+        operator
+            .submit(&form)
+            .await
+            .expect(409, "Start the console with --config");
+        operator
+            .change(&key, &RELEASE)
+            .await
+            .expect(200, "Released");
         assert_eq!(operator.audited("done"), ["released"]);
     }
 }
@@ -181,7 +318,15 @@ async fn a_record_is_resolved_only_under_a_rule_and_under_its_own_if_it_has_one(
 async fn a_record_that_has_changed_or_runs_is_not_overwritten() {
     type Meanwhile = fn(&RedisServer, u64, &str);
     fn renew(redis: &RedisServer, number: u64, _: &str) {
-        redis.write(&claim_ref(number, 1), Write::Renew { lock_ttl: LEASE, record_ttl: LIFE }).unwrap();
+        redis
+            .write(
+                &claim_ref(number, 1),
+                Write::Renew {
+                    lock_ttl: LEASE,
+                    record_ttl: LIFE,
+                },
+            )
+            .unwrap();
     }
     fn run_again(redis: &RedisServer, number: u64, key: &str) {
         redis.command(&["DEL", key]);
@@ -189,10 +334,15 @@ async fn a_record_that_has_changed_or_runs_is_not_overwritten() {
         redis.write(&claim_ref(number, 2), failure()).unwrap();
     }
     let taken_over: Meanwhile = |redis, number, _| {
-        assert_eq!(redis.claim(&claim(&claim_ref(number, 2))), Ok(ClaimReply::Claimed { attempt: 2 }));
+        assert_eq!(
+            redis.claim(&claim(&claim_ref(number, 2))),
+            Ok(ClaimReply::Claimed { attempt: 2 })
+        );
     };
     let completed: Meanwhile = |redis, number, _| {
-        redis.write(&claim_ref(number, 1), completion(b"late")).unwrap();
+        redis
+            .write(&claim_ref(number, 1), completion(b"late"))
+            .unwrap();
     };
     let gone: Meanwhile = |redis, _, key| drop(redis.command(&["DEL", key]));
     let (abandoned, failed): (fn(&RedisServer, u64) -> String, _) =
@@ -212,7 +362,10 @@ async fn a_record_that_has_changed_or_runs_is_not_overwritten() {
             let key = make(&redis, number);
             let mut forms = Vec::new();
             for fields in [&RESOLVE[..], &RELEASE, &FORGET] {
-                forms.extend([operator.form(&key, fields).await, operator.preview(&key, fields).await]);
+                forms.extend([
+                    operator.form(&key, fields).await,
+                    operator.preview(&key, fields).await,
+                ]);
             }
             meanwhile(&redis, number, &key);
             let left = redis.record(&key);
@@ -226,24 +379,40 @@ async fn a_record_that_has_changed_or_runs_is_not_overwritten() {
         redis.set_fields(&key, &[("rule", "payments")]);
         let (forget, before) = (operator.preview(&key, &FORGET).await, redis.record(&key));
         for fields in [&RESOLVE[..], &RELEASE] {
-            operator.submit(&forget.clone().with(fields)).await.expect(409, "it is completed");
+            operator
+                .submit(&forget.clone().with(fields))
+                .await
+                .expect(409, "it is completed");
         }
         assert_eq!(redis.record(&key), before);
         run_again(&redis, 9, &key);
         operator.submit(&forget).await.expect(409, CHANGED);
         assert!(operator.audited("done").is_empty());
 
-        let (resolve, release) =
-            (operator.preview(&key, &RESOLVE).await, operator.preview(&key, &RELEASE).await);
-        let pages = testkit::all_at_once(
-            [&resolve, &release].repeat(4).into_iter().map(|form| operator.submit(form)),
+        let (resolve, release) = (
+            operator.preview(&key, &RESOLVE).await,
+            operator.preview(&key, &RELEASE).await,
         );
-        let mut statuses: Vec<u16> = pages.await.iter().map(|page| page.response.status).collect();
+        let pages = testkit::all_at_once(
+            [&resolve, &release]
+                .repeat(4)
+                .into_iter()
+                .map(|form| operator.submit(form)),
+        );
+        let mut statuses: Vec<u16> = pages
+            .await
+            .iter()
+            .map(|page| page.response.status)
+            .collect();
         statuses.sort_unstable();
         assert_eq!(statuses, [200, 409, 409, 409, 409, 409, 409, 409]);
         assert_eq!(
             operator.audited("done"),
-            [if redis.record(&key).is_empty() { "released" } else { "resolved" }]
+            [if redis.record(&key).is_empty() {
+                "released"
+            } else {
+                "resolved"
+            }]
         );
     }
 }
@@ -254,8 +423,14 @@ async fn a_release_warns_of_earlier_attempts_and_shows_an_audit_line_that_was_no
     let key = redis.failed(1);
     redis.set_fields(&key, &[("attempt", "2")]);
     let operator = OnCall::start(&redis.url(), &["--audit-log", "/dev/full"]).await;
-    operator.record(&key).await.expect(200, "The earlier ones had other request ids");
-    let page = operator.change(&key, &RELEASE).await.expect(500, "Done, but without an audit line");
+    operator
+        .record(&key)
+        .await
+        .expect(200, "The earlier ones had other request ids");
+    let page = operator
+        .change(&key, &RELEASE)
+        .await
+        .expect(500, "Done, but without an audit line");
     page.expect(500, "ticket 7");
     assert_eq!(redis.command(&["DBSIZE"]), "0");
 }

@@ -26,22 +26,42 @@ async fn search_and_release(address: &str) {
     // The driver of PostgreSQL has a runtime of its own.
     let keys = std::thread::scope(|scope| scope.spawn(|| fill(address)).join().unwrap());
     let operator = OnCall::of(command(&["console", "--store", address])).await;
-    let page = operator.search("A-2").await.expect(200, "caller acme order A-2").expect(200, "status 500");
+    let page = operator
+        .search("A-2")
+        .await
+        .expect(200, "caller acme order A-2")
+        .expect(200, "status 500");
     assert_eq!(page.records("matches"), [&*keys[1]]);
-    let gaps = operator.search("A-3").await.expect(200, "so the record may exist").part("gaps");
+    let gaps = operator
+        .search("A-3")
+        .await
+        .expect(200, "so the record may exist")
+        .part("gaps");
     assert!(
         gaps.contains("completed records, which have no labels") && gaps.contains("Search all"),
         "{gaps}"
     );
-    let gaps = operator.filled_in("/search?q=A-3&all&poll").await.part("gaps");
-    assert!(gaps.contains("except for their request ids") && !gaps.contains("Search all"), "{gaps}");
-    operator.filled_in("/search?state=completed&poll").await.expect(200, "And 1,100 more");
+    let gaps = operator
+        .filled_in("/search?q=A-3&all&poll")
+        .await
+        .part("gaps");
+    assert!(
+        gaps.contains("except for their request ids") && !gaps.contains("Search all"),
+        "{gaps}"
+    );
+    operator
+        .filled_in("/search?state=completed&poll")
+        .await
+        .expect(200, "And 1,100 more");
 
     let form = preview_all(&operator, &operator.search("acme").await).await;
     operator.submit(&form).await.expect(200, "Released 2 of 2");
     operator.submit(&form).await.expect(409, "Released 0 of 2");
     assert_eq!(operator.audited("redis_key"), keys);
-    operator.overview().await.expect(200, "0 failed 0 abandoned 0 running 2,100 completed");
+    operator
+        .overview()
+        .await
+        .expect(200, "0 failed 0 abandoned 0 running 2,100 completed");
 }
 
 /// More records than a page has, or all would be read at once.
@@ -49,8 +69,11 @@ fn fill(address: &str) -> [String; 2] {
     let database = Database::create(address);
     database.complete_all(10..2_110);
     [1, 2].map(|number| {
-        let Request::Claim(mut claim) = claim(1, LEASE) else { panic!("not a claim") };
-        claim.provenance.labels = json!({"caller": "acme", "order": format!("A-{number}")}).to_string();
+        let Request::Claim(mut claim) = claim(1, LEASE) else {
+            panic!("not a claim")
+        };
+        claim.provenance.labels =
+            json!({"caller": "acme", "order": format!("A-{number}")}).to_string();
         database.make(number, [Request::Claim(claim), fail(LIFE)])
     })
 }

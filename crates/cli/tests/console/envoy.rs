@@ -13,7 +13,8 @@ use crate::records::command::{Config, run};
 
 /// The rules `usual`, `custom` and `calls`. No lease is renewed during the test.
 fn plugin(format: &str) -> Value {
-    let statuses = json!({"failed": 412, "abandoned": 410, "in_flight": 425, "response_not_kept": 202});
+    let statuses =
+        json!({"failed": 412, "abandoned": 410, "in_flight": 425, "response_not_kept": 202});
     json!({
         "store": {"redis": {"cluster": "redis-link", "timeout": Pace::PATIENT.timeout, "format": format}},
         "defaults": {"lock_ttl": "1h", "max_response_body_bytes": 1000},
@@ -44,24 +45,38 @@ struct Payment {
 
 impl Site<'_> {
     async fn send(&self, request: &Request) -> Response {
-        send_once(self.addr, Protocol::Http2, request).await.unwrap()
+        send_once(self.addr, Protocol::Http2, request)
+            .await
+            .unwrap()
     }
 
     /// The service gives the first execution this reply, and echoes later ones.
     async fn begin(&self, rule: &str, reply: Reply) -> (Payment, Pending) {
         let key = unique_key();
         let path = format!("/{rule}/{key}");
-        self.origin.on(&path, Behaviour::Sequence(vec![reply, Reply::echo(200)]));
+        self.origin
+            .on(&path, Behaviour::Sequence(vec![reply, Reply::echo(200)]));
         let request = match rule {
             "calls" => Request::grpc(&path, grpc::field(1, "amount=1")),
             _ => Request::post(&path).body("amount=1"),
         };
         let request = request.key(&key).header("x-request-id", &key);
-        let pending = Client::connect(self.addr, Protocol::Http2).await.start(&request).await.unwrap();
+        let pending = Client::connect(self.addr, Protocol::Http2)
+            .await
+            .start(&request)
+            .await
+            .unwrap();
         self.origin.wait_executions_of(&key, 1, PATIENCE).await;
         let record = self.operator.find(&key).await;
         assert_eq!(self.redis.command(&["TYPE", &record]), self.kind);
-        (Payment { key, request, record }, pending)
+        (
+            Payment {
+                key,
+                request,
+                record,
+            },
+            pending,
+        )
     }
 
     async fn pay(&self, rule: &str, reply: Reply) -> Payment {
@@ -80,31 +95,55 @@ impl Site<'_> {
 
     /// Retries, and asserts that the record's page has foretold the response, and how often the service has run.
     async fn retry(&self, payment: &Payment, status: u16, executions: usize) -> Response {
-        let foretold = self.operator.record(&payment.record).await.part("next-retry");
+        let foretold = self
+            .operator
+            .record(&payment.record)
+            .await
+            .part("next-retry");
         let response = self.send(&payment.request).await;
-        let code = response.grpc_status().map(|number| Code::from_number(number).unwrap());
+        let code = response
+            .grpc_status()
+            .map(|number| Code::from_number(number).unwrap());
         let says = match (response.header("x-idempotency-refusal"), code) {
-            (Some(refusal), Some(code)) => format!("{refusal} (a gRPC call: {code}), and does not run"),
-            (Some(refusal), None) => format!("It gets {} {refusal}, and does not run", response.status),
-            (None, Some(code)) if response.is_replay() => format!("stored response with gRPC status {code},"),
+            (Some(refusal), Some(code)) => {
+                format!("{refusal} (a gRPC call: {code}), and does not run")
+            }
+            (Some(refusal), None) => {
+                format!("It gets {} {refusal}, and does not run", response.status)
+            }
+            (None, Some(code)) if response.is_replay() => {
+                format!("stored response with gRPC status {code},")
+            }
             (None, None) if response.is_replay() => {
                 format!("stored response with status {},", response.status)
             }
             (None, _) => " runs".to_owned(),
         };
         assert!(foretold.contains(&says), "{foretold:?}, then {response:?}");
-        assert_eq!((response.status, self.origin.executions_of(&payment.key)), (status, executions));
+        assert_eq!(
+            (response.status, self.origin.executions_of(&payment.key)),
+            (status, executions)
+        );
         response
     }
 
-    async fn assert_each_state_is_foretold(&self, rule: &str, [running, failed, not_kept]: [u16; 3]) {
+    async fn assert_each_state_is_foretold(
+        &self,
+        rule: &str,
+        [running, failed, not_kept]: [u16; 3],
+    ) {
         let barrier = Barrier::new();
-        let (held, pending) = self.begin(rule, Reply::status(200).wait(&barrier).chunk("late")).await;
+        let (held, pending) = self
+            .begin(rule, Reply::status(200).wait(&barrier).chunk("late"))
+            .await;
         self.retry(&held, running, 1).await;
         self.redis.end_lease(&held.record);
         if rule == "custom" {
             self.retry(&held, 410, 1).await;
-            self.operator.change(&held.record, &RESOLVE).await.expect(200, "Resolved");
+            self.operator
+                .change(&held.record, &RESOLVE)
+                .await
+                .expect(200, "Resolved");
         } else {
             self.operator
                 .record(&held.record)
@@ -127,7 +166,10 @@ impl Site<'_> {
             (Reply::echo(402), 402),
             (Reply::ok(long()), not_kept),
             (Reply::status(402).chunk(long()), 409),
-            (Reply::status(200).no_content_length().trailer("x-sum", "7"), not_kept),
+            (
+                Reply::status(200).no_content_length().trailer("x-sum", "7"),
+                not_kept,
+            ),
         ] {
             self.retry(&self.pay(rule, reply).await, status, 1).await;
         }
@@ -139,24 +181,41 @@ impl Site<'_> {
         assert_eq!(self.operator.find(&refusal.text()).await, paid.record);
         self.operator.preview(&paid.record, &RELEASE).await;
         self.retry(&paid, 424, 1).await;
-        self.operator.change(&paid.record, &RESOLVE).await.expect(200, "Resolved");
+        self.operator
+            .change(&paid.record, &RESOLVE)
+            .await
+            .expect(200, "Resolved");
         let replay = self.retry(&paid, 201, 1).await;
         assert_eq!(
             (replay.json(), replay.header("location")),
             (json!({"id": "pay-7"}), Some("/payments/pay-7"))
         );
-        self.operator.change(&paid.record, &FORGET).await.expect(200, "Removed");
+        self.operator
+            .change(&paid.record, &FORGET)
+            .await
+            .expect(200, "Removed");
         self.retry(&paid, 200, 2).await;
 
         let bare = self.pay("usual", Reply::status(500)).await;
         let (url, config) = (self.redis.url(), Config::whole(plugin("hash")));
-        let resolve = ["resolve", "--yes", "--redis", &url, "--config", &config.file(), &bare.record];
+        let resolve = [
+            "resolve",
+            "--yes",
+            "--redis",
+            &url,
+            "--config",
+            &config.file(),
+            &bare.record,
+        ];
         run(&[&resolve[..], &["--status", "201", "--trailer", "x-sum: 7"]].concat())
             .expect(2, "without a body");
         self.retry(&bare, 424, 1).await;
 
         let unpaid = self.pay("usual", Reply::status(500)).await;
-        self.operator.change(&unpaid.record, &RELEASE).await.expect(200, "Released");
+        self.operator
+            .change(&unpaid.record, &RELEASE)
+            .await
+            .expect(200, "Released");
         assert!(self.retry(&unpaid, 200, 2).await.ran());
         assert!(self.retry(&unpaid, 200, 2).await.is_replay());
     }
@@ -166,20 +225,31 @@ impl Site<'_> {
             let call = self.pay("calls", Reply::trailers_only(13, "broken")).await;
             self.retry(&call, 200, 1).await;
             let fields = [&[("action", "resolve")], fields].concat();
-            self.operator.change(&call.record, &fields).await.expect(200, "Resolved");
+            self.operator
+                .change(&call.record, &fields)
+                .await
+                .expect(200, "Resolved");
             self.retry(&call, 200, 1).await
         };
         let message = grpc::field(1, [0xff, b'\r', b'\n', 0].repeat(30));
         let wrapped = BASE64_STANDARD.encode(&message).replacen('/', "\n/", 2);
-        let ok = resolved(&[("kind", "OK"), ("base64", "on"), ("body", &wrapped), ("trailers", "x-cost: 1")])
-            .await;
+        let ok = resolved(&[
+            ("kind", "OK"),
+            ("base64", "on"),
+            ("body", &wrapped),
+            ("trailers", "x-cost: 1"),
+        ])
+        .await;
         assert_eq!(
             (ok.grpc_status(), ok.messages(), ok.trailer("x-cost")),
             (Some(0), vec![&message[..]], Some("1"))
         );
         assert_eq!(resolved(&[("kind", "OK")]).await.messages(), [b""]);
         let error = resolved(&[("kind", "NOT_FOUND"), ("grpc_message", "100% gone")]).await;
-        assert_eq!((error.grpc_status(), error.trailer("grpc-message")), (Some(5), Some("100%25 gone")));
+        assert_eq!(
+            (error.grpc_status(), error.trailer("grpc-message")),
+            (Some(5), Some("100%25 gone"))
+        );
     }
 }
 
@@ -187,35 +257,70 @@ impl Site<'_> {
 async fn the_pages_foretell_each_retry_and_the_chart_counts_it() {
     let (redis, origin) = tokio::join!(Redis::start(), Origin::start());
     let filter = FilterSpec::new("compact", plugin("compact"));
-    let compact = ListenerSpec { grpc_lua: true, ..ListenerSpec::new("compact", Some(filter)) };
-    let builder = Envoy::builder().workers(1).plugin(plugin("hash")).origin_addr(origin.addr()).grpc();
-    let mut envoy = linked(builder.listener(compact), redis.addr(), Pace::PATIENT).start().await;
+    let compact = ListenerSpec {
+        grpc_lua: true,
+        ..ListenerSpec::new("compact", Some(filter))
+    };
+    let builder = Envoy::builder()
+        .workers(1)
+        .plugin(plugin("hash"))
+        .origin_addr(origin.addr())
+        .grpc();
+    let mut envoy = linked(builder.listener(compact), redis.addr(), Pace::PATIENT)
+        .start()
+        .await;
     let listeners = [(envoy.addr(), "hash"), (envoy.addr_of("compact"), "string")];
     // The grace begins with the first write.
     for (addr, _) in listeners {
-        assert!(send_once(addr, Protocol::Http2, &new_payment("/usual").1).await.unwrap().ran());
+        assert!(
+            send_once(addr, Protocol::Http2, &new_payment("/usual").1)
+                .await
+                .unwrap()
+                .ran()
+        );
     }
     let (config, redis) = (Config::whole(plugin("hash")), redis.blocking());
-    let arguments = ["--config", &config.file(), "--admin", &envoy.admin_addr().to_string()];
+    let arguments = [
+        "--config",
+        &config.file(),
+        "--admin",
+        &envoy.admin_addr().to_string(),
+    ];
     let operator = &OnCall::start(&redis.url(), &arguments).await;
     // The chart counts from its first sample.
     wait_for_chart(operator, ",100.0 ").await;
 
     all_at_once(listeners.map(async |(addr, kind)| {
-        let site = Site { addr, kind, redis, origin: &origin, operator };
+        let site = Site {
+            addr,
+            kind,
+            redis,
+            origin: &origin,
+            operator,
+        };
         site.assert_changes_decide_whether_a_retry_runs().await;
         site.assert_calls_are_resolved().await;
-        site.assert_each_state_is_foretold("custom", [425, 412, 202]).await;
-        site.assert_each_state_is_foretold("usual", [409, 424, 409]).await;
+        site.assert_each_state_is_foretold("custom", [425, 412, 202])
+            .await;
+        site.assert_each_state_is_foretold("usual", [409, 424, 409])
+            .await;
         assert_eq!(site.send(&Request::post("/usual")).await.status, 400);
     }))
     .await;
     assert_eq!(origin.executions(|_| true), listeners.len() + 46);
     // The conflicts vary with the retries that have met the grace.
     let refusals = 36 + envoy.metric("conflicts").await;
-    wait_for_chart(operator, &format!("executions: 46 replays: 18 refusals: {refusals}")).await;
+    wait_for_chart(
+        operator,
+        &format!("executions: 46 replays: 18 refusals: {refusals}"),
+    )
+    .await;
     envoy.kill9();
-    wait_for_chart(&OnCall::start(&redis.url(), &arguments).await, "No figures from Envoy's admin").await;
+    wait_for_chart(
+        &OnCall::start(&redis.url(), &arguments).await,
+        "No figures from Envoy's admin",
+    )
+    .await;
 }
 
 async fn wait_for_chart(operator: &OnCall, has: &str) {

@@ -39,9 +39,14 @@ async fn one_search_finds_a_record_by_any_label_and_the_pages_show_them_as_text(
             json!({"key": "{7}", "caller": "acme", "order": hostile}),
             json!({"key": "12345", "caller": "bob"}),
         ];
-        let keys: Vec<_> =
-            (1..).zip(keys).map(|(number, labels)| labelled(&redis, number, &labels)).collect();
-        redis.set_fields(&keys[0], &[("request", "req-7"), ("error", "\"card declined\"")]);
+        let keys: Vec<_> = (1..)
+            .zip(keys)
+            .map(|(number, labels)| labelled(&redis, number, &labels))
+            .collect();
+        redis.set_fields(
+            &keys[0],
+            &[("request", "req-7"), ("error", "\"card declined\"")],
+        );
         let alike = redis.completed(0x1234 << 48, b"paid");
         for (text, matches) in [
             ("1234", &[0][..]),
@@ -66,27 +71,67 @@ async fn one_search_finds_a_record_by_any_label_and_the_pages_show_them_as_text(
         ] {
             let expected: Vec<String> = matches.iter().map(|at| keys[*at].clone()).collect();
             let page = operator.search(text).await.expect(200, "Not searched");
-            assert!(page.html.contains("id=\"listed\""), "{text}: {}", page.text());
+            assert!(
+                page.html.contains("id=\"listed\""),
+                "{text}: {}",
+                page.text()
+            );
             assert_eq!(sorted(page.records("listed")), expected, "{text}");
-            assert!(!page.html.contains("<b>") && !page.text().contains('\u{202e}'), "{text}");
+            assert!(
+                !page.html.contains("<b>") && !page.text().contains('\u{202e}'),
+                "{text}"
+            );
         }
         assert_eq!(operator.search("1234").await.records("alike"), [alike]);
 
         let facts = format!(
             "method POST path /pay key {uuid} caller ACME Corp order 1234 error card declined request id req-7"
         );
-        let overview = operator.overview().await.expect(200, &facts).expect(200, "failed status 500");
-        assert!(overview.expect(200, "order <b>\\u{202e}xxx").text().contains("x…"));
-        operator.record(&keys[0]).await.expect(200, &format!("status 500 {facts}"));
-        operator.record(&keys[2]).await.expect(200, &hostile.replace('\u{202e}', "\\u{202e}"));
-        operator.submit(&operator.form(&keys[0], &RELEASE).await).await.expect(200, &facts);
+        let overview = operator
+            .overview()
+            .await
+            .expect(200, &facts)
+            .expect(200, "failed status 500");
+        assert!(
+            overview
+                .expect(200, "order <b>\\u{202e}xxx")
+                .text()
+                .contains("x…")
+        );
+        operator
+            .record(&keys[0])
+            .await
+            .expect(200, &format!("status 500 {facts}"));
+        operator
+            .record(&keys[2])
+            .await
+            .expect(200, &hostile.replace('\u{202e}', "\\u{202e}"));
+        operator
+            .submit(&operator.form(&keys[0], &RELEASE).await)
+            .await
+            .expect(200, &facts);
 
-        let resolved = operator.change(&keys[0], &RESOLVE).await.expect(200, "Resolved");
+        let resolved = operator
+            .change(&keys[0], &RESOLVE)
+            .await
+            .expect(200, "Resolved");
         assert!(!resolved.html.contains(uuid));
-        operator.filled_in("/search?q=1234&poll").await.expect(200, "completed");
-        operator.get("/decisions").await.expect(200, "resolved with status 201 by ann").expect(200, &facts);
+        operator
+            .filled_in("/search?q=1234&poll")
+            .await
+            .expect(200, "completed");
+        operator
+            .get("/decisions")
+            .await
+            .expect(200, "resolved with status 201 by ann")
+            .expect(200, &facts);
         let output = operator.console.output();
-        assert!([uuid, "ACME", "declined", "/pay"].iter().all(|label| !output.contains(label)), "{output}");
+        assert!(
+            [uuid, "ACME", "declined", "/pay"]
+                .iter()
+                .all(|label| !output.contains(label)),
+            "{output}"
+        );
     }
 }
 
@@ -104,7 +149,9 @@ async fn a_search_says_where_it_could_not_look() {
         let bare = redis.failed(3);
         let with_keys = async |names: &[&str]| {
             let mut command = console(&redis.url(), &["--config", &config.file()]);
-            command.env_clear().envs(names.iter().map(|name| (name, seal::key(name).unwrap())));
+            command
+                .env_clear()
+                .envs(names.iter().map(|name| (name, seal::key(name).unwrap())));
             OnCall::of(command).await
         };
 
@@ -120,35 +167,64 @@ async fn a_search_says_where_it_could_not_look() {
         }
         assert!(!page.text().contains("No record"));
         keyless.overview().await.expect(200, "labels encrypted");
-        keyless.record(&sealed).await.expect(200, "Its labels are encrypted with the key 2026-12");
-        keyless.record(&bare).await.expect(200, "status 500 It has no labels");
+        keyless
+            .record(&sealed)
+            .await
+            .expect(200, "Its labels are encrypted with the key 2026-12");
+        keyless
+            .record(&bare)
+            .await
+            .expect(200, "status 500 It has no labels");
 
         let operator = with_keys(&["KEY_a"]).await;
         assert_eq!(operator.find("A-17").await, sealed);
         operator.overview().await.expect(200, "order A-17");
-        assert!(!operator.record(&sealed).await.expect(200, "order A-17").text().contains("are sealed"));
+        assert!(
+            !operator
+                .record(&sealed)
+                .await
+                .expect(200, "order A-17")
+                .text()
+                .contains("are sealed")
+        );
 
         drop(redis);
-        operator.search("A-17").await.expect(503, "The search has failed, so the record may exist");
+        operator
+            .search("A-17")
+            .await
+            .expect(503, "The search has failed, so the record may exist");
     }
 }
 
 #[tokio::test]
 async fn a_key_with_its_caller_needs_no_scan_and_no_labels() {
     let (redis, config) = (RedisServer::start(), Config::payments(json!({})));
-    let rules = config::load(&std::fs::read(config.file()).unwrap()).unwrap().rules;
-    let key = store_keys(&rules[0], PREFIX, "cafe", &["acme"]).pop_first().unwrap();
+    let rules = config::load(&std::fs::read(config.file()).unwrap())
+        .unwrap()
+        .rules;
+    let key = store_keys(&rules[0], PREFIX, "cafe", &["acme"])
+        .pop_first()
+        .unwrap();
     redis.command(&["RENAME", &redis.completed(1, b"paid"), &key]);
     let operator = OnCall::start(&redis.url(), &["--config", &config.file()]).await;
-    let has_scanned = || redis.command(&["INFO", "commandstats"]).contains("cmdstat_scan");
+    let has_scanned = || {
+        redis
+            .command(&["INFO", "commandstats"])
+            .contains("cmdstat_scan")
+    };
     for text in ["key=cafe caller=acme", "caller=acme key=cafe"] {
         assert_eq!(operator.find(text).await, key);
     }
-    let page = operator.search("key=cafe caller=other").await.expect(200, MAY_EXIST);
+    let page = operator
+        .search("key=cafe caller=other")
+        .await
+        .expect(200, MAY_EXIST);
     assert!(!has_scanned() && page.part("gaps").contains("Search all records"));
 
     let older = labelled(&redis, 2, &json!({"key": "cafe", "caller": "other"}));
-    let all = operator.filled_in("/search?q=key%3Dcafe+caller%3Dother&all").await;
+    let all = operator
+        .filled_in("/search?q=key%3Dcafe+caller%3Dother&all")
+        .await;
     assert_eq!(all.records("matches"), [older]);
     assert!(has_scanned());
     assert_eq!(operator.find("cafe acme").await, key);
@@ -158,16 +234,34 @@ async fn a_key_with_its_caller_needs_no_scan_and_no_labels() {
 async fn a_filter_reaches_beyond_the_overview_and_narrows_a_search() {
     let redis = RedisServer::start();
     let timeout = redis.in_flight(1);
-    let failure = Write::Fail { reason: Reason::Timeout, failed_ttl: LIFE, error: None };
+    let failure = Write::Fail {
+        reason: Reason::Timeout,
+        failed_ttl: LIFE,
+        error: None,
+    };
     redis.write(&claim_ref(1, 1), failure).unwrap();
-    let keys =
-        [timeout, redis.abandoned(2), redis.failed(3), redis.in_flight(4), redis.completed(5, b"paid")];
+    let keys = [
+        timeout,
+        redis.abandoned(2),
+        redis.failed(3),
+        redis.in_flight(4),
+        redis.completed(5, b"paid"),
+    ];
     for key in &keys {
-        redis.set_fields(key, &[("rule", "refunds"), ("request", "req-7"), ("created", "1")]);
+        redis.set_fields(
+            key,
+            &[("rule", "refunds"), ("request", "req-7"), ("created", "1")],
+        );
     }
     (10..110).for_each(|number| drop(redis.failed(number)));
     let operator = OnCall::start(&redis.url(), &[]).await;
-    assert!(!operator.overview().await.records("unknown").contains(&keys[0]));
+    assert!(
+        !operator
+            .overview()
+            .await
+            .records("unknown")
+            .contains(&keys[0])
+    );
     for (filter, matches) in [
         ("reason=timeout", &[0][..]),
         ("state=abandoned", &[1]),
@@ -181,7 +275,16 @@ async fn a_filter_reaches_beyond_the_overview_and_narrows_a_search() {
         let page = operator.filled_in(&format!("/search?{filter}&poll")).await;
         assert_eq!(sorted(page.records("matches")), expected, "{filter}");
     }
-    operator.filled_in("/search?reason=reset&poll").await.expect(200, "No record matches this filter");
-    operator.get("/search?state=lost").await.expect(422, "Choose a state");
-    operator.record(&keys[0]).await.expect(200, "status Not known. The service did not respond in time");
+    operator
+        .filled_in("/search?reason=reset&poll")
+        .await
+        .expect(200, "No record matches this filter");
+    operator
+        .get("/search?state=lost")
+        .await
+        .expect(422, "Choose a state");
+    operator
+        .record(&keys[0])
+        .await
+        .expect(200, "status Not known. The service did not respond in time");
 }

@@ -14,53 +14,115 @@ const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
 
 fn make_older(redis: &RedisServer, key: &str, minutes: u64) {
     let created: u64 = redis.field(key, "created").parse().unwrap();
-    redis.set_fields(key, &[("created", &(created - minutes * 60_000).to_string())]);
+    redis.set_fields(
+        key,
+        &[("created", &(created - minutes * 60_000).to_string())],
+    );
 }
 
 #[tokio::test]
 async fn the_overview_counts_each_state_and_lists_the_newest_failure_first() {
     for redis in RedisServer::of_each_format() {
         let operator = OnCall::start(&redis.url(), &[]).await;
-        assert!(operator.overview().await.expect(200, "0 records").records("unknown").is_empty());
+        assert!(
+            operator
+                .overview()
+                .await
+                .expect(200, "0 records")
+                .records("unknown")
+                .is_empty()
+        );
 
         let reset = redis.in_flight(4);
         redis
-            .write(&claim_ref(4, 1), Write::Fail { reason: Reason::Reset, failed_ttl: LIFE, error: None })
+            .write(
+                &claim_ref(4, 1),
+                Write::Fail {
+                    reason: Reason::Reset,
+                    failed_ttl: LIFE,
+                    error: None,
+                },
+            )
             .unwrap();
         let unknown = [redis.failed(2), redis.abandoned(3), reset, redis.failed(1)];
         let running = [redis.in_flight(6), redis.in_flight(5)];
         let completed = [7, 8, 9, 10].map(|number| redis.completed(number, b"paid"));
-        for (key, minutes) in unknown.iter().chain(&running).zip([10, 20, 30, 40, 180, 120]) {
+        for (key, minutes) in unknown
+            .iter()
+            .chain(&running)
+            .zip([10, 20, 30, 40, 180, 120])
+        {
             make_older(&redis, key, minutes);
         }
         for key in unknown.iter().chain(&running).chain(&completed) {
-            redis.set_fields(key, &[("rule", if *key == completed[0] { "refunds" } else { "payments" })]);
+            redis.set_fields(
+                key,
+                &[(
+                    "rule",
+                    if *key == completed[0] {
+                        "refunds"
+                    } else {
+                        "payments"
+                    },
+                )],
+            );
         }
         let digits = "f".repeat(64);
-        for key in [format!("idem:{digits}"), format!("idem:eu:{digits}"), "idem:lock".into(), digits.clone()]
-        {
+        for key in [
+            format!("idem:{digits}"),
+            format!("idem:eu:{digits}"),
+            "idem:lock".into(),
+            digits.clone(),
+        ] {
             redis.command(&["SET", &key, "theirs"]);
         }
 
         let page = operator.overview().await.expect(200, "11 records");
         let totals = page.part("survey");
-        assert!(totals.contains("3 failed 1 abandoned 2 running 4 completed 1 unreadable"), "{totals}");
+        assert!(
+            totals.contains("3 failed 1 abandoned 2 running 4 completed 1 unreadable"),
+            "{totals}"
+        );
         let groups = "failed reset payments 1 failed status payments 2 abandoned payments 1 running payments 2 \
             completed payments 3 completed refunds 1 unreadable 1";
-        assert!(page.part("groups").ends_with(groups), "{}", page.part("groups"));
-        assert_eq!((page.records("unknown"), page.records("running")), (unknown.to_vec(), running.to_vec()));
-        assert!(page.part("running").contains("running payments 3h"), "{}", page.part("running"));
+        assert!(
+            page.part("groups").ends_with(groups),
+            "{}",
+            page.part("groups")
+        );
+        assert_eq!(
+            (page.records("unknown"), page.records("running")),
+            (unknown.to_vec(), running.to_vec())
+        );
+        assert!(
+            page.part("running").contains("running payments 3h"),
+            "{}",
+            page.part("running")
+        );
         assert!(!page.html.contains("id=\"traffic\""));
 
-        operator.change(&unknown[0], &RELEASE).await.expect(200, "Released");
-        assert_eq!(operator.filled_in("/?poll").await.records("unknown"), unknown[1..]);
+        operator
+            .change(&unknown[0], &RELEASE)
+            .await
+            .expect(200, "Released");
+        assert_eq!(
+            operator.filled_in("/?poll").await.records("unknown"),
+            unknown[1..]
+        );
 
         let store = json!({"redis": {"cluster": "redis-link", "key_prefix": "idem:eu:"}});
-        let config = Config::whole(json!({"store": store, "rules": [{"name": "all", "scope": "shared"}]}));
+        let config =
+            Config::whole(json!({"store": store, "rules": [{"name": "all", "scope": "shared"}]}));
         for arguments in [["--key-prefix", "idem:eu:"], ["--config", &config.file()]] {
             let operator = OnCall::start(&redis.url(), &arguments).await;
-            operator.overview().await.expect(200, "0 failed 0 abandoned 0 running 0 completed 1 unreadable");
-            operator.record(&digits).await.expect(200, &format!("idem:eu:{digits}"));
+            operator.overview().await.expect(
+                200,
+                "0 failed 0 abandoned 0 running 0 completed 1 unreadable",
+            );
+            operator
+                .record(&digits)
+                .await
+                .expect(200, &format!("idem:eu:{digits}"));
         }
     }
 }
@@ -75,7 +137,12 @@ async fn each_kind_of_search_lists_all_its_matches() {
             redis.in_flight(0xeb19_0000_0000_0000),
             redis.abandoned(0xaaaa_0000_0000_0000),
         ];
-        let ids = [("req-7", TRACE), ("req-8", ""), ("req-7", ""), ("eb19260d", TRACE)];
+        let ids = [
+            ("req-7", TRACE),
+            ("req-8", ""),
+            ("req-7", ""),
+            ("eb19260d", TRACE),
+        ];
         for (at, (key, (request, trace))) in keys.iter().zip(ids).enumerate() {
             redis.set_fields(key, &[("request", request), ("trace", trace)]);
             make_older(&redis, key, 10 * at as u64);
@@ -83,9 +150,18 @@ async fn each_kind_of_search_lists_all_its_matches() {
         let instance = "urn:envoy-idempotency:records/eb19260d";
         for (text, matches) in [
             (instance, &[0, 1][..]),
-            (&json!({"status": 424, "instance": instance}).to_string(), &[0, 1]),
-            ("424 idempotency_failed failed rule=payments attempt=0 key=eb19260d /pay", &[0, 1]),
-            ("POST /pay 424 failed 17ms rule=payments record=eb19260d request_id=req-9", &[0, 1]),
+            (
+                &json!({"status": 424, "instance": instance}).to_string(),
+                &[0, 1],
+            ),
+            (
+                "424 idempotency_failed failed rule=payments attempt=0 key=eb19260d /pay",
+                &[0, 1],
+            ),
+            (
+                "POST /pay 424 failed 17ms rule=payments record=eb19260d request_id=req-9",
+                &[0, 1],
+            ),
             ("record=eb19260d", &[0, 1]),
             ("key=eb19260d", &[0, 1]),
             (" EB19 ", &[0, 1, 2]),
@@ -96,17 +172,35 @@ async fn each_kind_of_search_lists_all_its_matches() {
             (&format!("00-{TRACE}-00f067aa0ba902b7-01"), &[0, 3]),
         ] {
             let expected: Vec<String> = matches.iter().map(|at| keys[*at].clone()).collect();
-            assert_eq!(operator.search(text).await.expect(200, "").records("matches"), expected, "{text}");
+            assert_eq!(
+                operator
+                    .search(text)
+                    .await
+                    .expect(200, "")
+                    .records("matches"),
+                expected,
+                "{text}"
+            );
         }
         let whole = operator.search(&keys[1]).await.expect(303, "");
         assert_eq!(whole.response.header("location"), Some(&*path_of(&keys[1])));
         for text in ["req", "*", "eb1?", "ffff", "key=ffff", "a<script>b"] {
-            let page = operator.search(text).await.expect(200, "Nothing was found").expect(200, text);
+            let page = operator
+                .search(text)
+                .await
+                .expect(200, "Nothing was found")
+                .expect(200, text);
             assert!(!page.html.contains("<script>"));
         }
-        operator.search("record=ffff").await.expect(200, "No record matches");
+        operator
+            .search("record=ffff")
+            .await
+            .expect(200, "No record matches");
         for text in ["", "refused.missing-key rule=payments attempt=0 key=-"] {
-            operator.search(text).await.expect(422, "Nothing to search for");
+            operator
+                .search(text)
+                .await
+                .expect(422, "Nothing to search for");
         }
     }
 }

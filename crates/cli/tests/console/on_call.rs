@@ -33,12 +33,19 @@ impl OnCall {
 
     pub async fn of(command: Command) -> Self {
         let console = Console::start(command);
-        Self { operator: Operator::sign_in(console.url()).await, console }
+        Self {
+            operator: Operator::sign_in(console.url()).await,
+            console,
+        }
     }
 
     /// One member of each audit line.
     pub fn audited(&self, member: &str) -> Vec<Value> {
-        self.console.audit_lines().iter().map(|line| line[member].clone()).collect()
+        self.console
+            .audit_lines()
+            .iter()
+            .map(|line| line[member].clone())
+            .collect()
     }
 }
 

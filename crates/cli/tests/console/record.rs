@@ -21,7 +21,13 @@ const MARKUP: &str = "</textarea>\"'><script>alert(1)</script>";
 fn complete(redis: &RedisServer, number: u64, response: Vec<u8>) -> String {
     let key = redis.in_flight(number);
     redis
-        .write(&claim_ref(number, 1), Write::Complete { response: response.into(), record_ttl: LIFE })
+        .write(
+            &claim_ref(number, 1),
+            Write::Complete {
+                response: response.into(),
+                record_ttl: LIFE,
+            },
+        )
         .unwrap();
     key
 }
@@ -30,7 +36,12 @@ fn complete(redis: &RedisServer, number: u64, response: Vec<u8>) -> String {
 async fn each_state_has_its_time_line_and_only_the_changes_that_it_allows() {
     for redis in RedisServer::of_each_format() {
         let (config, url) = (Config::payments(json!({"in_flight": "wait"})), redis.url());
-        let arguments = ["--config", &config.file(), "--trace-url", "http://127.0.0.1/trace"];
+        let arguments = [
+            "--config",
+            &config.file(),
+            "--trace-url",
+            "http://127.0.0.1/trace",
+        ];
         let operator = OnCall::start(&url, &arguments).await;
         let foreign = name(&claim_ref(9, 1));
         redis.command(&["SET", &foreign, "theirs"]);
@@ -45,32 +56,87 @@ async fn each_state_has_its_time_line_and_only_the_changes_that_it_allows() {
                 "With retain, the default of detached",
                 unknown,
             ),
-            (&redis.failed(3), "responded with an error", "424 failed", unknown),
-            (&redis.completed(4, b"paid"), "location: /payments/pay-1 paid", "status 201", forget),
+            (
+                &redis.failed(3),
+                "responded with an error",
+                "424 failed",
+                unknown,
+            ),
+            (
+                &redis.completed(4, b"paid"),
+                "location: /payments/pay-1 paid",
+                "status 201",
+                forget,
+            ),
             (&long, "The body is longer", "status 200", forget),
             (&cut, "can't be read", "503 store-unavailable", forget),
-            (&foreign, "nor a compact record", "503 store-unavailable", &[]),
+            (
+                &foreign,
+                "nor a compact record",
+                "503 store-unavailable",
+                &[],
+            ),
         ] {
-            let page = operator.record(key).await.expect(200, says).expect(200, key);
+            let page = operator
+                .record(key)
+                .await
+                .expect(200, says)
+                .expect(200, key);
             let outlook = page.part("next-retry");
-            assert!(outlook.contains(next_retry) && outlook.contains("assumes the default"), "{outlook}");
+            assert!(
+                outlook.contains(next_retry) && outlook.contains("assumes the default"),
+                "{outlook}"
+            );
             assert_eq!(page.actions(), actions, "{says}");
         }
-        operator.record(&name(&claim_ref(10, 1))).await.expect(404, "The next request with its key runs");
+        operator
+            .record(&name(&claim_ref(10, 1)))
+            .await
+            .expect(404, "The next request with its key runs");
         for digits in ["00", &"g".repeat(64), &"0".repeat(65), &"%2A".repeat(64)] {
-            operator.get(&format!("/records/{digits}")).await.expect(404, "no such page");
+            operator
+                .get(&format!("/records/{digits}"))
+                .await
+                .expect(404, "no such page");
         }
 
-        redis.set_fields(&running, &[("rule", "payments"), ("trace", "4bf9/../?"), ("request", "req-7")]);
-        let page = operator.record(&running).await.expect(200, "waits for the response for up to 10s");
-        assert!(page.html.contains("href=\"http://127.0.0.1/trace/4bf9%2F%2E%2E%2F%3F\""), "{}", page.html);
-        assert!(!page.expect(200, "req-7").text().contains("assumes the default"));
+        redis.set_fields(
+            &running,
+            &[
+                ("rule", "payments"),
+                ("trace", "4bf9/../?"),
+                ("request", "req-7"),
+            ],
+        );
+        let page = operator
+            .record(&running)
+            .await
+            .expect(200, "waits for the response for up to 10s");
+        assert!(
+            page.html
+                .contains("href=\"http://127.0.0.1/trace/4bf9%2F%2E%2E%2F%3F\""),
+            "{}",
+            page.html
+        );
+        assert!(
+            !page
+                .expect(200, "req-7")
+                .text()
+                .contains("assumes the default")
+        );
 
         // Each page has the configuration as it is now.
-        std::fs::copy(Config::payments(json!({"mode": "shadow"})).file(), config.file()).unwrap();
+        std::fs::copy(
+            Config::payments(json!({"mode": "shadow"})).file(),
+            config.file(),
+        )
+        .unwrap();
         operator.record(&running).await.expect(200, "not enforced");
         config.put("filter.json", b"{");
-        let page = operator.record(&redis.failed(11)).await.expect(200, "The configuration can't be read");
+        let page = operator
+            .record(&redis.failed(11))
+            .await
+            .expect(200, "The configuration can't be read");
         assert_eq!(page.actions(), ["release"]);
     }
 }
@@ -83,11 +149,23 @@ async fn markup_in_a_record_or_a_form_is_shown_as_text() {
         let bytes = MARKUP.as_bytes();
         let mut encoder = ResponseEncoder::begin(200, [(bytes, bytes)], None).unwrap();
         encoder.push(bytes);
-        let completed = complete(&redis, 1, encoder.finish_with_trailers([(bytes, bytes)]).unwrap());
+        let completed = complete(
+            &redis,
+            1,
+            encoder.finish_with_trailers([(bytes, bytes)]).unwrap(),
+        );
         let failed = redis.failed(2);
-        redis.set_fields(&failed, &["rule", "request", "trace"].map(|name| (name, MARKUP)));
+        redis.set_fields(
+            &failed,
+            &["rule", "request", "trace"].map(|name| (name, MARKUP)),
+        );
         let header = format!("x-note: {MARKUP}");
-        let fields = [("by", MARKUP), ("note", MARKUP), ("body", MARKUP), ("headers", &header)];
+        let fields = [
+            ("by", MARKUP),
+            ("note", MARKUP),
+            ("body", MARKUP),
+            ("headers", &header),
+        ];
         let form = operator.form(&failed, &RESOLVE).await.with(&fields);
         let preview = operator.submit(&form).await;
         let confirmed = preview.form();
@@ -114,27 +192,55 @@ async fn a_sealed_response_is_shown_and_written_only_with_its_key() {
         let loaded = config::load(&std::fs::read(config.file()).unwrap()).unwrap();
         let protection = Protection::load(&loaded.protect.unwrap(), seal::key).unwrap();
         let stored = compress(response(CARD.repeat(300).as_bytes()));
-        let sealed = complete(&redis, 1, protection.seal(&claim_ref(1, 1), stored, Timestamp::default()));
+        let sealed = complete(
+            &redis,
+            1,
+            protection.seal(&claim_ref(1, 1), stored, Timestamp::default()),
+        );
         let with_keys = async |keys: &[(&str, &str)]| {
             let mut command = console(&redis.url(), &["--config", &config.file()]);
-            command.env_clear().envs(keys.iter().map(|(name, like)| (name, seal::key(like).unwrap())));
+            command.env_clear().envs(
+                keys.iter()
+                    .map(|(name, like)| (name, seal::key(like).unwrap())),
+            );
             OnCall::of(command).await
         };
-        let (keyless, other) = (with_keys(&[]).await, with_keys(&[("KEY_a", "c"), ("KEY_b", "b")]).await);
+        let (keyless, other) = (
+            with_keys(&[]).await,
+            with_keys(&[("KEY_a", "c"), ("KEY_b", "b")]).await,
+        );
         for operator in [&OnCall::start(&redis.url(), &[]).await, &keyless, &other] {
-            let page = operator.record(&sealed).await.expect(200, "encrypted with the key 2026-12");
+            let page = operator
+                .record(&sealed)
+                .await
+                .expect(200, "encrypted with the key 2026-12");
             assert!(!page.html.contains(CARD));
         }
         let failed = redis.failed(2);
         let form = keyless.form(&failed, &RESOLVE).await;
-        keyless.submit(&form.to("change")).await.expect(409, "KEY_a has no key");
-        keyless.change(&redis.failed(3), &RELEASE).await.expect(200, "Released");
+        keyless
+            .submit(&form.to("change"))
+            .await
+            .expect(409, "KEY_a has no key");
+        keyless
+            .change(&redis.failed(3), &RELEASE)
+            .await
+            .expect(200, "Released");
 
         let operator = with_keys(&[("KEY_a", "a"), ("KEY_b", "b")]).await;
         operator.record(&sealed).await.expect(200, CARD);
-        assert!(operator.change(&failed, &RESOLVE).await.part("response").contains("{\"id\":\"pay-7\"}"));
+        assert!(
+            operator
+                .change(&failed, &RESOLVE)
+                .await
+                .part("response")
+                .contains("{\"id\":\"pay-7\"}")
+        );
         assert!(!redis.record(&failed).contains("pay-7"));
-        keyless.record(&failed).await.expect(200, "Status 201, encrypted with the key 2026-12");
+        keyless
+            .record(&failed)
+            .await
+            .expect(200, "Status 201, encrypted with the key 2026-12");
         let life = Duration::from_millis(redis.command(&["PTTL", &failed]).parse().unwrap());
         assert!(life > LIFE, "it has the rule's record_ttl: {life:?}");
     }

@@ -32,8 +32,14 @@ async fn a_redis_that_is_down_gives_a_page_that_says_so_until_it_is_back() {
         operator.record(&key).await,
         operator.submit(&release).await,
     ] {
-        let text = page.expect(503, DOWN).expect(503, "nothing accepts connections there").text();
-        assert!(!text.contains("No record") && !text.contains("0 failed"), "{text}");
+        let text = page
+            .expect(503, DOWN)
+            .expect(503, "nothing accepts connections there")
+            .text();
+        assert!(
+            !text.contains("No record") && !text.contains("0 failed"),
+            "{text}"
+        );
     }
     assert!(operator.audited("done").is_empty());
 
@@ -41,7 +47,13 @@ async fn a_redis_that_is_down_gives_a_page_that_says_so_until_it_is_back() {
     redis.blocking().failed(1);
     for (path, list) in [("/?", "unknown"), ("/search?q=0000&", "matches")] {
         operator.get(path).await.expect(200, "");
-        assert_eq!(operator.filled_in(&format!("{path}poll")).await.records(list), [&*key]);
+        assert_eq!(
+            operator
+                .filled_in(&format!("{path}poll"))
+                .await
+                .records(list),
+            [&*key]
+        );
     }
     operator.submit(&release).await.expect(200, "Released");
 }
@@ -49,15 +61,23 @@ async fn a_redis_that_is_down_gives_a_page_that_says_so_until_it_is_back() {
 #[tokio::test]
 async fn a_change_that_is_under_way_gets_its_audit_line_whatever_ends() {
     let redis = RedisServer::start();
-    let (key, mut operator) = (redis.failed(1), OnCall::start(&redis.url(), &["--timeout", "60s"]).await);
+    let (key, mut operator) = (
+        redis.failed(1),
+        OnCall::start(&redis.url(), &["--timeout", "60s"]).await,
+    );
     let release = operator.submission(&operator.preview(&key, &RELEASE).await);
-    let waits = || redis.command(&["INFO", "clients"]).contains("blocked_clients:1");
+    let waits = || {
+        redis
+            .command(&["INFO", "clients"])
+            .contains("blocked_clients:1")
+    };
     redis.command(&["CLIENT", "PAUSE", "60000", "WRITE"]);
     let (page, ()) = tokio::join!(operator.send(&release), async {
         eventually("the script waits", async || waits()).await;
         redis.command(&["CLIENT", "KILL", "TYPE", "normal"]);
     });
-    page.expect(503, "the change may have been made").expect(503, "424 failed");
+    page.expect(503, "the change may have been made")
+        .expect(503, "424 failed");
     assert_eq!(operator.audited("confirmed"), [false]);
 
     let addr = operator.console.addr();
@@ -67,8 +87,14 @@ async fn a_change_that_is_under_way_gets_its_audit_line_whatever_ends() {
     });
     assert!(page.is_err(), "{page:?}");
     redis.command(&["CLIENT", "UNPAUSE"]);
-    let status = poll_until(PATIENCE, "the console ends", async || operator.console.process.exited()).await;
-    assert_eq!((status.code(), redis.record(&key)), (Some(0), String::new()));
+    let status = poll_until(PATIENCE, "the console ends", async || {
+        operator.console.process.exited()
+    })
+    .await;
+    assert_eq!(
+        (status.code(), redis.record(&key)),
+        (Some(0), String::new())
+    );
     assert_eq!(operator.audited("confirmed"), [false, true]);
 }
 
@@ -78,24 +104,47 @@ async fn a_read_only_user_sees_everything_and_a_denied_change_is_not_audited() {
         let config = Config::payments(json!({}));
         let grant = |rights: &str| {
             redis.command(
-                &["ACL", "SETUSER", "operator"].into_iter().chain(rights.split(' ')).collect::<Vec<_>>(),
+                &["ACL", "SETUSER", "operator"]
+                    .into_iter()
+                    .chain(rights.split(' '))
+                    .collect::<Vec<_>>(),
             )
         };
         let (failed, completed) = (redis.failed(1), redis.completed(2, b"paid"));
         let before = [&failed, &completed].map(|key| redis.record(key));
-        let mut command = console(&redis.url(), &["--redis-user", "operator", "--config", &config.file()]);
+        let mut command = console(
+            &redis.url(),
+            &["--redis-user", "operator", "--config", &config.file()],
+        );
         command.env("REDIS_PASSWORD", "s3cret");
         let operator = OnCall::of(command).await;
-        assert!(!operator.overview().await.expect(503, "password is refused").html.contains("s3cret"));
+        assert!(
+            !operator
+                .overview()
+                .await
+                .expect(503, "password is refused")
+                .html
+                .contains("s3cret")
+        );
 
         grant("on >s3cret ~idem:* +hmget +hexists +pttl +time +scan +dbsize +getrange");
-        operator.overview().await.expect(200, "1 failed 0 abandoned 0 running 1 completed");
+        operator
+            .overview()
+            .await
+            .expect(200, "1 failed 0 abandoned 0 running 1 completed");
         assert_eq!(operator.search("0000").await.records("matches").len(), 2);
         operator.record(&completed).await.expect(200, "paid");
         for rights in ["-eval", "+eval", "+exists +strlen"] {
             grant(rights);
-            for (key, fields) in [(&failed, &RESOLVE[..]), (&failed, &RELEASE), (&completed, &FORGET)] {
-                operator.change(key, fields).await.expect(403, "Nothing was changed");
+            for (key, fields) in [
+                (&failed, &RESOLVE[..]),
+                (&failed, &RELEASE),
+                (&completed, &FORGET),
+            ] {
+                operator
+                    .change(key, fields)
+                    .await
+                    .expect(403, "Nothing was changed");
             }
         }
         assert_eq!([&failed, &completed].map(|key| redis.record(key)), before);
@@ -104,9 +153,13 @@ async fn a_read_only_user_sees_everything_and_a_denied_change_is_not_audited() {
         // The script stores the response, and is stopped before it sets the expiry.
         grant("+hset +hdel +set");
         let page = operator.change(&failed, &RESOLVE).await;
-        page.expect(503, "the change may have been made").expect(503, "Resolved by ann");
+        page.expect(503, "the change may have been made")
+            .expect(503, "Resolved by ann");
         grant("+del +pexpire");
-        operator.change(&completed, &FORGET).await.expect(200, "Removed");
+        operator
+            .change(&completed, &FORGET)
+            .await
+            .expect(200, "Removed");
         assert_eq!(operator.audited("confirmed"), [false, true]);
     }
 }
@@ -120,20 +173,37 @@ async fn each_primary_of_a_cluster_is_counted_searched_and_changed() {
         let at = usize::from(slot > 5460) + usize::from(slot > 10922);
         nodes[at].format = FORMATS[keys[at].len() % 2];
         keys[at].push(nodes[at].failed(number));
-        nodes[at].set_fields(keys[at].last().unwrap(), &[("request", &format!("req-{}", keys[at].len()))]);
+        nodes[at].set_fields(
+            keys[at].last().unwrap(),
+            &[("request", &format!("req-{}", keys[at].len()))],
+        );
     }
     let url = nodes[0].url();
     let operator = OnCall::start(&url, &["--cluster", "--config", &config.file()]).await;
-    assert_eq!(operator.overview().await.expect(200, "30 failed").records("unknown").len(), 30);
+    assert_eq!(
+        operator
+            .overview()
+            .await
+            .expect(200, "30 failed")
+            .records("unknown")
+            .len(),
+        30
+    );
     assert_eq!(operator.search("req-2").await.records("matches").len(), 3);
     for (node, keys) in nodes.iter().zip(&keys) {
         for key in &keys[..2] {
             operator.change(key, &RESOLVE).await.expect(200, "Resolved");
             assert_eq!(node.field(key, "resolved_by"), "ann");
         }
-        operator.change(&keys[2], &RELEASE).await.expect(200, "Released");
+        operator
+            .change(&keys[2], &RELEASE)
+            .await
+            .expect(200, "Released");
     }
-    operator.overview().await.expect(200, "21 failed 0 abandoned 0 running 6 completed");
+    operator
+        .overview()
+        .await
+        .expect(200, "21 failed 0 abandoned 0 running 6 completed");
 
     // A part is never shown as the whole.
     let unaware = OnCall::start(&url, &[]).await;
@@ -141,10 +211,15 @@ async fn each_primary_of_a_cluster_is_counted_searched_and_changed() {
         page.expect(503, "use --cluster");
     }
     nodes[2].kill();
-    for page in
-        [operator.overview().await, operator.search("req-2").await, operator.record(&keys[2][0]).await]
-    {
+    for page in [
+        operator.overview().await,
+        operator.search("req-2").await,
+        operator.record(&keys[2][0]).await,
+    ] {
         page.expect(503, DOWN);
     }
-    operator.record(&keys[1][0]).await.expect(200, "Resolved by ann");
+    operator
+        .record(&keys[1][0])
+        .await
+        .expect(200, "Resolved by ann");
 }

@@ -6,7 +6,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use ring::hmac;
 use serde_json::json;
-use testkit::{Barrier, PATIENCE, Protocol, Request, Response, eventually, poll_until, refusal, send_once};
+use testkit::{
+    Barrier, PATIENCE, Protocol, Request, Response, eventually, poll_until, refusal, send_once,
+};
 
 use super::network::Point::{self, *};
 use super::provider::TOO_MUCH;
@@ -92,7 +94,10 @@ async fn crashes_while_its_charge_is_on_the_way(shop: &Shop, instance: usize) {
     let payment = Stopped::by_a_crash(shop, "crashes-during", BeforeCharge, instance).await;
     let answer = payment.settles_as(410).await;
     payment.original.open();
-    eventually("the charge is refused", async || shop.provider.refused().contains(&payment.order)).await;
+    eventually("the charge is refused", async || {
+        shop.provider.refused().contains(&payment.order)
+    })
+    .await;
     shop.assert_true(&payment.order, &answer);
 }
 
@@ -101,26 +106,49 @@ async fn stays_open_until_the_provider_is_sure(shop: &Shop) {
     shop.provider.set_undecided(&payment.order, true);
     payment.question.open();
     // The second question shows that the first has been answered.
-    eventually("it is asked again", async || shop.gates.passed(&payment.order, BeforeCancel) >= 2).await;
-    assert_eq!(shop.running.ask(&payment.request).await.kind(), refusal(424, "failed"));
+    eventually("it is asked again", async || {
+        shop.gates.passed(&payment.order, BeforeCancel) >= 2
+    })
+    .await;
+    assert_eq!(
+        shop.running.ask(&payment.request).await.kind(),
+        refusal(424, "failed")
+    );
     assert_eq!(payment.go_on().await, 1);
     payment.settles_as(201).await;
 }
 
 async fn is_declined(shop: &Shop) {
     let request = shop.payment("declined", TOO_MUCH, STEADY).await;
-    Stopped::with(shop, "declined", request, AfterCharge, None).await.settles_as(402).await;
+    Stopped::with(shop, "declined", request, AfterCharge, None)
+        .await
+        .settles_as(402)
+        .await;
 }
 
 /// The label has no quotes, so a row whose key has them would not be found.
 async fn has_a_key_in_quotes(shop: &Shop) {
-    let request = shop.payment("quoted", 100, STEADY).await.without("idempotency-key").key("\"quoted\"");
-    Stopped::with(shop, "quoted", request, AfterCharge, None).await.settles_as(201).await;
+    let request = shop
+        .payment("quoted", 100, STEADY)
+        .await
+        .without("idempotency-key")
+        .key("\"quoted\"");
+    Stopped::with(shop, "quoted", request, AfterCharge, None)
+        .await
+        .settles_as(201)
+        .await;
 }
 
 async fn is_closed_only_by_a_signed_and_recent_question_of_its_rule(shop: &Shop) {
-    let ask = async |request| send_once(shop.addr_of(STEADY), Protocol::Http1, &request).await.unwrap();
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs();
+    let ask = async |request| {
+        send_once(shop.addr_of(STEADY), Protocol::Http1, &request)
+            .await
+            .unwrap()
+    };
+    let now = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap()
+        .as_secs();
     let good = |key| question(key, "payments", now, SECRET);
     for (request, status) in [
         (good("open").without("webhook-signature"), 401),
@@ -131,10 +159,16 @@ async fn is_closed_only_by_a_signed_and_recent_question_of_its_rule(shop: &Shop)
         (question("open", "refunds", now, SECRET), 404),
     ] {
         let answer = ask(request).await;
-        assert_eq!((answer.status, answer.header("x-idempotency-control")), (status, None));
+        assert_eq!(
+            (answer.status, answer.header("x-idempotency-control")),
+            (status, None)
+        );
     }
     let answer = ask(good("closed")).await;
-    assert_eq!((answer.status, answer.header("x-idempotency-control")), (410, Some("outcome=complete")));
+    assert_eq!(
+        (answer.status, answer.header("x-idempotency-control")),
+        (410, Some("outcome=complete"))
+    );
 
     for (order, status) in [("open", 201), ("closed", 410)] {
         let answer = ask(shop.payment(order, 100, STEADY).await).await;
@@ -146,11 +180,17 @@ async fn is_closed_only_by_a_signed_and_recent_question_of_its_rule(shop: &Shop)
 fn question(key: &str, rule: &str, timestamp: u64, secret: &[u8]) -> Request {
     let body = json!({"data": {"rule": rule, "labels": {"key": key, "caller": "alice"}}});
     let signed = format!("id.{timestamp}.{body}");
-    let signature = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret), signed.as_bytes());
+    let signature = hmac::sign(
+        &hmac::Key::new(hmac::HMAC_SHA256, secret),
+        signed.as_bytes(),
+    );
     Request::post("/settle")
         .header("webhook-id", "id")
         .header("webhook-timestamp", timestamp.to_string())
-        .header("webhook-signature", format!("v1,{}", STANDARD.encode(signature)))
+        .header(
+            "webhook-signature",
+            format!("v1,{}", STANDARD.encode(signature)),
+        )
         .json(&body)
 }
 
@@ -165,15 +205,36 @@ struct Stopped<'a> {
 
 impl<'a> Stopped<'a> {
     async fn at(shop: &'a Shop, order: &str, point: Point) -> Self {
-        Self::with(shop, order, shop.payment(order, 100, STEADY).await, point, None).await
+        Self::with(
+            shop,
+            order,
+            shop.payment(order, 100, STEADY).await,
+            point,
+            None,
+        )
+        .await
     }
 
     async fn by_a_crash(shop: &'a Shop, order: &str, point: Point, instance: usize) -> Self {
-        Self::with(shop, order, shop.payment(order, 100, instance).await, point, Some(instance)).await
+        Self::with(
+            shop,
+            order,
+            shop.payment(order, 100, instance).await,
+            point,
+            Some(instance),
+        )
+        .await
     }
 
-    async fn with(shop: &'a Shop, order: &str, request: Request, point: Point, crash: Option<usize>) -> Self {
-        let [original, question] = [point, BeforeQuestion].map(|point| shop.gates.close(order, point));
+    async fn with(
+        shop: &'a Shop,
+        order: &str,
+        request: Request,
+        point: Point,
+        crash: Option<usize>,
+    ) -> Self {
+        let [original, question] =
+            [point, BeforeQuestion].map(|point| shop.gates.close(order, point));
         let (first, ()) = tokio::join!(shop.running.ask(&request), async {
             reached(&original).await;
             if let Some(instance) = crash {
@@ -181,10 +242,17 @@ impl<'a> Stopped<'a> {
             }
         });
         assert!(!is_final(&first), "{order}: {first:?}");
-        let decided = async || Some(shop.running.ask(&request).await).filter(|retry| retry.status != 409);
+        let decided =
+            async || Some(shop.running.ask(&request).await).filter(|retry| retry.status != 409);
         let retry = poll_until(PATIENCE, "the record has failed", decided).await;
         assert_eq!(retry.kind(), refusal(424, "failed"), "{order}");
-        Self { shop, order: order.to_owned(), request, original, question }
+        Self {
+            shop,
+            order: order.to_owned(),
+            request,
+            original,
+            question,
+        }
     }
 
     fn gate(&self, point: Point) -> Barrier {
@@ -194,8 +262,10 @@ impl<'a> Stopped<'a> {
     /// Lets the original run to its end, and returns how often the order has been charged then.
     async fn go_on(&self) -> usize {
         self.original.open();
-        eventually("the original has ended", async || self.shop.gates.passed(&self.order, AfterCommit) == 1)
-            .await;
+        eventually("the original has ended", async || {
+            self.shop.gates.passed(&self.order, AfterCommit) == 1
+        })
+        .await;
         self.shop.provider.charges(&self.order).len()
     }
 
@@ -204,7 +274,12 @@ impl<'a> Stopped<'a> {
         let answer = self.shop.final_answer(&self.request).await;
         assert!(answer.is_replay(), "{}: {answer:?}", self.order);
         self.shop.assert_true(&self.order, &answer);
-        assert_eq!(self.shop.balancer.executions_of(self.request.value("idempotency-key").unwrap()), 1);
+        assert_eq!(
+            self.shop
+                .balancer
+                .executions_of(self.request.value("idempotency-key").unwrap()),
+            1
+        );
         answer
     }
 

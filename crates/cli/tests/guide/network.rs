@@ -35,12 +35,20 @@ pub struct Gates {
 
 impl Gates {
     pub fn close(&self, order: &str, point: Point) -> Barrier {
-        self.closed.lock().unwrap().entry((order.to_owned(), point)).or_insert_with(Barrier::new).clone()
+        self.closed
+            .lock()
+            .unwrap()
+            .entry((order.to_owned(), point))
+            .or_insert_with(Barrier::new)
+            .clone()
     }
 
     /// Lets the order's later requests pass. Those that wait stay where they are.
     pub fn remove(&self, order: &str) {
-        self.closed.lock().unwrap().retain(|(stopped, _), _| stopped != order);
+        self.closed
+            .lock()
+            .unwrap()
+            .retain(|(stopped, _), _| stopped != order);
     }
 
     pub async fn pass(&self, order: &str, point: Point) {
@@ -53,7 +61,12 @@ impl Gates {
     }
 
     pub fn passed(&self, order: &str, point: Point) -> usize {
-        self.passed.lock().unwrap().get(&(order.to_owned(), point)).copied().unwrap_or(0)
+        self.passed
+            .lock()
+            .unwrap()
+            .get(&(order.to_owned(), point))
+            .copied()
+            .unwrap_or(0)
     }
 }
 
@@ -72,7 +85,11 @@ pub async fn load_balancer(gates: Gates, routes: Routes) -> Origin {
     let origin = Origin::start().await;
     let behaviour = Behaviour::func(move |seen, _| {
         let body: Value = serde_json::from_slice(&seen.body).unwrap();
-        let order = body["order"].as_str().or(body["data"]["labels"]["order"].as_str()).unwrap().to_owned();
+        let order = body["order"]
+            .as_str()
+            .or(body["data"]["labels"]["order"].as_str())
+            .unwrap()
+            .to_owned();
         let backend = routes.lock().unwrap()[&order].clone();
         let mut crashes = backend.crashes.subscribe();
         // A task of its own, because a request goes on after its sender has given up.
@@ -90,15 +107,34 @@ pub async fn load_balancer(gates: Gates, routes: Routes) -> Origin {
 
 async fn forward(seen: Seen, order: String, addr: SocketAddr, gates: Gates) -> Reply {
     let is_question = seen.path == "/settle";
-    gates.pass(&order, if is_question { Point::BeforeQuestion } else { Point::BeforeRow }).await;
-    let mut request = Request { headers: seen.headers, ..Request::post(&seen.path) };
-    request = request.without("host").without("content-length").body(seen.body);
-    let Ok(response) = send_once(addr, Protocol::Http1, &request).await else { return Reply::hang_up() };
+    gates
+        .pass(
+            &order,
+            if is_question {
+                Point::BeforeQuestion
+            } else {
+                Point::BeforeRow
+            },
+        )
+        .await;
+    let mut request = Request {
+        headers: seen.headers,
+        ..Request::post(&seen.path)
+    };
+    request = request
+        .without("host")
+        .without("content-length")
+        .body(seen.body);
+    let Ok(response) = send_once(addr, Protocol::Http1, &request).await else {
+        return Reply::hang_up();
+    };
     if !is_question {
         gates.pass(&order, Point::AfterCommit).await;
     }
     let mut reply = Reply::status(response.status).chunk(response.body);
     reply.headers = response.headers;
-    reply.headers.retain(|(name, _)| !name.eq_ignore_ascii_case(b"content-length"));
+    reply
+        .headers
+        .retain(|(name, _)| !name.eq_ignore_ascii_case(b"content-length"));
     reply
 }

@@ -53,7 +53,12 @@ impl Provider {
     /// The references under which the order was charged.
     pub fn charges(&self, order: &str) -> Vec<String> {
         let books = self.books.lock().unwrap();
-        books.charges.iter().filter(|(of, _)| of == order).map(|(_, reference)| reference.clone()).collect()
+        books
+            .charges
+            .iter()
+            .filter(|(of, _)| of == order)
+            .map(|(_, reference)| reference.clone())
+            .collect()
     }
 
     pub fn total_charges(&self) -> usize {
@@ -77,8 +82,13 @@ impl Provider {
 }
 
 async fn charge(call: &Value, books: &Mutex<Books>, gates: &Gates) -> &'static str {
-    let [reference, order] = ["reference", "order"].map(|name| call[name].as_str().unwrap().to_owned());
-    books.lock().unwrap().orders.insert(reference.clone(), order.clone());
+    let [reference, order] =
+        ["reference", "order"].map(|name| call[name].as_str().unwrap().to_owned());
+    books
+        .lock()
+        .unwrap()
+        .orders
+        .insert(reference.clone(), order.clone());
     gates.pass(&order, Point::BeforeCharge).await;
     let state = {
         let mut books = books.lock().unwrap();
@@ -100,11 +110,20 @@ async fn charge(call: &Value, books: &Mutex<Books>, gates: &Gates) -> &'static s
 
 async fn cancel(call: &Value, books: &Mutex<Books>, gates: &Gates) -> &'static str {
     let reference = call["reference"].as_str().unwrap();
-    let order = books.lock().unwrap().orders.get(reference).cloned().unwrap_or_default();
+    let order = books
+        .lock()
+        .unwrap()
+        .orders
+        .get(reference)
+        .cloned()
+        .unwrap_or_default();
     gates.pass(&order, Point::BeforeCancel).await;
     let mut books = books.lock().unwrap();
     if books.undecided.contains(&order) {
         return "processing";
     }
-    books.states.entry(reference.to_owned()).or_insert("cancelled")
+    books
+        .states
+        .entry(reference.to_owned())
+        .or_insert("cancelled")
 }

@@ -42,31 +42,59 @@ struct Instance {
 
 impl Shop {
     pub async fn open(instance_count: usize) -> Self {
-        let (folder, gates, routes) = (tempfile::tempdir().unwrap(), Gates::default(), Routes::default());
+        let (folder, gates, routes) = (
+            tempfile::tempdir().unwrap(),
+            Gates::default(),
+            Routes::default(),
+        );
         let config = "idempotency.yaml";
-        std::fs::copy(project("examples/payments").join(config), folder.path().join(config)).unwrap();
+        std::fs::copy(
+            project("examples/payments").join(config),
+            folder.path().join(config),
+        )
+        .unwrap();
         let provider = Provider::start(gates.clone()).await;
         let balancer = load_balancer(gates.clone(), routes.clone()).await;
         let mut instances = Vec::new();
         for port in (0..instance_count).map(|_| Port::new()) {
             let process = Mutex::new(serve(folder.path(), port.addr(), &provider).await);
-            let backend = Backend { addr: port.addr(), crashes: watch::Sender::new(0) };
-            instances.push(Instance { process, backend, _port: port });
+            let backend = Backend {
+                addr: port.addr(),
+                crashes: watch::Sender::new(0),
+            };
+            instances.push(Instance {
+                process,
+                backend,
+                _port: port,
+            });
         }
         let (upstream, settle) = (url(&balancer), url(&balancer) + "/settle");
         let running = Running::start_with(&upstream, &["--settle", &settle, "--json"], |command| {
             command.current_dir(folder.path()).envs(environment());
         })
         .await;
-        Self { running, provider, gates, balancer, routes, instances, folder }
+        Self {
+            running,
+            provider,
+            gates,
+            balancer,
+            routes,
+            instances,
+            folder,
+        }
     }
 
     /// Waits until the instance is up, and returns a payment that goes to it. The order is also its key.
     pub async fn payment(&self, order: &str, amount: u32, instance: usize) -> Request {
         let instance = &self.instances[instance];
         drop(instance.process.lock().await);
-        self.routes.lock().unwrap().insert(order.to_owned(), instance.backend.clone());
-        Request::post("/payments").key(order).json(&json!({"order": order, "amount": amount}))
+        self.routes
+            .lock()
+            .unwrap()
+            .insert(order.to_owned(), instance.backend.clone());
+        Request::post("/payments")
+            .key(order)
+            .json(&json!({"order": order, "amount": amount}))
     }
 
     pub fn addr_of(&self, instance: usize) -> SocketAddr {
@@ -75,7 +103,9 @@ impl Shop {
 
     /// Ends the instance with SIGKILL, and starts it again.
     pub async fn crash(&self, instance: usize) {
-        let Instance { process, backend, .. } = &self.instances[instance];
+        let Instance {
+            process, backend, ..
+        } = &self.instances[instance];
         let mut process = process.lock().await;
         assert_eq!(process.kill(), None, "{}", process.log_tail());
         backend.crashes.send_modify(|count| *count += 1);
@@ -104,8 +134,12 @@ impl Shop {
     pub fn assert_true(&self, order: &str, answer: &Response) {
         let (body, charges) = (answer.json(), self.provider.charges(order));
         match (answer.status, body["state"].as_str()) {
-            (201, Some("paid")) => assert_eq!(charges, [body["reference"].as_str().unwrap()], "{order}"),
-            (402, Some("declined")) | (410, Some("cancelled")) => assert_eq!(charges, [""; 0], "{order}"),
+            (201, Some("paid")) => {
+                assert_eq!(charges, [body["reference"].as_str().unwrap()], "{order}")
+            }
+            (402, Some("declined")) | (410, Some("cancelled")) => {
+                assert_eq!(charges, [""; 0], "{order}")
+            }
             _ => panic!("{order}: {answer:?}"),
         }
         assert_eq!(answer.header("x-idempotency-control"), None, "{order}");
@@ -126,7 +160,10 @@ pub fn is_final(response: &Response) -> bool {
 
 fn environment() -> [(&'static str, String); 3] {
     [
-        ("IDEMPOTENCY_SETTLE_SECRET", format!("whsec_{}", STANDARD.encode(SECRET))),
+        (
+            "IDEMPOTENCY_SETTLE_SECRET",
+            format!("whsec_{}", STANDARD.encode(SECRET)),
+        ),
         ("no_proxy", "127.0.0.1".to_owned()),
         ("PYTHONDONTWRITEBYTECODE", "1".to_owned()),
     ]
@@ -134,7 +171,14 @@ fn environment() -> [(&'static str, String); 3] {
 
 async fn serve(folder: &Path, addr: SocketAddr, provider: &Provider) -> Process {
     let mut command = Command::new("python3");
-    command.arg(project("examples/payments/server.py")).current_dir(folder).envs(environment());
-    command.env("PORT", addr.port().to_string()).env("PROVIDER_URL", url(&provider.origin));
-    Process::serving(command, folder.join(format!("{}.log", addr.port())), addr).await.unwrap()
+    command
+        .arg(project("examples/payments/server.py"))
+        .current_dir(folder)
+        .envs(environment());
+    command
+        .env("PORT", addr.port().to_string())
+        .env("PROVIDER_URL", url(&provider.origin));
+    Process::serving(command, folder.join(format!("{}.log", addr.port())), addr)
+        .await
+        .unwrap()
 }

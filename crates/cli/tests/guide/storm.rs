@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
-use testkit::{Barrier, PATIENCE, Request, Response, Rng, all_at_once, eventually, poll_until, refusal};
+use testkit::{
+    Barrier, PATIENCE, Request, Response, Rng, all_at_once, eventually, poll_until, refusal,
+};
 use tokio::time::sleep;
 
 use super::network::Point::{self, *};
@@ -40,8 +42,10 @@ struct Told {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn of_200_payments_that_time_out_or_crash_each_gets_a_true_final_answer_and_none_is_made_twice() {
-    let seed = std::env::var("PAYMENTS_SEED").map_or(std::process::id().into(), |seed| seed.parse().unwrap());
+async fn of_200_payments_that_time_out_or_crash_each_gets_a_true_final_answer_and_none_is_made_twice()
+ {
+    let seed = std::env::var("PAYMENTS_SEED")
+        .map_or(std::process::id().into(), |seed| seed.parse().unwrap());
     println!("PAYMENTS_SEED={seed}");
     let mut rng = Rng::new(seed);
     let plans: Vec<Plan> = (0..PAYMENTS).map(|number| plan(number, &mut rng)).collect();
@@ -59,7 +63,11 @@ async fn of_200_payments_that_time_out_or_crash_each_gets_a_true_final_answer_an
         // One charge, and it is that of the receipt: so a key that was called cancelled has none.
         assert_eq!(told.receipt.status, 201, "{plan:?}");
         shop.assert_true(&plan.order, &told.receipt);
-        let way = if shop.questions(&plan.order) > 0 { "question" } else { "late answer" };
+        let way = if shop.questions(&plan.order) > 0 {
+            "question"
+        } else {
+            "late answer"
+        };
         *endings.entry((way, told.settled.status)).or_default() += 1;
         assert_eq!(shop.balancer.executions_of(&plan.order), 1, "{plan:?}");
     }
@@ -80,13 +88,21 @@ fn plan(number: usize, rng: &mut Rng) -> Plan {
     let mut up_to = |millis| Duration::from_millis(rng.below(millis) as u64);
     let (start, stall) = (up_to(STARTS_WITHIN_MS), up_to(LONGEST_STALL_MS));
     let point = rng.pick(&[BeforeRow, BeforeCharge, AfterCharge, AfterCommit]);
-    Plan { order: format!("order-{number}"), start, point, crashes: rng.one_in(4), stall }
+    Plan {
+        order: format!("order-{number}"),
+        start,
+        point,
+        crashes: rng.one_in(4),
+        stall,
+    }
 }
 
 async fn client(shop: &Shop, plan: &Plan) -> Told {
     sleep(plan.start).await;
     let order = plan.order.as_str();
-    let request = shop.payment(order, 100, if plan.crashes { CRASHING } else { STEADY }).await;
+    let request = shop
+        .payment(order, 100, if plan.crashes { CRASHING } else { STEADY })
+        .await;
     let (gate, start) = (shop.gates.close(order, plan.point), Instant::now());
     let first = first_attempt(shop, &request, &gate, plan.crashes).await;
     let stall = async {
@@ -101,16 +117,29 @@ async fn client(shop: &Shop, plan: &Plan) -> Told {
         shop.gates.remove(order);
         while receipt.status == 410 {
             keys += 1;
-            let again = shop.payment(order, 100, STEADY).await.without("idempotency-key");
-            receipt = shop.final_answer(&again.key(format!("{order}-{keys}"))).await;
+            let again = shop
+                .payment(order, 100, STEADY)
+                .await
+                .without("idempotency-key");
+            receipt = shop
+                .final_answer(&again.key(format!("{order}-{keys}")))
+                .await;
         }
-        Told { first, settled, after, receipt, keys }
+        Told {
+            first,
+            settled,
+            after,
+            receipt,
+            keys,
+        }
     };
     let (told, ()) = tokio::join!(retries, stall);
     if !plan.crashes {
         // A charge after the last check would go unnoticed.
-        eventually("the original has ended", async || shop.gates.passed(order, AfterCommit) == told.keys)
-            .await;
+        eventually("the original has ended", async || {
+            shop.gates.passed(order, AfterCommit) == told.keys
+        })
+        .await;
     }
     told
 }
@@ -126,24 +155,38 @@ async fn first_attempt(shop: &Shop, request: &Request, gate: &Barrier, crashes: 
 /// Somebody who knows only an order number finds its record while it is open, and changes nothing.
 async fn on_call(shop: &Shop) {
     let order = "A-1042";
-    let request = shop.payment(order, 100, STEADY).await.without("idempotency-key").key("known-to-nobody");
-    let [_original, question] = [AfterCharge, BeforeQuestion].map(|point| shop.gates.close(order, point));
+    let request = shop
+        .payment(order, 100, STEADY)
+        .await
+        .without("idempotency-key")
+        .key("known-to-nobody");
+    let [_original, question] =
+        [AfterCharge, BeforeQuestion].map(|point| shop.gates.close(order, point));
     let failed = async || {
         sleep(Duration::from_millis(100)).await;
-        Some(shop.running.ask(&request).await).filter(|answer| answer.kind() == refusal(424, "failed"))
+        Some(shop.running.ask(&request).await)
+            .filter(|answer| answer.kind() == refusal(424, "failed"))
     };
-    let refused = poll_until(PATIENCE, "the record has failed", failed).await.json();
+    let refused = poll_until(PATIENCE, "the record has failed", failed)
+        .await
+        .json();
 
     let folder = shop.folder.path().to_owned();
-    let search = tokio::task::spawn_blocking(move || run_in(&folder, &["list", "--find", order, "--json"]));
+    let search =
+        tokio::task::spawn_blocking(move || run_in(&folder, &["list", "--find", order, "--json"]));
     let found = search.await.unwrap().expect(0, order).lines();
-    let [record] = found.as_slice() else { panic!("{found:?}") };
+    let [record] = found.as_slice() else {
+        panic!("{found:?}")
+    };
     assert_eq!(record["state"], "failed");
     assert_eq!(
         record["labels"],
         serde_json::json!({"key": "known-to-nobody", "caller": "alice", "order": order})
     );
-    assert_eq!(record["request_id"].as_str(), Some(refused["request_id"].as_str().unwrap()));
+    assert_eq!(
+        record["request_id"].as_str(),
+        Some(refused["request_id"].as_str().unwrap())
+    );
 
     question.open();
     shop.assert_true(order, &shop.final_answer(&request).await);

@@ -58,8 +58,10 @@ pub struct Findings {
 impl<'a> Clients<'a> {
     pub fn new(origin: &'a Origin, addrs: [SocketAddr; 2]) -> Self {
         for (rule, size) in RULES.iter().flat_map(|rule| SIZES.map(|size| (rule, size))) {
-            origin
-                .respond(&format!("/{rule}/{size}/"), Reply::ok(Rng::new(1).bytes(size)).after(HANDLER_TIME));
+            origin.respond(
+                &format!("/{rule}/{size}/"),
+                Reply::ok(Rng::new(1).bytes(size)).after(HANDLER_TIME),
+            );
         }
         Self {
             origin,
@@ -82,8 +84,9 @@ impl<'a> Clients<'a> {
 
     /// Excuses what a killed Envoy took with it. Under `retain` these keys must still not run twice.
     pub fn excuse(&self, proxies: impl Iterator<Item = usize>) {
-        let keys: HashSet<_> =
-            proxies.flat_map(|proxy| std::mem::take(&mut self.unconfirmed.borrow_mut()[proxy])).collect();
+        let keys: HashSet<_> = proxies
+            .flat_map(|proxy| std::mem::take(&mut self.unconfirmed.borrow_mut()[proxy]))
+            .collect();
         for key in keys {
             *self.orphans.borrow_mut().entry(key).or_default() += 1;
         }
@@ -92,20 +95,28 @@ impl<'a> Clients<'a> {
     /// Waits until both proxies have run a key that is new from now on, and returns how long that took.
     pub async fn wait_served(&self) -> Duration {
         let began = Instant::now();
-        eventually("new keys run", async || self.served.get().iter().all(|at| *at > Some(began))).await;
+        eventually("new keys run", async || {
+            self.served.get().iter().all(|at| *at > Some(began))
+        })
+        .await;
         began.elapsed()
     }
 
     /// Waits for the final answer of each key that is older than `time`. Those of a killed Envoy need a whole lease.
     pub async fn wait_answered(&self, time: Instant) {
-        let is_owed =
-            |(key, began): (&String, &Instant)| *began < time && !self.orphans.borrow().contains_key(key);
-        eventually("the earlier keys are answered", async || !self.open.borrow().iter().any(is_owed)).await;
+        let is_owed = |(key, began): (&String, &Instant)| {
+            *began < time && !self.orphans.borrow().contains_key(key)
+        };
+        eventually("the earlier keys are answered", async || {
+            !self.open.borrow().iter().any(is_owed)
+        })
+        .await;
     }
 
     /// Sends new keys until `faults` is over, waits for the final answer of each, and asks for each replay again.
     pub async fn send_during(&self, faults: impl Future<Output = ()>) -> Findings {
-        let (mut faults, mut open, mut ends) = (std::pin::pin!(faults), FuturesUnordered::new(), Vec::new());
+        let (mut faults, mut open, mut ends) =
+            (std::pin::pin!(faults), FuturesUnordered::new(), Vec::new());
         let mut pace = interval(NEW_KEY_EVERY);
         pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
@@ -118,35 +129,58 @@ impl<'a> Clients<'a> {
         ends.extend(open.collect::<Vec<_>>().await);
 
         // An orphan's first replay was acknowledged too, so nothing excuses its loss.
-        let replayed = ends.iter().enumerate().filter(|(_, it)| it.3 == End::Replay);
+        let replayed = ends
+            .iter()
+            .enumerate()
+            .filter(|(_, it)| it.3 == End::Replay);
         let again = stream::iter(replayed).map(async |(number, (key, _, label, _, request))| {
-            (self.attempt(key, request, number % 2, false).await != End::Replay).then(|| label.clone())
+            (self.attempt(key, request, number % 2, false).await != End::Replay)
+                .then(|| label.clone())
         });
-        let forgotten = again.buffer_unordered(8).filter_map(std::future::ready).collect().await;
+        let forgotten = again
+            .buffer_unordered(8)
+            .filter_map(std::future::ready)
+            .collect()
+            .await;
 
         let mut runs = HashMap::<Vec<u8>, usize>::new();
         for seen in self.origin.requests() {
             *runs.entry(seen.key().unwrap().to_vec()).or_default() += 1;
         }
         let orphans = self.orphans.borrow();
-        let mut findings =
-            Findings { keys: ends.len(), orphans: orphans.len(), forgotten, ..Findings::default() };
+        let mut findings = Findings {
+            keys: ends.len(),
+            orphans: orphans.len(),
+            forgotten,
+            ..Findings::default()
+        };
         for (key, rule, label, end, _) in ends {
             let runs = runs.get(key.as_bytes()).copied().unwrap_or(0);
             let kills = orphans.get(&key).copied().unwrap_or(0);
             let label = || format!("{rule}, {runs} runs: {label}");
-            findings.ran_twice.extend((runs > 1 + if rule == "takeover" { kills } else { 0 }).then(label));
-            findings.without_answer.extend((end == End::Open).then(label));
-            findings.lost_responses.extend((end == End::Lost && kills == 0).then(label));
+            findings
+                .ran_twice
+                .extend((runs > 1 + if rule == "takeover" { kills } else { 0 }).then(label));
+            findings
+                .without_answer
+                .extend((end == End::Open).then(label));
+            findings
+                .lost_responses
+                .extend((end == End::Lost && kills == 0).then(label));
         }
         findings
     }
 
     /// Sends a new key to both proxies in turn, until it is replayed or refused for good. Every fifth has two clients at once.
     async fn follow(&self, number: usize) -> (String, &'static str, String, End, Request) {
-        let (key, rule, label) = (unique_key(), RULES[number / 2 % 2], self.label.borrow().clone());
-        let request =
-            Request::post(&format!("/{rule}/{}/", SIZES[number % SIZES.len()])).key(&key).body("amount=1");
+        let (key, rule, label) = (
+            unique_key(),
+            RULES[number / 2 % 2],
+            self.label.borrow().clone(),
+        );
+        let request = Request::post(&format!("/{rule}/{}/", SIZES[number % SIZES.len()]))
+            .key(&key)
+            .body("amount=1");
         let twin = async {
             if number.is_multiple_of(5) {
                 self.attempt(&key, &request, (number + 1) % 2, false).await;
@@ -175,8 +209,11 @@ impl<'a> Clients<'a> {
     async fn attempt(&self, key: &str, request: &Request, proxy: usize, is_first: bool) -> End {
         let began = Instant::now();
         self.unconfirmed.borrow_mut()[proxy].insert(key.to_owned());
-        let Ok(Ok(answer)) =
-            timeout(PATIENCE, send_once(self.addrs.get()[proxy], Protocol::Http1, request)).await
+        let Ok(Ok(answer)) = timeout(
+            PATIENCE,
+            send_once(self.addrs.get()[proxy], Protocol::Http1, request),
+        )
+        .await
         else {
             return End::Open;
         };
@@ -206,7 +243,14 @@ impl Findings {
 
 impl fmt::Display for Findings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { keys, orphans, ran_twice, without_answer, lost_responses, forgotten } = self;
+        let Self {
+            keys,
+            orphans,
+            ran_twice,
+            without_answer,
+            lost_responses,
+            forgotten,
+        } = self;
         let [twice, open, lost, forgotten] =
             [ran_twice, without_answer, lost_responses, forgotten].map(Vec::len);
         write!(

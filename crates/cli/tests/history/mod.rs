@@ -23,12 +23,22 @@ use self::store::Store;
 const RECOVERY: Duration = Duration::from_secs(10);
 
 fn variable(name: &str) -> Option<u64> {
-    std::env::var(name).ok().filter(|text| !text.is_empty()).map(|text| text.parse().expect(name))
+    std::env::var(name)
+        .ok()
+        .filter(|text| !text.is_empty())
+        .map(|text| text.parse().expect(name))
 }
 
 fn all_pairs<F: Copy>(faults: &[F], seed: u64) -> Vec<[F; 2]> {
-    let after = |at: usize| faults[at + 1..].iter().map(move |second| [faults[at], *second]);
-    let (mut pairs, mut rng) = ((0..faults.len()).flat_map(after).collect::<Vec<_>>(), Rng::new(seed));
+    let after = |at: usize| {
+        faults[at + 1..]
+            .iter()
+            .map(move |second| [faults[at], *second])
+    };
+    let (mut pairs, mut rng) = (
+        (0..faults.len()).flat_map(after).collect::<Vec<_>>(),
+        Rng::new(seed),
+    );
     pairs.sort_by_cached_key(|_| rng.next());
     pairs
 }
@@ -39,12 +49,18 @@ async fn check<S: Store>(mut store: S, way: Way, short: &[[S::Fault; 2]]) {
     let clients = Clients::new(&origin, proxies.addrs());
     let minutes = variable("HISTORY_MINUTES");
     let seed = variable("HISTORY_SEED").unwrap_or_else(|| std::process::id().into());
-    let pairs = if minutes.is_some() { all_pairs(S::FAULTS, seed) } else { short.to_vec() };
+    let pairs = if minutes.is_some() {
+        all_pairs(S::FAULTS, seed)
+    } else {
+        short.to_vec()
+    };
     let began = Instant::now();
     let faults = async {
         clients.wait_served().await;
         for (round, pair) in pairs.iter().cycle().enumerate() {
-            if minutes.map_or(round == pairs.len(), |minutes| began.elapsed().as_secs() >= minutes * 60) {
+            if minutes.map_or(round == pairs.len(), |minutes| {
+                began.elapsed().as_secs() >= minutes * 60
+            }) {
                 break;
             }
             clients.label(format!("{pair:?} in round {round}"));
@@ -70,7 +86,12 @@ async fn through_two_instances_of_run() {
     check(
         Servers::start().await,
         Way::Run,
-        &[[Failover, Reload], [Full, Stop], [ReadOnly, Kill], [Password, Stall]],
+        &[
+            [Failover, Reload],
+            [Full, Stop],
+            [ReadOnly, Kill],
+            [Password, Stall],
+        ],
     )
     .await;
 }
@@ -80,7 +101,12 @@ async fn through_two_store_services() {
     check(
         Servers::start().await,
         Way::Service,
-        &[[Failover, Kill], [Password, Crash], [Full, Reload], [Stall, Stop]],
+        &[
+            [Failover, Kill],
+            [Password, Crash],
+            [Full, Reload],
+            [Stall, Stop],
+        ],
     )
     .await;
 }

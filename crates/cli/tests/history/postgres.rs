@@ -40,7 +40,11 @@ fn standby_of(primary: &Postgres) -> Postgres {
 impl Servers {
     async fn start() -> Self {
         let primary = Postgres::start_with(&["wal_keep_size=64MB"]);
-        Self { standby: standby_of(&primary), endpoint: Relay::to(primary.addr()).await, primary }
+        Self {
+            standby: standby_of(&primary),
+            endpoint: Relay::to(primary.addr()).await,
+            primary,
+        }
     }
 
     fn end(&mut self, pair: [Fault; 2]) {
@@ -69,11 +73,23 @@ impl Servers {
 impl Store for Servers {
     type Fault = Fault;
     /// In the order in which they begin: the earlier ones need a server that answers.
-    const FAULTS: &[Fault] = &[Lock, ReadOnly, StalledStandby, Stall, Crash, Failover, Stop, Kill];
+    const FAULTS: &[Fault] = &[
+        Lock,
+        ReadOnly,
+        StalledStandby,
+        Stall,
+        Crash,
+        Failover,
+        Stop,
+        Kill,
+    ];
     const TIMEOUT: &str = "1s";
 
     fn options(&self) -> Vec<String> {
-        vec![format!("--store=postgres://postgres@{}/postgres", self.endpoint.addr())]
+        vec![format!(
+            "--store=postgres://postgres@{}/postgres",
+            self.endpoint.addr()
+        )]
     }
 
     async fn strike(&mut self, pair: [Fault; 2], proxies: &mut Proxies, clients: &Clients<'_>) {
@@ -81,10 +97,9 @@ impl Store for Servers {
         for fault in Self::FAULTS.iter().filter(|fault| pair.contains(fault)) {
             match fault {
                 Lock => {
-                    holder = Some(
-                        self.primary
-                            .hold("SELECT FROM idempotency_v1.records ORDER BY key FOR UPDATE SKIP LOCKED"),
-                    )
+                    holder = Some(self.primary.hold(
+                        "SELECT FROM idempotency_v1.records ORDER BY key FOR UPDATE SKIP LOCKED",
+                    ))
                 }
                 ReadOnly => self.primary.set("default_transaction_read_only", "on"),
                 StalledStandby => self.standby.pause(),
@@ -107,11 +122,21 @@ impl Store for Servers {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn through_two_instances_of_run() {
-    let pairs = [[Crash, Kill], [StalledStandby, Failover], [Lock, Stop], [ReadOnly, Stall]];
+    let pairs = [
+        [Crash, Kill],
+        [StalledStandby, Failover],
+        [Lock, Stop],
+        [ReadOnly, Stall],
+    ];
     check(Servers::start().await, Way::Run, &pairs).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn through_two_store_services() {
-    check(Servers::start().await, Way::Service, &[[StalledStandby, Crash], [Failover, Kill]]).await;
+    check(
+        Servers::start().await,
+        Way::Service,
+        &[[StalledStandby, Crash], [Failover, Kill]],
+    )
+    .await;
 }

@@ -48,9 +48,16 @@ fn rules(reloads: u64) -> Value {
 }
 
 async fn service(store: &impl Store) -> StoreService {
-    let mut command =
-        command(&["serve-store", "--listen=127.0.0.1:0", "--admin-listen=127.0.0.1:0", "--drain-time=1s"]);
-    command.args(store.options()).env_clear().envs(store.environment());
+    let mut command = command(&[
+        "serve-store",
+        "--listen=127.0.0.1:0",
+        "--admin-listen=127.0.0.1:0",
+        "--drain-time=1s",
+    ]);
+    command
+        .args(store.options())
+        .env_clear()
+        .envs(store.environment());
     let service = StoreService::spawn(command).await;
     service.wait_ready().await;
     service
@@ -59,7 +66,12 @@ async fn service(store: &impl Store) -> StoreService {
 impl Proxies {
     pub async fn start<S: Store>(way: Way, origin: &Origin, store: &S) -> Self {
         let instances = Instances::Run(Vec::new());
-        let mut proxies = Self { instances, upstream: url(origin), reloads: 0, scratch: Scratch::new() };
+        let mut proxies = Self {
+            instances,
+            upstream: url(origin),
+            reloads: 0,
+            scratch: Scratch::new(),
+        };
         proxies.instances = match way {
             Way::Run => {
                 let mut instances = Vec::new();
@@ -77,13 +89,18 @@ impl Proxies {
                 }
                 let addrs: Vec<_> = services.iter().map(|(_, relay)| relay.addr()).collect();
                 let mut plugin = testkit::default_plugin();
-                plugin["store"] = json!({"redis": {"cluster": CLUSTER, "service": {}, "format": "compact"}});
+                plugin["store"] =
+                    json!({"redis": {"cluster": CLUSTER, "service": {}, "format": "compact"}});
                 plugin["store"]["redis"]["timeout"] = json!(S::TIMEOUT);
                 plugin["rules"] = rules(0);
                 for _ in 0..2 {
-                    let builder = Envoy::builder().native(false).workers(2).plugin(plugin.clone());
-                    let builder =
-                        builder.extra_cluster(service_cluster(CLUSTER, &addrs)).origin_addr(origin.addr());
+                    let builder = Envoy::builder()
+                        .native(false)
+                        .workers(2)
+                        .plugin(plugin.clone());
+                    let builder = builder
+                        .extra_cluster(service_cluster(CLUSTER, &addrs))
+                        .origin_addr(origin.addr());
                     envoys.push(builder.start().await);
                 }
                 Instances::Service { envoys, services }
@@ -98,9 +115,13 @@ impl Proxies {
     }
 
     async fn run(&self, store: &impl Store) -> Running {
-        Running::start_with(&self.upstream, &["--config", &self.write_rules(), "--json"], |command| {
-            command.args(store.options()).envs(store.environment());
-        })
+        Running::start_with(
+            &self.upstream,
+            &["--config", &self.write_rules(), "--json"],
+            |command| {
+                command.args(store.options()).envs(store.environment());
+            },
+        )
         .await
     }
 
@@ -116,14 +137,25 @@ impl Proxies {
         self.reloads += 1;
         if let Instances::Service { envoys, .. } = &mut self.instances {
             for envoy in envoys {
-                envoy.reload(|main| main.filter_mut().plugin["rules"] = rules(self.reloads)).await.unwrap();
+                envoy
+                    .reload(|main| main.filter_mut().plugin["rules"] = rules(self.reloads))
+                    .await
+                    .unwrap();
             }
         } else if let Instances::Run(instances) = &self.instances {
-            let counts = || instances.iter().map(|it| it.events("reloaded").len()).collect::<Vec<_>>();
+            let counts = || {
+                instances
+                    .iter()
+                    .map(|it| it.events("reloaded").len())
+                    .collect::<Vec<_>>()
+            };
             let before = counts();
             self.write_rules();
             eventually("both reload", async || {
-                counts().iter().zip(&before).all(|(now, before)| now > before)
+                counts()
+                    .iter()
+                    .zip(&before)
+                    .all(|(now, before)| now > before)
             })
             .await;
         }
@@ -152,7 +184,10 @@ impl Proxies {
     pub async fn replace(&mut self, number: usize, store: &impl Store, clients: &Clients<'_>) {
         match &mut self.instances {
             Instances::Run(instances) => {
-                assert!(matches!(instances[number].exit_code().await, None | Some(0)))
+                assert!(matches!(
+                    instances[number].exit_code().await,
+                    None | Some(0)
+                ))
             }
             Instances::Service { services, .. } => {
                 let (old, relay) = &mut services[number];

@@ -61,12 +61,27 @@ pub struct Servers {
 
 impl Servers {
     pub async fn start() -> Self {
-        let arguments = ["--appendonly", "yes", "--appendfsync", "always", "--repl-diskless-sync-delay", "0"];
-        let (primary, replica) = tokio::join!(Redis::start_with(&arguments), Redis::start_with(&arguments));
-        replica.ask(&["REPLICAOF", "127.0.0.1", &primary.addr().port().to_string()]).await;
+        let arguments = [
+            "--appendonly",
+            "yes",
+            "--appendfsync",
+            "always",
+            "--repl-diskless-sync-delay",
+            "0",
+        ];
+        let (primary, replica) =
+            tokio::join!(Redis::start_with(&arguments), Redis::start_with(&arguments));
+        replica
+            .ask(&["REPLICAOF", "127.0.0.1", &primary.addr().port().to_string()])
+            .await;
         let endpoint = Relay::to(primary.addr()).await;
-        let servers =
-            Self { primary, replica, endpoint, passwords: vec!["p".to_owned()], scratch: Scratch::new() };
+        let servers = Self {
+            primary,
+            replica,
+            endpoint,
+            passwords: vec!["p".to_owned()],
+            scratch: Scratch::new(),
+        };
         servers.set_passwords().await;
         servers
     }
@@ -77,9 +92,16 @@ impl Servers {
     }
 
     async fn set_passwords(&self) {
-        let passwords: Vec<String> = self.passwords.iter().map(|password| format!(">{password}")).collect();
+        let passwords: Vec<String> = self
+            .passwords
+            .iter()
+            .map(|password| format!(">{password}"))
+            .collect();
         for server in [&self.primary, &self.replica] {
-            let command = format!("ACL SETUSER {USER} on resetpass {} ~idem:* +@all", passwords.join(" "));
+            let command = format!(
+                "ACL SETUSER {USER} on resetpass {} ~idem:* +@all",
+                passwords.join(" ")
+            );
             server.wait_reply(&command, "+OK\r\n+OK").await;
         }
     }
@@ -95,7 +117,10 @@ impl Store for Servers {
 
     fn options(&self) -> Vec<String> {
         let url = format!("--redis=redis://{USER}@{}", self.endpoint.addr());
-        vec![url, format!("--redis-password-file={}", self.password_file())]
+        vec![
+            url,
+            format!("--redis-password-file={}", self.password_file()),
+        ]
     }
 
     async fn strike(&mut self, pair: [Fault; 2], proxies: &mut Proxies, clients: &Clients<'_>) {
@@ -103,7 +128,12 @@ impl Store for Servers {
     }
 }
 
-async fn strike(pair: [Fault; 2], servers: &mut Servers, proxies: &mut Proxies, clients: &Clients<'_>) {
+async fn strike(
+    pair: [Fault; 2],
+    servers: &mut Servers,
+    proxies: &mut Proxies,
+    clients: &Clients<'_>,
+) {
     for fault in Fault::ALL.into_iter().filter(|fault| pair.contains(fault)) {
         match fault {
             Fault::Password => {
@@ -113,7 +143,10 @@ async fn strike(pair: [Fault; 2], servers: &mut Servers, proxies: &mut Proxies, 
             }
             Fault::Failover => {
                 // A replica that has just copied the data has it on disk only after this.
-                servers.replica.wait_reply("INFO replication", "master_link_status:up").await;
+                servers
+                    .replica
+                    .wait_reply("INFO replication", "master_link_status:up")
+                    .await;
                 for field in ["aof_rewrite_scheduled:0", "aof_rewrite_in_progress:0"] {
                     servers.replica.wait_reply("INFO persistence", field).await;
                 }

@@ -21,12 +21,25 @@ pub enum Fault {
     Kill,
 }
 
-use Fault::{Clock, FailedFlush, Full, Kill, KillInFlush, KillInWrite, Locked, Moved, Reload, Stall, Stop};
+use Fault::{
+    Clock, FailedFlush, Full, Kill, KillInFlush, KillInWrite, Locked, Moved, Reload, Stall, Stop,
+};
 
 impl Store for Disk {
     type Fault = Fault;
-    const FAULTS: &[Fault] =
-        &[Reload, Clock, KillInWrite, KillInFlush, Locked, Full, FailedFlush, Moved, Stall, Stop, Kill];
+    const FAULTS: &[Fault] = &[
+        Reload,
+        Clock,
+        KillInWrite,
+        KillInFlush,
+        Locked,
+        Full,
+        FailedFlush,
+        Moved,
+        Stall,
+        Stop,
+        Kill,
+    ];
     const INSTANCES: usize = 1;
 
     fn options(&self) -> Vec<String> {
@@ -48,9 +61,14 @@ impl Store for Disk {
                 FailedFlush => self.set(Knob::Flush, libc::EIO),
                 Moved => std::fs::rename(self.file(), self.path("aside.db")).unwrap(),
                 Stall => self.stall(Knob::Flush),
-                KillInWrite | KillInFlush | Stop | Kill if std::mem::replace(&mut has_ended, true) => {}
+                KillInWrite | KillInFlush | Stop | Kill
+                    if std::mem::replace(&mut has_ended, true) => {}
                 KillInWrite | KillInFlush => {
-                    self.stall(if *fault == KillInWrite { Knob::Write } else { Knob::Flush });
+                    self.stall(if *fault == KillInWrite {
+                        Knob::Write
+                    } else {
+                        Knob::Flush
+                    });
                     self.wait_stalled().await;
                     proxies.kill(0, clients).await;
                 }
@@ -74,6 +92,11 @@ impl Store for Disk {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn through_run() {
-    let pairs = [[KillInWrite, Reload], [KillInFlush, Clock], [FailedFlush, Stop], [Full, Moved]];
+    let pairs = [
+        [KillInWrite, Reload],
+        [KillInFlush, Clock],
+        [FailedFlush, Stop],
+        [Full, Moved],
+    ];
     super::check(Disk::new(), Way::Run, &pairs).await;
 }

@@ -33,10 +33,19 @@ fn the_build_names_a_missing_target_and_keeps_its_own_flags_from_the_module() {
     };
 
     let (built, said) = call(&[("RUSTC", stand_in("rustc-without-targets").as_ref())]);
-    let error = said.lines().find(|line| line.starts_with("cargo::error=")).unwrap_or_default();
-    assert!(!built && error.contains("`rustup target add wasm32-wasip1`"), "{error}");
+    let error = said
+        .lines()
+        .find(|line| line.starts_with("cargo::error="))
+        .unwrap_or_default();
+    assert!(
+        !built && error.contains("`rustup target add wasm32-wasip1`"),
+        "{error}"
+    );
 
-    for (file, expected) in [("Cargo.toml", "is not a Wasm module"), ("absent.wasm", "No such file")] {
+    for (file, expected) in [
+        ("Cargo.toml", "is not a Wasm module"),
+        ("absent.wasm", "No such file"),
+    ] {
         let (built, said) = call(&[("IDEMPOTENCY_MODULE", file.as_ref())]);
         assert!(!built && said.contains(expected), "{file}");
     }
@@ -52,7 +61,13 @@ fn the_build_names_a_missing_target_and_keeps_its_own_flags_from_the_module() {
     let (built, said) = call(&outer.map(|name| (name, "of-the-outer-build".as_ref())));
     assert!(built && !said.contains("of-the-outer-build"));
     let workspace = project("").canonicalize().unwrap();
-    assert!(said.contains(&format!("--locked --target wasm32-wasip1 in {}\n", workspace.display())));
+    assert!(said.contains(&format!(
+        "--locked --target wasm32-wasip1 in {}\n",
+        workspace.display()
+    )));
     assert!(said.contains(&format!("CARGO_TARGET_DIR={}/", out.path().display())));
-    assert!(said.lines().any(|line| line.starts_with("cargo::rerun-if-changed=") && line.ends_with("/src")));
+    assert!(
+        said.lines()
+            .any(|line| line.starts_with("cargo::rerun-if-changed=") && line.ends_with("/src"))
+    );
 }

@@ -26,7 +26,9 @@ fn envoy(place: PathBuf, version: &str) -> PathBuf {
 }
 
 fn in_func_e(machine: &Machine, version: &str) -> PathBuf {
-    machine.path(&format!("home/.local/share/func-e/envoy-versions/{version}/bin/envoy"))
+    machine.path(&format!(
+        "home/.local/share/func-e/envoy-versions/{version}/bin/envoy"
+    ))
 }
 
 fn with_func_e() -> Machine {
@@ -37,7 +39,10 @@ fn with_func_e() -> Machine {
 
 /// As `pipx` and `uv tool` install it: in the folder `tool`, with a link on `PATH`.
 fn installed_as_a_tool(machine: &Machine) -> PathBuf {
-    let (program, on_path) = (machine.path("tool/idempotency"), machine.path("bin/idempotency"));
+    let (program, on_path) = (
+        machine.path("tool/idempotency"),
+        machine.path("bin/idempotency"),
+    );
     fs::create_dir(machine.path("tool")).unwrap();
     // A file that this process has written could still be open in a child of another test, and then can't be executed.
     run(Command::new("cp").arg(BINARY).arg(&program));
@@ -62,7 +67,10 @@ async fn envoy_comes_from_the_variable_the_cache_the_own_folder_the_path_or_func
     let program = installed_as_a_tool(&machine);
     let places = [
         envoy(machine.path("named/envoy"), &pinned),
-        envoy(machine.path(&format!("home/.cache/idempotency/envoy-{pinned}/envoy")), &pinned),
+        envoy(
+            machine.path(&format!("home/.cache/idempotency/envoy-{pinned}/envoy")),
+            &pinned,
+        ),
         envoy(machine.path("tool/envoy"), &pinned),
         envoy(machine.path("bin/envoy"), "1.36.0"),
         envoy(in_func_e(&machine, "1.39.3"), "1.39.3"),
@@ -73,8 +81,14 @@ async fn envoy_comes_from_the_variable_the_cache_the_own_folder_the_path_or_func
             .env("ENVOY_VERSION", "1.39.3")
             .env("ENVOY_PATH", if nth == 0 { "../named/envoy" } else { "" });
         let output = command.output().unwrap();
-        let started = places.iter().filter(|place| place.with_extension("started").exists());
-        assert!(started.eq(&places[..=nth]), "{}: {output:?}", place.display());
+        let started = places
+            .iter()
+            .filter(|place| place.with_extension("started").exists());
+        assert!(
+            started.eq(&places[..=nth]),
+            "{}: {output:?}",
+            place.display()
+        );
         fs::remove_file(place).unwrap();
     }
 }
@@ -85,7 +99,10 @@ async fn an_envoy_of_another_version_beside_it_does_not_displace_that_on_the_pat
     let program = installed_as_a_tool(&machine);
     let places = ["tool/envoy", "bin/envoy"].map(|place| envoy(machine.path(place), "1.39.3"));
     machine.run(&program, origin.addr()).output().unwrap();
-    assert_eq!(places.map(|place| place.with_extension("started").exists()), [false, true]);
+    assert_eq!(
+        places.map(|place| place.with_extension("started").exists()),
+        [false, true]
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -93,25 +110,51 @@ async fn without_a_usable_envoy_one_sentence_says_what_to_do() {
     let (machine, origin) = (with_func_e(), Origin::start().await);
     let old = envoy(machine.path("bin/envoy"), "1.35.9");
     let complaint = |variables: &[(&str, &str)]| {
-        let output = machine.run(BINARY, origin.addr()).envs(variables.iter().copied()).output().unwrap();
+        let output = machine
+            .run(BINARY, origin.addr())
+            .envs(variables.iter().copied())
+            .output()
+            .unwrap();
         assert_eq!(output.status.code(), Some(2), "{output:?}");
         let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-        assert!(!said.contains("secret") && !said.contains("token"), "{said}");
+        assert!(
+            !said.contains("secret") && !said.contains("token"),
+            "{said}"
+        );
         said
     };
 
     let said = complaint(&[]);
-    for part in
-        ["it is Envoy 1.35, older than 1.36", "func-e has no Envoy", "couldn't find version", "CurioSwitch"]
-    {
+    for part in [
+        "it is Envoy 1.35, older than 1.36",
+        "func-e has no Envoy",
+        "couldn't find version",
+        "CurioSwitch",
+    ] {
         assert!(said.contains(part), "{part}: {said}");
     }
     let last = said.lines().last().unwrap();
-    assert!(last.starts_with("error: no Envoy was found, and the download from 127.0.0.1:"), "{said}");
-    assert!(last.ends_with("install Envoy 1.36 or newer, and put it on PATH or in ENVOY_PATH"), "{said}");
+    assert!(
+        last.starts_with("error: no Envoy was found, and the download from 127.0.0.1:"),
+        "{said}"
+    );
+    assert!(
+        last.ends_with("install Envoy 1.36 or newer, and put it on PATH or in ENVOY_PATH"),
+        "{said}"
+    );
     assert!(!old.with_extension("started").exists());
 
-    assert_eq!(complaint(&[("ALL_PROXY", "socks5://127.0.0.1:1")]), said, "the index is asked directly");
-    assert!(complaint(&[("PIP_INDEX_URL", "ann:secret@127.0.0.1")]).contains("PIP_INDEX_URL is not an http"));
-    assert!(complaint(&[("ENVOY_PATH", ".")]).contains("ENVOY_PATH is ., which is not an executable file"));
+    assert_eq!(
+        complaint(&[("ALL_PROXY", "socks5://127.0.0.1:1")]),
+        said,
+        "the index is asked directly"
+    );
+    assert!(
+        complaint(&[("PIP_INDEX_URL", "ann:secret@127.0.0.1")])
+            .contains("PIP_INDEX_URL is not an http")
+    );
+    assert!(
+        complaint(&[("ENVOY_PATH", ".")])
+            .contains("ENVOY_PATH is ., which is not an executable file")
+    );
 }

@@ -24,7 +24,12 @@ impl Machine {
         for folder in ["empty", "home", "bin"] {
             fs::create_dir(root.path().join(folder)).unwrap();
         }
-        Self { root, listen: Port::new(), admin: Port::new(), index: Port::new() }
+        Self {
+            root,
+            listen: Port::new(),
+            admin: Port::new(),
+            index: Port::new(),
+        }
     }
 
     pub fn path(&self, name: &str) -> PathBuf {
@@ -33,16 +38,25 @@ impl Machine {
 
     /// Unpacks the one archive for this kind of machine in `release`, and returns its folder.
     pub fn unpack(&self, release: &Path) -> PathBuf {
-        let name = format!("idempotency-{}-linux-{}", env!("CARGO_PKG_VERSION"), std::env::consts::ARCH);
+        let name = format!(
+            "idempotency-{}-linux-{}",
+            env!("CARGO_PKG_VERSION"),
+            std::env::consts::ARCH
+        );
         let archive = release.join(format!("{name}.tar.gz"));
-        run(Command::new("tar").arg("-xzf").arg(archive).current_dir(self.root.path()));
+        run(Command::new("tar")
+            .arg("-xzf")
+            .arg(archive)
+            .current_dir(self.root.path()));
         self.path(&name)
     }
 
     /// The wheel for this kind of machine in `release`.
     pub fn wheel(release: &Path) -> PathBuf {
         let (version, machine) = (env!("CARGO_PKG_VERSION"), std::env::consts::ARCH);
-        release.join(format!("envoy_idempotency-{version}-py3-none-manylinux_2_31_{machine}.whl"))
+        release.join(format!(
+            "envoy_idempotency-{version}-py3-none-manylinux_2_31_{machine}.whl"
+        ))
     }
 
     /// `program run`, in front of `upstream`.
@@ -53,9 +67,23 @@ impl Machine {
             .env_clear()
             .env("HOME", self.path("home"))
             .env("PATH", self.path("bin"))
-            .env("PIP_INDEX_URL", format!("http://ann:secret@{}/token/simple", self.index.addr()))
-            .args(["run", "--upstream", &format!("http://{upstream}"), "--scope", "header:x-account-id"])
-            .args(["--listen", &self.listen.addr().to_string(), "--admin", &self.admin.addr().to_string()]);
+            .env(
+                "PIP_INDEX_URL",
+                format!("http://ann:secret@{}/token/simple", self.index.addr()),
+            )
+            .args([
+                "run",
+                "--upstream",
+                &format!("http://{upstream}"),
+                "--scope",
+                "header:x-account-id",
+            ])
+            .args([
+                "--listen",
+                &self.listen.addr().to_string(),
+                "--admin",
+                &self.admin.addr().to_string(),
+            ]);
         command
     }
 
@@ -72,14 +100,25 @@ impl Machine {
         .await;
 
         let (key, request) = new_payment("/payments");
-        let send = async || send_once(self.listen.addr(), Protocol::Http1, &request).await.unwrap();
+        let send = async || {
+            send_once(self.listen.addr(), Protocol::Http1, &request)
+                .await
+                .unwrap()
+        };
         let (first, retry) = (send().await, send().await);
-        assert!(first.ran() && retry.replays(&first), "{first:?}, then {retry:?}");
+        assert!(
+            first.ran() && retry.replays(&first),
+            "{first:?}, then {retry:?}"
+        );
         assert_eq!(origin.executions_of(&key), 1);
 
         process.terminate();
         let status = poll_until(PATIENCE, "the command ends", async || process.exited()).await;
         assert!(status.success(), "{status}");
-        assert_eq!(fs::read_dir(self.path("empty")).unwrap().count(), 0, "files are left in the folder");
+        assert_eq!(
+            fs::read_dir(self.path("empty")).unwrap().count(),
+            0,
+            "files are left in the folder"
+        );
     }
 }

@@ -16,15 +16,23 @@ fn the_module_is_that_of_make_build_and_replaces_only_a_module() {
     let at = |name| folder.path().join(name);
     fs::write(at("old.wasm"), b"\0asm\x01\0\0\0").unwrap();
     for name in ["new.wasm", "old.wasm"] {
-        let report = run_in(folder.path(), &["module", name, "--json"]).expect(0, "").json();
+        let report = run_in(folder.path(), &["module", name, "--json"])
+            .expect(0, "")
+            .json();
         assert!(fs::read(at(name)).unwrap() == built, "{name}");
-        assert_eq!(fs::metadata(at(name)).unwrap().permissions().mode() & 0o777, 0o644);
+        assert_eq!(
+            fs::metadata(at(name)).unwrap().permissions().mode() & 0o777,
+            0o644
+        );
         assert_eq!(report["bytes"], built.len());
     }
 
     fs::write(at("idempotency.yaml"), "rules: []").unwrap();
     run_in(folder.path(), &["module", "idempotency.yaml"]).expect(2, "is not a Wasm module");
-    assert_eq!(fs::read_to_string(at("idempotency.yaml")).unwrap(), "rules: []");
+    assert_eq!(
+        fs::read_to_string(at("idempotency.yaml")).unwrap(),
+        "rules: []"
+    );
     run_in(folder.path(), &["module", "."]).expect(2, "is not a Wasm module");
     run_in(folder.path(), &["module", "absent/new.wasm"]).expect(2, "absent/new.wasm: ");
     assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 3);

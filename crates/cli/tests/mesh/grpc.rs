@@ -12,7 +12,8 @@ use crate::release::{Release, render};
 use crate::targets::assert_valid;
 
 fn values(role: Role, more: &Value) -> Value {
-    let mut values = json!({"filter": {"defaults": {"grpc": "protect"}}, "istio": {"hasSafeRetries": true}});
+    let mut values =
+        json!({"filter": {"defaults": {"grpc": "protect"}}, "istio": {"hasSafeRetries": true}});
     if role == Role::EnvoyGateway {
         deep_merge(
             &mut values,
@@ -31,7 +32,12 @@ async fn replays_a_call(role: Role, more: Value) {
     let mut release = Release::install(role, values(role, &more)).await;
     let rules = json!([{"backendRefs": [{"name": "payments", "port": 8080}]}]);
     release.site.cluster.apply([
-        resource("Service", "default", "payments", json!({"ports": [{"name": "grpc", "port": 8080}]})),
+        resource(
+            "Service",
+            "default",
+            "payments",
+            json!({"ports": [{"name": "grpc", "port": 8080}]}),
+        ),
         resource(
             "GRPCRoute",
             "default",
@@ -43,12 +49,24 @@ async fn replays_a_call(role: Role, more: Value) {
     let (key, request) = new_call("/payments.v1.Payments/Pay");
     let request = request.authority(HOST);
     let first = call(&pod, &request).await;
-    assert_eq!((first.grpc_status(), first.messages().len()), (Some(0), 1), "{first:?}");
+    assert_eq!(
+        (first.grpc_status(), first.messages().len()),
+        (Some(0), 1),
+        "{first:?}"
+    );
     let retry = call_until_decided(&pod, &request).await;
     assert!(retry.replays_call(&first), "{retry:?}");
-    assert_eq!(call(&pod, &request.clone().header(REVOKED, "1")).await.grpc_status(), Some(7));
+    assert_eq!(
+        call(&pod, &request.clone().header(REVOKED, "1"))
+            .await
+            .grpc_status(),
+        Some(7)
+    );
     let other = request.body(grpc::frame(grpc::field(1, "amount=2")));
-    assert_eq!(call(&pod, &other).await.grpc_kind(), grpc::refusal(3, "mismatch"));
+    assert_eq!(
+        call(&pod, &other).await.grpc_kind(),
+        grpc::refusal(3, "mismatch")
+    );
     assert_eq!(release.site.origin.executions_of(&key), 1);
 }
 
@@ -69,9 +87,17 @@ async fn the_policy_of_envoy_gateway_lets_it_replay_a_call() {
 
 #[test]
 fn validate_finds_the_lua_filter_and_only_a_grpc_rule_gets_one() {
-    for role in [Role::Gateway, Role::Sidecar, Role::Waypoint, Role::EnvoyGateway] {
+    for role in [
+        Role::Gateway,
+        Role::Sidecar,
+        Role::Waypoint,
+        Role::EnvoyGateway,
+    ] {
         assert_valid(role, &values(role, &json!({})), &[]);
-        assert!(!render(role, &json!({"envoyGateway": {"lua": true}})).contains("http.lua"), "{role:?}");
+        assert!(
+            !render(role, &json!({"envoyGateway": {"lua": true}})).contains("http.lua"),
+            "{role:?}"
+        );
     }
     let without = values(Role::EnvoyGateway, &json!({"envoyGateway": {"lua": false}}));
     assert!(!render(Role::EnvoyGateway, &without).contains("needs-body"));
@@ -82,17 +108,40 @@ fn validate_finds_the_lua_filter_and_only_a_grpc_rule_gets_one() {
 fn values_that_would_break_calls_or_run_them_twice_are_refused() {
     let unsafe_retries = json!({"istio": {"hasSafeRetries": false}});
     for (target, more, advice) in [
-        ("istio-gateway", unsafe_retries.clone(), "set `istio.hasSafeRetries`"),
-        ("istio-waypoint", unsafe_retries, "set `istio.hasSafeRetries`"),
-        ("istio-gateway", json!({"detachedDirect": [SERVICE]}), "set `istio.grpcServices`"),
-        ("istio-gateway", json!({"istio": {"grpcServices": [SERVICE]}}), "add it to `detachedDirect`"),
-        ("istio-sidecar", json!({"grpcRoutes": ["payments"]}), "remove `grpcRoutes`"),
+        (
+            "istio-gateway",
+            unsafe_retries.clone(),
+            "set `istio.hasSafeRetries`",
+        ),
+        (
+            "istio-waypoint",
+            unsafe_retries,
+            "set `istio.hasSafeRetries`",
+        ),
+        (
+            "istio-gateway",
+            json!({"detachedDirect": [SERVICE]}),
+            "set `istio.grpcServices`",
+        ),
+        (
+            "istio-gateway",
+            json!({"istio": {"grpcServices": [SERVICE]}}),
+            "add it to `detachedDirect`",
+        ),
+        (
+            "istio-sidecar",
+            json!({"grpcRoutes": ["payments"]}),
+            "remove `grpcRoutes`",
+        ),
         (
             "envoy-gateway",
             json!({"grpcRoutes": ["a"], "filter": {"defaults": {"grpc": "reject"}}}),
             "to protect: without",
         ),
     ] {
-        assert_refused(helm::render(target, &values(Role::Gateway, &more).to_string()), advice);
+        assert_refused(
+            helm::render(target, &values(Role::Gateway, &more).to_string()),
+            advice,
+        );
     }
 }

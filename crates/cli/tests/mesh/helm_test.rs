@@ -14,14 +14,32 @@ use crate::release::COMMAND;
 
 #[test]
 fn the_pod_calls_as_a_client_does_and_no_policy_or_plugin_selects_it() {
-    let places = [("false", "none"), ("true", "none"), ("false", "ambient"), ("false", "none")];
+    let places = [
+        ("false", "none"),
+        ("true", "none"),
+        ("false", "ambient"),
+        ("false", "none"),
+    ];
     for (target, (sidecar, mode)) in TARGETS.into_iter().zip(places) {
         let rendered = resources(target, r#"{"verify": {"secret": "request"}}"#);
         let pod = test_pod(&rendered);
         let (labels, annotations) = (&pod["metadata"]["labels"], &pod["metadata"]["annotations"]);
-        assert_eq!([&labels["sidecar.istio.io/inject"], &labels["istio.io/dataplane-mode"]], [sidecar, mode]);
-        assert_eq!(annotations["sidecar.istio.io/nativeSidecar"] == "true", sidecar == "true", "{target}");
-        assert_eq!(annotations["helm.sh/hook-delete-policy"], "before-hook-creation");
+        assert_eq!(
+            [
+                &labels["sidecar.istio.io/inject"],
+                &labels["istio.io/dataplane-mode"]
+            ],
+            [sidecar, mode]
+        );
+        assert_eq!(
+            annotations["sidecar.istio.io/nativeSidecar"] == "true",
+            sidecar == "true",
+            "{target}"
+        );
+        assert_eq!(
+            annotations["helm.sh/hook-delete-policy"],
+            "before-hook-creation"
+        );
         assert_eq!(pod["spec"]["restartPolicy"], "Never");
 
         let places = [
@@ -38,7 +56,10 @@ fn the_pod_calls_as_a_client_does_and_no_policy_or_plugin_selects_it() {
         assert!(selectors.len() >= 4, "{target}: {selectors:?}");
         for selector in selectors {
             let mut wanted = selector.as_object().unwrap().iter();
-            assert!(wanted.any(|(name, value)| labels[name] != *value), "{target}: {selector}");
+            assert!(
+                wanted.any(|(name, value)| labels[name] != *value),
+                "{target}: {selector}"
+            );
         }
     }
 }
@@ -47,20 +68,31 @@ fn the_pod_calls_as_a_client_does_and_no_policy_or_plugin_selects_it() {
 fn without_a_request_or_without_the_filter_the_test_fails_with_advice() {
     for (values, advice) in [
         (json!({}), "nothing was tested: set verify.secret"),
-        (json!({"enabled": false, "verify": {"secret": "request"}}), "nothing was tested: set enabled"),
+        (
+            json!({"enabled": false, "verify": {"secret": "request"}}),
+            "nothing was tested: set enabled",
+        ),
         // The Secret is missing.
         (json!({"verify": {"secret": "request"}}), "curl"),
     ] {
         let ended = run(&values, &[]);
         let log = String::from_utf8_lossy(&ended.stderr);
-        assert!(ended.status.code() == Some(2) && log.contains(advice), "{values}: {ended:?}");
+        assert!(
+            ended.status.code() == Some(2) && log.contains(advice),
+            "{values}: {ended:?}"
+        );
     }
 }
 
 /// The test passes through the proxies, and fails if its request goes straight to the service.
 pub async fn assert_passes_only_with_the_filter(site: &Site, pods: [&Proxy; 2]) {
     let also = format!("--also=http://{}", pods[1].addr());
-    let arguments = ["--distinct=/execution", "--other-caller=@bob", &also, "--json"];
+    let arguments = [
+        "--distinct=/execution",
+        "--other-caller=@bob",
+        &also,
+        "--json",
+    ];
     let values = json!({"verify": {"secret": "request", "args": arguments}});
     let test = async |addr: SocketAddr, path: &str| {
         let curl = format!(
@@ -69,18 +101,29 @@ pub async fn assert_passes_only_with_the_filter(site: &Site, pods: [&Proxy; 2]) 
         let values = values.clone();
         let container = move || run(&values, &[("curl", &curl), ("bob", "x-account-id: bob\n")]);
         let ended = tokio::task::spawn_blocking(container).await.unwrap();
-        let report: Value = serde_json::from_slice(&ended.stdout).unwrap_or_else(|_| panic!("{ended:?}"));
+        let report: Value =
+            serde_json::from_slice(&ended.stdout).unwrap_or_else(|_| panic!("{ended:?}"));
         let mut executions = site.origin.requests();
         executions.retain(|seen| seen.complete && seen.path.starts_with(path));
-        let operations: BTreeSet<_> =
-            executions.iter().map(|seen| (seen.key(), seen.header("x-account-id"))).collect();
-        (ended.status.code(), executions.len() - operations.len(), report)
+        let operations: BTreeSet<_> = executions
+            .iter()
+            .map(|seen| (seen.key(), seen.header("x-account-id")))
+            .collect();
+        (
+            ended.status.code(),
+            executions.len() - operations.len(),
+            report,
+        )
     };
 
     let (code, repeated, report) = test(pods[0].addr(), "/payments/protected").await;
     assert_eq!((code, repeated), (Some(0), 0), "{report:#}");
     for name in ["retry", "other-body", "other-caller", "second-proxy"] {
-        let check = report["checks"].as_array().unwrap().iter().find(|check| check["name"] == name);
+        let check = report["checks"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .find(|check| check["name"] == name);
         assert_eq!(check.unwrap()["verdict"], "pass", "{name}: {report:#}");
     }
 
@@ -89,7 +132,10 @@ pub async fn assert_passes_only_with_the_filter(site: &Site, pods: [&Proxy; 2]) 
 }
 
 fn test_pod(resources: &[Value]) -> &Value {
-    resources.iter().find(|resource| resource["metadata"]["annotations"]["helm.sh/hook"] == "test").unwrap()
+    resources
+        .iter()
+        .find(|resource| resource["metadata"]["annotations"]["helm.sh/hook"] == "test")
+        .unwrap()
 }
 
 /// Runs the pod's container, with a folder in the place of the Secret's volume.
@@ -100,9 +146,21 @@ fn run(values: &Value, secret: &[(&str, &str)]) -> Output {
     for (key, text) in secret {
         let (volume, mount) = (&pod["volumes"][0], &container["volumeMounts"][0]);
         assert_eq!(volume["secret"]["secretName"], values["verify"]["secret"]);
-        assert_eq!([&mount["name"], &mount["mountPath"]], [&volume["name"], &container["workingDir"]]);
+        assert_eq!(
+            [&mount["name"], &mount["mountPath"]],
+            [&volume["name"], &container["workingDir"]]
+        );
         std::fs::write(folder.path().join(key), text).unwrap();
     }
-    let arguments = container["args"].as_array().unwrap().iter().map(|argument| argument.as_str().unwrap());
-    Command::new(COMMAND).args(arguments).env_clear().current_dir(&folder).output().unwrap()
+    let arguments = container["args"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|argument| argument.as_str().unwrap());
+    Command::new(COMMAND)
+        .args(arguments)
+        .env_clear()
+        .current_dir(&folder)
+        .output()
+        .unwrap()
 }

@@ -33,14 +33,20 @@ pub fn render(role: Role, values: &Value) -> String {
         Role::EnvoyGateway => "envoy-gateway",
     };
     let mut command = helm("template", target);
-    command.env("KUBECONFIG", "/dev/null").args(["--skip-tests", "--namespace", &workload(role).namespace]);
+    command.env("KUBECONFIG", "/dev/null").args([
+        "--skip-tests",
+        "--namespace",
+        &workload(role).namespace,
+    ]);
     output(&mut command, &values.to_string()).unwrap()
 }
 
 impl Release {
     pub async fn install(role: Role, mut values: Value) -> Release {
         let (mut site, redis) = (Site::start().await, Redis::start().await);
-        redis.command(&format!("CONFIG SET requirepass {PASSWORD}")).await;
+        redis
+            .command(&format!("CONFIG SET requirepass {PASSWORD}"))
+            .await;
         // The timeout tolerates a busy machine.
         let here = json!({"redis": {"url": format!("redis://{}", redis.addr())}, "filter": {"store": {"redis": {"timeout": "8s"}}}});
         deep_merge(&mut values, &here);
@@ -52,13 +58,22 @@ impl Release {
             secret("envoy-gateway-system", "idempotency-store", "token", TOKEN),
         ]);
         site.cluster.push_image(
-            concat!("registry.example/envoy-idempotency:", env!("CARGO_PKG_VERSION")),
+            concat!(
+                "registry.example/envoy-idempotency:",
+                env!("CARGO_PKG_VERSION")
+            ),
             Wasm::Dist.path(),
         );
-        let mut release = Release { site, role, stores: vec![], _redis: redis };
+        let mut release = Release {
+            site,
+            role,
+            stores: vec![],
+            _redis: redis,
+        };
         let replicas = release.deployment()["spec"]["replicas"].as_u64().unwrap();
         assert_eq!(replicas, 2);
-        release.stores = all_at_once((0..replicas).map(|_| release.store_pod(Some(SHORT_DRAIN)))).await;
+        release.stores =
+            all_at_once((0..replicas).map(|_| release.store_pod(Some(SHORT_DRAIN)))).await;
         let ready: Vec<_> = release.stores.iter().map(StoreService::addr).collect();
         let host = release.store_host();
         release.site.cluster.set_endpoints(&host, &ready);
@@ -71,7 +86,10 @@ impl Release {
 
     /// Replaces each pod of the store under load. A payment that began before must finish.
     pub async fn roll_out_store(&mut self, pods: [&Proxy; 2]) {
-        assert_eq!(self.deployment()["spec"]["strategy"]["rollingUpdate"]["maxUnavailable"], 0);
+        assert_eq!(
+            self.deployment()["spec"]["strategy"]["rollingUpdate"]["maxUnavailable"],
+            0
+        );
         let (host, running) = (self.store_host(), self.site.running(pods[0]).await);
         for at in 0..self.stores.len() {
             let new = self.store_pod(None).await;
@@ -91,16 +109,28 @@ impl Release {
     /// Runs the Deployment's container with its arguments and environment, but on free ports of this machine.
     async fn store_pod(&self, drain_time: Option<&str>) -> StoreService {
         let container = self.container();
-        let arguments = container["args"].as_array().unwrap().iter().map(|argument| {
-            match argument.as_str().unwrap().split_once('=') {
-                Some((flag @ ("--listen" | "--admin-listen"), _)) => format!("{flag}=127.0.0.1:0"),
-                Some((flag @ "--drain-time", own)) => format!("{flag}={}", drain_time.unwrap_or(own)),
-                _ => argument.as_str().unwrap().to_owned(),
-            }
-        });
+        let arguments = container["args"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(
+                |argument| match argument.as_str().unwrap().split_once('=') {
+                    Some((flag @ ("--listen" | "--admin-listen"), _)) => {
+                        format!("{flag}=127.0.0.1:0")
+                    }
+                    Some((flag @ "--drain-time", own)) => {
+                        format!("{flag}={}", drain_time.unwrap_or(own))
+                    }
+                    _ => argument.as_str().unwrap().to_owned(),
+                },
+            );
         let mut command = Command::new(COMMAND);
         command.args(arguments).env_clear();
-        command.envs(self.site.cluster.environment(&container["env"], &workload(self.role).namespace));
+        command.envs(
+            self.site
+                .cluster
+                .environment(&container["env"], &workload(self.role).namespace),
+        );
         let store = StoreService::spawn(command).await;
         for probe in ["livenessProbe", "readinessProbe"] {
             let path = container[probe]["httpGet"]["path"].as_str().unwrap();
@@ -121,8 +151,15 @@ impl Release {
     fn store_host(&self) -> String {
         let service = self.site.cluster.service_of(self.deployment());
         let port = format!(":{}", service["spec"]["ports"][0]["targetPort"]);
-        let mut arguments = self.container()["args"].as_array().unwrap().iter().filter_map(Value::as_str);
-        assert!(arguments.any(|argument| argument.starts_with("--listen=") && argument.ends_with(&port)));
+        let mut arguments = self.container()["args"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .filter_map(Value::as_str);
+        assert!(
+            arguments
+                .any(|argument| argument.starts_with("--listen=") && argument.ends_with(&port))
+        );
         testkit::mesh::host(service)
     }
 }

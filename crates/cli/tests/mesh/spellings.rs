@@ -22,10 +22,20 @@ fn findings(resource: &str) -> Vec<String> {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, resource).unwrap();
     let mut command = Command::new(env!("CARGO_BIN_EXE_idempotency"));
-    let ended = command.args(["validate", "--json"]).arg(file.path()).output().unwrap();
-    let report: Value = serde_json::from_slice(&ended.stdout).unwrap_or_else(|_| panic!("{ended:?}"));
-    let found = report["files"][0]["findings"].as_array().unwrap_or_else(|| panic!("{report}: {resource}"));
-    let mut found: Vec<String> = found.iter().map(|it| format!("{} {}", it["code"], it["message"])).collect();
+    let ended = command
+        .args(["validate", "--json"])
+        .arg(file.path())
+        .output()
+        .unwrap();
+    let report: Value =
+        serde_json::from_slice(&ended.stdout).unwrap_or_else(|_| panic!("{ended:?}"));
+    let found = report["files"][0]["findings"]
+        .as_array()
+        .unwrap_or_else(|| panic!("{report}: {resource}"));
+    let mut found: Vec<String> = found
+        .iter()
+        .map(|it| format!("{} {}", it["code"], it["message"]))
+        .collect();
     found.sort();
     found
 }
@@ -50,7 +60,11 @@ fn every_spelling_gets_the_findings_of_what_kubectl_sends() {
     ] {
         cases.push((plugin(&spec, ""), "fail-open", is_open));
     }
-    cases.push((plugin(RELOAD, "<<: { record_ttl: 24h }"), "unknown field", false));
+    cases.push((
+        plugin(RELOAD, "<<: { record_ttl: 24h }"),
+        "unknown field",
+        false,
+    ));
     cases.push((plugin(RELOAD, "off: true"), "unknown field", true));
     // The loader's message shows the value that it got.
     for value in [
@@ -69,16 +83,28 @@ fn every_spelling_gets_the_findings_of_what_kubectl_sends() {
     ] {
         cases.push((plugin(RELOAD, &format!("mode: {value}")), "got ", true));
     }
-    let stream = cases.iter().map(|(text, ..)| text.as_str()).collect::<Vec<_>>().join("---\n");
+    let stream = cases
+        .iter()
+        .map(|(text, ..)| text.as_str())
+        .collect::<Vec<_>>()
+        .join("---\n");
     let mut kubectl = tool("kubectl");
-    kubectl.env("KUBECONFIG", "/dev/null").args(["label", "--local", "-f", "-", "a=b", "-o", "json"]);
+    kubectl
+        .env("KUBECONFIG", "/dev/null")
+        .args(["label", "--local", "-f", "-", "a=b", "-o", "json"]);
     let sent = output(&mut kubectl, &stream).unwrap();
-    let sent: Vec<Value> =
-        serde_json::Deserializer::from_str(&sent).into_iter().map(Result::unwrap).collect();
+    let sent: Vec<Value> = serde_json::Deserializer::from_str(&sent)
+        .into_iter()
+        .map(Result::unwrap)
+        .collect();
     assert_eq!(sent.len(), cases.len());
     for ((text, finding, is_expected), sent) in cases.iter().zip(sent) {
         let found = findings(text);
         assert_eq!(found, findings(&sent.to_string()), "{text}");
-        assert_eq!(found.iter().any(|it| it.contains(finding)), *is_expected, "{text}: {found:?}");
+        assert_eq!(
+            found.iter().any(|it| it.contains(finding)),
+            *is_expected,
+            "{text}: {found:?}"
+        );
     }
 }

@@ -25,7 +25,11 @@ async fn keeps_the_guarantee(role: Role) {
     // The client gives up, and Envoy cancels the request: nobody knows its outcome.
     let (key, request) = site.running(&first).await.leave();
     let (retry, _) = ask_until_decided(&second, Protocol::Http1, &request).await;
-    assert_eq!((retry.status, site.origin.executions_of(&key)), (424, 1), "{retry:?}");
+    assert_eq!(
+        (retry.status, site.origin.executions_of(&key)),
+        (424, 1),
+        "{retry:?}"
+    );
 
     site.roll_out(first, &second).await;
     release.roll_out_store([&second, &third]).await;
@@ -61,15 +65,26 @@ async fn with_detached_direct_a_client_that_timed_out_gets_the_response_on_its_r
     let running = site.running(&first).await;
     let barrier = running.barrier.clone();
     let (key, _) = running.leave();
-    eventually("Envoy has seen the client leave", async || first.open_connections().await == 0).await;
+    eventually("Envoy has seen the client leave", async || {
+        first.open_connections().await == 0
+    })
+    .await;
     barrier.open();
     let (retry, _) = ask_until_decided(&second, Protocol::Http1, &payment(&key)).await;
     assert_eq!(
-        (retry.status, retry.is_replay(), site.origin.executions_of(&key)),
+        (
+            retry.status,
+            retry.is_replay(),
+            site.origin.executions_of(&key)
+        ),
         (200, true, 1),
         "{retry:?}"
     );
-    assert_eq!(site.origin.executions(|seen| seen.header("x-envoy-internal").is_some()), 0);
+    assert_eq!(
+        site.origin
+            .executions(|seen| seen.header("x-envoy-internal").is_some()),
+        0
+    );
 
     site.roll_out(first, &second).await;
 }
@@ -77,17 +92,34 @@ async fn with_detached_direct_a_client_that_timed_out_gets_the_response_on_its_r
 pub fn assert_valid(role: Role, values: &Value, flags: &[&str]) {
     let file = tempfile::Builder::new().suffix(".yaml").tempfile().unwrap();
     std::fs::write(&file, render(role, values)).unwrap();
-    let ended =
-        Command::new(COMMAND).args(["validate", "--strict"]).args(flags).arg(file.path()).output().unwrap();
+    let ended = Command::new(COMMAND)
+        .args(["validate", "--strict"])
+        .args(flags)
+        .arg(file.path())
+        .output()
+        .unwrap();
     let printed = [ended.stdout, ended.stderr].concat();
-    assert!(ended.status.success(), "{role:?} with {values}:\n{}", String::from_utf8_lossy(&printed));
+    assert!(
+        ended.status.success(),
+        "{role:?} with {values}:\n{}",
+        String::from_utf8_lossy(&printed)
+    );
 }
 
 #[test]
 fn validate_has_no_finding_in_any_target() {
-    for role in [Role::Gateway, Role::Sidecar, Role::Waypoint, Role::EnvoyGateway] {
+    for role in [
+        Role::Gateway,
+        Role::Sidecar,
+        Role::Waypoint,
+        Role::EnvoyGateway,
+    ] {
         assert_valid(role, &json!({}), &[]);
     }
     // The routes that a direct execution skips are not in the chart, and `validate` says so.
-    assert_valid(Role::Gateway, &json!({"detachedDirect": [SERVICE]}), &["--allow", "direct-unchecked"]);
+    assert_valid(
+        Role::Gateway,
+        &json!({"detachedDirect": [SERVICE]}),
+        &["--allow", "direct-unchecked"],
+    );
 }

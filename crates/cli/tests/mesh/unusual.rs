@@ -14,7 +14,10 @@ async fn assert_table(role: Role, mut values: Value) {
     values["filter"] = value_of(RULES);
     let service = Service::start(Protocol::Http1).await;
     let mut release = Release::install(role, values).await;
-    release.site.cluster.set_endpoints(SERVICE, &[service.addr()]);
+    release
+        .site
+        .cluster
+        .set_endpoints(SERVICE, &[service.addr()]);
 
     let pod = release.pod().await;
     let bootstrap = serde_json::from_slice(&std::fs::read(pod.configuration()).unwrap()).unwrap();
@@ -23,7 +26,11 @@ async fn assert_table(role: Role, mut values: Value) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_case_harms_another_payment_on_a_gateway() {
-    assert_table(Role::Gateway, json!({"detached": true, "routeTable": "http.8080"})).await;
+    assert_table(
+        Role::Gateway,
+        json!({"detached": true, "routeTable": "http.8080"}),
+    )
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -19,10 +19,17 @@ fn forget(redis: &RedisServer, key: &str, more: &[&str]) -> crate::records::comm
 #[test]
 fn a_removed_record_is_as_if_it_had_never_been() {
     for redis in RedisServer::of_each_format() {
-        for (number, key) in [redis.failed(0), redis.abandoned(1), redis.completed(2, b"")].iter().enumerate()
+        for (number, key) in [redis.failed(0), redis.abandoned(1), redis.completed(2, b"")]
+            .iter()
+            .enumerate()
         {
-            let done = forget(&redis, key, &["--yes", "--json"]).expect(0, "").json();
-            assert_eq!((&done["done"], &done["was"]["redis_key"]), (&json!("forgotten"), &json!(key)));
+            let done = forget(&redis, key, &["--yes", "--json"])
+                .expect(0, "")
+                .json();
+            assert_eq!(
+                (&done["done"], &done["was"]["redis_key"]),
+                (&json!("forgotten"), &json!(key))
+            );
             let again = redis.claim(&claim_for(&claim_ref(number as u64, 2), LEASE));
             assert_eq!(again, Ok(ClaimReply::Claimed { attempt: 1 }));
         }
@@ -38,11 +45,25 @@ fn nothing_is_changed_unless_somebody_confirms() {
     let config = Config::payments(json!({}));
     let (url, file) = (redis.url(), config.file());
     forget(&redis, &key, &[]).expect(5, "--yes");
-    let resolve = ["resolve", "--redis", &url, "--config", &file, "--redis-key", &key];
+    let resolve = [
+        "resolve",
+        "--redis",
+        &url,
+        "--config",
+        &file,
+        "--redis-key",
+        &key,
+    ];
     run(&[&resolve[..], &["--release"]].concat()).expect(5, "--yes");
-    run_with(&[&resolve[..], &["--status", "201"]].concat(), b"yes\n", |_| {}).expect(5, "--yes");
+    run_with(
+        &[&resolve[..], &["--status", "201"]].concat(),
+        b"yes\n",
+        |_| {},
+    )
+    .expect(5, "--yes");
     for (answer, code) in [("no", 5), ("y", 5), ("", 5)] {
-        let asking = crate::records::command::ask(&["forget", "--redis", &url, "--redis-key", &key]);
+        let asking =
+            crate::records::command::ask(&["forget", "--redis", &url, "--redis-key", &key]);
         asking.answer(answer).expect(code, "not confirmed");
     }
     assert_eq!(redis.record(&key), before);
@@ -58,13 +79,26 @@ fn several_records_are_changed_after_one_question() {
         let url = redis.url();
         let made = [redis.failed(1), redis.failed(2), redis.in_flight(3)];
         let listed = run(&["list", "--json", "--redis", &url]).expect(0, "").out;
-        let resolve = ["resolve", "--release", "--redis", &url, "--redis-key", "-", "--note", "ticket 7"];
+        let resolve = [
+            "resolve",
+            "--release",
+            "--redis",
+            &url,
+            "--redis-key",
+            "-",
+            "--note",
+            "ticket 7",
+        ];
         // A new session has no controlling terminal to prompt on.
         let without_terminal = |command: &mut std::process::Command| {
             // SAFETY: setsid is async-signal-safe.
             unsafe {
                 command.pre_exec(|| {
-                    if libc::setsid() < 0 { Err(std::io::Error::last_os_error()) } else { Ok(()) }
+                    if libc::setsid() < 0 {
+                        Err(std::io::Error::last_os_error())
+                    } else {
+                        Ok(())
+                    }
                 });
             }
         };
@@ -73,12 +107,24 @@ fn several_records_are_changed_after_one_question() {
         run_with(&dry, listed.as_bytes(), without_terminal).expect(0, "nothing was changed");
         assert!(made.iter().all(|key| !redis.record(key).is_empty()));
 
-        let done = run_with(&[&resolve[..], &["--yes", "--json"]].concat(), listed.as_bytes(), |_| {});
-        let done = done.expect(4, "2 of 3 records changed").expect(4, "the request may still be running");
-        let words: Vec<_> =
-            done.lines().iter().map(|line| (line["done"].clone(), line["note"].clone())).collect();
+        let done = run_with(
+            &[&resolve[..], &["--yes", "--json"]].concat(),
+            listed.as_bytes(),
+            |_| {},
+        );
+        let done = done
+            .expect(4, "2 of 3 records changed")
+            .expect(4, "the request may still be running");
+        let words: Vec<_> = done
+            .lines()
+            .iter()
+            .map(|line| (line["done"].clone(), line["note"].clone()))
+            .collect();
         assert_eq!(words, vec![(json!("released"), json!("ticket 7")); 2]);
-        assert_eq!(made.map(|key| redis.record(&key).is_empty()), [true, true, false]);
+        assert_eq!(
+            made.map(|key| redis.record(&key).is_empty()),
+            [true, true, false]
+        );
     }
 }
 
@@ -90,7 +136,16 @@ fn a_lease_that_holds_is_let_be() {
         let config = Config::payments(json!({}));
         let (url, file) = (redis.url(), config.file());
         forget(&redis, &key, &["--yes"]).expect(4, "--force");
-        let resolve = ["resolve", "--yes", "--redis", &url, "--config", &file, "--redis-key", &key];
+        let resolve = [
+            "resolve",
+            "--yes",
+            "--redis",
+            &url,
+            "--config",
+            &file,
+            "--redis-key",
+            &key,
+        ];
         for how in [&["--release"][..], &["--status", "201"]] {
             run(&[&resolve[..], how].concat()).expect(4, "the request may still be running");
         }
@@ -108,17 +163,41 @@ fn what_this_version_cannot_read_it_does_not_touch() {
     let before = redis.record(&key);
     forget(&redis, &key, &["--yes", "--force"]).expect(4, "unreadable");
     let url = redis.url();
-    run(&["resolve", "--release", "--yes", "--redis", &url, "--redis-key", &key]).expect(4, "unreadable");
+    run(&[
+        "resolve",
+        "--release",
+        "--yes",
+        "--redis",
+        &url,
+        "--redis-key",
+        &key,
+    ])
+    .expect(4, "unreadable");
     assert_eq!(redis.record(&key), before);
 }
 
 /// Resolves with status 201 and a body under one rule, `payments`.
-fn resolve(redis: &RedisServer, key: &str, patch: Value, more: &[&str]) -> crate::records::command::Ended {
+fn resolve(
+    redis: &RedisServer,
+    key: &str,
+    patch: Value,
+    more: &[&str],
+) -> crate::records::command::Ended {
     let config = Config::payments(patch);
     let (url, file) = (redis.url(), config.file());
     let body = config.put("body", b"{\"id\":\"pay-1\"}");
-    let arguments =
-        ["resolve", "--yes", "--redis", &url, "--config", &file, "--redis-key", key, "--body", &body];
+    let arguments = [
+        "resolve",
+        "--yes",
+        "--redis",
+        &url,
+        "--config",
+        &file,
+        "--redis-key",
+        key,
+        "--body",
+        &body,
+    ];
     run(&[&arguments[..], more].concat())
 }
 
@@ -127,14 +206,29 @@ fn a_resolved_record_is_one_that_the_filter_replays() {
     for redis in RedisServer::of_each_format() {
         for (number, key) in [redis.failed(0), redis.abandoned(1)].iter().enumerate() {
             let number = number as u64;
-            let lines =
-                ["--header", "Content-Type: application/json", "--header", "location: /payments/pay-1"];
+            let lines = [
+                "--header",
+                "Content-Type: application/json",
+                "--header",
+                "location: /payments/pay-1",
+            ];
             let who = ["--by", "ann", "--note", "ticket 7"];
             let more = [&["--status", "201"], &lines[..], &["--json"], &who].concat();
-            let done = resolve(&redis, key, json!({"record_ttl": "2h"}), &more).expect(0, "").json();
-            assert_eq!((&done["done"], &done["body_bytes"]), (&json!("resolved"), &json!(14)));
+            let done = resolve(&redis, key, json!({"record_ttl": "2h"}), &more)
+                .expect(0, "")
+                .json();
+            assert_eq!(
+                (&done["done"], &done["body_bytes"]),
+                (&json!("resolved"), &json!(14))
+            );
             let claimed = redis.claim(&claim_for(&claim_ref(number, 2), LEASE));
-            let Ok(ClaimReply::Completed { fingerprint, response }) = claimed else { panic!("{claimed:?}") };
+            let Ok(ClaimReply::Completed {
+                fingerprint,
+                response,
+            }) = claimed
+            else {
+                panic!("{claimed:?}")
+            };
             // Another request with this key is still a mismatch.
             assert_eq!(fingerprint, claim_ref(number, 1).fingerprint);
             let response = StoredResponse::decode(&response).unwrap();
@@ -142,18 +236,28 @@ fn a_resolved_record_is_one_that_the_filter_replays() {
                 (response.status, response.body, response.origin),
                 (201, Some(&b"{\"id\":\"pay-1\"}"[..]), None)
             );
-            let lines: [(&[u8], &[u8]); 2] =
-                [(b"content-type", b"application/json"), (b"location", b"/payments/pay-1")];
+            let lines: [(&[u8], &[u8]); 2] = [
+                (b"content-type", b"application/json"),
+                (b"location", b"/payments/pay-1"),
+            ];
             assert_eq!(response.headers, lines);
             let left: u64 = redis.command(&["PTTL", key]).parse().unwrap();
             assert!((7_100_000..=7_200_000).contains(&left), "{left}");
-            assert_eq!(["lease_until", "reason"].map(|name| redis.field(key, name)), ["", ""]);
+            assert_eq!(
+                ["lease_until", "reason"].map(|name| redis.field(key, name)),
+                ["", ""]
+            );
             // The record is final and names the operator.
-            let shown =
-                run(&["inspect", "--redis", &redis.url(), "--redis-key", key]).expect(0, "by ann; it was: ");
+            let shown = run(&["inspect", "--redis", &redis.url(), "--redis-key", key])
+                .expect(0, "by ann; it was: ");
             let shown = shown.expect(0, "ticket 7");
             assert!(redis.record(key).contains("ticket 7"));
-            assert!(shown.out.contains(["failed status", "abandoned"][number as usize]), "{shown:?}");
+            assert!(
+                shown
+                    .out
+                    .contains(["failed status", "abandoned"][number as usize]),
+                "{shown:?}"
+            );
             resolve(&redis, key, json!({}), &["--status", "201"]).expect(4, "nothing to resolve");
         }
     }
@@ -166,7 +270,10 @@ fn what_the_old_owner_still_writes_is_stale() {
         let key = redis.abandoned(1);
         resolve(&redis, &key, json!({}), &["--status", "201"]).expect(0, "Resolved");
         let before = redis.record(&key);
-        let renewal = Write::Renew { lock_ttl: LEASE, record_ttl: LIFE };
+        let renewal = Write::Renew {
+            lock_ttl: LEASE,
+            record_ttl: LIFE,
+        };
         for write in [completion(b"late"), failure(), renewal, Write::Release] {
             assert_eq!(redis.write(&claim_ref(1, 1), write), Ok(WriteReply::Stale));
         }
@@ -179,14 +286,31 @@ fn a_released_record_lets_the_retry_run() {
     for redis in RedisServer::of_each_format() {
         let url = redis.url();
         for (number, key) in [redis.failed(0), redis.abandoned(1)].iter().enumerate() {
-            let done = run(&["resolve", "--release", "--yes", "--json", "--redis", &url, "--redis-key", key]);
+            let done = run(&[
+                "resolve",
+                "--release",
+                "--yes",
+                "--json",
+                "--redis",
+                &url,
+                "--redis-key",
+                key,
+            ]);
             assert_eq!(done.expect(0, "").json()["done"], json!("released"));
             let again = redis.claim(&claim_for(&claim_ref(number as u64, 2), LEASE));
             assert_eq!(again, Ok(ClaimReply::Claimed { attempt: 1 }));
         }
         let key = redis.completed(2, b"");
-        run(&["resolve", "--release", "--yes", "--redis", &url, "--redis-key", &key])
-            .expect(4, "the service's own response");
+        run(&[
+            "resolve",
+            "--release",
+            "--yes",
+            "--redis",
+            &url,
+            "--redis-key",
+            &key,
+        ])
+        .expect(4, "the service's own response");
     }
 }
 
@@ -202,13 +326,33 @@ fn an_answer_that_the_filter_would_not_keep_is_refused() {
         refuse(json!({}), &["--status", status], 2, "replay_statuses");
     }
     refuse(json!({}), &["--status", "204"], 2, "has none");
-    refuse(json!({"max_response_body_bytes": 13}), &["--status", "201"], 2, "max_response_body_bytes");
+    refuse(
+        json!({"max_response_body_bytes": 13}),
+        &["--status", "201"],
+        2,
+        "max_response_body_bytes",
+    );
     refuse(json!({"mode": "shadow"}), &["--status", "201"], 4, "shadow");
     for line in ["no colon", ": x", "a b: x", "x: a\nb"] {
-        refuse(json!({}), &["--status", "201", "--header", line], 2, "name: value");
+        refuse(
+            json!({}),
+            &["--status", "201", "--header", line],
+            2,
+            "name: value",
+        );
     }
     let url = redis.url();
-    run(&["resolve", "--yes", "--redis", &url, "--redis-key", &key, "--status", "201"]).expect(2, "--config");
+    run(&[
+        "resolve",
+        "--yes",
+        "--redis",
+        &url,
+        "--redis-key",
+        &key,
+        "--status",
+        "201",
+    ])
+    .expect(2, "--config");
     run(&["resolve", "--yes", "--redis", &url, "--redis-key", &key]).expect(2, "--status");
     assert_eq!(redis.record(&key), before);
 }
@@ -231,14 +375,44 @@ fn lines_that_the_filter_does_not_keep_are_left_out_and_named() {
     for line in &lines {
         more.extend(["--header", line]);
     }
-    let done = resolve(&redis, &key, json!({"drop_response_headers": ["x-secret"]}), &more).expect(0, "");
-    let left_out = ["date", "connection", "x-hop", "set-cookie", "access-control-allow-origin", "x-secret"];
-    let shown = run(&["inspect", "--json", "--redis", &redis.url(), "--redis-key", &key]).json();
+    let done = resolve(
+        &redis,
+        &key,
+        json!({"drop_response_headers": ["x-secret"]}),
+        &more,
+    )
+    .expect(0, "");
+    let left_out = [
+        "date",
+        "connection",
+        "x-hop",
+        "set-cookie",
+        "access-control-allow-origin",
+        "x-secret",
+    ];
+    let shown = run(&[
+        "inspect",
+        "--json",
+        "--redis",
+        &redis.url(),
+        "--redis-key",
+        &key,
+    ])
+    .json();
     assert_eq!(
         shown["response"]["headers"],
-        json!([["etag", "\"1\""], ["etag", "\"2\""], ["content-type", "application/json"]])
+        json!([
+            ["etag", "\"1\""],
+            ["etag", "\"2\""],
+            ["content-type", "application/json"]
+        ])
     );
-    assert!(left_out.iter().all(|name| done.err.contains(&format!("{name}: not kept"))), "{done:?}");
+    assert!(
+        left_out
+            .iter()
+            .all(|name| done.err.contains(&format!("{name}: not kept"))),
+        "{done:?}"
+    );
 }
 
 #[test]
@@ -261,13 +435,21 @@ fn a_body_comes_from_standard_input_too() {
             "-",
         ];
         run_with(&arguments, b"paid", |_| {}).expect(2, "--yes");
-        run_with(&[&arguments[..], &["--yes"]].concat(), b"\x00paid\xff", |_| {}).expect(0, "Resolved");
+        run_with(
+            &[&arguments[..], &["--yes"]].concat(),
+            b"\x00paid\xff",
+            |_| {},
+        )
+        .expect(0, "Resolved");
         let Ok(ClaimReply::Completed { response, .. }) =
             redis.claim(&claim_for(&claim_ref(1, 2), Duration::from_secs(1)))
         else {
             panic!("not completed")
         };
-        assert_eq!(StoredResponse::decode(&response).unwrap().body, Some(&b"\x00paid\xff"[..]));
+        assert_eq!(
+            StoredResponse::decode(&response).unwrap().body,
+            Some(&b"\x00paid\xff"[..])
+        );
     }
 }
 
@@ -275,22 +457,45 @@ fn a_body_comes_from_standard_input_too() {
 fn a_resolved_record_keeps_nothing_of_a_pending_response() {
     let (redis, config) = (RedisServer::start(), Config::payments(json!({})));
     let key = redis.abandoned(1);
-    let fields = ["response_until", "part:0", "part:17", "grace_lease", "grace_until"];
+    let fields = [
+        "response_until",
+        "part:0",
+        "part:17",
+        "grace_lease",
+        "grace_until",
+    ];
     for field in fields {
         redis.command(&["HSET", &key, field, "1"]);
     }
     let (url, file) = (redis.url(), config.file());
-    run(&["resolve", "--redis", &url, "--config", &file, "--redis-key", &key, "--status", "201", "--yes"])
-        .expect(0, "Resolved");
+    run(&[
+        "resolve",
+        "--redis",
+        &url,
+        "--config",
+        &file,
+        "--redis-key",
+        &key,
+        "--status",
+        "201",
+        "--yes",
+    ])
+    .expect(0, "Resolved");
     let left = redis.command(&["HKEYS", &key]);
-    assert!(left.contains("resolved_at") && !fields.iter().any(|field| left.contains(field)), "{left}");
+    assert!(
+        left.contains("resolved_at") && !fields.iter().any(|field| left.contains(field)),
+        "{left}"
+    );
 }
 
 /// A failed record that names this rule, and the `instance` of its 424.
 fn failed_under(redis: &RedisServer, number: u64, rule: &str) -> (String, String) {
     let key = redis.failed(number);
     redis.set_fields(&key, &[("rule", rule)]);
-    let instance = format!("urn:envoy-idempotency:records/{}", &key["idem:".len()..][..16]);
+    let instance = format!(
+        "urn:envoy-idempotency:records/{}",
+        &key["idem:".len()..][..16]
+    );
     (key, instance)
 }
 
@@ -300,13 +505,24 @@ fn the_instance_of_a_refusal_selects_its_record() {
         let url = redis.url();
         let (key, instance) = failed_under(&redis, 1, "payments");
         let quoted = format!("\"{instance}\",");
-        for how in [&["inspect", &instance][..], &["inspect", "--redis-key", &quoted], &["list", &instance]] {
+        for how in [
+            &["inspect", &instance][..],
+            &["inspect", "--redis-key", &quoted],
+            &["list", &instance],
+        ] {
             assert_eq!(
-                run(&[how, &["--json", "--redis", &url]].concat()).expect(0, "").json()["redis_key"],
+                run(&[how, &["--json", "--redis", &url]].concat())
+                    .expect(0, "")
+                    .json()["redis_key"],
                 key
             );
         }
-        run_with(&["forget", "-", "--yes", "--redis", &url], instance.as_bytes(), |_| {}).expect(0, "1 of 1");
+        run_with(
+            &["forget", "-", "--yes", "--redis", &url],
+            instance.as_bytes(),
+            |_| {},
+        )
+        .expect(0, "1 of 1");
         assert_eq!(redis.record(&key), "");
         run(&["inspect", &instance, "--redis", &url]).expect(1, "no record's key begins with");
     }
@@ -324,14 +540,20 @@ fn a_number_in_a_table_on_standard_input_selects_no_record() {
     let redis = RedisServer::start();
     let key = failed_at(&redis, "12345678");
     let lines = b"1234  3 h  failed\n12345678  3 h  failed\n1234567\n";
-    run_with(&["forget", "-", "--yes", "--redis", &redis.url()], lines, |_| {}).expect(4, "none of these");
+    run_with(
+        &["forget", "-", "--yes", "--redis", &redis.url()],
+        lines,
+        |_| {},
+    )
+    .expect(4, "none of these");
     assert_ne!(redis.record(&key), "");
 }
 
 #[test]
 fn a_batch_takes_one_scan_and_skips_only_its_ambiguous_lines() {
     for redis in RedisServer::of_each_format() {
-        let made = ["aaaaaaaa1", "aaaaaaaa2", "bbbbbbbb", "cccccccc"].map(|digits| failed_at(&redis, digits));
+        let made = ["aaaaaaaa1", "aaaaaaaa2", "bbbbbbbb", "cccccccc"]
+            .map(|digits| failed_at(&redis, digits));
         let forget = ["forget", "-", "--yes", "--redis", &redis.url()];
         let lines = b"aaaaaaaa\nbbbbbbbb\nurn:envoy-idempotency:records/cccccccc0\ndddddddd\n";
         run_with(&forget, lines, |_| {})
@@ -340,7 +562,10 @@ fn a_batch_takes_one_scan_and_skips_only_its_ambiguous_lines() {
         let statistics = format!("{:?}", redis.command(&["INFO", "commandstats"]));
         assert!(statistics.contains("cmdstat_scan:calls=1,"), "{statistics}");
         run_with(&forget, b"aaaaaaaa", |_| {}).expect(4, "none of these");
-        assert_eq!(made.map(|key| redis.record(&key).is_empty()), [false, false, true, true]);
+        assert_eq!(
+            made.map(|key| redis.record(&key).is_empty()),
+            [false, false, true, true]
+        );
     }
 }
 
@@ -351,11 +576,24 @@ fn standard_input_cannot_have_both_the_records_and_the_body() {
     let before = redis.record(&key);
     let rules = ["payments", "orders"].map(|name| json!({"name": name, "scope": "shared"}));
     let config = Config::of(json!(rules));
-    let resolve =
-        ["resolve", "-", "--yes", "--status", "201", "--redis", &redis.url(), "--config", &config.file()];
+    let resolve = [
+        "resolve",
+        "-",
+        "--yes",
+        "--status",
+        "201",
+        "--redis",
+        &redis.url(),
+        "--config",
+        &config.file(),
+    ];
     for body in ["-", "/dev/stdin"] {
-        run_with(&[&resolve[..], &["--body", body]].concat(), key.as_bytes(), |_| {})
-            .expect(2, "used for the records");
+        run_with(
+            &[&resolve[..], &["--body", body]].concat(),
+            key.as_bytes(),
+            |_| {},
+        )
+        .expect(2, "used for the records");
     }
     assert_eq!(redis.record(&key), before);
 }
@@ -363,12 +601,13 @@ fn standard_input_cannot_have_both_the_records_and_the_body() {
 #[test]
 fn a_record_is_resolved_by_the_rule_that_it_names() {
     for redis in RedisServer::of_each_format() {
-        let rule =
-            |name: &str, record_ttl: &str| json!({"name": name, "scope": "shared", "record_ttl": record_ttl});
+        let rule = |name: &str, record_ttl: &str| json!({"name": name, "scope": "shared", "record_ttl": record_ttl});
         let config = Config::of(json!([rule("orders", "1h"), rule("payments", "2d")]));
         let (url, file) = (redis.url(), config.file());
         let resolve = |record: &str, more: &[&str], input: &str| {
-            let place = ["resolve", record, "--yes", "--redis", &url, "--config", &file, "--status", "201"];
+            let place = [
+                "resolve", record, "--yes", "--redis", &url, "--config", &file, "--status", "201",
+            ];
             run_with(&[&place[..], more].concat(), input.as_bytes(), |_| {})
         };
         let (key, instance) = failed_under(&redis, 1, "payments");
@@ -383,11 +622,18 @@ fn a_record_is_resolved_by_the_rule_that_it_names() {
         resolve(&renamed, &["--rule", "orders", "--data", "paid"], "").expect(0, "Resolved");
         assert!(redis.command(&["TTL", &key]).parse::<u64>().unwrap() > 86_400);
         for (key, body, headers) in [
-            (&key, "{\"id\":7}", json!([["content-type", "application/json"]])),
+            (
+                &key,
+                "{\"id\":7}",
+                json!([["content-type", "application/json"]]),
+            ),
             (&renamed, "paid", json!([])),
         ] {
             let shown = run(&["inspect", key, "--json", "--show-body", "--redis", &url]).json();
-            assert_eq!((&shown["response"]["body"], &shown["response"]["headers"]), (&json!(body), &headers));
+            assert_eq!(
+                (&shown["response"]["body"], &shown["response"]["headers"]),
+                (&json!(body), &headers)
+            );
         }
     }
 }

@@ -28,14 +28,19 @@ impl Ended {
     pub fn lines(&self) -> Vec<Value> {
         self.out
             .lines()
-            .map(|line| serde_json::from_str(line).unwrap_or_else(|error| panic!("{error}: {line}")))
+            .map(|line| {
+                serde_json::from_str(line).unwrap_or_else(|error| panic!("{error}: {line}"))
+            })
             .collect()
     }
 
     #[track_caller]
     pub fn expect(self, code: i32, says: &str) -> Self {
         let all = format!("{}{}", self.out, self.err);
-        assert!(self.code == code && all.contains(says), "expected {code} and {says:?}: {self:#?}");
+        assert!(
+            self.code == code && all.contains(says),
+            "expected {code} and {says:?}: {self:#?}"
+        );
         self
     }
 }
@@ -43,7 +48,13 @@ impl Ended {
 pub fn command(arguments: &[&str]) -> Command {
     let mut command = Command::new(BINARY);
     command.args(arguments);
-    for name in ["IDEMPOTENCY_STORE_URL", "IDEMPOTENCY_REDIS_URL", "REDIS_PASSWORD", "NO_COLOR", "USER"] {
+    for name in [
+        "IDEMPOTENCY_STORE_URL",
+        "IDEMPOTENCY_REDIS_URL",
+        "REDIS_PASSWORD",
+        "NO_COLOR",
+        "USER",
+    ] {
         command.env_remove(name);
     }
     command
@@ -64,8 +75,12 @@ pub fn run_in(folder: &Path, arguments: &[&str]) -> Ended {
 pub fn run_with(arguments: &[&str], input: &[u8], change: impl FnOnce(&mut Command)) -> Ended {
     let mut command = command(arguments);
     change(&mut command);
-    let mut child =
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut child = command
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
     // The command may exit without reading.
     let _ = child.stdin.take().unwrap().write_all(input);
     end(child, String::new())
@@ -92,7 +107,10 @@ fn terminal() -> (File, OwnedFd) {
     let (mut master, mut slave) = (0, 0);
     let null = std::ptr::null_mut();
     // SAFETY: both output pointers are valid, and the others may be null.
-    assert_eq!(unsafe { libc::openpty(&mut master, &mut slave, null, null.cast(), null.cast()) }, 0);
+    assert_eq!(
+        unsafe { libc::openpty(&mut master, &mut slave, null, null.cast(), null.cast()) },
+        0
+    );
     // SAFETY: both descriptors are open and have no other owner.
     unsafe { (File::from_raw_fd(master), OwnedFd::from_raw_fd(slave)) }
 }
@@ -101,7 +119,12 @@ fn terminal() -> (File, OwnedFd) {
 pub fn run_watched(arguments: &[&str]) -> Ended {
     let (mut terminal, told) = terminal();
     let mut command = command(arguments);
-    let child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(told).spawn().unwrap();
+    let child = command
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(told)
+        .spawn()
+        .unwrap();
     // `command` holds the child's end of the terminal open.
     drop(command);
     let watching = std::thread::spawn(move || {
@@ -111,13 +134,20 @@ pub fn run_watched(arguments: &[&str]) -> Ended {
         String::from_utf8_lossy(&told).into_owned()
     });
     let ended = end(child, String::new());
-    Ended { err: watching.join().unwrap(), ..ended }
+    Ended {
+        err: watching.join().unwrap(),
+        ..ended
+    }
 }
 
 pub fn ask(arguments: &[&str]) -> Asking {
     let (terminal, input) = terminal();
-    let mut child =
-        command(arguments).stdin(input).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut child = command(arguments)
+        .stdin(input)
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
     let mut told = Vec::new();
     let stderr = child.stderr.as_mut().unwrap();
     while !told.ends_with(b"Type yes: ") {
@@ -127,12 +157,18 @@ pub fn ask(arguments: &[&str]) -> Asking {
         }
         told.push(byte[0]);
     }
-    Asking { child, terminal, told: String::from_utf8(told).unwrap() }
+    Asking {
+        child,
+        terminal,
+        told: String::from_utf8(told).unwrap(),
+    }
 }
 
 impl Asking {
     pub fn answer(mut self, answer: &str) -> Ended {
-        self.terminal.write_all(format!("{answer}\n").as_bytes()).unwrap();
+        self.terminal
+            .write_all(format!("{answer}\n").as_bytes())
+            .unwrap();
         end(self.child, self.told)
     }
 }

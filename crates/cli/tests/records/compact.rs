@@ -23,20 +23,35 @@ fn a_compressed_response_is_shown_inflated() {
     let (redis, body) = (redis(), "paid ".repeat(600));
     let compressed = compress(response(body.as_bytes()));
     assert!(compressed.len() < body.len());
-    let [whole, cut] =
-        [(1, &compressed[..]), (2, &compressed[..compressed.len() - 4])].map(|(number, stored)| {
-            let key = redis.in_flight(number);
-            redis
-                .write(&claim_ref(number, 1), Write::Complete { response: stored.into(), record_ttl: LIFE })
-                .unwrap();
-            key
-        });
-    let shown = on(&redis, &["inspect", &whole, "--json", "--show-body"]).expect(0, "").json();
+    let [whole, cut] = [
+        (1, &compressed[..]),
+        (2, &compressed[..compressed.len() - 4]),
+    ]
+    .map(|(number, stored)| {
+        let key = redis.in_flight(number);
+        redis
+            .write(
+                &claim_ref(number, 1),
+                Write::Complete {
+                    response: stored.into(),
+                    record_ttl: LIFE,
+                },
+            )
+            .unwrap();
+        key
+    });
+    let shown = on(&redis, &["inspect", &whole, "--json", "--show-body"])
+        .expect(0, "")
+        .json();
     let expected = json!({"format": 1, "status": 200, "headers": [], "tombstone": false, "body_bytes": 3000,
         "kept_for_an_origin": false, "body": body});
     assert_eq!(shown["response"], expected);
-    on(&redis, &["inspect", &whole, "--show-body"]).expect(0, "a body of 3000 bytes").expect(0, &body);
-    let shown = on(&redis, &["inspect", &cut, "--json"]).expect(0, "").json();
+    on(&redis, &["inspect", &whole, "--show-body"])
+        .expect(0, "a body of 3000 bytes")
+        .expect(0, &body);
+    let shown = on(&redis, &["inspect", &cut, "--json"])
+        .expect(0, "")
+        .json();
     assert!(shown["response"]["error"].is_string(), "{shown}");
 }
 
@@ -51,24 +66,49 @@ fn a_listing_reads_only_heads_in_one_more_round_trip() {
     redis.command(&["CONFIG", "RESETSTAT"]);
     on(&redis, &["list", "--state", "completed"]).expect(0, "10 of 11 records");
     let stats = redis.command(&["INFO", "stats", "commandstats"]);
-    let sent = stats.lines().find_map(|line| line.strip_prefix("total_net_output_bytes:")).unwrap();
-    assert!(sent.parse::<usize>().unwrap() < 10 * HEAD_BYTES + 10_000, "{sent}");
+    let sent = stats
+        .lines()
+        .find_map(|line| line.strip_prefix("total_net_output_bytes:"))
+        .unwrap();
+    assert!(
+        sent.parse::<usize>().unwrap() < 10 * HEAD_BYTES + 10_000,
+        "{sent}"
+    );
     // Each round trip begins and ends with TIME: one for the keys, and one for each form.
-    assert!(stats.contains("cmdstat_time:calls=6,") && !stats.contains("cmdstat_eval"), "{stats}");
+    assert!(
+        stats.contains("cmdstat_time:calls=6,") && !stats.contains("cmdstat_eval"),
+        "{stats}"
+    );
 }
 
 #[test]
 fn a_listing_has_all_that_an_operator_wrote() {
     let (redis, config) = (redis(), Config::payments(json!({})));
     let (key, file) = (redis.failed(1), config.file());
-    let resolve = ["resolve", &key, "--yes", "--config", &file, "--status", "201", "--data", "paid"];
+    let resolve = [
+        "resolve", &key, "--yes", "--config", &file, "--status", "201", "--data", "paid",
+    ];
     let note = "n".repeat(MAX_NOTE_BYTES - "ann".len());
-    on(&redis, &[&resolve[..], &["--by", "anne", "--note", &note]].concat()).expect(2, "--by and --note");
-    on(&redis, &[&resolve[..], &["--by", "ann", "--note", &note]].concat()).expect(0, "Resolved");
+    on(
+        &redis,
+        &[&resolve[..], &["--by", "anne", "--note", &note]].concat(),
+    )
+    .expect(2, "--by and --note");
+    on(
+        &redis,
+        &[&resolve[..], &["--by", "ann", "--note", &note]].concat(),
+    )
+    .expect(0, "Resolved");
     assert_eq!(redis.command(&["TYPE", &key]), "string");
     let resolved = on(&redis, &["list", "--json"]).json()["resolved"].take();
-    assert_eq!([&resolved["from"], &resolved["by"], &resolved["note"]], ["failed status", "ann", &note]);
-    assert_eq!(on(&redis, &["inspect", &key, "--json"]).json()["resolved"], resolved);
+    assert_eq!(
+        [&resolved["from"], &resolved["by"], &resolved["note"]],
+        ["failed status", "ann", &note]
+    );
+    assert_eq!(
+        on(&redis, &["inspect", &key, "--json"]).json()["resolved"],
+        resolved
+    );
 }
 
 #[test]
@@ -78,25 +118,41 @@ fn a_missing_right_is_named_and_hashes_need_none_of_the_new_ones() {
     redis.format = RecordFormat::Hash;
     let hash = redis.failed(2);
     let grant = |rights: &str| {
-        redis
-            .command(&["ACL", "SETUSER", "operator"].into_iter().chain(rights.split(' ')).collect::<Vec<_>>())
+        redis.command(
+            &["ACL", "SETUSER", "operator"]
+                .into_iter()
+                .chain(rights.split(' '))
+                .collect::<Vec<_>>(),
+        )
     };
     let (url, file) = (redis.url(), config.file());
     let operate = |arguments: &[&str]| {
-        run_with(&[arguments, &["--redis", &url, "--redis-user", "operator"]].concat(), b"", |command| {
-            command.env("REDIS_PASSWORD", "pass");
-        })
+        run_with(
+            &[arguments, &["--redis", &url, "--redis-user", "operator"]].concat(),
+            b"",
+            |command| {
+                command.env("REDIS_PASSWORD", "pass");
+            },
+        )
     };
-    let resolve = |key: &str| operate(&["resolve", key, "--yes", "--config", &file, "--status", "201"]);
+    let resolve = |key: &str| {
+        operate(&[
+            "resolve", key, "--yes", "--config", &file, "--status", "201",
+        ])
+    };
     grant(
         "on >pass ~idem:* +hmget +hexists +pttl +time +scan +dbsize +eval +hset +hdel +del +exists +pexpire",
     );
     let before = redis.record(&compact);
     assert_eq!(
-        operate(&["list", "--json", "--state", "failed"]).expect(0, "+getrange").json()["redis_key"],
+        operate(&["list", "--json", "--state", "failed"])
+            .expect(0, "+getrange")
+            .json()["redis_key"],
         hash
     );
-    operate(&["inspect", &compact]).expect(0, "unreadable").expect(0, "+getrange");
+    operate(&["inspect", &compact])
+        .expect(0, "unreadable")
+        .expect(0, "+getrange");
     operate(&["forget", &compact, "--yes"]).expect(4, "+getrange");
     resolve(&hash).expect(0, "Resolved");
 
@@ -116,9 +172,15 @@ fn a_missing_right_is_named_and_hashes_need_none_of_the_new_ones() {
 fn a_foreign_value_is_unreadable_and_stays() {
     let redis = redis();
     let keys = [1, 2, 3].map(|number| name(&claim_ref(number, 1)));
-    for (key, [command, value]) in keys.iter().zip([["SET", "theirs"], ["SET", ""], ["RPUSH", "theirs"]]) {
+    for (key, [command, value]) in
+        keys.iter()
+            .zip([["SET", "theirs"], ["SET", ""], ["RPUSH", "theirs"]])
+    {
         redis.command(&[command, key, value]);
-        assert_eq!(on(&redis, &["inspect", key, "--json"]).json()["state"], "unreadable");
+        assert_eq!(
+            on(&redis, &["inspect", key, "--json"]).json()["state"],
+            "unreadable"
+        );
         on(&redis, &["forget", key, "--yes", "--force"]).expect(4, "unreadable");
     }
     on(&redis, &["list", "--state", "unreadable"]).expect(0, "3 of 3 records");

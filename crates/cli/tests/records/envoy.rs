@@ -19,8 +19,16 @@ async fn envoys(redis: &Redis, origin: &Origin, plugin: &Value) -> (Envoy, Envoy
         if number == 0 {
             plugin["store"]["redis"]["format"] = json!("compact");
         }
-        let builder = Envoy::builder().workers(2).plugin(plugin).origin_addr(origin.addr());
-        linked(builder.native(native::is_asked_for(number)), redis.addr(), Pace::STEADY).start()
+        let builder = Envoy::builder()
+            .workers(2)
+            .plugin(plugin)
+            .origin_addr(origin.addr());
+        linked(
+            builder.native(native::is_asked_for(number)),
+            redis.addr(),
+            Pace::STEADY,
+        )
+        .start()
     };
     tokio::join!(start(0), start(1))
 }
@@ -33,25 +41,50 @@ struct Operator {
 
 impl Operator {
     fn of(redis: &Redis, plugin: &Value) -> Self {
-        Self { config: Config::whole(plugin.clone()), url: format!("redis://{}", redis.addr()) }
+        Self {
+            config: Config::whole(plugin.clone()),
+            url: format!("redis://{}", redis.addr()),
+        }
     }
 
     fn run(&self, verb: &str, key: &str, more: &[&str]) -> Ended {
         let file = self.config.file();
-        let request = ["--rule", "payments", "--scope", "x-account-id=alice", "--key", key];
-        let place = [&["--json", "--redis", &self.url, "--config", &file], &request[..]].concat();
+        let request = [
+            "--rule",
+            "payments",
+            "--scope",
+            "x-account-id=alice",
+            "--key",
+            key,
+        ];
+        let place = [
+            &["--json", "--redis", &self.url, "--config", &file],
+            &request[..],
+        ]
+        .concat();
         command::run(&[&[verb], &place[..], more].concat())
     }
 
     fn list(&self, state: &str) -> Vec<Value> {
-        command::run(&["list", "--json", "--redis", &self.url, "--state", state]).expect(0, "").lines()
+        command::run(&["list", "--json", "--redis", &self.url, "--state", state])
+            .expect(0, "")
+            .lines()
     }
 
     /// Resolves the record as completed, with the upstream's presumed response.
     fn resolve(&self, key: &str) -> Ended {
         let body = self.config.put("body", BODY);
-        let lines = ["--header", "content-type: application/json", "--header", "location: /payments/pay-7"];
-        self.run("resolve", key, &[&["--yes", "--status", "201", "--body", &body], &lines[..]].concat())
+        let lines = [
+            "--header",
+            "content-type: application/json",
+            "--header",
+            "location: /payments/pay-7",
+        ];
+        self.run(
+            "resolve",
+            key,
+            &[&["--yes", "--status", "201", "--body", &body], &lines[..]].concat(),
+        )
     }
 }
 
@@ -74,7 +107,10 @@ async fn assert_resolved(envoys: &[&Envoy], origin: &Origin, key: &str, request:
             assert_eq!(replay.header("content-type"), Some("application/json"));
             assert_eq!(replay.header("location"), Some("/payments/pay-7"));
             let other = request.clone().body("amount=9900");
-            assert_eq!(ask(envoy, proto, &other).await.kind(), refusal(422, "mismatch"));
+            assert_eq!(
+                ask(envoy, proto, &other).await.kind(),
+                refusal(422, "mismatch")
+            );
         }
     }
     assert_eq!(origin.executions_of(key), 1);
@@ -86,19 +122,31 @@ async fn a_failed_request_is_resolved_or_released_by_whoever_knows_what_happened
     let plugin = plugin(json!({}));
     let (one, two) = envoys(&redis, &origin, &plugin).await;
     let operator = Operator::of(&redis, &plugin);
-    origin.on("/fails", Behaviour::Sequence(vec![Reply::status(500), Reply::echo(200)]));
+    origin.on(
+        "/fails",
+        Behaviour::Sequence(vec![Reply::status(500), Reply::echo(200)]),
+    );
     for (one, two, format) in [(&one, &two, "2"), (&two, &one, "1")] {
         let keys = [unique_key(), unique_key()];
         for key in &keys {
             let request = Request::post("/fails").key(key).body("amount=1");
             assert_eq!(ask(one, Protocol::Http1, &request).await.status, 500);
             for envoy in [one, two] {
-                assert_eq!(ask(envoy, Protocol::Http1, &request).await.kind(), refusal(424, "failed"));
+                assert_eq!(
+                    ask(envoy, Protocol::Http1, &request).await.kind(),
+                    refusal(424, "failed")
+                );
             }
             let shown = operator.run("inspect", key, &[]).expect(0, "failed").json();
-            assert_eq!((&shown["state"], &shown["reason"]), (&json!("failed"), &json!("status")));
+            assert_eq!(
+                (&shown["state"], &shown["reason"]),
+                (&json!("failed"), &json!("status"))
+            );
             // Envoy gives each request an id.
-            assert_eq!((&shown["rule"], shown["request_id"].is_string()), (&json!("payments"), true));
+            assert_eq!(
+                (&shown["rule"], shown["request_id"].is_string()),
+                (&json!("payments"), true)
+            );
             assert_eq!(shown["format"], format);
             assert!(!shown.to_string().contains(key.as_str()), "{shown}");
         }
@@ -111,11 +159,16 @@ async fn a_failed_request_is_resolved_or_released_by_whoever_knows_what_happened
 
         operator.run("forget", done, &["--yes"]).expect(0, "");
         assert_eq!(operator.run("inspect", done, &[]).code, 1);
-        assert!(!ask(one, Protocol::Http1, &request).await.is_replay(), "it is a new key");
+        assert!(
+            !ask(one, Protocol::Http1, &request).await.is_replay(),
+            "it is a new key"
+        );
         assert_eq!(origin.executions_of(done), 2);
 
         let request = Request::post("/fails").key(not_done).body("amount=1");
-        operator.run("resolve", not_done, &["--yes", "--release"]).expect(0, "released");
+        operator
+            .run("resolve", not_done, &["--yes", "--release"])
+            .expect(0, "released");
         let second = ask(two, Protocol::Http2, &request).await;
         assert_eq!((second.status, second.is_replay()), (200, false));
         assert!(ask(one, Protocol::Http1, &request).await.is_replay());
@@ -132,19 +185,35 @@ async fn what_a_killed_envoy_left_behind_is_found_and_resolved() {
     let (key, barrier) = (unique_key(), Barrier::new());
     origin.on("/held", Behaviour::BarrierEcho(barrier.clone()));
     let request = Request::post("/held").key(&key).body("amount=1");
-    let pending = Client::connect(doomed.addr(), Protocol::Http1).await.start(&request).await.unwrap();
+    let pending = Client::connect(doomed.addr(), Protocol::Http1)
+        .await
+        .start(&request)
+        .await
+        .unwrap();
     barrier.wait_arrived(1, PATIENCE).await;
     // While it runs nobody may say how it ended.
-    operator.resolve(&key).expect(4, "the request may still be running");
-    operator.run("forget", &key, &["--yes"]).expect(4, "--force");
+    operator
+        .resolve(&key)
+        .expect(4, "the request may still be running");
+    operator
+        .run("forget", &key, &["--yes"])
+        .expect(4, "--force");
     doomed.kill9();
     assert!(pending.finish().await.is_err());
     barrier.open();
     let (retried, refused) = ask_until_decided(&other, Protocol::Http1, &request).await;
-    assert_eq!((retried.kind(), refused > 0), (refusal(424, "abandoned"), true));
+    assert_eq!(
+        (retried.kind(), refused > 0),
+        (refusal(424, "abandoned"), true)
+    );
 
-    let [found] = &operator.list("abandoned")[..] else { panic!("one record") };
-    assert_eq!(found["redis_key"], operator.run("inspect", &key, &[]).json()["redis_key"]);
+    let [found] = &operator.list("abandoned")[..] else {
+        panic!("one record")
+    };
+    assert_eq!(
+        found["redis_key"],
+        operator.run("inspect", &key, &[]).json()["redis_key"]
+    );
     operator.resolve(&key).expect(0, "resolved");
     doomed.restart().await;
     assert_resolved(&[&doomed, &other], &origin, &key, &request).await;

@@ -10,7 +10,15 @@ use testkit::{Envoy, Origin, Pace, Redis, RedisServer, Reply, linked, plugin_wit
 use super::command::{Config, Ended, run};
 
 fn resolve(redis: &RedisServer, config: &Config, record: &str, answer: &[&str]) -> Ended {
-    let place = ["resolve", "--yes", "--redis", &redis.url(), "--config", &config.file(), record];
+    let place = [
+        "resolve",
+        "--yes",
+        "--redis",
+        &redis.url(),
+        "--config",
+        &config.file(),
+        record,
+    ];
     run(&[&place[..], answer].concat())
 }
 
@@ -28,61 +36,150 @@ fn a_stored_call_is_shown_with_its_status_its_trailers_and_the_sizes_of_its_mess
     let record = redis.in_flight(1);
     let line = |name: &'static str, value: &'static str| (name.as_bytes(), value.as_bytes());
     let mut encoder =
-        ResponseEncoder::begin(200, [line("content-type", "application/grpc+proto")], None).unwrap();
+        ResponseEncoder::begin(200, [line("content-type", "application/grpc+proto")], None)
+            .unwrap();
     encoder.push(&[frame("card"), vec![1, 0, 0, 0, 2, 7, 7]].concat());
-    let stored =
-        encoder.finish_with_trailers([line("grpc-status", "5"), line("grpc-message", "caf%C3%A9%1B")]);
+    let stored = encoder.finish_with_trailers([
+        line("grpc-status", "5"),
+        line("grpc-message", "caf%C3%A9%1B"),
+    ]);
     redis
-        .write(&claim_ref(1, 1), Write::Complete { response: stored.unwrap().into(), record_ttl: LIFE })
+        .write(
+            &claim_ref(1, 1),
+            Write::Complete {
+                response: stored.unwrap().into(),
+                record_ttl: LIFE,
+            },
+        )
         .unwrap();
 
     let shown = response(&redis, &record);
-    assert_eq!(shown["trailers"], json!([["grpc-status", "5"], ["grpc-message", "caf%C3%A9%1B"]]));
+    assert_eq!(
+        shown["trailers"],
+        json!([["grpc-status", "5"], ["grpc-message", "caf%C3%A9%1B"]])
+    );
     let messages = json!([{"bytes": 4, "compressed": false}, {"bytes": 2, "compressed": true}]);
     assert_eq!(
         shown["grpc"],
         json!({"status": 5, "name": "NOT_FOUND", "message": "café\u{1b}", "messages": messages})
     );
     let text = inspect(&redis, &record, "--color=never").expect(0, "NOT_FOUND: café\u{fffd}\n");
-    assert!(!text.expect(0, "2: 4 bytes, 2 bytes compressed").out.contains("63617264"));
+    assert!(
+        !text
+            .expect(0, "2: 4 bytes, 2 bytes compressed")
+            .out
+            .contains("63617264")
+    );
     inspect(&redis, &record, "--show-body").expect(0, "\n63617264\n0707\n");
 }
 
 #[test]
 fn an_answer_that_the_client_could_not_read_is_not_stored() {
     let redis = RedisServer::start();
-    let (calls, plain) = (Config::payments(json!({"grpc": "protect"})), Config::payments(json!({})));
-    let (record, framed) = (redis.failed(1), calls.put("framed", &frame(field(1, "pay-7"))));
+    let (calls, plain) = (
+        Config::payments(json!({"grpc": "protect"})),
+        Config::payments(json!({})),
+    );
+    let (record, framed) = (
+        redis.failed(1),
+        calls.put("framed", &frame(field(1, "pay-7"))),
+    );
     let before = redis.record(&record);
     for (answer, says) in [
-        (&["--status", "201"][..], "Use --grpc-status, or add --plain-http"),
+        (
+            &["--status", "201"][..],
+            "Use --grpc-status, or add --plain-http",
+        ),
         (&["--grpc-status", "OK"], "OK needs the response's message"),
-        (&["--grpc-status", "OK", "--data", "{\"id\":7}"], "not binary protobuf"),
-        (&["--grpc-status", "OK", "--body", &framed], "leave out its first 5 bytes"),
-        (&["--grpc-status", "OK", "--data", "", "-H", "content-type: text/plain"], "content-type of a call"),
-        (&["--grpc-status", "NOT_FOUND", "--data", "gone"], "give its text in --grpc-message"),
-        (&["--grpc-status", "UNAVAILABLE"], "see its grpc_replay_statuses"),
+        (
+            &["--grpc-status", "OK", "--data", "{\"id\":7}"],
+            "not binary protobuf",
+        ),
+        (
+            &["--grpc-status", "OK", "--body", &framed],
+            "leave out its first 5 bytes",
+        ),
+        (
+            &[
+                "--grpc-status",
+                "OK",
+                "--data",
+                "",
+                "-H",
+                "content-type: text/plain",
+            ],
+            "content-type of a call",
+        ),
+        (
+            &["--grpc-status", "NOT_FOUND", "--data", "gone"],
+            "give its text in --grpc-message",
+        ),
+        (
+            &["--grpc-status", "UNAVAILABLE"],
+            "see its grpc_replay_statuses",
+        ),
         (&["--grpc-status", "FINE"], "expected one of OK, CANCELLED"),
-        (&["--grpc-status", "5", "--trailer", "grpc-status: 0"], "give it with --grpc-status"),
-        (&["--grpc-status", "5", "--trailer", "x-bin: {}"], "expected base64"),
-        (&["--grpc-status", "5", "--trailer", "x"], "--trailer: expected 'name: value'"),
-        (&["--status", "201", "--plain-http", "--trailer", "x-sum: 7"], "--trailer: Envoy can't send them"),
-        (&["--status", "204", "--plain-http", "--data", "", "--trailer", "x-sum: 7"], "without a body"),
-        (&["--grpc-status", "5", "--status", "404"], "cannot be used with"),
+        (
+            &["--grpc-status", "5", "--trailer", "grpc-status: 0"],
+            "give it with --grpc-status",
+        ),
+        (
+            &["--grpc-status", "5", "--trailer", "x-bin: {}"],
+            "expected base64",
+        ),
+        (
+            &["--grpc-status", "5", "--trailer", "x"],
+            "--trailer: expected 'name: value'",
+        ),
+        (
+            &["--status", "201", "--plain-http", "--trailer", "x-sum: 7"],
+            "--trailer: Envoy can't send them",
+        ),
+        (
+            &[
+                "--status",
+                "204",
+                "--plain-http",
+                "--data",
+                "",
+                "--trailer",
+                "x-sum: 7",
+            ],
+            "without a body",
+        ),
+        (
+            &["--grpc-status", "5", "--status", "404"],
+            "cannot be used with",
+        ),
         (&["--grpc-status", "5", "--release"], "cannot be used with"),
-        (&["--status", "404", "--plain-http", "--grpc-message", "gone"], "cannot be used with"),
+        (
+            &["--status", "404", "--plain-http", "--grpc-message", "gone"],
+            "cannot be used with",
+        ),
     ] {
         resolve(&redis, &calls, &record, answer).expect(2, says);
     }
-    resolve(&redis, &plain, &record, &["--grpc-status", "5"]).expect(2, "doesn't protect gRPC calls");
+    resolve(&redis, &plain, &record, &["--grpc-status", "5"])
+        .expect(2, "doesn't protect gRPC calls");
     let shadow = Config::payments(json!({"grpc": "protect", "mode": "shadow"}));
     resolve(&redis, &shadow, &record, &["--status", "201"]).expect(4, "shadow mode");
     assert_eq!(redis.record(&record), before);
 
-    let http = ["--status", "201", "--plain-http", "--data", "paid", "--trailer", "X-Sum: 7"];
+    let http = [
+        "--status",
+        "201",
+        "--plain-http",
+        "--data",
+        "paid",
+        "--trailer",
+        "X-Sum: 7",
+    ];
     resolve(&redis, &calls, &record, &http).expect(0, "Resolved");
     let stored = response(&redis, &record);
-    assert_eq!((&stored["trailers"], &stored["grpc"]), (&json!([["x-sum", "7"]]), &Value::Null));
+    assert_eq!(
+        (&stored["trailers"], &stored["grpc"]),
+        (&json!([["x-sum", "7"]]), &Value::Null)
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -90,19 +187,37 @@ async fn the_retry_of_a_resolved_call_gets_the_operators_answer_and_does_not_run
     let (redis, origin) = tokio::join!(Redis::start(), Origin::start());
     let mut plugin = plugin_with(json!({"grpc": "protect"}));
     plugin["store"] = json!({"redis": {"cluster": "redis-link", "timeout": "5s"}});
-    let builder = Envoy::builder().workers(1).plugin(plugin.clone()).origin_addr(origin.addr()).grpc();
+    let builder = Envoy::builder()
+        .workers(1)
+        .plugin(plugin.clone())
+        .origin_addr(origin.addr())
+        .grpc();
     let envoy = linked(builder, redis.addr(), Pace::STEADY).start().await;
     origin.respond("/", Reply::trailers_only(13, "broken"));
     let (config, url) = (Config::whole(plugin), format!("redis://{}", redis.addr()));
     let resolved = async |answer: &[&str]| {
         let (key, request) = grpc::new_call("/shop.Payments/Create");
         assert_eq!(grpc::call(&envoy, &request).await.grpc_status(), Some(13));
-        assert_eq!(grpc::call_until_decided(&envoy, &request).await.grpc_kind(), grpc::refusal(9, "failed"));
-        let record =
-            ["--redis", &url, "--config", &config.file(), "--scope", "x-account-id=alice", "--key", &key];
+        assert_eq!(
+            grpc::call_until_decided(&envoy, &request).await.grpc_kind(),
+            grpc::refusal(9, "failed")
+        );
+        let record = [
+            "--redis",
+            &url,
+            "--config",
+            &config.file(),
+            "--scope",
+            "x-account-id=alice",
+            "--key",
+            &key,
+        ];
         run(&[&["resolve", "--yes"], &record[..], answer].concat()).expect(0, "Resolved");
         let retry = grpc::call(&envoy, &request).await;
-        assert!(retry.is_replay() && origin.executions_of(&key) == 1, "{retry:?}");
+        assert!(
+            retry.is_replay() && origin.executions_of(&key) == 1,
+            "{retry:?}"
+        );
         retry
     };
 
@@ -121,7 +236,19 @@ async fn the_retry_of_a_resolved_call_gets_the_operators_answer_and_does_not_run
         (Some(0), vec![&message[..]], Some("1"))
     );
     let empty = resolved(&["--grpc-status", "OK", "--data", ""]).await;
-    assert_eq!((empty.grpc_status(), empty.messages()), (Some(0), vec![&[][..]]));
-    let error = resolved(&["--grpc-status", "NotFound", "--grpc-message", "100% gelöscht"]).await;
-    assert_eq!((error.grpc_status(), error.trailer("grpc-message")), (Some(5), Some("100%25 gel%C3%B6scht")));
+    assert_eq!(
+        (empty.grpc_status(), empty.messages()),
+        (Some(0), vec![&[][..]])
+    );
+    let error = resolved(&[
+        "--grpc-status",
+        "NotFound",
+        "--grpc-message",
+        "100% gelöscht",
+    ])
+    .await;
+    assert_eq!(
+        (error.grpc_status(), error.trailer("grpc-message")),
+        (Some(5), Some("100%25 gel%C3%B6scht"))
+    );
 }

@@ -12,16 +12,35 @@ use testkit::record::{LEASE, claim_for, claim_ref, name};
 use testkit::{PATIENCE, RedisServer, wait_until};
 
 fn inspect(redis: &RedisServer, key: &str) -> Value {
-    run(&["inspect", "--json", "--redis", &redis.url(), "--redis-key", key]).expect(0, key).json()
+    run(&[
+        "inspect",
+        "--json",
+        "--redis",
+        &redis.url(),
+        "--redis-key",
+        key,
+    ])
+    .expect(0, key)
+    .json()
 }
 
 #[test]
 fn each_state_is_shown_as_it_is() {
     for redis in RedisServer::of_each_format() {
         let in_flight = inspect(&redis, &redis.in_flight(1));
-        assert_eq!((&in_flight["state"], &in_flight["attempt"]), (&json!("in_flight"), &json!(1)));
-        let format = if redis.format == RecordFormat::Hash { "1" } else { "2" };
-        assert_eq!((&in_flight["format"], &in_flight["fingerprint_version"]), (&json!(format), &json!("1")));
+        assert_eq!(
+            (&in_flight["state"], &in_flight["attempt"]),
+            (&json!("in_flight"), &json!(1))
+        );
+        let format = if redis.format == RecordFormat::Hash {
+            "1"
+        } else {
+            "2"
+        };
+        assert_eq!(
+            (&in_flight["format"], &in_flight["fingerprint_version"]),
+            (&json!(format), &json!("1"))
+        );
         assert_eq!(
             (&in_flight["owner"], &in_flight["fingerprint"]),
             (&json!("01".repeat(16)), &json!("01".repeat(32)))
@@ -33,21 +52,40 @@ fn each_state_is_shown_as_it_is() {
 
         let abandoned = inspect(&redis, &redis.abandoned(2));
         assert_eq!(abandoned["state"], json!("abandoned"));
-        assert!(abandoned["lease_remaining_ms"].as_i64().unwrap() < 0, "{abandoned}");
+        assert!(
+            abandoned["lease_remaining_ms"].as_i64().unwrap() < 0,
+            "{abandoned}"
+        );
 
         let failed = inspect(&redis, &redis.failed(3));
-        assert_eq!((&failed["state"], &failed["reason"]), (&json!("failed"), &json!("status")));
+        assert_eq!(
+            (&failed["state"], &failed["reason"]),
+            (&json!("failed"), &json!("status"))
+        );
         assert_eq!(failed["lease_remaining_ms"], Value::Null);
 
         let completed = inspect(&redis, &redis.completed(4, b"paid"));
         assert_eq!(completed["state"], json!("completed"));
-        let lines = json!([["content-type", "application/json"], ["location", "/payments/pay-1"]]);
+        let lines = json!([
+            ["content-type", "application/json"],
+            ["location", "/payments/pay-1"]
+        ]);
         let response = json!({"format": 1, "status": 201, "headers": lines, "tombstone": false, "body_bytes": 4,
         "kept_for_an_origin": false});
         assert_eq!(completed["response"], response);
 
-        let absent = run(&["inspect", "--json", "--redis", &redis.url(), "--redis-key", "idem:none"]);
-        assert_eq!(absent.expect(1, "").json(), json!({"redis_key": "idem:none", "state": "absent"}));
+        let absent = run(&[
+            "inspect",
+            "--json",
+            "--redis",
+            &redis.url(),
+            "--redis-key",
+            "idem:none",
+        ]);
+        assert_eq!(
+            absent.expect(1, "").json(),
+            json!({"redis_key": "idem:none", "state": "absent"})
+        );
     }
 }
 
@@ -65,8 +103,14 @@ fn a_body_is_shown_only_where_it_is_asked_for() {
             assert!(!show(&text, more).out.contains("4111"));
         }
         show(&text, &["--show-body"]).expect(0, "card 4111");
-        assert_eq!(show(&text, &["--show-body", "--json"]).json()["response"]["body"], json!("card 4111"));
-        assert_eq!(show(&bytes, &["--show-body", "--json"]).json()["response"]["body_hex"], json!("ff00"));
+        assert_eq!(
+            show(&text, &["--show-body", "--json"]).json()["response"]["body"],
+            json!("card 4111")
+        );
+        assert_eq!(
+            show(&bytes, &["--show-body", "--json"]).json()["response"]["body_hex"],
+            json!("ff00")
+        );
         // Untrusted control characters never reach the terminal.
         assert!(!show(&bytes, &["--show-body"]).out.contains('\0'));
     }
@@ -92,27 +136,50 @@ fn what_is_unreadable_here_is_what_a_claim_calls_unreadable() {
     for (number, argv) in spoil.into_iter().enumerate() {
         let number = number as u64;
         let key = redis.failed(number);
-        let argv: Vec<&str> =
-            argv.iter().map(|word| if *word == "KEY" { key.as_str() } else { *word }).collect();
+        let argv: Vec<&str> = argv
+            .iter()
+            .map(|word| if *word == "KEY" { key.as_str() } else { *word })
+            .collect();
         redis.command(&argv);
-        assert_eq!(redis.claim(&claim_for(&claim_ref(number, 2), LEASE)), Err(Fault::Unreadable), "{argv:?}");
-        assert_eq!(inspect(&redis, &key)["state"], json!("unreadable"), "{argv:?}");
+        assert_eq!(
+            redis.claim(&claim_for(&claim_ref(number, 2), LEASE)),
+            Err(Fault::Unreadable),
+            "{argv:?}"
+        );
+        assert_eq!(
+            inspect(&redis, &key)["state"],
+            json!("unreadable"),
+            "{argv:?}"
+        );
     }
     let text = name(&claim_ref(99, 1));
     redis.command(&["SET", &text, "1"]);
-    assert_eq!(redis.claim(&claim_for(&claim_ref(99, 2), LEASE)), Err(Fault::Unreadable));
+    assert_eq!(
+        redis.claim(&claim_for(&claim_ref(99, 2), LEASE)),
+        Err(Fault::Unreadable)
+    );
     assert_eq!(inspect(&redis, &text)["state"], json!("unreadable"));
     // Control: the same record without corruption.
     let sound = redis.failed(98);
-    assert!(matches!(redis.claim(&claim_for(&claim_ref(98, 2), LEASE)), Ok(ClaimReply::Failed { .. })));
+    assert!(matches!(
+        redis.claim(&claim_for(&claim_ref(98, 2), LEASE)),
+        Ok(ClaimReply::Failed { .. })
+    ));
     assert_eq!(inspect(&redis, &sound)["state"], json!("failed"));
 }
 
 /// Where the command looks for a request's record.
 fn place(redis: &RedisServer, config: &Config, more: &[&str]) -> String {
     let (url, file) = (redis.url(), config.file());
-    let arguments = [&["inspect", "--json", "--redis", &url, "--config", &file], more].concat();
-    run(&arguments).expect(1, "absent").json()["redis_key"].as_str().unwrap().to_owned()
+    let arguments = [
+        &["inspect", "--json", "--redis", &url, "--config", &file],
+        more,
+    ]
+    .concat();
+    run(&arguments).expect(1, "absent").json()["redis_key"]
+        .as_str()
+        .unwrap()
+        .to_owned()
 }
 
 // The expected keys come from a real filter. Store key derivation must not change.
@@ -120,32 +187,67 @@ fn place(redis: &RedisServer, config: &Config, more: &[&str]) -> String {
 fn rule_scope_and_key_lead_to_one_place_each() {
     let redis = RedisServer::start();
     let plain = Config::payments(json!({}));
-    let alice = place(&redis, &plain, &["--scope", "x-account-id=alice", "--key", "order-1"]);
-    assert!(alice.starts_with("idem:") && alice.len() == 5 + 64, "{alice}");
+    let alice = place(
+        &redis,
+        &plain,
+        &["--scope", "x-account-id=alice", "--key", "order-1"],
+    );
+    assert!(
+        alice.starts_with("idem:") && alice.len() == 5 + 64,
+        "{alice}"
+    );
     let same = [
         // Quoted and bare keys are equal, and header names are case-insensitive.
-        &["--rule", "payments", "--scope", "X-Account-Id=alice", "--key", "\"order-1\""][..],
-        &["--scope-file", &format!("x-account-id={}", plain.put("alice", b"alice\n")), "--key", "order-1"],
+        &[
+            "--rule",
+            "payments",
+            "--scope",
+            "X-Account-Id=alice",
+            "--key",
+            "\"order-1\"",
+        ][..],
+        &[
+            "--scope-file",
+            &format!("x-account-id={}", plain.put("alice", b"alice\n")),
+            "--key",
+            "order-1",
+        ],
     ];
     for arguments in same {
         assert_eq!(place(&redis, &plain, arguments), alice);
     }
     let mut places = vec![alice];
-    let mut other = |config: &Config, arguments: &[&str]| places.push(place(&redis, config, arguments));
+    let mut other =
+        |config: &Config, arguments: &[&str]| places.push(place(&redis, config, arguments));
     other(&plain, &["--scope", "x-account-id=bob", "--key", "order-1"]);
-    other(&plain, &["--scope", "x-account-id=alice", "--key", "order-2"]);
+    other(
+        &plain,
+        &["--scope", "x-account-id=alice", "--key", "order-2"],
+    );
     let account = ["--scope", "x-account-id=alice", "--key", "order-1"];
     other(&Config::payments(json!({"namespace": "orders"})), &account);
     other(&Config::payments(json!({"mode": "shadow"})), &account);
     let several = Config::payments(json!({"scope": [
         {"jwt_claim": "sub", "metadata_key": "payload"}, {"peer_certificate": "uri_san"},
         {"property": ["request", "host"]}, {"constant": "tenant"}, {"authorization": true}]}));
-    let rest =
-        ["--scope", "uri_san=spiffe://a", "--scope", "request.host=b", "--scope", "authorization=Bearer c"];
+    let rest = [
+        "--scope",
+        "uri_san=spiffe://a",
+        "--scope",
+        "request.host=b",
+        "--scope",
+        "authorization=Bearer c",
+    ];
     for sub in ["sub=7", "sub:number=7", "sub:integer=7", "sub:boolean=true"] {
-        other(&several, &[&["--key", "order-1", "--scope", sub], &rest[..]].concat());
+        other(
+            &several,
+            &[&["--key", "order-1", "--scope", sub], &rest[..]].concat(),
+        );
     }
-    other(&Config::payments(json!({"scope": "shared"})), &["--key", "order-1"]);
+    other(
+        &Config::payments(json!({"scope": "shared"})),
+        &["--key", "order-1"],
+    );
     let count = places.len();
     places.sort();
     places.dedup();
@@ -158,24 +260,69 @@ fn a_mistake_is_named_without_what_was_typed() {
     let config = Config::payments(json!({"key": {"max_length": 20}}));
     let refuse = |more: &[&str], says: &str| {
         let (url, file) = (redis.url(), config.file());
-        let ended = run(&[&["inspect", "--redis", &url, "--config", &file], more].concat()).expect(2, says);
+        let ended =
+            run(&[&["inspect", "--redis", &url, "--config", &file], more].concat()).expect(2, says);
         assert!(!ended.err.contains("s3cret"), "{ended:?}");
     };
     refuse(&["--key", "a"], "x-account-id=VALUE (header x-account-id)");
-    refuse(&["--key", "a", "--scope", "account=s3cret"], "x-account-id=VALUE (header x-account-id)");
-    refuse(&["--key", "a", "--scope", "x-account-id=s3cret s3cret"], "a space at byte 6");
-    refuse(&["--key", "s3cret,s3cret", "--scope", "x-account-id=alice"], "a list of keys");
-    refuse(&["--key", "s3cret-s3cret-s3cret-s3cret", "--scope", "x-account-id=alice"], "longer than 20");
     refuse(
-        &["--key", "a", "--scope", "x-account-id=a", "--rule", "orders"],
+        &["--key", "a", "--scope", "account=s3cret"],
+        "x-account-id=VALUE (header x-account-id)",
+    );
+    refuse(
+        &["--key", "a", "--scope", "x-account-id=s3cret s3cret"],
+        "a space at byte 6",
+    );
+    refuse(
+        &["--key", "s3cret,s3cret", "--scope", "x-account-id=alice"],
+        "a list of keys",
+    );
+    refuse(
+        &[
+            "--key",
+            "s3cret-s3cret-s3cret-s3cret",
+            "--scope",
+            "x-account-id=alice",
+        ],
+        "longer than 20",
+    );
+    refuse(
+        &[
+            "--key",
+            "a",
+            "--scope",
+            "x-account-id=a",
+            "--rule",
+            "orders",
+        ],
         "no rule of this name; its rules are payments",
     );
     refuse(&["--redis-key", "other:1"], "key_prefix \"idem:\"");
-    let embedded = testkit::files::project("envoy/embedded.yaml").display().to_string();
-    run(&["inspect", "--redis", &redis.url(), "--config", &embedded, "--key", "a"])
-        .expect(2, "in the memory of the Envoy process");
-    let wrong = Config::whole(json!({"store": {"redis": {"cluster": "c"}}, "rules": [], "rulez": []}));
-    run(&["inspect", "--redis", &redis.url(), "--config", &wrong.file(), "--key", "a"]).expect(2, "rulez");
+    let embedded = testkit::files::project("envoy/embedded.yaml")
+        .display()
+        .to_string();
+    run(&[
+        "inspect",
+        "--redis",
+        &redis.url(),
+        "--config",
+        &embedded,
+        "--key",
+        "a",
+    ])
+    .expect(2, "in the memory of the Envoy process");
+    let wrong =
+        Config::whole(json!({"store": {"redis": {"cluster": "c"}}, "rules": [], "rulez": []}));
+    run(&[
+        "inspect",
+        "--redis",
+        &redis.url(),
+        "--config",
+        &wrong.file(),
+        "--key",
+        "a",
+    ])
+    .expect(2, "rulez");
 }
 
 #[test]
@@ -184,11 +331,14 @@ fn a_record_that_never_expires_says_so() {
         let key = redis.completed(1, b"");
         redis.command(&["PERSIST", &key]);
         assert_eq!(inspect(&redis, &key)["expires_in_ms"], Value::Null);
-        let ended = run(&["inspect", "--redis", &redis.url(), "--redis-key", &key]).expect(0, "never");
+        let ended =
+            run(&["inspect", "--redis", &redis.url(), "--redis-key", &key]).expect(0, "never");
         assert!(ended.out.contains("201, a body of 0 bytes"), "{ended:?}");
         let shortly = Duration::from_millis(1);
         redis.command(&["PEXPIRE", &key, &shortly.as_millis().to_string()]);
-        wait_until(PATIENCE, "it is gone", || (redis.command(&["EXISTS", &key]) == "0").then_some(()));
+        wait_until(PATIENCE, "it is gone", || {
+            (redis.command(&["EXISTS", &key]) == "0").then_some(())
+        });
         run(&["inspect", "--redis", &redis.url(), "--redis-key", &key]).expect(1, "no record");
     }
 }
@@ -197,14 +347,38 @@ fn a_record_that_never_expires_says_so() {
 fn a_response_that_is_on_its_way_is_named_and_its_parts_are_not_shown() {
     let redis = RedisServer::start();
     let (key, url) = (redis.completed(1, b""), redis.url());
-    let show = || run(&["inspect", "--show-body", "--redis", &url, "--redis-key", &key]).expect(0, "").out;
+    let show = || {
+        run(&[
+            "inspect",
+            "--show-body",
+            "--redis",
+            &url,
+            "--redis-key",
+            &key,
+        ])
+        .expect(0, "")
+        .out
+    };
     let until = inspect(&redis, &key)["created_ms"].as_u64().unwrap() + 600_000;
-    redis.command(&["HSET", &key, "response_until", &until.to_string(), "part:0", "card 4111"]);
+    redis.command(&[
+        "HSET",
+        &key,
+        "response_until",
+        &until.to_string(),
+        "part:0",
+        "card 4111",
+    ]);
     let (pending, text) = (inspect(&redis, &key), show());
     assert_eq!(pending["state"], "completed");
-    assert!((1..=600_000).contains(&pending["response_pending_ms"].as_u64().unwrap()), "{pending}");
+    assert!(
+        (1..=600_000).contains(&pending["response_pending_ms"].as_u64().unwrap()),
+        "{pending}"
+    );
     assert!(text.contains("201, still on its way"), "{text}");
-    assert!(!format!("{pending}{text}").contains("card 4111"), "{pending}{text}");
+    assert!(
+        !format!("{pending}{text}").contains("card 4111"),
+        "{pending}{text}"
+    );
 
     redis.command(&["HSET", &key, "response_until", "1"]);
     assert_eq!(inspect(&redis, &key)["response_pending_ms"], Value::Null);

@@ -13,7 +13,10 @@ fn list(redis: &RedisServer, more: &[&str]) -> Ended {
 
 fn keys(ended: &Ended) -> Vec<String> {
     let records = ended.lines();
-    records.iter().map(|record| record["redis_key"].as_str().unwrap().to_owned()).collect()
+    records
+        .iter()
+        .map(|record| record["redis_key"].as_str().unwrap().to_owned())
+        .collect()
 }
 
 #[test]
@@ -27,21 +30,39 @@ fn each_state_is_found_and_nothing_else() {
             ("unreadable", name(&claim_ref(5, 1))),
         ];
         redis.command(&["HSET", &by_state[4].1, "v", "9"]);
-        for foreign in ["idem:", "idem:short", "other:1", &format!("idem:{}", "G".repeat(64))] {
+        for foreign in [
+            "idem:",
+            "idem:short",
+            "other:1",
+            &format!("idem:{}", "G".repeat(64)),
+        ] {
             redis.command(&["SET", foreign, "1"]);
         }
         for (state, key) in &by_state {
-            assert_eq!(keys(&list(&redis, &["--state", state])), [key.as_str()], "{state}");
+            assert_eq!(
+                keys(&list(&redis, &["--state", state])),
+                [key.as_str()],
+                "{state}"
+            );
         }
         let two = list(&redis, &["--state", "failed,abandoned"]);
-        assert_eq!(keys(&two), [by_state[1].1.as_str(), by_state[2].1.as_str()], "oldest first");
-        let all = list(&redis, &[]).expect(0, "5 of 5 records").expect(0, "1 unreadable");
+        assert_eq!(
+            keys(&two),
+            [by_state[1].1.as_str(), by_state[2].1.as_str()],
+            "oldest first"
+        );
+        let all = list(&redis, &[])
+            .expect(0, "5 of 5 records")
+            .expect(0, "1 unreadable");
         assert_eq!(keys(&all).len(), 5);
         assert!(!all.out.contains("paid"));
 
-        let text =
-            run(&["list", "--redis", &redis.url(), "--state", "failed"]).expect(0, "failed (status 500)");
-        assert!(text.err.contains("1 of 5 records") && text.err.contains("1 unreadable"), "{text:?}");
+        let text = run(&["list", "--redis", &redis.url(), "--state", "failed"])
+            .expect(0, "failed (status 500)");
+        assert!(
+            text.err.contains("1 of 5 records") && text.err.contains("1 unreadable"),
+            "{text:?}"
+        );
         assert!(!text.out.contains('\x1b'), "no colour in a pipe: {text:?}");
     }
 }
@@ -53,11 +74,20 @@ fn age_limit_and_prefix_narrow_it() {
     redis.command(&["HSET", &old, "created", "1000"]);
     let young = redis.failed(2);
     assert_eq!(keys(&list(&redis, &["--older-than", "1h"])), [old.as_str()]);
-    assert_eq!(keys(&list(&redis, &["--key-prefix", &young[..21]])), [young.as_str()]);
-    assert_eq!(keys(&list(&redis, &["--newer-than", "1h"])), [young.as_str()]);
+    assert_eq!(
+        keys(&list(&redis, &["--key-prefix", &young[..21]])),
+        [young.as_str()]
+    );
+    assert_eq!(
+        keys(&list(&redis, &["--newer-than", "1h"])),
+        [young.as_str()]
+    );
     let limited = list(&redis, &["--limit", "1"]).expect(0, "1 more left out by --limit");
     assert_eq!(keys(&limited), [old.as_str()], "the oldest");
-    assert_eq!(keys(&list(&redis, &["--limit", "1", "--newest"])), [young.as_str()]);
+    assert_eq!(
+        keys(&list(&redis, &["--limit", "1", "--newest"])),
+        [young.as_str()]
+    );
     // A prefix is text, not a pattern.
     let hash = "ab".repeat(32);
     redis.command(&["RENAME", &old, &format!("a*[b]?:{hash}")]);
@@ -65,7 +95,10 @@ fn age_limit_and_prefix_narrow_it() {
     let config = json!({"store": {"redis": {"cluster": "c", "key_prefix": "a*[b]?:"}}, "rules": [{"name": "r",
         "match": {"methods": ["POST"], "path": {"prefix": "/"}}, "scope": "shared"}]});
     let config = Config::whole(config);
-    assert_eq!(keys(&list(&redis, &["--config", &config.file()])), [format!("a*[b]?:{hash}")]);
+    assert_eq!(
+        keys(&list(&redis, &["--config", &config.file()])),
+        [format!("a*[b]?:{hash}")]
+    );
     run(&["list", "--redis", &redis.url(), "--older-than", "soon"]).expect(2, "such as 60s");
 }
 
@@ -74,10 +107,19 @@ fn a_user_of_an_acl_needs_the_rights_that_are_documented_and_no_more() {
     let redis = RedisServer::start();
     let key = redis.failed(1);
     let rights = "+scan +dbsize +hmget +hexists +pttl +time";
-    let argv: Vec<&str> = ["ACL", "SETUSER", "reader", "on", ">pass", "resetkeys", "~idem:*", "-@all"]
-        .into_iter()
-        .chain(rights.split(' '))
-        .collect();
+    let argv: Vec<&str> = [
+        "ACL",
+        "SETUSER",
+        "reader",
+        "on",
+        ">pass",
+        "resetkeys",
+        "~idem:*",
+        "-@all",
+    ]
+    .into_iter()
+    .chain(rights.split(' '))
+    .collect();
     redis.command(&argv);
     let url = redis.url();
     let as_reader = |arguments: &[&str]| {
@@ -120,15 +162,38 @@ fn a_hundred_thousand_records_are_scanned_in_small_steps() {
     let found = found.expect(0, &format!("of {} records", MANY + 1));
     assert_eq!(keys(&found).len(), MANY / 1000 + 1);
     let stats = redis.command(&["INFO", "commandstats"]);
-    let used: Vec<&str> = stats.lines().filter_map(|line| line.strip_prefix("cmdstat_")).collect();
-    let scan = used.iter().find(|line| line.starts_with("scan:")).expect("SCAN");
+    let used: Vec<&str> = stats
+        .lines()
+        .filter_map(|line| line.strip_prefix("cmdstat_"))
+        .collect();
+    let scan = used
+        .iter()
+        .find(|line| line.starts_with("scan:"))
+        .expect("SCAN");
     let number = |name: &str| -> f64 {
-        scan.split([':', ',']).find_map(|part| part.strip_prefix(name)).unwrap().parse().unwrap()
+        scan.split([':', ','])
+            .find_map(|part| part.strip_prefix(name))
+            .unwrap()
+            .parse()
+            .unwrap()
     };
     // SCAN calls are short on average, so other clients barely wait.
-    assert!(number("calls=") >= 200.0 && number("usec_per_call=") < 5_000.0, "{scan}");
-    let read_only =
-        ["scan", "dbsize", "hmget", "hexists", "pttl", "time", "info", "quit", "config|resetstat", "ping"];
+    assert!(
+        number("calls=") >= 200.0 && number("usec_per_call=") < 5_000.0,
+        "{scan}"
+    );
+    let read_only = [
+        "scan",
+        "dbsize",
+        "hmget",
+        "hexists",
+        "pttl",
+        "time",
+        "info",
+        "quit",
+        "config|resetstat",
+        "ping",
+    ];
     for line in used {
         let name = line.split(':').next().unwrap();
         assert!(read_only.contains(&name), "{name}");
@@ -152,7 +217,9 @@ fn the_first_digits_of_a_key_find_its_record() {
         let url = redis.url();
         run(&["list", "--redis", &url, "00000009"]).expect(1, "no record's key begins with");
         run(&["list", "--redis", &url, "order-1"]).expect(2, "hexadecimal");
-        let shown = run(&["inspect", "--json", "--redis", &url, "--redis-key", digits]).expect(0, "").json();
+        let shown = run(&["inspect", "--json", "--redis", &url, "--redis-key", digits])
+            .expect(0, "")
+            .json();
         assert_eq!(shown["redis_key"], keys_made[0].as_str());
         run(&["inspect", "--redis", &url, "--redis-key", "0000000"]).expect(2, "several");
         run(&["inspect", "--redis", &url, "--redis-key", "00000009"]).expect(1, "no record's key");
@@ -162,26 +229,53 @@ fn the_first_digits_of_a_key_find_its_record() {
 #[test]
 fn records_are_chosen_and_counted_by_rule_and_reason() {
     let mut redis = RedisServer::start();
-    let made = [(1, "payments", "timeout"), (2, "payments", "status"), (3, "orders", "timeout")];
+    let made = [
+        (1, "payments", "timeout"),
+        (2, "payments", "status"),
+        (3, "orders", "timeout"),
+    ];
     for (number, rule, reason) in made {
         redis.format = FORMATS[number as usize % 2];
-        redis.set_fields(&redis.failed(number), &[("rule", rule), ("reason", reason), ("trace", "4bf9")]);
+        redis.set_fields(
+            &redis.failed(number),
+            &[("rule", rule), ("reason", reason), ("trace", "4bf9")],
+        );
     }
-    assert_eq!(keys(&list(&redis, &["--reason", "timeout", "--rule", "payments"])), [name(&claim_ref(1, 1))]);
-    assert_eq!(keys(&list(&redis, &["--reason", "timeout,status"])).len(), 3);
+    assert_eq!(
+        keys(&list(
+            &redis,
+            &["--reason", "timeout", "--rule", "payments"]
+        )),
+        [name(&claim_ref(1, 1))]
+    );
+    assert_eq!(
+        keys(&list(&redis, &["--reason", "timeout,status"])).len(),
+        3
+    );
     run(&["list", "--redis", &redis.url(), "--reason", "tired"]).expect(2, "client_gone");
     let counted = list(&redis, &["--summary", "--rule", "payments"]).lines();
-    let counted: Vec<_> =
-        counted.iter().map(|group| (&group["state"], &group["rule"], &group["count"])).collect();
+    let counted: Vec<_> = counted
+        .iter()
+        .map(|group| (&group["state"], &group["rule"], &group["count"]))
+        .collect();
     let (payments, one) = (json!("payments"), json!(1));
     let [status, timeout] = ["failed status", "failed timeout"].map(|state| json!(state));
-    assert_eq!(counted, [(&status, &payments, &one), (&timeout, &payments, &one)]);
+    assert_eq!(
+        counted,
+        [(&status, &payments, &one), (&timeout, &payments, &one)]
+    );
     let url = redis.url();
     let table = run(&["list", "--redis", &url]).expect(0, "payments").out;
     assert!(table.lines().next().unwrap().contains("EXPIRES"), "{table}");
-    run(&["inspect", "--redis", &url, "--redis-key", &name(&claim_ref(3, 1))])
-        .expect(0, "orders")
-        .expect(0, "4bf9");
+    run(&[
+        "inspect",
+        "--redis",
+        &url,
+        "--redis-key",
+        &name(&claim_ref(3, 1)),
+    ])
+    .expect(0, "orders")
+    .expect(0, "4bf9");
     // The environment names Redis too.
     run_with(&["list"], b"", |command| {
         command.env("IDEMPOTENCY_REDIS_URL", &url);

@@ -20,7 +20,11 @@ fn changed_meanwhile(
     for redis in RedisServer::of_each_format() {
         let config = Config::payments(json!({}));
         let (url, file) = (redis.url(), config.file());
-        let changes: [&[&str]; 3] = [&["forget"], &["resolve", "--release"], &["resolve", "--status", "201"]];
+        let changes: [&[&str]; 3] = [
+            &["forget"],
+            &["resolve", "--release"],
+            &["resolve", "--status", "201"],
+        ];
         for (number, change) in changes.into_iter().enumerate() {
             let key = make(&redis, number as u64);
             let place = ["--redis", &url, "--config", &file, "--redis-key", &key];
@@ -39,40 +43,68 @@ fn changed_meanwhile(
 
 #[test]
 fn a_retry_took_the_abandoned_record_over() {
-    changed_meanwhile(RedisServer::abandoned, "no longer the one", |redis, number, _| {
-        let took = redis.claim(&claim_for(&claim_ref(number, 2), LEASE));
-        assert_eq!(took, Ok(ClaimReply::Claimed { attempt: 2 }));
-    });
+    changed_meanwhile(
+        RedisServer::abandoned,
+        "no longer the one",
+        |redis, number, _| {
+            let took = redis.claim(&claim_for(&claim_ref(number, 2), LEASE));
+            assert_eq!(took, Ok(ClaimReply::Claimed { attempt: 2 }));
+        },
+    );
 }
 
 #[test]
 fn the_lease_was_renewed() {
-    changed_meanwhile(RedisServer::abandoned, "lease was renewed", |redis, number, _| {
-        let renewal = Write::Renew { lock_ttl: LEASE, record_ttl: LIFE };
-        assert_eq!(redis.write(&claim_ref(number, 1), renewal), Ok(WriteReply::Applied));
-    });
+    changed_meanwhile(
+        RedisServer::abandoned,
+        "lease was renewed",
+        |redis, number, _| {
+            let renewal = Write::Renew {
+                lock_ttl: LEASE,
+                record_ttl: LIFE,
+            };
+            assert_eq!(
+                redis.write(&claim_ref(number, 1), renewal),
+                Ok(WriteReply::Applied)
+            );
+        },
+    );
 }
 
 #[test]
 fn its_own_worker_ended_it() {
     for end in [completion(b"late"), failure()] {
-        changed_meanwhile(RedisServer::abandoned, "no longer the one", |redis, number, _| {
-            assert_eq!(redis.write(&claim_ref(number, 1), end.clone()), Ok(WriteReply::Applied));
-        });
+        changed_meanwhile(
+            RedisServer::abandoned,
+            "no longer the one",
+            |redis, number, _| {
+                assert_eq!(
+                    redis.write(&claim_ref(number, 1), end.clone()),
+                    Ok(WriteReply::Applied)
+                );
+            },
+        );
     }
 }
 
 #[test]
 fn somebody_else_released_it_and_it_runs_again() {
     for end in [None, Some(failure()), Some(completion(b"theirs"))] {
-        changed_meanwhile(RedisServer::failed, "no longer the one", |redis, number, key| {
-            redis.command(&["DEL", key]);
-            let again = redis.claim(&claim_for(&claim_ref(number, 2), LEASE));
-            assert_eq!(again, Ok(ClaimReply::Claimed { attempt: 1 }));
-            if let Some(end) = end.clone() {
-                assert_eq!(redis.write(&claim_ref(number, 2), end), Ok(WriteReply::Applied));
-            }
-        });
+        changed_meanwhile(
+            RedisServer::failed,
+            "no longer the one",
+            |redis, number, key| {
+                redis.command(&["DEL", key]);
+                let again = redis.claim(&claim_for(&claim_ref(number, 2), LEASE));
+                assert_eq!(again, Ok(ClaimReply::Claimed { attempt: 1 }));
+                if let Some(end) = end.clone() {
+                    assert_eq!(
+                        redis.write(&claim_ref(number, 2), end),
+                        Ok(WriteReply::Applied)
+                    );
+                }
+            },
+        );
     }
 }
 
@@ -104,8 +136,17 @@ fn a_script_is_held_to_the_owner_it_was_shown() {
             assert_eq!(redis.record(&key), before);
         }
         let owner = "01".repeat(16);
-        run(&["forget", "--yes", "--redis", &url, "--redis-key", &key, "--owner", &owner])
-            .expect(0, "Removed");
+        run(&[
+            "forget",
+            "--yes",
+            "--redis",
+            &url,
+            "--redis-key",
+            &key,
+            "--owner",
+            &owner,
+        ])
+        .expect(0, "Removed");
         assert_eq!(redis.record(&key), "");
     }
 }
@@ -116,16 +157,28 @@ fn nothing_happened() {
     for redis in RedisServer::of_each_format() {
         let config = Config::payments(json!({}));
         let (url, file) = (redis.url(), config.file());
-        for (number, change) in [&["forget"][..], &["resolve", "--release"], &["resolve", "--status", "201"]]
-            .into_iter()
-            .enumerate()
+        for (number, change) in [
+            &["forget"][..],
+            &["resolve", "--release"],
+            &["resolve", "--status", "201"],
+        ]
+        .into_iter()
+        .enumerate()
         {
             let key = redis.failed(number as u64);
             let place = ["--redis", &url, "--config", &file, "--redis-key", &key];
-            ask(&[change, &place[..]].concat()).answer("yes").expect(0, "");
-            let claimed = redis.claim(&claim_for(&claim_ref(number as u64, 2), Duration::from_secs(1)));
+            ask(&[change, &place[..]].concat())
+                .answer("yes")
+                .expect(0, "");
+            let claimed = redis.claim(&claim_for(
+                &claim_ref(number as u64, 2),
+                Duration::from_secs(1),
+            ));
             assert!(
-                matches!(claimed, Ok(ClaimReply::Claimed { .. } | ClaimReply::Completed { .. })),
+                matches!(
+                    claimed,
+                    Ok(ClaimReply::Claimed { .. } | ClaimReply::Completed { .. })
+                ),
                 "{claimed:?}"
             );
         }

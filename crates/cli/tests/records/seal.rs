@@ -43,14 +43,32 @@ fn a_sealed_response_is_shown_only_with_its_key() {
         let claim_ref = claim_ref(1, 1);
         let name = redis.in_flight(1);
         let sealed = protection.seal(&claim_ref, response(CARD.as_bytes()), Timestamp::default());
-        redis.write(&claim_ref, Write::Complete { response: sealed.into(), record_ttl: LIFE }).unwrap();
+        redis
+            .write(
+                &claim_ref,
+                Write::Complete {
+                    response: sealed.into(),
+                    record_ttl: LIFE,
+                },
+            )
+            .unwrap();
 
         let (url, file) = (redis.url(), config.file());
-        let inspect = ["inspect", "--redis", &url, "--redis-key", &name, "--show-body"];
+        let inspect = [
+            "inspect",
+            "--redis",
+            &url,
+            "--redis-key",
+            &name,
+            "--show-body",
+        ];
         let closed = run(&inspect).expect(0, "200, encrypted with the key 2026-12");
         assert!(!closed.out.contains(CARD));
         let closed = run(&[&inspect[..], &["--json"]].concat()).json();
-        assert_eq!(closed["response"], json!({"format": 1, "status": 200, "sealed_with": "2026-12"}));
+        assert_eq!(
+            closed["response"],
+            json!({"format": 1, "status": 200, "sealed_with": "2026-12"})
+        );
 
         let reveal = [&inspect[..], &["--reveal", "--config", &file]].concat();
         with_keys(&reveal, &["KEY_a", "KEY_b"]).expect(0, CARD);
@@ -64,9 +82,17 @@ fn a_response_given_by_an_operator_is_sealed_as_the_filters_own() {
     for redis in RedisServer::of_each_format() {
         let config = protected();
         let (name, long) = (redis.failed(1), CARD.repeat(300));
-        let (url, file, body) = (redis.url(), config.file(), config.put("body", long.as_bytes()));
+        let (url, file, body) = (
+            redis.url(),
+            config.file(),
+            config.put("body", long.as_bytes()),
+        );
         let record = ["--redis", &url, "--redis-key", &name, "--config", &file];
-        let resolve = [&["resolve", "--yes", "--status", "201", "--body", &body], &record[..]].concat();
+        let resolve = [
+            &["resolve", "--yes", "--status", "201", "--body", &body],
+            &record[..],
+        ]
+        .concat();
         with_keys(&resolve, &[]).expect(2, "KEY_a");
         with_keys(&resolve, &["KEY_a", "KEY_b"]).expect(0, "Resolved");
         assert!(!redis.record(&name).contains(CARD));
@@ -74,6 +100,8 @@ fn a_response_given_by_an_operator_is_sealed_as_the_filters_own() {
         assert_eq!(is_compressed, redis.format == RecordFormat::Compact);
         run(&[&["inspect"], &record[..]].concat()).expect(0, "201, encrypted with the key 2026-12");
         let reveal = [&["inspect", "--reveal", "--show-body"], &record[..]].concat();
-        with_keys(&reveal, &["KEY_a", "KEY_b"]).expect(0, &long).expect(0, "201, a body of 2700 bytes");
+        with_keys(&reveal, &["KEY_a", "KEY_b"])
+            .expect(0, &long)
+            .expect(0, "201, a body of 2700 bytes");
     }
 }

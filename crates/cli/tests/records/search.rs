@@ -20,7 +20,16 @@ use super::databases::database::{self, Database};
 use super::seal;
 
 /// What could steer a terminal, or turn the text around.
-const HIDDEN: [char; 8] = ['\x1b', '\r', '\x7f', '\u{9b}', '\u{202e}', '\u{2066}', '\u{2028}', '\u{e0041}'];
+const HIDDEN: [char; 8] = [
+    '\x1b',
+    '\r',
+    '\x7f',
+    '\u{9b}',
+    '\u{202e}',
+    '\u{2066}',
+    '\u{2028}',
+    '\u{e0041}',
+];
 
 pub enum Store<'a> {
     Redis(&'a RedisServer),
@@ -37,7 +46,10 @@ enum End<'a> {
 impl Store<'_> {
     /// Makes a record with the store's own operations. `labels` is the stored text.
     fn put(&self, key: StoreKey, request: &str, labels: &str, end: End<'_>) -> String {
-        let claim_ref = ClaimRef { key, ..claim_ref(0, 1) };
+        let claim_ref = ClaimRef {
+            key,
+            ..claim_ref(0, 1)
+        };
         let (name, reason) = (name(&claim_ref), Reason::Status(502));
         let provenance = Provenance {
             rule: "payments".into(),
@@ -51,9 +63,21 @@ impl Store<'_> {
                 if let Operation::Claim(claim) = &mut claim {
                     claim.provenance = Rc::new(provenance);
                 }
-                let mut argv = claim.argv(PREFIX, &Scripts::writing(redis.format), Call::Text, 0, u64::MAX);
+                let mut argv = claim.argv(
+                    PREFIX,
+                    &Scripts::writing(redis.format),
+                    Call::Text,
+                    0,
+                    u64::MAX,
+                );
                 // The labels are the last of the script's optional arguments.
-                let optional = ["4096", "0", "0", "-", if labels.is_empty() { "-" } else { labels }];
+                let optional = [
+                    "4096",
+                    "0",
+                    "0",
+                    "-",
+                    if labels.is_empty() { "-" } else { labels },
+                ];
                 argv.extend(optional.map(|word| word.as_bytes().into()));
                 encode_command(&mut command, &argv);
                 redis.call(&command);
@@ -76,9 +100,12 @@ impl Store<'_> {
                 database.execute(&name, claim);
                 let write = match end {
                     End::Running => return name,
-                    End::Failed(error) => {
-                        Request::Fail { writer: database::writer(), life: LIFE, reason, error: error.into() }
-                    }
+                    End::Failed(error) => Request::Fail {
+                        writer: database::writer(),
+                        life: LIFE,
+                        reason,
+                        error: error.into(),
+                    },
                     End::Completed => database::complete(b"paid"),
                 };
                 database.execute(&name, write);
@@ -88,7 +115,12 @@ impl Store<'_> {
     }
 
     fn failed(&self, number: u64, request: &str, labels: &Value) -> String {
-        self.put(claim_ref(number, 1).key, request, &labels.to_string(), End::Failed(""))
+        self.put(
+            claim_ref(number, 1).key,
+            request,
+            &labels.to_string(),
+            End::Failed(""),
+        )
     }
 
     fn run(&self, arguments: &[&str]) -> Ended {
@@ -109,19 +141,28 @@ impl Store<'_> {
     /// The output of `list --object` for these clues.
     fn search(&self, clues: &[&str], more: &[&str]) -> Value {
         let clues: Vec<&str> = clues.iter().flat_map(|clue| ["--find", clue]).collect();
-        self.run(&[&["list", "--object"], &clues[..], more].concat()).expect(0, "").json()
+        self.run(&[&["list", "--object"], &clues[..], more].concat())
+            .expect(0, "")
+            .json()
     }
 
     /// Where `--key` and `--scope` look, which other tests compare with the filter.
     fn key_of(&self, config: &Config, request: &[&str]) -> StoreKey {
-        let absent = self.run(&[&["inspect", "--json", "--config", &config.file()], request].concat()).json();
-        StoreKey::from_bytes(parse_hex(&absent["redis_key"].as_str().unwrap().as_bytes()[5..]).unwrap())
+        let absent = self
+            .run(&[&["inspect", "--json", "--config", &config.file()], request].concat())
+            .json();
+        StoreKey::from_bytes(
+            parse_hex(&absent["redis_key"].as_str().unwrap().as_bytes()[5..]).unwrap(),
+        )
     }
 }
 
 fn names(listing: &Value) -> Vec<&str> {
     let records = listing["records"].as_array().unwrap();
-    let mut names: Vec<_> = records.iter().map(|record| record["redis_key"].as_str().unwrap()).collect();
+    let mut names: Vec<_> = records
+        .iter()
+        .map(|record| record["redis_key"].as_str().unwrap())
+        .collect();
     names.sort_unstable();
     names
 }
@@ -129,7 +170,10 @@ fn names(listing: &Value) -> Vec<&str> {
 /// Each blind spot as its `why`, `name` and `records`.
 fn blind_spots(json: &Value) -> Value {
     let spots = json["not_searched"].as_array().unwrap();
-    spots.iter().map(|spot| json!([spot["why"], spot["name"], spot["records"]])).collect()
+    spots
+        .iter()
+        .map(|spot| json!([spot["why"], spot["name"], spot["records"]]))
+        .collect()
 }
 
 /// The store must be empty.
@@ -141,24 +185,50 @@ pub fn check_all(store: &Store<'_>) {
 }
 
 fn labels_are_shown_and_found(store: &Store<'_>) {
-    let labels =
-        json!({ "method": "POST", "path": "/pay", "key": "k-1", "caller": "alice", "order": "ORD-1" });
-    let first = store.put(claim_ref(1, 1).key, "req-1", &labels.to_string(), End::Failed("\"no funds\""));
+    let labels = json!({ "method": "POST", "path": "/pay", "key": "k-1", "caller": "alice", "order": "ORD-1" });
+    let first = store.put(
+        claim_ref(1, 1).key,
+        "req-1",
+        &labels.to_string(),
+        End::Failed("\"no funds\""),
+    );
     let labels = json!({ "key": "k=2", "caller": ["acme", "alice"], "order": "-2" }).to_string();
     let second = store.put(claim_ref(2, 1).key, "req-2", &labels, End::Running);
     let no_order = store.failed(3, "", &json!({ "key": "YQ==", "caller": "bob" }));
-    let paid = store.put(claim_ref(4, 1).key, "req-paid", r#"{"order":"ORD-4"}"#, End::Completed);
+    let paid = store.put(
+        claim_ref(4, 1).key,
+        "req-paid",
+        r#"{"order":"ORD-4"}"#,
+        End::Completed,
+    );
 
-    let shown = store.run(&["inspect", "--find", "ORD-1"]).expect(0, &first).expect(0, "failed (status 502)");
-    assert!(shown.out.contains("req-1\n") && shown.out.contains(" order=ORD-1\n"), "{shown:#?}");
+    let shown = store
+        .run(&["inspect", "--find", "ORD-1"])
+        .expect(0, &first)
+        .expect(0, "failed (status 502)");
+    assert!(
+        shown.out.contains("req-1\n") && shown.out.contains(" order=ORD-1\n"),
+        "{shown:#?}"
+    );
     let row = r#"method=POST path=/pay key=k-1 caller=alice order=ORD-1 error="no funds" request_id=req-1"#;
-    store.run(&["list"]).expect(0, &format!("failed (status 502)  {row}\n"));
+    store
+        .run(&["list"])
+        .expect(0, &format!("failed (status 502)  {row}\n"));
     for change in [&["forget"][..], &["resolve", "--release"]] {
-        store.run(&[change, &[&first, "--dry-run"]].concat()).expect(0, "order=ORD-1").expect(0, "502");
+        store
+            .run(&[change, &[&first, "--dry-run"]].concat())
+            .expect(0, "order=ORD-1")
+            .expect(0, "502");
     }
     let json = store.run(&["inspect", "--json", "--find", "ORD-1"]).json();
-    assert_eq!((&json["reason"], &json["status"]), (&json!("status"), &json!(502)));
-    assert_eq!((&json["labels"]["error"], &json["labels_sealed_with"]), (&json!("no funds"), &Value::Null));
+    assert_eq!(
+        (&json["reason"], &json["status"]),
+        (&json!("status"), &json!(502))
+    );
+    assert_eq!(
+        (&json["labels"]["error"], &json["labels_sealed_with"]),
+        (&json!("no funds"), &Value::Null)
+    );
 
     let cases: [(&[&str], &[&str]); 17] = [
         (&["key=k-1 caller=alice"], &[&first]),
@@ -182,26 +252,56 @@ fn labels_are_shown_and_found(store: &Store<'_>) {
     for (clues, expected) in cases {
         assert_eq!(names(&store.search(clues, &[])), expected, "{clues:?}");
     }
-    assert_eq!(names(&store.search(&["alice"], &["--state", "failed"])), [&first]);
-    store.run(&["inspect", "--find", "alice"]).expect(2, "2 records fit").expect(2, "order=-2");
-    assert_eq!(names(&store.run(&["inspect", "--json", "--find", "alice"]).json()), [&first, &second]);
+    assert_eq!(
+        names(&store.search(&["alice"], &["--state", "failed"])),
+        [&first]
+    );
+    store
+        .run(&["inspect", "--find", "alice"])
+        .expect(2, "2 records fit")
+        .expect(2, "order=-2");
+    assert_eq!(
+        names(&store.run(&["inspect", "--json", "--find", "alice"]).json()),
+        [&first, &second]
+    );
 
     let completed = json!(["completed", null, null]);
-    let (order, id) = (json!(["unlabelled", "order", 1]), json!(["unlabelled", "request_id", 1]));
-    assert_eq!(blind_spots(&store.search(&["ORD-4"], &[])), json!([order, id, completed]));
-    assert_eq!(blind_spots(&store.search(&["order=ORD-4", "caller=alice"], &[])), json!([completed]));
-    let line = store.run(&["list", "--json", "--find", "order=ORD-1"]).json();
+    let (order, id) = (
+        json!(["unlabelled", "order", 1]),
+        json!(["unlabelled", "request_id", 1]),
+    );
+    assert_eq!(
+        blind_spots(&store.search(&["ORD-4"], &[])),
+        json!([order, id, completed])
+    );
+    assert_eq!(
+        blind_spots(&store.search(&["order=ORD-4", "caller=alice"], &[])),
+        json!([completed])
+    );
+    let line = store
+        .run(&["list", "--json", "--find", "order=ORD-1"])
+        .json();
     assert_eq!(blind_spots(&line), json!([order, completed]));
     for command in ["list", "inspect"] {
         store
             .run(&[command, "--find", "order=ORD-4"])
-            .expect(1, "not searched: the order of 1 unresolved record, where none is stored")
+            .expect(
+                1,
+                "not searched: the order of 1 unresolved record, where none is stored",
+            )
             .expect(1, "not searched: completed records")
             .expect(1, "it may be among the others");
-        let json = store.run(&[command, "--json", "--find", "order=ORD-4"]).expect(1, "error").json();
+        let json = store
+            .run(&[command, "--json", "--find", "order=ORD-4"])
+            .expect(1, "error")
+            .json();
         assert_eq!(blind_spots(&json), json!([order, completed]));
-        store.run(&[command, "--find", " "]).expect(2, "expected a value");
-        store.run(&[command, "--find", "ORD-1", "eb19260d"]).expect(2, "cannot be used with");
+        store
+            .run(&[command, "--find", " "])
+            .expect(2, "expected a value");
+        store
+            .run(&[command, "--find", "ORD-1", "eb19260d"])
+            .expect(2, "cannot be used with");
     }
     store.run(&["list", "ORD-1"]).expect(2, "--find");
     store.run(&["inspect", "ORD-1"]).expect(1, "--find");
@@ -211,29 +311,65 @@ fn labels_are_shown_and_found(store: &Store<'_>) {
 fn a_key_with_its_caller_needs_no_labels(store: &Store<'_>) {
     let rule = |name: &str, scope: Value| json!({ "name": name, "match": { "methods": ["POST"], "path": { "prefix": format!("/{name}") } }, "scope": scope });
     let config = Config::of(json!([
-        rule("payments", json!([{ "header": "x-account-id" }, { "constant": "eu" }])),
-        rule("users", json!([{ "jwt_claim": "sub", "metadata_key": "payload" }])),
+        rule(
+            "payments",
+            json!([{ "header": "x-account-id" }, { "constant": "eu" }])
+        ),
+        rule(
+            "users",
+            json!([{ "jwt_claim": "sub", "metadata_key": "payload" }])
+        ),
         rule("hooks", json!("shared")),
     ]));
     let put = |request: &[&str], end| {
-        store.put(store.key_of(&config, &[&["--key", "k-9", "--rule"], request].concat()), "", "", end)
+        store.put(
+            store.key_of(&config, &[&["--key", "k-9", "--rule"], request].concat()),
+            "",
+            "",
+            end,
+        )
     };
-    let carol = put(&["payments", "--scope", "x-account-id=carol"], End::Completed);
+    let carol = put(
+        &["payments", "--scope", "x-account-id=carol"],
+        End::Completed,
+    );
     let user = put(&["users", "--scope", "sub:number=42"], End::Failed(""));
     let hook = put(&["hooks"], End::Failed(""));
     let with_config = ["--config", &config.file()];
 
     let direct = store.search(&["key=k-9", "caller=carol"], &with_config);
-    assert_eq!((names(&direct), &direct["records"][0]["response"]), (vec![&*carol], &Value::Null));
+    assert_eq!(
+        (names(&direct), &direct["records"][0]["response"]),
+        (vec![&*carol], &Value::Null)
+    );
     assert_eq!(blind_spots(&direct), json!([["other_rules", null, null]]));
-    assert_eq!(names(&store.search(&["carol", "k-9"], &with_config)), [&carol]);
-    assert_eq!(names(&store.search(&["key=\"k-9\"", "caller=42"], &with_config)), [&user]);
+    assert_eq!(
+        names(&store.search(&["carol", "k-9"], &with_config)),
+        [&carol]
+    );
+    assert_eq!(
+        names(&store.search(&["key=\"k-9\"", "caller=42"], &with_config)),
+        [&user]
+    );
     assert_eq!(names(&store.search(&["k-9"], &with_config)), [&hook]);
     assert!(names(&store.search(&["key=k-9", "caller=dave"], &with_config)).is_empty());
-    assert!(names(&store.search(&["key=k-9", "caller=carol", "order=ORD-1"], &with_config)).is_empty());
-    store.run(&["list", "--find", "key=k-9", "--find", "caller=carol"]).expect(1, "With --config");
-    let inspect =
-        [&["inspect", "--show-body", "--find", "key=k-9", "--find", "caller=carol"], &with_config[..]];
+    assert!(
+        names(&store.search(&["key=k-9", "caller=carol", "order=ORD-1"], &with_config)).is_empty()
+    );
+    store
+        .run(&["list", "--find", "key=k-9", "--find", "caller=carol"])
+        .expect(1, "With --config");
+    let inspect = [
+        &[
+            "inspect",
+            "--show-body",
+            "--find",
+            "key=k-9",
+            "--find",
+            "caller=carol",
+        ],
+        &with_config[..],
+    ];
     store.run(&inspect.concat()).expect(0, "\npaid\n");
 }
 
@@ -259,19 +395,34 @@ fn sealed_labels_need_their_key(store: &Store<'_>) {
     ];
     for command in commands {
         let command = [command, &["--config", &file]].concat();
-        store.run_with_keys(&command, &["KEY_a"]).expect(0, "order=ORD-5").expect(0, "error=declined");
-        let closed = store.run_with_keys(&command, &["KEY_b"]).expect(0, "(encrypted with the key 2026-12)");
+        store
+            .run_with_keys(&command, &["KEY_a"])
+            .expect(0, "order=ORD-5")
+            .expect(0, "error=declined");
+        let closed = store
+            .run_with_keys(&command, &["KEY_b"])
+            .expect(0, "(encrypted with the key 2026-12)");
         assert!(!closed.out.contains("ORD-5"), "{closed:#?}");
     }
     let json = store.run(&["inspect", &name, "--json"]).json();
-    assert_eq!((&json["labels"], &json["labels_sealed_with"]), (&json!({}), &json!("2026-12")));
+    assert_eq!(
+        (&json["labels"], &json["labels_sealed_with"]),
+        (&json!({}), &json!("2026-12"))
+    );
     let find = ["inspect", "--find", "ORD-5", "--config", &file];
     store.run_with_keys(&find, &["KEY_a"]).expect(0, &name);
-    store
-        .run(&find)
-        .expect(1, "not searched: the labels of 1 unresolved record, encrypted with the key 2026-12");
+    store.run(&find).expect(
+        1,
+        "not searched: the labels of 1 unresolved record, encrypted with the key 2026-12",
+    );
     let spots = blind_spots(&store.search(&["order=ORD-5"], &[]));
-    assert!(spots.as_array().unwrap().contains(&json!(["sealed", "2026-12", 1])), "{spots}");
+    assert!(
+        spots
+            .as_array()
+            .unwrap()
+            .contains(&json!(["sealed", "2026-12", 1])),
+        "{spots}"
+    );
 }
 
 fn labels_stay_text(store: &Store<'_>) {
@@ -284,14 +435,27 @@ fn labels_stay_text(store: &Store<'_>) {
         &["inspect", "--find", "alice", "--find", &order],
         &["forget", &name, "--dry-run"],
     ];
-    for (command, format) in
-        commands.iter().flat_map(|command| [(command, "--json"), (command, "--color=never")])
+    for (command, format) in commands
+        .iter()
+        .flat_map(|command| [(command, "--json"), (command, "--color=never")])
     {
         let ended = store.run(&[command, &[format][..]].concat());
-        assert!(ended.code < 2 && !ended.out.contains(HIDDEN) && !ended.err.contains(HIDDEN), "{ended:#?}");
+        assert!(
+            ended.code < 2 && !ended.out.contains(HIDDEN) && !ended.err.contains(HIDDEN),
+            "{ended:#?}"
+        );
     }
-    let table = store.run(commands[0]).expect(0, r#"key=x\u{202e}y order="a\u001b\r\u{7f}"#);
-    assert_eq!(table.expect(0, r#"\nb caller=root" request_id=req-6"#).out.lines().count(), 2);
+    let table = store
+        .run(commands[0])
+        .expect(0, r#"key=x\u{202e}y order="a\u001b\r\u{7f}"#);
+    assert_eq!(
+        table
+            .expect(0, r#"\nb caller=root" request_id=req-6"#)
+            .out
+            .lines()
+            .count(),
+        2
+    );
     let forgotten = store.run(&["forget", &name, "--yes", "--json"]);
     assert!(!forgotten.out.contains(HIDDEN), "{forgotten:#?}");
     assert_eq!(forgotten.json()["was"]["labels"]["order"], order);
@@ -314,9 +478,14 @@ fn a_key_with_its_caller_needs_no_scan_and_what_redis_hides_is_named() {
 
         restrict("-scan");
         for caller in [("caller=alice", vec![&*name]), ("caller=bob", vec![])] {
-            assert_eq!(names(&store.search(&["key=k-1", caller.0], &["--config", &config.file()])), caller.1);
+            assert_eq!(
+                names(&store.search(&["key=k-1", caller.0], &["--config", &config.file()])),
+                caller.1
+            );
         }
-        store.run(&["list", "--find", "ORD-1"]).expect(3, "the user may not do this");
+        store
+            .run(&["list", "--find", "ORD-1"])
+            .expect(3, "the user may not do this");
 
         restrict("+scan");
         redis.command(&["SET", &record::name(&claim_ref(2, 1)), "foreign"]);
@@ -327,7 +496,12 @@ fn a_key_with_its_caller_needs_no_scan_and_what_redis_hides_is_named() {
         );
         restrict("-getrange");
         let strings = 1 + usize::from(redis.format == config::RecordFormat::Compact);
-        assert_eq!(blind_spots(&store.search(&["order=ORD-2"], &[])), spots("denied", strings));
-        store.run(&["inspect", "--find", "ORD-2"]).expect(1, "+getrange");
+        assert_eq!(
+            blind_spots(&store.search(&["order=ORD-2"], &[])),
+            spots("denied", strings)
+        );
+        store
+            .run(&["inspect", "--find", "ORD-2"])
+            .expect(1, "+getrange");
     }
 }

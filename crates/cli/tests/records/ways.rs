@@ -16,17 +16,30 @@ fn a_redis_that_is_gone_or_silent_is_no_answer() {
     let url = redis.url();
     redis.pause();
     let began = Instant::now();
-    let commands: [&[&str]; 3] =
-        [&["list"], &["inspect", "--redis-key", &key], &["forget", "--yes", "--redis-key", &key]];
+    let commands: [&[&str]; 3] = [
+        &["list"],
+        &["inspect", "--redis-key", &key],
+        &["forget", "--yes", "--redis-key", &key],
+    ];
     for arguments in commands {
         let arguments = [arguments, &["--redis", &url, "--timeout", "200ms"]].concat();
         run(&arguments).expect(3, "no answer within 200ms");
     }
-    assert!(began.elapsed() < Duration::from_secs(20), "{:?}", began.elapsed());
+    assert!(
+        began.elapsed() < Duration::from_secs(20),
+        "{:?}",
+        began.elapsed()
+    );
     redis.kill();
     for arguments in commands {
         let arguments = [arguments, &["--redis", &url]].concat();
-        run(&arguments).expect(3, &format!("Redis at {}: nothing accepts connections there", redis.addr()));
+        run(&arguments).expect(
+            3,
+            &format!(
+                "Redis at {}: nothing accepts connections there",
+                redis.addr()
+            ),
+        );
     }
 }
 
@@ -34,7 +47,8 @@ fn a_redis_that_is_gone_or_silent_is_no_answer() {
 fn redis_killed_before_the_write_is_no_success() {
     let mut redis = RedisServer::start();
     let key = redis.failed(1);
-    let asking = crate::records::command::ask(&["forget", "--redis", &redis.url(), "--redis-key", &key]);
+    let asking =
+        crate::records::command::ask(&["forget", "--redis", &redis.url(), "--redis-key", &key]);
     redis.kill();
     asking.answer("yes").expect(3, "inspect the record again");
 }
@@ -59,7 +73,11 @@ fn a_password_comes_from_the_environment_or_a_file_and_is_never_printed() {
     with(Some("s3cret"), &[]).expect(0, "0 of 0");
     let file = config.put("password", b"s3cret\n");
     with(Some("wrong"), &["--redis-password-file", &file]).expect(0, "0 of 0");
-    let shown = run(&["list", "--redis", &format!("redis://:s3cret@{}", redis.addr())]);
+    let shown = run(&[
+        "list",
+        "--redis",
+        &format!("redis://:s3cret@{}", redis.addr()),
+    ]);
     assert!(!shown.err.contains("s3cret"));
     shown.expect(0, "every user can read");
     for url in ["s3cret", "http://a:s3cret@b", "redis://:s3cret@127.0.0.1:x"] {
@@ -71,11 +89,28 @@ fn a_password_comes_from_the_environment_or_a_file_and_is_never_printed() {
 #[test]
 fn tls_trusts_the_given_authority_alone() {
     let (ours, stranger) = (Tls::new("IP:127.0.0.1"), Tls::new("IP:127.0.0.1"));
-    let redis = RedisServer::start_with(&[&ours.arguments()[..], &["--tls-auth-clients", "yes"]].concat());
+    let redis =
+        RedisServer::start_with(&[&ours.arguments()[..], &["--tls-auth-clients", "yes"]].concat());
     let record = redis.failed(1);
-    let (url, certificate, key) = (format!("rediss://{}", ours.addr()), ours.certificate(), ours.key());
-    let own = ["--redis-client-cert", &certificate, "--redis-client-key", &key];
-    let inspect = ["inspect", "--redis", &url, "--redis-key", &record, "--redis-ca"];
+    let (url, certificate, key) = (
+        format!("rediss://{}", ours.addr()),
+        ours.certificate(),
+        ours.key(),
+    );
+    let own = [
+        "--redis-client-cert",
+        &certificate,
+        "--redis-client-key",
+        &key,
+    ];
+    let inspect = [
+        "inspect",
+        "--redis",
+        &url,
+        "--redis-key",
+        &record,
+        "--redis-ca",
+    ];
     run(&[&inspect[..], &[&certificate], &own[..]].concat()).expect(0, "failed (status 500)");
     run(&[&inspect[..], &[&stranger.certificate()], &own[..]].concat()).expect(3, "--redis-ca");
     run(&[&inspect[..], &[&certificate]].concat()).expect(3, "--redis-client-cert");
@@ -91,17 +126,48 @@ async fn sentinels_lead_to_the_primary_while_one_of_them_is_down() {
     let (sentinel, nobody) = (Sentinel::of(&redis).await, Port::new());
     let key = redis.blocking().failed(1);
     let [down, up] = [nobody.addr(), sentinel.addr()].map(|addr| format!("redis://{addr}"));
-    run(&["list", "--sentinel", PRIMARY, "--redis", &down, "--redis", &up]).expect(0, "1 of 1");
+    run(&[
+        "list",
+        "--sentinel",
+        PRIMARY,
+        "--redis",
+        &down,
+        "--redis",
+        &up,
+    ])
+    .expect(0, "1 of 1");
     run(&["list", "--sentinel", "other", "--redis", &up]).expect(3, "No such master");
-    run(&["list", "--sentinel", PRIMARY, "--redis", &down]).expect(3, "nothing accepts connections there");
+    run(&["list", "--sentinel", PRIMARY, "--redis", &down])
+        .expect(3, "nothing accepts connections there");
     run(&["list", "--sentinel", PRIMARY, "--redis", &up, "--cluster"]).expect(2, "--cluster");
-    run(&["list", "--sentinel", PRIMARY, "--redis", &format!("{up},rediss://{}", nobody.addr())])
-        .expect(2, "rediss://");
-    run(&["list", "--redis", &format!("{down},redis://{}", redis.addr())])
-        .expect(3, "several URLs without --sentinel");
-    run_with(&["forget", "--yes", "--sentinel", PRIMARY, "--redis-key", &key], b"", |command| {
-        command.env("IDEMPOTENCY_REDIS_URL", format!("{down},{up}"));
-    })
+    run(&[
+        "list",
+        "--sentinel",
+        PRIMARY,
+        "--redis",
+        &format!("{up},rediss://{}", nobody.addr()),
+    ])
+    .expect(2, "rediss://");
+    run(&[
+        "list",
+        "--redis",
+        &format!("{down},redis://{}", redis.addr()),
+    ])
+    .expect(3, "several URLs without --sentinel");
+    run_with(
+        &[
+            "forget",
+            "--yes",
+            "--sentinel",
+            PRIMARY,
+            "--redis-key",
+            &key,
+        ],
+        b"",
+        |command| {
+            command.env("IDEMPOTENCY_REDIS_URL", format!("{down},{up}"));
+        },
+    )
     .expect(0, "Removed");
     assert_eq!(redis.ask(&["EXISTS", &key]).await, "0");
 }
@@ -110,21 +176,33 @@ async fn sentinels_lead_to_the_primary_while_one_of_them_is_down() {
 pub fn cluster() -> Vec<RedisServer> {
     let buses: Vec<Port> = (0..3).map(|_| Port::new()).collect();
     let node = |bus: &Port| {
-        let options = "--cluster-enabled yes --cluster-node-timeout 2000 --cluster-require-full-coverage no";
+        let options =
+            "--cluster-enabled yes --cluster-node-timeout 2000 --cluster-require-full-coverage no";
         let bus = bus.number().to_string();
-        RedisServer::start_with(&options.split(' ').chain(["--cluster-port", &bus]).collect::<Vec<_>>())
+        RedisServer::start_with(
+            &options
+                .split(' ')
+                .chain(["--cluster-port", &bus])
+                .collect::<Vec<_>>(),
+        )
     };
     let nodes: Vec<RedisServer> = buses.iter().map(node).collect();
     let ranges = [(0, 5460), (5461, 10922), (10923, 16383)];
     for ((node, bus), (first, last)) in nodes.iter().zip(&buses).zip(ranges) {
-        node.command(&["CLUSTER", "ADDSLOTSRANGE", &first.to_string(), &last.to_string()]);
+        node.command(&[
+            "CLUSTER",
+            "ADDSLOTSRANGE",
+            &first.to_string(),
+            &last.to_string(),
+        ]);
         let (port, bus) = (node.addr().port().to_string(), bus.number().to_string());
         nodes[0].command(&["CLUSTER", "MEET", "127.0.0.1", &port, &bus]);
     }
     for node in &nodes {
         wait_until(PATIENCE, "the cluster is whole", || {
             let info = node.command(&["CLUSTER", "INFO"]);
-            let is_whole = info.contains("cluster_state:ok") && info.contains("cluster_known_nodes:3");
+            let is_whole =
+                info.contains("cluster_state:ok") && info.contains("cluster_known_nodes:3");
             (is_whole && info.contains("cluster_slots_ok:16384")).then_some(())
         });
     }
@@ -137,7 +215,10 @@ fn every_primary_of_a_cluster_is_scanned_and_each_record_reached() {
     let mut made = Vec::new();
     for number in 0..60 {
         let claim_ref = claim_ref(number, 1);
-        let slot: u16 = nodes[0].command(&["CLUSTER", "KEYSLOT", &name(&claim_ref)]).parse().unwrap();
+        let slot: u16 = nodes[0]
+            .command(&["CLUSTER", "KEYSLOT", &name(&claim_ref)])
+            .parse()
+            .unwrap();
         let at = usize::from(slot > 5460) + usize::from(slot > 10922);
         let node = &mut nodes[at];
         node.format = FORMATS[number as usize % 2];
@@ -145,10 +226,22 @@ fn every_primary_of_a_cluster_is_scanned_and_each_record_reached() {
         assert!(node.write(&claim_ref, failure()).is_ok());
         made.push((name(&claim_ref), at));
     }
-    let made: Vec<_> = made.into_iter().map(|(key, at)| (key, &nodes[at])).collect();
-    assert!(nodes.iter().all(|node| made.iter().any(|(_, at)| at.addr() == node.addr())), "all have some");
+    let made: Vec<_> = made
+        .into_iter()
+        .map(|(key, at)| (key, &nodes[at]))
+        .collect();
+    assert!(
+        nodes
+            .iter()
+            .all(|node| made.iter().any(|(_, at)| at.addr() == node.addr())),
+        "all have some"
+    );
     let url = nodes[1].url();
-    let list = || run(&["list", "--json", "--cluster", "--redis", &url]).expect(0, "").lines();
+    let list = || {
+        run(&["list", "--json", "--cluster", "--redis", &url])
+            .expect(0, "")
+            .lines()
+    };
     let found = list();
     let found: Vec<&Value> = found.iter().map(|record| &record["redis_key"]).collect();
     assert!(
@@ -157,17 +250,35 @@ fn every_primary_of_a_cluster_is_scanned_and_each_record_reached() {
     );
     for (key, node) in made.iter().take(12) {
         run(&["inspect", "--cluster", "--redis", &url, "--redis-key", key]).expect(0, "failed");
-        run(&["resolve", "--release", "--yes", "--cluster", "--redis", &url, "--redis-key", key])
-            .expect(0, "Released");
+        run(&[
+            "resolve",
+            "--release",
+            "--yes",
+            "--cluster",
+            "--redis",
+            &url,
+            "--redis-key",
+            key,
+        ])
+        .expect(0, "Released");
         assert_eq!(node.command(&["EXISTS", key]), "0");
     }
     assert_eq!(list().len(), made.len() - 12);
     let nobody = Port::new();
-    run(&["list", "--redis", &format!("redis://{},{url}", nobody.addr())]).expect(0, "48 of 48");
+    run(&[
+        "list",
+        "--redis",
+        &format!("redis://{},{url}", nobody.addr()),
+    ])
+    .expect(0, "48 of 48");
 
     // A single node is never mistaken for the whole cluster.
     run(&["list", "--redis", &url]).expect(2, "--cluster");
-    let (elsewhere, _) = made.iter().skip(12).find(|(_, node)| node.addr() != nodes[1].addr()).unwrap();
+    let (elsewhere, _) = made
+        .iter()
+        .skip(12)
+        .find(|(_, node)| node.addr() != nodes[1].addr())
+        .unwrap();
     run(&["inspect", "--redis", &url, "--redis-key", elsewhere]).expect(3, "--cluster");
     run(&["list", "--cluster", "--redis", &format!("{url}/1")]).expect(2, "database");
     let alone = RedisServer::start();
@@ -178,13 +289,30 @@ fn every_primary_of_a_cluster_is_scanned_and_each_record_reached() {
 fn a_cluster_with_a_primary_that_is_gone_is_no_list() {
     let mut nodes = cluster();
     let slot = |number: u64| -> u16 {
-        nodes[0].command(&["CLUSTER", "KEYSLOT", &name(&claim_ref(number, 1))]).parse().unwrap()
+        nodes[0]
+            .command(&["CLUSTER", "KEYSLOT", &name(&claim_ref(number, 1))])
+            .parse()
+            .unwrap()
     };
-    let (here, gone) =
-        ((0..).find(|number| slot(*number) <= 5460), (0..).find(|number| slot(*number) > 10922));
-    let (here, gone) = (nodes[0].failed(here.unwrap()), nodes[2].failed(gone.unwrap()));
+    let (here, gone) = (
+        (0..).find(|number| slot(*number) <= 5460),
+        (0..).find(|number| slot(*number) > 10922),
+    );
+    let (here, gone) = (
+        nodes[0].failed(here.unwrap()),
+        nodes[2].failed(gone.unwrap()),
+    );
     nodes[2].kill();
-    let inspect = |key: &str| run(&["inspect", "--cluster", "--redis", &nodes[0].url(), "--redis-key", key]);
+    let inspect = |key: &str| {
+        run(&[
+            "inspect",
+            "--cluster",
+            "--redis",
+            &nodes[0].url(),
+            "--redis-key",
+            key,
+        ])
+    };
     inspect(&here).expect(0, "failed");
     inspect(&gone).expect(3, "Redis at");
     run(&["list", "--cluster", "--redis", &nodes[0].url()]).expect(3, "Redis at");
@@ -192,14 +320,31 @@ fn a_cluster_with_a_primary_that_is_gone_is_no_list() {
 
 #[test]
 fn every_subcommand_reads_an_address_and_a_password_file_alike() {
-    let (redis, config) =
-        (RedisServer::start_with(&["--requirepass", "sesame"]), Config::payments(json!({})));
-    let (address, file) = (redis.addr().to_string(), config.put("password", "\u{feff}sesame\r\n".as_bytes()));
-    for address in [address.clone(), format!("redis://{address}/0"), format!("valkey://{address}")] {
+    let (redis, config) = (
+        RedisServer::start_with(&["--requirepass", "sesame"]),
+        Config::payments(json!({})),
+    );
+    let (address, file) = (
+        redis.addr().to_string(),
+        config.put("password", "\u{feff}sesame\r\n".as_bytes()),
+    );
+    for address in [
+        address.clone(),
+        format!("redis://{address}/0"),
+        format!("valkey://{address}"),
+    ] {
         let options = ["--redis", &address, "--redis-password-file", &file];
         run(&[&["list"], &options[..]].concat()).expect(0, "");
         // Redis has accepted the password before the search for Envoy begins.
-        let start = ["run", "--upstream", "127.0.0.1:1", "--listen", "0", "--scope", "shared"];
+        let start = [
+            "run",
+            "--upstream",
+            "127.0.0.1:1",
+            "--listen",
+            "0",
+            "--scope",
+            "shared",
+        ];
         run_with(&[&start[..], &options].concat(), b"", |command| {
             command.env("ENVOY_PATH", "/nowhere/envoy");
         })

@@ -28,7 +28,10 @@ fn the_page_is_current() {
     let manuals = tempfile::tempdir().unwrap();
     output(&["man", manuals.path().to_str().unwrap()]);
     let help = output(&["--help"]);
-    let global: Vec<Flag> = groups(&help).into_iter().flat_map(|group| group.flags).collect();
+    let global: Vec<Flag> = groups(&help)
+        .into_iter()
+        .flat_map(|group| group.flags)
+        .collect();
     let (mut index, mut sections, mut shown) = (String::new(), String::new(), Vec::new());
     for name in subcommands(&help) {
         let help = output(&[name, "--help"]);
@@ -45,43 +48,70 @@ fn the_page_is_current() {
                 shown.push((name, group));
             }
         }
-        sections += &examples(&epilogue(&manuals.path().join(format!("idempotency-{name}.1"))));
+        sections += &examples(&epilogue(
+            &manuals.path().join(format!("idempotency-{name}.1")),
+        ));
     }
     let entries = [
         ("index", index),
         ("global", global.iter().map(Flag::markdown).collect()),
-        ("exit-codes", exit_codes(&epilogue(&manuals.path().join("idempotency.1")))),
+        (
+            "exit-codes",
+            exit_codes(&epilogue(&manuals.path().join("idempotency.1"))),
+        ),
         ("subcommands", sections),
     ];
-    page::check("docs/reference/cli.md", entries.map(|(name, text)| (name.to_owned(), text)).into());
+    page::check(
+        "docs/reference/cli.md",
+        entries.map(|(name, text)| (name.to_owned(), text)).into(),
+    );
 }
 
 fn output(arguments: &[&str]) -> String {
-    let output = Command::new(BINARY).env_clear().args(arguments).output().unwrap();
+    let output = Command::new(BINARY)
+        .env_clear()
+        .args(arguments)
+        .output()
+        .unwrap();
     assert!(output.status.success(), "{arguments:?}: {output:?}");
     String::from_utf8(output.stdout).unwrap()
 }
 
 fn subcommands(help: &str) -> impl Iterator<Item = &str> {
-    let lines = help.split_once("Commands:\n").unwrap().1.lines().map_while(|line| line.strip_prefix("  "));
-    lines.filter_map(|line| line.split(' ').next()).filter(|name| !["", "help"].contains(name))
+    let lines = help
+        .split_once("Commands:\n")
+        .unwrap()
+        .1
+        .lines()
+        .map_while(|line| line.strip_prefix("  "));
+    lines
+        .filter_map(|line| line.split(' ').next())
+        .filter(|name| !["", "help"].contains(name))
 }
 
 fn groups(help: &str) -> Vec<Group> {
-    let lines = help.lines().skip_while(|line| !["Arguments:", "Options:"].contains(line));
+    let lines = help
+        .lines()
+        .skip_while(|line| !["Arguments:", "Options:"].contains(line));
     let mut groups: Vec<Group> = Vec::new();
-    for line in lines.take_while(|line| !line.starts_with("Example") && !line.starts_with("Exit code")) {
+    for line in
+        lines.take_while(|line| !line.starts_with("Example") && !line.starts_with("Exit code"))
+    {
         if let Some(text) = line.strip_prefix(INDENT) {
             groups.last_mut().unwrap().flags.last_mut().unwrap().help += &format!("{text}\n");
         } else if line.starts_with(' ') {
-            groups
-                .last_mut()
-                .unwrap()
-                .flags
-                .push(Flag { usage: line.trim().to_owned(), help: String::new() });
+            groups.last_mut().unwrap().flags.push(Flag {
+                usage: line.trim().to_owned(),
+                help: String::new(),
+            });
         } else if !line.is_empty() {
-            let title = line.strip_suffix(':').unwrap_or_else(|| panic!("expected a title: {line}"));
-            groups.push(Group { title: title.to_owned(), flags: Vec::new() });
+            let title = line
+                .strip_suffix(':')
+                .unwrap_or_else(|| panic!("expected a title: {line}"));
+            groups.push(Group {
+                title: title.to_owned(),
+                flags: Vec::new(),
+            });
         }
     }
     groups
@@ -91,27 +121,38 @@ impl Group {
     /// Links to an earlier subcommand, if that has all of these flags.
     fn markdown(&self, shown: &[(&str, Self)]) -> String {
         let title = markdown(&self.title);
-        let earlier =
-            shown.iter().find(|(_, other)| self.flags.iter().all(|flag| other.flags.contains(flag)));
+        let earlier = shown
+            .iter()
+            .find(|(_, other)| self.flags.iter().all(|flag| other.flags.contains(flag)));
         if let Some((name, _)) = earlier {
             let flags = code_list(self.flags.iter().map(Flag::name));
-            return paragraph(&format!("**{title}:** {flags}, as for [`{name}`](#{name})."));
+            return paragraph(&format!(
+                "**{title}:** {flags}, as for [`{name}`](#{name})."
+            ));
         }
-        format!("**{title}**\n\n{}\n", self.flags.iter().map(Flag::markdown).collect::<String>())
+        format!(
+            "**{title}**\n\n{}\n",
+            self.flags.iter().map(Flag::markdown).collect::<String>()
+        )
     }
 }
 
 impl Flag {
     fn name(&self) -> &str {
-        self.usage.split(' ').find(|word| word.starts_with("--")).unwrap_or(&self.usage)
+        self.usage
+            .split(' ')
+            .find(|word| word.starts_with("--"))
+            .unwrap_or(&self.usage)
     }
 
     fn markdown(&self) -> String {
         // Leaves one line for the description, and one for each possible value.
         let lines: Vec<String> = match self.help.split_once("Possible values:") {
-            Some((about, values)) => {
-                [about].into_iter().chain(values.split("\n- ").skip(1)).map(one_line).collect()
-            }
+            Some((about, values)) => [about]
+                .into_iter()
+                .chain(values.split("\n- ").skip(1))
+                .map(one_line)
+                .collect(),
             None => vec![one_line(&self.help)],
         };
         let (mut help, mut notes) = (lines.join("\n"), String::new());
@@ -119,7 +160,11 @@ impl Flag {
             notes += &format!(" One of {}.", code_list(values.split(", ")));
         }
         if let Some(default) = take_note(&mut help, "default") {
-            let default = if default.contains(' ') { markdown(&default) } else { format!("`{default}`") };
+            let default = if default.contains(' ') {
+                markdown(&default)
+            } else {
+                format!("`{default}`")
+            };
             notes += &format!(" Default: {default}.");
         }
         if let Some(variable) = take_note(&mut help, "env") {
@@ -148,14 +193,26 @@ fn take_note(help: &mut String, label: &str) -> Option<String> {
 /// The text after the flags. It comes from the manual page, because `--help` breaks long commands.
 fn epilogue(manual: &Path) -> String {
     let roff = std::fs::read_to_string(manual).unwrap();
-    let section = roff.split("\n.SH ").find_map(|section| section.strip_prefix("EXTRA\n"));
-    section.unwrap_or_default().replace(r"\-", "-").replace(r"\*(Aq", "'").replace(r"\\", r"\")
+    let section = roff
+        .split("\n.SH ")
+        .find_map(|section| section.strip_prefix("EXTRA\n"));
+    section
+        .unwrap_or_default()
+        .replace(r"\-", "-")
+        .replace(r"\*(Aq", "'")
+        .replace(r"\\", r"\")
 }
 
 fn examples(epilogue: &str) -> String {
-    let render = |part: &str| match part.strip_prefix("Examples:\n").or(part.strip_prefix("Example: ")) {
+    let render = |part: &str| match part
+        .strip_prefix("Examples:\n")
+        .or(part.strip_prefix("Example: "))
+    {
         Some(code) => {
-            let lines: Vec<_> = code.lines().map(|line| line.strip_prefix("  ").unwrap_or(line)).collect();
+            let lines: Vec<_> = code
+                .lines()
+                .map(|line| line.strip_prefix("  ").unwrap_or(line))
+                .collect();
             format!("**Examples**\n\n```text\n{}\n```\n\n", lines.join("\n"))
         }
         None => paragraph(&sentence(part)),
@@ -164,10 +221,19 @@ fn examples(epilogue: &str) -> String {
 }
 
 fn exit_codes(epilogue: &str) -> String {
-    let rows: Vec<_> = epilogue.lines().filter_map(|line| line.trim().split_once("  ")).collect();
-    assert_eq!(rows.iter().map(|(code, _)| *code).collect::<String>(), "0123456");
+    let rows: Vec<_> = epilogue
+        .lines()
+        .filter_map(|line| line.trim().split_once("  "))
+        .collect();
+    assert_eq!(
+        rows.iter().map(|(code, _)| *code).collect::<String>(),
+        "0123456"
+    );
     let mut table = "| code | meaning |\n|---|---|\n".to_owned();
-    table.extend(rows.iter().map(|(code, meaning)| format!("| {code} | {meaning} |\n")));
+    table.extend(
+        rows.iter()
+            .map(|(code, meaning)| format!("| {code} | {meaning} |\n")),
+    );
     table
 }
 
@@ -182,7 +248,9 @@ fn sentence(plain: &str) -> String {
 /// Sets flags, addresses and variables as code, and links the pages that the text cites.
 fn markdown(plain: &str) -> String {
     let convert = |word: &str| {
-        let bare = word.trim_start_matches('(').trim_end_matches(['.', ',', ';', ':', ')']);
+        let bare = word
+            .trim_start_matches('(')
+            .trim_end_matches(['.', ',', ';', ':', ')']);
         let is_code = bare.starts_with(['-', '/'])
             || bare.starts_with("x-")
             || bare.contains([':', '_', '*', '<', '[', '=', '@']);
@@ -192,5 +260,8 @@ fn markdown(plain: &str) -> String {
             None => word.to_owned(),
         }
     };
-    words(&one_line(plain)).map(convert).collect::<Vec<_>>().join(" ")
+    words(&one_line(plain))
+        .map(convert)
+        .collect::<Vec<_>>()
+        .join(" ")
 }

@@ -36,11 +36,19 @@ fn each_setting_has_an_example_that_loads_and_sets_it() {
     let documented = documented(&top);
     let wrong: Vec<String> = documented
         .iter()
-        .filter_map(|each| load_example(each).err().map(|error| format!("{}: {error}", each.path)))
+        .filter_map(|each| {
+            load_example(each)
+                .err()
+                .map(|error| format!("{}: {error}", each.path))
+        })
         .collect();
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
     let named = examples().flat_map(|(paths, _)| paths).count();
-    assert_eq!(named, documented.len(), "examples.txt names an unknown setting, or one twice");
+    assert_eq!(
+        named,
+        documented.len(),
+        "examples.txt names an unknown setting, or one twice"
+    );
 }
 
 fn documented(top: &[Setting]) -> Vec<Documented<'_>> {
@@ -48,21 +56,42 @@ fn documented(top: &[Setting]) -> Vec<Documented<'_>> {
     for setting in top {
         collect(setting, setting.name.to_owned(), false, &mut found);
     }
-    let rule = top.iter().find(|setting| setting.name == "rules").unwrap().kind.settings();
+    let rule = top
+        .iter()
+        .find(|setting| setting.name == "rules")
+        .unwrap()
+        .kind
+        .settings();
     // A rule has these as the top level does.
-    for setting in rule.iter().filter(|setting| !["statuses", "refusals"].contains(&setting.name)) {
+    for setting in rule
+        .iter()
+        .filter(|setting| !["statuses", "refusals"].contains(&setting.name))
+    {
         collect(setting, setting.name.to_owned(), true, &mut found);
     }
     found
 }
 
-fn collect<'a>(setting: &'a Setting, path: String, is_of_rule: bool, found: &mut Vec<Documented<'a>>) {
-    found.push(Documented { path: path.clone(), is_of_rule, setting });
+fn collect<'a>(
+    setting: &'a Setting,
+    path: String,
+    is_of_rule: bool,
+    found: &mut Vec<Documented<'a>>,
+) {
+    found.push(Documented {
+        path: path.clone(),
+        is_of_rule,
+        setting,
+    });
     if path == "rules" || REPEATS.iter().any(|(repeat, _)| *repeat == path) {
         return;
     }
     // All members of `refusals` are alike.
-    for field in setting.kind.settings().iter().filter(|field| path != "refusals" || field.name == "default")
+    for field in setting
+        .kind
+        .settings()
+        .iter()
+        .filter(|field| path != "refusals" || field.name == "default")
     {
         collect(field, format!("{path}.{}", field.name), is_of_rule, found);
     }
@@ -70,10 +99,13 @@ fn collect<'a>(setting: &'a Setting, path: String, is_of_rule: bool, found: &mut
 
 /// Each example's settings, and its YAML.
 fn examples() -> impl Iterator<Item = (Vec<&'static str>, &'static str)> {
-    include_str!("examples.txt").split("\n== ").skip(1).map(|part| {
-        let (paths, yaml) = part.split_once('\n').unwrap();
-        (paths.split(' ').collect(), yaml.trim_end())
-    })
+    include_str!("examples.txt")
+        .split("\n== ")
+        .skip(1)
+        .map(|part| {
+            let (paths, yaml) = part.split_once('\n').unwrap();
+            (paths.split(' ').collect(), yaml.trim_end())
+        })
 }
 
 /// The setting that shows this one's example, and its YAML.
@@ -84,11 +116,21 @@ fn example(path: &str) -> (&'static str, &'static str) {
     (paths[0], yaml)
 }
 
-fn load_example(Documented { path, is_of_rule, .. }: &Documented<'_>) -> Result<(), String> {
+fn load_example(
+    Documented {
+        path, is_of_rule, ..
+    }: &Documented<'_>,
+) -> Result<(), String> {
     let (_, yaml) = example(path);
     let (top, rule) = if *is_of_rule { ("", yaml) } else { (yaml, "") };
     let rule = with_required(rule, [("name:", " a"), ("scope:", " shared")]).replace('\n', "\n  ");
-    let whole = with_required(top, [("store:", " { shared_data: {} }"), ("rules:", &format!("\n- {rule}"))]);
+    let whole = with_required(
+        top,
+        [
+            ("store:", " { shared_data: {} }"),
+            ("rules:", &format!("\n- {rule}")),
+        ],
+    );
 
     let saved = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&saved, whole).unwrap();
@@ -98,12 +140,20 @@ fn load_example(Documented { path, is_of_rule, .. }: &Documented<'_>) -> Result<
 
     let json: Value = serde_json::from_slice(&plain_json(&plugin)).unwrap();
     let start = if *is_of_rule { &json["rules"] } else { &json };
-    if sets(start, path) { Ok(()) } else { Err("its example doesn't set it".to_owned()) }
+    if sets(start, path) {
+        Ok(())
+    } else {
+        Err("its example doesn't set it".to_owned())
+    }
 }
 
 fn with_required(yaml: &str, members: [(&str, &str); 2]) -> String {
-    let missing = members.iter().filter(|(name, _)| !yaml.lines().any(|line| line.starts_with(name)));
-    missing.fold(yaml.to_owned(), |yaml, (name, value)| format!("{name}{value}\n{yaml}"))
+    let missing = members
+        .iter()
+        .filter(|(name, _)| !yaml.lines().any(|line| line.starts_with(name)));
+    missing.fold(yaml.to_owned(), |yaml, (name, value)| {
+        format!("{name}{value}\n{yaml}")
+    })
 }
 
 fn sets(value: &Value, path: &str) -> bool {
@@ -117,13 +167,25 @@ fn sets(value: &Value, path: &str) -> bool {
 fn section(Documented { path, setting, .. }: &Documented<'_>) -> Entry {
     let level = if path.contains('.') { "####" } else { "###" };
     // The description may refer to its own section.
-    let own_link = format!(", see [{}{}](#{path})", path[..1].to_uppercase(), &path[1..]);
-    let mut text = format!("{level} `{path}`\n\n{}", paragraph(&setting.description.replace(&own_link, "")));
+    let own_link = format!(
+        ", see [{}{}](#{path})",
+        path[..1].to_uppercase(),
+        &path[1..]
+    );
+    let mut text = format!(
+        "{level} `{path}`\n\n{}",
+        paragraph(&setting.description.replace(&own_link, ""))
+    );
     let mut details = String::new();
-    text += &item(&format!("Value: {}", allowed(&setting.kind, path, &mut details)));
+    text += &item(&format!(
+        "Value: {}",
+        allowed(&setting.kind, path, &mut details)
+    ));
     text += &details;
     text += &item(&match setting.default {
-        Some(default) if path.ends_with("_bytes") => format!("Default: `{}`", size(default.parse().unwrap())),
+        Some(default) if path.ends_with("_bytes") => {
+            format!("Default: `{}`", size(default.parse().unwrap()))
+        }
         // `stringify!` breaks long lines.
         Some(default) => format!("Default: `{}`", default.replace('\n', " ")),
         None if setting.is_required => "Required".to_owned(),
@@ -147,30 +209,45 @@ fn allowed(kind: &Kind, path: &str, details: &mut String) -> String {
         Kind::True => "`true`".to_owned(),
         Kind::Json => "any JSON".to_owned(),
         Kind::Integer(range) => format!("an integer from {} to {}", range.start(), range.end()),
-        Kind::Size(range) => format!("a size from `{}` to `{}`", size(*range.start()), size(*range.end())),
+        Kind::Size(range) => format!(
+            "a size from `{}` to `{}`",
+            size(*range.start()),
+            size(*range.end())
+        ),
         Kind::Duration(least, most) => format!("a duration from `{least}` to `{most}`"),
         Kind::Words(words) => {
             let explained = words.iter().filter(|(_, meaning)| !meaning.is_empty());
-            details.extend(explained.map(|(word, meaning)| nested_item(&format!("`{word}`: {meaning}"))));
+            details.extend(
+                explained.map(|(word, meaning)| nested_item(&format!("`{word}`: {meaning}"))),
+            );
             let choice = if words.len() > 1 { "one of " } else { "" };
             format!("{choice}{}", code_list(words.iter().map(|(word, _)| word)))
         }
-        Kind::Text { allowed, refused, .. } => {
+        Kind::Text {
+            allowed, refused, ..
+        } => {
             if !refused.is_empty() {
                 *details += &item(&format!("Not allowed: {}", code_list(refused)));
             }
             allowed.replace('"', "`")
         }
-        Kind::List { items, least, most, .. } => {
+        Kind::List {
+            items, least, most, ..
+        } => {
             let list = match (*least, *most) {
                 (0, usize::MAX) => "a list".to_owned(),
                 (_, usize::MAX) => format!("a list of {least} or more items"),
                 _ => format!("a list of {least} to {most} items"),
             };
-            format!("{list}, where each item is {}", allowed(items, path, details))
+            format!(
+                "{list}, where each item is {}",
+                allowed(items, path, details)
+            )
         }
         Kind::Object(..) if path == "rules" => "a rule".to_owned(),
-        Kind::Object(..) if path == "defaults" => "an object with the settings of a rule".to_owned(),
+        Kind::Object(..) if path == "defaults" => {
+            "an object with the settings of a rule".to_owned()
+        }
         Kind::Object(fields, members) => object(fields, *members, path),
         Kind::Either(one, other) => {
             [allowed(one, path, details), allowed(other, path, details)].join(", or ")
@@ -196,14 +273,23 @@ fn object(fields: &[Setting], members: Members, path: &str) -> String {
 
 fn size(bytes: u64) -> String {
     let units = [(30, "GiB"), (20, "MiB"), (10, "KiB")];
-    let unit = units.into_iter().find(|(bits, _)| bytes > 0 && bytes.trailing_zeros() >= *bits);
-    unit.map_or_else(|| bytes.to_string(), |(bits, unit)| format!("{}{unit}", bytes >> bits))
+    let unit = units
+        .into_iter()
+        .find(|(bits, _)| bytes > 0 && bytes.trailing_zeros() >= *bits);
+    unit.map_or_else(
+        || bytes.to_string(),
+        |(bits, unit)| format!("{}{unit}", bytes >> bits),
+    )
 }
 
 fn headers() -> String {
     let mut table = "| header | treatment | defined in |\n|---|---|---|\n".to_owned();
     for row in TABLE {
-        let suffix = if row.traits.contains(&Trait::NotKeptPrefix) { "*" } else { "" };
+        let suffix = if row.traits.contains(&Trait::NotKeptPrefix) {
+            "*"
+        } else {
+            ""
+        };
         let traits = row.traits.iter().map(|known| match known {
             Trait::HopByHop => "hop-by-hop",
             Trait::NotKept | Trait::NotKeptPrefix => "not kept",
@@ -213,9 +299,15 @@ fn headers() -> String {
             Trait::Copies => "removed from covered requests",
         });
         let traits = traits.collect::<Vec<_>>().join(", ");
-        let treatment = if traits.is_empty() { "sent on" } else { &traits };
+        let treatment = if traits.is_empty() {
+            "sent on"
+        } else {
+            &traits
+        };
         table.extend(
-            row.names.iter().map(|name| format!("| `{name}{suffix}` | {treatment} | {} |\n", row.source)),
+            row.names
+                .iter()
+                .map(|name| format!("| `{name}{suffix}` | {treatment} | {} |\n", row.source)),
         );
     }
     table

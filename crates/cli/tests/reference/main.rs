@@ -1,7 +1,12 @@
 //! Generates the reference pages from the code. Each test fails while its page is stale, and rewrites the page under
 //! `UPDATE_REFERENCE=1`, which `make reference` sets.
 
-#![allow(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing, missing_docs)]
+#![allow(
+    clippy::unwrap_used,
+    clippy::panic,
+    clippy::indexing_slicing,
+    missing_docs
+)]
 
 mod commands;
 mod configuration;

@@ -13,7 +13,12 @@ use crate::page::{self, Entry, code_list, item, paragraph};
 
 #[tokio::test]
 async fn the_page_is_current() {
-    let entries = [of_the_filter(), vec![by_rule()], of_the_store_service().await, of_settle()];
+    let entries = [
+        of_the_filter(),
+        vec![by_rule()],
+        of_the_store_service().await,
+        of_settle(),
+    ];
     page::check("docs/reference/metrics.md", entries.concat());
 }
 
@@ -25,15 +30,24 @@ fn of_the_filter() -> Vec<Entry> {
     let entry = |(name, kind): (&str, &str)| {
         let meaning = doc_comment(&source, &format!(" = \"{name}\","));
         let series = format!("idempotency_{}", name.replace('.', "_"));
-        (name.to_owned(), item(&format!("**`{name}`** ({kind}, `{series}`). {meaning}")))
+        (
+            name.to_owned(),
+            item(&format!("**`{name}`** ({kind}, `{series}`). {meaning}")),
+        )
     };
-    counters.chain(gauges).chain(histograms).map(entry).collect()
+    counters
+        .chain(gauges)
+        .chain(histograms)
+        .map(entry)
+        .collect()
 }
 
 /// The comment above the line that ends like this.
 fn doc_comment(source: &str, end: &str) -> String {
     let above = source.split_once(end).unwrap().0.lines().rev().skip(1);
-    let mut lines: Vec<&str> = above.map_while(|line| line.trim().strip_prefix("/// ")).collect();
+    let mut lines: Vec<&str> = above
+        .map_while(|line| line.trim().strip_prefix("/// "))
+        .collect();
     assert!(!lines.is_empty(), "no comment describes{end}");
     lines.reverse();
     lines.join(" ")
@@ -47,13 +61,17 @@ fn by_rule() -> Entry {
     }"#;
     let names = names_by_rule(&config::load(config).unwrap());
     let outcomes = code_list(names.iter().map(|name| name.split('.').nth(1).unwrap()));
-    ("by_rule".to_owned(), paragraph(&format!("The outcomes are {outcomes}.")))
+    (
+        "by_rule".to_owned(),
+        paragraph(&format!("The outcomes are {outcomes}.")),
+    )
 }
 
 async fn of_the_store_service() -> Vec<Entry> {
     // The service has all its metrics before its store has answered.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
-    let service = StoreService::spawn(StoreService::command(BINARY, silent.local_addr().unwrap())).await;
+    let service =
+        StoreService::spawn(StoreService::command(BINARY, silent.local_addr().unwrap())).await;
     exposed(&service.admin_get("/metrics").await.text())
 }
 
@@ -77,7 +95,11 @@ fn exposed(text: &str) -> Vec<Entry> {
             let values = code_list(labels.iter().map(|(_, value)| value.trim_matches('"')));
             meaning += &format!(" The label `{label}` is one of {values}.");
         }
-        let suffix = if kind == "counter" && !name.ends_with("_total") { "_total" } else { "" };
+        let suffix = if kind == "counter" && !name.ends_with("_total") {
+            "_total"
+        } else {
+            ""
+        };
         entry(format!("{name}{suffix}"), kind, &meaning)
     };
     text.split("# HELP ").skip(1).map(family).collect()

@@ -18,8 +18,14 @@ pub fn check(path: &str, entries: Vec<Entry>) {
     if std::env::var_os("UPDATE_REFERENCE").is_some() {
         std::fs::write(project(path), after).unwrap();
     } else {
-        let difference = before.lines().zip(after.lines()).find(|(old, new)| old != new);
-        assert!(before == after, "{path} is stale, run `make reference`: {difference:#?}");
+        let difference = before
+            .lines()
+            .zip(after.lines())
+            .find(|(old, new)| old != new);
+        assert!(
+            before == after,
+            "{path} is stale, run `make reference`: {difference:#?}"
+        );
     }
 }
 
@@ -28,29 +34,43 @@ fn fill(page: &str, mut entries: Vec<Entry>) -> Result<String, String> {
     let mut filled = parts.next().unwrap().to_owned();
     for part in parts {
         let (patterns, rest) = part.split_once(" -->\n").ok_or("a mark is not closed")?;
-        let (_, after) = rest.split_once(END).ok_or(format!("the block of {patterns} has no end"))?;
+        let (_, after) = rest
+            .split_once(END)
+            .ok_or(format!("the block of {patterns} has no end"))?;
         let mut block = String::new();
         for pattern in patterns.split_whitespace() {
             let matches = |(name, _): &mut Entry| {
-                pattern.strip_suffix('*').map_or(name == pattern, |prefix| name.starts_with(prefix))
+                pattern
+                    .strip_suffix('*')
+                    .map_or(name == pattern, |prefix| name.starts_with(prefix))
             };
-            let found: String = entries.extract_if(.., matches).map(|(_, text)| text).collect();
+            let found: String = entries
+                .extract_if(.., matches)
+                .map(|(_, text)| text)
+                .collect();
             if found.is_empty() {
                 return Err(format!("{pattern} is unknown, or is named twice"));
             }
             block += &found;
         }
-        filled += &format!("{BEGIN}{patterns} -->\n\n{}\n\n{END}{after}", block.trim_end());
+        filled += &format!(
+            "{BEGIN}{patterns} -->\n\n{}\n\n{END}{after}",
+            block.trim_end()
+        );
     }
     match entries.first() {
-        Some((name, _)) => Err(format!("add {name} to the mark of the block that should show it")),
+        Some((name, _)) => Err(format!(
+            "add {name} to the mark of the block that should show it"
+        )),
         None => Ok(filled),
     }
 }
 
 /// The code's links to other pages are relative to docs/, and these pages are in docs/reference/.
 pub fn relinked(text: &str) -> String {
-    text.replace("](", "](../").replace("](../#", "](#").replace("](../reference/", "](")
+    text.replace("](", "](../")
+        .replace("](../#", "](#")
+        .replace("](../reference/", "](")
 }
 
 pub fn paragraph(text: &str) -> String {
@@ -67,7 +87,11 @@ pub fn nested_item(text: &str) -> String {
 
 /// The names as code, separated by commas.
 pub fn code_list(names: impl IntoIterator<Item = impl std::fmt::Display>) -> String {
-    names.into_iter().map(|name| format!("`{name}`")).collect::<Vec<_>>().join(", ")
+    names
+        .into_iter()
+        .map(|name| format!("`{name}`"))
+        .collect::<Vec<_>>()
+        .join(", ")
 }
 
 /// Splits at white space outside of code.
@@ -92,15 +116,25 @@ fn wrap(bullet: &str, text: &str) -> String {
             _ => lines.push(word.to_owned()),
         }
     }
-    format!("{bullet}{}\n", lines.join(&format!("\n{}", " ".repeat(bullet.len()))))
+    format!(
+        "{bullet}{}\n",
+        lines.join(&format!("\n{}", " ".repeat(bullet.len())))
+    )
 }
 
 #[test]
 fn a_page_must_name_each_entry_once() {
-    let page = |names: &str, text: &str| format!("before\n{BEGIN}{names} -->\n\n{text}\n\n{END}after\n");
+    let page =
+        |names: &str, text: &str| format!("before\n{BEGIN}{names} -->\n\n{text}\n\n{END}after\n");
     let entries = ["a", "b.c"].map(|name| (name.to_owned(), item(name)));
-    assert_eq!(fill(&page("b.* a", "old"), entries.to_vec()), Ok(page("b.* a", "- b.c\n- a")));
+    assert_eq!(
+        fill(&page("b.* a", "old"), entries.to_vec()),
+        Ok(page("b.* a", "- b.c\n- a"))
+    );
     for wrong in ["a", "* a", "* z"] {
-        assert!(fill(&page(wrong, "old"), entries.to_vec()).is_err(), "{wrong}");
+        assert!(
+            fill(&page(wrong, "old"), entries.to_vec()).is_err(),
+            "{wrong}"
+        );
     }
 }

@@ -18,21 +18,38 @@ use crate::page::{self, Entry, item, paragraph};
 #[test]
 fn the_page_is_current() {
     let mut entries: Vec<Entry> = problems().iter().map(section).collect();
-    entries.extend([("index".to_owned(), index()), ("reasons".to_owned(), reasons())]);
+    entries.extend([
+        ("index".to_owned(), index()),
+        ("reasons".to_owned(), reasons()),
+    ]);
     page::check("docs/reference/errors.md", entries);
 }
 
 #[test]
 fn there_is_a_problem_of_each_kind() {
     let source = read("src/response/refusal.rs");
-    let kinds = source.split("fn kind(").nth(1).unwrap().split("\n    }\n").next().unwrap();
+    let kinds = source
+        .split("fn kind(")
+        .nth(1)
+        .unwrap()
+        .split("\n    }\n")
+        .next()
+        .unwrap();
     let kinds: BTreeSet<&str> = kinds.split('"').skip(1).step_by(2).collect();
-    assert_eq!(problems().iter().map(Problem::kind).collect::<BTreeSet<_>>(), kinds);
+    assert_eq!(
+        problems()
+            .iter()
+            .map(Problem::kind)
+            .collect::<BTreeSet<_>>(),
+        kinds
+    );
 }
 
 fn problems() -> Vec<Problem> {
     vec![
-        Problem::MissingKey { place: String::new() },
+        Problem::MissingKey {
+            place: String::new(),
+        },
         Problem::InvalidKey { why: String::new() },
         Problem::InvalidScope { why: String::new() },
         Problem::InvalidRequest { why: String::new() },
@@ -41,11 +58,19 @@ fn problems() -> Vec<Problem> {
         Problem::BodyTimeout,
         Problem::PayloadTooLarge { limit: 1 },
         // The longest wait.
-        Problem::InFlight { retry_after: retry_after_seconds(Duration::MAX, Duration::ZERO, Duration::MAX) },
+        Problem::InFlight {
+            retry_after: retry_after_seconds(Duration::MAX, Duration::ZERO, Duration::MAX),
+        },
         Problem::Mismatch,
-        Problem::Failed { reason: Reason::Status(500) },
+        Problem::Failed {
+            reason: Reason::Status(500),
+        },
         Problem::Abandoned,
-        Problem::ResponseNotKept { status: 200, headers: vec![], end: ClaimEnd::Complete },
+        Problem::ResponseNotKept {
+            status: 200,
+            headers: vec![],
+            end: ClaimEnd::Complete,
+        },
         Problem::StoreUnavailable,
         Problem::StoreFull,
         Problem::OverShare,
@@ -61,23 +86,32 @@ fn reply(problem: &Problem, context: &RefusalContext) -> LocalReply {
 
 fn header(reply: &LocalReply, name: &str) -> Option<String> {
     let headers = HeaderBlock::parse(reply.headers.clone()).unwrap();
-    headers.first(&name.to_lowercase()).map(|value| String::from_utf8_lossy(value).into_owned())
+    headers
+        .first(&name.to_lowercase())
+        .map(|value| String::from_utf8_lossy(value).into_owned())
 }
 
 fn index() -> String {
-    let mut table = "| refusal | status | gRPC status | `x-should-retry` |\n|---|---|---|---|\n".to_owned();
+    let mut table =
+        "| refusal | status | gRPC status | `x-should-retry` |\n|---|---|---|---|\n".to_owned();
     for problem in problems() {
         let (kind, http) = (problem.kind(), reply(&problem, &RefusalContext::default()));
         let retry = header(&http, "x-should-retry").unwrap();
-        table +=
-            &format!("| [`{kind}`](#{kind}) | {} | `{}` | `{retry}` |\n", http.status, problem.grpc_code());
+        table += &format!(
+            "| [`{kind}`](#{kind}) | {} | `{}` | `{retry}` |\n",
+            http.status,
+            problem.grpc_code()
+        );
     }
     table
 }
 
 fn section(problem: &Problem) -> Entry {
     let http = reply(problem, &RefusalContext::default());
-    let grpc = reply(problem, &RefusalContext::default().with_content_type(b"application/grpc"));
+    let grpc = reply(
+        problem,
+        &RefusalContext::default().with_content_type(b"application/grpc"),
+    );
     let wait = |reply: &LocalReply, name: &str, second: u32| match header(reply, name) {
         Some(most) if matches!(problem, Problem::InFlight { .. }) => {
             format!("with `{name}` from {second} to {most}")
@@ -88,20 +122,34 @@ fn section(problem: &Problem) -> Entry {
     let parts = [
         format!("## `{}`\n\n", problem.kind()),
         paragraph(&format!("{}.", problem.title())),
-        item(&format!("HTTP: {}, {}", http.status, wait(&http, "Retry-After", 1))),
-        item(&format!("gRPC: `{}`, {}", problem.grpc_code(), wait(&grpc, "grpc-retry-pushback-ms", 1000))),
+        item(&format!(
+            "HTTP: {}, {}",
+            http.status,
+            wait(&http, "Retry-After", 1)
+        )),
+        item(&format!(
+            "gRPC: `{}`, {}",
+            problem.grpc_code(),
+            wait(&grpc, "grpc-retry-pushback-ms", 1000)
+        )),
     ];
     (problem.kind().to_owned(), parts.concat())
 }
 
 /// Each reason, with the first sentence of its refusal's `detail`.
 fn reasons() -> String {
-    let problems =
-        Reason::ALL.into_iter().map(|reason| Problem::Failed { reason }).chain([Problem::Abandoned]);
+    let problems = Reason::ALL
+        .into_iter()
+        .map(|reason| Problem::Failed { reason })
+        .chain([Problem::Abandoned]);
     let describe = |problem| {
-        let body: Value = serde_json::from_slice(reply(&problem, &RefusalContext::default()).body()).unwrap();
+        let body: Value =
+            serde_json::from_slice(reply(&problem, &RefusalContext::default()).body()).unwrap();
         let [reason, detail] = ["reason", "detail"].map(|name| body[name].as_str().unwrap());
-        item(&format!("**`{reason}`**. {}.", detail.split_once(". ").unwrap().0))
+        item(&format!(
+            "**`{reason}`**. {}.",
+            detail.split_once(". ").unwrap().0
+        ))
     };
     problems.map(describe).collect()
 }

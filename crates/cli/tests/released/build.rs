@@ -5,13 +5,21 @@ use std::path::PathBuf;
 
 use serde_json::{Value, json};
 use testkit::files::project;
-use testkit::{Envoy, Origin, Pace, Wasm, documents_of, move_cluster, on_redis, replace_text, unique_key};
+use testkit::{
+    Envoy, Origin, Pace, Wasm, documents_of, move_cluster, on_redis, replace_text, unique_key,
+};
 
 pub const VERSIONS: [&str; 5] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0"];
 /// The values of the environment variables that [`sealing`] names.
 pub const SECRETS: [(&str, &str); 2] = [
-    ("SEAL_KEY", "1111111111111111111111111111111111111111111111111111111111111111"),
-    ("HASH_KEY", "2222222222222222222222222222222222222222222222222222222222222222"),
+    (
+        "SEAL_KEY",
+        "1111111111111111111111111111111111111111111111111111111111111111",
+    ),
+    (
+        "HASH_KEY",
+        "2222222222222222222222222222222222222222222222222222222222222222",
+    ),
 ];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,13 +31,13 @@ pub enum Build {
 /// A file that `scripts/build-releases.sh` has built.
 pub fn released(version: &str, file: &str) -> PathBuf {
     let path = project(format!("target/released/{version}/{file}"));
-    path.canonicalize().unwrap_or_else(|error| panic!("{path:?}: {error}: run scripts/build-releases.sh"))
+    path.canonicalize()
+        .unwrap_or_else(|error| panic!("{path:?}: {error}: run scripts/build-releases.sh"))
 }
 
 /// Adds encryption to a plugin configuration.
 pub fn sealing(mut plugin: Value) -> Value {
-    plugin["protect"] =
-        json!({"keys": [{"id": "1", "env": "SEAL_KEY"}], "seal_with": "1", "hash_key_env": "HASH_KEY"});
+    plugin["protect"] = json!({"keys": [{"id": "1", "env": "SEAL_KEY"}], "seal_with": "1", "hash_key_env": "HASH_KEY"});
     plugin
 }
 
@@ -73,14 +81,30 @@ impl Build {
     /// One of its bootstraps, with the module of `module`, in front of `origin`.
     pub fn bootstrap(self, file: &str, module: Self, origin: &Origin) -> Value {
         let mut bootstrap = documents_of(self.source().join(file).to_str().unwrap()).remove(0);
-        replace_text(&mut bootstrap, "dist/idempotency.wasm", module.module().to_str().unwrap());
+        replace_text(
+            &mut bootstrap,
+            "dist/idempotency.wasm",
+            module.module().to_str().unwrap(),
+        );
         move_cluster(&mut bootstrap, "payments", origin.addr());
         bootstrap
     }
 
     /// Runs its own module with its own link to Redis.
-    pub async fn envoy(self, plugin: &Value, pace: Pace, redis: SocketAddr, origin: &Origin) -> Envoy {
-        start_linked(self.bootstrap("envoy/redis.yaml", self, origin), plugin, pace, redis).await
+    pub async fn envoy(
+        self,
+        plugin: &Value,
+        pace: Pace,
+        redis: SocketAddr,
+        origin: &Origin,
+    ) -> Envoy {
+        start_linked(
+            self.bootstrap("envoy/redis.yaml", self, origin),
+            plugin,
+            pace,
+            redis,
+        )
+        .await
     }
 }
 
@@ -88,8 +112,13 @@ impl Build {
 pub fn with_http2(build: Build, origin: &Origin) -> Value {
     const OPTIONS: &str = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions";
     let mut bootstrap = build.bootstrap("envoy/redis.yaml", build, origin);
-    let clusters = bootstrap["static_resources"]["clusters"].as_array_mut().unwrap();
-    let service = clusters.iter_mut().find(|cluster| cluster["name"] == "payments").unwrap();
+    let clusters = bootstrap["static_resources"]["clusters"]
+        .as_array_mut()
+        .unwrap();
+    let service = clusters
+        .iter_mut()
+        .find(|cluster| cluster["name"] == "payments")
+        .unwrap();
     service["typed_extension_protocol_options"][OPTIONS] = json!({
         "@type": format!("type.googleapis.com/{OPTIONS}"),
         "explicit_http_config": {"http2_protocol_options": {}},
@@ -98,19 +127,28 @@ pub fn with_http2(build: Build, origin: &Origin) -> Value {
 }
 
 /// Starts an `envoy/redis.yaml` with another plugin configuration.
-pub async fn start_linked(mut bootstrap: Value, plugin: &Value, pace: Pace, redis: SocketAddr) -> Envoy {
+pub async fn start_linked(
+    mut bootstrap: Value,
+    plugin: &Value,
+    pace: Pace,
+    redis: SocketAddr,
+) -> Envoy {
     const OLD_SOCKET: &str = "@idempotency-redis";
     move_cluster(&mut bootstrap, "redis", redis);
     if bootstrap.to_string().contains(OLD_SOCKET) {
         replace_text(&mut bootstrap, OLD_SOCKET, &format!("@{}", unique_key()));
     }
-    for listener in bootstrap["static_resources"]["listeners"].as_array_mut().unwrap() {
+    for listener in bootstrap["static_resources"]["listeners"]
+        .as_array_mut()
+        .unwrap()
+    {
         let is_ingress = listener["name"] == "ingress";
         let filter = &mut listener["filter_chains"][0]["filters"][0]["typed_config"];
         if is_ingress {
             let config = &mut filter["http_filters"][0]["typed_config"]["config"];
             config["configuration"]["value"] = json!(linked(plugin, pace).to_string());
-            config["vm_config"]["environment_variables"] = json!({"key_values": Value::from_iter(SECRETS)});
+            config["vm_config"]["environment_variables"] =
+                json!({"key_values": Value::from_iter(SECRETS)});
         } else if let Some(timeout) = filter.pointer_mut("/settings/op_timeout") {
             *timeout = json!(pace.op_timeout);
         }

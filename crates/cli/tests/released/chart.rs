@@ -7,22 +7,32 @@ use crate::build::{Build, VERSIONS};
 use crate::fixture::{Facts, assert_kept, fixture};
 
 fn values(build: Build, file: &str) -> Value {
-    let path = build.source().join("deploy/helm/envoy-idempotency").join(file);
+    let path = build
+        .source()
+        .join("deploy/helm/envoy-idempotency")
+        .join(file);
     documents_of(path.to_str().unwrap()).remove(0)
 }
 
 /// The targets that the chart's schema allows.
 fn targets(build: Build) -> Vec<String> {
     let schema = values(build, "values.schema.json");
-    let names = schema["properties"]["target"]["enum"].as_array().unwrap().iter();
-    names.filter_map(Value::as_str).filter(|name| !name.is_empty()).map(str::to_owned).collect()
+    let names = schema["properties"]["target"]["enum"]
+        .as_array()
+        .unwrap()
+        .iter();
+    names
+        .filter_map(Value::as_str)
+        .filter(|name| !name.is_empty())
+        .map(str::to_owned)
+        .collect()
 }
 
 fn add_defaults(path: &str, values: &Value, facts: &mut Facts) {
     match values.as_object().filter(|members| !members.is_empty()) {
-        Some(members) => {
-            members.iter().for_each(|(name, value)| add_defaults(&format!("{path}.{name}"), value, facts))
-        }
+        Some(members) => members
+            .iter()
+            .for_each(|(name, value)| add_defaults(&format!("{path}.{name}"), value, facts)),
         None => drop(facts.insert(format!("{path} is {values}"))),
     }
 }
@@ -47,7 +57,10 @@ async fn the_chart_has_an_example_for_every_released_target() {
         all
     };
     let record = async |build| {
-        targets(build).iter().map(|target| format!("{target} {}\n", with_example(build, target))).collect()
+        targets(build)
+            .iter()
+            .map(|target| format!("{target} {}\n", with_example(build, target)))
+            .collect()
     };
     for version in &VERSIONS[2..] {
         let released = fixture(version, "chart-values", record).await;

@@ -22,5 +22,8 @@ mod trailers;
 /// The releases that know neither compact records nor trailers.
 const BEFORE_0_3_0: [&str; 2] = ["0.1.0", "0.2.0"];
 /// The modules that share a database with today's.
-const ON_A_DATABASE: [build::Build; 3] =
-    [build::Build::Released("0.3.0"), build::Build::Released("0.4.0"), build::Build::Released("0.5.0")];
+const ON_A_DATABASE: [build::Build; 3] = [
+    build::Build::Released("0.3.0"),
+    build::Build::Released("0.4.0"),
+    build::Build::Released("0.5.0"),
+];

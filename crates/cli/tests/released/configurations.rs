@@ -15,22 +15,41 @@ const MARK: &str = "\n======== ";
 fn collect(version: &'static str) -> String {
     let source = released(version, "source");
     // Releases up to 0.2.0 have a file for each accepted configuration, and later ones have case files.
-    let folders = [("envoy", "yaml"), ("deploy/envoy.yaml", "yaml"), ("tests/config/good", "json")];
-    let mut paths = folders.map(|(folder, extension)| files(source.join(folder), extension)).concat();
-    let corpus =
-        std::fs::read_dir(source.join("fuzz/corpus/config")).unwrap().map(|entry| entry.unwrap().path());
-    paths.extend(
-        corpus.filter(|path| {
-            command(Build::Released(version), &source, &format!("validate {path:?}")).code == 0
-        }),
-    );
+    let folders = [
+        ("envoy", "yaml"),
+        ("deploy/envoy.yaml", "yaml"),
+        ("tests/config/good", "json"),
+    ];
+    let mut paths = folders
+        .map(|(folder, extension)| files(source.join(folder), extension))
+        .concat();
+    let corpus = std::fs::read_dir(source.join("fuzz/corpus/config"))
+        .unwrap()
+        .map(|entry| entry.unwrap().path());
+    paths.extend(corpus.filter(|path| {
+        command(
+            Build::Released(version),
+            &source,
+            &format!("validate {path:?}"),
+        )
+        .code
+            == 0
+    }));
     paths.sort();
     let mut all = String::new();
     for path in paths {
         let text = std::fs::read_to_string(&path).unwrap();
-        write!(all, "{MARK}{}\n{text}", path.strip_prefix(&source).unwrap().display()).unwrap();
+        write!(
+            all,
+            "{MARK}{}\n{text}",
+            path.strip_prefix(&source).unwrap().display()
+        )
+        .unwrap();
     }
-    for case in config_cases::of_source_tree(&source).iter().filter(|case| case.is_accepted) {
+    for case in config_cases::of_source_tree(&source)
+        .iter()
+        .filter(|case| case.is_accepted)
+    {
         write!(all, "{MARK}tests/config/{}.json\n{}", case.name, case.input).unwrap();
     }
     all
@@ -42,7 +61,11 @@ async fn every_released_configuration_is_valid() {
         let all = fixture(version, "configurations", async |_| collect(version)).await;
         let folder = tempfile::tempdir().unwrap();
         let mut names = Vec::new();
-        for (name, text) in all.split(MARK).skip(1).map(|file| file.split_once('\n').unwrap()) {
+        for (name, text) in all
+            .split(MARK)
+            .skip(1)
+            .map(|file| file.split_once('\n').unwrap())
+        {
             let path = folder.path().join(name);
             std::fs::create_dir_all(path.parent().unwrap()).unwrap();
             std::fs::write(path, text).unwrap();
@@ -51,24 +74,45 @@ async fn every_released_configuration_is_valid() {
         // These routes are checked with the bootstrap that refers to them.
         names.retain(|name| *name != "envoy/rds/routes.yaml");
         assert!(names.len() > 50, "{version}: {names:?}");
-        let output = command(Build::Today, folder.path(), &format!("validate --json {}", names.join(" ")));
+        let output = command(
+            Build::Today,
+            folder.path(),
+            &format!("validate --json {}", names.join(" ")),
+        );
         let mut errors = Vec::new();
         for file in output.values()[0]["files"].as_array().unwrap() {
             let findings = file["findings"].as_array().unwrap();
-            let own = findings.iter().filter(|finding| finding["severity"] == "error");
+            let own = findings
+                .iter()
+                .filter(|finding| finding["severity"] == "error");
             errors.extend(own.map(|finding| format!("{}: {finding}", file["file"])));
             if file["file"] == "envoy/redis.yaml" {
-                let warns = findings.iter().any(|finding| finding["code"] == "redis-link-old");
-                let expected = if version == "0.1.0" { (Some(2), true) } else { (Some(0), false) };
-                assert_eq!((file["link_filters"].as_u64(), warns), expected, "{version}");
+                let warns = findings
+                    .iter()
+                    .any(|finding| finding["code"] == "redis-link-old");
+                let expected = if version == "0.1.0" {
+                    (Some(2), true)
+                } else {
+                    (Some(0), false)
+                };
+                assert_eq!(
+                    (file["link_filters"].as_u64(), warns),
+                    expected,
+                    "{version}"
+                );
             }
         }
         // Istio never inserted these two, so "ok" was a wrong result.
-        let never_inserted = errors.extract_if(.., |error| error.contains(r#""code":"not-inserted""#));
-        let never_inserted: Vec<_> =
-            never_inserted.map(|error| error.split('"').nth(1).unwrap().to_owned()).collect();
+        let never_inserted =
+            errors.extract_if(.., |error| error.contains(r#""code":"not-inserted""#));
+        let never_inserted: Vec<_> = never_inserted
+            .map(|error| error.split('"').nth(1).unwrap().to_owned())
+            .collect();
         let expected: &[&str] = match version {
-            "0.1.0" | "0.2.0" => &["envoy/istio/trafficextension.yaml", "envoy/istio/wasmplugin.yaml"],
+            "0.1.0" | "0.2.0" => &[
+                "envoy/istio/trafficextension.yaml",
+                "envoy/istio/wasmplugin.yaml",
+            ],
             _ => &[],
         };
         assert_eq!(never_inserted, expected, "{version}");

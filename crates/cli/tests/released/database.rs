@@ -27,8 +27,14 @@ async fn envoy(build: Build, format: &str, service: &StoreService, origin: &Orig
     let mut plugin = on_service(sealing(plugin), CLUSTER, Pace::PATIENT);
     plugin["store"]["redis"]["format"] = json!(format);
     plugin["store"]["redis"]["max_records"] = json!(64);
-    let builder = Envoy::builder().native(false).workers(1).wasm(Wasm::File(build.module())).plugin(plugin);
-    let builder = SECRETS.iter().fold(builder, |builder, (name, value)| builder.vm_env(name, value));
+    let builder = Envoy::builder()
+        .native(false)
+        .workers(1)
+        .wasm(Wasm::File(build.module()))
+        .plugin(plugin);
+    let builder = SECRETS.iter().fold(builder, |builder, (name, value)| {
+        builder.vm_env(name, value)
+    });
     builder
         .extra_cluster(service_cluster(CLUSTER, &[service.addr()]))
         .origin_addr(origin.addr())
@@ -42,7 +48,9 @@ async fn assert_each_key_runs_once(build: Build, store: &str) {
         envoy(build, "compact", &service, &origin),
         envoy(Build::Today, "hash", &service, &origin)
     );
-    origin.respond("/large", Reply::ok(Rng::new(1).bytes(700_000))).respond("/fail", Reply::status(500));
+    origin
+        .respond("/large", Reply::ok(Rng::new(1).bytes(700_000)))
+        .respond("/fail", Reply::status(500));
     for (first, second) in [(&one, &other), (&other, &one)] {
         for path in ["/pay", "/large"] {
             let (_, request) = new_payment(path);
@@ -55,8 +63,18 @@ async fn assert_each_key_runs_once(build: Build, store: &str) {
     }
     for (path, status) in [("/pay", 200), ("/fail", 424)].repeat(3) {
         let (key, request) = new_payment(path);
-        all_at_once([&one, &other].repeat(4).into_iter().map(|envoy| ask(envoy, H1, &request))).await;
-        assert_eq!(ask_until_decided(&one, H1, &request).await.0.status, status, "{path}");
+        all_at_once(
+            [&one, &other]
+                .repeat(4)
+                .into_iter()
+                .map(|envoy| ask(envoy, H1, &request)),
+        )
+        .await;
+        assert_eq!(
+            ask_until_decided(&one, H1, &request).await.0.status,
+            status,
+            "{path}"
+        );
         assert_eq!(origin.executions_of(&key), 1, "{path}");
     }
     assert_has_shares(&one, &origin).await;
@@ -65,14 +83,25 @@ async fn assert_each_key_runs_once(build: Build, store: &str) {
 async fn assert_has_shares(envoy: &Envoy, origin: &Origin) {
     let pay = async |account| {
         let (key, request) = new_payment("/pay");
-        let response = ask(envoy, H1, &request.without("x-account-id").header("x-account-id", account)).await;
+        let response = ask(
+            envoy,
+            H1,
+            &request
+                .without("x-account-id")
+                .header("x-account-id", account),
+        )
+        .await;
         (response, origin.executions_of(&key))
     };
     for _ in 0..64 {
         pay("greedy").await;
     }
-    let ((refused, refused_runs), (served, served_runs)) = (pay("greedy").await, pay("modest").await);
-    assert_eq!((refused.kind(), refused_runs), (refusal(429, "over-share"), 0));
+    let ((refused, refused_runs), (served, served_runs)) =
+        (pay("greedy").await, pay("modest").await);
+    assert_eq!(
+        (refused.kind(), refused_runs),
+        (refusal(429, "over-share"), 0)
+    );
     assert_eq!((served.status, served_runs), (200, 1));
 }
 
@@ -81,7 +110,10 @@ async fn sealed_and_large_responses_races_and_quotas_work_on_a_file() {
     for build in ON_A_DATABASE {
         let folder = tempfile::tempdir().unwrap();
         let file = Location::parse("records.db", folder.path()).unwrap();
-        file.serve(Purpose::Run, None).unwrap().engine.close(PATIENCE);
+        file.serve(Purpose::Run, None)
+            .unwrap()
+            .engine
+            .close(PATIENCE);
         assert_each_key_runs_once(build, &file.to_string()).await;
     }
 }

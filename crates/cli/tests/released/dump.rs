@@ -37,5 +37,7 @@ pub async fn take(redis: &Redis) -> String {
 
 /// Replaces all records with a dump. Only the lease of the record `abandoned` has expired.
 pub async fn restore(redis: &Redis, dump: &str, abandoned: Option<&str>) {
-    redis.ask(&["EVAL", RESTORE, "0", dump, abandoned.unwrap_or_default()]).await;
+    redis
+        .ask(&["EVAL", RESTORE, "0", dump, abandoned.unwrap_or_default()])
+        .await;
 }

@@ -29,8 +29,17 @@ pub async fn fixture_file(
 }
 
 /// The text of a [`fixture_file`].
-pub async fn fixture(version: &'static str, name: &str, record: impl AsyncFnOnce(Build) -> String) -> String {
-    read(fixture_file(version, &format!("{name}.txt"), async |build| record(build).await.into_bytes()).await)
+pub async fn fixture(
+    version: &'static str,
+    name: &str,
+    record: impl AsyncFnOnce(Build) -> String,
+) -> String {
+    read(
+        fixture_file(version, &format!("{name}.txt"), async |build| {
+            record(build).await.into_bytes()
+        })
+        .await,
+    )
 }
 
 /// Asserts that each fact that `observe` found in a release holds today. Returns their number.
@@ -42,8 +51,17 @@ pub async fn assert_kept(
     changed: &[&str],
     observe: impl AsyncFn(Build) -> Facts,
 ) -> usize {
-    let record = async |build| observe(build).await.into_iter().map(|fact| fact + "\n").collect();
-    let (recorded, today) = (fixture(version, name, record).await, observe(Build::Today).await);
+    let record = async |build| {
+        observe(build)
+            .await
+            .into_iter()
+            .map(|fact| fact + "\n")
+            .collect()
+    };
+    let (recorded, today) = (
+        fixture(version, name, record).await,
+        observe(Build::Today).await,
+    );
     let holds = |fact: &str| match fact.strip_suffix(PRESENT) {
         Some(member) => today.iter().any(|own| own.starts_with(member)),
         None => today.contains(fact),
@@ -52,24 +70,35 @@ pub async fn assert_kept(
     for beginning in changed.iter().filter(|_| version == "0.1.0") {
         let before = lost.len();
         lost.retain(|fact| !fact.starts_with(beginning));
-        assert!(lost.len() < before, "{name}: {beginning:?} has not changed since {version}");
+        assert!(
+            lost.len() < before,
+            "{name}: {beginning:?} has not changed since {version}"
+        );
     }
-    assert!(lost.is_empty(), "{name}: these facts of {version} don't hold:\n{}", lost.join("\n"));
+    assert!(
+        lost.is_empty(),
+        "{name}: these facts of {version} don't hold:\n{}",
+        lost.join("\n")
+    );
     recorded.lines().count()
 }
 
 /// Adds the type of each member below `path`, or its value if `exact` has its name.
 pub fn describe(path: &str, json: &Value, exact: &[&str], facts: &mut Facts) {
-    let is_exact = path.rsplit_once('.').is_some_and(|(_, name)| exact.contains(&name));
+    let is_exact = path
+        .rsplit_once('.')
+        .is_some_and(|(_, name)| exact.contains(&name));
     let kind = match json {
         _ if is_exact => &json.to_string(),
         Value::Object(members) => {
-            return members
-                .iter()
-                .for_each(|(name, value)| describe(&format!("{path}.{name}"), value, exact, facts));
+            return members.iter().for_each(|(name, value)| {
+                describe(&format!("{path}.{name}"), value, exact, facts)
+            });
         }
         Value::Array(items) => {
-            items.iter().for_each(|item| describe(&format!("{path}[]"), item, exact, facts));
+            items
+                .iter()
+                .for_each(|item| describe(&format!("{path}[]"), item, exact, facts));
             "a list"
         }
         Value::Null => PRESENT,
@@ -90,13 +119,17 @@ impl Output {
     /// The JSON values that it printed.
     pub fn values(&self) -> Vec<Value> {
         let values = serde_json::Deserializer::from_str(&self.text).into_iter();
-        values.map(|value| value.unwrap_or_else(|error| panic!("{error}: {}", self.text))).collect()
+        values
+            .map(|value| value.unwrap_or_else(|error| panic!("{error}: {}", self.text)))
+            .collect()
     }
 
     /// Adds the exit code and the JSON members.
     pub fn describe(&self, case: &str, exact: &[&str], facts: &mut Facts) {
         facts.insert(format!("{case}: exit code {}", self.code));
-        self.values().iter().for_each(|value| describe(&format!("{case}: "), value, exact, facts));
+        self.values()
+            .iter()
+            .for_each(|value| describe(&format!("{case}: "), value, exact, facts));
     }
 }
 
@@ -107,20 +140,37 @@ pub fn prepared(build: Build, folder: &Path, line: &str) -> Command {
         Build::Released(version) => released(version, "idempotency"),
     };
     let mut command = Command::new(program);
-    command.args(shlex::split(line).unwrap()).current_dir(folder).env_clear().envs(SECRETS);
+    command
+        .args(shlex::split(line).unwrap())
+        .current_dir(folder)
+        .env_clear()
+        .envs(SECRETS);
     command
 }
 
 /// Runs a [`prepared`] command to its end.
 pub fn command(build: Build, folder: &Path, line: &str) -> Output {
-    let output = prepared(build, folder, line).stdin(Stdio::null()).output().unwrap();
-    Output { code: output.status.code().unwrap(), text: String::from_utf8(output.stdout).unwrap() }
+    let output = prepared(build, folder, line)
+        .stdin(Stdio::null())
+        .output()
+        .unwrap();
+    Output {
+        code: output.status.code().unwrap(),
+        text: String::from_utf8(output.stdout).unwrap(),
+    }
 }
 
 /// Compiles a file of this folder against a release's library, and returns the result of its `report()`.
 pub fn report_of(version: &str, file: &str) -> String {
-    let (folder, built) = (tempfile::tempdir().unwrap(), released(version, "build/debug"));
-    std::fs::copy(project("crates/cli/tests/released").join(file), folder.path().join("program.rs")).unwrap();
+    let (folder, built) = (
+        tempfile::tempdir().unwrap(),
+        released(version, "build/debug"),
+    );
+    std::fs::copy(
+        project("crates/cli/tests/released").join(file),
+        folder.path().join("program.rs"),
+    )
+    .unwrap();
     let main = r#"mod program; fn main() { print!("{}", program::report()); }"#;
     std::fs::write(folder.path().join("main.rs"), main).unwrap();
     let mut rustc = Command::new("rustc");
@@ -129,11 +179,17 @@ pub fn report_of(version: &str, file: &str) -> String {
         "main.rs",
         &format!("--cfg=release={version:?}"),
     ]);
-    rustc.arg(format!("--extern=idempotency={}/libidempotency.rlib", built.display()));
+    rustc.arg(format!(
+        "--extern=idempotency={}/libidempotency.rlib",
+        built.display()
+    ));
     testkit::process::run(rustc.arg("-L").arg(built.join("deps")));
     testkit::process::run(&mut Command::new(folder.path().join("main")))
 }
 
 pub fn unhex(digits: &str) -> Vec<u8> {
-    (0..digits.len()).step_by(2).map(|at| u8::from_str_radix(&digits[at..at + 2], 16).unwrap()).collect()
+    (0..digits.len())
+        .step_by(2)
+        .map(|at| u8::from_str_radix(&digits[at..at + 2], 16).unwrap())
+        .collect()
 }

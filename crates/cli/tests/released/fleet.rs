@@ -21,18 +21,27 @@ impl Fleet {
         let (redis, origin) = (Redis::start().await, Origin::start().await);
         let start = |build: Build| build.envoy(plugin, pace, redis.addr(), &origin);
         let envoys = tokio::join!(start(Build::Released(version)), start(Build::Today)).into();
-        Self { redis, origin, envoys }
+        Self {
+            redis,
+            origin,
+            envoys,
+        }
     }
 
     fn directions(&self) -> [(&Envoy, &Envoy); 2] {
-        [(&self.envoys[0], &self.envoys[1]), (&self.envoys[1], &self.envoys[0])]
+        [
+            (&self.envoys[0], &self.envoys[1]),
+            (&self.envoys[1], &self.envoys[0]),
+        ]
     }
 
     /// Sets fields of the only record.
     async fn set(&self, fields: &[&str]) {
         let key = self.redis.ask(&["KEYS", "*"]).await;
         assert_eq!(key.lines().count(), 1, "{key}");
-        self.redis.ask(&[&["HSET", key.trim()], fields].concat()).await;
+        self.redis
+            .ask(&[&["HSET", key.trim()], fields].concat())
+            .await;
     }
 }
 
@@ -44,11 +53,16 @@ async fn assert_each_replays_the_other(version: &'static str, plugin: &Value) {
         for (first, other) in fleet.directions() {
             let payments = (0..10).map(async |_| {
                 let (path, barrier) = (format!("/{}", unique_key()), Barrier::new());
-                fleet.origin.respond(&path, Reply::status(201).wait(&barrier).chunk(body.clone()));
+                fleet
+                    .origin
+                    .respond(&path, Reply::status(201).wait(&barrier).chunk(body.clone()));
                 let (key, request) = new_payment(&path);
                 let retries = async {
                     barrier.wait_arrived(1, PATIENCE).await;
-                    assert_eq!(ask(other, H1, &request).await.kind(), refusal(409, "in-flight"));
+                    assert_eq!(
+                        ask(other, H1, &request).await.kind(),
+                        refusal(409, "in-flight")
+                    );
                     barrier.open();
                     poll_until(PATIENCE, "a replay", async || {
                         Some(ask(other, H1, &request).await).filter(|retry| retry.status != 409)
@@ -56,8 +70,17 @@ async fn assert_each_replays_the_other(version: &'static str, plugin: &Value) {
                     .await
                 };
                 let (response, retry) = tokio::join!(ask(first, H1, &request), retries);
-                assert!(response.body == body && retry.replays(&response), "{size} B: {}", retry.status);
-                assert_eq!(ask(other, H1, &request.clone().body("amount=2")).await.status, 422);
+                assert!(
+                    response.body == body && retry.replays(&response),
+                    "{size} B: {}",
+                    retry.status
+                );
+                assert_eq!(
+                    ask(other, H1, &request.clone().body("amount=2"))
+                        .await
+                        .status,
+                    422
+                );
                 assert_eq!(fleet.origin.executions_of(&key), 1);
             });
             all_at_once(payments).await;
@@ -81,12 +104,27 @@ async fn each_version_replays_the_responses_of_the_other() {
 async fn duplicates_that_race_on_both_versions_run_once() {
     for version in VERSIONS {
         let fleet = Fleet::start(version, &default_plugin(), Pace::PATIENT).await;
-        fleet.origin.respond("/fail", Reply::status(500)).respond("/reset", Reply::hang_up());
+        fleet
+            .origin
+            .respond("/fail", Reply::status(500))
+            .respond("/reset", Reply::hang_up());
         for (path, status) in [("/pay", 200), ("/fail", 424), ("/reset", 424)].repeat(10) {
             let (key, request) = new_payment(path);
-            all_at_once(fleet.envoys.iter().cycle().take(8).map(|envoy| ask(envoy, H1, &request))).await;
+            all_at_once(
+                fleet
+                    .envoys
+                    .iter()
+                    .cycle()
+                    .take(8)
+                    .map(|envoy| ask(envoy, H1, &request)),
+            )
+            .await;
             for envoy in &fleet.envoys {
-                assert_eq!(ask_until_decided(envoy, H1, &request).await.0.status, status, "{path}");
+                assert_eq!(
+                    ask_until_decided(envoy, H1, &request).await.0.status,
+                    status,
+                    "{path}"
+                );
             }
             assert_eq!(fleet.origin.executions_of(&key), 1, "{path}");
         }
@@ -97,21 +135,51 @@ async fn duplicates_that_race_on_both_versions_run_once() {
 async fn after_a_crash_the_other_version_does_what_the_rule_says() {
     let rule = |name| rule_for(name, json!({"lock_ttl": "5s", "on_abandoned": name}));
     let plugin = json!({"rules": [rule("retain"), rule("takeover")]});
-    for (version, crashing) in VERSIONS.into_iter().flat_map(|version| [(version, 0), (version, 1)]) {
-        let Fleet { redis: _redis, origin, mut envoys } = Fleet::start(version, &plugin, Pace::STEADY).await;
+    for (version, crashing) in VERSIONS
+        .into_iter()
+        .flat_map(|version| [(version, 0), (version, 1)])
+    {
+        let Fleet {
+            redis: _redis,
+            origin,
+            mut envoys,
+        } = Fleet::start(version, &plugin, Pace::STEADY).await;
         let retained = Running::start(&envoys[crashing], &origin, H1, "/retain").await;
         let taken = Running::start(&envoys[crashing], &origin, H1, "/takeover").await;
         envoys[crashing].kill9();
         let other = &envoys[1 - crashing];
-        assert_eq!(ask_until_decided(other, H1, &retained.request).await.0.status, 424);
+        assert_eq!(
+            ask_until_decided(other, H1, &retained.request)
+                .await
+                .0
+                .status,
+            424
+        );
         let (second, _) = ask_until_decided(other, H1, &taken.request).await;
         assert!(second.ran(), "{second:?}");
-        assert_eq!(origin.requests().pop().unwrap().header("x-idempotency-attempt"), Some("2"));
+        assert_eq!(
+            origin
+                .requests()
+                .pop()
+                .unwrap()
+                .header("x-idempotency-attempt"),
+            Some("2")
+        );
 
         envoys[crashing].restart().await;
-        assert_eq!(ask(&envoys[crashing], H1, &retained.request).await.status, 424);
-        assert!(ask(&envoys[crashing], H1, &taken.request).await.replays(&second));
-        assert_eq!([&retained.key, &taken.key].map(|key| origin.executions_of(key)), [1, 2]);
+        assert_eq!(
+            ask(&envoys[crashing], H1, &retained.request).await.status,
+            424
+        );
+        assert!(
+            ask(&envoys[crashing], H1, &taken.request)
+                .await
+                .replays(&second)
+        );
+        assert_eq!(
+            [&retained.key, &taken.key].map(|key| origin.executions_of(key)),
+            [1, 2]
+        );
     }
 }
 
@@ -119,16 +187,27 @@ async fn after_a_crash_the_other_version_does_what_the_rule_says() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_release_refuses_retries_of_a_record_whose_response_is_pending() {
     for version in BEFORE_0_3_0 {
-        let fleet =
-            Fleet::start(version, &plugin_with(json!({"max_response_body_bytes": 100})), Pace::PATIENT).await;
+        let fleet = Fleet::start(
+            version,
+            &plugin_with(json!({"max_response_body_bytes": 100})),
+            Pace::PATIENT,
+        )
+        .await;
         let [released, today] = &fleet.envoys;
-        fleet.origin.respond("/pay", Reply::status(201).chunk(vec![b'x'; 1000]));
+        fleet
+            .origin
+            .respond("/pay", Reply::status(201).chunk(vec![b'x'; 1000]));
         let (key, request) = new_payment("/pay");
         assert_eq!(ask(today, H1, &request).await.status, 201);
         today.settled().await;
         for until in ["99999999999999", "1"] {
-            fleet.set(&["response_until", until, "part:0", "xx", "part:1", "xx"]).await;
-            assert_eq!(ask(released, H1, &request).await.kind(), refusal(409, "response-not-kept"));
+            fleet
+                .set(&["response_until", until, "part:0", "xx", "part:1", "xx"])
+                .await;
+            assert_eq!(
+                ask(released, H1, &request).await.kind(),
+                refusal(409, "response-not-kept")
+            );
             assert_eq!(ask(today, H1, &request).await.status, 409);
         }
         assert_eq!(fleet.origin.executions_of(&key), 1);
@@ -140,8 +219,13 @@ async fn a_release_completes_a_record_in_which_a_grace_has_begun() {
     for version in VERSIONS {
         let fleet = Fleet::start(version, &default_plugin(), Pace::PATIENT).await;
         let running = Running::start(&fleet.envoys[0], &fleet.origin, H1, "/pay").await;
-        fleet.set(&["grace_lease", "1", "grace_until", "99999999999999"]).await;
-        assert_eq!(ask(&fleet.envoys[0], H1, &running.request).await.kind(), refusal(409, "in-flight"));
+        fleet
+            .set(&["grace_lease", "1", "grace_until", "99999999999999"])
+            .await;
+        assert_eq!(
+            ask(&fleet.envoys[0], H1, &running.request).await.kind(),
+            refusal(409, "in-flight")
+        );
         let (_, request, response) = running.finish().await;
         for envoy in &fleet.envoys {
             assert_replayed(envoy, &fleet.origin, H1, &request, &response).await;

@@ -22,35 +22,63 @@ async fn execute_each(envoy: &Envoy) -> Vec<Executed> {
         let (key, request) = new_payment(path);
         let response = ask(envoy, H1, &request).await;
         assert_eq!(response.status, status, "{path}");
-        executed.push(Executed { key, request, response });
+        executed.push(Executed {
+            key,
+            request,
+            response,
+        });
     }
     envoy.settled().await;
     executed
 }
 
 async fn assert_read(envoy: &Envoy, origin: &Origin, executed: &[Executed]) {
-    for Executed { key, request, response } in executed {
+    for Executed {
+        key,
+        request,
+        response,
+    } in executed
+    {
         let (retry, _) = ask_until_decided(envoy, H1, request).await;
-        let is_read = if response.status == 500 { retry.status == 424 } else { retry.replays(response) };
-        assert_eq!((is_read, origin.executions_of(key)), (true, 1), "{}: {}", request.path, retry.status);
+        let is_read = if response.status == 500 {
+            retry.status == 424
+        } else {
+            retry.replays(response)
+        };
+        assert_eq!(
+            (is_read, origin.executions_of(key)),
+            (true, 1),
+            "{}: {}",
+            request.path,
+            retry.status
+        );
     }
 }
 
 async fn assert_refused(releases: &[Envoy], origin: &Origin, key: &str, request: &Request) {
     for (number, release) in releases.iter().enumerate() {
         let retry = ask(release, H1, request).await;
-        assert_eq!(retry.kind(), refusal(503, "store-unavailable"), "Envoy {number}, {}", request.path);
+        assert_eq!(
+            retry.kind(),
+            refusal(503, "store-unavailable"),
+            "Envoy {number}, {}",
+            request.path
+        );
     }
     assert_eq!(origin.executions_of(key), 1, "{}", request.path);
 }
 
 /// Each version with each `on_store_error`.
 async fn start_releases(redis: &Redis, origin: &Origin) -> Vec<Envoy> {
-    let variants = BEFORE_0_3_0.into_iter().flat_map(|version| [(version, "deny"), (version, "allow")]);
+    let variants = BEFORE_0_3_0
+        .into_iter()
+        .flat_map(|version| [(version, "deny"), (version, "allow")]);
     all_at_once(variants.map(async |(version, on_store_error)| {
         let mut plugin = default_plugin();
         plugin["on_store_error"] = json!(on_store_error);
-        Build::Released(version).envoy(&plugin, Pace::PATIENT, redis.addr(), origin).await
+        Build::Released(version)
+            .envoy(&plugin, Pace::PATIENT, redis.addr(), origin)
+            .await
     }))
     .await
 }
@@ -73,7 +101,10 @@ async fn new_modules_then_compact_records_and_back_run_nothing_twice() {
     }
 
     println!("a new module with the old configuration");
-    let builder = Envoy::builder().native(false).drain_time_s(30).origin_addr(origin.addr());
+    let builder = Envoy::builder()
+        .native(false)
+        .drain_time_s(30)
+        .origin_addr(origin.addr());
     let builder = builder.plugin(on_redis(default_plugin(), Pace::PATIENT));
     let mut today = linked(builder, redis.addr(), Pace::PATIENT).start().await;
     hashes.extend(execute_each(&today).await);
@@ -85,7 +116,11 @@ async fn new_modules_then_compact_records_and_back_run_nothing_twice() {
     let running = Running::start(&today, &origin, H1, "/pay").await;
     today.reload_listener(with_format("compact")).await.unwrap();
     let (key, request, response) = running.finish().await;
-    hashes.push(Executed { key, request, response });
+    hashes.push(Executed {
+        key,
+        request,
+        response,
+    });
     let mut compact = execute_each(&today).await;
     assert_read(&today, &origin, &hashes).await;
     assert_read(&today, &origin, &compact).await;
@@ -94,9 +129,16 @@ async fn new_modules_then_compact_records_and_back_run_nothing_twice() {
 
     println!("back to hashes");
     today.reload_listener(with_format("hash")).await.unwrap();
-    assert_eq!(ask(&today, H1, &running.request).await.kind(), refusal(409, "in-flight"));
+    assert_eq!(
+        ask(&today, H1, &running.request).await.kind(),
+        refusal(409, "in-flight")
+    );
     let (key, request, response) = running.finish().await;
-    compact.push(Executed { key, request, response });
+    compact.push(Executed {
+        key,
+        request,
+        response,
+    });
     hashes.extend(execute_each(&today).await);
     for Executed { key, request, .. } in &compact {
         assert_refused(&releases, &origin, key, request).await;

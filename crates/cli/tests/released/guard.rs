@@ -13,19 +13,35 @@ use crate::build::Build;
 async fn no_retry_runs_a_payment_twice_with_the_module_of_0_5_0() {
     for trusts_retries in [false, true] {
         let shop = RetryingShop::start(trusts_retries).await;
-        let scratch =
-            Scratch::with_files(&[("rules.json", &shop.rules()), ("envoy.json", &shop.bootstrap())]);
+        let scratch = Scratch::with_files(&[
+            ("rules.json", &shop.rules()),
+            ("envoy.json", &shop.bootstrap()),
+        ]);
 
         let output = Command::new(env!("CARGO_BIN_EXE_idempotency"))
-            .args(["envoy-snippet", "rules.json", "--into", "envoy.json", "--module"])
+            .args([
+                "envoy-snippet",
+                "rules.json",
+                "--into",
+                "envoy.json",
+                "--module",
+            ])
             .arg(Build::Released("0.5.0").module())
             .current_dir(scratch.path())
             .output()
             .unwrap();
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        assert!(
+            output.status.success(),
+            "{}",
+            String::from_utf8_lossy(&output.stderr)
+        );
 
         let protected = value_of(&String::from_utf8(output.stdout).unwrap());
-        let envoy = Envoy::shipped(protected).native(false).workers(1).start().await;
+        let envoy = Envoy::shipped(protected)
+            .native(false)
+            .workers(1)
+            .start()
+            .await;
         shop.assert_all(&envoy, Module::BeforeGuard).await;
     }
 }

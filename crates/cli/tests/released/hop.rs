@@ -10,10 +10,17 @@ async fn no_unusual_request_or_response_harms_another_payment() {
     let service = Service::start(Protocol::Http1).await;
     let module = Build::Released("0.5.0").module();
     let mut bootstrap = shipped("envoy/detached.yaml", &[("payments", &[service.addr()])]);
-    replace_text(&mut bootstrap, "dist/idempotency.wasm", module.to_str().unwrap());
+    replace_text(
+        &mut bootstrap,
+        "dist/idempotency.wasm",
+        module.to_str().unwrap(),
+    );
     widen_shipped_rules(&mut bootstrap);
     relax_listener(&mut bootstrap);
 
-    let envoy = Envoy::shipped(bootstrap.clone()).native(false).start().await;
+    let envoy = Envoy::shipped(bootstrap.clone())
+        .native(false)
+        .start()
+        .await;
     assert_harmless(envoy.addr(), bootstrap, &service, Cases::All).await;
 }

@@ -16,16 +16,32 @@ fn plugin(settings: &Value) -> String {
 
 #[tokio::test]
 async fn requests_have_the_store_keys_and_fingerprints_of_the_releases() {
-    let (cases, folder) = (read("crates/cli/tests/released/requests.txt"), tempfile::tempdir().unwrap());
-    let cases: Vec<Vec<&str>> =
-        cases.lines().filter(|line| !line.starts_with('#')).map(|line| line.split(" | ").collect()).collect();
+    let (cases, folder) = (
+        read("crates/cli/tests/released/requests.txt"),
+        tempfile::tempdir().unwrap(),
+    );
+    let cases: Vec<Vec<&str>> = cases
+        .lines()
+        .filter(|line| !line.starts_with('#'))
+        .map(|line| line.split(" | ").collect())
+        .collect();
     let observe = async |build| {
         let mut facts = Facts::new();
         for case in &cases {
-            let [name, settings, arguments] = case[..] else { panic!("{case:?}") };
-            std::fs::write(folder.path().join("plugin.json"), plugin(&settings.parse().unwrap())).unwrap();
+            let [name, settings, arguments] = case[..] else {
+                panic!("{case:?}")
+            };
+            std::fs::write(
+                folder.path().join("plugin.json"),
+                plugin(&settings.parse().unwrap()),
+            )
+            .unwrap();
             let arguments = arguments.replace(r"\r\n", "\r\n");
-            let output = command(build, folder.path(), &format!("explain --json plugin.json {arguments}"));
+            let output = command(
+                build,
+                folder.path(),
+                &format!("explain --json plugin.json {arguments}"),
+            );
             for member in ["redis_key", "fingerprint"] {
                 // Version 0.1.0 refuses the settings that it doesn't have.
                 if let Some(value) = output.values()[0]["claim"][member].as_str() {
@@ -38,7 +54,10 @@ async fn requests_have_the_store_keys_and_fingerprints_of_the_releases() {
     let changed = ["host with a final dot: fingerprint"];
     assert!(assert_kept("0.1.0", "requests", &changed, &observe).await >= 2 * 40);
     for version in &VERSIONS[1..] {
-        assert_eq!(assert_kept(version, "requests", &[], &observe).await, 2 * cases.len());
+        assert_eq!(
+            assert_kept(version, "requests", &[], &observe).await,
+            2 * cases.len()
+        );
     }
 }
 
@@ -47,17 +66,29 @@ fn flags(help: &str) -> Vec<String> {
     let help = help.split("Example").next().unwrap();
     let words: Vec<&str> = help.split_whitespace().collect();
     let mut flags: Vec<String> = Vec::new();
-    for line in help.lines().filter(|line| line.starts_with("  -") || line.starts_with("      --")) {
+    for line in help
+        .lines()
+        .filter(|line| line.starts_with("  -") || line.starts_with("      --"))
+    {
         let names = line.trim_start().split("  ").next().unwrap();
-        let (names, value) = names.split_once(" <").map_or((names, ""), |(names, _)| (names, " VALUE"));
+        let (names, value) = names
+            .split_once(" <")
+            .map_or((names, ""), |(names, _)| (names, " VALUE"));
         flags.extend(names.split(", ").map(|name| format!("{name}{value}")));
     }
-    for (at, _) in words.windows(2).enumerate().filter(|(_, pair)| *pair == ["[possible", "values:"]) {
-        let before =
-            words[..at].windows(2).rfind(|pair| pair[0].starts_with("--") && pair[1].starts_with('<'));
+    for (at, _) in words
+        .windows(2)
+        .enumerate()
+        .filter(|(_, pair)| *pair == ["[possible", "values:"])
+    {
+        let before = words[..at]
+            .windows(2)
+            .rfind(|pair| pair[0].starts_with("--") && pair[1].starts_with('<'));
         let list = words[at + 2..].join(" ");
         let values = list.split(']').next().unwrap().split(", ");
-        flags.extend(values.map(|value| format!("{} {value}", before.map_or("ARGUMENT", |pair| pair[0]))));
+        flags.extend(
+            values.map(|value| format!("{} {value}", before.map_or("ARGUMENT", |pair| pair[0]))),
+        );
     }
     let variables = words.windows(2).filter(|pair| pair[0] == "[env:");
     flags.extend(variables.map(|pair| format!("${}", pair[1].trim_end_matches(['=', ']']))));
@@ -67,13 +98,26 @@ fn flags(help: &str) -> Vec<String> {
 #[tokio::test]
 async fn the_command_has_every_released_flag() {
     let observe = async |build| {
-        let help = |subcommand: &str| command(build, &project(""), &format!("{subcommand} -h")).text;
+        let help =
+            |subcommand: &str| command(build, &project(""), &format!("{subcommand} -h")).text;
         let top = help("");
-        let listed = top.split("Commands:\n").nth(1).unwrap().split("\n\n").next().unwrap();
-        let names = listed.lines().filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
+        let listed = top
+            .split("Commands:\n")
+            .nth(1)
+            .unwrap()
+            .split("\n\n")
+            .next()
+            .unwrap();
+        let names = listed
+            .lines()
+            .filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
         let mut facts = Facts::from_iter(flags(&top));
         for name in names.filter(|name| !["", "help"].contains(name)) {
-            facts.extend(flags(&help(name)).iter().map(|flag| format!("{name} {flag}")));
+            facts.extend(
+                flags(&help(name))
+                    .iter()
+                    .map(|flag| format!("{name} {flag}")),
+            );
         }
         facts
     };
@@ -110,14 +154,24 @@ async fn the_command_prints_the_released_members_about_configurations() {
             "envoy-snippet wrong.json",
         ] {
             let output = command(build, folder.path(), &format!("--json {line}"));
-            output.describe(line, &["severity", "code", "kind", "status", "valid"], &mut facts);
+            output.describe(
+                line,
+                &["severity", "code", "kind", "status", "valid"],
+                &mut facts,
+            );
         }
         facts
     };
     for version in VERSIONS {
         assert!(assert_kept(version, "output", &[], &observe).await > 100);
     }
-    let snippet = |more| command(Build::Today, folder.path(), &format!("envoy-snippet redis.json {more}"));
+    let snippet = |more| {
+        command(
+            Build::Today,
+            folder.path(),
+            &format!("envoy-snippet redis.json {more}"),
+        )
+    };
     let (plain, with_socket) = (snippet(""), snippet("--socket @redis"));
     assert_eq!((with_socket.code, with_socket.text), (0, plain.text));
 }
@@ -126,19 +180,26 @@ async fn the_command_prints_the_released_members_about_configurations() {
 async fn the_filter_has_every_released_metric() {
     let (redis, origin) = (Redis::start().await, Origin::start().await);
     let observe = async |build: Build| {
-        let envoy = build.envoy(&default_plugin(), Pace::PATIENT, redis.addr(), &origin).await;
+        let envoy = build
+            .envoy(&default_plugin(), Pace::PATIENT, redis.addr(), &origin)
+            .await;
         first_payment(&envoy).await;
         let mut facts = Facts::new();
         for kind in ["Counters", "Gauges", "Histograms"] {
             let stats = envoy.admin_get(&format!("/stats?type={kind}")).await;
-            let names = stats.lines().filter_map(|line| line.strip_prefix("wasmcustom.")?.split(':').next());
+            let names = stats
+                .lines()
+                .filter_map(|line| line.strip_prefix("wasmcustom.")?.split(':').next());
             facts.extend(names.map(|name| format!("{name} is among the {kind}")));
         }
         facts
     };
     for version in VERSIONS {
-        let removed =
-            ["idempotency.near_cache.hits ", "idempotency.near_cache.misses ", "idempotency.batch_size "];
+        let removed = [
+            "idempotency.near_cache.hits ",
+            "idempotency.near_cache.misses ",
+            "idempotency.batch_size ",
+        ];
         assert!(assert_kept(version, "metrics", &removed, &observe).await > 50);
     }
 }
@@ -148,12 +209,23 @@ async fn every_released_make_target_and_shipped_path_exists() {
     let observe = async |build| {
         let root = Build::source(build);
         // Of 0.4.0 and later releases, only the targets that `make help` lists are stable.
-        let has_inner_ones = !matches!(build, Build::Released(version) if VERSIONS[3..].contains(&version));
-        let targets = make_targets(&root).into_iter().filter(|(_, is_listed)| *is_listed || has_inner_ones);
-        let mut facts: Facts = targets.map(|(target, _)| format!("make {target}")).collect();
+        let has_inner_ones =
+            !matches!(build, Build::Released(version) if VERSIONS[3..].contains(&version));
+        let targets = make_targets(&root)
+            .into_iter()
+            .filter(|(_, is_listed)| *is_listed || has_inner_ones);
+        let mut facts: Facts = targets
+            .map(|(target, _)| format!("make {target}"))
+            .collect();
         for folder in ["envoy", "deploy", "observability"] {
-            let paths = ["yaml", "json", "service", "py"].map(|kind| files(root.join(folder), kind)).concat();
-            facts.extend(paths.iter().map(|path| path.strip_prefix(&root).unwrap().display().to_string()));
+            let paths = ["yaml", "json", "service", "py"]
+                .map(|kind| files(root.join(folder), kind))
+                .concat();
+            facts.extend(
+                paths
+                    .iter()
+                    .map(|path| path.strip_prefix(&root).unwrap().display().to_string()),
+            );
         }
         // The chart's values are stable, and its templates are not.
         facts.retain(|fact| !fact.contains("/templates/"));
@@ -167,7 +239,10 @@ async fn every_released_make_target_and_shipped_path_exists() {
 #[tokio::test]
 async fn a_program_against_the_library_prints_what_it_printed_with_the_release() {
     for version in &VERSIONS[1..] {
-        let printed = fixture(version, "program", async |_| report_of(version, "program.rs")).await;
+        let printed = fixture(version, "program", async |_| {
+            report_of(version, "program.rs")
+        })
+        .await;
         assert_eq!(crate::program::report(), printed, "{version}");
     }
 }

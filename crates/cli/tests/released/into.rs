@@ -16,7 +16,8 @@ const MODULE: &str = "dist/idempotency.wasm";
 async fn protected_bootstrap(version: &'static str) -> PathBuf {
     let record = async |build| {
         let folder = project(format!("crates/cli/tests/released/{version}"));
-        let line = format!("envoy-snippet into-rules.yaml --into into-source.yaml --module {MODULE}");
+        let line =
+            format!("envoy-snippet into-rules.yaml --into into-source.yaml --module {MODULE}");
         let output = command(build, &folder, &line);
         assert_eq!(output.code, 0, "{version}: {line}");
         output.text.into_bytes()
@@ -25,17 +26,27 @@ async fn protected_bootstrap(version: &'static str) -> PathBuf {
 }
 
 fn assert_valid(file: &Path) {
-    let output = command(Build::Today, &project(""), &format!("validate --json {file:?}"));
+    let output = command(
+        Build::Today,
+        &project(""),
+        &format!("validate --json {file:?}"),
+    );
     let report = output.values().remove(0);
 
     let findings = report["files"][0]["findings"].as_array().unwrap();
-    let has_error = findings.iter().any(|finding| finding["severity"] == "error");
+    let has_error = findings
+        .iter()
+        .any(|finding| finding["severity"] == "error");
     assert_eq!((output.code, has_error), (0, false), "{report:#}");
 }
 
 async fn start_with_todays_module(file: &Path, origin: &Origin) -> Envoy {
     let mut bootstrap = documents_of(file.to_str().unwrap()).remove(0);
-    replace_text(&mut bootstrap, MODULE, Build::Today.module().to_str().unwrap());
+    replace_text(
+        &mut bootstrap,
+        MODULE,
+        Build::Today.module().to_str().unwrap(),
+    );
     move_cluster(&mut bootstrap, "shop", origin.addr());
     Envoy::shipped(bootstrap).native(false).start().await
 }
@@ -55,6 +66,10 @@ async fn a_bootstrap_that_a_release_protected_is_valid_and_runs_a_payment_once()
         let (key, failing) = new_payment("/payments/fail");
         let first = ask(&envoy, H1, &failing).await;
         let retry = ask(&envoy, H1, &failing).await;
-        assert_eq!((first.status, retry.status, origin.executions_of(&key)), (500, 424, 1), "{version}");
+        assert_eq!(
+            (first.status, retry.status, origin.executions_of(&key)),
+            (500, 424, 1),
+            "{version}"
+        );
     }
 }

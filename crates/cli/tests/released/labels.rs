@@ -14,11 +14,15 @@ async fn a_record_with_labels_is_in_flight_failed_or_replayed_for_each_release()
         origin.respond("/fail", Reply::status(500).chunk(b"no ledger".to_vec()));
         let mut plugin = on_redis(labelled(default_plugin()), Pace::PATIENT);
         plugin["store"]["redis"]["format"] = json!(format);
-        let builder = Envoy::builder().native(false).origin_addr(origin.addr()).plugin(plugin);
+        let builder = Envoy::builder()
+            .native(false)
+            .origin_addr(origin.addr())
+            .plugin(plugin);
         let today = linked(builder, redis.addr(), Pace::PATIENT).start().await;
         for version in versions {
-            let release =
-                Build::Released(version).envoy(&default_plugin(), Pace::PATIENT, redis.addr(), &origin).await;
+            let release = Build::Released(version)
+                .envoy(&default_plugin(), Pace::PATIENT, redis.addr(), &origin)
+                .await;
             let running = Running::start(&today, &origin, H1, "/pay").await;
             assert_eq!(
                 ask(&release, H1, &running.request).await.kind(),
@@ -26,7 +30,13 @@ async fn a_record_with_labels_is_in_flight_failed_or_replayed_for_each_release()
                 "{version}"
             );
             let (key, request, response) = running.finish().await;
-            assert!(ask_until_decided(&release, H1, &request).await.0.replays(&response), "{version}");
+            assert!(
+                ask_until_decided(&release, H1, &request)
+                    .await
+                    .0
+                    .replays(&response),
+                "{version}"
+            );
 
             let (failed, request) = new_payment("/fail");
             assert_eq!(ask(&today, H1, &request).await.status, 500);
@@ -35,7 +45,11 @@ async fn a_record_with_labels_is_in_flight_failed_or_replayed_for_each_release()
                 refusal(424, "failed"),
                 "{version}"
             );
-            assert_eq!((origin.executions_of(&key), origin.executions_of(&failed)), (1, 1), "{version}");
+            assert_eq!(
+                (origin.executions_of(&key), origin.executions_of(&failed)),
+                (1, 1),
+                "{version}"
+            );
         }
     }
 }

@@ -24,7 +24,10 @@ const IN_OUTBOX: std::ops::Range<u8> = 24..36;
 type Table = SharedDataStore<FakeCas>;
 
 async fn shared_data(version: &'static str) -> FakeCas {
-    let values = fixture(version, "memory", async |_| report_of(version, "record_memory.rs")).await;
+    let values = fixture(version, "memory", async |_| {
+        report_of(version, "record_memory.rs")
+    })
+    .await;
     let cas = FakeCas::default();
     for (name, value) in values.lines().map(|line| line.split_once('=').unwrap()) {
         cas.overwrite(name, &unhex(value));
@@ -50,7 +53,11 @@ fn claim(table: &mut Table, number: u8, owner: u8) -> ClaimReply {
         record_ttl: Duration::from_secs(86_400),
         on_abandoned: OnAbandoned::Takeover,
     };
-    let claim = Claim { key: StoreKey::from_bytes([number; 32]), terms, provenance: Rc::default() };
+    let claim = Claim {
+        key: StoreKey::from_bytes([number; 32]),
+        terms,
+        provenance: Rc::default(),
+    };
     table.claim(&claim, NOW).unwrap()
 }
 
@@ -58,16 +65,31 @@ fn claim(table: &mut Table, number: u8, owner: u8) -> ClaimReply {
 fn assert_whole(table: &mut Table, number: u8, status: u16) {
     let reply = claim(table, number, 1);
     let own = Fingerprint::from_bytes([number + 100; 32]);
-    assert_eq!(reply.fingerprint(), (number % 6 != 4).then_some(own), "record {number}");
+    assert_eq!(
+        reply.fingerprint(),
+        (number % 6 != 4).then_some(own),
+        "record {number}"
+    );
     match (number % 6, &reply) {
         (kind @ (0 | 1), ClaimReply::Completed { response, .. }) => {
-            let (response, body) =
-                (StoredResponse::decode(response).unwrap(), vec![number; 10 * usize::from(number)]);
-            assert_eq!((response.status, response.body), (201, (kind == 0).then_some(&*body)));
+            let (response, body) = (
+                StoredResponse::decode(response).unwrap(),
+                vec![number; 10 * usize::from(number)],
+            );
+            assert_eq!(
+                (response.status, response.body),
+                (201, (kind == 0).then_some(&*body))
+            );
             assert_eq!(response.headers, [(&b"location"[..], &b"/pay/7"[..])]);
         }
         (2, ClaimReply::Failed { reason, .. }) => assert_eq!(*reason, Reason::Status(status)),
-        (3, ClaimReply::Failed { reason: Reason::Timeout, .. })
+        (
+            3,
+            ClaimReply::Failed {
+                reason: Reason::Timeout,
+                ..
+            },
+        )
         | (4, ClaimReply::Claimed { attempt: 1 })
         | (5, ClaimReply::InFlight { .. }) => {}
         _ => panic!("record {number}: {reply:?}"),
@@ -76,7 +98,11 @@ fn assert_whole(table: &mut Table, number: u8, status: u16) {
 
 fn adopt_outbox(cas: &FakeCas, table: &mut Table) {
     let mut outbox = Outbox::new(1 << 20);
-    outbox.adopt(&cas.get("outbox").unwrap(), Timestamp::from_millis(1_005_000), &mut |_| {});
+    outbox.adopt(
+        &cas.get("outbox").unwrap(),
+        Timestamp::from_millis(1_005_000),
+        &mut |_| {},
+    );
     assert_eq!(outbox.len(), 10);
     outbox.flush(table, NOW, &mut |_| {});
     assert!(outbox.is_empty());
@@ -105,8 +131,13 @@ async fn the_table_and_the_outbox_of_0_5_0_open_whole_with_their_trailers() {
 async fn open_whole_with_trailers(version: &'static str) {
     let mut table = open_whole(version).await;
     for number in [6, 18, 30] {
-        let ClaimReply::Completed { response, .. } = claim(&mut table, number, 1) else { panic!("{number}") };
-        assert_eq!(StoredResponse::decode(&response).unwrap().trailers, [(&b"x-sum"[..], &b"7"[..])]);
+        let ClaimReply::Completed { response, .. } = claim(&mut table, number, 1) else {
+            panic!("{number}")
+        };
+        assert_eq!(
+            StoredResponse::decode(&response).unwrap().trailers,
+            [(&b"x-sum"[..], &b"7"[..])]
+        );
     }
 }
 
@@ -115,7 +146,10 @@ async fn open_whole(version: &'static str) -> Table {
     let mut table = open(&cas, "payments").unwrap();
     IN_TABLE.for_each(|number| assert_whole(&mut table, number, 502));
     for number in IN_OUTBOX {
-        assert!(matches!(claim(&mut table, number, 1), ClaimReply::InFlight { .. }), "record {number}");
+        assert!(
+            matches!(claim(&mut table, number, 1), ClaimReply::InFlight { .. }),
+            "record {number}"
+        );
     }
     adopt_outbox(&cas, &mut table);
     IN_OUTBOX.for_each(|number| assert_whole(&mut table, number, 502));
@@ -126,10 +160,16 @@ async fn open_whole(version: &'static str) -> Table {
 #[tokio::test]
 async fn the_table_of_0_1_0_is_refused_and_its_outbox_opens_whole() {
     let cas = shared_data("0.1.0").await;
-    assert!(matches!(open(&cas, "payments"), Err(OpenError::Unreadable { .. })));
+    assert!(matches!(
+        open(&cas, "payments"),
+        Err(OpenError::Unreadable { .. })
+    ));
     let mut table = open(&cas, "new").unwrap();
     for number in IN_OUTBOX {
-        assert_eq!(claim(&mut table, number, !number), ClaimReply::Claimed { attempt: 1 });
+        assert_eq!(
+            claim(&mut table, number, !number),
+            ClaimReply::Claimed { attempt: 1 }
+        );
     }
     adopt_outbox(&cas, &mut table);
     IN_OUTBOX.for_each(|number| assert_whole(&mut table, number, 0));

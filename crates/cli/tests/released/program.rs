@@ -29,14 +29,27 @@ pub fn report() -> String {
     let config: Config = load(CONFIGURATION.as_bytes()).unwrap();
     let errors: ConfigErrors = load(br#"{"store": {"shared_data": {}}}"#).unwrap_err();
     let mut lines = vec![format!("mistake at {}", errors.0[0].path)];
-    for (method, path) in [("POST", "/orders?a=1"), ("PATCH", "/pay/7"), ("POST", "/other"), ("GET", "/pay")]
-    {
-        lines.push(format!("{method} {path}: {}", identify(&config, method, path)));
+    for (method, path) in [
+        ("POST", "/orders?a=1"),
+        ("PATCH", "/pay/7"),
+        ("POST", "/other"),
+        ("GET", "/pay"),
+    ] {
+        lines.push(format!(
+            "{method} {path}: {}",
+            identify(&config, method, path)
+        ));
     }
-    let mut encoder = ResponseEncoder::begin(201, [(&b"location"[..], &b"/pay/7"[..])], None).unwrap();
+    let mut encoder =
+        ResponseEncoder::begin(201, [(&b"location"[..], &b"/pay/7"[..])], None).unwrap();
     encoder.push(b"paid");
     let encoded = encoder.finish();
-    let StoredResponse { status, headers, body, .. } = StoredResponse::decode(&encoded).unwrap();
+    let StoredResponse {
+        status,
+        headers,
+        body,
+        ..
+    } = StoredResponse::decode(&encoded).unwrap();
     lines.push(format!("{}: {status} {headers:?} {body:?}", hex(&encoded)));
     lines.join("\n") + "\n"
 }
@@ -51,21 +64,33 @@ fn identify(config: &Config, method: &str, path: &str) -> String {
         ("idempotency-key", "order-1"),
         ("x-account-id", "alice"),
     ]);
-    let head = RequestHead { headers: &headers, attributes: &Tenant };
+    let head = RequestHead {
+        headers: &headers,
+        attributes: &Tenant,
+    };
     let (authority, route) = (head.authority(), RouteOverride::None);
-    let rule = match decide_coverage(&config.rules, head.method(), &authority, head.path_and_query(), &route)
-    {
+    let rule = match decide_coverage(
+        &config.rules,
+        head.method(),
+        &authority,
+        head.path_and_query(),
+        &route,
+    ) {
         Coverage::Covered(rule) => rule,
         Coverage::Bypass(bypass) => return bypass.as_str().to_owned(),
         Coverage::Misconfigured => return "misconfigured".to_owned(),
     };
-    let key = parse_key(headers.lines(&rule.header), &rule.key).unwrap().unwrap();
+    let key = parse_key(headers.lines(&rule.header), &rule.key)
+        .unwrap()
+        .unwrap();
     let store_key = StoreKey::under(rule, &resolve_scope(rule, &head).unwrap(), &key);
     let mut hasher = FingerprintHasher::start(rule, &head);
     hasher.update_body(br#"{"b": 2, "a": 1}"#);
     let plain = hasher.finish().current;
     let fingerprint: Fingerprint = plain.as_hashed(*plain.bytes());
-    let StoreConfig::Redis(redis) = &config.store else { panic!("another store") };
+    let StoreConfig::Redis(redis) = &config.store else {
+        panic!("another store")
+    };
     format!(
         "rule {} keeps {}{} for {:?}, fingerprint {} of version {FINGERPRINT_VERSION}",
         rule.name,

@@ -29,7 +29,10 @@ impl Cas for Map<'_> {
         Ok(match self.0.borrow().get(name) {
             None => Slot::Absent,
             Some(bytes) if bytes.is_empty() => Slot::Emptied { cas: 1 },
-            Some(bytes) => Slot::Present { bytes: bytes.clone(), cas: 1 },
+            Some(bytes) => Slot::Present {
+                bytes: bytes.clone(),
+                cas: 1,
+            },
         })
     }
 
@@ -42,7 +45,10 @@ impl Cas for Map<'_> {
 /// How record `number` ends; `None` if it stays in flight.
 fn end(number: u8) -> Option<Write> {
     let headers = [(&b"location"[..], &b"/pay/7"[..])];
-    let complete = |response: Vec<u8>| Write::Complete { response: response.into(), record_ttl: DAY };
+    let complete = |response: Vec<u8>| Write::Complete {
+        response: response.into(),
+        record_ttl: DAY,
+    };
     let mut encoder = ResponseEncoder::begin(201, headers, None).unwrap();
     encoder.push(&vec![number; 10 * usize::from(number)]);
     #[cfg(release = "0.1.0")]
@@ -57,9 +63,11 @@ fn end(number: u8) -> Option<Write> {
     };
     Some(match number % 6 {
         #[cfg(not(any(release = "0.1.0", release = "0.2.0")))]
-        0 if number % 12 == 6 => {
-            complete(encoder.finish_with_trailers([(&b"x-sum"[..], &b"7"[..])]).unwrap())
-        }
+        0 if number % 12 == 6 => complete(
+            encoder
+                .finish_with_trailers([(&b"x-sum"[..], &b"7"[..])])
+                .unwrap(),
+        ),
         0 => complete(encoder.finish()),
         1 => complete(ResponseEncoder::tombstone(201, headers).unwrap()),
         2 => fail(status),
@@ -71,10 +79,11 @@ fn end(number: u8) -> Option<Write> {
 
 /// Records 0 to 23 are in the table. Records 24 to 35 are in flight there, and their ends are in the outbox.
 pub fn report() -> String {
-    let config =
-        r#"{"store": {"shared_data": {"max_records": 256}}, "rules": [{"name": "a", "scope": "shared"}]}"#;
+    let config = r#"{"store": {"shared_data": {"max_records": 256}}, "rules": [{"name": "a", "scope": "shared"}]}"#;
     let config = load(config.as_bytes()).unwrap();
-    let StoreConfig::SharedData(settings) = &config.store else { panic!("another store") };
+    let StoreConfig::SharedData(settings) = &config.store else {
+        panic!("another store")
+    };
     let values = RefCell::default();
     #[cfg(release = "0.1.0")]
     let mut table = SharedDataStore::open(Map(&values), "payments", settings).unwrap();
@@ -82,17 +91,31 @@ pub fn report() -> String {
     let mut table = SharedDataStore::open(Map(&values), "payments", settings, [7; 16]).unwrap();
     let mut outbox = Outbox::new(1 << 20);
     for number in 0..36 {
-        let (key, owner) = (StoreKey::from_bytes([number; 32]), Owner::from_bytes([!number; 16]));
+        let (key, owner) = (
+            StoreKey::from_bytes([number; 32]),
+            Owner::from_bytes([!number; 16]),
+        );
         let fingerprint = Fingerprint::from_bytes([number + 100; 32]);
         let (lock_ttl, on_abandoned) = (Duration::from_secs(60), OnAbandoned::Takeover);
         let claim = Claim {
             key,
-            terms: ClaimTerms { owner, fingerprint, lock_ttl, record_ttl: DAY, on_abandoned },
+            terms: ClaimTerms {
+                owner,
+                fingerprint,
+                lock_ttl,
+                record_ttl: DAY,
+                on_abandoned,
+            },
             #[cfg(not(release = "0.1.0"))]
             provenance: Default::default(),
         };
         table.claim(&claim, NOW).unwrap();
-        let claim = ClaimRef { key, owner, fingerprint, attempt: 1 };
+        let claim = ClaimRef {
+            key,
+            owner,
+            fingerprint,
+            attempt: 1,
+        };
         match end(number) {
             Some(write) if number < 24 => drop(table.write(&claim, &write, NOW).unwrap()),
             Some(write) => outbox.push(claim, write, &config.rules[0], NOW, &mut |_| {}),
@@ -104,5 +127,9 @@ pub fn report() -> String {
     #[cfg(not(release = "0.1.0"))]
     let spill = outbox.spill(&[], 1 << 20, NOW).bytes;
     values.borrow_mut().insert("outbox".to_owned(), spill);
-    values.take().iter().map(|(name, value)| format!("{name}={}\n", hex(value))).collect()
+    values
+        .take()
+        .iter()
+        .map(|(name, value)| format!("{name}={}\n", hex(value)))
+        .collect()
 }

@@ -49,7 +49,9 @@ pub const EXACT: [&str; 20] = [
 ];
 
 fn request(case: &str) -> Request {
-    Request::post(&format!("/{case}")).key(case).body("amount=1")
+    Request::post(&format!("/{case}"))
+        .key(case)
+        .body("amount=1")
 }
 
 /// A Redis, and the plugin configuration of its records.
@@ -65,7 +67,11 @@ impl Setup {
         let folder = tempfile::tempdir().unwrap();
         std::fs::write(folder.path().join("plugin.json"), plugin.to_string()).unwrap();
         std::fs::write(folder.path().join("body"), "paid by hand").unwrap();
-        Self { redis: Redis::start().await, plugin, folder }
+        Self {
+            redis: Redis::start().await,
+            plugin,
+            folder,
+        }
     }
 
     pub fn folder(&self) -> &Path {
@@ -74,25 +80,41 @@ impl Setup {
 
     /// The arguments that lead to this Redis, and for a line with `--key` to the caller's record.
     pub fn arguments(&self, line: &str) -> String {
-        let scope =
-            if line.contains("--key ") { "--config plugin.json --scope x-account-id=alice" } else { "" };
-        format!("{line} --json --redis redis://{} {scope}", self.redis.addr())
+        let scope = if line.contains("--key ") {
+            "--config plugin.json --scope x-account-id=alice"
+        } else {
+            ""
+        };
+        format!(
+            "{line} --json --redis redis://{} {scope}",
+            self.redis.addr()
+        )
     }
 
     async fn envoy(&self, build: Build, origin: &Origin) -> Envoy {
-        build.envoy(&self.plugin, Pace::PATIENT, self.redis.addr(), origin).await
+        build
+            .envoy(&self.plugin, Pace::PATIENT, self.redis.addr(), origin)
+            .await
     }
 
     /// Sends each request to a release, and dumps its records.
     async fn record(&self, build: Build) -> String {
         let origin = Origin::start().await;
         let created = || Reply::status(201).header("location", "/pay/7");
-        origin.respond("/completed", created().header("x-note", "a").header("x-note", "b").chunk("paid"));
+        origin.respond(
+            "/completed",
+            created()
+                .header("x-note", "a")
+                .header("x-note", "b")
+                .chunk("paid"),
+        );
         origin.respond("/binary", created().chunk(Vec::from_iter(0..=255_u8)));
         origin.respond("/empty", Reply::status(204));
         origin.respond("/redirect", Reply::status(307).header("location", "/other"));
         origin.respond("/tombstone", created().chunk(vec![b'x'; 2000]));
-        origin.respond("/status", Reply::status(500)).respond("/resolved", Reply::status(500));
+        origin
+            .respond("/status", Reply::status(500))
+            .respond("/resolved", Reply::status(500));
         origin.respond("/reset", Reply::hang_up());
         let envoy = self.envoy(build, &origin).await;
         for case in &CASES[..8] {
@@ -111,7 +133,12 @@ impl Setup {
     }
 
     async fn restore(&self, dump: &str) {
-        let found = command(Build::Today, self.folder(), &self.arguments("inspect --key abandoned")).values();
+        let found = command(
+            Build::Today,
+            self.folder(),
+            &self.arguments("inspect --key abandoned"),
+        )
+        .values();
         dump::restore(&self.redis, dump, found[0]["redis_key"].as_str()).await;
     }
 
@@ -128,12 +155,23 @@ impl Setup {
             }
             let before = origin.executions_of(case);
             let retry = match case {
-                "abandoned" => ask_until_decided(&envoy, Protocol::Http1, &request(case)).await.0,
+                "abandoned" => {
+                    ask_until_decided(&envoy, Protocol::Http1, &request(case))
+                        .await
+                        .0
+                }
                 _ => ask(&envoy, Protocol::Http1, &request(case)).await,
             };
             let runs = origin.executions_of(case) - before;
-            assert_eq!(runs, usize::from(case == "abandoned"), "{build:?} {case}: {retry:?}");
-            facts.insert(format!("{case}: a retry gets {:?} and runs {runs} times", retry.kind()));
+            assert_eq!(
+                runs,
+                usize::from(case == "abandoned"),
+                "{build:?} {case}: {retry:?}"
+            );
+            facts.insert(format!(
+                "{case}: a retry gets {:?} and runs {runs} times",
+                retry.kind()
+            ));
             if retry.problem_type().is_some() {
                 describe(
                     &format!("{case}: problem "),
@@ -142,22 +180,33 @@ impl Setup {
                     facts,
                 );
             } else if retry.is_replay() {
-                facts.insert(format!("{case}: the replay has the body \"{}\"", retry.body.escape_ascii()));
+                facts.insert(format!(
+                    "{case}: the replay has the body \"{}\"",
+                    retry.body.escape_ascii()
+                ));
             }
             for name in ["location", "x-note"] {
-                let values: Vec<_> =
-                    retry.header_lines(name).into_iter().map(String::from_utf8_lossy).collect();
+                let values: Vec<_> = retry
+                    .header_lines(name)
+                    .into_iter()
+                    .map(String::from_utf8_lossy)
+                    .collect();
                 facts.extend((!values.is_empty()).then(|| format!("{case}: {name} is {values:?}")));
             }
         }
         let takeover = origin.requests().pop().unwrap();
-        facts.insert(format!("abandoned: the attempt is {:?}", takeover.header("x-idempotency-attempt")));
+        facts.insert(format!(
+            "abandoned: the attempt is {:?}",
+            takeover.header("x-idempotency-attempt")
+        ));
     }
 
     /// What the command prints. Each change is to a record of its own.
     async fn outputs(&self, build: Build, version: &str, dump: &str, facts: &mut Facts) {
         self.restore(dump).await;
-        let mut lines = CASES.map(|case| format!("inspect --key {case} --show-body")).to_vec();
+        let mut lines = CASES
+            .map(|case| format!("inspect --key {case} --show-body"))
+            .to_vec();
         lines.extend(
             [
                 "inspect --key absent",
@@ -173,22 +222,35 @@ impl Setup {
             .map(str::to_owned),
         );
         if version != "0.1.0" {
-            lines.extend(["list --summary", "inspect --key binary --show-body --reveal"].map(str::to_owned));
+            lines.extend(
+                [
+                    "list --summary",
+                    "inspect --key binary --show-body --reveal",
+                ]
+                .map(str::to_owned),
+            );
         }
         for line in lines {
-            let needs_flag = build == Build::Today && version == "0.1.0" && line.starts_with("list");
+            let needs_flag =
+                build == Build::Today && version == "0.1.0" && line.starts_with("list");
             let arguments = self.arguments(&line) + if needs_flag { " --object" } else { "" };
             command(build, self.folder(), &arguments).describe(&line, &EXACT, facts);
         }
         let nowhere = Port::new();
-        let unreachable =
-            command(build, self.folder(), &format!("list --json --redis redis://{}", nowhere.addr()));
+        let unreachable = command(
+            build,
+            self.folder(),
+            &format!("list --json --redis redis://{}", nowhere.addr()),
+        );
         unreachable.describe("list without Redis", &[], facts);
     }
 }
 
 async fn assert_records_open(version: &'static str, name: &str, change: fn(Value) -> Value) {
-    let setup = Setup::new(&change(plugin_with(json!({"max_response_body_bytes": 1000})))).await;
+    let setup = Setup::new(&change(plugin_with(
+        json!({"max_response_body_bytes": 1000}),
+    )))
+    .await;
     let dump = fixture(version, name, async |build| setup.record(build).await).await;
     let observe = async |build| {
         let mut facts = Facts::new();
@@ -204,17 +266,34 @@ async fn assert_records_open(version: &'static str, name: &str, change: fn(Value
 async fn the_released_rights_of_a_redis_user_are_enough() {
     let (redis, origin) = (Redis::start().await, Origin::start().await);
     let rights = "-@all +eval +evalsha +time +hmget +hget +exists +hset +hdel +del +pexpire +info";
-    redis.ask(&format!("ACL SETUSER default {rights}").split(' ').collect::<Vec<_>>()).await;
-    origin.respond("/large", Reply::ok(vec![b'x'; 200_000])).respond("/fail", Reply::status(500));
+    redis
+        .ask(
+            &format!("ACL SETUSER default {rights}")
+                .split(' ')
+                .collect::<Vec<_>>(),
+        )
+        .await;
+    origin
+        .respond("/large", Reply::ok(vec![b'x'; 200_000]))
+        .respond("/fail", Reply::status(500));
     origin.respond("/release", Reply::status(429));
-    let envoy = Build::Today.envoy(&default_plugin(), Pace::PATIENT, redis.addr(), &origin).await;
-    for (path, status, runs) in
-        [("/pay", 200, 1), ("/large", 200, 1), ("/fail", 424, 1), ("/release", 429, 2)]
-    {
+    let envoy = Build::Today
+        .envoy(&default_plugin(), Pace::PATIENT, redis.addr(), &origin)
+        .await;
+    for (path, status, runs) in [
+        ("/pay", 200, 1),
+        ("/large", 200, 1),
+        ("/fail", 424, 1),
+        ("/release", 429, 2),
+    ] {
         let (key, request) = new_payment(path);
         ask(&envoy, Protocol::Http1, &request).await;
         let (retry, _) = ask_until_decided(&envoy, Protocol::Http1, &request).await;
-        assert_eq!((retry.status, origin.executions_of(&key)), (status, runs), "{path}");
+        assert_eq!(
+            (retry.status, origin.executions_of(&key)),
+            (status, runs),
+            "{path}"
+        );
     }
     envoy.assert_sound().await;
 }
@@ -271,7 +350,10 @@ async fn the_compact_records_of_0_4_0_are_read_with_their_labels() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_sealed_compact_records_of_0_4_0_are_read_with_their_labels() {
-    assert_records_open("0.4.0", "compact-sealed", |plugin| compact(sealing(labelled(plugin)))).await;
+    assert_records_open("0.4.0", "compact-sealed", |plugin| {
+        compact(sealing(labelled(plugin)))
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -291,5 +373,8 @@ async fn the_compact_records_of_0_5_0_are_read_with_their_labels() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_sealed_compact_records_of_0_5_0_are_read_with_their_labels() {
-    assert_records_open("0.5.0", "compact-sealed", |plugin| compact(sealing(labelled(plugin)))).await;
+    assert_records_open("0.5.0", "compact-sealed", |plugin| {
+        compact(sealing(labelled(plugin)))
+    })
+    .await;
 }

@@ -15,22 +15,49 @@ const H2: Protocol = Protocol::Http2;
 
 /// Each request, whose path is its key, with the service's response.
 fn cases() -> [(&'static str, Request, Reply); 5] {
-    let post = |case: &str| Request::post(&format!("/{case}")).key(case).body("amount=1");
-    let call = |case: &str| Request::grpc(&format!("/{case}"), grpc::field(1, "amount=1")).key(case);
+    let post = |case: &str| {
+        Request::post(&format!("/{case}"))
+            .key(case)
+            .body("amount=1")
+    };
+    let call =
+        |case: &str| Request::grpc(&format!("/{case}"), grpc::field(1, "amount=1")).key(case);
     let created = |body: String| Reply::status(201).chunk(body).trailer("x-sum", "7");
     [
         ("trailers", post("trailers"), created("paid".to_owned())),
-        ("compressible", post("compressible"), created("paid, ".repeat(100))),
-        ("call", call("call"), Reply::grpc_ok(grpc::field(1, "pay-7")).trailer("x-sum", "7")),
-        ("not-found", call("not-found"), Reply::trailers_only(5, "no such account")),
-        ("internal", call("internal"), Reply::trailers_only(13, "a bug")),
+        (
+            "compressible",
+            post("compressible"),
+            created("paid, ".repeat(100)),
+        ),
+        (
+            "call",
+            call("call"),
+            Reply::grpc_ok(grpc::field(1, "pay-7")).trailer("x-sum", "7"),
+        ),
+        (
+            "not-found",
+            call("not-found"),
+            Reply::trailers_only(5, "no such account"),
+        ),
+        (
+            "internal",
+            call("internal"),
+            Reply::trailers_only(13, "a bug"),
+        ),
     ]
 }
 
 async fn envoy(setup: &Setup, build: Build, origin: &Origin) -> Envoy {
-    const FILTERS: &str = "/static_resources/listeners/0/filter_chains/0/filters/0/typed_config/http_filters";
+    const FILTERS: &str =
+        "/static_resources/listeners/0/filter_chains/0/filters/0/typed_config/http_filters";
     let mut bootstrap = with_http2(build, origin);
-    bootstrap.pointer_mut(FILTERS).unwrap().as_array_mut().unwrap().insert(1, grpc_lua());
+    bootstrap
+        .pointer_mut(FILTERS)
+        .unwrap()
+        .as_array_mut()
+        .unwrap()
+        .insert(1, grpc_lua());
     start_linked(bootstrap, &setup.plugin, Pace::PATIENT, setup.redis.addr()).await
 }
 
@@ -52,13 +79,28 @@ async fn observe(setup: &Setup, build: Build, records: &str) -> Facts {
     let envoy = envoy(setup, build, &origin).await;
     for (case, request, _) in cases() {
         let retry = ask(&envoy, H2, &request).await;
-        assert_eq!((retry.is_replay(), origin.executions_of(case)), (case != "internal", 0), "{case}");
-        facts.insert(format!("{case}: a retry gets {} and {:?}", retry.status, retry.grpc_kind()));
-        facts.insert(format!("{case}: its body is \"{}\"", retry.body.escape_ascii()));
-        facts.insert(format!("{case}: its trailer x-sum is {:?}", retry.trailer("x-sum")));
+        assert_eq!(
+            (retry.is_replay(), origin.executions_of(case)),
+            (case != "internal", 0),
+            "{case}"
+        );
+        facts.insert(format!(
+            "{case}: a retry gets {} and {:?}",
+            retry.status,
+            retry.grpc_kind()
+        ));
+        facts.insert(format!(
+            "{case}: its body is \"{}\"",
+            retry.body.escape_ascii()
+        ));
+        facts.insert(format!(
+            "{case}: its trailer x-sum is {:?}",
+            retry.trailer("x-sum")
+        ));
     }
     let shown = cases().map(|(case, ..)| format!("inspect --key {case} --show-body --reveal"));
-    let resolved = "resolve --key internal --grpc-status NOT_FOUND --grpc-message gone --yes".to_owned();
+    let resolved =
+        "resolve --key internal --grpc-status NOT_FOUND --grpc-message gone --yes".to_owned();
     for line in shown.into_iter().chain([resolved]) {
         command(build, setup.folder(), &setup.arguments(&line)).describe(&line, &EXACT, &mut facts);
     }
@@ -84,7 +126,10 @@ async fn the_trailers_in_compact_records_of_0_3_0_are_read_as_it_read_them() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_sealed_trailers_of_0_3_0_are_read_as_it_read_them() {
-    assert_responses_open("0.3.0", "trailers-sealed", |plugin| compact(sealing(plugin))).await;
+    assert_responses_open("0.3.0", "trailers-sealed", |plugin| {
+        compact(sealing(plugin))
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -99,7 +144,10 @@ async fn the_trailers_in_compact_records_of_0_4_0_are_read_as_it_read_them() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_sealed_trailers_of_0_4_0_are_read_as_it_read_them() {
-    assert_responses_open("0.4.0", "trailers-sealed", |plugin| compact(sealing(plugin))).await;
+    assert_responses_open("0.4.0", "trailers-sealed", |plugin| {
+        compact(sealing(plugin))
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -114,5 +162,8 @@ async fn the_trailers_in_compact_records_of_0_5_0_are_read_as_it_read_them() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_sealed_trailers_of_0_5_0_are_read_as_it_read_them() {
-    assert_responses_open("0.5.0", "trailers-sealed", |plugin| compact(sealing(plugin))).await;
+    assert_responses_open("0.5.0", "trailers-sealed", |plugin| {
+        compact(sealing(plugin))
+    })
+    .await;
 }

@@ -19,20 +19,36 @@ pub struct Serving {
 
 impl Serving {
     pub fn start(build: Build, folder: &Path, line: &str) -> Self {
-        let (mut command, log) =
-            (prepared(build, folder, &format!("--json {line}")), folder.join(unique_key()));
-        command.envs(line.starts_with("run ").then(|| ("ENVOY_PATH", envoy::binary())));
+        let (mut command, log) = (
+            prepared(build, folder, &format!("--json {line}")),
+            folder.join(unique_key()),
+        );
+        command.envs(
+            line.starts_with("run ")
+                .then(|| ("ENVOY_PATH", envoy::binary())),
+        );
         // A command that is killed leaves its temporary files behind.
-        command.env("TMPDIR", folder).env("IDEMPOTENCY_SETTLE_SECRET", SETTLE_SECRET);
-        Self { process: Process::start(command, &log), log }
+        command
+            .env("TMPDIR", folder)
+            .env("IDEMPOTENCY_SETTLE_SECRET", SETTLE_SECRET);
+        Self {
+            process: Process::start(command, &log),
+            log,
+        }
     }
 
     fn objects(&self) -> Vec<Value> {
-        read(&self.log).lines().filter_map(|line| serde_json::from_str(line).ok()).collect()
+        read(&self.log)
+            .lines()
+            .filter_map(|line| serde_json::from_str(line).ok())
+            .collect()
     }
 
     pub async fn wait(&self, what: &str, is_it: impl Fn(&Value) -> bool) -> Value {
-        poll_until(PATIENCE, what, async || self.objects().into_iter().find(&is_it)).await
+        poll_until(PATIENCE, what, async || {
+            self.objects().into_iter().find(&is_it)
+        })
+        .await
     }
 
     pub async fn event(&self, name: &str) -> Value {

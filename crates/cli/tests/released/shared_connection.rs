@@ -8,11 +8,21 @@ use crate::build::Build;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_unusual_request_closes_the_shared_connection() {
     let service = Service::start(Protocol::Http1).await;
-    let mut bootstrap = shipped("crates/cli/tests/released/0.5.0/into.yaml", &[("shop", &[service.addr()])]);
-    replace_text(&mut bootstrap, "dist/idempotency.wasm", Build::Today.module().to_str().unwrap());
+    let mut bootstrap = shipped(
+        "crates/cli/tests/released/0.5.0/into.yaml",
+        &[("shop", &[service.addr()])],
+    );
+    replace_text(
+        &mut bootstrap,
+        "dist/idempotency.wasm",
+        Build::Today.module().to_str().unwrap(),
+    );
     replace_text(&mut bootstrap, r#""PATCH""#, r#""PATCH", "SETTLE""#);
     relax_listener(&mut bootstrap);
 
-    let envoy = Envoy::shipped(bootstrap.clone()).native(false).start().await;
+    let envoy = Envoy::shipped(bootstrap.clone())
+        .native(false)
+        .start()
+        .await;
     assert_harmless(envoy.addr(), bootstrap, &service, Cases::Requests).await;
 }

@@ -13,10 +13,19 @@ use crate::records::EXACT;
 use crate::serving::Serving;
 
 /// Each is the path and the key of a request, and says what its record holds.
-const CASES: [&str; 6] = ["completed", "large", "status", "resolved", "released", "abandoned"];
+const CASES: [&str; 6] = [
+    "completed",
+    "large",
+    "status",
+    "resolved",
+    "released",
+    "abandoned",
+];
 
 fn request(case: &str) -> Request {
-    Request::post(&format!("/{case}")).key(case).body("amount=1")
+    Request::post(&format!("/{case}"))
+        .key(case)
+        .body("amount=1")
 }
 
 /// It takes several parts, and can't be compressed.
@@ -37,34 +46,64 @@ struct Site {
 impl Site {
     async fn new(version: &'static str, store: &str) -> Self {
         let init = async |build| {
-            let line = "init --upstream http://127.0.0.1:3000 --labels method,path,key,caller,error -";
+            let line =
+                "init --upstream http://127.0.0.1:3000 --labels method,path,key,caller,error -";
             command(build, Path::new("/"), line).text.into_bytes()
         };
         let config = read(fixture_file(version, "idempotency.yaml", init).await);
         let folder = tempfile::tempdir().unwrap();
         let with_short_lease = config.replace("\ndefaults:\n", "\ndefaults:\n  lock_ttl: 4s\n");
         std::fs::write(folder.path().join("idempotency.yaml"), with_short_lease).unwrap();
-        Self { folder, store: store.to_owned() }
+        Self {
+            folder,
+            store: store.to_owned(),
+        }
     }
 
     async fn run(&self, build: Build, origin: &Origin) -> (Serving, SocketAddr) {
-        let line =
-            format!("run --upstream http://{} --listen 127.0.0.1:0 --store {}", origin.addr(), self.store);
+        let line = format!(
+            "run --upstream http://{} --listen 127.0.0.1:0 --store {}",
+            origin.addr(),
+            self.store
+        );
         let run = Serving::start(build, self.folder.path(), &line);
         let listening = run.event("listening").await;
-        (run, listening["url"].as_str().unwrap().trim_start_matches("http://").parse().unwrap())
+        (
+            run,
+            listening["url"]
+                .as_str()
+                .unwrap()
+                .trim_start_matches("http://")
+                .parse()
+                .unwrap(),
+        )
     }
 
     fn command(&self, build: Build, line: &str) -> crate::fixture::Output {
-        let scope = if line.contains("--key ") { "--scope x-account-id=alice" } else { "" };
-        command(build, self.folder.path(), &format!("{line} {scope} --json --store {}", self.store))
+        let scope = if line.contains("--key ") {
+            "--scope x-account-id=alice"
+        } else {
+            ""
+        };
+        command(
+            build,
+            self.folder.path(),
+            &format!("{line} {scope} --json --store {}", self.store),
+        )
     }
 
     /// Sends each request to a release, which is killed during the last one.
     async fn record(&self, build: Build) {
         let origin = Origin::start().await;
-        origin.respond("/completed", Reply::status(201).header("location", "/pay/7").chunk("paid"));
-        origin.respond("/large", Reply::ok(large_body())).respond("/released", Reply::status(503));
+        origin.respond(
+            "/completed",
+            Reply::status(201)
+                .header("location", "/pay/7")
+                .chunk("paid"),
+        );
+        origin
+            .respond("/large", Reply::ok(large_body()))
+            .respond("/released", Reply::status(503));
         origin
             .respond("/status", Reply::status(500).chunk("no ledger"))
             .respond("/resolved", Reply::status(500));
@@ -74,18 +113,28 @@ impl Site {
         }
         assert!(send(addr, &request("large")).await.is_replay());
         assert_eq!(
-            self.command(build, "resolve --key resolved --status 201 --note paid --by ada --yes").code,
+            self.command(
+                build,
+                "resolve --key resolved --status 201 --note paid --by ada --yes"
+            )
+            .code,
             0
         );
         let barrier = origin.hold("/abandoned");
-        let _pending =
-            Client::connect(addr, Protocol::Http1).await.start(&request("abandoned")).await.unwrap();
+        let _pending = Client::connect(addr, Protocol::Http1)
+            .await
+            .start(&request("abandoned"))
+            .await
+            .unwrap();
         barrier.wait_arrived(1, PATIENCE).await;
         run.process.kill();
 
         // An orderly stop moves SQLite's log into the file.
         let (run, addr) = self.run(build, &origin).await;
-        eventually("the lease ends", async || send(addr, &request("abandoned")).await.status == 424).await;
+        eventually("the lease ends", async || {
+            send(addr, &request("abandoned")).await.status == 424
+        })
+        .await;
         run.describe("run", &mut Facts::new()).await;
     }
 
@@ -99,7 +148,11 @@ impl Site {
             })
             .await;
             let other = send(addr, &request(case).body("amount=2")).await;
-            assert_eq!(origin.executions_of(case), usize::from(case == "released"), "{case}: {retry:?}");
+            assert_eq!(
+                origin.executions_of(case),
+                usize::from(case == "released"),
+                "{case}: {retry:?}"
+            );
             facts.insert(format!(
                 "{case}: a retry gets {:?}, and another request {:?}",
                 retry.kind(),
@@ -107,7 +160,10 @@ impl Site {
             ));
             match case {
                 "completed" => {
-                    assert_eq!((&*retry.text(), retry.header("location")), ("paid", Some("/pay/7")))
+                    assert_eq!(
+                        (&*retry.text(), retry.header("location")),
+                        ("paid", Some("/pay/7"))
+                    )
                 }
                 "large" => assert!(retry.body == large_body()),
                 _ => {}
@@ -154,7 +210,10 @@ async fn assert_file_opens(version: &'static str) {
         let copy = site.folder.path().join(FILE);
         std::fs::copy(&released, &copy).unwrap();
         // On the machine that has recorded it, too, no time has passed in the file.
-        rusqlite::Connection::open(copy).unwrap().execute_batch("UPDATE clock SET boot = 'another'").unwrap();
+        rusqlite::Connection::open(copy)
+            .unwrap()
+            .execute_batch("UPDATE clock SET boot = 'another'")
+            .unwrap();
         site.observe(build).await
     };
     assert!(assert_kept(version, "sqlite-read", &[], observe).await > 100);

@@ -20,9 +20,20 @@ rules:
 async fn the_subcommands_on_files_print_the_released_members() {
     let observe = async |build| {
         let (folder, mut facts) = (tempfile::tempdir().unwrap(), Facts::new());
-        let write = |name: &str, content: &[u8]| std::fs::write(folder.path().join(name), content).unwrap();
-        write("old.json", plugin_with(json!({"grpc": "protect"})).to_string().as_bytes());
-        write("new.json", plugin_with(json!({"scope": [{"header": "x-tenant"}]})).to_string().as_bytes());
+        let write =
+            |name: &str, content: &[u8]| std::fs::write(folder.path().join(name), content).unwrap();
+        write(
+            "old.json",
+            plugin_with(json!({"grpc": "protect"}))
+                .to_string()
+                .as_bytes(),
+        );
+        write(
+            "new.json",
+            plugin_with(json!({"scope": [{"header": "x-tenant"}]}))
+                .to_string()
+                .as_bytes(),
+        );
         write("call.bin", &grpc::frame(grpc::field(1, "amount=1")));
         let call = "--path /shop.Payments/Create -H content-type:application/grpc -H x-account-id:alice --body call.bin";
         for line in [
@@ -42,7 +53,11 @@ async fn the_subcommands_on_files_print_the_released_members() {
             "verify --curl 'curl http://shop.test/pay -H idempotency-key:1 -d amount=1'",
         ] {
             let output = command(build, folder.path(), &format!("--json {line}"));
-            output.describe(line, &["severity", "code", "kind", "status", "valid"], &mut facts);
+            output.describe(
+                line,
+                &["severity", "code", "kind", "status", "valid"],
+                &mut facts,
+            );
         }
         facts
     };
@@ -58,20 +73,36 @@ fn codes(build: Build) -> String {
         Build::Released(_) | Build::Today => ("crates/lint/src/codes.rs", " = \"", "\" {"),
     };
     let table = read(build.source().join(file));
-    let codes = table.lines().filter_map(|line| line.split_once(before)?.1.strip_suffix(after));
+    let codes = table
+        .lines()
+        .filter_map(|line| line.split_once(before)?.1.strip_suffix(after));
     // A finding of this code is allowed by the name of its setting.
-    codes.filter(|code| *code != "config").map(|code| format!("{code}\n")).collect()
+    codes
+        .filter(|code| *code != "config")
+        .map(|code| format!("{code}\n"))
+        .collect()
 }
 
 #[tokio::test]
 async fn every_released_code_of_a_finding_can_be_allowed() {
     let folder = tempfile::tempdir().unwrap();
-    std::fs::write(folder.path().join("plugin.json"), default_plugin().to_string()).unwrap();
+    std::fs::write(
+        folder.path().join("plugin.json"),
+        default_plugin().to_string(),
+    )
+    .unwrap();
     let allowing = |codes: &str| {
-        let flags: String = codes.lines().map(|code| format!(" --allow {code}")).collect();
-        command(Build::Today, folder.path(), &format!("validate --json plugin.json{flags}"))
-            .values()
-            .remove(0)
+        let flags: String = codes
+            .lines()
+            .map(|code| format!(" --allow {code}"))
+            .collect();
+        command(
+            Build::Today,
+            folder.path(),
+            &format!("validate --json plugin.json{flags}"),
+        )
+        .values()
+        .remove(0)
     };
     for version in &VERSIONS[2..] {
         let codes = fixture(version, "codes", async |build| codes(build)).await;
@@ -84,8 +115,11 @@ async fn every_released_code_of_a_finding_can_be_allowed() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn run_verify_and_the_console_print_the_released_members() {
     let observe = async |build| {
-        let (redis, origin, folder) =
-            (Redis::start().await, Origin::start().await, tempfile::tempdir().unwrap());
+        let (redis, origin, folder) = (
+            Redis::start().await,
+            Origin::start().await,
+            tempfile::tempdir().unwrap(),
+        );
         let (folder, mut facts) = (folder.path(), Facts::new());
         let rules = |text: &str| {
             std::fs::write(folder.join("draft"), text).unwrap();
@@ -93,12 +127,20 @@ async fn run_verify_and_the_console_print_the_released_members() {
         };
         rules(RULES);
         std::fs::write(folder.join("password"), "secret").unwrap();
-        origin.respond("/pay/fail", Reply::status(500)).respond("/shop.Payments/Create", Reply::grpc_echo());
+        origin
+            .respond("/pay/fail", Reply::status(500))
+            .respond("/shop.Payments/Create", Reply::grpc_echo());
         let (store, admin) = (format!("--redis redis://{}", redis.addr()), Port::new());
-        let places =
-            format!("--upstream http://{} --listen 127.0.0.1:0 --admin {}", origin.addr(), admin.addr());
-        let run =
-            Serving::start(build, folder, &format!("run {places} {store} --config rules.yaml --console"));
+        let places = format!(
+            "--upstream http://{} --listen 127.0.0.1:0 --admin {}",
+            origin.addr(),
+            admin.addr()
+        );
+        let run = Serving::start(
+            build,
+            folder,
+            &format!("run {places} {store} --config rules.yaml --console"),
+        );
         let listening = run.event("listening").await;
         let url = listening["url"].as_str().unwrap();
         let addr = url.trim_start_matches("http://").parse().unwrap();
@@ -106,20 +148,49 @@ async fn run_verify_and_the_console_print_the_released_members() {
         let (key, failing) = new_payment("/pay/fail");
         send_once(addr, Protocol::Http1, &failing).await.unwrap();
         let refused = send_once(addr, Protocol::Http1, &failing).await.unwrap();
-        assert_eq!((refused.kind(), origin.executions_of(&key)), (refusal(424, "failed"), 1));
+        assert_eq!(
+            (refused.kind(), origin.executions_of(&key)),
+            (refusal(424, "failed"), 1)
+        );
         let operator = Operator::sign_in(listening["console"].as_str().unwrap()).await;
         let record = operator.find(&refused.text()).await;
-        operator.change(&record, &[("action", "resolve"), ("status", "201"), ("body", "paid")]).await;
+        operator
+            .change(
+                &record,
+                &[("action", "resolve"), ("status", "201"), ("body", "paid")],
+            )
+            .await;
         run.event("audit").await;
-        send_once(addr, Protocol::Http2, &grpc::new_call("/shop.Payments/Create").1).await.unwrap();
-        run.wait("a call", |object| object["grpc_status"].is_string()).await;
+        send_once(
+            addr,
+            Protocol::Http2,
+            &grpc::new_call("/shop.Payments/Create").1,
+        )
+        .await
+        .unwrap();
+        run.wait("a call", |object| object["grpc_status"].is_string())
+            .await;
 
         let curl = format!("curl {url}/pay -H idempotency-key:1 -H x-account-id:alice -d amount=1");
-        let verify =
-            prepared(build, folder, &format!("verify --json --yes --skip hang-up,race --curl '{curl}'"));
-        let report = tokio::process::Command::from(verify).output().await.unwrap();
-        facts.insert(format!("verify: exit code {}", report.status.code().unwrap()));
-        describe("verify: ", &serde_json::from_slice(&report.stdout).unwrap(), &[], &mut facts);
+        let verify = prepared(
+            build,
+            folder,
+            &format!("verify --json --yes --skip hang-up,race --curl '{curl}'"),
+        );
+        let report = tokio::process::Command::from(verify)
+            .output()
+            .await
+            .unwrap();
+        facts.insert(format!(
+            "verify: exit code {}",
+            report.status.code().unwrap()
+        ));
+        describe(
+            "verify: ",
+            &serde_json::from_slice(&report.stdout).unwrap(),
+            &[],
+            &mut facts,
+        );
 
         rules(&RULES.replace("x-account-id", "x-tenant"));
         run.event("reload_failed").await;
@@ -128,7 +199,11 @@ async fn run_verify_and_the_console_print_the_released_members() {
         run.event("warning").await;
         run.describe("run", &mut facts).await;
 
-        let console = Serving::start(build, folder, &format!("console {store} --listen 127.0.0.1:0"));
+        let console = Serving::start(
+            build,
+            folder,
+            &format!("console {store} --listen 127.0.0.1:0"),
+        );
         console.event("console").await;
         console.describe("console", &mut facts).await;
 
@@ -138,7 +213,10 @@ async fn run_verify_and_the_console_print_the_released_members() {
             nowhere.addr()
         );
         let mut unreachable = Serving::start(build, folder, &line);
-        poll_until(PATIENCE, "the command gives up", async || unreachable.process.exited()).await;
+        poll_until(PATIENCE, "the command gives up", async || {
+            unreachable.process.exited()
+        })
+        .await;
         unreachable.describe("run without Redis", &mut facts).await;
         facts
     };
@@ -153,11 +231,20 @@ async fn the_store_service_has_the_released_members_paths_and_metrics() {
     let observe = async |build| {
         let (folder, mut facts) = (tempfile::tempdir().unwrap(), Facts::new());
         let addresses = "--listen 127.0.0.1:0 --admin-listen 127.0.0.1:0";
-        let line = format!("serve-store --redis redis://{} {addresses} --drain-time 100ms", redis.addr());
+        let line = format!(
+            "serve-store --redis redis://{} {addresses} --drain-time 100ms",
+            redis.addr()
+        );
         let service = Serving::start(build, folder.path(), &line);
-        let printed = service.wait("its address", |object| object["admin_listen"].is_string()).await;
+        let printed = service
+            .wait("its address", |object| object["admin_listen"].is_string())
+            .await;
         let admin = printed["admin_listen"].as_str().unwrap().parse().unwrap();
-        let get = async |path| send_once(admin, Protocol::Http1, &Request::get(path)).await.unwrap();
+        let get = async |path| {
+            send_once(admin, Protocol::Http1, &Request::get(path))
+                .await
+                .unwrap()
+        };
         for path in ["/healthz", "/readyz"] {
             eventually(path, async || get(path).await.status == 200).await;
         }
@@ -177,18 +264,34 @@ async fn settle_has_the_released_members_and_metrics() {
         let folder = tempfile::tempdir().unwrap();
         let plugin = on_redis(labelled(default_plugin()), Pace::PATIENT);
         std::fs::write(folder.path().join("plugin.json"), plugin.to_string()).unwrap();
-        let places = format!("--store redis://{} --url http://{}/settle", redis.addr(), origin.addr());
+        let places = format!(
+            "--store redis://{} --url http://{}/settle",
+            redis.addr(),
+            origin.addr()
+        );
         let line = format!("settle {places} --config plugin.json --admin-listen 127.0.0.1:0");
         let settle = Serving::start(build, folder.path(), &line);
-        let admin = settle.event("settle").await["admin_listen"].as_str().unwrap().parse().unwrap();
+        let admin = settle.event("settle").await["admin_listen"]
+            .as_str()
+            .unwrap()
+            .parse()
+            .unwrap();
         // Some gauges have no value before the first pass has ended.
         let metrics = testkit::poll_until(testkit::PATIENCE, "the first pass ends", async || {
-            let metrics = send_once(admin, Protocol::Http1, &Request::get("/metrics")).await.unwrap().text();
-            metrics.contains("# TYPE idempotency_settle_open_records ").then_some(metrics)
+            let metrics = send_once(admin, Protocol::Http1, &Request::get("/metrics"))
+                .await
+                .unwrap()
+                .text();
+            metrics
+                .contains("# TYPE idempotency_settle_open_records ")
+                .then_some(metrics)
         })
         .await;
-        let mut facts =
-            metrics.lines().filter(|line| line.starts_with("# TYPE ")).map(str::to_owned).collect();
+        let mut facts = metrics
+            .lines()
+            .filter(|line| line.starts_with("# TYPE "))
+            .map(str::to_owned)
+            .collect();
         settle.describe("settle", &mut facts).await;
         facts
     };
@@ -199,7 +302,14 @@ async fn settle_has_the_released_members_and_metrics() {
 
 /// Adds the name and the labels of each series, and the type of each metric.
 fn describe_metrics(metrics: &str, facts: &mut Facts) {
-    let series = metrics.lines().filter(|line| !line.starts_with('#') && !line.contains("_bucket{"));
+    let series = metrics
+        .lines()
+        .filter(|line| !line.starts_with('#') && !line.contains("_bucket{"));
     facts.extend(series.map(|line| line.rsplit_once(' ').unwrap().0.to_owned()));
-    facts.extend(metrics.lines().filter(|line| line.starts_with("# TYPE ")).map(str::to_owned));
+    facts.extend(
+        metrics
+            .lines()
+            .filter(|line| line.starts_with("# TYPE "))
+            .map(str::to_owned),
+    );
 }

@@ -13,14 +13,23 @@ const H1: Protocol = Protocol::Http1;
 /// Envoy keeps a VM whose code stays the same, as it does right after a release. So the module gets an empty custom section.
 fn with_module_of(version: &'static str) -> envoy::Builder {
     let module = Build::Released(version).module();
-    let (copy, path) = (module.with_extension(unique_key()), module.with_extension("marked.wasm"));
-    std::fs::write(&copy, [&std::fs::read(module).unwrap()[..], b"\0\x08\x07release"].concat()).unwrap();
+    let (copy, path) = (
+        module.with_extension(unique_key()),
+        module.with_extension("marked.wasm"),
+    );
+    std::fs::write(
+        &copy,
+        [&std::fs::read(module).unwrap()[..], b"\0\x08\x07release"].concat(),
+    )
+    .unwrap();
     std::fs::rename(copy, &path).unwrap();
     Envoy::builder().native(false).wasm(Wasm::File(path))
 }
 
 async fn swap(envoy: &mut Envoy) -> Result<(), String> {
-    envoy.reload(|listener| listener.filter_mut().wasm = Wasm::Dist).await
+    envoy
+        .reload(|listener| listener.filter_mut().wasm = Wasm::Dist)
+        .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -45,8 +54,13 @@ async fn the_embedded_table_of_0_5_0_survives_the_swap() {
 
 async fn assert_table_survives_the_swap(version: &'static str) {
     // A request runs while V8 compiles today's module, which on a busy machine outlasts a route's usual timeout.
-    let routes = vec![json!({"match": {"prefix": "/"}, "route": {"cluster": "origin", "timeout": "0s"}})];
-    let (mut envoy, origin) = with_module_of(version).routes(routes).drain_time_s(30).with_origin().await;
+    let routes =
+        vec![json!({"match": {"prefix": "/"}, "route": {"cluster": "origin", "timeout": "0s"}})];
+    let (mut envoy, origin) = with_module_of(version)
+        .routes(routes)
+        .drain_time_s(30)
+        .with_origin()
+        .await;
     origin
         .respond("/large", Reply::status(201).chunk(vec![b'x'; 200_000]))
         .respond("/fail", Reply::status(500));
@@ -60,13 +74,22 @@ async fn assert_table_survives_the_swap(version: &'static str) {
     let running = Running::start(&envoy, &origin, H1, "/pay").await;
 
     swap(&mut envoy).await.unwrap();
-    assert_eq!(ask(&envoy, H1, &running.request).await.kind(), refusal(409, "in-flight"));
+    assert_eq!(
+        ask(&envoy, H1, &running.request).await.kind(),
+        refusal(409, "in-flight")
+    );
     let (_, request, response) = running.finish().await;
     completed.push((response, request));
     for (response, request) in &completed {
         assert_replayed(&envoy, &origin, H1, request, response).await;
     }
-    assert_eq!((ask(&envoy, H1, &failed).await.status, origin.executions_of(&failed_key)), (424, 1));
+    assert_eq!(
+        (
+            ask(&envoy, H1, &failed).await.status,
+            origin.executions_of(&failed_key)
+        ),
+        (424, 1)
+    );
     assert_runs_once(&envoy, &origin, "/new").await;
 }
 
@@ -93,19 +116,37 @@ fn with_old_link(
     redis: SocketAddr,
     origin: &Origin,
 ) -> envoy::Builder {
-    let mut bootstrap = Build::Released("0.1.0").bootstrap("envoy/redis.yaml", Build::Today, origin);
-    replace_text(&mut bootstrap, Build::Today.module().to_str().unwrap(), module.to_str().unwrap());
-    replace_text(&mut bootstrap, "@idempotency-redis", &format!("@{}", unique_key()));
+    let mut bootstrap =
+        Build::Released("0.1.0").bootstrap("envoy/redis.yaml", Build::Today, origin);
+    replace_text(
+        &mut bootstrap,
+        Build::Today.module().to_str().unwrap(),
+        module.to_str().unwrap(),
+    );
+    replace_text(
+        &mut bootstrap,
+        "@idempotency-redis",
+        &format!("@{}", unique_key()),
+    );
     replace_text(&mut bootstrap, "0.1s", Pace::STEADY.op_timeout);
     move_cluster(&mut bootstrap, "redis", redis);
-    let of_link = |kind: &str| bootstrap["static_resources"][kind].as_array().unwrap()[1..].to_vec();
-    builder = of_link("listeners").into_iter().fold(builder, envoy::Builder::extra_listener);
-    of_link("clusters").into_iter().fold(builder, envoy::Builder::extra_cluster).internal_listeners()
+    let of_link =
+        |kind: &str| bootstrap["static_resources"][kind].as_array().unwrap()[1..].to_vec();
+    builder = of_link("listeners")
+        .into_iter()
+        .fold(builder, envoy::Builder::extra_listener);
+    of_link("clusters")
+        .into_iter()
+        .fold(builder, envoy::Builder::extra_cluster)
+        .internal_listeners()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_write_that_a_release_owes_is_made_after_the_swap() {
-    for (version, size) in VERSIONS.into_iter().flat_map(|version| [(version, 200), (version, 200_000)]) {
+    for (version, size) in VERSIONS
+        .into_iter()
+        .flat_map(|version| [(version, 200), (version, 200_000)])
+    {
         println!("{size} B with version {version}");
         let (redis, origin) = (Redis::start().await, Origin::start().await);
         let relay = Relay::to(redis.addr()).await;
@@ -118,7 +159,10 @@ async fn a_write_that_a_release_owes_is_made_after_the_swap() {
         };
         let mut envoy = builder.origin_addr(origin.addr()).start().await;
         let barrier = Barrier::new();
-        origin.respond("/pay", Reply::status(201).wait(&barrier).chunk(vec![b'x'; size]));
+        origin.respond(
+            "/pay",
+            Reply::status(201).wait(&barrier).chunk(vec![b'x'; size]),
+        );
         let (_, request) = new_payment("/pay");
         let outage = async {
             barrier.wait_arrived(1, PATIENCE).await;
@@ -135,7 +179,10 @@ async fn a_write_that_a_release_owes_is_made_after_the_swap() {
         swap(&mut envoy).await.unwrap();
         envoy.wait_metric("outbox_spilled", 1, PATIENCE).await;
         relay.lead_to(redis.addr());
-        eventually("a replay", async || ask(&envoy, H1, &request).await.is_replay()).await;
+        eventually("a replay", async || {
+            ask(&envoy, H1, &request).await.is_replay()
+        })
+        .await;
         assert_replayed(&envoy, &origin, H1, &request, &response).await;
     }
 }
@@ -162,7 +209,10 @@ async fn todays_module_runs_in_the_released_files() {
         ("0.5.0", "envoy/detached.yaml"),
     ] {
         println!("{file} of {version}");
-        let envoy = Envoy::shipped(bootstrap(version, file)).native(false).start().await;
+        let envoy = Envoy::shipped(bootstrap(version, file))
+            .native(false)
+            .start()
+            .await;
         assert_runs_once(&envoy, &origin, "/pay").await;
     }
     for version in VERSIONS {
@@ -174,6 +224,9 @@ async fn todays_module_runs_in_the_released_files() {
         let (key, request) = new_payment("/large");
         let response = ask(&envoy, H1, &request).await;
         let (retry, _) = ask_until_decided(&envoy, H1, &request).await;
-        assert_eq!((retry.replays(&response), origin.executions_of(&key)), (true, 1));
+        assert_eq!(
+            (retry.replays(&response), origin.executions_of(&key)),
+            (true, 1)
+        );
     }
 }

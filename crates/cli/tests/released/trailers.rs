@@ -21,39 +21,67 @@ fn permissive_plugin() -> Value {
 
 async fn assert_replayed_whole(envoy: &Envoy, request: &Request) {
     let (replay, _) = ask_until_decided(envoy, H2, request).await;
-    assert_eq!((replay.is_replay(), replay.trailer("x-sum")), (true, Some("7")), "{replay:?}");
+    assert_eq!(
+        (replay.is_replay(), replay.trailer("x-sum")),
+        (true, Some("7")),
+        "{replay:?}"
+    );
 }
 
 async fn load(envoy: &mut Envoy, build: Build) {
-    envoy.reload(|listener| listener.filter_mut().wasm = Wasm::File(build.module())).await.unwrap();
+    envoy
+        .reload(|listener| listener.filter_mut().wasm = Wasm::File(build.module()))
+        .await
+        .unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_release_on_the_same_redis_refuses_the_retry() {
     let plain = BEFORE_0_3_0.map(|version| (version, permissive_plugin()));
-    for (version, plugin) in plain.into_iter().chain([("0.2.0", sealing(permissive_plugin()))]) {
+    for (version, plugin) in plain
+        .into_iter()
+        .chain([("0.2.0", sealing(permissive_plugin()))])
+    {
         let (redis, origin) = (Redis::start().await, Origin::start().await);
-        let start = |build| start_linked(with_http2(build, &origin), &plugin, Pace::PATIENT, redis.addr());
+        let start = |build| {
+            start_linked(
+                with_http2(build, &origin),
+                &plugin,
+                Pace::PATIENT,
+                redis.addr(),
+            )
+        };
         let (released, today) = tokio::join!(start(Build::Released(version)), start(Build::Today));
         origin.respond("/pay", summed());
         let (key, request) = new_payment("/pay");
         assert_eq!(ask(&today, H2, &request).await.status, 201);
         assert_replayed_whole(&today, &request).await;
-        assert_eq!(ask(&released, H2, &request).await.kind(), refusal(503, "store-unavailable"), "{version}");
+        assert_eq!(
+            ask(&released, H2, &request).await.kind(),
+            refusal(503, "store-unavailable"),
+            "{version}"
+        );
         assert_eq!(origin.executions_of(&key), 1, "{version}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn after_a_rollback_the_embedded_table_keeps_the_record() {
-    let (mut envoy, origin) =
-        Envoy::builder().native(false).origin_http2(true).plugin(permissive_plugin()).with_origin().await;
+    let (mut envoy, origin) = Envoy::builder()
+        .native(false)
+        .origin_http2(true)
+        .plugin(permissive_plugin())
+        .with_origin()
+        .await;
     origin.respond("/pay", summed());
     let (key, request) = new_payment("/pay");
     assert_eq!(ask(&envoy, H2, &request).await.status, 201);
     assert_replayed_whole(&envoy, &request).await;
     load(&mut envoy, Build::Released("0.2.0")).await;
-    assert_eq!(ask(&envoy, H2, &request).await.kind(), refusal(503, "store-unavailable"));
+    assert_eq!(
+        ask(&envoy, H2, &request).await.kind(),
+        refusal(503, "store-unavailable")
+    );
     load(&mut envoy, Build::Today).await;
     assert_replayed_whole(&envoy, &request).await;
     assert_eq!(origin.executions_of(&key), 1);
@@ -63,11 +91,22 @@ async fn after_a_rollback_the_embedded_table_keeps_the_record() {
 async fn a_release_writes_a_spilled_response_whole() {
     let (redis, origin) = (Redis::start().await, Origin::start().await);
     let relay = Relay::to(redis.addr()).await;
-    let builder =
-        Envoy::builder().native(false).origin_http2(true).plugin(on_redis(default_plugin(), Pace::STEADY));
-    let mut envoy = linked(builder, relay.addr(), Pace::STEADY).origin_addr(origin.addr()).start().await;
+    let builder = Envoy::builder()
+        .native(false)
+        .origin_http2(true)
+        .plugin(on_redis(default_plugin(), Pace::STEADY));
+    let mut envoy = linked(builder, relay.addr(), Pace::STEADY)
+        .origin_addr(origin.addr())
+        .start()
+        .await;
     let barrier = Barrier::new();
-    origin.respond("/pay", Reply::status(201).wait(&barrier).chunk("paid").trailer("x-sum", "7"));
+    origin.respond(
+        "/pay",
+        Reply::status(201)
+            .wait(&barrier)
+            .chunk("paid")
+            .trailer("x-sum", "7"),
+    );
     let (key, request) = new_payment("/pay");
     let outage = async {
         barrier.wait_arrived(1, PATIENCE).await;
@@ -81,11 +120,18 @@ async fn a_release_writes_a_spilled_response_whole() {
     envoy.wait_metric("outbox_spilled", 1, PATIENCE).await;
     relay.lead_to(redis.addr());
     let record = redis.ask(&["KEYS", "*"]).await;
-    let is_completed = async || redis.ask(&["HGET", record.trim(), "state"]).await.trim() == "completed";
+    let is_completed =
+        async || redis.ask(&["HGET", record.trim(), "state"]).await.trim() == "completed";
     eventually("the write", is_completed).await;
-    assert_eq!(ask(&envoy, H2, &request).await.kind(), refusal(503, "store-unavailable"));
+    assert_eq!(
+        ask(&envoy, H2, &request).await.kind(),
+        refusal(503, "store-unavailable")
+    );
     load(&mut envoy, Build::Today).await;
-    eventually("a replay", async || ask(&envoy, H2, &request).await.is_replay()).await;
+    eventually("a replay", async || {
+        ask(&envoy, H2, &request).await.is_replay()
+    })
+    .await;
     assert_replayed_whole(&envoy, &request).await;
     assert_eq!(origin.executions_of(&key), 1);
 }
@@ -93,11 +139,19 @@ async fn a_release_writes_a_spilled_response_whole() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_version_since_0_3_0_replays_the_trailers_of_the_other() {
     let plugins = [default_plugin(), sealing(default_plugin())];
-    for (version, plugin) in
-        VERSIONS[2..].iter().flat_map(|version| plugins.iter().map(move |plugin| (version, plugin)))
+    for (version, plugin) in VERSIONS[2..]
+        .iter()
+        .flat_map(|version| plugins.iter().map(move |plugin| (version, plugin)))
     {
         let (redis, origin) = (Redis::start().await, Origin::start().await);
-        let start = |build| start_linked(with_http2(build, &origin), plugin, Pace::PATIENT, redis.addr());
+        let start = |build| {
+            start_linked(
+                with_http2(build, &origin),
+                plugin,
+                Pace::PATIENT,
+                redis.addr(),
+            )
+        };
         let (released, today) = tokio::join!(start(Build::Released(version)), start(Build::Today));
         origin.respond("/pay", summed());
         for (first, other) in [(&released, &today), (&today, &released)] {

@@ -27,15 +27,37 @@ rules:
 - { name: api, scope: [{ authorization: true }] }
 ";
     let (origin, scratch) = (Origin::start().await, Scratch::new());
-    origin.respond("/form/steady", Reply::ok("").header("set-cookie", "session=s3cret; Max-Age=60"));
-    origin.respond("/form/laravel", Reply::ok("").header("set-cookie", "session=other-s3cret"));
-    let options = ["--config", &scratch.put("rules.yaml", RULES), "--admin-listen", "0", "--json"];
+    origin.respond(
+        "/form/steady",
+        Reply::ok("").header("set-cookie", "session=s3cret; Max-Age=60"),
+    );
+    origin.respond(
+        "/form/laravel",
+        Reply::ok("").header("set-cookie", "session=other-s3cret"),
+    );
+    let options = [
+        "--config",
+        &scratch.put("rules.yaml", RULES),
+        "--admin-listen",
+        "0",
+        "--json",
+    ];
     let running = Running::start(&url(&origin), &options).await;
     for (path, credentials, says, count) in [
         ("/form/steady", "", "which its replay will lack", 0),
         ("/api", "Bearer s3cret", "", 0),
-        ("/form/laravel", "", "gives the scope's cookie a new value", 1),
-        ("/api", "AWS4-HMAC-SHA256 Credential=a, Signature=s3cret", "sign each request anew", 2),
+        (
+            "/form/laravel",
+            "",
+            "gives the scope's cookie a new value",
+            1,
+        ),
+        (
+            "/api",
+            "AWS4-HMAC-SHA256 Credential=a, Signature=s3cret",
+            "sign each request anew",
+            2,
+        ),
         ("/traced", "", "new in each token or request", 3),
     ] {
         let (key, request) = new_payment(path);
@@ -44,14 +66,28 @@ rules:
             .header("authorization", credentials)
             .header("traceparent", "1");
         let first = running.ask(&request).await;
-        assert!(running.ask(&request).await.replays(&first) && origin.executions_of(&key) == 1, "{first:?}");
+        assert!(
+            running.ask(&request).await.replays(&first) && origin.executions_of(&key) == 1,
+            "{first:?}"
+        );
         running.wait_output(says).await;
         let metrics = running.probe("/metrics").await.text();
-        let line = metrics.lines().find(|line| line.starts_with("idempotency_scope_unstable"));
-        assert!(line.is_some_and(|line| line.ends_with(&format!(" {count}"))), "{path}: {line:?}");
+        let line = metrics
+            .lines()
+            .find(|line| line.starts_with("idempotency_scope_unstable"));
+        assert!(
+            line.is_some_and(|line| line.ends_with(&format!(" {count}"))),
+            "{path}: {line:?}"
+        );
     }
     settle(&running).await;
-    assert_eq!((times(&running, "which its replay will lack"), times(&running, "s3cret")), (1, 0));
+    assert_eq!(
+        (
+            times(&running, "which its replay will lack"),
+            times(&running, "s3cret")
+        ),
+        (1, 0)
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -61,34 +97,60 @@ async fn a_page_that_cannot_read_a_refusal_gets_one_line_and_server_is_the_servi
     let running = Running::init(scratch.path(), &url(&origin), &[]).await;
     let (key, payment) = new_payment("/pay");
     for request in [&Request::get("/pay"), &payment, &payment] {
-        assert_eq!(running.ask(request).await.header("server"), Some("gunicorn"), "{request:?}");
+        assert_eq!(
+            running.ask(request).await.header("server"),
+            Some("gunicorn"),
+            "{request:?}"
+        );
     }
     assert_eq!(origin.executions_of(&key), 1);
 
-    let from = |page: &str| Request::post("/pay").authority("api.test").header("origin", page);
+    let from = |page: &str| {
+        Request::post("/pay")
+            .authority("api.test")
+            .header("origin", page)
+    };
     running.ask(&from("https://api.test")).await;
-    running.ask(&from("https://shop.test").header("sec-fetch-mode", "navigate")).await;
+    running
+        .ask(&from("https://shop.test").header("sec-fetch-mode", "navigate"))
+        .await;
     settle(&running).await;
     assert_eq!(times(&running, "cors: { origins"), 0);
     for _ in 0..2 {
         assert_eq!(running.ask(&from("https://shop.test")).await.status, 400);
     }
-    eventually("each request has its line", async || running.events("request").len() == 7).await;
+    eventually("each request has its line", async || {
+        running.events("request").len() == 7
+    })
+    .await;
     running.wait_output("cors: { origins").await;
     assert_eq!(times(&running, "cors: { origins"), 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_response_that_envoy_refuses_is_named_with_its_cause() {
-    let reply = RawReply::new("HTTP/1.1 204 No Content\r\nContent-Length: 2\r\n\r\n{}", End::Close);
+    let reply = RawReply::new(
+        "HTTP/1.1 204 No Content\r\nContent-Length: 2\r\n\r\n{}",
+        End::Close,
+    );
     let (origin, scratch) = (RawOrigin::start(reply).await, Scratch::new());
     let running = Running::init(scratch.path(), &origin.addr().to_string(), &[]).await;
     let (key, payment) = new_payment("/pay");
     assert_eq!(running.ask(&payment).await.status, 502);
-    running.wait_output("refused the service's response for /pay as invalid HTTP").await;
-    assert_eq!((running.ask(&payment).await.status, origin.executions_of(&key)), (424, 1));
+    running
+        .wait_output("refused the service's response for /pay as invalid HTTP")
+        .await;
+    assert_eq!(
+        (
+            running.ask(&payment).await.status,
+            origin.executions_of(&key)
+        ),
+        (424, 1)
+    );
     assert_eq!(running.ask(&new_payment("/pay").1).await.status, 502);
-    running.wait_output("content length not allowed in 1xx or 204").await;
+    running
+        .wait_output("content length not allowed in 1xx or 204")
+        .await;
     assert!(!running.output().contains(&key));
 }
 
@@ -106,17 +168,34 @@ async fn a_proxy_that_is_not_trusted_gets_one_line() {
         command.env("ENVOY_PATH", envoy);
     })
     .await;
-    running.ask(&new_payment("/pay").1.header("x-idempotency-forwarded-mark", "")).await;
+    running
+        .ask(
+            &new_payment("/pay")
+                .1
+                .header("x-idempotency-forwarded-mark", ""),
+        )
+        .await;
     settle(&running).await;
     assert_eq!(times(&running, "--trusted-proxy"), 0);
     for _ in 0..2 {
         let (key, payment) = new_payment("/behind");
-        assert!(running.ask(&payment.header("x-forwarded-proto", "https")).await.ran());
+        assert!(
+            running
+                .ask(&payment.header("x-forwarded-proto", "https"))
+                .await
+                .ran()
+        );
         let seen = origin.requests().pop().unwrap();
-        assert_eq!((seen.header("x-forwarded-proto"), origin.executions_of(&key)), (Some("http"), 1));
+        assert_eq!(
+            (seen.header("x-forwarded-proto"), origin.executions_of(&key)),
+            (Some("http"), 1)
+        );
         assert_eq!(seen.header("x-idempotency-forwarded-mark"), None);
     }
-    eventually("each request has its line", async || times(&running, "/behind") == 2).await;
+    eventually("each request has its line", async || {
+        times(&running, "/behind") == 2
+    })
+    .await;
     running.wait_output("--trusted-proxy").await;
     assert_eq!(times(&running, "--trusted-proxy"), 1);
 }

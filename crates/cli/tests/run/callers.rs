@@ -13,8 +13,14 @@ use testkit::{
 use super::running::{Running, url};
 use crate::configuration::Scratch;
 
-const CLAIMS: [&str; 6] =
-    ["--scope", "jwt:sub", "--jwt-issuer", "https://issuer.test", "--jwt-audience", "shop"];
+const CLAIMS: [&str; 6] = [
+    "--scope",
+    "jwt:sub",
+    "--jwt-issuer",
+    "https://issuer.test",
+    "--jwt-audience",
+    "shop",
+];
 
 struct Issuer(EcdsaKeyPair);
 
@@ -32,19 +38,29 @@ impl Issuer {
 
     /// Alice's credentials, with these claims changed.
     fn bearer(&self, changed: &Value) -> String {
-        let mut claims =
-            json!({ "sub": "alice", "iss": "https://issuer.test", "aud": "shop", "exp": now() + 600 });
+        let mut claims = json!({ "sub": "alice", "iss": "https://issuer.test", "aud": "shop", "exp": now() + 600 });
         deep_merge(&mut claims, changed);
-        let signed = format!("{}.{}", BASE64.encode(r#"{"alg":"ES256"}"#), BASE64.encode(claims.to_string()));
+        let signed = format!(
+            "{}.{}",
+            BASE64.encode(r#"{"alg":"ES256"}"#),
+            BASE64.encode(claims.to_string())
+        );
         format!(
             "Bearer {signed}.{}",
-            BASE64.encode(self.0.sign(&SystemRandom::new(), signed.as_bytes()).unwrap())
+            BASE64.encode(
+                self.0
+                    .sign(&SystemRandom::new(), signed.as_bytes())
+                    .unwrap()
+            )
         )
     }
 }
 
 fn now() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs()
+    SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap()
+        .as_secs()
 }
 
 fn with(request: &Request, credentials: &str) -> Request {
@@ -55,20 +71,46 @@ fn with(request: &Request, credentials: &str) -> Request {
 async fn a_new_token_gets_the_replay_and_nothing_covered_runs_or_replays_without_a_valid_one() {
     let (origin, scratch, issuer) = (Origin::start().await, Scratch::new(), Issuer::new());
     scratch.put("keys.json", &format!("\u{feff}{}\r\n", issuer.key_set()));
-    let options = [&CLAIMS[..], &["--jwks", "keys.json", "--path", "/pay/", "--optional-key"]].concat();
+    let options = [
+        &CLAIMS[..],
+        &["--jwks", "keys.json", "--path", "/pay/", "--optional-key"],
+    ]
+    .concat();
     let running = Running::init(scratch.path(), &url(&origin), &options).await;
 
     let ((key, payment), token) = (new_payment("/pay/x"), issuer.bearer(&json!({})));
     let first = running.ask(&with(&payment, &token)).await;
     assert_eq!(origin.requests()[0].header("authorization"), Some(&*token));
-    let renewed = issuer.bearer(&json!({ "exp": now() + 900 })).replace("Bearer", "bearer");
-    assert!(running.ask(&with(&payment, &renewed).account("bob")).await.replays(&first));
+    let renewed = issuer
+        .bearer(&json!({ "exp": now() + 900 }))
+        .replace("Bearer", "bearer");
+    assert!(
+        running
+            .ask(&with(&payment, &renewed).account("bob"))
+            .await
+            .replays(&first)
+    );
 
     assert!(
-        running.ask(&with(&payment, &issuer.bearer(&json!({ "nbf": now() + 10 })))).await.replays(&first)
+        running
+            .ask(&with(
+                &payment,
+                &issuer.bearer(&json!({ "nbf": now() + 10 }))
+            ))
+            .await
+            .replays(&first)
     );
-    let early = running.ask(&with(&payment, &issuer.bearer(&json!({ "nbf": now() + 600 })))).await;
-    assert!(early.text().contains("Jwt not yet valid"), "{}", early.text());
+    let early = running
+        .ask(&with(
+            &payment,
+            &issuer.bearer(&json!({ "nbf": now() + 600 })),
+        ))
+        .await;
+    assert!(
+        early.text().contains("Jwt not yet valid"),
+        "{}",
+        early.text()
+    );
 
     let payload = token.split('.').nth(1).unwrap();
     let refused = [
@@ -81,10 +123,23 @@ async fn a_new_token_gets_the_replay_and_nothing_covered_runs_or_replays_without
         "Basic YWxpY2U6".to_owned(),
     ];
     let in_query = format!("/pay/x?access_token={}", &token[7..]);
-    for path in ["/pay/x", "//pay/x", "/x/../pay/x", "/pay%2Fx", "/PAY/x", "/%70ay;a/x", &in_query] {
-        for request in [Request::post(path).key(&key).body("amount=1"), Request::post(path)] {
-            for request in
-                refused.iter().map(|it| with(&request, it)).chain([request.clone().header("sub", "alice")])
+    for path in [
+        "/pay/x",
+        "//pay/x",
+        "/x/../pay/x",
+        "/pay%2Fx",
+        "/PAY/x",
+        "/%70ay;a/x",
+        &in_query,
+    ] {
+        for request in [
+            Request::post(path).key(&key).body("amount=1"),
+            Request::post(path),
+        ] {
+            for request in refused
+                .iter()
+                .map(|it| with(&request, it))
+                .chain([request.clone().header("sub", "alice")])
             {
                 let response = running.ask(&request).await;
                 assert_eq!(
@@ -97,16 +152,34 @@ async fn a_new_token_gets_the_replay_and_nothing_covered_runs_or_replays_without
     }
     assert_eq!(origin.requests().len(), 1);
 
-    assert!(running.ask(&with(&payment, &issuer.bearer(&json!({ "sub": "bob" })))).await.ran());
-    assert!(running.ask(&with(&Request::post("/pay/x"), &token)).await.ran());
-    for uncovered in
-        [Request::get("/pay/x"), Request::post("/login"), with(&Request::post("/login"), &refused[0])]
-    {
+    assert!(
+        running
+            .ask(&with(&payment, &issuer.bearer(&json!({ "sub": "bob" }))))
+            .await
+            .ran()
+    );
+    assert!(
+        running
+            .ask(&with(&Request::post("/pay/x"), &token))
+            .await
+            .ran()
+    );
+    for uncovered in [
+        Request::get("/pay/x"),
+        Request::post("/login"),
+        with(&Request::post("/login"), &refused[0]),
+    ] {
         assert!(running.ask(&uncovered).await.ran(), "{uncovered:?}");
     }
-    assert_eq!(origin.requests().last().unwrap().header("authorization"), Some(&*refused[0]));
+    assert_eq!(
+        origin.requests().last().unwrap().header("authorization"),
+        Some(&*refused[0])
+    );
     let says_why = |event: &Value| event["token_failure"] == "Jwt is expired";
-    eventually("the reason is printed", async || running.events("request").iter().any(says_why)).await;
+    eventually("the reason is printed", async || {
+        running.events("request").iter().any(says_why)
+    })
+    .await;
     assert!(running.events("warning").is_empty() && !running.output().contains(payload));
 }
 
@@ -114,18 +187,36 @@ async fn a_new_token_gets_the_replay_and_nothing_covered_runs_or_replays_without
 async fn keys_that_a_server_gives_later_are_used() {
     let (origin, port, issuer) = (Origin::start().await, Port::new(), Issuer::new());
     let keys = format!("http://{}/.well-known/jwks.json?v=1", port.addr());
-    let options = [&CLAIMS[..], &["--jwks", &keys, "--admin-listen", "0", "--json"]].concat();
+    let options = [
+        &CLAIMS[..],
+        &["--jwks", &keys, "--admin-listen", "0", "--json"],
+    ]
+    .concat();
     let running = Running::start(&url(&origin), &options).await;
-    running.wait_output("gives no keys, so covered requests get 503").await;
+    running
+        .wait_output("gives no keys, so covered requests get 503")
+        .await;
     let (key, payment) = new_payment("/pay");
     let payment = with(&payment, &issuer.bearer(&json!({})));
-    assert_eq!([running.ask(&payment).await.status, running.probe("/readyz").await.status], [503, 503]);
+    assert_eq!(
+        [
+            running.ask(&payment).await.status,
+            running.probe("/readyz").await.status
+        ],
+        [503, 503]
+    );
 
     let server = Origin::serve(port.listen());
     server.respond("/.well-known/jwks.json", Reply::ok(issuer.key_set()));
-    eventually("the payment runs", async || running.ask(&payment).await.ran()).await;
+    eventually("the payment runs", async || {
+        running.ask(&payment).await.ran()
+    })
+    .await;
     assert!(running.ask(&payment).await.is_replay() && origin.executions_of(&key) == 1);
-    eventually("it is ready", async || running.probe("/readyz").await.status == 200).await;
+    eventually("it is ready", async || {
+        running.probe("/readyz").await.status == 200
+    })
+    .await;
 }
 
 /// The access tokens of Cognito and Clerk.
@@ -133,20 +224,47 @@ async fn keys_that_a_server_gives_later_are_used() {
 async fn a_token_without_an_audience_is_accepted_for_its_client_alone() {
     let (origin, scratch, issuer) = (Origin::start().await, Scratch::new(), Issuer::new());
     scratch.put("keys.json", &issuer.key_set());
-    let clients = ["--jwks", "keys.json", "--jwt-client", "web", "--jwt-client", "https://\"shop\".test"];
-    let running = Running::init(scratch.path(), &url(&origin), &[&CLAIMS[..4], &clients].concat()).await;
+    let clients = [
+        "--jwks",
+        "keys.json",
+        "--jwt-client",
+        "web",
+        "--jwt-client",
+        "https://\"shop\".test",
+    ];
+    let running = Running::init(
+        scratch.path(),
+        &url(&origin),
+        &[&CLAIMS[..4], &clients].concat(),
+    )
+    .await;
     let (key, payment) = new_payment("/pay");
     let ask = async |mut claims: Value| {
         claims["aud"] = Value::Null;
         running.ask(&with(&payment, &issuer.bearer(&claims))).await
     };
-    for claims in [json!({}), json!({"client_id": "other", "azp": "web"}), json!({"azp": ["web"]})] {
-        assert_eq!((ask(claims).await.status, origin.executions_of(&key)), (401, 0));
+    for claims in [
+        json!({}),
+        json!({"client_id": "other", "azp": "web"}),
+        json!({"azp": ["web"]}),
+    ] {
+        assert_eq!(
+            (ask(claims).await.status, origin.executions_of(&key)),
+            (401, 0)
+        );
     }
     let first = ask(json!({"client_id": "web"})).await;
-    assert!(first.ran() && ask(json!({"azp": clients[5]})).await.replays(&first), "{first:?}");
+    assert!(
+        first.ran() && ask(json!({"azp": clients[5]})).await.replays(&first),
+        "{first:?}"
+    );
     assert_eq!(
-        (ask(json!({"client_id": "web", "iss": "other"})).await.status, origin.executions_of(&key)),
+        (
+            ask(json!({"client_id": "web", "iss": "other"}))
+                .await
+                .status,
+            origin.executions_of(&key)
+        ),
         (401, 1)
     );
 }
@@ -154,23 +272,39 @@ async fn a_token_without_an_audience_is_accepted_for_its_client_alone() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_session_cookie_is_the_caller_whatever_cookies_surround_it() {
     let origin = Origin::start().await;
-    let running = Running::start(&url(&origin), &["--scope", "cookie:koa:sess", "--max-body", "3MiB"]).await;
+    let running = Running::start(
+        &url(&origin),
+        &["--scope", "cookie:koa:sess", "--max-body", "3MiB"],
+    )
+    .await;
     running.wait_output("a replay outlives a logout").await;
     let (key, payment) = new_payment("/pay");
     let ask = async |protocol, lines: &[&str]| {
         let request = lines
             .iter()
-            .fold(payment.clone().body(vec![b'a'; 3 << 20]), |to, line| to.header("cookie", line));
+            .fold(payment.clone().body(vec![b'a'; 3 << 20]), |to, line| {
+                to.header("cookie", line)
+            });
         send_once(running.addr, protocol, &request).await.unwrap()
     };
     let first = ask(Protocol::Http1, &["koa:sess=s3cret; theme=dark"]).await;
     for protocol in [Protocol::Http1, Protocol::Http2] {
-        assert!(ask(protocol, &["csrf=new", "koa:sess=s3cret"]).await.replays(&first));
+        assert!(
+            ask(protocol, &["csrf=new", "koa:sess=s3cret"])
+                .await
+                .replays(&first)
+        );
         for lines in [&["koa:sess=s3cret", "koa:sess=other"][..], &["theme=dark"]] {
-            assert_eq!(ask(protocol, lines).await.kind(), refusal(400, "invalid-scope"), "{lines:?}");
+            assert_eq!(
+                ask(protocol, lines).await.kind(),
+                refusal(400, "invalid-scope"),
+                "{lines:?}"
+            );
         }
     }
     assert_eq!(origin.executions_of(&key), 1);
     assert!(ask(Protocol::Http1, &["koa:sess=other"]).await.ran());
-    assert!(!running.output().contains("s3cret") && !running.output().contains("per_connection_buffer"));
+    assert!(
+        !running.output().contains("s3cret") && !running.output().contains("per_connection_buffer")
+    );
 }

@@ -11,14 +11,29 @@ use crate::configuration::Scratch;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_limit_of_connections_follows_the_open_files_and_gets_a_line() {
     let (origin, scratch) = (Origin::start().await, Scratch::new());
-    let arguments = ["run", "--upstream", &url(&origin), "--listen", "0", "--scope", "shared"];
-    let running = Running::from_command(after_script(scratch.path(), "ulimit -n 456", &arguments)).await;
-    let idle: Vec<_> = (0..120).map(|_| TcpStream::connect(running.addr).unwrap()).collect();
-    running.wait_output("100 connections are open, which is the limit").await;
+    let arguments = [
+        "run",
+        "--upstream",
+        &url(&origin),
+        "--listen",
+        "0",
+        "--scope",
+        "shared",
+    ];
+    let running =
+        Running::from_command(after_script(scratch.path(), "ulimit -n 456", &arguments)).await;
+    let idle: Vec<_> = (0..120)
+        .map(|_| TcpStream::connect(running.addr).unwrap())
+        .collect();
+    running
+        .wait_output("100 connections are open, which is the limit")
+        .await;
     drop(idle);
     let (key, payment) = new_payment("/pay");
     eventually("a new client is served", async || {
-        send_once(running.addr, Protocol::Http1, &payment).await.is_ok_and(|answer| answer.status == 200)
+        send_once(running.addr, Protocol::Http1, &payment)
+            .await
+            .is_ok_and(|answer| answer.status == 200)
     })
     .await;
     assert_eq!(origin.executions_of(&key), 1);
@@ -27,16 +42,27 @@ async fn the_limit_of_connections_follows_the_open_files_and_gets_a_line() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn half_a_head_does_not_hold_up_a_stop_and_a_handshake_must_begin() {
     let (origin, tls) = (Origin::start().await, Tls::new("DNS:localhost"));
-    let options = ["--scope", "shared", "--tls-cert", &tls.certificate(), "--tls-key", &tls.key()];
+    let options = [
+        "--scope",
+        "shared",
+        "--tls-cert",
+        &tls.certificate(),
+        "--tls-key",
+        &tls.key(),
+    ];
     let secure = Running::start(&url(&origin), &options).await;
     let mut silent = TcpStream::connect(secure.addr).unwrap();
 
-    let mut running = Running::start(&url(&origin), &["--scope", "shared", "--timeout", "10m"]).await;
+    let mut running =
+        Running::start(&url(&origin), &["--scope", "shared", "--timeout", "10m"]).await;
     let mut slow = TcpStream::connect(running.addr).unwrap();
     slow.write_all(b"GET / HT").unwrap();
     assert!(running.ask(&Request::get("/")).await.ran());
     running.signal(libc::SIGTERM);
-    assert_eq!((running.exit_code().await, origin.requests().len()), (Some(0), 1));
+    assert_eq!(
+        (running.exit_code().await, origin.requests().len()),
+        (Some(0), 1)
+    );
 
     silent.set_read_timeout(Some(PATIENCE)).unwrap();
     assert_eq!(silent.read(&mut [0]).map_err(|error| error.kind()), Ok(0));

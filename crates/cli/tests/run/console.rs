@@ -18,16 +18,33 @@ rules:
 async fn a_failed_request_is_resolved_under_the_rule_that_envoy_runs_with() {
     let (origin, redis, scratch) = (Origin::start().await, Redis::start().await, Scratch::new());
     origin.respond("/refund", Reply::status(500));
-    let (address, file) = (format!("redis://{}", redis.addr()), scratch.put("idempotency.yaml", FIRST));
-    let arguments = ["--config", &file, "--redis", &address, "--console", "--json"];
+    let (address, file) = (
+        format!("redis://{}", redis.addr()),
+        scratch.put("idempotency.yaml", FIRST),
+    );
+    let arguments = [
+        "--config",
+        &file,
+        "--redis",
+        &address,
+        "--console",
+        "--json",
+    ];
     let mut running = Running::start(&url(&origin), &arguments).await;
-    let operator = Operator::sign_in(running.events("listening")[0]["console"].as_str().unwrap()).await;
+    let operator =
+        Operator::sign_in(running.events("listening")[0]["console"].as_str().unwrap()).await;
 
     // Envoy has the rule neither at its start, nor as the file has it in the end.
     let second = format!("{FIRST}- {{ name: refund, record_ttl: 2h }}\n");
     std::fs::write(&file, &second).unwrap();
     running.wait_output("reloaded").await;
-    std::fs::write(&file, second.replace("2h", "9h").replace("x-account-id", "x-tenant")).unwrap();
+    std::fs::write(
+        &file,
+        second
+            .replace("2h", "9h")
+            .replace("x-account-id", "x-tenant"),
+    )
+    .unwrap();
     running.wait_output("reload_failed").await;
 
     let (key, refund) = new_payment("/refund");
@@ -35,13 +52,25 @@ async fn a_failed_request_is_resolved_under_the_rule_that_envoy_runs_with() {
     let refused = running.ask(&refund).await;
     assert_eq!(refused.kind(), refusal(424, "failed"));
     let record = operator.find(&refused.text()).await;
-    let answer =
-        [("action", "resolve"), ("by", "ada"), ("note", "booked"), ("status", "201"), ("body", "refunded")];
+    let answer = [
+        ("action", "resolve"),
+        ("by", "ada"),
+        ("note", "booked"),
+        ("status", "201"),
+        ("body", "refunded"),
+    ];
     operator.change(&record, &answer).await.expect(200, "Done");
     let [audit] = <[_; 1]>::try_from(running.events("audit")).expect("the line precedes the page");
-    assert_eq!([&audit["by"], &audit["note"], &audit["rule"]], ["ada", "booked", "refund"]);
-    let seconds: u32 =
-        redis.ask(&["TTL", audit["redis_key"].as_str().unwrap()]).await.trim().parse().unwrap();
+    assert_eq!(
+        [&audit["by"], &audit["note"], &audit["rule"]],
+        ["ada", "booked", "refund"]
+    );
+    let seconds: u32 = redis
+        .ask(&["TTL", audit["redis_key"].as_str().unwrap()])
+        .await
+        .trim()
+        .parse()
+        .unwrap();
     assert!((3600..=7200).contains(&seconds), "{seconds}");
 
     eventually("the chart has a replay", async || {

@@ -14,14 +14,21 @@ const RULES: &str = "rules: [{ name: pay, scope: [{ header: x-user }] }]\n";
 /// `run` without an Envoy, which it looks for after all its checks.
 fn start(folder: &Path, arguments: &[&str]) -> Ended {
     run_with(&[&["run"], arguments].concat(), b"", |command| {
-        command.current_dir(folder).env("ENVOY_PATH", "/nowhere/envoy");
+        command
+            .current_dir(folder)
+            .env("ENVOY_PATH", "/nowhere/envoy");
     })
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn after_init_and_run_a_424_is_resolved_without_a_flag() {
     let (origin, scratch, redis) = (Origin::start().await, Scratch::new(), Redis::start().await);
-    let running = Running::init(scratch.path(), &url(&origin), &["--redis", &redis.addr().to_string()]).await;
+    let running = Running::init(
+        scratch.path(),
+        &url(&origin),
+        &["--redis", &redis.addr().to_string()],
+    )
+    .await;
     let run = |arguments: &[&str]| run_in(scratch.path(), arguments);
     origin.respond("/pay", Reply::status(500));
     let (key, payment) = new_payment("/pay");
@@ -33,7 +40,13 @@ async fn after_init_and_run_a_424_is_resolved_without_a_flag() {
     assert!(run(&["list"]).expect(0, "failed").err.contains(USING));
     run(&["inspect", "--key", &key, "--scope", "x-account-id=alice"]).expect(0, "failed");
     run(&["resolve", &instance, "--status", "201", "--yes"]).expect(0, USING);
-    assert_eq!((running.ask(&payment).await.status, origin.executions_of(&key)), (201, 1));
+    assert_eq!(
+        (
+            running.ask(&payment).await.status,
+            origin.executions_of(&key)
+        ),
+        (201, 1)
+    );
     run(&["forget", &instance, "--dry-run"]).expect(0, "completed");
 
     let upload = |boundary: &str| {
@@ -42,22 +55,35 @@ async fn after_init_and_run_a_424_is_resolved_without_a_flag() {
         );
         Request::post("/upload")
             .key("upload")
-            .header("content-type", format!("multipart/form-data; boundary={boundary}"))
+            .header(
+                "content-type",
+                format!("multipart/form-data; boundary={boundary}"),
+            )
             .body(body)
     };
     let first = running.ask(&upload("one")).await;
-    assert!(running.ask(&upload("other")).await.replays(&first) && origin.executions_of("upload") == 1);
+    assert!(
+        running.ask(&upload("other")).await.replays(&first) && origin.executions_of("upload") == 1
+    );
 
     let file = scratch.path().join("idempotency.yaml");
-    std::fs::write(&file, read(&file).replace("transparent: true", "transparent: false")).unwrap();
-    running.wait_output("a change under `run` needs a new Envoy").await;
+    std::fs::write(
+        &file,
+        read(&file).replace("transparent: true", "transparent: false"),
+    )
+    .unwrap();
+    running
+        .wait_output("a change under `run` needs a new Envoy")
+        .await;
 }
 
 #[test]
 fn the_file_is_looked_for_only_where_an_argument_is_missing() {
     let (scratch, redis) = (Scratch::new(), RedisServer::start());
-    let (run, redis) =
-        (|line: &str| run_in(scratch.path(), &line.split(' ').collect::<Vec<_>>()), redis.url());
+    let (run, redis) = (
+        |line: &str| run_in(scratch.path(), &line.split(' ').collect::<Vec<_>>()),
+        redis.url(),
+    );
     let incomplete = [
         "run",
         "run --upstream 127.0.0.1:1",
@@ -74,14 +100,32 @@ fn the_file_is_looked_for_only_where_an_argument_is_missing() {
     for line in incomplete {
         run(line).expect(2, "this folder has no idempotency.yaml");
     }
-    let file = scratch.put("idempotency.yaml", &format!("run: {{ upstream: 7 }}\n{RULES}"));
+    let file = scratch.put(
+        "idempotency.yaml",
+        &format!("run: {{ upstream: 7 }}\n{RULES}"),
+    );
     for line in incomplete {
-        let ended =
-            run(line).expect(if line == "validate" { 1 } else { 2 }, "run.upstream: expected HOST:PORT");
-        assert!(ended.err.contains(USING) && !ended.out.contains(USING), "{ended:?}");
+        let ended = run(line).expect(
+            if line == "validate" { 1 } else { 2 },
+            "run.upstream: expected HOST:PORT",
+        );
+        assert!(
+            ended.err.contains(USING) && !ended.out.contains(USING),
+            "{ended:?}"
+        );
     }
-    for (line, code) in [("list", 0), ("inspect ab", 1), ("forget ab", 1), ("resolve ab --release", 1)] {
-        assert!(!run(&format!("{line} --redis {redis}")).expect(code, "").err.contains(USING));
+    for (line, code) in [
+        ("list", 0),
+        ("inspect ab", 1),
+        ("forget ab", 1),
+        ("resolve ab --release", 1),
+    ] {
+        assert!(
+            !run(&format!("{line} --redis {redis}"))
+                .expect(code, "")
+                .err
+                .contains(USING)
+        );
     }
     run("run --scope shared").expect(2, "--upstream: missing");
     run("run --inline").expect(2, "--scope is missing");
@@ -99,8 +143,10 @@ fn the_file_is_looked_for_only_where_an_argument_is_missing() {
 #[test]
 fn a_store_on_the_command_line_overrides_the_files_and_gets_none_of_its_credentials() {
     let (scratch, redis) = (Scratch::new(), RedisServer::start());
-    let (run, redis) =
-        (|line: &str| run_in(scratch.path(), &line.split(' ').collect::<Vec<_>>()), redis.url());
+    let (run, redis) = (
+        |line: &str| run_in(scratch.path(), &line.split(' ').collect::<Vec<_>>()),
+        redis.url(),
+    );
     scratch.put("password", "sesame");
     for options in [
         "",
@@ -109,9 +155,11 @@ fn a_store_on_the_command_line_overrides_the_files_and_gets_none_of_its_credenti
     ] {
         run(&format!("init --force{options}")).expect(0, "wrote");
         run(&format!("list --config idempotency.yaml --redis {redis}")).expect(0, "0 of 0 records");
-        run(&format!("resolve abcdef12 --status 201 --redis {redis}")).expect(1, "no record's key begins");
-        let explained =
-            run(&format!("explain --json --path / -H idempotency-key:k -H x-account-id:a --redis {redis}"));
+        run(&format!("resolve abcdef12 --status 201 --redis {redis}"))
+            .expect(1, "no record's key begins");
+        let explained = run(&format!(
+            "explain --json --path / -H idempotency-key:k -H x-account-id:a --redis {redis}"
+        ));
         assert!(explained.expect(0, "").json()["claim"]["redis_key"].is_string());
         assert!(
             !run(&format!("validate --strict --redis {redis}"))
@@ -119,8 +167,18 @@ fn a_store_on_the_command_line_overrides_the_files_and_gets_none_of_its_credenti
                 .out
                 .contains("embedded")
         );
-        start(scratch.path(), &["--upstream", "127.0.0.1:1", "--listen", "0", "--redis", &redis])
-            .expect(2, "ENVOY_PATH");
+        start(
+            scratch.path(),
+            &[
+                "--upstream",
+                "127.0.0.1:1",
+                "--listen",
+                "0",
+                "--redis",
+                &redis,
+            ],
+        )
+        .expect(2, "ENVOY_PATH");
     }
     run("list").expect(3, "127.0.0.1:1");
 }
@@ -128,17 +186,25 @@ fn a_store_on_the_command_line_overrides_the_files_and_gets_none_of_its_credenti
 #[test]
 fn explain_names_the_key_after_the_store() {
     let scratch = Scratch::new();
-    scratch.put("a.yaml", &format!("run: {{ upstream: '127.0.0.1:1', store: a.db }}\n{RULES}"));
+    scratch.put(
+        "a.yaml",
+        &format!("run: {{ upstream: '127.0.0.1:1', store: a.db }}\n{RULES}"),
+    );
     for (options, label) in [
         ("", "database key"),
         (" --store postgres://127.0.0.1:1/a", "database key"),
         (" --store redis://127.0.0.1:1", "Redis key"),
     ] {
         let explain = |format: &str| {
-            let line = format!("explain a.yaml --path / -H idempotency-key:k -H x-user:a{options}{format}");
+            let line = format!(
+                "explain a.yaml --path / -H idempotency-key:k -H x-user:a{options}{format}"
+            );
             run_in(scratch.path(), &line.split(' ').collect::<Vec<_>>())
         };
-        let key = explain(" --json").json()["claim"]["redis_key"].as_str().unwrap().to_owned();
+        let key = explain(" --json").json()["claim"]["redis_key"]
+            .as_str()
+            .unwrap()
+            .to_owned();
         explain("").expect(0, &format!("{label:<13} {key}"));
     }
 }
@@ -154,16 +220,26 @@ fn another_store_under_run_is_a_changed_store() {
         ("redis://127.0.0.1:1", "redis://127.0.0.1:2", true),
     ] {
         for (name, store) in [("old.yaml", old), ("new.yaml", new)] {
-            scratch.put(name, &format!("{RULES}run:\n  upstream: '127.0.0.1:1'\n  store: '{store}'\n"));
+            scratch.put(
+                name,
+                &format!("{RULES}run:\n  upstream: '127.0.0.1:1'\n  store: '{store}'\n"),
+            );
         }
-        let checked =
-            run_in(scratch.path(), &["validate", "--json", "new.yaml", "--against", "old.yaml"]).json();
+        let checked = run_in(
+            scratch.path(),
+            &["validate", "--json", "new.yaml", "--against", "old.yaml"],
+        )
+        .json();
         let findings = checked["files"][0]["findings"].as_array().unwrap().iter();
         let places: Vec<_> = findings
             .filter(|it| it["code"] == "changed-store")
             .map(|it| (it["path"].as_str().unwrap(), it["line"].as_u64().unwrap()))
             .collect();
-        assert_eq!(places, Vec::from_iter(is_changed.then_some(("run.store", 4))), "{old}, {new}: {checked}");
+        assert_eq!(
+            places,
+            Vec::from_iter(is_changed.then_some(("run.store", 4))),
+            "{old}, {new}: {checked}"
+        );
     }
 }
 
@@ -185,31 +261,67 @@ fn validate_and_run_find_the_same_mistakes() {
     );
     let scope = |part: &str| format!("rules: [{{ name: a, scope: [{part}] }}]");
     for (run, rules, mistake) in [
-        ("tls_cert: chain, tls_key: key, trusted_proxy: [10.0.0.0/8, '::1'], timeout: 2m", RULES, ""),
+        (
+            "tls_cert: chain, tls_key: key, trusted_proxy: [10.0.0.0/8, '::1'], timeout: 2m",
+            RULES,
+            "",
+        ),
         (&format!("{tokens} keys"), claim, ""),
         (
             "admin_listen: 0",
             "rules: [{ name: a, scope: [{ header: x-user }], execution: detached, max_request_body_bytes: 8MiB }]",
             "",
         ),
-        ("tls-cert: chain", RULES, "run.tls-cert: unknown field, did you mean tls_cert?"),
+        (
+            "tls-cert: chain",
+            RULES,
+            "run.tls-cert: unknown field, did you mean tls_cert?",
+        ),
         ("tls_cert: chain", RULES, "run.tls_key: missing"),
-        ("tls_cert: chain, tls_key: other", RULES, "sub/other: it is not the key"),
-        ("tls_cert: key, tls_key: key", RULES, "expected certificates as PEM"),
+        (
+            "tls_cert: chain, tls_key: other",
+            RULES,
+            "sub/other: it is not the key",
+        ),
+        (
+            "tls_cert: key, tls_key: key",
+            RULES,
+            "expected certificates as PEM",
+        ),
         ("trusted_proxy: [none, 10.0.0.1]", RULES, "stands alone"),
-        ("trusted_proxy: 10.0.0.0/33", RULES, "run.trusted_proxy: expected an IP address"),
-        ("timeout: 30", RULES, "run.timeout: expected a number and a unit"),
-        ("timeout: 1m, execute_timeout: 5s", RULES, "run.execute_timeout: got 5s, expected at least"),
+        (
+            "trusted_proxy: 10.0.0.0/33",
+            RULES,
+            "run.trusted_proxy: expected an IP address",
+        ),
+        (
+            "timeout: 30",
+            RULES,
+            "run.timeout: expected a number and a unit",
+        ),
+        (
+            "timeout: 1m, execute_timeout: 5s",
+            RULES,
+            "run.execute_timeout: got 5s, expected at least",
+        ),
         (
             "timeout: 5s, execute_timeout: 1m",
             "rules: [{ name: a, scope: [{ header: x-user }], execution: detached }]",
             "",
         ),
         ("transparent: ", RULES, "run.transparent: expected a value"),
-        ("redis: 'redis://:sesame@127.0.0.1'", RULES, "run.redis: a password doesn't belong"),
+        (
+            "redis: 'redis://:sesame@127.0.0.1'",
+            RULES,
+            "run.redis: a password doesn't belong",
+        ),
         ("redis_user: a", RULES, "need its address"),
         ("console: true", RULES, "run.console: it can't read"),
-        ("settle: 'http://127.0.0.1:1/'", RULES, "run.settle: it can't read"),
+        (
+            "settle: 'http://127.0.0.1:1/'",
+            RULES,
+            "run.settle: it can't read",
+        ),
         (
             "store: a.db, settle: 'http://me:sesame@127.0.0.1:1/'",
             RULES,
@@ -221,20 +333,57 @@ fn validate_and_run_find_the_same_mistakes() {
             "run.settle: http://localhost:0 is the listener",
         ),
         ("jwks: keys", claim, "run.jwt_issuer: missing"),
-        (&format!("{tokens} 'http://keys.test/'"), claim, "the network could replace the keys"),
-        (&format!("{tokens} chain"), claim, "expected a JSON Web Key Set"),
-        (&format!("{tokens} keys"), RULES, "no token would be checked"),
+        (
+            &format!("{tokens} 'http://keys.test/'"),
+            claim,
+            "the network could replace the keys",
+        ),
+        (
+            &format!("{tokens} chain"),
+            claim,
+            "expected a JSON Web Key Set",
+        ),
+        (
+            &format!("{tokens} keys"),
+            RULES,
+            "no token would be checked",
+        ),
         ("timeout: 1s", claim, "no token is verified"),
-        ("timeout: 1s", &scope("{ peer_certificate: subject }"), "asks no client for a certificate"),
-        ("timeout: 1s", &scope("{ header: x-envoy-peer }"), "removes the x-envoy-* headers"),
-        ("timeout: 1s", &scope("{ property: [filter_state, user] }"), "no filter of `run` sets"),
-        ("timeout: 1s", &format!("store: {{ redis: {{}} }}\n{RULES}"), "add --redis URL"),
+        (
+            "timeout: 1s",
+            &scope("{ peer_certificate: subject }"),
+            "asks no client for a certificate",
+        ),
+        (
+            "timeout: 1s",
+            &scope("{ header: x-envoy-peer }"),
+            "removes the x-envoy-* headers",
+        ),
+        (
+            "timeout: 1s",
+            &scope("{ property: [filter_state, user] }"),
+            "no filter of `run` sets",
+        ),
+        (
+            "timeout: 1s",
+            &format!("store: {{ redis: {{}} }}\n{RULES}"),
+            "add --redis URL",
+        ),
     ] {
-        scratch.put("sub/a.yaml", &format!("run: {{ upstream: 127.0.0.1:1, listen: 0, {run} }}\n{rules}"));
+        scratch.put(
+            "sub/a.yaml",
+            &format!("run: {{ upstream: 127.0.0.1:1, listen: 0, {run} }}\n{rules}"),
+        );
         let checked = run_in(scratch.path(), &["validate", "--strict", "sub/a.yaml"])
             .expect(i32::from(!mistake.is_empty()), mistake);
-        let started = start(scratch.path(), &["--config", "sub/a.yaml"])
-            .expect(2, if mistake.is_empty() { "ENVOY_PATH" } else { mistake });
+        let started = start(scratch.path(), &["--config", "sub/a.yaml"]).expect(
+            2,
+            if mistake.is_empty() {
+                "ENVOY_PATH"
+            } else {
+                mistake
+            },
+        );
         assert!(!format!("{checked:?}{started:?}").contains("sesame"));
     }
 }
@@ -247,21 +396,35 @@ fn init_writes_every_option_and_no_secret_and_the_snippet_leaves_them_out() {
     run("init --upstream 127.0.0.1:8080 --path /api/ --path /api --path /")
         .expect(0, "next: idempotency run\n");
     let yaml = read(scratch.path().join("idempotency.yaml"));
-    assert!(yaml.lines().count() < 50 && yaml.contains("on_abandoned: retain"), "{yaml}");
-    assert!(yaml.contains(r#"store: "records.db""#) && !yaml.contains("shared_data"), "{yaml}");
+    assert!(
+        yaml.lines().count() < 50 && yaml.contains("on_abandoned: retain"),
+        "{yaml}"
+    );
+    assert!(
+        yaml.contains(r#"store: "records.db""#) && !yaml.contains("shared_data"),
+        "{yaml}"
+    );
     run("validate --strict").expect(0, "ok, rules api, api.2, default");
-    run("envoy-snippet idempotency.yaml").expect(2, "`serve-store --store`").expect(2, "add --store-service");
+    run("envoy-snippet idempotency.yaml")
+        .expect(2, "`serve-store --store`")
+        .expect(2, "add --store-service");
     let whole = run("envoy-snippet idempotency.yaml --whole --store-service 127.0.0.1:9000")
         .expect(0, "`run` is left out")
         .out;
     assert!(!whole.contains("transparent"));
-    run(&format!("validate --strict {}", scratch.put("envoy.yaml", &whole))).expect(0, "ok, rules");
+    run(&format!(
+        "validate --strict {}",
+        scratch.put("envoy.yaml", &whole)
+    ))
+    .expect(0, "ok, rules");
 
     std::fs::create_dir(scratch.path().join("sub")).unwrap();
     run("init sub/a.yaml --upstream 127.0.0.1:8080 --tls-cert chain --tls-key key")
         .expect(0, "run --config sub/a.yaml");
-    run("validate sub/a.yaml")
-        .expect(1, &format!("{}/chain", scratch.path().canonicalize().unwrap().display()));
+    run("validate sub/a.yaml").expect(
+        1,
+        &format!("{}/chain", scratch.path().canonicalize().unwrap().display()),
+    );
 
     init("--recipe stripe --path /hooks/s")
         .expect(0, r#"path: { prefix: "/hooks/s" } }"#)
@@ -269,28 +432,46 @@ fn init_writes_every_option_and_no_secret_and_the_snippet_leaves_them_out() {
     init("--recipe checkout --optional-key --max-body 2MB")
         .expect(0, "on_abandoned: retain")
         .expect(0, "missing_key: pass");
-    init("--recipe mcp --path /rpc --timeout 2m").expect(0, r#"exact: "/rpc""#).expect(0, r#"timeout: "2m""#);
+    init("--recipe mcp --path /rpc --timeout 2m")
+        .expect(0, r#"exact: "/rpc""#)
+        .expect(0, r#"timeout: "2m""#);
     for (options, mistake) in [
-        ("--recipe stripe --recipe github --path /hooks", "a recipe has one path"),
+        (
+            "--recipe stripe --recipe github --path /hooks",
+            "a recipe has one path",
+        ),
         ("--path /api/*", "no wildcard"),
         ("--path api", "such as /api/"),
         ("--max-body 17MiB", "at most 16MiB"),
         ("--max-body 5M", "write KB, MB or GB"),
         ("--scope jwt:sub", "needs --jwks"),
-        ("--redis redis://:sesame@127.0.0.1", "a password doesn't belong"),
+        (
+            "--redis redis://:sesame@127.0.0.1",
+            "a password doesn't belong",
+        ),
     ] {
         assert!(!init(options).expect(2, mistake).err.contains("sesame"));
     }
     run("init - --listen 80").expect(2, "--upstream: missing");
-    let ended = run_with(&["init", "-", "--upstream", "127.0.0.1:8080"], b"", |command| {
-        command.env("IDEMPOTENCY_REDIS_URL", "redis://:sesame@127.0.0.1").env("REDIS_PASSWORD", "sesame");
-    });
+    let ended = run_with(
+        &["init", "-", "--upstream", "127.0.0.1:8080"],
+        b"",
+        |command| {
+            command
+                .env("IDEMPOTENCY_REDIS_URL", "redis://:sesame@127.0.0.1")
+                .env("REDIS_PASSWORD", "sesame");
+        },
+    );
     assert!(!ended.expect(0, "records.db").out.contains("sesame"));
 }
 
 #[test]
 fn the_help_leads_with_what_most_people_need() {
-    let help = |line: &str| run_in(".".as_ref(), &line.split(' ').collect::<Vec<_>>()).expect(0, "").out;
+    let help = |line: &str| {
+        run_in(".".as_ref(), &line.split(' ').collect::<Vec<_>>())
+            .expect(0, "")
+            .out
+    };
     for subcommand in ["run", "init", "list", "resolve", "validate", "serve-store"] {
         let help = help(&format!("{subcommand} -h"));
         let flags = help
@@ -302,7 +483,8 @@ fn the_help_leads_with_what_most_people_need() {
         let flags: Vec<&str> = flags.collect();
         assert!(flags.ends_with(&["json", "color"]), "{flags:?}");
         assert!(
-            !["run", "init"].contains(&subcommand) || flags.starts_with(&["upstream", "scope", "path"]),
+            !["run", "init"].contains(&subcommand)
+                || flags.starts_with(&["upstream", "scope", "path"]),
             "{flags:?}"
         );
     }

@@ -36,11 +36,21 @@ async fn seen(origin: &Origin, running: &Running, sent: &[(&str, &str)]) -> Vec<
     let mut all = Vec::new();
     for path in ["/uncovered", "/inline", "/detached", "/direct"] {
         let (key, request) = new_payment(path);
-        let request = sent.iter().chain(&steering).fold(request, |to, (name, value)| to.header(name, value));
-        assert!(running.ask(&request).await.ran() && origin.executions_of(&key) == 1, "{path}");
+        let request = sent
+            .iter()
+            .chain(&steering)
+            .fold(request, |to, (name, value)| to.header(name, value));
+        assert!(
+            running.ask(&request).await.ran() && origin.executions_of(&key) == 1,
+            "{path}"
+        );
         let seen = origin.requests().pop().unwrap();
         for (name, _) in steering {
-            assert_eq!(seen.header(name), name.ends_with("address").then_some("127.0.0.1"), "{path} {name}");
+            assert_eq!(
+                seen.header(name),
+                name.ends_with("address").then_some("127.0.0.1"),
+                "{path} {name}"
+            );
         }
         all.push(seen);
     }
@@ -50,18 +60,33 @@ async fn seen(origin: &Origin, running: &Running, sent: &[(&str, &str)]) -> Vec<
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn loopback_is_believed_and_appended_and_no_key_or_fingerprint_depends_on_that() {
     let (origin, scratch) = (Origin::start().await, Scratch::new());
-    let arguments =
-        ["--config", &scratch.put("rules.yaml", RULES), "--trusted-proxy", "10.1.2.3/8,2001:db8::1"];
+    let arguments = [
+        "--config",
+        &scratch.put("rules.yaml", RULES),
+        "--trusted-proxy",
+        "10.1.2.3/8,2001:db8::1",
+    ];
     let running = Running::start(&url(&origin), &arguments).await;
     for seen in seen(&origin, &running, &SENT).await {
-        assert_eq!(seen.header_lines("x-forwarded-for"), [b"203.0.113.7, 10.0.0.1,127.0.0.1"]);
+        assert_eq!(
+            seen.header_lines("x-forwarded-for"),
+            [b"203.0.113.7, 10.0.0.1,127.0.0.1"]
+        );
         for (name, value) in &SENT[1..] {
-            assert_eq!(seen.header_lines(name), [value.as_bytes()], "{} {name}", seen.path);
+            assert_eq!(
+                seen.header_lines(name),
+                [value.as_bytes()],
+                "{} {name}",
+                seen.path
+            );
         }
     }
     for seen in seen(&origin, &running, &[]).await {
         assert_eq!(
-            [seen.header("x-forwarded-for"), seen.header("x-forwarded-proto")],
+            [
+                seen.header("x-forwarded-for"),
+                seen.header("x-forwarded-proto")
+            ],
             [Some("127.0.0.1"), Some("http")]
         );
     }
@@ -69,7 +94,9 @@ async fn loopback_is_believed_and_appended_and_no_key_or_fingerprint_depends_on_
     let key = unique_key();
     let plain = Request::post("/peer").authority("shop.test:443").key(&key);
     let first = running.ask(&plain).await;
-    let forwarded = SENT.iter().fold(plain, |to, (name, value)| to.header(name, value));
+    let forwarded = SENT
+        .iter()
+        .fold(plain, |to, (name, value)| to.header(name, value));
     assert!(running.ask(&forwarded).await.replays(&first) && origin.executions_of(&key) == 1);
 }
 
@@ -78,16 +105,37 @@ async fn a_peer_that_is_not_trusted_says_nothing_about_its_client() {
     let (origin, scratch) = (Origin::start().await, Scratch::new());
     let running = Running::start(
         &url(&origin),
-        &["--config", &scratch.put("rules.yaml", RULES), "--trusted-proxy", "none"],
+        &[
+            "--config",
+            &scratch.put("rules.yaml", RULES),
+            "--trusted-proxy",
+            "none",
+        ],
     )
     .await;
-    for seen in seen(&origin, &running, &[&SENT[..], &[("x_forwarded_for", "10.0.0.1")]].concat()).await {
+    for seen in seen(
+        &origin,
+        &running,
+        &[&SENT[..], &[("x_forwarded_for", "10.0.0.1")]].concat(),
+    )
+    .await
+    {
         assert_eq!(
-            [seen.header("x-forwarded-for"), seen.header("x-forwarded-proto")],
+            [
+                seen.header("x-forwarded-for"),
+                seen.header("x-forwarded-proto")
+            ],
             [Some("127.0.0.1"), Some("http")]
         );
-        assert!(seen.header("x-request-id").is_some_and(|id| id != "request-7"));
-        for name in SENT[2..6].iter().map(|(name, _)| *name).chain(["x_forwarded_for"]) {
+        assert!(
+            seen.header("x-request-id")
+                .is_some_and(|id| id != "request-7")
+        );
+        for name in SENT[2..6]
+            .iter()
+            .map(|(name, _)| *name)
+            .chain(["x_forwarded_for"])
+        {
             assert_eq!(seen.header(name), None, "{} {name}", seen.path);
         }
     }
@@ -97,5 +145,7 @@ async fn a_peer_that_is_not_trusted_says_nothing_about_its_client() {
 async fn a_scope_that_would_be_the_address_of_a_proxy_gets_a_warning() {
     let origin = Origin::start().await;
     let running = Running::start(&url(&origin), &["--scope", "header:X-Forwarded-For"]).await;
-    running.wait_output("all clients behind one proxy are one caller").await;
+    running
+        .wait_output("all clients behind one proxy are one caller")
+        .await;
 }

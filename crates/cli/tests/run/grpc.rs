@@ -1,7 +1,9 @@
 //! `idempotency run --grpc`.
 
 use testkit::grpc::{self, new_call};
-use testkit::{Behaviour, Client, Origin, PATIENCE, Protocol, Reply, Request, new_payment, send_once};
+use testkit::{
+    Behaviour, Client, Origin, PATIENCE, Protocol, Reply, Request, new_payment, send_once,
+};
 
 use super::running::{Running, url};
 use crate::records::command::run;
@@ -9,49 +11,93 @@ use crate::records::command::run;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_call_runs_once_also_if_its_client_leaves_and_plain_http_still_works() {
     let origin = Origin::start().await;
-    let running = Running::start(&url(&origin), &["--scope", "header:x-account-id", "--grpc"]).await;
-    let call = async |request: &Request| send_once(running.addr, Protocol::Http2, request).await.unwrap();
-    running.wait_output("grpcurl -plaintext -v -H 'Idempotency-Key: order-1' -H 'x-account-id: alice'").await;
+    let running =
+        Running::start(&url(&origin), &["--scope", "header:x-account-id", "--grpc"]).await;
+    let call = async |request: &Request| {
+        send_once(running.addr, Protocol::Http2, request)
+            .await
+            .unwrap()
+    };
+    running
+        .wait_output("grpcurl -plaintext -v -H 'Idempotency-Key: order-1' -H 'x-account-id: alice'")
+        .await;
 
     let (key, pay) = new_call("/shop.Payments/Pay");
     let first = call(&pay).await;
-    assert_eq!((first.grpc_status(), first.messages().len()), (Some(0), 1), "{first:?}");
+    assert_eq!(
+        (first.grpc_status(), first.messages().len()),
+        (Some(0), 1),
+        "{first:?}"
+    );
     assert!(call(&pay).await.replays_call(&first));
     assert_eq!(origin.executions_of(&key), 1);
     running.wait_output("POST /shop.Payments/Pay OK ").await;
 
     let barrier = origin.hold("/shop.Payments/Slow");
     let (key, slow) = new_call("/shop.Payments/Slow");
-    let pending = Client::connect(running.addr, Protocol::Http2).await.start(&slow).await.unwrap();
+    let pending = Client::connect(running.addr, Protocol::Http2)
+        .await
+        .start(&slow)
+        .await
+        .unwrap();
     origin.wait_executions_of(&key, 1, PATIENCE).await;
     pending.abort();
     running.wait_output("the client left").await;
     barrier.open();
     let retry = call(&slow).await;
-    assert_eq!((retry.grpc_status(), retry.messages().len(), origin.executions_of(&key)), (Some(0), 1, 1));
+    assert_eq!(
+        (
+            retry.grpc_status(),
+            retry.messages().len(),
+            origin.executions_of(&key)
+        ),
+        (Some(0), 1, 1)
+    );
 
     assert_eq!(
-        call(&Request::grpc("/shop.Payments/Pay", "")).await.grpc_kind(),
+        call(&Request::grpc("/shop.Payments/Pay", ""))
+            .await
+            .grpc_kind(),
         grpc::refusal(3, "missing-key")
     );
-    assert_eq!(call(&Request::grpc("/grpc.health.v1.Health/Check", "")).await.grpc_status(), Some(0));
+    assert_eq!(
+        call(&Request::grpc("/grpc.health.v1.Health/Check", ""))
+            .await
+            .grpc_status(),
+        Some(0)
+    );
 
     // The service gets it over HTTP/1.1, whose trailers need an announcement.
-    let reply =
-        Reply::status(200).no_content_length().header("trailer", "x-sum").chunk("paid").trailer("x-sum", "7");
+    let reply = Reply::status(200)
+        .no_content_length()
+        .header("trailer", "x-sum")
+        .chunk("paid")
+        .trailer("x-sum", "7");
     origin.on("/orders", Behaviour::Respond(reply));
     let (key, order) = new_payment("/orders");
     let order = order.header("te", "trailers");
     let (first, retry) = (call(&order).await, call(&order).await);
-    assert_eq!([first.trailer("x-sum"), retry.trailer("x-sum")], [Some("7"); 2], "{first:?}, then {retry:?}");
+    assert_eq!(
+        [first.trailer("x-sum"), retry.trailer("x-sum")],
+        [Some("7"); 2],
+        "{first:?}, then {retry:?}"
+    );
     assert!(running.ask(&order).await.replays(&first));
     assert_eq!(origin.executions_of(&key), 1);
 
     let (key, covered) = new_payment("/signed");
     for request in [covered, Request::new("PUT", "/signed").body("unprotected")] {
-        assert_eq!(call(&request.no_content_length().trailer("x-sum", "7")).await.status, 200);
+        assert_eq!(
+            call(&request.no_content_length().trailer("x-sum", "7"))
+                .await
+                .status,
+            200
+        );
         let seen = origin.requests().pop().unwrap();
-        assert_eq!((seen.header("transfer-encoding"), seen.trailers.len()), (Some("chunked"), 0));
+        assert_eq!(
+            (seen.header("transfer-encoding"), seen.trailers.len()),
+            (Some("chunked"), 0)
+        );
     }
     assert_eq!(origin.executions_of(&key), 1);
     assert!(!running.output().contains("warning"));
@@ -59,6 +105,14 @@ async fn a_call_runs_once_also_if_its_client_leaves_and_plain_http_still_works()
 
 #[test]
 fn the_flag_is_refused_where_a_file_or_a_recipe_has_the_rules() {
-    run(&["run", "--upstream", "http://127.0.0.1:1", "--config", "own.yaml", "--grpc"]).expect(2, "--grpc");
+    run(&[
+        "run",
+        "--upstream",
+        "http://127.0.0.1:1",
+        "--config",
+        "own.yaml",
+        "--grpc",
+    ])
+    .expect(2, "--grpc");
     run(&["init", "-", "--recipe", "stripe", "--grpc"]).expect(2, "--grpc: a recipe");
 }

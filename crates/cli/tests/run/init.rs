@@ -5,16 +5,23 @@ use crate::records::command::{run, run_in};
 
 #[test]
 fn the_file_is_short_and_valid_alone_and_in_a_bootstrap() {
-    for options in
-        [&[][..], &["--inline", "--on-abandoned", "retain"], &["--timeout", "2m", "--scope", "header:On"]]
-    {
+    for options in [
+        &[][..],
+        &["--inline", "--on-abandoned", "retain"],
+        &["--timeout", "2m", "--scope", "header:On"],
+    ] {
         let folder = tempfile::tempdir().unwrap();
         let run = |arguments: &[&str]| run_in(folder.path(), arguments);
         run(&[&["init"], options].concat()).expect(0, "--config idempotency.yaml");
         assert!(read(folder.path().join("idempotency.yaml")).lines().count() < 35);
         run(&["validate", "--strict", "idempotency.yaml"]).expect(0, "ok, rule default");
-        let whole = run(&["envoy-snippet", "idempotency.yaml", "--whole"]).expect(0, "").out;
-        assert_eq!(whole.contains("idempotency_execute"), !options.contains(&"--inline"));
+        let whole = run(&["envoy-snippet", "idempotency.yaml", "--whole"])
+            .expect(0, "")
+            .out;
+        assert_eq!(
+            whole.contains("idempotency_execute"),
+            !options.contains(&"--inline")
+        );
         std::fs::write(folder.path().join("envoy.yaml"), whole).unwrap();
         run(&["validate", "--strict", "envoy.yaml"]).expect(0, "ok, rule default");
     }
@@ -24,13 +31,26 @@ fn the_file_is_short_and_valid_alone_and_in_a_bootstrap() {
 fn one_caller_has_the_rate_with_responses_of_a_kibibyte() {
     let scratch = Scratch::new();
     for (rate, record_ttl) in [(1, "2m"), (10, "24h"), (145, "24h"), (3000, "1h")] {
-        let yaml =
-            run(&["init", "-", "--rate", &rate.to_string(), "--record-ttl", record_ttl]).expect(0, "").out;
-        let checked = run(&["--json", "validate", &scratch.put("sized.yaml", &yaml)]).expect(0, "").json();
+        let yaml = run(&[
+            "init",
+            "-",
+            "--rate",
+            &rate.to_string(),
+            "--record-ttl",
+            record_ttl,
+        ])
+        .expect(0, "")
+        .out;
+        let checked = run(&["--json", "validate", &scratch.put("sized.yaml", &yaml)])
+            .expect(0, "")
+            .json();
         let filter = &checked["files"][0]["filters"][0];
         let of_one_caller = filter["sustained_keys_per_second"].as_f64().unwrap() * 0.75;
         assert!((of_one_caller - f64::from(rate)).abs() < 0.01, "{filter}");
-        assert!(filter["sustained_response_bytes"].as_u64().unwrap() >= 1024, "{filter}");
+        assert!(
+            filter["sustained_response_bytes"].as_u64().unwrap() >= 1024,
+            "{filter}"
+        );
     }
     run(&["init", "-", "--rate", "146"]).expect(2, "shorten --record-ttl");
     run(&["init", "-", "--record-ttl", "1s"]).expect(2, "record_ttl");
@@ -40,14 +60,31 @@ fn one_caller_has_the_rate_with_responses_of_a_kibibyte() {
 fn a_failure_is_kept_as_long_as_a_response() {
     let scratch = Scratch::new();
     for options in [&[][..], &["--recipe", "checkout"]] {
-        let yaml = run(&[&["init", "-", "--record-ttl", "30d", "--rate", "1"], options].concat()).out;
-        assert!(yaml.contains("failed_ttl: 30d") || yaml.contains("failed_ttl: 720h"), "{yaml}");
+        let yaml = run(&[
+            &["init", "-", "--record-ttl", "30d", "--rate", "1"],
+            options,
+        ]
+        .concat())
+        .out;
+        assert!(
+            yaml.contains("failed_ttl: 30d") || yaml.contains("failed_ttl: 720h"),
+            "{yaml}"
+        );
         run(&["validate", "--strict", &scratch.put("both.yaml", &yaml)]).expect(0, "ok, rule");
-        let without: Vec<_> = yaml.lines().filter(|line| !line.contains("failed_ttl:")).collect();
-        run(&["validate", "--strict", &scratch.put("one.yaml", &without.join("\n"))])
-            .expect(1, "its retry then runs again");
+        let without: Vec<_> = yaml
+            .lines()
+            .filter(|line| !line.contains("failed_ttl:"))
+            .collect();
+        run(&[
+            "validate",
+            "--strict",
+            &scratch.put("one.yaml", &without.join("\n")),
+        ])
+        .expect(1, "its retry then runs again");
     }
-    let edited = run(&["init", "-"]).out.replace("record_ttl: 24h", "record_ttl: 30d");
+    let edited = run(&["init", "-"])
+        .out
+        .replace("record_ttl: 24h", "record_ttl: 30d");
     run(&["validate", "--strict", &scratch.put("edited.yaml", &edited)])
         .expect(1, "its retry then runs again");
 }
@@ -65,11 +102,16 @@ fn a_shared_store_gets_advice_and_settle_gets_a_caller_that_is_no_secret() {
     assert!(!written().contains("namespace"));
 
     let settle = "--settle http://127.0.0.1:1/open --scope";
-    init(&format!("{settle} header:x-api-key")).expect(0, "--labels method,path,key,caller adds them");
+    init(&format!("{settle} header:x-api-key"))
+        .expect(0, "--labels method,path,key,caller adds them");
     assert!(!written().contains("caller]"));
-    let tokens =
-        init(&format!("{settle} jwt:sub --jwks http://127.0.0.1:1/keys --jwt-issuer a --jwt-audience b"));
-    assert!(written().contains("key, caller]") && !tokens.err.contains("--settle"), "{tokens:?}");
+    let tokens = init(&format!(
+        "{settle} jwt:sub --jwks http://127.0.0.1:1/keys --jwt-issuer a --jwt-audience b"
+    ));
+    assert!(
+        written().contains("key, caller]") && !tokens.err.contains("--settle"),
+        "{tokens:?}"
+    );
 }
 
 #[test]
@@ -80,14 +122,18 @@ fn a_file_is_only_replaced_on_request() {
     run(&["init", &file, "--force", "--scope", "header:two words"]).expect(2, "two words");
     assert_eq!(read(&file), "mine");
     run(&["init", &file, "--force"]).expect(0, "wrote");
-    assert!(read(&file).contains("execution: detached") && read(&file).contains("on_abandoned: takeover"));
+    assert!(
+        read(&file).contains("execution: detached")
+            && read(&file).contains("on_abandoned: takeover")
+    );
 }
 
 #[test]
 fn the_routes_of_the_bootstrap_allow_the_time_that_the_file_says() {
     let scratch = Scratch::new();
-    let snippet =
-        |yaml: &str| run(&["envoy-snippet", &scratch.put("own.yaml", yaml), "--whole"]).expect(0, "");
+    let snippet = |yaml: &str| {
+        run(&["envoy-snippet", &scratch.put("own.yaml", yaml), "--whole"]).expect(0, "")
+    };
     for (options, timeout) in [
         (&[][..], "29.9s"),
         (&["--timeout=5s"], "4.9s"),
@@ -97,15 +143,26 @@ fn the_routes_of_the_bootstrap_allow_the_time_that_the_file_says() {
         (&["--inline", "--timeout=5s"], "15s"),
     ] {
         let whole = snippet(&run(&[&["init", "-"], options].concat()).expect(0, "").out).out;
-        let timeouts: Vec<_> =
-            whole.lines().filter_map(|line| line.trim().strip_prefix("timeout: ")).collect();
-        assert!(!timeouts.is_empty() && timeouts.iter().all(|it| *it == timeout), "{timeouts:?}");
-        run(&["validate", "--strict", "--allow=on_failure", &scratch.put("envoy.yaml", &whole)])
-            .expect(0, "ok, rule");
+        let timeouts: Vec<_> = whole
+            .lines()
+            .filter_map(|line| line.trim().strip_prefix("timeout: "))
+            .collect();
+        assert!(
+            !timeouts.is_empty() && timeouts.iter().all(|it| *it == timeout),
+            "{timeouts:?}"
+        );
+        run(&[
+            "validate",
+            "--strict",
+            "--allow=on_failure",
+            &scratch.put("envoy.yaml", &whole),
+        ])
+        .expect(0, "ok, rule");
     }
     let usual = scratch.put("usual.yaml", &run(&["init", "-"]).out);
     run(&["envoy-snippet", &usual]).expect(0, " timeout: 29.9s");
-    let slow = "rules:\n- { name: slow, match: { path: { prefix: /slow } }, execute_timeout: 2m }\n";
+    let slow =
+        "rules:\n- { name: slow, match: { path: { prefix: /slow } }, execute_timeout: 2m }\n";
     snippet(&run(&["init", "-"]).out.replace("rules:\n", slow))
         .expect(0, "give rule slow a route of its own");
 }
@@ -115,8 +172,14 @@ fn only_upstream_turns_on_late_answers_and_labels_and_no_recipe_labels_its_key()
     let scratch = Scratch::new();
     for (options, expected) in [
         ("", "execute_timeout: 30s, wait_timeout: 30s"),
-        ("--execute-timeout 10s", "execute_timeout: 10s, wait_timeout: 10s"),
-        ("--execute-timeout 5m", "execute_timeout: 5m, respond_timeout: 30s, wait_timeout: 30s"),
+        (
+            "--execute-timeout 10s",
+            "execute_timeout: 10s, wait_timeout: 10s",
+        ),
+        (
+            "--execute-timeout 5m",
+            "execute_timeout: 5m, respond_timeout: 30s, wait_timeout: 30s",
+        ),
         (
             "--upstream UP",
             "execute_timeout: 2m, respond_timeout: 30s, wait_timeout: 30s, labels: [method, path, key]",
@@ -129,10 +192,19 @@ fn only_upstream_turns_on_late_answers_and_labels_and_no_recipe_labels_its_key()
             "--upstream UP --timeout 5s --execute-timeout 5s",
             "execute_timeout: 5s, wait_timeout: 5s, labels: [method, path, key]",
         ),
-        ("--upstream UP --timeout 1h", "execute_timeout: 1h, wait_timeout: 5m, labels: [method, path, key]"),
-        ("--upstream UP --inline", "wait_timeout: 30s, labels: [method, path, key]"),
+        (
+            "--upstream UP --timeout 1h",
+            "execute_timeout: 1h, wait_timeout: 5m, labels: [method, path, key]",
+        ),
+        (
+            "--upstream UP --inline",
+            "wait_timeout: 30s, labels: [method, path, key]",
+        ),
         ("--recipe slack", "execute_timeout: 30s"),
-        ("--recipe slack --timeout 2s --execute-timeout 1m", "execute_timeout: 1m, respond_timeout: 2s"),
+        (
+            "--recipe slack --timeout 2s --execute-timeout 1m",
+            "execute_timeout: 1m, respond_timeout: 2s",
+        ),
         (
             "--upstream UP --recipe paypal-ipn",
             "labels: [method, path], execute_timeout: 2m, respond_timeout: 1m",
@@ -141,13 +213,22 @@ fn only_upstream_turns_on_late_answers_and_labels_and_no_recipe_labels_its_key()
             "--upstream UP --recipe checkout --labels error",
             "labels: [error], execute_timeout: 2m, respond_timeout: 30s",
         ),
-        ("--upstream UP --recipe github", "labels: [method, path], wait_timeout: 8s"),
+        (
+            "--upstream UP --recipe github",
+            "labels: [method, path], wait_timeout: 8s",
+        ),
     ] {
         let line = format!("init - {}", options.replace("UP", "127.0.0.1:1"));
-        let yaml = run(&line.split_whitespace().collect::<Vec<_>>()).expect(0, "").out;
+        let yaml = run(&line.split_whitespace().collect::<Vec<_>>())
+            .expect(0, "")
+            .out;
         let is_wanted = |line: &&str| line.starts_with("labels: ") || line.contains("_timeout: ");
         assert_eq!(
-            yaml.lines().map(str::trim).filter(is_wanted).collect::<Vec<_>>().join(", "),
+            yaml.lines()
+                .map(str::trim)
+                .filter(is_wanted)
+                .collect::<Vec<_>>()
+                .join(", "),
             expected,
             "{options}"
         );
@@ -162,11 +243,26 @@ fn only_upstream_turns_on_late_answers_and_labels_and_no_recipe_labels_its_key()
             "run --upstream 127.0.0.1:1 --scope shared --timeout 1m --execute-timeout 5s",
             "--execute-timeout: got 5s",
         ),
-        ("init - --inline --execute-timeout 1m", "cannot be used with"),
-        ("init - --recipe mcp --execute-timeout 1m", "recipes are inline"),
-        ("init - --recipe stripe --labels path,key", "can hold a token"),
-        ("init - --recipe checkout --labels caller", "can hold a token"),
-        ("init - --labels order", "expected method, path, key, caller or error"),
+        (
+            "init - --inline --execute-timeout 1m",
+            "cannot be used with",
+        ),
+        (
+            "init - --recipe mcp --execute-timeout 1m",
+            "recipes are inline",
+        ),
+        (
+            "init - --recipe stripe --labels path,key",
+            "can hold a token",
+        ),
+        (
+            "init - --recipe checkout --labels caller",
+            "can hold a token",
+        ),
+        (
+            "init - --labels order",
+            "expected method, path, key, caller or error",
+        ),
         ("run --config own.yaml --labels key", "cannot be used with"),
         ("run --labels key", "edit its rules"),
     ] {
@@ -178,24 +274,60 @@ fn only_upstream_turns_on_late_answers_and_labels_and_no_recipe_labels_its_key()
 fn explain_names_both_limits_and_the_labels_that_are_stored() {
     let scratch = Scratch::new();
     let explain = |run_member: &str| {
-        let rule =
-            "{ name: a, scope: [{ authorization: true }], execution: detached, labels: [key, caller] }";
-        let file = scratch
-            .put("own.yaml", &format!("run: {{ upstream: 127.0.0.1:1, {run_member} }}\nrules: [{rule}]"));
-        run(&["explain", &file, "--path=/", "-H", "idempotency-key: k", "-H", "authorization: a"])
+        let rule = "{ name: a, scope: [{ authorization: true }], execution: detached, labels: [key, caller] }";
+        let file = scratch.put(
+            "own.yaml",
+            &format!("run: {{ upstream: 127.0.0.1:1, {run_member} }}\nrules: [{rule}]"),
+        );
+        run(&[
+            "explain",
+            &file,
+            "--path=/",
+            "-H",
+            "idempotency-key: k",
+            "-H",
+            "authorization: a",
+        ])
     };
     explain("store: records.db, timeout: 5s, execute_timeout: 1m")
-        .expect(0, "as attempt 1, for at most 1m (after 5s the client is told to retry, and it goes on)")
+        .expect(
+            0,
+            "as attempt 1, for at most 1m (after 5s the client is told to retry, and it goes on)",
+        )
         .expect(0, " key, until the request has completed");
-    let out = explain("timeout: 5s").expect(0, "as attempt 1, for at most 5s\n").out;
+    let out = explain("timeout: 5s")
+        .expect(0, "as attempt 1, for at most 5s\n")
+        .out;
     assert!(!out.contains("until the request has completed"), "{out}");
 }
 
 #[test]
 fn init_says_when_settle_could_store_no_answer() {
-    let init = ["init", "-", "--upstream", "127.0.0.1:1", "--settle", "http://127.0.0.1:1/settle"];
-    assert!(run(&init).expect(0, "").err.contains("its labels lack caller"));
-    assert_eq!(run(&[&init[..], &["--labels", "key,caller"]].concat()).expect(0, "").err, "");
-    let said = run(&[&init[..], &["--scope", "cookie:session"]].concat()).expect(0, "").err;
-    assert!(said.contains("never a label") && !said.contains("[key, caller]"), "{said}");
+    let init = [
+        "init",
+        "-",
+        "--upstream",
+        "127.0.0.1:1",
+        "--settle",
+        "http://127.0.0.1:1/settle",
+    ];
+    assert!(
+        run(&init)
+            .expect(0, "")
+            .err
+            .contains("its labels lack caller")
+    );
+    assert_eq!(
+        run(&[&init[..], &["--labels", "key,caller"]].concat())
+            .expect(0, "")
+            .err,
+        ""
+    );
+    let said = run(&[&init[..], &["--scope", "cookie:session"]].concat())
+        .expect(0, "")
+        .err;
+    assert!(
+        said.contains("never a label") && !said.contains("[key, caller]"),
+        "{said}"
+    );
 }

@@ -14,12 +14,26 @@ async fn with_the_file_of_init_a_slow_payment_is_replayed_and_a_failed_one_has_o
     let barrier = origin.hold("/slow");
     let (key, slow) = new_payment("/slow");
     let late = running.ask(&slow).await;
-    assert_eq!((late.kind(), late.header("x-should-retry")), (refusal(504, "in-flight"), Some("true")));
-    let line = line_of(&running, origin.requests()[0].header("x-request-id").unwrap()).await;
-    assert!(line["status"] == 504 && line["outcome"] == "executing", "{line}");
+    assert_eq!(
+        (late.kind(), late.header("x-should-retry")),
+        (refusal(504, "in-flight"), Some("true"))
+    );
+    let line = line_of(
+        &running,
+        origin.requests()[0].header("x-request-id").unwrap(),
+    )
+    .await;
+    assert!(
+        line["status"] == 504 && line["outcome"] == "executing",
+        "{line}"
+    );
     // Shorter limits are for later requests.
     let file = scratch.path().join("idempotency.yaml");
-    std::fs::write(&file, read(&file).replace("execute_timeout: 2m", "execute_timeout: 1500ms")).unwrap();
+    std::fs::write(
+        &file,
+        read(&file).replace("execute_timeout: 2m", "execute_timeout: 1500ms"),
+    )
+    .unwrap();
     running.wait_output("reloaded").await;
     assert_eq!(running.ask(&slow).await.kind(), refusal(409, "in-flight"));
     barrier.open();
@@ -29,14 +43,29 @@ async fn with_the_file_of_init_a_slow_payment_is_replayed_and_a_failed_one_has_o
     origin.respond("/fails", Reply::status(500));
     for of_proxy in [None, Some("proxy-7")] {
         let (key, request) = new_payment("/fails");
-        let first = of_proxy.iter().fold(request.clone(), |request, id| request.header("x-request-id", id));
+        let first = of_proxy.iter().fold(request.clone(), |request, id| {
+            request.header("x-request-id", id)
+        });
         assert_eq!(running.ask(&first).await.status, 500);
-        let id = origin.requests().last().unwrap().header("x-request-id").unwrap().to_owned();
+        let id = origin
+            .requests()
+            .last()
+            .unwrap()
+            .header("x-request-id")
+            .unwrap()
+            .to_owned();
         assert!(of_proxy.is_none_or(|sent| sent == id), "{id}");
         assert_eq!(line_of(&running, &id).await["status"], 500);
         let refused = running.ask(&request).await;
-        assert_eq!((refused.status, &refused.json()["request_id"]), (424, &Value::from(&*id)));
-        run_in(scratch.path(), &["inspect", refused.json()["instance"].as_str().unwrap()]).expect(0, &id);
+        assert_eq!(
+            (refused.status, &refused.json()["request_id"]),
+            (424, &Value::from(&*id))
+        );
+        run_in(
+            scratch.path(),
+            &["inspect", refused.json()["instance"].as_str().unwrap()],
+        )
+        .expect(0, &id);
         assert_eq!(origin.executions_of(&key), 1);
         assert!(!running.output().contains(&key));
     }
@@ -50,42 +79,80 @@ async fn only_detached_requests_get_the_longer_limit_and_a_stop_waits_for_them()
         - { name: own, match: { path: { prefix: /held/own } }, execute_timeout: 3s }\n\
         - { name: rest }\n";
     let (origin, scratch) = (Origin::start().await, Scratch::new());
-    let (file, store) = (scratch.put("rules.yaml", RULES), scratch.path().join("records.db"));
-    let options =
-        ["--config", &file, "--store", store.to_str().unwrap(), "--timeout=1s", "--execute-timeout=10m"];
+    let (file, store) = (
+        scratch.put("rules.yaml", RULES),
+        scratch.path().join("records.db"),
+    );
+    let options = [
+        "--config",
+        &file,
+        "--store",
+        store.to_str().unwrap(),
+        "--timeout=1s",
+        "--execute-timeout=10m",
+    ];
     let mut running = Running::start(&url(&origin), &options).await;
-    running.wait_output("--execute-timeout doesn't apply to rules that have an execute_timeout").await;
+    running
+        .wait_output("--execute-timeout doesn't apply to rules that have an execute_timeout")
+        .await;
 
     let barrier = origin.hold("/held");
     let [(key, slow), (own_key, own), (inline_key, inline)] =
         ["/held/slow", "/held/own", "/held/inline"].map(new_payment);
     let uncovered = Request::get("/held/page");
-    let (late, of_own, of_inline, of_uncovered) =
-        tokio::join!(running.ask(&slow), running.ask(&own), running.ask(&inline), running.ask(&uncovered));
-    assert_eq!([late.kind(), of_own.kind()], [refusal(504, "in-flight"), refusal(504, "in-flight")]);
+    let (late, of_own, of_inline, of_uncovered) = tokio::join!(
+        running.ask(&slow),
+        running.ask(&own),
+        running.ask(&inline),
+        running.ask(&uncovered)
+    );
+    assert_eq!(
+        [late.kind(), of_own.kind()],
+        [refusal(504, "in-flight"), refusal(504, "in-flight")]
+    );
     assert_eq!([of_inline.status, of_uncovered.status], [504; 2]);
     for ended in [&inline, &own] {
-        assert_eq!(final_answer(&running, ended).await.kind(), refusal(424, "failed"));
+        assert_eq!(
+            final_answer(&running, ended).await.kind(),
+            refusal(424, "failed")
+        );
     }
     running
         .wait_output(
             "POST /held/slow 504 executing (the request goes on, and a retry with its key gets the result)",
         )
         .await;
-    let seen = origin.requests().into_iter().find(|seen| seen.key() == Some(key.as_bytes())).unwrap();
-    running.wait_output(&format!(" request_id={}\n", seen.header("x-request-id").unwrap())).await;
+    let seen = origin
+        .requests()
+        .into_iter()
+        .find(|seen| seen.key() == Some(key.as_bytes()))
+        .unwrap();
+    running
+        .wait_output(&format!(
+            " request_id={}\n",
+            seen.header("x-request-id").unwrap()
+        ))
+        .await;
 
     running.signal(libc::SIGTERM);
     running.wait_output(" s at most").await;
     let output = running.output();
-    let (seconds, _) = output.split_once("1 execution: ").unwrap().1.split_once(' ').unwrap();
+    let (seconds, _) = output
+        .split_once("1 execution: ")
+        .unwrap()
+        .1
+        .split_once(' ')
+        .unwrap();
     assert!(seconds.parse::<u32>().unwrap() > 600, "{seconds}");
     barrier.open();
     assert_eq!(running.exit_code().await, Some(0));
 
     let running = Running::start(&url(&origin), &options).await;
     assert!(running.ask(&slow).await.is_replay());
-    assert_eq!([key, own_key, inline_key].map(|key| origin.executions_of(&key)), [1; 3]);
+    assert_eq!(
+        [key, own_key, inline_key].map(|key| origin.executions_of(&key)),
+        [1; 3]
+    );
 }
 
 /// The first answer to a retry that is not 409.
@@ -97,6 +164,11 @@ async fn final_answer(running: &Running, request: &Request) -> Response {
 }
 
 async fn line_of(running: &Running, request_id: &str) -> Value {
-    let find = async || running.events("request").into_iter().find(|line| line["request_id"] == request_id);
+    let find = async || {
+        running
+            .events("request")
+            .into_iter()
+            .find(|line| line["request_id"] == request_id)
+    };
     poll_until(PATIENCE, "the request has a line", find).await
 }

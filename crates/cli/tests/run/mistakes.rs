@@ -13,47 +13,140 @@ fn run(arguments: &[&str], password: &str) -> Ended {
     let upstream = Port::new();
     let upstream = format!("http://{}", upstream.addr());
     let mut all = vec!["run"];
-    for default in [["--upstream", &upstream], ["--listen", "0"], ["--scope", "shared"]] {
-        let is_replaced =
-            arguments.contains(&default[0]) || (default[0] == "--scope" && arguments.contains(&"--config"));
+    for default in [
+        ["--upstream", &upstream],
+        ["--listen", "0"],
+        ["--scope", "shared"],
+    ] {
+        let is_replaced = arguments.contains(&default[0])
+            || (default[0] == "--scope" && arguments.contains(&"--config"));
         all.extend(default.iter().filter(|_| !is_replaced));
     }
     run_with(&[&all, arguments].concat(), b"", |command| {
-        command.env("ENVOY_PATH", "/nowhere/envoy").env("REDIS_PASSWORD", password);
+        command
+            .env("ENVOY_PATH", "/nowhere/envoy")
+            .env("REDIS_PASSWORD", password);
     })
 }
 
 #[test]
 fn each_mistake_gets_one_line_without_a_secret() {
-    let (scratch, redis) = (Scratch::new(), RedisServer::start_with(&["--requirepass", "other"]));
+    let (scratch, redis) = (
+        Scratch::new(),
+        RedisServer::start_with(&["--requirepass", "other"]),
+    );
     let (listener, free) = (TcpListener::bind("127.0.0.1:0").unwrap(), Port::new());
-    let (busy, free, redis) =
-        (listener.local_addr().unwrap().to_string(), free.addr().to_string(), redis.url());
+    let (busy, free, redis) = (
+        listener.local_addr().unwrap().to_string(),
+        free.addr().to_string(),
+        redis.url(),
+    );
     let with_password = redis.replace("://", "://idem:sesame@");
-    let repeated =
-        scratch.put("repeated.json", r#"{"rules": [{"name": "a", "name": "b", "scope": "shared"}]}"#);
-    let native =
-        r#"{"store": {"redis": {"url": "redis://127.0.0.1"}}, "rules": [{"name": "a", "scope": "shared"}]}"#;
+    let repeated = scratch.put(
+        "repeated.json",
+        r#"{"rules": [{"name": "a", "name": "b", "scope": "shared"}]}"#,
+    );
+    let native = r#"{"store": {"redis": {"url": "redis://127.0.0.1"}}, "rules": [{"name": "a", "scope": "shared"}]}"#;
     let native = scratch.put("native.json", native);
     for (arguments, password, code, advice) in [
         (&[][..], "", 2, "ENVOY_PATH"),
-        (&["--listen", &busy], "", 2, "choose another port with --listen"),
-        (&["--admin", &busy], "", 2, "choose another port with --admin"),
-        (&["--listen", &free, "--upstream", &free], "", 2, "choose another --listen"),
-        (&["--upstream", "http://idem:sesame@127.0.0.1"], "", 2, "leave out the user and the password"),
-        (&["--upstream", "http://127.0.0.1/api"], "", 2, "leave out the path"),
-        (&["--upstream", "ftp://127.0.0.1"], "", 2, "expected HOST:PORT, http://"),
-        (&["--scope", "header:two words"], "", 2, "--scope: got \"two words\""),
-        (&["--redis", &redis], "sesame", 3, "the password is refused: check"),
+        (
+            &["--listen", &busy],
+            "",
+            2,
+            "choose another port with --listen",
+        ),
+        (
+            &["--admin", &busy],
+            "",
+            2,
+            "choose another port with --admin",
+        ),
+        (
+            &["--listen", &free, "--upstream", &free],
+            "",
+            2,
+            "choose another --listen",
+        ),
+        (
+            &["--upstream", "http://idem:sesame@127.0.0.1"],
+            "",
+            2,
+            "leave out the user and the password",
+        ),
+        (
+            &["--upstream", "http://127.0.0.1/api"],
+            "",
+            2,
+            "leave out the path",
+        ),
+        (
+            &["--upstream", "ftp://127.0.0.1"],
+            "",
+            2,
+            "expected HOST:PORT, http://",
+        ),
+        (
+            &["--scope", "header:two words"],
+            "",
+            2,
+            "--scope: got \"two words\"",
+        ),
+        (
+            &["--redis", &redis],
+            "sesame",
+            3,
+            "the password is refused: check",
+        ),
         (&["--redis", &redis], "", 3, "set REDIS_PASSWORD"),
         (&["--redis", &free], "", 3, "whether Redis runs"),
-        (&["--redis", &with_password], "", 2, "put it into REDIS_PASSWORD"),
-        (&["--redis", "idem:sesame@127.0.0.1:1"], "", 2, "expected HOST:PORT, redis://"),
-        (&["--redis", &format!("{redis}/2")], "other", 2, "only use database 0"),
-        (&["--redis", &redis, "--redis-password-file", &scratch.put("empty", "\n")], "", 2, "is empty"),
-        (&["--redis", "unix:///redis.sock"], "", 2, "expected HOST:PORT, redis://"),
-        (&["--redis", &redis, "--sentinel", "main"], "", 2, "can't ask Sentinels"),
-        (&["--redis", &redis, "--redis", &redis], "", 2, "give one address"),
+        (
+            &["--redis", &with_password],
+            "",
+            2,
+            "put it into REDIS_PASSWORD",
+        ),
+        (
+            &["--redis", "idem:sesame@127.0.0.1:1"],
+            "",
+            2,
+            "expected HOST:PORT, redis://",
+        ),
+        (
+            &["--redis", &format!("{redis}/2")],
+            "other",
+            2,
+            "only use database 0",
+        ),
+        (
+            &[
+                "--redis",
+                &redis,
+                "--redis-password-file",
+                &scratch.put("empty", "\n"),
+            ],
+            "",
+            2,
+            "is empty",
+        ),
+        (
+            &["--redis", "unix:///redis.sock"],
+            "",
+            2,
+            "expected HOST:PORT, redis://",
+        ),
+        (
+            &["--redis", &redis, "--sentinel", "main"],
+            "",
+            2,
+            "can't ask Sentinels",
+        ),
+        (
+            &["--redis", &redis, "--redis", &redis],
+            "",
+            2,
+            "give one address",
+        ),
         (&["--redis-user", "idem"], "", 2, "add --redis URL"),
         (
             &["--console"],
@@ -61,16 +154,34 @@ fn each_mistake_gets_one_line_without_a_secret() {
             2,
             "--console: it can't read the records in Envoy's memory: add --store records.db",
         ),
-        (&["--redis", &redis, "--console", &busy], "other", 2, "choose another port with --console"),
+        (
+            &["--redis", &redis, "--console", &busy],
+            "other",
+            2,
+            "choose another port with --console",
+        ),
         (&["--config", &repeated], "", 2, "line 1: rules[0].name"),
-        (&["--config", &native], "", 2, "name the server with --redis URL"),
+        (
+            &["--config", &native],
+            "",
+            2,
+            "name the server with --redis URL",
+        ),
     ] {
         let ended = run(arguments, password).expect(code, advice);
-        assert!(ended.out.is_empty() && ended.err.lines().count() == 1, "{ended:?}");
+        assert!(
+            ended.out.is_empty() && ended.err.lines().count() == 1,
+            "{ended:?}"
+        );
         assert!(!ended.err.contains("sesame"), "{ended:?}");
     }
-    let failed = run(&["--json", "--listen", &busy], "").expect(2, "already in use").lines();
-    assert_eq!((failed.len(), failed[0]["event"].as_str()), (1, Some("error")));
+    let failed = run(&["--json", "--listen", &busy], "")
+        .expect(2, "already in use")
+        .lines();
+    assert_eq!(
+        (failed.len(), failed[0]["event"].as_str()),
+        (1, Some("error"))
+    );
 }
 
 #[test]
@@ -80,35 +191,67 @@ fn a_missing_right_for_compact_records_is_named_and_nothing_is_written() {
     let start = |rights: &str, settings: Value| {
         let user = format!("ACL SETUSER idem reset on >sesame +eval +time {rights}");
         redis.command(&user.split(' ').collect::<Vec<_>>());
-        let config = json!({"store": {"redis": settings}, "rules": [{"name": "a", "scope": "shared"}]});
-        run(&["--redis", &url, "--config", &scratch.put("config.json", &config.to_string())], "sesame")
+        let config =
+            json!({"store": {"redis": settings}, "rules": [{"name": "a", "scope": "shared"}]});
+        run(
+            &[
+                "--redis",
+                &url,
+                "--config",
+                &scratch.put("config.json", &config.to_string()),
+            ],
+            "sesame",
+        )
     };
     let all = "+set +getrange +setrange +strlen";
     for right in all.split(' ') {
         let others = format!("~idem:* {all} {}", right.replace('+', "-"));
         start(&others, json!({})).expect(3, &format!("lacks {right} for compact records"));
     }
-    start("~idem:*", json!({})).expect(3, &format!("lacks {all} for")).expect(3, "format: hash");
+    start("~idem:*", json!({}))
+        .expect(3, &format!("lacks {all} for"))
+        .expect(3, "format: hash");
     start(&format!("~idem:* {all}"), json!({"key_prefix": "shop:"})).expect(3, "lacks ~shop:* for");
     // These pass the check, and end at the search for Envoy.
     start("~idem:*", json!({"format": "hash"})).expect(2, "ENVOY_PATH");
     start(&format!("~shop:* {all}"), json!({"key_prefix": "shop:"})).expect(2, "ENVOY_PATH");
     redis.command(&["CONFIG", "SET", "maxmemory", "1"]);
     start(&format!("~idem:* {all}"), json!({})).expect(2, "ENVOY_PATH");
-    assert!(redis.command(&["INFO", "persistence"]).contains("rdb_changes_since_last_save:0\r"));
+    assert!(
+        redis
+            .command(&["INFO", "persistence"])
+            .contains("rdb_changes_since_last_save:0\r")
+    );
 }
 
 #[test]
 fn a_filter_that_envoy_rejects_ends_the_start_with_the_reason() {
     let upstream = Port::new();
-    let arguments = ["run", "--upstream", &upstream.addr().to_string(), "--listen", "0", "--config", "-"];
+    let arguments = [
+        "run",
+        "--upstream",
+        &upstream.addr().to_string(),
+        "--listen",
+        "0",
+        "--config",
+        "-",
+    ];
     let config =
         br#"{"protect": {"keys": [{"id": "a", "env": "KEY"}], "seal_with": "a", "hash_key_env": "HASH_KEY"},
         "rules": [{"name": "a", "scope": "shared"}]}"#;
     let ended = run_with(&arguments, config, |command| {
-        command.env("ENVOY_PATH", testkit::envoy::binary()).env("KEY", "sesame").env("HASH_KEY", "sesame");
+        command
+            .env("ENVOY_PATH", testkit::envoy::binary())
+            .env("KEY", "sesame")
+            .env("HASH_KEY", "sesame");
     });
     let ended = ended.expect(2, "Envoy did not load the filter");
-    assert!(!ended.err.contains("1.36"), "the version is not to blame: {ended:?}");
-    assert!(ended.err.contains("KEY") && !ended.err.contains("sesame"), "{ended:?}");
+    assert!(
+        !ended.err.contains("1.36"),
+        "the version is not to blame: {ended:?}"
+    );
+    assert!(
+        ended.err.contains("KEY") && !ended.err.contains("sesame"),
+        "{ended:?}"
+    );
 }

@@ -13,7 +13,11 @@ async fn failed(running: &Running, path: &str) -> (String, Request, String) {
     running.ask(&payment).await;
     let retry = running.ask(&payment).await;
     assert_eq!(retry.kind(), refusal(424, "failed"));
-    (key, payment, retry.json()["instance"].as_str().unwrap().to_owned())
+    (
+        key,
+        payment,
+        retry.json()["instance"].as_str().unwrap().to_owned(),
+    )
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -31,21 +35,41 @@ async fn a_typo_is_corrected_and_an_orders_number_selects_no_record() {
         run(&[command, &["3418", "--yes"]].concat()).expect(2, "may be an order's number");
     }
 
-    let resolve = |more: &[&str]| run(&[&["resolve", &instance, "--status=201", "--yes"], more].concat());
+    let resolve =
+        |more: &[&str]| run(&[&["resolve", &instance, "--status=201", "--yes"], more].concat());
     resolve(&["--replace"]).expect(4, "it has no resolution to replace");
     resolve(&["--data", r#"{"id": "pay-1"#]).expect(0, "it is no valid JSON");
-    assert!(!resolve(&[]).expect(4, "`resolve --replace` corrects").err.contains("forget"));
+    assert!(
+        !resolve(&[])
+            .expect(4, "`resolve --replace` corrects")
+            .err
+            .contains("forget")
+    );
     resolve(&["--replace", "--data", r#"{"id": "pay-1"}"#, "--by", "ann"]).expect(0, "Replaced");
     let retry = running.ask(&payment).await;
-    assert_eq!((retry.status, &*retry.text(), origin.executions_of(&key)), (201, r#"{"id": "pay-1"}"#, 1));
+    assert_eq!(
+        (retry.status, &*retry.text(), origin.executions_of(&key)),
+        (201, r#"{"id": "pay-1"}"#, 1)
+    );
     let resolved = run(&["inspect", "--json", &instance]).json()["resolved"].take();
-    assert_eq!([&resolved["by"], &resolved["from"]], ["ann", "failed status"]);
+    assert_eq!(
+        [&resolved["by"], &resolved["from"]],
+        ["ann", "failed status"]
+    );
 
     let (key, paid) = new_payment("/pay");
     let first = running.ask(&paid).await;
     assert!(running.ask(&paid).await.replays(&first));
-    let own =
-        ["resolve", "--key", &key, "--scope", "x-account-id=alice", "--replace", "--status=201", "--yes"];
+    let own = [
+        "resolve",
+        "--key",
+        &key,
+        "--scope",
+        "x-account-id=alice",
+        "--replace",
+        "--status=201",
+        "--yes",
+    ];
     run(&own).expect(4, "it has the service's own response");
 }
 
@@ -54,10 +78,17 @@ async fn a_list_is_changed_whole_or_not_at_all() {
     let (origin, scratch) = (Origin::start().await, Scratch::new());
     origin.respond("/pay", Reply::status(500));
     let running = Running::init(scratch.path(), &url(&origin), &[]).await;
-    for (before, between, code) in
-        [("", " ", 0), ("", "\r", 0), ("\u{feff}", "\r\n", 0), ("", " and ", 2), ("", ", ", 2)]
-    {
-        let all = [failed(&running, "/pay").await, failed(&running, "/pay").await];
+    for (before, between, code) in [
+        ("", " ", 0),
+        ("", "\r", 0),
+        ("\u{feff}", "\r\n", 0),
+        ("", " and ", 2),
+        ("", ", ", 2),
+    ] {
+        let all = [
+            failed(&running, "/pay").await,
+            failed(&running, "/pay").await,
+        ];
         let digits = &all[1].2.rsplit('/').next().unwrap()[..8];
         let names = [before, &all[0].2, between, digits, between, digits].concat();
         run_with(&["forget", "-", "--yes"], names.as_bytes(), |command| {
@@ -66,7 +97,11 @@ async fn a_list_is_changed_whole_or_not_at_all() {
         .expect(code, "");
         for (key, payment, _) in &all {
             running.ask(payment).await;
-            assert_eq!(origin.executions_of(key), if code == 0 { 2 } else { 1 }, "{between:?}");
+            assert_eq!(
+                origin.executions_of(key),
+                if code == 0 { 2 } else { 1 },
+                "{between:?}"
+            );
         }
     }
 }
@@ -80,17 +115,35 @@ async fn a_record_that_an_operator_forgets_is_no_loss_of_the_store() {
     let (key, payment) = new_payment("/pay");
     let first = running.ask(&payment).await;
     assert!(running.ask(&payment).await.replays(&first));
-    let record = run(&["inspect", "--json", "--key", &key, "--scope", "x-account-id=alice"]).json();
+    let record = run(&[
+        "inspect",
+        "--json",
+        "--key",
+        &key,
+        "--scope",
+        "x-account-id=alice",
+    ])
+    .json();
     let [name, owner] = ["redis_key", "owner"].map(|member| record[member].as_str().unwrap());
     run(&["forget", name, "--yes"]);
 
-    let mut store = Location::File(scratch.path().join("records.db")).connect(PATIENCE).unwrap();
+    let mut store = Location::File(scratch.path().join("records.db"))
+        .connect(PATIENCE)
+        .unwrap();
     let mut probe = |owner: u128| {
         let owner = Owner::from_bytes(owner.to_be_bytes());
-        execute(&mut *store, Key::parse(name.as_bytes()).unwrap(), row::Request::Probe { owner }).unwrap()
+        execute(
+            &mut *store,
+            Key::parse(name.as_bytes()).unwrap(),
+            row::Request::Probe { owner },
+        )
+        .unwrap()
     };
     let owner = u128::from_str_radix(owner, 16).unwrap();
-    assert_eq!([probe(owner), probe(!owner)], [row::Reply::Applied, row::Reply::Stale]);
+    assert_eq!(
+        [probe(owner), probe(!owner)],
+        [row::Reply::Applied, row::Reply::Stale]
+    );
     assert_eq!(run(&["list", "--json"]).out, "");
     assert!(running.ask(&payment).await.ran() && origin.executions_of(&key) == 2);
 }

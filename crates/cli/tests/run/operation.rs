@@ -8,8 +8,8 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::{ClientConfig, ClientConnection, RootCertStore};
 use serde_json::json;
 use testkit::{
-    Client, End, H1, Origin, Protocol, RawOrigin, RawReply, Reply, Request, Tls, eventually, new_payment,
-    send_once,
+    Client, End, H1, Origin, Protocol, RawOrigin, RawReply, Reply, Request, Tls, eventually,
+    new_payment, send_once,
 };
 
 use super::running::{Running, url};
@@ -19,16 +19,22 @@ use crate::records::command::run_in;
 /// The protocol that the server chooses, if it has this certificate.
 fn handshake(addr: SocketAddr, tls: &Tls) -> Option<Vec<u8>> {
     let mut roots = RootCertStore::empty();
-    roots.add(CertificateDer::from_pem_file(tls.certificate()).unwrap()).unwrap();
-    let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+    roots
+        .add(CertificateDer::from_pem_file(tls.certificate()).unwrap())
+        .unwrap();
+    let builder =
+        ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
     let mut config = builder
         .with_safe_default_protocol_versions()
         .unwrap()
         .with_root_certificates(roots)
         .with_no_client_auth();
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    let mut connection = ClientConnection::new(Arc::new(config), "localhost".try_into().unwrap()).unwrap();
-    connection.complete_io(&mut TcpStream::connect(addr).unwrap()).ok()?;
+    let mut connection =
+        ClientConnection::new(Arc::new(config), "localhost".try_into().unwrap()).unwrap();
+    connection
+        .complete_io(&mut TcpStream::connect(addr).unwrap())
+        .ok()?;
     connection.alpn_protocol().map(<[u8]>::to_vec)
 }
 
@@ -36,41 +42,73 @@ fn handshake(addr: SocketAddr, tls: &Tls) -> Option<Vec<u8>> {
 async fn a_renewed_certificate_is_served_once_its_key_is_there_too() {
     let (origin, scratch) = (Origin::start().await, Scratch::new());
     let [old, new] = ["DNS:localhost"; 2].map(Tls::new);
-    let (chain, key) = (scratch.put("chain.pem", &read(old.certificate())), scratch.path().join("key.pem"));
+    let (chain, key) = (
+        scratch.put("chain.pem", &read(old.certificate())),
+        scratch.path().join("key.pem"),
+    );
     std::os::unix::fs::symlink(old.key(), &key).unwrap();
-    let running =
-        Running::init(scratch.path(), &url(&origin), &["--tls-cert", "chain.pem", "--tls-key", "key.pem"])
-            .await;
-    assert!(running.events("listening")[0]["url"].as_str().unwrap().starts_with("https://"));
+    let running = Running::init(
+        scratch.path(),
+        &url(&origin),
+        &["--tls-cert", "chain.pem", "--tls-key", "key.pem"],
+    )
+    .await;
+    assert!(
+        running.events("listening")[0]["url"]
+            .as_str()
+            .unwrap()
+            .starts_with("https://")
+    );
     assert_eq!(handshake(running.addr, &old).as_deref(), Some(&b"h2"[..]));
 
     std::fs::write(chain, read(new.certificate())).unwrap();
-    running.wait_output("the previous certificate stays in use: key.pem: it is not the key").await;
+    running
+        .wait_output("the previous certificate stays in use: key.pem: it is not the key")
+        .await;
     assert!(handshake(running.addr, &old).is_some());
     std::fs::remove_file(&key).unwrap();
     std::os::unix::fs::symlink(new.key(), &key).unwrap();
-    eventually("the new certificate is served", async || handshake(running.addr, &new).is_some()).await;
+    eventually("the new certificate is served", async || {
+        handshake(running.addr, &new).is_some()
+    })
+    .await;
     assert!(handshake(running.addr, &old).is_none());
     running.wait_output("renewed").await;
 
     // As `cat` joins them if the first file lacks its last line break.
     let whole = read(new.certificate());
-    scratch.put("chain.pem", &[whole.trim_end(), &read(old.certificate())].concat());
+    scratch.put(
+        "chain.pem",
+        &[whole.trim_end(), &read(old.certificate())].concat(),
+    );
     running.wait_output("stays in use: chain.pem: line ").await;
     run_in(scratch.path(), &["validate"]).expect(1, "a line break is missing");
-    scratch
-        .put("chain.pem", &format!("{whole}-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n"));
-    running.wait_output("stays in use: Envoy has refused the new one").await;
+    scratch.put(
+        "chain.pem",
+        &format!("{whole}-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n"),
+    );
+    running
+        .wait_output("stays in use: Envoy has refused the new one")
+        .await;
     assert!(running.events("renewed").len() == 1 && handshake(running.addr, &new).is_some());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_probes_follow_a_stop_that_says_what_it_waits_for() {
     let origin = Origin::start().await;
-    let arguments = ["--scope", "shared", "--path", "/pay", "--admin-listen", "0", "--json"];
+    let arguments = [
+        "--scope",
+        "shared",
+        "--path",
+        "/pay",
+        "--admin-listen",
+        "0",
+        "--json",
+    ];
     let mut running = Running::start(&url(&origin), &arguments).await;
     let probes = running.probes();
-    let probe = async |request: Request| send_once(probes, Protocol::Http1, &request).await.unwrap();
+    let probe =
+        async |request: Request| send_once(probes, Protocol::Http1, &request).await.unwrap();
     for (path, status) in [
         ("/healthz", 200),
         ("/readyz", 200),
@@ -87,12 +125,19 @@ async fn the_probes_follow_a_stop_that_says_what_it_waits_for() {
         Reply::ok("data: 1\n\n").header("content-type", "text/event-stream; charset=utf-8"),
     );
     for _ in 0..3 {
-        assert!(running.ask(&Request::post("/login?token=s3cret")).await.ran());
+        assert!(
+            running
+                .ask(&Request::post("/login?token=s3cret"))
+                .await
+                .ran()
+        );
         assert!(running.ask(&new_payment("/pay/events").1).await.ran());
     }
     let metrics = probe(Request::get("/metrics")).await.text();
     assert!(
-        metrics.lines().any(|line| line.starts_with("idempotency_executed") && line.ends_with(" 3")),
+        metrics
+            .lines()
+            .any(|line| line.starts_with("idempotency_executed") && line.ends_with(" 3")),
         "{metrics}"
     );
 
@@ -100,17 +145,29 @@ async fn the_probes_follow_a_stop_that_says_what_it_waits_for() {
     running.begin(&origin, &slow).await.abort();
     running.signal(libc::SIGTERM);
     eventually("the execution is named", async || {
-        running.events("waiting").iter().any(|it| it["executions"] == 1)
+        running
+            .events("waiting")
+            .iter()
+            .any(|it| it["executions"] == 1)
     })
     .await;
     assert_eq!(
-        [probe(Request::get("/healthz")).await.status, probe(Request::get("/readyz")).await.status],
+        [
+            probe(Request::get("/healthz")).await.status,
+            probe(Request::get("/readyz")).await.status
+        ],
         [200, 503]
     );
     barrier.open();
-    assert_eq!((running.exit_code().await, origin.executions_of(&key)), (Some(0), 1));
+    assert_eq!(
+        (running.exit_code().await, origin.executions_of(&key)),
+        (Some(0), 1)
+    );
     for (event, path) in [("uncovered", "/login"), ("buffered_stream", "/pay/events")] {
-        assert_eq!(running.events(event), [json!({ "event": event, "path": path, "more": 0 })]);
+        assert_eq!(
+            running.events(event),
+            [json!({ "event": event, "path": path, "more": 0 })]
+        );
     }
 }
 
@@ -125,18 +182,26 @@ async fn streams_without_an_end_do_not_hold_up_a_stop_but_a_download_does() {
         RawReply::new(format!("HTTP/1.1 {head}\r\n\r\na"), End::HangForever)
     })
     .await;
-    let mut running =
-        Running::start(&origin.addr().to_string(), &["--scope", "shared", "--timeout", "1h", "--json"]).await;
+    let mut running = Running::start(
+        &origin.addr().to_string(),
+        &["--scope", "shared", "--timeout", "1h", "--json"],
+    )
+    .await;
     let mut socket = H1::connect(running.addr).await.unwrap();
     socket
         .write_request(
-            &Request::get("/socket").header("connection", "upgrade").header("upgrade", "websocket"),
+            &Request::get("/socket")
+                .header("connection", "upgrade")
+                .header("upgrade", "websocket"),
         )
         .await
         .unwrap();
     let begin = async |path| {
-        let mut pending =
-            Client::connect(running.addr, Protocol::Http1).await.start(&Request::get(path)).await.unwrap();
+        let mut pending = Client::connect(running.addr, Protocol::Http1)
+            .await
+            .start(&Request::get(path))
+            .await
+            .unwrap();
         pending.head().await.unwrap();
         pending
     };

@@ -13,7 +13,10 @@ use crate::configuration::Scratch;
 use crate::records::command::run;
 
 fn init(options: &str) -> Vec<&str> {
-    ["init", "-"].into_iter().chain(options.split(' ')).collect()
+    ["init", "-"]
+        .into_iter()
+        .chain(options.split(' '))
+        .collect()
 }
 
 #[test]
@@ -23,23 +26,38 @@ fn every_recipe_is_short_and_valid_alone_and_with_the_others() {
     let on_disk = files("crates/envoy-config/recipes", "yaml");
     assert_eq!(
         names,
-        on_disk.iter().map(|path| path.file_stem().unwrap().to_str().unwrap().to_owned()).collect()
+        on_disk
+            .iter()
+            .map(|path| path.file_stem().unwrap().to_str().unwrap().to_owned())
+            .collect()
     );
-    let offers =
-        [run(&["init", "--help"]).expect(0, "").out, run(&["completions", "bash"]).expect(0, "").out];
+    let offers = [
+        run(&["init", "--help"]).expect(0, "").out,
+        run(&["completions", "bash"]).expect(0, "").out,
+    ];
     for name in &names {
         assert!(offers.iter().all(|text| text.contains(name)), "{name}");
         let yaml = run(&["init", "-", "--recipe", name]).expect(0, "").out;
         assert!(yaml.lines().count() < 50, "{yaml}");
-        assert_eq!(yaml.contains("for webhooks, use"), recipe::WEBHOOKS.iter().any(|it| it.name == name));
+        assert_eq!(
+            yaml.contains("for webhooks, use"),
+            recipe::WEBHOOKS.iter().any(|it| it.name == name)
+        );
         run(&["validate", "--strict", &scratch.put("one.yaml", &yaml)])
             .expect(0, &format!("ok, rule {name}"));
     }
-    let twice: Vec<String> = names.iter().chain(&names).map(|name| format!("--recipe={name}")).collect();
+    let twice: Vec<String> = names
+        .iter()
+        .chain(&names)
+        .map(|name| format!("--recipe={name}"))
+        .collect();
     let all = scratch.put("all.yaml", &run(&init(&twice.join(" "))).expect(0, "").out);
     run(&["validate", "--strict", &all]).expect(0, "ok, ");
     let whole = run(&["envoy-snippet", &all, "--whole"]).expect(0, "").out;
-    assert!(whole.contains("idempotency_execute") && whole.contains("${detail}"), "{whole}");
+    assert!(
+        whole.contains("idempotency_execute") && whole.contains("${detail}"),
+        "{whole}"
+    );
 }
 
 #[test]
@@ -49,31 +67,83 @@ fn the_store_has_room_for_the_recipes_own_time() {
         ("--recipe checkout --record-ttl 30d", 28_800),
         ("--recipe checkout --record-ttl 30d --rate 2", 172_800),
     ] {
-        let written = run(&[&["--json"], &init(options)[..]].concat()).expect(0, "").json();
+        let written = run(&[&["--json"], &init(options)[..]].concat())
+            .expect(0, "")
+            .json();
         assert!(
-            written["yaml"].as_str().unwrap().contains(&format!(" {keys_per_day} new keys a day")),
+            written["yaml"]
+                .as_str()
+                .unwrap()
+                .contains(&format!(" {keys_per_day} new keys a day")),
             "{written}"
         );
         let of_one_caller = written["sustained_keys_per_second"].as_f64().unwrap() * 0.75;
-        assert!((of_one_caller - f64::from(keys_per_day) / 86_400.0).abs() < 0.01, "{written}");
+        assert!(
+            (of_one_caller - f64::from(keys_per_day) / 86_400.0).abs() < 0.01,
+            "{written}"
+        );
     }
 }
 
 #[test]
 fn options_apply_unless_they_contradict_a_recipe() {
     for (options, code, said) in [
-        ("--recipe checkout --scope header:x-shop", 0, r#"scope: [{ header: "x-shop" }, { property: "#),
-        ("--recipe stripe --recipe iceberg --scope authorization", 0, "scope: [{ authorization: true }]"),
-        ("--recipe mcp --scope shared --inline", 0, "scope: [{ constant: shared }]"),
-        ("--recipe github --recipe checkout --timeout 5s", 0, "execute_timeout: 5s"),
-        ("--recipe checkout --on-abandoned takeover", 0, "30s\n  on_abandoned: takeover\n"),
-        ("--recipe stripe --on-abandoned retain", 2, "--on-abandoned: the recipe stripe"),
-        ("--recipe stripe --scope shared", 2, "--scope: a recipe for webhooks has"),
-        ("--recipe stripe --record-ttl 1h", 2, "--record-ttl: the recipe stripe keeps records for at least"),
-        ("--recipe checkout --inline", 2, "--inline: the recipe checkout is detached"),
+        (
+            "--recipe checkout --scope header:x-shop",
+            0,
+            r#"scope: [{ header: "x-shop" }, { property: "#,
+        ),
+        (
+            "--recipe stripe --recipe iceberg --scope authorization",
+            0,
+            "scope: [{ authorization: true }]",
+        ),
+        (
+            "--recipe mcp --scope shared --inline",
+            0,
+            "scope: [{ constant: shared }]",
+        ),
+        (
+            "--recipe github --recipe checkout --timeout 5s",
+            0,
+            "execute_timeout: 5s",
+        ),
+        (
+            "--recipe checkout --on-abandoned takeover",
+            0,
+            "30s\n  on_abandoned: takeover\n",
+        ),
+        (
+            "--recipe stripe --on-abandoned retain",
+            2,
+            "--on-abandoned: the recipe stripe",
+        ),
+        (
+            "--recipe stripe --scope shared",
+            2,
+            "--scope: a recipe for webhooks has",
+        ),
+        (
+            "--recipe stripe --record-ttl 1h",
+            2,
+            "--record-ttl: the recipe stripe keeps records for at least",
+        ),
+        (
+            "--recipe checkout --inline",
+            2,
+            "--inline: the recipe checkout is detached",
+        ),
         ("--recipe slack --timeout 5s", 0, "execute_timeout: 5s"),
-        ("--recipe slack --inline --timeout 5s", 2, "give it to `idempotency run`"),
-        ("--recipe mcp --timeout 5s", 2, "give it to `idempotency run`"),
+        (
+            "--recipe slack --inline --timeout 5s",
+            2,
+            "give it to `idempotency run`",
+        ),
+        (
+            "--recipe mcp --timeout 5s",
+            2,
+            "give it to `idempotency run`",
+        ),
         ("--recipe adyen --rate 10", 2, "lower it"),
         ("--recipe strpie", 2, "a similar value exists: 'stripe'"),
         ("--recipe none", 2, "possible values: stripe, github"),
@@ -86,8 +156,11 @@ fn options_apply_unless_they_contradict_a_recipe() {
 fn the_inline_rule_of_a_webhook_differs_only_in_its_execution() {
     let scratch = Scratch::new();
     for recipe in recipe::WEBHOOKS {
-        let [usual, inline] = ["", " --inline"]
-            .map(|option| run(&init(&format!("--recipe {}{option}", recipe.name))).expect(0, "").out);
+        let [usual, inline] = ["", " --inline"].map(|option| {
+            run(&init(&format!("--recipe {}{option}", recipe.name)))
+                .expect(0, "")
+                .out
+        });
         let settings = |yaml: &str| -> BTreeSet<String> {
             let lines = yaml
                 .lines()
@@ -95,9 +168,15 @@ fn the_inline_rule_of_a_webhook_differs_only_in_its_execution() {
             lines.map(str::to_owned).collect()
         };
         assert_eq!(settings(&usual), settings(&inline));
-        let of_execution: Vec<_> = inline.lines().filter(|line| line.contains("execut")).collect();
+        let of_execution: Vec<_> = inline
+            .lines()
+            .filter(|line| line.contains("execut"))
+            .collect();
         assert_eq!(of_execution, ["  execution: inline"]);
-        let (usual, inline) = (scratch.put("usual.yaml", &usual), scratch.put("inline.yaml", &inline));
+        let (usual, inline) = (
+            scratch.put("usual.yaml", &usual),
+            scratch.put("inline.yaml", &inline),
+        );
         run(&["validate", "--strict", &inline]).expect(0, "ok, ");
         run(&["validate", "--strict", &usual, "--against", &inline]).expect(0, "ok, ");
     }
@@ -114,10 +193,26 @@ fn the_defaults_of_a_payment_api_do_not_change_a_webhook_that_is_copied_under_th
                 "store: {{ shared_data: {{}} }}\nexecute_cluster: a\n{defaults}\nrules:\n{}",
                 recipe.yaml
             );
-            let plugin =
-                File { name: recipe.name.to_owned(), bytes: yaml.into_bytes() }.plugin(None).unwrap();
-            let rule = idempotency::config::load(&plugin.json).unwrap().rules.remove(0);
-            format!("{:?}", (rule.on_abandoned, rule.on_failure, rule.on_unknown, rule.execution, &rule.key))
+            let plugin = File {
+                name: recipe.name.to_owned(),
+                bytes: yaml.into_bytes(),
+            }
+            .plugin(None)
+            .unwrap();
+            let rule = idempotency::config::load(&plugin.json)
+                .unwrap()
+                .rules
+                .remove(0);
+            format!(
+                "{:?}",
+                (
+                    rule.on_abandoned,
+                    rule.on_failure,
+                    rule.on_unknown,
+                    rule.execution,
+                    &rule.key
+                )
+            )
         };
         assert_eq!(rule(DEFAULTS), rule(""), "{}", recipe.name);
     }
@@ -127,31 +222,55 @@ fn the_defaults_of_a_payment_api_do_not_change_a_webhook_that_is_copied_under_th
 async fn run_protects_a_webhook_and_an_api_with_the_file() {
     let (scratch, origin) = (Scratch::new(), Origin::start().await);
     let file = scratch.put("recipes.yaml", "");
-    run(&["init", &file, "--force", "--recipe", "stripe", "--recipe", "checkout"])
-        .expect(0, "--store records.db");
+    run(&[
+        "init", &file, "--force", "--recipe", "stripe", "--recipe", "checkout",
+    ])
+    .expect(0, "--store records.db");
     let running = Running::start(&url(&origin), &["--config", &file]).await;
     // The suggested request has its key where the rule reads it.
     running
-        .wait_output(r#"/webhooks/stripe -H 'Content-Type: application/json' -d '{"id":"order-1"}'"#)
+        .wait_output(
+            r#"/webhooks/stripe -H 'Content-Type: application/json' -d '{"id":"order-1"}'"#,
+        )
         .await;
     let event = Request::post("/webhooks/stripe").json(&json!({"id": "order-1"}));
     let checkout = Request::post("/checkout_sessions").json(&json!({}));
     for request in [event, checkout.clone().key("k")] {
         let first = running.ask(&request).await;
-        assert!(first.ran() && running.ask(&request).await.replays(&first), "{first:?}");
+        assert!(
+            first.ran() && running.ask(&request).await.replays(&first),
+            "{first:?}"
+        );
     }
-    assert_eq!(running.ask(&checkout).await.json()["code"], "idempotency_key_required");
+    assert_eq!(
+        running.ask(&checkout).await.json()["code"],
+        "idempotency_key_required"
+    );
     assert_eq!(origin.requests().len(), 2);
-    assert!(!running.output().contains("warning"), "the comments allow them all");
+    assert!(
+        !running.output().contains("warning"),
+        "the comments allow them all"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn run_protects_the_form_that_it_suggests() {
     let (scratch, origin) = (Scratch::new(), Origin::start().await);
-    let file = scratch.put("paypal.yaml", &run(&["init", "-", "--recipe", "paypal-ipn"]).expect(0, "").out);
+    let file = scratch.put(
+        "paypal.yaml",
+        &run(&["init", "-", "--recipe", "paypal-ipn"])
+            .expect(0, "")
+            .out,
+    );
     let running = Running::start(&url(&origin), &["--config", &file]).await;
-    running.wait_output("-d 'txn_id=order-1' -d 'payment_status=order-1' -d 'verify_sign=order-1'").await;
-    assert!(running.output().contains("runs it again\n"), "`retain` would lose events: {}", running.output());
+    running
+        .wait_output("-d 'txn_id=order-1' -d 'payment_status=order-1' -d 'verify_sign=order-1'")
+        .await;
+    assert!(
+        running.output().contains("runs it again\n"),
+        "`retain` would lose events: {}",
+        running.output()
+    );
     let message = Request::post("/webhooks/paypal-ipn")
         .header("content-type", "application/x-www-form-urlencoded")
         .body("txn_id=order-1&payment_status=order-1&verify_sign=order-1");
@@ -165,13 +284,30 @@ fn explain_takes_the_scope_of_each_recipe_from_the_request() {
     const ID: &str = "0198c5a2-7b1e-7c3d-9f00-5a1b2c3d4e5f";
     let scratch = Scratch::new();
     let body = json!({"id": ID, "event_id": ID}).to_string();
-    let names =
-        ["idempotency-key", "x-account-id", "x-github-delivery", "x-shopify-webhook-id", "webhook-id"];
+    let names = [
+        "idempotency-key",
+        "x-account-id",
+        "x-github-delivery",
+        "x-shopify-webhook-id",
+        "webhook-id",
+    ];
     let headers = names.map(|name| format!("--header={name}: {ID}"));
     for recipe in recipe::all() {
-        let file = scratch.put("one.yaml", &run(&["init", "-", "--recipe", recipe.name]).expect(0, "").out);
-        let matcher = recipe.yaml.lines().find(|line| line.starts_with("  match:")).unwrap();
-        let path = matcher.split(' ').find(|word| word.starts_with('/')).unwrap();
+        let file = scratch.put(
+            "one.yaml",
+            &run(&["init", "-", "--recipe", recipe.name])
+                .expect(0, "")
+                .out,
+        );
+        let matcher = recipe
+            .yaml
+            .lines()
+            .find(|line| line.starts_with("  match:"))
+            .unwrap();
+        let path = matcher
+            .split(' ')
+            .find(|word| word.starts_with('/'))
+            .unwrap();
         let mut arguments = vec!["explain", &file, "--path", path, "--data", &body];
         arguments.extend(headers.iter().map(String::as_str));
         run(&arguments).expect(0, recipe.name);

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use serde_json::json;
-use testkit::{Client, Origin, Protocol, Redis, RedisCluster, Relay, Request, eventually, new_payment};
+use testkit::{
+    Client, Origin, Protocol, Redis, RedisCluster, Relay, Request, eventually, new_payment,
+};
 use tokio::net::TcpStream;
 
 use super::running::{Running, has_ended, url};
@@ -14,20 +16,33 @@ use crate::records::command::run;
 async fn ctrl_c_lets_running_requests_finish_and_the_next_start_replays_them() {
     let (origin, scratch) = (Origin::start().await, Scratch::new());
     let redis = Redis::start_with(&["--requirepass", "sesame", "--maxmemory", "2gb"]).await;
-    let (address, file) = (format!("redis://{}", redis.addr()), scratch.put("idempotency.yaml", ""));
+    let (address, file) = (
+        format!("redis://{}", redis.addr()),
+        scratch.put("idempotency.yaml", ""),
+    );
     run(&["init", &file, "--force"]).expect(0, "wrote");
     let start = async || {
-        Running::start_with(&url(&origin), &["--config", &file, "--redis", &address, "--json"], |command| {
-            command.env("REDIS_PASSWORD", "sesame");
-        })
+        Running::start_with(
+            &url(&origin),
+            &["--config", &file, "--redis", &address, "--json"],
+            |command| {
+                command.env("REDIS_PASSWORD", "sesame");
+            },
+        )
         .await
     };
     let mut running = start().await;
-    let rate = running.events("listening")[0]["sustained_keys_per_second"].as_f64().unwrap();
-    assert!((17.0..18.0).contains(&rate), "2 GiB hold a day of {rate} keys per second");
+    let rate = running.events("listening")[0]["sustained_keys_per_second"]
+        .as_f64()
+        .unwrap();
+    assert!(
+        (17.0..18.0).contains(&rate),
+        "2 GiB hold a day of {rate} keys per second"
+    );
 
     let (with_client, without_client) = (origin.hold("/waiting"), origin.hold("/left"));
-    let ((waiting_key, waiting), (left_key, left)) = (new_payment("/waiting"), new_payment("/left"));
+    let ((waiting_key, waiting), (left_key, left)) =
+        (new_payment("/waiting"), new_payment("/left"));
     let pending = running.begin(&origin, &waiting).await;
     running.begin(&origin, &left).await.abort();
     let mut idle = Client::connect(running.addr, Protocol::Http1).await;
@@ -36,7 +51,10 @@ async fn ctrl_c_lets_running_requests_finish_and_the_next_start_replays_them() {
     let envoy = running.envoy();
     running.signal(libc::SIGINT);
     running.wait_output("stopping").await;
-    eventually("the port closes", async || TcpStream::connect(running.addr).await.is_err()).await;
+    eventually("the port closes", async || {
+        TcpStream::connect(running.addr).await.is_err()
+    })
+    .await;
     let (late_key, late) = new_payment("/late");
     assert_eq!(idle.send(&late).await.unwrap().status, 503);
     with_client.open();
@@ -51,14 +69,19 @@ async fn ctrl_c_lets_running_requests_finish_and_the_next_start_replays_them() {
         .call(b"AUTH sesame\r\nSCAN 0 COUNT 100 TYPE hash\r\nSCAN 0 COUNT 100 TYPE string\r\n");
     let listed = String::from_utf8_lossy(&hashes_and_strings);
     assert!(
-        listed.split_once("*0\r\n").is_some_and(|(_, strings)| strings.contains("idem:")),
+        listed
+            .split_once("*0\r\n")
+            .is_some_and(|(_, strings)| strings.contains("idem:")),
         "records are compact: {listed}"
     );
 
     let mut running = start().await;
     assert!(first.ran() && running.ask(&waiting).await.replays(&first));
     assert!(running.ask(&left).await.is_replay());
-    assert_eq!([&waiting_key, &left_key, &late_key].map(|key| origin.executions_of(key)), [1, 1, 0]);
+    assert_eq!(
+        [&waiting_key, &left_key, &late_key].map(|key| origin.executions_of(key)),
+        [1, 1, 0]
+    );
 
     origin.hold("/hangs");
     let _hanging = running.begin(&origin, &new_payment("/hangs").1).await;
@@ -66,30 +89,55 @@ async fn ctrl_c_lets_running_requests_finish_and_the_next_start_replays_them() {
     running.wait_output("stopping").await;
     running.signal(libc::SIGINT);
     assert_eq!(running.exit_code().await, Some(1));
-    running.wait_output("stopped before all results were stored").await;
+    running
+        .wait_output("stopped before all results were stored")
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn hashes_need_no_further_rights_and_a_change_to_compact_records_waits_for_them() {
     let (origin, scratch) = (Origin::start().await, Scratch::new());
     let redis = Redis::start_with(&["--maxmemory", "2gb"]).await;
-    redis.ask(&["ACL", "SETUSER", "default", "-set", "-getrange", "-setrange", "-strlen"]).await;
+    redis
+        .ask(&[
+            "ACL",
+            "SETUSER",
+            "default",
+            "-set",
+            "-getrange",
+            "-setrange",
+            "-strlen",
+        ])
+        .await;
     let write = |format: &str, rule: &str| {
-        let config =
-            json!({"store": {"redis": {"format": format}}, "rules": [{"name": rule, "scope": "shared"}]});
+        let config = json!({"store": {"redis": {"format": format}}, "rules": [{"name": rule, "scope": "shared"}]});
         scratch.put("idempotency.json", &config.to_string())
     };
     let (address, file) = (format!("redis://{}", redis.addr()), write("hash", "first"));
-    let running = Running::start(&url(&origin), &["--config", &file, "--redis", &address, "--json"]).await;
-    let rate = running.events("listening")[0]["sustained_keys_per_second"].as_f64().unwrap();
-    assert!((10.0..11.0).contains(&rate), "2 GiB hold a day of {rate} hashes per second");
+    let running = Running::start(
+        &url(&origin),
+        &["--config", &file, "--redis", &address, "--json"],
+    )
+    .await;
+    let rate = running.events("listening")[0]["sustained_keys_per_second"]
+        .as_f64()
+        .unwrap();
+    assert!(
+        (10.0..11.0).contains(&rate),
+        "2 GiB hold a day of {rate} hashes per second"
+    );
 
     write("compact", "second");
-    running.wait_output("lacks +set +getrange +setrange +strlen for compact records").await;
+    running
+        .wait_output("lacks +set +getrange +setrange +strlen for compact records")
+        .await;
     assert_eq!(running.events("reload_failed").len(), 1);
     let (key, request) = new_payment("/pay");
     let first = running.ask(&request).await;
-    assert!(first.ran() && running.ask(&request).await.replays(&first), "{first:?}");
+    assert!(
+        first.ran() && running.ask(&request).await.replays(&first),
+        "{first:?}"
+    );
 
     redis.ask(&["ACL", "SETUSER", "default", "+@all"]).await;
     write("compact", "third");
@@ -102,20 +150,46 @@ async fn hashes_need_no_further_rights_and_a_change_to_compact_records_waits_for
 async fn one_node_of_a_cluster_is_enough() {
     let (origin, cluster) = (Origin::start().await, RedisCluster::start(&[]).await);
     let address = format!("redis://{}", cluster.addrs()[0]);
-    let running =
-        Running::start(&url(&origin), &["--scope", "header:x-account-id", "--redis", &address, "--console"])
-            .await;
-    running.wait_output("records are in the Redis Cluster at").await;
-    running.wait_output("or loses the store for longer than lock_ttl").await;
+    let running = Running::start(
+        &url(&origin),
+        &[
+            "--scope",
+            "header:x-account-id",
+            "--redis",
+            &address,
+            "--console",
+        ],
+    )
+    .await;
+    running
+        .wait_output("records are in the Redis Cluster at")
+        .await;
+    running
+        .wait_output("or loses the store for longer than lock_ttl")
+        .await;
     for number in 0..20 {
-        let (key, request) = (format!("order-{number}"), Request::payment(format!("order-{number}")));
+        let (key, request) = (
+            format!("order-{number}"),
+            Request::payment(format!("order-{number}")),
+        );
         let first = running.ask(&request).await;
-        assert!(first.ran() && running.ask(&request).await.replays(&first), "{first:?}");
+        assert!(
+            first.ran() && running.ask(&request).await.replays(&first),
+            "{first:?}"
+        );
         assert_eq!(origin.executions_of(&key), 1);
     }
-    running.console().await.overview().await.expect(200, "20 completed");
+    running
+        .console()
+        .await
+        .overview()
+        .await
+        .expect(200, "20 completed");
     let bootstrap = std::fs::read_to_string(running.folder().unwrap().join("envoy.yaml")).unwrap();
-    assert!(!bootstrap.contains("connect_timeout: 0.1s"), "a remote node needs longer");
+    assert!(
+        !bootstrap.contains("connect_timeout: 0.1s"),
+        "a remote node needs longer"
+    );
     assert!(cluster.keys().await[..3].iter().all(|keys| *keys > 0));
 }
 
@@ -123,13 +197,20 @@ async fn one_node_of_a_cluster_is_enough() {
 async fn a_stop_after_a_reload_waits_for_the_results_of_the_old_configuration() {
     let (origin, scratch, redis) = (Origin::start().await, Scratch::new(), Redis::start().await);
     let write = |ttl: &str| {
-        scratch
-            .put("idempotency.yaml", &format!("rules: [{{ name: pay, scope: shared, record_ttl: {ttl} }}]"))
+        scratch.put(
+            "idempotency.yaml",
+            &format!("rules: [{{ name: pay, scope: shared, record_ttl: {ttl} }}]"),
+        )
     };
     let road = Relay::to(redis.addr()).await;
     let (address, file) = (format!("redis://{}", road.addr()), write("24h"));
-    let start =
-        async || Running::start(&url(&origin), &["--config", &file, "--redis", &address, "--json"]).await;
+    let start = async || {
+        Running::start(
+            &url(&origin),
+            &["--config", &file, "--redis", &address, "--json"],
+        )
+        .await
+    };
     let mut running = start().await;
     let (barrier, (key, request)) = (origin.hold("/held"), new_payment("/held"));
     let pending = running.begin(&origin, &request).await;
@@ -158,15 +239,28 @@ async fn the_start_lines_say_how_redis_can_lose_records() {
             "--maxmemory 1gb --maxmemory-policy volatile-lru",
             &["it evicts records", "it has appendonly off"][..],
         ),
-        ("--rename-command INFO secret", &["whether it evicts records is unknown"]),
+        (
+            "--rename-command INFO secret",
+            &["whether it evicts records is unknown"],
+        ),
         ("--appendonly yes", &[]),
     ] {
         let redis = Redis::start_with(&arguments.split(' ').collect::<Vec<_>>()).await;
         let address = format!("redis://{}", redis.addr());
-        let running =
-            Running::start(&url(&origin), &["--scope", "shared", "--redis", &address, "--json"]).await;
+        let running = Running::start(
+            &url(&origin),
+            &["--scope", "shared", "--redis", &address, "--json"],
+        )
+        .await;
         let notes = running.events("listening")[0]["notes"].to_string();
-        assert_eq!(notes.matches("warning: ").count(), warnings.len(), "{notes}");
-        assert!(warnings.iter().all(|warning| notes.contains(warning)), "{notes}");
+        assert_eq!(
+            notes.matches("warning: ").count(),
+            warnings.len(),
+            "{notes}"
+        );
+        assert!(
+            warnings.iter().all(|warning| notes.contains(warning)),
+            "{notes}"
+        );
     }
 }

@@ -17,7 +17,10 @@ rules:
 async fn answer(running: &Running, event: &str, change: impl FnOnce()) -> Value {
     let before = running.events(event).len();
     change();
-    poll_until(PATIENCE, event, async || running.events(event).get(before).cloned()).await
+    poll_until(PATIENCE, event, async || {
+        running.events(event).get(before).cloned()
+    })
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -31,7 +34,14 @@ async fn a_change_loses_no_record_and_no_execution_and_a_wrong_one_changes_nothi
     let mut connection = Client::connect(running.addr, Protocol::Http1).await;
     let (done_key, done) = new_payment("/pay");
     let first = connection.send(&done).await.unwrap();
-    assert!(first.ran() && connection.send(&Request::post("/refund")).await.unwrap().ran());
+    assert!(
+        first.ran()
+            && connection
+                .send(&Request::post("/refund"))
+                .await
+                .unwrap()
+                .ran()
+    );
 
     // Each configuration, also one that comes back, is replaced while an execution of its own has no client.
     let second = format!("{FIRST}- {{ name: refund, execute_timeout: 45s }}\n");
@@ -44,29 +54,69 @@ async fn a_change_loses_no_record_and_no_execution_and_a_wrong_one_changes_nothi
         answer(&running, "reloaded", || replace(text)).await;
     }
     let keyless = connection.send(&Request::post("/refund")).await.unwrap();
-    assert_eq!(keyless.kind(), refusal(400, "missing-key"), "an open connection has the new rule");
+    assert_eq!(
+        keyless.kind(),
+        refusal(400, "missing-key"),
+        "an open connection has the new rule"
+    );
     assert!(running.ask(&new_payment("/refund").1).await.ran());
-    assert_eq!(origin.requests().last().unwrap().header("x-envoy-expected-rq-timeout-ms"), Some("44900"));
-    running.wait_output("rule refund: it is no longer enforced").await;
+    assert_eq!(
+        origin
+            .requests()
+            .last()
+            .unwrap()
+            .header("x-envoy-expected-rq-timeout-ms"),
+        Some("44900")
+    );
+    running
+        .wait_output("rule refund: it is no longer enforced")
+        .await;
 
     for (text, reason) in [
-        (second.replace("in_flight", "in_fligth"), "line 1: defaults.in_fligth: unknown field"),
-        (second.replace("x-account-id", "x-tenant"), "rule pay would get another scope"),
+        (
+            second.replace("in_flight", "in_fligth"),
+            "line 1: defaults.in_fligth: unknown field",
+        ),
+        (
+            second.replace("x-account-id", "x-tenant"),
+            "rule pay would get another scope",
+        ),
         (second[..40].to_owned(), "idempotency.yaml"),
-        (format!("{second}store: {{ shared_data: {{}} }}"), "max_records would lose the records"),
-        (format!("{second}store: {{ redis: {{}} }}"), "add --redis URL"),
-        (second.replace("45s", "45s, max_request_body_bytes: 4000000"), "restart the command"),
+        (
+            format!("{second}store: {{ shared_data: {{}} }}"),
+            "max_records would lose the records",
+        ),
+        (
+            format!("{second}store: {{ redis: {{}} }}"),
+            "add --redis URL",
+        ),
+        (
+            second.replace("45s", "45s, max_request_body_bytes: 4000000"),
+            "restart the command",
+        ),
     ] {
         let failed = answer(&running, "reload_failed", || write(&text)).await;
-        assert!(failed["error"].as_str().unwrap().contains(reason), "{failed}");
+        assert!(
+            failed["error"].as_str().unwrap().contains(reason),
+            "{failed}"
+        );
     }
-    answer(&running, "reload_failed", || std::fs::remove_file(&file).unwrap()).await;
+    answer(&running, "reload_failed", || {
+        std::fs::remove_file(&file).unwrap()
+    })
+    .await;
 
     // Only Envoy can notice that its module is gone.
     let module = running.folder().unwrap().join("idempotency.wasm");
     std::fs::rename(&module, module.with_extension("away")).unwrap();
     let failed = answer(&running, "reload_failed", || write(FIRST)).await;
-    assert!(failed["error"].as_str().unwrap().contains("Envoy rejected it"), "{failed}");
+    assert!(
+        failed["error"]
+            .as_str()
+            .unwrap()
+            .contains("Envoy rejected it"),
+        "{failed}"
+    );
     std::fs::rename(module.with_extension("away"), &module).unwrap();
     assert_eq!(running.ask(&Request::post("/refund")).await.status, 400);
 
@@ -78,10 +128,17 @@ async fn a_change_loses_no_record_and_no_execution_and_a_wrong_one_changes_nothi
     assert!(running.ask(&done).await.replays(&first));
     assert_eq!(origin.executions_of(&done_key), 1);
 
-    let is_about_a_rule = |warning: &Value| warning["message"].as_str().unwrap().starts_with("rule ");
-    assert!(running.events("warning").iter().all(is_about_a_rule), "Envoy's log adds no noise");
+    let is_about_a_rule =
+        |warning: &Value| warning["message"].as_str().unwrap().starts_with("rule ");
+    assert!(
+        running.events("warning").iter().all(is_about_a_rule),
+        "Envoy's log adds no noise"
+    );
     running.signal(libc::SIGQUIT);
-    assert_eq!((running.exit_code().await, running.folder()), (Some(0), None));
+    assert_eq!(
+        (running.exit_code().await, running.folder()),
+        (Some(0), None)
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -93,13 +150,25 @@ async fn a_rule_that_was_off_comes_back_only_with_its_store_keys() {
     let (key, payment) = new_payment("/pay");
     let first = running.ask(&payment).await;
 
-    answer(&running, "reloaded", || write(&FIRST.replace("name: pay,", "name: pay, mode: off,"))).await;
+    answer(&running, "reloaded", || {
+        write(&FIRST.replace("name: pay,", "name: pay, mode: off,"))
+    })
+    .await;
     for (text, reason) in [
-        (FIRST.replace("name: pay,", "name: pay, namespace: new,"), "another namespace"),
-        (format!("{FIRST}store: {{ shared_data: {{}} }}"), "would lose the records"),
+        (
+            FIRST.replace("name: pay,", "name: pay, namespace: new,"),
+            "another namespace",
+        ),
+        (
+            format!("{FIRST}store: {{ shared_data: {{}} }}"),
+            "would lose the records",
+        ),
     ] {
         let failed = answer(&running, "reload_failed", || write(&text)).await;
-        assert!(failed["error"].as_str().unwrap().contains(reason), "{failed}");
+        assert!(
+            failed["error"].as_str().unwrap().contains(reason),
+            "{failed}"
+        );
     }
     answer(&running, "reloaded", || write(FIRST)).await;
     assert!(running.ask(&payment).await.replays(&first));

@@ -7,8 +7,8 @@ use std::time::Duration;
 use serde_json::Value;
 use testkit::files::project;
 use testkit::{
-    Barrier, Client, H1, Origin, PATIENCE, Port, Protocol, Reply, Request, eventually, new_payment, process,
-    refusal,
+    Barrier, Client, H1, Origin, PATIENCE, Port, Protocol, Reply, Request, eventually, new_payment,
+    process, refusal,
 };
 use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpListener;
@@ -21,23 +21,46 @@ use crate::records::command::run;
 async fn the_stripe_sdk_times_out_and_gets_the_result_of_the_one_execution() {
     let sdk = testkit::provided::tool("stripe");
     let origin = Origin::start().await;
-    let charge =
-        Reply::ok(r#"{"id": "ch_1", "object": "charge"}"#).header("content-type", "application/json");
+    let charge = Reply::ok(r#"{"id": "ch_1", "object": "charge"}"#)
+        .header("content-type", "application/json");
     origin.respond("/v1/charges", charge.after(Duration::from_secs(3)));
     let running = Running::start(&url(&origin), &["--scope", "authorization", "--json"]).await;
 
     let mut client = Command::new("python3");
-    client.arg(project("crates/cli/tests/run/stripe_client.py")).arg(format!("http://{}", running.addr));
+    client
+        .arg(project("crates/cli/tests/run/stripe_client.py"))
+        .arg(format!("http://{}", running.addr));
     client.env("PYTHONPATH", sdk).env("no_proxy", "127.0.0.1");
-    let said = tokio::task::spawn_blocking(move || process::run(&mut client)).await.unwrap();
-    assert_eq!((said.lines().next(), origin.requests().len()), (Some("ch_1"), 1));
+    let said = tokio::task::spawn_blocking(move || process::run(&mut client))
+        .await
+        .unwrap();
+    assert_eq!(
+        (said.lines().next(), origin.requests().len()),
+        (Some("ch_1"), 1)
+    );
 
     let is_replay = |request: &Value| request["outcome"] == "replayed" && request["status"] == 200;
-    eventually("the replay is reported", async || running.events("request").iter().any(is_replay)).await;
+    eventually("the replay is reported", async || {
+        running.events("request").iter().any(is_replay)
+    })
+    .await;
     let has_timed_out = |request: &Value| request["status"].is_null();
-    eventually("a time-out is reported", async || running.events("request").iter().any(has_timed_out)).await;
-    assert!(running.events("listening")[0]["sustained_keys_per_second"].as_f64().unwrap() >= 10.0);
-    assert!(running.output().lines().all(|line| line.starts_with('{') && !line.contains("sk_test")));
+    eventually("a time-out is reported", async || {
+        running.events("request").iter().any(has_timed_out)
+    })
+    .await;
+    assert!(
+        running.events("listening")[0]["sustained_keys_per_second"]
+            .as_f64()
+            .unwrap()
+            >= 10.0
+    );
+    assert!(
+        running
+            .output()
+            .lines()
+            .all(|line| line.starts_with('{') && !line.contains("sk_test"))
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -47,15 +70,26 @@ async fn one_line_protects_a_service_and_no_envoy_outlives_the_command() {
     let mut running = Running::start(&upstream, &["--scope", "header:x-account-id"]).await;
     running.wait_output("curl").await;
     let start = running.output();
-    for note in ["new keys per second", "on_abandoned is takeover", "records are in memory"] {
+    for note in [
+        "new keys per second",
+        "on_abandoned is takeover",
+        "records are in memory",
+    ] {
         assert!(start.contains(note), "{note}");
     }
 
-    let words =
-        shlex::split(start.lines().find(|line| line.trim_start().starts_with("curl")).unwrap()).unwrap();
+    let words = shlex::split(
+        start
+            .lines()
+            .find(|line| line.trim_start().starts_with("curl"))
+            .unwrap(),
+    )
+    .unwrap();
     let headers = words.iter().filter_map(|word| word.split_once(": "));
-    let shown =
-        headers.fold(Request::post("/").without("x-account-id"), |to, (name, value)| to.header(name, value));
+    let shown = headers.fold(
+        Request::post("/").without("x-account-id"),
+        |to, (name, value)| to.header(name, value),
+    );
     assert!(words.contains(&format!("http://{}/", running.addr)));
     let first = running.ask(&shown).await;
     assert!(first.ran() && running.ask(&shown).await.replays(&first));
@@ -70,11 +104,21 @@ async fn one_line_protects_a_service_and_no_envoy_outlives_the_command() {
     assert_eq!(origin.executions_of(&key), 1);
 
     assert!(running.ask(&Request::get("/uncovered")).await.ran());
-    let socket = Request::get("/socket").header("connection", "upgrade").header("upgrade", "websocket");
+    let socket = Request::get("/socket")
+        .header("connection", "upgrade")
+        .header("upgrade", "websocket");
     running.ask(&socket).await;
-    assert_eq!(origin.requests().last().unwrap().header("upgrade"), Some("websocket"));
-    assert_eq!(running.ask(&Request::post("/keyless")).await.kind(), refusal(400, "missing-key"));
-    running.wait_output("POST /keyless 400 refused.missing-key").await;
+    assert_eq!(
+        origin.requests().last().unwrap().header("upgrade"),
+        Some("websocket")
+    );
+    assert_eq!(
+        running.ask(&Request::post("/keyless")).await.kind(),
+        refusal(400, "missing-key")
+    );
+    running
+        .wait_output("POST /keyless 400 refused.missing-key")
+        .await;
     running.wait_output("POST /slow 200 replayed").await;
     let output = running.output();
     let lines = output.strip_prefix(&start).unwrap();
@@ -83,11 +127,27 @@ async fn one_line_protects_a_service_and_no_envoy_outlives_the_command() {
     }
 
     let folder = running.folder().unwrap();
-    assert_eq!(folder.metadata().unwrap().permissions().mode() & 0o777, 0o700);
-    run(&["validate", "--strict", folder.join("envoy.yaml").to_str().unwrap()]).expect(0, "ok, rule default");
+    assert_eq!(
+        folder.metadata().unwrap().permissions().mode() & 0o777,
+        0o700
+    );
+    run(&[
+        "validate",
+        "--strict",
+        folder.join("envoy.yaml").to_str().unwrap(),
+    ])
+    .expect(0, "ok, rule default");
     let busy = running.addr.to_string();
-    run(&["run", "--upstream", &upstream, "--scope", "shared", "--listen", &busy])
-        .expect(2, "already in use");
+    run(&[
+        "run",
+        "--upstream",
+        &upstream,
+        "--scope",
+        "shared",
+        "--listen",
+        &busy,
+    ])
+    .expect(2, "already in use");
 
     let envoy = running.envoy();
     running.signal(libc::SIGKILL);
@@ -112,18 +172,36 @@ async fn a_service_may_start_later_and_inline_it_streams_for_longer_than_the_tim
         "key",
     ];
     let running = Running::start(&port.addr().to_string(), &arguments).await;
-    running.wait_output("start the service, or correct --upstream").await;
-    for note in ["on_abandoned is retain", "execution is inline", "admin interface is at http://127.0.0.1:"] {
+    running
+        .wait_output("start the service, or correct --upstream")
+        .await;
+    for note in [
+        "on_abandoned is retain",
+        "execution is inline",
+        "admin interface is at http://127.0.0.1:",
+    ] {
         assert!(running.output().contains(note), "{note}");
     }
-    running.wait_output("--labels has no effect while the records are in memory: add --store").await;
+    running
+        .wait_output("--labels has no effect while the records are in memory: add --store")
+        .await;
     let (key, stream) = new_payment("/stream");
     assert_eq!(running.ask(&stream).await.status, 503);
 
     let origin = Origin::serve(port.listen());
     let rest = Barrier::new();
-    origin.respond("/stream", Reply::ok("begin").no_content_length().wait(&rest).chunk("end"));
-    let mut streaming = Client::connect(running.addr, Protocol::Http1).await.start(&stream).await.unwrap();
+    origin.respond(
+        "/stream",
+        Reply::ok("begin")
+            .no_content_length()
+            .wait(&rest)
+            .chunk("end"),
+    );
+    let mut streaming = Client::connect(running.addr, Protocol::Http1)
+        .await
+        .start(&stream)
+        .await
+        .unwrap();
     streaming.head().await.unwrap();
     assert_eq!(streaming.read_exactly(5).await.unwrap(), b"begin");
 
@@ -133,21 +211,31 @@ async fn a_service_may_start_later_and_inline_it_streams_for_longer_than_the_tim
     assert_eq!(running.ask(&hanging).await.kind(), refusal(424, "failed"));
     rest.open();
     assert_eq!(streaming.finish().await.unwrap().text(), "beginend");
-    assert_eq!((origin.executions_of(&key), origin.executions_of(&hanging_key)), (1, 1));
+    assert_eq!(
+        (
+            origin.executions_of(&key),
+            origin.executions_of(&hanging_key)
+        ),
+        (1, 1)
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_upload_that_breaks_off_is_reported_without_a_status() {
     let service = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let scratch = Scratch::new();
-    let rule = "{name: a, scope: shared, fingerprint: {body: false}, max_request_body_bytes: unlimited}";
+    let rule =
+        "{name: a, scope: shared, fingerprint: {body: false}, max_request_body_bytes: unlimited}";
     let file = scratch.put("rules.yaml", &format!("rules: [{rule}]"));
     let options = ["--config", &file, "--json"];
     let running = Running::start(&service.local_addr().unwrap().to_string(), &options).await;
 
     let mut client = H1::connect(running.addr).await.unwrap();
     let headers = "host: a\r\nidempotency-key: k\r\nexpect: 100-continue\r\ncontent-length: 9";
-    client.write_raw(format!("POST / HTTP/1.1\r\n{headers}\r\n\r\nhalf").as_bytes()).await.unwrap();
+    client
+        .write_raw(format!("POST / HTTP/1.1\r\n{headers}\r\n\r\nhalf").as_bytes())
+        .await
+        .unwrap();
     let arrival = async {
         // The command's own probe of the service sends nothing.
         loop {
@@ -159,6 +247,9 @@ async fn an_upload_that_breaks_off_is_reported_without_a_status() {
     };
     let _upload = tokio::time::timeout(PATIENCE, arrival).await.unwrap();
     client.abort();
-    eventually("it is reported", async || !running.events("request").is_empty()).await;
+    eventually("it is reported", async || {
+        !running.events("request").is_empty()
+    })
+    .await;
     assert_eq!(running.events("request")[0]["status"], Value::Null);
 }

@@ -8,8 +8,8 @@ use serde_json::Value;
 use tempfile::TempDir;
 use testkit::envoy::binary;
 use testkit::{
-    Client, H1, Operator, Origin, PATIENCE, Pending, Process, Protocol, Request, Response, eventually,
-    poll_until, send_once,
+    Client, H1, Operator, Origin, PATIENCE, Pending, Process, Protocol, Request, Response,
+    eventually, poll_until, send_once,
 };
 
 use crate::records::command::{BINARY, command, run_in};
@@ -26,7 +26,11 @@ impl Running {
         Self::start_with(upstream, arguments, |_| {}).await
     }
 
-    pub async fn start_with(upstream: &str, arguments: &[&str], change: impl FnOnce(&mut Command)) -> Self {
+    pub async fn start_with(
+        upstream: &str,
+        arguments: &[&str],
+        change: impl FnOnce(&mut Command),
+    ) -> Self {
         let mut command = command(&["run", "--upstream", upstream, "--listen", "127.0.0.1:0"]);
         command.args(arguments).env("ENVOY_PATH", binary());
         change(&mut command);
@@ -35,8 +39,11 @@ impl Running {
 
     /// Runs `init --upstream` with these options in the folder, and then `run` with none.
     pub async fn init(folder: &Path, upstream: &str, options: &[&str]) -> Self {
-        run_in(folder, &[&["init", "--upstream", upstream, "--listen", "0"], options].concat())
-            .expect(0, "wrote");
+        run_in(
+            folder,
+            &[&["init", "--upstream", upstream, "--listen", "0"], options].concat(),
+        )
+        .expect(0, "wrote");
         Self::start_in(folder).await
     }
 
@@ -50,12 +57,21 @@ impl Running {
         let directory = tempfile::tempdir().unwrap();
         command.env("TMPDIR", directory.path());
         let process = Process::start(command, directory.path().join("output"));
-        let mut running = Self { addr: ([127, 0, 0, 1], 0).into(), process, directory };
+        let mut running = Self {
+            addr: ([127, 0, 0, 1], 0).into(),
+            process,
+            directory,
+        };
         running.addr = poll_until(PATIENCE, "the command listens", async || {
             assert!(running.process.exited().is_none(), "{}", running.output());
             let url = match running.events("listening").first() {
                 Some(event) => event["url"].as_str()?.to_owned(),
-                None => running.output().split_once('\n')?.0.strip_prefix("listening on ")?.to_owned(),
+                None => running
+                    .output()
+                    .split_once('\n')?
+                    .0
+                    .strip_prefix("listening on ")?
+                    .to_owned(),
             };
             url.split_once("://")?.1.parse().ok()
         })
@@ -77,15 +93,23 @@ impl Running {
 
     /// Where it answers probes, if it was started with `--json`.
     pub fn probes(&self) -> SocketAddr {
-        self.events("listening")[0]["admin_listen"].as_str().unwrap()["http://".len()..].parse().unwrap()
+        self.events("listening")[0]["admin_listen"]
+            .as_str()
+            .unwrap()["http://".len()..]
+            .parse()
+            .unwrap()
     }
 
     pub async fn probe(&self, path: &str) -> Response {
-        send_once(self.probes(), Protocol::Http1, &Request::get(path)).await.unwrap()
+        send_once(self.probes(), Protocol::Http1, &Request::get(path))
+            .await
+            .unwrap()
     }
 
     pub async fn ask(&self, request: &Request) -> Response {
-        send_once(self.addr, Protocol::Http1, request).await.unwrap()
+        send_once(self.addr, Protocol::Http1, request)
+            .await
+            .unwrap()
     }
 
     pub async fn ask_raw(&self, bytes: &[u8]) -> Response {
@@ -94,30 +118,46 @@ impl Running {
 
     /// Sends a request, and returns once the service is executing it.
     pub async fn begin(&self, origin: &Origin, request: &Request) -> Pending {
-        let pending = Client::connect(self.addr, Protocol::Http1).await.start(request).await.unwrap();
-        origin.wait_executions_of(request.value("idempotency-key").unwrap(), 1, PATIENCE).await;
+        let pending = Client::connect(self.addr, Protocol::Http1)
+            .await
+            .start(request)
+            .await
+            .unwrap();
+        origin
+            .wait_executions_of(request.value("idempotency-key").unwrap(), 1, PATIENCE)
+            .await;
         pending
     }
 
     /// Opens the console whose address is among the start lines.
     pub async fn console(&self) -> Operator {
         let output = self.output();
-        Operator::sign_in(output.lines().find_map(|line| line.strip_prefix("  the console is at ")).unwrap())
-            .await
+        Operator::sign_in(
+            output
+                .lines()
+                .find_map(|line| line.strip_prefix("  the console is at "))
+                .unwrap(),
+        )
+        .await
     }
 
     /// The folder with Envoy's configuration, while it exists.
     pub fn folder(&self) -> Option<PathBuf> {
         let entries = std::fs::read_dir(self.directory.path()).unwrap();
-        entries.map(|entry| entry.unwrap().path()).find(|path| path.is_dir())
+        entries
+            .map(|entry| entry.unwrap().path())
+            .find(|path| path.is_dir())
     }
 
     /// The folder in /proc of the command's Envoy.
     pub fn envoy(&self) -> PathBuf {
         let parent = format!("PPid:\t{}\n", self.process.pid());
-        let mut processes = std::fs::read_dir("/proc").unwrap().map(|entry| entry.unwrap().path());
+        let mut processes = std::fs::read_dir("/proc")
+            .unwrap()
+            .map(|entry| entry.unwrap().path());
         let is_child = |path: &PathBuf| {
-            std::fs::read_to_string(path.join("status")).is_ok_and(|status| status.contains(&parent))
+            std::fs::read_to_string(path.join("status"))
+                .is_ok_and(|status| status.contains(&parent))
         };
         processes.find(is_child).expect("an Envoy")
     }
@@ -125,12 +165,17 @@ impl Running {
     /// Signals the command's process group, as a terminal does.
     pub fn signal(&self, signal: libc::c_int) {
         // SAFETY: the group is that of our child, which has not been waited for.
-        assert_eq!(unsafe { libc::kill(-i32::try_from(self.process.pid()).unwrap(), signal) }, 0);
+        assert_eq!(
+            unsafe { libc::kill(-i32::try_from(self.process.pid()).unwrap(), signal) },
+            0
+        );
     }
 
     /// Waits for the command's end; `None` if a signal ended it.
     pub async fn exit_code(&mut self) -> Option<i32> {
-        poll_until(PATIENCE, "the command ends", async || self.process.exited()).await.code()
+        poll_until(PATIENCE, "the command ends", async || self.process.exited())
+            .await
+            .code()
     }
 }
 
@@ -159,7 +204,10 @@ pub fn after_script(folder: &Path, script: &str, arguments: &[&str]) -> Command 
         &format!("{script}; exec \"$0\" \"$@\""),
         BINARY,
     ]);
-    command.args(arguments).current_dir(folder).env("ENVOY_PATH", binary());
+    command
+        .args(arguments)
+        .current_dir(folder)
+        .env("ENVOY_PATH", binary());
     command
 }
 
@@ -169,5 +217,6 @@ pub fn url(origin: &Origin) -> String {
 
 /// Whether the process of a folder in /proc has ended. An orphan may stay a zombie.
 pub fn has_ended(process: &Path) -> bool {
-    !std::fs::read_to_string(process.join("status")).is_ok_and(|status| !status.contains("State:\tZ"))
+    !std::fs::read_to_string(process.join("status"))
+        .is_ok_and(|status| !status.contains("State:\tZ"))
 }

@@ -23,17 +23,31 @@ fn presenting(tls: &Tls) -> Arc<ServerConfig> {
     presenting_under(tls, rustls::DEFAULT_VERSIONS)
 }
 
-fn presenting_under(tls: &Tls, versions: &[&'static SupportedProtocolVersion]) -> Arc<ServerConfig> {
+fn presenting_under(
+    tls: &Tls,
+    versions: &[&'static SupportedProtocolVersion],
+) -> Arc<ServerConfig> {
     let chain = vec![CertificateDer::from_pem_file(tls.certificate()).unwrap()];
-    let builder = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
-    let builder = builder.with_protocol_versions(versions).unwrap().with_no_client_auth();
-    Arc::new(builder.with_single_cert(chain, PrivateKeyDer::from_pem_file(tls.key()).unwrap()).unwrap())
+    let builder =
+        ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+    let builder = builder
+        .with_protocol_versions(versions)
+        .unwrap()
+        .with_no_client_auth();
+    Arc::new(
+        builder
+            .with_single_cert(chain, PrivateKeyDer::from_pem_file(tls.key()).unwrap())
+            .unwrap(),
+    )
 }
 
 impl Service {
     fn start(tls: &Tls) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let (port, config) = (listener.local_addr().unwrap().port(), Arc::new(Mutex::new(presenting(tls))));
+        let (port, config) = (
+            listener.local_addr().unwrap().port(),
+            Arc::new(Mutex::new(presenting(tls))),
+        );
         let (current, (sender, requests)) = (Arc::clone(&config), mpsc::channel());
         std::thread::spawn(move || {
             for socket in listener.incoming() {
@@ -42,23 +56,35 @@ impl Service {
                 let lines = BufReader::new(&mut stream).lines().map_while(Result::ok);
                 let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
                 if !head.is_empty() {
-                    sender.send((stream.conn.server_name().map(str::to_owned), head)).unwrap();
+                    sender
+                        .send((stream.conn.server_name().map(str::to_owned), head))
+                        .unwrap();
                     stream
-                        .write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\nconnection: close\r\n\r\n")
+                        .write_all(
+                            b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\nconnection: close\r\n\r\n",
+                        )
                         .unwrap();
                     let _ = std::io::copy(&mut stream, &mut std::io::sink());
                 }
             }
         });
-        Self { port, config, requests }
+        Self {
+            port,
+            config,
+            requests,
+        }
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn certificates_are_verified_and_a_password_from_echo_works_and_stays_secret() {
-    let [own, untrusted, of_another] = ["DNS:localhost", "DNS:localhost", "DNS:other.test"].map(Tls::new);
+    let [own, untrusted, of_another] =
+        ["DNS:localhost", "DNS:localhost", "DNS:other.test"].map(Tls::new);
     let (service, scratch) = (Service::start(&of_another), Scratch::new());
-    let roots = scratch.put("roots.pem", &(read(own.certificate()) + &read(of_another.certificate())));
+    let roots = scratch.put(
+        "roots.pem",
+        &(read(own.certificate()) + &read(of_another.certificate())),
+    );
     let of_redis = Tls::new("IP:127.0.0.1");
     let user = [
         "--tls-auth-clients",
@@ -73,17 +99,35 @@ async fn certificates_are_verified_and_a_password_from_echo_works_and_stays_secr
         "+@all",
     ];
     let _redis = Redis::start_with(&[&of_redis.arguments()[..], &user].concat()).await;
-    let (address, password) =
-        (format!("rediss://idem@{}", of_redis.addr()), scratch.put("password", "sesame\n"));
+    let (address, password) = (
+        format!("rediss://idem@{}", of_redis.addr()),
+        scratch.put("password", "sesame\n"),
+    );
     let (certificate, key) = (of_redis.certificate(), of_redis.key());
     let arguments = [
-        ["--scope", "header:x-account-id", "--redis", &address, "--redis-password-file", &password],
-        ["--redis-ca", &certificate, "--redis-client-cert", &certificate, "--redis-client-key", &key],
+        [
+            "--scope",
+            "header:x-account-id",
+            "--redis",
+            &address,
+            "--redis-password-file",
+            &password,
+        ],
+        [
+            "--redis-ca",
+            &certificate,
+            "--redis-client-cert",
+            &certificate,
+            "--redis-client-key",
+            &key,
+        ],
     ];
     let authority = format!("localhost:{}", service.port);
     let arguments = [arguments.as_flattened(), &["--console"]].concat();
     let running = Running::start_with(&format!("https://{authority}"), &arguments, |command| {
-        command.env("SSL_CERT_FILE", &roots).env_remove("SSL_CERT_DIR");
+        command
+            .env("SSL_CERT_FILE", &roots)
+            .env_remove("SSL_CERT_DIR");
     })
     .await;
 
@@ -92,18 +136,37 @@ async fn certificates_are_verified_and_a_password_from_echo_works_and_stays_secr
         *service.config.lock().unwrap() = presenting(wrong);
         assert_eq!(running.ask(&request).await.status, 503);
     }
-    running.wait_output(&format!("TLS with https://{authority} fails")).await;
+    running
+        .wait_output(&format!("TLS with https://{authority} fails"))
+        .await;
     *service.config.lock().unwrap() = presenting(&own);
     let first = running.ask(&request).await;
-    assert!(first.ran() && running.ask(&request).await.replays(&first), "{first:?}");
-    let [(name, head)] = <[_; 1]>::try_from(service.requests.try_iter().collect::<Vec<_>>()).unwrap();
+    assert!(
+        first.ran() && running.ask(&request).await.replays(&first),
+        "{first:?}"
+    );
+    let [(name, head)] =
+        <[_; 1]>::try_from(service.requests.try_iter().collect::<Vec<_>>()).unwrap();
     assert_eq!(name.as_deref(), Some("localhost"));
     assert!(head.contains(&format!("host: {authority}")), "{head:?}");
-    running.console().await.overview().await.expect(200, "1 completed");
+    running
+        .console()
+        .await
+        .overview()
+        .await
+        .expect(200, "1 completed");
 
-    let files = std::fs::read_dir(running.folder().unwrap()).unwrap().map(|entry| entry.unwrap().path());
-    for path in files.filter(|path| path.is_file()).chain([running.envoy().join("cmdline")]) {
-        assert!(!String::from_utf8_lossy(&std::fs::read(&path).unwrap()).contains("sesame"), "{path:?}");
+    let files = std::fs::read_dir(running.folder().unwrap())
+        .unwrap()
+        .map(|entry| entry.unwrap().path());
+    for path in files
+        .filter(|path| path.is_file())
+        .chain([running.envoy().join("cmdline")])
+    {
+        assert!(
+            !String::from_utf8_lossy(&std::fs::read(&path).unwrap()).contains("sesame"),
+            "{path:?}"
+        );
     }
     assert!(!running.output().contains("sesame"));
 }
@@ -115,11 +178,16 @@ async fn a_service_with_a_key_of_p384_under_tls_1_2_is_reached() {
     *service.config.lock().unwrap() = presenting_under(&tls, &[&rustls::version::TLS12]);
     let upstream = format!("https://localhost:{}", service.port);
     let running = Running::start_with(&upstream, &["--scope", "shared"], |command| {
-        command.env("SSL_CERT_FILE", tls.certificate()).env_remove("SSL_CERT_DIR");
+        command
+            .env("SSL_CERT_FILE", tls.certificate())
+            .env_remove("SSL_CERT_DIR");
     })
     .await;
     let request = new_payment("/pay").1;
     let first = running.ask(&request).await;
-    assert!(first.ran() && running.ask(&request).await.replays(&first), "{first:?}");
+    assert!(
+        first.ran() && running.ask(&request).await.replays(&first),
+        "{first:?}"
+    );
     assert_eq!(service.requests.try_iter().count(), 1);
 }

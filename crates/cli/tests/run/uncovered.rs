@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use testkit::files::read;
 use testkit::{
-    End, Origin, RawOrigin, RawReply, Reply, Request, Response, Seen, new_payment, refusal, unique_key,
+    End, Origin, RawOrigin, RawReply, Reply, Request, Response, Seen, new_payment, refusal,
+    unique_key,
 };
 
 use super::running::{Running, send_raw, url};
@@ -14,19 +15,40 @@ type Lines = Vec<(String, Vec<u8>)>;
 
 /// What ordinary clients and proxies send: a start line, and what follows `Host`.
 const ORDINARY: &[(&str, &str)] = &[
-    ("GET /plain?a=1&b=%2F%20+ HTTP/1.1", "Accept: */*\r\nCookie: a=1; b=2\r\n\r\n"),
+    (
+        "GET /plain?a=1&b=%2F%20+ HTTP/1.1",
+        "Accept: */*\r\nCookie: a=1; b=2\r\n\r\n",
+    ),
     ("GET /old HTTP/1.0", "Connection: close\r\n\r\n"),
     ("POST /login HTTP/1.0", "Content-Length: 3\r\n\r\na=b"),
     ("GET /projects/group%2Fname/files/a%5Cb%2f HTTP/1.1", "\r\n"),
-    ("PUT /file;v=1 HTTP/1.1", "Transfer-Encoding: chunked\r\n\r\n2\r\nab\r\n1\r\nc\r\n0\r\n\r\n"),
+    (
+        "PUT /file;v=1 HTTP/1.1",
+        "Transfer-Encoding: chunked\r\n\r\n2\r\nab\r\n1\r\nc\r\n0\r\n\r\n",
+    ),
     ("GET /search HTTP/1.1", "Content-Length: 2\r\n\r\n{}"),
     ("GET /query?a[]=1&b={\"c\":\"d|e^\"} HTTP/1.1", "\r\n"),
-    ("QUERY /new-method HTTP/1.1", "Content-Type: text/plain\r\nContent-Length: 1\r\n\r\nq"),
-    ("PROPFIND /dav/ HTTP/1.1", "Depth: 1\r\nX_Under_Score: 1\r\nX-Empty:\r\nX-Name: Jürgen\r\n\r\n"),
-    ("GET /apache HTTP/1.1", "Upgrade: TLS/1.2\r\nConnection: Upgrade\r\n\r\n"),
-    ("GET /java HTTP/1.1", "Upgrade: h2c\r\nConnection: Upgrade\r\n\r\n"),
+    (
+        "QUERY /new-method HTTP/1.1",
+        "Content-Type: text/plain\r\nContent-Length: 1\r\n\r\nq",
+    ),
+    (
+        "PROPFIND /dav/ HTTP/1.1",
+        "Depth: 1\r\nX_Under_Score: 1\r\nX-Empty:\r\nX-Name: Jürgen\r\n\r\n",
+    ),
+    (
+        "GET /apache HTTP/1.1",
+        "Upgrade: TLS/1.2\r\nConnection: Upgrade\r\n\r\n",
+    ),
+    (
+        "GET /java HTTP/1.1",
+        "Upgrade: h2c\r\nConnection: Upgrade\r\n\r\n",
+    ),
     ("GET /nginx HTTP/1.1", "Connection: upgrade\r\n\r\n"),
-    ("DELETE /twice HTTP/1.1", "X-Tag: a\r\nX-Tag: b\r\nAuthorization: Bearer forged\r\n\r\n"),
+    (
+        "DELETE /twice HTTP/1.1",
+        "X-Tag: a\r\nX-Tag: b\r\nAuthorization: Bearer forged\r\n\r\n",
+    ),
     ("GET /response/redirect HTTP/1.1", "\r\n"),
     ("GET /response/old HTTP/1.1", "\r\n"),
     ("GET /response/cookies HTTP/1.1", "\r\n"),
@@ -41,16 +63,27 @@ const SPELLINGS: &[(&str, &str)] = &[
 ];
 
 fn answer(seen: &Seen, _: usize) -> RawReply {
-    let cookies: String = (0..150).map(|number| format!("Set-Cookie: c{number}=1\r\n")).collect();
+    let cookies: String = (0..150)
+        .map(|number| format!("Set-Cookie: c{number}=1\r\n"))
+        .collect();
     let (head, end) = match seen.path.strip_prefix("/response/") {
         Some("redirect") => (
             "HTTP/1.1 302 Found\r\nLocation: //other/../x\r\nContent-Length: 2\r\n".to_owned(),
             End::KeepOpen,
         ),
         Some("old") => ("HTTP/1.0 200 OK\r\n".to_owned(), End::Close),
-        Some("cookies") => (format!("HTTP/1.1 200 OK\r\n{cookies}Content-Length: 2\r\n"), End::KeepOpen),
-        Some(_) => ("HTTP/1.1 503 Busy\r\nRetry-After: 1\r\nContent-Length: 2\r\n".to_owned(), End::KeepOpen),
-        None => ("HTTP/1.1 200 OK\r\nContent-Length: 2\r\n".to_owned(), End::KeepOpen),
+        Some("cookies") => (
+            format!("HTTP/1.1 200 OK\r\n{cookies}Content-Length: 2\r\n"),
+            End::KeepOpen,
+        ),
+        Some(_) => (
+            "HTTP/1.1 503 Busy\r\nRetry-After: 1\r\nContent-Length: 2\r\n".to_owned(),
+            End::KeepOpen,
+        ),
+        None => (
+            "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n".to_owned(),
+            End::KeepOpen,
+        ),
     };
     RawReply::new(format!("{head}Server: own\r\n\r\nok"), end)
 }
@@ -58,9 +91,18 @@ fn answer(seen: &Seen, _: usize) -> RawReply {
 /// The headers that the manual lets differ, without `server`, which may only be added.
 fn listed() -> Vec<String> {
     let page = read("docs/reference/run.md");
-    let section =
-        page.split("## What the service and the client see").nth(1).unwrap().split("\n## ").next().unwrap();
-    let names = section.split('`').skip(1).step_by(2).filter(|name| *name != "server");
+    let section = page
+        .split("## What the service and the client see")
+        .nth(1)
+        .unwrap()
+        .split("\n## ")
+        .next()
+        .unwrap();
+    let names = section
+        .split('`')
+        .skip(1)
+        .step_by(2)
+        .filter(|name| *name != "server");
     let names: Vec<String> = names.map(str::to_owned).collect();
     assert!(names.contains(&"x-forwarded-for".to_owned()), "{names:?}");
     names
@@ -69,10 +111,14 @@ fn listed() -> Vec<String> {
 fn unlisted(headers: &[(Vec<u8>, Vec<u8>)]) -> Lines {
     let listed = listed();
     let is_listed = |name: &str| {
-        listed.iter().any(|it| it.strip_suffix('*').map_or(it == name, |begin| name.starts_with(begin)))
+        listed.iter().any(|it| {
+            it.strip_suffix('*')
+                .map_or(it == name, |begin| name.starts_with(begin))
+        })
     };
-    let lines =
-        headers.iter().map(|(name, value)| (String::from_utf8_lossy(name).to_lowercase(), value.clone()));
+    let lines = headers
+        .iter()
+        .map(|(name, value)| (String::from_utf8_lossy(name).to_lowercase(), value.clone()));
     let mut lines: Lines = lines.filter(|(name, _)| !is_listed(name)).collect();
     lines.sort_by(|one, other| one.0.cmp(&other.0));
     lines
@@ -83,11 +129,20 @@ async fn assert_same(origin: &RawOrigin, running: &Running, start: &str, rest: &
     let result = |response: Response| {
         let seen = origin.requests().pop().unwrap();
         let request = (seen.method, seen.path, unlisted(&seen.headers), seen.body);
-        (request, response.status, unlisted(&response.headers), response.body)
+        (
+            request,
+            response.status,
+            unlisted(&response.headers),
+            response.body,
+        )
     };
     let before = origin.requests().len();
     let without = result(send_raw(origin.addr(), bytes.as_bytes()).await);
-    assert_eq!(result(running.ask_raw(bytes.as_bytes()).await), without, "{start}");
+    assert_eq!(
+        result(running.ask_raw(bytes.as_bytes()).await),
+        without,
+        "{start}"
+    );
     assert_eq!(origin.requests().len(), before + 2, "{start}");
 }
 
@@ -118,11 +173,19 @@ async fn assert_covered(origin: &RawOrigin, running: &Running) {
     let mut replayed = 0;
     for start in starts.iter().map(String::as_str).chain(others) {
         let (key, before) = (unique_key(), origin.requests().len());
-        let keyless = running.ask_raw(format!("{start}\r\nContent-Length: 0\r\n\r\n").as_bytes()).await;
-        assert_eq!((keyless.status, origin.requests().len()), (400, before), "{start}");
+        let keyless = running
+            .ask_raw(format!("{start}\r\nContent-Length: 0\r\n\r\n").as_bytes())
+            .await;
+        assert_eq!(
+            (keyless.status, origin.requests().len()),
+            (400, before),
+            "{start}"
+        );
         let bytes = format!("{start}\r\nIdempotency-Key: {key}\r\nContent-Length: 1\r\n\r\na");
-        let (first, retry) =
-            (running.ask_raw(bytes.as_bytes()).await, running.ask_raw(bytes.as_bytes()).await);
+        let (first, retry) = (
+            running.ask_raw(bytes.as_bytes()).await,
+            running.ask_raw(bytes.as_bytes()).await,
+        );
         assert_eq!(
             (origin.executions_of(&key), retry.is_replay()),
             (usize::from(first.ran()), first.ran()),
@@ -130,7 +193,11 @@ async fn assert_covered(origin: &RawOrigin, running: &Running) {
         );
         replayed += usize::from(retry.is_replay());
     }
-    assert_eq!(replayed, starts.len() + others.len() - 2, "only the fragment and the method are refused");
+    assert_eq!(
+        replayed,
+        starts.len() + others.len() - 2,
+        "only the fragment and the method are refused"
+    );
 }
 
 async fn assert_framing_is_checked(origin: &RawOrigin, running: &Running) {
@@ -142,9 +209,13 @@ async fn assert_framing_is_checked(origin: &RawOrigin, running: &Running) {
         "HTTP/1.1\r\nContent-Length: +5",
         "HTTP/1.1\r\nTransfer-Encoding: identity",
     ] {
-        let response =
-            running.ask_raw(format!("POST /other {rest}\r\nHost: a\r\n\r\n0\r\n\r\n").as_bytes()).await;
-        assert!([400, 501].contains(&response.status), "{rest}: {response:?}");
+        let response = running
+            .ask_raw(format!("POST /other {rest}\r\nHost: a\r\n\r\n0\r\n\r\n").as_bytes())
+            .await;
+        assert!(
+            [400, 501].contains(&response.status),
+            "{rest}: {response:?}"
+        );
     }
     assert_eq!(origin.requests().len(), before);
 }
@@ -152,22 +223,36 @@ async fn assert_framing_is_checked(origin: &RawOrigin, running: &Running) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_service_and_the_client_see_the_same_with_and_without_run() {
     let (origin, scratch) = (RawOrigin::start_with(answer).await, Scratch::new());
-    let (upstream, options) = (origin.addr().to_string(), ["--scope", "shared", "--path", "/pay/"]);
+    let (upstream, options) = (
+        origin.addr().to_string(),
+        ["--scope", "shared", "--path", "/pay/"],
+    );
     let from_flags = Running::start(&upstream, &options).await;
     let from_file = Running::init(scratch.path(), &upstream, &options).await;
-    let many: String =
-        (0..200).map(|number| format!("X-{number}: a\r\n")).chain(["\r\n".to_owned()]).collect();
+    let many: String = (0..200)
+        .map(|number| format!("X-{number}: a\r\n"))
+        .chain(["\r\n".to_owned()])
+        .collect();
     for running in [&from_flags, &from_file] {
         for (start, rest) in ORDINARY.iter().chain(&[("GET /many HTTP/1.1", &*many)]) {
             assert_same(&origin, running, start, rest).await;
         }
-        assert_eq!(running.ask_raw(b"OPTIONS / HTTP/1.0\r\n\r\n").await.status, 200);
+        assert_eq!(
+            running.ask_raw(b"OPTIONS / HTTP/1.0\r\n\r\n").await.status,
+            200
+        );
         assert_eq!(origin.requests().pop().unwrap().authority, upstream);
         assert_covered(&origin, running).await;
         assert_framing_is_checked(&origin, running).await;
     }
     for (sent, normalized) in SPELLINGS {
-        assert_same(&origin, &from_file, &format!("POST {sent} HTTP/1.1"), "Content-Length: 0\r\n\r\n").await;
+        assert_same(
+            &origin,
+            &from_file,
+            &format!("POST {sent} HTTP/1.1"),
+            "Content-Length: 0\r\n\r\n",
+        )
+        .await;
         from_flags.ask(&Request::get(sent)).await;
         assert_eq!(origin.requests().pop().unwrap().path, *normalized);
     }
@@ -183,7 +268,10 @@ rules:
 - { name: pay, match: { path: { prefix: /pay } } }
 - { name: shop, match: { hosts: [shop.test], path: { prefix: /shop } } }
 ";
-    let run = format!("run: {{ upstream: '{}', listen: 0, timeout: 1s, transparent: true }}\n", url(&origin));
+    let run = format!(
+        "run: {{ upstream: '{}', listen: 0, timeout: 1s, transparent: true }}\n",
+        url(&origin)
+    );
     scratch.put("idempotency.yaml", &(run + rules));
     let running = Running::start_in(scratch.path()).await;
     origin.respond("/", Reply::ok("late").after(Duration::from_secs(2)));
@@ -195,14 +283,32 @@ rules:
         new_payment("/shop").1,
     ];
     let answers =
-        futures_util::future::join_all(passing.iter().chain([&covered]).map(|it| running.ask(it))).await;
-    assert_eq!(answers.iter().map(|it| it.status).collect::<Vec<_>>(), [200, 200, 200, 200, 504]);
-    assert_eq!((running.ask(&covered).await.kind(), origin.executions_of(&key)), (refusal(424, "failed"), 1));
+        futures_util::future::join_all(passing.iter().chain([&covered]).map(|it| running.ask(it)))
+            .await;
+    assert_eq!(
+        answers.iter().map(|it| it.status).collect::<Vec<_>>(),
+        [200, 200, 200, 200, 504]
+    );
+    assert_eq!(
+        (
+            running.ask(&covered).await.kind(),
+            origin.executions_of(&key)
+        ),
+        (refusal(424, "failed"), 1)
+    );
 
-    for host in ["HTTP/1.0", "HTTP/1.1\r\nHost: .", "HTTP/1.1\r\nHost:", "HTTP/1.1"] {
+    for host in [
+        "HTTP/1.0",
+        "HTTP/1.1\r\nHost: .",
+        "HTTP/1.1\r\nHost:",
+        "HTTP/1.1",
+    ] {
         let bytes = format!("POST /shop {host}\r\nIdempotency-Key: k\r\nContent-Length: 0\r\n\r\n");
         assert_eq!(
-            (running.ask_raw(bytes.as_bytes()).await.status, origin.executions_of("k")),
+            (
+                running.ask_raw(bytes.as_bytes()).await.status,
+                origin.executions_of("k")
+            ),
             (400, 0),
             "{host}"
         );

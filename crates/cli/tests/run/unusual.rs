@@ -16,10 +16,17 @@ fn keep_on_one_processor(command: &mut Command) {
         // SAFETY: all zeros are an empty set, and the call gets that set's size.
         let result = unsafe {
             let mut processors: libc::cpu_set_t = std::mem::zeroed();
-            libc::CPU_SET(libc::sched_getcpu().cast_unsigned() as usize, &mut processors);
+            libc::CPU_SET(
+                libc::sched_getcpu().cast_unsigned() as usize,
+                &mut processors,
+            );
             libc::sched_setaffinity(0, size_of_val(&processors), &processors)
         };
-        if result == 0 { Ok(()) } else { Err(std::io::Error::last_os_error()) }
+        if result == 0 {
+            Ok(())
+        } else {
+            Err(std::io::Error::last_os_error())
+        }
     };
 
     // SAFETY: the closure only makes system calls.
@@ -32,7 +39,8 @@ async fn no_case_harms_another_payment() {
     let scratch = Scratch::new();
     let rules = scratch.put("idempotency.yaml", RULES);
     let upstream = format!("http://{}", service.addr());
-    let running = Running::start_with(&upstream, &["--config", &rules], keep_on_one_processor).await;
+    let running =
+        Running::start_with(&upstream, &["--config", &rules], keep_on_one_processor).await;
 
     let arguments = std::fs::read_to_string(running.envoy().join("cmdline")).unwrap();
     assert!(arguments.contains("--concurrency\x001\0"), "{arguments}");

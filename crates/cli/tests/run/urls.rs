@@ -10,7 +10,15 @@ use crate::records::command::{Ended, run};
 const PLUGIN: &str = r#"{"store": {"redis": {"cluster": "link"}}, "rules": [{"name": "p", "scope": [{"header": "x-account-id"}]}]}"#;
 
 fn snippet(scratch: &Scratch, options: &[&str]) -> Ended {
-    run(&[&["envoy-snippet", "--whole", &scratch.put("plugin.json", PLUGIN)], options].concat())
+    run(&[
+        &[
+            "envoy-snippet",
+            "--whole",
+            &scratch.put("plugin.json", PLUGIN),
+        ],
+        options,
+    ]
+    .concat())
 }
 
 #[test]
@@ -18,12 +26,34 @@ fn a_url_means_what_its_parts_mean_as_options() {
     let scratch = Scratch::new();
     let file = &scratch.put("password", "sesame");
     for (url, options) in [
-        (&["--redis", "redis://redis.test/0"][..], &["--redis", "redis.test:6379"][..]),
-        (&["--upstream", "http://api.test/"], &["--upstream", "api.test:80"]),
-        (&["--upstream", "http://[::1]:81"], &["--upstream", "[::1]:81"]),
         (
-            &["--redis", "rediss://a%40b@redis.test:6380", "--password-file", file],
-            &["--redis", "redis.test:6380", "--tls", "--user", "a@b", "--password-file", file],
+            &["--redis", "redis://redis.test/0"][..],
+            &["--redis", "redis.test:6379"][..],
+        ),
+        (
+            &["--upstream", "http://api.test/"],
+            &["--upstream", "api.test:80"],
+        ),
+        (
+            &["--upstream", "http://[::1]:81"],
+            &["--upstream", "[::1]:81"],
+        ),
+        (
+            &[
+                "--redis",
+                "rediss://a%40b@redis.test:6380",
+                "--password-file",
+                file,
+            ],
+            &[
+                "--redis",
+                "redis.test:6380",
+                "--tls",
+                "--user",
+                "a@b",
+                "--password-file",
+                file,
+            ],
         ),
     ] {
         let ended = snippet(&scratch, url).expect(0, "");
@@ -37,7 +67,10 @@ fn a_url_means_what_its_parts_mean_as_options() {
         ("redis://redis.test/1", "database 0"),
     ] {
         let ended = snippet(&scratch, &["--redis", url]).expect(2, advice);
-        assert!(ended.out.is_empty() && !ended.err.contains("sesame"), "{ended:?}");
+        assert!(
+            ended.out.is_empty() && !ended.err.contains("sesame"),
+            "{ended:?}"
+        );
     }
 }
 
@@ -45,17 +78,34 @@ fn a_url_means_what_its_parts_mean_as_options() {
 fn a_host_may_be_a_placeholder() {
     let options = ["--redis", "${REDIS_HOST}:6379", "--upstream", "${APP}:8080"];
     let whole = snippet(&Scratch::new(), &options).expect(0, "").out;
-    assert!(whole.contains("address: ${REDIS_HOST},") && whole.contains("address: ${APP},"), "{whole}");
+    assert!(
+        whole.contains("address: ${REDIS_HOST},") && whole.contains("address: ${APP},"),
+        "{whole}"
+    );
 }
 
 #[test]
 fn envoy_takes_a_service_with_tls() {
-    let (scratch, tls, module) = (Scratch::new(), testkit::Tls::new("DNS:api.test"), Wasm::Dist.path());
-    let options =
-        ["--upstream", "https://api.test", "--ca", &tls.certificate(), "--module", module.to_str().unwrap()];
+    let (scratch, tls, module) = (
+        Scratch::new(),
+        testkit::Tls::new("DNS:api.test"),
+        Wasm::Dist.path(),
+    );
+    let options = [
+        "--upstream",
+        "https://api.test",
+        "--ca",
+        &tls.certificate(),
+        "--module",
+        module.to_str().unwrap(),
+    ];
     let whole = snippet(&scratch, &options).expect(0, "").out;
-    for line in ["port_value: 443", "sni: api.test", "exact: api.test", "host_rewrite_literal: \"api.test\""]
-    {
+    for line in [
+        "port_value: 443",
+        "sni: api.test",
+        "exact: api.test",
+        "host_rewrite_literal: \"api.test\"",
+    ] {
         assert!(whole.contains(line), "{line}");
     }
     let file = scratch.put("envoy.yaml", &whole);
@@ -66,9 +116,14 @@ fn envoy_takes_a_service_with_tls() {
 fn a_password_file_from_echo_is_named_with_the_command_that_mends_it() {
     let scratch = Scratch::new();
     let file = scratch.put("pass word", "sesame\r\n");
-    let warning = snippet(&scratch, &["--password-file", &file]).expect(0, "ends with a line break").err;
+    let warning = snippet(&scratch, &["--password-file", &file])
+        .expect(0, "ends with a line break")
+        .err;
     assert!(!warning.contains("sesame"));
-    let line = warning.lines().find(|line| line.contains("ends with a line break")).unwrap();
+    let line = warning
+        .lines()
+        .find(|line| line.contains("ends with a line break"))
+        .unwrap();
     process::run(Command::new("sh").args(["-c", line.rsplit('`').nth(1).unwrap()]));
     assert_eq!(std::fs::read_to_string(file).unwrap(), "sesame");
 }

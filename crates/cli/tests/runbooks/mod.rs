@@ -24,54 +24,163 @@ const WINDOW: Duration = Duration::from_secs(6);
 const REQUESTS: [Played; 8] = [
     ("IdempotencyAbandonedRecords", "abandoned-records", 0, ""),
     ("IdempotencyClaimsLost", "claims-lost", 0, "ATTEMPT"),
-    ("IdempotencyFailedRecordsRising", "failed-records", 0, "failed status"),
-    ("IdempotencyMismatches", "mismatches", 0, "a body of 1 bytes"),
-    ("IdempotencyCallersUnknown", "callers-unknown", 1, "x-account-id"),
-    ("IdempotencyRouteMisconfigured", "route-misconfigured", 1, "route-rule"),
+    (
+        "IdempotencyFailedRecordsRising",
+        "failed-records",
+        0,
+        "failed status",
+    ),
+    (
+        "IdempotencyMismatches",
+        "mismatches",
+        0,
+        "a body of 1 bytes",
+    ),
+    (
+        "IdempotencyCallersUnknown",
+        "callers-unknown",
+        1,
+        "x-account-id",
+    ),
+    (
+        "IdempotencyRouteMisconfigured",
+        "route-misconfigured",
+        1,
+        "route-rule",
+    ),
     ("IdempotencyKeysIgnored", "keys-ignored", 1, "rule"),
-    ("IdempotencyBodyNotReadable", "body-not-readable", 1, "stop-iteration"),
+    (
+        "IdempotencyBodyNotReadable",
+        "body-not-readable",
+        1,
+        "stop-iteration",
+    ),
 ];
 
 const OUTAGE: [Played; 2] = [
-    ("IdempotencyUnprotectedRequests", "unprotected-requests", 3, "nothing accepts connections there"),
-    ("IdempotencyStoreUnreachable", "store-unreachable", 3, "nothing accepts connections there"),
+    (
+        "IdempotencyUnprotectedRequests",
+        "unprotected-requests",
+        3,
+        "nothing accepts connections there",
+    ),
+    (
+        "IdempotencyStoreUnreachable",
+        "store-unreachable",
+        3,
+        "nothing accepts connections there",
+    ),
 ];
 
 const PROCESS: [Played; 7] = [
-    ("IdempotencyStoreFull", "store-full", 1, "new keys per second"),
-    ("IdempotencyRecordsEvicted", "records-evicted", 0, "new keys per second"),
-    ("IdempotencyExecutionUnavailable", "execution-unavailable", 1, "execute-cluster"),
-    ("IdempotencyVmFailed", "vm-failed", 0, "vm_reload_success: 1"),
-    ("IdempotencyFilterAbsent", "vm-failed", 0, "remote_load_fetch_failures: 1"),
-    ("IdempotencyInternalErrors", "internal-errors", 0, "found 1 filter"),
+    (
+        "IdempotencyStoreFull",
+        "store-full",
+        1,
+        "new keys per second",
+    ),
+    (
+        "IdempotencyRecordsEvicted",
+        "records-evicted",
+        0,
+        "new keys per second",
+    ),
+    (
+        "IdempotencyExecutionUnavailable",
+        "execution-unavailable",
+        1,
+        "execute-cluster",
+    ),
+    (
+        "IdempotencyVmFailed",
+        "vm-failed",
+        0,
+        "vm_reload_success: 1",
+    ),
+    (
+        "IdempotencyFilterAbsent",
+        "vm-failed",
+        0,
+        "remote_load_fetch_failures: 1",
+    ),
+    (
+        "IdempotencyInternalErrors",
+        "internal-errors",
+        0,
+        "found 1 filter",
+    ),
     ("IdempotencyOverShare", "over-share", 0, "payments"),
 ];
 
 const REDIS: [Played; 4] = [
     ("IdempotencyStoreSlow", "store-slow", 0, ""),
     ("IdempotencyConflictStorm", "conflict-storm", 0, "payments"),
-    ("IdempotencyRedisEvicts", "redis-evicts", 0, "maxmemory_policy:allkeys-lru"),
-    ("IdempotencyRecordsUnreadable", "records-unreadable", 0, "completed"),
+    (
+        "IdempotencyRedisEvicts",
+        "redis-evicts",
+        0,
+        "maxmemory_policy:allkeys-lru",
+    ),
+    (
+        "IdempotencyRecordsUnreadable",
+        "records-unreadable",
+        0,
+        "completed",
+    ),
 ];
 
 const LOSSES: [Played; 2] = [
-    ("IdempotencyRedisCanLoseRecords", "redis-loses-records", 0, "aof_enabled:0"),
-    ("IdempotencyRedisLostRecords", "redis-loses-records", 0, "uptime_in_seconds"),
+    (
+        "IdempotencyRedisCanLoseRecords",
+        "redis-loses-records",
+        0,
+        "aof_enabled:0",
+    ),
+    (
+        "IdempotencyRedisLostRecords",
+        "redis-loses-records",
+        0,
+        "uptime_in_seconds",
+    ),
 ];
 
 const WRITES: [Played; 2] = [
-    ("IdempotencyOutboxFilling", "outbox-filling", 3, "no answer within"),
+    (
+        "IdempotencyOutboxFilling",
+        "outbox-filling",
+        3,
+        "no answer within",
+    ),
     ("IdempotencyWritesLost", "writes-lost", 0, ""),
 ];
 
 #[test]
 fn each_alert_is_played() {
     let rules = read("observability/alerts.yaml");
-    let field = |name: &'static str| rules.lines().filter_map(move |line| line.trim().strip_prefix(name));
+    let field = |name: &'static str| {
+        rules
+            .lines()
+            .filter_map(move |line| line.trim().strip_prefix(name))
+    };
     let runbooks = field("runbook_url: docs/runbooks/").map(|page| page.trim_end_matches(".md"));
     let alerts: BTreeSet<(&str, &str)> = field("- alert: ").zip(runbooks).collect();
-    let played = [&REQUESTS[..], &OUTAGE, &PROCESS, &REDIS, &LOSSES, &WRITES, &settle::ALERTS].concat();
-    assert_eq!(played.iter().map(|played| (played.0, played.1)).collect::<BTreeSet<_>>(), alerts);
+    let played = [
+        &REQUESTS[..],
+        &OUTAGE,
+        &PROCESS,
+        &REDIS,
+        &LOSSES,
+        &WRITES,
+        &settle::ALERTS,
+    ]
+    .concat();
+    assert_eq!(
+        played
+            .iter()
+            .map(|played| (played.0, played.1))
+            .collect::<BTreeSet<_>>(),
+        alerts
+    );
 }
 
 /// The alert rules with seconds in place of minutes.
@@ -80,7 +189,10 @@ fn hasty_rules(directory: &std::path::Path) -> std::path::PathBuf {
     for window in ["5m", "10m", "15m"] {
         rules = rules.replace(&format!("[{window}]"), &format!("[{WINDOW:?}]"));
     }
-    let lines: Vec<&str> = rules.lines().filter(|line| !line.trim_start().starts_with("for: ")).collect();
+    let lines: Vec<&str> = rules
+        .lines()
+        .filter(|line| !line.trim_start().starts_with("for: "))
+        .collect();
     let path = directory.join("alerts.yaml");
     std::fs::write(&path, lines.join("\n")).unwrap();
     path
@@ -88,7 +200,13 @@ fn hasty_rules(directory: &std::path::Path) -> std::path::PathBuf {
 
 fn first_command(runbook: &str) -> String {
     let page = read(format!("docs/runbooks/{runbook}.md"));
-    page.split("```sh\n").nth(1).unwrap().split("```").next().unwrap().to_owned()
+    page.split("```sh\n")
+        .nth(1)
+        .unwrap()
+        .split("```")
+        .next()
+        .unwrap()
+        .to_owned()
 }
 
 /// Runs a runbook's first command and checks its exit code and output.
@@ -96,7 +214,11 @@ fn run_first_command(runbook: &str, envoy: &Envoy, redis: &Redis, code: i32, say
     let command = first_command(runbook).replace("127.0.0.1:9901", &envoy.admin_addr().to_string());
     let folder = tempfile::tempdir().unwrap();
     std::fs::copy(envoy.configuration(), folder.path().join("envoy.yaml")).unwrap();
-    let path = format!("{}:{}", std::path::Path::new(BINARY).parent().unwrap().display(), env!("PATH"));
+    let path = format!(
+        "{}:{}",
+        std::path::Path::new(BINARY).parent().unwrap().display(),
+        env!("PATH")
+    );
     let output = Command::new("sh")
         .args(["-c", &command])
         .env("PATH", path)
@@ -114,15 +236,25 @@ fn run_first_command(runbook: &str, envoy: &Envoy, redis: &Redis, code: i32, say
 /// A Prometheus that has scraped each Envoy before any fault.
 async fn watch(envoys: &[&Envoy]) -> Prometheus {
     let live: Vec<_> = envoys.iter().map(|envoy| envoy.admin_addr()).collect();
-    let prometheus = Prometheus::with_rules(&History::default(), &live, &hasty_rules(envoys[0].dir())).await;
-    poll_until(PATIENCE, "the first scrapes", async || sees_all(&prometheus).await.then_some(())).await;
+    let prometheus =
+        Prometheus::with_rules(&History::default(), &live, &hasty_rules(envoys[0].dir())).await;
+    poll_until(PATIENCE, "the first scrapes", async || {
+        sees_all(&prometheus).await.then_some(())
+    })
+    .await;
     prometheus
 }
 
 /// Without two samples of an Envoy in the window, no alert on a counter can fire.
 async fn sees_all(prometheus: &Prometheus) -> bool {
-    let targets = prometheus.get("/api/v1/targets").await["activeTargets"].as_array().unwrap().len();
-    let seen = prometheus.query(&format!("sum_over_time(up[{WINDOW:?}]) >= 2"), None).await.len();
+    let targets = prometheus.get("/api/v1/targets").await["activeTargets"]
+        .as_array()
+        .unwrap()
+        .len();
+    let seen = prometheus
+        .query(&format!("sum_over_time(up[{WINDOW:?}]) >= 2"), None)
+        .await
+        .len();
     seen > 0 && seen == targets
 }
 
@@ -139,7 +271,10 @@ async fn all_fire(prometheus: &Prometheus, alerts: &[Played]) {
 
 /// Repeats `traffic` until it has filled a whole window and none of the alerts fires: a fault that is still there keeps its alert.
 async fn all_end(prometheus: &Prometheus, alerts: &[Played], traffic: impl AsyncFn()) {
-    let (began, mut pace) = (Instant::now(), tokio::time::interval(Duration::from_millis(100)));
+    let (began, mut pace) = (
+        Instant::now(),
+        tokio::time::interval(Duration::from_millis(100)),
+    );
     loop {
         pace.tick().await;
         traffic().await;
@@ -155,10 +290,17 @@ async fn all_end(prometheus: &Prometheus, alerts: &[Played], traffic: impl Async
 /// Sends a request with a new key, and its retry.
 async fn runs_once(envoy: &Envoy, origin: &Origin, method: &str, path: &str) {
     let key = unique_key();
-    let request = Request::new(method, path).key(&key).account("alice").body("amount=1");
+    let request = Request::new(method, path)
+        .key(&key)
+        .account("alice")
+        .body("amount=1");
     for is_replay in [false, true] {
         let answer = ask(envoy, Protocol::Http1, &request).await;
-        assert_eq!((answer.status, answer.is_replay()), (200, is_replay), "{method} {path}: {answer:?}");
+        assert_eq!(
+            (answer.status, answer.is_replay()),
+            (200, is_replay),
+            "{method} {path}: {answer:?}"
+        );
     }
     assert_eq!(origin.executions_of(&key), 1, "{method} {path}");
 }
@@ -173,7 +315,10 @@ fn add_rule(plugin: &mut Value, path: &str, settings: &Value) {
 
 /// Pushes a change of the filter's configuration.
 async fn reconfigure(envoy: &mut Envoy, change: impl FnOnce(&mut Value)) {
-    envoy.reload(|main| change(&mut main.filter_mut().plugin)).await.unwrap();
+    envoy
+        .reload(|main| change(&mut main.filter_mut().plugin))
+        .await
+        .unwrap();
 }
 
 fn pay(path: &str, key: &str) -> Request {
@@ -190,8 +335,15 @@ async fn each_alert_leads_to_a_command_that_says_what_is_wrong_and_ends_with_its
         json!({"name": rule, "match": {"prefix": path}, "route": {"cluster": "origin"},
                "metadata": {"filter_metadata": {"idempotency": {"rule": rule}}}})
     };
-    let routes: Vec<Value> = [route("/renamed", "orders")].into_iter().chain(default_routes()).collect();
-    let builder = Envoy::builder().workers(2).plugin(plugin).origin_addr(origin.addr()).routes(routes);
+    let routes: Vec<Value> = [route("/renamed", "orders")]
+        .into_iter()
+        .chain(default_routes())
+        .collect();
+    let builder = Envoy::builder()
+        .workers(2)
+        .plugin(plugin)
+        .origin_addr(origin.addr())
+        .routes(routes);
     let mut envoy = linked(builder, redis.addr(), Pace::STEADY).start().await;
     let mut deaf = Envoy::builder()
         .workers(1)
@@ -223,7 +375,11 @@ async fn each_alert_leads_to_a_command_that_says_what_is_wrong_and_ends_with_its
     let mut running = vec![start(&lost)];
     barrier.wait_arrived(1, PATIENCE).await;
     let record = redis.ask(&["KEYS", "idem:*"]).await;
-    let record = record.lines().find(|line| line.starts_with("idem:")).unwrap().to_owned();
+    let record = record
+        .lines()
+        .find(|line| line.starts_with("idem:"))
+        .unwrap()
+        .to_owned();
     redis.blocking().end_lease(&record);
     run_first_command("abandoned-records", &envoy, &redis, 0, "abandoned");
     running.push(start(&lost));
@@ -237,30 +393,59 @@ async fn each_alert_leads_to_a_command_that_says_what_is_wrong_and_ends_with_its
     for key in &failed {
         assert_eq!(ask(pay("/fails", key)).await, 500);
         assert_eq!(ask(pay("/pay", &reused).body("amount=2")).await, 422);
-        assert_eq!(ask(pay("/pay", &unique_key()).without("x-account-id")).await, 400);
+        assert_eq!(
+            ask(pay("/pay", &unique_key()).without("x-account-id")).await,
+            400
+        );
     }
     assert_eq!(ask(pay("/renamed", &unique_key())).await, 500);
-    assert_eq!(ask(Request::new("PUT", "/pay").key(unique_key()).body("amount=1")).await, 200);
-    assert_eq!(testkit::ask(&deaf, Protocol::Http1, &pay("/pay", &unique_key())).await.status, 408);
+    assert_eq!(
+        ask(Request::new("PUT", "/pay")
+            .key(unique_key())
+            .body("amount=1"))
+        .await,
+        200
+    );
+    assert_eq!(
+        testkit::ask(&deaf, Protocol::Http1, &pay("/pay", &unique_key()))
+            .await
+            .status,
+        408
+    );
     for task in running {
         assert_eq!(task.await.unwrap().status, 200);
     }
     all_fire(&prometheus, &REQUESTS).await;
     for (_, runbook, code, says) in REQUESTS {
-        let of = if runbook == "body-not-readable" { &deaf } else { &envoy };
+        let of = if runbook == "body-not-readable" {
+            &deaf
+        } else {
+            &envoy
+        };
         run_first_command(runbook, of, &redis, code, says);
     }
     // The failed ones are resolved as the runbook says, and their retries run.
-    let resolve =
-        "idempotency list --state failed --json | idempotency resolve --release --redis-key - --yes";
-    let path = format!("{}:{}", std::path::Path::new(BINARY).parent().unwrap().display(), env!("PATH"));
+    let resolve = "idempotency list --state failed --json | idempotency resolve --release --redis-key - --yes";
+    let path = format!(
+        "{}:{}",
+        std::path::Path::new(BINARY).parent().unwrap().display(),
+        env!("PATH")
+    );
     let url = format!("redis://{}", redis.addr());
-    let resolved =
-        Command::new("sh").args(["-c", resolve]).env("PATH", path).env("IDEMPOTENCY_REDIS_URL", url).output();
-    assert!(String::from_utf8_lossy(&resolved.unwrap().stderr).contains("15 of 15 records changed"));
+    let resolved = Command::new("sh")
+        .args(["-c", resolve])
+        .env("PATH", path)
+        .env("IDEMPOTENCY_REDIS_URL", url)
+        .output();
+    assert!(
+        String::from_utf8_lossy(&resolved.unwrap().stderr).contains("15 of 15 records changed")
+    );
     origin.respond("/fails", Reply::ok("repaired"));
     for key in &failed {
-        assert_eq!((ask(pay("/fails", key)).await, origin.executions_of(key)), (200, 2));
+        assert_eq!(
+            (ask(pay("/fails", key)).await, origin.executions_of(key)),
+            (200, 2)
+        );
     }
     reconfigure(&mut envoy, |plugin| {
         deep_merge(
@@ -270,10 +455,17 @@ async fn each_alert_leads_to_a_command_that_says_what_is_wrong_and_ends_with_its
         add_rule(plugin, "/renamed", &json!({"name": "orders"}));
     })
     .await;
-    deaf.reload(|main| *main.filter_mut() = FilterSpec::new("idempotency", default_plugin())).await.unwrap();
+    deaf.reload(|main| *main.filter_mut() = FilterSpec::new("idempotency", default_plugin()))
+        .await
+        .unwrap();
     // The clients now send their account, and a new key for each operation.
     all_end(&prometheus, &REQUESTS, async || {
-        for (method, path) in [("POST", "/held"), ("POST", "/fails"), ("POST", "/renamed"), ("PUT", "/pay")] {
+        for (method, path) in [
+            ("POST", "/held"),
+            ("POST", "/fails"),
+            ("POST", "/renamed"),
+            ("PUT", "/pay"),
+        ] {
             runs_once(&envoy, &origin, method, path).await;
         }
         runs_once(&deaf, &origin, "POST", "/pay").await;
@@ -281,7 +473,12 @@ async fn each_alert_leads_to_a_command_that_says_what_is_wrong_and_ends_with_its
     .await;
 
     let new_payment = async || {
-        assert_eq!(testkit::ask(&envoy, Protocol::Http1, &pay("/pay", &unique_key())).await.status, 200);
+        assert_eq!(
+            testkit::ask(&envoy, Protocol::Http1, &pay("/pay", &unique_key()))
+                .await
+                .status,
+            200
+        );
     };
     redis.kill();
     // The window still has the requests that succeeded.
@@ -304,18 +501,29 @@ async fn an_alert_fires_for_the_native_module() {
     let (envoy, _origin) = Envoy::builder().native(true).workers(1).with_origin().await;
     let prometheus = watch(&[&envoy]).await;
     assert_eq!(
-        ask(&envoy, Protocol::Http1, &Request::new("PUT", "/pay").key(unique_key())).await.status,
+        ask(
+            &envoy,
+            Protocol::Http1,
+            &Request::new("PUT", "/pay").key(unique_key())
+        )
+        .await
+        .status,
         200
     );
-    poll_until(PATIENCE, "the alert", async || prometheus.firing().await.take("IdempotencyKeysIgnored"))
-        .await;
+    poll_until(PATIENCE, "the alert", async || {
+        prometheus.firing().await.take("IdempotencyKeysIgnored")
+    })
+    .await;
 }
 
 /// An Envoy whose filter lets tests cause faults.
 fn faulty(origin: &Origin, plugin: Value) -> testkit::envoy::Builder {
     // Histograms show what was recorded before the last flush.
     let flush = json!({"stats_flush_interval": "0.2s"});
-    let builder = Envoy::builder().workers(1).wasm(Wasm::TestHooks).plugin(plugin);
+    let builder = Envoy::builder()
+        .workers(1)
+        .wasm(Wasm::TestHooks)
+        .plugin(plugin);
     builder.origin_addr(origin.addr()).bootstrap_patch(flush)
 }
 
@@ -339,7 +547,10 @@ async fn the_alerts_on_envoys_own_process_lead_to_their_commands() {
     let nowhere = json!({"code": {"local": null, "remote": {
         "http_uri": {"uri": "http://modules.example/idempotency.wasm", "cluster": "origin", "timeout": "1s"},
         "sha256": "00", "retry_policy": {"num_retries": 0}}}});
-    let absent = Envoy::builder().workers(1).plugin(plugin_with(json!({}))).origin_addr(origin.addr());
+    let absent = Envoy::builder()
+        .workers(1)
+        .plugin(plugin_with(json!({})))
+        .origin_addr(origin.addr());
     let absent = absent.main(|main| main.filter_mut().patch = json!({"vm_config": nowhere}));
     let (mut full, mut evicting, mut shared, mut absent) = tokio::join!(
         with_execution(faulty(&origin, full), &default_routes()).start(),
@@ -367,10 +578,20 @@ async fn the_alerts_on_envoys_own_process_lead_to_their_commands() {
     until(&shared, 429, &|_| "alice".to_owned()).await;
     for _ in 0..100 {
         let request = pay("/pay", &unique_key());
-        assert_eq!(testkit::ask(&evicting, Protocol::Http1, &request).await.status, 200);
+        assert_eq!(
+            testkit::ask(&evicting, Protocol::Http1, &request)
+                .await
+                .status,
+            200
+        );
     }
     let fault = |fault: &str| pay("/pay", &unique_key()).header("x-test-fault", fault);
-    assert_ne!(testkit::ask(&evicting, Protocol::Http1, &fault("unreadable")).await.status, 200);
+    assert_ne!(
+        testkit::ask(&evicting, Protocol::Http1, &fault("unreadable"))
+            .await
+            .status,
+        200
+    );
     let _ = send_once(full.addr(), Protocol::Http1, &fault("trap")).await;
     // The next request triggers the VM reload.
     let _ = send_once(full.addr(), Protocol::Http1, &pay("/pay", &unique_key())).await;
@@ -385,15 +606,22 @@ async fn the_alerts_on_envoys_own_process_lead_to_their_commands() {
         };
         run_first_command(runbook, of, &redis, code, says);
     }
-    absent.reload(|main| main.filter_mut().patch = json!({})).await.unwrap();
-    let enlarge = |plugin: &mut Value| plugin["store"]["shared_data"] = json!({"namespace": "larger"});
+    absent
+        .reload(|main| main.filter_mut().patch = json!({}))
+        .await
+        .unwrap();
+    let enlarge =
+        |plugin: &mut Value| plugin["store"]["shared_data"] = json!({"namespace": "larger"});
     reconfigure(&mut evicting, enlarge).await;
     reconfigure(&mut full, |plugin| {
         enlarge(plugin);
         plugin["execute_cluster"] = json!("idempotency-execute");
     })
     .await;
-    reconfigure(&mut shared, |plugin| plugin["store"]["redis"]["max_records"] = json!(100_000)).await;
+    reconfigure(&mut shared, |plugin| {
+        plugin["store"]["redis"]["max_records"] = json!(100_000)
+    })
+    .await;
     // The trap and the internal error were injected by a header, which no request has any more.
     all_end(&prometheus, &PROCESS, async || {
         for envoy in [&full, &evicting, &shared, &absent] {
@@ -418,15 +646,19 @@ async fn the_alerts_on_redis_lead_to_their_commands() {
         plugin["protect"] = json!({"keys": [{"id": key, "env": format!("KEY_{key}")}], "seal_with": key, "hash_key_env": "KEY_0"});
         plugin
     };
-    let builder = ["0", "1", "2"].into_iter().fold(faulty(&origin, protected("1")), |builder, id| {
-        builder.vm_env(&format!("KEY_{id}"), &id.repeat(64))
-    });
+    let builder = ["0", "1", "2"]
+        .into_iter()
+        .fold(faulty(&origin, protected("1")), |builder, id| {
+            builder.vm_env(&format!("KEY_{id}"), &id.repeat(64))
+        });
     let mut envoy = linked(builder, redis.addr(), Pace::STEADY).start().await;
     let prometheus = watch(&[&envoy]).await;
     let ask = async |request: Request| testkit::ask(&envoy, Protocol::Http1, &request).await.status;
 
     redis.ask(&["CONFIG", "SET", "maxmemory", "1gb"]).await;
-    redis.ask(&["CONFIG", "SET", "maxmemory-policy", "allkeys-lru"]).await;
+    redis
+        .ask(&["CONFIG", "SET", "maxmemory-policy", "allkeys-lru"])
+        .await;
     let slow = (0..120).map(|_| pay("/pay", &unique_key())).collect();
     let pauses = async {
         loop {
@@ -463,15 +695,30 @@ async fn the_alerts_on_redis_lead_to_their_commands() {
     let refused = testkit::ask(&envoy, Protocol::Http1, &sealed).await;
     assert_eq!(refused.kind(), refusal(409, "response-not-kept"));
     all_fire(&prometheus, others).await;
-    for (_, runbook, code, says) in REDIS.into_iter().filter(|fault| fault.1 != "conflict-storm") {
+    for (_, runbook, code, says) in REDIS
+        .into_iter()
+        .filter(|fault| fault.1 != "conflict-storm")
+    {
         run_first_command(runbook, &envoy, &redis, code, says);
     }
     let old_key = protected("1")["protect"]["keys"][0].take();
-    reconfigure(&mut envoy, |plugin| plugin["protect"]["keys"].as_array_mut().unwrap().push(old_key)).await;
-    redis.ask(&["CONFIG", "SET", "maxmemory-policy", "noeviction"]).await;
+    reconfigure(&mut envoy, |plugin| {
+        plugin["protect"]["keys"]
+            .as_array_mut()
+            .unwrap()
+            .push(old_key)
+    })
+    .await;
+    redis
+        .ask(&["CONFIG", "SET", "maxmemory-policy", "noeviction"])
+        .await;
     // Redis has no pauses any more, and the service answers at once.
     let traffic = async || {
-        assert!(testkit::ask(&envoy, Protocol::Http1, &sealed).await.is_replay());
+        assert!(
+            testkit::ask(&envoy, Protocol::Http1, &sealed)
+                .await
+                .is_replay()
+        );
         runs_once(&envoy, &origin, "POST", "/held").await;
     };
     all_end(&prometheus, &REDIS, &traffic).await;
@@ -488,11 +735,20 @@ async fn the_alerts_on_redis_lead_to_their_commands() {
     redis.resume();
     run_first_command("writes-lost", &envoy, &redis, 0, WRITES[1].3);
     poll_until(PATIENCE, "the link is back", async || {
-        testkit::ask(&envoy, Protocol::Http1, &sealed).await.is_replay().then_some(())
+        testkit::ask(&envoy, Protocol::Http1, &sealed)
+            .await
+            .is_replay()
+            .then_some(())
     })
     .await;
     all_end(&prometheus, &WRITES, &traffic).await;
-    assert!(running.await.unwrap().into_iter().all(|answer| answer.unwrap().status == 200));
+    assert!(
+        running
+            .await
+            .unwrap()
+            .into_iter()
+            .all(|answer| answer.unwrap().status == 200)
+    );
 
     poll_until(PATIENCE, "the loss is noticed", async || {
         runs_once(&envoy, &origin, "POST", "/pay").await;
@@ -505,5 +761,8 @@ async fn the_alerts_on_redis_lead_to_their_commands() {
         run_first_command(runbook, &envoy, &redis, code, says);
     }
     redis.ask(&["CONFIG", "SET", "appendonly", "yes"]).await;
-    all_end(&prometheus, &LOSSES, async || runs_once(&envoy, &origin, "POST", "/pay").await).await;
+    all_end(&prometheus, &LOSSES, async || {
+        runs_once(&envoy, &origin, "POST", "/pay").await
+    })
+    .await;
 }

@@ -14,30 +14,59 @@ use crate::settle::settling::Settling;
 use crate::settle::stock::Record;
 
 pub const ALERTS: [Played; 2] = [
-    ("IdempotencyRecordsStayOpen", "open-records", 0, "caller=secret-caller-1"),
-    ("IdempotencySettleWithoutStore", "open-records", 3, "nothing accepts connections there"),
+    (
+        "IdempotencyRecordsStayOpen",
+        "open-records",
+        0,
+        "caller=secret-caller-1",
+    ),
+    (
+        "IdempotencySettleWithoutStore",
+        "open-records",
+        3,
+        "nothing accepts connections there",
+    ),
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_old_record_and_a_lost_store_alert_until_they_are_mended() {
-    let (mut redis, config) = (Redis::start().await, Config::payments(json!({"labels": ["key", "caller"]})));
+    let (mut redis, config) = (
+        Redis::start().await,
+        Config::payments(json!({"labels": ["key", "caller"]})),
+    );
     let (url, record) = (redis.blocking().url(), Record::new(1));
     record.put(redis.blocking());
-    redis.blocking().set_fields(&record.name(), &[("created", "1")]);
+    redis
+        .blocking()
+        .set_fields(&record.name(), &[("created", "1")]);
     let knows = Arc::new(AtomicBool::new(false));
     let answers = Arc::clone(&knows);
-    let service =
-        Service::start(move |_, _| if answers.load(Ordering::SeqCst) { paid() } else { noticed() }).await;
+    let service = Service::start(move |_, _| {
+        if answers.load(Ordering::SeqCst) {
+            paid()
+        } else {
+            noticed()
+        }
+    })
+    .await;
     let settling = Settling::start(&url, &config, &service).await;
 
     // This Prometheus scrapes Envoy's path, so it gets a copy of each page.
     let copy = RawOrigin::start(RawReply::whole(503, &[], b"")).await;
-    let prometheus =
-        Prometheus::with_rules(&History::default(), &[copy.addr()], &hasty_rules(&config.path(""))).await;
+    let prometheus = Prometheus::with_rules(
+        &History::default(),
+        &[copy.addr()],
+        &hasty_rules(&config.path("")),
+    )
+    .await;
     let until_firing = async |alerts: &[&str]| {
         eventually(&format!("only {alerts:?} fire"), async || {
             let text = [("content-type", idempotency_settle::PROMETHEUS.as_bytes())];
-            copy.set(RawReply::whole(200, &text, settling.metrics().await.as_bytes()));
+            copy.set(RawReply::whole(
+                200,
+                &text,
+                settling.metrics().await.as_bytes(),
+            ));
             prometheus.firing().await.iter().eq(alerts.iter().copied())
         })
         .await;
@@ -45,8 +74,12 @@ async fn an_old_record_and_a_lost_store_alert_until_they_are_mended() {
     let play = async |(alert, runbook, code, says): Played| {
         until_firing(&[alert]).await;
         let command = first_command(runbook);
-        run(&command.split_whitespace().skip(1).chain(["--redis", &url]).collect::<Vec<_>>())
-            .expect(code, says);
+        run(&command
+            .split_whitespace()
+            .skip(1)
+            .chain(["--redis", &url])
+            .collect::<Vec<_>>())
+        .expect(code, says);
     };
     play(ALERTS[0]).await;
     knows.store(true, Ordering::SeqCst);

@@ -15,8 +15,11 @@ const REPLIES: &str = "commands_total{outcome=\"reply\"}";
 /// The cluster never learns that an instance is gone, so it keeps the default, round robin. A choice at random could hit the dead instance
 /// until a request's time is up.
 async fn envoy(origin: &Origin, name: &str, instances: &[SocketAddr]) -> Envoy {
-    let mut plugin =
-        on_service(plugin_with(json!({"max_response_body_bytes": 4 << 20})), name, Pace::PATIENT);
+    let mut plugin = on_service(
+        plugin_with(json!({"max_response_body_bytes": 4 << 20})),
+        name,
+        Pace::PATIENT,
+    );
     plugin["store"]["redis"]["streams"] = json!(4);
     Envoy::builder()
         .native(false)
@@ -32,12 +35,26 @@ async fn envoy(origin: &Origin, name: &str, instances: &[SocketAddr]) -> Envoy {
 async fn two_envoys_share_a_redis_cluster_by_any_cluster_name_and_through_a_sidecar() {
     let (redis, origin) = tokio::join!(RedisCluster::start(&[]), Origin::start());
     let service = StoreService::start(BINARY, redis.addrs()[0]).await;
-    let istio = format!("outbound|9000||{}.{}.svc.cluster.local", "s".repeat(63), "n".repeat(63));
+    let istio = format!(
+        "outbound|9000||{}.{}.svc.cluster.local",
+        "s".repeat(63),
+        "n".repeat(63)
+    );
     let gateway = "envoyextensionpolicy/default/idempotency/wasm/1";
-    let sidecar = Envoy::builder().workers(1).without_filter().origin_addr(service.addr()).origin_http2(true);
-    let sidecar = sidecar.hcm_patch(json!({"stream_idle_timeout": "2s"})).start().await;
+    let sidecar = Envoy::builder()
+        .workers(1)
+        .without_filter()
+        .origin_addr(service.addr())
+        .origin_http2(true);
+    let sidecar = sidecar
+        .hcm_patch(json!({"stream_idle_timeout": "2s"}))
+        .start()
+        .await;
     let (direct, proxied) = ([service.addr()], [sidecar.addr()]);
-    let (one, two) = tokio::join!(envoy(&origin, &istio, &direct), envoy(&origin, gateway, &proxied));
+    let (one, two) = tokio::join!(
+        envoy(&origin, &istio, &direct),
+        envoy(&origin, gateway, &proxied)
+    );
 
     origin.respond("/large", Reply::ok(Rng::new(1).bytes(3 << 20)));
     for path in ["/pay"; 30].into_iter().chain(["/large"]) {
@@ -47,7 +64,9 @@ async fn two_envoys_share_a_redis_cluster_by_any_cluster_name_and_through_a_side
         one.settled().await;
         assert_replayed(&two, &origin, Protocol::Http2, &request, &first).await;
         assert_eq!(
-            ask(&two, Protocol::Http1, &request.body("amount=2")).await.kind(),
+            ask(&two, Protocol::Http1, &request.body("amount=2"))
+                .await
+                .kind(),
             refusal(422, "mismatch")
         );
     }
@@ -60,13 +79,26 @@ async fn two_envoys_share_a_redis_cluster_by_any_cluster_name_and_through_a_side
         assert_eq!(answer.unwrap().kind(), refusal(409, "in-flight"));
     }
     barrier.open();
-    assert_eq!((first.finish().await.unwrap().status, origin.executions_of(&key)), (200, 1));
+    assert_eq!(
+        (
+            first.finish().await.unwrap().status,
+            origin.executions_of(&key)
+        ),
+        (200, 1)
+    );
     assert!(!one.log_contains("operations failed"), "{}", one.log_text());
 
-    eventually("the sidecar has closed its idle streams", async || service.metric("streams").await == 4)
-        .await;
+    eventually("the sidecar has closed its idle streams", async || {
+        service.metric("streams").await == 4
+    })
+    .await;
     let closed = sidecar.stats("http.").await;
-    assert!(closed.iter().any(|(name, count)| name.ends_with("rq_idle_timeout") && *count > 0), "{closed:?}");
+    assert!(
+        closed
+            .iter()
+            .any(|(name, count)| name.ends_with("rq_idle_timeout") && *count > 0),
+        "{closed:?}"
+    );
     assert_runs_once(&two, &origin, "/pay").await;
 }
 
@@ -102,14 +134,18 @@ async fn under_load(envoy: &Envoy, origin: &Origin, event: impl Future<Output = 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn moving_draining_and_killing_under_load_run_nothing_twice_and_refuse_nothing() {
     let (redis, origin) = tokio::join!(Redis::start(), Origin::start());
-    let start = async |arguments| StoreService::start_with(BINARY, redis.addr(), arguments, &[]).await;
+    let start =
+        async |arguments| StoreService::start_with(BINARY, redis.addr(), arguments, &[]).await;
     let mut drained = start(&["--drain-time", "100ms"]).await;
     let restless = start(&["--max-connection-age", "300ms"]).await;
     // An instance that begins behind the relay stands for the successor of the one that has stopped.
     let relay = Relay::to(drained.addr()).await;
     let envoy = envoy(&origin, CLUSTER, &[relay.addr(), restless.addr()]).await;
     let carries_load = async |service: &StoreService| {
-        eventually("all streams move here", async || service.metric("streams").await == 4).await;
+        eventually("all streams move here", async || {
+            service.metric("streams").await == 4
+        })
+        .await;
     };
 
     under_load(&envoy, &origin, async {
@@ -117,7 +153,11 @@ async fn moving_draining_and_killing_under_load_run_nothing_twice_and_refuse_not
         assert_eq!(drained.stop().await.code(), Some(0));
     })
     .await;
-    assert!(!envoy.log_contains("operations failed"), "{}", envoy.log_text());
+    assert!(
+        !envoy.log_contains("operations failed"),
+        "{}",
+        envoy.log_text()
+    );
 
     let mut killed = start(&[]).await;
     relay.lead_to(killed.addr());
@@ -127,10 +167,21 @@ async fn moving_draining_and_killing_under_load_run_nothing_twice_and_refuse_not
         relay.mute(killed.addr());
         let (before, (key, request)) = (killed.metric(REPLIES).await, new_payment("/pay"));
         let pending = begin(&envoy, Protocol::Http1, &request).await;
-        eventually("a reply is lost", async || killed.metric(REPLIES).await > before).await;
+        eventually("a reply is lost", async || {
+            killed.metric(REPLIES).await > before
+        })
+        .await;
         assert_eq!(killed.process.kill(), None);
-        assert_eq!((pending.finish().await.unwrap().status, origin.executions_of(&key)), (200, 1));
-        envoy.wait_log("operations failed: no_answer", PATIENCE).await;
+        assert_eq!(
+            (
+                pending.finish().await.unwrap().status,
+                origin.executions_of(&key)
+            ),
+            (200, 1)
+        );
+        envoy
+            .wait_log("operations failed: no_answer", PATIENCE)
+            .await;
     })
     .await;
     envoy.settled().await;
@@ -138,20 +189,29 @@ async fn moving_draining_and_killing_under_load_run_nothing_twice_and_refuse_not
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_filter_leaves_an_instance_that_has_lost_redis_and_stores_its_results_through_another() {
+async fn the_filter_leaves_an_instance_that_has_lost_redis_and_stores_its_results_through_another()
+{
     let (redis, origin) = tokio::join!(Redis::start(), Origin::start());
     let relay = Relay::to(redis.addr()).await;
-    let (cut_off, healthy) =
-        tokio::join!(StoreService::start(BINARY, relay.addr()), StoreService::start(BINARY, redis.addr()));
+    let (cut_off, healthy) = tokio::join!(
+        StoreService::start(BINARY, relay.addr()),
+        StoreService::start(BINARY, redis.addr())
+    );
     let mut plugin = on_service(default_plugin(), CLUSTER, Pace::STEADY);
     plugin["store"]["redis"]["streams"] = json!(4);
     let cluster = service_cluster(CLUSTER, &[cut_off.addr(), healthy.addr()]);
-    let builder = Envoy::builder().native(false).workers(1).plugin(plugin).extra_cluster(cluster);
+    let builder = Envoy::builder()
+        .native(false)
+        .workers(1)
+        .plugin(plugin)
+        .extra_cluster(cluster);
     let envoy = builder.origin_addr(origin.addr()).start().await;
     first_payment(&envoy).await;
 
     let (barrier, mut payments) = (origin.hold("/held"), Vec::new());
-    while payments.len() < 16 || cut_off.metric("streams").await + healthy.metric("streams").await < 4 {
+    while payments.len() < 16
+        || cut_off.metric("streams").await + healthy.metric("streams").await < 4
+    {
         let (key, request) = new_payment("/held");
         let pending = begin(&envoy, Protocol::Http1, &request).await;
         payments.push((key, request, pending));
@@ -163,10 +223,19 @@ async fn the_filter_leaves_an_instance_that_has_lost_redis_and_stores_its_result
     envoy.wait_log("operations failed", PATIENCE).await;
     for (key, request, pending) in payments {
         let first = pending.finish().await.unwrap();
-        eventually("the replay", async || ask(&envoy, Protocol::Http1, &request).await.replays(&first)).await;
+        eventually("the replay", async || {
+            ask(&envoy, Protocol::Http1, &request).await.replays(&first)
+        })
+        .await;
         assert_eq!(origin.executions_of(&key), 1);
     }
-    assert_eq!((cut_off.metric("redis_up").await, cut_off.admin_get("/readyz").await.status), (0, 200));
+    assert_eq!(
+        (
+            cut_off.metric("redis_up").await,
+            cut_off.admin_get("/readyz").await.status
+        ),
+        (0, 200)
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -185,14 +254,35 @@ async fn a_misconfigured_filter_runs_nothing_and_its_log_names_the_cause() {
         filter
     };
     let cases = [
-        ("wrong", json!({"service": {"token_env": "WRONG"}}), "refuses the token"),
-        ("none", json!({"service": {"token_env": null}}), "requires a token"),
-        ("prefix", json!({"key_prefix": "other:"}), "must begin with the store service's --key-prefix"),
+        (
+            "wrong",
+            json!({"service": {"token_env": "WRONG"}}),
+            "refuses the token",
+        ),
+        (
+            "none",
+            json!({"service": {"token_env": null}}),
+            "requires a token",
+        ),
+        (
+            "prefix",
+            json!({"key_prefix": "other:"}),
+            "must begin with the store service's --key-prefix",
+        ),
         ("http1", json!({"cluster": "http1"}), "an HTTP/2 cluster"),
-        ("elsewhere", json!({"cluster": "elsewhere"}), "is not the store service"),
+        (
+            "elsewhere",
+            json!({"cluster": "elsewhere"}),
+            "is not the store service",
+        ),
     ];
     // An Envoy without a route for the stream, such as a waypoint.
-    let elsewhere = Envoy::builder().workers(1).without_filter().routes(Vec::new()).start().await;
+    let elsewhere = Envoy::builder()
+        .workers(1)
+        .without_filter()
+        .routes(Vec::new())
+        .start()
+        .await;
     let no_change = json!({});
     let mut builder = Envoy::builder()
         .native(false)
@@ -203,45 +293,78 @@ async fn a_misconfigured_filter_runs_nothing_and_its_log_names_the_cause() {
         .extra_cluster(cluster("http1", service.addr(), false))
         .extra_cluster(service_cluster("elsewhere", &[elsewhere.addr()]));
     for (name, change, _) in &cases {
-        builder = builder.listener(ListenerSpec::new(name, Some(filter(name, Pace::BRISK, change))));
+        builder = builder.listener(ListenerSpec::new(
+            name,
+            Some(filter(name, Pace::BRISK, change)),
+        ));
     }
     let envoy = builder.start().await;
     for (name, _, advice) in cases {
         eventually(advice, async || {
-            let answer =
-                send_once(envoy.addr_of(name), Protocol::Http1, &new_payment("/pay").1).await.unwrap();
+            let answer = send_once(envoy.addr_of(name), Protocol::Http1, &new_payment("/pay").1)
+                .await
+                .unwrap();
             assert_eq!(answer.kind(), refusal(503, "store-unavailable"), "{name}");
             envoy.log_contains(advice)
         })
         .await;
     }
-    assert_eq!((origin.requests().len(), redis.ask(&["DBSIZE"]).await.as_str()), (0, "0"));
+    assert_eq!(
+        (
+            origin.requests().len(),
+            redis.ask(&["DBSIZE"]).await.as_str()
+        ),
+        (0, "0")
+    );
     assert!(service.log_text().contains("not_http2"));
     assert_runs_once(&envoy, &origin, "/pay").await;
-    assert!(!envoy.log_contains("s3cret") && !envoy.log_contains("redis_proxy"), "{}", envoy.log_text());
+    assert!(
+        !envoy.log_contains("s3cret") && !envoy.log_contains("redis_proxy"),
+        "{}",
+        envoy.log_text()
+    );
 }
 
 #[tokio::test]
 async fn a_token_that_the_vm_does_not_have_is_a_load_error() {
     let mut plugin = on_service(default_plugin(), CLUSTER, Pace::PATIENT);
     plugin["store"]["redis"]["service"]["token_env"] = json!(TOKEN);
-    let log =
-        Envoy::builder().native(false).workers(1).plugin(plugin).try_start().await.err().expect("a refusal");
-    assert!(log.contains("store.redis.service.token_env: the VM has no token"), "{log}");
+    let log = Envoy::builder()
+        .native(false)
+        .workers(1)
+        .plugin(plugin)
+        .try_start()
+        .await
+        .err()
+        .expect("a refusal");
+    assert!(
+        log.contains("store.redis.service.token_env: the VM has no token"),
+        "{log}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_large_response_is_replayed_while_the_replica_is_down() {
-    let (redis, origin) = tokio::join!(testkit::replicated::Replicated::start(&[]), Origin::start());
-    let service = StoreService::start_with(BINARY, redis.addr(), &["--min-replicas", "1"], &[]).await;
+    let (redis, origin) =
+        tokio::join!(testkit::replicated::Replicated::start(&[]), Origin::start());
+    let service =
+        StoreService::start_with(BINARY, redis.addr(), &["--min-replicas", "1"], &[]).await;
     let envoy = envoy(&origin, CLUSTER, &[service.addr()]).await;
     let (barrier, (key, request)) = (Barrier::new(), new_payment("/large"));
-    origin.respond("/large", Reply::status(200).wait(&barrier).chunk(Rng::new(1).bytes(300_000)));
+    origin.respond(
+        "/large",
+        Reply::status(200)
+            .wait(&barrier)
+            .chunk(Rng::new(1).bytes(300_000)),
+    );
     let running = begin(&envoy, Protocol::Http1, &request).await;
     barrier.wait_arrived(1, PATIENCE).await;
     redis.cut_replication().await;
     barrier.open();
     let first = running.finish().await.unwrap();
-    eventually("the replay", async || ask(&envoy, Protocol::Http1, &request).await.replays(&first)).await;
+    eventually("the replay", async || {
+        ask(&envoy, Protocol::Http1, &request).await.replays(&first)
+    })
+    .await;
     assert_eq!(origin.executions_of(&key), 1);
 }

@@ -34,7 +34,10 @@ async fn unready(command: Command, why: &str) -> StoreService {
     let service = StoreService::spawn(command).await;
     wait_log(&service, why).await;
     let answer = service.admin_get("/readyz").await;
-    assert!(answer.status == 503 && answer.text().contains("the database"), "{answer:?}");
+    assert!(
+        answer.status == 503 && answer.text().contains("the database"),
+        "{answer:?}"
+    );
     service
 }
 
@@ -45,14 +48,21 @@ async fn of_instances_that_start_at_once_one_creates_the_tables_and_none_does_so
         let url = postgres.create_database(&format!("round_{round}"));
         let services = all_at_once((0..6).map(|_| ready(command(&url)))).await;
         let logs: Vec<_> = services.iter().map(StoreService::log_text).collect();
-        assert_eq!(logs.concat().matches("in a new table").count(), 1, "{logs:#?}");
+        assert_eq!(
+            logs.concat().matches("in a new table").count(),
+            1,
+            "{logs:#?}"
+        );
         assert_eq!(sql(&url, "SELECT count(*) FROM idempotency_v1.clock"), "1");
     }
 
     let service = ready(command(&postgres.url())).await;
     postgres.sql("DROP SCHEMA idempotency_v1 CASCADE");
     wait_log(&service, "it has no table idempotency_v1.records").await;
-    assert_eq!(postgres.sql("SELECT count(*) FROM pg_namespace WHERE nspname LIKE 'idem%'"), "0");
+    assert_eq!(
+        postgres.sql("SELECT count(*) FROM pg_namespace WHERE nspname LIKE 'idem%'"),
+        "0"
+    );
     assert_eq!(service.metric("redis_up").await, 0);
 }
 
@@ -66,7 +76,11 @@ async fn it_waits_for_a_server_that_is_down_and_then_names_its_risks() {
     wait_log(&service, "it has fsync off").await;
 
     let standby = postgres.standby();
-    wait_log(&ready(command(&postgres.url())).await, "its standbys are asynchronous").await;
+    wait_log(
+        &ready(command(&postgres.url())).await,
+        "its standbys are asynchronous",
+    )
+    .await;
     let service = unready(command(&standby.url()), "it is a standby").await;
     standby.sql("SELECT pg_promote()");
     service.wait_ready().await;
@@ -81,7 +95,12 @@ async fn a_user_with_a_password_and_few_rights_works_after_the_printed_sql() {
     );
     postgres.sql("CREATE USER \"the-shop\" PASSWORD 's3cret'");
     postgres.restart();
-    let as_shop = |database: &str| command(&format!("postgres://the-shop@{}/{database}", postgres.addr()));
+    let as_shop = |database: &str| {
+        command(&format!(
+            "postgres://the-shop@{}/{database}",
+            postgres.addr()
+        ))
+    };
     let with_variable = |database| {
         let mut command = as_shop(database);
         command.env("PGPASSWORD", "s3cret");
@@ -90,35 +109,58 @@ async fn a_user_with_a_password_and_few_rights_works_after_the_printed_sql() {
 
     let ended = with_variable("postgres").output().unwrap();
     let said = String::from_utf8(ended.stderr).unwrap();
-    assert!(!ended.status.success() && said.contains("this user may not create the tables"), "{said}");
+    assert!(
+        !ended.status.success() && said.contains("this user may not create the tables"),
+        "{said}"
+    );
     postgres.sql(said.split_once("\n\n").unwrap().1);
     let first = ready(with_variable("postgres")).await;
 
     // A schema of its own is enough for the user to create the tables.
-    sql(&postgres.create_database("own"), "CREATE SCHEMA idempotency_v1 AUTHORIZATION \"the-shop\"");
+    sql(
+        &postgres.create_database("own"),
+        "CREATE SCHEMA idempotency_v1 AUTHORIZATION \"the-shop\"",
+    );
     wait_log(&ready(with_variable("own")).await, "in a new table").await;
 
     let mut with_file = as_shop("postgres");
-    with_file.args(["--store-password-file", &scratch.put("password", "old-s3cret\n")]);
+    with_file.args([
+        "--store-password-file",
+        &scratch.put("password", "old-s3cret\n"),
+    ]);
     let second = unready(with_file, "password authentication failed").await;
     scratch.put("password", "s3cret\n");
     second.wait_ready().await;
-    assert!(![said, first.log_text(), second.log_text()].concat().contains("s3cret"));
+    assert!(
+        ![said, first.log_text(), second.log_text()]
+            .concat()
+            .contains("s3cret")
+    );
 }
 
 #[tokio::test]
 async fn tls_verifies_the_authority_and_the_name() {
-    let (mut postgres, own, other) = (Postgres::start(), Tls::new("DNS:db.test"), Tls::new("DNS:db.test"));
-    postgres.put("server.crt", &std::fs::read_to_string(own.certificate()).unwrap());
+    let (mut postgres, own, other) = (
+        Postgres::start(),
+        Tls::new("DNS:db.test"),
+        Tls::new("DNS:db.test"),
+    );
+    postgres.put(
+        "server.crt",
+        &std::fs::read_to_string(own.certificate()).unwrap(),
+    );
     postgres.put("server.key", &std::fs::read_to_string(own.key()).unwrap());
     postgres.put("postgresql.auto.conf", "ssl = on\n");
     postgres.put("pg_hba.conf", "hostssl all all 127.0.0.1/32 trust\n");
     postgres.restart();
     let port = postgres.addr().port();
     let at = |host: &str, options: &str| {
-        command(&format!("postgres://postgres@{host}:{port}/postgres?hostaddr=127.0.0.1&{options}"))
+        command(&format!(
+            "postgres://postgres@{host}:{port}/postgres?hostaddr=127.0.0.1&{options}"
+        ))
     };
-    let [trusted, untrusted] = [&own, &other].map(|tls| format!("sslrootcert={}", tls.certificate()));
+    let [trusted, untrusted] =
+        [&own, &other].map(|tls| format!("sslrootcert={}", tls.certificate()));
 
     ready(at("db.test", &trusted)).await;
     ready(at("wrong.test", &format!("{trusted}&sslmode=verify-ca"))).await;
@@ -126,7 +168,11 @@ async fn tls_verifies_the_authority_and_the_name() {
     ready(at("127.0.0.1", "")).await;
     unready(at("db.test", ""), "sslrootcert=FILE").await;
     unready(at("db.test", &untrusted), "sslrootcert=FILE").await;
-    unready(at("db.test", &format!("{untrusted}&sslmode=require")), "sslrootcert=FILE").await;
+    unready(
+        at("db.test", &format!("{untrusted}&sslmode=require")),
+        "sslrootcert=FILE",
+    )
+    .await;
     unready(at("wrong.test", &trusted), "not valid for name").await;
     unready(at("127.0.0.1", &trusted), "not valid for name").await;
     unready(at("db.test", "sslmode=disable"), "no encryption").await;

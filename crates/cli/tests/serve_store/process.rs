@@ -11,28 +11,63 @@ use crate::configuration::Scratch;
 use crate::records::command::run_with;
 
 fn claim(key: &str) -> Vec<&str> {
-    let call = ["EVAL", SCRIPTS.claim.source, "1", key, "7", "99999999999999"];
-    [&call[..], &["owner", "print", "1", "60000", "60000", "retain", "rule", "", ""]].concat()
+    let call = [
+        "EVAL",
+        SCRIPTS.claim.source,
+        "1",
+        key,
+        "7",
+        "99999999999999",
+    ];
+    [
+        &call[..],
+        &[
+            "owner", "print", "1", "60000", "60000", "retain", "rule", "", "",
+        ],
+    ]
+    .concat()
 }
 
 #[test]
 fn a_mistake_at_the_start_is_a_usage_error() {
-    let (redis, taken) = (Port::new(), std::net::TcpListener::bind("127.0.0.1:0").unwrap());
-    let (url, taken) = (format!("redis://{}", redis.addr()), taken.local_addr().unwrap().to_string());
+    let (redis, taken) = (
+        Port::new(),
+        std::net::TcpListener::bind("127.0.0.1:0").unwrap(),
+    );
+    let (url, taken) = (
+        format!("redis://{}", redis.addr()),
+        taken.local_addr().unwrap().to_string(),
+    );
     // The port is taken, so not even a broken check would listen beyond loopback.
     let everywhere = taken.replace("127.0.0.1", "0.0.0.0");
     let cases: [(&[&str], &str, &str); 6] = [
-        (&["--listen", &everywhere], "", "set IDEMPOTENCY_STORE_TOKEN, or give --no-token"),
-        (&["--listen", "127.0.0.1:0", "--no-token"], "s3cret", "leave out one of the two"),
+        (
+            &["--listen", &everywhere],
+            "",
+            "set IDEMPOTENCY_STORE_TOKEN, or give --no-token",
+        ),
+        (
+            &["--listen", "127.0.0.1:0", "--no-token"],
+            "s3cret",
+            "leave out one of the two",
+        ),
         (&["--listen", "127.0.0.1:0"], "s3cret\n", "final newline"),
         (&["--listen", "9000"], "", "--listen"),
         (&["--listen", &taken], "", "in use"),
-        (&["--listen", "127.0.0.1:0", "--drain-time", "soon"], "", "a number and a unit"),
+        (
+            &["--listen", "127.0.0.1:0", "--drain-time", "soon"],
+            "",
+            "a number and a unit",
+        ),
     ];
     for (arguments, token, says) in cases {
-        let ended = run_with(&[&["serve-store", "--redis", &url], arguments].concat(), b"", |command| {
-            command.env(TOKEN, token);
-        });
+        let ended = run_with(
+            &[&["serve-store", "--redis", &url], arguments].concat(),
+            b"",
+            |command| {
+                command.env(TOKEN, token);
+            },
+        );
         assert!(!ended.expect(2, says).err.contains("s3cret"));
     }
 }
@@ -40,20 +75,50 @@ fn a_mistake_at_the_start_is_a_usage_error() {
 #[tokio::test]
 async fn a_stream_needs_one_of_the_tokens_and_none_is_logged() {
     let redis = Redis::start().await;
-    let env = [(TOKEN, "s3cret-one"), ("IDEMPOTENCY_STORE_SECOND_TOKEN", "s3cret-two")];
+    let env = [
+        (TOKEN, "s3cret-one"),
+        ("IDEMPOTENCY_STORE_SECOND_TOKEN", "s3cret-two"),
+    ];
     let service = StoreService::start_with(BINARY, redis.addr(), &[], &env).await;
-    let refusal =
-        async |value| ServiceStream::open(service.addr(), PATH, &[("authorization", value)]).await.err();
+    let refusal = async |value| {
+        ServiceStream::open(service.addr(), PATH, &[("authorization", value)])
+            .await
+            .err()
+    };
     for value in ["Bearer s3cret-one", "Bearer s3cret-two"] {
         assert_eq!(refusal(value).await, None, "{value}");
     }
-    for value in ["Bearer s3cret-on", "Bearer s3cret-one1", "Bearer ", "s3cret-one"] {
-        assert_eq!(refusal(value).await, Some(status::UNAUTHENTICATED), "{value}");
+    for value in [
+        "Bearer s3cret-on",
+        "Bearer s3cret-one1",
+        "Bearer ",
+        "s3cret-one",
+    ] {
+        assert_eq!(
+            refusal(value).await,
+            Some(status::UNAUTHENTICATED),
+            "{value}"
+        );
     }
-    assert_eq!(ServiceStream::open(service.addr(), PATH, &[]).await.err(), Some(status::UNAUTHENTICATED));
-    assert_eq!(service.metric("refusals_total{reason=\"wrong_token\"}").await, 4);
+    assert_eq!(
+        ServiceStream::open(service.addr(), PATH, &[]).await.err(),
+        Some(status::UNAUTHENTICATED)
+    );
+    assert_eq!(
+        service
+            .metric("refusals_total{reason=\"wrong_token\"}")
+            .await,
+        4
+    );
     let log = service.log_text();
-    assert_eq!((log.matches("wrong_token").count(), log.matches("no_token").count()), (1, 1), "{log}");
+    assert_eq!(
+        (
+            log.matches("wrong_token").count(),
+            log.matches("no_token").count()
+        ),
+        (1, 1),
+        "{log}"
+    );
     assert!(!log.contains("s3cret"), "{log}");
 }
 
@@ -63,20 +128,34 @@ async fn it_is_ready_from_the_first_answer_of_redis_also_in_a_later_outage() {
     redis.kill();
     let service = StoreService::spawn(StoreService::command(BINARY, redis.addr())).await;
     let status = async |path| service.admin_get(path).await.status;
-    assert_eq!([status("/healthz").await, status("/readyz").await, status("/other").await], [200, 503, 404]);
+    assert_eq!(
+        [
+            status("/healthz").await,
+            status("/readyz").await,
+            status("/other").await
+        ],
+        [200, 503, 404]
+    );
     redis.restart().await;
     service.wait_ready().await;
     redis.kill();
-    eventually("the outage shows", async || service.metric("redis_up").await == 0).await;
+    eventually("the outage shows", async || {
+        service.metric("redis_up").await == 0
+    })
+    .await;
     assert_eq!(status("/readyz").await, 200);
 }
 
 #[tokio::test]
 async fn after_sigterm_it_is_not_ready_and_takes_streams_for_the_drain_time() {
     let redis = Redis::start().await;
-    let mut service = StoreService::start_with(BINARY, redis.addr(), &["--drain-time", "1h"], &[]).await;
+    let mut service =
+        StoreService::start_with(BINARY, redis.addr(), &["--drain-time", "1h"], &[]).await;
     service.process.terminate();
-    eventually("it is not ready", async || service.admin_get("/readyz").await.status == 503).await;
+    eventually("it is not ready", async || {
+        service.admin_get("/readyz").await.status == 503
+    })
+    .await;
     ServiceStream::greeted(service.addr()).await;
     assert_eq!(service.admin_get("/healthz").await.status, 200);
 }
@@ -84,7 +163,8 @@ async fn after_sigterm_it_is_not_ready_and_takes_streams_for_the_drain_time() {
 #[tokio::test]
 async fn a_filter_that_does_not_leave_cannot_keep_it_from_stopping() {
     let redis = Redis::start().await;
-    let mut service = StoreService::start_with(BINARY, redis.addr(), &["--drain-time", "0s"], &[]).await;
+    let mut service =
+        StoreService::start_with(BINARY, redis.addr(), &["--drain-time", "0s"], &[]).await;
     let mut stream = ServiceStream::greeted(service.addr()).await;
     service.process.terminate();
     assert_eq!(stream.reply().await.as_deref(), Ok("+GOAWAY\r\n"));
@@ -97,10 +177,19 @@ async fn with_min_replicas_a_claim_is_granted_only_when_a_replica_has_it() {
     let redis = Replicated::start(&[]).await;
     let arguments = ["--min-replicas", "1", "--key-prefix", "own:"];
     let service = StoreService::start_with(BINARY, redis.addr(), &arguments, &[]).await;
-    assert!(ServiceStream::greeted(service.addr()).await.ask(&claim("own:1")).await.contains("claimed"));
+    assert!(
+        ServiceStream::greeted(service.addr())
+            .await
+            .ask(&claim("own:1"))
+            .await
+            .contains("claimed")
+    );
     assert_eq!(redis.replica.ask(&["EXISTS", "own:1"]).await, "1");
     redis.cut_replication().await;
-    let reply = ServiceStream::greeted_with(service.addr(), "500").await.ask(&claim("own:2")).await;
+    let reply = ServiceStream::greeted_with(service.addr(), "500")
+        .await
+        .ask(&claim("own:2"))
+        .await;
     assert!(reply.starts_with('-'), "{reply}");
 }
 
@@ -109,17 +198,32 @@ async fn it_reaches_redis_through_a_sentinel_and_with_tls() {
     let tls = Tls::new("IP:127.0.0.1");
     let redis = Redis::start_with(&tls.arguments()).await;
     let sentinel = Sentinel::of(&redis).await;
-    let (plain, secure) = (format!("redis://{}", sentinel.addr()), format!("rediss://{}", tls.addr()));
+    let (plain, secure) = (
+        format!("redis://{}", sentinel.addr()),
+        format!("rediss://{}", tls.addr()),
+    );
     for (key, access) in [
         ("idem:sentinel", [&plain, "--sentinel", PRIMARY]),
         ("idem:tls", [&secure, "--redis-ca", &tls.certificate()]),
     ] {
         let mut command = std::process::Command::new(BINARY);
-        command.env_clear().args(["serve-store", "--listen", "127.0.0.1:0", "--admin-listen", "127.0.0.1:0"]);
+        command.env_clear().args([
+            "serve-store",
+            "--listen",
+            "127.0.0.1:0",
+            "--admin-listen",
+            "127.0.0.1:0",
+        ]);
         command.arg("--redis").args(access);
         let service = StoreService::spawn(command).await;
         service.wait_ready().await;
-        assert!(ServiceStream::greeted(service.addr()).await.ask(&claim(key)).await.contains("claimed"));
+        assert!(
+            ServiceStream::greeted(service.addr())
+                .await
+                .ask(&claim(key))
+                .await
+                .contains("claimed")
+        );
         assert_eq!(redis.ask(&["EXISTS", key]).await, "1");
     }
 }
@@ -129,11 +233,19 @@ async fn it_is_never_ready_on_a_redis_that_would_refuse_each_claim() {
     let redis = Replicated::start(&[]).await;
     let without = async |rights: &str| {
         let redis = Redis::start().await;
-        assert!(redis.command(&format!("ACL SETUSER default {rights}")).await.starts_with("+OK"));
+        assert!(
+            redis
+                .command(&format!("ACL SETUSER default {rights}"))
+                .await
+                .starts_with("+OK")
+        );
         redis
     };
-    let (no_set, no_pexpire, no_evalsha) =
-        (without("-set").await, without("-pexpire").await, without("-evalsha").await);
+    let (no_set, no_pexpire, no_evalsha) = (
+        without("-set").await,
+        without("-pexpire").await,
+        without("-evalsha").await,
+    );
     let other_keys = without("resetkeys ~other:*").await;
     for (address, arguments, cause) in [
         (redis.replica.addr(), &[][..], "read_only"),
@@ -146,8 +258,18 @@ async fn it_is_never_ready_on_a_redis_that_would_refuse_each_claim() {
         let mut command = StoreService::command(BINARY, address);
         command.args(arguments);
         let service = StoreService::spawn(command).await;
-        eventually(cause, async || service.log_text().contains(&format!("accepts no write ({cause})"))).await;
-        assert_eq!(service.admin_get("/readyz").await.status, 503, "{}", service.log_text());
+        eventually(cause, async || {
+            service
+                .log_text()
+                .contains(&format!("accepts no write ({cause})"))
+        })
+        .await;
+        assert_eq!(
+            service.admin_get("/readyz").await.status,
+            503,
+            "{}",
+            service.log_text()
+        );
     }
 
     let only_hashes = without("-set -setrange -getrange -strlen").await;
@@ -159,33 +281,57 @@ async fn it_is_never_ready_on_a_redis_that_would_refuse_each_claim() {
 #[tokio::test]
 async fn a_redis_that_can_lose_records_is_named_before_any_request() {
     for (arguments, says, gauge) in [
-        ("--appendonly no", "it has appendonly off", "redis_without_aof"),
+        (
+            "--appendonly no",
+            "it has appendonly off",
+            "redis_without_aof",
+        ),
         (
             "--appendonly yes --maxmemory 1gb --maxmemory-policy volatile-lru",
             "it evicts records",
             "redis_evicting",
         ),
-        ("--rename-command INFO secret", "whether it evicts records is unknown", "redis_eviction_unknown"),
+        (
+            "--rename-command INFO secret",
+            "whether it evicts records is unknown",
+            "redis_eviction_unknown",
+        ),
     ] {
         let redis = Redis::start_with(&arguments.split(' ').collect::<Vec<_>>()).await;
         let service = StoreService::start(BINARY, redis.addr()).await;
         eventually(gauge, async || service.metric(gauge).await == 1).await;
         let log = service.log_text();
-        assert!(log.contains(&format!("WARN Redis: {says}")) && log.matches("WARN").count() == 1, "{log}");
+        assert!(
+            log.contains(&format!("WARN Redis: {says}")) && log.matches("WARN").count() == 1,
+            "{log}"
+        );
     }
 }
 
 #[tokio::test]
 async fn each_new_connection_reads_the_password_file() {
     let (redis, scratch) = (Redis::start().await, Scratch::new());
-    redis.ask(&["ACL", "SETUSER", "filter", "on", ">first", "~*", "+@all"]).await;
-    let arguments = ["--redis-user", "filter", "--redis-password-file", &scratch.put("password", "first\n")];
+    redis
+        .ask(&["ACL", "SETUSER", "filter", "on", ">first", "~*", "+@all"])
+        .await;
+    let arguments = [
+        "--redis-user",
+        "filter",
+        "--redis-password-file",
+        &scratch.put("password", "first\n"),
+    ];
     let service = StoreService::start_with(BINARY, redis.addr(), &arguments, &[]).await;
     scratch.put("password", "second\n");
-    redis.ask(&["ACL", "SETUSER", "filter", "resetpass", ">second"]).await;
+    redis
+        .ask(&["ACL", "SETUSER", "filter", "resetpass", ">second"])
+        .await;
     redis.ask(&["CLIENT", "KILL", "USER", "filter"]).await;
     eventually("a claim", async || {
-        ServiceStream::greeted(service.addr()).await.ask(&claim("idem:1")).await.contains("claimed")
+        ServiceStream::greeted(service.addr())
+            .await
+            .ask(&claim("idem:1"))
+            .await
+            .contains("claimed")
     })
     .await;
 }

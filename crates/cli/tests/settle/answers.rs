@@ -27,11 +27,17 @@ enum Ends {
 
 fn rules() -> Config {
     let rule = |name, mut settings: Value| {
-        settings["labels"] = settings.get("labels").cloned().unwrap_or(json!(["key", "caller"]));
+        settings["labels"] = settings
+            .get("labels")
+            .cloned()
+            .unwrap_or(json!(["key", "caller"]));
         rule_for(name, settings)
     };
     Config::of(json!([
-        rule("payments", json!({"on_abandoned": "retain", "max_response_body_bytes": 1024})),
+        rule(
+            "payments",
+            json!({"on_abandoned": "retain", "max_response_body_bytes": 1024})
+        ),
         rule("takeover", json!({"on_abandoned": "takeover"})),
         rule("shared", json!({"scope": "shared", "labels": ["key"]})),
         rule("calls", json!({"grpc": "protect"})),
@@ -39,7 +45,10 @@ fn rules() -> Config {
         rule("off", json!({"mode": "off"})),
         rule("nameless", json!({"labels": ["key"]})),
         rule("keyless", json!({"labels": ["caller"]})),
-        rule("tokens", json!({"scope": [{"authorization": true}], "labels": ["key"]})),
+        rule(
+            "tokens",
+            json!({"scope": [{"authorization": true}], "labels": ["key"]})
+        ),
     ]))
 }
 
@@ -47,7 +56,10 @@ fn rules() -> Config {
 #[allow(clippy::type_complexity)]
 fn cases() -> Vec<(Record, RawReply, Ends)> {
     let raw = |rest: &str| {
-        RawReply::new(format!("HTTP/1.1 201 Created\r\n{CONTROL}: {COMPLETE}\r\n{rest}"), End::Close)
+        RawReply::new(
+            format!("HTTP/1.1 201 Created\r\n{CONTROL}: {COMPLETE}\r\n{rest}"),
+            End::Close,
+        )
     };
     let many: [(&str, &[u8]); 5] = [
         ("location", b"/payments/1"),
@@ -57,27 +69,88 @@ fn cases() -> Vec<(Record, RawReply, Ends)> {
         ("keep-alive", b"timeout=5"),
     ];
     let call = |code: &'static str, body| {
-        with_control(200, COMPLETE, &[("grpc-status", code.as_bytes()), ("grpc-message", b"no%20such")], body)
+        with_control(
+            200,
+            COMPLETE,
+            &[
+                ("grpc-status", code.as_bytes()),
+                ("grpc-message", b"no%20such"),
+            ],
+            body,
+        )
     };
     let same: fn(&mut Record) = |_| {};
     let cases: Vec<(fn(&mut Record), RawReply, Ends)> = vec![
-        (same, with_control(201, COMPLETE, &many, PAID.as_bytes()), Ends::Completed),
+        (
+            same,
+            with_control(201, COMPLETE, &many, PAID.as_bytes()),
+            Ends::Completed,
+        ),
         (|it| it.is = Is::Abandoned, paid(), Ends::Completed),
-        (|it| it.rule = "calls", call("0", b"\x0a\x02ok"), Ends::Completed),
+        (
+            |it| it.rule = "calls",
+            call("0", b"\x0a\x02ok"),
+            Ends::Completed,
+        ),
         (|it| it.rule = "calls", call("5", b""), Ends::Completed),
-        (same, raw("transfer-encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n"), Ends::Completed),
-        (same, with_control(402, COMPLETE, &[], &[b'x'; 1024]), Ends::Completed),
+        (
+            same,
+            raw("transfer-encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n"),
+            Ends::Completed,
+        ),
+        (
+            same,
+            with_control(402, COMPLETE, &[], &[b'x'; 1024]),
+            Ends::Completed,
+        ),
         (same, with_control(204, COMPLETE, &[], b""), Ends::Completed),
         (|it| it.rule = "takeover", paid(), Ends::Completed),
-        (|it| *it = Record { rule: "shared", ..Record::scoped(None, it.number) }, paid(), Ends::Completed),
+        (
+            |it| {
+                *it = Record {
+                    rule: "shared",
+                    ..Record::scoped(None, it.number)
+                }
+            },
+            paid(),
+            Ends::Completed,
+        ),
         (same, noticed(), Ends::Open("")),
-        (same, RawReply::whole(201, &[], PAID.as_bytes()), Ends::Open("")),
-        (same, RawReply::whole(404, &[], b"secret"), Ends::Open("has answered 404")),
-        (same, RawReply::whole(307, &[("location", b"/elsewhere")], b""), Ends::Open("has answered 307")),
-        (same, RawReply::reset_before_response(), Ends::Open("no answer from http://127.0.0.1:")),
-        (same, with_control(404, "outcome=release", &[], b""), Ends::Open("outcome=release is never obeyed")),
-        (same, with_control(200, "outcome=fail", &[], b""), Ends::Open("")),
-        (same, with_control(201, "outcome=complete, ttl=x", &[], b""), Ends::Open("is malformed")),
+        (
+            same,
+            RawReply::whole(201, &[], PAID.as_bytes()),
+            Ends::Open(""),
+        ),
+        (
+            same,
+            RawReply::whole(404, &[], b"secret"),
+            Ends::Open("has answered 404"),
+        ),
+        (
+            same,
+            RawReply::whole(307, &[("location", b"/elsewhere")], b""),
+            Ends::Open("has answered 307"),
+        ),
+        (
+            same,
+            RawReply::reset_before_response(),
+            Ends::Open("no answer from http://127.0.0.1:"),
+        ),
+        (
+            same,
+            with_control(404, "outcome=release", &[], b""),
+            Ends::Open("outcome=release is never obeyed"),
+        ),
+        (
+            same,
+            with_control(200, "outcome=fail", &[], b""),
+            Ends::Open(""),
+        ),
+        (
+            same,
+            with_control(201, "outcome=complete, ttl=x", &[], b""),
+            Ends::Open("is malformed"),
+        ),
         (
             same,
             with_control(201, "outcome=complete, response=omit", &[], b"secret"),
@@ -88,44 +161,95 @@ fn cases() -> Vec<(Record, RawReply, Ends)> {
             with_control(503, COMPLETE, &[], b""),
             Ends::Open("503 is not one that rule \"payments\" replays"),
         ),
-        (same, with_control(500, COMPLETE, &[], b""), Ends::Open("500 is not one that")),
+        (
+            same,
+            with_control(500, COMPLETE, &[], b""),
+            Ends::Open("500 is not one that"),
+        ),
         (
             same,
             with_control(201, COMPLETE, &[], &[b'x'; 1025]),
             Ends::Open("larger than max_response_body_bytes"),
         ),
-        (same, with_control(201, COMPLETE, &[("x-a", b"\xff")], b""), Ends::Open("not UTF-8")),
+        (
+            same,
+            with_control(201, COMPLETE, &[("x-a", b"\xff")], b""),
+            Ends::Open("not UTF-8"),
+        ),
         (same, raw("content-length: 9\r\n\r\nsecret"), Ends::Open("")),
-        (same, raw("transfer-encoding: chunked\r\n\r\n6\r\nsecret\r\n"), Ends::Open("")),
+        (
+            same,
+            raw("transfer-encoding: chunked\r\n\r\n6\r\nsecret\r\n"),
+            Ends::Open(""),
+        ),
         (same, raw("\r\nsecret"), Ends::Open("it may be cut off")),
-        (same, call("0", b""), Ends::Open("doesn't protect gRPC calls")),
-        (|it| it.rule = "calls", paid(), Ends::Open("needs the status 200 and a valid grpc-status")),
-        (|it| it.rule = "removed", paid(), Ends::Open("names no rule of this configuration")),
-        (|it| it.labels = r#"{"key":"secret"}"#.into(), paid(), Ends::Open("lacks its key or its caller")),
-        (|it| it.labels = r#"{"caller":"secret"}"#.into(), paid(), Ends::Open("")),
+        (
+            same,
+            call("0", b""),
+            Ends::Open("doesn't protect gRPC calls"),
+        ),
+        (
+            |it| it.rule = "calls",
+            paid(),
+            Ends::Open("needs the status 200 and a valid grpc-status"),
+        ),
+        (
+            |it| it.rule = "removed",
+            paid(),
+            Ends::Open("names no rule of this configuration"),
+        ),
+        (
+            |it| it.labels = r#"{"key":"secret"}"#.into(),
+            paid(),
+            Ends::Open("lacks its key or its caller"),
+        ),
+        (
+            |it| it.labels = r#"{"caller":"secret"}"#.into(),
+            paid(),
+            Ends::Open(""),
+        ),
         (|it| it.labels.clear(), paid(), Ends::Open("")),
         (|it| it.is = Is::Running, paid(), Ends::NotAsked),
-        (|it| (it.is, it.rule) = (Is::Abandoned, "takeover"), paid(), Ends::NotAsked),
-        (|it| (it.is, it.rule) = (Is::Abandoned, "removed"), paid(), Ends::NotAsked),
+        (
+            |it| (it.is, it.rule) = (Is::Abandoned, "takeover"),
+            paid(),
+            Ends::NotAsked,
+        ),
+        (
+            |it| (it.is, it.rule) = (Is::Abandoned, "removed"),
+            paid(),
+            Ends::NotAsked,
+        ),
         (|it| it.rule = "shadow", paid(), Ends::NotAsked),
         (|it| it.rule = "off", paid(), Ends::NotAsked),
     ];
-    let numbered = cases.into_iter().zip(0..).map(|((change, reply, ends), number)| {
-        let mut record = Record::new(number);
-        change(&mut record);
-        (record, reply, ends)
-    });
+    let numbered = cases
+        .into_iter()
+        .zip(0..)
+        .map(|((change, reply, ends), number)| {
+            let mut record = Record::new(number);
+            change(&mut record);
+            (record, reply, ends)
+        });
     numbered.collect()
 }
 
 pub async fn only_a_whole_answer_completes_a_record(stock: Stock) {
     let (stock, cases, config) = (Arc::new(stock), cases(), rules());
-    stock.add(cases.iter().map(|case| case.0.clone()).chain([Record::new(REPLACED)]));
+    stock.add(
+        cases
+            .iter()
+            .map(|case| case.0.clone())
+            .chain([Record::new(REPLACED)]),
+    );
     let (replies, store) = (cases.clone(), Arc::clone(&stock));
     let service = Service::start(move |question, before| match (question.number, before) {
         (REPLACED, 0) => {
             store.forget(REPLACED);
-            store.add([Record { owner: 2, ..Record::new(REPLACED) }]);
+            store.add([Record {
+                owner: 2,
+                ..Record::new(REPLACED)
+            }]);
             paid()
         }
         (REPLACED, _) => noticed(),
@@ -136,22 +260,42 @@ pub async fn only_a_whole_answer_completes_a_record(stock: Stock) {
     let proxy = service.url().split("/secret").next().unwrap().to_owned();
     let address = stock.address();
     let settling = Settling::start_with(&address, &config, &service, |command| {
-        command.env("http_proxy", proxy).env_remove("no_proxy").env_remove("NO_PROXY");
+        command
+            .env("http_proxy", proxy)
+            .env_remove("no_proxy")
+            .env_remove("NO_PROXY");
     });
     let settling = settling.await;
 
     let numbers = |wanted: fn(Ends) -> bool| -> Vec<u64> {
-        cases.iter().filter(|case| wanted(case.2)).map(|case| case.0.number).collect()
+        cases
+            .iter()
+            .filter(|case| wanted(case.2))
+            .map(|case| case.0.number)
+            .collect()
     };
     let completed = numbers(|ends| ends == Ends::Completed);
-    let open = [numbers(|ends| matches!(ends, Ends::Open(_))), vec![REPLACED]].concat();
+    let open = [
+        numbers(|ends| matches!(ends, Ends::Open(_))),
+        vec![REPLACED],
+    ]
+    .concat();
     for number in &open {
         service.wait_asked(*number, 2).await;
     }
-    settling.wait_metric("questions_total{outcome=\"completed\"}", completed.len() as u64).await;
-    settling.wait_metric("questions_total{outcome=\"not_stored\"}", 1).await;
+    settling
+        .wait_metric(
+            "questions_total{outcome=\"completed\"}",
+            completed.len() as u64,
+        )
+        .await;
+    settling
+        .wait_metric("questions_total{outcome=\"not_stored\"}", 1)
+        .await;
     // The abandoned record of the removed rule counts, too.
-    settling.wait_metric("open_records", open.len() as u64 + 1).await;
+    settling
+        .wait_metric("open_records", open.len() as u64 + 1)
+        .await;
     let audit = settling.events("audit");
     let told = settling.stop().await;
 
@@ -166,13 +310,18 @@ pub async fn only_a_whole_answer_completes_a_record(stock: Stock) {
             Ends::NotAsked => assert_eq!(asked.len(), 0, "{number}"),
             Ends::Open(text) => {
                 assert!(told.contains(text), "{text}: {told}");
-                assert!(asked[0].id == asked[1].id && (asked[1].at - asked[0].at).as_secs() >= 2, "{number}");
+                assert!(
+                    asked[0].id == asked[1].id && (asked[1].at - asked[0].at).as_secs() >= 2,
+                    "{number}"
+                );
             }
         }
     }
     assert_ne!(service.about(REPLACED)[0].id, service.about(REPLACED)[1].id);
-    let gaps: Vec<_> =
-        told.lines().filter_map(|line| line.strip_prefix("warning: rule ")?.split(',').next()).collect();
+    let gaps: Vec<_> = told
+        .lines()
+        .filter_map(|line| line.strip_prefix("warning: rule ")?.split(',').next())
+        .collect();
     assert_eq!(
         gaps,
         [
@@ -192,7 +341,10 @@ pub async fn only_a_whole_answer_completes_a_record(stock: Stock) {
         "record": name_of(0)[5..], "rule": "payments", "state": "failed", "reason": "status", "status": 500, "attempt": 1,
         "request_id": "req-7", "created": created, "labels": {"key": "secret-key-0", "caller": "secret-caller-0"},
     });
-    assert_eq!((&question["type"], &question["data"]), (&json!("idempotency.record.open"), &data));
+    assert_eq!(
+        (&question["type"], &question["data"]),
+        (&json!("idempotency.record.open"), &data)
+    );
     let abandoned = &service.about(1)[0].body["data"];
     assert_eq!(
         json!([abandoned["state"], abandoned["reason"], abandoned["status"]]),
@@ -200,21 +352,41 @@ pub async fn only_a_whole_answer_completes_a_record(stock: Stock) {
     );
 
     let response = &record["response"];
-    let headers = json!([["location", "/payments/1"], ["content-type", "application/json"]]);
+    let headers = json!([
+        ["location", "/payments/1"],
+        ["content-type", "application/json"]
+    ]);
     assert_eq!(
         json!([response["status"], response["headers"], response["body"]]),
         json!([201, headers, PAID])
     );
     let call = |number| stock.inspect(&name_of(number))["response"]["grpc"].take();
-    assert_eq!(call(2)["messages"], json!([{"bytes": 4, "compressed": false}]));
-    assert_eq!(call(3), json!({"status": 5, "name": "NOT_FOUND", "message": "no such", "messages": []}));
-    let mut audited: Vec<_> =
-        audit.iter().map(|line| number_of(line["redis_key"].as_str().unwrap())).collect();
+    assert_eq!(
+        call(2)["messages"],
+        json!([{"bytes": 4, "compressed": false}])
+    );
+    assert_eq!(
+        call(3),
+        json!({"status": 5, "name": "NOT_FOUND", "message": "no such", "messages": []})
+    );
+    let mut audited: Vec<_> = audit
+        .iter()
+        .map(|line| number_of(line["redis_key"].as_str().unwrap()))
+        .collect();
     audited.sort_unstable();
     assert_eq!(audited, completed);
-    let line = audit.iter().find(|line| line["redis_key"] == name_of(0)).unwrap();
+    let line = audit
+        .iter()
+        .find(|line| line["redis_key"] == name_of(0))
+        .unwrap();
     assert_eq!(
-        json!([line["done"], line["confirmed"], line["by"], line["status"], line["was"]]),
+        json!([
+            line["done"],
+            line["confirmed"],
+            line["by"],
+            line["status"],
+            line["was"]
+        ]),
         json!(["resolved", true, "settle", 201, "failed status"])
     );
 }
@@ -223,13 +395,23 @@ pub async fn only_a_whole_answer_completes_a_record(stock: Stock) {
 async fn under_protect_labels_are_opened_and_the_answer_is_sealed() {
     let (stock, config) = (Stock::Redis(RedisServer::start()), seal::protected());
     let sealed = |number, id: &str| {
-        let text = std::fs::read_to_string(config.file()).unwrap().replace("2026-12", id);
-        let keys =
-            Protection::load(&config::load(text.as_bytes()).unwrap().protect.unwrap(), seal::key).unwrap();
+        let text = std::fs::read_to_string(config.file())
+            .unwrap()
+            .replace("2026-12", id);
+        let keys = Protection::load(
+            &config::load(text.as_bytes()).unwrap().protect.unwrap(),
+            seal::key,
+        )
+        .unwrap();
         let record = Record::scoped(None, number);
         let claim = record.claim_ref();
         Record {
-            labels: keys.seal_label(&claim.key, &claim.owner, LabelPart::Request, record.labels.clone()),
+            labels: keys.seal_label(
+                &claim.key,
+                &claim.owner,
+                LabelPart::Request,
+                record.labels.clone(),
+            ),
             ..record
         }
     };
@@ -241,13 +423,23 @@ async fn under_protect_labels_are_opened_and_the_answer_is_sealed() {
         command.envs(keys.clone());
     });
     let settling = settling.await;
-    settling.wait_metric("questions_total{outcome=\"completed\"}", 1).await;
-    settling.wait_output("not stored: the record's labels are encrypted with the key \"2025-01\"").await;
+    settling
+        .wait_metric("questions_total{outcome=\"completed\"}", 1)
+        .await;
+    settling
+        .wait_output("not stored: the record's labels are encrypted with the key \"2025-01\"")
+        .await;
     assert!(settling.stop().await.contains("so the question lacks them"));
 
-    assert_eq!(service.about(1)[0].body["data"]["labels"]["key"], "secret-key-1");
+    assert_eq!(
+        service.about(1)[0].body["data"]["labels"]["key"],
+        "secret-key-1"
+    );
     assert_eq!(service.about(2)[0].body["data"]["labels"], json!({}));
-    assert_eq!((stock.numbers("completed"), stock.numbers("failed")), (vec![1], vec![2]));
+    assert_eq!(
+        (stock.numbers("completed"), stock.numbers("failed")),
+        (vec![1], vec![2])
+    );
     let name = Record::scoped(None, 1).name();
     assert_eq!(stock.inspect(&name)["response"]["sealed_with"], "2026-12");
     let reveal = [

@@ -23,9 +23,16 @@ mod redis {
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn an_outage_a_restart_and_a_second_instance_complete_each_record_once() {
         let stock = Stock::Redis(RedisServer::start());
-        let Stock::Redis(redis) = &stock else { panic!("not Redis") };
+        let Stock::Redis(redis) = &stock else {
+            panic!("not Redis")
+        };
         let set_open = |is_open| {
-            redis.command(&["ACL", "SETUSER", "default", if is_open { "+@all" } else { "-time" }]);
+            redis.command(&[
+                "ACL",
+                "SETUSER",
+                "default",
+                if is_open { "+@all" } else { "-time" },
+            ]);
             redis.command(&["CLIENT", "KILL", "TYPE", "normal"]);
         };
         operation::each_record_is_completed_once(&stock, set_open).await;
@@ -55,7 +62,13 @@ mod postgres {
         let mut server = Postgres::start();
         answers::only_a_whole_answer_completes_a_record(Stock::database(&server.url())).await;
         let stock = Stock::database(&server.create_database("crash"));
-        let set_open = |is_open| if is_open { server.restart() } else { server.kill() };
+        let set_open = |is_open| {
+            if is_open {
+                server.restart()
+            } else {
+                server.kill()
+            }
+        };
         operation::each_record_is_completed_once(&stock, set_open).await;
     }
 }

@@ -25,8 +25,14 @@ pub async fn each_record_is_completed_once(stock: &Stock, mut set_open: impl FnM
     stock.add(all.clone().map(Record::new));
     let knows = Arc::new(AtomicBool::new(false));
     let answers = Arc::clone(&knows);
-    let service =
-        Service::start(move |_, _| if answers.load(Ordering::SeqCst) { paid() } else { noticed() }).await;
+    let service = Service::start(move |_, _| {
+        if answers.load(Ordering::SeqCst) {
+            paid()
+        } else {
+            noticed()
+        }
+    })
+    .await;
     let killed = Settling::start(&address, &config, &service).await;
     service.wait_asked(0, 1).await;
     drop(killed);
@@ -39,7 +45,13 @@ pub async fn each_record_is_completed_once(stock: &Stock, mut set_open: impl FnM
     for settling in [&first, &second] {
         settling.wait_metric("store_up", 0).await;
     }
-    assert_eq!((first.metric("open_records").await, second.metric("open_records").await), (Some(10), None));
+    assert_eq!(
+        (
+            first.metric("open_records").await,
+            second.metric("open_records").await
+        ),
+        (Some(10), None)
+    );
     set_open(true);
 
     let mut audited = Vec::new();
@@ -47,12 +59,18 @@ pub async fn each_record_is_completed_once(stock: &Stock, mut set_open: impl FnM
         settling.wait_metric("open_records", 0).await;
     }
     for settling in [first, second] {
-        let confirmed = settling.events("audit").into_iter().filter(|line| line["confirmed"] == true);
+        let confirmed = settling
+            .events("audit")
+            .into_iter()
+            .filter(|line| line["confirmed"] == true);
         audited.extend(confirmed.map(|line| number_of(line["redis_key"].as_str().unwrap())));
         assert!(settling.stop().await.contains("warning: "));
     }
     audited.sort_unstable();
-    assert!(audited == all.collect::<Vec<_>>() && audited == stock.numbers("completed"), "{audited:?}");
+    assert!(
+        audited == all.collect::<Vec<_>>() && audited == stock.numbers("completed"),
+        "{audited:?}"
+    );
     let asked = service.about(0);
     assert!(asked.len() >= 2 && asked.iter().all(|question| question.id == asked[0].id));
 }
@@ -61,16 +79,36 @@ pub async fn each_record_is_completed_once(stock: &Stock, mut set_open: impl FnM
 async fn a_caller_whose_questions_hang_holds_up_neither_another_nor_the_stop() {
     let (stock, config) = (Stock::Redis(RedisServer::start()), payments());
     stock.add((1..=100).map(|number| Record::of(FLOOD, number)));
-    let service =
-        Service::start(|question, _| if question.number == 0 { paid() } else { RawReply::hang() }).await;
+    let service = Service::start(|question, _| {
+        if question.number == 0 {
+            paid()
+        } else {
+            RawReply::hang()
+        }
+    })
+    .await;
     let settling = Settling::start(&stock.address(), &config, &service).await;
-    eventually("four questions hang", async || service.questions().len() >= 4).await;
+    eventually("four questions hang", async || {
+        service.questions().len() >= 4
+    })
+    .await;
     stock.add([Record::new(0)]);
-    settling.wait_metric("questions_total{outcome=\"completed\"}", 1).await;
-    assert_eq!(service.questions().iter().position(|question| question.number == 0), Some(4));
+    settling
+        .wait_metric("questions_total{outcome=\"completed\"}", 1)
+        .await;
+    assert_eq!(
+        service
+            .questions()
+            .iter()
+            .position(|question| question.number == 0),
+        Some(4)
+    );
 
     settling.wait_output("it took longer than 10 s").await;
-    eventually("the next ones hang", async || service.questions().len() >= 9).await;
+    eventually("the next ones hang", async || {
+        service.questions().len() >= 9
+    })
+    .await;
     let began = Instant::now();
     settling.stop().await;
     assert!(began.elapsed() < Duration::from_secs(8));
@@ -84,16 +122,31 @@ async fn it_waits_for_its_file_and_follows_the_configuration() {
     settling.wait_metric("store_up", 0).await;
     assert!(!file.exists());
     let stock = Stock::database(file.to_str().unwrap());
-    stock.add([Record { is: Is::Abandoned, ..Record::new(1) }, Record::new(2)]);
+    stock.add([
+        Record {
+            is: Is::Abandoned,
+            ..Record::new(1)
+        },
+        Record::new(2),
+    ]);
     config.put("filter.json", b"{");
     settling.wait_output("it keeps the rules that it has").await;
-    settling.wait_metric("questions_total{outcome=\"completed\"}", 1).await;
+    settling
+        .wait_metric("questions_total{outcome=\"completed\"}", 1)
+        .await;
     assert!(service.about(1).is_empty());
 
     let retaining = Config::payments(json!({"labels": ["key"], "on_abandoned": "retain"}));
     std::fs::copy(retaining.file(), config.file()).unwrap();
-    settling.wait_metric("questions_total{outcome=\"completed\"}", 2).await;
-    assert!(settling.stop().await.contains("rule \"payments\": its labels lack caller"));
+    settling
+        .wait_metric("questions_total{outcome=\"completed\"}", 2)
+        .await;
+    assert!(
+        settling
+            .stop()
+            .await
+            .contains("rule \"payments\": its labels lack caller")
+    );
     assert_eq!(stock.numbers("completed"), [1, 2]);
 }
 
@@ -101,59 +154,123 @@ async fn it_waits_for_its_file_and_follows_the_configuration() {
 async fn no_change_of_the_file_hides_an_open_record() {
     let (stock, config) = (Stock::Redis(RedisServer::start()), payments());
     let service = Service::start(|_, _| paid()).await;
-    stock.add([Record { is: Is::Abandoned, rule: "renamed", ..Record::new(1) }]);
+    stock.add([Record {
+        is: Is::Abandoned,
+        rule: "renamed",
+        ..Record::new(1)
+    }]);
     let settling = Settling::start(&stock.address(), &config, &service).await;
     settling.wait_metric("open_records", 1).await;
-    settling.wait_output("the configuration lacks its rule").await;
+    settling
+        .wait_output("the configuration lacks its rule")
+        .await;
 
     let mut moved: serde_json::Value =
         serde_json::from_slice(&std::fs::read(config.file()).unwrap()).unwrap();
     moved["store"]["redis"]["key_prefix"] = json!("other:");
     config.put("filter.json", moved.to_string().as_bytes());
-    settling.wait_output("another key_prefix needs a restart").await;
+    settling
+        .wait_output("another key_prefix needs a restart")
+        .await;
     stock.add([Record::new(2)]);
-    settling.wait_metric("questions_total{outcome=\"completed\"}", 1).await;
+    settling
+        .wait_metric("questions_total{outcome=\"completed\"}", 1)
+        .await;
     assert!(service.about(1).is_empty());
 }
 
 /// Its service knows nothing of those payments, and would cancel them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn another_application_on_the_store_is_not_asked_about_our_payments() {
-    let (stock, service) = (Stock::Redis(RedisServer::start()), Service::start(|_, _| paid()).await);
+    let (stock, service) = (
+        Stock::Redis(RedisServer::start()),
+        Service::start(|_, _| paid()).await,
+    );
     let other = Config::payments(json!({"labels": ["key", "caller"], "namespace": "other"}));
-    stock.add([Record::new(1), Record { labels: String::new(), ..Record::new(2) }]);
+    stock.add([
+        Record::new(1),
+        Record {
+            labels: String::new(),
+            ..Record::new(2)
+        },
+    ]);
     let settling = Settling::start(&stock.address(), &other, &service).await;
     service.wait_asked(2, 2).await;
-    assert_eq!((service.about(1).len(), settling.metric("open_records").await), (0, Some(1)));
-    assert!(settling.stop().await.contains("those of another application"));
+    assert_eq!(
+        (
+            service.about(1).len(),
+            settling.metric("open_records").await
+        ),
+        (0, Some(1))
+    );
+    assert!(
+        settling
+            .stop()
+            .await
+            .contains("those of another application")
+    );
     assert_eq!(stock.numbers("failed"), [1, 2]);
 
-    let by_hand = ["resolve", &name_of(1), "--release", "--dry-run", "--store", &stock.address(), "--config"];
+    let by_hand = [
+        "resolve",
+        &name_of(1),
+        "--release",
+        "--dry-run",
+        "--store",
+        &stock.address(),
+        "--config",
+    ];
     run(&[&by_hand[..], &[&other.file()]].concat()).expect(0, "it is another application's");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_pass_leaves_redis_most_of_its_time() {
-    let (redis, config, service) = (RedisServer::start(), payments(), Service::start(|_, _| noticed()).await);
-    redis.command(&["EVAL", "for n = 1, 50000 do redis.call('SET', 'other:' .. n, '') end", "0"]);
-    let (began, settling) = (Instant::now(), Settling::start(&redis.url(), &config, &service).await);
+    let (redis, config, service) = (
+        RedisServer::start(),
+        payments(),
+        Service::start(|_, _| noticed()).await,
+    );
+    redis.command(&[
+        "EVAL",
+        "for n = 1, 50000 do redis.call('SET', 'other:' .. n, '') end",
+        "0",
+    ]);
+    let (began, settling) = (
+        Instant::now(),
+        Settling::start(&redis.url(), &config, &service).await,
+    );
     settling.wait_metric("open_records", 0).await;
     let (took, stats) = (began.elapsed(), redis.command(&["INFO", "commandstats"]));
-    let scans = stats.lines().find_map(|line| line.strip_prefix("cmdstat_scan:calls=")).unwrap();
+    let scans = stats
+        .lines()
+        .find_map(|line| line.strip_prefix("cmdstat_scan:calls="))
+        .unwrap();
     let (calls, rest) = scans.split_once(",usec=").unwrap();
     let busy = Duration::from_micros(rest.split(',').next().unwrap().parse().unwrap());
-    assert!(calls.parse::<u32>().unwrap() > 90 && busy < took / 10, "{scans} in {took:?}");
+    assert!(
+        calls.parse::<u32>().unwrap() > 90 && busy < took / 10,
+        "{scans} in {took:?}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn records_that_its_user_may_not_read_do_not_count_as_settled() {
-    let (redis, config) = (RedisServer::start().writing(RecordFormat::Compact), payments());
+    let (redis, config) = (
+        RedisServer::start().writing(RecordFormat::Compact),
+        payments(),
+    );
     redis.failed(1);
     redis.command(&["ACL", "SETUSER", "default", "-getrange"]);
     let service = Service::start(|_, _| paid()).await;
     let settling = Settling::start(&redis.url(), &config, &service).await;
     settling.wait_output("needs the permission +getrange").await;
-    assert_eq!((settling.metric("store_up").await, settling.metric("open_records").await), (Some(0), None));
+    assert_eq!(
+        (
+            settling.metric("store_up").await,
+            settling.metric("open_records").await
+        ),
+        (Some(0), None)
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -168,24 +285,49 @@ async fn a_mistake_ends_it_at_the_start_and_no_error_repeats_a_secret() {
     for (url, secret, config, says) in [
         (&*url, "", &plain, "IDEMPOTENCY_SETTLE_SECRET is not set"),
         (&url, "hunter2", &plain, "is not whsec_ and base64"),
-        (&url, "whsec_hunter20", &plain, "needs at least 24 random bytes"),
+        (
+            &url,
+            "whsec_hunter20",
+            &plain,
+            "needs at least 24 random bytes",
+        ),
         (
             &url.replace("//", "//me:hunter2@"),
             SECRET,
             &plain,
             "--url: expected a URL without a user or a password",
         ),
-        (&url.replace("http://", "ftp://"), SECRET, &plain, "--url: expected a URL with http://"),
-        (&url, SECRET, &protected, "the environment variable KEY_a has no key"),
+        (
+            &url.replace("http://", "ftp://"),
+            SECRET,
+            &plain,
+            "--url: expected a URL with http://",
+        ),
+        (
+            &url,
+            SECRET,
+            &protected,
+            "the environment variable KEY_a has no key",
+        ),
         (&url, SECRET, &of_run, "is the listener of `run`"),
     ] {
-        let arguments = ["settle", "--url", url, "--store", &redis.url(), "--config", &config.file()];
+        let arguments = [
+            "settle",
+            "--url",
+            url,
+            "--store",
+            &redis.url(),
+            "--config",
+            &config.file(),
+        ];
         let ended = run_with(&arguments, b"", |command| {
             command.env("IDEMPOTENCY_SETTLE_SECRET", secret);
         });
         let ended = ended.expect(2, says);
         assert!(
-            ended.out.is_empty() && !ended.err.contains("hunter2") && !ended.err.contains("secret-"),
+            ended.out.is_empty()
+                && !ended.err.contains("hunter2")
+                && !ended.err.contains("secret-"),
             "{ended:?}"
         );
     }
@@ -197,7 +339,9 @@ async fn a_closed_terminal_stops_it_in_order() {
     let service = Service::start(|_, _| paid()).await;
     stock.add([Record::new(1)]);
     let settling = Settling::start_with(&stock.address(), &config, &service, heed_hangups).await;
-    settling.wait_metric("questions_total{outcome=\"completed\"}", 1).await;
+    settling
+        .wait_metric("questions_total{outcome=\"completed\"}", 1)
+        .await;
     settling.stop_by(Process::hang_up).await;
     assert_eq!(stock.numbers("completed"), [1]);
 }

@@ -31,18 +31,26 @@ pub struct Service {
 
 impl Service {
     /// `answer` also gets how many questions about that record came before.
-    pub async fn start(answer: impl Fn(&Question, usize) -> RawReply + Send + Sync + 'static) -> Self {
+    pub async fn start(
+        answer: impl Fn(&Question, usize) -> RawReply + Send + Sync + 'static,
+    ) -> Self {
         let questions = Arc::new(Mutex::new(Vec::<Question>::new()));
         let seen_so_far = Arc::clone(&questions);
         let origin = RawOrigin::start_with(move |seen, _| {
             let question = verified(seen);
             let mut all = seen_so_far.lock().unwrap();
-            let before = all.iter().filter(|earlier| earlier.number == question.number).count();
+            let before = all
+                .iter()
+                .filter(|earlier| earlier.number == question.number)
+                .count();
             all.push(question.clone());
             drop(all);
             tokio::task::block_in_place(|| answer(&question, before))
         });
-        Self { origin: origin.await, questions }
+        Self {
+            origin: origin.await,
+            questions,
+        }
     }
 
     pub fn url(&self) -> String {
@@ -51,22 +59,42 @@ impl Service {
 
     /// Fails if any request was no valid question.
     pub fn questions(&self) -> Vec<Question> {
-        self.origin.requests().iter().for_each(|seen| drop(verified(seen)));
+        self.origin
+            .requests()
+            .iter()
+            .for_each(|seen| drop(verified(seen)));
         self.questions.lock().unwrap().clone()
     }
 
     pub fn about(&self, number: u64) -> Vec<Question> {
-        self.questions.lock().unwrap().iter().filter(|question| question.number == number).cloned().collect()
+        self.questions
+            .lock()
+            .unwrap()
+            .iter()
+            .filter(|question| question.number == number)
+            .cloned()
+            .collect()
     }
 
     pub async fn wait_asked(&self, number: u64, times: usize) {
-        eventually(&format!("{times} questions about {number}"), async || self.about(number).len() >= times)
-            .await;
+        eventually(&format!("{times} questions about {number}"), async || {
+            self.about(number).len() >= times
+        })
+        .await;
     }
 }
 
-pub fn with_control(status: u16, control: &str, headers: &[(&str, &[u8])], body: &[u8]) -> RawReply {
-    RawReply::whole(status, &[&[(CONTROL, control.as_bytes())], headers].concat(), body)
+pub fn with_control(
+    status: u16,
+    control: &str,
+    headers: &[(&str, &[u8])],
+    body: &[u8],
+) -> RawReply {
+    RawReply::whole(
+        status,
+        &[&[(CONTROL, control.as_bytes())], headers].concat(),
+        body,
+    )
 }
 
 pub fn paid() -> RawReply {
@@ -82,13 +110,35 @@ fn verified(seen: &Seen) -> Question {
         (&*seen.method, &*seen.path, seen.header("content-type")),
         ("POST", PATH, Some("application/json"))
     );
-    let [id, timestamp, signature] =
-        ["id", "timestamp", "signature"].map(|name| seen.header(&format!("webhook-{name}")).unwrap());
-    let key = hmac::Key::new(hmac::HMAC_SHA256, &STANDARD.decode(&SECRET["whsec_".len()..]).unwrap());
+    let [id, timestamp, signature] = ["id", "timestamp", "signature"]
+        .map(|name| seen.header(&format!("webhook-{name}")).unwrap());
+    let key = hmac::Key::new(
+        hmac::HMAC_SHA256,
+        &STANDARD.decode(&SECRET["whsec_".len()..]).unwrap(),
+    );
     let signed = [format!("{id}.{timestamp}.").as_bytes(), &seen.body].concat();
-    hmac::verify(&key, &signed, &STANDARD.decode(signature.strip_prefix("v1,").unwrap()).unwrap()).unwrap();
-    assert!(SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs().abs_diff(timestamp.parse().unwrap()) < 300);
+    hmac::verify(
+        &key,
+        &signed,
+        &STANDARD
+            .decode(signature.strip_prefix("v1,").unwrap())
+            .unwrap(),
+    )
+    .unwrap();
+    assert!(
+        SystemTime::UNIX_EPOCH
+            .elapsed()
+            .unwrap()
+            .as_secs()
+            .abs_diff(timestamp.parse().unwrap())
+            < 300
+    );
     let body: Value = serde_json::from_slice(&seen.body).unwrap();
     let number = number_of(body["data"]["record"].as_str().unwrap());
-    Question { number, id: id.to_owned(), body, at: Instant::now() }
+    Question {
+        number,
+        id: id.to_owned(),
+        body,
+        at: Instant::now(),
+    }
 }

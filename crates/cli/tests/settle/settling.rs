@@ -34,10 +34,17 @@ impl Settling {
         change(&mut command);
         let directory = tempfile::tempdir().unwrap();
         let process = Process::start(command, directory.path().join("output"));
-        let mut settling = Self { process, admin: ([127, 0, 0, 1], 0).into(), _directory: directory };
+        let mut settling = Self {
+            process,
+            admin: ([127, 0, 0, 1], 0).into(),
+            _directory: directory,
+        };
         settling.admin = poll_until(PATIENCE, "it has started", async || {
             assert!(settling.process.exited().is_none(), "{}", settling.output());
-            settling.events("settle").first()?["admin_listen"].as_str()?.parse().ok()
+            settling.events("settle").first()?["admin_listen"]
+                .as_str()?
+                .parse()
+                .ok()
         })
         .await;
         settling
@@ -56,7 +63,11 @@ impl Settling {
     }
 
     pub async fn metrics(&self) -> String {
-        send_once(self.admin, Protocol::Http1, &Request::get("/metrics")).await.unwrap().text().to_string()
+        send_once(self.admin, Protocol::Http1, &Request::get("/metrics"))
+            .await
+            .unwrap()
+            .text()
+            .to_string()
     }
 
     pub async fn metric(&self, name: &str) -> Option<u64> {
@@ -64,7 +75,10 @@ impl Settling {
     }
 
     pub async fn wait_metric(&self, name: &str, value: u64) {
-        eventually(&format!("{name} is {value}"), async || self.metric(name).await == Some(value)).await;
+        eventually(&format!("{name} is {value}"), async || {
+            self.metric(name).await == Some(value)
+        })
+        .await;
     }
 
     pub async fn stop(self) -> String {
@@ -86,5 +100,9 @@ impl Settling {
 }
 
 pub fn value_of(metrics: &str, name: &str) -> Option<u64> {
-    metrics.lines().find_map(|line| line.strip_prefix(&format!("idempotency_settle_{name} "))?.parse().ok())
+    metrics.lines().find_map(|line| {
+        line.strip_prefix(&format!("idempotency_settle_{name} "))?
+            .parse()
+            .ok()
+    })
 }

@@ -61,17 +61,34 @@ impl Record {
 
     pub fn scoped(caller: Option<&str>, number: u64) -> Self {
         let labels = json!({"key": format!("secret-key-{number}"), "caller": caller}).to_string();
-        Self { number, caller: caller.map(str::to_owned), owner: 1, is: Is::Failed, rule: "payments", labels }
+        Self {
+            number,
+            caller: caller.map(str::to_owned),
+            owner: 1,
+            is: Is::Failed,
+            rule: "payments",
+            labels,
+        }
     }
 
     pub fn claim_ref(&self) -> ClaimRef {
-        let scope = if self.caller.is_some() { json!([{"header": "x-account-id"}]) } else { json!("shared") };
-        let config = json!({"store": {"shared_data": {}}, "rules": [{"name": "any", "scope": scope}]});
+        let scope = if self.caller.is_some() {
+            json!([{"header": "x-account-id"}])
+        } else {
+            json!("shared")
+        };
+        let config =
+            json!({"store": {"shared_data": {}}, "rules": [{"name": "any", "scope": scope}]});
         let rule = &config::load(config.to_string().as_bytes()).unwrap().rules[0];
         let key = format!("secret-key-{}", self.number);
-        let digits = store_keys(rule, "", &key, self.caller.as_deref().as_slice()).pop_first().unwrap();
+        let digits = store_keys(rule, "", &key, self.caller.as_deref().as_slice())
+            .pop_first()
+            .unwrap();
         let byte = |at: usize| u8::from_str_radix(&digits[2 * at..][..2], 16).unwrap();
-        ClaimRef { key: StoreKey::from_bytes(std::array::from_fn(byte)), ..claim_ref(0, self.owner) }
+        ClaimRef {
+            key: StoreKey::from_bytes(std::array::from_fn(byte)),
+            ..claim_ref(0, self.owner)
+        }
     }
 
     pub fn name(&self) -> String {
@@ -80,7 +97,11 @@ impl Record {
 
     pub fn put(&self, redis: &RedisServer) {
         let (claim_ref, terms, provenance) = claim_of(self);
-        let claim = Claim { key: claim_ref.key, terms, provenance: provenance.into() };
+        let claim = Claim {
+            key: claim_ref.key,
+            terms,
+            provenance: provenance.into(),
+        };
         redis.claim(&Operation::Claim(claim)).unwrap();
         // Only the filter's link adds the labels to a claim.
         redis.set_fields(&name(&claim_ref), &[("labels", &self.labels)]);
@@ -97,7 +118,13 @@ pub fn name_of(number: u64) -> String {
 impl Stock {
     pub fn database(address: &str) -> Self {
         // PostgreSQL's client has a runtime of its own.
-        block_in_place(|| location(address).serve(Purpose::Run, None).unwrap().engine.close(PATIENCE));
+        block_in_place(|| {
+            location(address)
+                .serve(Purpose::Run, None)
+                .unwrap()
+                .engine
+                .close(PATIENCE)
+        });
         Self::Database(address.to_owned())
     }
 
@@ -125,19 +152,46 @@ impl Stock {
     }
 
     pub fn inspect(&self, name: &str) -> Value {
-        run(&["inspect", "--json", "--show-body", "--store", &self.address(), "--redis-key", name]).json()
+        run(&[
+            "inspect",
+            "--json",
+            "--show-body",
+            "--store",
+            &self.address(),
+            "--redis-key",
+            name,
+        ])
+        .json()
     }
 
     pub fn forget(&self, number: u64) {
-        run(&["forget", "--yes", "--store", &self.address(), "--redis-key", &name_of(number)]).expect(0, "");
+        run(&[
+            "forget",
+            "--yes",
+            "--store",
+            &self.address(),
+            "--redis-key",
+            &name_of(number),
+        ])
+        .expect(0, "");
     }
 
     /// The numbers of the records in these states, in order.
     pub fn numbers(&self, states: &str) -> Vec<u64> {
-        let lines =
-            run(&["list", "--json", "--state", states, "--store", &self.address()]).expect(0, "").lines();
-        let mut numbers: Vec<_> =
-            lines.iter().map(|line| number_of(line["redis_key"].as_str().unwrap())).collect();
+        let lines = run(&[
+            "list",
+            "--json",
+            "--state",
+            states,
+            "--store",
+            &self.address(),
+        ])
+        .expect(0, "")
+        .lines();
+        let mut numbers: Vec<_> = lines
+            .iter()
+            .map(|line| number_of(line["redis_key"].as_str().unwrap()))
+            .collect();
         numbers.sort_unstable();
         numbers
     }
@@ -146,11 +200,20 @@ impl Stock {
 /// All records that Envoy has made share one number.
 pub fn number_of(name: &str) -> u64 {
     static NUMBERS: LazyLock<HashMap<String, u64>> = LazyLock::new(|| {
-        let all =
-            (0..=LAST).flat_map(|it| [Record::new(it), Record::of(FLOOD, it), Record::scoped(None, it)]);
-        all.map(|record| (record.claim_ref().key.hex().to_string(), record.number)).collect()
+        let all = (0..=LAST).flat_map(|it| {
+            [
+                Record::new(it),
+                Record::of(FLOOD, it),
+                Record::scoped(None, it),
+            ]
+        });
+        all.map(|record| (record.claim_ref().key.hex().to_string(), record.number))
+            .collect()
     });
-    NUMBERS.get(name.trim_start_matches("idem:")).copied().unwrap_or(LAST + 1)
+    NUMBERS
+        .get(name.trim_start_matches("idem:"))
+        .copied()
+        .unwrap_or(LAST + 1)
 }
 
 fn location(address: &str) -> Location {
@@ -158,16 +221,45 @@ fn location(address: &str) -> Location {
 }
 
 fn claim_of(record: &Record) -> (ClaimRef, ClaimTerms, Provenance) {
-    let claim_ref @ ClaimRef { owner, fingerprint, .. } = record.claim_ref();
-    let lock_ttl = if record.is == Is::Abandoned { Duration::from_millis(1) } else { LEASE };
-    let terms =
-        ClaimTerms { owner, fingerprint, lock_ttl, record_ttl: LIFE, on_abandoned: OnAbandoned::Retain };
+    let claim_ref @ ClaimRef {
+        owner, fingerprint, ..
+    } = record.claim_ref();
+    let lock_ttl = if record.is == Is::Abandoned {
+        Duration::from_millis(1)
+    } else {
+        LEASE
+    };
+    let terms = ClaimTerms {
+        owner,
+        fingerprint,
+        lock_ttl,
+        record_ttl: LIFE,
+        on_abandoned: OnAbandoned::Retain,
+    };
     let (rule, labels) = (record.rule.to_owned(), record.labels.clone());
-    (claim_ref, terms, Provenance { rule, trace: String::new(), request: "req-7".to_owned(), labels })
+    (
+        claim_ref,
+        terms,
+        Provenance {
+            rule,
+            trace: String::new(),
+            request: "req-7".to_owned(),
+            labels,
+        },
+    )
 }
 
 fn requests(record: &Record) -> impl Iterator<Item = Request> {
-    let (ClaimRef { owner, fingerprint, attempt, .. }, terms, provenance) = claim_of(record);
+    let (
+        ClaimRef {
+            owner,
+            fingerprint,
+            attempt,
+            ..
+        },
+        terms,
+        provenance,
+    ) = claim_of(record);
     let claim = row::Claim {
         terms,
         fingerprint_version: FINGERPRINT_VERSION,
@@ -177,7 +269,19 @@ fn requests(record: &Record) -> impl Iterator<Item = Request> {
         suspects_outage: false,
         reads_request_id: true,
     };
-    let writer = Writer { owner, fingerprint, fingerprint_version: FINGERPRINT_VERSION, attempt };
-    let fail = Request::Fail { writer, life: LIFE, reason: Reason::Status(500), error: String::new() };
-    [Request::Claim(claim)].into_iter().chain((record.is == Is::Failed).then_some(fail))
+    let writer = Writer {
+        owner,
+        fingerprint,
+        fingerprint_version: FINGERPRINT_VERSION,
+        attempt,
+    };
+    let fail = Request::Fail {
+        writer,
+        life: LIFE,
+        reason: Reason::Status(500),
+        error: String::new(),
+    };
+    [Request::Claim(claim)]
+        .into_iter()
+        .chain((record.is == Is::Failed).then_some(fail))
 }

@@ -14,7 +14,10 @@ async fn a_good_set_up_passes_and_each_bad_one_fails_its_check() {
     let service = Service::start(command).await;
     let rules = [
         rule_for("good", json!({})),
-        rule_for("detached", json!({"execution": "detached", "execute_timeout": "20s"})),
+        rule_for(
+            "detached",
+            json!({"execution": "detached", "execute_timeout": "20s"}),
+        ),
         rule_for("bodiless", json!({"fingerprint": {"body": false}})),
         rule_for("shared", json!({"scope": "shared"})),
         rule_for("releasing", json!({"on_unknown": "release"})),
@@ -26,39 +29,72 @@ async fn a_good_set_up_passes_and_each_bad_one_fails_its_check() {
     ];
     let plugin = json!({"store": {"shared_data": {}}, "execute_cluster": testkit::execution_cluster()["name"], "rules": rules});
     let policy = json!({"retry_on": "5xx", "num_retries": 2});
-    let retrying =
-        json!({"match": {"prefix": "/retrying"}, "route": {"cluster": "origin", "retry_policy": policy}});
+    let retrying = json!({"match": {"prefix": "/retrying"}, "route": {"cluster": "origin", "retry_policy": policy}});
     let start = || {
-        let builder = Envoy::builder().workers(1).plugin(plugin.clone()).origin_addr(service.origin.addr());
-        with_execution(builder.routes([vec![retrying.clone()], default_routes()].concat()), &default_routes())
-            .start()
+        let builder = Envoy::builder()
+            .workers(1)
+            .plugin(plugin.clone())
+            .origin_addr(service.origin.addr());
+        with_execution(
+            builder.routes([vec![retrying.clone()], default_routes()].concat()),
+            &default_routes(),
+        )
+        .start()
     };
     let (envoy, second) = tokio::join!(start(), start());
     let at = |path| curl(envoy.addr(), path);
     for path in ["/good/slow", "/detached", "/releasing"] {
         service.slow(path);
     }
-    service.origin.respond("/good/fail", Reply::status(500)).respond("/retrying/fail", Reply::status(500));
+    service
+        .origin
+        .respond("/good/fail", Reply::status(500))
+        .respond("/retrying/fail", Reply::status(500));
     let (bob, untimed) = ("--other-caller=x-account-id: bob", "--skip=hang-up,race");
 
     let also = format!("--also=http://localhost:{}", envoy.addr().port());
-    let all = ["--distinct=/execution", "COUNT", bob, &also, "--failing", &at("/good/fail"), "--strict"];
+    let all = [
+        "--distinct=/execution",
+        "COUNT",
+        bob,
+        &also,
+        "--failing",
+        &at("/good/fail"),
+        "--strict",
+    ];
     let good = service.verify_timed(&at("/good/slow"), &all);
-    good.has("hang-up", "pass", "counts against --strict").ended(1, 6);
+    good.has("hang-up", "pass", "counts against --strict")
+        .ended(1, 6);
     assert_eq!(good.report["summary"]["pass"], 11);
-    assert_eq!(good.report["evidence"], json!(["distinct", "count", "marker"]));
+    assert_eq!(
+        good.report["evidence"],
+        json!(["distinct", "count", "marker"])
+    );
 
-    let detached =
-        service.verify_timed(&format!("{} --http2-prior-knowledge", at("/detached")), &["--strict"]);
-    detached.has("hang-up", "pass", "got the result").has("race", "pass", "overlapped").ended(0, 4);
-    assert!(detached.report["notes"][0].as_str().unwrap().contains("Only the replay marker"));
+    let detached = service.verify_timed(
+        &format!("{} --http2-prior-knowledge", at("/detached")),
+        &["--strict"],
+    );
+    detached
+        .has("hang-up", "pass", "got the result")
+        .has("race", "pass", "overlapped")
+        .ended(0, 4);
+    assert!(
+        detached.report["notes"][0]
+            .as_str()
+            .unwrap()
+            .contains("Only the replay marker")
+    );
 
     let form = format!(
         "curl http://{}/values -H 'x-account-id: a' -H 'Idempotency-Key: \"{}\"' -d amount=1",
         envoy.addr(),
         testkit::unique_key()
     );
-    service.verify(&form, &[untimed]).has("other-body", "pass", "422").ended(0, 2);
+    service
+        .verify(&form, &[untimed])
+        .has("other-body", "pass", "422")
+        .ended(0, 2);
 
     for evidence in [&["--distinct=/execution"][..], &["COUNT"], &[]] {
         service
@@ -80,13 +116,19 @@ async fn a_good_set_up_passes_and_each_bad_one_fails_its_check() {
             .fails("other-caller", "shared")
             .ended(1, 2);
     }
-    service.verify_timed(&at("/releasing"), &["COUNT"]).fails("hang-up", "on_unknown").ended(1, 4);
+    service
+        .verify_timed(&at("/releasing"), &["COUNT"])
+        .fails("hang-up", "on_unknown")
+        .ended(1, 4);
     let failing = at("/retrying/fail");
     service
         .verify(&at("/retrying"), &["COUNT", untimed, "--failing", &failing])
         .has("server-error", "fail", "retry_on: 5xx")
         .ended(1, 5);
-    service.verify(&failing, &["COUNT"]).has("retry", "fail", "ran 3 times").ended(1, 3);
+    service
+        .verify(&failing, &["COUNT"])
+        .has("retry", "fail", "ran 3 times")
+        .ended(1, 3);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -95,7 +137,10 @@ async fn an_unchanged_recipe_passes_with_its_configuration() {
     service.slow("/webhooks");
     let file = recipe(&scratch, "stripe");
     let running = Running::start(&url(&service.origin), &["--config", &file]).await;
-    let event = format!("curl http://{}/webhooks/stripe --json '{{\"id\":\"evt_1\"}}'", running.addr);
+    let event = format!(
+        "curl http://{}/webhooks/stripe --json '{{\"id\":\"evt_1\"}}'",
+        running.addr
+    );
     service
         .verify(&event, &["--config", &file, "COUNT", "--skip=hang-up"])
         .has("other-body", "pass", "as the rule's fingerprint says")

@@ -36,13 +36,27 @@ impl Call {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_protected_call_passes_and_an_unprotected_one_does_not() {
     let service = Service::start(command).await;
-    let rules = [("protect", "good"), ("pass", "passing"), ("reject", "refusing")]
-        .map(|(grpc, name)| rule_for(name, json!({"grpc": grpc})));
+    let rules = [
+        ("protect", "good"),
+        ("pass", "passing"),
+        ("reject", "refusing"),
+    ]
+    .map(|(grpc, name)| rule_for(name, json!({"grpc": grpc})));
     let plugin = json!({"store": {"shared_data": {}}, "rules": rules});
-    let envoy =
-        Envoy::builder().workers(1).plugin(plugin).origin_addr(service.origin.addr()).grpc().start().await;
-    service.origin.on("/good/Slow", Behaviour::func(async |_, _| Reply::grpc_echo().after(WORK)));
-    service.origin.respond("/good/Fail", Reply::trailers_only(13, "broken"));
+    let envoy = Envoy::builder()
+        .workers(1)
+        .plugin(plugin)
+        .origin_addr(service.origin.addr())
+        .grpc()
+        .start()
+        .await;
+    service.origin.on(
+        "/good/Slow",
+        Behaviour::func(async |_, _| Reply::grpc_echo().after(WORK)),
+    );
+    service
+        .origin
+        .respond("/good/Fail", Reply::trailers_only(13, "broken"));
     let call = Call::of(&frame(field(1, "amount=1")));
     let at = |path| call.curl(envoy.addr(), path);
 
@@ -61,11 +75,26 @@ async fn a_protected_call_passes_and_an_unprotected_one_does_not() {
         .has("server-error", "pass", "INTERNAL")
         .ended(0, 6);
     assert_eq!(good.report["summary"]["pass"], 9, "{:#}", good.report);
-    assert_eq!(good.report["evidence"], json!(["distinct", "count", "marker"]));
-    assert!(service.origin.requests().iter().all(|seen| seen.header("te") == Some("trailers")));
+    assert_eq!(
+        good.report["evidence"],
+        json!(["distinct", "count", "marker"])
+    );
+    assert!(
+        service
+            .origin
+            .requests()
+            .iter()
+            .all(|seen| seen.header("te") == Some("trailers"))
+    );
 
-    service.verify(&at("/passing/Create"), &[]).fails("retry", "ran again").ended(1, 2);
-    service.verify(&at("/refusing/Create"), &[]).has("retry", "not-testable", "The rule needs").ended(1, 0);
+    service
+        .verify(&at("/passing/Create"), &[])
+        .fails("retry", "ran again")
+        .ended(1, 2);
+    service
+        .verify(&at("/refusing/Create"), &[])
+        .has("retry", "not-testable", "The rule needs")
+        .ended(1, 0);
 }
 
 /// A server that replays the message of a known key. The path selects how its replay ends.
@@ -73,8 +102,15 @@ async fn lossy_server() -> Origin {
     let (server, messages) = (Origin::start().await, Mutex::new(HashMap::new()));
     let respond = move |seen: testkit::Seen, nth| {
         let key = seen.key().map(<[u8]>::to_vec);
-        let message = messages.lock().unwrap().entry(key).or_insert_with(|| field(1, unique_key())).clone();
-        let head = Reply::grpc().header("idempotent-replayed", (nth > 1).to_string()).message(message);
+        let message = messages
+            .lock()
+            .unwrap()
+            .entry(key)
+            .or_insert_with(|| field(1, unique_key()))
+            .clone();
+        let head = Reply::grpc()
+            .header("idempotent-replayed", (nth > 1).to_string())
+            .message(message);
         std::future::ready(match (seen.path.as_str(), nth) {
             ("/failing", _) => head.grpc_status(5).trailer("grpc-message", "no card 4111"),
             (_, 1) => head.grpc_status(0).trailer("x-cost", "1"),
@@ -99,7 +135,11 @@ async fn a_call_is_judged_by_its_trailers_although_its_http_status_is_200() {
         "not-testable",
         "another authority",
     );
-    assert!(failing.code == 1 && !failing.report.to_string().contains("card"), "{:#}", failing.report);
+    assert!(
+        failing.code == 1 && !failing.report.to_string().contains("card"),
+        "{:#}",
+        failing.report
+    );
     verify("/status").has("retry", "fail", "differs in: trailers");
     verify("/nothing").has("retry", "fail", "200 without grpc-status");
 }
@@ -107,14 +147,25 @@ async fn a_call_is_judged_by_its_trailers_although_its_http_status_is_200() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_is_no_unary_call_is_not_sent() {
     let server = Origin::start().await;
-    let calls = [frame("a"), field(1, "no prefix"), frame("a").repeat(2)].map(|body| Call::of(&body));
-    let [good, bare, stream] = calls.each_ref().map(|call| call.curl(server.addr(), "/shop.Payments/Create"));
+    let calls =
+        [frame("a"), field(1, "no prefix"), frame("a").repeat(2)].map(|body| Call::of(&body));
+    let [good, bare, stream] = calls
+        .each_ref()
+        .map(|call| call.curl(server.addr(), "/shop.Payments/Create"));
     for (curl, flag, says) in [
         (bare, UNTIMED, "give one message behind its prefix"),
         (stream, UNTIMED, "second message"),
         (format!("{good} --http1.1"), UNTIMED, "gRPC needs HTTP/2"),
-        (format!("{good} -H 'host: shop.test'"), UNTIMED, "use --resolve"),
-        (good.replace("application/grpc", "application/grpc-web"), UNTIMED, "gRPC-Web is not read"),
+        (
+            format!("{good} -H 'host: shop.test'"),
+            UNTIMED,
+            "use --resolve",
+        ),
+        (
+            good.replace("application/grpc", "application/grpc-web"),
+            UNTIMED,
+            "gRPC-Web is not read",
+        ),
         (good.clone(), "--key-field=1", "send it in metadata"),
     ] {
         run(&["verify", "--yes", "--curl", &curl, flag]).expect(2, says);

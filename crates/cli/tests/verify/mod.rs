@@ -15,7 +15,12 @@ use crate::records::command::run;
 fn command(curl: &str, more: &[&str]) -> (i32, Value) {
     let ended = run(&[&["verify", "--json", "--yes", "--curl", curl], more].concat());
     let report = ended.json();
-    let bound = report["most_executions"].as_u64().unwrap_or_else(|| panic!("{ended:?}"));
-    assert!(ended.err.contains(&format!("at most {bound} executions")), "{ended:?}");
+    let bound = report["most_executions"]
+        .as_u64()
+        .unwrap_or_else(|| panic!("{ended:?}"));
+    assert!(
+        ended.err.contains(&format!("at most {bound} executions")),
+        "{ended:?}"
+    );
     (ended.code, report)
 }

@@ -11,7 +11,9 @@ async fn nothing_is_sent_without_consent_or_with_a_doubtful_command() {
     let origin = Origin::start().await;
     let request = curl(origin.addr(), "/");
     run(&["verify", "--curl", &request]).expect(5, "at most 35 executions");
-    ask(&["verify", "--curl", &request]).answer("no").expect(5, "not confirmed");
+    ask(&["verify", "--curl", &request])
+        .answer("no")
+        .expect(5, "not confirmed");
     run(&["verify", "--curl", &request, "--dry-run"]).expect(0, "up to 20 times");
     for (more, says) in [
         ("--digest", "--digest"),
@@ -32,37 +34,60 @@ async fn nothing_is_sent_without_consent_or_with_a_doubtful_command() {
         "--key-field=id",
         "--junit=/dev/null/x",
     ] {
-        run(&["verify", "--yes", "--curl", &request, wrong]).expect(2, wrong.split('=').next().unwrap());
+        run(&["verify", "--yes", "--curl", &request, wrong])
+            .expect(2, wrong.split('=').next().unwrap());
     }
     let closed = Port::new();
-    run(&["verify", "--yes", "--curl", &request, &format!("--count=http://{}", closed.addr())])
-        .expect(3, "Nothing was sent");
+    run(&[
+        "verify",
+        "--yes",
+        "--curl",
+        &request,
+        &format!("--count=http://{}", closed.addr()),
+    ])
+    .expect(3, "Nothing was sent");
     assert_eq!(origin.requests().len(), 0);
-    ask(&["verify", "--curl", &request]).answer("yes").expect(1, "Likely cause");
+    ask(&["verify", "--curl", &request])
+        .answer("yes")
+        .expect(1, "Likely cause");
     assert_eq!(origin.requests().len(), 2);
 
     run(&["verify", "--yes", "--curl", &curl(closed.addr(), "/")]).expect(3, "refused");
     origin.hold("/held");
-    run_watched(&["verify", "--yes", "--timeout=1s", "--curl", &curl(origin.addr(), "/held")])
-        .expect(3, "checking retry")
-        .expect(3, "--timeout");
+    run_watched(&[
+        "verify",
+        "--yes",
+        "--timeout=1s",
+        "--curl",
+        &curl(origin.addr(), "/held"),
+    ])
+    .expect(3, "checking retry")
+    .expect(3, "--timeout");
     origin.respond("/huge", Reply::ok(vec![b'a'; 9 << 20]));
-    run(&["verify", "--yes", "--curl", &curl(origin.addr(), "/huge")]).expect(3, "larger than 8 MiB");
+    run(&["verify", "--yes", "--curl", &curl(origin.addr(), "/huge")])
+        .expect(3, "larger than 8 MiB");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_request_is_sent_as_curl_sends_it_but_never_with_its_own_key() {
     let (origin, scratch) = (Origin::start().await, Scratch::new());
     let sent = |rest: &str, more: &[&str]| {
-        let file = scratch.put("request", &format!("curl -sSL \\\n http://{}{rest}\n", origin.addr()));
+        let file = scratch.put(
+            "request",
+            &format!("curl -sSL \\\n http://{}{rest}\n", origin.addr()),
+        );
         run_with(&[&["verify", "--yes"], more].concat(), b"", |command| {
             command.env("IDEMPOTENCY_VERIFY_CURL", format!("@{file}"));
         })
         .expect(1, "ran again");
         let seen = origin.requests().pop().unwrap();
         assert!(
-            !format!("{seen:?}{:?}{}", seen.header("idempotency-key"), String::from_utf8_lossy(&seen.body))
-                .contains("REAL")
+            !format!(
+                "{seen:?}{:?}{}",
+                seen.header("idempotency-key"),
+                String::from_utf8_lossy(&seen.body)
+            )
+            .contains("REAL")
         );
         seen
     };
@@ -73,17 +98,36 @@ async fn the_request_is_sent_as_curl_sends_it_but_never_with_its_own_key() {
         ),
         &[],
     );
-    let headers = ["authorization", "cookie", "accept-encoding"].map(|name| seen.header(name).unwrap());
-    assert_eq!((headers, &seen.body[..]), (["Basic YTpi", "c=1; d=2", "gzip"], &b"a=1&e=%26"[..]));
+    let headers =
+        ["authorization", "cookie", "accept-encoding"].map(|name| seen.header(name).unwrap());
+    assert_eq!(
+        (headers, &seen.body[..]),
+        (["Basic YTpi", "c=1; d=2", "gzip"], &b"a=1&e=%26"[..])
+    );
     assert!(seen.key().unwrap().starts_with(b"\"order-") && seen.key().unwrap().ends_with(b"\""));
 
-    let seen = sent("/ -XPOST -H 'request-id: REAL'", &["--key-header=Request-Id"]);
-    assert_eq!((seen.header("request-id").unwrap().len(), seen.key()), (20, None));
-    let seen = sent(r#"/ --json '{"a":["\":",1.10], "b": {"idempotencyKey" : "REAL"}}'"#, &[]);
-    assert!(
-        seen.body.starts_with(br#"{"a":["\":",1.10], "b": {"idempotencyKey" : ""#) && seen.key().is_none()
+    let seen = sent(
+        "/ -XPOST -H 'request-id: REAL'",
+        &["--key-header=Request-Id"],
     );
-    assert!(sent("/?a=1\\&token=REAL -d x=1", &["--key-field=token"]).path.starts_with("/?a=1&token="));
+    assert_eq!(
+        (seen.header("request-id").unwrap().len(), seen.key()),
+        (20, None)
+    );
+    let seen = sent(
+        r#"/ --json '{"a":["\":",1.10], "b": {"idempotencyKey" : "REAL"}}'"#,
+        &[],
+    );
+    assert!(
+        seen.body
+            .starts_with(br#"{"a":["\":",1.10], "b": {"idempotencyKey" : ""#)
+            && seen.key().is_none()
+    );
+    assert!(
+        sent("/?a=1\\&token=REAL -d x=1", &["--key-field=token"])
+            .path
+            .starts_with("/?a=1&token=")
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -92,7 +136,8 @@ async fn no_credential_is_shown_even_if_the_server_repeats_it() {
     origin.on(
         "/echo",
         Behaviour::func(async |seen, _| {
-            let headers = ["cookie", "x-custom", "authorization"].map(|name| seen.header(name).unwrap());
+            let headers =
+                ["cookie", "x-custom", "authorization"].map(|name| seen.header(name).unwrap());
             Reply::status(401).chunk(format!("<wrong> {headers:?} {} sesame1 sesame5", seen.path))
         }),
     );
@@ -110,15 +155,29 @@ async fn no_credential_is_shown_even_if_the_server_repeats_it() {
             "curl 'http://user:sesame1@{}/{path}?t=sesame2' -b s=sesame3 -H 'x-custom: sesame4' -d password=sesame5",
             origin.addr()
         );
-        for form in [&["--yes"][..], &["--yes", "--json"], &["--dry-run"], &["--dry-run", "--json"]] {
+        for form in [
+            &["--yes"][..],
+            &["--yes", "--json"],
+            &["--dry-run"],
+            &["--dry-run", "--json"],
+        ] {
             let ended = run(&[
-                &["verify", "--curl", &request, "--other-caller=x-id: sesame6", "--junit", &junit],
+                &[
+                    "verify",
+                    "--curl",
+                    &request,
+                    "--other-caller=x-id: sesame6",
+                    "--junit",
+                    &junit,
+                ],
                 form,
             ]
             .concat());
             let all = format!("{}{}{}", ended.out, ended.err, read(&junit));
             assert!(
-                all.contains("x-custom") && !all.contains("sesame") && !all.contains("dXNlcjpzZXNhbWUx"),
+                all.contains("x-custom")
+                    && !all.contains("sesame")
+                    && !all.contains("dXNlcjpzZXNhbWUx"),
                 "{all}"
             );
         }

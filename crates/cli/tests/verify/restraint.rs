@@ -12,7 +12,10 @@ const NO_CHANGES: &str = "--skip=other-body,other-query";
 /// A run against a new mock.
 async fn verify(service: &Service, path: &str, more: &[&str]) -> Run {
     let front = mock::start(service).await;
-    service.verify(&curl(front.addr(), path), &[&[MARKER, NO_CHANGES], more].concat())
+    service.verify(
+        &curl(front.addr(), path),
+        &[&[MARKER, NO_CHANGES], more].concat(),
+    )
 }
 
 /// Asserts the verdict of `hang-up`. It tries again if a stall of the machine kept the hang-up from meeting an execution.
@@ -32,30 +35,52 @@ async fn hang_up(service: &Service, path: &str, more: &[&str], verdict: &str, sa
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_run_stops_at_each_sign_of_a_second_execution() {
     let service = Service::start(command).await;
-    service.origin.on("/conflict", Behaviour::Sequence(vec![Reply::ok("paid"), Reply::status(409)]));
+    service.origin.on(
+        "/conflict",
+        Behaviour::Sequence(vec![Reply::ok("paid"), Reply::status(409)]),
+    );
     service
         .verify(&curl(service.origin.addr(), "/conflict"), &["COUNT"])
         .fails("retry", "ran again")
         .ended(1, 2);
 
-    verify(&service, "/lying", &[]).await.fails("retry", "another body").ended(1, 2);
-    verify(&service, "/lying", &["--distinct=x-constant"]).await.fails("retry", "another body").ended(1, 2);
-    verify(&service, "/careless", &[]).await.fails("malformed-key", "another body").ended(1, 4);
+    verify(&service, "/lying", &[])
+        .await
+        .fails("retry", "another body")
+        .ended(1, 2);
+    verify(&service, "/lying", &["--distinct=x-constant"])
+        .await
+        .fails("retry", "another body")
+        .ended(1, 2);
+    verify(&service, "/careless", &[])
+        .await
+        .fails("malformed-key", "another body")
+        .ended(1, 4);
 
     for (check, skip) in [
         ("missing-key", "--skip=malformed-key"),
         ("malformed-key", "--skip=missing-key"),
         ("other-caller", "--skip=missing-key,malformed-key"),
     ] {
-        let run = verify(&service, "/doubling", &["COUNT", skip, "--other-caller=x-account-id: bob"]).await;
-        run.has(check, "fail", "ran 2 times").has("race", "skipped", "stopped").ended(1, 4);
+        let run = verify(
+            &service,
+            "/doubling",
+            &["COUNT", skip, "--other-caller=x-account-id: bob"],
+        )
+        .await;
+        run.has(check, "fail", "ran 2 times")
+            .has("race", "skipped", "stopped")
+            .ended(1, 4);
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn misleading_responses_decide_no_verdict() {
     let (service, untimed) = (Service::start(command).await, "--skip=hang-up,race");
-    verify(&service, "/leaking", &["COUNT", untimed]).await.fails("malformed-key", "but it ran").ended(1, 3);
+    verify(&service, "/leaking", &["COUNT", untimed])
+        .await
+        .fails("malformed-key", "but it ran")
+        .ended(1, 3);
 
     let single = verify(&service, "/single", &["--skip=race"]).await;
     for check in ["missing-key", "malformed-key", "hang-up"] {
@@ -63,45 +88,124 @@ async fn misleading_responses_decide_no_verdict() {
     }
     single.ended(0, 1);
 
-    let traced = verify(&service, "/traced", &["COUNT", "--distinct=x-trace", untimed]).await;
+    let traced = verify(
+        &service,
+        "/traced",
+        &["COUNT", "--distinct=x-trace", untimed],
+    )
+    .await;
     traced.has("retry", "pass", "").ended(0, 2);
-    assert!(traced.report["notes"][0].as_str().unwrap().contains("without an execution"));
+    assert!(
+        traced.report["notes"][0]
+            .as_str()
+            .unwrap()
+            .contains("without an execution")
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_retry_after_a_hang_up_is_bounded_and_judged_by_what_ran() {
     let service = Service::start(command).await;
-    hang_up(&service, "/slow-conflicting", &[], "fail", "got 409").await.ended(1, 6);
-    hang_up(&service, "/slow-conflicting", &["COUNT"], "fail", "ran 2 times").await.ended(1, 4);
-    hang_up(&service, "/slow-dropping", &["COUNT"], "not-testable", "not seen to run").await.ended(0, 3);
-    hang_up(&service, "/slow-unknown", &[], "pass", "424").await.ended(0, 3);
-    hang_up(&service, "/slow-unknown", &["--strict"], "pass", "424").await.ended(1, 3);
+    hang_up(&service, "/slow-conflicting", &[], "fail", "got 409")
+        .await
+        .ended(1, 6);
+    hang_up(
+        &service,
+        "/slow-conflicting",
+        &["COUNT"],
+        "fail",
+        "ran 2 times",
+    )
+    .await
+    .ended(1, 4);
+    hang_up(
+        &service,
+        "/slow-dropping",
+        &["COUNT"],
+        "not-testable",
+        "not seen to run",
+    )
+    .await
+    .ended(0, 3);
+    hang_up(&service, "/slow-unknown", &[], "pass", "424")
+        .await
+        .ended(0, 3);
+    hang_up(&service, "/slow-unknown", &["--strict"], "pass", "424")
+        .await
+        .ended(1, 3);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_retry_after_a_hang_up_goes_on_after_a_5xx() {
     let service = Service::start(command).await;
-    hang_up(&service, "/slow-freeing", &["COUNT"], "fail", "ran 2 times").await.ended(1, 4);
-    hang_up(&service, "/slow-freeing-kept", &["COUNT"], "pass", "ran once").await.ended(0, 3);
-    hang_up(&service, "/slow-broken", &[], "not-testable", "got 502").await.ended(0, 6);
-    hang_up(&service, "/slow-broken", &["COUNT"], "fail", "ran 2 times").await.ended(1, 4);
+    hang_up(&service, "/slow-freeing", &["COUNT"], "fail", "ran 2 times")
+        .await
+        .ended(1, 4);
+    hang_up(
+        &service,
+        "/slow-freeing-kept",
+        &["COUNT"],
+        "pass",
+        "ran once",
+    )
+    .await
+    .ended(0, 3);
+    hang_up(&service, "/slow-broken", &[], "not-testable", "got 502")
+        .await
+        .ended(0, 6);
+    hang_up(&service, "/slow-broken", &["COUNT"], "fail", "ran 2 times")
+        .await
+        .ended(1, 4);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_the_key_is_replaced_and_its_place_is_stated() {
     let service = Service::start(command).await;
     let ran = |rest: &str, more: &[&str], code, says: &str, executions| {
-        let (request, before) =
-            (format!("curl http://{}/ {rest}", service.origin.addr()), service.origin.requests().len());
+        let (request, before) = (
+            format!("curl http://{}/ {rest}", service.origin.addr()),
+            service.origin.requests().len(),
+        );
         run(&[&["verify", "--yes", "--curl", &request], more].concat()).expect(code, says);
-        assert_eq!(service.origin.requests().len() - before, executions, "{rest}");
+        assert_eq!(
+            service.origin.requests().len() - before,
+            executions,
+            "{rest}"
+        );
     };
     let last = || service.origin.requests().pop().unwrap();
-    ran("-d a=1 -H 'Idempotency-Token: REAL'", &[], 1, "replace the header idempotency-token", 2);
-    assert_eq!((last().header("idempotency-token").unwrap().len(), last().key().is_none()), (20, true));
-    ran("-d idempotency_ttl=60", &[], 1, "The header idempotency-key is added", 2);
-    assert_eq!((&last().body[..], last().key().is_some()), (&b"idempotency_ttl=60"[..], true));
-    ran("-d idempotency_key=REAL", &["--dry-run"], 0, "replace the field \"idempotency_key\"", 0);
+    ran(
+        "-d a=1 -H 'Idempotency-Token: REAL'",
+        &[],
+        1,
+        "replace the header idempotency-token",
+        2,
+    );
+    assert_eq!(
+        (
+            last().header("idempotency-token").unwrap().len(),
+            last().key().is_none()
+        ),
+        (20, true)
+    );
+    ran(
+        "-d idempotency_ttl=60",
+        &[],
+        1,
+        "The header idempotency-key is added",
+        2,
+    );
+    assert_eq!(
+        (&last().body[..], last().key().is_some()),
+        (&b"idempotency_ttl=60"[..], true)
+    );
+    ran(
+        "-d idempotency_key=REAL",
+        &["--dry-run"],
+        0,
+        "replace the field \"idempotency_key\"",
+        0,
+    );
 
     for doubtful in [
         "-d a=1 -H 'PayPal-Request-Id: REAL'",
@@ -112,16 +216,70 @@ async fn only_the_key_is_replaced_and_its_place_is_stated() {
         "-H 'content-type: text/xml' -d '<IdempotencyKey>REAL</IdempotencyKey>'",
     ] {
         ran(doubtful, &[], 1, "is sent as it is", 2);
-        ran(doubtful, &["--dry-run", "--key-header=Idempotency-Key"], 0, "No key was found", 0);
+        ran(
+            doubtful,
+            &["--dry-run", "--key-header=Idempotency-Key"],
+            0,
+            "No key was found",
+            0,
+        );
     }
-    ran("-d a=1 -H 'Request-Id: REAL'", &["--key-header=request"], 1, "such as the header request-id,", 2);
-    ran(r#"--json '{"id":7}'"#, &[], 1, "such as the field \"id\", is sent as it is", 2);
-    ran("-d a=1 -H 'X-Request-Id: trace'", &[], 1, "such as the header x-request-id,", 2);
-    ran(r#"--json '{"payee":{"id":"acct_9"},"order_id":1}'"#, &["--dry-run"], 0, "No key was found", 0);
-    ran("-d a=1 -H 'Idempotency-Ref: REAL'", &[], 2, "may be a key", 0);
-    ran("-d idempotency_key=a -d token=REAL", &["--key-field=tok"], 2, "--key-field", 0);
-    ran(r#"--json '{"id":"k1","payee":{"id":"acct_9"}}'"#, &["--key-field=id"], 2, "several fields", 0);
-    ran(r#"--json '[{"idempotencyKey":"a"},{"idempotencyKey":"b"}]'"#, &[], 2, "several fields", 0);
+    ran(
+        "-d a=1 -H 'Request-Id: REAL'",
+        &["--key-header=request"],
+        1,
+        "such as the header request-id,",
+        2,
+    );
+    ran(
+        r#"--json '{"id":7}'"#,
+        &[],
+        1,
+        "such as the field \"id\", is sent as it is",
+        2,
+    );
+    ran(
+        "-d a=1 -H 'X-Request-Id: trace'",
+        &[],
+        1,
+        "such as the header x-request-id,",
+        2,
+    );
+    ran(
+        r#"--json '{"payee":{"id":"acct_9"},"order_id":1}'"#,
+        &["--dry-run"],
+        0,
+        "No key was found",
+        0,
+    );
+    ran(
+        "-d a=1 -H 'Idempotency-Ref: REAL'",
+        &[],
+        2,
+        "may be a key",
+        0,
+    );
+    ran(
+        "-d idempotency_key=a -d token=REAL",
+        &["--key-field=tok"],
+        2,
+        "--key-field",
+        0,
+    );
+    ran(
+        r#"--json '{"id":"k1","payee":{"id":"acct_9"}}'"#,
+        &["--key-field=id"],
+        2,
+        "several fields",
+        0,
+    );
+    ran(
+        r#"--json '[{"idempotencyKey":"a"},{"idempotencyKey":"b"}]'"#,
+        &[],
+        2,
+        "several fields",
+        0,
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -132,12 +290,23 @@ async fn an_error_that_repeats_the_body_shows_none_of_its_values() {
     });
     service.origin.on("/", repeat);
     for (body, shown) in [
-        (r#"--json '{"card":{"number":"sesame","cvc":"ses"},"ibans":["sesame2"]}'"#, "wrong: "),
+        (
+            r#"--json '{"card":{"number":"sesame","cvc":"ses"},"ibans":["sesame2"]}'"#,
+            "wrong: ",
+        ),
         ("-d number=sesame", "wrong: "),
-        ("-H 'content-type: text/xml' -d '<card>sesame</card>'", "SHA-256"),
+        (
+            "-H 'content-type: text/xml' -d '<card>sesame</card>'",
+            "SHA-256",
+        ),
     ] {
-        let run = service.verify(&format!("curl http://{}/ {body}", service.origin.addr()), &[]);
-        let body = run.check("retry")["exchanges"][0]["response"]["body"].as_str().unwrap();
+        let run = service.verify(
+            &format!("curl http://{}/ {body}", service.origin.addr()),
+            &[],
+        );
+        let body = run.check("retry")["exchanges"][0]["response"]["body"]
+            .as_str()
+            .unwrap();
         assert!(body.contains(shown) && !body.contains("ses"), "{body}");
         run.ended(1, 1);
     }

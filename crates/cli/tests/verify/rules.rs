@@ -9,7 +9,10 @@ use crate::configuration::Scratch;
 use crate::records::command::run;
 
 pub fn recipe(scratch: &Scratch, name: &str) -> String {
-    scratch.put(&format!("{name}.yaml"), &run(&["init", "-", "--recipe", name]).expect(0, "").out)
+    scratch.put(
+        &format!("{name}.yaml"),
+        &run(&["init", "-", "--recipe", name]).expect(0, "").out,
+    )
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -18,13 +21,22 @@ async fn only_the_place_that_the_rule_reads_gets_a_fresh_key() {
     let item = json!({"eventCode": "KEPT", "pspReference": "REAL", "success": "true"});
     let adyen = json!({"notificationItems": [{"NotificationRequestItem": item}]});
     for (name, rest) in [
-        ("stripe", r#"--json '{"data":[{"id":"KEPT"},{}],"id":"evt_REAL"}'"#),
+        (
+            "stripe",
+            r#"--json '{"data":[{"id":"KEPT"},{}],"id":"evt_REAL"}'"#,
+        ),
         ("slack", r#"--json '{"token":"KEPT","event_id":"REAL"}'"#),
         ("adyen", &format!("--json '{adyen}'")),
-        ("paypal-ipn", "-d 'txn_id=REAL&payment_status=KEPT&verify_sign=s'"),
+        (
+            "paypal-ipn",
+            "-d 'txn_id=REAL&payment_status=KEPT&verify_sign=s'",
+        ),
         ("cloudevents", "-H 'ce-source: KEPT' -H 'ce-id: REAL' -d 1"),
     ] {
-        let request = format!("curl http://{}/webhooks/{name} {rest}", service.origin.addr());
+        let request = format!(
+            "curl http://{}/webhooks/{name} {rest}",
+            service.origin.addr()
+        );
         service
             .verify(&request, &["--config", &recipe(&scratch, name)])
             .fails("retry", "ran again")
@@ -35,7 +47,10 @@ async fn only_the_place_that_the_rule_reads_gets_a_fresh_key() {
             ["ce-source", "ce-id"].map(|it| seen.header(it)),
             String::from_utf8_lossy(&seen.body)
         );
-        assert!(sent.contains("KEPT") && !sent.contains("REAL") && seen.key().is_none(), "{name}: {sent}");
+        assert!(
+            sent.contains("KEPT") && !sent.contains("REAL") && seen.key().is_none(),
+            "{name}: {sent}"
+        );
     }
 
     let (stripe, before) = (recipe(&scratch, "stripe"), service.origin.requests().len());
@@ -45,12 +60,30 @@ async fn only_the_place_that_the_rule_reads_gets_a_fresh_key() {
         ("/other", "--rule=stripe", "no key that can be replaced"),
         ("/other", "--rule=none", "no rule that --rule names"),
     ] {
-        run(&["verify", "--config", &stripe, more, "--curl", &curl(service.origin.addr(), path)])
-            .expect(2, says);
+        run(&[
+            "verify",
+            "--config",
+            &stripe,
+            more,
+            "--curl",
+            &curl(service.origin.addr(), path),
+        ])
+        .expect(2, says);
     }
-    let event = format!("curl http://{}/webhooks/stripe --json '{{\"id\":\"a\"}}'", service.origin.addr());
-    run(&["verify", "--yes", "--config", &stripe, "--key-header=x-other", "--curl", &event])
-        .expect(2, "would not get a fresh key");
+    let event = format!(
+        "curl http://{}/webhooks/stripe --json '{{\"id\":\"a\"}}'",
+        service.origin.addr()
+    );
+    run(&[
+        "verify",
+        "--yes",
+        "--config",
+        &stripe,
+        "--key-header=x-other",
+        "--curl",
+        &event,
+    ])
+    .expect(2, "would not get a fresh key");
     assert_eq!(service.origin.requests().len(), before);
 }
 
@@ -61,17 +94,33 @@ async fn the_keys_form_and_the_marker_are_the_rules_and_a_broken_promise_fails()
         "name": "a", "scope": "shared", "header": "x-op", "replay_header": "x-again", "missing_key": "pass",
         "key": {"format": "uuid", "syntax": "strict"}, "fingerprint": {"body": false},
     });
-    let file = scratch.put("a.json", &json!({"store": {"shared_data": {}}, "rules": [rule]}).to_string());
+    let file = scratch.put(
+        "a.json",
+        &json!({"store": {"shared_data": {}}, "rules": [rule]}).to_string(),
+    );
     let mismatch = Reply::status(422).header("x-idempotency-refusal", "mismatch");
-    let replies = vec![Reply::ok("a"), Reply::ok("a").header("x-again", "true"), Reply::ok("b"), mismatch];
+    let replies = vec![
+        Reply::ok("a"),
+        Reply::ok("a").header("x-again", "true"),
+        Reply::ok("b"),
+        mismatch,
+    ];
     service.origin.on("/", Behaviour::Sequence(replies));
     service
         .verify(
             &curl(service.origin.addr(), "/"),
-            &["--config", &file, "--skip=other-query,malformed-key,hang-up,race"],
+            &[
+                "--config",
+                &file,
+                "--skip=other-query,malformed-key,hang-up,race",
+            ],
         )
         .has("retry", "pass", "")
-        .has("missing-key", "skipped", "lets a request without a key pass")
+        .has(
+            "missing-key",
+            "skipped",
+            "lets a request without a key pass",
+        )
         .fails("other-body", "another rule")
         .ended(1, 4);
     let seen = service.origin.requests().pop().unwrap();

@@ -20,24 +20,38 @@ async fn tls_is_verified_and_each_request_has_its_own_connection() {
             "validation_context": {"trusted_ca": {"filename": certificate}},
         },
     }});
-    let builder = Envoy::builder().without_filter().origin_addr(service.origin.addr()).main(|listener| {
-        let mut chains =
-            listener.to_json(service.origin.addr(), "/dev/null".as_ref())["filter_chains"].take();
-        chains[0]["transport_socket"] = socket;
-        chains[0]["filters"][0]["typed_config"]["route_config"]["request_headers_to_add"] =
-            json!([{"header": {"key": "x-connection", "value": "%CONNECTION_ID%"}}]);
-        listener.listener_patch = json!({"filter_chains": chains});
-    });
+    let builder = Envoy::builder()
+        .without_filter()
+        .origin_addr(service.origin.addr())
+        .main(|listener| {
+            let mut chains =
+                listener.to_json(service.origin.addr(), "/dev/null".as_ref())["filter_chains"]
+                    .take();
+            chains[0]["transport_socket"] = socket;
+            chains[0]["filters"][0]["typed_config"]["route_config"]["request_headers_to_add"] =
+                json!([{"header": {"key": "x-connection", "value": "%CONNECTION_ID%"}}]);
+            listener.listener_patch = json!({"filter_chains": chains});
+        });
     let envoy = builder.start().await;
     let port = envoy.addr().port();
     let verify = |options: &str| {
         let route = format!("https://localhost:{port}/ --resolve localhost:{port}:127.0.0.1");
-        service.verify(&format!("curl {route} -d a=1 --cert {certificate} --key {key} {options}"), &[])
+        service.verify(
+            &format!("curl {route} -d a=1 --cert {certificate} --key {key} {options}"),
+            &[],
+        )
     };
-    verify(&format!("--cacert {certificate}")).fails("retry", "HTTP/2").ended(1, 2);
+    verify(&format!("--cacert {certificate}"))
+        .fails("retry", "HTTP/2")
+        .ended(1, 2);
     let seen = service.origin.requests();
-    assert_ne!(seen[0].header("x-connection"), seen[1].header("x-connection"));
-    verify("-k --http1.1").fails("retry", "HTTP/1.1").ended(1, 2);
+    assert_ne!(
+        seen[0].header("x-connection"),
+        seen[1].header("x-connection")
+    );
+    verify("-k --http1.1")
+        .fails("retry", "HTTP/1.1")
+        .ended(1, 2);
     let other = Tls::new("DNS:localhost");
     verify(&format!("--cacert {}", other.certificate()))
         .has("retry", "not-testable", "certificate")
@@ -51,7 +65,12 @@ async fn neither_a_redirect_nor_the_environment_sends_the_request_elsewhere() {
     origin.respond("/", Reply::status(307).header("location", &url));
     let verify = |options: &str| {
         run_with(
-            &["verify", "--yes", "--curl", &format!("{} {options}", curl(origin.addr(), "/"))],
+            &[
+                "verify",
+                "--yes",
+                "--curl",
+                &format!("{} {options}", curl(origin.addr(), "/")),
+            ],
             b"",
             |command| {
                 command
@@ -63,7 +82,13 @@ async fn neither_a_redirect_nor_the_environment_sends_the_request_elsewhere() {
         )
     };
     verify("-L --retry 3").expect(1, "No redirect is followed");
-    assert_eq!((origin.requests().len(), elsewhere.requests().len()), (1, 0));
+    assert_eq!(
+        (origin.requests().len(), elsewhere.requests().len()),
+        (1, 0)
+    );
     verify(&format!("-x {url}")).expect(1, "ran again");
-    assert_eq!((origin.requests().len(), elsewhere.requests().len()), (1, 2));
+    assert_eq!(
+        (origin.requests().len(), elsewhere.requests().len()),
+        (1, 2)
+    );
 }

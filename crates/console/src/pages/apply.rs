@@ -56,7 +56,11 @@ pub fn change(
     let decision = Decision {
         at_ms: clock::unix_ms(),
         done: change.done(),
-        status: if let Change::Resolve { answer, .. } = change { Some(answer.status) } else { None },
+        status: if let Change::Resolve { answer, .. } = change {
+            Some(answer.status)
+        } else {
+            None
+        },
         is_confirmed: applied.is_ok(),
         by: signature.by.to_owned(),
         note: signature.note.to_owned(),
@@ -64,13 +68,16 @@ pub fn change(
     };
     let line = audit::line(&console.store, change, found, signature, applied.is_ok());
     console.decisions.add(decision);
-    let unwritten = (console.audit)(&line)
-        .err()
-        .map(|error| format!("The audit line could not be written ({error}), so keep it yourself: {line}"));
+    let unwritten = (console.audit)(&line).err().map(|error| {
+        format!("The audit line could not be written ({error}), so keep it yourself: {line}")
+    });
     match (applied, unwritten) {
         (Err(error), unwritten) => {
-            let message =
-                [Some(error.to_string()), unwritten].into_iter().flatten().collect::<Vec<_>>().join(". ");
+            let message = [Some(error.to_string()), unwritten]
+                .into_iter()
+                .flatten()
+                .collect::<Vec<_>>()
+                .join(". ");
             Outcome::Unconfirmed(Notice::of(Error { message, ..error }, console))
         }
         (Ok(()), None) => Outcome::Done(Notice::new(StatusCode::OK, "Done", change.result())),

@@ -85,14 +85,19 @@ pub fn apply(console: &Console, batch: &Batch) -> Page {
     let mut trouble = None;
     let mut entries = Vec::new();
     for (digits, seen) in &batch.chosen {
-        let mut entry = Entry { digits, fate: Fate::Untried, row: None };
+        let mut entry = Entry {
+            digits,
+            fate: Fate::Untried,
+            row: None,
+        };
         if trouble.is_none() {
             trouble = reader.release(&mut entry, seen, signature).err();
         }
         entries.push(entry);
     }
-    let (released, others): (Vec<_>, Vec<_>) =
-        entries.into_iter().partition(|entry| entry.fate == Fate::Released);
+    let (released, others): (Vec<_>, Vec<_>) = entries
+        .into_iter()
+        .partition(|entry| entry.fate == Fate::Released);
     let notice = trouble.unwrap_or_else(|| {
         if others.is_empty() {
             return Notice::new(StatusCode::OK, "Done", "The next request with each of these keys runs.");
@@ -101,26 +106,55 @@ pub fn apply(console: &Console, batch: &Batch) -> Page {
             "Those were left as they are. If you have sent the form twice, the first one may have counted.";
         Notice::new(StatusCode::CONFLICT, "Records have changed meanwhile", text)
     });
-    Ok(render(notice.status, &Results { notice, released, others }))
+    Ok(render(
+        notice.status,
+        &Results {
+            notice,
+            released,
+            others,
+        },
+    ))
 }
 
 fn ask(console: &Console, batch: &Batch, notice: Option<Notice>) -> Page {
     let mut reader = Reader::open(console)?;
     let mut entries = Vec::new();
     for (digits, seen) in &batch.chosen {
-        let found = reader.read(digits).map_err(|error| Notice::of(error, console))?;
+        let found = reader
+            .read(digits)
+            .map_err(|error| Notice::of(error, console))?;
         entries.push(Entry {
             digits,
             fate: Fate::of(found.as_ref(), seen),
             row: found.as_ref().map(Row::of),
         });
     }
-    let (ready, others): (Vec<_>, Vec<_>) = entries.into_iter().partition(|entry| entry.fate == Fate::Ready);
-    let has_earlier_attempts = ready.iter().flat_map(|entry| &entry.row).any(|row| row.attempt > 1);
-    let plain = if ready.is_empty() { StatusCode::CONFLICT } else { StatusCode::OK };
+    let (ready, others): (Vec<_>, Vec<_>) = entries
+        .into_iter()
+        .partition(|entry| entry.fate == Fate::Ready);
+    let has_earlier_attempts = ready
+        .iter()
+        .flat_map(|entry| &entry.row)
+        .any(|row| row.attempt > 1);
+    let plain = if ready.is_empty() {
+        StatusCode::CONFLICT
+    } else {
+        StatusCode::OK
+    };
     let status = notice.as_ref().map_or(plain, |notice| notice.status);
     let (store, fields, csrf_token) = (&console.store, &batch.fields, &console.csrf_token);
-    Ok(render(status, &Preview { notice, ready, others, has_earlier_attempts, store, fields, csrf_token }))
+    Ok(render(
+        status,
+        &Preview {
+            notice,
+            ready,
+            others,
+            has_earlier_attempts,
+            store,
+            fields,
+            csrf_token,
+        },
+    ))
 }
 
 impl Batch {
@@ -132,7 +166,10 @@ impl Batch {
                 "csrf" => fields.csrf = value,
                 "by" => fields.by = value,
                 "note" => fields.note = value,
-                _ if name.len() == DIGITS && is_hexadecimal(&name) && known.insert(name.clone()) => {
+                _ if name.len() == DIGITS
+                    && is_hexadecimal(&name)
+                    && known.insert(name.clone()) =>
+                {
                     chosen.push((name, value));
                 }
                 _ => {}
@@ -140,7 +177,10 @@ impl Batch {
         }
         fields.check_token(console)?;
         if !(1..=MAX_MATCHES).contains(&chosen.len()) {
-            let advice = format!("Go back, and select from 1 to {}.", words::records(&(MAX_MATCHES as u64)));
+            let advice = format!(
+                "Go back, and select from 1 to {}.",
+                words::records(&(MAX_MATCHES as u64))
+            );
             return Err(Notice::new(
                 StatusCode::UNPROCESSABLE_ENTITY,
                 "Select the records to release",
@@ -155,7 +195,9 @@ impl Fate {
     fn of(found: Option<&Found>, seen: &str) -> Self {
         match found {
             None => Self::Gone,
-            Some(found) if fence::seen(found) == seen && Change::Release.check(found).is_ok() => Self::Ready,
+            Some(found) if fence::seen(found) == seen && Change::Release.check(found).is_ok() => {
+                Self::Ready
+            }
             Some(_) => Self::Changed,
         }
     }
@@ -174,34 +216,57 @@ impl Fate {
 
 impl<'a> Reader<'a> {
     fn open(console: &'a Console) -> Result<Self, Notice> {
-        let records = console.store.open().map_err(|error| Notice::of(error, console))?;
+        let records = console
+            .store
+            .open()
+            .map_err(|error| Notice::of(error, console))?;
         let protect = console.config().ok().and_then(|config| config.protect);
-        Ok(Self { console, records, keys: seal::label_keys(protect.as_ref()) })
+        Ok(Self {
+            console,
+            records,
+            keys: seal::label_keys(protect.as_ref()),
+        })
     }
 
     fn read(&mut self, digits: &str) -> Result<Option<Found>, Error> {
-        let mut found = self.records.read(&[&self.console.key_prefix, digits].concat())?;
-        found.iter_mut().for_each(|found| seal::reveal_labels(found, &self.keys));
+        let mut found = self
+            .records
+            .read(&[&self.console.key_prefix, digits].concat())?;
+        found
+            .iter_mut()
+            .for_each(|found| seal::reveal_labels(found, &self.keys));
         Ok(found)
     }
 
     /// Notes in `entry` what has become of it. An error ends the batch.
-    fn release(&mut self, entry: &mut Entry<'_>, seen: &str, signature: Signature<'_>) -> Result<(), Notice> {
+    fn release(
+        &mut self,
+        entry: &mut Entry<'_>,
+        seen: &str,
+        signature: Signature<'_>,
+    ) -> Result<(), Notice> {
         let (console, digits) = (self.console, entry.digits);
-        let found = self.read(digits).map_err(|error| Notice::of(error, console))?;
+        let found = self
+            .read(digits)
+            .map_err(|error| Notice::of(error, console))?;
         (entry.fate, entry.row) = (Fate::of(found.as_ref(), seen), found.as_ref().map(Row::of));
         let Some(found) = found.as_ref().filter(|_| entry.fate == Fate::Ready) else {
             console.surveys.refresh(digits, found.as_ref());
             return Ok(());
         };
-        let (fate, trouble) =
-            match apply::change(console, &mut *self.records, found, &Change::Release, signature) {
-                Outcome::Done(_) => (Fate::Released, None),
-                Outcome::Unaudited(notice) => (Fate::Released, Some(notice)),
-                Outcome::Refused(_) => (Fate::Changed, None),
-                Outcome::Denied(notice) => (Fate::Denied, Some(notice)),
-                Outcome::Unconfirmed(notice) => (Fate::Unconfirmed, Some(notice)),
-            };
+        let (fate, trouble) = match apply::change(
+            console,
+            &mut *self.records,
+            found,
+            &Change::Release,
+            signature,
+        ) {
+            Outcome::Done(_) => (Fate::Released, None),
+            Outcome::Unaudited(notice) => (Fate::Released, Some(notice)),
+            Outcome::Refused(_) => (Fate::Changed, None),
+            Outcome::Denied(notice) => (Fate::Denied, Some(notice)),
+            Outcome::Unconfirmed(notice) => (Fate::Unconfirmed, Some(notice)),
+        };
         entry.fate = fate;
         if fate == Fate::Released {
             console.surveys.refresh(digits, None);

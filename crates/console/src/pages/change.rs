@@ -54,9 +54,12 @@ pub fn preview(console: &Console, digits: &str, fields: &Fields) -> Page {
         Err(error) => return Ok(subject.page(Some(Notice::of(error, console)), fields)),
     };
     let (verb, answer) = match plan.change() {
-        Change::Resolve { answer, replaces, .. } => {
-            (if replaces { "Replace" } else { "Resolve" }, Some((answer, Stored::of(&answer.encoded))))
-        }
+        Change::Resolve {
+            answer, replaces, ..
+        } => (
+            if replaces { "Replace" } else { "Resolve" },
+            Some((answer, Stored::of(&answer.encoded))),
+        ),
         Change::Release => ("Release", None),
         Change::Forget { .. } => ("Forget", None),
     };
@@ -78,7 +81,12 @@ pub fn preview(console: &Console, digits: &str, fields: &Fields) -> Page {
 /// Returns from the preview to the form.
 pub fn edit(console: &Console, digits: &str, fields: &Fields) -> Page {
     let subject = Subject::read(console, digits)?;
-    Ok(subject.page(unchanged(&subject, fields).err().map(|error| Notice::of(error, console)), fields))
+    Ok(subject.page(
+        unchanged(&subject, fields)
+            .err()
+            .map(|error| Notice::of(error, console)),
+        fields,
+    ))
 }
 
 pub fn apply(console: &Console, digits: &str, fields: &Fields) -> Page {
@@ -103,7 +111,10 @@ pub fn apply(console: &Console, digits: &str, fields: &Fields) -> Page {
 
 /// The record, if it is the one that the operator has seen.
 fn unchanged<'a>(subject: &'a Subject<'_>, fields: &Fields) -> Result<&'a Found, Error> {
-    let found = subject.found.as_ref().filter(|found| fence::seen(found) == fields.seen);
+    let found = subject
+        .found
+        .as_ref()
+        .filter(|found| fence::seen(found) == fields.seen);
     found.ok_or_else(|| Error::changed("the record is no longer the one that was shown"))
 }
 
@@ -118,27 +129,43 @@ impl<'a> Plan<'a> {
                 let rule = rule.ok_or_else(|| {
                     Error::invalid("Rule: choose the one that says what is kept, and how long")
                 })?;
-                let keys =
-                    seal::keys(config.protect.as_ref()).map_err(|error| Error::refused(error.message))?;
-                Action::Resolve(Box::new((fields.answer(rule)?, keys, fields.action == "replace")))
+                let keys = seal::keys(config.protect.as_ref())
+                    .map_err(|error| Error::refused(error.message))?;
+                Action::Resolve(Box::new((
+                    fields.answer(rule)?,
+                    keys,
+                    fields.action == "replace",
+                )))
             }
             "release" => Action::Release,
             "forget" => Action::Forget,
-            _ => return Err(Error::invalid("Choose to resolve, release or forget the record")),
+            _ => {
+                return Err(Error::invalid(
+                    "Choose to resolve, release or forget the record",
+                ));
+            }
         };
         if matches!(&action, Action::Resolve(parts) if parts.0.rule.mode == Mode::Off) {
-            return Err(Error::refused("the rule is off: its responses are not replayed"));
+            return Err(Error::refused(
+                "the rule is off: its responses are not replayed",
+            ));
         }
-        let plan = Self { found, action, signature: fields.signature()? };
+        let plan = Self {
+            found,
+            action,
+            signature: fields.signature()?,
+        };
         plan.change().check(&plan.found)?;
         Ok(plan)
     }
 
     fn change(&self) -> Change<'_> {
         match &self.action {
-            Action::Resolve(parts) => {
-                Change::Resolve { answer: &parts.0, protection: &parts.1, replaces: parts.2 }
-            }
+            Action::Resolve(parts) => Change::Resolve {
+                answer: &parts.0,
+                protection: &parts.1,
+                replaces: parts.2,
+            },
             Action::Release => Change::Release,
             Action::Forget => Change::Forget { force: false },
         }

@@ -14,5 +14,10 @@ struct DecisionsPage {
 }
 
 pub fn show(console: &Console) -> Page {
-    Ok(render(StatusCode::OK, &DecisionsPage { latest: console.decisions.latest() }))
+    Ok(render(
+        StatusCode::OK,
+        &DecisionsPage {
+            latest: console.decisions.latest(),
+        },
+    ))
 }

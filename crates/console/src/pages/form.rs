@@ -53,7 +53,10 @@ pub struct Fields {
 
 impl Fields {
     pub fn signed_by(by: &str) -> Self {
-        Self { by: by.to_owned(), ..Self::default() }
+        Self {
+            by: by.to_owned(),
+            ..Self::default()
+        }
     }
 
     pub fn check_token(&self, console: &Console) -> Result<(), Notice> {
@@ -61,7 +64,11 @@ impl Fields {
             return Ok(());
         }
         let text = "It doesn't come from this console, or the console has restarted. Nothing was changed. Open the record again.";
-        Err(Notice::new(StatusCode::FORBIDDEN, "The form is not valid", text))
+        Err(Notice::new(
+            StatusCode::FORBIDDEN,
+            "The form is not valid",
+            text,
+        ))
     }
 
     /// All that the operator has entered, to carry it through the preview.
@@ -85,9 +92,13 @@ impl Fields {
     pub fn signature(&self) -> Result<Signature<'_>, Error> {
         let (by, note) = (self.by.trim(), self.note.trim());
         if by.is_empty() || note.is_empty() {
-            return Err(Error::invalid("Who and Why: both are needed for the audit line"));
+            return Err(Error::invalid(
+                "Who and Why: both are needed for the audit line",
+            ));
         }
-        if by.len() + note.len() > MAX_NOTE_BYTES || by.chars().chain(note.chars()).any(char::is_control) {
+        if by.len() + note.len() > MAX_NOTE_BYTES
+            || by.chars().chain(note.chars()).any(char::is_control)
+        {
             return Err(Error::invalid(format!(
                 "Who and Why: one line each, and {MAX_NOTE_BYTES} bytes together"
             )));
@@ -99,7 +110,10 @@ impl Fields {
         let grpc_status = self.grpc_status(rule)?;
         let (status, body) = (self.status(grpc_status)?, self.body(grpc_status)?);
         let lines = |text: &str| {
-            text.lines().filter(|line| !line.trim().is_empty()).map(str::to_owned).collect::<Vec<_>>()
+            text.lines()
+                .filter(|line| !line.trim().is_empty())
+                .map(str::to_owned)
+                .collect::<Vec<_>>()
         };
         let draft = Draft {
             status,
@@ -118,7 +132,9 @@ impl Fields {
             return Ok(None);
         }
         let advice = "gRPC status: choose one, or plain HTTP. A record doesn't show whether its request was a gRPC call";
-        grpc_answer::parse_code(&self.kind).map(Some).map_err(|_| Error::invalid(advice))
+        grpc_answer::parse_code(&self.kind)
+            .map(Some)
+            .map_err(|_| Error::invalid(advice))
     }
 
     fn status(&self, grpc_status: Option<Code>) -> Result<u16, Error> {
@@ -128,9 +144,9 @@ impl Fields {
             (None, _) if !self.grpc_message.is_empty() => {
                 Err(Error::invalid("gRPC message: plain HTTP has none"))
             }
-            (None, status) => {
-                status.parse().map_err(|_| Error::invalid("Status: expected a number, such as 201"))
-            }
+            (None, status) => status
+                .parse()
+                .map_err(|_| Error::invalid("Status: expected a number, such as 201")),
         }
     }
 
@@ -141,7 +157,9 @@ impl Fields {
         }
         // Some texts in base64 also pass for protobuf, and would be replayed as they are.
         if grpc_status == Some(Code::Ok) && decoded.is_ok_and(|message| !message.is_empty()) {
-            return Err(Error::invalid("Body: this looks like base64, so tick the box below it"));
+            return Err(Error::invalid(
+                "Body: this looks like base64, so tick the box below it",
+            ));
         }
         // A browser sends each line break as CR LF.
         Ok(self.body.replace("\r\n", "\n").into_bytes())

@@ -81,7 +81,9 @@ impl Choices<'_> {
     pub fn states(&self) -> Vec<(&'static str, &'static str, bool)> {
         let states = [("", "any"), (UNKNOWN, "failed or abandoned")].into_iter();
         let states = states.chain(STATES.map(|state| (state, words::state(state))));
-        states.map(|(value, name)| (value, name, value == self.filter.state)).collect()
+        states
+            .map(|(value, name)| (value, name, value == self.filter.state))
+            .collect()
     }
 
     pub fn reasons(&self) -> [(&'static str, bool); Reason::ALL.len()] {
@@ -92,18 +94,30 @@ impl Choices<'_> {
 impl Status {
     pub fn of(findings: &Findings, console: &Console) -> Self {
         match &findings.progress {
-            Progress::Running { percent } => Self { percent: Some(*percent), failure: None },
+            Progress::Running { percent } => Self {
+                percent: Some(*percent),
+                failure: None,
+            },
             // The next poll starts it again.
-            Progress::Dropped => Self { percent: Some(0), failure: None },
-            Progress::Done { .. } => Self { percent: None, failure: None },
-            Progress::Failed { why } => {
-                Self { percent: None, failure: Some(Notice::of(Error::store(why), console)) }
-            }
+            Progress::Dropped => Self {
+                percent: Some(0),
+                failure: None,
+            },
+            Progress::Done { .. } => Self {
+                percent: None,
+                failure: None,
+            },
+            Progress::Failed { why } => Self {
+                percent: None,
+                failure: Some(Notice::of(Error::store(why), console)),
+            },
         }
     }
 
     pub fn code(&self) -> StatusCode {
-        self.failure.as_ref().map_or(StatusCode::OK, |notice| notice.status)
+        self.failure
+            .as_ref()
+            .map_or(StatusCode::OK, |notice| notice.status)
     }
 
     pub const fn is_complete(&self) -> bool {
@@ -112,13 +126,19 @@ impl Status {
 }
 
 pub fn overview(console: &Console, asked: &Asked) -> Page {
-    let findings = console.surveys.findings(None, asked.visit(), || console.config().ok());
+    let findings = console
+        .surveys
+        .findings(None, asked.visit(), || console.config().ok());
     // Otherwise a reload would start over again.
     if asked.visit() == Visit::Again {
         return Ok(Redirect::to("/").into_response());
     }
     let of_state = |wanted: &'static str| {
-        let groups = findings.tally.groups.iter().filter(move |((state, ..), _)| *state == wanted);
+        let groups = findings
+            .tally
+            .groups
+            .iter()
+            .filter(move |((state, ..), _)| *state == wanted);
         groups.map(|((state, reason, rule), count)| Group {
             state,
             reason,
@@ -128,10 +148,36 @@ pub fn overview(console: &Console, asked: &Asked) -> Page {
     };
     let totals = STATES.map(|state| (state, of_state(state).map(|group| group.count).sum()));
     let groups = STATES.into_iter().flat_map(of_state).collect();
-    let chart = console.traffic.as_ref().map(|traffic| traffic.chart(clock::now()));
+    let chart = console
+        .traffic
+        .as_ref()
+        .map(|traffic| traffic.chart(clock::now()));
     let survey = Status::of(&findings, console);
-    let rules = findings.tally.groups.keys().map(|(.., rule)| rule.clone()).collect();
-    let choices = Choices { text: "", filter: Filter { state: UNKNOWN, ..Filter::default() }, rules };
+    let rules = findings
+        .tally
+        .groups
+        .keys()
+        .map(|(.., rule)| rule.clone())
+        .collect();
+    let choices = Choices {
+        text: "",
+        filter: Filter {
+            state: UNKNOWN,
+            ..Filter::default()
+        },
+        rules,
+    };
     let csrf_token = &console.csrf_token;
-    Ok(render(survey.code(), &Overview { survey, findings, totals, groups, chart, choices, csrf_token }))
+    Ok(render(
+        survey.code(),
+        &Overview {
+            survey,
+            findings,
+            totals,
+            groups,
+            chart,
+            choices,
+            csrf_token,
+        },
+    ))
 }

@@ -30,25 +30,40 @@ type Shared = State<Arc<Console>>;
 type Page = Result<Response, Notice>;
 
 pub fn routes(console: Arc<Console>) -> Router {
-    let asset = |kind, content| get(move || async move { ([(header::CONTENT_TYPE, kind)], content) });
+    let asset =
+        |kind, content| get(move || async move { ([(header::CONTENT_TYPE, kind)], content) });
     let of_form = |page: fn(&Console, &str, &form::Fields) -> Page| {
-        post(move |State(console): Shared, Path(digits): Path<String>, Form(fields): Form<form::Fields>| {
-            blocking(move || fields.check_token(&console).and_then(|()| page(&console, &digits, &fields)))
-        })
+        post(
+            move |State(console): Shared,
+                  Path(digits): Path<String>,
+                  Form(fields): Form<form::Fields>| {
+                blocking(move || {
+                    fields
+                        .check_token(&console)
+                        .and_then(|()| page(&console, &digits, &fields))
+                })
+            },
+        )
     };
     let of_batch = |page: fn(&Console, &batch::Batch) -> Page| {
-        post(move |State(console): Shared, Form(fields): Form<Vec<(String, String)>>| {
-            blocking(move || page(&console, &batch::Batch::of(&console, fields)?))
-        })
+        post(
+            move |State(console): Shared, Form(fields): Form<Vec<(String, String)>>| {
+                blocking(move || page(&console, &batch::Batch::of(&console, fields)?))
+            },
+        )
     };
     Router::new()
         .route(
             "/",
-            get(|State(console): Shared, Query(asked)| blocking(move || lists::overview(&console, &asked))),
+            get(|State(console): Shared, Query(asked)| {
+                blocking(move || lists::overview(&console, &asked))
+            }),
         )
         .route(
             "/search",
-            get(|State(console): Shared, Query(asked)| blocking(move || search::show(&console, &asked))),
+            get(|State(console): Shared, Query(asked)| {
+                blocking(move || search::show(&console, &asked))
+            }),
         )
         .route(
             "/records/{digits}",
@@ -61,13 +76,28 @@ pub fn routes(console: Arc<Console>) -> Router {
         .route("/records/{digits}/change", of_form(change::apply))
         .route("/release/preview", of_batch(batch::preview))
         .route("/release/change", of_batch(batch::apply))
-        .route("/decisions", get(|State(console): Shared| blocking(move || decisions::show(&console))))
-        .route("/console.css", asset("text/css; charset=utf-8", include_str!("../../assets/console.css")))
+        .route(
+            "/decisions",
+            get(|State(console): Shared| blocking(move || decisions::show(&console))),
+        )
+        .route(
+            "/console.css",
+            asset(
+                "text/css; charset=utf-8",
+                include_str!("../../assets/console.css"),
+            ),
+        )
         .route(
             "/console.js",
-            asset("text/javascript; charset=utf-8", include_str!("../../assets/console.js")),
+            asset(
+                "text/javascript; charset=utf-8",
+                include_str!("../../assets/console.js"),
+            ),
         )
-        .route("/icon.svg", asset("image/svg+xml", include_str!("../../assets/icon.svg")))
+        .route(
+            "/icon.svg",
+            asset("image/svg+xml", include_str!("../../assets/icon.svg")),
+        )
         .fallback(async || Notice::no_page())
         .with_state(console)
 }
@@ -75,9 +105,15 @@ pub fn routes(console: Arc<Console>) -> Router {
 async fn blocking(page: impl FnOnce() -> Page + Send + 'static) -> Page {
     let failed = |_| {
         let text = "If you were changing a record, look at it again.";
-        Err(Notice::new(StatusCode::INTERNAL_SERVER_ERROR, "The console has failed", text))
+        Err(Notice::new(
+            StatusCode::INTERNAL_SERVER_ERROR,
+            "The console has failed",
+            text,
+        ))
     };
-    tokio::task::spawn_blocking(page).await.unwrap_or_else(failed)
+    tokio::task::spawn_blocking(page)
+        .await
+        .unwrap_or_else(failed)
 }
 
 fn render(status: StatusCode, page: &impl Template) -> Response {
@@ -98,7 +134,11 @@ pub struct Notice {
 
 impl Notice {
     fn new(status: StatusCode, title: impl Into<String>, text: impl Into<String>) -> Self {
-        Self { status, title: title.into(), text: text.into() }
+        Self {
+            status,
+            title: title.into(),
+            text: text.into(),
+        }
     }
 
     fn no_page() -> Self {
@@ -112,16 +152,24 @@ impl Notice {
     fn of(error: Error, console: &Console) -> Self {
         let message = error.to_string();
         match error.kind {
-            ErrorKind::Invalid => Self::new(StatusCode::UNPROCESSABLE_ENTITY, "Check the form", message),
+            ErrorKind::Invalid => {
+                Self::new(StatusCode::UNPROCESSABLE_ENTITY, "Check the form", message)
+            }
             ErrorKind::Store | ErrorKind::Denied => Self::new(
                 StatusCode::SERVICE_UNAVAILABLE,
                 format!("{} is not available", console.store.kind().name()),
                 message,
             ),
-            ErrorKind::Refused => Self::new(StatusCode::CONFLICT, "This change is not possible", message),
+            ErrorKind::Refused => {
+                Self::new(StatusCode::CONFLICT, "This change is not possible", message)
+            }
             ErrorKind::Changed => {
                 let text = "Nothing was changed this time. If you have sent the form twice, the first one may have counted. This is the record as it is now.";
-                Self::new(StatusCode::CONFLICT, "The record has changed meanwhile", text)
+                Self::new(
+                    StatusCode::CONFLICT,
+                    "The record has changed meanwhile",
+                    text,
+                )
             }
         }
     }

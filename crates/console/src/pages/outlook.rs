@@ -30,8 +30,16 @@ pub fn time_line(found: &Found) -> Vec<Event> {
         is_ahead: at_ms.is_some_and(|at_ms| at_ms > now),
     };
     let claimed = || {
-        let earlier = if found.attempt > 1 { " An earlier attempt may have run, too." } else { "" };
-        let text = format!("Attempt {} began {} ago.{earlier}", found.attempt, duration(&found.age));
+        let earlier = if found.attempt > 1 {
+            " An earlier attempt may have run, too."
+        } else {
+            ""
+        };
+        let text = format!(
+            "Attempt {} began {} ago.{earlier}",
+            found.attempt,
+            duration(&found.age)
+        );
         event(Some(found.created_ms), "Claimed", &text)
     };
     let ahead = |left| Some(now.saturating_add(millis(left)));
@@ -40,27 +48,52 @@ pub fn time_line(found: &Found) -> Vec<Event> {
         (State::InFlight { remaining }, _) => {
             vec![
                 claimed(),
-                event(ahead(*remaining), "The lease ends", "Its Envoy renews it while the request runs."),
+                event(
+                    ahead(*remaining),
+                    "The lease ends",
+                    "Its Envoy renews it while the request runs.",
+                ),
             ]
         }
         (State::Abandoned { since }, _) => {
             let text = format!("{ABANDONED} The request may have taken effect.");
-            vec![claimed(), event(Some(now.saturating_sub(millis(*since))), "Abandoned", &text)]
+            vec![
+                claimed(),
+                event(Some(now.saturating_sub(millis(*since))), "Abandoned", &text),
+            ]
         }
         (State::Failed { reason }, _) => {
             vec![
                 claimed(),
-                event(None, "Failed", &format!("{} The request may have taken effect.", cause(*reason))),
+                event(
+                    None,
+                    "Failed",
+                    &format!("{} The request may have taken effect.", cause(*reason)),
+                ),
             ]
         }
-        (State::Completed, None) => vec![claimed(), event(None, "Completed", "The service has responded.")],
+        (State::Completed, None) => vec![
+            claimed(),
+            event(None, "Completed", "The service has responded."),
+        ],
         (State::Completed, Some(resolved)) => {
-            let by = if resolved.by.is_empty() { "an operator" } else { &resolved.by };
-            let resolution = event(Some(resolved.at_ms), &format!("Resolved by {by}"), &resolved.note);
+            let by = if resolved.by.is_empty() {
+                "an operator"
+            } else {
+                &resolved.by
+            };
+            let resolution = event(
+                Some(resolved.at_ms),
+                &format!("Resolved by {by}"),
+                &resolved.note,
+            );
             vec![
                 claimed(),
                 event(None, "Outcome unknown", &before_resolution(&resolved.from)),
-                Event { is_ahead: false, ..resolution },
+                Event {
+                    is_ahead: false,
+                    ..resolution
+                },
             ]
         }
     };
@@ -68,7 +101,10 @@ pub fn time_line(found: &Found) -> Vec<Event> {
         event(
             ahead(left),
             "Expires",
-            &format!("In {}. After that, a request with this key runs.", duration(&left)),
+            &format!(
+                "In {}. After that, a request with this key runs.",
+                duration(&left)
+            ),
         )
     };
     events.extend(found.expires_in.map(expiry));
@@ -90,17 +126,31 @@ pub fn next_retry(found: &Found, response: Option<&Stored>, rule: Option<&Rule>)
     let refusal = |problem: Problem, default: u16| {
         let status = rule.map_or(default, |rule| problem.status(&rule.refusals.statuses));
         let may_be_call = rule.is_some_and(|rule| rule.grpc_calls.is_some());
-        let call =
-            if may_be_call { format!(" (a gRPC call: {})", problem.grpc_code()) } else { String::new() };
-        format!("It gets {status} {}{call}, and does not run.", problem.kind())
+        let call = if may_be_call {
+            format!(" (a gRPC call: {})", problem.grpc_code())
+        } else {
+            String::new()
+        };
+        format!(
+            "It gets {status} {}{call}, and does not run.",
+            problem.kind()
+        )
     };
     let in_flight = || match rule.filter(|rule| rule.in_flight == InFlight::Wait) {
-        Some(rule) => format!("It waits for the response for up to {}.", duration(&rule.wait_timeout)),
+        Some(rule) => format!(
+            "It waits for the response for up to {}.",
+            duration(&rule.wait_timeout)
+        ),
         None => refusal(Problem::InFlight { retry_after: 0 }, 409),
     };
     let replay = |open: &Open| match &open.grpc_status {
-        Some(status) => format!("It gets the stored response with gRPC status {status}, and does not run."),
-        None => format!("It gets the stored response with status {}, and does not run.", open.status),
+        Some(status) => {
+            format!("It gets the stored response with gRPC status {status}, and does not run.")
+        }
+        None => format!(
+            "It gets the stored response with status {}, and does not run.",
+            open.status
+        ),
     };
     match (&found.state, response) {
         _ if rule.is_some_and(|rule| rule.mode != Mode::Enforce) => {

@@ -73,11 +73,26 @@ impl<'a> Subject<'a> {
         }
         let failed = |error| Notice::of(error, console);
         let mut records = console.store.open().map_err(failed)?;
-        let mut found = records.read(&[&console.key_prefix, digits].concat()).map_err(failed)?;
+        let mut found = records
+            .read(&[&console.key_prefix, digits].concat())
+            .map_err(failed)?;
         let config = console.config();
-        let keys = seal::label_keys(config.as_ref().ok().and_then(|config| config.protect.as_ref()));
-        found.iter_mut().for_each(|found| seal::reveal_labels(found, &keys));
-        Ok(Self { console, digits, records, found, config })
+        let keys = seal::label_keys(
+            config
+                .as_ref()
+                .ok()
+                .and_then(|config| config.protect.as_ref()),
+        );
+        found
+            .iter_mut()
+            .for_each(|found| seal::reveal_labels(found, &keys));
+        Ok(Self {
+            console,
+            digits,
+            records,
+            found,
+            config,
+        })
     }
 
     pub fn rules(&self) -> &[Rc<Rule>] {
@@ -91,7 +106,11 @@ impl<'a> Subject<'a> {
 
     /// The page, whose form has `fields`.
     pub fn page(&self, notice: Option<Notice>, fields: &Fields) -> Response {
-        let plain = if self.found.is_some() { StatusCode::OK } else { StatusCode::NOT_FOUND };
+        let plain = if self.found.is_some() {
+            StatusCode::OK
+        } else {
+            StatusCode::NOT_FOUND
+        };
         let status = notice.as_ref().map_or(plain, |notice| notice.status);
         let record = self.found.as_ref().map(|found| self.describe(found));
         render(
@@ -126,7 +145,11 @@ impl<'a> Subject<'a> {
                 .filter(|_| rule.is_none())
                 .map(|rule| rule.name.as_str())
                 .collect(),
-            grpc_statuses: Code::ALL.into_iter().filter(|_| may_be_grpc).map(Code::name).collect(),
+            grpc_statuses: Code::ALL
+                .into_iter()
+                .filter(|_| may_be_grpc)
+                .map(Code::name)
+                .collect(),
             without_config: self.config.as_ref().err().map(String::as_str),
             can_release,
             can_replace: found.state == State::Completed && found.resolved.is_some(),
@@ -137,7 +160,12 @@ impl<'a> Subject<'a> {
     /// A sealed response stays so unless the console's environment has its key.
     fn response(&self, found: &Found) -> Option<Stored> {
         let mut opened = found.clone();
-        if let Ok(keys) = seal::keys(self.config.as_ref().ok().and_then(|config| config.protect.as_ref())) {
+        if let Ok(keys) = seal::keys(
+            self.config
+                .as_ref()
+                .ok()
+                .and_then(|config| config.protect.as_ref()),
+        ) {
             let _ = seal::reveal(&mut opened, &keys);
         }
         opened.response.as_deref().map(Stored::of)
@@ -145,10 +173,11 @@ impl<'a> Subject<'a> {
 }
 
 fn status(state: &State) -> Option<String> {
-    let State::Failed { reason } = state else { return None };
-    Some(
-        state
-            .status()
-            .map_or_else(|| format!("Not known. {}", words::cause(*reason)), |status| status.to_string()),
-    )
+    let State::Failed { reason } = state else {
+        return None;
+    };
+    Some(state.status().map_or_else(
+        || format!("Not known. {}", words::cause(*reason)),
+        |status| status.to_string(),
+    ))
 }

@@ -30,20 +30,38 @@ impl Stored {
         let inflated = inflated(encoded);
         let response = match show_response::decode(&inflated) {
             Ok(response) => response,
-            Err(error) => return Self::Unreadable { why: error.to_string() },
+            Err(error) => {
+                return Self::Unreadable {
+                    why: error.to_string(),
+                };
+            }
         };
         let status = response.status;
         if let Some(key) = sealed_with(&response) {
-            return Self::Sealed { status, key: text(key.as_bytes()) };
+            return Self::Sealed {
+                status,
+                key: text(key.as_bytes()),
+            };
         }
         let whole = show_response::body(&response);
-        let body: Option<String> =
-            whole.as_ref().map(|body| body.chars().take(MAX_BODY_CHARACTERS).collect());
-        let (grpc_status, lines) = (show_response::grpc_status(&response), show_response::lines(&response));
+        let body: Option<String> = whole
+            .as_ref()
+            .map(|body| body.chars().take(MAX_BODY_CHARACTERS).collect());
+        let (grpc_status, lines) = (
+            show_response::grpc_status(&response),
+            show_response::lines(&response),
+        );
         // Only gRPC can do without a body in front of its trailers.
-        let is_replayed = response
-            .body
-            .is_some_and(|body| !body.is_empty() || response.trailers.is_empty() || grpc_status.is_some());
-        Self::Open(Open { status, grpc_status, lines, is_replayed, is_cut: body != whole, body })
+        let is_replayed = response.body.is_some_and(|body| {
+            !body.is_empty() || response.trailers.is_empty() || grpc_status.is_some()
+        });
+        Self::Open(Open {
+            status,
+            grpc_status,
+            lines,
+            is_replayed,
+            is_cut: body != whole,
+            body,
+        })
     }
 }

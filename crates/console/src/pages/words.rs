@@ -18,13 +18,22 @@ pub fn state(word: &str) -> &str {
 
 /// The reason of a failure, with the service's status.
 pub fn reason(state: &State) -> String {
-    let State::Failed { reason } = state else { return String::new() };
-    state.status().map_or_else(|| reason.as_str().to_owned(), |status| format!("status {status}"))
+    let State::Failed { reason } = state else {
+        return String::new();
+    };
+    state.status().map_or_else(
+        || reason.as_str().to_owned(),
+        |status| format!("status {status}"),
+    )
 }
 
 /// Such as `1 record` or `1,000 records`.
 pub fn records(count: &u64) -> String {
-    format!("{} record{}", number(count), if *count == 1 { "" } else { "s" })
+    format!(
+        "{} record{}",
+        number(count),
+        if *count == 1 { "" } else { "s" }
+    )
 }
 
 pub const fn cause(reason: Reason) -> &'static str {
@@ -51,9 +60,16 @@ pub fn duration(duration: &Duration) -> String {
     let spaced = |part: &str| {
         ["day", "month", "year"]
             .iter()
-            .fold(part.to_owned(), |part, unit| part.replace(unit, &format!(" {unit}")))
+            .fold(part.to_owned(), |part, unit| {
+                part.replace(unit, &format!(" {unit}"))
+            })
     };
-    span(*duration).split(' ').take(2).map(spaced).collect::<Vec<_>>().join(" ")
+    span(*duration)
+        .split(' ')
+        .take(2)
+        .map(spaced)
+        .collect::<Vec<_>>()
+        .join(" ")
 }
 
 /// With a comma between thousands.

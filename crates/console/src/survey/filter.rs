@@ -6,7 +6,13 @@ use idempotency_records::record::State;
 /// The state of [`Filter`] that stands for both failed and abandoned.
 pub const UNKNOWN: &str = "unknown";
 /// The states, with those first that need an operator.
-pub const STATES: [&str; 5] = ["failed", "abandoned", "in_flight", "completed", "unreadable"];
+pub const STATES: [&str; 5] = [
+    "failed",
+    "abandoned",
+    "in_flight",
+    "completed",
+    "unreadable",
+];
 
 /// An empty field admits all records.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -19,10 +25,23 @@ pub struct Filter {
 impl Filter {
     /// An error is advice for the operator.
     pub fn parse(state: &str, reason: &str, rule: &str) -> Result<Self, &'static str> {
-        let state = ["", UNKNOWN].into_iter().chain(STATES).find(|known| *known == state);
-        let reason = Reason::ALL.map(Reason::as_str).into_iter().chain([""]).find(|known| *known == reason);
-        let (state, reason) = state.zip(reason).ok_or("Choose a state and a reason from the lists.")?;
-        Ok(Self { state, reason, rule: rule.trim().to_owned() })
+        let state = ["", UNKNOWN]
+            .into_iter()
+            .chain(STATES)
+            .find(|known| *known == state);
+        let reason = Reason::ALL
+            .map(Reason::as_str)
+            .into_iter()
+            .chain([""])
+            .find(|known| *known == reason);
+        let (state, reason) = state
+            .zip(reason)
+            .ok_or("Choose a state and a reason from the lists.")?;
+        Ok(Self {
+            state,
+            reason,
+            rule: rule.trim().to_owned(),
+        })
     }
 
     pub fn is_empty(&self) -> bool {
@@ -31,8 +50,11 @@ impl Filter {
 
     pub fn admits(&self, state: &State, rule: &str) -> bool {
         let is_unknown = matches!(state, State::Failed { .. } | State::Abandoned { .. });
-        let has_reason = matches!(state, State::Failed { reason } if reason.as_str() == self.reason);
-        (self.state.is_empty() || self.state == state.word() || (self.state == UNKNOWN && is_unknown))
+        let has_reason =
+            matches!(state, State::Failed { reason } if reason.as_str() == self.reason);
+        (self.state.is_empty()
+            || self.state == state.word()
+            || (self.state == UNKNOWN && is_unknown))
             && (self.reason.is_empty() || has_reason)
             && (self.rule.is_empty() || self.rule == rule)
     }

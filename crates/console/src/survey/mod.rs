@@ -45,7 +45,11 @@ pub struct Surveys {
 impl Surveys {
     pub fn new(store: Store, key_prefix: String) -> Self {
         Self {
-            ground: Arc::new(Ground { store, key_prefix, pace: Mutex::default() }),
+            ground: Arc::new(Ground {
+                store,
+                key_prefix,
+                pace: Mutex::default(),
+            }),
             kept: Mutex::default(),
         }
     }
@@ -63,7 +67,10 @@ impl Surveys {
     /// Tells the surveys that list a record what it is after a change: `None` if it is gone.
     pub fn refresh(&self, digits: &str, present: Option<&Found>) {
         for survey in self.outdate(digits) {
-            survey.findings().tally.replace(digits, present, survey.query.as_ref());
+            survey
+                .findings()
+                .tally
+                .replace(digits, present, survey.query.as_ref());
         }
     }
 
@@ -76,8 +83,16 @@ impl Surveys {
 
     /// Discards the tallies of earlier surveys, and returns the surveys that list this record.
     fn outdate(&self, digits: &str) -> Vec<Arc<Survey>> {
-        self.kept().iter().for_each(|survey| survey.findings().previous = None);
-        let lists_it = |survey: &&Arc<Survey>| survey.findings().tally.rows().any(|row| row.digits == digits);
+        self.kept()
+            .iter()
+            .for_each(|survey| survey.findings().previous = None);
+        let lists_it = |survey: &&Arc<Survey>| {
+            survey
+                .findings()
+                .tally
+                .rows()
+                .any(|row| row.digits == digits)
+        };
         self.kept().iter().filter(lists_it).cloned().collect()
     }
 
@@ -126,23 +141,30 @@ impl Surveys {
 
 /// The keys of the likely matches that the overview lists.
 fn hints(surveys: &[Arc<Survey>], query: &Query, key_prefix: &str) -> Vec<String> {
-    let Some(overview) = surveys.iter().find(|survey| survey.query.is_none()) else { return Vec::new() };
+    let Some(overview) = surveys.iter().find(|survey| survey.query.is_none()) else {
+        return Vec::new();
+    };
     let findings = overview.findings();
     let matches = findings.tally.rows().filter(|row| query.resembles(row));
-    matches.map(|row| [key_prefix, &row.digits].concat()).collect()
+    matches
+        .map(|row| [key_prefix, &row.digits].concat())
+        .collect()
 }
 
 fn serves(survey: &Survey, visit: Visit) -> bool {
     let findings = survey.findings();
     match (&findings.progress, visit) {
-        (Progress::Dropped, _) | (_, Visit::Again) | (Progress::Failed { .. }, Visit::Load) => false,
+        (Progress::Dropped, _) | (_, Visit::Again) | (Progress::Failed { .. }, Visit::Load) => {
+            false
+        }
         (Progress::Running { .. }, _) | (Progress::Failed { .. }, Visit::Poll) => true,
         (Progress::Done { at }, Visit::Load) => {
             let took = findings.took(*at);
             took > PATIENCE && at.elapsed() < took
         }
         (Progress::Done { at }, Visit::Poll) => {
-            survey.query.is_some() || at.elapsed() < findings.took(*at).max(PATIENCE) * RECOUNT_FACTOR
+            survey.query.is_some()
+                || at.elapsed() < findings.took(*at).max(PATIENCE) * RECOUNT_FACTOR
         }
     }
 }

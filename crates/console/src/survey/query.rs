@@ -35,18 +35,31 @@ pub struct Query {
 impl Query {
     /// An error is advice for the operator.
     pub fn parse(text: &str, key_prefix: &str) -> Result<Self, &'static str> {
-        let word =
-            text.trim_matches(|c: char| c.is_whitespace() || matches!(c, '"' | '\'' | ',' | '<' | '>'));
+        let word = text
+            .trim_matches(|c: char| c.is_whitespace() || matches!(c, '"' | '\'' | ',' | '<' | '>'));
         // The last quote of `key="…"` has its partner inside.
-        let word = if word.contains("=\"") { text.trim() } else { word };
-        let prefixed = word.strip_prefix(key_prefix).filter(|_| !key_prefix.is_empty());
+        let word = if word.contains("=\"") {
+            text.trim()
+        } else {
+            word
+        };
+        let prefixed = word
+            .strip_prefix(key_prefix)
+            .filter(|_| !key_prefix.is_empty());
         if let Some(digits) = named_record(word)?.or_else(|| prefixed.and_then(as_digits)) {
-            return Ok(Self { digits: Some(digits), ..Self::default() });
+            return Ok(Self {
+                digits: Some(digits),
+                ..Self::default()
+            });
         }
         let is_json = word.starts_with('{') && word.contains("\":");
         if word.is_empty() || word.len() > MAX_TEXT_BYTES || is_json {
             let id = request_id_in(word).ok_or(ADVICE)?;
-            return Ok(Self { clues: vec![Clue::RequestId(id.clone())], id: Some(id), ..Self::default() });
+            return Ok(Self {
+                clues: vec![Clue::RequestId(id.clone())],
+                id: Some(id),
+                ..Self::default()
+            });
         }
         let id = match word.split('-').collect::<Vec<_>>().as_slice() {
             // A `traceparent`.
@@ -68,7 +81,11 @@ impl Query {
 
     /// What a page calls it. A pasted refusal is not repeated.
     pub fn text(&self) -> &str {
-        [&self.value, &self.id, &self.digits].into_iter().flatten().next().map_or("", String::as_str)
+        [&self.value, &self.id, &self.digits]
+            .into_iter()
+            .flatten()
+            .next()
+            .map_or("", String::as_str)
     }
 
     /// Whether the keys of the records tell all matches.
@@ -78,11 +95,15 @@ impl Query {
 
     /// The digits, unless they are more likely a trace id.
     pub fn likely_digits(&self) -> Option<&str> {
-        self.digits.as_deref().filter(|digits| self.id.is_none() || digits.len() != TRACE_ID_DIGITS)
+        self.digits
+            .as_deref()
+            .filter(|digits| self.id.is_none() || digits.len() != TRACE_ID_DIGITS)
     }
 
     pub fn has_digits_of(&self, digits: &str) -> bool {
-        self.digits.as_ref().is_some_and(|beginning| digits.starts_with(beginning))
+        self.digits
+            .as_ref()
+            .is_some_and(|beginning| digits.starts_with(beginning))
     }
 
     /// Whether a record has the whole text, whatever the clues say.
@@ -104,22 +125,31 @@ impl Query {
     }
 
     fn is_id(&self, ids: [&str; 2]) -> bool {
-        self.id.as_ref().is_some_and(|wanted| ids.iter().any(|id| id.eq_ignore_ascii_case(wanted)))
+        self.id
+            .as_ref()
+            .is_some_and(|wanted| ids.iter().any(|id| id.eq_ignore_ascii_case(wanted)))
     }
 }
 
 /// The digits in a refusal or in a line of a log. There, `key=` is the store key, and not the idempotency key.
 fn named_record(text: &str) -> Result<Option<String>, &'static str> {
-    let none = "This names no record: the request was refused before it got one, or no rule covers it.";
+    let none =
+        "This names no record: the request was refused before it got one, or no rule covers it.";
     let leading = |rest: &str| as_digits(rest.split(|c: char| !c.is_ascii_hexdigit()).next()?);
     // Some encoders of JSON escape the slash.
     let marks = [INSTANCE, &INSTANCE.replace('/', "\\/"), "\"record\":\""];
-    if let Some(rest) = marks.iter().find_map(|mark| Some(text.rsplit_once(mark)?.1)) {
+    if let Some(rest) = marks
+        .iter()
+        .find_map(|mark| Some(text.rsplit_once(mark)?.1))
+    {
         return leading(rest).map(Some).ok_or(none);
     }
-    let is_line =
-        text.split([' ', '"']).any(|word| word.starts_with("rule=") || word.starts_with("attempt="));
-    let field = [" record=", " key="].iter().find_map(|mark| Some(text.rsplit_once(mark)?.1));
+    let is_line = text
+        .split([' ', '"'])
+        .any(|word| word.starts_with("rule=") || word.starts_with("attempt="));
+    let field = [" record=", " key="]
+        .iter()
+        .find_map(|mark| Some(text.rsplit_once(mark)?.1));
     match field.filter(|_| is_line) {
         Some(rest) => leading(rest).map(Some).ok_or(none),
         None => Ok(text.strip_prefix("record=").and_then(as_digits)),
@@ -128,7 +158,8 @@ fn named_record(text: &str) -> Result<Option<String>, &'static str> {
 
 fn request_id_in(problem: &str) -> Option<String> {
     let problem: serde_json::Value = serde_json::from_str(problem).ok()?;
-    Some(problem.get("request_id")?.as_str()?.to_owned()).filter(|id| (1..MAX_TEXT_BYTES).contains(&id.len()))
+    Some(problem.get("request_id")?.as_str()?.to_owned())
+        .filter(|id| (1..MAX_TEXT_BYTES).contains(&id.len()))
 }
 
 /// One for each word, but the value of a named label goes on until the next name.
@@ -153,7 +184,9 @@ mod tests {
     use super::*;
 
     fn parse(text: &str) -> Option<(Option<String>, Option<String>)> {
-        Query::parse(text, "idem:").ok().map(|Query { digits, id, .. }| (digits, id))
+        Query::parse(text, "idem:")
+            .ok()
+            .map(|Query { digits, id, .. }| (digits, id))
     }
 
     #[test]
@@ -167,14 +200,22 @@ mod tests {
             "record=eb19260d",
             "idem:eb19260d\n",
         ] {
-            assert_eq!(parse(pasted), Some((Some("eb19260d".into()), None)), "{pasted}");
+            assert_eq!(
+                parse(pasted),
+                Some((Some("eb19260d".into()), None)),
+                "{pasted}"
+            );
         }
     }
 
     #[test]
     fn a_label_that_ends_like_a_field_makes_no_line_of_a_log() {
         for text in ["retry_attempt=2 key=k1", "price_rule=summer key=eb19260d"] {
-            assert_eq!(Query::parse(text, "idem:").map(|query| query.clues.len()), Ok(2), "{text}");
+            assert_eq!(
+                Query::parse(text, "idem:").map(|query| query.clues.len()),
+                Ok(2),
+                "{text}"
+            );
         }
     }
 
@@ -182,12 +223,22 @@ mod tests {
     fn a_bare_word_may_be_digits_or_an_id() {
         let trace = "4bf92f3577b34da6a3ce929d0e0e4736";
         assert_eq!(parse(trace), Some((Some(trace.into()), Some(trace.into()))));
-        assert_eq!(parse(&format!("00-{trace}-00f067aa0ba902b7-01")), Some((None, Some(trace.into()))));
-        assert_eq!(parse("key=eb19260d"), Some((Some("eb19260d".into()), Some("key=eb19260d".into()))));
+        assert_eq!(
+            parse(&format!("00-{trace}-00f067aa0ba902b7-01")),
+            Some((None, Some(trace.into())))
+        );
+        assert_eq!(
+            parse("key=eb19260d"),
+            Some((Some("eb19260d".into()), Some("key=eb19260d".into())))
+        );
         assert_eq!(parse(" 'req-7' "), Some((None, Some("req-7".into()))));
-        for nothing in
-            ["", " ", "refused.missing-key rule=pay attempt=0 key=-", r#"{"status":400}"#, &"x".repeat(3000)]
-        {
+        for nothing in [
+            "",
+            " ",
+            "refused.missing-key rule=pay attempt=0 key=-",
+            r#"{"status":400}"#,
+            &"x".repeat(3000),
+        ] {
             assert_eq!(parse(nothing), None, "{nothing}");
         }
     }

@@ -49,7 +49,9 @@ impl Row {
             age: found.age,
             request: shortened(&found.request),
             trace: shortened(&found.trace),
-            labels: labels.map(|(name, text)| (abridged(name), abridged(&text))).collect(),
+            labels: labels
+                .map(|(name, text)| (abridged(name), abridged(&text)))
+                .collect(),
             is_sealed: found.labels.sealed_with().is_some(),
             can_release: Change::Release.check(found).is_ok(),
             seen: shortened(&fence::seen(found)),
@@ -58,7 +60,10 @@ impl Row {
 }
 
 pub fn digits_of(found: &Found) -> &str {
-    found.redis_key.get(found.redis_key.len().saturating_sub(DIGITS)..).unwrap_or_default()
+    found
+        .redis_key
+        .get(found.redis_key.len().saturating_sub(DIGITS)..)
+        .unwrap_or_default()
 }
 
 pub fn shortened(text: &str) -> String {
@@ -69,5 +74,9 @@ pub fn shortened(text: &str) -> String {
 fn abridged(text: &str) -> String {
     let mut characters = text.chars();
     let start: String = characters.by_ref().take(MAX_LABEL_CHARACTERS).collect();
-    if characters.next().is_some() { start + "…" } else { start }
+    if characters.next().is_some() {
+        start + "…"
+    } else {
+        start
+    }
 }

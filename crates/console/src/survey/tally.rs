@@ -72,7 +72,11 @@ impl Shortlist {
     }
 
     fn remove(&mut self, digits: &str) -> Option<Row> {
-        let key = self.rows.keys().find(|(_, listed)| listed == digits)?.clone();
+        let key = self
+            .rows
+            .keys()
+            .find(|(_, listed)| listed == digits)?
+            .clone();
         self.rows.remove(&key)
     }
 }
@@ -93,7 +97,10 @@ impl Tally {
 
     /// The rows of all lists.
     pub fn rows(&self) -> impl Iterator<Item = &Row> {
-        self.listed.rows().chain(self.running.rows()).chain(self.alike.rows())
+        self.listed
+            .rows()
+            .chain(self.running.rows())
+            .chain(self.alike.rows())
     }
 
     /// Puts a listed record's present state in place of its row. For any other record, it is unknown how it was counted.
@@ -101,15 +108,25 @@ impl Tally {
         if let Some(query) = query {
             // It stays a match, although a resolution drops its labels.
             let present = present.filter(|found| query.filter.admits(&found.state, &found.rule));
-            for (list, limit) in [(&mut self.listed, MAX_MATCHES), (&mut self.alike, MAX_LISTED)] {
+            for (list, limit) in [
+                (&mut self.listed, MAX_MATCHES),
+                (&mut self.alike, MAX_LISTED),
+            ] {
                 if let Some((_, found)) = list.remove(digits).zip(present) {
                     list.add_by_newest(found, limit);
                 }
             }
             return;
         }
-        let Some(row) = self.listed.remove(digits).or_else(|| self.running.remove(digits)) else { return };
-        if let Entry::Occupied(mut group) = self.groups.entry(self.group_of(&row.state, &row.rule)) {
+        let Some(row) = self
+            .listed
+            .remove(digits)
+            .or_else(|| self.running.remove(digits))
+        else {
+            return;
+        };
+        if let Entry::Occupied(mut group) = self.groups.entry(self.group_of(&row.state, &row.rule))
+        {
             self.records -= 1;
             *group.get_mut() -= 1;
             if *group.get() == 0 {
@@ -140,16 +157,25 @@ impl Tally {
 
     fn count(&mut self, found: &Found) {
         self.records += 1;
-        *self.groups.entry(self.group_of(&found.state, &found.rule)).or_default() += 1;
+        *self
+            .groups
+            .entry(self.group_of(&found.state, &found.rule))
+            .or_default() += 1;
         match found.state {
-            State::Failed { .. } | State::Abandoned { .. } => self.listed.add_by_newest(found, MAX_LISTED),
+            State::Failed { .. } | State::Abandoned { .. } => {
+                self.listed.add_by_newest(found, MAX_LISTED)
+            }
             State::InFlight { .. } => self.running.add(found.created_ms, found, MAX_LISTED),
             State::Completed | State::Unreadable { .. } => {}
         }
     }
 
     fn group_of(&self, state: &State, rule: &str) -> Group {
-        let reason = if let State::Failed { reason } = state { reason.as_str() } else { "" };
+        let reason = if let State::Failed { reason } = state {
+            reason.as_str()
+        } else {
+            ""
+        };
         let mut group = (state.word(), reason, shortened(rule));
         if self.groups.len() >= MAX_GROUPS && !self.groups.contains_key(&group) {
             "(others)".clone_into(&mut group.2);
@@ -172,33 +198,72 @@ mod tests {
         let mut tally = Tally::default();
         for number in (0..5_000_u64).map(|number| number * 7 % 5_000) {
             let nothing = Found::unreadable(&format!("idem:{number:064x}"), "", None);
-            let (state, rule) = (State::Abandoned { since: Duration::ZERO }, number.to_string().repeat(500));
-            tally.count(&Found { state, rule, created_ms: number, ..nothing });
+            let (state, rule) = (
+                State::Abandoned {
+                    since: Duration::ZERO,
+                },
+                number.to_string().repeat(500),
+            );
+            tally.count(&Found {
+                state,
+                rule,
+                created_ms: number,
+                ..nothing
+            });
         }
         let newest: Vec<u64> = tally.listed.rows().map(|row| row.created_ms).collect();
         assert_eq!(newest, (4_900..5_000).rev().collect::<Vec<_>>());
-        assert_eq!((tally.listed.count(), tally.groups.values().sum::<u64>()), (5_000, 5_000));
+        assert_eq!(
+            (tally.listed.count(), tally.groups.values().sum::<u64>()),
+            (5_000, 5_000)
+        );
         assert_eq!(tally.groups.len(), MAX_GROUPS + 1);
-        assert!(tally.groups.keys().all(|(.., rule)| rule.len() <= MAX_TEXT_CHARACTERS));
+        assert!(
+            tally
+                .groups
+                .keys()
+                .all(|(.., rule)| rule.len() <= MAX_TEXT_CHARACTERS)
+        );
     }
 
     #[test]
     fn a_changed_record_moves_to_its_new_group_and_stays_a_match() {
-        let record =
-            |digit: &str, state| Found { state, ..Found::unreadable(&digit.repeat(DIGITS), "", None) };
-        let [resolved, released] =
-            ["a", "b"].map(|digit| record(digit, State::Abandoned { since: Duration::ZERO }));
-        let query = Query { digits: Some("aaaa".into()), ..Query::default() };
+        let record = |digit: &str, state| Found {
+            state,
+            ..Found::unreadable(&digit.repeat(DIGITS), "", None)
+        };
+        let [resolved, released] = ["a", "b"].map(|digit| {
+            record(
+                digit,
+                State::Abandoned {
+                    since: Duration::ZERO,
+                },
+            )
+        });
+        let query = Query {
+            digits: Some("aaaa".into()),
+            ..Query::default()
+        };
         let [overview, search] = [None, Some(&query)].map(|query| {
             let mut tally = Tally::default();
             tally.add(&resolved, query);
             tally.add(&released, query);
-            tally.replace(&resolved.redis_key, Some(&record("a", State::Completed)), query);
+            tally.replace(
+                &resolved.redis_key,
+                Some(&record("a", State::Completed)),
+                query,
+            );
             tally.replace(&released.redis_key, None, query);
             tally
         });
         assert_eq!((overview.records, overview.listed.count()), (1, 0));
-        assert_eq!(overview.groups, [(("completed", "", String::new()), 1)].into());
-        assert_eq!(search.rows().map(|row| &row.state).collect::<Vec<_>>(), [&State::Completed]);
+        assert_eq!(
+            overview.groups,
+            [(("completed", "", String::new()), 1)].into()
+        );
+        assert_eq!(
+            search.rows().map(|row| &row.state).collect::<Vec<_>>(),
+            [&State::Completed]
+        );
     }
 }

@@ -110,9 +110,15 @@ impl Survey {
         config: Option<&Config>,
         hints: Vec<String>,
     ) -> Arc<Self> {
-        let (now, progress, mut tally) = (clock::now(), Progress::Running { percent: 0 }, Tally::default());
+        let (now, progress, mut tally) = (
+            clock::now(),
+            Progress::Running { percent: 0 },
+            Tally::default(),
+        );
         if let Some(query) = &query {
-            let rules = config.map(|config| config.rules.as_slice()).unwrap_or_default();
+            let rules = config
+                .map(|config| config.rules.as_slice())
+                .unwrap_or_default();
             tally.search = Search::new(query.clues.clone(), rules, &ground.key_prefix);
         }
         let keys = seal::label_keys(config.and_then(|config| config.protect.as_ref()));
@@ -127,7 +133,12 @@ impl Survey {
             asked: now,
             paused: Duration::ZERO,
         };
-        let survey = Arc::new(Self { query, keys, findings: Mutex::new(findings), changed: Condvar::new() });
+        let survey = Arc::new(Self {
+            query,
+            keys,
+            findings: Mutex::new(findings),
+            changed: Condvar::new(),
+        });
         let walker = Arc::clone(&survey);
         thread::spawn(move || {
             walker.end(match walker.walk(&ground, &hints) {
@@ -147,7 +158,9 @@ impl Survey {
         let mut findings = self.findings();
         findings.asked = clock::now();
         self.changed.notify_all();
-        let waited = self.changed.wait_timeout_while(findings, patience, |findings| findings.is_running());
+        let waited = self
+            .changed
+            .wait_timeout_while(findings, patience, |findings| findings.is_running());
         let mut findings = waited.unwrap_or_else(PoisonError::into_inner).0.clone();
         if let Some(previous) = findings.previous.take().filter(|_| findings.is_running()) {
             (findings.tally, findings.began_ms) = previous;
@@ -165,7 +178,9 @@ impl Survey {
     }
 
     fn walk(&self, ground: &Ground, hints: &[String]) -> Result<(), Error> {
-        let Some(query) = &self.query else { return self.read_all(ground, |percent| percent) };
+        let Some(query) = &self.query else {
+            return self.read_all(ground, |percent| percent);
+        };
         let search = self.findings().tally.search.clone();
         self.offer_each(ground, &search.store_keys())?;
         if !query.is_thorough && !search.needs_scan() {
@@ -175,14 +190,23 @@ impl Survey {
         self.offer_each(ground, hints)?;
         // Digits get a pass of their own, which is several times as quick: the store compares the keys, and few records are read.
         let is_redis = ground.store.kind() == Kind::Redis;
-        let digits = if is_redis { query.likely_digits() } else { query.digits.as_deref() };
+        let digits = if is_redis {
+            query.likely_digits()
+        } else {
+            query.digits.as_deref()
+        };
         let Some(digits) = digits else {
             return self.read_all(ground, |percent| percent);
         };
         let passes = if query.is_only_digits() { 1 } else { 2 };
-        let selection = Selection { beginnings: &[digits], ..Selection::all(&ground.key_prefix) };
+        let selection = Selection {
+            beginnings: &[digits],
+            ..Selection::all(&ground.key_prefix)
+        };
         let scans = ground.store.open()?.scans(selection)?;
-        self.pass(ground, scans, Priority::Urgent, Self::offer, |percent| percent / passes)?;
+        self.pass(ground, scans, Priority::Urgent, Self::offer, |percent| {
+            percent / passes
+        })?;
         if query.is_only_digits() || !self.findings().is_running() {
             return Ok(());
         }
@@ -208,7 +232,10 @@ impl Survey {
 
     fn read_all(&self, ground: &Ground, percent: fn(u64) -> u64) -> Result<(), Error> {
         let all = Selection::all(&ground.key_prefix);
-        let scans = ground.store.open()?.scans(Selection { only_open: true, ..all })?;
+        let scans = ground.store.open()?.scans(Selection {
+            only_open: true,
+            ..all
+        })?;
         if !scans.iter().any(|scan| scan.is_only_open()) {
             return self.pass(ground, scans, Priority::Usual, Self::add, percent);
         }
@@ -222,7 +249,13 @@ impl Survey {
             }
             Some(_) | None => {
                 let scans = ground.store.open()?.scans(all)?;
-                self.pass(ground, scans, Priority::Usual, Self::add_unless_open, percent)
+                self.pass(
+                    ground,
+                    scans,
+                    Priority::Usual,
+                    Self::add_unless_open,
+                    percent,
+                )
             }
         }
     }
@@ -236,12 +269,20 @@ impl Survey {
         take: fn(&Self, &mut Tally, &Found),
         percent: impl Fn(u64) -> u64,
     ) -> Result<(), Error> {
-        let wait_for = |scan: &dyn Scan| ground.pace().wait_for(scan.server(), priority, clock::now());
-        while let Some(scan) =
-            scans.iter_mut().filter(|scan| !scan.is_done()).min_by_key(|scan| wait_for(&***scan))
+        let wait_for = |scan: &dyn Scan| {
+            ground
+                .pace()
+                .wait_for(scan.server(), priority, clock::now())
+        };
+        while let Some(scan) = scans
+            .iter_mut()
+            .filter(|scan| !scan.is_done())
+            .min_by_key(|scan| wait_for(&***scan))
         {
             thread::sleep(wait_for(&**scan));
-            let Some(pause) = self.wait_until_wanted() else { break };
+            let Some(pause) = self.wait_until_wanted() else {
+                break;
+            };
             // Longer keys belong to another prefix that begins like this one.
             let step = scan.step(&mut |key| key.len() == ground.key_prefix.len() + DIGITS);
             if step.is_err() && pause > SHORTEST_IDLE_TIMEOUT {
@@ -249,7 +290,9 @@ impl Survey {
                 self.end(Progress::Dropped);
             }
             let mut read = step?;
-            read.found.iter_mut().for_each(|found| seal::reveal_labels(found, &self.keys));
+            read.found
+                .iter_mut()
+                .for_each(|found| seal::reveal_labels(found, &self.keys));
             ground.charge(&mut **scan);
             match priority {
                 Priority::Urgent if scan.is_done() => ground.pace().release(scan.server()),
@@ -257,12 +300,21 @@ impl Survey {
                 Priority::Usual => {}
             }
             let passed: u64 = scans.iter().map(|scan| scan.progress().0).sum();
-            let of_pass = 100 * passed / scans.iter().map(|scan| scan.progress().1).sum::<u64>().max(1);
+            let of_pass = 100 * passed
+                / scans
+                    .iter()
+                    .map(|scan| scan.progress().1)
+                    .sum::<u64>()
+                    .max(1);
             let mut findings = self.findings();
-            read.found.iter().for_each(|found| take(self, &mut findings.tally, found));
+            read.found
+                .iter()
+                .for_each(|found| take(self, &mut findings.tally, found));
             findings.moved = findings.moved.saturating_add(read.moved);
             if findings.is_running() {
-                findings.progress = Progress::Running { percent: percent(of_pass).min(99) };
+                findings.progress = Progress::Running {
+                    percent: percent(of_pass).min(99),
+                };
             }
         }
         Ok(())
@@ -271,9 +323,12 @@ impl Survey {
     /// Waits while no page asks. Returns for how long, or `None` once the survey is dropped.
     fn wait_until_wanted(&self) -> Option<Duration> {
         let began = clock::now();
-        let is_paused =
-            |findings: &mut Findings| findings.is_running() && findings.asked.elapsed() > PAUSE_AFTER;
-        let waited = self.changed.wait_timeout_while(self.findings(), END_AFTER, is_paused);
+        let is_paused = |findings: &mut Findings| {
+            findings.is_running() && findings.asked.elapsed() > PAUSE_AFTER
+        };
+        let waited = self
+            .changed
+            .wait_timeout_while(self.findings(), END_AFTER, is_paused);
         let (mut findings, wait) = waited.unwrap_or_else(PoisonError::into_inner);
         if wait.timed_out() {
             findings.progress = Progress::Dropped;

@@ -74,11 +74,19 @@ impl<L: Display> Bootstrap<L> {
     }
 
     pub(crate) fn needs_internal_listeners(&self) -> bool {
-        self.has_link() || self.execution.as_ref().is_some_and(|execution| execution.address.is_internal())
+        self.has_link()
+            || self
+                .execution
+                .as_ref()
+                .is_some_and(|execution| execution.address.is_internal())
     }
 
     const fn most_connections(&self) -> u64 {
-        if let Some(Node::Run { most_connections }) = self.node { most_connections } else { 10_000 }
+        if let Some(Node::Run { most_connections }) = self.node {
+            most_connections
+        } else {
+            10_000
+        }
     }
 
     const fn has_link(&self) -> bool {

@@ -52,7 +52,11 @@ pub struct WasmFilter {
 
 impl WasmFilter {
     pub const fn new(vm: Vm, plugin: Plugin) -> Self {
-        Self { vm, is_restricted: false, plugin }
+        Self {
+            vm,
+            is_restricted: false,
+            plugin,
+        }
     }
 }
 
@@ -67,13 +71,23 @@ pub struct Vm {
 
 impl Vm {
     pub const fn new(code: Code) -> Self {
-        Self { code, environment: Vec::new() }
+        Self {
+            code,
+            environment: Vec::new(),
+        }
     }
 
     /// The module in this file, with the environment variables that the configuration names.
     pub fn from_config(module: Scalar, config: &Config) -> Self {
-        let environment = config.environment_variables().into_iter().map(str::to_owned).collect();
-        Self { code: Code::File(module), environment }
+        let environment = config
+            .environment_variables()
+            .into_iter()
+            .map(str::to_owned)
+            .collect();
+        Self {
+            code: Code::File(module),
+            environment,
+        }
     }
 }
 
@@ -118,11 +132,17 @@ impl Plugin {
     pub fn new(json: &str) -> Self {
         // The YAML around it has no carriage returns.
         let lines: Vec<&str> = json.trim_end().lines().collect();
-        Self { json: lines.join("\n"), notes: None }
+        Self {
+            json: lines.join("\n"),
+            notes: None,
+        }
     }
 
     pub(crate) fn with_notes(self, notes: &str) -> Self {
-        Self { notes: Some(notes.trim_end().to_owned()), ..self }
+        Self {
+            notes: Some(notes.trim_end().to_owned()),
+            ..self
+        }
     }
 }
 
@@ -144,8 +164,13 @@ pub struct Skipping<F: Display> {
 impl<F: Display> Skipping<F> {
     /// If there are `prefixes`, a plain path that has none of them doesn't enter the filter either.
     pub fn new<'a>(filter: F, prefixes: impl IntoIterator<Item = &'a str>) -> Self {
-        let covered = prefixes.into_iter().map(|prefix| PathPrefix { prefix: Scalar::quoted(prefix) });
-        Self { filter, covered: covered.collect() }
+        let covered = prefixes.into_iter().map(|prefix| PathPrefix {
+            prefix: Scalar::quoted(prefix),
+        });
+        Self {
+            filter,
+            covered: covered.collect(),
+        }
     }
 }
 
@@ -158,8 +183,13 @@ struct PathPrefix {
 /// The functions that the module needs where Envoy restricts them.
 pub fn capabilities() -> impl Iterator<Item = &'static str> {
     let restriction = include_str!("../../templates/blocks/filter/capabilities.yaml");
-    let (_, listed) = restriction.split_once("allowed_capabilities: {").unwrap_or_default();
-    listed.split(": {}").filter_map(|entry| entry.split_whitespace().last()).filter(|name| name.contains('_'))
+    let (_, listed) = restriction
+        .split_once("allowed_capabilities: {")
+        .unwrap_or_default();
+    listed
+        .split(": {}")
+        .filter_map(|entry| entry.split_whitespace().last())
+        .filter(|name| name.contains('_'))
 }
 
 /// The text of [`HttpFilter::GrpcLua`].

@@ -99,7 +99,11 @@ impl Link {
     /// A link with the name and the timeout that this store needs.
     pub fn from_config(store: &RedisConfig, topology: Topology, nodes: Nodes) -> Self {
         // The timeout stays below half of the store's, or at a quarter if a shard may hang.
-        let share = if matches!(topology, Topology::Cluster { .. }) { 0.25 } else { 0.4 };
+        let share = if matches!(topology, Topology::Cluster { .. }) {
+            0.25
+        } else {
+            0.4
+        };
         Self {
             name: store.cluster.clone(),
             op_timeout: Seconds::Short(store.timeout.as_secs_f64() * share),
@@ -125,16 +129,26 @@ impl Link {
 
 impl Topology {
     /// A Redis Cluster in Envoy's own network.
-    pub const CLUSTER: Self = Self::Cluster { connect_timeout: Seconds::Short(0.1) };
+    pub const CLUSTER: Self = Self::Cluster {
+        connect_timeout: Seconds::Short(0.1),
+    };
 }
 
 impl Platform {
     fn listener_prefix(self) -> &'static str {
-        if self == Self::Envoy { "" } else { "idempotency_" }
+        if self == Self::Envoy {
+            ""
+        } else {
+            "idempotency_"
+        }
     }
 
     fn cluster_prefix(self) -> &'static str {
-        if self == Self::Envoy { "" } else { "idempotency-" }
+        if self == Self::Envoy {
+            ""
+        } else {
+            "idempotency-"
+        }
     }
 }
 

@@ -26,8 +26,8 @@ mod tls;
 pub use bootstrap::{Admin, Bootstrap, INTERNAL_LISTENERS, Node};
 pub use execution::{Execution, ExecutionAddress, LogFormat};
 pub use filter::{
-    Code, Filter, FilterFile, HttpFilter, NativeFilter, NativeModule, Plugin, Skipping, Vm, WasmFilter,
-    capabilities, lua_filter, lua_source,
+    Code, Filter, FilterFile, HttpFilter, NativeFilter, NativeModule, Plugin, Skipping, Vm,
+    WasmFilter, capabilities, lua_filter, lua_source,
 };
 pub use guard::RetryGuard;
 pub use link::{Link, Login, Password, Platform, Topology, framing};

@@ -21,7 +21,11 @@ pub enum Routes {
     /// They are added later, from the user's own file.
     Copied,
     /// They are in a [`RoutesFile`], which Envoy reads again when it is replaced.
-    File { name: &'static str, path: Scalar, names_api_version: bool },
+    File {
+        name: &'static str,
+        path: Scalar,
+        names_api_version: bool,
+    },
 }
 
 #[derive(Template)]
@@ -53,13 +57,21 @@ pub struct RouteAction {
 
 impl RouteAction {
     pub fn new(service: &Address, timeout: Timeout, retries: Option<Retries>) -> Self {
-        Self { timeout, authority: service.is_tls.then(|| Scalar::quoted(&service.authority())), retries }
+        Self {
+            timeout,
+            authority: service.is_tls.then(|| Scalar::quoted(&service.authority())),
+            retries,
+        }
     }
 }
 
 impl Default for RouteAction {
     fn default() -> Self {
-        Self { timeout: Timeout::DEFAULT, authority: None, retries: Some(Retries::Http) }
+        Self {
+            timeout: Timeout::DEFAULT,
+            authority: None,
+            retries: Some(Retries::Http),
+        }
     }
 }
 

@@ -54,7 +54,9 @@ impl fmt::Display for Seconds {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Short(seconds) => write!(f, "{seconds}s"),
-            Self::Millis(duration) => write!(f, "{}.{:03}s", duration.as_secs(), duration.subsec_millis()),
+            Self::Millis(duration) => {
+                write!(f, "{}.{:03}s", duration.as_secs(), duration.subsec_millis())
+            }
         }
     }
 }

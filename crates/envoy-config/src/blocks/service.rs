@@ -61,14 +61,26 @@ impl Service {
 
     /// With TLS, the service's certificate must come from an authority in the file `authorities`.
     pub fn from_address(address: &Address, authorities: &str) -> Self {
-        let tls =
-            address.is_tls.then(|| Tls::new(Peer::Service, &[address.into()], Scalar::quoted(authorities)));
-        Self { tls, ..Self::new(address.into()) }
+        let tls = address.is_tls.then(|| {
+            Tls::new(
+                Peer::Service,
+                &[address.into()],
+                Scalar::quoted(authorities),
+            )
+        });
+        Self {
+            tls,
+            ..Self::new(address.into())
+        }
     }
 
     /// A second cluster for the same service, over HTTP/2.
     pub(super) fn for_grpc(&self) -> Self {
-        Self { name: "payments-grpc", version: HttpVersion::Http2, ..self.clone() }
+        Self {
+            name: "payments-grpc",
+            version: HttpVersion::Http2,
+            ..self.clone()
+        }
     }
 }
 

@@ -8,7 +8,10 @@ use crate::address::Address;
 
 /// A host and a port.
 #[derive(Clone, Template)]
-#[template(source = "socket_address: { address: {{ self.host() }}, port_value: {{ port }} }", ext = "txt")]
+#[template(
+    source = "socket_address: { address: {{ self.host() }}, port_value: {{ port }} }",
+    ext = "txt"
+)]
 pub struct Socket {
     host: String,
     port: u16,
@@ -18,7 +21,11 @@ pub struct Socket {
 impl Socket {
     pub fn new(host: &str, port: u16) -> Self {
         // The colons of an IPv6 address need quotes.
-        Self { host: host.to_owned(), port, is_quoted: host.contains(':') }
+        Self {
+            host: host.to_owned(),
+            port,
+            is_quoted: host.contains(':'),
+        }
     }
 
     pub fn local(port: u16) -> Self {
@@ -27,7 +34,11 @@ impl Socket {
 
     /// The host as YAML.
     pub(super) fn host(&self) -> String {
-        if self.is_quoted { format!("{:?}", self.host) } else { self.host.clone() }
+        if self.is_quoted {
+            format!("{:?}", self.host)
+        } else {
+            self.host.clone()
+        }
     }
 
     /// An IP address is no server name (RFC 6066 section 3).
@@ -57,7 +68,11 @@ impl From<&Address> for Socket {
 
 impl From<SocketAddr> for Socket {
     fn from(address: SocketAddr) -> Self {
-        Self { host: address.ip().to_string(), port: address.port(), is_quoted: true }
+        Self {
+            host: address.ip().to_string(),
+            port: address.port(),
+            is_quoted: true,
+        }
     }
 }
 
@@ -70,7 +85,9 @@ pub struct Nodes {
 
 impl Nodes {
     pub fn new(sockets: impl IntoIterator<Item = impl Into<Socket>>) -> Self {
-        Self { sockets: sockets.into_iter().map(Into::into).collect() }
+        Self {
+            sockets: sockets.into_iter().map(Into::into).collect(),
+        }
     }
 
     pub(super) fn cluster_type(&self) -> &'static str {
@@ -79,5 +96,9 @@ impl Nodes {
 }
 
 fn cluster_type(sockets: &[Socket]) -> &'static str {
-    if sockets.iter().all(Socket::is_ip) { "STATIC" } else { "STRICT_DNS" }
+    if sockets.iter().all(Socket::is_ip) {
+        "STATIC"
+    } else {
+        "STRICT_DNS"
+    }
 }

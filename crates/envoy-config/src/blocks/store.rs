@@ -36,6 +36,10 @@ pub enum Endpoints {
 
 impl Endpoints {
     fn cluster_type(&self) -> &'static str {
-        if let Self::Nodes(nodes) = self { nodes.cluster_type() } else { "STATIC" }
+        if let Self::Nodes(nodes) = self {
+            nodes.cluster_type()
+        } else {
+            "STATIC"
+        }
     }
 }

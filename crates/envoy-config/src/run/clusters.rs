@@ -7,8 +7,8 @@ use idempotency::config::RedisConfig;
 use super::jwt::KEY_CLUSTER;
 use crate::address::Address;
 use crate::blocks::{
-    ClientCertificate, HttpVersion, Limits, Link, Login, Nodes, Password, Peer, Scalar, Seconds, Service,
-    Socket, Tls, Topology,
+    ClientCertificate, HttpVersion, Limits, Link, Login, Nodes, Password, Peer, Scalar, Seconds,
+    Service, Socket, Tls, Topology,
 };
 
 pub struct Redis {
@@ -37,38 +37,62 @@ pub fn service(address: &Address, roots: &Path) -> Service {
 }
 
 pub fn key_server(address: &Address, roots: &Path) -> Service {
-    Service { name: KEY_CLUSTER, tries_each_address: true, ..server(address, roots) }
+    Service {
+        name: KEY_CLUSTER,
+        tries_each_address: true,
+        ..server(address, roots)
+    }
 }
 
 fn server(address: &Address, roots: &Path) -> Service {
     let server = Service::from_address(address, &roots.to_string_lossy());
-    Service { tls: server.tls.map(|tls| Tls { allows_any_key: true, ..tls }), ..server }
+    Service {
+        tls: server.tls.map(|tls| Tls {
+            allows_any_key: true,
+            ..tls
+        }),
+        ..server
+    }
 }
 
 pub fn link(redis: &Redis, store: &RedisConfig, roots: &Path) -> Link {
     let topology = if redis.is_cluster {
         // It includes the TLS handshake with a remote node.
-        Topology::Cluster { connect_timeout: Seconds::Short(1.0) }
+        Topology::Cluster {
+            connect_timeout: Seconds::Short(1.0),
+        }
     } else {
         Topology::Refreshed
     };
     let user = redis.address.user.as_deref().map(Scalar::quoted);
     Link {
-        login: redis.password_variable.map(|name| Login { user, password: Password::Variable(name) }),
+        login: redis.password_variable.map(|name| Login {
+            user,
+            password: Password::Variable(name),
+        }),
         tls: redis.address.is_tls.then(|| tls(redis, roots)),
         ..Link::from_config(store, topology, Nodes::new([&redis.address]))
     }
 }
 
 fn tls(redis: &Redis, roots: &Path) -> Tls {
-    let authorities = Scalar::quoted(&redis.authorities.as_deref().unwrap_or(roots).to_string_lossy());
+    let authorities = Scalar::quoted(
+        &redis
+            .authorities
+            .as_deref()
+            .unwrap_or(roots)
+            .to_string_lossy(),
+    );
     Tls {
         names: redis.names.iter().map(Socket::from).collect(),
         allows_any_key: true,
-        client: redis.client_certificate.as_ref().map(|(chain, key)| ClientCertificate {
-            chain: Scalar::from_path(chain),
-            key: Scalar::from_path(key),
-        }),
+        client: redis
+            .client_certificate
+            .as_ref()
+            .map(|(chain, key)| ClientCertificate {
+                chain: Scalar::from_path(chain),
+                key: Scalar::from_path(key),
+            }),
         ..Tls::new(Peer::Store, &[Socket::from(&redis.address)], authorities)
     }
 }

@@ -37,7 +37,11 @@ pub enum Keys {
 /// A string of Lua.
 pub fn lua_text(text: &str) -> String {
     let escaped = |byte: u8| {
-        if byte.is_ascii_alphanumeric() { char::from(byte).to_string() } else { format!("\\{byte:03}") }
+        if byte.is_ascii_alphanumeric() {
+            char::from(byte).to_string()
+        } else {
+            format!("\\{byte:03}")
+        }
     };
     format!("\"{}\"", text.bytes().map(escaped).collect::<String>())
 }
@@ -45,9 +49,14 @@ pub fn lua_text(text: &str) -> String {
 impl Keys {
     /// Parses a URL or a path. No error repeats the text.
     pub fn parse(text: &str) -> Result<Self, &'static str> {
-        const EXPECTED: &str = "expected an https:// URL, an http:// URL on this machine, or a file";
+        const EXPECTED: &str =
+            "expected an https:// URL, an http:// URL on this machine, or a file";
         if !text.contains("://") {
-            return if text.is_empty() { Err(EXPECTED) } else { Ok(Self::File(text.into())) };
+            return if text.is_empty() {
+                Err(EXPECTED)
+            } else {
+                Ok(Self::File(text.into()))
+            };
         }
         let url = Url::parse(text).map_err(|_| EXPECTED)?;
         let address = Address::parse_http(&url[..Position::AfterPort]).map_err(|_| EXPECTED)?;
@@ -62,7 +71,10 @@ impl Keys {
         if !address.is_tls && !is_local {
             return Err("without TLS, the network could replace the keys: use https://, or a file");
         }
-        Ok(Self::Server { url: url[..Position::AfterQuery].to_owned(), address })
+        Ok(Self::Server {
+            url: url[..Position::AfterQuery].to_owned(),
+            address,
+        })
     }
 
     pub const fn server(&self) -> Option<&Address> {

@@ -52,13 +52,24 @@ pub fn ingress(run: &Run) -> impl Display {
         let loopback = LOOPBACK.iter().filter_map(|range| range.parse().ok());
         Peers::Trusted(others.iter().map(IpNet::trunc).chain(loopback).collect())
     };
-    let none_kept = Peers::Others { kept: BTreeSet::new() };
+    let none_kept = Peers::Others {
+        kept: BTreeSet::new(),
+    };
     let peers = match &run.trust {
-        Trust::Unstated => vec![with_loopback(&[]), Peers::Others { kept: forwarded_names(&run.config) }],
+        Trust::Unstated => vec![
+            with_loopback(&[]),
+            Peers::Others {
+                kept: forwarded_names(&run.config),
+            },
+        ],
         Trust::LoopbackAnd(others) => vec![with_loopback(others), none_kept],
         Trust::Nobody => vec![none_kept],
     };
-    let chain = |peers| Chain { run, peers, routes: routes::from_file(INGRESS, &run.paths.routes) };
+    let chain = |peers| Chain {
+        run,
+        peers,
+        routes: routes::from_file(INGRESS, &run.paths.routes),
+    };
     Ingress {
         address: run.listen.into(),
         buffer_limit: buffer_limit(&run.config),
@@ -80,36 +91,69 @@ pub fn execution(run: &Run) -> Execution {
 /// Whether only a trusted peer may send this header. Envoy itself sets those with the peer's address and protocol.
 fn needs_trust(name: &str) -> bool {
     let name = name.replace('_', "-");
-    let is_forwarded = name.starts_with("x-forwarded-") || ["forwarded", "x-real-ip"].contains(&&*name);
+    let is_forwarded =
+        name.starts_with("x-forwarded-") || ["forwarded", "x-real-ip"].contains(&&*name);
     is_forwarded && !["x-forwarded-for", "x-forwarded-proto"].contains(&&*name)
 }
 
 /// The forwarding headers by which a proxy shows, but for those that are `kept`.
 fn usual_names(kept: &BTreeSet<&str>) -> impl Iterator<Item = &'static str> {
-    let usual = ["x-forwarded-for", "x-forwarded-proto", "x-forwarded-host", "forwarded", "x-real-ip"];
+    let usual = [
+        "x-forwarded-for",
+        "x-forwarded-proto",
+        "x-forwarded-host",
+        "forwarded",
+        "x-real-ip",
+    ];
     usual.into_iter().filter(|name| !kept.contains(name))
 }
 
 /// Whether a scope has `x-forwarded-for`, in which Envoy puts the peer's address.
 pub fn has_peer_as_caller(config: &Config) -> bool {
-    let is_peer = |part: &ScopePart| matches!(part, ScopePart::Header(name) if name == "x-forwarded-for");
-    config.active_rules().any(|rule| matches!(&rule.scope, Scope::Parts(parts) if parts.iter().any(is_peer)))
+    let is_peer =
+        |part: &ScopePart| matches!(part, ScopePart::Header(name) if name == "x-forwarded-for");
+    config
+        .active_rules()
+        .any(|rule| matches!(&rule.scope, Scope::Parts(parts) if parts.iter().any(is_peer)))
 }
 
 /// The forwarding headers that rules read, such as `x-forwarded-user` of an authenticating proxy.
 pub fn forwarded_names(config: &Config) -> BTreeSet<&str> {
-    let is_plain =
-        |name: &str| name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
+    let is_plain = |name: &str| {
+        name.bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+    };
     let names = config.active_rules().flat_map(header_names);
-    names.filter(|name| needs_trust(name) && is_plain(name)).collect()
+    names
+        .filter(|name| needs_trust(name) && is_plain(name))
+        .collect()
 }
 
 /// The headers in a rule's scope, key and fingerprint.
 fn header_names(rule: &Rule) -> impl Iterator<Item = &str> {
-    let scope = if let Scope::Parts(parts) = &rule.scope { parts.as_slice() } else { &[] };
-    let of_scope =
-        scope.iter().filter_map(|part| if let ScopePart::Header(name) = part { Some(name) } else { None });
+    let scope = if let Scope::Parts(parts) = &rule.scope {
+        parts.as_slice()
+    } else {
+        &[]
+    };
+    let of_scope = scope.iter().filter_map(|part| {
+        if let ScopePart::Header(name) = part {
+            Some(name)
+        } else {
+            None
+        }
+    });
     let key = rule.key_from.iter().flat_map(|source| &source.0);
-    let of_key = key.filter_map(|part| if let KeyPart::Header(name) = part { Some(name) } else { None });
-    of_scope.chain(of_key).chain([&rule.header]).chain(&rule.fingerprint.headers).map(String::as_str)
+    let of_key = key.filter_map(|part| {
+        if let KeyPart::Header(name) = part {
+            Some(name)
+        } else {
+            None
+        }
+    });
+    of_scope
+        .chain(of_key)
+        .chain([&rule.header])
+        .chain(&rule.fingerprint.headers)
+        .map(String::as_str)
 }

@@ -105,13 +105,19 @@ impl Run {
         let service = clusters::service(&self.upstream, &self.paths.roots);
         let key_server = self.jwt.as_ref().and_then(|jwt| jwt.keys.server());
         let bootstrap = Bootstrap {
-            node: Some(Node::Run { most_connections: self.most_connections }),
+            node: Some(Node::Run {
+                most_connections: self.most_connections,
+            }),
             admin,
             key_server: key_server.map(|address| clusters::key_server(address, &self.paths.roots)),
             has_grpc: self.has_grpc(),
             execution: Some(listener::execution(self)),
             store: link.map(Store::Link).or(database),
-            ..Bootstrap::new("# Made by `idempotency run`.", listener::ingress(self), service)
+            ..Bootstrap::new(
+                "# Made by `idempotency run`.",
+                listener::ingress(self),
+                service,
+            )
         };
         bootstrap.to_string()
     }
@@ -119,18 +125,29 @@ impl Run {
     /// The filter with this plugin configuration.
     pub fn filter(&self, json: &str) -> String {
         let vm = Vm::from_config(Scalar::from_path(&self.paths.module), &self.config);
-        FilterFile { filter: WasmFilter::new(vm, Plugin::new(json)) }.to_string()
+        FilterFile {
+            filter: WasmFilter::new(vm, Plugin::new(json)),
+        }
+        .to_string()
     }
 
     /// Where the certificate for clients is, if there is one.
     pub fn certificate(&self) -> Option<String> {
-        Some(CertificateFile { tls: self.tls.as_ref()?, renewals: &self.paths.renewals }.to_string())
+        Some(
+            CertificateFile {
+                tls: self.tls.as_ref()?,
+                renewals: &self.paths.renewals,
+            }
+            .to_string(),
+        )
     }
 
     /// The routes of the listener for clients. The service has `timeout` to begin its response.
     pub fn routes(&self, timeout: Duration, idle: Duration) -> String {
         let uncovered = self.is_transparent.then_some(Limit::NoneIfUncovered);
-        let limits = uncovered.into_iter().chain([Limit::UntilResponse(Seconds::Millis(timeout))]);
+        let limits = uncovered
+            .into_iter()
+            .chain([Limit::UntilResponse(Seconds::Millis(timeout))]);
         self.routes_file(routes::INGRESS, limits.collect(), idle)
     }
 
@@ -141,9 +158,19 @@ impl Run {
     }
 
     fn routes_file(&self, name: &'static str, limits: Vec<Limit>, idle: Duration) -> String {
-        let protocols: &[bool] = if self.has_grpc() { &[true, false] } else { &[false] };
-        RoutesFile { name, upstream: &self.upstream, protocols, limits, idle: Seconds::Millis(idle) }
-            .to_string()
+        let protocols: &[bool] = if self.has_grpc() {
+            &[true, false]
+        } else {
+            &[false]
+        };
+        RoutesFile {
+            name,
+            upstream: &self.upstream,
+            protocols,
+            limits,
+            idle: Seconds::Millis(idle),
+        }
+        .to_string()
     }
 
     /// Whether gRPC calls reach the service over HTTP/2.

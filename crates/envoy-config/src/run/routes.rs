@@ -31,5 +31,9 @@ pub enum Limit {
 }
 
 pub fn from_file(name: &'static str, path: &std::path::Path) -> Routes {
-    Routes::File { name, path: Scalar::from_path(path), names_api_version: false }
+    Routes::File {
+        name,
+        path: Scalar::from_path(path),
+        names_api_version: false,
+    }
 }

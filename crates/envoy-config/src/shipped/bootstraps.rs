@@ -6,10 +6,10 @@ use saphyr::ScanError;
 
 use super::plugins::{self, JsonStore, Recipes};
 use crate::blocks::{
-    Bootstrap, Code, Execution, ExecutionAddress, Filter, FilterFile, HttpFilter, HttpVersion, Limits, Link,
-    Listener, Login, LongestIdle, NativeFilter, NativeModule, Node, Nodes, Password, Peer, Platform, Plugin,
-    Retries, Routes, RoutesFile, Scalar, Seconds, Service, SlowRoute, Socket, Store, Timeout, Tls, Topology,
-    VirtualHost, Vm, WasmFilter,
+    Bootstrap, Code, Execution, ExecutionAddress, Filter, FilterFile, HttpFilter, HttpVersion,
+    Limits, Link, Listener, Login, LongestIdle, NativeFilter, NativeModule, Node, Nodes, Password,
+    Peer, Platform, Plugin, Retries, Routes, RoutesFile, Scalar, Seconds, Service, SlowRoute,
+    Socket, Store, Timeout, Tls, Topology, VirtualHost, Vm, WasmFilter,
 };
 use crate::defaults::{LATE_EXECUTION, Size};
 use crate::limits::route_timeout;
@@ -22,12 +22,21 @@ const REDIS_PORT: u16 = 6379;
 const RDS_ROUTES: &str = "payments";
 
 pub fn embedded() -> Bootstrap {
-    example(about!("embedded"), wasm(plugins::payments(JsonStore::for_payments())))
+    example(
+        about!("embedded"),
+        wasm(plugins::payments(JsonStore::for_payments())),
+    )
 }
 
 pub fn least_privilege() -> Bootstrap {
-    let filter = WasmFilter { is_restricted: true, ..embedded_filter() };
-    example(about!("least-privilege"), HttpFilter::Idempotency(Filter::Wasm(filter)))
+    let filter = WasmFilter {
+        is_restricted: true,
+        ..embedded_filter()
+    };
+    example(
+        about!("least-privilege"),
+        HttpFilter::Idempotency(Filter::Wasm(filter)),
+    )
 }
 
 pub fn native() -> Bootstrap {
@@ -35,7 +44,10 @@ pub fn native() -> Bootstrap {
         module: NativeModule::SearchPath,
         plugin: plugins::payments(JsonStore::for_payments()),
     };
-    let mut bootstrap = example(about!("native"), HttpFilter::Idempotency(Filter::Native(filter)));
+    let mut bootstrap = example(
+        about!("native"),
+        HttpFilter::Idempotency(Filter::Native(filter)),
+    );
     if let Some(execution) = &mut bootstrap.execution {
         execution.address = ExecutionAddress::Pipe(Scalar::plain("/tmp/idempotency-execute.sock"));
     }
@@ -53,16 +65,31 @@ pub fn grpc() -> Bootstrap {
 }
 
 pub fn remote_code() -> Bootstrap {
-    let filter = Filter::Wasm(WasmFilter { vm: Vm::new(Code::Http), ..embedded_filter() });
-    Bootstrap { has_module_server: true, ..example(about!("remote-code"), HttpFilter::Idempotency(filter)) }
+    let filter = Filter::Wasm(WasmFilter {
+        vm: Vm::new(Code::Http),
+        ..embedded_filter()
+    });
+    Bootstrap {
+        has_module_server: true,
+        ..example(about!("remote-code"), HttpFilter::Idempotency(filter))
+    }
 }
 
 pub fn ecds() -> Bootstrap {
-    Bootstrap { node: Some(Node::ForEcds), ..example(about!("ecds"), HttpFilter::EcdsExample) }
+    Bootstrap {
+        node: Some(Node::ForEcds),
+        ..example(about!("ecds"), HttpFilter::EcdsExample)
+    }
 }
 
 pub fn ecds_filter() -> String {
-    format!("{}\n{}", about!("ecds-filter"), FilterFile { filter: embedded_filter() })
+    format!(
+        "{}\n{}",
+        about!("ecds-filter"),
+        FilterFile {
+            filter: embedded_filter()
+        }
+    )
 }
 
 pub fn detached() -> Bootstrap {
@@ -71,8 +98,15 @@ pub fn detached() -> Bootstrap {
 
 pub fn detached_rds() -> Bootstrap {
     let path = Scalar::plain("envoy/rds/routes.yaml");
-    let routes = Routes::File { name: RDS_ROUTES, path, names_api_version: true };
-    let mut bootstrap = example(about!("detached-rds"), wasm(plugins::payments_and_streams()));
+    let routes = Routes::File {
+        name: RDS_ROUTES,
+        path,
+        names_api_version: true,
+    };
+    let mut bootstrap = example(
+        about!("detached-rds"),
+        wasm(plugins::payments_and_streams()),
+    );
     bootstrap.node = Some(Node::ForRds);
     bootstrap.listener.routes = routes.clone();
     if let Some(execution) = &mut bootstrap.execution {
@@ -82,7 +116,14 @@ pub fn detached_rds() -> Bootstrap {
 }
 
 pub fn rds_routes() -> String {
-    format!("{}\n{}", about!("routes"), RoutesFile { name: RDS_ROUTES, host: payments_host() })
+    format!(
+        "{}\n{}",
+        about!("routes"),
+        RoutesFile {
+            name: RDS_ROUTES,
+            host: payments_host()
+        }
+    )
 }
 
 pub fn redis() -> Bootstrap {
@@ -92,7 +133,10 @@ pub fn redis() -> Bootstrap {
 pub fn redis_tls() -> Bootstrap {
     let mut link = link(Socket::new("redis.example.com", 6380));
     let password = Password::Variable("REDIS_PASSWORD");
-    link.login = Some(Login { user: Some(Scalar::plain("idempotency")), password });
+    link.login = Some(Login {
+        user: Some(Scalar::plain("idempotency")),
+        password,
+    });
     let authorities = Scalar::plain("/etc/ssl/certs/ca-certificates.crt");
     link.tls = Some(Tls::new(Peer::Store, &link.nodes.sockets, authorities));
     link.has_numbered_steps = true;
@@ -100,10 +144,16 @@ pub fn redis_tls() -> Bootstrap {
 }
 
 pub fn redis_cluster() -> Bootstrap {
-    let link =
-        Link::new(Platform::Envoy, Topology::CLUSTER, Nodes::new([7001, 7002, 7003].map(Socket::local)));
+    let link = Link::new(
+        Platform::Envoy,
+        Topology::CLUSTER,
+        Nodes::new([7001, 7002, 7003].map(Socket::local)),
+    );
     let filter = wasm(plugins::payments(JsonStore::RedisCluster));
-    Bootstrap { store: Some(Store::Link(link)), ..example(about!("redis-cluster"), filter) }
+    Bootstrap {
+        store: Some(Store::Link(link)),
+        ..example(about!("redis-cluster"), filter)
+    }
 }
 
 pub fn compose() -> Bootstrap {
@@ -114,10 +164,20 @@ pub fn compose() -> Bootstrap {
 }
 
 pub fn webhooks() -> Result<Bootstrap, ScanError> {
-    let store = JsonStore::Embedded(Size { max_records: 1 << 20, max_bytes: 1 << 30 });
-    let mut host = VirtualHost { slow_route: Some(SlowRoute::PayPal), ..VirtualHost::default() };
+    let store = JsonStore::Embedded(Size {
+        max_records: 1 << 20,
+        max_bytes: 1 << 30,
+    });
+    let mut host = VirtualHost {
+        slow_route: Some(SlowRoute::PayPal),
+        ..VirtualHost::default()
+    };
     host.action.timeout = Timeout::Plain(Seconds::Short(25.0));
-    let mut bootstrap = with_recipes(about!("webhooks"), &Recipes::new(store, recipe::WEBHOOKS)?, host);
+    let mut bootstrap = with_recipes(
+        about!("webhooks"),
+        &Recipes::new(store, recipe::WEBHOOKS)?,
+        host,
+    );
     bootstrap.listener.idle_timeout = Seconds::Short(70.0);
     if let Some(execution) = &mut bootstrap.execution {
         execution.idle_timeout = bootstrap.listener.idle_timeout;
@@ -126,17 +186,34 @@ pub fn webhooks() -> Result<Bootstrap, ScanError> {
 }
 
 pub fn apis() -> Result<Bootstrap, ScanError> {
-    let host = VirtualHost { slow_route: Some(SlowRoute::OpenAi), ..VirtualHost::default() };
-    let mut bootstrap = with_recipes(about!("apis"), &Recipes::new(JsonStore::EMBEDDED, recipe::APIS)?, host);
-    bootstrap.listener.filters.insert(0, HttpFilter::ChooseRoute);
+    let host = VirtualHost {
+        slow_route: Some(SlowRoute::OpenAi),
+        ..VirtualHost::default()
+    };
+    let mut bootstrap = with_recipes(
+        about!("apis"),
+        &Recipes::new(JsonStore::EMBEDDED, recipe::APIS)?,
+        host,
+    );
+    bootstrap
+        .listener
+        .filters
+        .insert(0, HttpFilter::ChooseRoute);
     Ok(bootstrap)
 }
 
 /// A filter for payments in front of a service on the same machine.
 fn example(about: &str, filter: HttpFilter) -> Bootstrap {
     let idle_timeout = (LATE_EXECUTION + Duration::from_secs(10)).into();
-    let execution = Execution { idle_timeout, routes: Routes::Alias, ..Execution::default() };
-    with_execution(plain(about, filter, Routes::Anchored(payments_host())), execution)
+    let execution = Execution {
+        idle_timeout,
+        routes: Routes::Alias,
+        ..Execution::default()
+    };
+    with_execution(
+        plain(about, filter, Routes::Anchored(payments_host())),
+        execution,
+    )
 }
 
 fn plain(about: &str, filter: HttpFilter, routes: Routes) -> Bootstrap {
@@ -164,14 +241,20 @@ fn link(redis: Socket) -> Link {
 
 fn linked(about: &str, link: Link) -> Bootstrap {
     let filter = wasm(plugins::payments(JsonStore::Link(link.name.clone())));
-    Bootstrap { store: Some(Store::Link(link)), ..example(about, filter) }
+    Bootstrap {
+        store: Some(Store::Link(link)),
+        ..example(about, filter)
+    }
 }
 
 fn with_execution(mut bootstrap: Bootstrap, execution: Execution) -> Bootstrap {
     bootstrap.listener.idle_timeout = execution.idle_timeout;
     bootstrap.listener.longest_idle = LongestIdle::Detached;
     bootstrap.service.limits = Limits::RaisedForDetached;
-    Bootstrap { execution: Some(execution), ..bootstrap }
+    Bootstrap {
+        execution: Some(execution),
+        ..bootstrap
+    }
 }
 
 fn with_recipes(about: &str, recipes: &Recipes, host: VirtualHost) -> Bootstrap {
@@ -179,6 +262,9 @@ fn with_recipes(about: &str, recipes: &Recipes, host: VirtualHost) -> Bootstrap 
     if !recipes.is_detached {
         return plain(about, filter, Routes::Inline(host));
     }
-    let execution = Execution { routes: Routes::Alias, ..Execution::default() };
+    let execution = Execution {
+        routes: Routes::Alias,
+        ..Execution::default()
+    };
     with_execution(plain(about, filter, Routes::Anchored(host)), execution)
 }

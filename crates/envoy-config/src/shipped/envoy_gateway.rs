@@ -21,22 +21,36 @@ pub struct Native {
 }
 
 pub fn embedded() -> Wasm {
-    Wasm { about: about!("envoy-gateway"), plugin: plugin(MeshStore::Embedded) }
+    Wasm {
+        about: about!("envoy-gateway"),
+        plugin: plugin(MeshStore::Embedded),
+    }
 }
 
 pub fn redis() -> Wasm {
     let link = Box::new(plugins::mesh_link(Platform::EnvoyGateway));
-    Wasm { about: about!("envoy-gateway-redis"), plugin: plugin(MeshStore::Link(link)) }
+    Wasm {
+        about: about!("envoy-gateway-redis"),
+        plugin: plugin(MeshStore::Link(link)),
+    }
 }
 
 pub fn backends() -> Wasm {
-    Wasm { about: about!("envoy-gateway-backends"), plugin: plugin(MeshStore::Webdis) }
+    Wasm {
+        about: about!("envoy-gateway-backends"),
+        plugin: plugin(MeshStore::Webdis),
+    }
 }
 
 pub const fn native() -> Native {
-    Native { plugin: plugin(MeshStore::Url) }
+    Native {
+        plugin: plugin(MeshStore::Url),
+    }
 }
 
 const fn plugin(store: MeshStore) -> MeshPlugin {
-    MeshPlugin { store, names_hosts: false }
+    MeshPlugin {
+        store,
+        names_hosts: false,
+    }
 }

@@ -15,22 +15,40 @@ pub struct EnvoyFilter {
 }
 
 pub fn embedded() -> EnvoyFilter {
-    EnvoyFilter { about: about!("istio"), filter: wasm(JsonStore::EMBEDDED), link: None }
+    EnvoyFilter {
+        about: about!("istio"),
+        filter: wasm(JsonStore::EMBEDDED),
+        link: None,
+    }
 }
 
 pub fn redis() -> EnvoyFilter {
     let link = plugins::mesh_link(Platform::Istio);
     let filter = wasm(JsonStore::Link(link.name.clone()));
-    EnvoyFilter { about: about!("istio-redis"), filter, link: Some(link) }
+    EnvoyFilter {
+        about: about!("istio-redis"),
+        filter,
+        link: Some(link),
+    }
 }
 
 pub fn native() -> EnvoyFilter {
-    let filter = NativeFilter { module: NativeModule::InPod, plugin: plugins::istio(JsonStore::Url) };
-    EnvoyFilter { about: about!("istio-native"), filter: Filter::Native(filter), link: None }
+    let filter = NativeFilter {
+        module: NativeModule::InPod,
+        plugin: plugins::istio(JsonStore::Url),
+    };
+    EnvoyFilter {
+        about: about!("istio-native"),
+        filter: Filter::Native(filter),
+        link: None,
+    }
 }
 
 fn wasm(store: JsonStore) -> Filter {
-    Filter::Wasm(WasmFilter::new(Vm::new(Code::IstioImage), plugins::istio(store)))
+    Filter::Wasm(WasmFilter::new(
+        Vm::new(Code::IstioImage),
+        plugins::istio(store),
+    ))
 }
 
 /// Two resources of one kind: the filter and its body reader.
@@ -66,8 +84,16 @@ pub fn traffic_extensions() -> Plugins {
 
 impl Plugins {
     const fn new(about: &'static str, kind: Kind) -> Self {
-        let filter = Module::Filter(MeshPlugin { store: MeshStore::Embedded, names_hosts: true });
-        Self { about, kind, filter, reader: Module::Reader }
+        let filter = Module::Filter(MeshPlugin {
+            store: MeshStore::Embedded,
+            names_hosts: true,
+        });
+        Self {
+            about,
+            kind,
+            filter,
+            reader: Module::Reader,
+        }
     }
 }
 

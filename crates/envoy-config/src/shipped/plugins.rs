@@ -20,7 +20,10 @@ pub enum JsonStore {
 }
 
 impl JsonStore {
-    pub const EMBEDDED: Self = Self::Embedded(Size { max_records: 1 << 17, max_bytes: 128 << 20 });
+    pub const EMBEDDED: Self = Self::Embedded(Size {
+        max_records: 1 << 17,
+        max_bytes: 128 << 20,
+    });
 
     /// The embedded store of `init`.
     pub fn for_payments() -> Self {
@@ -44,11 +47,19 @@ struct PaymentsNotes {
 }
 
 pub fn payments(store: JsonStore) -> Plugin {
-    Payments { store, has_inline_rule: false }.plugin()
+    Payments {
+        store,
+        has_inline_rule: false,
+    }
+    .plugin()
 }
 
 pub fn payments_and_streams() -> Plugin {
-    Payments { store: JsonStore::for_payments(), has_inline_rule: true }.plugin()
+    Payments {
+        store: JsonStore::for_payments(),
+        has_inline_rule: true,
+    }
+    .plugin()
 }
 
 impl Payments {
@@ -68,7 +79,13 @@ struct Grpc {
 }
 
 pub fn grpc() -> Plugin {
-    Plugin::new(&Grpc { store: JsonStore::for_payments() }.to_string()).with_notes(concat!(
+    Plugin::new(
+        &Grpc {
+            store: JsonStore::for_payments(),
+        }
+        .to_string(),
+    )
+    .with_notes(concat!(
         include_str!("../../templates/shipped/plugin/for-payments-notes.yaml"),
         include_str!("../../templates/shipped/plugin/grpc-notes.yaml")
     ))
@@ -81,8 +98,9 @@ struct Istio {
 }
 
 pub fn istio(store: JsonStore) -> Plugin {
-    Plugin::new(&Istio { store }.to_string())
-        .with_notes(include_str!("../../templates/shipped/plugin/istio-notes.yaml"))
+    Plugin::new(&Istio { store }.to_string()).with_notes(include_str!(
+        "../../templates/shipped/plugin/istio-notes.yaml"
+    ))
 }
 
 /// A configuration whose rules are those of `recipes/`.
@@ -109,7 +127,9 @@ impl Recipes {
             store,
             is_detached,
             rules,
-            notes: RecipesNotes { allowances: recipe::allowances(recipes) },
+            notes: RecipesNotes {
+                allowances: recipe::allowances(recipes),
+            },
         })
     }
 

@@ -47,7 +47,11 @@ impl<'m> Reach<'_, 'm> {
             return Usage::Yes;
         }
         let in_mesh = || {
-            hosts.iter().map(|host| host_usage(index, proxies, host, namespace)).max().unwrap_or(Usage::No)
+            hosts
+                .iter()
+                .map(|host| host_usage(index, proxies, host, namespace))
+                .max()
+                .unwrap_or(Usage::No)
         };
         let usages = service.gateways().map(|(place, name)| match name {
             "mesh" => in_mesh(),
@@ -59,9 +63,11 @@ impl<'m> Reach<'_, 'm> {
     pub fn rule_usage(&self, index: &Index<'m>, route: Route<'m>, rule: RouteRule<'_>) -> Usage {
         match self {
             Self::Istio(proxies) if proxies.is_only_in_server_sidecars() => Usage::No,
-            Self::Istio(proxies) => {
-                route.parents().map(|parent| parent_usage(index, proxies, parent)).max().unwrap_or(Usage::Yes)
-            }
+            Self::Istio(proxies) => route
+                .parents()
+                .map(|parent| parent_usage(index, proxies, parent))
+                .max()
+                .unwrap_or(Usage::Yes),
             Self::EnvoyGateway(attachment) => Usage::from(attachment.has_rule(route, rule)),
             Self::Unknown => Usage::Yes,
         }
@@ -69,7 +75,12 @@ impl<'m> Reach<'_, 'm> {
 }
 
 /// `namespace` completes a short host, such as `pay` for `pay.shop.svc.cluster.local`.
-fn host_usage<'m>(index: &Index<'m>, proxies: &Proxies<'_, 'm>, host: &'m str, namespace: &'m str) -> Usage {
+fn host_usage<'m>(
+    index: &Index<'m>,
+    proxies: &Proxies<'_, 'm>,
+    host: &'m str,
+    namespace: &'m str,
+) -> Usage {
     let mut parts = host.split('.');
     let name = parts.next().unwrap_or_default();
     service_usage(index, proxies, name, parts.next().unwrap_or(namespace))
@@ -85,9 +96,9 @@ fn service_usage<'m>(
     let (selection, service) = (&proxies.selection, index.get::<Service>(name, namespace));
     match proxies.kind {
         Proxy::Sidecar | Proxy::Unknown => Usage::Yes,
-        Proxy::Gateway if ingress_uses_waypoint(index, name, namespace) => {
-            Usage::Maybe("the gateway may send covered requests to this Service's waypoint".to_owned())
-        }
+        Proxy::Gateway if ingress_uses_waypoint(index, name, namespace) => Usage::Maybe(
+            "the gateway may send covered requests to this Service's waypoint".to_owned(),
+        ),
         Proxy::Gateway => Usage::No,
         Proxy::Waypoint | Proxy::GatewayOrWaypoint => {
             let is_near = is_same_namespace(namespace, selection.namespace) || namespace == "*";
@@ -95,10 +106,17 @@ fn service_usage<'m>(
             if (is_near || name == "*") && is_target {
                 return Usage::Yes;
             }
-            if selection.targets.iter().all(|(kind, _)| *kind == Service::KIND) {
+            if selection
+                .targets
+                .iter()
+                .all(|(kind, _)| *kind == Service::KIND)
+            {
                 return Usage::No;
             }
-            let targets_class = selection.targets.iter().any(|(kind, _)| *kind == GatewayClass::KIND);
+            let targets_class = selection
+                .targets
+                .iter()
+                .any(|(kind, _)| *kind == GatewayClass::KIND);
             match service.and_then(|service| service.waypoint(index)) {
                 Some((waypoint, place)) => Usage::from(
                     targets_class
@@ -120,22 +138,33 @@ fn gateway_usage(proxies: &Proxies<'_, '_>, gateway: Option<IstioGateway<'_>>) -
     if matches!(proxies.kind, Proxy::Waypoint | Proxy::Sidecar) {
         return Usage::No;
     }
-    let Some(selector) = gateway.map(|it| it.pod_selector()) else { return Usage::Yes };
+    let Some(selector) = gateway.map(|it| it.pod_selector()) else {
+        return Usage::Yes;
+    };
     let labels = &proxies.selection.labels;
-    if proxies.workloads.iter().any(|it| selector.is_subset(&it.labels)) {
+    if proxies
+        .workloads
+        .iter()
+        .any(|it| selector.is_subset(&it.labels))
+    {
         Usage::Yes
     } else if !proxies.workloads.is_empty() && !proxies.selects_all_pods() {
         Usage::No
     } else if let Some(name) = gateway_name(&selector).filter(|_| !proxies.gateways.is_empty()) {
         Usage::from(proxies.gateways.contains(&name))
-    } else if labels.iter().any(|own| selector.iter().any(|it| it.0 == own.0 && it.1 != own.1)) {
+    } else if labels
+        .iter()
+        .any(|own| selector.iter().any(|it| it.0 == own.0 && it.1 != own.1))
+    {
         Usage::No
     } else if proxies.selection.targets.is_empty()
         && (selector.is_subset(labels) || labels.is_subset(&selector))
     {
         Usage::Yes
     } else {
-        Usage::Maybe("these files don't show whether its Gateway selects the filter's pods".to_owned())
+        Usage::Maybe(
+            "these files don't show whether its Gateway selects the filter's pods".to_owned(),
+        )
     }
 }
 
@@ -150,13 +179,19 @@ fn parent_usage<'m>(index: &Index<'m>, proxies: &Proxies<'_, 'm>, parent: Target
     } else if !selection.targets.is_empty() || proxies.kind == Proxy::Sidecar {
         Usage::No
     } else if proxies.selects_all_pods() {
-        let is_istios = gateway.and_then(Gateway::class_name).is_none_or(|class| class.contains("istio"));
+        let is_istios = gateway
+            .and_then(Gateway::class_name)
+            .is_none_or(|class| class.contains("istio"));
         Usage::from(is_istios && reaches(selection.namespace, namespace))
     } else if proxies.gateways.contains(&name) && reaches(selection.namespace, namespace) {
         Usage::Yes
-    } else if gateway.is_some_and(Gateway::has_own_pods) || gateway_name(&selection.labels).is_some() {
+    } else if gateway.is_some_and(Gateway::has_own_pods)
+        || gateway_name(&selection.labels).is_some()
+    {
         Usage::No
     } else {
-        Usage::Maybe(format!("these files don't show whether the Gateway {name} has the filter's pods"))
+        Usage::Maybe(format!(
+            "these files don't show whether the Gateway {name} has the filter's pods"
+        ))
     }
 }

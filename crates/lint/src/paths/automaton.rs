@@ -24,7 +24,12 @@ impl Automaton {
             .determinize_size_limit(Some(limit));
         // Classes such as \d match only ASCII, as in regex-lite.
         let syntax = syntax::Config::new().unicode(false).utf8(false);
-        dense::Builder::new().configure(config).syntax(syntax).build(pattern).ok().map(Self)
+        dense::Builder::new()
+            .configure(config)
+            .syntax(syntax)
+            .build(pattern)
+            .ok()
+            .map(Self)
     }
 
     /// Compiles a regular expression that must match the whole path.
@@ -38,8 +43,14 @@ impl Automaton {
 
     /// The state after the first bytes of a text.
     pub fn after(&self, text: &[u8]) -> Option<StateID> {
-        let start = self.0.start_state(&start::Config::new().anchored(Anchored::Yes)).ok()?;
-        Some(text.iter().fold(start, |state, byte| self.next(state, *byte)))
+        let start = self
+            .0
+            .start_state(&start::Config::new().anchored(Anchored::Yes))
+            .ok()?;
+        Some(
+            text.iter()
+                .fold(start, |state, byte| self.next(state, *byte)),
+        )
     }
 
     /// The state after the leading "/".

@@ -58,7 +58,14 @@ enum Progress {
 impl<'a> Pattern<'a> {
     pub fn new(matcher: &'a PathMatcher, is_wide: bool, room: &'a Cell<usize>) -> Self {
         let beginning = matcher.beginning().as_bytes();
-        Self { matcher, beginning, is_wide, is_wanted: false, automaton: OnceCell::new(), room }
+        Self {
+            matcher,
+            beginning,
+            is_wide,
+            is_wanted: false,
+            automaton: OnceCell::new(),
+            room,
+        }
     }
 
     pub fn lacks_automaton(&self) -> bool {
@@ -66,13 +73,20 @@ impl<'a> Pattern<'a> {
     }
 
     fn automaton(&self) -> Option<&Automaton> {
-        let PathMatcher::Regex(regex) = self.matcher else { return None };
+        let PathMatcher::Regex(regex) = self.matcher else {
+            return None;
+        };
         let build = || {
             let limit = LARGEST.min(self.room.get());
-            let config = dense::Config::new().match_kind(MatchKind::All).accelerate(false);
+            let config = dense::Config::new()
+                .match_kind(MatchKind::All)
+                .accelerate(false);
             let built = Automaton::new(regex.as_str(), config, limit);
-            self.room
-                .set(self.room.get().saturating_sub(built.as_ref().map_or(limit, Automaton::memory_usage)));
+            self.room.set(
+                self.room
+                    .get()
+                    .saturating_sub(built.as_ref().map_or(limit, Automaton::memory_usage)),
+            );
             built
         };
         self.automaton.get_or_init(build).as_ref()
@@ -88,7 +102,9 @@ impl<'a> Pattern<'a> {
             PathMatcher::Prefix(prefix) if !prefix.ends_with('/') => Progress::Open,
             PathMatcher::Prefix(_) | PathMatcher::Exact(_) => Progress::Beginning(read),
             PathMatcher::Regex(_) => {
-                let state = self.automaton().and_then(|automaton| automaton.after(self.beginning));
+                let state = self
+                    .automaton()
+                    .and_then(|automaton| automaton.after(self.beginning));
                 state.map_or(Progress::Open, Progress::Expression)
             }
         }
@@ -118,12 +134,14 @@ impl<'a> Pattern<'a> {
     fn is_match(&self, progress: Progress) -> bool {
         let has_slash = matches!(self.matcher, PathMatcher::Exact(path) | PathMatcher::Prefix(path) if path.ends_with('/'));
         match progress {
-            Progress::Beginning(read) => read == self.beginning.len() && (self.is_wide || !has_slash),
+            Progress::Beginning(read) => {
+                read == self.beginning.len() && (self.is_wide || !has_slash)
+            }
             Progress::Slash => self.is_wide || has_slash,
             Progress::Open => true,
-            Progress::Expression(state) => {
-                self.automaton().is_some_and(|automaton| automaton.is_match(state))
-            }
+            Progress::Expression(state) => self
+                .automaton()
+                .is_some_and(|automaton| automaton.is_match(state)),
         }
     }
 }
@@ -137,20 +155,33 @@ pub fn each_combination(
     budget: &mut Budget,
     mut visit: impl FnMut(&[u8], &[usize], &mut Budget) -> Result<(), TooComplex>,
 ) -> Result<(), TooComplex> {
-    let is_wanted = |index: &usize| patterns.get(*index).is_some_and(|pattern| pattern.is_wanted);
+    let is_wanted = |index: &usize| {
+        patterns
+            .get(*index)
+            .is_some_and(|pattern| pattern.is_wanted)
+    };
     let step = |readers: &Readers, byte: u8| -> Readers {
         readers
             .iter()
             .filter_map(|(index, at)| Some((*index, patterns.get(*index)?.next(*at, byte)?)))
             .collect()
     };
-    let all = patterns.iter().map(|pattern| pattern.after(0)).enumerate().collect();
+    let all = patterns
+        .iter()
+        .map(|pattern| pattern.after(0))
+        .enumerate()
+        .collect();
     let mut open = VecDeque::from([(b"/".to_vec(), step(&all, b'/'))]);
     let (mut seen, mut visited) = (HashSet::new(), HashSet::new());
     while let Some((path, readers)) = open.pop_front() {
-        let is_match =
-            |(index, at): &&(usize, Progress)| patterns.get(*index).is_some_and(|it| it.is_match(*at));
-        let matching: Vec<usize> = readers.iter().filter(is_match).map(|(index, _)| *index).collect();
+        let is_match = |(index, at): &&(usize, Progress)| {
+            patterns.get(*index).is_some_and(|it| it.is_match(*at))
+        };
+        let matching: Vec<usize> = readers
+            .iter()
+            .filter(is_match)
+            .map(|(index, _)| *index)
+            .collect();
         if matching.iter().any(is_wanted) && visited.insert(matching.clone()) {
             visit(&path, &matching, budget)?;
         }
@@ -158,7 +189,9 @@ pub fn each_combination(
             budget.spend(readers.len())?;
             let next = step(&readers, byte);
             // After a slash fewer bytes are tried, so that is another state.
-            if next.iter().any(|(index, _)| is_wanted(index)) && seen.insert((next.clone(), byte == b'/')) {
+            if next.iter().any(|(index, _)| is_wanted(index))
+                && seen.insert((next.clone(), byte == b'/'))
+            {
                 // States are kept, so they cost more than a step.
                 budget.spend(next.len() + path.len())?;
                 open.push_back(([path.as_slice(), &[byte]].concat(), next));
@@ -171,25 +204,47 @@ pub fn each_combination(
 /// Enough bytes to reach every state that can follow.
 fn next_bytes(patterns: &[Pattern<'_>], readers: &Readers, path: &[u8]) -> Vec<u8> {
     let (mut bytes, mut has_expression, mut has_case) = (Vec::<u8>::new(), false, false);
-    for (pattern, at) in readers.iter().filter_map(|(index, at)| Some((patterns.get(*index)?, *at))) {
+    for (pattern, at) in readers
+        .iter()
+        .filter_map(|(index, at)| Some((patterns.get(*index)?, *at)))
+    {
         has_expression |= matches!(at, Progress::Expression(_));
         has_case |= !pattern.is_wide;
         if let Progress::Beginning(read) = at {
-            bytes.extend(pattern.beginning.get(read).copied().filter(|byte| !bytes.contains(byte)));
+            bytes.extend(
+                pattern
+                    .beginning
+                    .get(read)
+                    .copied()
+                    .filter(|byte| !bytes.contains(byte)),
+            );
         }
     }
     if has_case {
-        let cases: Vec<u8> =
-            bytes.iter().flat_map(|it| [it.to_ascii_lowercase(), it.to_ascii_uppercase()]).collect();
+        let cases: Vec<u8> = bytes
+            .iter()
+            .flat_map(|it| [it.to_ascii_lowercase(), it.to_ascii_uppercase()])
+            .collect();
         bytes.extend(cases);
     }
-    let is_new = |byte: &u8| *byte != b'/' && !bytes.iter().any(|known| known.eq_ignore_ascii_case(byte));
+    let is_new =
+        |byte: &u8| *byte != b'/' && !bytes.iter().any(|known| known.eq_ignore_ascii_case(byte));
     let others = if has_expression {
         ALPHABET.to_vec()
     } else {
-        ALPHABET.iter().copied().find(is_new).into_iter().chain([b'/']).collect()
+        ALPHABET
+            .iter()
+            .copied()
+            .find(is_new)
+            .into_iter()
+            .chain([b'/'])
+            .collect()
     };
     // Services read `//` as `/`, so it leads to no other rule.
-    bytes.extend(others.into_iter().filter(|byte| *byte != b'/' || !path.ends_with(b"/")));
+    bytes.extend(
+        others
+            .into_iter()
+            .filter(|byte| *byte != b'/' || !path.ends_with(b"/")),
+    );
     bytes
 }

@@ -52,8 +52,13 @@ impl Outline {
                 cased_letter(class).into_iter().for_each(|it| self.push(it))
             }
             HirKind::Class(_) | HirKind::Repetition(_) | HirKind::Alternation(_) => {
-                let may_vanish = self.0.last() == Some(&b'/') && regex.properties().minimum_len() == Some(0);
-                self.push(if may_vanish || has_slash(regex) { REST } else { SEGMENT });
+                let may_vanish =
+                    self.0.last() == Some(&b'/') && regex.properties().minimum_len() == Some(0);
+                self.push(if may_vanish || has_slash(regex) {
+                    REST
+                } else {
+                    SEGMENT
+                });
             }
         }
     }
@@ -83,23 +88,37 @@ impl Outline {
 
 /// Classes match only ASCII, as in the automata.
 pub fn parse(pattern: &str) -> Option<Hir> {
-    ParserBuilder::new().unicode(false).utf8(false).build().parse(pattern).ok()
+    ParserBuilder::new()
+        .unicode(false)
+        .utf8(false)
+        .build()
+        .parse(pattern)
+        .ok()
 }
 
 /// The letter of a class that has just its two cases.
 fn cased_letter(class: &Class) -> Option<u8> {
-    let Class::Bytes(class) = class else { return None };
-    let [upper, lower] = class.ranges() else { return None };
+    let Class::Bytes(class) = class else {
+        return None;
+    };
+    let [upper, lower] = class.ranges() else {
+        return None;
+    };
     let bounds = [upper.start(), upper.end(), lower.start(), lower.end()];
-    bounds.iter().all(|byte| byte.eq_ignore_ascii_case(&lower.end())).then_some(lower.end())
+    bounds
+        .iter()
+        .all(|byte| byte.eq_ignore_ascii_case(&lower.end()))
+        .then_some(lower.end())
 }
 
 fn has_byte(class: &Class, byte: u8) -> bool {
     match class {
-        Class::Bytes(class) => class.iter().any(|range| (range.start()..=range.end()).contains(&byte)),
-        Class::Unicode(class) => {
-            class.iter().any(|range| (range.start()..=range.end()).contains(&char::from(byte)))
-        }
+        Class::Bytes(class) => class
+            .iter()
+            .any(|range| (range.start()..=range.end()).contains(&byte)),
+        Class::Unicode(class) => class
+            .iter()
+            .any(|range| (range.start()..=range.end()).contains(&char::from(byte))),
     }
 }
 
@@ -120,9 +139,13 @@ fn has_slash(regex: &Hir) -> bool {
 pub fn sample(regex: &Hir) -> Option<String> {
     let (mut path, mut end) = (Vec::new(), None);
     append_sample(regex, &mut path, &mut end)?;
-    let is_path =
-        path.starts_with(b"/") && path.iter().all(|it| it.is_ascii_graphic() && !b"?#".contains(it));
-    String::from_utf8(path).ok().filter(|path| is_path && end.is_none_or(|end| end == path.len()))
+    let is_path = path.starts_with(b"/")
+        && path
+            .iter()
+            .all(|it| it.is_ascii_graphic() && !b"?#".contains(it));
+    String::from_utf8(path)
+        .ok()
+        .filter(|path| is_path && end.is_none_or(|end| end == path.len()))
 }
 
 /// `end` is where the first `$` stands.
@@ -134,10 +157,14 @@ fn append_sample(regex: &Hir, path: &mut Vec<u8>, end: &mut Option<usize>) -> Op
         HirKind::Look(Look::End) => _ = end.get_or_insert(path.len()),
         HirKind::Look(_) => return None,
         HirKind::Literal(text) => path.extend_from_slice(&text.0),
-        HirKind::Class(class) if path.is_empty() => path.push(has_byte(class, b'/').then_some(b'/')?),
+        HirKind::Class(class) if path.is_empty() => {
+            path.push(has_byte(class, b'/').then_some(b'/')?)
+        }
         HirKind::Class(class) => path.push(path_bytes().find(|byte| has_byte(class, *byte))?),
         HirKind::Capture(group) => append_sample(&group.sub, path, end)?,
-        HirKind::Concat(parts) => parts.iter().try_for_each(|part| append_sample(part, path, end))?,
+        HirKind::Concat(parts) => parts
+            .iter()
+            .try_for_each(|part| append_sample(part, path, end))?,
         HirKind::Alternation(parts) => append_sample(parts.first()?, path, end)?,
         HirKind::Repetition(repeated) => {
             for _ in 0..repeated.min {

@@ -74,7 +74,9 @@ impl Requests<'_> {
         let hosts = &rule.matcher.hosts;
         let is_rules = |host: &Option<String>| {
             host.as_ref().is_some_and(|host| {
-                hosts.iter().any(|it| matches!(it, HostPattern::Exact(own) if own.eq_ignore_ascii_case(host)))
+                hosts.iter().any(
+                    |it| matches!(it, HostPattern::Exact(own) if own.eq_ignore_ascii_case(host)),
+                )
             })
         };
         let is_met = hosts.is_empty() || self.authorities.iter().all(is_rules);
@@ -82,7 +84,9 @@ impl Requests<'_> {
     }
 
     pub fn has_method(&self, method: &str) -> bool {
-        self.methods.as_ref().is_none_or(|methods| methods.iter().any(|it| it.eq_ignore_ascii_case(method)))
+        self.methods
+            .as_ref()
+            .is_none_or(|methods| methods.iter().any(|it| it.eq_ignore_ascii_case(method)))
     }
 }
 
@@ -132,9 +136,20 @@ impl<'c> RuleSet<'c> {
         };
         for (position, rule) in config.rules.iter().map(|rule| &**rule).enumerate() {
             let (is_off, path) = (rule.mode == Mode::Off, &rule.matcher.path);
-            let paths = if is_off { PathSet::from_exemption(path) } else { PathSet::from_rule(path) };
-            let (hosts, is_wanted) = (Hosts::from_rule(&rule.matcher.hosts), !is_off && is_wanted(rule));
-            let trie = if is_wanted { &mut set.wanted } else { &mut set.others };
+            let paths = if is_off {
+                PathSet::from_exemption(path)
+            } else {
+                PathSet::from_rule(path)
+            };
+            let (hosts, is_wanted) = (
+                Hosts::from_rule(&rule.matcher.hosts),
+                !is_off && is_wanted(rule),
+            );
+            let trie = if is_wanted {
+                &mut set.wanted
+            } else {
+                &mut set.others
+            };
             trie.insert(&hosts, &paths.outlines, position);
             set.by_name.insert(&rule.name, (rule, is_wanted));
             set.rules.push(Indexed { rule, hosts, paths });
@@ -161,10 +176,19 @@ impl<'c> RuleSet<'c> {
         let requests = Requests {
             paths: PathSet::from_route(route.path, route.ignores_case),
             methods: Some(route.methods.clone()).filter(|methods| !methods.is_empty()),
-            unread: if let RoutePath::Unknown(kind) = route.path { Some(kind) } else { None },
+            unread: if let RoutePath::Unknown(kind) = route.path {
+                Some(kind)
+            } else {
+                None
+            },
             authorities: Vec::new(),
         };
-        self.find(&requests, &Hosts::new(route.hosts.iter().copied()), &(), test)
+        self.find(
+            &requests,
+            &Hosts::new(route.hosts.iter().copied()),
+            &(),
+            test,
+        )
     }
 
     /// The closest overlap with a rule that passes the test, and that rule.
@@ -177,7 +201,9 @@ impl<'c> RuleSet<'c> {
     ) -> (Overlap, Option<&'c Rule>) {
         let mut closest = (Overlap::No, None);
         let search = self.wanted.find(hosts, &route.paths.outlines, |position| {
-            let Some(own) = self.rules.get(position).filter(|own| test(own.rule)) else { return false };
+            let Some(own) = self.rules.get(position).filter(|own| test(own.rule)) else {
+                return false;
+            };
             let overlap = self.compare(route, hosts, before, (position, own));
             if overlap > Overlap::No && (closest.0 == Overlap::No || overlap == Overlap::Yes) {
                 closest = (overlap, Some(own.rule));
@@ -185,8 +211,9 @@ impl<'c> RuleSet<'c> {
             closest.0 == Overlap::Yes || (closest.0 > Overlap::No && route.unread.is_some())
         });
         if search.is_err() && closest.0 == Overlap::No {
-            closest.0 =
-                Overlap::Maybe("too many rules are alike to tell whether one covers this route".to_owned());
+            closest.0 = Overlap::Maybe(
+                "too many rules are alike to tell whether one covers this route".to_owned(),
+            );
         }
         closest
     }
@@ -198,18 +225,31 @@ impl<'c> RuleSet<'c> {
         before: &impl Precedence,
         (position, own): (usize, &Indexed),
     ) -> Overlap {
-        let methods = own.rule.matcher.methods.iter().filter(|method| route.has_method(method));
-        let methods: Vec<_> =
-            methods.filter(|method| !self.is_preceded((position, own), route, hosts, method)).collect();
+        let methods = own
+            .rule
+            .matcher
+            .methods
+            .iter()
+            .filter(|method| route.has_method(method));
+        let methods: Vec<_> = methods
+            .filter(|method| !self.is_preceded((position, own), route, hosts, method))
+            .collect();
         if methods.is_empty() || !hosts.overlap(&own.hosts) {
             return Overlap::No;
         }
         let name = &own.rule.name;
-        let is_left = |path: &str| methods.iter().any(|method| !before.takes_request(method, path));
+        let is_left = |path: &str| {
+            methods
+                .iter()
+                .any(|method| !before.takes_request(method, path))
+        };
         // An earlier route may have this path, and not those below it.
         let has_longer = |path: &str| {
-            let is_shared =
-                |it: &str| [&own.paths, &route.paths].iter().all(|paths| paths.contains(it) == Some(true));
+            let is_shared = |it: &str| {
+                [&own.paths, &route.paths]
+                    .iter()
+                    .all(|paths| paths.contains(it) == Some(true))
+            };
             ["~", "/~", "0", "z"]
                 .map(|end| format!("{path}{end}"))
                 .iter()
@@ -217,31 +257,42 @@ impl<'c> RuleSet<'c> {
         };
         let has_other = || {
             self.searches.replace(self.searches.get() + 1) < MOST_SEARCHES
-                && route.paths.shares_written_path(&own.rule.matcher.path, is_left)
+                && route
+                    .paths
+                    .shares_written_path(&own.rule.matcher.path, is_left)
         };
-        Overlap::Maybe(match (route.paths.shared_with(&own.paths, &self.wanted), route.doubt(own.rule)) {
-            (Ok(Shared::Nothing), _) => return Overlap::No,
-            (_, Some(kind)) => {
-                format!("the route may take requests of rule {name}: its {kind} is not checked")
-            }
-            (Err(TooComplex), _) => format!(
-                "the route may take requests of rule {name}: the regexes are too many or too complex to check"
-            ),
-            (Ok(Shared::Spelling(path)), _) => {
-                format!("the route takes only other spellings of the paths of rule {name}, such as {path}")
-            }
-            (Ok(Shared::Path(_)), _) if before.takes_hosts(&own.hosts) => {
-                format!(
-                    "another virtual host has the hosts of rule {name}, but this one may get them with a port"
-                )
-            }
-            (Ok(Shared::Path(path)), _) if is_left(&path) || has_longer(&path) || has_other() => {
-                return Overlap::Yes;
-            }
-            (Ok(Shared::Path(path)), _) => format!(
-                "an earlier route takes {path}, but this one may get other paths of rule {name}, or other spellings of them"
-            ),
-        })
+        Overlap::Maybe(
+            match (
+                route.paths.shared_with(&own.paths, &self.wanted),
+                route.doubt(own.rule),
+            ) {
+                (Ok(Shared::Nothing), _) => return Overlap::No,
+                (_, Some(kind)) => {
+                    format!("the route may take requests of rule {name}: its {kind} is not checked")
+                }
+                (Err(TooComplex), _) => format!(
+                    "the route may take requests of rule {name}: the regexes are too many or too complex to check"
+                ),
+                (Ok(Shared::Spelling(path)), _) => {
+                    format!(
+                        "the route takes only other spellings of the paths of rule {name}, such as {path}"
+                    )
+                }
+                (Ok(Shared::Path(_)), _) if before.takes_hosts(&own.hosts) => {
+                    format!(
+                        "another virtual host has the hosts of rule {name}, but this one may get them with a port"
+                    )
+                }
+                (Ok(Shared::Path(path)), _)
+                    if is_left(&path) || has_longer(&path) || has_other() =>
+                {
+                    return Overlap::Yes;
+                }
+                (Ok(Shared::Path(path)), _) => format!(
+                    "an earlier route takes {path}, but this one may get other paths of rule {name}, or other spellings of them"
+                ),
+            },
+        )
     }
 
     /// Whether an earlier rule that is not looked for gets all requests that the route and this rule share.
@@ -260,6 +311,8 @@ impl<'c> RuleSet<'c> {
                     && other.paths.includes(&route.paths)
             })
         };
-        self.others.find(hosts, &route.paths.sample_outlines(), precedes).unwrap_or(false)
+        self.others
+            .find(hosts, &route.paths.sample_outlines(), precedes)
+            .unwrap_or(false)
     }
 }

@@ -42,15 +42,24 @@ pub struct PathSet<'a> {
 
 enum Form<'a> {
     /// Each text is a prefix or a whole path.
-    Texts { texts: Vec<(String, bool)>, ignores_case: bool },
+    Texts {
+        texts: Vec<(String, bool)>,
+        ignores_case: bool,
+    },
     /// A rule's expression is compiled already.
-    Regex { pattern: String, compiled: Option<&'a PathMatcher> },
+    Regex {
+        pattern: String,
+        compiled: Option<&'a PathMatcher>,
+    },
 }
 
 impl<'a> PathSet<'a> {
     /// The paths in any case, with and without their last slash.
     pub fn from_rule(matcher: &'a PathMatcher) -> Self {
-        let toggled = |path: &str| path.strip_suffix('/').map_or_else(|| format!("{path}/"), str::to_owned);
+        let toggled = |path: &str| {
+            path.strip_suffix('/')
+                .map_or_else(|| format!("{path}/"), str::to_owned)
+        };
         match matcher {
             PathMatcher::Exact(path) => {
                 Self::from_texts(vec![(path.clone(), false), (toggled(path), false)], true)
@@ -78,7 +87,9 @@ impl<'a> PathSet<'a> {
     /// As in Envoy, `ignores_case` has no effect on an expression.
     pub fn from_route(path: RoutePath, ignores_case: bool) -> Self {
         let texts = match path {
-            RoutePath::Any | RoutePath::Unknown(_) | RoutePath::Prefix("") => vec![("/".to_owned(), true)],
+            RoutePath::Any | RoutePath::Unknown(_) | RoutePath::Prefix("") => {
+                vec![("/".to_owned(), true)]
+            }
             RoutePath::Exact(path) => vec![(path.to_owned(), false)],
             RoutePath::Prefix(path) => vec![(path.to_owned(), true)],
             RoutePath::Segments(path) => {
@@ -100,7 +111,10 @@ impl<'a> PathSet<'a> {
                 .into_iter()
                 .collect(),
             sample: texts.first().map(|(text, _)| text.clone()),
-            form: Form::Texts { texts, ignores_case },
+            form: Form::Texts {
+                texts,
+                ignores_case,
+            },
             automaton: OnceCell::new(),
         }
     }
@@ -112,41 +126,60 @@ impl<'a> PathSet<'a> {
                 .as_ref()
                 .map_or_else(|| vec![Outline::from_text("/", true)], Outline::from_regex),
             sample: parsed.as_ref().and_then(outline::sample),
-            form: Form::Regex { pattern: pattern.to_owned(), compiled },
+            form: Form::Regex {
+                pattern: pattern.to_owned(),
+                compiled,
+            },
             automaton: OnceCell::new(),
         }
     }
 
     /// Outlines that meet those of every set which includes this one.
     pub fn sample_outlines(&self) -> Vec<Outline> {
-        self.sample
-            .as_ref()
-            .map_or_else(|| self.outlines.clone(), |path| vec![Outline::from_text(path, false)])
+        self.sample.as_ref().map_or_else(
+            || self.outlines.clone(),
+            |path| vec![Outline::from_text(path, false)],
+        )
     }
 
     fn automaton(&self) -> Option<&Automaton> {
         let build = || match &self.form {
             Form::Regex { pattern, .. } => Automaton::from_pattern(pattern),
-            Form::Texts { texts, ignores_case } => {
-                let each =
-                    texts.iter().map(|(text, is_prefix)| escape(text) + if *is_prefix { ".*" } else { "" });
+            Form::Texts {
+                texts,
+                ignores_case,
+            } => {
+                let each = texts
+                    .iter()
+                    .map(|(text, is_prefix)| escape(text) + if *is_prefix { ".*" } else { "" });
                 let flag = if *ignores_case { "i" } else { "" };
-                Automaton::from_pattern(&format!("(?{flag}:{})", each.collect::<Vec<_>>().join("|")))
+                Automaton::from_pattern(&format!(
+                    "(?{flag}:{})",
+                    each.collect::<Vec<_>>().join("|")
+                ))
             }
         };
-        self.automaton.get_or_init(|| build().map(Box::new)).as_deref()
+        self.automaton
+            .get_or_init(|| build().map(Box::new))
+            .as_deref()
     }
 
     /// `false` if that is not certain.
     pub fn is_empty(&self) -> bool {
-        self.sample.is_none() && self.automaton().is_some_and(|paths| !paths.has_path_without(None))
+        self.sample.is_none()
+            && self
+                .automaton()
+                .is_some_and(|paths| !paths.has_path_without(None))
     }
 
     /// `None` for an expression that is too large.
     pub fn contains(&self, path: &str) -> Option<bool> {
         match &self.form {
             Form::Texts { .. } => Some(self.has_text(path, false)),
-            Form::Regex { compiled: Some(PathMatcher::Regex(regex)), .. } => Some(regex.is_match(path)),
+            Form::Regex {
+                compiled: Some(PathMatcher::Regex(regex)),
+                ..
+            } => Some(regex.is_match(path)),
             Form::Regex { .. } if self.sample.as_deref() == Some(path) => Some(true),
             Form::Regex { .. } => Some(self.automaton()?.takes(path.as_bytes())),
         }
@@ -154,10 +187,19 @@ impl<'a> PathSet<'a> {
 
     /// Whether one of the texts takes the path, or all paths with this prefix.
     fn has_text(&self, path: &str, is_prefix: bool) -> bool {
-        let Form::Texts { texts, ignores_case } = &self.form else { return false };
+        let Form::Texts {
+            texts,
+            ignores_case,
+        } = &self.form
+        else {
+            return false;
+        };
         texts.iter().any(|(text, takes_more)| {
-            let compared =
-                if *takes_more { path.get(..text.len()) } else { Some(path).filter(|_| !is_prefix) };
+            let compared = if *takes_more {
+                path.get(..text.len())
+            } else {
+                Some(path).filter(|_| !is_prefix)
+            };
             compared.is_some_and(|it| it == text || *ignores_case && it.eq_ignore_ascii_case(text))
         })
     }
@@ -166,13 +208,29 @@ impl<'a> PathSet<'a> {
     pub fn includes(&self, other: &Self) -> bool {
         match (&self.form, &other.form) {
             _ if self.has_text("/", true) => true,
-            (Form::Texts { ignores_case, .. }, Form::Texts { texts, ignores_case: theirs }) => {
+            (
+                Form::Texts { ignores_case, .. },
+                Form::Texts {
+                    texts,
+                    ignores_case: theirs,
+                },
+            ) => {
                 (*ignores_case || !theirs)
-                    && texts.iter().all(|(text, is_prefix)| self.has_text(text, *is_prefix))
+                    && texts
+                        .iter()
+                        .all(|(text, is_prefix)| self.has_text(text, *is_prefix))
             }
-            (Form::Regex { pattern, .. }, Form::Regex { pattern: theirs, .. }) if pattern == theirs => true,
+            (
+                Form::Regex { pattern, .. },
+                Form::Regex {
+                    pattern: theirs, ..
+                },
+            ) if pattern == theirs => true,
             _ => {
-                other.sample.as_ref().is_none_or(|path| self.contains(path) == Some(true))
+                other
+                    .sample
+                    .as_ref()
+                    .is_none_or(|path| self.contains(path) == Some(true))
                     && self
                         .automaton()
                         .zip(other.automaton())
@@ -192,19 +250,28 @@ impl<'a> PathSet<'a> {
             }
         };
         let both = self.automaton().zip(written.automaton());
-        both.is_some_and(|(own, theirs)| matches!(own.shared_path_where(theirs, false, test), Ok(Some(_))))
+        both.is_some_and(|(own, theirs)| {
+            matches!(own.shared_path_where(theirs, false, test), Ok(Some(_)))
+        })
     }
 
     /// Compares the paths of a route with those of a rule, within the limit of the index that has found one of them.
     pub fn shared_with(&self, rule: &Self, index: &Trie) -> Result<Shared, TooComplex> {
         let is_shared =
             |path: &String| rule.contains(path) == Some(true) && self.contains(path) == Some(true);
-        let (own, theirs) = (self.sample.as_deref().unwrap_or("/"), rule.sample.as_deref().unwrap_or("/"));
+        let (own, theirs) = (
+            self.sample.as_deref().unwrap_or("/"),
+            rule.sample.as_deref().unwrap_or("/"),
+        );
         let stem = own.trim_end_matches('/');
-        let deeper: String =
-            theirs.split('/').skip(stem.split('/').count()).flat_map(|it| ["/", it]).collect();
-        if let Some(path) =
-            [own.to_owned(), theirs.to_owned(), format!("{stem}{deeper}")].into_iter().find(is_shared)
+        let deeper: String = theirs
+            .split('/')
+            .skip(stem.split('/').count())
+            .flat_map(|it| ["/", it])
+            .collect();
+        if let Some(path) = [own.to_owned(), theirs.to_owned(), format!("{stem}{deeper}")]
+            .into_iter()
+            .find(is_shared)
         {
             return Ok(Shared::Path(path));
         }
@@ -224,5 +291,8 @@ impl<'a> PathSet<'a> {
 
 /// A rule's expression without what the loader adds for case and the last slash.
 fn as_written(pattern: &str) -> &str {
-    pattern.strip_prefix("^(?i:").and_then(|rest| rest.strip_suffix(")/?$")).unwrap_or(pattern)
+    pattern
+        .strip_prefix("^(?i:")
+        .and_then(|rest| rest.strip_suffix(")/?$"))
+        .unwrap_or(pattern)
 }

@@ -59,7 +59,12 @@ fn walk_with<'m>(
     let domains: HashSet<String> = domains.map(str::to_ascii_lowercase).collect();
     for (host_path, virtual_host) in table.hosts_with_paths() {
         let hosts = Hosts::new(virtual_host.domains());
-        let mut host = VisitedHost { hosts, domains: &domains, earlier: Vec::new(), index: Trie::default() };
+        let mut host = VisitedHost {
+            hosts,
+            domains: &domains,
+            earlier: Vec::new(),
+            index: Trie::default(),
+        };
         let mut taken = HashMap::new();
         for (path, route) in virtual_host.routes_with_paths() {
             let (mut requests, takes_all) = reader.read(route.condition());
@@ -72,13 +77,19 @@ fn walk_with<'m>(
                 host: &host,
             });
             if takes_all {
-                host.index.insert(&Hosts::default(), &requests.paths.outlines, host.earlier.len());
+                host.index.insert(
+                    &Hosts::default(),
+                    &requests.paths.outlines,
+                    host.earlier.len(),
+                );
                 host.earlier.push(requests);
             }
         }
         for route in virtual_host.matcher_routes() {
-            let requests =
-                Requests { unread: Some("virtual host's matcher"), ..reader.read(route.condition()).0 };
+            let requests = Requests {
+                unread: Some("virtual host's matcher"),
+                ..reader.read(route.condition()).0
+            };
             let levels = [route.node(), virtual_host.node(), table.node()];
             visit(&VisitedRoute {
                 levels,
@@ -115,9 +126,17 @@ impl<'m> VisitedRoute<'_, 'm> {
     }
 
     /// Like [`Self::overlap`] for the rules that pass the test, and one of them that may apply.
-    pub fn find<'c>(&self, rules: &RuleSet<'c>, test: impl Fn(&Rule) -> bool) -> (Overlap, Option<&'c Rule>) {
+    pub fn find<'c>(
+        &self,
+        rules: &RuleSet<'c>,
+        test: impl Fn(&Rule) -> bool,
+    ) -> (Overlap, Option<&'c Rule>) {
         let found = match self.route().named_rule().map(|name| rules.named(name)) {
-            _ if self.route().is_off() || self.requests.methods.as_ref().is_some_and(Vec::is_empty) => None,
+            _ if self.route().is_off()
+                || self.requests.methods.as_ref().is_some_and(Vec::is_empty) =>
+            {
+                None
+            }
             Some(named) => named
                 .filter(|(rule, is_wanted)| *is_wanted && test(rule))
                 .map(|(rule, _)| (Overlap::Yes, Some(rule))),
@@ -130,16 +149,21 @@ impl<'m> VisitedRoute<'_, 'm> {
 
     /// Whether a path such as `/static/../payments` can lead from this route to a rule.
     pub fn takes_detours(&self, config: &Config) -> bool {
-        let has_host = |rule: &Rule| Hosts::from_rule(&rule.matcher.hosts).overlap(&self.host.hosts);
+        let has_host =
+            |rule: &Rule| Hosts::from_rule(&rule.matcher.hosts).overlap(&self.host.hosts);
         let route = self.route();
-        route.condition().exact_path().is_none() && !route.is_off() && config.active_rules().any(has_host)
+        route.condition().exact_path().is_none()
+            && !route.is_off()
+            && config.active_rules().any(has_host)
     }
 
     /// Whether an earlier route takes all its requests.
     fn is_shadowed(&self) -> bool {
         let Requests { paths, methods, .. } = self.requests;
         self.host.has_earlier(&paths.sample_outlines(), |earlier| {
-            let has_methods = methods.as_ref().is_some_and(|all| all.iter().all(|it| earlier.has_method(it)));
+            let has_methods = methods
+                .as_ref()
+                .is_some_and(|all| all.iter().all(|it| earlier.has_method(it)));
             (earlier.methods.is_none() || has_methods) && earlier.paths.includes(paths)
         })
     }
@@ -153,15 +177,18 @@ impl<'m> VisitedRoute<'_, 'm> {
 impl VisitedHost<'_, '_> {
     fn has_earlier(&self, outlines: &[Outline], test: impl Fn(&Requests) -> bool) -> bool {
         self.index
-            .find(&Hosts::default(), outlines, |at| self.earlier.get(at).is_some_and(&test))
+            .find(&Hosts::default(), outlines, |at| {
+                self.earlier.get(at).is_some_and(&test)
+            })
             .unwrap_or(false)
     }
 }
 
 impl Precedence for VisitedHost<'_, '_> {
     fn takes_request(&self, method: &str, path: &str) -> bool {
-        let takes =
-            |earlier: &Requests| earlier.has_method(method) && earlier.paths.contains(path) != Some(false);
+        let takes = |earlier: &Requests| {
+            earlier.has_method(method) && earlier.paths.contains(path) != Some(false)
+        };
         self.has_earlier(&[Outline::from_text(path, false)], takes)
     }
 
@@ -189,14 +216,19 @@ impl<'m> Destinations<'m> {
             return None;
         }
         let mut reader = MatchReader::new(config);
-        let mut all =
-            Self { hosts: Vec::new(), routes: Vec::new(), index: Trie::default(), named: HashSet::new() };
+        let mut all = Self {
+            hosts: Vec::new(),
+            routes: Vec::new(),
+            index: Trie::default(),
+            named: HashSet::new(),
+        };
         for host in table.virtual_hosts() {
             let hosts = Hosts::new(host.domains());
             for route in host.routes() {
                 let (requests, _) = reader.read(route.condition());
                 all.named.extend(route.named_rule());
-                all.index.insert(&hosts, &requests.paths.outlines, all.routes.len());
+                all.index
+                    .insert(&hosts, &requests.paths.outlines, all.routes.len());
                 all.routes.push((all.hosts.len(), requests));
             }
             all.hosts.push(hosts);
@@ -207,11 +239,19 @@ impl<'m> Destinations<'m> {
     /// Whether a route may take requests of the rule.
     pub fn take(&self, rule: &Rule, hosts: &Hosts, paths: &PathSet) -> Result<bool, TooComplex> {
         let takes = |(host, route): &(usize, Requests)| {
-            rule.matcher.methods.iter().any(|method| route.has_method(method))
+            rule.matcher
+                .methods
+                .iter()
+                .any(|method| route.has_method(method))
                 && self.hosts.get(*host).is_some_and(|own| own.overlap(hosts))
-                && !matches!(route.paths.shared_with(paths, &self.index), Ok(Shared::Nothing))
+                && !matches!(
+                    route.paths.shared_with(paths, &self.index),
+                    Ok(Shared::Nothing)
+                )
         };
         Ok(self.named.contains(rule.name.as_str())
-            || self.index.find(hosts, &paths.outlines, |at| self.routes.get(at).is_some_and(takes))?)
+            || self.index.find(hosts, &paths.outlines, |at| {
+                self.routes.get(at).is_some_and(takes)
+            })?)
     }
 }

@@ -15,14 +15,19 @@ const MOST_TESTS: usize = 1_000;
 
 /// The query is cut off, and a path has no spaces.
 pub fn path_bytes() -> impl Iterator<Item = u8> {
-    (b'a'..=b'~').chain(b'0'..b'a').chain(b'!'..b'0').filter(|byte| !b"?#".contains(byte))
+    (b'a'..=b'~')
+        .chain(b'0'..b'a')
+        .chain(b'!'..b'0')
+        .filter(|byte| !b"?#".contains(byte))
 }
 
 /// A regular expression for the plain paths that a rule covers.
 pub fn rule_pattern(matcher: &PathMatcher) -> String {
     match matcher {
         PathMatcher::Any => ".*".to_owned(),
-        PathMatcher::Exact(path) => format!("(?i:{})/?", escape(path.strip_suffix('/').unwrap_or(path))),
+        PathMatcher::Exact(path) => {
+            format!("(?i:{})/?", escape(path.strip_suffix('/').unwrap_or(path)))
+        }
         PathMatcher::Prefix(path) => match path.strip_suffix('/') {
             Some(path) => format!("(?i:{})(/.*)?", escape(path)),
             None => format!("(?i:{}).*", escape(path)),
@@ -34,10 +39,17 @@ pub fn rule_pattern(matcher: &PathMatcher) -> String {
 impl Automaton {
     /// Whether some path matches `self` but not `other`. Returns `true` if the search hits its limit.
     pub fn has_path_without(&self, other: Option<&Self>) -> bool {
-        let (Some(own), other_state) = (self.begin(), other.and_then(Self::begin)) else { return true };
-        let (mut seen, mut open) = (BTreeSet::from([(own, other_state)]), vec![(own, other_state)]);
+        let (Some(own), other_state) = (self.begin(), other.and_then(Self::begin)) else {
+            return true;
+        };
+        let (mut seen, mut open) = (
+            BTreeSet::from([(own, other_state)]),
+            vec![(own, other_state)],
+        );
         while let Some((own, theirs)) = open.pop() {
-            let is_theirs = other.zip(theirs).is_some_and(|(other, state)| other.is_match(state));
+            let is_theirs = other
+                .zip(theirs)
+                .is_some_and(|(other, state)| other.is_match(state));
             if self.is_match(own) && !is_theirs {
                 return true;
             }
@@ -48,8 +60,12 @@ impl Automaton {
                 return true;
             }
             for byte in path_bytes() {
-                let next =
-                    (self.next(own, byte), other.zip(theirs).map(|(other, state)| other.next(state, byte)));
+                let next = (
+                    self.next(own, byte),
+                    other
+                        .zip(theirs)
+                        .map(|(other, state)| other.next(state, byte)),
+                );
                 if seen.insert(next) {
                     open.push(next);
                 }
@@ -60,7 +76,11 @@ impl Automaton {
 
     /// A shortest path of `self` that is also one of `other`. With `is_decoded`, `other` gets it without escapes, parameters
     /// and empty segments.
-    pub fn shared_path(&self, other: &Self, is_decoded: bool) -> Result<Option<String>, TooComplex> {
+    pub fn shared_path(
+        &self,
+        other: &Self,
+        is_decoded: bool,
+    ) -> Result<Option<String>, TooComplex> {
         self.shared_path_where(other, is_decoded, |_| true)
     }
 
@@ -72,10 +92,22 @@ impl Automaton {
         test: impl Fn(&str) -> bool,
     ) -> Result<Option<String>, TooComplex> {
         // The flags say that `other` has just read a slash, and that a parameter has begun.
-        let begin = (self.begin().ok_or(TooComplex)?, other.begin().ok_or(TooComplex)?, true, false);
-        let (mut seen, mut open) = (BTreeSet::from([begin]), VecDeque::from([(begin, "/".to_owned(), true)]));
-        let (is_shared, mut tests) = (|own, theirs| self.is_match(own) && other.is_match(theirs), 0);
-        while let Some(((own, theirs, after_slash, in_parameter), path, is_new)) = open.pop_front() {
+        let begin = (
+            self.begin().ok_or(TooComplex)?,
+            other.begin().ok_or(TooComplex)?,
+            true,
+            false,
+        );
+        let (mut seen, mut open) = (
+            BTreeSet::from([begin]),
+            VecDeque::from([(begin, "/".to_owned(), true)]),
+        );
+        let (is_shared, mut tests) = (
+            |own, theirs| self.is_match(own) && other.is_match(theirs),
+            0,
+        );
+        while let Some(((own, theirs, after_slash, in_parameter), path, is_new)) = open.pop_front()
+        {
             if is_shared(own, theirs) {
                 if test(&path) {
                     return Ok(Some(path));
@@ -91,13 +123,22 @@ impl Automaton {
             let mut step = |sent: &[u8], read: Option<u8>, in_parameter: bool| {
                 let own = sent.iter().fold(own, |state, byte| self.next(state, *byte));
                 let theirs = read.map_or(theirs, |byte| other.next(theirs, byte));
-                let next = (own, theirs, read.map_or(after_slash, |byte| byte == b'/'), in_parameter);
+                let next = (
+                    own,
+                    theirs,
+                    read.map_or(after_slash, |byte| byte == b'/'),
+                    in_parameter,
+                );
                 if self.is_dead(own) || other.is_dead(theirs) {
                     return;
                 }
                 let is_new = seen.insert(next);
                 if is_new || is_shared(own, theirs) {
-                    open.push_back((next, format!("{path}{}", String::from_utf8_lossy(sent)), is_new));
+                    open.push_back((
+                        next,
+                        format!("{path}{}", String::from_utf8_lossy(sent)),
+                        is_new,
+                    ));
                 }
             };
             for byte in path_bytes() {

@@ -25,7 +25,11 @@ pub struct Hosts(Vec<String>);
 impl Hosts {
     pub fn new<'a>(domains: impl IntoIterator<Item = &'a str>) -> Self {
         let domains: Vec<String> = domains.into_iter().map(str::to_ascii_lowercase).collect();
-        Self(if domains.iter().any(|domain| domain == "*") { Vec::new() } else { domains })
+        Self(if domains.iter().any(|domain| domain == "*") {
+            Vec::new()
+        } else {
+            domains
+        })
     }
 
     pub fn from_rule(patterns: &[HostPattern]) -> Self {
@@ -34,7 +38,14 @@ impl Hosts {
             HostPattern::Exact(host) => host.clone(),
             HostPattern::Suffix(end) => format!("*{end}"),
         };
-        Self::new(patterns.iter().map(domain).collect::<Vec<_>>().iter().map(String::as_str))
+        Self::new(
+            patterns
+                .iter()
+                .map(domain)
+                .collect::<Vec<_>>()
+                .iter()
+                .map(String::as_str),
+        )
     }
 
     pub fn patterns(&self) -> &[String] {
@@ -43,41 +54,63 @@ impl Hosts {
 
     /// One host of these, which a pattern must take to take them all.
     pub fn sample(&self) -> Self {
-        Self(vec![self.0.first().map_or("~".to_owned(), |host| host.replace('*', "~"))])
+        Self(vec![
+            self.0
+                .first()
+                .map_or("~".to_owned(), |host| host.replace('*', "~")),
+        ])
     }
 
     pub fn overlap(&self, other: &Self) -> bool {
         let meet = |one: &str, other: &str| {
             let ((one, port), (other, other_port)) = (split_pattern(one), split_pattern(other));
-            let is_open =
-                one.ends_with('*') && other.contains('*') || other.ends_with('*') && one.contains('*');
+            let is_open = one.ends_with('*') && other.contains('*')
+                || other.ends_with('*') && one.contains('*');
             port.zip(other_port).is_none_or(|(one, other)| one == other)
                 && (is_open || takes(one, other) || takes(other, one))
         };
-        self.0.is_empty() || other.0.is_empty() || self.0.iter().any(|a| other.0.iter().any(|b| meet(a, b)))
+        self.0.is_empty()
+            || other.0.is_empty()
+            || self.0.iter().any(|a| other.0.iter().any(|b| meet(a, b)))
     }
 
     pub fn include(&self, other: &Self) -> bool {
-        let has =
-            |host: &String| self.0.iter().any(|own| takes(own, host) || takes(own, split_pattern(host).0));
+        let has = |host: &String| {
+            self.0
+                .iter()
+                .any(|own| takes(own, host) || takes(own, split_pattern(host).0))
+        };
         self.0.is_empty() || (!other.0.is_empty() && other.0.iter().all(has))
     }
 
     /// Each host backwards, so that its wildcard comes last.
     fn keys(&self) -> Vec<Vec<u8>> {
         let key = |host: &String| {
-            let mut key: Vec<u8> = split_pattern(host).0.bytes().rev().take_while(|it| *it != b'*').collect();
+            let mut key: Vec<u8> = split_pattern(host)
+                .0
+                .bytes()
+                .rev()
+                .take_while(|it| *it != b'*')
+                .collect();
             key.extend(host.contains('*').then_some(SEGMENT));
             key
         };
-        if self.0.is_empty() { vec![vec![SEGMENT]] } else { self.0.iter().map(key).collect() }
+        if self.0.is_empty() {
+            vec![vec![SEGMENT]]
+        } else {
+            self.0.iter().map(key).collect()
+        }
     }
 }
 
 fn takes(pattern: &str, host: &str) -> bool {
     pattern == host
-        || pattern.strip_prefix('*').is_some_and(|end| host.ends_with(end))
-        || pattern.strip_suffix('*').is_some_and(|begin| host.starts_with(begin))
+        || pattern
+            .strip_prefix('*')
+            .is_some_and(|end| host.ends_with(end))
+        || pattern
+            .strip_suffix('*')
+            .is_some_and(|begin| host.starts_with(begin))
 }
 
 /// The name and the port of a host pattern, whose port may be or end with `*`.
@@ -85,7 +118,9 @@ fn split_pattern(pattern: &str) -> (&str, Option<&str>) {
     let (name, Some(_)) = split_port(pattern.trim_end_matches('*').as_bytes()) else {
         return (pattern, None);
     };
-    let (name, port) = pattern.split_at_checked(name.len()).unwrap_or((pattern, ""));
+    let (name, port) = pattern
+        .split_at_checked(name.len())
+        .unwrap_or((pattern, ""));
     (name, port.strip_prefix(':').filter(|port| *port != "*"))
 }
 
@@ -111,15 +146,22 @@ impl Trie {
         }
         for host in hosts.keys().into_iter().chain([vec![ALL_HOSTS]]) {
             for outline in outlines {
-                let end = key(&host, outline).into_iter().fold(0, |at, byte| self.child(at, byte));
-                self.nodes.get_mut(end).into_iter().for_each(|node| node.entries.push(entry));
+                let end = key(&host, outline)
+                    .into_iter()
+                    .fold(0, |at, byte| self.child(at, byte));
+                self.nodes
+                    .get_mut(end)
+                    .into_iter()
+                    .for_each(|node| node.entries.push(entry));
             }
         }
     }
 
     fn child(&mut self, parent: usize, byte: u8) -> usize {
         let new = self.nodes.len();
-        let Some(TrieNode { children, .. }) = self.nodes.get_mut(parent) else { return parent };
+        let Some(TrieNode { children, .. }) = self.nodes.get_mut(parent) else {
+            return parent;
+        };
         if let Some((_, child)) = children.iter().find(|(known, _)| *known == byte) {
             return *child;
         }
@@ -140,14 +182,26 @@ impl Trie {
             return Ok(false);
         }
         self.searches.set(self.searches.get() + 1);
-        let hosts =
-            if (1..=MOST_HOSTS).contains(&hosts.0.len()) { hosts.keys() } else { vec![vec![ALL_HOSTS]] };
-        let keys: Vec<_> = hosts.iter().flat_map(|host| outlines.iter().map(|it| key(host, it))).collect();
+        let hosts = if (1..=MOST_HOSTS).contains(&hosts.0.len()) {
+            hosts.keys()
+        } else {
+            vec![vec![ALL_HOSTS]]
+        };
+        let keys: Vec<_> = hosts
+            .iter()
+            .flat_map(|host| outlines.iter().map(|it| key(host, it)))
+            .collect();
         let mut open: Vec<(usize, &[u8])> = keys.iter().map(|key| (0, key.as_slice())).collect();
         while let Some((at, key)) = open.pop() {
-            let Some(node) = self.nodes.get(at) else { continue };
+            let Some(node) = self.nodes.get(at) else {
+                continue;
+            };
             self.spend(1)?;
-            for entry in node.entries.iter().take_while(|_| matches!(key, [] | [REST])) {
+            for entry in node
+                .entries
+                .iter()
+                .take_while(|_| matches!(key, [] | [REST]))
+            {
                 self.spend(STEPS_PER_ENTRY)?;
                 if test(*entry) {
                     return Ok(true);
@@ -217,13 +271,20 @@ mod tests {
     /// Counts steps, not time.
     #[test]
     fn a_search_takes_no_more_steps_among_more_entries() {
-        for (host, regex) in
-            [("*", "/r#/.*"), ("*", "/v[0-9]+/r#/[^/]+"), ("h#.example", "/.*"), ("*.h#.example", "/a/x|/b")]
-        {
+        for (host, regex) in [
+            ("*", "/r#/.*"),
+            ("*", "/v[0-9]+/r#/[^/]+"),
+            ("h#.example", "/.*"),
+            ("*.h#.example", "/a/x|/b"),
+        ] {
             let steps = |count: usize| {
                 let entry = |at: usize| {
-                    let [host, regex] = [host, regex].map(|text| text.replace('#', &format!("{at:04}")));
-                    (Hosts::new([host.as_str()]), Outline::from_regex(&outline::parse(&regex).unwrap()))
+                    let [host, regex] =
+                        [host, regex].map(|text| text.replace('#', &format!("{at:04}")));
+                    (
+                        Hosts::new([host.as_str()]),
+                        Outline::from_regex(&outline::parse(&regex).unwrap()),
+                    )
                 };
                 let mut trie = Trie::default();
                 (0..count)
@@ -233,7 +294,10 @@ mod tests {
                 let (hosts, paths) = entry(7);
                 let others = trie.find(&hosts, &paths, |found| found != 7);
                 assert!(
-                    matches!((others, trie.find(&hosts, &paths, |_| true)), (Ok(false), Ok(true))),
+                    matches!(
+                        (others, trie.find(&hosts, &paths, |_| true)),
+                        (Ok(false), Ok(true))
+                    ),
                     "{host} {regex}"
                 );
                 trie.steps.get()
@@ -247,7 +311,9 @@ mod tests {
         let (hosts, all) = (Hosts::default(), [Outline::from_text("/", true)]);
         let mut trie = Trie::default();
         (0..5_000).for_each(|at| trie.insert(&hosts, &all, at));
-        let given_up = (0..5_000).filter(|_| trie.find(&hosts, &all, |_| false).is_err()).count();
+        let given_up = (0..5_000)
+            .filter(|_| trie.find(&hosts, &all, |_| false).is_err())
+            .count();
         assert!((4_900..5_000).contains(&given_up), "{given_up}");
     }
 }

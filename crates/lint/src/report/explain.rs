@@ -25,9 +25,16 @@ pub struct UnknownCode {
 /// Explains the code with this name.
 pub fn explain(name: &str) -> Result<Explanation, UnknownCode> {
     let Some(code) = Code::from_name(name) else {
-        return Err(UnknownCode { name: name.to_owned(), suggestion: did_you_mean(name, Code::names()) });
+        return Err(UnknownCode {
+            name: name.to_owned(),
+            suggestion: did_you_mean(name, Code::names()),
+        });
     };
-    Ok(Explanation { code, meaning: spell_out_links(code.meaning()), remedy: spell_out_links(code.remedy()) })
+    Ok(Explanation {
+        code,
+        meaning: spell_out_links(code.meaning()),
+        remedy: spell_out_links(code.remedy()),
+    })
 }
 
 impl Explanation {
@@ -36,7 +43,14 @@ impl Explanation {
     }
 
     pub fn to_text(&self, styles: &Styles) -> String {
-        let (Self { code, meaning, remedy }, Styles { strong, dim, .. }) = (self, styles);
+        let (
+            Self {
+                code,
+                meaning,
+                remedy,
+            },
+            Styles { strong, dim, .. },
+        ) = (self, styles);
         format!("{strong}{code}{strong:#}: {meaning}\n  {dim}->{dim:#} {remedy}\n")
     }
 }

@@ -41,17 +41,44 @@ pub struct Resource {
 }
 
 impl Finding {
-    pub fn new(severity: Severity, code: Code, at: (&str, Span), message: String, advice: String) -> Self {
+    pub fn new(
+        severity: Severity,
+        code: Code,
+        at: (&str, Span),
+        message: String,
+        advice: String,
+    ) -> Self {
         let (path, span) = (at.0.to_owned(), at.1);
-        Self { severity, code, path, span, message, advice, resource: None, rule: None }
+        Self {
+            severity,
+            code,
+            path,
+            span,
+            message,
+            advice,
+            resource: None,
+            rule: None,
+        }
     }
 
     /// A warning of the filter's loader about this configuration.
     pub fn from_loader_warning(warning: &ConfigWarning, config: &Config, at: (&str, Span)) -> Self {
-        let index = warning.path.strip_prefix("rules[").and_then(|rest| rest.split(']').next());
+        let index = warning
+            .path
+            .strip_prefix("rules[")
+            .and_then(|rest| rest.split(']').next());
         let rule = index.and_then(|index| config.rules.get(index.parse::<usize>().ok()?));
-        let finding = Self::new(Severity::Warning, Code::Config, at, warning.message.clone(), String::new());
-        Self { rule: rule.map(|rule| rule.name.clone()), ..finding }
+        let finding = Self::new(
+            Severity::Warning,
+            Code::Config,
+            at,
+            warning.message.clone(),
+            String::new(),
+        );
+        Self {
+            rule: rule.map(|rule| rule.name.clone()),
+            ..finding
+        }
     }
 
     /// Findings that agree in this are reported once.

@@ -38,7 +38,13 @@ impl Report {
         message: impl Into<String>,
         advice: impl Into<String>,
     ) {
-        self.push(Finding::new(severity, code, at, message.into(), advice.into()));
+        self.push(Finding::new(
+            severity,
+            code,
+            at,
+            message.into(),
+            advice.into(),
+        ));
     }
 
     pub fn push(&mut self, finding: Finding) {
@@ -95,8 +101,10 @@ impl Report {
         if manifest.is_closed {
             self.error(code, at, message, advice);
         } else {
-            let message =
-                format!("{}; this file is not a complete bootstrap, so it may be elsewhere", message.into());
+            let message = format!(
+                "{}; this file is not a complete bootstrap, so it may be elsewhere",
+                message.into()
+            );
             self.warn(code, at, message, advice);
         }
     }

@@ -5,7 +5,8 @@ use idempotency_manifest::Span;
 use crate::codes::Code;
 use crate::report::Report;
 
-pub const MIRRORED: &str = "requests are mirrored behind the filter: the mirror also executes each of them";
+pub const MIRRORED: &str =
+    "requests are mirrored behind the filter: the mirror also executes each of them";
 pub const MIRROR_ADVICE: &str = "mirror covered routes only to something without side effects";
 
 pub fn mirrored(path: &str, span: Span, report: &mut Report) {

@@ -14,35 +14,70 @@ fn validate(text: &str) -> Checked {
 }
 
 fn gateway(listeners: &str) -> String {
-    resource("Gateway", "eg", &format!("gatewayClassName: c\nlisteners: [{listeners}]"))
+    resource(
+        "Gateway",
+        "eg",
+        &format!("gatewayClassName: c\nlisteners: [{listeners}]"),
+    )
 }
 
 /// The shipped file with patches, and these resources in its namespace.
 fn patched(others: &str) -> String {
-    read("envoy/envoy-gateway/embedded.yaml") + &others.replace("namespace: shop", "namespace: default")
+    read("envoy/envoy-gateway/embedded.yaml")
+        + &others.replace("namespace: shop", "namespace: default")
 }
 
 #[test]
 fn a_route_without_hostnames_serves_those_of_its_listeners() {
     const ANY: &[&str] = &["warning/rule-hosts has no hostnames"];
     let mut cases = Cases::default();
-    let (own, other) = ("{ name: a, hostname: pay.example }", "{ name: b, hostname: www.example }");
-    for files in [envoy_gateway(), istio(ON_GATEWAY) + &route("pay", "eg", "/pay", "")] {
+    let (own, other) = (
+        "{ name: a, hostname: pay.example }",
+        "{ name: b, hostname: www.example }",
+    );
+    for files in [
+        envoy_gateway(),
+        istio(ON_GATEWAY) + &route("pay", "eg", "/pay", ""),
+    ] {
         let files = with_hosts(&files, "pay.example");
         cases.add(&files, ANY);
-        cases.add(edit(&files, "parentRefs:", "hostnames: []\n  parentRefs:"), ANY);
-        cases.add(edit(&files, "parentRefs:", "hostnames: [pay.example]\n  parentRefs:"), &[]);
+        cases.add(
+            edit(&files, "parentRefs:", "hostnames: []\n  parentRefs:"),
+            ANY,
+        );
+        cases.add(
+            edit(
+                &files,
+                "parentRefs:",
+                "hostnames: [pay.example]\n  parentRefs:",
+            ),
+            &[],
+        );
         cases.add(files.clone() + &gateway(HTTP), ANY);
         cases.add(files.clone() + &gateway(own), &[]);
         let both = files.clone() + &gateway(&format!("{own}, {other}"));
         cases.add(&both, &["warning/rule-hosts www.example"]);
-        cases.add(edit(&both, "[{ name: eg }]", "[{ name: eg, sectionName: a }]"), &[]);
-        cases.add(edit(&files, "/pay } }],", "/pay } }], filters: [{ type: RequestRedirect }]"), &[]);
+        cases.add(
+            edit(&both, "[{ name: eg }]", "[{ name: eg, sectionName: a }]"),
+            &[],
+        );
+        cases.add(
+            edit(
+                &files,
+                "/pay } }],",
+                "/pay } }], filters: [{ type: RequestRedirect }]",
+            ),
+            &[],
+        );
         let beside = |path: &str| {
             let rule = format!(
                 "{{ name: q, scope: shared, on_abandoned: retain, match: {{ path: {{ prefix: {path} }} }} }}"
             );
-            edit(&files, "retain }]", &format!("retain }}, {}]", rule.replace("shared", "[{ header: a }]")))
+            edit(
+                &files,
+                "retain }]",
+                &format!("retain }}, {}]", rule.replace("shared", "[{ header: a }]")),
+            )
         };
         cases.add(beside("/cart"), ANY);
         cases.add(beside("/pay"), &[]);
@@ -55,12 +90,23 @@ fn a_route_without_hostnames_serves_those_of_its_listeners() {
 fn a_grpc_route_needs_a_rule_for_its_hosts_that_takes_calls() {
     let calls = |service: &str| {
         let rules = format!("rules: [{{ matches: [{{ method: {{ service: {service} }} }}] }}]");
-        istio(ON_GATEWAY) + &resource("GRPCRoute", "g", &format!("parentRefs: [{{ name: eg }}]\n{rules}"))
+        istio(ON_GATEWAY)
+            + &resource(
+                "GRPCRoute",
+                "g",
+                &format!("parentRefs: [{{ name: eg }}]\n{rules}"),
+            )
     };
     let mut cases = Cases::default();
-    cases.add(calls("pay.Payments"), &["warning/grpc-refused grpc: protect"]);
+    cases.add(
+        calls("pay.Payments"),
+        &["warning/grpc-refused grpc: protect"],
+    );
     cases.add(calls("cart.Carts"), &[]);
-    cases.add(with_hosts(&calls("pay.Payments"), "a.test"), &["warning/rule-hosts", "warning/grpc-refused"]);
+    cases.add(
+        with_hosts(&calls("pay.Payments"), "a.test"),
+        &["warning/rule-hosts", "warning/grpc-refused"],
+    );
     cases.check();
 }
 
@@ -72,26 +118,55 @@ fn merged_gateways_take_neither_their_own_settings_nor_their_own_patches() {
         "infrastructure: { parametersRef: { name: idempotency } }\n  listeners:",
     );
     let own = named + &route("payments", "eg", "/payments", "");
-    let class =
-        resource("GatewayClass", "c", "parametersRef: { kind: EnvoyProxy, name: all, namespace: shop }");
+    let class = resource(
+        "GatewayClass",
+        "c",
+        "parametersRef: { kind: EnvoyProxy, name: all, namespace: shop }",
+    );
     let proxy = |merges: bool| resource("EnvoyProxy", "all", &format!("mergeGateways: {merges}"));
-    let for_class = |text: &str| edit(text, "kind: Gateway, name: eg", "kind: GatewayClass, name: c");
-    let (merged, apart) =
-        (patched(&(own.clone() + &class + &proxy(true))), patched(&(own.clone() + &class + &proxy(false))));
+    let for_class = |text: &str| {
+        edit(
+            text,
+            "kind: Gateway, name: eg",
+            "kind: GatewayClass, name: c",
+        )
+    };
+    let (merged, apart) = (
+        patched(&(own.clone() + &class + &proxy(true))),
+        patched(&(own.clone() + &class + &proxy(false))),
+    );
     let mut cases = Cases::default();
-    cases
-        .add(&merged, &["error/patch-target target the GatewayClass", "error/policy-conflict mergeGateways"]);
+    cases.add(
+        &merged,
+        &[
+            "error/patch-target target the GatewayClass",
+            "error/policy-conflict mergeGateways",
+        ],
+    );
     cases.add(
         patched(&(own + &proxy(true))),
-        &["warning/patch-target can't tell", "warning/policy-conflict can't tell"],
+        &[
+            "warning/patch-target can't tell",
+            "warning/policy-conflict can't tell",
+        ],
     );
     cases.add(
         envoy_gateway() + &resource("EnvoyProxy", "own", "concurrency: 2") + &proxy(true),
         &["warning/policy-conflict can't tell"],
     );
     cases.add(&apart, &[]);
-    cases.add(for_class(&apart), &["warning/patch-target only with mergeGateways"]);
-    cases.add(for_class(&edit(&merged, "infrastructure: { parametersRef: { name: idempotency } }", "")), &[]);
+    cases.add(
+        for_class(&apart),
+        &["warning/patch-target only with mergeGateways"],
+    );
+    cases.add(
+        for_class(&edit(
+            &merged,
+            "infrastructure: { parametersRef: { name: idempotency } }",
+            "",
+        )),
+        &[],
+    );
     cases.check();
 }
 
@@ -101,24 +176,57 @@ fn each_listener_of_the_filter_needs_its_patches() {
     let with = |listeners: &str| patched(&(gateway(listeners) + &pay));
     let (two, mut cases) = (format!("{HTTP}, {HTTPS}"), Cases::default());
     cases.add(with(HTTP), &[]);
-    cases.add(with(&HTTP.replace("http", "web")), &["error/patch-target name: default/eg/web"]);
+    cases.add(
+        with(&HTTP.replace("http", "web")),
+        &["error/patch-target name: default/eg/web"],
+    );
     cases.add(with(&two), &["error/patch-target default/eg/https"]);
-    cases.add(patched(&gateway(&two)), &["warning/patch-target route is not in these files"]);
-    cases.add(edit(&with(&two), "[{ name: eg }]", "[{ name: eg, sectionName: http }]"), &[]);
-    cases.add(edit(&with(&two), "[{ name: eg }]", "[{ name: eg, port: 80 }]"), &[]);
-    cases.add(with(&format!("{HTTP}, {{ name: db, port: 5432, protocol: TCP }}")), &[]);
+    cases.add(
+        patched(&gateway(&two)),
+        &["warning/patch-target route is not in these files"],
+    );
+    cases.add(
+        edit(
+            &with(&two),
+            "[{ name: eg }]",
+            "[{ name: eg, sectionName: http }]",
+        ),
+        &[],
+    );
+    cases.add(
+        edit(&with(&two), "[{ name: eg }]", "[{ name: eg, port: 80 }]"),
+        &[],
+    );
+    cases.add(
+        with(&format!(
+            "{HTTP}, {{ name: db, port: 5432, protocol: TCP }}"
+        )),
+        &[],
+    );
     let on_same_port = "{ name: other, port: 80, protocol: HTTP, hostname: a.test }";
     cases.add(with(&format!("{HTTP}, {on_same_port}")), &[]);
-    cases.add(with(&format!("{on_same_port}, {HTTP}")), &["error/patch-target default/eg/other"; 2]);
+    cases.add(
+        with(&format!("{on_same_port}, {HTTP}")),
+        &["error/patch-target default/eg/other"; 2],
+    );
     cases.add(with(HTTP).replace("default/eg/http", "tcp-80"), &[]);
-    cases.add(with(HTTP).replace("default/eg/http", "tcp-8080"), &["error/patch-target tcp-80 "]);
+    cases.add(
+        with(HTTP).replace("default/eg/http", "tcp-8080"),
+        &["error/patch-target tcp-80 "],
+    );
     cases.add(
         edit(&with(HTTP), "name: default/eg/http", "name: default/eg/htp"),
         &["error/patch-target stop_iteration"],
     );
-    let section =
-        edit(&envoy_gateway(), ON_ROUTE, "targetRefs: [{ kind: Gateway, name: eg, sectionName: https }]");
-    cases.add(section.clone() + &gateway(HTTP), &["error/not-inserted no section https"]);
+    let section = edit(
+        &envoy_gateway(),
+        ON_ROUTE,
+        "targetRefs: [{ kind: Gateway, name: eg, sectionName: https }]",
+    );
+    cases.add(
+        section.clone() + &gateway(HTTP),
+        &["error/not-inserted no section https"],
+    );
     cases.add(section + &gateway(HTTPS), &[]);
     cases.check();
 }
@@ -127,15 +235,25 @@ fn each_listener_of_the_filter_needs_its_patches() {
 fn a_set_with_a_mistyped_kind_or_only_a_reader_fails() {
     let pair = istio(INGRESS);
     let (reader, filter) = pair.split_at(pair.rfind("---").unwrap());
-    validate(&format!("{reader}{}", edit(filter, "WasmPlugin", "WASMPLUGIN")))
-        .expect(1, "write kind: WasmPlugin");
+    validate(&format!(
+        "{reader}{}",
+        edit(filter, "WasmPlugin", "WASMPLUGIN")
+    ))
+    .expect(1, "write kind: WasmPlugin");
     validate(&format!("{reader}{}", edit(filter, "spec:", "Spec:"))).expect(1, "error[no-filter]");
-    validate(&(pair.clone() + &resource("VirtualServices", "v", ""))).expect(1, "error[unknown-kind]");
+    validate(&(pair.clone() + &resource("VirtualServices", "v", "")))
+        .expect(1, "error[unknown-kind]");
     validate(&(pair.clone() + &resource("Ｇａｔｅｗａｙ", "g", ""))).expect(1, "in ASCII letters");
-    validate(&(pair.clone() + &resource("XBackendTrafficPolicy", "x", "") + &resource("TCPRoute", "t", "")))
-        .expect(0, "ok");
+    validate(
+        &(pair.clone()
+            + &resource("XBackendTrafficPolicy", "x", "")
+            + &resource("TCPRoute", "t", "")),
+    )
+    .expect(0, "ok");
     let scratch = Scratch::new();
-    Check::new([scratch.put("r.yaml", reader), scratch.put("f.yaml", filter)]).run().expect(0, "ok");
+    Check::new([scratch.put("r.yaml", reader), scratch.put("f.yaml", filter)])
+        .run()
+        .expect(0, "ok");
 }
 
 #[test]
@@ -144,27 +262,66 @@ fn a_field_that_no_check_reads_is_named_as_not_checked() {
     let excluded = "template: { metadata: { labels: { istio: ingressgateway }, annotations: { traffic.sidecar.istio.io/excludeInboundPorts: \"80\" } } }";
     let patches = read("envoy/istio/envoyfilter-embedded.yaml");
     for (text, what) in [
-        (beside("Gateway", "allowedListeners: {}"), "spec.allowedListeners of the kind Gateway"),
-        (beside("Gateway", "listeners: [{ allowedRoutes: {} }]"), "spec.listeners.allowedRoutes"),
-        (beside("GatewayClass", "controllerName: istio.io/gateway-controller"), "spec.controllerName"),
         (
-            beside("EnvoyProxy", "provider: { kubernetes: { envoyDeployment: { patch: {} } } }"),
+            beside("Gateway", "allowedListeners: {}"),
+            "spec.allowedListeners of the kind Gateway",
+        ),
+        (
+            beside("Gateway", "listeners: [{ allowedRoutes: {} }]"),
+            "spec.listeners.allowedRoutes",
+        ),
+        (
+            beside(
+                "GatewayClass",
+                "controllerName: istio.io/gateway-controller",
+            ),
+            "spec.controllerName",
+        ),
+        (
+            beside(
+                "EnvoyProxy",
+                "provider: { kubernetes: { envoyDeployment: { patch: {} } } }",
+            ),
             "envoyDeployment.patch",
         ),
-        (beside("EnvoyProxy", "fieldOfTomorrow: 1"), "spec.fieldOfTomorrow"),
-        (beside("ClientTrafficPolicy", "http3: {}"), "spec.http3"),
-        (beside("HTTPRoute", "parentRefs: [{ kind: ListenerSet }]"), "the parent ListenerSet"),
-        (istio(&format!("{INGRESS}\nmatch: [{{ ports: [{{ number: 80 }}] }}]")), "spec.match.ports"),
-        (istio(INGRESS) + &resource("VirtualService", "v", "exportTo: [.]"), "spec.exportTo"),
-        (istio(INGRESS) + &resource("Deployment", "d", excluded), "excludeInboundPorts"),
         (
-            edit(&patches, "context: GATEWAY", "context: GATEWAY\n      proxy: { proxyVersion: a }"),
+            beside("EnvoyProxy", "fieldOfTomorrow: 1"),
+            "spec.fieldOfTomorrow",
+        ),
+        (beside("ClientTrafficPolicy", "http3: {}"), "spec.http3"),
+        (
+            beside("HTTPRoute", "parentRefs: [{ kind: ListenerSet }]"),
+            "the parent ListenerSet",
+        ),
+        (
+            istio(&format!(
+                "{INGRESS}\nmatch: [{{ ports: [{{ number: 80 }}] }}]"
+            )),
+            "spec.match.ports",
+        ),
+        (
+            istio(INGRESS) + &resource("VirtualService", "v", "exportTo: [.]"),
+            "spec.exportTo",
+        ),
+        (
+            istio(INGRESS) + &resource("Deployment", "d", excluded),
+            "excludeInboundPorts",
+        ),
+        (
+            edit(
+                &patches,
+                "context: GATEWAY",
+                "context: GATEWAY\n      proxy: { proxyVersion: a }",
+            ),
             "match.proxy",
         ),
     ] {
         let scratch = Scratch::new();
         let report = Check::new([scratch.put("a.yaml", &text)]).run_json().json();
-        assert!(report["not_checked"].to_string().contains(what), "{what}: {report}");
+        assert!(
+            report["not_checked"].to_string().contains(what),
+            "{what}: {report}"
+        );
     }
     for text in [envoy_gateway(), istio(INGRESS)] {
         assert!(!validate(&text).expect(0, "ok").out.contains("of the kind"));

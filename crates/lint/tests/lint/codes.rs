@@ -12,7 +12,9 @@ use crate::{Scratch, project, read};
 #[test]
 fn allow_knows_each_documented_code() {
     let page = read("docs/reference/findings.md");
-    let codes = page.lines().filter_map(|line| line.strip_prefix("## `")?.strip_suffix('`'));
+    let codes = page
+        .lines()
+        .filter_map(|line| line.strip_prefix("## `")?.strip_suffix('`'));
     let allowed: Vec<&str> = codes.filter(|code| *code != "config").collect();
     assert!(allowed.len() > 50, "{allowed:?}");
     let scratch = Scratch::new();
@@ -27,7 +29,10 @@ fn the_codes_are_sorted_and_each_has_its_own_sentences() {
     let mut meanings = HashSet::new();
     for code in Code::ALL {
         assert!(meanings.insert(code.meaning()), "{code}");
-        assert!(code.meaning().ends_with('.') && code.remedy().ends_with('.'), "{code}");
+        assert!(
+            code.meaning().ends_with('.') && code.remedy().ends_with('.'),
+            "{code}"
+        );
     }
 }
 
@@ -39,9 +44,17 @@ fn an_explanation_names_the_pages_that_it_links_to() {
     );
     for code in Code::ALL {
         let text = explain(code.name()).unwrap().to_text(&Styles::default());
-        assert!(text.starts_with(&format!("{code}: ")) && !text.contains("]("), "{text}");
+        assert!(
+            text.starts_with(&format!("{code}: ")) && !text.contains("]("),
+            "{text}"
+        );
         for link in text.split("(docs/").skip(1) {
-            assert!(project("docs").join(link.split(['#', ')']).next().unwrap()).is_file(), "{text}");
+            assert!(
+                project("docs")
+                    .join(link.split(['#', ')']).next().unwrap())
+                    .is_file(),
+                "{text}"
+            );
         }
     }
 }

@@ -16,11 +16,15 @@ struct Bootstrap(Value);
 
 impl Bootstrap {
     fn new() -> Self {
-        Self(value_of(&read("envoy/embedded.yaml").replace(r#""prefix": "/" }"#, r#""prefix": "/pay" }"#)))
+        Self(value_of(
+            &read("envoy/embedded.yaml").replace(r#""prefix": "/" }"#, r#""prefix": "/pay" }"#),
+        ))
     }
 
     fn edit(mut self, managers: &[&str], path: &str, change: impl Fn(&mut Value)) -> Self {
-        managers.iter().for_each(|manager| change(self.0.pointer_mut(&format!("{manager}{path}")).unwrap()));
+        managers
+            .iter()
+            .for_each(|manager| change(self.0.pointer_mut(&format!("{manager}{path}")).unwrap()));
         self
     }
 
@@ -29,7 +33,11 @@ impl Bootstrap {
     }
 
     fn route(self, yaml: &str) -> Self {
-        self.merge(&[MAIN, EXECUTION], "/route_config/virtual_hosts/0/routes/0", yaml)
+        self.merge(
+            &[MAIN, EXECUTION],
+            "/route_config/virtual_hosts/0/routes/0",
+            yaml,
+        )
     }
 
     fn first_route(self, managers: &[&str], yaml: &str) -> Self {
@@ -41,10 +49,15 @@ impl Bootstrap {
     /// At 0 it is in front of the idempotency filter, and at 1 behind it or behind `execution_report`.
     fn filter(self, managers: &[&str], place: usize, kind: &str, yaml: &str) -> Self {
         let mut config = value_of(yaml);
-        config["@type"] = json!(format!("type.googleapis.com/envoy.extensions.filters.http.{kind}"));
+        config["@type"] = json!(format!(
+            "type.googleapis.com/envoy.extensions.filters.http.{kind}"
+        ));
         let filter = json!({"name": "own", "typed_config": config});
         self.edit(managers, "/http_filters", |filters| {
-            filters.as_array_mut().unwrap().insert(place, filter.clone())
+            filters
+                .as_array_mut()
+                .unwrap()
+                .insert(place, filter.clone())
         })
     }
 
@@ -56,7 +69,10 @@ impl Bootstrap {
     fn second_listener(mut self, change: impl FnOnce(Self) -> Self) -> Self {
         let mut second = change(self.clone()).0["static_resources"]["listeners"][0].take();
         second["name"] = json!("public");
-        self.0["static_resources"]["listeners"].as_array_mut().unwrap().push(second);
+        self.0["static_resources"]["listeners"]
+            .as_array_mut()
+            .unwrap()
+            .push(second);
         self
     }
 }
@@ -83,7 +99,10 @@ fn a_route_that_reads_the_connection_or_earlier_metadata_is_an_error() {
         "%HOSTNAME%%REQUESTED_SERVER_NAME%",
         "%CEL(connection.subject_peer_certificate)%",
     ] {
-        cases.add(plain().route(&header(value)), &["error/execute-context lacks"]);
+        cases.add(
+            plain().route(&header(value)),
+            &["error/execute-context lacks"],
+        );
     }
     for value in [
         "%REQ(x-verified)%",
@@ -96,12 +115,24 @@ fn a_route_that_reads_the_connection_or_earlier_metadata_is_an_error() {
     }
     let claim = header("%DYNAMIC_METADATA(own:user)%");
     for level in ["/route_config", "/route_config/virtual_hosts/0"] {
-        cases.add(plain().merge(&[MAIN, EXECUTION], level, &claim), &["error/execute-context own:user"]);
+        cases.add(
+            plain().merge(&[MAIN, EXECUTION], level, &claim),
+            &["error/execute-context own:user"],
+        );
     }
     for (yaml, finding) in [
-        ("match: { tls_context: { validated: true } }", "error/execute-context tls_context"),
-        ("match: { dynamic_metadata: [{ filter: own }] }", "error/execute-context dynamic_metadata"),
-        ("match: { headers: [{ name: x-envoy-internal }] }", "error/execute-context x-envoy-internal"),
+        (
+            "match: { tls_context: { validated: true } }",
+            "error/execute-context tls_context",
+        ),
+        (
+            "match: { dynamic_metadata: [{ filter: own }] }",
+            "error/execute-context dynamic_metadata",
+        ),
+        (
+            "match: { headers: [{ name: x-envoy-internal }] }",
+            "error/execute-context x-envoy-internal",
+        ),
         (
             "route: { hash_policy: [{ connection_properties: { source_ip: true } }] }",
             "error/execute-context connection_prop",
@@ -112,11 +143,22 @@ fn a_route_that_reads_the_connection_or_earlier_metadata_is_an_error() {
     let other = |prefix: &str| {
         format!("{{ match: {{ prefix: {prefix} }}, route: {{ cluster: payments }}, {claim} }}")
     };
-    cases.add(plain().first_route(&[MAIN, EXECUTION], &other("/orders")), &[]);
-    cases.add(plain().first_route(&[MAIN, EXECUTION], &other("/PAY")), &["error/execute-context own:user"]);
+    cases.add(
+        plain().first_route(&[MAIN, EXECUTION], &other("/orders")),
+        &[],
+    );
+    cases.add(
+        plain().first_route(&[MAIN, EXECUTION], &other("/PAY")),
+        &["error/execute-context own:user"],
+    );
     // The execution listener can have its own.
     let writer = "metadata: [{ metadata_namespace: own }]";
-    cases.add(plain().route(&claim).filter(&[EXECUTION], 1, "set_metadata.v3.Config", writer), &[]);
+    cases.add(
+        plain()
+            .route(&claim)
+            .filter(&[EXECUTION], 1, "set_metadata.v3.Config", writer),
+        &[],
+    );
     let internal = "internal_only_headers: [x-user]";
     cases.add(plain().merge(&[MAIN], "/route_config", internal), &[]);
     cases.add(
@@ -132,7 +174,9 @@ fn a_filter_or_a_cluster_that_needs_what_the_execution_listener_lacks_is_an_erro
     const JWT: &str = "jwt_authn.v3.JwtAuthentication";
     let (mut cases, plain) = (Cases::default(), Bootstrap::new);
     let lua = |call: &str| {
-        format!("default_source_code: {{ inline_string: 'function envoy_on_request(h) h{call} end' }}")
+        format!(
+            "default_source_code: {{ inline_string: 'function envoy_on_request(h) h{call} end' }}"
+        )
     };
     for (kind, yaml, findings) in [
         (LIMIT, "stat_prefix: all".to_owned(), &[][..]),
@@ -141,34 +185,56 @@ fn a_filter_or_a_cluster_that_needs_what_the_execution_listener_lacks_is_an_erro
             "rate_limits: [{ actions: [{ remote_address: {} }] }]".to_owned(),
             &["error/execute-context remote_address"],
         ),
-        ("lua.v3.Lua", lua(":connection():ssl()"), &["error/execute-context connection"]),
+        (
+            "lua.v3.Lua",
+            lua(":connection():ssl()"),
+            &["error/execute-context connection"],
+        ),
         (
             "lua.v3.Lua",
             lua(":streamInfo():dynamicMetadata():get(\"jwt\")"),
             &["error/execute-context dynamicMetadata"],
         ),
-        ("lua.v3.Lua", lua(":streamInfo():dynamicMetadata():set(\"own\", \"a\", 1)"), &[]),
+        (
+            "lua.v3.Lua",
+            lua(":streamInfo():dynamicMetadata():set(\"own\", \"a\", 1)"),
+            &[],
+        ),
     ] {
         cases.add(plain().filter(&[MAIN, EXECUTION], 1, kind, &yaml), findings);
     }
-    cases.add(plain().filter(&[MAIN], 1, LIMIT, "stat_prefix: all"), &["error/execute-filters skips it"]);
+    cases.add(
+        plain().filter(&[MAIN], 1, LIMIT, "stat_prefix: all"),
+        &["error/execute-filters skips it"],
+    );
     let by_address = "route: { rate_limits: [{ actions: [{ remote_address: {} }] }] }";
     cases.add(plain().route(by_address), &[]);
     cases.add(
-        plain().route(by_address).filter(&[MAIN, EXECUTION], 1, LIMIT, "{}"),
+        plain()
+            .route(by_address)
+            .filter(&[MAIN, EXECUTION], 1, LIMIT, "{}"),
         &["error/execute-context remote_address"],
     );
     let session = plain().filter(&[MAIN], 0, "stateful_session.v3.StatefulSession", "{}");
     cases.add(session, &["error/execute-context tells the router"]);
 
     let by_role = || plain().route("match: { headers: [{ name: x-role }] }");
-    let sets_role =
-        |more: &str| format!("providers: {{ a: {{ claim_to_headers: [{{ header_name: X-Role }}]{more} }} }}");
-    cases
-        .add(by_role().filter(&[MAIN], 0, JWT, &sets_role("")), &["error/execute-context clear_route_cache"]);
-    cases.add(by_role().filter(&[MAIN], 0, JWT, &sets_role(", clear_route_cache: true")), &[]);
+    let sets_role = |more: &str| {
+        format!("providers: {{ a: {{ claim_to_headers: [{{ header_name: X-Role }}]{more} }} }}")
+    };
+    cases.add(
+        by_role().filter(&[MAIN], 0, JWT, &sets_role("")),
+        &["error/execute-context clear_route_cache"],
+    );
+    cases.add(
+        by_role().filter(&[MAIN], 0, JWT, &sets_role(", clear_route_cache: true")),
+        &[],
+    );
 
-    cases.add(plain().cluster("type: ORIGINAL_DST"), &["error/execute-context ORIGINAL_DST"]);
+    cases.add(
+        plain().cluster("type: ORIGINAL_DST"),
+        &["error/execute-context ORIGINAL_DST"],
+    );
     cases.add(
         plain().cluster("connection_pool_per_downstream_connection: true"),
         &["error/execute-context connection_pool"],
@@ -176,7 +242,10 @@ fn a_filter_or_a_cluster_that_needs_what_the_execution_listener_lacks_is_an_erro
     let certificates = plain().merge(&[MAIN], "", "forward_client_cert_details: SANITIZE_SET");
     cases.add(certificates.clone(), &[]);
     let sanitizing = certificates.merge(&[EXECUTION], "", "forward_client_cert_details: SANITIZE");
-    cases.add(sanitizing, &["error/execute-context x-forwarded-client-cert"]);
+    cases.add(
+        sanitizing,
+        &["error/execute-context x-forwarded-client-cert"],
+    );
     cases.check();
 }
 
@@ -185,24 +254,51 @@ fn a_route_that_the_execution_listener_may_choose_otherwise_is_an_error() {
     const MUTATION: &str = "header_mutation.v3.HeaderMutation";
     const ANOTHER: &[&str] = &["error/execute-context another one"];
     let (mut cases, plain) = (Cases::default(), Bootstrap::new);
-    let removes =
-        "mutations: { request_mutations: [{ remove_on_match: { key_matcher: { prefix: x-ten } } }] }";
+    let removes = "mutations: { request_mutations: [{ remove_on_match: { key_matcher: { prefix: x-ten } } }] }";
     let changing = || plain().filter(&[MAIN], 0, MUTATION, removes);
-    cases.add(changing().route("match: { headers: [{ name: x-canary }] }"), &[]);
-    cases.add(changing().route("match: { headers: [{ name: x-tenant }] }"), ANOTHER);
-    cases.add(changing().route("route: { weighted_clusters: { header_name: x-tenant } }"), ANOTHER);
-    cases.add(changing().merge(&[MAIN, EXECUTION], "/route_config", "vhost_header: x-tenant"), ANOTHER);
-    let per_route =
-        "typed_per_filter_config: { own: { mutations: { query_parameter_mutations: [{ remove: a }] } } }";
-    cases.add(changing().route(per_route).route("match: { query_parameters: [{ name: a }] }"), ANOTHER);
+    cases.add(
+        changing().route("match: { headers: [{ name: x-canary }] }"),
+        &[],
+    );
+    cases.add(
+        changing().route("match: { headers: [{ name: x-tenant }] }"),
+        ANOTHER,
+    );
+    cases.add(
+        changing().route("route: { weighted_clusters: { header_name: x-tenant } }"),
+        ANOTHER,
+    );
+    cases.add(
+        changing().merge(
+            &[MAIN, EXECUTION],
+            "/route_config",
+            "vhost_header: x-tenant",
+        ),
+        ANOTHER,
+    );
+    let per_route = "typed_per_filter_config: { own: { mutations: { query_parameter_mutations: [{ remove: a }] } } }";
+    cases.add(
+        changing()
+            .route(per_route)
+            .route("match: { query_parameters: [{ name: a }] }"),
+        ANOTHER,
+    );
 
     let guarded = || plain().filter(&[MAIN], 0, "rbac.v3.RBAC", "{}");
-    let (redirect, chance) = ("route: { internal_redirect_policy: {} }", "match: { runtime_fraction: {} }");
+    let (redirect, chance) = (
+        "route: { internal_redirect_policy: {} }",
+        "match: { runtime_fraction: {} }",
+    );
     cases.add(plain().route(redirect), &[]);
-    cases.add(guarded().route(redirect), &["error/execute-context internal redirect"]);
+    cases.add(
+        guarded().route(redirect),
+        &["error/execute-context internal redirect"],
+    );
     cases.add(guarded().route(chance), &[]);
     cases.add(
-        guarded().route(chance).route("typed_per_filter_config: { own: {} }"),
+        guarded()
+            .route(chance)
+            .route("typed_per_filter_config: { own: {} }"),
         &["error/execute-context anew"],
     );
     let scoped = |manager: &mut Value| {
@@ -212,7 +308,10 @@ fn a_route_that_the_execution_listener_may_choose_otherwise_is_an_error() {
     let faulty = plain()
         .route(&header("%DOWNSTREAM_PEER_SUBJECT%"))
         .route("route: { retry_policy: { retry_on: 5xx } }");
-    cases.add(faulty.edit(&[MAIN, EXECUTION], "", scoped), &["error/route-retries", "error/execute-context"]);
+    cases.add(
+        faulty.edit(&[MAIN, EXECUTION], "", scoped),
+        &["error/route-retries", "error/execute-context"],
+    );
     cases.check();
 }
 
@@ -221,11 +320,21 @@ fn a_client_steers_envoy_neither_to_the_filters_clusters_nor_into_retries() {
     let mut cases = Cases::default();
     let mirror = "{ match: { prefix: /x }, route: { cluster: payments, request_mirror_policies: [{ cluster_header: x-to }] } }";
     let by_header = |base: Bootstrap| base.first_route(&[MAIN, EXECUTION], mirror);
-    let on_redis =
-        Bootstrap(value_of(&read("envoy/redis.yaml").replace(r#""prefix": "/" }"#, r#""prefix": "/pay" }"#)));
-    cases.add(by_header(Bootstrap::new()), &["warning/cluster-header idempotency-execute"]);
-    cases.add(by_header(on_redis.clone()), &["error/cluster-header change the records"]);
-    cases.add(by_header(on_redis).merge(&[MAIN], "/route_config", "internal_only_headers: [x-to]"), &[]);
+    let on_redis = Bootstrap(value_of(
+        &read("envoy/redis.yaml").replace(r#""prefix": "/" }"#, r#""prefix": "/pay" }"#),
+    ));
+    cases.add(
+        by_header(Bootstrap::new()),
+        &["warning/cluster-header idempotency-execute"],
+    );
+    cases.add(
+        by_header(on_redis.clone()),
+        &["error/cluster-header change the records"],
+    );
+    cases.add(
+        by_header(on_redis).merge(&[MAIN], "/route_config", "internal_only_headers: [x-to]"),
+        &[],
+    );
     let prefixed = Bootstrap::new().merge(&[""], "", "header_prefix: x-own");
     cases.add(prefixed.clone(), &[]);
     cases.add(
@@ -238,33 +347,61 @@ fn a_client_steers_envoy_neither_to_the_filters_clusters_nor_into_retries() {
 #[test]
 fn routes_that_differ_for_a_detached_request_are_an_error() {
     let (mut cases, plain) = (Cases::default(), Bootstrap::new);
-    let denies =
-        |prefix: &str| format!("{{ match: {{ prefix: {prefix} }}, direct_response: {{ status: 403 }} }}");
+    let denies = |prefix: &str| {
+        format!("{{ match: {{ prefix: {prefix} }}, direct_response: {{ status: 403 }} }}")
+    };
     cases.add(plain().second_listener(|it| it), &[]);
-    cases.add(plain().second_listener(|it| it.first_route(&[MAIN], &denies("/admin"))), &[]);
+    cases.add(
+        plain().second_listener(|it| it.first_route(&[MAIN], &denies("/admin"))),
+        &[],
+    );
     cases.add(
         plain().second_listener(|it| it.first_route(&[MAIN], &denies("/pay"))),
         &["error/execute-routes public"],
     );
-    let other_host =
-        |it: Bootstrap| it.merge(&[MAIN], "/route_config/virtual_hosts/0", "domains: [shop.test]");
-    cases.add(plain().second_listener(other_host), &["error/execute-routes public"]);
+    let other_host = |it: Bootstrap| {
+        it.merge(
+            &[MAIN],
+            "/route_config/virtual_hosts/0",
+            "domains: [shop.test]",
+        )
+    };
+    cases.add(
+        plain().second_listener(other_host),
+        &["error/execute-routes public"],
+    );
     let route = "/route_config/virtual_hosts/0/routes/0";
     cases.add(
         plain().merge(&[MAIN], route, "request_headers_to_remove: [x-user]"),
         &["error/execute-routes ingress"],
     );
-    cases.add(plain().merge(&[MAIN], route, "{ name: all, route: { timeout: 5s } }"), &[]);
-    cases.add(plain().first_route(&[MAIN], "{ match: { prefix: /pay }, route: { cluster: payments } }"), &[]);
     cases.add(
-        plain().merge(&[EXECUTION], route, "route: { retry_policy: { retry_on: 5xx } }"),
+        plain().merge(&[MAIN], route, "{ name: all, route: { timeout: 5s } }"),
+        &[],
+    );
+    cases.add(
+        plain().first_route(
+            &[MAIN],
+            "{ match: { prefix: /pay }, route: { cluster: payments } }",
+        ),
+        &[],
+    );
+    cases.add(
+        plain().merge(
+            &[EXECUTION],
+            route,
+            "route: { retry_policy: { retry_on: 5xx } }",
+        ),
         &["error/route-retries"],
     );
     let from_server = |manager: &mut Value| {
         manager.as_object_mut().unwrap().remove("route_config");
         manager["rds"] = value_of("{ route_config_name: public, config_source: { ads: {} } }");
     };
-    cases.add(plain().edit(&[MAIN], "", from_server), &["warning/execute-routes elsewhere"]);
+    cases.add(
+        plain().edit(&[MAIN], "", from_server),
+        &["warning/execute-routes elsewhere"],
+    );
     cases.add(plain().edit(&[MAIN, EXECUTION], "", from_server), &[]);
     cases.check();
 }
@@ -272,18 +409,27 @@ fn routes_that_differ_for_a_detached_request_are_an_error() {
 #[test]
 fn a_route_may_retry_what_its_copy_for_the_rules_methods_leaves() {
     let mut cases = Cases::default();
-    let (canary, retries) = ("{ name: x-canary }", "route: { retry_policy: { retry_on: 5xx } }");
+    let (canary, retries) = (
+        "{ name: x-canary }",
+        "route: { retry_policy: { retry_on: 5xx } }",
+    );
     let split = |methods: &str, others: &str| {
-        let method =
-            format!("{{ name: ':method', string_match: {{ safe_regex: {{ regex: '{methods}' }} }} }}");
+        let method = format!(
+            "{{ name: ':method', string_match: {{ safe_regex: {{ regex: '{methods}' }} }} }}"
+        );
         let copy = format!(
             "{{ match: {{ prefix: /, headers: [{others}, {method}] }}, route: {{ cluster: payments }} }}"
         );
-        let retrying = Bootstrap::new().route(retries).route(&format!("match: {{ headers: [{canary}] }}"));
+        let retrying = Bootstrap::new()
+            .route(retries)
+            .route(&format!("match: {{ headers: [{canary}] }}"));
         retrying.first_route(&[MAIN, EXECUTION], &copy)
     };
     cases.add(split("(?i)POST|PATCH", canary), &[]);
     cases.add(split("POST", canary), &["error/route-retries"]);
-    cases.add(split("POST|PATCH", "{ name: x-other }"), &["error/route-retries"]);
+    cases.add(
+        split("POST|PATCH", "{ name: x-other }"),
+        &["error/route-retries"],
+    );
     cases.check();
 }

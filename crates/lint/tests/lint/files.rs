@@ -28,7 +28,10 @@ fn yaml_for_the_filter_itself_is_judged_as_envoy_and_kubectl_send_it() {
     let in_envoy = |more: &str| validate("envoy.yaml", envoy_filter("Struct", &plugin(more)));
     let in_istio = |more: &str| {
         let plugin = indented(&plugin(&format!("fingerprint: {{ body: no }}, {more}")));
-        validate("istio.yaml", format!("kind: WasmPlugin\nspec:\n  phase: STATS\n  pluginConfig:\n{plugin}"))
+        validate(
+            "istio.yaml",
+            format!("kind: WasmPlugin\nspec:\n  phase: STATS\n  pluginConfig:\n{plugin}"),
+        )
     };
     for read in [&in_envoy as &dyn Fn(&str) -> Checked, &in_istio] {
         read("name: a, mode: off").expect(0, ", rule a");
@@ -45,12 +48,23 @@ fn yaml_for_the_filter_itself_is_judged_as_envoy_and_kubectl_send_it() {
 
 #[test]
 fn a_method_that_no_client_sends_is_reported() {
-    for (method, is_reported) in
-        [("post", false), ("PURGE", false), ("POST.", true), ("psot", true), ("'*'", true)]
-    {
-        let ended =
-            validate("plugin.yaml", format!("{YAML}    match: {{ methods: [{method}] }}\n")).expect(0, "");
-        assert_eq!(ended.out.contains("warning[rule-method] line 10"), is_reported, "{ended:?}");
+    for (method, is_reported) in [
+        ("post", false),
+        ("PURGE", false),
+        ("POST.", true),
+        ("psot", true),
+        ("'*'", true),
+    ] {
+        let ended = validate(
+            "plugin.yaml",
+            format!("{YAML}    match: {{ methods: [{method}] }}\n"),
+        )
+        .expect(0, "");
+        assert_eq!(
+            ended.out.contains("warning[rule-method] line 10"),
+            is_reported,
+            "{ended:?}"
+        );
     }
 }
 
@@ -59,12 +73,16 @@ fn the_own_members_of_a_plugin_configuration_win_over_merged_ones() {
     for (rule, name) in [
         ("{ <<: { name: merged, scope: shared } }", "merged"),
         ("{ name: own, <<: { name: merged, scope: shared } }", "own"),
-        ("{ <<: [{ name: first }, { name: second, scope: shared }] }", "first"),
+        (
+            "{ <<: [{ name: first }, { name: second, scope: shared }] }",
+            "first",
+        ),
     ] {
         let text = format!("store: {{ shared_data: {{}} }}\nrules:\n- {rule}\n");
         validate("plugin.yaml", text).expect(0, &format!("ok, rule {name}"));
     }
-    validate("plugin.yaml", format!("{YAML}    name: other\n")).expect(2, "line 10: duplicated key");
+    validate("plugin.yaml", format!("{YAML}    name: other\n"))
+        .expect(2, "line 10: duplicated key");
 }
 
 #[test]

@@ -27,14 +27,23 @@ pub struct Checked {
 
 impl Check {
     pub fn new(files: impl IntoIterator<Item: Into<PathBuf>>) -> Self {
-        let options = Options { files: files.into_iter().map(Into::into).collect(), ..Options::default() };
-        Self { options, prefix: None }
+        let options = Options {
+            files: files.into_iter().map(Into::into).collect(),
+            ..Options::default()
+        };
+        Self {
+            options,
+            prefix: None,
+        }
     }
 
     /// The paths, and the file names of the output, are relative to `folder`.
     pub fn in_folder(folder: &Path, paths: &[&str]) -> Self {
         let prefix = Some(format!("{}/", folder.display()));
-        Self { prefix, ..Self::new(paths.iter().map(|path| folder.join(path))) }
+        Self {
+            prefix,
+            ..Self::new(paths.iter().map(|path| folder.join(path)))
+        }
     }
 
     pub fn strict(mut self) -> Self {
@@ -73,7 +82,13 @@ impl Check {
             Ok(validation) => (i32::from(!validation.has_passed()), print(&validation)),
             Err(error) => (2, format!("{error}\n")),
         };
-        Checked { code, out: self.prefix.iter().fold(out, |out, prefix| out.replace(prefix, "")) }
+        Checked {
+            code,
+            out: self
+                .prefix
+                .iter()
+                .fold(out, |out, prefix| out.replace(prefix, "")),
+        }
     }
 }
 
@@ -90,7 +105,10 @@ impl Checked {
 
     #[track_caller]
     pub fn expect(self, code: i32, says: &str) -> Self {
-        assert!(self.code == code && self.out.contains(says), "expected {code} and {says:?}: {self:#?}");
+        assert!(
+            self.code == code && self.out.contains(says),
+            "expected {code} and {says:?}: {self:#?}"
+        );
         self
     }
 }

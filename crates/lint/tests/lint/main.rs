@@ -2,7 +2,13 @@
 //!
 //! The tests of arguments, standard input and exit codes are in crates/cli/tests/configuration.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing, missing_docs)]
+#![allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    clippy::panic,
+    clippy::indexing_slicing,
+    missing_docs
+)]
 
 mod absent;
 mod against;

@@ -29,8 +29,7 @@ fn map(kind: &str, name: &str, entries: Value) -> Value {
 
 /// Returns the finding for `matcher` in front of a rule that matches `covers`.
 fn found(covers: &Value, matcher: &Value) -> Option<String> {
-    let plugin =
-        json!({"store": {"shared_data": {}}, "rules": [{"name": "p", "scope": "shared", "match": covers}]});
+    let plugin = json!({"store": {"shared_data": {}}, "rules": [{"name": "p", "scope": "shared", "match": covers}]});
     let filter = json!({"name": "idempotency", "typed_config": {
         "@type": "type.googleapis.com/envoy.extensions.filters.http.wasm.v3.Wasm",
         "config": {"name": "idempotency", "allow_on_headers_stop_iteration": true, "failure_policy": "FAIL_RELOAD", "configuration": {
@@ -41,9 +40,15 @@ fn found(covers: &Value, matcher: &Value) -> Option<String> {
     let scratch = Scratch::new();
     let file = scratch.put("file.yaml", &file.to_string());
     let report = Check::new([file]).run_json().json();
-    assert_eq!(report["files"][0]["filters"][0]["rules"], json!(["p"]), "{report:#}");
+    assert_eq!(
+        report["files"][0]["filters"][0]["rules"],
+        json!(["p"]),
+        "{report:#}"
+    );
     let findings = report["files"][0]["findings"].as_array().unwrap();
-    let finding = findings.iter().find(|finding| finding["code"] == "matcher-skips")?;
+    let finding = findings
+        .iter()
+        .find(|finding| finding["code"] == "matcher-skips")?;
     Some(finding["message"].as_str().unwrap().to_owned())
 }
 
@@ -63,27 +68,83 @@ fn a_matcher_may_skip_only_what_no_rule_covers() {
     let prefix = |text: &str| json!({"prefix": text});
     let in_any_case = |text: &str| json!({"prefix": text, "ignore_case": true});
     for (covers, matcher, skips) in [
-        (&covers_all, map("exact_match_map", ":method", json!({"GET": skip(), "HEAD": skip()})), false),
-        (&covers_all, map("exact_match_map", ":method", json!({"GET": skip(), "POST": skip()})), true),
         (
             &covers_all,
-            map("exact_match_map", ":method", json!({"POST": {"matcher": path(prefix("/x"))}})),
+            map(
+                "exact_match_map",
+                ":method",
+                json!({"GET": skip(), "HEAD": skip()}),
+            ),
+            false,
+        ),
+        (
+            &covers_all,
+            map(
+                "exact_match_map",
+                ":method",
+                json!({"GET": skip(), "POST": skip()}),
+            ),
             true,
         ),
-        (&covers_all, skip_if(not(when(":method", regex("(?i)POST|PATCH")))), false),
-        (&covers_all, skip_if(not(when(":method", regex("POST|PATCH")))), true),
+        (
+            &covers_all,
+            map(
+                "exact_match_map",
+                ":method",
+                json!({"POST": {"matcher": path(prefix("/x"))}}),
+            ),
+            true,
+        ),
+        (
+            &covers_all,
+            skip_if(not(when(":method", regex("(?i)POST|PATCH")))),
+            false,
+        ),
+        (
+            &covers_all,
+            skip_if(not(when(":method", regex("POST|PATCH")))),
+            true,
+        ),
         (&covers_all, skip_if(not(is_post())), true),
         (&covers_all, path(json!({"exact": "/healthz"})), true),
         (&covers_pay, path(json!({"exact": "/healthz"})), false),
         // A service may read /static/../pay as /pay, and so does the filter.
         (&covers_pay, path(prefix("/static/")), true),
-        (&covers_pay, skip_if(both(plain(), when(":path", prefix("/static/")))), false),
-        (&covers_pay, skip_if(both(plain(), when(":path", prefix("/p")))), true),
-        (&covers_pay, skip_if(both(plain(), when(":path", prefix("/payments/")))), true),
-        (&covers_pay, skip_if(both(plain(), when(":path", prefix("/Pay")))), true),
-        (&covers_pay, skip_if(both(plain(), not(when(":path", prefix("/pay"))))), true),
-        (&covers_pay, skip_if(both(plain(), not(when(":path", in_any_case("/pay"))))), false),
-        (&covers_pay, skip_if(not(when(":path", in_any_case("/pay")))), true),
+        (
+            &covers_pay,
+            skip_if(both(plain(), when(":path", prefix("/static/")))),
+            false,
+        ),
+        (
+            &covers_pay,
+            skip_if(both(plain(), when(":path", prefix("/p")))),
+            true,
+        ),
+        (
+            &covers_pay,
+            skip_if(both(plain(), when(":path", prefix("/payments/")))),
+            true,
+        ),
+        (
+            &covers_pay,
+            skip_if(both(plain(), when(":path", prefix("/Pay")))),
+            true,
+        ),
+        (
+            &covers_pay,
+            skip_if(both(plain(), not(when(":path", prefix("/pay"))))),
+            true,
+        ),
+        (
+            &covers_pay,
+            skip_if(both(plain(), not(when(":path", in_any_case("/pay"))))),
+            false,
+        ),
+        (
+            &covers_pay,
+            skip_if(not(when(":path", in_any_case("/pay")))),
+            true,
+        ),
         (&covers_pay, path(json!({"exact": "/pay%2Fx"})), true),
         (&covers_pay, path(json!({"exact": "/%70ay"})), true),
         (&covers_pay, path(json!({"exact": "//pay"})), true),
@@ -98,22 +159,69 @@ fn a_matcher_may_skip_only_what_no_rule_covers() {
         (&covers_one, path(json!({"exact": "/pay?dry-run"})), true),
         (&covers_one, path(json!({"exact": "/x?a=%2F"})), false),
         (&covers_one, path(regex("/[a-z]+[?&]preview=1")), true),
-        (&covers_one, skip_if(both(plain(), not(when(":path", regex("(?i)/pay/?"))))), true),
+        (
+            &covers_one,
+            skip_if(both(plain(), not(when(":path", regex("(?i)/pay/?"))))),
+            true,
+        ),
         // No request has a fragment.
         (&covers_one, path(json!({"exact": "/pay#top"})), false),
-        (&covers_some, skip_if(both(plain(), when(":path", prefix("/v1/payments")))), false),
-        (&covers_some, skip_if(both(plain(), when(":path", prefix("/v12/pay/1")))), true),
-        (&covers_some, skip_if(both(plain(), not(when(":path", in_any_case("/v"))))), false),
-        (&covers_some, skip_if(both(plain(), not(when(":path", in_any_case("/v1"))))), true),
-        (&covers_pay, map("prefix_match_map", ":path", json!({"/": skip()})), true),
-        (&covers_pay, map("exact_match_map", ":path", json!({"/static": skip(), "/pal": skip()})), false),
-        (&covers_pay, map("exact_match_map", ":path", json!({"/pay": skip()})), true),
-        (&covers_pay, skip_if(any(is_post(), when(":path", json!({"exact": "/x"})))), true),
-        // An undecidable condition may be true.
-        (&covers_pay, skip_if(when("x-internal", json!({"exact": "1"}))), true),
+        (
+            &covers_some,
+            skip_if(both(plain(), when(":path", prefix("/v1/payments")))),
+            false,
+        ),
+        (
+            &covers_some,
+            skip_if(both(plain(), when(":path", prefix("/v12/pay/1")))),
+            true,
+        ),
+        (
+            &covers_some,
+            skip_if(both(plain(), not(when(":path", in_any_case("/v"))))),
+            false,
+        ),
+        (
+            &covers_some,
+            skip_if(both(plain(), not(when(":path", in_any_case("/v1"))))),
+            true,
+        ),
         (
             &covers_pay,
-            skip_if(both(when("x-internal", json!({"exact": "1"})), when(":path", json!({"exact": "/x"})))),
+            map("prefix_match_map", ":path", json!({"/": skip()})),
+            true,
+        ),
+        (
+            &covers_pay,
+            map(
+                "exact_match_map",
+                ":path",
+                json!({"/static": skip(), "/pal": skip()}),
+            ),
+            false,
+        ),
+        (
+            &covers_pay,
+            map("exact_match_map", ":path", json!({"/pay": skip()})),
+            true,
+        ),
+        (
+            &covers_pay,
+            skip_if(any(is_post(), when(":path", json!({"exact": "/x"})))),
+            true,
+        ),
+        // An undecidable condition may be true.
+        (
+            &covers_pay,
+            skip_if(when("x-internal", json!({"exact": "1"}))),
+            true,
+        ),
+        (
+            &covers_pay,
+            skip_if(both(
+                when("x-internal", json!({"exact": "1"})),
+                when(":path", json!({"exact": "/x"})),
+            )),
             false,
         ),
     ] {
@@ -121,7 +229,13 @@ fn a_matcher_may_skip_only_what_no_rule_covers() {
         assert_eq!(found.is_some(), skips, "{covers} {matcher:#} {found:?}");
     }
     let message = found(&covers_one, &path(json!({"exact": "/pay?dry-run"}))).unwrap();
-    assert!(message.contains("POST /pay?dry-run, which rule p covers"), "{message}");
+    assert!(
+        message.contains("POST /pay?dry-run, which rule p covers"),
+        "{message}"
+    );
     let message = found(&covers_pay, &path(prefix("/static/"))).unwrap();
-    assert!(message.contains("a service may read as one that rule p covers"), "{message}");
+    assert!(
+        message.contains("a service may read as one that rule p covers"),
+        "{message}"
+    );
 }

@@ -13,8 +13,9 @@ const MAYBE: &[&str] = &["warning/route-retries can't tell"];
 const UNSAFE: &str = "route: [], retries: { attempts: 2, retryOn: 5xx }";
 
 fn virtual_service(host: &str, gateways: &str, condition: &str) -> String {
-    let spec =
-        format!("hosts: [{host}]\ngateways: [{gateways}]\nhttp: [{{ match: [{condition}], {UNSAFE} }}]");
+    let spec = format!(
+        "hosts: [{host}]\ngateways: [{gateways}]\nhttp: [{{ match: [{condition}], {UNSAFE} }}]"
+    );
     resource("VirtualService", "v", &spec)
 }
 
@@ -27,8 +28,18 @@ fn a_virtual_service_counts_by_its_gateways_hosts_and_paths() {
         + &gateway("edge", "app: edge");
     for (host, names, condition, findings) in [
         ("pay.example", "public", "", RETRIES),
-        ("pay.example", "out, shop/public", "{ uri: { regex: \"/pay/[0-9]+\" } }", RETRIES),
-        ("pay.example", "public", "{ uri: { regex: \"/auth/(verify|callback)\" } }", &[]),
+        (
+            "pay.example",
+            "out, shop/public",
+            "{ uri: { regex: \"/pay/[0-9]+\" } }",
+            RETRIES,
+        ),
+        (
+            "pay.example",
+            "public",
+            "{ uri: { regex: \"/auth/(verify|callback)\" } }",
+            &[],
+        ),
         ("pay.example", "public", "{ uri: { prefix: /cart } }", &[]),
         ("pay.example", "public", "{ method: { exact: GET } }", &[]),
         ("www.example", "public", "", &[]),
@@ -36,22 +47,48 @@ fn a_virtual_service_counts_by_its_gateways_hosts_and_paths() {
         ("pay.example", "mesh", "", &[]),
         ("pay.example", "edge", "", MAYBE),
     ] {
-        cases.add(ingress.clone() + &gateways + &virtual_service(host, names, condition), findings);
+        cases.add(
+            ingress.clone() + &gateways + &virtual_service(host, names, condition),
+            findings,
+        );
     }
     let on_edge = ingress.clone() + &gateways + &virtual_service("pay.example", "edge", "");
-    cases.add(on_edge.clone() + &deployment("in", "istio: ingressgateway", 1), &[]);
-    cases.add(on_edge + &deployment("in", "istio: ingressgateway, app: edge", 1), RETRIES);
+    cases.add(
+        on_edge.clone() + &deployment("in", "istio: ingressgateway", 1),
+        &[],
+    );
+    cases.add(
+        on_edge + &deployment("in", "istio: ingressgateway, app: edge", 1),
+        RETRIES,
+    );
 
-    let first = "http: [{ match: [{ uri: { prefix: /pay } }], route: [], retries: { attempts: 0 } }, ";
-    let behind = ingress.clone() + &edit(&virtual_service("pay.example", "public", ""), "http: [", first);
+    let first =
+        "http: [{ match: [{ uri: { prefix: /pay } }], route: [], retries: { attempts: 0 } }, ";
+    let behind = ingress.clone()
+        + &edit(
+            &virtual_service("pay.example", "public", ""),
+            "http: [",
+            first,
+        );
     cases.add(&behind, MAYBE);
     cases.add(edit(&behind, UNSAFE, "route: []"), &[]);
-    cases.add(edit(&behind, "{ uri: { prefix: /pay } }", "{ uri: { prefix: /pay }, port: 80 }"), RETRIES);
+    cases.add(
+        edit(
+            &behind,
+            "{ uri: { prefix: /pay } }",
+            "{ uri: { prefix: /pay }, port: 80 }",
+        ),
+        RETRIES,
+    );
 
     for (host, findings) in [("pay.example", RETRIES), ("www.example", &[])] {
-        let root = format!("hosts: [{host}]\ngateways: [public]\nhttp: [{{ delegate: {{ name: d }} }}]");
+        let root =
+            format!("hosts: [{host}]\ngateways: [public]\nhttp: [{{ delegate: {{ name: d }} }}]");
         let delegate = resource("VirtualService", "d", &format!("http: [{{ {UNSAFE} }}]"));
-        cases.add(ingress.clone() + &resource("VirtualService", "v", &root) + &delegate, findings);
+        cases.add(
+            ingress.clone() + &resource("VirtualService", "v", &root) + &delegate,
+            findings,
+        );
     }
     for (host, findings) in [
         ("pay", RETRIES),
@@ -61,7 +98,10 @@ fn a_virtual_service_counts_by_its_gateways_hosts_and_paths() {
     ] {
         cases.add(istio(SERVICE) + &virtual_service(host, "", ""), findings);
     }
-    cases.add(envoy_gateway() + &virtual_service("pay.example", "public", ""), &[]);
+    cases.add(
+        envoy_gateway() + &virtual_service("pay.example", "public", ""),
+        &[],
+    );
     cases.check();
 }
 
@@ -71,18 +111,33 @@ fn an_http_route_or_a_traffic_policy_counts_by_its_attachment_and_paths() {
     let (own, mut cases) = (envoy_gateway(), Cases::default());
     let (wide, in_istio) = (edit(&own, ON_ROUTE, ON_GATEWAY), istio(ON_GATEWAY));
     cases.add(own.clone() + &route("old", "eg", "/pay", RETRY), &[]);
-    for (gateway, prefix, findings) in
-        [("eg", "/pay/old", RETRIES), ("eg", "/cart", &[]), ("inner", "/pay", &[])]
-    {
-        cases.add(wide.clone() + &route("old", gateway, prefix, RETRY), findings);
-        cases.add(in_istio.clone() + &route("old", gateway, prefix, RETRY), findings);
+    for (gateway, prefix, findings) in [
+        ("eg", "/pay/old", RETRIES),
+        ("eg", "/cart", &[]),
+        ("inner", "/pay", &[]),
+    ] {
+        cases.add(
+            wide.clone() + &route("old", gateway, prefix, RETRY),
+            findings,
+        );
+        cases.add(
+            in_istio.clone() + &route("old", gateway, prefix, RETRY),
+            findings,
+        );
     }
     let traffic = |name, target: &str, count: u32| {
-        resource("BackendTrafficPolicy", name, &format!("{target}\nretry: {{ numRetries: {count} }}"))
+        resource(
+            "BackendTrafficPolicy",
+            name,
+            &format!("{target}\nretry: {{ numRetries: {count} }}"),
+        )
     };
     let on_cart = traffic("c", "targetRefs: [{ kind: HTTPRoute, name: cart }]", 2);
     cases.add(own.clone() + &traffic("r", ON_ROUTE, 2), RETRIES);
-    cases.add(own.clone() + &traffic("g", ON_GATEWAY, 2) + &traffic("r", ON_ROUTE, 0), &[]);
+    cases.add(
+        own.clone() + &traffic("g", ON_GATEWAY, 2) + &traffic("r", ON_ROUTE, 0),
+        &[],
+    );
     cases.add(own + &on_cart, &[]);
     cases.add(wide.clone() + &on_cart, MAYBE);
     cases.add(wide + &on_cart + &route("cart", "eg", "/cart", ""), &[]);
@@ -98,15 +153,24 @@ fn with_rules(prefixes: &[&str], more: &str) -> String {
         .map(|(at, it)| format!("{{ name: r{at}, match: {{ path: {{ prefix: {it} }} }} }}"));
     let defaults = "scope: [{ header: a }], on_abandoned: retain, fingerprint: { body: false, headers: [content-digest] }";
     let rules = rules.collect::<Vec<_>>().join(", ");
-    let configuration =
-        format!("{{ store: {{ shared_data: {{}} }}, defaults: {{ {defaults}{more} }}, rules: [{rules}] }}");
-    plugin("WasmPlugin", "idempotency", &format!("phase: STATS\n{ON_GATEWAY}"), &configuration)
+    let configuration = format!(
+        "{{ store: {{ shared_data: {{}} }}, defaults: {{ {defaults}{more} }}, rules: [{rules}] }}"
+    );
+    plugin(
+        "WasmPlugin",
+        "idempotency",
+        &format!("phase: STATS\n{ON_GATEWAY}"),
+        &configuration,
+    )
 }
 
 /// Whether the command reports this, such as `error[route-retries]`.
 fn reports(text: &str, finding: &str) -> bool {
     let scratch = Scratch::new();
-    Check::new([scratch.put("a.yaml", text)]).run().out.contains(finding)
+    Check::new([scratch.put("a.yaml", text)])
+        .run()
+        .out
+        .contains(finding)
 }
 
 #[test]
@@ -118,7 +182,10 @@ fn a_path_prefix_takes_whole_segments_from_a_catch_all() {
         (&["/pay/a", "/pay"], "warning[route-retries]"),
     ] {
         assert!(
-            reports(&(with_rules(prefixes, "") + &resource("HTTPRoute", "r", rules)), finding),
+            reports(
+                &(with_rules(prefixes, "") + &resource("HTTPRoute", "r", rules)),
+                finding
+            ),
             "{prefixes:?}"
         );
     }
@@ -132,12 +199,16 @@ fn a_patch_of_routes_is_in_doubt_only_if_it_names_them() {
         ("route: { name: a }", "warning[route-retries]"),
         ("domainName: a", "warning[route-retries]"),
     ] {
-        let patch = "patch: { operation: MERGE, value: { route: { retry_policy: { retry_on: 5xx } } } }";
+        let patch =
+            "patch: { operation: MERGE, value: { route: { retry_policy: { retry_on: 5xx } } } }";
         let spec = format!(
             "configPatches: [{{ applyTo: HTTP_ROUTE, match: {{ routeConfiguration: {{ vhost: {{ {host} }} }} }}, {patch} }}]"
         );
         assert!(
-            reports(&(with_rules(&["/pay"], "") + &resource("EnvoyFilter", "e", &spec)), finding),
+            reports(
+                &(with_rules(&["/pay"], "") + &resource("EnvoyFilter", "e", &spec)),
+                finding
+            ),
             "{host}"
         );
     }
@@ -145,15 +216,24 @@ fn a_patch_of_routes_is_in_doubt_only_if_it_names_them() {
 
 #[test]
 fn a_rewrite_matters_only_where_direct_executions_pass() {
-    let direct = with_rules(&["/pay"], ", execution: detached_direct, execute_timeout: 30s");
+    let direct = with_rules(
+        &["/pay"],
+        ", execution: detached_direct, execute_timeout: 30s",
+    );
     let filter = edit(&direct, "body: false", "body: true");
     for (prefix, is_skipped) in [("/pay", true), ("/cart", false)] {
-        let http = format!("http: [{{ match: [{{ uri: {{ prefix: {prefix} }} }}], rewrite: {{ uri: / }} }}]");
+        let http = format!(
+            "http: [{{ match: [{{ uri: {{ prefix: {prefix} }} }}], rewrite: {{ uri: / }} }}]"
+        );
         for routes in [
             resource("VirtualService", "v", &http),
             route("r", "eg", prefix, "filters: [{ type: URLRewrite }]"),
         ] {
-            assert_eq!(reports(&(filter.clone() + &routes), "error[direct-skips]"), is_skipped, "{routes}");
+            assert_eq!(
+                reports(&(filter.clone() + &routes), "error[direct-skips]"),
+                is_skipped,
+                "{routes}"
+            );
         }
     }
 }

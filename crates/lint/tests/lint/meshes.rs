@@ -9,9 +9,17 @@ const OUTBOUND: &str = "outbound|9000||store.shop.svc.cluster.local";
 
 /// A `WasmPlugin` that needs no reader.
 fn istio(spec: &str) -> String {
-    let head_only =
-        edit(FILTER, "name: p,", "name: p, fingerprint: { body: false, headers: [content-digest] },");
-    plugin("WasmPlugin", "f", spec, &edit(&head_only, "body_from: reader, ", ""))
+    let head_only = edit(
+        FILTER,
+        "name: p,",
+        "name: p, fingerprint: { body: false, headers: [content-digest] },",
+    );
+    plugin(
+        "WasmPlugin",
+        "f",
+        spec,
+        &edit(&head_only, "body_from: reader, ", ""),
+    )
 }
 
 fn envoy_gateway() -> String {
@@ -28,29 +36,87 @@ fn a_plugin_that_istio_never_inserts_is_an_error() {
     const GATEWAY: &str = "targetRefs: [{ kind: Gateway, name: g }]";
     let mut cases = Cases::default();
     for (selects, mode, findings) in [
-        ("selector: { matchLabels: { istio: ingressgateway } }", "SERVER", NEVER),
-        ("selector: { matchLabels: { app: istio-ingressgateway } }", "SERVER", NEVER),
-        ("selector: { matchLabels: { gateway.networking.k8s.io/gateway-name: g } }", "SERVER", NEVER),
-        ("selector: { matchLabels: { istio: ingressgateway } }", "CLIENT", &[]),
-        ("selector: { matchLabels: { istio: ingressgateway } }", "CLIENT_AND_SERVER", &[]),
-        ("selector: { matchLabels: { app: payment-gateway } }", "SERVER", &[]),
+        (
+            "selector: { matchLabels: { istio: ingressgateway } }",
+            "SERVER",
+            NEVER,
+        ),
+        (
+            "selector: { matchLabels: { app: istio-ingressgateway } }",
+            "SERVER",
+            NEVER,
+        ),
+        (
+            "selector: { matchLabels: { gateway.networking.k8s.io/gateway-name: g } }",
+            "SERVER",
+            NEVER,
+        ),
+        (
+            "selector: { matchLabels: { istio: ingressgateway } }",
+            "CLIENT",
+            &[],
+        ),
+        (
+            "selector: { matchLabels: { istio: ingressgateway } }",
+            "CLIENT_AND_SERVER",
+            &[],
+        ),
+        (
+            "selector: { matchLabels: { app: payment-gateway } }",
+            "SERVER",
+            &[],
+        ),
         ("targetRefs: [{ kind: Service, name: pay }]", "SERVER", &[]),
-        ("targetRefs: [{ kind: Service, name: pay }]", "CLIENT", NEVER),
-        (GATEWAY, "SERVER", &["warning/not-inserted only if the Gateway is a waypoint"]),
+        (
+            "targetRefs: [{ kind: Service, name: pay }]",
+            "CLIENT",
+            NEVER,
+        ),
+        (
+            GATEWAY,
+            "SERVER",
+            &["warning/not-inserted only if the Gateway is a waypoint"],
+        ),
     ] {
-        cases.add(istio(&format!("{selects}\nmatch:\n- mode: {mode}")), findings);
+        cases.add(
+            istio(&format!("{selects}\nmatch:\n- mode: {mode}")),
+            findings,
+        );
     }
     let on_gateway = istio(&format!("{GATEWAY}\nmatch: [{{ mode: SERVER }}]"));
-    cases.add(on_gateway.clone() + &resource("Gateway", "g", "gatewayClassName: istio"), NEVER);
-    cases.add(on_gateway + &resource("Gateway", "g", "gatewayClassName: istio-waypoint"), &[]);
-    let on_edge = istio("selector: { matchLabels: { app: edge, version: v1 } }\nmatch: [{ mode: SERVER }]");
-    cases.add(on_edge.clone() + &resource("Gateway", "g", "selector: { app: edge }"), NEVER);
-    cases.add(on_edge + &resource("Gateway", "g", "selector: { app: other }"), &[]);
-    let foreign = resource("EnvoyFilter", "e", "configPatches: [{ match: { context: WAYPOINT } }]");
+    cases.add(
+        on_gateway.clone() + &resource("Gateway", "g", "gatewayClassName: istio"),
+        NEVER,
+    );
+    cases.add(
+        on_gateway + &resource("Gateway", "g", "gatewayClassName: istio-waypoint"),
+        &[],
+    );
+    let on_edge =
+        istio("selector: { matchLabels: { app: edge, version: v1 } }\nmatch: [{ mode: SERVER }]");
+    cases.add(
+        on_edge.clone() + &resource("Gateway", "g", "selector: { app: edge }"),
+        NEVER,
+    );
+    cases.add(
+        on_edge + &resource("Gateway", "g", "selector: { app: other }"),
+        &[],
+    );
+    let foreign = resource(
+        "EnvoyFilter",
+        "e",
+        "configPatches: [{ match: { context: WAYPOINT } }]",
+    );
     cases.add(istio("") + &foreign, &[]);
-    cases.add(istio("type: NETWORK"), &["error/not-inserted type: NETWORK"]);
-    let waypoint =
-        edit(&read("envoy/istio/envoyfilter-embedded.yaml"), "context: GATEWAY", "context: WAYPOINT");
+    cases.add(
+        istio("type: NETWORK"),
+        &["error/not-inserted type: NETWORK"],
+    );
+    let waypoint = edit(
+        &read("envoy/istio/envoyfilter-embedded.yaml"),
+        "context: GATEWAY",
+        "context: WAYPOINT",
+    );
     cases.add(waypoint, &["error/patch-target context: WAYPOINT"]);
     cases.check();
 }
@@ -67,7 +133,10 @@ fn only_the_last_window_of_the_filters_workloads_counts() {
         );
         resource("EnvoyFilter", &format!("{app}{priority}"), &spec)
     };
-    let (filter, mut cases) = (istio("selector: { matchLabels: { app: pay } }"), Cases::default());
+    let (filter, mut cases) = (
+        istio("selector: { matchLabels: { app: pay } }"),
+        Cases::default(),
+    );
     let small = filter.clone() + &window("pay", 1, 65_536);
     cases.add(&small, SMALL);
     cases.add(filter + &window("shop", 1, 65_536), &[]);
@@ -80,16 +149,36 @@ fn only_the_last_window_of_the_filters_workloads_counts() {
 #[test]
 fn retries_are_judged_by_the_defaults_of_each_mesh() {
     let mut cases = Cases::default();
-    let routes =
-        |retries: &str| resource("VirtualService", "v", &format!("http: [{{ route: [], {retries} }}]"));
+    let routes = |retries: &str| {
+        resource(
+            "VirtualService",
+            "v",
+            &format!("http: [{{ route: [], {retries} }}]"),
+        )
+    };
     for (retries, findings) in [
         ("", &["warning/route-retries grpc-status"][..]),
-        ("retries: { attempts: 2 }", &["warning/route-retries connect-failure,refused-stream"]),
-        ("retries: { attempts: 2, retryOn: \"connect-failure,refused-stream\" }", &[]),
+        (
+            "retries: { attempts: 2 }",
+            &["warning/route-retries connect-failure,refused-stream"],
+        ),
+        (
+            "retries: { attempts: 2, retryOn: \"connect-failure,refused-stream\" }",
+            &[],
+        ),
         ("retries: { attempts: 0 }", &[]),
-        ("retries: { attempts: 2, retryOn: 5xx }", &["error/route-retries 5xx"]),
-        ("retries: { attempts: 2, retryOn: 503 }", &["error/route-retries 503"]),
-        ("retries: { attempts: 0 }, mirror: { host: m }", &["warning/mirroring"]),
+        (
+            "retries: { attempts: 2, retryOn: 5xx }",
+            &["error/route-retries 5xx"],
+        ),
+        (
+            "retries: { attempts: 2, retryOn: 503 }",
+            &["error/route-retries 503"],
+        ),
+        (
+            "retries: { attempts: 0 }, mirror: { host: m }",
+            &["warning/mirroring"],
+        ),
     ] {
         cases.add(istio("") + &routes(retries), findings);
         // The clients' proxies retry in front of the service's sidecar.
@@ -100,13 +189,27 @@ fn retries_are_judged_by_the_defaults_of_each_mesh() {
         ("numRetries: 0", &[]),
         ("retryOn: {}", &["error/route-retries 503"]),
         ("retryOn: { triggers: null }", &["error/route-retries 503"]),
-        ("retryOn: { triggers: [] }", &["warning/route-retries grpc-status"]),
-        ("retryOn: { httpStatusCodes: [500] }", &["error/route-retries"]),
+        (
+            "retryOn: { triggers: [] }",
+            &["warning/route-retries grpc-status"],
+        ),
+        (
+            "retryOn: { httpStatusCodes: [500] }",
+            &["error/route-retries"],
+        ),
         ("retryOn: { triggers: [reset] }", &["error/route-retries"]),
-        ("retryOn: { triggers: [connect-failure, refused-stream] }", &[]),
+        (
+            "retryOn: { triggers: [connect-failure, refused-stream] }",
+            &[],
+        ),
     ] {
         cases.add(
-            envoy_gateway() + &resource("BackendTrafficPolicy", "b", &format!("retry: {{ {retry} }}")),
+            envoy_gateway()
+                + &resource(
+                    "BackendTrafficPolicy",
+                    "b",
+                    &format!("retry: {{ {retry} }}"),
+                ),
             findings,
         );
     }
@@ -118,24 +221,49 @@ fn a_mesh_needs_retain_or_a_drain_time() {
     let mut cases = Cases::default();
     let takeover = |text: &str| edit(text, "retain", "takeover");
     let pods = |time: &str| {
-        let annotations = format!("{{ proxy.istio.io/config: \"terminationDrainDuration: {time}\" }}");
-        resource("Deployment", "d", &format!("template: {{ metadata: {{ annotations: {annotations} }} }}"))
+        let annotations =
+            format!("{{ proxy.istio.io/config: \"terminationDrainDuration: {time}\" }}");
+        resource(
+            "Deployment",
+            "d",
+            &format!("template: {{ metadata: {{ annotations: {annotations} }} }}"),
+        )
     };
     let slow = resource("HTTPRoute", "pay", "rules: [{ timeouts: { request: 2m } }]");
-    cases.add(takeover(&istio("")), &["warning/rollout terminationDrainDuration"]);
+    cases.add(
+        takeover(&istio("")),
+        &["warning/rollout terminationDrainDuration"],
+    );
     cases.add(takeover(&istio("")) + &pods("1m30s"), &[]);
-    let webhook = edit(&takeover(&istio("")), "name: p,", "name: p, on_unknown: release,");
+    let webhook = edit(
+        &takeover(&istio("")),
+        "name: p,",
+        "name: p, on_unknown: release,",
+    );
     cases.add(webhook, &["warning/config lets a retry run again"]);
-    cases.add(takeover(&istio("")) + &pods("5s"), &["warning/rollout too short"]);
-    cases.add(takeover(&istio("")) + &pods("1m30s") + &slow, &["warning/rollout too short"]);
+    cases.add(
+        takeover(&istio("")) + &pods("5s"),
+        &["warning/rollout too short"],
+    );
+    cases.add(
+        takeover(&istio("")) + &pods("1m30s") + &slow,
+        &["warning/rollout too short"],
+    );
     let late = "name: p, execution: detached_direct, execute_timeout: 2m, respond_timeout: 5s,";
     cases.add(
         edit(&takeover(&crate::unprotected::istio("")), "name: p,", late) + &pods("1m30s"),
-        &["warning/direct-unchecked not fully checked", "warning/rollout too short"],
+        &[
+            "warning/direct-unchecked not fully checked",
+            "warning/rollout too short",
+        ],
     );
-    cases.add(takeover(&envoy_gateway()), &["warning/rollout drainTimeout"]);
     cases.add(
-        takeover(&envoy_gateway()) + &resource("EnvoyProxy", "e", "shutdown: { drainTimeout: 90s }"),
+        takeover(&envoy_gateway()),
+        &["warning/rollout drainTimeout"],
+    );
+    cases.add(
+        takeover(&envoy_gateway())
+            + &resource("EnvoyProxy", "e", "shutdown: { drainTimeout: 90s }"),
         &[],
     );
     cases.check();
@@ -154,24 +282,52 @@ fn in_istio_the_store_service_is_an_outbound_cluster_and_its_token_comes_from_th
         "outbound|http||a.b",
         "inbound|9000||",
     ] {
-        cases.add(edit(&right, OUTBOUND, wrong), &["error/redis-cluster outbound|PORT||"]);
+        cases.add(
+            edit(&right, OUTBOUND, wrong),
+            &["error/redis-cluster outbound|PORT||"],
+        );
     }
     cases.add(
-        with_redis(&istio(""), OUTBOUND, "gateway: { dialect: webdis, authority: w }"),
+        with_redis(
+            &istio(""),
+            OUTBOUND,
+            "gateway: { dialect: webdis, authority: w }",
+        ),
         &["warning/config"],
     );
-    cases.add(with_redis(&istio(""), "redis-link", ""), &["warning/redis-cluster store.redis.service"]);
-    cases.add(right.clone() + &service("port: 9000, name: grpc-store"), &[]);
-    cases.add(right.clone() + &service("port: 9000, appProtocol: http2"), &[]);
-    cases.add(right.clone() + &service("port: 9000, name: http"), &["error/store-service-http2 name: http"]);
-    cases.add(right + &service("port: 9001, name: grpc"), &["error/redis-cluster 9001"]);
+    cases.add(
+        with_redis(&istio(""), "redis-link", ""),
+        &["warning/redis-cluster store.redis.service"],
+    );
+    cases.add(
+        right.clone() + &service("port: 9000, name: grpc-store"),
+        &[],
+    );
+    cases.add(
+        right.clone() + &service("port: 9000, appProtocol: http2"),
+        &[],
+    );
+    cases.add(
+        right.clone() + &service("port: 9000, name: http"),
+        &["error/store-service-http2 name: http"],
+    );
+    cases.add(
+        right + &service("port: 9001, name: grpc"),
+        &["error/redis-cluster 9001"],
+    );
     for (variable, findings) in [
         ("name: TOKEN, valueFrom: HOST", &[][..]),
         ("name: OTHER, valueFrom: HOST", &["error/environment TOKEN"]),
-        ("name: TOKEN, value: s3cret", &["error/store-service-token value: s3cret"]),
+        (
+            "name: TOKEN, value: s3cret",
+            &["error/store-service-token value: s3cret"],
+        ),
     ] {
         let text = istio(&format!("vmConfig: {{ env: [{{ {variable} }}] }}"));
-        cases.add(with_redis(&text, OUTBOUND, "service: { token_env: TOKEN }"), findings);
+        cases.add(
+            with_redis(&text, OUTBOUND, "service: { token_env: TOKEN }"),
+            findings,
+        );
     }
     assert!(!cases.check().contains("s3cret"));
 }
@@ -180,11 +336,28 @@ fn in_istio_the_store_service_is_an_outbound_cluster_and_its_token_comes_from_th
 fn in_envoy_gateway_the_store_service_is_a_backend() {
     const CLUSTER: &str = "envoyextensionpolicy/shop/p/backend/records/gateway/shop/eg/0";
     let mut cases = Cases::default();
-    let backends = "backends: [{ name: records, backendRef: { name: store, port: 9000 } }]\n  wasm:";
-    let right = with_redis(&edit(&envoy_gateway(), "wasm:", backends), CLUSTER, "service: {}");
-    cases.add(right.clone() + &service("port: 9000, appProtocol: kubernetes.io/h2c"), &[]);
-    cases.add(right.clone() + &service("port: 9000, name: grpc"), &["error/store-service-http2 name: grpc"]);
-    cases.add(edit(&right, CLUSTER, "records"), &["error/redis-cluster gateway/shop/eg/0"]);
-    cases.add(edit(&right, "shop/eg/0", "shop/other/0"), &["error/redis-cluster gateway/shop/eg/0"]);
+    let backends =
+        "backends: [{ name: records, backendRef: { name: store, port: 9000 } }]\n  wasm:";
+    let right = with_redis(
+        &edit(&envoy_gateway(), "wasm:", backends),
+        CLUSTER,
+        "service: {}",
+    );
+    cases.add(
+        right.clone() + &service("port: 9000, appProtocol: kubernetes.io/h2c"),
+        &[],
+    );
+    cases.add(
+        right.clone() + &service("port: 9000, name: grpc"),
+        &["error/store-service-http2 name: grpc"],
+    );
+    cases.add(
+        edit(&right, CLUSTER, "records"),
+        &["error/redis-cluster gateway/shop/eg/0"],
+    );
+    cases.add(
+        edit(&right, "shop/eg/0", "shop/other/0"),
+        &["error/redis-cluster gateway/shop/eg/0"],
+    );
     cases.check();
 }

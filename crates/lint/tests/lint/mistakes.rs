@@ -6,7 +6,13 @@ use crate::harness::{Cases, Check};
 use crate::{Scratch, project, read};
 
 /// A file, an edit, and the expected finding.
-type Mistake = (&'static str, &'static str, &'static str, &'static str, &'static str);
+type Mistake = (
+    &'static str,
+    &'static str,
+    &'static str,
+    &'static str,
+    &'static str,
+);
 
 const MISTAKES: &[Mistake] = &[
     (
@@ -16,8 +22,20 @@ const MISTAKES: &[Mistake] = &[
         "error",
         "stop-iteration",
     ),
-    ("embedded", "failure_policy: FAIL_RELOAD", "failure_policy: FAIL_OPEN", "error", "fail-open"),
-    ("embedded", "failure_policy: FAIL_RELOAD", "failure_policy: FAIL_CLOSED", "warning", "failure-policy"),
+    (
+        "embedded",
+        "failure_policy: FAIL_RELOAD",
+        "failure_policy: FAIL_OPEN",
+        "error",
+        "fail-open",
+    ),
+    (
+        "embedded",
+        "failure_policy: FAIL_RELOAD",
+        "failure_policy: FAIL_CLOSED",
+        "warning",
+        "failure-policy",
+    ),
     (
         "embedded",
         "per_connection_buffer_limit_bytes: 2097152",
@@ -39,7 +57,13 @@ const MISTAKES: &[Mistake] = &[
         "error",
         "buffer-limit",
     ),
-    ("embedded", "normalize_path: true", "normalize_path: false", "warning", "path-normalization"),
+    (
+        "embedded",
+        "normalize_path: true",
+        "normalize_path: false",
+        "warning",
+        "path-normalization",
+    ),
     (
         "embedded",
         "normalize_path: true",
@@ -47,10 +71,34 @@ const MISTAKES: &[Mistake] = &[
         "warning",
         "upgrade-filters",
     ),
-    ("embedded", "{ idle_timeout: 4s }", "{}", "warning", "idle-connections"),
-    ("embedded", "UNESCAPE_AND_REDIRECT", "KEEP_UNCHANGED", "warning", "path-normalization"),
-    ("embedded", "\"lock_ttl\": \"60s\"", "\"lock_tll\": \"60s\"", "error", "config"),
-    ("embedded", "retry_on: connect-failure", "retry_on: 5xx,connect-failure", "error", "route-retries"),
+    (
+        "embedded",
+        "{ idle_timeout: 4s }",
+        "{}",
+        "warning",
+        "idle-connections",
+    ),
+    (
+        "embedded",
+        "UNESCAPE_AND_REDIRECT",
+        "KEEP_UNCHANGED",
+        "warning",
+        "path-normalization",
+    ),
+    (
+        "embedded",
+        "\"lock_ttl\": \"60s\"",
+        "\"lock_tll\": \"60s\"",
+        "error",
+        "config",
+    ),
+    (
+        "embedded",
+        "retry_on: connect-failure",
+        "retry_on: 5xx,connect-failure",
+        "error",
+        "route-retries",
+    ),
     (
         "embedded",
         "num_retries: 1",
@@ -121,9 +169,27 @@ const MISTAKES: &[Mistake] = &[
         "error",
         "route-retries",
     ),
-    ("redis", "\"cluster\": \"redis-link\"", "\"cluster\": \"redis-lnik\"", "error", "redis-cluster"),
-    ("redis", "\"cluster\": \"redis-link\"", "\"cluster\": \"redis\"", "error", "redis-cluster"),
-    ("redis", "\"cluster\": \"redis-link\"", "\"url\": \"redis://redis:6379\"", "error", "redis-url"),
+    (
+        "redis",
+        "\"cluster\": \"redis-link\"",
+        "\"cluster\": \"redis-lnik\"",
+        "error",
+        "redis-cluster",
+    ),
+    (
+        "redis",
+        "\"cluster\": \"redis-link\"",
+        "\"cluster\": \"redis\"",
+        "error",
+        "redis-cluster",
+    ),
+    (
+        "redis",
+        "\"cluster\": \"redis-link\"",
+        "\"url\": \"redis://redis:6379\"",
+        "error",
+        "redis-url",
+    ),
     (
         "redis",
         "server_listener_name: redis_proxy",
@@ -145,12 +211,48 @@ const MISTAKES: &[Mistake] = &[
         "warning",
         "redis-socket",
     ),
-    ("redis", "inline_bytes: \"AGFz", "inline_bytes: \"BGFz", "error", "redis-link-framing"),
-    ("redis", "tcp.v3.TcpConnectionPoolProto", "http.v3.HttpConnectionPoolProto", "error", "redis-link-tcp"),
-    ("redis", "redis_proxy.v3.RedisProxy", "tcp_proxy.v3.TcpProxy", "error", "redis-link-listener"),
-    ("redis", "op_timeout: 0.1s", "op_timeout: 0.2s", "error", "redis-op-timeout"),
-    ("redis", "before_flush: 128", "before_flush: 0", "warning", "redis-failover"),
-    ("redis", "flush_timeout: 60s", "flush_timeout: 0.003s", "warning", "redis-failover"),
+    (
+        "redis",
+        "inline_bytes: \"AGFz",
+        "inline_bytes: \"BGFz",
+        "error",
+        "redis-link-framing",
+    ),
+    (
+        "redis",
+        "tcp.v3.TcpConnectionPoolProto",
+        "http.v3.HttpConnectionPoolProto",
+        "error",
+        "redis-link-tcp",
+    ),
+    (
+        "redis",
+        "redis_proxy.v3.RedisProxy",
+        "tcp_proxy.v3.TcpProxy",
+        "error",
+        "redis-link-listener",
+    ),
+    (
+        "redis",
+        "op_timeout: 0.1s",
+        "op_timeout: 0.2s",
+        "error",
+        "redis-op-timeout",
+    ),
+    (
+        "redis",
+        "before_flush: 128",
+        "before_flush: 0",
+        "warning",
+        "redis-failover",
+    ),
+    (
+        "redis",
+        "flush_timeout: 60s",
+        "flush_timeout: 0.003s",
+        "warning",
+        "redis-failover",
+    ),
     (
         "redis",
         "catch_all_route: { cluster: redis }",
@@ -207,7 +309,13 @@ const MISTAKES: &[Mistake] = &[
         "error",
         "execute-retries",
     ),
-    ("detached", "stream_idle_timeout: 130s", "stream_idle_timeout: 30s", "error", "stream-idle-timeout"),
+    (
+        "detached",
+        "stream_idle_timeout: 130s",
+        "stream_idle_timeout: 30s",
+        "error",
+        "stream-idle-timeout",
+    ),
     (
         "detached",
         "virtual_hosts: *payments_hosts",
@@ -222,10 +330,34 @@ const MISTAKES: &[Mistake] = &[
         "warning",
         "execute-circuit-breakers",
     ), // Rules that cover less than they seem to.
-    ("embedded", "\"prefix\": \"/atomic/\"", "\"prefix\": \"/atomic/*\"", "warning", "rule-path"),
-    ("embedded", "\"prefix\": \"/atomic/\"", "\"exact\": \"/orders/{id}\"", "warning", "rule-path"),
-    ("embedded", "\"prefix\": \"/atomic/\"", "\"regex\": \"payments/[0-9]+\"", "warning", "rule-path"),
-    ("embedded", "\"prefix\": \"/atomic/\"", "\"regex\": \"/payments[?]id=.*\"", "warning", "rule-path"),
+    (
+        "embedded",
+        "\"prefix\": \"/atomic/\"",
+        "\"prefix\": \"/atomic/*\"",
+        "warning",
+        "rule-path",
+    ),
+    (
+        "embedded",
+        "\"prefix\": \"/atomic/\"",
+        "\"exact\": \"/orders/{id}\"",
+        "warning",
+        "rule-path",
+    ),
+    (
+        "embedded",
+        "\"prefix\": \"/atomic/\"",
+        "\"regex\": \"payments/[0-9]+\"",
+        "warning",
+        "rule-path",
+    ),
+    (
+        "embedded",
+        "\"prefix\": \"/atomic/\"",
+        "\"regex\": \"/payments[?]id=.*\"",
+        "warning",
+        "rule-path",
+    ),
     (
         "embedded",
         "\"path\": { \"prefix\": \"/atomic/\" } },",
@@ -233,16 +365,70 @@ const MISTAKES: &[Mistake] = &[
         "warning",
         "rule-unreachable",
     ),
-    ("embedded", "match: { prefix: \"/\" }", "match: { prefix: \"/orders\" }", "warning", "rule-unrouted"),
-    ("embedded", "domains: [\"*\"]", "domains: [\"orders.example.com\"]", "", ""),
+    (
+        "embedded",
+        "match: { prefix: \"/\" }",
+        "match: { prefix: \"/orders\" }",
+        "warning",
+        "rule-unrouted",
+    ),
+    (
+        "embedded",
+        "domains: [\"*\"]",
+        "domains: [\"orders.example.com\"]",
+        "",
+        "",
+    ),
     // Plugin settings, reported by their line in the enclosing YAML.
-    ("embedded", "\"lock_ttl\": \"60s\"", "\"lock_ttl\": \"1d\"", "error", "config"),
-    ("embedded", "\"lock_ttl\": \"60s\",", "\"lock_ttl\": \"60s\", // a minute", "error", "config"),
-    ("embedded", "\"on_failure\": \"retain\"", "\"on_failure\": \"retain\",", "error", "config"),
-    ("embedded", "\"prefix\": \"/atomic/\" }", "\"prefix\": \"/atomic/\", }", "error", "config"),
-    ("embedded", "\"record_ttl\": \"24h\"", "\"record_ttl\": \"90s\"", "error", "config"),
-    ("embedded", "\"wait_timeout\": \"30s\"", "\"wait_timeout\": \"3m\"", "error", "stream-idle-timeout"),
-    ("detached", "timeout: 119.9s", "timeout: 145s", "error", "execute-timeout"),
+    (
+        "embedded",
+        "\"lock_ttl\": \"60s\"",
+        "\"lock_ttl\": \"1d\"",
+        "error",
+        "config",
+    ),
+    (
+        "embedded",
+        "\"lock_ttl\": \"60s\",",
+        "\"lock_ttl\": \"60s\", // a minute",
+        "error",
+        "config",
+    ),
+    (
+        "embedded",
+        "\"on_failure\": \"retain\"",
+        "\"on_failure\": \"retain\",",
+        "error",
+        "config",
+    ),
+    (
+        "embedded",
+        "\"prefix\": \"/atomic/\" }",
+        "\"prefix\": \"/atomic/\", }",
+        "error",
+        "config",
+    ),
+    (
+        "embedded",
+        "\"record_ttl\": \"24h\"",
+        "\"record_ttl\": \"90s\"",
+        "error",
+        "config",
+    ),
+    (
+        "embedded",
+        "\"wait_timeout\": \"30s\"",
+        "\"wait_timeout\": \"3m\"",
+        "error",
+        "stream-idle-timeout",
+    ),
+    (
+        "detached",
+        "timeout: 119.9s",
+        "timeout: 145s",
+        "error",
+        "execute-timeout",
+    ),
     // Referenced xDS files.
     (
         "ecds",
@@ -251,7 +437,13 @@ const MISTAKES: &[Mistake] = &[
         "warning",
         "unread-file",
     ),
-    ("least-privilege", "proxy_get_header_map_pairs: {}, ", "", "error", "capabilities"),
+    (
+        "least-privilege",
+        "proxy_get_header_map_pairs: {}, ",
+        "",
+        "error",
+        "capabilities",
+    ),
     // Meshes.
     (
         "istio/envoyfilter-redis",
@@ -274,7 +466,13 @@ const MISTAKES: &[Mistake] = &[
         "error",
         "buffer-limit",
     ),
-    ("istio/envoyfilter-redis", "namespace: istio-system", "namespace: default", "error", "namespace"),
+    (
+        "istio/envoyfilter-redis",
+        "namespace: istio-system",
+        "namespace: default",
+        "error",
+        "namespace",
+    ),
     (
         "istio/envoyfilter-redis",
         "attempts: 2, retryOn: \"connect-failure",
@@ -296,12 +494,48 @@ const MISTAKES: &[Mistake] = &[
         "warning",
         "rollout",
     ),
-    ("istio/wasmplugin", "  priority: 0\n", "  match: [{ mode: SERVER }]\n", "error", "not-inserted"),
-    ("istio/wasmplugin", "  priority: 1\n", "  priority: 0\n", "error", "reader-order"),
-    ("istio/wasmplugin", "phase: UNSPECIFIED_PHASE", "phase: AUTHN", "error", "filter-order"),
-    ("istio/trafficextension", "phase: UNSPECIFIED", "phase: AUTHZ", "error", "filter-order"),
-    ("istio/trafficextension", "failStrategy: FAIL_RELOAD", "failStrategy: FAIL_OPEN", "error", "fail-open"),
-    ("istio/trafficextension", "  body_from: reader\n", "  body_from: envoy\n", "error", "stop-iteration"),
+    (
+        "istio/wasmplugin",
+        "  priority: 0\n",
+        "  match: [{ mode: SERVER }]\n",
+        "error",
+        "not-inserted",
+    ),
+    (
+        "istio/wasmplugin",
+        "  priority: 1\n",
+        "  priority: 0\n",
+        "error",
+        "reader-order",
+    ),
+    (
+        "istio/wasmplugin",
+        "phase: UNSPECIFIED_PHASE",
+        "phase: AUTHN",
+        "error",
+        "filter-order",
+    ),
+    (
+        "istio/trafficextension",
+        "phase: UNSPECIFIED",
+        "phase: AUTHZ",
+        "error",
+        "filter-order",
+    ),
+    (
+        "istio/trafficextension",
+        "failStrategy: FAIL_RELOAD",
+        "failStrategy: FAIL_OPEN",
+        "error",
+        "fail-open",
+    ),
+    (
+        "istio/trafficextension",
+        "  body_from: reader\n",
+        "  body_from: envoy\n",
+        "error",
+        "stop-iteration",
+    ),
     (
         "envoy-gateway/redis",
         "path: /allow_on_headers_stop_iteration",
@@ -323,7 +557,13 @@ const MISTAKES: &[Mistake] = &[
         "error",
         "patch-target",
     ),
-    ("envoy-gateway/redis", "failOpen: false", "failOpen: true", "error", "fail-open"),
+    (
+        "envoy-gateway/redis",
+        "failOpen: false",
+        "failOpen: true",
+        "error",
+        "fail-open",
+    ),
     (
         "envoy-gateway/embedded",
         "path: /initial_stream_window_size\n      value: 2097152",
@@ -331,17 +571,39 @@ const MISTAKES: &[Mistake] = &[
         "error",
         "buffer-limit",
     ),
-    ("envoy-gateway/redis", "timeout: 250ms", "timeout: 150ms", "error", "redis-op-timeout"),
+    (
+        "envoy-gateway/redis",
+        "timeout: 250ms",
+        "timeout: 150ms",
+        "error",
+        "redis-op-timeout",
+    ),
 ];
 
 /// Findings reported at another line, because the edited one was removed or is half of a pair.
 const ELSEWHERE: &[(&str, &str, &str)] = &[
     ("internal-listener", "x.Other", "bootstrap_extensions:"),
-    ("execute-circuit-breakers", "", "- name: idempotency-execute"),
+    (
+        "execute-circuit-breakers",
+        "",
+        "- name: idempotency-execute",
+    ),
     ("capabilities", "", "allowed_capabilities: {"),
-    ("rule-unreachable", "\"path\": { \"regex\": \"/.*\" } },", "\"name\": \"payments\""),
-    ("rule-unrouted", "match: { prefix: \"/orders\" }", "\"prefix\": \"/atomic/\""),
-    ("stream-idle-timeout", "\"wait_timeout\": \"3m\"", "stream_idle_timeout: 130s"),
+    (
+        "rule-unreachable",
+        "\"path\": { \"regex\": \"/.*\" } },",
+        "\"name\": \"payments\"",
+    ),
+    (
+        "rule-unrouted",
+        "match: { prefix: \"/orders\" }",
+        "\"prefix\": \"/atomic/\"",
+    ),
+    (
+        "stream-idle-timeout",
+        "\"wait_timeout\": \"3m\"",
+        "stream_idle_timeout: 130s",
+    ),
     (
         "execute-routes",
         "virtual_hosts: [{ name: other, domains: [\"*\"], routes: [] }]",
@@ -353,8 +615,17 @@ const ELSEWHERE: &[(&str, &str, &str)] = &[
 /// Returns the 1-based range of changed lines.
 fn changed_lines(original: &str, changed: &str) -> std::ops::RangeInclusive<usize> {
     let same = |(one, two): &(&str, &str)| one == two;
-    let before = original.lines().zip(changed.lines()).take_while(same).count();
-    let after = original.lines().rev().zip(changed.lines().rev()).take_while(same).count();
+    let before = original
+        .lines()
+        .zip(changed.lines())
+        .take_while(same)
+        .count();
+    let after = original
+        .lines()
+        .rev()
+        .zip(changed.lines().rev())
+        .take_while(same)
+        .count();
     before + 1..=changed.lines().count() - after.min(changed.lines().count() - before)
 }
 
@@ -368,19 +639,36 @@ fn every_mistake_is_found_at_the_line_to_change_and_none_in_the_right_file() {
         assert!(text.contains(from), "envoy/{file}.yaml has no {from:?}");
         files.push(scratch.put(&format!("{number}.yaml"), &text.replacen(from, to, 1)));
     }
-    let right: std::collections::BTreeSet<&str> = MISTAKES.iter().map(|mistake| mistake.0).collect();
-    files.extend(right.iter().map(|file| project(format!("envoy/{file}.yaml")).to_str().unwrap().to_owned()));
-    let ended = Check::new(files).separately().allow("on_failure").run_json().expect(1, "").json();
+    let right: std::collections::BTreeSet<&str> =
+        MISTAKES.iter().map(|mistake| mistake.0).collect();
+    files.extend(right.iter().map(|file| {
+        project(format!("envoy/{file}.yaml"))
+            .to_str()
+            .unwrap()
+            .to_owned()
+    }));
+    let ended = Check::new(files)
+        .separately()
+        .allow("on_failure")
+        .run_json()
+        .expect(1, "")
+        .json();
     let found = |index: usize| ended["files"][index]["findings"].as_array().unwrap();
 
     let mut wrong = vec![];
     for (index, (file, from, to, severity, code)) in MISTAKES.iter().enumerate() {
         let original = read(format!("envoy/{file}.yaml"));
         let changed = original.replacen(from, to, 1);
-        let elsewhere = ELSEWHERE.iter().find(|other| (other.0, other.1) == (*code, *to));
+        let elsewhere = ELSEWHERE
+            .iter()
+            .find(|other| (other.0, other.1) == (*code, *to));
         let lines = match elsewhere {
             Some((.., text)) => {
-                let line = changed.lines().position(|line| line.contains(text)).unwrap() + 1;
+                let line = changed
+                    .lines()
+                    .position(|line| line.contains(text))
+                    .unwrap()
+                    + 1;
                 line..=line
             }
             None => changed_lines(&original, &changed),
@@ -389,7 +677,11 @@ fn every_mistake_is_found_at_the_line_to_change_and_none_in_the_right_file() {
             let line = finding["line"].as_u64().unwrap_or_default() as usize;
             finding["code"] == *code && finding["severity"] == *severity && lines.contains(&line)
         };
-        let ok = if code.is_empty() { found(index).is_empty() } else { found(index).iter().any(is_it) };
+        let ok = if code.is_empty() {
+            found(index).is_empty()
+        } else {
+            found(index).iter().any(is_it)
+        };
         if !ok {
             wrong.push(format!(
                 "{file}: {from:?} -> {to:?}: wanted {severity} {code} in lines {lines:?}, got {:#?}",
@@ -399,9 +691,14 @@ fn every_mistake_is_found_at_the_line_to_change_and_none_in_the_right_file() {
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n\n"));
     for (index, file) in right.iter().enumerate() {
-        assert!(found(MISTAKES.len() + index).is_empty(), "{file}: {:#?}", found(MISTAKES.len() + index));
+        assert!(
+            found(MISTAKES.len() + index).is_empty(),
+            "{file}: {:#?}",
+            found(MISTAKES.len() + index)
+        );
     }
-    let kinds: std::collections::BTreeSet<&str> = MISTAKES.iter().map(|mistake| mistake.4).collect();
+    let kinds: std::collections::BTreeSet<&str> =
+        MISTAKES.iter().map(|mistake| mistake.4).collect();
     assert!(
         MISTAKES.len() >= 70 && kinds.len() >= 40,
         "{} mistakes of {} kinds",
@@ -413,19 +710,37 @@ fn every_mistake_is_found_at_the_line_to_change_and_none_in_the_right_file() {
 #[test]
 fn only_the_listener_for_clients_may_close_a_request_after_its_respond_timeout() {
     let with = |respond: &str| {
-        let (text, limit) = (read("envoy/detached.yaml"), format!(r#""respond_timeout": "{respond}""#));
+        let (text, limit) = (
+            read("envoy/detached.yaml"),
+            format!(r#""respond_timeout": "{respond}""#),
+        );
         text.replace(r#""respond_timeout": "30s""#, &limit)
             .replace(r#""wait_timeout": "30s""#, r#""wait_timeout": "5s""#)
     };
     let shorten = |text: &str, listeners| {
-        text.replacen("stream_idle_timeout: 130s", "stream_idle_timeout: 20s", listeners)
+        text.replacen(
+            "stream_idle_timeout: 130s",
+            "stream_idle_timeout: 20s",
+            listeners,
+        )
     };
-    let allowing =
-        with("5s").replace(r#""execute_cluster""#, r#""on_store_error": "allow", "execute_cluster""#);
+    let allowing = with("5s").replace(
+        r#""execute_cluster""#,
+        r#""on_store_error": "allow", "execute_cluster""#,
+    );
     let mut cases = Cases::default();
     cases.add(shorten(&with("5s"), 1), &[]);
-    cases.add(shorten(&with("25s"), 1), &["error/stream-idle-timeout respond_timeout of 25 s"]);
-    cases.add(shorten(&with("5s"), 2), &["error/stream-idle-timeout cancels the execution"]);
-    cases.add(shorten(&allowing, 1), &["error/stream-idle-timeout execute_timeout of 120 s"]);
+    cases.add(
+        shorten(&with("25s"), 1),
+        &["error/stream-idle-timeout respond_timeout of 25 s"],
+    );
+    cases.add(
+        shorten(&with("5s"), 2),
+        &["error/stream-idle-timeout cancels the execution"],
+    );
+    cases.add(
+        shorten(&allowing, 1),
+        &["error/stream-idle-timeout execute_timeout of 120 s"],
+    );
     cases.check();
 }

@@ -16,8 +16,7 @@ const YES: &[&str] = &["error/route-retries 5xx"];
 fn file(rules: &[Value], hosts: &[Value]) -> String {
     let mut file = value_of(&read("envoy/embedded.yaml"));
     let manager = file.pointer_mut(MANAGER).unwrap();
-    let plugin =
-        json!({"store": {"shared_data": {}}, "defaults": {"scope": [{"header": "a"}]}, "rules": rules});
+    let plugin = json!({"store": {"shared_data": {}}, "defaults": {"scope": [{"header": "a"}]}, "rules": rules});
     manager["http_filters"][0]["typed_config"]["config"]["configuration"]["value"] =
         plugin.to_string().into();
     manager["route_config"]["virtual_hosts"] = hosts.into();
@@ -42,7 +41,10 @@ fn with(mut route: Value, more: Value) -> Value {
 }
 
 fn retrying(condition: Value) -> Value {
-    with(plain(condition), json!({"route": {"retry_policy": {"retry_on": "5xx"}}}))
+    with(
+        plain(condition),
+        json!({"route": {"retry_policy": {"retry_on": "5xx"}}}),
+    )
 }
 
 fn prefix(text: &str) -> Value {
@@ -63,8 +65,11 @@ fn authority(host: &str) -> Value {
 
 #[test]
 fn a_route_is_compared_with_the_paths_and_methods_of_a_rule() {
-    let (rest, pay, versioned) =
-        (prefix("/rest/"), json!({"exact": "/pay"}), json!({"regex": "/v[0-9]+/pay/[^/]+"}));
+    let (rest, pay, versioned) = (
+        prefix("/rest/"),
+        json!({"exact": "/pay"}),
+        json!({"regex": "/v[0-9]+/pay/[^/]+"}),
+    );
     let template = |text: &str| json!({"path_match_policy": {"typed_config": {"@type": "x.UriTemplateMatchConfig", "path_template": text}}});
     let mut cases = Cases::default();
     for (path, condition, findings) in [
@@ -73,7 +78,11 @@ fn a_route_is_compared_with_the_paths_and_methods_of_a_rule() {
         (&rest, regex("/(auth|rest)/x"), YES),
         (&rest, regex("/auth/x|/rest/[0-9]{3}"), YES),
         (&rest, regex(r".*\.png"), YES),
-        (&rest, regex(r"/\pL+/x"), &["warning/route-retries too complex"]),
+        (
+            &rest,
+            regex(r"/\pL+/x"),
+            &["warning/route-retries too complex"],
+        ),
         (&rest, prefix("/REST/"), YES),
         (&rest, prefix("/%72est/"), YES),
         (&rest, prefix("//rest"), YES),
@@ -86,25 +95,56 @@ fn a_route_is_compared_with_the_paths_and_methods_of_a_rule() {
         (&rest, json!({"connect_matcher": {}}), NO),
         (&rest, template("/users/{id}/**"), NO),
         (&rest, template("/{api}/{file=**}"), YES),
-        (&rest, json!({"path_match_policy": {}}), &["warning/route-retries its path is not checked"]),
+        (
+            &rest,
+            json!({"path_match_policy": {}}),
+            &["warning/route-retries its path is not checked"],
+        ),
         (&rest, method(json!({"string_match": {"exact": "GET"}})), NO),
-        (&rest, method(json!({"string_match": {"safe_regex": {"regex": "GET|PUT"}}})), NO),
+        (
+            &rest,
+            method(json!({"string_match": {"safe_regex": {"regex": "GET|PUT"}}})),
+            NO,
+        ),
         (&rest, method(json!({"exact_match": "POST"})), YES),
-        (&rest, method(json!({"exact_match": "GET", "invert_match": true})), YES),
-        (&rest, method(json!({"range_match": {}})), &["warning/route-retries :method"]),
-        (&rest, json!({"prefix": "/", "headers": [{"name": "x-canary"}]}), YES),
+        (
+            &rest,
+            method(json!({"exact_match": "GET", "invert_match": true})),
+            YES,
+        ),
+        (
+            &rest,
+            method(json!({"range_match": {}})),
+            &["warning/route-retries :method"],
+        ),
+        (
+            &rest,
+            json!({"prefix": "/", "headers": [{"name": "x-canary"}]}),
+            YES,
+        ),
         (&rest, authority("a.test"), YES),
         (&pay, prefix("/pay/"), YES),
         (&pay, prefix("/pay/x"), NO),
-        (&pay, regex(r".*\.png"), &["warning/route-retries /pay;.png"]),
-        (&pay, regex("/[^/]+/pay"), &["warning/route-retries other spellings"]),
+        (
+            &pay,
+            regex(r".*\.png"),
+            &["warning/route-retries /pay;.png"],
+        ),
+        (
+            &pay,
+            regex("/[^/]+/pay"),
+            &["warning/route-retries other spellings"],
+        ),
         (&versioned, prefix("/v2/pay"), YES),
         (&versioned, prefix("/vx/pay"), NO),
         (&versioned, prefix("/static/"), NO),
         (&versioned, regex("/v[2-3]/[a-z]+/7"), YES),
     ] {
         let routes = [retrying(condition), plain(prefix("/"))];
-        cases.add(file(&[rule(json!({"path": path}))], &[host("*", &routes)]), findings);
+        cases.add(
+            file(&[rule(json!({"path": path}))], &[host("*", &routes)]),
+            findings,
+        );
     }
     cases.check();
 }
@@ -120,21 +160,63 @@ fn a_route_gets_only_what_earlier_routes_rules_and_other_hosts_leave() {
     let mut cases = Cases::default();
     for (routes, findings) in [
         (vec![plain(prefix("/")), retrying(prefix("/rest/"))], NO),
-        (vec![plain(regex("/rest/.*")), retrying(prefix("/rest/a"))], NO),
-        (vec![plain(json!({"prefix": "/", "headers": [{"name": "x-canary"}]})), all()], YES),
-        (vec![plain(method(json!({"exact_match": "POST"}))), all()], YES),
+        (
+            vec![plain(regex("/rest/.*")), retrying(prefix("/rest/a"))],
+            NO,
+        ),
+        (
+            vec![
+                plain(json!({"prefix": "/", "headers": [{"name": "x-canary"}]})),
+                all(),
+            ],
+            YES,
+        ),
+        (
+            vec![plain(method(json!({"exact_match": "POST"}))), all()],
+            YES,
+        ),
         (vec![plain(json!({"path": "/rest/"})), all()], YES),
         (vec![plain(authority("a.test")), all()], YES),
-        (vec![plain(json!({"path": "/rest"})), retrying(regex("/rest(/[0-9]+/capture)?"))], YES),
-        (vec![plain(regex("/rest/[a-x]")), retrying(regex("/rest/[a-y]"))], YES),
-        (vec![plain(prefix("/rest/")), all()], &["warning/route-retries other spellings"]),
+        (
+            vec![
+                plain(json!({"path": "/rest"})),
+                retrying(regex("/rest(/[0-9]+/capture)?")),
+            ],
+            YES,
+        ),
+        (
+            vec![plain(regex("/rest/[a-x]")), retrying(regex("/rest/[a-y]"))],
+            YES,
+        ),
+        (
+            vec![plain(prefix("/rest/")), all()],
+            &["warning/route-retries other spellings"],
+        ),
         (vec![with(all(), metadata(json!({"off": true})))], NO),
         (vec![with(all(), disabled)], NO),
-        (vec![with(retrying(prefix("/x")), metadata(json!({"rule": "p"})))], YES),
-        (vec![with(plain(regex("/a|/b")), hedging.clone()), plain(prefix("/"))], NO),
-        (vec![with(plain(prefix("/")), hedging)], &["error/hedging", "warning/mirroring"]),
-        (vec![with(plain(prefix("/x")), small()), plain(prefix("/"))], NO),
-        (vec![with(plain(prefix("/")), small())], &["error/buffer-limit"]),
+        (
+            vec![with(retrying(prefix("/x")), metadata(json!({"rule": "p"})))],
+            YES,
+        ),
+        (
+            vec![
+                with(plain(regex("/a|/b")), hedging.clone()),
+                plain(prefix("/")),
+            ],
+            NO,
+        ),
+        (
+            vec![with(plain(prefix("/")), hedging)],
+            &["error/hedging", "warning/mirroring"],
+        ),
+        (
+            vec![with(plain(prefix("/x")), small()), plain(prefix("/"))],
+            NO,
+        ),
+        (
+            vec![with(plain(prefix("/")), small())],
+            &["error/buffer-limit"],
+        ),
         (vec![plain(regex("/a|/b"))], &["warning/rule-unrouted"]),
     ] {
         cases.add(file(&[rest()], &[host("*", &routes)]), findings);
@@ -142,7 +224,10 @@ fn a_route_gets_only_what_earlier_routes_rules_and_other_hosts_leave() {
     let off = json!({"name": "search", "mode": "off", "match": {"path": prefix("/rest/search")}});
     for (path, findings) in [("/rest/search/", NO), ("/rest/Search/", YES)] {
         cases.add(
-            file(&[off.clone(), rest()], &[host("*", &[retrying(prefix(path)), plain(prefix("/"))])]),
+            file(
+                &[off.clone(), rest()],
+                &[host("*", &[retrying(prefix(path)), plain(prefix("/"))])],
+            ),
             findings,
         );
     }
@@ -152,15 +237,31 @@ fn a_route_gets_only_what_earlier_routes_rules_and_other_hosts_leave() {
         ("API.example.com:8443", YES),
         ("*", &["warning/route-retries with a port"]),
     ] {
-        let hosts = [host("api.example.com", &[plain(prefix("/"))]), host(domain, &[all()])];
-        cases.add(file(&[rule(json!({"hosts": ["api.example.com"]}))], &hosts), findings);
+        let hosts = [
+            host("api.example.com", &[plain(prefix("/"))]),
+            host(domain, &[all()]),
+        ];
+        cases.add(
+            file(&[rule(json!({"hosts": ["api.example.com"]}))], &hosts),
+            findings,
+        );
     }
-    for (name, findings) in [("a.test", YES), ("b.test", &["warning/route-retries on the host"])] {
+    for (name, findings) in [
+        ("a.test", YES),
+        ("b.test", &["warning/route-retries on the host"]),
+    ] {
         let routes = [retrying(authority(name)), plain(prefix("/"))];
-        cases.add(file(&[rule(json!({"hosts": ["a.test"]}))], &[host("*", &routes)]), findings);
+        cases.add(
+            file(&[rule(json!({"hosts": ["a.test"]}))], &[host("*", &routes)]),
+            findings,
+        );
     }
-    let chosen = json!({"domains": ["*"], "matcher": {"on_no_match": {"action": {"typed_config": all()}}}});
-    cases.add(file(&[rest()], &[chosen]), &["warning/route-retries matcher"]);
+    let chosen =
+        json!({"domains": ["*"], "matcher": {"on_no_match": {"action": {"typed_config": all()}}}});
+    cases.add(
+        file(&[rest()], &[chosen]),
+        &["warning/route-retries matcher"],
+    );
     cases.check();
 }
 
@@ -171,29 +272,53 @@ fn one_mistake_is_found_among_many_rules_and_routes() {
     );
     let mut rules: Vec<Value> = rules.collect();
     rules.push(json!({"name": "late", "match": {"path": {"exact": "/v1/r7/x"}}}));
-    let routes = (0..300)
-        .flat_map(|at| [retrying(regex(&format!("/v1/s{at}/.*"))), plain(prefix(&format!("/v1/r{at}/")))]);
+    let routes = (0..300).flat_map(|at| {
+        [
+            retrying(regex(&format!("/v1/s{at}/.*"))),
+            plain(prefix(&format!("/v1/r{at}/"))),
+        ]
+    });
     let routes: Vec<Value> = routes.chain([retrying(prefix("/v2/r299"))]).collect();
     let mut cases = Cases::default();
     cases.add(
         file(&rules, &[host("*", &routes)]),
-        &["error/route-retries", "warning/rule-unreachable r7 comes first"],
+        &[
+            "error/route-retries",
+            "warning/rule-unreachable r7 comes first",
+        ],
     );
     cases.check();
 }
 
 #[test]
 fn a_setting_that_many_routes_take_has_one_finding() {
-    let routes =
-        (0..27).map(|at| format!("\n              - {}", plain(prefix(&format!("/payments/{at}/")))));
+    let routes = (0..27).map(|at| {
+        format!(
+            "\n              - {}",
+            plain(prefix(&format!("/payments/{at}/")))
+        )
+    });
     let with_routes = |file: &str, setting: &str| {
-        let routes = format!("{setting}\n              routes:{}", routes.clone().collect::<String>());
-        edit(&read(file), "routes:\n              - match", &format!("{routes}\n              - match"))
+        let routes = format!(
+            "{setting}\n              routes:{}",
+            routes.clone().collect::<String>()
+        );
+        edit(
+            &read(file),
+            "routes:\n              - match",
+            &format!("{routes}\n              - match"),
+        )
     };
     let mut cases = Cases::default();
     for file in ["envoy/embedded.yaml", "envoy/detached.yaml"] {
-        cases.add(with_routes(file, "retry_policy: { retry_on: 5xx }"), &["error/route-retries and 26 more"]);
-        cases.add(with_routes(file, "request_mirror_policies: [{}]"), &["warning/mirroring request_mirror"]);
+        cases.add(
+            with_routes(file, "retry_policy: { retry_on: 5xx }"),
+            &["error/route-retries and 26 more"],
+        );
+        cases.add(
+            with_routes(file, "request_mirror_policies: [{}]"),
+            &["warning/mirroring request_mirror"],
+        );
     }
     let timed = "retry_policy:\n                retry_on: 5xx\n                per_try_timeout: 1s";
     cases.add(

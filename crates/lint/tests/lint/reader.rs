@@ -13,8 +13,9 @@ fn entry(name: &str, kind: &str, settings: &str) -> String {
 }
 
 fn wasm(name: &str, configuration: &str) -> String {
-    let configuration =
-        format!("{{ \"@type\": type.googleapis.com/google.protobuf.Struct, value: {configuration} }}");
+    let configuration = format!(
+        "{{ \"@type\": type.googleapis.com/google.protobuf.Struct, value: {configuration} }}"
+    );
     entry(
         name,
         "wasm.v3.Wasm",
@@ -24,7 +25,10 @@ fn wasm(name: &str, configuration: &str) -> String {
 
 /// `envoy/embedded.yaml` with `body_from: reader`, and these entries in front of the filter.
 fn envoy(entries: &[&str]) -> String {
-    let entries: String = entries.iter().map(|entry| format!("- {entry}\n          ")).collect();
+    let entries: String = entries
+        .iter()
+        .map(|entry| format!("- {entry}\n          "))
+        .collect();
     let text = edit(
         &read("envoy/embedded.yaml"),
         "- name: idempotency\n",
@@ -40,41 +44,81 @@ fn a_chain_needs_the_reader_in_front_of_the_filter() {
     const ROUTER: &str = "- name: envoy.filters.http.router";
     let (reader, mut cases) = (wasm("reader", READER), Cases::default());
     let right = envoy(&[&reader]);
-    let on_route = |text: &str, more: &str| edit(text, ROUTE, &format!("{ROUTE}\n                {more}"));
+    let on_route =
+        |text: &str, more: &str| edit(text, ROUTE, &format!("{ROUTE}\n                {more}"));
     cases.add(&right, &[]);
     cases.add(envoy(&[]), &["error/reader-missing body_from"]);
     cases.add(
         envoy(&["{ name: later, config_discovery: {} }"]),
         &["warning/reader-missing discovers the filter later"],
     );
-    cases.add(format!("http_filters: [{}]", wasm("f", FILTER)), &["warning/reader-missing only a part"]);
     cases.add(
-        edit(&envoy(&[]), ROUTER, &format!("- {reader}\n          {ROUTER}")),
+        format!("http_filters: [{}]", wasm("f", FILTER)),
+        &["warning/reader-missing only a part"],
+    );
+    cases.add(
+        edit(
+            &envoy(&[]),
+            ROUTER,
+            &format!("- {reader}\n          {ROUTER}"),
+        ),
         &["error/reader-order name: reader"],
     );
     cases.add(
         edit(&right, "\"body_from\": \"reader\",", ""),
-        &["error/stop-iteration body reader", "warning/reader-unused name: reader"],
+        &[
+            "error/stop-iteration body reader",
+            "warning/reader-unused name: reader",
+        ],
     );
-    cases.add(edit(&right, "\"lock_ttl\"", "\"lock_tll\""), &["error/config lock_tll"]);
-    cases.add(edit(&right, "FAIL_RELOAD", "FAIL_OPEN"), &["error/fail-open reader's VM"]);
-    cases.add(edit(&right, "bytes: 2097152", "bytes: 65536"), &["error/buffer-limit 65536"]);
+    cases.add(
+        edit(&right, "\"lock_ttl\"", "\"lock_tll\""),
+        &["error/config lock_tll"],
+    );
+    cases.add(
+        edit(&right, "FAIL_RELOAD", "FAIL_OPEN"),
+        &["error/fail-open reader's VM"],
+    );
+    cases.add(
+        edit(&right, "bytes: 2097152", "bytes: 65536"),
+        &["error/buffer-limit 65536"],
+    );
     cases.add(
         edit(&right, READER, "{ role: body_reader, x: 1 }"),
         &["error/config role", "error/reader-missing"],
     );
     // The reader is a Wasm filter that changes no route.
-    cases.add(on_route(&right, "metadata: { filter_metadata: { idempotency: { rule: payments } } }"), &[]);
+    cases.add(
+        on_route(
+            &right,
+            "metadata: { filter_metadata: { idempotency: { rule: payments } } }",
+        ),
+        &[],
+    );
 
     let off = "typed_per_filter_config: { reader: { disabled: true } }";
-    cases.add(on_route(&right, off), &["error/reader-selection typed_per_filter_config"]);
-    cases.add(on_route(&right, &edit(off, "{ reader", "{ idempotency: { disabled: true }, reader")), &[]);
+    cases.add(
+        on_route(&right, off),
+        &["error/reader-selection typed_per_filter_config"],
+    );
+    cases.add(
+        on_route(
+            &right,
+            &edit(off, "{ reader", "{ idempotency: { disabled: true }, reader"),
+        ),
+        &[],
+    );
     let disabled = edit(&right, "{ name: reader,", "{ name: reader, disabled: true,");
     cases.add(&disabled, &["error/reader-selection disabled: true"]);
-    cases.add(on_route(&disabled, "typed_per_filter_config: { reader: { config: {} } }"), &[]);
+    cases.add(
+        on_route(
+            &disabled,
+            "typed_per_filter_config: { reader: { config: {} } }",
+        ),
+        &[],
+    );
     let skipping = |method: &str| {
-        let input =
-            "{ typed_config: { \"@type\": x.HttpRequestHeaderMatchInput, header_name: \":method\" } }";
+        let input = "{ typed_config: { \"@type\": x.HttpRequestHeaderMatchInput, header_name: \":method\" } }";
         let skip = "{ action: { typed_config: { \"@type\": x.SkipFilter } } }";
         let matcher = format!(
             "{{ matcher_tree: {{ input: {input}, exact_match_map: {{ map: {{ {method}: {skip} }} }} }} }}"
@@ -86,7 +130,10 @@ fn a_chain_needs_the_reader_in_front_of_the_filter() {
         )])
     };
     cases.add(skipping("GET"), &[]);
-    cases.add(skipping("PATCH"), &["error/reader-selection matcher may skip"]);
+    cases.add(
+        skipping("PATCH"),
+        &["error/reader-selection matcher may skip"],
+    );
     let custom = edit(&skipping("GET"), "exact_match_map", "custom_match");
     cases.add(custom, &["warning/reader-selection too complex"]);
     cases.check();
@@ -95,11 +142,15 @@ fn a_chain_needs_the_reader_in_front_of_the_filter() {
 #[test]
 fn a_filter_between_the_two_is_judged_by_its_kind() {
     let (reader, mut cases) = (wasm("reader", READER), Cases::default());
-    let (changes, holds) =
-        (&["error/reader-between changes the body"][..], &["error/reader-between holds"][..]);
+    let (changes, holds) = (
+        &["error/reader-between changes the body"][..],
+        &["error/reader-between holds"][..],
+    );
     let delays = &["error/reader-between delays the body"][..];
-    let (may_change, may_hold) =
-        (&["warning/reader-between change its body"][..], &["warning/reader-between may hold"][..]);
+    let (may_change, may_hold) = (
+        &["warning/reader-between change its body"][..],
+        &["warning/reader-between may hold"][..],
+    );
     for (kind, settings, findings) in [
         ("decompressor.v3.Decompressor", "", changes),
         (
@@ -107,15 +158,39 @@ fn a_filter_between_the_two_is_judged_by_its_kind() {
             "request_direction_config: { common_config: { enabled: { default_value: false } } }",
             &[],
         ),
-        ("compressor.v3.Compressor", "request_direction_config: {}", changes),
+        (
+            "compressor.v3.Compressor",
+            "request_direction_config: {}",
+            changes,
+        ),
         ("compressor.v3.Compressor", "", &[]),
         ("buffer.v3.Buffer", "", holds),
         ("ext_authz.v3.ExtAuthz", "", holds),
-        ("jwt_authn.v3.JwtAuthentication", "providers: { a: { remote_jwks: {} } }", may_hold),
-        ("jwt_authn.v3.JwtAuthentication", "providers: { a: { local_jwks: {} } }", &[]),
-        ("bandwidth_limit.v3.BandwidthLimit", "enable_mode: REQUEST_AND_RESPONSE", delays),
-        ("bandwidth_limit.v3.BandwidthLimit", "enable_mode: RESPONSE", may_change),
-        ("ext_proc.v3.ExternalProcessor", "processing_mode: { request_body_mode: STREAMED }", delays),
+        (
+            "jwt_authn.v3.JwtAuthentication",
+            "providers: { a: { remote_jwks: {} } }",
+            may_hold,
+        ),
+        (
+            "jwt_authn.v3.JwtAuthentication",
+            "providers: { a: { local_jwks: {} } }",
+            &[],
+        ),
+        (
+            "bandwidth_limit.v3.BandwidthLimit",
+            "enable_mode: REQUEST_AND_RESPONSE",
+            delays,
+        ),
+        (
+            "bandwidth_limit.v3.BandwidthLimit",
+            "enable_mode: RESPONSE",
+            may_change,
+        ),
+        (
+            "ext_proc.v3.ExternalProcessor",
+            "processing_mode: { request_body_mode: STREAMED }",
+            delays,
+        ),
         ("lua.v3.Lua", "", may_change),
         ("ext_proc.v3.ExternalProcessor", "", may_change),
         ("wasm.v3.Wasm", "config: { name: waf }", may_change),
@@ -127,12 +202,23 @@ fn a_filter_between_the_two_is_judged_by_its_kind() {
         cases.add(envoy(&[&reader, &other]), findings);
         cases.add(envoy(&[&other, &reader]), &[]);
     }
-    let (transcoder, refuses) =
-        (entry("other", "grpc_json_transcoder.v3.GrpcJsonTranscoder", ""), "warning/grpc-transcoder refuses");
+    let (transcoder, refuses) = (
+        entry("other", "grpc_json_transcoder.v3.GrpcJsonTranscoder", ""),
+        "warning/grpc-transcoder refuses",
+    );
     cases.add(envoy(&[&reader, &transcoder]), &[changes[0], refuses]);
     cases.add(envoy(&[&transcoder, &reader]), &[refuses]);
-    cases.add(envoy(&[&reader, "{ name: envoy.filters.http.buffer }"]), holds);
-    cases.add(envoy(&[&reader, "{ name: envoy.filters.http.buffer, disabled: true }"]), &[]);
+    cases.add(
+        envoy(&[&reader, "{ name: envoy.filters.http.buffer }"]),
+        holds,
+    );
+    cases.add(
+        envoy(&[
+            &reader,
+            "{ name: envoy.filters.http.buffer, disabled: true }",
+        ]),
+        &[],
+    );
     cases.check();
 }
 
@@ -141,8 +227,9 @@ fn istios_plugins_are_ordered_by_phase_and_priority_and_must_select_the_same() {
     const PAY: &str = "priority: 1\nselector: { matchLabels: { app: pay } }";
     let mut cases = Cases::default();
     for kind in ["WasmPlugin", "TrafficExtension"] {
-        let pair =
-            |readers: &str, own: &str| plugin(kind, "r", readers, READER) + &plugin(kind, "f", own, FILTER);
+        let pair = |readers: &str, own: &str| {
+            plugin(kind, "r", readers, READER) + &plugin(kind, "f", own, FILTER)
+        };
         for (readers, own, findings) in [
             ("priority: 2", "priority: 1", &[][..]),
             ("priority: -1", "", &[]),
@@ -150,18 +237,38 @@ fn istios_plugins_are_ordered_by_phase_and_priority_and_must_select_the_same() {
             ("phase: STATS", "priority: 9", &[]),
             ("phase: AUTHN", "phase: STATS", &[]),
             ("", "", &["error/reader-order nothing sets"]),
-            ("priority: 3", "priority: 3", &["error/reader-order nothing sets"]),
-            ("priority: 1", "priority: 2", &["error/reader-order priority: 1"]),
-            ("priority: 9", "phase: STATS", &["error/reader-order behind"]),
+            (
+                "priority: 3",
+                "priority: 3",
+                &["error/reader-order nothing sets"],
+            ),
+            (
+                "priority: 1",
+                "priority: 2",
+                &["error/reader-order priority: 1"],
+            ),
+            (
+                "priority: 9",
+                "phase: STATS",
+                &["error/reader-order behind"],
+            ),
             (PAY, "selector: { matchLabels: { app: pay, v: b } }", &[]),
-            (PAY, "selector: { matchLabels: { app: shop } }", &["error/reader-selection app: pay"]),
+            (
+                PAY,
+                "selector: { matchLabels: { app: shop } }",
+                &["error/reader-selection app: pay"],
+            ),
             (PAY, "", &["error/reader-selection selector"]),
             (
                 "priority: 1",
                 "targetRefs: [{ kind: Service, name: pay }]",
                 &["error/reader-selection targetRefs"],
             ),
-            ("priority: 1\nmatch: [{ mode: SERVER }]", "", &["error/reader-selection mode: SERVER"]),
+            (
+                "priority: 1\nmatch: [{ mode: SERVER }]",
+                "",
+                &["error/reader-selection mode: SERVER"],
+            ),
             (
                 "priority: 1\nmatch: [{ ports: [{ number: 80 }] }]",
                 "match: [{ ports: [{ number: 81 }] }]",
@@ -176,16 +283,28 @@ fn istios_plugins_are_ordered_by_phase_and_priority_and_must_select_the_same() {
             edit(&right, "namespace: shop", "namespace: other"),
             &["error/reader-selection namespace: other"],
         );
-        cases.add(edit(&right, "namespace: shop", "namespace: istio-system"), &[]);
-        cases.add(edit(&right, "FAIL_RELOAD", "FAIL_OPEN"), &["error/fail-open FAIL_OPEN"]);
+        cases.add(
+            edit(&right, "namespace: shop", "namespace: istio-system"),
+            &[],
+        );
+        cases.add(
+            edit(&right, "FAIL_RELOAD", "FAIL_OPEN"),
+            &["error/fail-open FAIL_OPEN"],
+        );
         cases.add(
             right.clone() + &plugin(kind, "waf", "priority: 3", "{}"),
             &["warning/reader-between priority: 3"],
         );
         let on_pay = pair(&edit(PAY, "1", "5"), PAY);
         for (selects, findings) in [
-            ("selector: { matchLabels: { tier: web } }", &["warning/reader-between priority: 3"][..]),
-            ("targetRefs: [{ kind: Gateway, name: g }]", &["warning/reader-between priority: 3"]),
+            (
+                "selector: { matchLabels: { tier: web } }",
+                &["warning/reader-between priority: 3"][..],
+            ),
+            (
+                "targetRefs: [{ kind: Gateway, name: g }]",
+                &["warning/reader-between priority: 3"],
+            ),
             ("selector: { matchLabels: { app: shop } }", &[]),
         ] {
             cases.add(
@@ -194,8 +313,14 @@ fn istios_plugins_are_ordered_by_phase_and_priority_and_must_select_the_same() {
             );
         }
         cases.add(right + &plugin(kind, "waf", "priority: 6", "{}"), &[]);
-        cases.add(plugin(kind, "f", "", FILTER), &["warning/reader-missing another file"]);
-        cases.add(plugin(kind, "r", "", READER), &["warning/reader-unused another file"]);
+        cases.add(
+            plugin(kind, "f", "", FILTER),
+            &["warning/reader-missing another file"],
+        );
+        cases.add(
+            plugin(kind, "r", "", READER),
+            &["warning/reader-unused another file"],
+        );
         cases.add(
             pair(PAY, "selector: { matchLabels: { app: pay } }")
                 + &plugin(kind, "g", "selector: { matchLabels: { app: b } }", FILTER),
@@ -208,26 +333,46 @@ fn istios_plugins_are_ordered_by_phase_and_priority_and_must_select_the_same() {
 #[test]
 fn the_patches_of_an_envoy_filter_are_applied_in_their_order() {
     let patch = |operation: &str, beside: &str, value: &str| {
-        let listener = format!("{{ filterChain: {{ filter: {{ subFilter: {{ name: {beside} }} }} }} }}");
+        let listener =
+            format!("{{ filterChain: {{ filter: {{ subFilter: {{ name: {beside} }} }} }} }}");
         format!(
             "- {{ applyTo: HTTP_FILTER, match: {{ context: GATEWAY, listener: {listener} }}, patch: {{ operation: INSERT_{operation}, value: {value} }} }}\n"
         )
     };
     let envoy_filter = |name: &str, patches: &[&str]| {
-        resource("EnvoyFilter", name, &format!("configPatches:\n{}", patches.concat()))
+        resource(
+            "EnvoyFilter",
+            name,
+            &format!("configPatches:\n{}", patches.concat()),
+        )
     };
     let (reader, mut cases) = (wasm("reader", READER), Cases::default());
-    let (readers, own) = (patch("BEFORE", "router", &reader), patch("BEFORE", "router", &wasm("f", FILTER)));
+    let (readers, own) = (
+        patch("BEFORE", "router", &reader),
+        patch("BEFORE", "router", &wasm("f", FILTER)),
+    );
     let buffer = patch("BEFORE", "router", "{ name: envoy.filters.http.buffer }");
     for (patches, findings) in [
         (&[&*readers, &own][..], &[][..]),
         (&[&own, &readers], &["error/reader-order behind"]),
         (&[&own, &patch("BEFORE", "f", &reader)], &[]),
-        (&[&own, &patch("AFTER", "f", &reader)], &["error/reader-order behind"]),
-        (&[&patch("BEFORE", "f", &reader), &own], &["error/reader-selection later patch"]),
+        (
+            &[&own, &patch("AFTER", "f", &reader)],
+            &["error/reader-order behind"],
+        ),
+        (
+            &[&patch("BEFORE", "f", &reader), &own],
+            &["error/reader-selection later patch"],
+        ),
         (&[&readers, &buffer, &own], &["error/reader-between buffer"]),
-        (&[&patch("BEFORE", "cors", &reader), &own], &["warning/reader-order can't tell"]),
-        (&[&edit(&readers, "GATEWAY", "SIDECAR_INBOUND"), &own], &["error/reader-selection context"]),
+        (
+            &[&patch("BEFORE", "cors", &reader), &own],
+            &["warning/reader-order can't tell"],
+        ),
+        (
+            &[&edit(&readers, "GATEWAY", "SIDECAR_INBOUND"), &own],
+            &["error/reader-selection context"],
+        ),
     ] {
         cases.add(envoy_filter("e", patches), findings);
     }
@@ -243,23 +388,47 @@ fn a_policy_of_envoy_gateway_has_both_in_its_list() {
     let mut cases = Cases::default();
     let right = policy("p", &[READER, FILTER]) + &buffer();
     cases.add(&right, &[]);
-    cases.add(policy("p", &[FILTER, READER]) + &buffer(), &["error/reader-order name: w1"]);
-    cases.add(policy("p", &[FILTER]) + &buffer(), &["error/reader-missing"]);
-    let head_only =
-        edit(FILTER, "name: p,", "name: p, fingerprint: { body: false, headers: [content-digest] },");
+    cases.add(
+        policy("p", &[FILTER, READER]) + &buffer(),
+        &["error/reader-order name: w1"],
+    );
+    cases.add(
+        policy("p", &[FILTER]) + &buffer(),
+        &["error/reader-missing"],
+    );
+    let head_only = edit(
+        FILTER,
+        "name: p,",
+        "name: p, fingerprint: { body: false, headers: [content-digest] },",
+    );
     cases.add(policy("p", &[&head_only]) + &buffer(), &[]);
     cases.add(
         edit(&right, "http2: { initialStreamWindowSize: 2Mi }", ""),
         &["warning/buffer-limit HTTP/2 stream"],
     );
-    cases.add(policy("p", &[READER]), &["error/no-filter", "warning/reader-unused"]);
-    cases.add(policy("p", &[READER, "{}", FILTER]) + &buffer(), &["warning/reader-between name: w1"]);
+    cases.add(
+        policy("p", &[READER]),
+        &["error/no-filter", "warning/reader-unused"],
+    );
+    cases.add(
+        policy("p", &[READER, "{}", FILTER]) + &buffer(),
+        &["warning/reader-between name: w1"],
+    );
     cases.add(
         policy("p", &[READER]) + &policy("q", &[FILTER]) + &buffer(),
-        &["error/reader-selection another", "warning/policy-conflict which is older"],
+        &[
+            "error/reader-selection another",
+            "warning/policy-conflict which is older",
+        ],
     );
-    cases.add(edit(&right, "failOpen: false", "failOpen: true"), &["error/fail-open name: w0"]);
+    cases.add(
+        edit(&right, "failOpen: false", "failOpen: true"),
+        &["error/fail-open name: w0"],
+    );
     cases.add(edit(&right, "2Mi", "64Ki"), &["error/buffer-limit 64Ki"]);
-    cases.add(policy("p", &[READER, FILTER]), &["warning/buffer-limit ClientTrafficPolicy"]);
+    cases.add(
+        policy("p", &[READER, FILTER]),
+        &["warning/buffer-limit ClientTrafficPolicy"],
+    );
     cases.check();
 }

@@ -17,12 +17,16 @@ fn all(checked: &Checked, member: &str) -> Vec<String> {
 #[test]
 fn lists_are_read_at_any_depth() {
     let route = json!({ "route": [{ "destination": { "host": "pay" } }], "retries": { "attempts": 2, "retryOn": "5xx" } });
-    let service = json!({ "metadata": { "name": "pay", "namespace": "shop" }, "spec": { "http": [route] } });
-    let list = json!({ "kind": "List", "items": [{ "kind": "VirtualServiceList", "items": [service] }] });
-    let scratch = Scratch::with_files(&[("filter.yaml", &filter()), ("list.json", &list.to_string())]);
-    Check::in_folder(scratch.path(), &["."])
-        .run()
-        .expect(1, "error[route-retries] line 1, items[0]: items[0]: spec.http[0]");
+    let service =
+        json!({ "metadata": { "name": "pay", "namespace": "shop" }, "spec": { "http": [route] } });
+    let list =
+        json!({ "kind": "List", "items": [{ "kind": "VirtualServiceList", "items": [service] }] });
+    let scratch =
+        Scratch::with_files(&[("filter.yaml", &filter()), ("list.json", &list.to_string())]);
+    Check::in_folder(scratch.path(), &["."]).run().expect(
+        1,
+        "error[route-retries] line 1, items[0]: items[0]: spec.http[0]",
+    );
 }
 
 #[test]
@@ -39,54 +43,106 @@ fn what_else_a_folder_has_is_listed_and_breaks_nothing() {
         ("tsconfig.json", "{ // comment\n}"),
     ];
     let scratch = Scratch::with_files(&others);
-    Check::in_folder(scratch.path(), &["."]).run().expect(2, "no YAML or JSON file to check");
+    Check::in_folder(scratch.path(), &["."])
+        .run()
+        .expect(2, "no YAML or JSON file to check");
     scratch.put("filter.yaml", &filter());
-    scratch
-        .put("role.yaml", "apiVersion: rbac.authorization.k8s.io/v1\nkind: Role\nrules: [{ verbs: [get] }]");
+    scratch.put(
+        "role.yaml",
+        "apiVersion: rbac.authorization.k8s.io/v1\nkind: Role\nrules: [{ verbs: [get] }]",
+    );
     symlink(".", scratch.path().join("loop")).unwrap();
-    let report =
-        Check::in_folder(scratch.path(), &["."]).strict().run_json().expect(0, "10 skipped paths").json();
+    let report = Check::in_folder(scratch.path(), &["."])
+        .strict()
+        .run_json()
+        .expect(0, "10 skipped paths")
+        .json();
     let names = |member: &str| -> Vec<Value> {
-        report[member].as_array().unwrap().iter().map(|it| it["file"].clone()).collect()
+        report[member]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|it| it["file"].clone())
+            .collect()
     };
     assert_eq!(names("files"), ["./filter.yaml", "./role.yaml"]);
-    assert!(["./.git", "./chart/templates", "./loop"].iter().all(|it| names("skipped").contains(&json!(it))));
+    assert!(
+        ["./.git", "./chart/templates", "./loop"]
+            .iter()
+            .all(|it| names("skipped").contains(&json!(it)))
+    );
 
     symlink("gone", scratch.path().join("link.yaml")).unwrap();
     assert_eq!(
-        all(&Check::in_folder(scratch.path(), &["."]).run_json(), "findings"),
+        all(
+            &Check::in_folder(scratch.path(), &["."]).run_json(),
+            "findings"
+        ),
         ["./link.yaml:null warning/unread-file"]
     );
-    scratch.put("plugin.json", r#"{ "store": { "shared_data": {} }, "rules": [], }"#);
-    Check::in_folder(scratch.path(), &["."]).run().expect(1, "./plugin.json: 1 error");
+    scratch.put(
+        "plugin.json",
+        r#"{ "store": { "shared_data": {} }, "rules": [], }"#,
+    );
+    Check::in_folder(scratch.path(), &["."])
+        .run()
+        .expect(1, "./plugin.json: 1 error");
     scratch.put("routes.yaml", "kind: VirtualService\nspec: [");
-    Check::in_folder(scratch.path(), &["."]).run().expect(2, "./routes.yaml");
+    Check::in_folder(scratch.path(), &["."])
+        .run()
+        .expect(2, "./routes.yaml");
 }
 
 #[test]
 fn a_named_file_of_another_tool_is_an_error_only_alone() {
-    let scratch =
-        Scratch::with_files(&[("filter.yaml", &filter()), ("package.json", r#"{ "name": "shop" }"#)]);
-    let ended = Check::in_folder(scratch.path(), &["filter.yaml", "package.json"]).run_json().expect(0, "");
-    assert_eq!(all(&ended, "findings"), ["package.json:null warning/no-filter"]);
-    Check::in_folder(scratch.path(), &["package.json"]).run().expect(1, "error[config]");
+    let scratch = Scratch::with_files(&[
+        ("filter.yaml", &filter()),
+        ("package.json", r#"{ "name": "shop" }"#),
+    ]);
+    let ended = Check::in_folder(scratch.path(), &["filter.yaml", "package.json"])
+        .run_json()
+        .expect(0, "");
+    assert_eq!(
+        all(&ended, "findings"),
+        ["package.json:null warning/no-filter"]
+    );
+    Check::in_folder(scratch.path(), &["package.json"])
+        .run()
+        .expect(1, "error[config]");
 }
 
 #[test]
 fn the_files_of_unrelated_installations_have_together_the_findings_that_they_have_alone() {
     let scratch = Scratch::new();
-    let paths = ["envoy/istio", "envoy/envoy-gateway"].map(|folder| files(folder, "yaml")).concat();
+    let paths = ["envoy/istio", "envoy/envoy-gateway"]
+        .map(|folder| files(folder, "yaml"))
+        .concat();
     for (number, path) in paths.iter().enumerate() {
         let own = format!("team{number}");
-        let moved = ["istio-system", "istio-ingress", "default"].iter().fold(read(path), |text, name| {
-            let text = text.replace(&format!("namespace: {name}"), &format!("namespace: {own}"));
-            text.replace(&format!("{name}/"), &format!("{own}/"))
-        });
+        let moved =
+            ["istio-system", "istio-ingress", "default"]
+                .iter()
+                .fold(read(path), |text, name| {
+                    let text =
+                        text.replace(&format!("namespace: {name}"), &format!("namespace: {own}"));
+                    text.replace(&format!("{name}/"), &format!("{own}/"))
+                });
         scratch.put(&format!("{own}.yaml"), &moved);
     }
-    let alone =
-        all(&Check::in_folder(scratch.path(), &["."]).separately().run_json().expect(0, ""), "findings");
-    assert_eq!(all(&Check::in_folder(scratch.path(), &["."]).run_json(), "findings"), alone);
+    let alone = all(
+        &Check::in_folder(scratch.path(), &["."])
+            .separately()
+            .run_json()
+            .expect(0, ""),
+        "findings",
+    );
+    assert_eq!(
+        all(
+            &Check::in_folder(scratch.path(), &["."]).run_json(),
+            "findings"
+        ),
+        alone
+    );
 }
 
 #[test]
@@ -96,37 +152,72 @@ fn a_named_configuration_or_bootstrap_keeps_its_error_beside_a_good_file() {
         ("a.yaml", "", "error[config]"),
         ("a.json", "{}", "error[config]"),
         ("a.json", r#"{ "Store": {}, "rule": [] }"#, "error[config]"),
-        ("a.json", r#"{ "config": { "store": {}, "rules": [] } }"#, "error[config]"),
-        ("a.yaml", "static_resources: { listeners: [] }", "error[no-filter]"),
+        (
+            "a.json",
+            r#"{ "config": { "store": {}, "rules": [] } }"#,
+            "error[config]",
+        ),
+        (
+            "a.yaml",
+            "static_resources: { listeners: [] }",
+            "error[no-filter]",
+        ),
     ] {
         let scratch = Scratch::with_files(&[("filter.yaml", &filter()), (name, text)]);
-        Check::in_folder(scratch.path(), &["filter.yaml", name]).run().expect(1, error);
+        Check::in_folder(scratch.path(), &["filter.yaml", name])
+            .run()
+            .expect(1, error);
     }
 }
 
 #[test]
 fn alternatives_are_each_checked_with_the_other_files() {
     let other = edit(&filter(), "FAIL_RELOAD", "FAIL_OPEN");
-    let scratch =
-        Scratch::with_files(&[("a.yaml", &filter()), ("b.yaml", &other), ("c.yaml", &routes("pay"))]);
+    let scratch = Scratch::with_files(&[
+        ("a.yaml", &filter()),
+        ("b.yaml", &other),
+        ("c.yaml", &routes("pay")),
+    ]);
     let ended = Check::in_folder(scratch.path(), &["."]).run_json();
-    assert_eq!(all(&ended, "findings"), ["./b.yaml:6 error/fail-open", "./c.yaml:7 error/route-retries"]);
+    assert_eq!(
+        all(&ended, "findings"),
+        [
+            "./b.yaml:6 error/fail-open",
+            "./c.yaml:7 error/route-retries"
+        ]
+    );
     assert_eq!(all(&ended, "notes"), ["./b.yaml:3 note/duplicate"]);
 }
 
 #[test]
 fn a_comment_allows_a_warning_in_its_place_and_no_error() {
-    let renamed = edit(&read("envoy/embedded.yaml"), r#""name": "atomic""#, r#""name": "orders""#);
-    let hidden = format!("# validate --allow route-retries\n{}{}", filter(), routes("pay"));
+    let renamed = edit(
+        &read("envoy/embedded.yaml"),
+        r#""name": "atomic""#,
+        r#""name": "orders""#,
+    );
+    let hidden = format!(
+        "# validate --allow route-retries\n{}{}",
+        filter(),
+        routes("pay")
+    );
     let scratch = Scratch::with_files(&[("renamed.yaml", &renamed), ("hidden.yaml", &hidden)]);
-    Check::in_folder(scratch.path(), &["renamed.yaml"]).strict().run().expect(1, "on_failure");
-    Check::in_folder(scratch.path(), &["hidden.yaml"]).run().expect(1, "error[route-retries]");
+    Check::in_folder(scratch.path(), &["renamed.yaml"])
+        .strict()
+        .run()
+        .expect(1, "on_failure");
+    Check::in_folder(scratch.path(), &["hidden.yaml"])
+        .run()
+        .expect(1, "error[route-retries]");
 }
 
 #[test]
 fn the_last_line_says_what_was_not_checked() {
     for (text, gap) in [
-        (HEAD_ONLY.to_owned(), "the Envoy around a bare plugin configuration"),
+        (
+            HEAD_ONLY.to_owned(),
+            "the Envoy around a bare plugin configuration",
+        ),
         (filter(), "retries, for lack of routes"),
         (read("envoy/remote-code.yaml"), "remote or inline code"),
     ] {
@@ -134,11 +225,15 @@ fn the_last_line_says_what_was_not_checked() {
         let out = Check::in_folder(scratch.path(), &["a.yaml"]).run().out;
         let last = out.lines().last().unwrap();
         assert!(
-            ["Checked 1 file, 1 filter", gap, "idempotency verify"].iter().all(|it| last.contains(it)),
+            ["Checked 1 file, 1 filter", gap, "idempotency verify"]
+                .iter()
+                .all(|it| last.contains(it)),
             "{out}"
         );
         assert!(
-            Check::in_folder(scratch.path(), &["a.yaml"]).run_json().json()["not_checked"]
+            Check::in_folder(scratch.path(), &["a.yaml"])
+                .run_json()
+                .json()["not_checked"]
                 .as_array()
                 .unwrap()
                 .contains(&json!(gap))

@@ -8,12 +8,19 @@ use crate::harness::Check;
 use crate::project;
 
 fn check(folder: &Path) -> Check {
-    let mut names: Vec<String> =
-        folder.read_dir().unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
+    let mut names: Vec<String> = folder
+        .read_dir()
+        .unwrap()
+        .map(|entry| entry.unwrap().file_name().into_string().unwrap())
+        .collect();
     names.retain(|name| name != "old" && !name.contains(".snap"));
     names.sort();
     let check = Check::in_folder(folder, &Vec::from_iter(names.iter().map(String::as_str)));
-    if folder.join("old").exists() { check.against(folder.join("old")) } else { check }
+    if folder.join("old").exists() {
+        check.against(folder.join("old"))
+    } else {
+        check
+    }
 }
 
 fn assert_snapshot(folder: &Path, name: &str, output: &str) {
@@ -31,7 +38,11 @@ fn assert_snapshot(folder: &Path, name: &str, output: &str) {
 fn each_folder_has_its_output() {
     insta::glob!("snapshots/*", |folder| {
         let checked = check(folder).run();
-        assert_snapshot(folder, "output", &format!("{}exit code {}", checked.out, checked.code));
+        assert_snapshot(
+            folder,
+            "output",
+            &format!("{}exit code {}", checked.out, checked.code),
+        );
     });
 }
 

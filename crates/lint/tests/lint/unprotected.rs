@@ -14,8 +14,12 @@ const CLAIM: &str = "jwt_claim: sub, metadata_key: payload";
 
 /// A reader and a filter for `/pay`.
 pub fn istio(selects: &str) -> String {
-    plugin("WasmPlugin", "r", &format!("{selects}\npriority: 1"), READER)
-        + &plugin("WasmPlugin", "f", selects, &filter())
+    plugin(
+        "WasmPlugin",
+        "r",
+        &format!("{selects}\npriority: 1"),
+        READER,
+    ) + &plugin("WasmPlugin", "f", selects, &filter())
 }
 
 /// A policy with a reader and a filter for `/pay`, on a route of the Gateway `eg`.
@@ -25,7 +29,11 @@ pub fn envoy_gateway() -> String {
 
 pub fn route(name: &str, gateway: &str, prefix: &str, more: &str) -> String {
     let rule = format!("{{ matches: [{{ path: {{ value: {prefix} }} }}], {more} }}");
-    resource("HTTPRoute", name, &format!("parentRefs: [{{ name: {gateway} }}]\nrules: [{rule}]"))
+    resource(
+        "HTTPRoute",
+        name,
+        &format!("parentRefs: [{{ name: {gateway} }}]\nrules: [{rule}]"),
+    )
 }
 
 pub fn deployment(name: &str, labels: &str, replicas: u32) -> String {
@@ -37,16 +45,28 @@ pub fn deployment(name: &str, labels: &str, replicas: u32) -> String {
 }
 
 pub fn with_hosts(text: &str, hosts: &str) -> String {
-    edit(text, "match: { path", &format!("match: {{ hosts: [{hosts}], path"))
+    edit(
+        text,
+        "match: { path",
+        &format!("match: {{ hosts: [{hosts}], path"),
+    )
 }
 
 fn filter() -> String {
-    edit(FILTER, "name: p,", "name: p, match: { path: { prefix: /pay } },")
+    edit(
+        FILTER,
+        "name: p,",
+        "name: p, match: { path: { prefix: /pay } },",
+    )
 }
 
 /// Adds to the metadata of the first resource.
 fn with(text: &str, metadata: &str) -> String {
-    edit(text, "namespace: shop", &format!("namespace: shop, {metadata}"))
+    edit(
+        text,
+        "namespace: shop",
+        &format!("namespace: shop, {metadata}"),
+    )
 }
 
 fn namespace(labels: &str) -> String {
@@ -70,32 +90,61 @@ fn check(rows: Vec<(String, &[&'static str], String)>) {
 
 #[test]
 fn each_unprotected_set_up_has_a_finding_and_its_remedy_none() {
-    check([selection(), waypoints(), identities(), policies(), stores(), copies()].concat());
+    check(
+        [
+            selection(),
+            waypoints(),
+            identities(),
+            policies(),
+            stores(),
+            copies(),
+        ]
+        .concat(),
+    );
 }
 
 type Rows = Vec<(String, &'static [&'static str], String)>;
 
 /// Istio inserts the filter nowhere.
 fn selection() -> Rows {
-    const BOTH: &[&str] = &["error/not-inserted mode: SERVER", "error/not-inserted mode: SERVER"];
+    const BOTH: &[&str] = &[
+        "error/not-inserted mode: SERVER",
+        "error/not-inserted mode: SERVER",
+    ];
     let (sidecar, pods) = (istio(SIDECAR), deployment("pay", "app: pay", 1));
     let right = sidecar.clone() + &pods;
     let injected = right.clone() + &namespace("istio-injection: enabled");
     let patches = read("envoy/istio/envoyfilter-embedded.yaml");
     let pod = |container: &str| {
-        let pod = resource("Pod", "pay", &format!("containers: [{{ name: {container} }}]"));
+        let pod = resource(
+            "Pod",
+            "pay",
+            &format!("containers: [{{ name: {container} }}]"),
+        );
         sidecar.clone() + &with(&pod, "labels: { app: pay }") + "status: { phase: Running }\n"
     };
     let ports = |name: &str| {
         right.clone()
-            + &resource("Service", "pay", &format!("selector: {{ app: pay }}\nports: [{{ name: {name} }}]"))
+            + &resource(
+                "Service",
+                "pay",
+                &format!("selector: {{ app: pay }}\nports: [{{ name: {name} }}]"),
+            )
     };
     let on_gateway = istio("targetRefs: [{ kind: Gateway, name: public }]");
     let gateway = |name| resource("Gateway", name, "gatewayClassName: istio");
     let attached = on_gateway.clone() + &gateway("public");
     vec![
-        (istio(&format!("{INGRESS}\nmatch: [{{ mode: SERVER }}]")), BOTH, istio(INGRESS)),
-        (sidecar.clone() + &deployment("pay", "app: pay, istio: ingressgateway", 1), BOTH, right.clone()),
+        (
+            istio(&format!("{INGRESS}\nmatch: [{{ mode: SERVER }}]")),
+            BOTH,
+            istio(INGRESS),
+        ),
+        (
+            sidecar.clone() + &deployment("pay", "app: pay, istio: ingressgateway", 1),
+            BOTH,
+            right.clone(),
+        ),
         (
             edit(&patches, "context: GATEWAY", "context: WAYPOINT"),
             &["error/patch-target WAYPOINT"],
@@ -135,8 +184,16 @@ fn selection() -> Rows {
             &["error/not-inserted disabled"],
             injected.clone(),
         ),
-        (right.clone() + &namespace(""), &["warning/not-inserted inject sidecars by default"], injected),
-        (pod("app"), &["error/not-inserted no container istio-proxy"], pod("istio-proxy")),
+        (
+            right.clone() + &namespace(""),
+            &["warning/not-inserted inject sidecars by default"],
+            injected,
+        ),
+        (
+            pod("app"),
+            &["error/not-inserted no container istio-proxy"],
+            pod("istio-proxy"),
+        ),
         (ports("tcp-api"), &["error/bypassed TCP"], ports("http")),
         (
             on_gateway.clone() + &gateway("publik"),
@@ -158,7 +215,8 @@ fn selection() -> Rows {
 
 /// Requests don't pass the waypoint's filter.
 fn waypoints() -> Rows {
-    const NAMED: &str = "selector: { matchLabels: { gateway.networking.k8s.io/gateway-name: waypoint } }";
+    const NAMED: &str =
+        "selector: { matchLabels: { gateway.networking.k8s.io/gateway-name: waypoint } }";
     const PORTS: &[&str] = &["error/not-inserted no ports", "error/not-inserted no ports"];
     let gateway = resource("Gateway", "waypoint", "gatewayClassName: istio-waypoint");
     let service = resource("Service", "pay", "selector: { app: pay }");
@@ -170,21 +228,44 @@ fn waypoints() -> Rows {
         "redis: { cluster: \"outbound|9000||store.shop.svc.cluster.local\", service: {} }",
     );
     let reference = with(
-        &resource("EnvoyFilter", "e", "targetRefs: [{ kind: Gateway, name: waypoint }]"),
+        &resource(
+            "EnvoyFilter",
+            "e",
+            "targetRefs: [{ kind: Gateway, name: waypoint }]",
+        ),
         "annotations: { envoyfilter.istio.io/referenced-services: store.shop.svc.cluster.local }",
     );
-    let second = |app| right.clone() + &resource("Service", "old", &format!("selector: {{ app: {app} }}"));
+    let second =
+        |app| right.clone() + &resource("Service", "old", &format!("selector: {{ app: {app} }}"));
     vec![
-        (istio(NAMED) + &rest, &["error/not-inserted ignores selectors"], right.clone()),
-        (istio(NAMED), &["warning/not-inserted only its name"], istio(SERVICE)),
-        (istio(&format!("{SERVICE}\nmatch: [{{ ports: [{{ number: 80 }}] }}]")), PORTS, right.clone()),
+        (
+            istio(NAMED) + &rest,
+            &["error/not-inserted ignores selectors"],
+            right.clone(),
+        ),
+        (
+            istio(NAMED),
+            &["warning/not-inserted only its name"],
+            istio(SERVICE),
+        ),
+        (
+            istio(&format!(
+                "{SERVICE}\nmatch: [{{ ports: [{{ number: 80 }}] }}]"
+            )),
+            PORTS,
+            right.clone(),
+        ),
         (
             edit(&right, "istio.io/use-waypoint: waypoint", ""),
             &["error/bypassed has no waypoint"],
             istio(SERVICE) + &service,
         ),
         (
-            edit(&right, &gateway, &with(&gateway, "labels: { istio.io/waypoint-for: workload }")),
+            edit(
+                &right,
+                &gateway,
+                &with(&gateway, "labels: { istio.io/waypoint-for: workload }"),
+            ),
             &["error/bypassed waypoint-for"],
             right.clone(),
         ),
@@ -193,8 +274,16 @@ fn waypoints() -> Rows {
             &["error/bypassed headless"],
             right.clone(),
         ),
-        (second("pay"), &["warning/bypassed the Service old"], second("cart")),
-        (to_store.clone(), &["warning/redis-cluster referenced-services"], to_store + &reference),
+        (
+            second("pay"),
+            &["warning/bypassed the Service old"],
+            second("cart"),
+        ),
+        (
+            to_store.clone(),
+            &["warning/redis-cluster referenced-services"],
+            to_store + &reference,
+        ),
     ]
 }
 
@@ -203,11 +292,16 @@ fn identities() -> Rows {
     let hosts = |list: &str| {
         let http = "http: [{ route: [], retries: { attempts: 0 } }]";
         with_hosts(&istio(INGRESS), "pay.example")
-            + &resource("VirtualService", "v", &format!("hosts: [{list}]\ngateways: [public]\n{http}"))
+            + &resource(
+                "VirtualService",
+                "v",
+                &format!("hosts: [{list}]\ngateways: [public]\n{http}"),
+            )
     };
     let by_claim = |text: &str| edit(text, "header: a", CLAIM);
-    let security =
-        |name, target: &str, spec: &str| resource("SecurityPolicy", name, &format!("{target}\n{spec}"));
+    let security = |name, target: &str, spec: &str| {
+        resource("SecurityPolicy", name, &format!("{target}\n{spec}"))
+    };
     let jwt = |target, name: &str| {
         security(
             if target == ON_ROUTE { "r" } else { "g" },
@@ -220,18 +314,31 @@ fn identities() -> Rows {
         |selects| by_claim(&istio(SIDECAR)) + &resource("RequestAuthentication", "a", selects);
     let ordered = |entry: &str| {
         envoy_gateway()
-            + &resource("Gateway", "eg", "infrastructure: { parametersRef: { name: e } }")
+            + &resource(
+                "Gateway",
+                "eg",
+                "infrastructure: { parametersRef: { name: e } }",
+            )
             + &resource(
                 "EnvoyProxy",
                 "e",
-                &format!("filterOrder: [{}]", entry.replace('.', "envoy.filters.http.")),
+                &format!(
+                    "filterOrder: [{}]",
+                    entry.replace('.', "envoy.filters.http.")
+                ),
             )
     };
-    let (early, late) =
-        (ordered("{ name: .wasm, before: .jwt_authn }"), ordered("{ name: .wasm, after: .rbac }"));
+    let (early, late) = (
+        ordered("{ name: .wasm, before: .jwt_authn }"),
+        ordered("{ name: .wasm, after: .rbac }"),
+    );
     let rbac = security("s", ON_GATEWAY, "authorization: { defaultAction: Deny }");
     vec![
-        (with_hosts(&istio(SIDECAR), "pay.example"), &["error/rule-hosts accepts any host"], istio(SIDECAR)),
+        (
+            with_hosts(&istio(SIDECAR), "pay.example"),
+            &["error/rule-hosts accepts any host"],
+            istio(SIDECAR),
+        ),
         (
             with_hosts(&istio(SERVICE), "pay.example"),
             &["error/rule-hosts accepts any host"],
@@ -242,8 +349,16 @@ fn identities() -> Rows {
             &["error/rule-hosts port"],
             with_hosts(&istio(INGRESS), "pay.example"),
         ),
-        (hosts("pay.example, www.example"), &["warning/rule-hosts www.example"], hosts("pay.example")),
-        (hosts("\"*\""), &["warning/rule-hosts also routes *"], hosts("www.example")),
+        (
+            hosts("pay.example, www.example"),
+            &["warning/rule-hosts www.example"],
+            hosts("pay.example"),
+        ),
+        (
+            hosts("\"*\""),
+            &["warning/rule-hosts also routes *"],
+            hosts("www.example"),
+        ),
         (
             verified.clone() + &jwt(ON_ROUTE, "auth0"),
             &["error/scope-jwt metadata_key: auth0"],
@@ -274,8 +389,16 @@ fn identities() -> Rows {
             &["error/filter-order jwt_authn"],
             late.clone() + &jwt(ON_ROUTE, "a"),
         ),
-        (early, &["warning/filter-order no SecurityPolicy"], ordered("")),
-        (ordered("") + &rbac, &["error/filter-order rbac"], late + &rbac),
+        (
+            early,
+            &["warning/filter-order no SecurityPolicy"],
+            ordered(""),
+        ),
+        (
+            ordered("") + &rbac,
+            &["error/filter-order rbac"],
+            late + &rbac,
+        ),
         (
             envoy_gateway() + &rbac,
             &["warning/filter-order which EnvoyProxy"],
@@ -288,17 +411,34 @@ fn identities() -> Rows {
 fn policies() -> Rows {
     let own = envoy_gateway();
     let other = |target: &str, list: &str| {
-        resource("EnvoyExtensionPolicy", "waf", &format!("{target}\n{list}: [{{ name: waf }}]"))
+        resource(
+            "EnvoyExtensionPolicy",
+            "waf",
+            &format!("{target}\n{list}: [{{ name: waf }}]"),
+        )
     };
-    let made = |text: &str, year: u32| with(text, &format!("creationTimestamp: \"{year}-01-01T00:00:00Z\""));
-    let merging = edit(&own, ON_ROUTE, &format!("{ON_ROUTE}\n  mergeType: JSONMerge"));
+    let made = |text: &str, year: u32| {
+        with(
+            text,
+            &format!("creationTimestamp: \"{year}-01-01T00:00:00Z\""),
+        )
+    };
+    let merging = edit(
+        &own,
+        ON_ROUTE,
+        &format!("{ON_ROUTE}\n  mergeType: JSONMerge"),
+    );
     let wide = edit(&own, ON_ROUTE, ON_GATEWAY);
-    let on_cart =
-        other("targetRefs: [{ kind: HTTPRoute, name: cart }]", "wasm") + &route("cart", "eg", "/cart", "");
+    let on_cart = other("targetRefs: [{ kind: HTTPRoute, name: cart }]", "wasm")
+        + &route("cart", "eg", "/cart", "");
     let selecting = |team: &str| {
-        let selector = format!("targetSelectors: [{{ kind: HTTPRoute, matchLabels: {{ team: {team} }} }}]");
-        edit(&wide, "name: pay, namespace: shop", "name: pay, namespace: shop, labels: { team: a }")
-            + &other(&selector, "wasm")
+        let selector =
+            format!("targetSelectors: [{{ kind: HTTPRoute, matchLabels: {{ team: {team} }} }}]");
+        edit(
+            &wide,
+            "name: pay, namespace: shop",
+            "name: pay, namespace: shop, labels: { team: a }",
+        ) + &other(&selector, "wasm")
     };
     let status = |is: &str| {
         let status = format!(
@@ -347,7 +487,11 @@ fn policies() -> Rows {
             &["warning/no-target did you mean pay"],
             own.clone(),
         ),
-        (status("False"), &["error/not-inserted not accepted"], status("True")),
+        (
+            status("False"),
+            &["error/not-inserted not accepted"],
+            status("True"),
+        ),
     ]
 }
 
@@ -358,7 +502,11 @@ fn stores() -> Rows {
         let spec = format!("scaleTargetRef: {{ kind: Deployment, name: {name} }}\nmaxReplicas: 5");
         pods(1) + &resource("HorizontalPodAutoscaler", "h", &spec)
     };
-    let named = resource("Gateway", "eg", "infrastructure: { parametersRef: { name: e } }");
+    let named = resource(
+        "Gateway",
+        "eg",
+        "infrastructure: { parametersRef: { name: e } }",
+    );
     let proxy = |settings: &str| {
         resource(
             "EnvoyProxy",
@@ -366,19 +514,37 @@ fn stores() -> Rows {
             &format!("provider: {{ kubernetes: {{ envoyDeployment: {{ {settings} }} }} }}"),
         )
     };
-    let with_token =
-        edit(&envoy_gateway(), "shared_data: {}", "redis: { cluster: store, service: { token_env: TOKEN } }");
-    let with_token = edit(&with_token, "name: w1,", "name: w1, env: { hostKeys: [TOKEN] },");
+    let with_token = edit(
+        &envoy_gateway(),
+        "shared_data: {}",
+        "redis: { cluster: store, service: { token_env: TOKEN } }",
+    );
+    let with_token = edit(
+        &with_token,
+        "name: w1,",
+        "name: w1, env: { hostKeys: [TOKEN] },",
+    );
     let cluster = "  bootstrap: { value: \"clusters: [{ name: store, connect_timeout: 1s, http2_protocol_options: {} }]\" }\n";
     let complete = with_token.clone() + &proxy("container: { env: [{ name: TOKEN }] }") + cluster;
-    let unnamed = resource("Gateway", "eg", "gatewayClassName: c") + &resource("GatewayClass", "c", "");
+    let unnamed =
+        resource("Gateway", "eg", "gatewayClassName: c") + &resource("GatewayClass", "c", "");
     let drained = |app: &str| {
-        let annotations = "annotations: { proxy.istio.io/config: \"terminationDrainDuration: 60s\" }, labels";
-        edit(&istio(SIDECAR), "retain", "takeover") + &edit(&deployment("d", app, 1), "labels", annotations)
+        let annotations =
+            "annotations: { proxy.istio.io/config: \"terminationDrainDuration: 60s\" }, labels";
+        edit(&istio(SIDECAR), "retain", "takeover")
+            + &edit(&deployment("d", app, 1), "labels", annotations)
     };
     vec![
-        (pods(3), &["error/store-per-pod 3 replicas"], pods(1) + &deployment("cart", "app: cart", 3)),
-        (scaled("pay"), &["warning/store-per-pod 5 replicas"], scaled("cart")),
+        (
+            pods(3),
+            &["error/store-per-pod 3 replicas"],
+            pods(1) + &deployment("cart", "app: cart", 3),
+        ),
+        (
+            scaled("pay"),
+            &["warning/store-per-pod 5 replicas"],
+            scaled("cart"),
+        ),
         (
             envoy_gateway() + &named + &proxy("replicas: 2"),
             &["error/store-per-pod 2 replicas"],
@@ -389,9 +555,21 @@ fn stores() -> Rows {
             &["warning/store-per-pod which EnvoyProxy"],
             envoy_gateway() + &unnamed + &proxy("replicas: 2"),
         ),
-        (with_token + &named + &proxy("") + cluster, &["warning/environment TOKEN"], complete.clone()),
-        (complete.clone() + &unnamed, &["error/redis-cluster parametersRef"], complete + &named),
-        (drained("tier: db"), &["warning/rollout no drain time"], drained("app: pay")),
+        (
+            with_token + &named + &proxy("") + cluster,
+            &["warning/environment TOKEN"],
+            complete.clone(),
+        ),
+        (
+            complete.clone() + &unnamed,
+            &["error/redis-cluster parametersRef"],
+            complete + &named,
+        ),
+        (
+            drained("tier: db"),
+            &["warning/rollout no drain time"],
+            drained("app: pay"),
+        ),
     ]
 }
 
@@ -405,26 +583,44 @@ fn copies() -> Rows {
     };
     let traffic = |retry: &str| {
         envoy_gateway()
-            + &resource("BackendTrafficPolicy", "b", &format!("{ON_GATEWAY}\nretry: {{ {retry} }}"))
+            + &resource(
+                "BackendTrafficPolicy",
+                "b",
+                &format!("{ON_GATEWAY}\nretry: {{ {retry} }}"),
+            )
     };
-    let open = istio(INGRESS)
-        .replace("priority: 1\n  failStrategy: FAIL_RELOAD", "priority: 1\n  failStrategy: FAIL_OPEN");
+    let open = istio(INGRESS).replace(
+        "priority: 1\n  failStrategy: FAIL_RELOAD",
+        "priority: 1\n  failStrategy: FAIL_OPEN",
+    );
     let matches = "/pay } }],";
     vec![
-        (retries("5xx"), &["error/route-retries 5xx"], retries("connect-failure")),
+        (
+            retries("5xx"),
+            &["error/route-retries 5xx"],
+            retries("connect-failure"),
+        ),
         (
             traffic("numRetries: 2"),
             &["error/route-retries 503"],
             traffic("retryOn: { triggers: [connect-failure] }"),
         ),
         (
-            edit(&envoy_gateway(), matches, &format!("{matches} retry: {{ attempts: 2 }}")),
+            edit(
+                &envoy_gateway(),
+                matches,
+                &format!("{matches} retry: {{ attempts: 2 }}"),
+            ),
             &["error/route-retries"],
             envoy_gateway(),
         ),
         (open, &["error/fail-open"], istio(INGRESS)),
         (
-            edit(&envoy_gateway(), "w1, failOpen: false", "w1, failOpen: true"),
+            edit(
+                &envoy_gateway(),
+                "w1, failOpen: false",
+                "w1, failOpen: true",
+            ),
             &["error/fail-open"],
             envoy_gateway(),
         ),

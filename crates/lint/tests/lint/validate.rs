@@ -13,12 +13,18 @@ fn validate(text: &str) -> Checked {
 }
 
 fn findings(ended: &Checked) -> Vec<Value> {
-    ended.json()["files"][0]["findings"].as_array().unwrap().clone()
+    ended.json()["files"][0]["findings"]
+        .as_array()
+        .unwrap()
+        .clone()
 }
 
 /// Two fields of each finding.
 fn fields(ended: &Checked, names: [&str; 2], between: &str) -> Vec<String> {
-    findings(ended).iter().map(|one| names.map(|name| one[name].as_str().unwrap()).join(between)).collect()
+    findings(ended)
+        .iter()
+        .map(|one| names.map(|name| one[name].as_str().unwrap()).join(between))
+        .collect()
 }
 
 #[test]
@@ -27,11 +33,19 @@ fn each_shipped_bootstrap_passes_with_strict_and_so_does_their_folder() {
     paths.retain(|path| path.parent().unwrap().ends_with("envoy"));
     assert!(paths.len() >= 10, "{paths:?}");
     for path in paths {
-        let has_one_rule = ["grpc.yaml", "minimal.yaml"].iter().any(|name| path.ends_with(name));
-        let rules = if has_one_rule { ": ok, rule payments" } else { ": ok, rules atomic" };
+        let has_one_rule = ["grpc.yaml", "minimal.yaml"]
+            .iter()
+            .any(|name| path.ends_with(name));
+        let rules = if has_one_rule {
+            ": ok, rule payments"
+        } else {
+            ": ok, rules atomic"
+        };
         Check::new([path]).strict().run().expect(0, rules);
     }
-    Check::new(["envoy"]).run().expect(0, "envoy/rds/routes.yaml: ok");
+    Check::new(["envoy"])
+        .run()
+        .expect(0, "envoy/rds/routes.yaml: ok");
 }
 
 #[test]
@@ -41,20 +55,36 @@ fn a_link_to_redis_itself_needs_its_framing_filter() {
         "socket_address: { address: 127.0.0.1, port_value: 6379 }",
     );
     let ended = validate(&direct).expect(0, "");
-    assert!(findings(&ended).iter().all(|finding| finding["code"] == "config"), "{ended:?}");
+    assert!(
+        findings(&ended)
+            .iter()
+            .all(|finding| finding["code"] == "config"),
+        "{ended:?}"
+    );
     let ended = validate(
         &direct
             .replace("- name: framing", "- name: other")
             .replace("inline_bytes: \"AGFz", "inline_bytes: \"BGFz"),
     );
-    assert!(findings(&ended.expect(1, "")).iter().any(|finding| finding["code"] == "redis-link-framing"));
+    assert!(
+        findings(&ended.expect(1, ""))
+            .iter()
+            .any(|finding| finding["code"] == "redis-link-framing")
+    );
 }
 
 #[test]
 fn a_plugin_configuration_is_told_what_the_filter_would_say() {
     let scratch = Scratch::new();
-    for name in ["all_at_once", "scope_empty", "document_not_json", "duplicate_spelling"] {
-        let ended = Check::new([scratch.put_case(name)]).run_json().expect(1, "");
+    for name in [
+        "all_at_once",
+        "scope_empty",
+        "document_not_json",
+        "duplicate_spelling",
+    ] {
+        let ended = Check::new([scratch.put_case(name)])
+            .run_json()
+            .expect(1, "");
         let told = fields(&ended, ["path", "message"], ": ");
         assert_eq!(told, config_cases::named(name).messages, "{name}");
     }
@@ -62,12 +92,24 @@ fn a_plugin_configuration_is_told_what_the_filter_would_say() {
 
 #[test]
 fn two_filters_on_one_prefix_and_a_loop_are_found() {
-    for (file, code) in [("envoy/redis.yaml", "same-prefix"), ("envoy/detached.yaml", "execute-loop")] {
+    for (file, code) in [
+        ("envoy/redis.yaml", "same-prefix"),
+        ("envoy/detached.yaml", "execute-loop"),
+    ] {
         let text = read(file);
-        let split = if code == "same-prefix" { text.split_once(ROUTER) } else { text.rsplit_once(ROUTER) };
+        let split = if code == "same-prefix" {
+            text.split_once(ROUTER)
+        } else {
+            text.rsplit_once(ROUTER)
+        };
         let (before, after) = split.unwrap();
         let ended = validate(&[before, filter_in(&text), ROUTER, after].concat()).expect(1, "");
-        assert!(findings(&ended).iter().any(|finding| finding["code"] == code), "{ended:?}");
+        assert!(
+            findings(&ended)
+                .iter()
+                .any(|finding| finding["code"] == code),
+            "{ended:?}"
+        );
     }
 }
 
@@ -88,8 +130,14 @@ const NO_BODY: &str = "fingerprint: { body: false, headers: [content-digest] }";
 fn the_resources_of_meshes_and_gateways_are_read() {
     let codes = |text: &str| fields(&validate(text), ["severity", "code"], "/");
     assert_eq!(codes(&wasm_plugin("STATS", NO_BODY)), [""; 0]);
-    assert_eq!(codes(&wasm_plugin("STATS", "mode: enforce")), ["error/stop-iteration"]);
-    assert_eq!(codes(&wasm_plugin("AUTHN", NO_BODY)), ["error/filter-order"]);
+    assert_eq!(
+        codes(&wasm_plugin("STATS", "mode: enforce")),
+        ["error/stop-iteration"]
+    );
+    assert_eq!(
+        codes(&wasm_plugin("AUTHN", NO_BODY)),
+        ["error/filter-order"]
+    );
 
     let policy = |open: bool| {
         format!(
@@ -99,38 +147,63 @@ fn the_resources_of_meshes_and_gateways_are_read() {
         )
     };
     // The policy alone can set neither.
-    assert_eq!(codes(&policy(false)), ["warning/failure-policy", "warning/buffer-limit"]);
-    assert_eq!(codes(&policy(true)), ["error/fail-open", "warning/buffer-limit"]);
+    assert_eq!(
+        codes(&policy(false)),
+        ["warning/failure-policy", "warning/buffer-limit"]
+    );
+    assert_eq!(
+        codes(&policy(true)),
+        ["error/fail-open", "warning/buffer-limit"]
+    );
 }
 
 /// Envoy loads such a configuration, and the filter refuses it.
 #[test]
 fn a_key_that_the_vm_does_not_get_is_found() {
-    let protect =
-        r#""protect": { "keys": [{ "id": "a", "env": "IDEM_KEY" }], "hash_key_env": "IDEM_HASH" }, "store":"#;
+    let protect = r#""protect": { "keys": [{ "id": "a", "env": "IDEM_KEY" }], "hash_key_env": "IDEM_HASH" }, "store":"#;
     let missing = |text: &str, variables: &str| -> Vec<String> {
-        let text = text
-            .replace("runtime: envoy.wasm.runtime.v8", &format!("{variables}runtime: envoy.wasm.runtime.v8"));
+        let text = text.replace(
+            "runtime: envoy.wasm.runtime.v8",
+            &format!("{variables}runtime: envoy.wasm.runtime.v8"),
+        );
         let ended = validate(&text);
-        let found = findings(&ended).into_iter().filter(|finding| finding["code"] == "environment");
+        let found = findings(&ended)
+            .into_iter()
+            .filter(|finding| finding["code"] == "environment");
         found
-            .map(|finding| finding["message"].as_str().unwrap().split([' ', ',']).nth(6).unwrap().to_owned())
+            .map(|finding| {
+                finding["message"]
+                    .as_str()
+                    .unwrap()
+                    .split([' ', ','])
+                    .nth(6)
+                    .unwrap()
+                    .to_owned()
+            })
             .collect()
     };
     let text = read("envoy/embedded.yaml").replace("\"store\":", protect);
     let listed = |variables: &str| {
-        missing(&text, &format!("environment_variables: {{ {variables} }}\n                  "))
+        missing(
+            &text,
+            &format!("environment_variables: {{ {variables} }}\n                  "),
+        )
     };
     assert_eq!(missing(&text, ""), ["IDEM_KEY", "IDEM_HASH"]);
-    assert_eq!(listed("host_env_keys: [IDEM_KEYS, IDEM_HASH]"), ["IDEM_KEY"]);
-    assert_eq!(listed("host_env_keys: [IDEM_KEY], key_values: { IDEM_HASH: 00 }"), [""; 0]);
+    assert_eq!(
+        listed("host_env_keys: [IDEM_KEYS, IDEM_HASH]"),
+        ["IDEM_KEY"]
+    );
+    assert_eq!(
+        listed("host_env_keys: [IDEM_KEY], key_values: { IDEM_HASH: 00 }"),
+        [""; 0]
+    );
 
     let istio = wasm_plugin("STATS", NO_BODY).replace(
         "store:",
         "protect: { keys: [{ id: a, env: IDEM_KEY }], hash_key_env: IDEM_HASH }\n      store:",
     );
-    let env =
-        "spec:\n  vmConfig: { env: [{ name: IDEM_KEY, valueFrom: HOST }, { name: IDEM_HASH, value: a }] }";
+    let env = "spec:\n  vmConfig: { env: [{ name: IDEM_KEY, valueFrom: HOST }, { name: IDEM_HASH, value: a }] }";
     assert_eq!(missing(&istio, ""), ["IDEM_KEY", "IDEM_HASH"]);
     assert_eq!(missing(&istio.replace("spec:", env), ""), [""; 0]);
 }
@@ -138,13 +211,22 @@ fn a_key_that_the_vm_does_not_get_is_found() {
 const ROUTER: &str = "          - name: envoy.filters.http.router\n";
 
 fn filter_in(text: &str) -> &str {
-    text[text.find("          - name: idempotency\n").unwrap()..].split_once(ROUTER).unwrap().0
+    text[text.find("          - name: idempotency\n").unwrap()..]
+        .split_once(ROUTER)
+        .unwrap()
+        .0
 }
 
 /// Returns the filter of envoy/redis.yaml, indented for embedding.
 fn filter_at(depth: usize) -> String {
     let text = read("envoy/redis.yaml");
-    let line = |line: &str| format!("{}{}\n", " ".repeat(depth), line.get(12..).unwrap_or_default());
+    let line = |line: &str| {
+        format!(
+            "{}{}\n",
+            " ".repeat(depth),
+            line.get(12..).unwrap_or_default()
+        )
+    };
     filter_in(&text).lines().map(line).collect()
 }
 
@@ -158,10 +240,16 @@ fn a_patch_and_a_config_map_are_read_and_what_is_elsewhere_is_a_warning() {
         )
     };
     let ended = validate(&patch("INSERT_BEFORE")).expect(0, "");
-    let missing = findings(&ended).into_iter().find(|finding| finding["code"] == "redis-cluster").unwrap();
+    let missing = findings(&ended)
+        .into_iter()
+        .find(|finding| finding["code"] == "redis-cluster")
+        .unwrap();
     assert_eq!(missing["severity"], "warning");
     assert!(missing["message"].as_str().unwrap().contains("elsewhere"));
-    Check::new([Scratch::new().put("file.yaml", &patch("INSERT_BEFORE"))]).strict().run_json().expect(1, "");
+    Check::new([Scratch::new().put("file.yaml", &patch("INSERT_BEFORE"))])
+        .strict()
+        .run_json()
+        .expect(1, "");
     validate(&patch("INSERT_FIRST")).expect(1, "filter-order");
 
     let bad = read("envoy/embedded.yaml").replace("\"lock_ttl\": \"60s\"", "\"lock_ttl\": 60");
@@ -171,27 +259,46 @@ fn a_patch_and_a_config_map_are_read_and_what_is_elsewhere_is_a_warning() {
     );
     let ended = validate(&map).expect(1, "write \\\"60s\\\" for seconds");
     let line = findings(&ended)[0]["line"].as_u64().unwrap() as usize;
-    assert!(map.lines().nth(line - 1).unwrap().contains("\"lock_ttl\": 60"), "{line}");
+    assert!(
+        map.lines()
+            .nth(line - 1)
+            .unwrap()
+            .contains("\"lock_ttl\": 60"),
+        "{line}"
+    );
 }
 
 /// The route's limit overrides the listener's limit and the stream window.
 #[test]
 fn a_routes_own_buffer_limit_is_the_one_that_counts() {
     let text = read("envoy/embedded.yaml")
-        .replace("per_connection_buffer_limit_bytes: 2097152", "per_connection_buffer_limit_bytes: 65536")
+        .replace(
+            "per_connection_buffer_limit_bytes: 2097152",
+            "per_connection_buffer_limit_bytes: 65536",
+        )
         .replace(
             "- match: { prefix: \"/\" }",
             "- match: { prefix: \"/\" }\n                request_body_buffer_limit: 2097152",
         );
     let ended = validate(&text);
-    assert!(findings(&ended).iter().all(|finding| finding["code"] != "buffer-limit"), "{:#}", ended.json());
+    assert!(
+        findings(&ended)
+            .iter()
+            .all(|finding| finding["code"] != "buffer-limit"),
+        "{:#}",
+        ended.json()
+    );
 }
 
 #[test]
 fn a_backend_of_envoy_gateway_needs_an_http_gateway_and_the_generated_name() {
     let cluster = "envoyextensionpolicy/default/idempotency/backend/records/gateway/default/eg/0";
     let shipped = read("envoy/envoy-gateway/backends.yaml");
-    let line = shipped.lines().position(|line| line.contains(cluster)).unwrap() + 1;
+    let line = shipped
+        .lines()
+        .position(|line| line.contains(cluster))
+        .unwrap()
+        + 1;
     for (right, wrong, says) in [
         (cluster, "records", cluster),
         ("- name: records", "- name: redis", "/backend/redis/"),
@@ -199,16 +306,26 @@ fn a_backend_of_envoy_gateway_needs_an_http_gateway_and_the_generated_name() {
         ("gateway: { dialect", "# gateway: { dialect", "needs TCP"),
     ] {
         let found = findings(&validate(&shipped.replace(right, wrong)).expect(1, ""));
-        let finding = found.iter().find(|finding| finding["code"] == "redis-cluster").expect(wrong);
-        assert!(finding["line"] == line && finding["message"].as_str().unwrap().contains(says), "{finding}");
+        let finding = found
+            .iter()
+            .find(|finding| finding["code"] == "redis-cluster")
+            .expect(wrong);
+        assert!(
+            finding["line"] == line && finding["message"].as_str().unwrap().contains(says),
+            "{finding}"
+        );
     }
 }
 
 #[test]
 fn an_http_gateway_needs_an_http_cluster_and_not_the_link() {
-    for (cluster, code, says) in [("payments", 0, ""), ("redis-link", 1, "leads to a Redis listener")] {
-        let store =
-            format!(r#""cluster": "{cluster}", "gateway": {{"dialect": "webdis", "authority": "webdis"}}"#);
+    for (cluster, code, says) in [
+        ("payments", 0, ""),
+        ("redis-link", 1, "leads to a Redis listener"),
+    ] {
+        let store = format!(
+            r#""cluster": "{cluster}", "gateway": {{"dialect": "webdis", "authority": "webdis"}}"#
+        );
         let text = read("envoy/redis.yaml").replace(r#""cluster": "redis-link""#, &store);
         validate(&text).expect(code, says);
     }
@@ -216,21 +333,30 @@ fn an_http_gateway_needs_an_http_cluster_and_not_the_link() {
 
 #[test]
 fn metadata_that_the_filter_does_not_read_is_an_error() {
-    let lean = read("envoy/embedded.yaml").replace(r#""rules": ["#, r#""route_metadata": false, "rules": ["#);
+    let lean = read("envoy/embedded.yaml")
+        .replace(r#""rules": ["#, r#""route_metadata": false, "rules": ["#);
     validate(&lean).expect(0, "");
-    let chosen = lean.replace("#   metadata:", "metadata:").replace("or { off: true }", "");
+    let chosen = lean
+        .replace("#   metadata:", "metadata:")
+        .replace("or { off: true }", "");
     let found = findings(&validate(&chosen).expect(1, ""));
-    assert!(found.iter().any(|finding| finding["code"] == "route-rule"), "{found:?}");
+    assert!(
+        found.iter().any(|finding| finding["code"] == "route-rule"),
+        "{found:?}"
+    );
 }
 
 #[test]
 fn only_detached_executions_need_the_capability_proxy_on_done() {
     let scratch = Scratch::new();
     let findings = |text: &str| {
-        let report = Check::new([scratch.put("envoy.yaml", text)]).run_json().json();
+        let report = Check::new([scratch.put("envoy.yaml", text)])
+            .run_json()
+            .json();
         let all = report["files"][0]["findings"].as_array().unwrap().iter();
         let own = all.filter(|finding| finding["code"] == "capabilities");
-        own.map(|finding| finding["severity"].as_str().unwrap().to_owned()).collect::<Vec<_>>()
+        own.map(|finding| finding["severity"].as_str().unwrap().to_owned())
+            .collect::<Vec<_>>()
     };
     let detached = read("envoy/least-privilege.yaml").replace(" proxy_on_done: {},", "");
     let inline = detached

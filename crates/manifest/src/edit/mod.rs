@@ -52,19 +52,42 @@ impl Document {
     /// The text must be within the limits, as that of a [`File`](crate::File) with a manifest is.
     pub fn parse(text: &str) -> Result<Self, EditError> {
         let has_carriage_returns = text.contains("\r\n");
-        let text = text.strip_prefix('\u{feff}').unwrap_or(text).replace("\r\n", "\n").replace('\r', "\n");
+        let text = text
+            .strip_prefix('\u{feff}')
+            .unwrap_or(text)
+            .replace("\r\n", "\n")
+            .replace('\r', "\n");
         let is_json = is_json(&text);
-        let text = if is_json { text } else { indent_brackets(&text).unwrap_or(text) };
-        Ok(Self { root: read::tree(&text, is_json)?, text, has_carriage_returns, is_json })
+        let text = if is_json {
+            text
+        } else {
+            indent_brackets(&text).unwrap_or(text)
+        };
+        Ok(Self {
+            root: read::tree(&text, is_json)?,
+            text,
+            has_carriage_returns,
+            is_json,
+        })
     }
 
     pub fn print(&self) -> Result<Printed, EditError> {
         let (text, written_out) = Splicer::apply(&self.text, &self.root, self.is_json);
         let result = read::tree(&text, self.is_json).map_err(|_| EditError::Unfit(1))?;
         let mut source_lines = BTreeMap::new();
-        self.root.compare(&result, &mut source_lines).map_err(|line| EditError::Unfit(line.unwrap_or(1)))?;
-        let text = if self.has_carriage_returns { text.replace('\n', "\r\n") } else { text };
-        Ok(Printed { text, source_lines, written_out })
+        self.root
+            .compare(&result, &mut source_lines)
+            .map_err(|line| EditError::Unfit(line.unwrap_or(1)))?;
+        let text = if self.has_carriage_returns {
+            text.replace('\n', "\r\n")
+        } else {
+            text
+        };
+        Ok(Printed {
+            text,
+            source_lines,
+            written_out,
+        })
     }
 
     /// This document as a part for another one, with its comments. What it has from there keeps its lines.

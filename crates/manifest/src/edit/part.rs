@@ -73,9 +73,11 @@ pub(super) enum Form {
 impl Spelling {
     /// Envoy reads a fraction or a large number in YAML as a string, and takes that for the number.
     fn is_read_as(&self, other: &Self) -> bool {
-        let is_number = |it: &Self| it.json.parse::<f64>().is_ok() && it.json.parse::<i32>().is_err();
-        let quotes =
-            |text: &Self, number: &Self| is_number(number) && text.json == format!("\"{}\"", number.json);
+        let is_number =
+            |it: &Self| it.json.parse::<f64>().is_ok() && it.json.parse::<i32>().is_err();
+        let quotes = |text: &Self, number: &Self| {
+            is_number(number) && text.json == format!("\"{}\"", number.json)
+        };
         self.json == other.json || quotes(self, other) || quotes(other, self)
     }
 }
@@ -106,11 +108,18 @@ impl Part {
     }
 
     pub fn from_text(text: &str) -> Self {
-        Self::new(Content::Scalar(Spelling { json: serde_json::json!(text).to_string(), plain: None }))
+        Self::new(Content::Scalar(Spelling {
+            json: serde_json::json!(text).to_string(),
+            plain: None,
+        }))
     }
 
     const fn new(content: Content) -> Self {
-        Self { content, origin: Origin::NEW, line: None }
+        Self {
+            content,
+            origin: Origin::NEW,
+            line: None,
+        }
     }
 
     /// The same value for another place. It has no anchors, and none of the source's comments.
@@ -121,21 +130,38 @@ impl Part {
             Content::List(items) => Content::List(items.iter().map(Self::copy).collect()),
             Content::Map(members) => {
                 let read = members.iter().filter(|(name, _)| !name.is_ignored);
-                Content::Map(read.map(|(name, member)| (name.clone(), member.copy())).collect())
+                Content::Map(
+                    read.map(|(name, member)| (name.clone(), member.copy()))
+                        .collect(),
+                )
             }
         };
-        let origin = if let Origin::New(_) = self.origin { self.origin.clone() } else { Origin::NEW };
-        Self { content, origin, line: self.line }
+        let origin = if let Origin::New(_) = self.origin {
+            self.origin.clone()
+        } else {
+            Origin::NEW
+        };
+        Self {
+            content,
+            origin,
+            line: self.line,
+        }
     }
 
     /// Puts a comment above a copy.
     #[must_use]
     pub fn with_comment(self, comment: &str) -> Self {
-        Self { origin: Origin::New(comment.lines().map(|line| format!("# {line}\n")).collect()), ..self }
+        Self {
+            origin: Origin::New(comment.lines().map(|line| format!("# {line}\n")).collect()),
+            ..self
+        }
     }
 
     pub(super) fn with_text(self, text: &str) -> Self {
-        Self { origin: Origin::Text(text.to_owned()), ..self.copy() }
+        Self {
+            origin: Origin::Text(text.to_owned()),
+            ..self.copy()
+        }
     }
 
     pub(super) fn forget_own_lines(&mut self) {
@@ -143,13 +169,17 @@ impl Part {
             && !place.is_replaced
         {
             self.line = None;
-            self.children_mut().into_iter().for_each(Self::forget_own_lines);
+            self.children_mut()
+                .into_iter()
+                .for_each(Self::forget_own_lines);
         }
     }
 
     /// A member, by its proto name or the JSON spelling of it. As for Envoy, one without a value is absent.
     pub fn get(&self, name: &str) -> Option<&Self> {
-        let Content::Map(members) = &self.content else { return None };
+        let Content::Map(members) = &self.content else {
+            return None;
+        };
         Some(&members.get(self.position(name)?)?.1).filter(|member| !member.is_null())
     }
 
@@ -164,22 +194,27 @@ impl Part {
 
     /// The part at a path of the manifest, such as `listeners[0].filter_chains[1]`.
     pub fn find_mut(&mut self, path: &str) -> Option<&mut Self> {
-        path.split(['.', '[']).try_fold(self, |part, step| match step.strip_suffix(']') {
-            Some(index) => part.items_mut().into_iter().nth(index.parse().ok()?),
-            None => part.get_mut(step),
-        })
+        path.split(['.', '['])
+            .try_fold(self, |part, step| match step.strip_suffix(']') {
+                Some(index) => part.items_mut().into_iter().nth(index.parse().ok()?),
+                None => part.get_mut(step),
+            })
     }
 
     /// Its value, if that is a string.
     pub fn text(&self) -> Option<String> {
-        let Content::Scalar(spelling) = &self.content else { return None };
+        let Content::Scalar(spelling) = &self.content else {
+            return None;
+        };
         serde_json::from_str(&spelling.json).ok()
     }
 
     /// Visits it, and each part below it.
     pub fn walk_mut(&mut self, visit: &mut impl FnMut(&mut Self)) {
         visit(self);
-        self.children_mut().into_iter().for_each(|child| child.walk_mut(visit));
+        self.children_mut()
+            .into_iter()
+            .for_each(|child| child.walk_mut(visit));
     }
 
     pub const fn line(&self) -> Option<usize> {
@@ -188,14 +223,20 @@ impl Part {
 
     fn slot(&mut self, name: &str) -> Option<&mut Self> {
         let position = self.position(name)?;
-        let Content::Map(members) = &mut self.content else { return None };
+        let Content::Map(members) = &mut self.content else {
+            return None;
+        };
         Some(&mut members.get_mut(position)?.1)
     }
 
     /// Of two members with one name, Envoy takes the later one.
     fn position(&self, wanted: &str) -> Option<usize> {
-        let Content::Map(members) = &self.content else { return None };
-        members.iter().rposition(|(name, _)| !name.is_ignored && spells_field(&name.text, wanted))
+        let Content::Map(members) = &self.content else {
+            return None;
+        };
+        members
+            .iter()
+            .rposition(|(name, _)| !name.is_ignored && spells_field(&name.text, wanted))
     }
 
     /// The items of a member. Envoy takes one item for a list, and the items of a list in a list.
@@ -205,7 +246,11 @@ impl Part {
 
     fn items_mut(&mut self) -> Vec<&mut Self> {
         match self.content {
-            Content::List(_) => self.children_mut().into_iter().flat_map(Self::items_mut).collect(),
+            Content::List(_) => self
+                .children_mut()
+                .into_iter()
+                .flat_map(Self::items_mut)
+                .collect(),
             Content::Scalar(_) if self.is_null() => Vec::new(),
             Content::Scalar(_) | Content::Map(_) => vec![self],
         }
@@ -223,7 +268,11 @@ impl Part {
         }
         let position = self.position(next);
         if let Content::Map(members) = &mut self.content {
-            let name = Name { text: name.to_owned(), is_plain: true, is_ignored: false };
+            let name = Name {
+                text: name.to_owned(),
+                is_plain: true,
+                is_ignored: false,
+            };
             members.insert(position.unwrap_or(members.len()), (name, value));
         }
     }
@@ -231,10 +280,17 @@ impl Part {
     /// A part of the source keeps its place and its anchor.
     pub fn replace(&mut self, value: Self) {
         let origin = match &self.origin {
-            Origin::Source(place) => Origin::Source(Place { is_replaced: true, ..place.clone() }),
+            Origin::Source(place) => Origin::Source(Place {
+                is_replaced: true,
+                ..place.clone()
+            }),
             Origin::New(_) | Origin::Text(_) => value.origin,
         };
-        *self = Self { content: value.content, origin, line: value.line };
+        *self = Self {
+            content: value.content,
+            origin,
+            line: value.line,
+        };
     }
 
     /// Removes a member of a copy.
@@ -254,7 +310,9 @@ impl Part {
         if self.get(name).is_none() {
             self.set(name, Self::new(Content::List(Vec::new())));
         }
-        let Some(list) = self.get_mut(name) else { return };
+        let Some(list) = self.get_mut(name) else {
+            return;
+        };
         if !matches!(list.content, Content::List(_)) {
             list.replace(Self::new(Content::List(vec![list.copy()])));
         }
@@ -262,7 +320,9 @@ impl Part {
     }
 
     fn insert_item(&mut self, mut index: usize, item: Self) {
-        let Content::List(items) = &mut self.content else { return };
+        let Content::List(items) = &mut self.content else {
+            return;
+        };
         let mut position = 0;
         for earlier in items.iter_mut() {
             match earlier.items_mut().len() {
@@ -278,7 +338,10 @@ impl Part {
         match &self.content {
             Content::Scalar(_) => Vec::new(),
             Content::List(items) => items.iter().map(|item| (None, item)).collect(),
-            Content::Map(members) => members.iter().map(|(name, member)| (Some(name), member)).collect(),
+            Content::Map(members) => members
+                .iter()
+                .map(|(name, member)| (Some(name), member))
+                .collect(),
         }
     }
 
@@ -295,7 +358,11 @@ impl Part {
     }
 
     pub(super) const fn place(&self) -> Option<&Place> {
-        if let Origin::Source(place) = &self.origin { Some(place) } else { None }
+        if let Origin::Source(place) = &self.origin {
+            Some(place)
+        } else {
+            None
+        }
     }
 
     /// Fails with the line of the first difference. It notes which of its own lines each line of `other` has.
@@ -316,12 +383,15 @@ impl Part {
         if !is_alike || own.len() != theirs.len() {
             return Err(self.line);
         }
-        own.into_iter().zip(theirs).try_for_each(|((own_name, own), (their_name, theirs))| {
-            if own_name.map(|name| &name.text) != their_name.map(|name| &name.text) {
-                return Err(self.line);
-            }
-            own.compare(theirs, lines).map_err(|line| line.or(self.line))
-        })
+        own.into_iter()
+            .zip(theirs)
+            .try_for_each(|((own_name, own), (their_name, theirs))| {
+                if own_name.map(|name| &name.text) != their_name.map(|name| &name.text) {
+                    return Err(self.line);
+                }
+                own.compare(theirs, lines)
+                    .map_err(|line| line.or(self.line))
+            })
     }
 }
 

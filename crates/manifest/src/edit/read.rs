@@ -16,11 +16,16 @@ use crate::yaml;
 pub fn tree(text: &str, is_json: bool) -> Result<Part, EditError> {
     let documents = match documents(text, is_json) {
         // As in `parse`. A tab has the length of a space, so the places hold.
-        Err(Error::Unexplained(..)) if text.contains('\t') => documents(&text.replace('\t', " "), is_json),
+        Err(Error::Unexplained(..)) if text.contains('\t') => {
+            documents(&text.replace('\t', " "), is_json)
+        }
         documents => documents,
     };
     let mut documents = documents.map_err(|error| EditError::Syntax(error.to_string()))?;
-    documents.pop().filter(|_| documents.is_empty()).ok_or(EditError::Documents)
+    documents
+        .pop()
+        .filter(|_| documents.is_empty())
+        .ok_or(EditError::Documents)
 }
 
 fn documents(text: &str, is_json: bool) -> Result<Vec<Part>, Error> {
@@ -41,7 +46,11 @@ fn documents(text: &str, is_json: bool) -> Result<Vec<Part>, Error> {
     let offset = |index: usize| offsets.get(index).copied().unwrap_or(text.len());
     for event in Parser::new_from_iter(text.chars()) {
         let (event, span) = event.map_err(|error| syntax::explain_yaml_error(text, &error))?;
-        reader.take(event, span.start.line(), offset(span.start.index())..offset(span.end.index()))?;
+        reader.take(
+            event,
+            span.start.line(),
+            offset(span.start.index())..offset(span.end.index()),
+        )?;
     }
     Ok(reader.documents)
 }
@@ -67,10 +76,20 @@ struct Open {
 
 impl Reader<'_> {
     fn take(&mut self, event: Event<'_>, line: usize, span: Range<usize>) -> Result<(), Error> {
-        let is_name = matches!(self.open.last(), Some(Open { content: Content::Map(_), name: None, .. }));
+        let is_name = matches!(
+            self.open.last(),
+            Some(Open {
+                content: Content::Map(_),
+                name: None,
+                ..
+            })
+        );
         match event {
             Event::Alias(_) | Event::SequenceStart(..) | Event::MappingStart(..) if is_name => {
-                return Err(Error::Refused(line, "this name is no plain text: write it out".to_owned()));
+                return Err(Error::Refused(
+                    line,
+                    "this name is no plain text: write it out".to_owned(),
+                ));
             }
             Event::Scalar(text, style, anchor, tag) => {
                 let place = self.begin(span.start, Form::Scalar, anchor);
@@ -91,11 +110,28 @@ impl Reader<'_> {
                     place.form = Form::Flow(self.cursor);
                 }
                 let is_map = matches!(event, Event::MappingStart(..));
-                let content = if is_map { Content::Map(Vec::new()) } else { Content::List(Vec::new()) };
-                self.open.push(Open { content, place, line, name: None });
+                let content = if is_map {
+                    Content::Map(Vec::new())
+                } else {
+                    Content::List(Vec::new())
+                };
+                self.open.push(Open {
+                    content,
+                    place,
+                    line,
+                    name: None,
+                });
             }
             Event::SequenceEnd | Event::MappingEnd => {
-                let Some(Open { content, place, line, .. }) = self.open.pop() else { return Ok(()) };
+                let Some(Open {
+                    content,
+                    place,
+                    line,
+                    ..
+                }) = self.open.pop()
+                else {
+                    return Ok(());
+                };
                 if place.form != Form::Block {
                     self.cursor = find(self.text, self.cursor, |c| matches!(c, ']' | '}')) + 1;
                 }
@@ -113,20 +149,49 @@ impl Reader<'_> {
     /// The place of a value that the parser has at `start`. It ends where the cursor is when it is added.
     fn begin(&mut self, start: usize, form: Form, anchor: usize) -> Place {
         let (entry, is_behind_mark) = match self.open.last() {
-            Some(Open { name: Some((_, entry, _)), .. }) => (*entry, true),
-            Some(Open { content: Content::List(_), place: Place { form: Form::Block, .. }, .. }) => {
+            Some(Open {
+                name: Some((_, entry, _)),
+                ..
+            }) => (*entry, true),
+            Some(Open {
+                content: Content::List(_),
+                place: Place {
+                    form: Form::Block, ..
+                },
+                ..
+            }) => {
                 self.cursor = find(self.text, self.cursor, |c| c == '-') + 1;
                 (self.cursor - 1, true)
             }
-            Some(Open { content: Content::Map(_), .. }) => {
+            Some(Open {
+                content: Content::Map(_),
+                ..
+            }) => {
                 let mark = find(self.text, self.cursor, |c| c != ',');
-                (if self.rest(mark).starts_with('?') { mark.min(start) } else { start }, false)
+                (
+                    if self.rest(mark).starts_with('?') {
+                        mark.min(start)
+                    } else {
+                        start
+                    },
+                    false,
+                )
             }
             Some(_) | None => (start, false),
         };
         // The parser begins a list that isn't indented behind its first dash.
-        let start = if is_behind_mark { start.min(find(self.text, self.cursor, |_| true)) } else { start };
-        Place { entry, value: start..start, form, anchor, is_replaced: false }
+        let start = if is_behind_mark {
+            start.min(find(self.text, self.cursor, |_| true))
+        } else {
+            start
+        };
+        Place {
+            entry,
+            value: start..start,
+            form,
+            anchor,
+            is_replaced: false,
+        }
     }
 
     fn scalar(
@@ -148,13 +213,31 @@ impl Reader<'_> {
                 place.value.start = self.cursor;
             }
             ScalarStyle::Plain | ScalarStyle::Literal | ScalarStyle::Folded => {
-                self.cursor = self.text.get(..span.end).unwrap_or_default().trim_end().len();
+                self.cursor = self
+                    .text
+                    .get(..span.end)
+                    .unwrap_or_default()
+                    .trim_end()
+                    .len();
             }
         }
         let is_word = is_plain && tag.is_none() && is_word(text);
-        if let Some(Open { content: Content::Map(_), name: name @ None, .. }) = self.open.last_mut() {
+        if let Some(Open {
+            content: Content::Map(_),
+            name: name @ None,
+            ..
+        }) = self.open.last_mut()
+        {
             let is_ignored = tag.is_some_and(|tag| tag.handle == "!" && tag.suffix == "ignore");
-            *name = Some((Name { text: text.to_owned(), is_plain: is_word, is_ignored }, place.entry, line));
+            *name = Some((
+                Name {
+                    text: text.to_owned(),
+                    is_plain: is_word,
+                    is_ignored,
+                },
+                place.entry,
+                line,
+            ));
             let colon = find(self.text, self.cursor, |_| true);
             if self.rest(colon).starts_with(':') {
                 self.cursor = colon + 1;
@@ -164,27 +247,54 @@ impl Reader<'_> {
         let json = if self.is_json && is_plain {
             text.to_owned()
         } else {
-            let value = yaml::for_envoy(&Scalar { text: text.into(), is_plain, tag: tag.map(Box::new) });
-            Node { value, ..Node::NULL }.to_json().to_string()
+            let value = yaml::for_envoy(&Scalar {
+                text: text.into(),
+                is_plain,
+                tag: tag.map(Box::new),
+            });
+            Node {
+                value,
+                ..Node::NULL
+            }
+            .to_json()
+            .to_string()
         };
-        self.add(Content::Scalar(Spelling { json, plain: is_word.then(|| text.to_owned()) }), place, line);
+        self.add(
+            Content::Scalar(Spelling {
+                json,
+                plain: is_word.then(|| text.to_owned()),
+            }),
+            place,
+            line,
+        );
     }
 
     fn add(&mut self, content: Content, mut place: Place, line: usize) {
         place.value.end = self.cursor.max(place.value.start);
         let anchor = place.anchor;
-        let mut part = Part { content, origin: Origin::Source(place), line: Some(line) };
+        let mut part = Part {
+            content,
+            origin: Origin::Source(place),
+            line: Some(line),
+        };
         if anchor > 0 {
             self.anchors.insert(anchor, part.copy());
         }
         match self.open.last_mut() {
-            Some(Open { content: Content::Map(members), name, .. }) => {
+            Some(Open {
+                content: Content::Map(members),
+                name,
+                ..
+            }) => {
                 if let Some((name, _, line)) = name.take() {
                     part.line = Some(line);
                     members.push((name, part));
                 }
             }
-            Some(Open { content: Content::List(items), .. }) => items.push(part),
+            Some(Open {
+                content: Content::List(items),
+                ..
+            }) => items.push(part),
             Some(_) | None => self.documents.push(part),
         }
     }
@@ -196,7 +306,10 @@ impl Reader<'_> {
 
 /// The first character from an offset on that passes the test, and is no space, comment, anchor or tag.
 fn find(text: &str, mut offset: usize, test: impl Fn(char) -> bool) -> usize {
-    while let Some((rest, first)) = text.get(offset..).and_then(|rest| Some((rest, rest.chars().next()?))) {
+    while let Some((rest, first)) = text
+        .get(offset..)
+        .and_then(|rest| Some((rest, rest.chars().next()?)))
+    {
         offset += match first {
             '#' => rest.find('\n').unwrap_or(rest.len()),
             '&' | '!' => rest.find(char::is_whitespace).unwrap_or(rest.len()),
@@ -227,5 +340,7 @@ fn quoted_length(text: &str) -> usize {
 
 fn is_word(text: &str) -> bool {
     text.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '/')
-        && text.chars().all(|c| c.is_ascii_alphanumeric() || "_-./".contains(c))
+        && text
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || "_-./".contains(c))
 }

@@ -18,7 +18,10 @@ impl Style {
     pub fn entry(self, name: Option<&Name>, part: &Part) -> String {
         let text = self.value(part);
         if self != Self::Block {
-            return name.map(|name| format!("{}: ", self.name(name))).unwrap_or_default() + &text;
+            return name
+                .map(|name| format!("{}: ", self.name(name)))
+                .unwrap_or_default()
+                + &text;
         }
         // The comment goes above the name or the dash, unless it is that of a first item.
         let is_list = matches!(part.content, Content::List(_));
@@ -48,8 +51,10 @@ impl Style {
         if children.is_empty() || (line.len() <= SHORT && !children.iter().any(has_own_lines)) {
             return format!("{comment}{line}");
         }
-        let entries: Vec<String> =
-            children.into_iter().map(|(name, child)| self.entry(name, child)).collect();
+        let entries: Vec<String> = children
+            .into_iter()
+            .map(|(name, child)| self.entry(name, child))
+            .collect();
         match (self, &part.content) {
             (Self::Block, _) => format!("{comment}{}", entries.join("\n")),
             (_, Content::List(_)) => format!("[\n  {}\n]", indent(&entries.join(",\n"), 2)),
@@ -62,14 +67,19 @@ impl Style {
     /// In brackets, without comments.
     pub fn one_line(self, part: &Part) -> String {
         let entries = || {
-            let entries =
-                part.children().into_iter().map(|(name, child)| self.entry_in_one_line(name, child));
+            let entries = part
+                .children()
+                .into_iter()
+                .map(|(name, child)| self.entry_in_one_line(name, child));
             entries.collect::<Vec<_>>().join(", ")
         };
         match &part.content {
-            Content::Scalar(it) => {
-                it.plain.as_ref().filter(|_| self != Self::Json).unwrap_or(&it.json).clone()
-            }
+            Content::Scalar(it) => it
+                .plain
+                .as_ref()
+                .filter(|_| self != Self::Json)
+                .unwrap_or(&it.json)
+                .clone(),
             Content::List(_) => format!("[{}]", entries()),
             Content::Map(members) if members.is_empty() => "{}".to_owned(),
             Content::Map(_) => format!("{{ {} }}", entries()),
@@ -77,7 +87,9 @@ impl Style {
     }
 
     pub fn entry_in_one_line(self, name: Option<&Name>, part: &Part) -> String {
-        name.map(|name| format!("{}: ", self.name(name))).unwrap_or_default() + &self.one_line(part)
+        name.map(|name| format!("{}: ", self.name(name)))
+            .unwrap_or_default()
+            + &self.one_line(part)
     }
 
     fn name(self, name: &Name) -> String {
@@ -91,12 +103,15 @@ impl Style {
 
 /// Whether this text of a part can stand behind its name.
 pub fn is_inline(text: &str, part: &Part) -> bool {
-    matches!(part.content, Content::Scalar(_)) || (text.starts_with(['[', '{']) && !text.contains('\n'))
+    matches!(part.content, Content::Scalar(_))
+        || (text.starts_with(['[', '{']) && !text.contains('\n'))
 }
 
 /// Indents each line but the first, unless it is empty.
 pub fn indent(text: &str, columns: usize) -> String {
     let mut lines = text.split('\n');
     let first = lines.next().unwrap_or_default().to_owned();
-    lines.fold(first, |all, line| all + "\n" + &" ".repeat(if line.is_empty() { 0 } else { columns }) + line)
+    lines.fold(first, |all, line| {
+        all + "\n" + &" ".repeat(if line.is_empty() { 0 } else { columns }) + line
+    })
 }

@@ -21,16 +21,26 @@ impl<'d> Splicer<'d> {
     /// Returns the new text, and the lines of the aliases that are written out.
     pub fn apply(text: &'d str, root: &'d Part, is_json: bool) -> (String, Vec<usize>) {
         let flow = if is_json { Style::Json } else { Style::Flow };
-        let mut splicer =
-            Self { text, flow, splices: Vec::new(), anchors: BTreeMap::new(), written_out: Vec::new() };
-        root.place().into_iter().for_each(|place| splicer.visit(root, place, false));
+        let mut splicer = Self {
+            text,
+            flow,
+            splices: Vec::new(),
+            anchors: BTreeMap::new(),
+            written_out: Vec::new(),
+        };
+        root.place()
+            .into_iter()
+            .for_each(|place| splicer.visit(root, place, false));
         let (mut result, mut done) = (String::new(), 0);
         for (range, replacement) in splicer.splices {
             result.push_str(text.get(done..range.start).unwrap_or_default());
             result.push_str(&replacement);
             done = done.max(range.end);
         }
-        (result + text.get(done..).unwrap_or_default(), splicer.written_out)
+        (
+            result + text.get(done..).unwrap_or_default(),
+            splicer.written_out,
+        )
     }
 
     fn visit(&mut self, part: &'d Part, place: &Place, is_in_brackets: bool) {
@@ -49,7 +59,9 @@ impl<'d> Splicer<'d> {
 
     fn block(&mut self, part: &'d Part, place: &Place) {
         let children = part.children();
-        let Some(first) = children.iter().find_map(|(_, child)| child.place()) else { return };
+        let Some(first) = children.iter().find_map(|(_, child)| child.place()) else {
+            return;
+        };
         let column = self.column(first.entry);
         let margin = " ".repeat(column);
         let mut new = Vec::new();
@@ -59,12 +71,17 @@ impl<'d> Splicer<'d> {
                 continue;
             };
             let at = self.above_comments(next.entry);
-            new.drain(..).for_each(|entry| self.insert(at, format!("{entry}\n{margin}")));
+            new.drain(..)
+                .for_each(|entry| self.insert(at, format!("{entry}\n{margin}")));
             self.visit(child, next, false);
         }
         let end = place.value.end;
-        let at = self.rest(end).find('\n').map_or(self.text.len(), |length| end + length);
-        new.into_iter().for_each(|entry| self.insert(at, format!("\n{margin}{entry}")));
+        let at = self
+            .rest(end)
+            .find('\n')
+            .map_or(self.text.len(), |length| end + length);
+        new.into_iter()
+            .for_each(|entry| self.insert(at, format!("\n{margin}{entry}")));
     }
 
     fn flow(&mut self, part: &'d Part, inside: usize) {
@@ -83,17 +100,34 @@ impl<'d> Splicer<'d> {
         }
         for (index, entry) in new.into_iter().enumerate() {
             let (entry, space) = self.beside(last, entry);
-            let separator = if last.is_none() && index == 0 { String::new() } else { format!(",{space}") };
-            self.insert(last.map_or(inside, |last| last.value.end), separator + &entry);
+            let separator = if last.is_none() && index == 0 {
+                String::new()
+            } else {
+                format!(",{space}")
+            };
+            self.insert(
+                last.map_or(inside, |last| last.value.end),
+                separator + &entry,
+            );
         }
     }
 
     /// An entry between brackets, and the space that parts it from its neighbour. It has its own lines if the neighbour has.
-    fn beside(&self, neighbour: Option<&Place>, (name, part): (Option<&Name>, &Part)) -> (String, String) {
-        match neighbour.map(|it| self.line_before(it.entry)).filter(|margin| margin.trim().is_empty()) {
-            Some(margin) => {
-                (self.flow.entry(name, part).replace('\n', &format!("\n{margin}")), format!("\n{margin}"))
-            }
+    fn beside(
+        &self,
+        neighbour: Option<&Place>,
+        (name, part): (Option<&Name>, &Part),
+    ) -> (String, String) {
+        match neighbour
+            .map(|it| self.line_before(it.entry))
+            .filter(|margin| margin.trim().is_empty())
+        {
+            Some(margin) => (
+                self.flow
+                    .entry(name, part)
+                    .replace('\n', &format!("\n{margin}")),
+                format!("\n{margin}"),
+            ),
             None => (self.flow.entry_in_one_line(name, part), " ".to_owned()),
         }
     }
@@ -101,8 +135,14 @@ impl<'d> Splicer<'d> {
     fn replace(&mut self, part: &Part, place: &Place, is_in_brackets: bool) {
         let (start, column) = (place.value.start, self.column(place.entry) + 2);
         let mut words = self.rest(start).split_whitespace();
-        let anchor = words.find(|word| word.starts_with('&')).filter(|_| place.anchor > 0);
-        let text = if is_in_brackets { self.flow.one_line(part) } else { Style::Block.value(part) };
+        let anchor = words
+            .find(|word| word.starts_with('&'))
+            .filter(|_| place.anchor > 0);
+        let text = if is_in_brackets {
+            self.flow.one_line(part)
+        } else {
+            Style::Block.value(part)
+        };
         let is_on_this_line = is_in_brackets
             || is_inline(&text, part)
             || (anchor.is_none() && self.rest(place.entry).starts_with('-'));
@@ -111,14 +151,19 @@ impl<'d> Splicer<'d> {
         let is_marked = place.entry < start
             && before.ends_with([':', '-'])
             && !self.line_before(before.len()).contains('#');
-        let (start, space) = if is_marked { (before.len(), " ") } else { (start, "") };
+        let (start, space) = if is_marked {
+            (before.len(), " ")
+        } else {
+            (start, "")
+        };
         let replacement = match (anchor, is_on_this_line) {
             (Some(anchor), true) => format!("{space}{anchor} {text}"),
             (None, true) => format!("{space}{text}"),
             (Some(anchor), false) => format!("{space}{anchor}\n{text}"),
             (None, false) => format!("\n{text}"),
         };
-        self.splices.push((start..place.value.end, indent(&replacement, column)));
+        self.splices
+            .push((start..place.value.end, indent(&replacement, column)));
     }
 
     fn insert(&mut self, at: usize, text: String) {
@@ -129,10 +174,17 @@ impl<'d> Splicer<'d> {
     fn above_comments(&self, mut entry: usize) -> usize {
         loop {
             let margin = self.line_before(entry);
-            let Some(end) = entry.checked_sub(margin.len() + 1).filter(|_| margin.trim().is_empty()) else {
+            let Some(end) = entry
+                .checked_sub(margin.len() + 1)
+                .filter(|_| margin.trim().is_empty())
+            else {
                 return entry;
             };
-            match self.line_before(end).strip_prefix(margin).filter(|line| line.starts_with('#')) {
+            match self
+                .line_before(end)
+                .strip_prefix(margin)
+                .filter(|line| line.starts_with('#'))
+            {
                 Some(comment) => entry = end - comment.len(),
                 None => return entry,
             }
@@ -145,7 +197,10 @@ impl<'d> Splicer<'d> {
 
     /// The line of an offset, up to there.
     fn line_before(&self, offset: usize) -> &'d str {
-        self.text.get(..offset).and_then(|before| before.rsplit('\n').next()).unwrap_or_default()
+        self.text
+            .get(..offset)
+            .and_then(|before| before.rsplit('\n').next())
+            .unwrap_or_default()
     }
 
     fn rest(&self, offset: usize) -> &'d str {

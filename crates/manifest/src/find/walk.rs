@@ -12,7 +12,10 @@ use crate::span::Span;
 impl Manifest {
     pub(super) fn walk<'n>(&mut self, node: &'n Node, path: &str, ancestors: &Ancestors<'n>) {
         let mut ancestors = ancestors.clone();
-        let placed = || Placed { path: path.to_owned(), node: node.clone() };
+        let placed = || Placed {
+            path: path.to_owned(),
+            node: node.clone(),
+        };
         match &node.value {
             Value::Map(members) => {
                 if is_listener(node) {
@@ -20,11 +23,14 @@ impl Manifest {
                     ancestors.listener = Some(Rc::new(placed()));
                 } else if is_cluster(node) {
                     let name = node.text_field("name").unwrap_or_default().to_owned();
-                    self.cluster_names.entry(name).or_insert(self.clusters.len());
+                    self.cluster_names
+                        .entry(name)
+                        .or_insert(self.clusters.len());
                     self.clusters.push(placed());
                 }
                 if let Some(operation) = node.at(&["patch", "operation"]) {
-                    ancestors.insertion = Some((operation.text().unwrap_or_default(), operation.span()));
+                    ancestors.insertion =
+                        Some((operation.text().unwrap_or_default(), operation.span()));
                 }
                 if node.get("virtual_hosts").is_some()
                     || node.text_field("applyTo").is_some_and(is_route_patch)
@@ -41,8 +47,10 @@ impl Manifest {
                     self.bootstrap(patch, &join(&join(path, "patch"), "value"));
                 }
                 if let Some(extensions) = node.get("bootstrap_extensions") {
-                    self.extensions =
-                        Some(Placed { path: join(path, "bootstrap_extensions"), node: extensions.clone() });
+                    self.extensions = Some(Placed {
+                        path: join(path, "bootstrap_extensions"),
+                        node: extensions.clone(),
+                    });
                 }
                 if node.get("http_filters").is_some() {
                     ancestors.chain = Some(self.chains.len());
@@ -52,20 +60,28 @@ impl Manifest {
                         listener: ancestors.listener.clone(),
                     });
                 }
-                if let (Some(name), Some(_)) = (node.text_field("name"), node.get("config_discovery")) {
-                    self.discoveries.entry(name.to_owned()).or_insert(Discovery {
-                        chain: ancestors.chain.zip(ancestors.place),
-                        insertion: ancestors.insertion(),
-                    });
+                if let (Some(name), Some(_)) =
+                    (node.text_field("name"), node.get("config_discovery"))
+                {
+                    self.discoveries
+                        .entry(name.to_owned())
+                        .or_insert(Discovery {
+                            chain: ancestors.chain.zip(ancestors.place),
+                            insertion: ancestors.insertion(),
+                        });
                 }
                 if node.get("config_source").is_some_and(is_remote) || is_remote(node) {
                     self.is_closed = false;
                 }
                 if let Some((kind, typed)) = node.get("typed_config").and_then(Node::typed) {
                     match kind {
-                        "Wasm" => self.filters.extend(filter(node, typed.get("config"), path, &ancestors)),
+                        "Wasm" => {
+                            self.filters
+                                .extend(filter(node, typed.get("config"), path, &ancestors))
+                        }
                         "DynamicModuleFilter" => {
-                            self.filters.extend(filter(node, Some(typed), path, &ancestors))
+                            self.filters
+                                .extend(filter(node, Some(typed), path, &ancestors))
                         }
                         "InternalListener" => self.has_internal_listener_extension = true,
                         "ExtensionWithMatcher" => ancestors.matcher = Some(typed),
@@ -80,11 +96,16 @@ impl Manifest {
             Value::List(items) => {
                 let in_chain = path.ends_with("http_filters") || path.ends_with("httpFilters");
                 for (index, item) in items.iter().enumerate() {
-                    ancestors.place = if in_chain { Some(index) } else { ancestors.place };
+                    ancestors.place = if in_chain {
+                        Some(index)
+                    } else {
+                        ancestors.place
+                    };
                     self.walk(item, &format!("{path}[{index}]"), &ancestors);
                 }
             }
-            Value::Null | Value::Bool(_) | Value::Integer(_) | Value::Float(_) | Value::Text(_) => {}
+            Value::Null | Value::Bool(_) | Value::Integer(_) | Value::Float(_) | Value::Text(_) => {
+            }
         }
     }
 }
@@ -101,7 +122,8 @@ pub(super) struct Ancestors<'n> {
 
 impl Ancestors<'_> {
     fn insertion(&self) -> Option<(String, Span)> {
-        self.insertion.map(|(operation, span)| (operation.to_owned(), span))
+        self.insertion
+            .map(|(operation, span)| (operation.to_owned(), span))
     }
 }
 
@@ -121,25 +143,44 @@ fn is_listener(node: &Node) -> bool {
 
 fn is_cluster(node: &Node) -> bool {
     let has = |name| node.get(name).is_some();
-    let marks = ["load_assignment", "cluster_type", "eds_cluster_config", "connect_timeout"];
+    let marks = [
+        "load_assignment",
+        "cluster_type",
+        "eds_cluster_config",
+        "connect_timeout",
+    ];
     has("name") && marks.into_iter().any(has)
 }
 
 fn is_route_patch(apply_to: &str) -> bool {
-    matches!(apply_to, "HTTP_ROUTE" | "VIRTUAL_HOST" | "ROUTE_CONFIGURATION")
+    matches!(
+        apply_to,
+        "HTTP_ROUTE" | "VIRTUAL_HOST" | "ROUTE_CONFIGURATION"
+    )
 }
 
 /// Parses an Envoy filter entry if it loads this module.
-fn filter(filter: &Node, settings: Option<&Node>, path: &str, ancestors: &Ancestors<'_>) -> Option<Filter> {
+fn filter(
+    filter: &Node,
+    settings: Option<&Node>,
+    path: &str,
+    ancestors: &Ancestors<'_>,
+) -> Option<Filter> {
     let settings = settings?;
     let native = settings.get("filter_config");
-    let plugin = native.or_else(|| settings.get("configuration")).and_then(plugin_in);
+    let plugin = native
+        .or_else(|| settings.get("configuration"))
+        .and_then(plugin_in);
     let plugin = plugin.unwrap_or_else(|| Plugin::tree(None, settings.span()));
     if !is_ours(&plugin.json) && !names_us(settings) {
         return None;
     }
     Some(Filter {
-        name: filter.text_field("name").or(settings.text_field("name")).unwrap_or("wasm").to_owned(),
+        name: filter
+            .text_field("name")
+            .or(settings.text_field("name"))
+            .unwrap_or("wasm")
+            .to_owned(),
         host: Host::Envoy,
         is_native: settings.get("dynamic_module_config").is_some(),
         path: path.to_owned(),
@@ -165,7 +206,11 @@ fn plugin_in(configuration: &Node) -> Option<Plugin> {
 }
 
 pub(super) fn join(path: &str, name: &str) -> String {
-    let name = if name.contains(['.', ' ', '/']) { format!("[\"{name}\"]") } else { name.to_owned() };
+    let name = if name.contains(['.', ' ', '/']) {
+        format!("[\"{name}\"]")
+    } else {
+        name.to_owned()
+    };
     match path {
         "" => name,
         whole if whole.ends_with(": ") => format!("{whole}{name}"),

@@ -2,7 +2,13 @@
 //!
 //! Each input has its expected output beside it, in `NAME.snap`. `INSTA_UPDATE=always` writes the outputs anew.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing, missing_docs)]
+#![allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    clippy::panic,
+    clippy::indexing_slicing,
+    missing_docs
+)]
 
 mod edit;
 
@@ -15,7 +21,10 @@ use testkit::scratch::Scratch;
 
 /// Compares `output` with the snapshot beside `input`. File names in it are relative to their folder.
 fn assert_snapshot(input: &Path, output: &str) {
-    let (folder, name) = (input.parent().unwrap(), input.file_stem().unwrap().to_str().unwrap());
+    let (folder, name) = (
+        input.parent().unwrap(),
+        input.file_stem().unwrap().to_str().unwrap(),
+    );
     insta::with_settings!({
         snapshot_path => folder,
         snapshot_suffix => "",
@@ -37,12 +46,23 @@ fn outline(manifest: &Manifest) -> String {
         ("unread", &manifest.unread),
     ] {
         for part in parts {
-            writeln!(text, "{kind} at {:?}, line {}", part.path, part.node.span().line).unwrap();
+            writeln!(
+                text,
+                "{kind} at {:?}, line {}",
+                part.path,
+                part.node.span().line
+            )
+            .unwrap();
         }
     }
     for filter in &manifest.filters {
         let line = filter.plugin.span_at("rules[0].scope").line;
-        writeln!(text, "filter {:?} at {:?}, host {:?}", filter.name, filter.path, filter.host).unwrap();
+        writeln!(
+            text,
+            "filter {:?} at {:?}, host {:?}",
+            filter.name, filter.path, filter.host
+        )
+        .unwrap();
         writeln!(text, "  rules[0].scope: line {line}").unwrap();
     }
     text
@@ -51,7 +71,10 @@ fn outline(manifest: &Manifest) -> String {
 #[test]
 fn each_part_of_a_file_has_its_path_and_its_line() {
     insta::glob!("trees/*.{json,yaml}", |path| {
-        assert_snapshot(path, &outline(&File::read(path).unwrap().manifest().unwrap()));
+        assert_snapshot(
+            path,
+            &outline(&File::read(path).unwrap().manifest().unwrap()),
+        );
     });
 }
 
@@ -70,22 +93,52 @@ fn resources_share_a_group_and_their_spans_keep_their_files() {
         ("c.yaml", "static_resources: {}"),
     ]);
     let set = Set::read(&[scratch.path().to_owned()], false).unwrap();
-    assert_eq!(Vec::from_iter(set.groups.iter().map(|group| &group.files[..])), [&[2][..], &[0, 1]]);
+    assert_eq!(
+        Vec::from_iter(set.groups.iter().map(|group| &group.files[..])),
+        [&[2][..], &[0, 1]]
+    );
 
     let group = &set.groups[1];
-    assert_eq!(group.manifest.filters[0].plugin.span_at("rules"), Span { file: Some(0), line: 7 });
+    assert_eq!(
+        group.manifest.filters[0].plugin.span_at("rules"),
+        Span {
+            file: Some(0),
+            line: 7
+        }
+    );
     let routes = &group.manifest.routes[0];
     let retries = routes.node.find("spec.http[0].retries").unwrap().span();
-    assert_eq!(retries, Span { file: Some(1), line: 7 });
+    assert_eq!(
+        retries,
+        Span {
+            file: Some(1),
+            line: 7
+        }
+    );
     let path = format!("{}spec.http[0]", group.path_prefix(1));
     let origin = group.origin(&path, retries);
-    assert_eq!((origin.file, origin.path, origin.line), (1, "spec.http[0]", 7));
+    assert_eq!(
+        (origin.file, origin.path, origin.line),
+        (1, "spec.http[0]", 7)
+    );
 }
 
 #[test]
 fn files_that_are_read_separately_have_a_group_each() {
-    let scratch = Scratch::with_files(&[("a.yaml", &wasm_plugin()), ("b.yaml", &retrying_routes("pay"))]);
+    let scratch = Scratch::with_files(&[
+        ("a.yaml", &wasm_plugin()),
+        ("b.yaml", &retrying_routes("pay")),
+    ]);
     let set = Set::read(&[scratch.path().to_owned()], true).unwrap();
-    assert_eq!(Vec::from_iter(set.groups.iter().map(|group| &group.files[..])), [[0], [1]]);
-    assert_eq!(set.groups[0].manifest.filters[0].plugin.span_at("rules"), Span { file: None, line: 7 });
+    assert_eq!(
+        Vec::from_iter(set.groups.iter().map(|group| &group.files[..])),
+        [[0], [1]]
+    );
+    assert_eq!(
+        set.groups[0].manifest.filters[0].plugin.span_at("rules"),
+        Span {
+            file: None,
+            line: 7
+        }
+    );
 }

@@ -51,9 +51,17 @@ impl TableStore {
             Arc::new(Table::for_records(settings.max_records))
         }));
         let records = u64::from(settings.max_records);
-        let bytes = settings.max_bytes.saturating_sub(records.saturating_mul(LEAST_BYTES_PER_RECORD));
+        let bytes = settings
+            .max_bytes
+            .saturating_sub(records.saturating_mul(LEAST_BYTES_PER_RECORD));
         let (limits, when_full) = (Limits { records, bytes }, settings.when_full);
-        Self { table, limits, when_full, next: 0, events: StoreEvents::default() }
+        Self {
+            table,
+            limits,
+            when_full,
+            next: 0,
+            events: StoreEvents::default(),
+        }
     }
 
     /// Returns the table's record count and its total response bytes.
@@ -73,7 +81,9 @@ impl TableStore {
         for _ in 0..SAMPLES {
             self.next = self.next.wrapping_add(1);
             let mut shard = lock(self.table.shard_at(self.next));
-            let Some(place) = shard.oldest(shortfall) else { continue };
+            let Some(place) = shard.oldest(shortfall) else {
+                continue;
+            };
             let count = match shortfall.room {
                 Room::Place => {
                     self.table.remove(&mut shard, place);
@@ -131,11 +141,21 @@ impl TableStore {
         response: Arc<[u8]>,
         now: Timestamp,
     ) -> Option<WriteReply> {
-        let Write::Complete { record_ttl, .. } = write else { return None };
+        let Write::Complete { record_ttl, .. } = write else {
+            return None;
+        };
         if size(&response) > self.limits.bytes {
             return None;
         }
-        let change = |found| Some(completed(found, claim_ref, Arc::clone(&response), *record_ttl, now));
+        let change = |found| {
+            Some(completed(
+                found,
+                claim_ref,
+                Arc::clone(&response),
+                *record_ttl,
+                now,
+            ))
+        };
         self.change(claim_ref, write, now, change).ok()
     }
 }
@@ -155,7 +175,9 @@ impl Store for TableStore {
                         table.sweep(&mut shard, SWEPT, now);
                     }
                     let record = in_flight(&claim.terms, attempt, now);
-                    if let Err(shortfall) = table.put(&mut shard, hash, claim.key, record, self.limits) {
+                    if let Err(shortfall) =
+                        table.put(&mut shard, hash, claim.key, record, self.limits)
+                    {
                         drop(shard);
                         self.make_room(&shortfall, now)?;
                         continue;
@@ -163,19 +185,29 @@ impl Store for TableStore {
                     ClaimReply::Claimed { attempt }
                 }
                 ClaimDecision::Own { attempt } => ClaimReply::Claimed { attempt },
-                ClaimDecision::InFlight { elapsed, remaining } => {
-                    ClaimReply::InFlight { fingerprint, elapsed, remaining }
-                }
-                ClaimDecision::Abandoned => ClaimReply::Abandoned { fingerprint, request: String::new() },
-                ClaimDecision::Failed { reason } => {
-                    ClaimReply::Failed { fingerprint, reason, request: String::new() }
-                }
+                ClaimDecision::InFlight { elapsed, remaining } => ClaimReply::InFlight {
+                    fingerprint,
+                    elapsed,
+                    remaining,
+                },
+                ClaimDecision::Abandoned => ClaimReply::Abandoned {
+                    fingerprint,
+                    request: String::new(),
+                },
+                ClaimDecision::Failed { reason } => ClaimReply::Failed {
+                    fingerprint,
+                    reason,
+                    request: String::new(),
+                },
                 ClaimDecision::Completed => {
                     let response = found.and_then(response_of).map(Arc::clone);
                     // Other workers need not wait for the copy.
                     drop(shard);
                     let response = response.ok_or(StoreError::Unreadable)?.to_vec();
-                    ClaimReply::Completed { fingerprint, response }
+                    ClaimReply::Completed {
+                        fingerprint,
+                        response,
+                    }
                 }
             });
         }
@@ -188,8 +220,14 @@ impl Store for TableStore {
         write: &Write,
         now: Timestamp,
     ) -> Result<WriteReply, StoreError> {
-        let Write::Complete { response, record_ttl } = write else {
-            return self.change(claim_ref, write, now, |found| changed(found, claim_ref, write, now));
+        let Write::Complete {
+            response,
+            record_ttl,
+        } = write
+        else {
+            return self.change(claim_ref, write, now, |found| {
+                changed(found, claim_ref, write, now)
+            });
         };
         if let Some(reply) = self.complete(claim_ref, write, Arc::from(&**response), now) {
             return Ok(reply);

@@ -58,7 +58,13 @@ pub struct Table {
 impl Table {
     pub fn for_records(records: u32) -> Self {
         let shards = (records / RECORDS_PER_SHARD) as usize;
-        let shard = || Mutex::new(Shard { entries: HashTable::new(), next: 0, first_end: u64::MAX });
+        let shard = || {
+            Mutex::new(Shard {
+                entries: HashTable::new(),
+                next: 0,
+                first_end: u64::MAX,
+            })
+        };
         Self {
             shards: std::iter::repeat_with(shard).take(shards.max(1)).collect(),
             hasher: RandomState::new(),
@@ -77,7 +83,10 @@ impl Table {
         self.hasher.hash_one(key.bytes())
     }
 
-    #[allow(clippy::indexing_slicing, reason = "the remainder is below the number of shards")]
+    #[allow(
+        clippy::indexing_slicing,
+        reason = "the remainder is below the number of shards"
+    )]
     pub fn shard_at(&self, number: usize) -> &Mutex<Shard> {
         &self.shards[number % self.shards.len()]
     }
@@ -91,7 +100,11 @@ impl Table {
     pub fn sweep(&self, shard: &mut Shard, places: usize, now: Timestamp) -> bool {
         let mut has_swept = false;
         for place in shard.next_places(places) {
-            if shard.entries.get_bucket(place).is_some_and(|entry| entry.record.expires <= now) {
+            if shard
+                .entries
+                .get_bucket(place)
+                .is_some_and(|entry| entry.record.expires <= now)
+            {
                 self.remove(shard, place);
                 has_swept = true;
             }
@@ -111,10 +124,17 @@ impl Table {
             let mut shard = lock(shard);
             let has_swept = shard.first_end <= second && self.sweep(&mut shard, usize::MAX, now);
             if shard.first_end <= second {
-                shard.first_end =
-                    shard.entries.iter().map(|entry| end_of(&entry.record)).min().unwrap_or(u64::MAX);
+                shard.first_end = shard
+                    .entries
+                    .iter()
+                    .map(|entry| end_of(&entry.record))
+                    .min()
+                    .unwrap_or(u64::MAX);
             }
-            self.first_end.fetch_min(if has_swept { 0 } else { shard.first_end }, Ordering::Relaxed);
+            self.first_end.fetch_min(
+                if has_swept { 0 } else { shard.first_end },
+                Ordering::Relaxed,
+            );
             has_swept
         })
     }
@@ -127,15 +147,21 @@ impl Table {
         record: Kept,
         limits: Limits,
     ) -> Result<(), Shortfall> {
-        let found = shard.entries.find_mut(hash, |entry| entry.key == *key.bytes());
+        let found = shard
+            .entries
+            .find_mut(hash, |entry| entry.key == *key.bytes());
         let before = found.as_ref().map_or(0, |entry| size_of(&entry.record));
         // Only the caller of an operation knows its share. That of an adopted write may be unknown.
         let stored = found.as_ref().map(|entry| entry.caller());
-        let caller = stored.filter(|stored| *stored != key.caller()).unwrap_or(key.caller());
+        let caller = stored
+            .filter(|stored| *stored != key.caller())
+            .unwrap_or(key.caller());
         let after = size_of(&record);
         let shortfall = |room| move |(of, error)| Shortfall { room, of, error };
         if found.is_none() {
-            self.records.take(caller, 1, limits.records).map_err(shortfall(Room::Place))?;
+            self.records
+                .take(caller, 1, limits.records)
+                .map_err(shortfall(Room::Place))?;
         }
         if after > before
             && let Err(why) = self.bytes.take(caller, after - before, limits.bytes)
@@ -150,8 +176,14 @@ impl Table {
         match found {
             Some(entry) => entry.record = record,
             None => {
-                let entry = Box::new(Entry { key: *key.bytes(), caller: caller.number(), record });
-                shard.entries.insert_unique(hash, entry, |entry| self.hash(&StoreKey::from_bytes(entry.key)));
+                let entry = Box::new(Entry {
+                    key: *key.bytes(),
+                    caller: caller.number(),
+                    record,
+                });
+                shard.entries.insert_unique(hash, entry, |entry| {
+                    self.hash(&StoreKey::from_bytes(entry.key))
+                });
             }
         }
         shard.first_end = shard.first_end.min(end);
@@ -162,7 +194,9 @@ impl Table {
     }
 
     pub fn remove(&self, shard: &mut Shard, place: usize) {
-        let Ok(found) = shard.entries.get_bucket_entry(place) else { return };
+        let Ok(found) = shard.entries.get_bucket_entry(place) else {
+            return;
+        };
         let (entry, _) = found.remove();
         self.records.give_back(entry.caller(), 1);
         self.bytes.give_back(entry.caller(), size_of(&entry.record));
@@ -170,7 +204,9 @@ impl Table {
 
     /// The record stays, so that its key is not run again.
     pub fn drop_response(&self, shard: &mut Shard, place: usize) {
-        let Some(entry) = shard.entries.get_bucket_mut(place) else { return };
+        let Some(entry) = shard.entries.get_bucket_mut(place) else {
+            return;
+        };
         self.bytes.give_back(entry.caller(), size_of(&entry.record));
         if let RecordState::Completed { response } = &mut entry.record.state {
             *response = status_of(response).unwrap_or_default().into();
@@ -180,11 +216,14 @@ impl Table {
 
 impl Shard {
     pub fn place_of(&self, hash: u64, key: &StoreKey) -> Option<usize> {
-        self.entries.find_bucket_index(hash, |entry| entry.key == *key.bytes())
+        self.entries
+            .find_bucket_index(hash, |entry| entry.key == *key.bytes())
     }
 
     pub fn find(&self, hash: u64, key: &StoreKey) -> Option<&Kept> {
-        self.entries.find(hash, |entry| entry.key == *key.bytes()).map(|entry| &entry.record)
+        self.entries
+            .find(hash, |entry| entry.key == *key.bytes())
+            .map(|entry| &entry.record)
     }
 
     /// Advances the cursor over at most `most` distinct buckets.
@@ -208,10 +247,13 @@ impl Shard {
             .filter(|(caller, takes, ..)| *takes > 0 && shortfall.of.is_none_or(|of| *caller == of))
             .collect();
         found.sort_unstable_by_key(|(caller, _, created, _)| (caller.number(), *created));
-        let oldest_of_each = found.chunk_by(|(one, ..), (other, ..)| one == other).filter_map(|own| {
-            let held: u64 = own.iter().map(|(_, takes, ..)| takes).sum();
-            own.first().map(|(_, _, created, place)| (Reverse(held), *created, *place))
-        });
+        let oldest_of_each = found
+            .chunk_by(|(one, ..), (other, ..)| one == other)
+            .filter_map(|own| {
+                let held: u64 = own.iter().map(|(_, takes, ..)| takes).sum();
+                own.first()
+                    .map(|(_, _, created, place)| (Reverse(held), *created, *place))
+            });
         oldest_of_each.min().map(|(.., place)| place)
     }
 }

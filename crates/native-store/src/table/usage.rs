@@ -44,13 +44,21 @@ impl Sum {
         self.whole.load(Ordering::Relaxed)
     }
 
-    #[allow(clippy::indexing_slicing, reason = "the remainder is below their number")]
+    #[allow(
+        clippy::indexing_slicing,
+        reason = "the remainder is below their number"
+    )]
     fn of(&self, caller: Caller) -> MutexGuard<'_, HashMap<Caller, u64>> {
         lock(&self.callers[caller.number() as usize % self.callers.len()])
     }
 
     /// Reserves `more` for a caller. On failure, returns the caller to evict from and the error if eviction fails.
-    pub fn take(&self, caller: Caller, more: u64, limit: u64) -> Result<(), (Option<Caller>, StoreError)> {
+    pub fn take(
+        &self,
+        caller: Caller,
+        more: u64,
+        limit: u64,
+    ) -> Result<(), (Option<Caller>, StoreError)> {
         let mut callers = self.of(caller);
         let held = callers.get(&caller).copied().unwrap_or_default();
         let free = limit.saturating_sub(self.whole.load(Ordering::Relaxed));
@@ -64,7 +72,11 @@ impl Sum {
             });
         }
         let add = |whole: u64| whole.checked_add(more).filter(|whole| *whole <= limit);
-        if self.whole.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_err() {
+        if self
+            .whole
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, add)
+            .is_err()
+        {
             return Err((None, StoreError::Full));
         }
         if caller != Caller::UNKNOWN {

@@ -10,12 +10,17 @@ use crate::abi::{self, Buffer};
 const ROUTE_METADATA: &[u8] = b"idempotency";
 
 impl Envoy {
-    pub(super) fn read_attribute(&self, id: StreamId, path: &[&str]) -> Result<Option<Vec<u8>>, HostError> {
+    pub(super) fn read_attribute(
+        &self,
+        id: StreamId,
+        path: &[&str],
+    ) -> Result<Option<Vec<u8>>, HostError> {
         let filter = self.stream(id)?.filter;
         let number = |attribute| {
             let mut number = 0;
             // SAFETY: the stream is open, and `number` is writable.
-            let is_there = unsafe { abi::http_filter_get_attribute_int(filter, attribute, &mut number) };
+            let is_there =
+                unsafe { abi::http_filter_get_attribute_int(filter, attribute, &mut number) };
             is_there.then(|| number.to_le_bytes().to_vec())
         };
         let (source, namespace) = (abi::ROUTE_METADATA, Buffer::of(ROUTE_METADATA));
@@ -24,9 +29,16 @@ impl Envoy {
             ["response", "flags"] => number(abi::RESPONSE_FLAGS),
             ["filter_state", key] => {
                 // SAFETY: the stream is open, and `value` is writable.
-                value_of(|value| unsafe { abi::http_get_filter_state_bytes(filter, Buffer::of(key), value) })
+                value_of(|value| unsafe {
+                    abi::http_get_filter_state_bytes(filter, Buffer::of(key), value)
+                })
             }
-            ["metadata", "filter_metadata", namespace @ retry_guard::NAMESPACE, key] => {
+            [
+                "metadata",
+                "filter_metadata",
+                namespace @ retry_guard::NAMESPACE,
+                key,
+            ] => {
                 let namespace = Buffer::of(namespace);
                 // SAFETY: the stream is open, and `value` is writable.
                 value_of(|value| unsafe {
@@ -49,7 +61,9 @@ impl Envoy {
                 (!lines.is_empty()).then(|| lines.join(&b","[..]))
             }
             // SAFETY: the stream is open, and `name` is writable.
-            ["xds", "cluster_name"] => value_of(|name| unsafe { abi::http_get_cluster_name(filter, name) }),
+            ["xds", "cluster_name"] => {
+                value_of(|name| unsafe { abi::http_get_cluster_name(filter, name) })
+            }
             // The worker requests the whole value only to see whether it exists.
             ["xds", "route_metadata", "filter_metadata", _] => {
                 // Metadata is that of the route that Envoy chose last. If a filter has discarded that one, asking for the cluster
@@ -61,11 +75,18 @@ impl Envoy {
                 let keys = unsafe { abi::http_get_metadata_keys_count(filter, source, namespace) };
                 (keys > 0).then(Vec::new)
             }
-            ["xds", "route_metadata", "filter_metadata", _, key @ ("off" | "false")] => {
+            [
+                "xds",
+                "route_metadata",
+                "filter_metadata",
+                _,
+                key @ ("off" | "false"),
+            ] => {
                 let (key, mut is_off) = (Buffer::of(key), false);
                 // SAFETY: the stream is open, and `is_off` is writable.
-                let is_there =
-                    unsafe { abi::http_get_metadata_bool(filter, source, namespace, key, &mut is_off) };
+                let is_there = unsafe {
+                    abi::http_get_metadata_bool(filter, source, namespace, key, &mut is_off)
+                };
                 is_there.then(|| vec![u8::from(is_off)])
             }
             // SAFETY: the stream is open, and `value` is writable.
@@ -74,7 +95,9 @@ impl Envoy {
             }),
             _ => attribute_id(path).and_then(|attribute| {
                 // SAFETY: the stream is open, and `value` is writable.
-                value_of(|value| unsafe { abi::http_filter_get_attribute_string(filter, attribute, value) })
+                value_of(|value| unsafe {
+                    abi::http_filter_get_attribute_string(filter, attribute, value)
+                })
             }),
         })
     }

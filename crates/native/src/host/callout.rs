@@ -31,8 +31,18 @@ impl Callout {
         let (cluster, body) = (Buffer::of(&self.cluster), Buffer::of(&self.body));
         let (mut id, start) = (0, abi::http_filter_config_start_http_stream);
         // SAFETY: `id` is writable, and the buffers outlive the call.
-        let status =
-            unsafe { start(config, &mut id, cluster, lines.as_ptr(), lines.len(), body, true, millis) };
+        let status = unsafe {
+            start(
+                config,
+                &mut id,
+                cluster,
+                lines.as_ptr(),
+                lines.len(),
+                body,
+                true,
+                millis,
+            )
+        };
         match status {
             abi::CALLOUT_IS_SENT => Ok(id),
             abi::CLUSTER_IS_UNKNOWN => Err(CalloutError::UnknownCluster),

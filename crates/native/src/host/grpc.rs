@@ -2,7 +2,10 @@
 
 /// Whether Envoy turns a local reply to a request of this content type into a gRPC status (`source/common/grpc/common.cc`).
 pub(super) fn is_grpc(content_type: &[u8]) -> bool {
-    matches!(content_type.strip_prefix(b"application/grpc"), Some([] | [b'+', ..]))
+    matches!(
+        content_type.strip_prefix(b"application/grpc"),
+        Some([] | [b'+', ..])
+    )
 }
 
 /// The mapping that Envoy applies to the Wasm module's replies (`source/common/grpc/status.cc`).

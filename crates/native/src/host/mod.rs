@@ -17,7 +17,9 @@ use idempotency::http::headers::HeaderBlock;
 use idempotency::metrics::{Counter, Gauge, Histogram};
 use idempotency::record::Owner;
 use idempotency::response::reply::LocalReply;
-use idempotency::worker::host::{CalloutError, CalloutId, Direction, HeaderMap, Host, HostError, StreamId};
+use idempotency::worker::host::{
+    CalloutError, CalloutId, Direction, HeaderMap, Host, HostError, StreamId,
+};
 use idempotency_native_store::table::TableStore;
 use idempotency_redis_client::{Outcome, Redis};
 use rustc_hash::FxHashMap;
@@ -66,7 +68,13 @@ pub struct Envoy {
 }
 
 impl Envoy {
-    pub fn new(config: Config, number: u64, metrics: Metrics, pace: Arc<Pace>, redis: Option<Redis>) -> Self {
+    pub fn new(
+        config: Config,
+        number: u64,
+        metrics: Metrics,
+        pace: Arc<Pace>,
+        redis: Option<Redis>,
+    ) -> Self {
         Self {
             redis,
             inbox: None,
@@ -113,7 +121,10 @@ impl Envoy {
     pub fn keep_way(&mut self) {
         // `values().next()` takes time in proportion to the capacity of the map, so it is the last resort.
         if self.way.is_none()
-            && let Some(stream) = self.streams.get(&self.last_stream).or_else(|| self.streams.values().next())
+            && let Some(stream) = self
+                .streams
+                .get(&self.last_stream)
+                .or_else(|| self.streams.values().next())
         {
             self.way = Some((stream.id.get(), Scheduler::of(stream.filter)));
             self.is_called = false;
@@ -122,7 +133,9 @@ impl Envoy {
 
     /// Schedules the tasks on the worker's thread. Returns `false` if no stream is open, in which case any thread may run them.
     pub fn call(&mut self) -> bool {
-        let Some((_, scheduler)) = &self.way else { return false };
+        let Some((_, scheduler)) = &self.way else {
+            return false;
+        };
         if !std::mem::replace(&mut self.is_called, true) {
             scheduler.call(0);
         }
@@ -151,7 +164,11 @@ impl Host for Envoy {
         VALUES.clone()
     }
 
-    fn open_table(&self, namespace: &str, settings: &SharedDataConfig) -> Result<TableStore, String> {
+    fn open_table(
+        &self,
+        namespace: &str,
+        settings: &SharedDataConfig,
+    ) -> Result<TableStore, String> {
         Ok(TableStore::open(namespace, settings))
     }
 
@@ -185,9 +202,18 @@ impl Host for Envoy {
         body: &[u8],
         timeout: Duration,
     ) -> Result<CalloutId, CalloutError> {
-        let (id, cluster, lines) =
-            (self.next_callout(), cluster.to_owned(), HeaderBlock::from_pairs(lines.iter().copied()));
-        self.callouts.push_back(Callout { id, cluster, lines, body: body.to_vec(), timeout });
+        let (id, cluster, lines) = (
+            self.next_callout(),
+            cluster.to_owned(),
+            HeaderBlock::from_pairs(lines.iter().copied()),
+        );
+        self.callouts.push_back(Callout {
+            id,
+            cluster,
+            lines,
+            body: body.to_vec(),
+            timeout,
+        });
         self.call_main();
         Ok(id)
     }
@@ -206,9 +232,16 @@ impl Host for Envoy {
 
     const HAS_REDIS_CLIENT: bool = true;
 
-    fn command(&mut self, words: &[impl AsRef<[u8]>], timeout: Duration) -> Result<CalloutId, CalloutError> {
+    fn command(
+        &mut self,
+        words: &[impl AsRef<[u8]>],
+        timeout: Duration,
+    ) -> Result<CalloutId, CalloutError> {
         let id = self.next_callout();
-        let (redis, inbox) = (self.redis.as_ref().ok_or(CalloutError::Unreachable)?, self.inbox.clone());
+        let (redis, inbox) = (
+            self.redis.as_ref().ok_or(CalloutError::Unreachable)?,
+            self.inbox.clone(),
+        );
         let answer = move |outcome| {
             let answer = match outcome {
                 Outcome::Reply(body) => Answer::Given(Response::from_redis(body)),
@@ -235,15 +268,29 @@ impl Host for Envoy {
         let (filter, kind) = (self.stream(id)?.filter, kind_of(map));
         // SAFETY: the stream is open.
         let count = unsafe { abi::http_get_headers_size(filter, kind) };
-        let mut lines = vec![Line { name: Buffer::NONE, value: Buffer::NONE }; count];
+        let mut lines = vec![
+            Line {
+                name: Buffer::NONE,
+                value: Buffer::NONE
+            };
+            count
+        ];
         // SAFETY: `lines` has one slot per header.
         taken(unsafe { abi::http_get_headers(filter, kind, lines.as_mut_ptr()) })?;
         // SAFETY: Envoy filled them in just now.
-        let pairs = lines.into_iter().map(|line| unsafe { (line.name.bytes(), line.value.bytes()) });
+        let pairs = lines
+            .into_iter()
+            .map(|line| unsafe { (line.name.bytes(), line.value.bytes()) });
         Ok(HeaderBlock::from_pairs(pairs))
     }
 
-    fn body(&self, id: StreamId, of: Direction, start: usize, size: usize) -> Result<Vec<u8>, HostError> {
+    fn body(
+        &self,
+        id: StreamId,
+        of: Direction,
+        start: usize,
+        size: usize,
+    ) -> Result<Vec<u8>, HostError> {
         let stream = self.stream(id)?;
         let (mut skipped, mut body) = (start, Vec::with_capacity(size));
         for kind in stream.body_parts(of) {
@@ -262,7 +309,11 @@ impl Host for Envoy {
                 body.extend_from_slice(fresh.get(..wanted).unwrap_or_default());
             }
         }
-        if body.len() == size { Ok(body) } else { Err(REFUSED) }
+        if body.len() == size {
+            Ok(body)
+        } else {
+            Err(REFUSED)
+        }
     }
 
     fn attribute(&self, id: StreamId, path: &[&str]) -> Result<Option<Vec<u8>>, HostError> {
@@ -270,7 +321,8 @@ impl Host for Envoy {
     }
 
     fn offered(&self, id: StreamId) -> Option<Vec<u8>> {
-        self.attribute(id, &["filter_state", &self.handover_state]).ok()?
+        self.attribute(id, &["filter_state", &self.handover_state])
+            .ok()?
     }
 
     const REROUTES_ON_CHANGE: bool = false;
@@ -291,7 +343,12 @@ impl Host for Envoy {
         // Envoy fails if it has no header of that name, which is no error here.
         // SAFETY: the stream is open, and a null value means removal.
         unsafe {
-            abi::http_set_header(self.stream(id)?.filter, kind_of(map), Buffer::of(name), Buffer::NONE)
+            abi::http_set_header(
+                self.stream(id)?.filter,
+                kind_of(map),
+                Buffer::of(name),
+                Buffer::NONE,
+            )
         };
         Ok(())
     }
@@ -318,22 +375,34 @@ impl Host for Envoy {
     }
 
     fn offer(&mut self, id: StreamId, owner: &Owner) -> Result<(), HostError> {
-        let Some(set_state) = self.set_state else { return Ok(()) };
+        let Some(set_state) = self.set_state else {
+            return Ok(());
+        };
         let (key, value) = (Buffer::of(&self.handover_state), Buffer::of(owner.bytes()));
         // SAFETY: the stream is open, and Envoy copies both.
-        unsafe { set_state(self.stream(id)?.filter, key, value, abi::WHOLE_REQUEST, abi::NOT_SHARED) };
+        unsafe {
+            set_state(
+                self.stream(id)?.filter,
+                key,
+                value,
+                abi::WHOLE_REQUEST,
+                abi::NOT_SHARED,
+            )
+        };
         Ok(())
     }
 
     const SENDS_WHOLE_REPLIES: bool = true;
 
     fn reply(&mut self, stream: StreamId, reply: LocalReply) -> Result<(), HostError> {
-        self.actions.push((Arc::clone(self.stream(stream)?), StreamAction::Reply(reply)));
+        self.actions
+            .push((Arc::clone(self.stream(stream)?), StreamAction::Reply(reply)));
         Ok(())
     }
 
     fn resume(&mut self, stream: StreamId, held: Direction) -> Result<(), HostError> {
-        self.actions.push((Arc::clone(self.stream(stream)?), StreamAction::Resume(held)));
+        self.actions
+            .push((Arc::clone(self.stream(stream)?), StreamAction::Resume(held)));
         Ok(())
     }
 
@@ -352,7 +421,8 @@ impl Host for Envoy {
     fn record(&mut self, histogram: Histogram, value: u64) {
         // Envoy stores samples per Envoy thread.
         if !self.is_elsewhere {
-            self.metrics.change(self.metrics.ids.histogram(histogram), value);
+            self.metrics
+                .change(self.metrics.ids.histogram(histogram), value);
         }
     }
 

@@ -28,10 +28,19 @@ pub struct Stream {
 }
 
 impl Stream {
-    #[allow(clippy::arc_with_non_send_sync, reason = "another thread may drop the worker's share")]
+    #[allow(
+        clippy::arc_with_non_send_sync,
+        reason = "another thread may drop the worker's share"
+    )]
     pub fn new(filter: Filter) -> Arc<Self> {
         let (id, exchange, is_destroyed, holds) = Default::default();
-        Arc::new(Self { filter, id, exchange, is_destroyed, holds })
+        Arc::new(Self {
+            filter,
+            id,
+            exchange,
+            is_destroyed,
+            holds,
+        })
     }
 
     /// Handles the request headers.
@@ -65,15 +74,26 @@ impl Stream {
     fn send_local_reply(&self, status: u16, mut headers: Vec<Line>, body: Buffer, details: &str) {
         // Envoy would give a gRPC client the status OK, unless the reply has a status of its own.
         // SAFETY: the caller's headers are alive.
-        if headers.iter().all(|line| unsafe { line.name.bytes() } != STATUS.as_bytes())
-            && self.header(abi::REQUEST_HEADERS, "content-type").is_some_and(|kind| is_grpc(&kind))
+        if headers
+            .iter()
+            .all(|line| unsafe { line.name.bytes() } != STATUS.as_bytes())
+            && self
+                .header(abi::REQUEST_HEADERS, "content-type")
+                .is_some_and(|kind| is_grpc(&kind))
         {
             headers.push(Line::of((STATUS.as_bytes(), grpc_status(status))));
         }
         let (status, details) = (u32::from(status), Buffer::of(details));
         // SAFETY: the stream is open, and the buffers outlive the call.
         unsafe {
-            abi::http_send_response(self.filter, status, headers.as_ptr(), headers.len(), body, details)
+            abi::http_send_response(
+                self.filter,
+                status,
+                headers.as_ptr(),
+                headers.len(),
+                body,
+                details,
+            )
         };
     }
 
@@ -81,20 +101,28 @@ impl Stream {
     pub fn header(&self, kind: u32, name: &str) -> Option<Vec<u8>> {
         let name = Buffer::of(name);
         // SAFETY: the stream is open, and the count pointer may be null.
-        value_of(|value| unsafe { abi::http_get_header(self.filter, kind, name, value, 0, ptr::null_mut()) })
+        value_of(|value| unsafe {
+            abi::http_get_header(self.filter, kind, name, value, 0, ptr::null_mut())
+        })
     }
 
     /// Handles a body chunk. `decide` receives the total of buffered and new bytes.
     pub fn on_body(&self, of: Direction, decide: impl FnOnce(usize) -> Action) -> Action {
         // SAFETY: this runs in a hook of the stream.
-        let sizes = self.body_parts(of).map(|kind| unsafe { abi::http_get_body_size(self.filter, kind) });
+        let sizes = self
+            .body_parts(of)
+            .map(|kind| unsafe { abi::http_get_body_size(self.filter, kind) });
         let action = decide(sizes.sum());
         self.holds(of).set(action == Action::Pause);
         action
     }
 
     fn holds(&self, of: Direction) -> &Cell<bool> {
-        if of == Direction::Request { &self.holds.0 } else { &self.holds.1 }
+        if of == Direction::Request {
+            &self.holds.0
+        } else {
+            &self.holds.1
+        }
     }
 
     /// Yields the buffered part of a body, then the new part.
@@ -127,11 +155,20 @@ impl Stream {
     }
 
     fn send(&self, mut reply: LocalReply) {
-        let (filter, headers) = (self.filter, HeaderBlock::parse(std::mem::take(&mut reply.headers)));
-        let mut lines: Vec<_> = headers.iter().flat_map(HeaderBlock::iter).map(Line::of).collect();
+        let (filter, headers) = (
+            self.filter,
+            HeaderBlock::parse(std::mem::take(&mut reply.headers)),
+        );
+        let mut lines: Vec<_> = headers
+            .iter()
+            .flat_map(HeaderBlock::iter)
+            .map(Line::of)
+            .collect();
         let (body, has_body) = (Buffer::of(reply.body()), !reply.body().is_empty());
         // `local_reply_config` would replace the message of a gRPC status, and no hook sees the module's own local reply.
-        let is_grpc_status = headers.as_ref().is_ok_and(|headers| headers.first(STATUS).is_some());
+        let is_grpc_status = headers
+            .as_ref()
+            .is_ok_and(|headers| headers.first(STATUS).is_some());
         if !is_grpc_status && ![REPLAYED, EXECUTED].contains(&reply.code_details) {
             return self.send_local_reply(reply.status, lines, body, reply.code_details);
         }
@@ -140,10 +177,17 @@ impl Stream {
         lines.insert(0, Line::of((b":status", status.as_bytes())));
         // HTTP/1.1 has trailers only in a chunked response.
         let has_trailers = !reply.trailers.is_empty();
-        lines.extend((has_body && !has_trailers).then(|| Line::of((b"content-length", length.as_bytes()))));
+        lines.extend(
+            (has_body && !has_trailers).then(|| Line::of((b"content-length", length.as_bytes()))),
+        );
         // SAFETY: the stream is open, and the headers outlive the call.
         unsafe {
-            abi::http_send_response_headers(filter, lines.as_ptr(), lines.len(), !has_body && !has_trailers)
+            abi::http_send_response_headers(
+                filter,
+                lines.as_ptr(),
+                lines.len(),
+                !has_body && !has_trailers,
+            )
         };
         if has_body && !self.is_destroyed.get() {
             // SAFETY: the filter is still alive, and the body outlives the call.
@@ -151,7 +195,11 @@ impl Stream {
         }
         if has_trailers && !self.is_destroyed.get() {
             let trailers = HeaderBlock::parse(reply.trailers);
-            let lines: Vec<_> = trailers.iter().flat_map(HeaderBlock::iter).map(Line::of).collect();
+            let lines: Vec<_> = trailers
+                .iter()
+                .flat_map(HeaderBlock::iter)
+                .map(Line::of)
+                .collect();
             // SAFETY: the filter is still alive, and the trailers outlive the call.
             unsafe { abi::http_send_response_trailers(filter, lines.as_ptr(), lines.len()) };
         }

@@ -11,13 +11,29 @@ fn a_response_counts_only_once_it_is_complete() {
     for (key, response, first, retried) in [
         (
             "a",
-            vec![Head, Body(vec![b"pa"]), Body(vec![b"i", b"d"]), Body(vec![]), Complete],
+            vec![
+                Head,
+                Body(vec![b"pa"]),
+                Body(vec![b"i", b"d"]),
+                Body(vec![]),
+                Complete,
+            ],
             "201 paid",
             "201 paid",
         ),
         ("b", vec![Reset], "502 ", "424 "),
         ("c", vec![Head, Body(vec![b"pa"]), Reset], "502 ", "424 "),
-        ("d", vec![Head, Body(vec![b"paid"]), Trailers(&[["x-sum", "1"]]), Reset], "502 ", "424 "),
+        (
+            "d",
+            vec![
+                Head,
+                Body(vec![b"paid"]),
+                Trailers(&[["x-sum", "1"]]),
+                Reset,
+            ],
+            "502 ",
+            "424 ",
+        ),
     ] {
         envoy.response.replace(response);
         assert!(envoy.ask(key, &["1"]).starts_with(first), "{key}");
@@ -30,8 +46,15 @@ fn a_response_counts_only_once_it_is_complete() {
 fn a_response_over_32_mib_is_reset_and_its_request_has_failed() {
     let envoy = Envoy::start("long", DETACHED);
     let half: &[u8] = vec![0; 16 << 20].leak();
-    envoy.response.replace(vec![Head, Body(vec![half, half]), Body(vec![b"1"]), Complete]);
-    assert!(envoy.ask("a", &["1"]).starts_with("502 ") && envoy.ask("a", &["1"]).starts_with("424 "));
+    envoy.response.replace(vec![
+        Head,
+        Body(vec![half, half]),
+        Body(vec![b"1"]),
+        Complete,
+    ]);
+    assert!(
+        envoy.ask("a", &["1"]).starts_with("502 ") && envoy.ask("a", &["1"]).starts_with("424 ")
+    );
     assert_eq!((envoy.runs.get(), envoy.resets.get()), (1, 1));
 }
 
@@ -55,11 +78,20 @@ fn bodies_that_arrive_together_share_the_limit_and_the_one_that_is_dropped_has_s
     let body = Body(vec![vec![0; 30 << 20].leak()]);
     envoy.response.replace(vec![Head]);
     let [first, second, dropped] = ["a", "b", "c"].map(|key| envoy.post(key, ""));
-    assert!([&first, &second, &dropped].iter().all(|http| !http.send(&["1"])));
+    assert!(
+        [&first, &second, &dropped]
+            .iter()
+            .all(|http| !http.send(&["1"]))
+    );
     dropped.run_until(|| envoy.runs.get() == 3);
-    for (id, part) in
-        [(1, &body), (2, &body), (3, &body), (3, &Body(vec![b"more"])), (1, &Reset), (2, &Reset)]
-    {
+    for (id, part) in [
+        (1, &body),
+        (2, &body),
+        (3, &body),
+        (3, &Body(vec![b"more"])),
+        (1, &Reset),
+        (2, &Reset),
+    ] {
         envoy.send_part(id, part);
     }
     dropped.run_until(|| first.is_over.get() && second.is_over.get());

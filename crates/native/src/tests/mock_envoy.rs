@@ -159,8 +159,15 @@ callbacks! {
 
 /// The functions that the module looks up: those of Envoy 1.39.
 pub unsafe fn dlsym(_: *mut c_void, name: *const c_char) -> *mut c_void {
-    let is_of_metrics = unsafe { CStr::from_ptr(name) }.to_str().unwrap().contains("http_filter_config_");
-    if is_of_metrics { change_metric as *mut c_void } else { std::ptr::null_mut() }
+    let is_of_metrics = unsafe { CStr::from_ptr(name) }
+        .to_str()
+        .unwrap()
+        .contains("http_filter_config_");
+    if is_of_metrics {
+        change_metric as *mut c_void
+    } else {
+        std::ptr::null_mut()
+    }
 }
 
 /// Makes this thread panic when it next reaches `place`.
@@ -178,7 +185,11 @@ fn text_of(buffer: Buffer) -> String {
 
 fn lend(lines: &[[&'static str; 2]]) -> Vec<Line> {
     let lend = |line: &[&str; 2]| line.map(|text| Buffer::of(text.as_bytes()));
-    lines.iter().map(lend).map(|[name, value]| Line { name, value }).collect()
+    lines
+        .iter()
+        .map(lend)
+        .map(|[name, value]| Line { name, value })
+        .collect()
 }
 
 impl Http {
@@ -201,10 +212,16 @@ impl Http {
     fn receive(&self, kinds: abi::Body, pieces: &[&str], hook: impl Fn(bool) -> u32) -> bool {
         let [buffered, received] = [kinds.0, kinds.1].map(|kind| &self.bodies[kind as usize]);
         let mut goes_on = false;
-        for (at, piece) in pieces.iter().enumerate().take_while(|_| !self.is_over.get()) {
+        for (at, piece) in pieces
+            .iter()
+            .enumerate()
+            .take_while(|_| !self.is_over.get())
+        {
             received.replace(vec![(*piece).to_owned()]);
             goes_on = hook(at + 1 == pieces.len()) == abi::CONTINUE;
-            buffered.borrow_mut().extend(received.take().into_iter().filter(|_| !goes_on));
+            buffered
+                .borrow_mut()
+                .extend(received.take().into_iter().filter(|_| !goes_on));
         }
         goes_on && !self.is_over.get()
     }
@@ -212,7 +229,8 @@ impl Http {
     /// Delivers the request body. Returns whether the service runs.
     pub fn send(&self, pieces: &[&str]) -> bool {
         let (filter, module) = self.sides();
-        let hook = |end| unsafe { envoy_dynamic_module_on_http_filter_request_body(filter, module, end) };
+        let hook =
+            |end| unsafe { envoy_dynamic_module_on_http_filter_request_body(filter, module, end) };
         let runs = self.receive(abi::REQUEST_BODY, pieces, hook);
         self.envoy.runs.update(|count| count + u32::from(runs));
         runs
@@ -223,7 +241,8 @@ impl Http {
         let (filter, module) = self.sides();
         self.lines[abi::RESPONSE_HEADERS as usize].replace(vec![[":status", "201"]]);
         unsafe { envoy_dynamic_module_on_http_filter_response_headers(filter, module, false) };
-        let hook = |end| unsafe { envoy_dynamic_module_on_http_filter_response_body(filter, module, end) };
+        let hook =
+            |end| unsafe { envoy_dynamic_module_on_http_filter_response_body(filter, module, end) };
         self.receive(abi::RESPONSE_BODY, &["pa", "id"], hook);
         self.end("ran");
     }
@@ -238,7 +257,13 @@ impl Http {
     pub fn run_until(&self, is_done: impl Fn() -> bool) {
         let (filter, module) = self.sides();
         while !is_done() {
-            match self.envoy.calls.1.recv_timeout(Duration::from_secs(20)).unwrap() {
+            match self
+                .envoy
+                .calls
+                .1
+                .recv_timeout(Duration::from_secs(20))
+                .unwrap()
+            {
                 Call::Stream(event) => unsafe {
                     envoy_dynamic_module_on_http_filter_scheduled(filter, module, event)
                 },
@@ -267,8 +292,14 @@ impl Envoy {
         );
         let (plugin, runs, callouts, resets) = Default::default();
         let response = vec![Part::Head, Part::Body(vec![b"pa", b"id"]), Part::Complete].into();
-        let envoy: &Self =
-            Box::leak(Box::new(Self { plugin, calls: channel(), runs, callouts, response, resets }));
+        let envoy: &Self = Box::leak(Box::new(Self {
+            plugin,
+            calls: channel(),
+            runs,
+            callouts,
+            response,
+            resets,
+        }));
         let config = unsafe { transmute::<&Self, abi::Config>(envoy) };
         let (name, json) = (Buffer::of(b"filter"), Buffer::of(json.as_bytes()));
         let plugin = unsafe { envoy_dynamic_module_on_http_filter_config_new(config, name, json) };
@@ -283,12 +314,20 @@ impl Envoy {
     /// Delivers the request headers.
     pub fn post(&'static self, key: &'static str, panics_in: &'static str) -> Rc<Http> {
         let ((module, lines, bodies), (reply, is_over)) = Default::default();
-        let http = Rc::new(Http { envoy: self, module, lines, bodies, reply, is_over });
+        let http = Rc::new(Http {
+            envoy: self,
+            module,
+            lines,
+            bodies,
+            reply,
+            is_over,
+        });
         let [method, path, host] = [[":method", "POST"], [":path", "/"], [":authority", "a"]];
         let lines = vec![method, path, host, ["idempotency-key", key]];
         plant(panics_in);
         http.lines[abi::REQUEST_HEADERS as usize].replace(lines);
-        let (filter, plugin) = unsafe { (transmute::<&Http, abi::Filter>(&*http), &*self.plugin.get()) };
+        let (filter, plugin) =
+            unsafe { (transmute::<&Http, abi::Filter>(&*http), &*self.plugin.get()) };
         let stream = unsafe { envoy_dynamic_module_on_http_filter_new(plugin, filter) };
         http.module.set(stream);
         let (filter, module) = http.sides();
@@ -307,33 +346,49 @@ impl Envoy {
 
     /// Lets the module send its callouts on the main thread, and answers them.
     pub fn execute(&self, event: u64) {
-        let (config, plugin) = unsafe { (transmute::<&Self, abi::Config>(self), &*self.plugin.get()) };
+        let (config, plugin) =
+            unsafe { (transmute::<&Self, abi::Config>(self), &*self.plugin.get()) };
         envoy_dynamic_module_on_http_filter_config_scheduled(config, plugin, event);
         for id in self.callouts.take() {
             let resets = self.resets.get();
-            for part in self.response.borrow().iter().take_while(|_| self.resets.get() == resets) {
+            for part in self
+                .response
+                .borrow()
+                .iter()
+                .take_while(|_| self.resets.get() == resets)
+            {
                 self.send_part(id, part);
             }
         }
     }
 
     pub fn send_part(&self, id: u64, part: &Part) {
-        let (config, plugin) = unsafe { (transmute::<&Self, abi::Config>(self), &*self.plugin.get()) };
+        let (config, plugin) =
+            unsafe { (transmute::<&Self, abi::Config>(self), &*self.plugin.get()) };
         match part {
             Part::Head => unsafe {
-                let head = lend(&[[":status", "201"], ["x-idempotency-execution-details", "via_upstream"]]);
+                let head = lend(&[
+                    [":status", "201"],
+                    ["x-idempotency-execution-details", "via_upstream"],
+                ]);
                 let hook = envoy_dynamic_module_on_http_filter_config_http_stream_headers;
                 hook(config, plugin, id, head.as_ptr(), head.len(), false);
             },
             Part::Body(chunks) => unsafe {
                 let chunks: Vec<_> = chunks.iter().map(|chunk| Buffer::of(*chunk)).collect();
-                let first = if chunks.is_empty() { std::ptr::null() } else { chunks.as_ptr() };
+                let first = if chunks.is_empty() {
+                    std::ptr::null()
+                } else {
+                    chunks.as_ptr()
+                };
                 let hook = envoy_dynamic_module_on_http_filter_config_http_stream_data;
                 hook(config, plugin, id, first, chunks.len(), false);
             },
             Part::Trailers(lines) => unsafe {
-                let (lines, hook) =
-                    (lend(lines), envoy_dynamic_module_on_http_filter_config_http_stream_trailers);
+                let (lines, hook) = (
+                    lend(lines),
+                    envoy_dynamic_module_on_http_filter_config_http_stream_trailers,
+                );
                 hook(config, plugin, id, lines.as_ptr(), lines.len());
             },
             Part::Complete => {

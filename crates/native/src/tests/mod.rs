@@ -29,9 +29,12 @@ fn a_request_in_pieces_runs_once_and_its_retry_is_replayed() {
 #[test]
 fn a_request_whose_client_leaves_runs_once_at_most() {
     let envoy = Envoy::start("aborts", "");
-    for (key, pieces, is_told, retried) in
-        [("a", 0, true, "ran"), ("b", 1, true, "424 "), ("c", 0, false, "ran"), ("d", 1, false, "409 ")]
-    {
+    for (key, pieces, is_told, retried) in [
+        ("a", 0, true, "ran"),
+        ("b", 1, true, "424 "),
+        ("c", 0, false, "ran"),
+        ("d", 1, false, "409 "),
+    ] {
         let http = envoy.post(key, "");
         http.send(&["1"][..pieces]);
         // Envoy may destroy a stream without completing it.
@@ -50,7 +53,10 @@ fn a_duplicate_that_waits_is_woken_by_the_clock() {
     let [first, second] = [(); 2].map(|()| envoy.post("a", ""));
     assert_eq!([first.send(&["1"]), second.send(&["1"])], [true, false]);
     first.respond();
-    assert_eq!((second.answer().as_str(), envoy.runs.get()), ("201 paid", 1));
+    assert_eq!(
+        (second.answer().as_str(), envoy.runs.get()),
+        ("201 paid", 1)
+    );
 }
 
 #[test]
@@ -65,8 +71,13 @@ fn a_callback_sends_and_answers_a_bounded_number_of_requests() {
     // Miri takes seconds for each request, and checks the pointers rather than the bound.
     const REQUESTS: u32 = if cfg!(miri) { 3 } else { 140 };
     for (table, do_clients_leave) in [("bounded", false), ("bounded_without_clients", true)] {
-        let envoy = Envoy::start(table, r#", "execution": "detached", "max_response_body_bytes": 1024"#);
-        let keys: Vec<&str> = (0..REQUESTS).map(|number| &*number.to_string().leak()).collect();
+        let envoy = Envoy::start(
+            table,
+            r#", "execution": "detached", "max_response_body_bytes": 1024"#,
+        );
+        let keys: Vec<&str> = (0..REQUESTS)
+            .map(|number| &*number.to_string().leak())
+            .collect();
         let streams: Vec<_> = keys.iter().map(|key| envoy.post(key, "")).collect();
         assert!(streams.iter().all(|http| !http.send(&["1"])));
         let open = || streams.iter().filter(|http| !http.is_over.get());
@@ -79,7 +90,10 @@ fn a_callback_sends_and_answers_a_bounded_number_of_requests() {
                 }
                 Call::Config(event) => envoy.execute(event),
             }
-            assert!(envoy.runs.get() - runs <= 64 && waiting - open().count() <= 64, "{table}");
+            assert!(
+                envoy.runs.get() - runs <= 64 && waiting - open().count() <= 64,
+                "{table}"
+            );
             if do_clients_leave && envoy.runs.get() == REQUESTS {
                 open().for_each(|http| http.end("left"));
             }
@@ -89,20 +103,41 @@ fn a_callback_sends_and_answers_a_bounded_number_of_requests() {
                 envoy.execute(event);
             }
         }
-        assert!(do_clients_leave || streams.iter().all(|http| *http.reply.borrow() == "201 paid"));
+        assert!(
+            do_clients_leave
+                || streams
+                    .iter()
+                    .all(|http| *http.reply.borrow() == "201 paid")
+        );
         // The last answers were the last to be delivered.
-        assert!(keys.iter().rev().all(|key| envoy.ask(key, &["1"]) == "201 paid"), "{table}");
+        assert!(
+            keys.iter()
+                .rev()
+                .all(|key| envoy.ask(key, &["1"]) == "201 paid"),
+            "{table}"
+        );
         assert_eq!(envoy.runs.get(), REQUESTS, "{table}");
     }
 }
 
 #[test]
-#[cfg_attr(miri, ignore = "it checks a bound, with more bytes than Miri can copy in time")]
+#[cfg_attr(
+    miri,
+    ignore = "it checks a bound, with more bytes than Miri can copy in time"
+)]
 fn the_answers_of_one_callback_share_its_bound_on_bytes() {
-    let envoy =
-        Envoy::start("bounded_bytes", r#", "execution": "detached", "max_response_body_bytes": 1024"#);
-    envoy.response.replace(vec![Part::Head, Part::Body(vec![vec![b'a'; 1 << 20].leak()]), Part::Complete]);
-    let streams: Vec<_> = (0..20).map(|number| envoy.post(number.to_string().leak(), "")).collect();
+    let envoy = Envoy::start(
+        "bounded_bytes",
+        r#", "execution": "detached", "max_response_body_bytes": 1024"#,
+    );
+    envoy.response.replace(vec![
+        Part::Head,
+        Part::Body(vec![vec![b'a'; 1 << 20].leak()]),
+        Part::Complete,
+    ]);
+    let streams: Vec<_> = (0..20)
+        .map(|number| envoy.post(number.to_string().leak(), ""))
+        .collect();
     assert!(streams.iter().all(|http| !http.send(&["1"])));
     let open = || streams.iter().filter(|http| !http.is_over.get());
     while let Some(last) = open().next_back() {
@@ -113,9 +148,17 @@ fn the_answers_of_one_callback_share_its_bound_on_bytes() {
             },
             Call::Config(event) => envoy.execute(event),
         }
-        assert!(waiting - open().count() <= 4, "{} MiB in one callback", waiting - open().count());
+        assert!(
+            waiting - open().count() <= 4,
+            "{} MiB in one callback",
+            waiting - open().count()
+        );
     }
-    assert!(streams.iter().all(|http| http.reply.borrow().starts_with("201 a")));
+    assert!(
+        streams
+            .iter()
+            .all(|http| http.reply.borrow().starts_with("201 a"))
+    );
     assert_eq!(envoy.runs.get(), 20);
 }
 
@@ -128,7 +171,10 @@ fn streams_may_outlive_their_configuration() {
     sent.respond();
     assert!(!unsent.send(&["1"]) && unsent.answer().starts_with("503 "));
     assert!(new.ask("a", &["1"]).starts_with("409 "));
-    assert_eq!((&*new.ask("b", &["1"]), old.runs.get(), new.runs.get()), ("ran", 1, 1));
+    assert_eq!(
+        (&*new.ask("b", &["1"]), old.runs.get(), new.runs.get()),
+        ("ran", 1, 1)
+    );
 }
 
 #[test]
@@ -146,8 +192,9 @@ fn a_panic_in_a_hook_costs_one_request() {
         if http.send(&["1"]) {
             http.respond();
         }
-        let is_as_expected =
-            http.answer() == reply && has_panicked() && envoy.ask(hook, &["1"]).starts_with(retried);
+        let is_as_expected = http.answer() == reply
+            && has_panicked()
+            && envoy.ask(hook, &["1"]).starts_with(retried);
         assert_eq!((is_as_expected, envoy.runs.get()), (true, runs), "{hook}");
     }
 }
@@ -157,22 +204,39 @@ fn a_stream_may_be_destroyed_by_the_head_of_its_replay() {
     let envoy = Envoy::start("resets", "");
     assert_eq!(envoy.ask("a", &["1"]), "ran");
     let retry = envoy.post("a", "");
-    retry.lines[abi::REQUEST_HEADERS as usize].borrow_mut().push(["x-reset", "at the head"]);
+    retry.lines[abi::REQUEST_HEADERS as usize]
+        .borrow_mut()
+        .push(["x-reset", "at the head"]);
     retry.send(&["1"]);
-    assert_eq!((&*retry.answer(), &*envoy.ask("a", &["1"]), envoy.runs.get()), ("reset", "201 paid", 1));
+    assert_eq!(
+        (&*retry.answer(), &*envoy.ask("a", &["1"]), envoy.runs.get()),
+        ("reset", "201 paid", 1)
+    );
 }
 
 #[test]
 fn a_panic_about_one_callout_leaves_the_others_their_answers() {
-    for (place, runs) in [("config_scheduled", 1), ("callout_response", 2), ("answer", 2)] {
+    for (place, runs) in [
+        ("config_scheduled", 1),
+        ("callout_response", 2),
+        ("answer", 2),
+    ] {
         let envoy = Envoy::start(place, r#", "execution": "detached""#);
         let [hit, other] = ["a", "b"].map(|key| envoy.post(key, ""));
         assert!(!hit.send(&["1"]) && !other.send(&["1"]));
         plant(place);
         assert_eq!(other.answer(), "201 paid", "{place}");
-        assert!(hit.answer().starts_with('5') && has_panicked(), "{place}: {}", hit.answer());
+        assert!(
+            hit.answer().starts_with('5') && has_panicked(),
+            "{place}: {}",
+            hit.answer()
+        );
         assert!(envoy.ask("a", &["1"]).starts_with("424 "), "{place}");
-        assert_eq!((&*envoy.ask("b", &["1"]), envoy.runs.get()), ("201 paid", runs), "{place}");
+        assert_eq!(
+            (&*envoy.ask("b", &["1"]), envoy.runs.get()),
+            ("201 paid", runs),
+            "{place}"
+        );
     }
 }
 
@@ -186,5 +250,8 @@ fn a_panic_while_a_configuration_begins_or_ends_costs_no_record() {
     old.end();
     assert!(has_panicked());
     let new = Envoy::start("configurations", "");
-    assert_eq!((&*new.ask("a", &["1"]), old.runs.get(), new.runs.get()), ("201 paid", 1, 0));
+    assert_eq!(
+        (&*new.ask("a", &["1"]), old.runs.get(), new.runs.get()),
+        ("201 paid", 1, 0)
+    );
 }

@@ -32,9 +32,19 @@ pub fn apply(
         Change::Resolve { .. } => (RESOLVE, "lease_over"),
     };
     let mut command = redis::cmd("EVAL");
-    command.arg([NOW_LUA, RECORD_LUA, FENCE, script].concat()).arg(1).arg(&found.redis_key);
-    command.arg(found.state.stored()).arg(&found.owner).arg(found.attempt).arg(lease);
-    if let Change::Resolve { answer, protection, .. } = change {
+    command
+        .arg([NOW_LUA, RECORD_LUA, FENCE, script].concat())
+        .arg(1)
+        .arg(&found.redis_key);
+    command
+        .arg(found.state.stored())
+        .arg(&found.owner)
+        .arg(found.attempt)
+        .arg(lease);
+    if let Change::Resolve {
+        answer, protection, ..
+    } = change
+    {
         let Completion { owner, response } = Completion::new(found, answer, protection)?;
         command
             .arg(idempotency::request::key::hex(owner.bytes()))
@@ -46,8 +56,16 @@ pub fn apply(
     let is_compact = found.form == RecordFormat::Compact;
     let answer: Value = node.query(&command).map_err(|failure| {
         let is_denied = lacks_right(&failure.message);
-        let rights = if is_compact && is_denied { format!("; {COMPACT_RIGHTS}") } else { String::new() };
-        Error { message: format!("{failure}{rights}"), is_unconfirmed: true, ..failure }
+        let rights = if is_compact && is_denied {
+            format!("; {COMPACT_RIGHTS}")
+        } else {
+            String::new()
+        };
+        Error {
+            message: format!("{failure}{rights}"),
+            is_unconfirmed: true,
+            ..failure
+        }
     })?;
     let fence = match word(&answer) {
         Some(b"applied") => return Ok(()),
@@ -61,21 +79,35 @@ pub fn apply(
         }
         // A script calls a record unreadable if it may not read it, too.
         Some(b"unreadable") if is_compact && is_readable(node, &found.redis_key)? => {
-            let message = format!("Redis at {}: {COMPACT_RIGHTS}. Nothing was changed", node.name());
+            let message = format!(
+                "Redis at {}: {COMPACT_RIGHTS}. Nothing was changed",
+                node.name()
+            );
             return Err(Error::new(ErrorKind::Denied, message));
         }
         Some(b"unreadable") => Fence::Unreadable,
-        Some(_) | None => return Err(Error::store(format!("{}: {}", node.name(), describe(&answer)))),
+        Some(_) | None => {
+            return Err(Error::store(format!(
+                "{}: {}",
+                node.name(),
+                describe(&answer)
+            )));
+        }
     };
     Err(fence.refusal())
 }
 
 fn is_readable(node: &mut Node, key: &str) -> Result<bool, Error> {
-    Ok(fetch::read_one(node, key)?.is_some_and(|found| !matches!(found.state, State::Unreadable { .. })))
+    Ok(fetch::read_one(node, key)?
+        .is_some_and(|found| !matches!(found.state, State::Unreadable { .. })))
 }
 
 fn word(answer: &Value) -> Option<&[u8]> {
-    let Value::Array(values) = answer else { return None };
-    let [Value::BulkString(word)] = values.as_slice() else { return None };
+    let Value::Array(values) = answer else {
+        return None;
+    };
+    let [Value::BulkString(word)] = values.as_slice() else {
+        return None;
+    };
     Some(word)
 }

@@ -79,22 +79,39 @@ impl Read {
         keys: &[&'a str],
         with_response: bool,
     ) -> Result<Vec<&'a str>, Error> {
-        let names: Vec<&str> = FIELDS.into_iter().chain(with_response.then_some("response")).collect();
+        let names: Vec<&str> = FIELDS
+            .into_iter()
+            .chain(with_response.then_some("response"))
+            .collect();
         let (answers, now) = ask(node, keys, |commands, key| {
             commands.cmd("HMGET").arg(key).arg(&names);
-            commands.cmd("HEXISTS").arg(key).arg("response").cmd("PTTL").arg(key);
+            commands
+                .cmd("HEXISTS")
+                .arg(key)
+                .arg("response")
+                .cmd("PTTL")
+                .arg(key);
         })?;
         let mut others = Vec::new();
         for (key, [values, has_response, left]) in keys.iter().zip(answers) {
             match values {
                 Ok(Value::Array(values)) => {
                     let present = |(name, value)| Some((name, bytes(value)?));
-                    let fields = names.iter().copied().zip(values).filter_map(present).collect();
+                    let fields = names
+                        .iter()
+                        .copied()
+                        .zip(values)
+                        .filter_map(present)
+                        .collect();
                     let has_response = matches!(has_response, Ok(Value::Int(1)));
                     self.add(
                         node,
                         key,
-                        Ok(Stored { form: RecordFormat::Hash, fields, has_response }),
+                        Ok(Stored {
+                            form: RecordFormat::Hash,
+                            fields,
+                            has_response,
+                        }),
                         left,
                         now,
                     )?;
@@ -113,9 +130,19 @@ impl Read {
         keys: &[&'a str],
         with_response: bool,
     ) -> Result<Vec<(&'a str, RedisResult<Value>)>, Error> {
-        let last = if with_response { -1 } else { compact::HEAD_BYTES as i64 - 1 };
+        let last = if with_response {
+            -1
+        } else {
+            compact::HEAD_BYTES as i64 - 1
+        };
         let (answers, now) = ask(node, keys, |commands, key| {
-            commands.cmd("GETRANGE").arg(key).arg(0).arg(last).cmd("PTTL").arg(key);
+            commands
+                .cmd("GETRANGE")
+                .arg(key)
+                .arg(0)
+                .arg(last)
+                .cmd("PTTL")
+                .arg(key);
         })?;
         let mut others = Vec::new();
         for (key, [value, left]) in keys.iter().zip(answers) {
@@ -166,21 +193,34 @@ impl Read {
                 Ok(())
             }
             Err(error) => Err(node.failure(&error)),
-            Ok(_) => Err(Error::store(format!("Redis at {}: unexpected answer", node.name()))),
+            Ok(_) => Err(Error::store(format!(
+                "Redis at {}: unexpected answer",
+                node.name()
+            ))),
         }
     }
 }
 
 /// Reads a whole compact record, or only its head.
 fn unpack(value: &[u8], is_whole: bool) -> Option<Stored> {
-    let fields = if is_whole { compact::fields(value) } else { compact::head_fields(value) }?;
+    let fields = if is_whole {
+        compact::fields(value)
+    } else {
+        compact::head_fields(value)
+    }?;
     let fields: BTreeMap<_, _> = fields.into_iter().collect();
     // The layout gives every completed record a response.
-    Some(Stored { form: RecordFormat::Compact, has_response: true, fields })
+    Some(Stored {
+        form: RecordFormat::Compact,
+        has_response: true,
+        fields,
+    })
 }
 
 fn bytes(value: Value) -> Option<Vec<u8>> {
-    let Value::BulkString(bytes) = value else { return None };
+    let Value::BulkString(bytes) = value else {
+        return None;
+    };
     Some(bytes)
 }
 
@@ -200,7 +240,7 @@ fn ask<const N: usize>(
     let mut answers = replies.each.into_iter();
     let next = |_| answers.by_ref().take(N).collect::<Vec<_>>().try_into().ok();
     let by_key = keys.iter().map(next).collect::<Option<Vec<Answers<N>>>>();
-    let by_key =
-        by_key.ok_or_else(|| Error::store(format!("Redis at {}: answers are missing", node.name())))?;
+    let by_key = by_key
+        .ok_or_else(|| Error::store(format!("Redis at {}: answers are missing", node.name())))?;
     Ok((by_key, replies.now_ms))
 }

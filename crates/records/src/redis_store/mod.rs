@@ -15,17 +15,33 @@ use crate::session::Session;
 impl Records for Session {
     fn read_with_load(&mut self, key: &str) -> Result<(Option<Found>, Option<Load>), Error> {
         let node = self.node_of(key)?;
-        Ok((fetch::read_one(node, key)?, Some((node.name().to_owned(), node.take_busy_time()))))
+        Ok((
+            fetch::read_one(node, key)?,
+            Some((node.name().to_owned(), node.take_busy_time())),
+        ))
     }
 
-    fn apply(&mut self, found: &Found, change: &Change<'_>, signature: Signature<'_>) -> Result<(), Error> {
+    fn apply(
+        &mut self,
+        found: &Found,
+        change: &Change<'_>,
+        signature: Signature<'_>,
+    ) -> Result<(), Error> {
         change::apply(self.node_of(&found.redis_key)?, found, change, signature)
     }
 
     fn scans(self: Box<Self>, selection: Selection<'_>) -> Result<Vec<Box<dyn Scan>>, Error> {
         // SCAN takes one pattern.
-        let digits = if let [digits] = selection.beginnings { digits } else { "" };
+        let digits = if let [digits] = selection.beginnings {
+            digits
+        } else {
+            ""
+        };
         let beginning = [selection.prefix, digits].concat();
-        Ok(self.into_nodes()?.into_iter().map(|node| Box::new(KeyScan::new(node, &beginning)) as _).collect())
+        Ok(self
+            .into_nodes()?
+            .into_iter()
+            .map(|node| Box::new(KeyScan::new(node, &beginning)) as _)
+            .collect())
     }
 }

@@ -27,17 +27,39 @@ impl KeyScan {
     pub fn new(mut node: Node, beginning: &str) -> Self {
         let keys = node.query(&redis::cmd("DBSIZE")).unwrap_or_default();
         let pattern = [&*escaped(beginning), "*"].concat();
-        Self { node, pattern, cursor: Some(0), likely: RecordFormat::Hash, keys, passed: 0 }
+        Self {
+            node,
+            pattern,
+            cursor: Some(0),
+            likely: RecordFormat::Hash,
+            keys,
+            passed: 0,
+        }
     }
 
     fn keys_from(&mut self, cursor: u64) -> Result<(u64, Vec<Vec<u8>>), Error> {
         let mut replies = self.node.query_each(|commands| {
-            commands.cmd("SCAN").arg(cursor).arg("MATCH").arg(&self.pattern).arg("COUNT").arg(STEP);
+            commands
+                .cmd("SCAN")
+                .arg(cursor)
+                .arg("MATCH")
+                .arg(&self.pattern)
+                .arg("COUNT")
+                .arg(STEP);
         })?;
-        let reply = replies.each.pop_front().transpose().map_err(|error| self.node.failure(&error))?;
+        let reply = replies
+            .each
+            .pop_front()
+            .transpose()
+            .map_err(|error| self.node.failure(&error))?;
         let reply = reply.unwrap_or_default();
-        redis::from_redis_value_ref(&reply)
-            .map_err(|_| Error::store(format!("Redis at {}: SCAN: {}", self.node.name(), describe(&reply))))
+        redis::from_redis_value_ref(&reply).map_err(|_| {
+            Error::store(format!(
+                "Redis at {}: SCAN: {}",
+                self.node.name(),
+                describe(&reply)
+            ))
+        })
     }
 }
 
@@ -59,15 +81,27 @@ impl Scan for KeyScan {
     }
 
     fn step(&mut self, is_wanted: &mut dyn FnMut(&str) -> bool) -> Result<Read, Error> {
-        let Some(cursor) = self.cursor else { return Ok(Read::default()) };
+        let Some(cursor) = self.cursor else {
+            return Ok(Read::default());
+        };
         let (next, keys) = self.keys_from(cursor)?;
         self.cursor = (next != 0).then_some(next);
         self.passed = self.passed.saturating_add(STEP as u64).min(self.keys);
         let keys = keys.iter().filter_map(|key| str::from_utf8(key).ok());
-        let keys: Vec<&str> = keys.filter(|key| is_record_key(key) && is_wanted(key)).collect();
+        let keys: Vec<&str> = keys
+            .filter(|key| is_record_key(key) && is_wanted(key))
+            .collect();
         let read = fetch::read(&mut self.node, &keys, self.likely, false)?;
-        let compact = read.found.iter().filter(|found| found.form == RecordFormat::Compact).count();
-        self.likely = if compact > read.found.len() / 2 { RecordFormat::Compact } else { RecordFormat::Hash };
+        let compact = read
+            .found
+            .iter()
+            .filter(|found| found.form == RecordFormat::Compact)
+            .count();
+        self.likely = if compact > read.found.len() / 2 {
+            RecordFormat::Compact
+        } else {
+            RecordFormat::Hash
+        };
         Ok(read)
     }
 
@@ -78,7 +112,10 @@ impl Scan for KeyScan {
 
 /// Whether a key has the filter's format: a prefix and a hash.
 fn is_record_key(key: &str) -> bool {
-    key.len().checked_sub(DIGITS).and_then(|at| key.get(at..)).is_some_and(is_hexadecimal)
+    key.len()
+        .checked_sub(DIGITS)
+        .and_then(|at| key.get(at..))
+        .is_some_and(is_hexadecimal)
 }
 
 /// Escapes text for a Redis glob pattern.

@@ -39,29 +39,55 @@ impl Database {
 
 impl Records for Database {
     fn read_with_load(&mut self, name: &str) -> Result<(Option<Found>, Option<Load>), Error> {
-        let Some(key) = key_of(name) else { return Ok((None, None)) };
-        let wanted = Wanted { key: &key, bytes: 0..MAX_RESPONSE_BYTES };
+        let Some(key) = key_of(name) else {
+            return Ok((None, None));
+        };
+        let wanted = Wanted {
+            key: &key,
+            bytes: 0..MAX_RESPONSE_BYTES,
+        };
         let (mut rows, now) = self.backend.read(&[wanted]).map_err(unavailable)?;
         let found = rows.pop().flatten().and_then(|row| {
-            row::interpret(self.kind, name.to_owned(), &row.head, row.expires, Some(row.piece), now)
+            row::interpret(
+                self.kind,
+                name.to_owned(),
+                &row.head,
+                row.expires,
+                Some(row.piece),
+                now,
+            )
         });
         Ok((found, None))
     }
 
-    fn apply(&mut self, found: &Found, change: &Change<'_>, signature: Signature<'_>) -> Result<(), Error> {
+    fn apply(
+        &mut self,
+        found: &Found,
+        change: &Change<'_>,
+        signature: Signature<'_>,
+    ) -> Result<(), Error> {
         change.check(found)?;
-        let (key, shown) =
-            key_of(&found.redis_key).zip(shown(found, change)).ok_or_else(|| Fence::Unreadable.refusal())?;
+        let (key, shown) = key_of(&found.redis_key)
+            .zip(shown(found, change))
+            .ok_or_else(|| Fence::Unreadable.refusal())?;
         if matches!(change, Change::Forget { .. }) && found.state == State::Completed {
             // It only keeps an alert quiet. If the store takes no write, the next one says so.
             let _ = note_forgotten(&mut *self.backend, &key, &shown.owner);
         }
         let request = match change {
             Change::Release | Change::Forget { .. } => Request::Forget { shown },
-            Change::Resolve { answer, protection, .. } => {
+            Change::Resolve {
+                answer, protection, ..
+            } => {
                 let Completion { owner, response } = Completion::new(found, answer, protection)?;
                 let resolution = resolution(found, signature)?;
-                Request::Resolve { shown, owner, life: answer.rule.record_ttl, response, resolution }
+                Request::Resolve {
+                    shown,
+                    owner,
+                    life: answer.rule.record_ttl,
+                    response,
+                    resolution,
+                }
             }
         };
         let reply = execute(&mut *self.backend, key, request).map_err(unwritten)?;
@@ -123,7 +149,15 @@ fn unwritten(sql::Error { kind, message }: sql::Error) -> Error {
         sql::ErrorKind::Conflict | sql::ErrorKind::Full => {
             Error::new(ErrorKind::Denied, message + ". Nothing was changed")
         }
-        sql::ErrorKind::Invalid => Error { kind: ErrorKind::Denied, message, is_unconfirmed: true },
-        sql::ErrorKind::Unavailable => Error { kind: ErrorKind::Store, message, is_unconfirmed: true },
+        sql::ErrorKind::Invalid => Error {
+            kind: ErrorKind::Denied,
+            message,
+            is_unconfirmed: true,
+        },
+        sql::ErrorKind::Unavailable => Error {
+            kind: ErrorKind::Store,
+            message,
+            is_unconfirmed: true,
+        },
     }
 }

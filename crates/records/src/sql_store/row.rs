@@ -38,7 +38,13 @@ pub fn interpret(
         record,
         fingerprint_version,
         claimed_at,
-        provenance: Provenance { rule, trace, request, labels },
+        provenance:
+            Provenance {
+                rule,
+                trace,
+                request,
+                labels,
+            },
         error,
         upload,
         resolution,
@@ -58,7 +64,12 @@ pub fn interpret(
         created_ms: claimed_at,
         age: Duration::from_millis(now.wall.saturating_sub(claimed_at)),
         expires_in,
-        resolved: resolution.map(|Resolution { at, from, by, note }| Resolved { at_ms: at, from, by, note }),
+        resolved: resolution.map(|Resolution { at, from, by, note }| Resolved {
+            at_ms: at,
+            from,
+            by,
+            note,
+        }),
         rule,
         trace,
         request,
@@ -75,12 +86,16 @@ fn state(head: &Head, response: Option<&[u8]>, now: Timestamp) -> State {
         return State::of_other_fingerprint();
     }
     match head.record.state {
-        RecordState::InFlight { lease_until } => State::of_lease(lease_until.as_millis(), now.as_millis()),
+        RecordState::InFlight { lease_until } => {
+            State::of_lease(lease_until.as_millis(), now.as_millis())
+        }
         RecordState::Failed { reason } => State::Failed { reason },
         RecordState::Completed { response: length }
             if response.is_some_and(|bytes| bytes.len() != length) =>
         {
-            State::Unreadable { why: "its response is missing".to_owned() }
+            State::Unreadable {
+                why: "its response is missing".to_owned(),
+            }
         }
         RecordState::Completed { .. } => State::Completed,
     }

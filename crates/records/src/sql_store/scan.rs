@@ -24,20 +24,44 @@ pub struct RowScan {
 
 impl RowScan {
     pub fn new(mut database: Database, selection: Selection<'_>) -> Result<Self, Error> {
-        let Selection { prefix, beginnings, only_open } = selection;
-        let ranges: Vec<_> = beginnings.iter().filter_map(|digits| Key::range(prefix, digits)).collect();
+        let Selection {
+            prefix,
+            beginnings,
+            only_open,
+        } = selection;
+        let ranges: Vec<_> = beginnings
+            .iter()
+            .filter_map(|digits| Key::range(prefix, digits))
+            .collect();
         // What fits a page is read whole, which gives exact totals.
         let only_open = match ranges.as_slice() {
             [range] if only_open => {
-                let page = Page { range, after: None, only_open: false, most: STEP };
+                let page = Page {
+                    range,
+                    after: None,
+                    only_open: false,
+                    most: STEP,
+                };
                 database.backend.page(&page).map_err(unavailable)?.0.len() == STEP
             }
             _ => only_open,
         };
         // The estimate may have to count, which only a long pass is worth.
         let is_long = !only_open && beginnings.contains(&"");
-        let keys = if is_long { database.backend.estimate_rows().map_err(unavailable)? } else { 0 };
-        Ok(Self { database, prefix: prefix.to_owned(), ranges, after: None, only_open, keys, passed: 0 })
+        let keys = if is_long {
+            database.backend.estimate_rows().map_err(unavailable)?
+        } else {
+            0
+        };
+        Ok(Self {
+            database,
+            prefix: prefix.to_owned(),
+            ranges,
+            after: None,
+            only_open,
+            keys,
+            passed: 0,
+        })
     }
 }
 
@@ -59,22 +83,41 @@ impl Scan for RowScan {
     }
 
     fn step(&mut self, is_wanted: &mut dyn FnMut(&str) -> bool) -> Result<Read, Error> {
-        let Some(range) = self.ranges.last() else { return Ok(Read::default()) };
-        let page = Page { range, after: self.after.as_ref(), only_open: self.only_open, most: STEP };
+        let Some(range) = self.ranges.last() else {
+            return Ok(Read::default());
+        };
+        let page = Page {
+            range,
+            after: self.after.as_ref(),
+            only_open: self.only_open,
+            most: STEP,
+        };
         let (rows, now) = self.database.backend.page(&page).map_err(unavailable)?;
         self.passed = self.passed.saturating_add(rows.len() as u64);
-        self.after = rows.last().filter(|_| rows.len() == STEP).map(|row| row.key.clone());
+        self.after = rows
+            .last()
+            .filter(|_| rows.len() == STEP)
+            .map(|row| row.key.clone());
         if self.after.is_none() {
             self.ranges.pop();
         }
-        let found = rows.into_iter().filter_map(|Listed { key, expires, head }| {
-            // The range also has keys of other prefixes, and rows that are no records.
-            let is_own =
-                |name: &String| name.strip_prefix(&self.prefix).is_some_and(|digits| digits.len() == DIGITS);
-            let name = Some(key.name()).filter(|name| is_own(name) && is_wanted(name))?;
-            row::interpret(self.database.kind, name, &head, expires, None, now)
-        });
-        Ok(Read { found: found.filter(|found| !self.only_open || found.state.is_open()).collect(), moved: 0 })
+        let found = rows
+            .into_iter()
+            .filter_map(|Listed { key, expires, head }| {
+                // The range also has keys of other prefixes, and rows that are no records.
+                let is_own = |name: &String| {
+                    name.strip_prefix(&self.prefix)
+                        .is_some_and(|digits| digits.len() == DIGITS)
+                };
+                let name = Some(key.name()).filter(|name| is_own(name) && is_wanted(name))?;
+                row::interpret(self.database.kind, name, &head, expires, None, now)
+            });
+        Ok(Read {
+            found: found
+                .filter(|found| !self.only_open || found.state.is_open())
+                .collect(),
+            moved: 0,
+        })
     }
 
     /// A reader holds up no other client of a database.

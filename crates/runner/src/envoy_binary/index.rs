@@ -35,11 +35,18 @@ impl Index {
             .ok_or("PIP_INDEX_URL is not an http:// or https:// URL")?;
         let authorization = (!url.username().is_empty() || url.password().is_some()).then(|| {
             let pair = format!("{}:{}", url.username(), url.password().unwrap_or_default());
-            format!("Basic {}", BASE64_STANDARD.encode(percent_decode_str(&pair).collect::<Vec<_>>()))
+            format!(
+                "Basic {}",
+                BASE64_STANDARD.encode(percent_decode_str(&pair).collect::<Vec<_>>())
+            )
         });
         // Only a URL without a host refuses these.
         let _ = (url.set_username(""), url.set_password(None));
-        Ok(Self { client: client(url.scheme())?, url, authorization })
+        Ok(Self {
+            client: client(url.scheme())?,
+            url,
+            authorization,
+        })
     }
 
     /// What a message may say of the index. Some indexes have a token in their path.
@@ -50,7 +57,10 @@ impl Index {
     /// Starts the download of one file of a package.
     pub fn open(&self, package: &str, file: &str) -> Result<impl Read + use<>, String> {
         let mut listing = self.url.clone();
-        listing.set_path(&format!("{}/{package}/", self.url.path().trim_end_matches('/')));
+        listing.set_path(&format!(
+            "{}/{package}/",
+            self.url.path().trim_end_matches('/')
+        ));
         let response = self.get(&listing)?;
         let (redirected, mut page) = (response.url().clone(), Vec::new());
         response
@@ -63,12 +73,21 @@ impl Index {
     }
 
     fn get(&self, url: &Url) -> Result<Response, String> {
-        let mut request = self.client.get(url.as_str()).header("accept", "text/html, */*;q=0.1");
-        if let Some(authorization) = self.authorization.as_ref().filter(|_| url.origin() == self.url.origin())
+        let mut request = self
+            .client
+            .get(url.as_str())
+            .header("accept", "text/html, */*;q=0.1");
+        if let Some(authorization) = self
+            .authorization
+            .as_ref()
+            .filter(|_| url.origin() == self.url.origin())
         {
             request = request.header("authorization", authorization);
         }
-        request.send().and_then(Response::error_for_status).map_err(describe)
+        request
+            .send()
+            .and_then(Response::error_for_status)
+            .map_err(describe)
     }
 }
 
@@ -76,19 +95,35 @@ impl Index {
 fn client(scheme: &str) -> Result<Client, String> {
     let roots = rustls_native_certs::load_native_certs().certs;
     // One that can't be used must not spoil the others.
-    let usable = roots.iter().filter(|root| RootCertStore::empty().add((*root).clone()).is_ok());
-    let builder = http::client().tls_certs_only(usable.filter_map(|root| Certificate::from_der(root).ok()));
-    let builder = if has_socks_proxy(scheme) { builder.no_proxy() } else { builder };
+    let usable = roots
+        .iter()
+        .filter(|root| RootCertStore::empty().add((*root).clone()).is_ok());
+    let builder =
+        http::client().tls_certs_only(usable.filter_map(|root| Certificate::from_der(root).ok()));
+    let builder = if has_socks_proxy(scheme) {
+        builder.no_proxy()
+    } else {
+        builder
+    };
     // The referrer of a redirect would tell another host the path of the index.
-    builder.referer(false).timeout(READ_TIMEOUT).build().map_err(describe)
+    builder
+        .referer(false)
+        .timeout(READ_TIMEOUT)
+        .build()
+        .map_err(describe)
 }
 
 /// The client doesn't speak SOCKS, and the index can often be reached without it.
 fn has_socks_proxy(scheme: &str) -> bool {
     let names = [format!("{scheme}_proxy"), "all_proxy".to_owned()];
-    let names = names.into_iter().flat_map(|name| [name.to_ascii_uppercase(), name]);
-    let mut proxies = names.filter_map(|name| std::env::var(name).ok().filter(|proxy| !proxy.is_empty()));
-    proxies.next().is_some_and(|proxy| proxy.starts_with("socks"))
+    let names = names
+        .into_iter()
+        .flat_map(|name| [name.to_ascii_uppercase(), name]);
+    let mut proxies =
+        names.filter_map(|name| std::env::var(name).ok().filter(|proxy| !proxy.is_empty()));
+    proxies
+        .next()
+        .is_some_and(|proxy| proxy.starts_with("socks"))
 }
 
 /// The checksum decides whether the file is the right one, so any attribute of the page that names it will do.

@@ -14,12 +14,21 @@ pub struct Version {
 
 impl Version {
     /// The oldest Envoy that the filter supports.
-    pub const OLDEST: Self = Self { major: 1, minor: 36 };
+    pub const OLDEST: Self = Self {
+        major: 1,
+        minor: 36,
+    };
     /// The first whose `set_filter_state` has `clear_route_cache`.
-    pub const CLEARS_ROUTES: Self = Self { major: 1, minor: 38 };
+    pub const CLEARS_ROUTES: Self = Self {
+        major: 1,
+        minor: 38,
+    };
 
     pub fn from_binary(envoy: &Path) -> Result<Self, String> {
-        let answer = Command::new(envoy).arg("--version").stdin(Stdio::null()).output();
+        let answer = Command::new(envoy)
+            .arg("--version")
+            .stdin(Stdio::null())
+            .output();
         let answer = answer.map_err(|error| format!("it doesn't start ({error})"))?;
         Self::parse(&String::from_utf8_lossy(&answer.stdout)).ok_or_else(|| {
             match first_line(&answer.stderr).as_str() {
@@ -38,7 +47,10 @@ impl Version {
     /// Reads `1.40.0`.
     pub fn from_number(number: &str) -> Option<Self> {
         let mut numbers = number.split('.');
-        Some(Self { major: numbers.next()?.parse().ok()?, minor: numbers.next()?.parse().ok()? })
+        Some(Self {
+            major: numbers.next()?.parse().ok()?,
+            minor: numbers.next()?.parse().ok()?,
+        })
     }
 }
 

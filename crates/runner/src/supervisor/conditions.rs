@@ -9,7 +9,9 @@ const STATS: &str = "jwks_fetch_success$|downstream_global_cx_overflow$";
 
 impl Supervisor<'_> {
     pub(super) fn check_conditions(&mut self) {
-        let Some(stats) = self.admin.stats(STATS) else { return };
+        let Some(stats) = self.admin.stats(STATS) else {
+            return;
+        };
         if self.lacks_keys && stats.sum("jwks_fetch_success") > 0 {
             self.lacks_keys = false;
             self.setup.probes.iter().for_each(Probes::set_has_keys);

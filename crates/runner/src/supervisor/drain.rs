@@ -39,20 +39,42 @@ impl Supervisor<'_> {
             is_closed = is_closed || own.admin.close_for_clients().is_some();
             let work = own.work().filter(|_| is_closed);
             let is_idle = work.is_some_and(|work| {
-                let streams = if start.elapsed() < STREAM_GRACE { work.streams } else { 0 };
-                let releases = if start.elapsed() < RELEASE_GRACE { work.releases } else { 0 };
-                Work { streams, releases, ..work } == Work::default()
+                let streams = if start.elapsed() < STREAM_GRACE {
+                    work.streams
+                } else {
+                    0
+                };
+                let releases = if start.elapsed() < RELEASE_GRACE {
+                    work.releases
+                } else {
+                    0
+                };
+                Work {
+                    streams,
+                    releases,
+                    ..work
+                } == Work::default()
             });
             if let Some(work) = work.filter(|_| !is_idle)
                 && reported.is_none_or(|(last, at)| last != work && at.elapsed() >= REPORT_PAUSE)
             {
                 reported = Some((work, Instant::now()));
                 let limit = match work {
-                    _ if (Work { streams: 0, releases: 0, ..work }) != Work::default() => own.longest,
+                    _ if (Work {
+                        streams: 0,
+                        releases: 0,
+                        ..work
+                    }) != Work::default() =>
+                    {
+                        own.longest
+                    }
                     Work { releases: 0, .. } => STREAM_GRACE,
                     _ => RELEASE_GRACE,
                 };
-                reporter.event(Event::Waiting { work, limit: limit.saturating_sub(start.elapsed()) });
+                reporter.event(Event::Waiting {
+                    work,
+                    limit: limit.saturating_sub(start.elapsed()),
+                });
             }
             let is_audited = console.iter().all(Console::has_ended)
                 && own.settle.iter().all(|settle| settle.settler.has_ended())
@@ -64,7 +86,9 @@ impl Supervisor<'_> {
             Ok(()) => true,
             Err(Interruption::EnvoyEnded) => return Err(self.ended()),
             // What is left may be requests without a claim, such as downloads.
-            Err(_) => left.as_ref().is_some_and(|stats| stats.sum(".in_flight") + unstored(stats) == 0),
+            Err(_) => left
+                .as_ref()
+                .is_some_and(|stats| stats.sum(".in_flight") + unstored(stats) == 0),
         };
         if let Some(keys @ 1..) = left.map(|stats| stats.sum(".outbox_releases")) {
             self.warn(&format!(
@@ -75,13 +99,14 @@ impl Supervisor<'_> {
         self.envoy.terminate();
         let _ = self.wait(Some(Duration::from_secs(5)), |_| None::<()>);
         if !is_stored {
-            let message =
-                "stopped before all results were stored: those requests may have run, as after a crash";
+            let message = "stopped before all results were stored: those requests may have run, as after a crash";
             return Err(Error::interrupted(message.to_owned()));
         }
         drop((console, self.settle.take()));
         if self.reporter.owes_audit_lines() {
-            return Err(Error::interrupted("stopped before all audit lines were printed".to_owned()));
+            return Err(Error::interrupted(
+                "stopped before all audit lines were printed".to_owned(),
+            ));
         }
         self.reporter.event(Event::Stopped);
         Ok(())
@@ -92,7 +117,9 @@ impl Supervisor<'_> {
         let open = stats.sum("ingress.downstream_rq_active");
         let streams = open.min(self.streams.len() as u64);
         Some(Work {
-            executions: stats.sum(".in_flight").max(stats.sum("idempotency_execute.downstream_rq_active")),
+            executions: stats
+                .sum(".in_flight")
+                .max(stats.sum("idempotency_execute.downstream_rq_active")),
             unstored: unstored(&stats),
             releases: stats.sum(".outbox_releases"),
             requests: open - streams,
@@ -102,5 +129,7 @@ impl Supervisor<'_> {
 }
 
 fn unstored(stats: &Stats) -> u64 {
-    stats.sum(".outbox").saturating_sub(stats.sum(".outbox_releases"))
+    stats
+        .sum(".outbox")
+        .saturating_sub(stats.sum(".outbox_releases"))
 }

@@ -30,7 +30,9 @@ impl Supervisor<'_> {
     }
 
     fn report_access(&mut self, line: &str) {
-        let Ok(entry) = serde_json::from_str::<Entry>(line) else { return };
+        let Ok(entry) = serde_json::from_str::<Entry>(line) else {
+            return;
+        };
         if let Some(request) = entry.request() {
             self.reporter.event(Event::Request(request));
         }
@@ -44,12 +46,17 @@ impl Supervisor<'_> {
         {
             self.reporter.event(Event::BufferedStream { path, more });
         }
-        for advice in Advice::for_entry(&entry, &self.plugin.config, &self.setup.options.proxy.trust) {
+        for advice in
+            Advice::for_entry(&entry, &self.plugin.config, &self.setup.options.proxy.trust)
+        {
             if self.given_advice.insert(advice) {
                 self.warn(advice.text());
             }
         }
-        entry.refused_response().into_iter().for_each(|path| self.report_refused_response(path));
+        entry
+            .refused_response()
+            .into_iter()
+            .for_each(|path| self.report_refused_response(path));
         match entry.stream() {
             Some((name, true)) => drop(self.streams.insert(name.to_owned())),
             Some((name, false)) => drop(self.streams.remove(name)),
@@ -66,8 +73,13 @@ impl Supervisor<'_> {
         }
         // Of several addresses of a name, Envoy only reports how the last one failed.
         let upstream = &self.setup.options.proxy.upstream;
-        let is_tls = contact == Contact::NoConnection && upstream.is_tls && network::reach(upstream).is_ok();
-        let contact = if is_tls { Contact::NoHandshake } else { contact };
+        let is_tls =
+            contact == Contact::NoConnection && upstream.is_tls && network::reach(upstream).is_ok();
+        let contact = if is_tls {
+            Contact::NoHandshake
+        } else {
+            contact
+        };
         self.reporter.event(Event::Contact { upstream, contact });
     }
 
@@ -76,7 +88,9 @@ impl Supervisor<'_> {
             return;
         }
         // Envoy puts `wasm log NAME ROOT_ID VM_ID: ` before the filter's lines.
-        let own = line.strip_prefix("wasm log").and_then(|rest| rest.split_once(": "));
+        let own = line
+            .strip_prefix("wasm log")
+            .and_then(|rest| rest.split_once(": "));
         self.has_filter_run |= own.is_some();
         let message = own.map_or(line, |(_, own)| own);
         if message.trim().is_empty() || self.is_expected(message) {
@@ -108,7 +122,12 @@ impl Supervisor<'_> {
 
     /// Reports the warnings about the configuration in use, except for those that are `known`.
     pub(super) fn report_warnings(&mut self, known: &[String]) {
-        for warning in self.plugin.warnings.iter().filter(|warning| !known.contains(warning)) {
+        for warning in self
+            .plugin
+            .warnings
+            .iter()
+            .filter(|warning| !known.contains(warning))
+        {
             self.warn(warning);
         }
         for line in self.held_log.take().unwrap_or_default() {
@@ -118,6 +137,11 @@ impl Supervisor<'_> {
 
     /// What Envoy logged while it loaded a configuration, as the end of a message.
     pub(super) fn reason(&mut self) -> String {
-        self.held_log.take().unwrap_or_default().iter().flat_map(|line| ["\n  ", line]).collect()
+        self.held_log
+            .take()
+            .unwrap_or_default()
+            .iter()
+            .flat_map(|line| ["\n  ", line])
+            .collect()
     }
 }

@@ -1,6 +1,9 @@
 //! Accompanies the running Envoy: waits for its start, passes on changes of the configuration, and drains it.
 
-#![allow(clippy::disallowed_methods, reason = "a real process runs in real time")]
+#![allow(
+    clippy::disallowed_methods,
+    reason = "a real process runs in real time"
+)]
 
 mod conditions;
 mod drain;
@@ -145,7 +148,10 @@ impl<'a> Supervisor<'a> {
         settle: Option<PreparedSettle>,
         watches: Watches,
     ) -> Result<(), Error> {
-        match self.start(console, settle).and_then(|()| self.serve(watches)) {
+        match self
+            .start(console, settle)
+            .and_then(|()| self.serve(watches))
+        {
             Ok(()) | Err(Interruption::Signal) => self.stop(),
             Err(Interruption::Deadline) => Err(Error::usage(format!(
                 "Envoy did not start within {} s{}",
@@ -194,8 +200,13 @@ impl<'a> Supervisor<'a> {
     }
 
     fn report_trouble(&mut self) {
-        let Some(database) = &self.setup.database else { return };
-        database.take_new_risks().iter().for_each(|risk| self.warn(&format!("the store: {risk}")));
+        let Some(database) = &self.setup.database else {
+            return;
+        };
+        database
+            .take_new_risks()
+            .iter()
+            .for_each(|risk| self.warn(&format!("the store: {risk}")));
         let trouble = database.trouble();
         match &trouble {
             same if *same == self.trouble => {}
@@ -206,7 +217,10 @@ impl<'a> Supervisor<'a> {
     }
 
     fn report_settle(&self) {
-        self.settle.iter().flat_map(|settle| settle.warnings.try_iter()).for_each(|text| self.warn(&text));
+        self.settle
+            .iter()
+            .flat_map(|settle| settle.warnings.try_iter())
+            .for_each(|text| self.warn(&text));
     }
 
     fn warn(&self, message: &str) {
@@ -219,7 +233,10 @@ impl<'a> Supervisor<'a> {
     }
 
     fn ended(&mut self) -> Error {
-        let status = self.envoy.kill().map_or_else(|error| error.to_string(), |status| status.to_string());
+        let status = self
+            .envoy
+            .kill()
+            .map_or_else(|error| error.to_string(), |status| status.to_string());
         if self.held_log.is_some() && self.version == 0 {
             return Error::usage(format!(
                 "Envoy did not start ({status}){}{}",
@@ -227,12 +244,18 @@ impl<'a> Supervisor<'a> {
                 self.reason()
             ));
         }
-        Error::interrupted(format!("Envoy has ended ({status}): start the command again{}", self.reason()))
+        Error::interrupted(format!(
+            "Envoy has ended ({status}): start the command again{}",
+            self.reason()
+        ))
     }
 }
 
 fn filter_answers(admin: &Admin) -> Option<FilterAnswers> {
     let stats = admin.stats(FILTER_STATS)?;
     let rejected = stats.sum(".update_rejected") + stats.sum(".update_failure");
-    Some(FilterAnswers { loaded: stats.sum(".config_reload"), rejected })
+    Some(FilterAnswers {
+        loaded: stats.sum(".config_reload"),
+        rejected,
+    })
 }

@@ -41,7 +41,9 @@ impl Supervisor<'_> {
         if !self.refused.has_logged || !line.starts_with(OF_CONNECTION) {
             return false;
         }
-        let Some(left) = self.refused.lines_left else { return true };
+        let Some(left) = self.refused.lines_left else {
+            return true;
+        };
         let cause = line.split_once(CAUSE).map(|(_, cause)| cause);
         self.refused.lines_left = left.checked_sub(1).filter(|_| cause.is_none());
         if self.refused.lines_left.is_none() {

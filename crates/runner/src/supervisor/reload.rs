@@ -37,19 +37,30 @@ impl Watches {
                 .config_path
                 .as_deref()
                 .and_then(|path| Watch::new(path, options.config.bytes.clone())),
-            certificate: options.proxy.tls.clone().map(|tls| Watch::together(vec![tls.chain, tls.key])),
+            certificate: options
+                .proxy
+                .tls
+                .clone()
+                .map(|tls| Watch::together(vec![tls.chain, tls.key])),
         }
     }
 
     fn poll(&mut self) -> Option<Changed> {
-        let certificate = self.certificate.as_mut().and_then(Watch::poll).map(Changed::Certificate);
+        let certificate = self
+            .certificate
+            .as_mut()
+            .and_then(Watch::poll)
+            .map(Changed::Certificate);
         certificate.or_else(|| self.config.as_mut()?.poll().map(Changed::Config))
     }
 }
 
 impl Supervisor<'_> {
     pub(super) fn serve(&mut self, mut watches: Watches) -> Result<(), Interruption> {
-        let mut served = watches.certificate.as_ref().map(|watch| watch.content().clone());
+        let mut served = watches
+            .certificate
+            .as_ref()
+            .map(|watch| watch.content().clone());
         loop {
             match self.wait_on(Some(PAUSE), |_| watches.poll()) {
                 Ok(Changed::Config(content)) => self.reload(content)?,
@@ -72,7 +83,9 @@ impl Supervisor<'_> {
 
     fn reload(&mut self, content: Content) -> Result<(), Interruption> {
         let name = self.setup.options.config.name.clone();
-        let file = content.map(|bytes| File { name, bytes }).map_err(Error::usage);
+        let file = content
+            .map(|bytes| File { name, bytes })
+            .map_err(Error::usage);
         match file.and_then(|file| Ok((self.prepare(&file)?, file.name))) {
             Ok((plugin, name)) => self.apply(plugin, &name)?,
             Err(error) => self.reporter.event(Event::NotReloaded(&error)),
@@ -82,23 +95,33 @@ impl Supervisor<'_> {
 
     /// Gives Envoy the certificate, and waits until it has taken or refused it.
     fn renew_certificate(&mut self) -> Result<Result<(), String>, Interruption> {
-        if let Err(mistake) =
-            self.setup.options.proxy.tls.iter().try_for_each(idempotency_settings::check_pair)
+        if let Err(mistake) = self
+            .setup
+            .options
+            .proxy
+            .tls
+            .iter()
+            .try_for_each(idempotency_settings::check_pair)
         {
             return Ok(Err(mistake.why));
         }
-        let answers =
-            |admin: &Admin| admin.stats(CERTIFICATE_STATS).map(|it| (it.sum("by_sds"), it.sum("failed")));
+        let answers = |admin: &Admin| {
+            admin
+                .stats(CERTIFICATE_STATS)
+                .map(|it| (it.sum("by_sds"), it.sum("failed")))
+        };
         let before = self.wait(None, answers)?;
         if let Err(error) = self.files.renew_certificate() {
             return Ok(Err(error.message));
         }
-        match self.wait(Some(ENVOY_TIMEOUT), |admin| answers(admin).filter(|now| *now != before)) {
+        match self.wait(Some(ENVOY_TIMEOUT), |admin| {
+            answers(admin).filter(|now| *now != before)
+        }) {
             Ok((_, failures)) if failures == before.1 => Ok(Ok(())),
-            Ok(_) => {
-                Ok(Err("Envoy has refused the new one: check each certificate of the chain, and the key"
-                    .to_owned()))
-            }
+            Ok(_) => Ok(Err(
+                "Envoy has refused the new one: check each certificate of the chain, and the key"
+                    .to_owned(),
+            )),
             Err(Interruption::Deadline) => Ok(Err("Envoy did not answer".to_owned())),
             Err(interruption) => Err(interruption),
         }
@@ -108,13 +131,20 @@ impl Supervisor<'_> {
     fn prepare(&self, file: &File) -> Result<Plugin, Error> {
         let plugin = Plugin::load(file, self.setup)?;
         // A restart applies the whole edit, so what can run a retry again comes before the advice to restart.
-        let store = |plugin: &Plugin| ["store", "redis"].map(|name| plugin.run.as_ref()?.get(name).cloned());
+        let store = |plugin: &Plugin| {
+            ["store", "redis"].map(|name| plugin.run.as_ref()?.get(name).cloned())
+        };
         let moved = (store(&plugin) != store(&self.plugin)).then(|| {
             "a change of the store under `run` needs a new Envoy, and retries run again if that store lacks their records: undo \
              it, or restart the command to apply it"
                 .to_owned()
         });
-        let of_rules = change::refusal(&self.first, &self.history, &self.plugin.config, &plugin.config);
+        let of_rules = change::refusal(
+            &self.first,
+            &self.history,
+            &self.plugin.config,
+            &plugin.config,
+        );
         let of_run = (plugin.run != self.plugin.run).then(|| {
             "a change under `run` needs a new Envoy: undo it, or restart the command to apply it".to_owned()
         });
@@ -123,9 +153,17 @@ impl Supervisor<'_> {
             None => of_rules.or(of_run).into_iter().collect(),
         };
         if !all.is_empty() {
-            return Err(Error::refused(format!("{}: {}", file.name, all.join(". Also, "))));
+            return Err(Error::refused(format!(
+                "{}: {}",
+                file.name,
+                all.join(". Also, ")
+            )));
         }
-        rights::check_change(self.setup.redis.as_ref(), &self.plugin.config, &plugin.config)?;
+        rights::check_change(
+            self.setup.redis.as_ref(),
+            &self.plugin.config,
+            &plugin.config,
+        )?;
         Ok(plugin)
     }
 
@@ -138,11 +176,15 @@ impl Supervisor<'_> {
         };
         if let Err(error) = pushed {
             let message = format!("{name}: {error}{}", self.reason());
-            self.reporter.event(Event::NotReloaded(&Error { message, ..error }));
+            self.reporter
+                .event(Event::NotReloaded(&Error { message, ..error }));
             return Ok(());
         }
         let old = std::mem::replace(&mut self.plugin, plugin);
-        self.setup.database.iter().for_each(|database| database.follow(&self.plugin));
+        self.setup
+            .database
+            .iter()
+            .for_each(|database| database.follow(&self.plugin));
         if let Some(console) = &self.console {
             console.follow(&self.plugin);
         }
@@ -161,14 +203,16 @@ impl Supervisor<'_> {
     /// Gives Envoy the filter and then its routes, and waits until it uses them.
     fn push(&mut self, plugin: &Plugin) -> Result<Result<(), Error>, Interruption> {
         let route_updates = |admin: &Admin| Some(admin.stats(ROUTE_STATS)?.sum(""));
-        let (before, routes_before) =
-            self.wait(Some(ENVOY_TIMEOUT), |admin| filter_answers(admin).zip(route_updates(admin)))?;
+        let (before, routes_before) = self.wait(Some(ENVOY_TIMEOUT), |admin| {
+            filter_answers(admin).zip(route_updates(admin))
+        })?;
         self.version += 1;
         if let Err(error) = self.files.write_filter(plugin, self.version) {
             return Ok(Err(error));
         }
-        let after =
-            self.wait(Some(ENVOY_TIMEOUT), |admin| filter_answers(admin).filter(|now| *now != before))?;
+        let after = self.wait(Some(ENVOY_TIMEOUT), |admin| {
+            filter_answers(admin).filter(|now| *now != before)
+        })?;
         if after.rejected > before.rejected {
             // The reason is in the log, which arrives by another way.
             self.relay(TICK)?;
@@ -178,7 +222,9 @@ impl Supervisor<'_> {
             self.warn(&format!("the time limits stay as they were: {error}"));
             return Ok(Ok(()));
         }
-        self.wait(Some(ENVOY_TIMEOUT), |admin| route_updates(admin).filter(|now| *now >= routes_before + 2))?;
+        self.wait(Some(ENVOY_TIMEOUT), |admin| {
+            route_updates(admin).filter(|now| *now >= routes_before + 2)
+        })?;
         Ok(Ok(()))
     }
 }

@@ -22,10 +22,13 @@ impl Supervisor<'_> {
         if self.setup.options.proxy.admin.is_some() {
             // Only Envoy knows which port 0 stands for.
             let files = self.files;
-            self.admin = self
-                .wait(Some(ENVOY_TIMEOUT), |_| Admin::from_address(reachable(files.admin_address()?)).ok())?;
+            self.admin = self.wait(Some(ENVOY_TIMEOUT), |_| {
+                Admin::from_address(reachable(files.admin_address()?)).ok()
+            })?;
         }
-        let listen = self.wait(Some(ENVOY_TIMEOUT), |admin| admin.listener_address("ingress"))?;
+        let listen = self.wait(Some(ENVOY_TIMEOUT), |admin| {
+            admin.listener_address("ingress")
+        })?;
         if self.wait(Some(ENVOY_TIMEOUT), filter_answers)?.rejected > 0 {
             self.relay(TICK)?;
             return Err(Interruption::NoFilter);
@@ -38,9 +41,13 @@ impl Supervisor<'_> {
                     .filter(|stats| stats.sum("membership_total") > 0)
             })?;
         }
-        let opened =
-            console.map(|console| console.open(&self.plugin, self.admin.clone(), self.reporter.audit()));
-        let url = opened.iter().flatten().map(|console| console.url.as_str()).next();
+        let opened = console
+            .map(|console| console.open(&self.plugin, self.admin.clone(), self.reporter.audit()));
+        let url = opened
+            .iter()
+            .flatten()
+            .map(|console| console.url.as_str())
+            .next();
         // Envoy has asked for the keys before it opened its port.
         self.check_conditions();
         let probes = self
@@ -65,7 +72,9 @@ impl Supervisor<'_> {
             self.warn(&format!("the console can't start: {error}"));
             None
         });
-        settle.into_iter().for_each(|settle| self.start_settle(settle));
+        settle
+            .into_iter()
+            .for_each(|settle| self.start_settle(settle));
         self.report_warnings(&[]);
         self.warn_of_hidden_records();
         self.warn_of_open_ports();
@@ -80,7 +89,10 @@ impl Supervisor<'_> {
     fn start_settle(&mut self, prepared: PreparedSettle) {
         match prepared.start(&self.plugin, self.reporter.audit()) {
             Ok(settle) => {
-                self.setup.probes.iter().for_each(|probes| probes.add_metrics(&settle.metrics));
+                self.setup
+                    .probes
+                    .iter()
+                    .for_each(|probes| probes.add_metrics(&settle.metrics));
                 self.settle = Some(settle);
             }
             Err(why) => self.warn(&format!("--settle: no record is settled: {why}")),
@@ -88,7 +100,9 @@ impl Supervisor<'_> {
     }
 
     fn warn_of_hidden_records(&self) {
-        let Some(database) = &self.setup.database else { return };
+        let Some(database) = &self.setup.database else {
+            return;
+        };
         for why in change::hidden_records(&database.earlier, &self.plugin.config) {
             self.warn(&format!(
                 "{} may have live records of an earlier configuration. Since that one, {why}. If this change is a slip, stop now \
@@ -99,7 +113,13 @@ impl Supervisor<'_> {
     }
 
     fn warn_of_missing_keys(&self) {
-        let server = self.setup.options.proxy.tokens.as_ref().and_then(|it| it.keys.server());
+        let server = self
+            .setup
+            .options
+            .proxy
+            .tokens
+            .as_ref()
+            .and_then(|it| it.keys.server());
         if let Some(server) = server.filter(|_| self.lacks_keys) {
             self.warn(&format!(
                 "{server} gives no keys, so covered requests get 503: start it, or correct --jwks"
@@ -123,10 +143,13 @@ impl Supervisor<'_> {
 
     /// Warns of the ports for operators that other machines reach.
     fn warn_of_open_ports(&self) {
-        let is_open =
-            |address: Option<SocketAddr>| address.is_some_and(|address| !address.ip().is_loopback());
+        let is_open = |address: Option<SocketAddr>| {
+            address.is_some_and(|address| !address.ip().is_loopback())
+        };
         if is_open(self.setup.options.proxy.admin) {
-            self.warn("everybody who reaches --admin can stop Envoy: keep that address away from clients");
+            self.warn(
+                "everybody who reaches --admin can stop Envoy: keep that address away from clients",
+            );
         }
         if is_open(self.setup.options.proxy.console) {
             self.warn("--console has no TLS, so the network can read its token: use a tunnel to 127.0.0.1");

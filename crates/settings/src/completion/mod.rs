@@ -46,7 +46,8 @@ impl Provided<'_> {
     pub fn complete(self, source: &Plugin) -> Result<Completed, Vec<ConfigError>> {
         let mut top = as_written(source)?;
         complete_store(&mut top, self.store).map_err(|error| vec![error])?;
-        complete_execution(&mut top, self.timeouts, self.is_upstream_tls).map_err(|error| vec![error])?;
+        complete_execution(&mut top, self.timeouts, self.is_upstream_tls)
+            .map_err(|error| vec![error])?;
         if self.verifies_tokens {
             require_callers(&mut top);
         }
@@ -59,54 +60,85 @@ impl Provided<'_> {
         raise_timeout(&mut top, &mut config);
         // The command raises that buffer itself.
         warnings.retain(|warning| *warning != buffer_warning(&warning.path));
-        Ok(Completed { json: Value::Object(top).to_string(), config, warnings })
+        Ok(Completed {
+            json: Value::Object(top).to_string(),
+            config,
+            warnings,
+        })
     }
 
     /// The same, and checks that it can work under `run`. It looks at nothing but the text.
     pub fn judge(self, source: &Plugin) -> Result<Completed, Vec<ConfigError>> {
-        let Completed { json, config, mut warnings } = self.complete(source)?;
+        let Completed {
+            json,
+            config,
+            mut warnings,
+        } = self.complete(source)?;
         if self.verifies_tokens {
             metadata_key(&config).map_err(|why| vec![invalid("run.jwks", why)])?;
         }
         let unworkable = scopes::unworkable(&config, self.verifies_tokens);
         // The other rules of a file without `run` may be in use, so it starts.
         if source.run().is_some() && !unworkable.is_empty() {
-            return Err(unworkable.into_iter().map(|it| invalid(&it.path, it.message)).collect());
+            return Err(unworkable
+                .into_iter()
+                .map(|it| invalid(&it.path, it.message))
+                .collect());
         }
         warnings.extend(unworkable);
         warnings.extend(unused_memory(source));
         warnings.extend(timeouts::unheeded(self.timeouts, &config));
-        Ok(Completed { json, config, warnings })
+        Ok(Completed {
+            json,
+            config,
+            warnings,
+        })
     }
 }
 
 /// Only the text as it is written shows a syntax error, a repeated field, or a mistake in what the command replaces.
 fn as_written(source: &Plugin) -> Result<Object, Vec<ConfigError>> {
     let written = manifest::plain_json(source);
-    let mut errors = config::load(&written).err().map_or_else(Vec::new, |errors| errors.0);
-    let Ok(top) = serde_json::from_slice(&written) else { return Err(errors) };
+    let mut errors = config::load(&written)
+        .err()
+        .map_or_else(Vec::new, |errors| errors.0);
+    let Ok(top) = serde_json::from_slice(&written) else {
+        return Err(errors);
+    };
     errors.retain(|error| !is_provided(error));
-    if errors.is_empty() { Ok(top) } else { Err(errors) }
+    if errors.is_empty() {
+        Ok(top)
+    } else {
+        Err(errors)
+    }
 }
 
 /// Whether the mistake is the lack of something that the command adds.
 fn is_provided(error: &ConfigError) -> bool {
     let is_missing = error.kind == ConfigErrorKind::Missing;
-    let is_ours = ["store", "store.redis.cluster", "execute_cluster"].contains(&error.path.as_str());
+    let is_ours =
+        ["store", "store.redis.cluster", "execute_cluster"].contains(&error.path.as_str());
     is_missing && (is_ours || error.path.ends_with(".execute_timeout"))
 }
 
 fn complete_execution(top: &mut Object, limits: Timeouts, is_tls: bool) -> Result<(), ConfigError> {
-    let defaults = top.get("defaults").and_then(Value::as_object).cloned().unwrap_or_default();
-    let rules = top.get_mut("rules").and_then(Value::as_array_mut).into_iter().flatten();
+    let defaults = top
+        .get("defaults")
+        .and_then(Value::as_object)
+        .cloned()
+        .unwrap_or_default();
+    let rules = top
+        .get_mut("rules")
+        .and_then(Value::as_array_mut)
+        .into_iter()
+        .flatten();
     let mut needs_listener = false;
     for (index, rule) in rules.filter_map(Value::as_object_mut).enumerate() {
         let setting = |name| get(rule, name).or_else(|| get(&defaults, name));
         match setting("execution").and_then(Value::as_str) {
             Some("detached") => needs_listener = true,
             Some("detached_direct") if is_tls => {
-                let why =
-                    "\"detached_direct\" can't give an https:// service its Host header: use \"detached\"";
+                let why = "\"detached_direct\" can't give an https:// service its Host header: use \"detached\"";
                 return Err(invalid(&format!("rules[{index}].execution"), why));
             }
             Some("detached_direct") => {}
@@ -124,11 +156,26 @@ fn complete_execution(top: &mut Object, limits: Timeouts, is_tls: bool) -> Resul
 
 /// `jwt_authn` lets every request pass, so the filter has to refuse those without a token.
 fn require_callers(top: &mut Object) {
-    let shared = top.get("defaults").and_then(|defaults| defaults.get("scope")).cloned();
-    let rules = top.get_mut("rules").and_then(Value::as_array_mut).into_iter().flatten();
+    let shared = top
+        .get("defaults")
+        .and_then(|defaults| defaults.get("scope"))
+        .cloned();
+    let rules = top
+        .get_mut("rules")
+        .and_then(Value::as_array_mut)
+        .into_iter()
+        .flatten();
     for rule in rules.filter_map(Value::as_object_mut) {
-        let parts = rule.get("scope").or(shared.as_ref()).and_then(Value::as_array).into_iter().flatten();
-        if parts.filter_map(Value::as_object).any(|part| get(part, "jwt_claim").is_some()) {
+        let parts = rule
+            .get("scope")
+            .or(shared.as_ref())
+            .and_then(Value::as_array)
+            .into_iter()
+            .flatten();
+        if parts
+            .filter_map(Value::as_object)
+            .any(|part| get(part, "jwt_claim").is_some())
+        {
             rule.remove(&camel_case("require_caller"));
             rule.insert("require_caller".to_owned(), json!(true));
         }
@@ -138,11 +185,25 @@ fn require_callers(top: &mut Object) {
 /// Otherwise a replay would name Envoy, unlike the response that it repeats.
 fn keep_server(top: &mut Object) {
     const KEPT: &str = "keep_response_headers";
-    let defaults = top.get("defaults").and_then(Value::as_object).cloned().unwrap_or_default();
-    let rules = top.get_mut("rules").and_then(Value::as_array_mut).into_iter().flatten();
+    let defaults = top
+        .get("defaults")
+        .and_then(Value::as_object)
+        .cloned()
+        .unwrap_or_default();
+    let rules = top
+        .get_mut("rules")
+        .and_then(Value::as_array_mut)
+        .into_iter()
+        .flatten();
     for rule in rules.filter_map(Value::as_object_mut) {
-        let list = |name| get(rule, name).or_else(|| get(&defaults, name)).and_then(Value::as_array).cloned();
-        let [mut kept, dropped] = [KEPT, "drop_response_headers"].map(|name| list(name).unwrap_or_default());
+        let list = |name| {
+            get(rule, name)
+                .or_else(|| get(&defaults, name))
+                .and_then(Value::as_array)
+                .cloned()
+        };
+        let [mut kept, dropped] =
+            [KEPT, "drop_response_headers"].map(|name| list(name).unwrap_or_default());
         if !kept
             .iter()
             .chain(&dropped)

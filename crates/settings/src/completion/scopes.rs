@@ -30,16 +30,31 @@ pub fn metadata_key(config: &Config) -> Result<&str, &'static str> {
 /// The rules that would refuse every request.
 pub fn unworkable(config: &Config, verifies_tokens: bool) -> Vec<ConfigWarning> {
     let of_rule = |rule: &Rule| {
-        let index = config.rules.iter().position(|other| other.name == rule.name)?;
-        let why = parts(rule).iter().find_map(|part| obstacle(part, verifies_tokens))?;
-        let message = format!("no request of rule {} can have its scope, because {why}", rule.name);
-        Some(ConfigWarning { path: format!("rules[{index}].scope"), message })
+        let index = config
+            .rules
+            .iter()
+            .position(|other| other.name == rule.name)?;
+        let why = parts(rule)
+            .iter()
+            .find_map(|part| obstacle(part, verifies_tokens))?;
+        let message = format!(
+            "no request of rule {} can have its scope, because {why}",
+            rule.name
+        );
+        Some(ConfigWarning {
+            path: format!("rules[{index}].scope"),
+            message,
+        })
     };
     config.active_rules().filter_map(of_rule).collect()
 }
 
 fn parts(rule: &Rule) -> &[ScopePart] {
-    if let Scope::Parts(parts) = &rule.scope { parts } else { &[] }
+    if let Scope::Parts(parts) = &rule.scope {
+        parts
+    } else {
+        &[]
+    }
 }
 
 fn obstacle(part: &ScopePart, verifies_tokens: bool) -> Option<&'static str> {
@@ -47,8 +62,8 @@ fn obstacle(part: &ScopePart, verifies_tokens: bool) -> Option<&'static str> {
         let is_removed = name.starts_with("x-envoy-") && name != "x-envoy-external-address";
         is_removed.then_some("`run` removes the x-envoy-* headers of every peer")
     };
-    let of_claim =
-        (!verifies_tokens).then_some("no token is verified: add --jwks, --jwt-issuer and --jwt-audience");
+    let of_claim = (!verifies_tokens)
+        .then_some("no token is verified: add --jwks, --jwt-issuer and --jwt-audience");
     match part {
         ScopePart::Header(name) => of_header(name),
         ScopePart::JwtClaim { .. } => of_claim,
@@ -58,7 +73,9 @@ fn obstacle(part: &ScopePart, verifies_tokens: bool) -> Option<&'static str> {
             ["connection", name] if name.contains("peer_certificate") => Some(NO_CERTIFICATES),
             ["metadata", _, JWT_AUTHN, ..] => of_claim,
             ["metadata" | "filter_state", ..] => Some("no filter of `run` sets that property"),
-            ["xds", name, ..] if name.ends_with("_metadata") => Some("nothing in `run`'s Envoy has metadata"),
+            ["xds", name, ..] if name.ends_with("_metadata") => {
+                Some("nothing in `run`'s Envoy has metadata")
+            }
             _ => None,
         },
         ScopePart::Authorization | ScopePart::Cookie(_) | ScopePart::Constant(_) => None,

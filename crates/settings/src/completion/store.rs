@@ -27,9 +27,15 @@ const RECORDS: (u64, u64) = (1, 1 << 24);
 const BYTES: (u64, u64) = (1 << 20, 64 << 30);
 
 pub fn complete_store(top: &mut Object, store: &Store) -> Result<(), ConfigError> {
-    let written = top.get("store").and_then(|store| store.get("redis")).and_then(Value::as_object);
+    let written = top
+        .get("store")
+        .and_then(|store| store.get("redis"))
+        .and_then(Value::as_object);
     let mut settings = written.cloned().unwrap_or_default();
-    if let Some(name) = SERVER_SETTINGS.iter().find(|name| get(&settings, name).is_some()) {
+    if let Some(name) = SERVER_SETTINGS
+        .iter()
+        .find(|name| get(&settings, name).is_some())
+    {
         let why = "not for `run`: remove it, and name the server with --redis URL";
         return Err(invalid(&format!("store.redis.{name}"), why));
     }
@@ -39,7 +45,8 @@ pub fn complete_store(top: &mut Object, store: &Store) -> Result<(), ConfigError
         }
         Store::Unnamed => {
             let size = Size::sustaining(RATE, RECORD_TTL);
-            top.entry("store").or_insert_with(|| json!({ "shared_data": size }));
+            top.entry("store")
+                .or_insert_with(|| json!({ "shared_data": size }));
             return Ok(());
         }
         Store::Redis(redis) => {
@@ -51,7 +58,10 @@ pub fn complete_store(top: &mut Object, store: &Store) -> Result<(), ConfigError
         Store::Database(database) => {
             settings.insert("cluster".to_owned(), json!(SERVICE_CLUSTER));
             settings.insert("service".to_owned(), json!({}));
-            database.size_limit.into_iter().for_each(|limit| add_quotas(&mut settings, limit));
+            database
+                .size_limit
+                .into_iter()
+                .for_each(|limit| add_quotas(&mut settings, limit));
         }
     }
     settings.entry("format").or_insert(json!("compact"));
@@ -64,11 +74,19 @@ pub fn complete_store(top: &mut Object, store: &Store) -> Result<(), ConfigError
 fn add_quotas(settings: &mut Object, size_limit: u64) {
     let bytes = size_limit / 3;
     // The least `max_bytes` is too much for so small a limit.
-    let records =
-        if bytes < BYTES.0 { size_limit / (PAGE_BYTES + ROW_BYTES) } else { size_limit / 2 / ROW_BYTES };
-    for (name, amount, (least, most)) in [("max_records", records, RECORDS), ("max_bytes", bytes, BYTES)] {
+    let records = if bytes < BYTES.0 {
+        size_limit / (PAGE_BYTES + ROW_BYTES)
+    } else {
+        size_limit / 2 / ROW_BYTES
+    };
+    for (name, amount, (least, most)) in [
+        ("max_records", records, RECORDS),
+        ("max_bytes", bytes, BYTES),
+    ] {
         if !settings.contains_key(&camel_case(name)) {
-            settings.entry(name).or_insert(json!(amount.clamp(least, most)));
+            settings
+                .entry(name)
+                .or_insert(json!(amount.clamp(least, most)));
         }
     }
 }
@@ -76,7 +94,9 @@ fn add_quotas(settings: &mut Object, size_limit: u64) {
 /// Gives the store [`TIMEOUT`], unless it has its own, or a short `lock_ttl` or `wait_timeout` only allows the filter's default.
 pub fn raise_timeout(top: &mut Object, config: &mut Config) {
     let is_allowed = longest_store_timeout(config) >= TIMEOUT;
-    if let Some(Value::Object(written)) = top.get_mut("store").and_then(|store| store.get_mut("redis"))
+    if let Some(Value::Object(written)) = top
+        .get_mut("store")
+        .and_then(|store| store.get_mut("redis"))
         && let StoreConfig::Redis(redis) = &mut config.store
         && is_allowed
         && !written.contains_key("timeout")
@@ -95,6 +115,8 @@ pub fn unused_memory(source: &Plugin) -> Option<ConfigWarning> {
     get(written.get("store")?.as_object()?, "shared_data")?;
     Some(ConfigWarning {
         path: "store.shared_data".to_owned(),
-        message: format!("has no effect, because run.{name} names the store: leave out one of the two"),
+        message: format!(
+            "has no effect, because run.{name} names the store: leave out one of the two"
+        ),
     })
 }

@@ -19,10 +19,13 @@ pub fn missing<'a>(
         None => Some(given.execute_timeout()),
     };
     let respond = execute.and_then(|execute| given.respond_timeout(execute));
-    let lacking =
-        [(EXECUTE, execute), (RESPOND, respond)].into_iter().filter(|(name, _)| setting(name).is_none());
+    let lacking = [(EXECUTE, execute), (RESPOND, respond)]
+        .into_iter()
+        .filter(|(name, _)| setting(name).is_none());
     lacking
-        .filter_map(|(name, limit)| Some((name.to_owned(), json!(format!("{}ms", limit?.as_millis())))))
+        .filter_map(|(name, limit)| {
+            Some((name.to_owned(), json!(format!("{}ms", limit?.as_millis()))))
+        })
         .collect()
 }
 
@@ -33,21 +36,40 @@ pub fn unheeded(given: Timeouts, config: &Config) -> Vec<ConfigWarning> {
         .filter_map(|rule| Some((rule.respond_timeout, rule.execute_timeout()?)))
         .collect();
     let of_client = given.client.and_then(|client| {
-        match limits.iter().find(|(respond, execute)| *respond != Some(client) && *execute != client)? {
-            (Some(_), _) => Some((RESPOND, "--timeout doesn't apply to rules that have a respond_timeout")),
-            (None, _) => Some((EXECUTE, "--timeout doesn't apply to rules that have an execute_timeout")),
+        match limits
+            .iter()
+            .find(|(respond, execute)| *respond != Some(client) && *execute != client)?
+        {
+            (Some(_), _) => Some((
+                RESPOND,
+                "--timeout doesn't apply to rules that have a respond_timeout",
+            )),
+            (None, _) => Some((
+                EXECUTE,
+                "--timeout doesn't apply to rules that have an execute_timeout",
+            )),
         }
     });
     let of_execution = given.execution.and_then(|execution| {
         if limits.is_empty() {
-            return Some((EXECUTE, "--execute-timeout has no effect without execution \"detached\""));
+            return Some((
+                EXECUTE,
+                "--execute-timeout has no effect without execution \"detached\"",
+            ));
         }
         let has_own = limits.iter().any(|(_, execute)| *execute != execution);
-        has_own.then_some((EXECUTE, "--execute-timeout doesn't apply to rules that have an execute_timeout"))
+        has_own.then_some((
+            EXECUTE,
+            "--execute-timeout doesn't apply to rules that have an execute_timeout",
+        ))
     });
     let warning = |(setting, message): (&str, &str)| ConfigWarning {
         path: format!("defaults.{setting}"),
         message: message.to_owned(),
     };
-    of_client.into_iter().chain(of_execution).map(warning).collect()
+    of_client
+        .into_iter()
+        .chain(of_execution)
+        .map(warning)
+        .collect()
 }

@@ -44,12 +44,21 @@ pub fn list<T: Display + 'static, E: Display>(
 pub fn texts() -> Form<Vec<String>> {
     Form::new(
         |member, name| member.list(name, str::parse::<String>),
-        |items, _| if let [only] = items.as_slice() { json!(only) } else { json!(items) },
+        |items, _| {
+            if let [only] = items.as_slice() {
+                json!(only)
+            } else {
+                json!(items)
+            }
+        },
     )
 }
 
 pub fn duration(parse: fn(&str) -> Result<Duration, String>) -> Form<Option<Duration>> {
-    Form::new(move |member, name| member.value(name, parse), |time, _| json!(time.map(shown)))
+    Form::new(
+        move |member, name| member.value(name, parse),
+        |time, _| json!(time.map(shown)),
+    )
 }
 
 pub fn text() -> Form<Option<String>> {
@@ -57,7 +66,9 @@ pub fn text() -> Form<Option<String>> {
 }
 
 /// A text that `check` accepts.
-pub fn checked<T, E: Display>(check: impl Fn(&str) -> Result<T, E> + 'static) -> Form<Option<String>> {
+pub fn checked<T, E: Display>(
+    check: impl Fn(&str) -> Result<T, E> + 'static,
+) -> Form<Option<String>> {
     value(move |text| check(text).map(|_| text.to_owned()))
 }
 
@@ -65,7 +76,12 @@ pub fn checked<T, E: Display>(check: impl Fn(&str) -> Result<T, E> + 'static) ->
 pub fn path() -> Form<Option<PathBuf>> {
     Form::new(
         |member, name| member.text(name).map(|path| member.folder().join(path)),
-        |path, place| json!(path.as_deref().map(|path| place(path).to_string_lossy().into_owned())),
+        |path, place| {
+            json!(
+                path.as_deref()
+                    .map(|path| place(path).to_string_lossy().into_owned())
+            )
+        },
     )
 }
 
@@ -83,7 +99,11 @@ impl<T> Form<T> {
         read: impl Fn(&mut Member<'_>, &'static str) -> T + 'static,
         write: fn(&T, Place<'_>) -> Value,
     ) -> Self {
-        Self { read: Box::new(read), write, comment: "" }
+        Self {
+            read: Box::new(read),
+            write,
+            comment: "",
+        }
     }
 
     /// What `init` writes above the option.
@@ -99,6 +119,10 @@ impl<T> Form<T> {
 
     pub fn write(&self, name: &'static str, value: &T, place: Place<'_>) -> Option<RunSetting> {
         let value = (self.write)(value, place);
-        (!value.is_null()).then_some(RunSetting { about: self.comment, name, value })
+        (!value.is_null()).then_some(RunSetting {
+            about: self.comment,
+            name,
+            value,
+        })
     }
 }

@@ -33,7 +33,10 @@ options! {
 
 impl Handling {
     pub const fn timeouts(&self) -> Timeouts {
-        Timeouts { client: self.timeout, execution: self.execute_timeout }
+        Timeouts {
+            client: self.timeout,
+            execution: self.execute_timeout,
+        }
     }
 
     /// Refuses an execution that would end while its client still has time.
@@ -54,5 +57,9 @@ impl Handling {
 
 fn parse_timeout(text: &str) -> Result<Duration, String> {
     let timeout = parse_duration(text)?;
-    if TIMEOUTS.contains(&timeout) { Ok(timeout) } else { Err("expected 100ms to 1h".to_owned()) }
+    if TIMEOUTS.contains(&timeout) {
+        Ok(timeout)
+    } else {
+        Err("expected 100ms to 1h".to_owned())
+    }
 }

@@ -30,6 +30,9 @@ pub struct Given {
 /// For a subcommand that has only the options of the store.
 impl From<&StoreArgs> for Given {
     fn from(store: &StoreArgs) -> Self {
-        Self { store: store.clone(), ..Self::default() }
+        Self {
+            store: store.clone(),
+            ..Self::default()
+        }
     }
 }

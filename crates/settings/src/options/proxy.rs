@@ -106,12 +106,18 @@ fn parse_peers(text: &str) -> Result<Peers, &'static str> {
     if text == "none" {
         return Ok(Peers::None);
     }
-    let range = text.trim().parse().or_else(|_| text.trim().parse::<IpAddr>().map(IpNet::from));
-    range.map(Peers::Range).map_err(|_| "expected an IP address, a range such as 10.0.0.0/8, or none")
+    let range = text
+        .trim()
+        .parse()
+        .or_else(|_| text.trim().parse::<IpAddr>().map(IpNet::from));
+    range
+        .map(Peers::Range)
+        .map_err(|_| "expected an IP address, a range such as 10.0.0.0/8, or none")
 }
 
 fn parse_clock_skew(text: &str) -> Result<Duration, String> {
-    let is_allowed = |skew: &Duration| (1..=600).contains(&skew.as_secs()) && skew.subsec_nanos() == 0;
+    let is_allowed =
+        |skew: &Duration| (1..=600).contains(&skew.as_secs()) && skew.subsec_nanos() == 0;
     Some(parse_duration(text)?)
         .filter(is_allowed)
         .ok_or_else(|| "expected whole seconds from 1s to 10m".to_owned())
@@ -121,10 +127,18 @@ fn parse_clock_skew(text: &str) -> Result<Duration, String> {
 fn key_set() -> Form<Option<String>> {
     fn with_path(text: &str, change: impl FnOnce(&Path) -> PathBuf) -> String {
         let is_path = matches!(Keys::parse(text), Ok(Keys::File(_)));
-        if is_path { change(text.as_ref()).to_string_lossy().into_owned() } else { text.to_owned() }
+        if is_path {
+            change(text.as_ref()).to_string_lossy().into_owned()
+        } else {
+            text.to_owned()
+        }
     }
     Form::new(
-        |member, name| member.text(name).map(|text| with_path(&text, |path| member.folder().join(path))),
+        |member, name| {
+            member
+                .text(name)
+                .map(|text| with_path(&text, |path| member.folder().join(path)))
+        },
         |text, place| json!(text.as_deref().map(|text| with_path(text, place))),
     )
 }
@@ -136,5 +150,8 @@ fn address_or_switch() -> Form<Option<SocketAddr>> {
         "true" => parse_local(ANY_PORT).map(Some),
         _ => parse_local(text).map(Some),
     };
-    Form::new(move |member, name| member.value(name, parse).flatten(), |address, _| json!(address))
+    Form::new(
+        move |member, name| member.value(name, parse).flatten(),
+        |address, _| json!(address),
+    )
 }

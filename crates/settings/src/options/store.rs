@@ -80,7 +80,11 @@ pub struct StoreArgs {
 
 /// Adapts the options to a subcommand that serves no filter: `#[command(mut_args = for_reading)]`.
 pub fn for_reading(arg: clap::Arg) -> clap::Arg {
-    if arg.get_id() == "store_limit" { arg.hide(true) } else { arg }
+    if arg.get_id() == "store_limit" {
+        arg.hide(true)
+    } else {
+        arg
+    }
 }
 
 /// Adapts the options to a subcommand in which Envoy connects: `#[command(mut_args = for_envoy)]`.
@@ -105,12 +109,19 @@ impl StoreOptions {
 impl StoreArgs {
     /// For a subcommand that has flags of its own for these options.
     pub const fn from_flags(options: StoreOptions) -> Self {
-        Self { options, variables: Vec::new() }
+        Self {
+            options,
+            variables: Vec::new(),
+        }
     }
 
     /// For a subcommand whose only flags are `--store` and `--redis`.
     pub fn from_addresses(store: Option<String>, redis: Option<String>) -> Self {
-        Self::from_flags(StoreOptions { store, redis: Vec::from_iter(redis), ..StoreOptions::default() })
+        Self::from_flags(StoreOptions {
+            store,
+            redis: Vec::from_iter(redis),
+            ..StoreOptions::default()
+        })
     }
 
     pub fn from_environment() -> Self {
@@ -124,14 +135,26 @@ impl StoreArgs {
             path: variable_name(name).to_owned(),
             message: format!("has no effect on `{subcommand}`, but `run` takes its store"),
         };
-        Self::from_environment().variables.iter().map(warning).collect()
+        Self::from_environment()
+            .variables
+            .iter()
+            .map(warning)
+            .collect()
     }
 
     /// An empty variable is none.
     fn with_variables(mut options: StoreOptions, is_variable: impl Fn(&str) -> bool) -> Self {
-        options.store.take_if(|text| text.is_empty() && is_variable("store"));
-        options.redis.retain(|text| !(text.is_empty() && is_variable("redis")));
-        let variables = options.given().into_iter().filter(|name| is_variable(name)).collect();
+        options
+            .store
+            .take_if(|text| text.is_empty() && is_variable("store"));
+        options
+            .redis
+            .retain(|text| !(text.is_empty() && is_variable("redis")));
+        let variables = options
+            .given()
+            .into_iter()
+            .filter(|name| is_variable(name))
+            .collect();
         Self { options, variables }
     }
 
@@ -141,7 +164,11 @@ impl StoreArgs {
 
     /// `None` if the option is not given.
     pub fn origin(&self, name: &str) -> Option<Origin> {
-        let origin = if self.variables.contains(&name) { Origin::Variable } else { Origin::Flag };
+        let origin = if self.variables.contains(&name) {
+            Origin::Variable
+        } else {
+            Origin::Flag
+        };
         self.options.given().contains(&name).then_some(origin)
     }
 
@@ -170,7 +197,10 @@ impl clap::Args for StoreArgs {
 impl FromArgMatches for StoreArgs {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
         let is_variable = |name: &str| matches.value_source(name) == Some(ValueSource::EnvVariable);
-        Ok(Self::with_variables(StoreOptions::from_arg_matches(matches)?, is_variable))
+        Ok(Self::with_variables(
+            StoreOptions::from_arg_matches(matches)?,
+            is_variable,
+        ))
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
@@ -179,7 +209,11 @@ impl FromArgMatches for StoreArgs {
 }
 
 fn variable_name(option: &str) -> &'static str {
-    if option == "store" { STORE_URL } else { REDIS_URL }
+    if option == "store" {
+        STORE_URL
+    } else {
+        REDIS_URL
+    }
 }
 
 /// It stays as it is written, because a URL can name files too.
@@ -204,9 +238,16 @@ fn file_or_url() -> Form<Option<String>> {
 /// Envoy takes one address.
 fn one_redis() -> Form<Vec<String>> {
     let parse = |text: &str| check_redis_for_file(text).map(|()| text.to_owned());
-    Form::new(move |member, name| Vec::from_iter(member.value(name, parse)), |urls, _| json!(urls.first()))
+    Form::new(
+        move |member, name| Vec::from_iter(member.value(name, parse)),
+        |urls, _| json!(urls.first()),
+    )
 }
 
 fn parse_limit(text: &str) -> Result<String, &'static str> {
-    if parse_size(text)? < LEAST_LIMIT { Err("expected at least 1MiB") } else { Ok(text.trim().to_owned()) }
+    if parse_size(text)? < LEAST_LIMIT {
+        Err("expected at least 1MiB")
+    } else {
+        Ok(text.trim().to_owned())
+    }
 }

@@ -41,9 +41,16 @@ impl Store {
         file: Option<(&StoreOptions, &Path)>,
         client: Client,
     ) -> Result<(Self, Vec<ConfigWarning>), InputError> {
-        let mut choice = Choice { given, options: given.options.clone(), client, warnings: Vec::new() };
+        let mut choice = Choice {
+            given,
+            options: given.options.clone(),
+            client,
+            warnings: Vec::new(),
+        };
         let address = choice.address(file.map(|(options, _)| options))?;
-        let folder = file.filter(|_| !given.is_named()).map_or(Path::new(""), |(_, folder)| folder);
+        let folder = file
+            .filter(|_| !given.is_named())
+            .map_or(Path::new(""), |(_, folder)| folder);
         let store = match (address, choice.options.store.clone()) {
             (Some("redis"), _) => choice.redis("redis", &choice.options.redis.clone())?,
             (_, Some(url)) if is_redis(&url) => choice.redis("store", &[url])?,
@@ -66,13 +73,17 @@ impl Choice<'_> {
         let in_file = file.and_then(|file| file.store.as_deref());
         let given = match ADDRESSES.map(|name| self.given.origin(name)) {
             [Some(Origin::Flag), Some(Origin::Flag)] => {
-                return Err(usage("--store and --redis name a store each: leave out one"));
+                return Err(usage(
+                    "--store and --redis name a store each: leave out one",
+                ));
             }
             [_, Some(Origin::Flag)] => Some("redis"),
             [Some(Origin::Flag), _] | [Some(_), None] => Some("store"),
             [Some(_), Some(_)] => return Err(ambiguous()),
             // A variable that is left from a Redis must not replace the file's `store`.
-            [None, Some(_)] if in_file.is_some_and(|url| own.redis != [url]) => return Err(ambiguous()),
+            [None, Some(_)] if in_file.is_some_and(|url| own.redis != [url]) => {
+                return Err(ambiguous());
+            }
             [None, Some(_)] => Some("redis"),
             [None, None] => None,
         };
@@ -84,23 +95,38 @@ impl Choice<'_> {
             }
             (_, Some(file)) => self.options = own.or(file),
         }
-        Ok(given.or_else(|| ADDRESSES.into_iter().find(|name| self.options.given().contains(name))))
+        Ok(given.or_else(|| {
+            ADDRESSES
+                .into_iter()
+                .find(|name| self.options.given().contains(name))
+        }))
     }
 
     fn leave_out(&mut self, file: &StoreOptions, address: &str) {
-        let why = format!("has no effect, because {} names the store", self.given.spelling(address));
+        let why = format!(
+            "has no effect, because {} names the store",
+            self.given.spelling(address)
+        );
         for name in file.given() {
             let is_for_writers = name == "store_limit" && self.client == Client::Reader;
             if !ADDRESSES.contains(&name) && !is_for_writers && self.given.origin(name).is_none() {
-                self.warnings.push(ConfigWarning { path: format!("run.{name}"), message: why.clone() });
+                self.warnings.push(ConfigWarning {
+                    path: format!("run.{name}"),
+                    message: why.clone(),
+                });
             }
         }
     }
 
     fn redis(&mut self, address: &'static str, urls: &[String]) -> Result<Store, InputError> {
         let is_in_arguments = self.given.origin(address) == Some(Origin::Flag);
-        let redis =
-            RedisStore::new(urls, &self.options, self.given.spelling(address), is_in_arguments, self.client)?;
+        let redis = RedisStore::new(
+            urls,
+            &self.options,
+            self.given.spelling(address),
+            is_in_arguments,
+            self.client,
+        )?;
         match (redis.has_exposed_password(), address, self.client) {
             (true, "store", _) => return Err(exposed_password(REDIS_PASSWORD)),
             (true, _, Client::Service | Client::Reader) => self.warn(
@@ -114,8 +140,12 @@ impl Choice<'_> {
         if self.options.store_limit.is_some() {
             return Err(usage("--store-limit: not for Redis, which has maxmemory"));
         }
-        if self.options.store_password_file.is_some() && self.options.redis_password_file.is_some() {
-            self.warn("store_password_file", "has no effect beside the password file of Redis");
+        if self.options.store_password_file.is_some() && self.options.redis_password_file.is_some()
+        {
+            self.warn(
+                "store_password_file",
+                "has no effect beside the password file of Redis",
+            );
         }
         Ok(Store::Redis(Box::new(redis)))
     }
@@ -131,16 +161,25 @@ impl Choice<'_> {
             {
                 return Err(exposed_password(PASSWORD));
             }
-            Location::Postgres(server) => server.password_file.clone_from(&self.options.store_password_file),
+            Location::Postgres(server) => server
+                .password_file
+                .clone_from(&self.options.store_password_file),
             Location::File(_) if self.options.store_password_file.is_some() => {
                 return Err(usage("--store-password-file: a file has no password"));
             }
             Location::File(_) => {}
         }
         if self.client == Client::Reader && self.given.origin("store_limit").is_some() {
-            self.warn("store_limit", "has no effect here: give it to `run` or `serve-store`");
+            self.warn(
+                "store_limit",
+                "has no effect here: give it to `run` or `serve-store`",
+            );
         }
-        let stated = self.options.store_limit.as_deref().and_then(|text| parse_size(text).ok());
+        let stated = self
+            .options
+            .store_limit
+            .as_deref()
+            .and_then(|text| parse_size(text).ok());
         Ok(Store::Database(Database {
             size_limit: stated.or(location.default_size_limit()),
             location,
@@ -160,14 +199,23 @@ impl Choice<'_> {
         let is_for_redis =
             |name: &&str| !["store", "store_password_file", "store_limit", "redis"].contains(name);
         if self.options.given().iter().any(is_for_redis) {
-            return Err(usage("the options for Redis need its address: add --redis URL"));
+            return Err(usage(
+                "the options for Redis need its address: add --redis URL",
+            ));
         }
         Ok(())
     }
 
     fn warn(&mut self, name: &str, message: &str) {
-        let path = if self.given.origin(name).is_some() { flag_name(name) } else { format!("run.{name}") };
-        self.warnings.push(ConfigWarning { path, message: message.to_owned() });
+        let path = if self.given.origin(name).is_some() {
+            flag_name(name)
+        } else {
+            format!("run.{name}")
+        };
+        self.warnings.push(ConfigWarning {
+            path,
+            message: message.to_owned(),
+        });
     }
 }
 

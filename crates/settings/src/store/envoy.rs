@@ -42,7 +42,8 @@ impl RedisStore {
         }
         address.password = password.or(address.password);
         address.user = self.user.clone().or(address.user);
-        if address.password.is_none() && address.user.as_ref().is_some_and(|user| user != "default") {
+        if address.password.is_none() && address.user.as_ref().is_some_and(|user| user != "default")
+        {
             return Err(usage(format!(
                 "the user of Redis needs a password: set {PASSWORD}, or name a file with --redis-password-file"
             )));
@@ -50,16 +51,30 @@ impl RedisStore {
         self.check_files_for_envoy()?;
         let access = self.access_with(address.user.as_deref(), address.password.as_deref())?;
         // Envoy keeps the password with which it starts, so the command does too.
-        let access = Access { password_file: None, ..access };
+        let access = Access {
+            password_file: None,
+            ..access
+        };
         Ok(RedisLogin {
             address,
-            session: session::Store { access, timeout: TIMEOUT, cluster_option: "--cluster" },
+            session: session::Store {
+                access,
+                timeout: TIMEOUT,
+                cluster_option: "--cluster",
+            },
         })
     }
 
     pub(super) fn check_files_for_envoy(&self) -> Result<(), InputError> {
-        let Certificates { authorities, client } = &self.certificates()?;
-        let mut files = authorities.iter().chain(client.iter().flat_map(|(chain, key)| [chain, key]));
-        files.try_for_each(|file| check_for_envoy(file)).map_err(usage)
+        let Certificates {
+            authorities,
+            client,
+        } = &self.certificates()?;
+        let mut files = authorities
+            .iter()
+            .chain(client.iter().flat_map(|(chain, key)| [chain, key]));
+        files
+            .try_for_each(|file| check_for_envoy(file))
+            .map_err(usage)
     }
 }

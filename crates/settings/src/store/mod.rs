@@ -53,11 +53,15 @@ impl Store {
         match (self, other) {
             (Self::Unnamed, Self::Unnamed) => true,
             (Self::Redis(one), Self::Redis(other)) => one.addresses() == other.addresses(),
-            (Self::Database(one), Self::Database(other)) => match (&one.location, &other.location) {
-                (Location::File(one), Location::File(other)) => resolved(one) == resolved(other),
-                (Location::Postgres(one), Location::Postgres(other)) => one.has_table_of(other),
-                (Location::File(_) | Location::Postgres(_), _) => false,
-            },
+            (Self::Database(one), Self::Database(other)) => {
+                match (&one.location, &other.location) {
+                    (Location::File(one), Location::File(other)) => {
+                        resolved(one) == resolved(other)
+                    }
+                    (Location::Postgres(one), Location::Postgres(other)) => one.has_table_of(other),
+                    (Location::File(_) | Location::Postgres(_), _) => false,
+                }
+            }
             (Self::Unnamed | Self::Redis(_) | Self::Database(_), _) => false,
         }
     }
@@ -66,9 +70,12 @@ impl Store {
     pub fn check_files(&self) -> Result<(), InputError> {
         match self {
             Self::Redis(redis) => redis.check_files_for_envoy(),
-            Self::Database(Database { location: Location::Postgres(server), .. }) => {
-                server.check_files().map_err(|error| usage(format!("--store: {error}")))
-            }
+            Self::Database(Database {
+                location: Location::Postgres(server),
+                ..
+            }) => server
+                .check_files()
+                .map_err(|error| usage(format!("--store: {error}"))),
             Self::Database(_) | Self::Unnamed => Ok(()),
         }
     }
@@ -78,9 +85,10 @@ impl Store {
         Ok(match self {
             Self::Unnamed => None,
             Self::Redis(redis) => Some(Records::Redis(Box::new(redis.session(timeout)?))),
-            Self::Database(database) => {
-                Some(Records::Database { location: database.location.clone(), timeout })
-            }
+            Self::Database(database) => Some(Records::Database {
+                location: database.location.clone(),
+                timeout,
+            }),
         })
     }
 }

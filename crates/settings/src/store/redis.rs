@@ -40,16 +40,23 @@ impl RedisStore {
     ) -> Result<Self, InputError> {
         let servers = match (client, urls) {
             (Client::Envoy, _) if options.sentinel.is_some() => {
-                return Err(usage("--sentinel: Envoy's Redis client can't ask Sentinels"));
+                return Err(usage(
+                    "--sentinel: Envoy's Redis client can't ask Sentinels",
+                ));
             }
             (Client::Envoy, [url]) => {
                 vec![parse_for_envoy(url).map_err(|why| usage(format!("{named_by}: {why}")))?]
             }
             (Client::Envoy, _) => {
-                return Err(usage("--redis: give one address; for a cluster, that of any node"));
+                return Err(usage(
+                    "--redis: give one address; for a cluster, that of any node",
+                ));
             }
             (Client::Service | Client::Reader, lists) => {
-                let parsed: Result<Vec<_>, _> = lists.iter().map(|list| RedisUrl::parse_list(list)).collect();
+                let parsed: Result<Vec<_>, _> = lists
+                    .iter()
+                    .map(|list| RedisUrl::parse_list(list))
+                    .collect();
                 parsed.map_err(malformed)?.concat()
             }
         };
@@ -75,8 +82,10 @@ impl RedisStore {
     }
 
     pub(super) fn addresses(&self) -> Vec<Option<(String, u16)>> {
-        let address =
-            |url: &RedisUrl| url.host_and_port().map(|(host, port)| (host.to_ascii_lowercase(), port));
+        let address = |url: &RedisUrl| {
+            url.host_and_port()
+                .map(|(host, port)| (host.to_ascii_lowercase(), port))
+        };
         self.servers.iter().map(address).collect()
     }
 
@@ -86,7 +95,11 @@ impl RedisStore {
     }
 
     pub(super) fn session(&self, timeout: Duration) -> Result<session::Store, InputError> {
-        Ok(session::Store { access: self.access()?, timeout, cluster_option: self.cluster_option() })
+        Ok(session::Store {
+            access: self.access()?,
+            timeout,
+            cluster_option: self.cluster_option(),
+        })
     }
 
     /// A `user` or a `password` replaces that of each URL.
@@ -95,23 +108,48 @@ impl RedisStore {
         user: Option<&str>,
         password: Option<&str>,
     ) -> Result<Access, InputError> {
-        let servers = self.servers.iter().map(|url| with_login(url, user, password));
+        let servers = self
+            .servers
+            .iter()
+            .map(|url| with_login(url, user, password));
         let servers: Vec<ConnectionInfo> = servers.collect::<Result<_, _>>().map_err(malformed)?;
-        let role =
-            if self.is_cluster { Role::ClusterNodes } else { Role::of(servers.len(), self.sentinel.clone()) };
-        if role == Role::ClusterNodes && servers.iter().any(|server| server.redis_settings().db() != 0) {
-            return Err(usage(format!("{}: a Redis Cluster has only database 0", self.cluster_option())));
+        let role = if self.is_cluster {
+            Role::ClusterNodes
+        } else {
+            Role::of(servers.len(), self.sentinel.clone())
+        };
+        if role == Role::ClusterNodes
+            && servers
+                .iter()
+                .any(|server| server.redis_settings().db() != 0)
+        {
+            return Err(usage(format!(
+                "{}: a Redis Cluster has only database 0",
+                self.cluster_option()
+            )));
         }
         if self.is_tls() && !self.servers.iter().all(RedisUrl::is_tls) {
-            return Err(usage(format!("--redis or {URL}: either all URLs begin with rediss://, or none")));
+            return Err(usage(format!(
+                "--redis or {URL}: either all URLs begin with rediss://, or none"
+            )));
         }
         let (certificates, password_file) = (self.certificates()?, self.password_file.clone());
-        Ok(Access { servers, role, certificates, password_file, login_advice: LOGIN_ADVICE })
+        Ok(Access {
+            servers,
+            role,
+            certificates,
+            password_file,
+            login_advice: LOGIN_ADVICE,
+        })
     }
 
     /// The option that makes this Redis a cluster, if it is one.
     const fn cluster_option(&self) -> &'static str {
-        if self.is_cluster { "--cluster" } else { "several URLs without --sentinel" }
+        if self.is_cluster {
+            "--cluster"
+        } else {
+            "several URLs without --sentinel"
+        }
     }
 
     fn is_tls(&self) -> bool {
@@ -121,26 +159,44 @@ impl RedisStore {
     pub(super) fn password(&self) -> Result<Option<String>, InputError> {
         match &self.password_file {
             Some(file) => read_password(file).map(Some).map_err(usage),
-            None => Ok(std::env::var(PASSWORD).ok().filter(|password| !password.is_empty())),
+            None => Ok(std::env::var(PASSWORD)
+                .ok()
+                .filter(|password| !password.is_empty())),
         }
     }
 
     pub(super) fn certificates(&self) -> Result<Certificates, InputError> {
         if self.client_certificate.is_some() != self.client_key.is_some() {
-            return Err(usage("--redis-client-cert and --redis-client-key need each other"));
+            return Err(usage(
+                "--redis-client-cert and --redis-client-key need each other",
+            ));
         }
         let client = self.client_certificate.clone().zip(self.client_key.clone());
-        let certificates = Certificates { authorities: self.authorities.clone(), client };
+        let certificates = Certificates {
+            authorities: self.authorities.clone(),
+            client,
+        };
         if certificates.authorities.is_none() && certificates.client.is_none() {
             return Ok(certificates);
         }
         if !self.is_tls() {
-            return Err(usage("--redis-ca, --redis-client-cert: only with --redis rediss://…"));
+            return Err(usage(
+                "--redis-ca, --redis-client-cert: only with --redis rediss://…",
+            ));
         }
-        for file in [&self.client_certificate, &self.client_key, &self.authorities].into_iter().flatten() {
+        for file in [
+            &self.client_certificate,
+            &self.client_key,
+            &self.authorities,
+        ]
+        .into_iter()
+        .flatten()
+        {
             idempotency_manifest::limits::read(file)?;
         }
-        certificates.check().map_err(|error| usage(format!("--redis-ca, --redis-client-cert: {error}")))?;
+        certificates
+            .check()
+            .map_err(|error| usage(format!("--redis-ca, --redis-client-cert: {error}")))?;
         Ok(certificates)
     }
 }
@@ -162,5 +218,7 @@ fn with_login(
 }
 
 fn malformed(why: UrlError) -> InputError {
-    usage(format!("--redis or {URL}: expected HOST:PORT, redis://, rediss:// or unix:///: {why}"))
+    usage(format!(
+        "--redis or {URL}: expected HOST:PORT, redis://, rediss:// or unix:///: {why}"
+    ))
 }

@@ -11,7 +11,8 @@ pub struct Certificate(x509_cert::TbsCertificate);
 
 impl Certificate {
     pub fn parse(der: &CertificateDer<'_>) -> Result<Self, Error> {
-        let parsed = x509_cert::Certificate::from_der(der).map_err(|_| CertificateError::BadEncoding)?;
+        let parsed =
+            x509_cert::Certificate::from_der(der).map_err(|_| CertificateError::BadEncoding)?;
         Ok(Self(parsed.tbs_certificate))
     }
 
@@ -35,16 +36,27 @@ impl Certificate {
     /// As in libpq, the common name counts only without alternative names, and `*` stands for one label.
     pub fn has_common_name(&self, name: &ServerName<'_>) -> bool {
         let attributes = self.0.subject.0.iter().flat_map(|part| part.0.iter());
-        let common = attributes.filter(|it| it.oid == COMMON_NAME).map(|it| it.value.value()).next();
+        let common = attributes
+            .filter(|it| it.oid == COMMON_NAME)
+            .map(|it| it.value.value())
+            .next();
         let name = name.to_str();
-        let wildcard = name.split_once('.').map(|(_, parent)| format!("*.{parent}"));
-        let is_it = |name: &str| common.is_some_and(|common| common.eq_ignore_ascii_case(name.as_bytes()));
+        let wildcard = name
+            .split_once('.')
+            .map(|(_, parent)| format!("*.{parent}"));
+        let is_it =
+            |name: &str| common.is_some_and(|common| common.eq_ignore_ascii_case(name.as_bytes()));
         matches!(self.0.get::<SubjectAltName>(), Ok(None))
             && (is_it(&name) || wildcard.is_some_and(|it| is_it(&it)))
     }
 
     pub fn public_key(&self) -> Result<SubjectPublicKeyInfoDer<'static>, Error> {
-        Ok(self.0.subject_public_key_info.to_der().map_err(|_| CertificateError::BadEncoding)?.into())
+        Ok(self
+            .0
+            .subject_public_key_info
+            .to_der()
+            .map_err(|_| CertificateError::BadEncoding)?
+            .into())
     }
 
     /// rustls has this for a bare key only under TLS 1.3. Under 1.2, a scheme may stand for several curves.
@@ -55,11 +67,21 @@ impl Certificate {
         algorithms: &WebPkiSupportedAlgorithms,
     ) -> Result<(), Error> {
         let key = self.public_key()?;
-        let key = webpki::RawPublicKeyEntity::try_from(&key).map_err(|_| CertificateError::BadEncoding)?;
-        let (_, candidates) = (algorithms.mapping.iter().find(|(scheme, _)| *scheme == signed.scheme))
-            .ok_or(PeerMisbehaved::SignedHandshakeWithUnadvertisedSigScheme)?;
-        let is_valid =
-            candidates.iter().any(|it| key.verify_signature(*it, message, signed.signature()).is_ok());
-        if is_valid { Ok(()) } else { Err(CertificateError::BadSignature.into()) }
+        let key = webpki::RawPublicKeyEntity::try_from(&key)
+            .map_err(|_| CertificateError::BadEncoding)?;
+        let (_, candidates) = (algorithms
+            .mapping
+            .iter()
+            .find(|(scheme, _)| *scheme == signed.scheme))
+        .ok_or(PeerMisbehaved::SignedHandshakeWithUnadvertisedSigScheme)?;
+        let is_valid = candidates.iter().any(|it| {
+            key.verify_signature(*it, message, signed.signature())
+                .is_ok()
+        });
+        if is_valid {
+            Ok(())
+        } else {
+            Err(CertificateError::BadSignature.into())
+        }
     }
 }

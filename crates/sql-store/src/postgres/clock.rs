@@ -29,10 +29,14 @@ impl Reading {
     /// The correction that undoes a jump since `before`, unless there was none, or another instance has dealt with it.
     pub fn correction_since(&self, before: &Self) -> Option<i64> {
         let millis = |time: Duration| signed(time.as_millis());
-        let (least, most) = (millis(self.asked - before.answered), millis(self.answered - before.asked));
+        let (least, most) = (
+            millis(self.asked - before.answered),
+            millis(self.answered - before.asked),
+        );
         let (passed, margin) = (self.server - before.server, TOLERANCE + most / DRIFT);
         let has_jumped = passed < least - margin || passed > most + margin;
-        (has_jumped && self.correction == before.correction).then_some(self.correction + least - passed)
+        (has_jumped && self.correction == before.correction)
+            .then_some(self.correction + least - passed)
     }
 }
 
@@ -44,14 +48,35 @@ mod tests {
     fn a_jump_is_undone_once_and_a_slow_answer_is_none() {
         let start = Instant::now();
         let reading = |server, correction, asked, answered| {
-            let [asked, answered] = [asked, answered].map(|seconds| start + Duration::from_secs(seconds));
-            Reading { server, correction, asked, answered }
+            let [asked, answered] =
+                [asked, answered].map(|seconds| start + Duration::from_secs(seconds));
+            Reading {
+                server,
+                correction,
+                asked,
+                answered,
+            }
         };
         let before = reading(1_000_000, 5, 0, 0);
-        assert_eq!(reading(1_011_000, 5, 10, 10).correction_since(&before), None);
-        assert_eq!(reading(1_050_000, 5, 10, 60).correction_since(&before), None);
-        assert_eq!(reading(9_010_000, 5, 10, 10).correction_since(&before), Some(5 - 8_000_000));
-        assert_eq!(reading(10_000, 5, 10, 10).correction_since(&before), Some(5 + 1_000_000));
-        assert_eq!(reading(9_010_000, -8_000_000, 10, 10).correction_since(&before), None);
+        assert_eq!(
+            reading(1_011_000, 5, 10, 10).correction_since(&before),
+            None
+        );
+        assert_eq!(
+            reading(1_050_000, 5, 10, 60).correction_since(&before),
+            None
+        );
+        assert_eq!(
+            reading(9_010_000, 5, 10, 10).correction_since(&before),
+            Some(5 - 8_000_000)
+        );
+        assert_eq!(
+            reading(10_000, 5, 10, 10).correction_since(&before),
+            Some(5 + 1_000_000)
+        );
+        assert_eq!(
+            reading(9_010_000, -8_000_000, 10, 10).correction_since(&before),
+            None
+        );
     }
 }

@@ -48,10 +48,10 @@ const CORRECT: &str = concat!(
 /// A table without a primary key needs this once a publication has it.
 const IDENTIFY_CLOCK: &str =
     "SET LOCAL lock_timeout = '200ms'; ALTER TABLE idempotency_v1.clock REPLICA IDENTITY FULL";
-const SIZE: &str =
-    "SELECT pg_total_relation_size('idempotency_v1.records'), pg_relation_size('idempotency_v1.records')";
+const SIZE: &str = "SELECT pg_total_relation_size('idempotency_v1.records'), pg_relation_size('idempotency_v1.records')";
 /// The bytes of the rows in `$1` percent of the pages, with about what their headers and the indexes add.
-const SAMPLE: &str = "SELECT coalesce(sum(octet_length(head) + octet_length(response) + 200), 0)::bigint
+const SAMPLE: &str =
+    "SELECT coalesce(sum(octet_length(head) + octet_length(response) + 200), 0)::bigint
     FROM idempotency_v1.records TABLESAMPLE SYSTEM ($1)";
 const SAMPLED_BYTES: f64 = 4e6;
 
@@ -76,7 +76,13 @@ pub struct Connector {
 
 impl Connector {
     pub fn new(server: Postgres, timeout: Duration) -> Self {
-        Self { server, timeout, has_tried: false, has_connected: false, latest: Latest::default() }
+        Self {
+            server,
+            timeout,
+            has_tried: false,
+            has_connected: false,
+            latest: Latest::default(),
+        }
     }
 
     /// Only the first connection creates the tables. If they are missing later, the records are too.
@@ -90,7 +96,10 @@ impl Connector {
             log::info!("records are in {}, in a new table", self.server);
         }
         self.has_connected = true;
-        Ok(Connection { latest: Arc::clone(&self.latest), ..connection })
+        Ok(Connection {
+            latest: Arc::clone(&self.latest),
+            ..connection
+        })
     }
 }
 
@@ -98,7 +107,11 @@ impl Connection {
     pub fn open(server: &Postgres, timeout: Duration, may_create: bool) -> Result<Self, Error> {
         let session = Session::open(server, timeout)?;
         let is_new = setup::prepare(&session, server, may_create)?;
-        Ok(Self { session, latest: Latest::default(), is_new })
+        Ok(Self {
+            session,
+            latest: Latest::default(),
+            is_new,
+        })
     }
 
     /// Runs a statement that continues [`WITH_TIME`]. Returns the rows that have a record, and the time.
@@ -108,7 +121,9 @@ impl Connection {
         parameters: &[Parameter<'_>],
     ) -> Result<(Vec<tokio_postgres::Row>, Now), Error> {
         let asked = Instant::now();
-        let mut rows = self.session.query(&[WITH_TIME, rest].join(" "), parameters)?;
+        let mut rows = self
+            .session
+            .query(&[WITH_TIME, rest].join(" "), parameters)?;
         let reading = Reading {
             server: column(first(&rows)?, 0)?,
             correction: column(first(&rows)?, 1)?,
@@ -125,11 +140,21 @@ impl Connection {
         }
         *latest = Some(reading);
         rows.retain(|row| column::<Option<i64>>(row, 3) != Ok(None));
-        Ok((rows, Now { store: timestamp(reading.store()), wall: timestamp(reading.server).as_millis() }))
+        Ok((
+            rows,
+            Now {
+                store: timestamp(reading.store()),
+                wall: timestamp(reading.server).as_millis(),
+            },
+        ))
     }
 
     fn correct_clock(&self, from: i64, to: i64) -> Result<(), Error> {
-        let correct = || self.session.write(CORRECT, &[(&from, Type::INT8), (&to, Type::INT8)]).map(drop);
+        let correct = || {
+            self.session
+                .write(CORRECT, &[(&from, Type::INT8), (&to, Type::INT8)])
+                .map(drop)
+        };
         match correct() {
             Err(failure) if failure.state == Some(SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE) => {
                 self.session.run_script(IDENTIFY_CLOCK).map_err(|Failure { error, .. }| {
@@ -144,9 +169,11 @@ impl Connection {
     }
 
     fn number(&self, statement: &str, parameters: &[Parameter<'_>]) -> Result<u64, Error> {
-        Ok(column::<i64>(first(&self.session.query(statement, parameters)?)?, 0)?
-            .try_into()
-            .unwrap_or_default())
+        Ok(
+            column::<i64>(first(&self.session.query(statement, parameters)?)?, 0)?
+                .try_into()
+                .unwrap_or_default(),
+        )
     }
 }
 
@@ -154,11 +181,19 @@ impl Backend for Connection {
     fn read(&mut self, wanted: &[Wanted<'_>]) -> Result<(Vec<Option<Row>>, Now), Error> {
         let small = |number: usize| i32::try_from(number).unwrap_or(i32::MAX - 1);
         let keys: Vec<&[u8]> = wanted.iter().map(|it| &*it.key.0).collect();
-        let (starts, lengths): (Vec<i32>, Vec<i32>) =
-            wanted.iter().map(|it| (small(it.bytes.start), small(it.bytes.len()))).unzip();
-        let parameters: [Parameter<'_>; 3] =
-            [(&keys, Type::BYTEA_ARRAY), (&starts, Type::INT4_ARRAY), (&lengths, Type::INT4_ARRAY)];
-        let ((found, now), mut rows) = (self.query_with_time(READ, &parameters)?, vec![None; wanted.len()]);
+        let (starts, lengths): (Vec<i32>, Vec<i32>) = wanted
+            .iter()
+            .map(|it| (small(it.bytes.start), small(it.bytes.len())))
+            .unzip();
+        let parameters: [Parameter<'_>; 3] = [
+            (&keys, Type::BYTEA_ARRAY),
+            (&starts, Type::INT4_ARRAY),
+            (&lengths, Type::INT4_ARRAY),
+        ];
+        let ((found, now), mut rows) = (
+            self.query_with_time(READ, &parameters)?,
+            vec![None; wanted.len()],
+        );
         for row in &found {
             let place = usize::try_from(column::<i64>(row, 2)? - 1)
                 .ok()
@@ -178,19 +213,34 @@ impl Backend for Connection {
         fn each<'s, T>(swaps: &'s [Swap<'_>], field: impl Fn(&'s Swap<'_>) -> T) -> Vec<T> {
             swaps.iter().map(field).collect()
         }
-        let read_at =
-            self.latest.lock().unwrap_or_else(PoisonError::into_inner).ok_or_else(unexpected)?.server;
+        let read_at = self
+            .latest
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .ok_or_else(unexpected)?
+            .server;
         let rows = self.session.write(
             SWAP,
             &[
                 (&each(swaps, |it| &*it.key.0), Type::BYTEA_ARRAY),
                 (&each(swaps, |it| it.expected), Type::INT8_ARRAY),
                 (&each(swaps, |it| it.version), Type::INT8_ARRAY),
-                (&each(swaps, |it| signed(it.expires.as_millis())), Type::INT8_ARRAY),
-                (&each(swaps, |it| it.open_since.map(|time| signed(time.as_millis()))), Type::INT8_ARRAY),
+                (
+                    &each(swaps, |it| signed(it.expires.as_millis())),
+                    Type::INT8_ARRAY,
+                ),
+                (
+                    &each(swaps, |it| {
+                        it.open_since.map(|time| signed(time.as_millis()))
+                    }),
+                    Type::INT8_ARRAY,
+                ),
                 (&each(swaps, |it| &*it.head), Type::BYTEA_ARRAY),
                 (&each(swaps, |it| it.response), Type::BYTEA_ARRAY),
-                (&read_at.saturating_add(signed(within.as_millis())), Type::INT8),
+                (
+                    &read_at.saturating_add(signed(within.as_millis())),
+                    Type::INT8,
+                ),
             ],
         )?;
         let mut written = column::<Option<Vec<i64>>>(first(&rows)?, 0)?.unwrap_or_default();
@@ -201,12 +251,22 @@ impl Backend for Connection {
     fn sweep(&mut self, now: Timestamp, most: usize) -> Result<usize, Error> {
         Ok(self
             .session
-            .query(SWEEP, &[(&signed(now.as_millis()), Type::INT8), (&signed(most), Type::INT8)])?
+            .query(
+                SWEEP,
+                &[
+                    (&signed(now.as_millis()), Type::INT8),
+                    (&signed(most), Type::INT8),
+                ],
+            )?
             .len())
     }
 
     fn page(&mut self, page: &Page<'_>) -> Result<(Vec<Listed>, Now), Error> {
-        let open = if page.only_open { "AND open_since IS NOT NULL" } else { "" };
+        let open = if page.only_open {
+            "AND open_since IS NOT NULL"
+        } else {
+            ""
+        };
         let select = format!(
             "(SELECT key, expires, head FROM idempotency_v1.records WHERE key BETWEEN $1 AND $2 {open} ORDER BY key LIMIT $3)
             AS found ON true ORDER BY key"
@@ -214,7 +274,11 @@ impl Backend for Connection {
         let [_, last] = page.range;
         let (rows, now) = self.query_with_time(
             &select,
-            &[(&page.start(), Type::BYTEA), (&last.0, Type::BYTEA), (&signed(page.most), Type::INT8)],
+            &[
+                (&page.start(), Type::BYTEA),
+                (&last.0, Type::BYTEA),
+                (&signed(page.most), Type::INT8),
+            ],
         )?;
         let listed = |row| {
             Ok(Listed {
@@ -239,7 +303,8 @@ impl Backend for Connection {
             return Ok(None);
         }
         let share = (SAMPLED_BYTES / heap.max(1) as f64).min(1.0);
-        let live = self.number(SAMPLE, &[(&((share * 100.0) as f32), Type::FLOAT4)])? as f64 / share;
+        let live =
+            self.number(SAMPLE, &[(&((share * 100.0) as f32), Type::FLOAT4)])? as f64 / share;
         let name = self.session.name();
         Ok((live >= limit as f64 * 0.75).then(|| {
             format!(

@@ -57,6 +57,9 @@ pub fn find(session: &Session, size_limit: Option<u64>) -> Result<Vec<String>, E
     );
     let rows = session.query(&statement, &[(&size_limit.map(signed), Type::INT8)])?;
     let row = first(&rows)?;
-    let found = RISKS.iter().enumerate().filter(|(index, _)| column(row, *index) == Ok(true));
+    let found = RISKS
+        .iter()
+        .enumerate()
+        .filter(|(index, _)| column(row, *index) == Ok(true));
     Ok(found.map(|(_, (_, risk))| (*risk).to_owned()).collect())
 }

@@ -28,7 +28,10 @@ impl Postgres {
     pub(crate) fn parse(text: &str, folder: &Path) -> Result<Self, Error> {
         // A part of such a password would be taken for the host, and be shown.
         let rest = text.split_once("://").map_or(text, |(_, rest)| rest);
-        if rest.rsplit_once('@').is_some_and(|(login, _)| login.contains(['@', '/', '?'])) {
+        if rest
+            .rsplit_once('@')
+            .is_some_and(|(login, _)| login.contains(['@', '/', '?']))
+        {
             return Err(Error::invalid(
                 "write @, / and ? in a user, a password or an option as %40, %2F and %3F",
             ));
@@ -37,7 +40,9 @@ impl Postgres {
         let options = Options::parse(query, folder)?;
         let mut config = options.config(base)?;
         if config.get_hosts().is_empty() {
-            return Err(Error::invalid("the URL has no host; for a Unix socket, add ?host=FOLDER"));
+            return Err(Error::invalid(
+                "the URL has no host; for a Unix socket, add ?host=FOLDER",
+            ));
         }
         let is_local = config.get_hosts().iter().all(is_local)
             && config.get_hostaddrs().iter().all(|ip| ip.is_loopback());
@@ -49,7 +54,11 @@ impl Postgres {
         if config.get_application_name().is_none() {
             config.application_name("idempotency");
         }
-        Ok(Self { config, tls, password_file: None })
+        Ok(Self {
+            config,
+            tls,
+            password_file: None,
+        })
     }
 
     /// Whether the URL has a password.
@@ -76,7 +85,9 @@ impl Postgres {
         let password = match &self.password_file {
             Some(file) => Some(idempotency_transport::read_password(file).map_err(Error::invalid)?),
             None if self.has_password() => None,
-            None => std::env::var(PASSWORD).ok().filter(|password| !password.is_empty()),
+            None => std::env::var(PASSWORD)
+                .ok()
+                .filter(|password| !password.is_empty()),
         };
         let mut config = self.config.clone();
         if let Some(password) = password {
@@ -105,8 +116,19 @@ impl fmt::Display for Postgres {
                 Host::Unix(folder) => format!("{}:{port}", folder.display()),
             }
         };
-        let addresses: Vec<String> = self.config.get_hosts().iter().enumerate().map(address).collect();
-        write!(f, "postgres://{}/{}", addresses.join(","), self.config.get_dbname().unwrap_or_default())
+        let addresses: Vec<String> = self
+            .config
+            .get_hosts()
+            .iter()
+            .enumerate()
+            .map(address)
+            .collect();
+        write!(
+            f,
+            "postgres://{}/{}",
+            addresses.join(","),
+            self.config.get_dbname().unwrap_or_default()
+        )
     }
 }
 
@@ -121,26 +143,40 @@ fn for_host(all: &Config, index: usize, host: &Host) -> Config {
         Host::Tcp(name) => one.host(name),
         Host::Unix(folder) => one.host_path(folder),
     };
-    one.port(port_of(all, index)).ssl_mode(all.get_ssl_mode()).ssl_negotiation(all.get_ssl_negotiation());
-    one.channel_binding(all.get_channel_binding()).target_session_attrs(all.get_target_session_attrs());
-    one.keepalives(all.get_keepalives()).keepalives_idle(all.get_keepalives_idle());
-    all.get_keepalives_interval().map(|interval| one.keepalives_interval(interval));
-    all.get_keepalives_retries().map(|count| one.keepalives_retries(count));
-    all.get_tcp_user_timeout().map(|timeout| one.tcp_user_timeout(*timeout));
-    all.get_connect_timeout().map(|timeout| one.connect_timeout(*timeout));
-    all.get_hostaddrs().get(index).map(|address| one.hostaddr(*address));
+    one.port(port_of(all, index))
+        .ssl_mode(all.get_ssl_mode())
+        .ssl_negotiation(all.get_ssl_negotiation());
+    one.channel_binding(all.get_channel_binding())
+        .target_session_attrs(all.get_target_session_attrs());
+    one.keepalives(all.get_keepalives())
+        .keepalives_idle(all.get_keepalives_idle());
+    all.get_keepalives_interval()
+        .map(|interval| one.keepalives_interval(interval));
+    all.get_keepalives_retries()
+        .map(|count| one.keepalives_retries(count));
+    all.get_tcp_user_timeout()
+        .map(|timeout| one.tcp_user_timeout(*timeout));
+    all.get_connect_timeout()
+        .map(|timeout| one.connect_timeout(*timeout));
+    all.get_hostaddrs()
+        .get(index)
+        .map(|address| one.hostaddr(*address));
     all.get_user().map(|user| one.user(user));
     all.get_password().map(|password| one.password(password));
     all.get_dbname().map(|name| one.dbname(name));
     all.get_options().map(|options| one.options(options));
-    all.get_application_name().map(|name| one.application_name(name));
+    all.get_application_name()
+        .map(|name| one.application_name(name));
     one
 }
 
 fn is_local(host: &Host) -> bool {
     match host {
         Host::Tcp(name) => {
-            name == "localhost" || name.parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_loopback())
+            name == "localhost"
+                || name
+                    .parse::<std::net::IpAddr>()
+                    .is_ok_and(|ip| ip.is_loopback())
         }
         Host::Unix(_) => true,
     }

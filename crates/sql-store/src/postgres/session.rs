@@ -49,9 +49,14 @@ pub struct Failure {
 
 impl Session {
     pub fn open(server: &Postgres, timeout: Duration) -> Result<Self, Error> {
-        let (name, tls, hosts) =
-            (format!("PostgreSQL at {server}"), server.tls.connector()?, server.configs()?);
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        let (name, tls, hosts) = (
+            format!("PostgreSQL at {server}"),
+            server.tls.connector()?,
+            server.configs()?,
+        );
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build();
         let runtime = runtime.map_err(|error| Error::unavailable(format!("{name}: {error}")))?;
         let (client, mut connection) = connect(&runtime, &name, timeout, &hosts, &tls)?;
         let was_warned = Arc::new(AtomicBool::new(false));
@@ -63,19 +68,38 @@ impl Session {
                 }
             }
         });
-        Ok(Self { client, runtime, name, timeout, was_warned })
+        Ok(Self {
+            client,
+            runtime,
+            name,
+            timeout,
+            was_warned,
+        })
     }
 
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    pub fn query(&self, statement: &str, parameters: &[Parameter<'_>]) -> Result<Vec<Row>, Failure> {
-        wait(&self.runtime, &self.name, self.timeout, self.client.query_typed(statement, parameters))
+    pub fn query(
+        &self,
+        statement: &str,
+        parameters: &[Parameter<'_>],
+    ) -> Result<Vec<Row>, Failure> {
+        wait(
+            &self.runtime,
+            &self.name,
+            self.timeout,
+            self.client.query_typed(statement, parameters),
+        )
     }
 
     /// The same, but it fails unless the commit is as safe as the server's settings say.
-    pub fn write(&self, statement: &str, parameters: &[Parameter<'_>]) -> Result<Vec<Row>, Failure> {
+    pub fn write(
+        &self,
+        statement: &str,
+        parameters: &[Parameter<'_>],
+    ) -> Result<Vec<Row>, Failure> {
         self.was_warned.store(false, Ordering::Relaxed);
         let rows = self.query(statement, parameters)?;
         if self.was_warned.load(Ordering::Relaxed) {
@@ -90,7 +114,12 @@ impl Session {
 
     /// Runs several statements as one transaction.
     pub fn run_script(&self, script: &str) -> Result<(), Failure> {
-        wait(&self.runtime, &self.name, self.timeout, self.client.batch_execute(script))
+        wait(
+            &self.runtime,
+            &self.name,
+            self.timeout,
+            self.client.batch_execute(script),
+        )
     }
 }
 
@@ -108,12 +137,16 @@ fn connect(
     hosts: &[Config],
     tls: &MakeRustlsConnect,
 ) -> Result<(Client, Connection<Socket, TlsStream>), Error> {
-    let share = |time: Duration, among: usize| time / u32::try_from(among).unwrap_or(u32::MAX).max(1);
+    let share =
+        |time: Duration, among: usize| time / u32::try_from(among).unwrap_or(u32::MAX).max(1);
     let mut failure = Error::invalid(format!("{name}: the URL has no host"));
     for host in hosts {
         let turn = share(timeout, hosts.len());
         let addresses = runtime.block_on(addresses(host, turn));
-        let turn = host.get_connect_timeout().copied().unwrap_or(share(turn, addresses.len()));
+        let turn = host
+            .get_connect_timeout()
+            .copied()
+            .unwrap_or(share(turn, addresses.len()));
         for mut address in addresses {
             let attempt = |config: &Config| wait(runtime, name, turn, config.connect(tls.clone()));
             let Failure { state, error } = match attempt(&address) {
@@ -137,11 +170,15 @@ fn connect(
 
 /// The host at each of its addresses. If it has none, the driver says why.
 async fn addresses(host: &Config, timeout: Duration) -> Vec<Config> {
-    let ([Host::Tcp(name)], [], [port]) = (host.get_hosts(), host.get_hostaddrs(), host.get_ports()) else {
+    let ([Host::Tcp(name)], [], [port]) =
+        (host.get_hosts(), host.get_hostaddrs(), host.get_ports())
+    else {
         return vec![host.clone()];
     };
     match tokio::time::timeout(timeout, tokio::net::lookup_host((name.as_str(), *port))).await {
-        Ok(Ok(found)) => found.map(|address| host.clone().hostaddr(address.ip()).clone()).collect(),
+        Ok(Ok(found)) => found
+            .map(|address| host.clone().hostaddr(address.ip()).clone())
+            .collect(),
         Ok(Err(_)) | Err(_) => vec![host.clone()],
     }
 }
@@ -153,9 +190,10 @@ fn wait<T>(
     work: impl Future<Output = Result<T, tokio_postgres::Error>>,
 ) -> Result<T, Failure> {
     match runtime.block_on(async { tokio::time::timeout(timeout, work).await }) {
-        Ok(done) => {
-            done.map_err(|error| Failure { state: error.code().cloned(), error: explain(name, &error) })
-        }
+        Ok(done) => done.map_err(|error| Failure {
+            state: error.code().cloned(),
+            error: explain(name, &error),
+        }),
         Err(_) => Err(Failure {
             state: None,
             error: Error::unavailable(format!("{name}: no answer within {timeout:?}")),
@@ -194,11 +232,19 @@ fn explain(name: &str, error: &tokio_postgres::Error) -> Error {
         String::new()
     };
     if CONFLICTS.iter().any(is) {
-        let said = if is(&SqlState::DIVISION_BY_ZERO) { "a write has missed its deadline" } else { &said };
+        let said = if is(&SqlState::DIVISION_BY_ZERO) {
+            "a write has missed its deadline"
+        } else {
+            &said
+        };
         return Error::new(ErrorKind::Conflict, format!("{name}: {said}"));
     }
     Error::new(
-        if is(&SqlState::DISK_FULL) { ErrorKind::Full } else { ErrorKind::Unavailable },
+        if is(&SqlState::DISK_FULL) {
+            ErrorKind::Full
+        } else {
+            ErrorKind::Unavailable
+        },
         format!("{name}: {said}{advice}"),
     )
 }

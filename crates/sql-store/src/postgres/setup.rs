@@ -34,7 +34,9 @@ pub fn prepare(session: &Session, server: &Postgres, may_create: bool) -> Result
         )));
     }
     if is_standby && may_create {
-        return Err(Error::unavailable(format!("{name}: it is a standby: give the address of the primary")));
+        return Err(Error::unavailable(format!(
+            "{name}: it is a standby: give the address of the primary"
+        )));
     }
     if !has_table && !may_create {
         return Err(Error::invalid(format!(
@@ -50,26 +52,37 @@ pub fn prepare(session: &Session, server: &Postgres, may_create: bool) -> Result
 /// The server's process goes on waiting when its client has given up. One more after each timeout would use up `max_connections`.
 pub fn refuse_while_stalled(session: &Session, timeout: Duration) -> Result<(), Error> {
     let rows = session.query(STALLED, &[(&(timeout.as_secs_f64() / 2.0), Type::FLOAT8)])?;
-    let Some(row) = rows.first() else { return Ok(()) };
+    let Some(row) = rows.first() else {
+        return Ok(());
+    };
     let cause = match column(row, 0)? {
         "syncrep" => "a synchronous standby",
         "relation" => "a lock on the table",
         _ => "the disk",
     };
-    Err(Error::unavailable(format!("{}: an earlier statement still waits for {cause}", session.name())))
+    Err(Error::unavailable(format!(
+        "{}: an earlier statement still waits for {cause}",
+        session.name()
+    )))
 }
 
 /// Returns whether this call has made them.
 fn create(session: &Session, server: &Postgres, has_schema: bool) -> Result<bool, Error> {
     // PostgreSQL demands the right to create a schema even if that exists.
-    let script =
-        if has_schema { SCHEMA.split_once('\n').map_or(SCHEMA, |(_, tables)| tables) } else { SCHEMA };
-    let Err(Failure { state, error }) = session.run_script(script) else { return Ok(true) };
+    let script = if has_schema {
+        SCHEMA.split_once('\n').map_or(SCHEMA, |(_, tables)| tables)
+    } else {
+        SCHEMA
+    };
+    let Err(Failure { state, error }) = session.run_script(script) else {
+        return Ok(true);
+    };
     match state {
         Some(SqlState::INSUFFICIENT_PRIVILEGE) => {
-            let user = server
-                .user()
-                .map_or_else(|| "THE_USER".to_owned(), |user| format!("\"{}\"", user.replace('"', "\"\"")));
+            let user = server.user().map_or_else(
+                || "THE_USER".to_owned(),
+                |user| format!("\"{}\"", user.replace('"', "\"\"")),
+            );
             Err(Error::invalid(format!(
                 "{}: this user may not create the tables. Have one who may run this, and start again:\n\n{SCHEMA}\n\
                  GRANT USAGE ON SCHEMA idempotency_v1 TO {user};\n\

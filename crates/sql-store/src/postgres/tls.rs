@@ -50,7 +50,12 @@ struct Verifier {
 impl Tls {
     pub fn connector(&self) -> Result<MakeRustlsConnect, Error> {
         let (provider, mut roots) = (provider(), RootCertStore::empty());
-        let named = self.authorities.as_deref().map(read_certificates).transpose().map_err(Error::invalid)?;
+        let named = self
+            .authorities
+            .as_deref()
+            .map(read_certificates)
+            .transpose()
+            .map_err(Error::invalid)?;
         match &named {
             Some(named) => roots.add_parsable_certificates(named.clone()),
             None if self.verification == Verification::None => (0, 0),
@@ -66,22 +71,30 @@ impl Tls {
         let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_safe_default_protocol_versions()
             .map_err(wrong)?;
-        let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
-        Ok(MakeRustlsConnect::new(match self.certificate.as_deref().zip(self.key.as_deref()) {
-            Some((chain, key)) => {
-                let key = read_private_key(key).map_err(Error::invalid)?;
-                let key = provider.key_provider.load_private_key(key).map_err(wrong)?;
-                let own = CertifiedKey::new(read_certificates(chain).map_err(Error::invalid)?, key);
-                // rustls can't compare a key with a certificate of version 1, which the server may well accept.
-                if let Err(error @ rustls::Error::InconsistentKeys(rustls::InconsistentKeys::KeyMismatch)) =
-                    own.keys_match()
-                {
-                    return Err(wrong(error));
+        let builder = builder
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(verifier));
+        Ok(MakeRustlsConnect::new(
+            match self.certificate.as_deref().zip(self.key.as_deref()) {
+                Some((chain, key)) => {
+                    let key = read_private_key(key).map_err(Error::invalid)?;
+                    let key = provider.key_provider.load_private_key(key).map_err(wrong)?;
+                    let own =
+                        CertifiedKey::new(read_certificates(chain).map_err(Error::invalid)?, key);
+                    // rustls can't compare a key with a certificate of version 1, which the server may well accept.
+                    if let Err(
+                        error @ rustls::Error::InconsistentKeys(
+                            rustls::InconsistentKeys::KeyMismatch,
+                        ),
+                    ) = own.keys_match()
+                    {
+                        return Err(wrong(error));
+                    }
+                    builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(own)))
                 }
-                builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(own)))
-            }
-            None => builder.with_no_client_auth(),
-        }))
+                None => builder.with_no_client_auth(),
+            },
+        ))
     }
 }
 
@@ -112,9 +125,11 @@ impl ServerCertVerifier for Verifier {
                 )?;
             }
         }
-        if self.verification == Verification::Name && !read.is_ok_and(|read| read.has_common_name(name)) {
-            let own =
-                ParsedCertificate::try_from(own).map_err(|_| rustls::CertificateError::NotValidForName)?;
+        if self.verification == Verification::Name
+            && !read.is_ok_and(|read| read.has_common_name(name))
+        {
+            let own = ParsedCertificate::try_from(own)
+                .map_err(|_| rustls::CertificateError::NotValidForName)?;
             verify_server_name(&own, name)?;
         }
         Ok(ServerCertVerified::assertion())
@@ -129,7 +144,11 @@ impl ServerCertVerifier for Verifier {
         if ParsedCertificate::try_from(certificate).is_ok() {
             return verify_tls12_signature(message, certificate, signature, &self.algorithms);
         }
-        Certificate::parse(certificate)?.verify_tls12_signature(message, signature, &self.algorithms)?;
+        Certificate::parse(certificate)?.verify_tls12_signature(
+            message,
+            signature,
+            &self.algorithms,
+        )?;
         Ok(HandshakeSignatureValid::assertion())
     }
 

@@ -26,7 +26,10 @@ pub struct Machine {
 }
 
 static BOOT: LazyLock<String> = LazyLock::new(|| {
-    std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default().trim().to_owned()
+    std::fs::read_to_string("/proc/sys/kernel/random/boot_id")
+        .unwrap_or_default()
+        .trim()
+        .to_owned()
 });
 
 impl Machine {
@@ -35,7 +38,9 @@ impl Machine {
         let uptime = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
         #[cfg(not(target_os = "linux"))]
         let uptime = rustix::time::clock_gettime(rustix::time::ClockId::Monotonic);
-        let wall = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+        let wall = SystemTime::now()
+            .duration_since(SystemTime::UNIX_EPOCH)
+            .unwrap_or_default();
         Self {
             wall: signed(wall.as_millis()),
             boot: BOOT.clone(),
@@ -48,14 +53,26 @@ impl Mark {
     /// The time for one who has only found this mark in the file.
     pub fn confirmed(&self, now: Machine) -> Self {
         let is_same_boot = !now.boot.is_empty() && now.boot == self.machine.boot;
-        let passed =
-            now.uptime.saturating_sub(self.machine.uptime).min(now.wall.saturating_sub(self.machine.wall));
-        Self { store: self.store.saturating_add(if is_same_boot { passed.max(0) } else { 0 }), machine: now }
+        let passed = now
+            .uptime
+            .saturating_sub(self.machine.uptime)
+            .min(now.wall.saturating_sub(self.machine.wall));
+        Self {
+            store: self
+                .store
+                .saturating_add(if is_same_boot { passed.max(0) } else { 0 }),
+            machine: now,
+        }
     }
 
     /// The time for the process that has made this mark.
     pub fn advanced(&self, now: Machine) -> Self {
-        Self { store: self.store.saturating_add((now.uptime - self.machine.uptime).max(0)), machine: now }
+        Self {
+            store: self
+                .store
+                .saturating_add((now.uptime - self.machine.uptime).max(0)),
+            machine: now,
+        }
     }
 }
 
@@ -66,9 +83,15 @@ mod tests {
     #[test]
     fn only_time_that_both_clocks_confirm_passes_in_a_closed_file() {
         const DAY: i64 = 86_400_000;
-        let machine =
-            |wall: i64, boot: &str, uptime| Machine { wall: 100 * DAY + wall, boot: boot.to_owned(), uptime };
-        let mark = Mark { store: 7, machine: machine(0, "a", 5000) };
+        let machine = |wall: i64, boot: &str, uptime| Machine {
+            wall: 100 * DAY + wall,
+            boot: boot.to_owned(),
+            uptime,
+        };
+        let mark = Mark {
+            store: 7,
+            machine: machine(0, "a", 5000),
+        };
         for (now, passed) in [
             (machine(3000, "a", 8000), 3000),
             (machine(9 * DAY, "a", 8000), 3000),

@@ -51,18 +51,25 @@ pub struct File {
 impl File {
     /// Moves the log into the file, and returns whether no reader has kept it from that.
     fn checkpoint(&self) -> rusqlite::Result<bool> {
-        self.connection.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |row| Ok(row.get::<_, i32>(0)? == 0))
+        self.connection
+            .query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |row| {
+                Ok(row.get::<_, i32>(0)? == 0)
+            })
     }
 
     fn checkpoint_on_close(&self, is_wanted: bool) {
-        let _ = self.connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, !is_wanted);
+        let _ = self
+            .connection
+            .set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, !is_wanted);
     }
 
     /// Fails unless the open files are those that a restart would find.
     fn check_place(&self) -> Result<(), Error> {
-        let says = |kind, why: &str| Err(Error::new(kind, format!("{}: {why}", self.path.display())));
+        let says =
+            |kind, why: &str| Err(Error::new(kind, format!("{}: {why}", self.path.display())));
         let Some(served) = &self.served else {
-            let is_same = inode(&self.path) == Some(self.inode) && neighbours(&self.path) == self.neighbours;
+            let is_same =
+                inode(&self.path) == Some(self.inode) && neighbours(&self.path) == self.neighbours;
             return if is_same {
                 Ok(())
             } else {
@@ -79,7 +86,11 @@ impl File {
             return Ok(());
         }
         // Only this connection still has the log. After a conflict, it stays open.
-        let kind = if self.checkpoint() == Ok(true) { ErrorKind::Unavailable } else { ErrorKind::Conflict };
+        let kind = if self.checkpoint() == Ok(true) {
+            ErrorKind::Unavailable
+        } else {
+            ErrorKind::Conflict
+        };
         says(kind, "its -wal or -shm file was deleted while it was open")
     }
 
@@ -89,7 +100,8 @@ impl File {
         begin: &str,
         work: impl FnOnce(&mut Self) -> rusqlite::Result<T>,
     ) -> Result<T, Error> {
-        self.check_place().inspect_err(|_| self.checkpoint_on_close(false))?;
+        self.check_place()
+            .inspect_err(|_| self.checkpoint_on_close(false))?;
         let step = |own: &Self, sql| own.connection.prepare_cached(sql)?.execute([]);
         let done = step(self, begin)
             .and_then(|_| work(self))
@@ -105,7 +117,11 @@ impl File {
     }
 
     fn now(&mut self) -> rusqlite::Result<Mark> {
-        match self.served.as_ref().and_then(|served| served.memory().clock.clone()) {
+        match self
+            .served
+            .as_ref()
+            .and_then(|served| served.memory().clock.clone())
+        {
             Some(own) => Ok(own.advanced(Machine::read())),
             None => Ok(read_mark(&self.connection)?.confirmed(Machine::read())),
         }
@@ -114,7 +130,10 @@ impl File {
     fn read_time(&mut self) -> rusqlite::Result<Now> {
         self.read_at = Instant::now();
         let now = self.now()?;
-        Ok(Now { store: timestamp(now.store), wall: timestamp(now.machine.wall).as_millis() })
+        Ok(Now {
+            store: timestamp(now.store),
+            wall: timestamp(now.machine.wall).as_millis(),
+        })
     }
 
     /// Writes the time into the file if `is_stale` says so of the mark there. Only the process that serves it does.
@@ -123,9 +142,13 @@ impl File {
         let Some(served) = self.served.as_ref().filter(|_| is_stale(&self.mark, &now)) else {
             return Ok(());
         };
-        let Mark { store, machine: Machine { wall, boot, uptime } } = &now;
-        let mut update =
-            self.connection.prepare_cached("UPDATE clock SET store = ?, wall = ?, boot = ?, uptime = ?")?;
+        let Mark {
+            store,
+            machine: Machine { wall, boot, uptime },
+        } = &now;
+        let mut update = self
+            .connection
+            .prepare_cached("UPDATE clock SET store = ?, wall = ?, boot = ?, uptime = ?")?;
         update.execute((store, wall, boot, uptime))?;
         served.memory().clock = Some(now.clone());
         self.mark = now;
@@ -137,10 +160,16 @@ fn read_mark(connection: &Connection) -> rusqlite::Result<Mark> {
     let mark = |row: &rusqlite::Row<'_>| {
         Ok(Mark {
             store: row.get(0)?,
-            machine: Machine { wall: row.get(1)?, boot: row.get(2)?, uptime: row.get(3)? },
+            machine: Machine {
+                wall: row.get(1)?,
+                boot: row.get(2)?,
+                uptime: row.get(3)?,
+            },
         })
     };
-    connection.prepare_cached("SELECT store, wall, boot, uptime FROM clock")?.query_row([], mark)
+    connection
+        .prepare_cached("SELECT store, wall, boot, uptime FROM clock")?
+        .query_row([], mark)
 }
 
 fn inode(path: &Path) -> Option<Inode> {

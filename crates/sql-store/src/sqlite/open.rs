@@ -53,13 +53,23 @@ impl File {
         )
         .map_err(failed)?;
         connection.busy_timeout(timeout).map_err(failed)?;
-        connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true).map_err(failed)?;
+        connection
+            .set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)
+            .map_err(failed)?;
         let number = |name| connection.pragma_query_value(None, name, |row| row.get::<_, i32>(0));
         let is_ours = match number("application_id") {
             Err(error) if error.sqlite_error_code() == Some(ErrorCode::NotADatabase) => false,
             found => found.map_err(failed)? == APPLICATION_ID,
         };
-        check_identity(path, is_ours, if is_ours { number("user_version").map_err(failed)? } else { 0 })?;
+        check_identity(
+            path,
+            is_ours,
+            if is_ours {
+                number("user_version").map_err(failed)?
+            } else {
+                0
+            },
+        )?;
         connection.execute_batch(SETTINGS).map_err(failed)?;
         let mark = read_mark(&connection).map_err(failed)?;
         Ok(Self {
@@ -80,14 +90,19 @@ impl File {
         served.check_access()?;
         served.check_repair(|| {
             let file = Self::connect(path, BUSY_TIMEOUT)?;
-            match file.connection.query_row("PRAGMA quick_check(1)", [], |row| row.get::<_, String>(0)) {
+            match file
+                .connection
+                .query_row("PRAGMA quick_check(1)", [], |row| row.get::<_, String>(0))
+            {
                 Err(error) if is_damage(&error) => Ok(false),
                 verdict => Ok(verdict.map_err(failed)? == "ok"),
             }
         })?;
         let file = Self::connect(path, BUSY_TIMEOUT)?;
         // A backup comes without a log.
-        file.connection.pragma_update(None, "journal_mode", "WAL").map_err(failed)?;
+        file.connection
+            .pragma_update(None, "journal_mode", "WAL")
+            .map_err(failed)?;
         let mark = read_mark(&file.connection).map_err(failed)?;
         // The log may end in a commit whose flush has failed or never began. Linux doesn't try such pages again, and after a power cut
         // their gap would hide all later commits. A full disk must not keep the replays from being served.
@@ -97,7 +112,15 @@ impl File {
             }
             _ => file.checkpoint_on_close(true),
         }
-        served.memory().clock.get_or_insert_with(|| mark.confirmed(Machine::read()));
-        Ok(Self { served: Some(Arc::clone(served)), neighbours: neighbours(path), mark, ..file })
+        served
+            .memory()
+            .clock
+            .get_or_insert_with(|| mark.confirmed(Machine::read()));
+        Ok(Self {
+            served: Some(Arc::clone(served)),
+            neighbours: neighbours(path),
+            mark,
+            ..file
+        })
     }
 }

@@ -26,18 +26,28 @@ pub struct Ownership {
 impl Ownership {
     /// Call it before this process has the file open: to close a file ends all locks that the process has on it.
     pub fn take(path: &Path, may_create: bool) -> Result<Self, Error> {
-        let wrong = |why: &dyn std::fmt::Display| Error::invalid(format!("{}: {why}", path.display()));
-        let is_new = path.symlink_metadata().is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
+        let wrong =
+            |why: &dyn std::fmt::Display| Error::invalid(format!("{}: {why}", path.display()));
+        let is_new = path
+            .symlink_metadata()
+            .is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
             && may_create
             && create(path)?;
         let real = path.canonicalize().map_err(|error| missing(path, &error))?;
         refuse_single_mount(&real)?;
         let served = Arc::new(Served::new(real)?);
-        let lock =
-            OpenOptions::new().create(true).append(true).mode(0o600).open(beside(&served.path, "-lock"));
+        let lock = OpenOptions::new()
+            .create(true)
+            .append(true)
+            .mode(0o600)
+            .open(beside(&served.path, "-lock"));
         let lock = lock.map_err(|error| wrong(&format!("can't write beside it: {error}")))?;
         match lock.try_lock() {
-            Ok(()) => Ok(Self { served, is_new, _lock: lock }),
+            Ok(()) => Ok(Self {
+                served,
+                is_new,
+                _lock: lock,
+            }),
             Err(TryLockError::WouldBlock) => Err(wrong(
                 &"another `idempotency run` or `serve-store` has this file: stop it, or use PostgreSQL for several instances",
             )),
@@ -50,17 +60,26 @@ impl Ownership {
     }
 
     pub fn risks(&self) -> Vec<String> {
-        let is_shared = self.served.path.metadata().is_ok_and(|found| found.mode() & 0o077 != 0);
-        let shared =
-            is_shared.then_some("other users have access to it, and it has responses: `chmod 600` it");
-        shared.into_iter().chain(risk_of_file_system(&self.served.path)).map(str::to_owned).collect()
+        let is_shared = self
+            .served
+            .path
+            .metadata()
+            .is_ok_and(|found| found.mode() & 0o077 != 0);
+        let shared = is_shared
+            .then_some("other users have access to it, and it has responses: `chmod 600` it");
+        shared
+            .into_iter()
+            .chain(risk_of_file_system(&self.served.path))
+            .map(str::to_owned)
+            .collect()
     }
 }
 
 /// Returns whether this call has made it. The file appears whole or not at all, so an empty one is never ours.
 fn create(path: &Path) -> Result<bool, Error> {
-    let wrong =
-        |why: &dyn std::fmt::Display| Error::invalid(format!("can't create {}: {why}", path.display()));
+    let wrong = |why: &dyn std::fmt::Display| {
+        Error::invalid(format!("can't create {}: {why}", path.display()))
+    };
     if beside(path, "-wal").exists() {
         return Err(wrong(
             &"its -wal file is there without it: put the file back, or delete that one to begin without records, after which all retries run again",
@@ -76,9 +95,13 @@ fn create(path: &Path) -> Result<bool, Error> {
         .tempfile_in(folder)
         .map_err(|error| wrong(&error.kind()))?;
     let fill = || {
-        let (connection, Machine { wall, boot, uptime }) = (Connection::open(draft.path())?, Machine::read());
+        let (connection, Machine { wall, boot, uptime }) =
+            (Connection::open(draft.path())?, Machine::read());
         connection.execute_batch(&format!("BEGIN; {SCHEMA}"))?;
-        connection.execute("INSERT INTO clock VALUES (?1, ?1, ?2, ?3)", (wall, boot, uptime))?;
+        connection.execute(
+            "INSERT INTO clock VALUES (?1, ?1, ?2, ?3)",
+            (wall, boot, uptime),
+        )?;
         connection.execute_batch("COMMIT; PRAGMA journal_mode = WAL")?;
         connection.close().map_err(|(_, error)| error)
     };

@@ -21,21 +21,32 @@ pub fn check_identity(path: &Path, is_ours: bool, version: i32) -> Result<(), Er
     let why = match version {
         SCHEMA_VERSION if is_ours => return Ok(()),
         2.. if is_ours => "a newer version of idempotency has written it: use that version",
-        _ => "it is no store of idempotency, or its beginning is damaged: name another file, or restore it",
+        _ => {
+            "it is no store of idempotency, or its beginning is damaged: name another file, or restore it"
+        }
     };
-    Err(Error::invalid(format!("{}: {why}. Nothing was changed", path.display())))
+    Err(Error::invalid(format!(
+        "{}: {why}. Nothing was changed",
+        path.display()
+    )))
 }
 
 pub fn failure(path: &Path, error: &rusqlite::Error) -> Error {
     let is = |code| error.sqlite_error_code() == Some(code);
     let (kind, why) = if is(ErrorCode::DatabaseBusy) {
-        (ErrorKind::Conflict, "another program has locked it".to_owned())
+        (
+            ErrorKind::Conflict,
+            "another program has locked it".to_owned(),
+        )
     } else if is(ErrorCode::DiskFull) {
         (ErrorKind::Full, "its disk is full".to_owned())
     } else if is_damage(error) {
         return damaged(path);
     } else if is(ErrorCode::SystemIoFailure) {
-        (ErrorKind::Unavailable, "its disk fails, or has become read-only".to_owned())
+        (
+            ErrorKind::Unavailable,
+            "its disk fails, or has become read-only".to_owned(),
+        )
     } else {
         (ErrorKind::Unavailable, error.to_string())
     };
@@ -43,11 +54,17 @@ pub fn failure(path: &Path, error: &rusqlite::Error) -> Error {
 }
 
 pub fn is_damage(error: &rusqlite::Error) -> bool {
-    matches!(error.sqlite_error_code(), Some(ErrorCode::DatabaseCorrupt | ErrorCode::NotADatabase))
+    matches!(
+        error.sqlite_error_code(),
+        Some(ErrorCode::DatabaseCorrupt | ErrorCode::NotADatabase)
+    )
 }
 
 pub fn damaged(path: &Path) -> Error {
-    Error::unavailable(format!("{}: it is damaged: see docs/operate/troubleshooting.md", path.display()))
+    Error::unavailable(format!(
+        "{}: it is damaged: see docs/operate/troubleshooting.md",
+        path.display()
+    ))
 }
 
 pub fn empty(path: &Path) -> Error {

@@ -19,14 +19,23 @@ const INLINE_BYTES: usize = 4096;
 impl Backend for File {
     fn read(&mut self, wanted: &[Wanted<'_>]) -> Result<(Vec<Option<Row>>, Now), Error> {
         self.transact("BEGIN", |own| {
-            Ok((wanted.iter().map(|it| own.read_row(it)).collect::<Result<_, _>>()?, own.read_time()?))
+            Ok((
+                wanted
+                    .iter()
+                    .map(|it| own.read_row(it))
+                    .collect::<Result<_, _>>()?,
+                own.read_time()?,
+            ))
         })
     }
 
     fn swap(&mut self, swaps: &[Swap<'_>], within: Duration) -> Result<Vec<bool>, Error> {
         let mut is_late = false;
         let won = self.transact("BEGIN IMMEDIATE", |own| {
-            let won = swaps.iter().map(|swap| own.swap_row(swap)).collect::<Result<_, _>>()?;
+            let won = swaps
+                .iter()
+                .map(|swap| own.swap_row(swap))
+                .collect::<Result<_, _>>()?;
             is_late = own.read_at.elapsed() > within;
             if is_late {
                 return Err(rusqlite::Error::InvalidQuery);
@@ -55,8 +64,11 @@ impl Backend for File {
     }
 
     fn page(&mut self, page: &Page<'_>) -> Result<(Vec<Listed>, Now), Error> {
-        let (index, open) =
-            if page.only_open { ("INDEXED BY open_records", "AND open_since IS NOT NULL") } else { ("", "") };
+        let (index, open) = if page.only_open {
+            ("INDEXED BY open_records", "AND open_since IS NOT NULL")
+        } else {
+            ("", "")
+        };
         let select = format!(
             "SELECT key, expires, head FROM records {index} WHERE key BETWEEN ?1 AND ?2 {open}
             ORDER BY key LIMIT ?3"
@@ -65,7 +77,11 @@ impl Backend for File {
         self.transact("BEGIN", |own| {
             let now = own.read_time()?;
             let listed = |row: &rusqlite::Row<'_>| {
-                Ok(Listed { key: Key(row.get(0)?), expires: timestamp(row.get(1)?), head: row.get(2)? })
+                Ok(Listed {
+                    key: Key(row.get(0)?),
+                    expires: timestamp(row.get(1)?),
+                    head: row.get(2)?,
+                })
             };
             let mut select = own.connection.prepare_cached(&select)?;
             let rows = select
@@ -88,7 +104,9 @@ impl Backend for File {
             ])
         })?;
         let path = self.path.display();
-        if let Some(limit) = limit.filter(|limit| pages.saturating_sub(unused) * page_bytes >= *limit) {
+        if let Some(limit) =
+            limit.filter(|limit| pages.saturating_sub(unused) * page_bytes >= *limit)
+        {
             return Ok(Some(format!(
                 "{path} has reached its limit of {limit} bytes: raise --store-limit, or shorten record_ttl"
             )));
@@ -97,7 +115,10 @@ impl Backend for File {
     }
 
     fn risks(&mut self, _: Option<u64>) -> Result<Vec<String>, Error> {
-        Ok(volume::risk_of_log(&self.path).into_iter().map(str::to_owned).collect())
+        Ok(volume::risk_of_log(&self.path)
+            .into_iter()
+            .map(str::to_owned)
+            .collect())
     }
 }
 
@@ -107,12 +128,20 @@ impl File {
             "SELECT version, expires, head, rowid, length(response), CASE WHEN length(response) <= ?2 THEN response END
             FROM records WHERE key = ?1",
         )?;
-        let inline = if bytes.is_empty() { 0 } else { signed(INLINE_BYTES) };
+        let inline = if bytes.is_empty() {
+            0
+        } else {
+            signed(INLINE_BYTES)
+        };
         let read = |row: &rusqlite::Row<'_>| {
             let length = usize::try_from(row.get::<_, i64>(4)?).unwrap_or_default();
             let bytes = bytes.start.min(length)..bytes.end.min(length);
             let mut piece = vec![0; bytes.len()];
-            match row.get_ref(5)?.as_blob_or_null()?.and_then(|whole| whole.get(bytes.clone())) {
+            match row
+                .get_ref(5)?
+                .as_blob_or_null()?
+                .and_then(|whole| whole.get(bytes.clone()))
+            {
                 Some(inline) => piece.copy_from_slice(inline),
                 None if bytes.is_empty() => {}
                 None => self
@@ -120,21 +149,35 @@ impl File {
                     .blob_open(MAIN_DB, c"records", c"response", row.get(3)?, true)?
                     .read_at_exact(&mut piece, bytes.start)?,
             }
-            Ok(Row { version: row.get(0)?, expires: timestamp(row.get(1)?), head: row.get(2)?, piece })
+            Ok(Row {
+                version: row.get(0)?,
+                expires: timestamp(row.get(1)?),
+                head: row.get(2)?,
+                piece,
+            })
         };
         select.query_row((&key.0, inline), read).optional()
     }
 
     fn swap_row(&self, swap: &Swap<'_>) -> rusqlite::Result<bool> {
-        let Swap { key: Key(key), version, head, response, expected, .. } = swap;
-        let (expires, open_since) =
-            (signed(swap.expires.as_millis()), swap.open_since.map(|time| signed(time.as_millis())));
+        let Swap {
+            key: Key(key),
+            version,
+            head,
+            response,
+            expected,
+            ..
+        } = swap;
+        let (expires, open_since) = (
+            signed(swap.expires.as_millis()),
+            swap.open_since.map(|time| signed(time.as_millis())),
+        );
         let changed = if expected.is_some() {
             let update = "UPDATE records SET version = ?2, expires = ?3, open_since = ?4, head = ?5, response = coalesce(?6, response)
                 WHERE key = ?1 AND version = ?7";
-            self.connection
-                .prepare_cached(update)?
-                .execute(params![key, version, expires, open_since, head, response, expected])
+            self.connection.prepare_cached(update)?.execute(params![
+                key, version, expires, open_since, head, response, expected
+            ])
         } else {
             let insert = "INSERT INTO records VALUES (?1, ?2, ?3, ?4, ?5, coalesce(?6, x'')) ON CONFLICT (key) DO NOTHING";
             self.connection
@@ -145,7 +188,10 @@ impl File {
     }
 
     fn number(&self, query: &str) -> rusqlite::Result<u64> {
-        let number: i64 = self.connection.prepare_cached(query)?.query_row([], |row| row.get(0))?;
+        let number: i64 = self
+            .connection
+            .prepare_cached(query)?
+            .query_row([], |row| row.get(0))?;
         Ok(number.try_into().unwrap_or_default())
     }
 }

@@ -44,12 +44,22 @@ impl Served {
         let wrong = |why: &str| Error::invalid(format!("{}: {why}", path.display()));
         let found = path.metadata().map_err(|error| missing(&path, &error))?;
         if !found.is_file() {
-            let what = if found.is_dir() { "a folder" } else { "no regular file" };
-            return Err(wrong(&format!("it is {what}: name a file, such as records.db")));
+            let what = if found.is_dir() {
+                "a folder"
+            } else {
+                "no regular file"
+            };
+            return Err(wrong(&format!(
+                "it is {what}: name a file, such as records.db"
+            )));
         }
         let handle = fs::File::open(&path).map_err(|error| missing(&path, &error))?;
-        let served =
-            Self { path: path.clone(), handle, inode: (found.dev(), found.ino()), memory: Mutex::default() };
+        let served = Self {
+            path: path.clone(),
+            handle,
+            inode: (found.dev(), found.ino()),
+            memory: Mutex::default(),
+        };
         let has_log = served.check_header()?;
         if found.nlink() > 1 {
             return Err(wrong(
@@ -57,7 +67,11 @@ impl Served {
             ));
         }
         // `VACUUM INTO` writes a file without a log. SQLite would mix the pages of another file's log into it.
-        if !has_log && beside(&path, "-wal").metadata().is_ok_and(|log| log.len() > 0) {
+        if !has_log
+            && beside(&path, "-wal")
+                .metadata()
+                .is_ok_and(|log| log.len() > 0)
+        {
             return Err(wrong(
                 "it is a backup, and the -wal file beside it belongs to the file that it has replaced: move that away. Nothing was changed",
             ));
@@ -79,23 +93,36 @@ impl Served {
             }
             Some(_) => match self.check_header() {
                 Ok(has_log) if has_log || self.memory().clock.is_none() => return Ok(()),
-                _ => "it was overwritten or damaged while it was open: see docs/operate/troubleshooting.md",
+                _ => {
+                    "it was overwritten or damaged while it was open: see docs/operate/troubleshooting.md"
+                }
             },
         };
-        Err(Error::unavailable(format!("{}: {why}", self.path.display())))
+        Err(Error::unavailable(format!(
+            "{}: {why}",
+            self.path.display()
+        )))
     }
 
     /// Whether it has another name now.
     pub fn has_moved(&self) -> bool {
-        inode(&self.path) != Some(self.inode) && self.handle.metadata().is_ok_and(|found| found.nlink() > 0)
+        inode(&self.path) != Some(self.inode)
+            && self.handle.metadata().is_ok_and(|found| found.nlink() > 0)
     }
 
     /// SQLite would open the file all the same, and leave read-only files beside it.
     pub fn check_access(&self) -> Result<(), Error> {
-        let refuses = |path: &Path| path.exists() && rustix::fs::access(path, Access::WRITE_OK).is_err();
-        match ["", "-wal", "-shm"].map(|suffix| beside(&self.path, suffix)).iter().find(|path| refuses(path))
+        let refuses =
+            |path: &Path| path.exists() && rustix::fs::access(path, Access::WRITE_OK).is_err();
+        match ["", "-wal", "-shm"]
+            .map(|suffix| beside(&self.path, suffix))
+            .iter()
+            .find(|path| refuses(path))
         {
-            Some(path) => Err(Error::invalid(format!("{}: it is read-only for this user", path.display()))),
+            Some(path) => Err(Error::invalid(format!(
+                "{}: it is read-only for this user",
+                path.display()
+            ))),
             None => Ok(()),
         }
     }
@@ -105,27 +132,48 @@ impl Served {
     }
 
     /// A write can spread damage, so such a file stays closed until it has changed and `is_whole`.
-    pub fn check_repair(&self, is_whole: impl FnOnce() -> Result<bool, Error>) -> Result<(), Error> {
-        let (Some(before), now) = (self.memory().damaged_as_of, self.changed_at()) else { return Ok(()) };
+    pub fn check_repair(
+        &self,
+        is_whole: impl FnOnce() -> Result<bool, Error>,
+    ) -> Result<(), Error> {
+        let (Some(before), now) = (self.memory().damaged_as_of, self.changed_at()) else {
+            return Ok(());
+        };
         let is_repaired = now != before && is_whole()?;
         self.memory().damaged_as_of = (!is_repaired).then_some(now);
-        if is_repaired { Ok(()) } else { Err(damaged(&self.path)) }
+        if is_repaired {
+            Ok(())
+        } else {
+            Err(damaged(&self.path))
+        }
     }
 
     fn changed_at(&self) -> (i64, i64) {
-        self.handle.metadata().map(|found| (found.ctime(), found.ctime_nsec())).unwrap_or_default()
+        self.handle
+            .metadata()
+            .map(|found| (found.ctime(), found.ctime_nsec()))
+            .unwrap_or_default()
     }
 
     /// Returns whether the file is one with a write-ahead log.
     fn check_header(&self) -> Result<bool, Error> {
         let mut header = [0; HEADER_BYTES];
-        if self.handle.read_at(&mut header, 0).map_err(|error| missing(&self.path, &error))? == 0 {
+        if self
+            .handle
+            .read_at(&mut header, 0)
+            .map_err(|error| missing(&self.path, &error))?
+            == 0
+        {
             return Err(empty(&self.path));
         }
         let number = |at: usize| {
-            header.get(at..).and_then(|rest| rest.first_chunk()).map_or(0, |bytes| i32::from_be_bytes(*bytes))
+            header
+                .get(at..)
+                .and_then(|rest| rest.first_chunk())
+                .map_or(0, |bytes| i32::from_be_bytes(*bytes))
         };
-        let is_ours = header.starts_with(b"SQLite format 3\0") && number(APPLICATION_AT) == APPLICATION_ID;
+        let is_ours =
+            header.starts_with(b"SQLite format 3\0") && number(APPLICATION_AT) == APPLICATION_ID;
         check_identity(&self.path, is_ours, number(VERSION_AT))?;
         Ok(header.get(JOURNAL_AT) == Some(&WITH_LOG))
     }

@@ -20,8 +20,13 @@ struct Volume {
 
 impl Volume {
     fn of(path: &Path) -> Option<Self> {
-        let disk = rustix::fs::statvfs(path).ok().filter(|disk| disk.f_blocks > 0)?;
-        let blocks = disk.f_blocks.saturating_sub(disk.f_bfree).saturating_add(disk.f_bavail);
+        let disk = rustix::fs::statvfs(path)
+            .ok()
+            .filter(|disk| disk.f_blocks > 0)?;
+        let blocks = disk
+            .f_blocks
+            .saturating_sub(disk.f_bfree)
+            .saturating_add(disk.f_bavail);
         Some(Self {
             size: blocks.saturating_mul(disk.f_frsize),
             free: disk.f_bavail.saturating_mul(disk.f_frsize),
@@ -36,16 +41,26 @@ impl Volume {
 /// The quotas of callers follow from the limit, so it must come before the volume's end. Free space would change with each start.
 pub fn default_size_limit(path: &Path) -> u64 {
     let volume = Volume::of(path).or_else(|| Volume::of(path.parent()?));
-    let room = volume.map_or(u64::MAX, |it| it.size.saturating_sub(it.reserve() * 3 / 2) / MIB * MIB);
+    let room = volume.map_or(u64::MAX, |it| {
+        it.size.saturating_sub(it.reserve() * 3 / 2) / MIB * MIB
+    });
     room.clamp(MIB, DEFAULT_SIZE_LIMIT)
 }
 
 /// Why the disk has no room for new records. A file never shrinks, so its `unused` bytes are room too, but not for the log.
 pub fn lack_of_room(path: &Path, unused: u64) -> Option<String> {
     let volume = Volume::of(path)?;
-    let (reserve, free) = (volume.reserve(), volume.free.saturating_add(log_bytes(path)));
-    (free.saturating_add(unused) < reserve || free < reserve / 8)
-        .then(|| format!("the disk of {} has less than {} MiB free", path.display(), reserve.div_ceil(MIB)))
+    let (reserve, free) = (
+        volume.reserve(),
+        volume.free.saturating_add(log_bytes(path)),
+    );
+    (free.saturating_add(unused) < reserve || free < reserve / 8).then(|| {
+        format!(
+            "the disk of {} has less than {} MiB free",
+            path.display(),
+            reserve.div_ceil(MIB)
+        )
+    })
 }
 
 pub fn risk_of_log(path: &Path) -> Option<&'static str> {
@@ -60,9 +75,12 @@ fn log_bytes(path: &Path) -> u64 {
 
 /// `path` has no link in it. Only Linux tells its mounts.
 pub fn refuse_single_mount(path: &Path) -> Result<(), Error> {
-    let escape =
-        |text: String, special: char| text.replace(special, &format!("\\{:03o}", u32::from(special)));
-    let own = ['\\', ' ', '\t', '\n'].into_iter().fold(path.to_string_lossy().into_owned(), escape);
+    let escape = |text: String, special: char| {
+        text.replace(special, &format!("\\{:03o}", u32::from(special)))
+    };
+    let own = ['\\', ' ', '\t', '\n']
+        .into_iter()
+        .fold(path.to_string_lossy().into_owned(), escape);
     let mounts = std::fs::read("/proc/self/mountinfo").unwrap_or_default();
     let is_own = |mount: &str| mount.split(' ').nth(4) == Some(&own);
     if path.is_file() && String::from_utf8_lossy(&mounts).lines().any(is_own) {
@@ -78,8 +96,15 @@ pub fn refuse_single_mount(path: &Path) -> Result<(), Error> {
 #[cfg(target_os = "linux")]
 pub fn risk_of_file_system(path: &Path) -> Option<&'static str> {
     // The magic numbers of statfs(2).
-    const NETWORK: [u64; 7] =
-        [0x6969, 0x517b, 0xff53_4d42, 0xfe53_4d42, 0x0102_1997, 0x00c3_6400, 0x6573_5546];
+    const NETWORK: [u64; 7] = [
+        0x6969,
+        0x517b,
+        0xff53_4d42,
+        0xfe53_4d42,
+        0x0102_1997,
+        0x00c3_6400,
+        0x6573_5546,
+    ];
     const MEMORY: [u64; 2] = [0x0102_1994, 0x8584_58f6];
     const OVERLAY: u64 = 0x794c_7630;
     let kind = u64::try_from(i128::from(rustix::fs::statfs(path).ok()?.f_type)).ok()?;
@@ -90,8 +115,9 @@ pub fn risk_of_file_system(path: &Path) -> Option<&'static str> {
     } else if MEMORY.contains(&kind) {
         Some("it is on a file system in memory, so a reboot loses the records: use a disk")
     } else {
-        (kind == OVERLAY)
-            .then_some("it is in a container's own file system, which goes with the container: use a volume")
+        (kind == OVERLAY).then_some(
+            "it is in a container's own file system, which goes with the container: use a volume",
+        )
     }
 }
 

@@ -18,10 +18,18 @@ crate::on_both![
 
 fn fill(backend: &mut dyn Backend, keys: Range<u64>, bytes: usize) {
     // Real keys are hashes.
-    let holders: Vec<_> = keys.map(|key| claim_ref(key.wrapping_mul(0x9e37_79b9_7f4a_7c15), 1)).collect();
+    let holders: Vec<_> = keys
+        .map(|key| claim_ref(key.wrapping_mul(0x9e37_79b9_7f4a_7c15), 1))
+        .collect();
     let claimed = say(backend, &holders.iter().map(claim).collect::<Vec<_>>());
     assert!(claimed.iter().all(|reply| reply == "claimed 1"));
-    let completed = say(backend, &holders.iter().map(|it| complete(it, &vec![7; bytes])).collect::<Vec<_>>());
+    let completed = say(
+        backend,
+        &holders
+            .iter()
+            .map(|it| complete(it, &vec![7; bytes]))
+            .collect::<Vec<_>>(),
+    );
     assert!(completed.iter().all(|reply| reply == "applied"));
 }
 
@@ -34,27 +42,53 @@ fn expired_rows_go_in_small_batches_and_the_others_stay(database: &Database) {
     database.advance(LIFE);
     fill(&mut database.connect(), 990..1_020, 10);
     let _engine = database.engine(None);
-    wait_until(PATIENCE, "the sweep", || (database.rows().len() <= 30).then_some(()));
+    wait_until(PATIENCE, "the sweep", || {
+        (database.rows().len() <= 30).then_some(())
+    });
     assert_eq!(database.rows().len(), 30);
     let sweeps = database.sweeps.lock().unwrap();
-    assert!(sweeps.iter().sum::<usize>() >= 3 * 256 && sweeps.iter().all(|rows| *rows <= 256), "{sweeps:?}");
+    assert!(
+        sweeps.iter().sum::<usize>() >= 3 * 256 && sweeps.iter().all(|rows| *rows <= 256),
+        "{sweeps:?}"
+    );
 }
 
 fn at_its_limit_a_store_refuses_only_new_keys_until_records_expire(database: &Database) {
-    let (running, ended, new) = (claim_ref(1, 1), claim_ref(2, 1), command(&claim(&claim_ref(3, 1))));
-    say(&mut database.connect(), &[claim(&running), complete(&ended, b"kept")]);
+    let (running, ended, new) = (
+        claim_ref(1, 1),
+        claim_ref(2, 1),
+        command(&claim(&claim_ref(3, 1))),
+    );
+    say(
+        &mut database.connect(),
+        &[claim(&running), complete(&ended, b"kept")],
+    );
     fill(&mut database.connect(), 10..1_010, 1_000);
     let engine = database.engine(Some(500_000));
     assert_eq!(submit(&engine, &new).recv(), Ok(Outcome::Full));
-    assert_eq!(engine.trouble().map(|error| error.kind), Some(ErrorKind::Full));
+    assert_eq!(
+        engine.trouble().map(|error| error.kind),
+        Some(ErrorKind::Full)
+    );
     assert!(ask(&engine, &claim(&claim_ref(2, 2))).ends_with(" kept"));
     assert_eq!(ask(&engine, &claim(&running)), "claimed 1");
-    let renew = Operation::Write(running, Write::Renew { lock_ttl: LEASE, record_ttl: LIFE });
-    assert_eq!([renew, complete(&running, b"result")].map(|write| ask(&engine, &write)), ["applied"; 2]);
+    let renew = Operation::Write(
+        running,
+        Write::Renew {
+            lock_ttl: LEASE,
+            record_ttl: LIFE,
+        },
+    );
+    assert_eq!(
+        [renew, complete(&running, b"result")].map(|write| ask(&engine, &write)),
+        ["applied"; 2]
+    );
     assert!(ask(&engine, &claim(&claim_ref(1, 2))).ends_with(" result"));
 
     database.advance(LIFE);
-    wait_until(PATIENCE, "room", || engine.trouble().is_none().then_some(()));
+    wait_until(PATIENCE, "room", || {
+        engine.trouble().is_none().then_some(())
+    });
     assert_eq!(said(&replies(&engine, &[new])[0]), "claimed 1");
 }
 
@@ -63,14 +97,21 @@ fn the_size_of_a_file_levels_off_under_steady_load() {
     let (database, mut sizes) = (Database::sqlite(), Vec::new());
     for round in 0..24 {
         let mut connection = database.connect();
-        fill(&mut connection, round * 200..(round + 1) * 200, [200, 700, 6_000][round as usize % 3]);
+        fill(
+            &mut connection,
+            round * 200..(round + 1) * 200,
+            [200, 700, 6_000][round as usize % 3],
+        );
         database.advance(LIFE / 6);
         while connection.sweep(database.now(), 256).unwrap() > 0 {}
         // That moves the log into the file.
         drop(connection);
         sizes.push(database.file().metadata().unwrap().len());
     }
-    assert!(sizes[8] > 2_000_000 && sizes[23] < sizes[8] * 11 / 10, "{sizes:?}");
+    assert!(
+        sizes[8] > 2_000_000 && sizes[23] < sizes[8] * 11 / 10,
+        "{sizes:?}"
+    );
 }
 
 /// A step of the upload of a response of `total` bytes.
@@ -91,11 +132,20 @@ fn unfinished_uploads_take_bounded_memory_until_no_retry_waits_for_them() {
             said(&replies(&engine, &[upload(key, TOTAL, ["outcome", "60000", "ran"])])[0]),
             "received 0"
         );
-        submit(&engine, &upload(key, TOTAL, ["part", "0", "abc"])).recv().unwrap() != Outcome::Full
+        submit(&engine, &upload(key, TOTAL, ["part", "0", "abc"]))
+            .recv()
+            .unwrap()
+            != Outcome::Full
     };
     assert_eq!([1, 2, 3, 4, 5].map(begin), [true, true, true, true, false]);
-    assert!(ask(&engine, &claim(&claim_ref(5, 2))).starts_with("in_flight"), "the outcome is stored");
-    assert_eq!(ask(&engine, &complete(&claim_ref(1, 1), b"small")), "applied");
+    assert!(
+        ask(&engine, &claim(&claim_ref(5, 2))).starts_with("in_flight"),
+        "the outcome is stored"
+    );
+    assert_eq!(
+        ask(&engine, &complete(&claim_ref(1, 1), b"small")),
+        "applied"
+    );
     assert_eq!([6, 7].map(begin), [true, false]);
     database.advance(LEASE);
     wait_until(PATIENCE, "room for parts", || begin(8).then_some(()));
@@ -108,10 +158,26 @@ fn a_new_upload_has_none_of_the_parts_of_an_earlier_one() {
     let (mut connection, mut batches) = (database.connect(), Batches::default());
     let mut steps = |steps: &[[&str; 3]]| {
         let commands: Vec<_> = steps.iter().map(|step| upload(1, 6, *step)).collect();
-        said(batch(&mut batches, &mut connection, &commands).pop().unwrap().unwrap().as_slice())
+        said(
+            batch(&mut batches, &mut connection, &commands)
+                .pop()
+                .unwrap()
+                .unwrap()
+                .as_slice(),
+        )
     };
-    assert_eq!(steps(&[["outcome", "1", ""], ["part", "0", "old"]]), "received 3");
+    assert_eq!(
+        steps(&[["outcome", "1", ""], ["part", "0", "old"]]),
+        "received 3"
+    );
     database.advance(LIFE);
-    assert_eq!(steps(&[["outcome", "1", ""], ["part", "0", "new"], ["part", "3", "est"]]), "applied");
+    assert_eq!(
+        steps(&[
+            ["outcome", "1", ""],
+            ["part", "0", "new"],
+            ["part", "3", "est"]
+        ]),
+        "applied"
+    );
     assert!(say(&mut connection, &[claim(&claim_ref(1, 2))])[0].ends_with(" newest"));
 }

@@ -18,7 +18,10 @@ crate::on_both![
 ];
 
 fn failure(kind: ErrorKind) -> Swapped {
-    Err(Error { kind, message: String::new() })
+    Err(Error {
+        kind,
+        message: String::new(),
+    })
 }
 
 fn release(key: u64, owner: u8) -> Operation {
@@ -26,7 +29,10 @@ fn release(key: u64, owner: u8) -> Operation {
 }
 
 fn first_words(replies: &[String]) -> Vec<&str> {
-    replies.iter().map(|reply| reply.split(' ').next().unwrap()).collect()
+    replies
+        .iter()
+        .map(|reply| reply.split(' ').next().unwrap())
+        .collect()
 }
 
 fn a_commit_that_fails_frees_no_claim_and_grants_none(database: &Database) {
@@ -52,18 +58,28 @@ fn a_commit_that_fails_frees_no_claim_and_grants_none(database: &Database) {
         .into_iter()
         .unzip();
         assert_eq!(
-            first_words(&say(&mut database.connect_with(move |_| failure(kind)), &operations)),
+            first_words(&say(
+                &mut database.connect_with(move |_| failure(kind)),
+                &operations
+            )),
             expected
         );
     }
-    assert_eq!(first_words(&say(&mut sound, &[rival(3), rival(4)])), ["in_flight"; 2]);
+    assert_eq!(
+        first_words(&say(&mut sound, &[rival(3), rival(4)])),
+        ["in_flight"; 2]
+    );
 
-    let mut unconfirmed = database.connect_with(|commit| commit().and(failure(ErrorKind::Unavailable)));
+    let mut unconfirmed =
+        database.connect_with(|commit| commit().and(failure(ErrorKind::Unavailable)));
     // The row is there, but a repeated claim must not take that for a safe commit.
     for _ in 0..2 {
         assert_eq!(say(&mut unconfirmed, &[claim(&own(5))]), ["Unavailable"]);
     }
-    assert_eq!(first_words(&say(&mut sound, &[rival(5), claim(&own(5))])), ["in_flight", "claimed"]);
+    assert_eq!(
+        first_words(&say(&mut sound, &[rival(5), claim(&own(5))])),
+        ["in_flight", "claimed"]
+    );
 }
 
 fn no_reply_precedes_its_commit(database: &Database) {
@@ -78,14 +94,23 @@ fn no_reply_precedes_its_commit(database: &Database) {
     // While its probe is held, the calls gather for one batch.
     arrived.recv_timeout(PATIENCE).unwrap();
     let (own, rival) = (claim_ref(1, 1), claim(&claim_ref(1, 2)));
-    let operations = [claim(&own), rival.clone(), complete(&own, b"kept"), rival, release(2, 1)];
+    let operations = [
+        claim(&own),
+        rival.clone(),
+        complete(&own, b"kept"),
+        rival,
+        release(2, 1),
+    ];
     let outcomes = operations.map(|operation| submit(&engine, &command(&operation)));
     open.send(()).unwrap();
     arrived.recv_timeout(PATIENCE).unwrap();
     assert!(outcomes.iter().all(|outcome| outcome.try_recv().is_err()));
     open.send(()).unwrap();
     let replies = outcomes.map(|outcome| said(&reply(&outcome)));
-    assert_eq!(first_words(&replies), ["claimed", "in_flight", "applied", "completed", "applied"]);
+    assert_eq!(
+        first_words(&replies),
+        ["claimed", "in_flight", "applied", "completed", "applied"]
+    );
 }
 
 fn a_lost_swap_is_decided_again(database: &Database) {
@@ -95,12 +120,24 @@ fn a_lost_swap_is_decided_again(database: &Database) {
     let mut other = Some(database.connect());
     let mut overtaken = database.connect_with(move |commit| {
         if let Some(mut other) = other.take() {
-            let first = [claim(&claim_ref(1, 2)), claim(&claim_ref(2, 2)), complete(&own(3), b"kept")];
-            assert_eq!(say(&mut other, &first), ["claimed 1", "claimed 2", "applied"]);
+            let first = [
+                claim(&claim_ref(1, 2)),
+                claim(&claim_ref(2, 2)),
+                complete(&own(3), b"kept"),
+            ];
+            assert_eq!(
+                say(&mut other, &first),
+                ["claimed 1", "claimed 2", "applied"]
+            );
         }
         commit()
     });
-    let operations = [claim(&own(1)), release(2, 1), claim(&claim_ref(3, 2)), claim(&own(4))];
+    let operations = [
+        claim(&own(1)),
+        release(2, 1),
+        claim(&claim_ref(3, 2)),
+        claim(&own(4)),
+    ];
     assert_eq!(
         first_words(&say(&mut overtaken, &operations)),
         ["in_flight", "stale", "completed", "claimed"]

@@ -25,7 +25,10 @@ crate::on_both![random_commands_get_the_replies_of_redis,];
 
 /// The sequences must reach each of these replies.
 const REPLIES: [(&str, &str); 7] = [
-    ("claim", "late unreadable claimed in_flight abandoned completed large failed"),
+    (
+        "claim",
+        "late unreadable claimed in_flight abandoned completed large failed",
+    ),
     ("renew", "late applied stale"),
     ("complete", "late applied stale"),
     ("fail", "late applied stale"),
@@ -51,26 +54,56 @@ impl<'a> Twins<'a> {
     fn new(database: &'a Database) -> Self {
         let redis = RedisServer::start();
         let load = |source| redis.command(&["SCRIPT", "LOAD", &[VIRTUAL_TIME, source].concat()]);
-        let digests = scripts().map(|(_, script)| (script.sha1.as_bytes(), load(script.source))).collect();
-        let (connection, batches, seen, log) =
-            (database.connect(), Batches::default(), BTreeSet::new(), String::new());
-        Self { database, connection, batches, redis, digests, seen, log }
+        let digests = scripts()
+            .map(|(_, script)| (script.sha1.as_bytes(), load(script.source)))
+            .collect();
+        let (connection, batches, seen, log) = (
+            database.connect(),
+            Batches::default(),
+            BTreeSet::new(),
+            String::new(),
+        );
+        Self {
+            database,
+            connection,
+            batches,
+            redis,
+            digests,
+            seen,
+            log,
+        }
     }
 
     /// The database takes the commands as one batch.
     fn exchange(&mut self, commands: &[Words]) -> Vec<Vec<u8>> {
         let mut message = Vec::new();
-        encode_command(&mut message, &["SET", "clock", &self.database.now().as_millis().to_string()]);
-        commands.iter().for_each(|words| encode_command(&mut message, &self.for_redis(words)));
+        encode_command(
+            &mut message,
+            &["SET", "clock", &self.database.now().as_millis().to_string()],
+        );
+        commands
+            .iter()
+            .for_each(|words| encode_command(&mut message, &self.for_redis(words)));
         let expected = arrays(self.redis.call(&message).strip_prefix(b"+OK\r\n").unwrap());
         let replies = batch(&mut self.batches, &mut self.connection, commands);
         let replies: Vec<_> = replies.into_iter().map(Result::unwrap).collect();
         assert_eq!(expected.len(), replies.len());
         self.log += "batch\n";
-        for ((words, expected), found) in commands.iter().zip(expected).zip(arrays(&replies.concat())) {
+        for ((words, expected), found) in
+            commands.iter().zip(expected).zip(arrays(&replies.concat()))
+        {
             let (operation, key) = (operation_of(words), words[3][5..21].escape_ascii());
-            self.log += &format!("{operation} {key} {} -> {}\n", shown(&words[5..]), shown(&expected[1..]));
-            assert!(found == expected, "{}the database says: {}", self.log, shown(&found[1..]));
+            self.log += &format!(
+                "{operation} {key} {} -> {}\n",
+                shown(&words[5..]),
+                shown(&expected[1..])
+            );
+            assert!(
+                found == expected,
+                "{}the database says: {}",
+                self.log,
+                shown(&found[1..])
+            );
             self.seen.insert((operation, found[2].clone()));
         }
         replies
@@ -80,7 +113,10 @@ impl<'a> Twins<'a> {
     fn for_redis(&self, words: &Words) -> Words {
         let mut changed = words.clone();
         changed[1] = self.digests[&*words[1]].clone().into();
-        for (_, at) in [("claim", 15), ("download", 9)].into_iter().filter(|it| it.0 == operation_of(words)) {
+        for (_, at) in [("claim", 15), ("download", 9)]
+            .into_iter()
+            .filter(|it| it.0 == operation_of(words))
+        {
             let bytes: usize = str::from_utf8(&words[at]).unwrap().parse().unwrap();
             changed[at] = bytes.min(MAX_PIECE_BYTES).to_string().into();
         }
@@ -91,37 +127,81 @@ impl<'a> Twins<'a> {
 /// No two places of a response look alike.
 fn responses() -> Vec<Rc<[u8]>> {
     let response = |length| {
-        let (mut encoder, mut body) = (ResponseEncoder::begin(201, [], None).unwrap(), vec![0; length]);
+        let (mut encoder, mut body) = (
+            ResponseEncoder::begin(201, [], None).unwrap(),
+            vec![0; length],
+        );
         Rng::with_seed(length as u64).fill(&mut body);
         encoder.push(&body);
         encoder.finish().into()
     };
-    [0, 20, 300, 5_000, 40_000, 40_000, 70_000, 70_000, 300_000].map(response).into()
+    [0, 20, 300, 5_000, 40_000, 40_000, 70_000, 70_000, 300_000]
+        .map(response)
+        .into()
 }
 
 fn any_text(rng: &mut Rng, word: &str) -> String {
-    if rng.bool() { format!("{word}-{}", rng.u8(..)) } else { String::new() }
+    if rng.bool() {
+        format!("{word}-{}", rng.u8(..))
+    } else {
+        String::new()
+    }
 }
 
 fn any_operation(rng: &mut Rng, key: u64, owners: u8, responses: &[Rc<[u8]>]) -> Operation {
     let fingerprint = Fingerprint::from_bytes([if rng.u8(..8) == 0 { 2 } else { 1 }; 32]);
     let attempt = rng.choice([1, 1, 2, u32::MAX]).unwrap();
-    let holder = ClaimRef { fingerprint, attempt, ..claim_ref(key, rng.u8(..owners)) };
+    let holder = ClaimRef {
+        fingerprint,
+        attempt,
+        ..claim_ref(key, rng.u8(..owners))
+    };
     let (lock_ttl, record_ttl) = (LEASE / rng.u32(1..3), LIFE / rng.u32(1..3));
     let write = match rng.u8(..20) {
         0..9 => {
-            let on_abandoned = if rng.u8(..3) == 0 { OnAbandoned::Retain } else { OnAbandoned::Takeover };
-            let terms = ClaimTerms { owner: holder.owner, fingerprint, lock_ttl, record_ttl, on_abandoned };
+            let on_abandoned = if rng.u8(..3) == 0 {
+                OnAbandoned::Retain
+            } else {
+                OnAbandoned::Takeover
+            };
+            let terms = ClaimTerms {
+                owner: holder.owner,
+                fingerprint,
+                lock_ttl,
+                record_ttl,
+                on_abandoned,
+            };
             let (request, labels) = (any_text(rng, "r"), any_text(rng, "labels"));
-            let provenance = Provenance { request, labels, ..Provenance::default() }.into();
-            return Operation::Claim(Claim { key: holder.key, terms, provenance });
+            let provenance = Provenance {
+                request,
+                labels,
+                ..Provenance::default()
+            }
+            .into();
+            return Operation::Claim(Claim {
+                key: holder.key,
+                terms,
+                provenance,
+            });
         }
         9 => return Operation::Probe(holder.key, holder.owner),
-        10..12 => Write::Renew { lock_ttl, record_ttl },
-        12..17 => Write::Complete { response: Rc::clone(rng.choice(responses).unwrap()), record_ttl },
+        10..12 => Write::Renew {
+            lock_ttl,
+            record_ttl,
+        },
+        12..17 => Write::Complete {
+            response: Rc::clone(rng.choice(responses).unwrap()),
+            record_ttl,
+        },
         17 => {
-            let reason = rng.choice([&Reason::ALL[..], &[Reason::Status(503)]].concat()).unwrap();
-            Write::Fail { reason, failed_ttl: record_ttl, error: rng.bool().then(|| "error".into()) }
+            let reason = rng
+                .choice([&Reason::ALL[..], &[Reason::Status(503)]].concat())
+                .unwrap();
+            Write::Fail {
+                reason,
+                failed_ttl: record_ttl,
+                error: rng.bool().then(|| "error".into()),
+            }
         }
         _ => Write::Release,
     };
@@ -140,9 +220,16 @@ fn play(twins: &mut Twins<'_>, seed: u64, responses: &[Rc<[u8]>]) {
         for filter in &mut filters {
             if rng.u8(..4) == 0 {
                 let key = 2 * seed + rng.u64(..keys);
-                filter.submit(any_operation(&mut rng, key, owners, responses), rng.u8(..4) == 0);
+                filter.submit(
+                    any_operation(&mut rng, key, owners, responses),
+                    rng.u8(..4) == 0,
+                );
             }
-            let sent = if rng.u8(..4) == 0 { Vec::new() } else { filter.send() };
+            let sent = if rng.u8(..4) == 0 {
+                Vec::new()
+            } else {
+                filter.send()
+            };
             if rng.u8(..12) == 0 {
                 delayed.extend(sent);
                 filter.lose();
@@ -153,7 +240,10 @@ fn play(twins: &mut Twins<'_>, seed: u64, responses: &[Rc<[u8]>]) {
         }
         commands.extend(delayed.extract_if(.., |_| rng.u8(..3) == 0));
         // A later version may compute fingerprints in another way.
-        for words in commands.iter_mut().filter(|words| operation_of(words) == "claim" && rng.u8(..50) == 0) {
+        for words in commands
+            .iter_mut()
+            .filter(|words| operation_of(words) == "claim" && rng.u8(..50) == 0)
+        {
             words[8] = b"2".into();
         }
         let replies = twins.exchange(&commands);
@@ -166,7 +256,16 @@ fn play(twins: &mut Twins<'_>, seed: u64, responses: &[Rc<[u8]>]) {
         }
         if rng.u8(..4) == 0 {
             let [instant, deadline, wait] = [1, 125, 5_000].map(Duration::from_millis);
-            let pauses = [instant, deadline, wait, LEASE / 2, LEASE - instant, LEASE, LIFE / 2, LIFE];
+            let pauses = [
+                instant,
+                deadline,
+                wait,
+                LEASE / 2,
+                LEASE - instant,
+                LEASE,
+                LIFE / 2,
+                LIFE,
+            ];
             twins.database.advance(rng.choice(pauses).unwrap());
         }
         if rng.u8(..30) == 0 {
@@ -177,7 +276,8 @@ fn play(twins: &mut Twins<'_>, seed: u64, responses: &[Rc<[u8]>]) {
 
 /// `IDEMPOTENCY_SEQUENCES=5000` plays more of them.
 fn random_commands_get_the_replies_of_redis(database: &Database) {
-    let sequences = std::env::var("IDEMPOTENCY_SEQUENCES").map_or(50, |number| number.parse().unwrap());
+    let sequences =
+        std::env::var("IDEMPOTENCY_SEQUENCES").map_or(50, |number| number.parse().unwrap());
     let (mut twins, responses) = (Twins::new(database), responses());
     for seed in 0..sequences {
         play(&mut twins, seed, &responses);
@@ -185,7 +285,10 @@ fn random_commands_get_the_replies_of_redis(database: &Database) {
     }
     for (operation, replies) in REPLIES {
         for reply in replies.split(' ') {
-            assert!(twins.seen.contains(&(operation, reply.into())), "no {operation} has got {reply}");
+            assert!(
+                twins.seen.contains(&(operation, reply.into())),
+                "no {operation} has got {reply}"
+            );
         }
     }
 }

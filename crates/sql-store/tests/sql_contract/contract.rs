@@ -7,7 +7,9 @@ use idempotency::store::{Claim, ClaimRef, ClaimReply, StoreError, Write, WriteRe
 use idempotency_sql_store::Engine;
 use simulation::contract::operation::response;
 use simulation::contract::suite::{self, Subject};
-use testkit::redis_store::fixture::{LEASE, LIFE, claim, claim_ref, claim_reply, complete, write_reply};
+use testkit::redis_store::fixture::{
+    LEASE, LIFE, claim, claim_ref, claim_reply, complete, write_reply,
+};
 
 use crate::database::Database;
 use crate::filter::{FORMS, Filter, command, replies, reply, said, submit};
@@ -55,26 +57,38 @@ impl Subject for Pair<'_> {
 fn two_engines_keep_the_contract_also_where_every_reply_is_lost_once(database: &Database) {
     for loses_replies in [false, true] {
         let filters = FORMS.map(|form| (Filter::new(form), database.engine(None)));
-        suite::run_all(&mut Pair { database, filters, loses_replies });
+        suite::run_all(&mut Pair {
+            database,
+            filters,
+            loses_replies,
+        });
     }
 }
 
 fn of_claims_that_race_on_two_engines_one_is_granted(database: &Database) {
     let engines = [(); 2].map(|()| database.engine(None));
     // The keys are new, then abandoned, then expired while the engines sweep.
-    for (round, (pause, granted)) in
-        (0..).zip([(LEASE, "claimed 1"), (LIFE, "claimed 2"), (LIFE, "claimed 1")])
-    {
+    for (round, (pause, granted)) in (0..).zip([
+        (LEASE, "claimed 1"),
+        (LIFE, "claimed 2"),
+        (LIFE, "claimed 1"),
+    ]) {
         let race = |key| {
             [0, 1, 2, 3].map(|rival: u8| {
-                submit(&engines[usize::from(rival % 2)], &command(&claim(&claim_ref(key, 4 * round + rival))))
+                submit(
+                    &engines[usize::from(rival % 2)],
+                    &command(&claim(&claim_ref(key, 4 * round + rival))),
+                )
             })
         };
         for outcomes in (0..400).map(race).collect::<Vec<_>>() {
             let mut words = outcomes.map(|outcome| said(&reply(&outcome)));
             words.sort();
             assert_eq!(words[0], granted);
-            assert!(words[1..].iter().all(|word| word.starts_with("in_flight")), "{words:?}");
+            assert!(
+                words[1..].iter().all(|word| word.starts_with("in_flight")),
+                "{words:?}"
+            );
         }
         database.advance(pause);
     }
@@ -82,7 +96,10 @@ fn of_claims_that_race_on_two_engines_one_is_granted(database: &Database) {
 
 /// The parts are in the memory of one engine.
 fn an_upload_goes_on_when_another_engine_takes_over_at_any_step(database: &Database) {
-    let ([first, second], whole) = ([(); 2].map(|()| database.engine(None)), response(3, 700_000));
+    let ([first, second], whole) = (
+        [(); 2].map(|()| database.engine(None)),
+        response(3, 700_000),
+    );
     for step in 0..5 {
         let mut filter = Filter::new(FORMS[0]);
         filter.run(claim(&claim_ref(step, 1)), &first);

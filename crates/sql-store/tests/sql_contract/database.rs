@@ -48,13 +48,25 @@ impl Database {
 
     pub fn without_tables(server: Option<Postgres>) -> Self {
         let folder = tempfile::tempdir().unwrap();
-        let name = server.as_ref().map_or_else(|| "records.db".to_owned(), Postgres::url);
+        let name = server
+            .as_ref()
+            .map_or_else(|| "records.db".to_owned(), Postgres::url);
         let location = Location::parse(&name, folder.path()).unwrap();
-        Self { location, server, sweeps: Arc::default(), clock: Arc::new(START.into()), folder }
+        Self {
+            location,
+            server,
+            sweeps: Arc::default(),
+            clock: Arc::new(START.into()),
+            folder,
+        }
     }
 
     fn created(self) -> Self {
-        self.location.serve(Purpose::Run, None).unwrap().engine.close(PATIENCE);
+        self.location
+            .serve(Purpose::Run, None)
+            .unwrap()
+            .engine
+            .close(PATIENCE);
         self
     }
 
@@ -67,7 +79,8 @@ impl Database {
     }
 
     pub fn advance(&self, by: Duration) {
-        self.clock.fetch_add(by.as_millis().try_into().unwrap(), Ordering::SeqCst);
+        self.clock
+            .fetch_add(by.as_millis().try_into().unwrap(), Ordering::SeqCst);
     }
 
     pub fn connect(&self) -> Connection {
@@ -93,7 +106,15 @@ impl Database {
     /// The rows of the filter's keys, also expired ones.
     pub fn rows(&self) -> Vec<Listed> {
         let range = &Key::range(PREFIX, "").unwrap();
-        self.connect().page(&Page { range, after: None, only_open: false, most: 100_000 }).unwrap().0
+        self.connect()
+            .page(&Page {
+                range,
+                after: None,
+                only_open: false,
+                most: 100_000,
+            })
+            .unwrap()
+            .0
     }
 }
 
@@ -105,7 +126,10 @@ pub fn engine_on(connection: Connection, size_limit: Option<u64>) -> Engine {
 impl Connection {
     fn now(&self) -> Now {
         let millis = self.clock.load(Ordering::SeqCst);
-        Now { store: Timestamp::from_millis(millis), wall: millis }
+        Now {
+            store: Timestamp::from_millis(millis),
+            wall: millis,
+        }
     }
 }
 
@@ -125,7 +149,9 @@ impl Backend for Connection {
     }
 
     fn sweep(&mut self, now: Timestamp, most: usize) -> Result<usize, Error> {
-        self.inner.sweep(now, most).inspect(|rows| self.sweeps.lock().unwrap().push(*rows))
+        self.inner
+            .sweep(now, most)
+            .inspect(|rows| self.sweeps.lock().unwrap().push(*rows))
     }
 
     fn page(&mut self, page: &Page<'_>) -> Result<(Vec<Listed>, Now), Error> {

@@ -30,11 +30,21 @@ impl Filter {
         if scripts != SCRIPTS {
             context.send_identity();
         }
-        Self { pipeline: Pipeline::default(), context }
+        Self {
+            pipeline: Pipeline::default(),
+            context,
+        }
     }
 
     pub fn submit(&mut self, operation: Operation, suspects_outage: bool) {
-        let mut job = PendingCommand::new(Command::Operation { ticket: 1, operation }, NOW, &self.context);
+        let mut job = PendingCommand::new(
+            Command::Operation {
+                ticket: 1,
+                operation,
+            },
+            NOW,
+            &self.context,
+        );
         if suspects_outage {
             job.suspect_outage();
         }
@@ -48,14 +58,18 @@ impl Filter {
 
     pub fn receive(&mut self, replies: &[Vec<u8>]) -> Vec<(u64, Answer)> {
         let mut settled = Vec::new();
-        assert!(self.pipeline.on_data(replies.concat(), &mut self.context, NOW, &mut settled));
+        assert!(
+            self.pipeline
+                .on_data(replies.concat(), &mut self.context, NOW, &mut settled)
+        );
         answers(settled)
     }
 
     /// Ends its stream before the replies arrive.
     pub fn lose(&mut self) -> Vec<(u64, Answer)> {
         let mut settled = Vec::new();
-        self.pipeline.on_end(Cause::NoAnswer, &mut self.context, NOW, &mut settled);
+        self.pipeline
+            .on_end(Cause::NoAnswer, &mut self.context, NOW, &mut settled);
         answers(settled)
     }
 
@@ -83,26 +97,54 @@ pub fn command(operation: &Operation) -> Words {
 
 /// Each script with the name of its operation.
 pub fn scripts() -> impl Iterator<Item = (&'static str, Script)> {
-    FORMS.into_iter().flat_map(|Scripts { claim, renew, complete, fail, release, upload, download }| {
-        let names = ["claim", "renew", "complete", "fail", "release", "upload", "download"];
-        names.into_iter().zip([claim, renew, complete, fail, release, upload, download])
-    })
+    FORMS.into_iter().flat_map(
+        |Scripts {
+             claim,
+             renew,
+             complete,
+             fail,
+             release,
+             upload,
+             download,
+         }| {
+            let names = [
+                "claim", "renew", "complete", "fail", "release", "upload", "download",
+            ];
+            names
+                .into_iter()
+                .zip([claim, renew, complete, fail, release, upload, download])
+        },
+    )
 }
 
 pub fn operation_of(words: &Words) -> &'static str {
-    scripts().find(|(_, script)| script.sha1.as_bytes() == words[1]).unwrap().0
+    scripts()
+        .find(|(_, script)| script.sha1.as_bytes() == words[1])
+        .unwrap()
+        .0
 }
 
 pub fn call(words: &Words) -> Option<Call> {
-    Call::decode(operation_of(words), &words[3..].iter().map(Vec::as_slice).collect::<Vec<_>>())
+    Call::decode(
+        operation_of(words),
+        &words[3..].iter().map(Vec::as_slice).collect::<Vec<_>>(),
+    )
 }
 
 /// Splits commands or replies.
 pub fn arrays(mut bytes: &[u8]) -> Vec<Words> {
     let mut all = Vec::new();
     while !bytes.is_empty() {
-        let Ok((Value::Array(values), rest)) = decode(bytes) else { panic!("{}", bytes.escape_ascii()) };
-        let word = |value| if let Value::Bulk(word) = value { word.to_vec() } else { panic!("{value:?}") };
+        let Ok((Value::Array(values), rest)) = decode(bytes) else {
+            panic!("{}", bytes.escape_ascii())
+        };
+        let word = |value| {
+            if let Value::Bulk(word) = value {
+                word.to_vec()
+            } else {
+                panic!("{value:?}")
+            }
+        };
         all.push(values.into_iter().map(word).collect());
         bytes = rest;
     }
@@ -127,25 +169,38 @@ pub fn batch(
     commands: &[Words],
 ) -> Vec<Result<Vec<u8>, Error>> {
     let calls = commands.iter().map(|words| call(words).unwrap());
-    let (nonces, jobs): (Vec<_>, Vec<_>) = calls.map(|call| (call.nonce, call.job.unwrap())).unzip();
+    let (nonces, jobs): (Vec<_>, Vec<_>) =
+        calls.map(|call| (call.nonce, call.job.unwrap())).unzip();
     let mut replies = vec![None; jobs.len()];
     let _ = batches.run(backend, &jobs, &mut |index, answer| {
         let reply = answer.map(|(reply, now)| encode_reply(nonces[index], now.store, Some(&reply)));
-        assert!(replies[index].replace(reply).is_none(), "a job is answered once");
+        assert!(
+            replies[index].replace(reply).is_none(),
+            "a job is answered once"
+        );
     });
-    replies.into_iter().map(|reply| reply.expect("each job is answered")).collect()
+    replies
+        .into_iter()
+        .map(|reply| reply.expect("each job is answered"))
+        .collect()
 }
 
 /// What a batch of these operations says, or the kind of each error.
 pub fn say(backend: &mut dyn Backend, operations: &[Operation]) -> Vec<String> {
     let commands: Vec<_> = operations.iter().map(command).collect();
     let replies = batch(&mut Batches::default(), backend, &commands).into_iter();
-    replies.map(|reply| reply.map_or_else(|error| format!("{:?}", error.kind), |it| said(&it))).collect()
+    replies
+        .map(|reply| reply.map_or_else(|error| format!("{:?}", error.kind), |it| said(&it)))
+        .collect()
 }
 
 pub fn submit(engine: &Engine, words: &Words) -> Receiver<Outcome> {
     let (sender, outcome) = mpsc::channel();
-    engine.submit(call(words).unwrap(), PATIENCE, Box::new(move |it| drop(sender.send(it))));
+    engine.submit(
+        call(words).unwrap(),
+        PATIENCE,
+        Box::new(move |it| drop(sender.send(it))),
+    );
     outcome
 }
 
@@ -157,5 +212,11 @@ pub fn reply(outcome: &Receiver<Outcome>) -> Vec<u8> {
 }
 
 pub fn replies(engine: &Engine, commands: &[Words]) -> Vec<Vec<u8>> {
-    commands.iter().map(|words| submit(engine, words)).collect::<Vec<_>>().iter().map(reply).collect()
+    commands
+        .iter()
+        .map(|words| submit(engine, words))
+        .collect::<Vec<_>>()
+        .iter()
+        .map(reply)
+        .collect()
 }

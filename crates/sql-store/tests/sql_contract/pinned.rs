@@ -33,8 +33,13 @@ fn store_each_state(database: &Database) {
         labels: String::new(),
     });
     let claims = [1, 2, 3, 4, 5, 6].map(|key| {
-        let Operation::Claim(claim) = claim(&own(key)) else { panic!() };
-        Operation::Claim(Claim { provenance: Rc::clone(&provenance), ..claim })
+        let Operation::Claim(claim) = claim(&own(key)) else {
+            panic!()
+        };
+        Operation::Claim(Claim {
+            provenance: Rc::clone(&provenance),
+            ..claim
+        })
     });
     for claim in &claims {
         let mut words = command(claim);
@@ -44,40 +49,90 @@ fn store_each_state(database: &Database) {
     let fail = |key| {
         Operation::Write(
             own(key),
-            Write::Fail { reason: Reason::Status(502), failed_ttl: LIFE, error: Some(ERROR.into()) },
+            Write::Fail {
+                reason: Reason::Status(502),
+                failed_ttl: LIFE,
+                error: Some(ERROR.into()),
+            },
         )
     };
     let release = Operation::Write(own(6), Write::Release);
-    say(&mut connection, &[complete(&own(2), b"kept"), fail(3), fail(5), release]);
+    say(
+        &mut connection,
+        &[complete(&own(2), b"kept"), fail(3), fail(5), release],
+    );
     let mut outcome = command(&complete(&own(4), b"100000"));
     outcome[1] = SCRIPTS.upload.sha1.into();
     outcome.extend(["outcome", "5000", "tombstone"].map(Vec::from));
     batch(&mut Batches::default(), &mut connection, &[outcome]);
     let resolve = Request::Resolve {
-        shown: Shown { state: "failed", owner: own(5).owner, attempt: 1, any_lease: false },
+        shown: Shown {
+            state: "failed",
+            owner: own(5).owner,
+            attempt: 1,
+            any_lease: false,
+        },
         owner: claim_ref(5, 9).owner,
         life: LIFE,
         response: b"resolved".into(),
-        resolution: Resolution { at: 0, from: "failed".into(), by: "ada".into(), note: "paid".into() },
+        resolution: Resolution {
+            at: 0,
+            from: "failed".into(),
+            by: "ada".into(),
+            note: "paid".into(),
+        },
     };
-    execute(&mut connection, Key::parse(name(&own(5)).as_bytes()).unwrap(), resolve).unwrap();
+    execute(
+        &mut connection,
+        Key::parse(name(&own(5)).as_bytes()).unwrap(),
+        resolve,
+    )
+    .unwrap();
 }
 
 fn assert_each_state(database: &Database) {
-    let heads: Vec<_> =
-        database.rows().iter().filter_map(|row| Head::decode(&row.head, row.expires)).collect();
+    let heads: Vec<_> = database
+        .rows()
+        .iter()
+        .filter_map(|row| Head::decode(&row.head, row.expires))
+        .collect();
     assert_eq!(heads.len(), 5);
-    for Head { provenance: Provenance { rule, trace, request, .. }, claimed_at, .. } in &heads {
-        assert_eq!((&**rule, &**trace, &**request, *claimed_at), ("payments", "4bf92f35", "r-1", START));
+    for Head {
+        provenance:
+            Provenance {
+                rule,
+                trace,
+                request,
+                ..
+            },
+        claimed_at,
+        ..
+    } in &heads
+    {
+        assert_eq!(
+            (&**rule, &**trace, &**request, *claimed_at),
+            ("payments", "4bf92f35", "r-1", START)
+        );
     }
-    let labels: Vec<_> = heads.iter().map(|head| (&*head.provenance.labels, &*head.error)).collect();
-    assert_eq!(labels, [(LABELS, ""), ("", ""), (LABELS, ERROR), ("", ""), ("", "")]);
+    let labels: Vec<_> = heads
+        .iter()
+        .map(|head| (&*head.provenance.labels, &*head.error))
+        .collect();
+    assert_eq!(
+        labels,
+        [(LABELS, ""), ("", ""), (LABELS, ERROR), ("", ""), ("", "")]
+    );
     let Resolution { at, from, by, note } = heads[4].resolution.as_ref().unwrap();
-    assert_eq!((*at, &**from, &**by, &**note), (START, "failed", "ada", "paid"));
+    assert_eq!(
+        (*at, &**from, &**by, &**note),
+        (START, "failed", "ada", "paid")
+    );
 
     let retry = |keys: &[u64]| {
         let claims: Vec<_> = keys.iter().map(|key| claim(&claim_ref(*key, 2))).collect();
-        say(&mut database.connect(), &claims).join(", ").replace(&"01".repeat(12), "F")
+        say(&mut database.connect(), &claims)
+            .join(", ")
+            .replace(&"01".repeat(12), "F")
     };
     assert_eq!(
         retry(&[1, 2, 3, 4, 5, 6]),
@@ -90,10 +145,14 @@ fn assert_each_state(database: &Database) {
 }
 
 fn dump(database: &Database) -> String {
-    let Some(server) = &database.server else { return dump_file(database) };
+    let Some(server) = &database.server else {
+        return dump_file(database);
+    };
     let rows = |table| {
         let insert = format!("INSERT INTO {table} SELECT (%L::{table}).*;");
-        server.sql(&format!("SELECT format('{insert}', one) FROM {table} AS one ORDER BY 1")) + "\n"
+        server.sql(&format!(
+            "SELECT format('{insert}', one) FROM {table} AS one ORDER BY 1"
+        )) + "\n"
     };
     format!("{POSTGRES_SCHEMA}\n{}", rows("idempotency_v1.records"))
 }
@@ -102,12 +161,21 @@ fn dump_file(database: &Database) -> String {
     let file = rusqlite::Connection::open(database.file()).unwrap();
     let texts = |query: &str| {
         let mut query = file.prepare(query).unwrap();
-        query.query_map([], |row| row.get(0)).unwrap().collect::<Result<Vec<String>, _>>().unwrap()
+        query
+            .query_map([], |row| row.get(0))
+            .unwrap()
+            .collect::<Result<Vec<String>, _>>()
+            .unwrap()
     };
     let mut dump = format!("PRAGMA journal_mode = WAL;\n{SQLITE_SCHEMA}\n");
     for table in texts("SELECT name FROM sqlite_schema WHERE type = 'table'") {
-        let columns = texts(&format!("SELECT 'quote(' || name || ')' FROM pragma_table_info('{table}')"));
-        for row in texts(&format!("SELECT concat_ws(', ', {}) FROM {table}", columns.join(", "))) {
+        let columns = texts(&format!(
+            "SELECT 'quote(' || name || ')' FROM pragma_table_info('{table}')"
+        ));
+        for row in texts(&format!(
+            "SELECT concat_ws(', ', {}) FROM {table}",
+            columns.join(", ")
+        )) {
             dump += &format!("INSERT INTO {table} VALUES ({row});\n");
         }
     }
@@ -118,37 +186,62 @@ fn restore(dump: &str, is_postgres: bool) -> Database {
     let database = Database::without_tables(is_postgres.then(Postgres::start));
     match &database.server {
         Some(server) => drop(server.sql(dump)),
-        None => rusqlite::Connection::open(database.file()).unwrap().execute_batch(dump).unwrap(),
+        None => rusqlite::Connection::open(database.file())
+            .unwrap()
+            .execute_batch(dump)
+            .unwrap(),
     }
     database
 }
 
 fn the_dump_of_each_release_opens_and_today_stores_the_same(today: &Database) {
     let is_postgres = today.server.is_some();
-    let (file, schema) =
-        if is_postgres { ("postgres.sql", POSTGRES_SCHEMA) } else { ("sqlite.sql", SQLITE_SCHEMA) };
+    let (file, schema) = if is_postgres {
+        ("postgres.sql", POSTGRES_SCHEMA)
+    } else {
+        ("sqlite.sql", SQLITE_SCHEMA)
+    };
     let path = |version| -> PathBuf {
-        [env!("CARGO_MANIFEST_DIR"), "tests/sql_contract/released", version, file].iter().collect()
+        [
+            env!("CARGO_MANIFEST_DIR"),
+            "tests/sql_contract/released",
+            version,
+            file,
+        ]
+        .iter()
+        .collect()
     };
     store_each_state(today);
     if std::env::var_os("RECORD_DATABASES").is_some() {
         let pin = testkit::files::project(format!("crates/cli/tests/released/{NEWEST}"));
-        assert!(!pin.exists(), "{NEWEST} is released: add the next version to VERSIONS");
+        assert!(
+            !pin.exists(),
+            "{NEWEST} is released: add the next version to VERSIONS"
+        );
         std::fs::write(path(NEWEST), dump(today)).unwrap();
     }
     let rows = |database: &Database| {
-        database.rows().into_iter().map(|row| (row.key, row.expires, row.head)).collect::<Vec<_>>()
+        database
+            .rows()
+            .into_iter()
+            .map(|row| (row.key, row.expires, row.head))
+            .collect::<Vec<_>>()
     };
     for version in VERSIONS {
         let dump = std::fs::read_to_string(path(version)).unwrap();
         let released = restore(&dump, is_postgres);
         if version == NEWEST {
             let is_pinned = dump.contains(schema) && rows(today) == rows(&released);
-            assert!(is_pinned, "the format has changed: see \"Versions\" in docs/dev/store-protocol.md");
+            assert!(
+                is_pinned,
+                "the format has changed: see \"Versions\" in docs/dev/store-protocol.md"
+            );
         }
         assert_each_state(&released);
         let opened = released.location.serve(Purpose::Run, None).unwrap();
         assert!(!opened.is_new);
-        wait_until(PATIENCE, "a write", || opened.engine.has_written().then_some(()));
+        wait_until(PATIENCE, "a write", || {
+            opened.engine.has_written().then_some(())
+        });
     }
 }

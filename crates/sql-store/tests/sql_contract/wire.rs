@@ -23,7 +23,10 @@ crate::on_both![
 ];
 
 fn runner(cases: u32) -> TestRunner {
-    TestRunner::new(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(cases) })
+    TestRunner::new(ProptestConfig {
+        failure_persistence: None,
+        ..ProptestConfig::with_cases(cases)
+    })
 }
 
 fn operations() -> [Operation; 6] {
@@ -31,8 +34,21 @@ fn operations() -> [Operation; 6] {
     [
         claim(&holder),
         complete(&holder, b"6"),
-        Operation::Write(holder, Write::Renew { lock_ttl: LEASE, record_ttl: LIFE }),
-        Operation::Write(holder, Write::Fail { reason: Reason::Status(500), failed_ttl: LIFE, error: None }),
+        Operation::Write(
+            holder,
+            Write::Renew {
+                lock_ttl: LEASE,
+                record_ttl: LIFE,
+            },
+        ),
+        Operation::Write(
+            holder,
+            Write::Fail {
+                reason: Reason::Status(500),
+                failed_ttl: LIFE,
+                error: None,
+            },
+        ),
         Operation::Write(holder, Write::Release),
         Operation::Probe(holder.key, holder.owner),
     ]
@@ -57,7 +73,16 @@ fn commands() -> Vec<Words> {
 }
 
 fn any_command() -> impl Strategy<Value = Words> {
-    let numbers = [0, 1, 255, 1 << 25, u32::MAX.into(), 1 << 62, i64::MAX.cast_unsigned(), u64::MAX];
+    let numbers = [
+        0,
+        1,
+        255,
+        1 << 25,
+        u32::MAX.into(),
+        1 << 62,
+        i64::MAX.cast_unsigned(),
+        u64::MAX,
+    ];
     let mut long_key = vec![0; 4_000];
     fastrand::Rng::with_seed(1).fill(&mut long_key);
     long_key.extend(name(&claim_ref(1, 1)).bytes());
@@ -66,47 +91,92 @@ fn any_command() -> impl Strategy<Value = Words> {
         2 => prop::collection::vec(any::<u8>(), 0..70).prop_map(Some),
         1 => select(vec![None, Some(b"-1".to_vec()), Some(vec![b'a'; 70_000]), Some(long_key)]),
     ];
-    (select(commands()), prop::collection::vec((any::<Index>(), word), 0..3)).prop_map(
-        |(mut words, damage)| {
+    (
+        select(commands()),
+        prop::collection::vec((any::<Index>(), word), 0..3),
+    )
+        .prop_map(|(mut words, damage)| {
             for (place, word) in damage {
                 let at = 3 + place.index(words.len() - 3);
                 words.splice(at..=at, word);
             }
             words
-        },
-    )
+        })
 }
 
 fn a_damaged_command_is_refused_or_answered(database: &Database) {
     assert!(commands().iter().all(|words| call(words).is_some()));
     let state = RefCell::new((Batches::default(), database.connect()));
-    let outcome = runner(300).run(&prop::collection::vec(any_command(), 1..30), |mut commands| {
-        let (batches, connection) = &mut *state.borrow_mut();
-        commands.retain(|words| call(words).is_some());
-        for reply in batch(batches, connection, &commands) {
-            prop_assert_eq!(reply.err(), None);
-        }
-        connection.sweep(Timestamp::from_millis(u64::MAX), 100).unwrap();
-        Ok(())
-    });
+    let outcome = runner(300).run(
+        &prop::collection::vec(any_command(), 1..30),
+        |mut commands| {
+            let (batches, connection) = &mut *state.borrow_mut();
+            commands.retain(|words| call(words).is_some());
+            for reply in batch(batches, connection, &commands) {
+                prop_assert_eq!(reply.err(), None);
+            }
+            connection
+                .sweep(Timestamp::from_millis(u64::MAX), 100)
+                .unwrap();
+            Ok(())
+        },
+    );
     outcome.unwrap_or_else(|error| panic!("{:.600}", error.to_string()));
 }
 
 fn a_row_that_cannot_be_read_is_never_absent_and_stays(database: &Database) {
-    let (mut connection, key) = (database.connect(), Key::parse(name(&claim_ref(1, 1)).as_bytes()).unwrap());
+    let (mut connection, key) = (
+        database.connect(),
+        Key::parse(name(&claim_ref(1, 1)).as_bytes()).unwrap(),
+    );
     say(&mut connection, &[claim(&claim_ref(1, 1))]);
     let row = database.rows().remove(0);
-    assert!((0..row.head.len()).all(|length| Head::decode(&row.head[..length], row.expires).is_none()));
-    let with =
-        |at: usize, byte| [&row.head[..at], &[byte], row.head.get(at + 1..).unwrap_or_default()].concat();
+    assert!(
+        (0..row.head.len()).all(|length| Head::decode(&row.head[..length], row.expires).is_none())
+    );
+    let with = |at: usize, byte| {
+        [
+            &row.head[..at],
+            &[byte],
+            row.head.get(at + 1..).unwrap_or_default(),
+        ]
+        .concat()
+    };
     // Nothing, another format, another state, and a byte too many.
-    for head in [Vec::new(), with(0, 2), with(70, b'x'), with(row.head.len(), 0)] {
-        let wanted = [idempotency_sql_store::Wanted { key: &key, bytes: 0..0 }];
-        let expected = connection.read(&wanted).unwrap().0.remove(0).map(|row| row.version);
+    for head in [
+        Vec::new(),
+        with(0, 2),
+        with(70, b'x'),
+        with(row.head.len(), 0),
+    ] {
+        let wanted = [idempotency_sql_store::Wanted {
+            key: &key,
+            bytes: 0..0,
+        }];
+        let expected = connection
+            .read(&wanted)
+            .unwrap()
+            .0
+            .remove(0)
+            .map(|row| row.version);
         let (expires, version) = (row.expires, fastrand::i64(..));
-        let swap = Swap { key: &key, expected, version, expires, open_since: None, head, response: None };
+        let swap = Swap {
+            key: &key,
+            expected,
+            version,
+            expires,
+            open_since: None,
+            head,
+            response: None,
+        };
         assert_eq!(connection.swap(&[swap], PATIENCE), Ok(vec![true]));
         assert_eq!(say(&mut connection, &operations()), ["unreadable"; 6]);
-        assert_eq!(connection.read(&wanted).unwrap().0[0].as_ref().unwrap().version, version);
+        assert_eq!(
+            connection.read(&wanted).unwrap().0[0]
+                .as_ref()
+                .unwrap()
+                .version,
+            version
+        );
     }
 }

@@ -12,7 +12,9 @@ use crate::instance::{Instance, assert_claimed, claim, complete, patient};
 
 async fn assert_closed(mut socket: TcpStream) {
     // A reset is a close, too.
-    let _ = tokio::time::timeout(PATIENCE, socket.read_to_end(&mut Vec::new())).await.expect("a close");
+    let _ = tokio::time::timeout(PATIENCE, socket.read_to_end(&mut Vec::new()))
+        .await
+        .expect("a close");
 }
 
 #[tokio::test]
@@ -35,15 +37,25 @@ async fn bad_input_ends_only_its_own_stream_after_the_replies_that_are_owed() {
         assert_eq!(stream.reply().await, Err(status), "{number}");
     }
     let refusal = async |path, timeout| {
-        ServiceStream::open(instance.addr, path, &[(TIMEOUT_METADATA, timeout)]).await.err()
+        ServiceStream::open(instance.addr, path, &[(TIMEOUT_METADATA, timeout)])
+            .await
+            .err()
     };
     assert_eq!(refusal(PATH, "soon").await, Some(status::INVALID_ARGUMENT));
     assert_eq!(refusal("/metrics", "1").await, Some(status::UNIMPLEMENTED));
     let mut http1 = TcpStream::connect(instance.addr).await.unwrap();
-    http1.write_all(b"POST /idempotency/redis HTTP/1.1\r\n\r\n").await.unwrap();
+    http1
+        .write_all(b"POST /idempotency/redis HTTP/1.1\r\n\r\n")
+        .await
+        .unwrap();
     assert_closed(http1).await;
     assert_claimed(&bystander.ask(&claim(9)).await, 9);
-    for (reason, count) in [("malformed", 5), ("message_too_large", 1), ("wrong_path", 1), ("not_http2", 1)] {
+    for (reason, count) in [
+        ("malformed", 5),
+        ("message_too_large", 1),
+        ("wrong_path", 1),
+        ("not_http2", 1),
+    ] {
         assert_eq!(instance.refusals(reason).await, count, "{reason}");
     }
 }
@@ -51,30 +63,57 @@ async fn bad_input_ends_only_its_own_stream_after_the_replies_that_are_owed() {
 #[tokio::test]
 async fn streams_and_connections_above_their_bounds_are_refused_until_one_leaves() {
     let redis = Redis::start().await;
-    let instance = Instance::start(redis.addr(), Limits { connections: 2, streams: 1, ..patient() }).await;
+    let instance = Instance::start(
+        redis.addr(),
+        Limits {
+            connections: 2,
+            streams: 1,
+            ..patient()
+        },
+    )
+    .await;
     let first = ServiceStream::greeted(instance.addr).await;
-    assert_eq!(ServiceStream::open(instance.addr, PATH, &[]).await.err(), Some(status::RESOURCE_EXHAUSTED));
+    assert_eq!(
+        ServiceStream::open(instance.addr, PATH, &[]).await.err(),
+        Some(status::RESOURCE_EXHAUSTED)
+    );
     instance.wait_metric("connections", 1).await;
     let idle = TcpStream::connect(instance.addr).await.unwrap();
     assert_closed(TcpStream::connect(instance.addr).await.unwrap()).await;
     assert_eq!(
-        (instance.refusals("too_many_streams").await, instance.refusals("too_many_connections").await),
+        (
+            instance.refusals("too_many_streams").await,
+            instance.refusals("too_many_connections").await
+        ),
         (1, 1)
     );
     drop((first, idle));
     instance.wait_metric("connections", 0).await;
     instance.wait_metric("streams", 0).await;
-    assert_claimed(&ServiceStream::greeted(instance.addr).await.ask(&claim(1)).await, 1);
+    assert_claimed(
+        &ServiceStream::greeted(instance.addr)
+            .await
+            .ask(&claim(1))
+            .await,
+        1,
+    );
 }
 
 #[tokio::test]
 async fn commands_above_the_bounds_wait_and_keep_their_order() {
     let redis = Redis::start().await;
-    let limits =
-        Limits { message_bytes: 20_000, command_bytes: 20_000, commands: 2, stream_commands: 3, ..patient() };
+    let limits = Limits {
+        message_bytes: 20_000,
+        command_bytes: 20_000,
+        commands: 2,
+        stream_commands: 3,
+        ..patient()
+    };
     let instance = Instance::start(redis.addr(), limits).await;
-    let mut streams =
-        [ServiceStream::greeted(instance.addr).await, ServiceStream::greeted(instance.addr).await];
+    let mut streams = [
+        ServiceStream::greeted(instance.addr).await,
+        ServiceStream::greeted(instance.addr).await,
+    ];
     (0..200).for_each(|number| streams[number % 2].send(&claim(number)));
     for number in 0..200 {
         assert_claimed(&streams[number % 2].reply().await.unwrap(), number);
@@ -84,22 +123,43 @@ async fn commands_above_the_bounds_wait_and_keep_their_order() {
 #[tokio::test]
 async fn peers_that_stall_lose_what_they_hold() {
     let redis = Redis::start().await;
-    let limits = Limits { stream_reply_bytes: 1 << 20, patience: Duration::from_secs(2), ..patient() };
+    let limits = Limits {
+        stream_reply_bytes: 1 << 20,
+        patience: Duration::from_secs(2),
+        ..patient()
+    };
     let instance = Instance::start(redis.addr(), limits).await;
     let silent = TcpStream::connect(instance.addr).await.unwrap();
     let mut without_stream = TcpStream::connect(instance.addr).await.unwrap();
-    without_stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").await.unwrap();
+    without_stream
+        .write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0")
+        .await
+        .unwrap();
     let mut unfinished = ServiceStream::greeted(instance.addr).await;
     unfinished.send_raw(b"\0\0\0\x10\0*1");
     let mut deaf = ServiceStream::greeted(instance.addr).await;
-    assert!(deaf.ask(&complete(1, &"x".repeat(100_000))).await.contains("applied"));
+    assert!(
+        deaf.ask(&complete(1, &"x".repeat(100_000)))
+            .await
+            .contains("applied")
+    );
     (0..40).for_each(|_| deaf.send(&claim(1)));
 
     assert_closed(silent).await;
     assert_closed(without_stream).await;
     assert_eq!(unfinished.reply().await, Err(status::UNAVAILABLE));
-    eventually("the stream is given up", async || instance.refusals("unread_replies").await == 1).await;
+    eventually("the stream is given up", async || {
+        instance.refusals("unread_replies").await == 1
+    })
+    .await;
     instance.wait_metric("streams", 0).await;
     assert!(instance.refusals("replies_too_large").await >= 20);
-    assert!(ServiceStream::greeted(instance.addr).await.ask(&claim(1)).await.len() > 100_000);
+    assert!(
+        ServiceStream::greeted(instance.addr)
+            .await
+            .ask(&claim(1))
+            .await
+            .len()
+            > 100_000
+    );
 }

@@ -9,35 +9,62 @@ use crate::instance::{Instance, patient};
 #[tokio::test]
 async fn each_digest_since_0_3_0_has_a_decoder_and_older_ones_are_refused() {
     let folder = tempfile::tempdir().unwrap();
-    let opened = Location::parse("records.db", folder.path()).unwrap().serve(Purpose::Run, None).unwrap();
+    let opened = Location::parse("records.db", folder.path())
+        .unwrap()
+        .serve(Purpose::Run, None)
+        .unwrap();
     let instance = Instance::on(Store::Database(opened.engine), patient()).await;
     let mut stream = ServiceStream::greeted(instance.addr).await;
     let (owner, fingerprint, never) = ("ab".repeat(16), "cd".repeat(32), u64::MAX.to_string());
-    let lines = include_str!("../../src/scripts.txt").lines().filter(|line| !line.starts_with('#'));
+    let lines = include_str!("../../src/scripts.txt")
+        .lines()
+        .filter(|line| !line.starts_with('#'));
     for (number, line) in lines.enumerate() {
-        let [version, name, digest] = line.split(' ').collect::<Vec<_>>()[..] else { panic!("{line}") };
+        let [version, name, digest] = line.split(' ').collect::<Vec<_>>()[..] else {
+            panic!("{line}")
+        };
         // As docs/dev/store-protocol.md has them. A digest keeps its arguments for ever.
         let (arguments, expected) = match name.trim_start_matches("compact-") {
-            "claim" => ("OWNER PRINT 1 60000 60000 retain rule trace request 512 3000 0", "claimed"),
+            "claim" => (
+                "OWNER PRINT 1 60000 60000 retain rule trace request 512 3000 0",
+                "claimed",
+            ),
             "renew" => ("OWNER PRINT 1 1 60000 60000", "applied"),
             "complete" => ("OWNER PRINT 1 1 60000 response", "applied"),
             "fail" => ("OWNER PRINT 1 1 60000 status 502", "applied"),
             "release" => ("OWNER", "applied"),
-            "upload" => ("OWNER PRINT 1 1 60000 100000 outcome 5000 tombstone", "received"),
+            "upload" => (
+                "OWNER PRINT 1 1 60000 100000 outcome 5000 tombstone",
+                "received",
+            ),
             "download" => ("OWNER 100000 0 512", "changed"),
             "eviction" => ("", "noeviction"),
-            _ => panic!("{line}: give it a decoder in crates/sql-store/src/wire.rs, and its arguments here"),
+            _ => panic!(
+                "{line}: give it a decoder in crates/sql-store/src/wire.rs, and its arguments here"
+            ),
         };
-        let arguments = arguments.replace("OWNER", &owner).replace("PRINT", &fingerprint);
+        let arguments = arguments
+            .replace("OWNER", &owner)
+            .replace("PRINT", &fingerprint);
         let key = format!("idem:{number:064}");
         let mut words = vec!["EVALSHA", digest, "1", &key, "7", &never];
         words.extend(arguments.split_whitespace());
         let is_older = ["0.1.0", "0.2.0"].contains(&version);
         let reply = stream.ask(&words).await;
-        assert!(reply.contains(if is_older { "update the module" } else { expected }), "{line}: {reply}");
+        assert!(
+            reply.contains(if is_older {
+                "update the module"
+            } else {
+                expected
+            }),
+            "{line}: {reply}"
+        );
         if !is_older {
             let reply = stream.ask(&words[..words.len() - 1]).await;
-            assert!(reply.contains("doesn't have the arguments"), "{line}: {reply}");
+            assert!(
+                reply.contains("doesn't have the arguments"),
+                "{line}: {reply}"
+            );
         }
     }
 }

@@ -18,7 +18,10 @@ pub struct Instance {
 
 /// Bounds whose patience outlasts a busy machine.
 pub fn patient() -> Limits {
-    Limits { patience: PATIENCE, ..Limits::default() }
+    Limits {
+        patience: PATIENCE,
+        ..Limits::default()
+    }
 }
 
 impl Instance {
@@ -28,8 +31,13 @@ impl Instance {
 
     pub async fn with_age(redis: SocketAddr, limits: Limits, max_connection_age: Duration) -> Self {
         let urls = vec![format!("redis://{redis}")];
-        let redis =
-            Redis::open(&ServerConfig { urls, sentinel: None, password_env: None, min_replicas: 0 }).unwrap();
+        let redis = Redis::open(&ServerConfig {
+            urls,
+            sentinel: None,
+            password_env: None,
+            min_replicas: 0,
+        })
+        .unwrap();
         Self::serve(Store::Redis(redis), limits, max_connection_age).await
     }
 
@@ -40,7 +48,10 @@ impl Instance {
     async fn serve(store: Store, limits: Limits, max_connection_age: Duration) -> Self {
         let bind = async || TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (listener, admin) = (bind().await, bind().await);
-        let instance = Self { addr: listener.local_addr().unwrap(), admin: admin.local_addr().unwrap() };
+        let instance = Self {
+            addr: listener.local_addr().unwrap(),
+            admin: admin.local_addr().unwrap(),
+        };
         let key_prefix = "idem:".to_owned();
         let settings = Settings {
             key_prefix,
@@ -49,7 +60,13 @@ impl Instance {
             max_connection_age,
             limits,
         };
-        tokio::spawn(serve(listener, Some(admin), store, settings, Box::pin(std::future::pending())));
+        tokio::spawn(serve(
+            listener,
+            Some(admin),
+            store,
+            settings,
+            Box::pin(std::future::pending()),
+        ));
         instance
     }
 
@@ -58,26 +75,44 @@ impl Instance {
     }
 
     pub async fn wait_metric(&self, series: &str, value: u64) {
-        eventually(&format!("{series} is {value}"), async || self.metric(series).await == value).await;
+        eventually(&format!("{series} is {value}"), async || {
+            self.metric(series).await == value
+        })
+        .await;
     }
 
     pub async fn refusals(&self, reason: &str) -> u64 {
-        self.metric(&format!("refusals_total{{reason=\"{reason}\"}}")).await
+        self.metric(&format!("refusals_total{{reason=\"{reason}\"}}"))
+            .await
     }
 }
 
 /// The claim of key `idem:{number}`, whose nonce is `number`, too.
 pub fn claim(number: usize) -> Vec<String> {
-    call(SCRIPTS.claim.source, number, &["owner", "print", "1", "60000", "60000", "retain", "rule", "", ""])
+    call(
+        SCRIPTS.claim.source,
+        number,
+        &[
+            "owner", "print", "1", "60000", "60000", "retain", "rule", "", "",
+        ],
+    )
 }
 
 /// Completes what [`claim`] has claimed.
 pub fn complete(number: usize, response: &str) -> Vec<String> {
-    call(SCRIPTS.complete.source, number, &["owner", "print", "1", "1", "60000", response])
+    call(
+        SCRIPTS.complete.source,
+        number,
+        &["owner", "print", "1", "1", "60000", response],
+    )
 }
 
 fn call(source: &str, number: usize, arguments: &[&str]) -> Vec<String> {
-    let (key, nonce, never) = (format!("idem:{number}"), number.to_string(), u64::MAX.to_string());
+    let (key, nonce, never) = (
+        format!("idem:{number}"),
+        number.to_string(),
+        u64::MAX.to_string(),
+    );
     ["EVAL", source, "1", &key, &nonce, &never]
         .iter()
         .chain(arguments)

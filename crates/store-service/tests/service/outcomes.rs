@@ -26,13 +26,23 @@ async fn a_command_without_a_connection_is_not_sent() {
     let instance = Instance::start(closed.addr(), patient()).await;
     let mut stream = ServiceStream::greeted_with(instance.addr, "125").await;
     stream.send(&claim(1));
-    assert_eq!(fault(&mut stream).await, Fault::Unavailable(Cause::NoUpstreamHost));
+    assert_eq!(
+        fault(&mut stream).await,
+        Fault::Unavailable(Cause::NoUpstreamHost)
+    );
 }
 
 #[tokio::test]
 async fn a_command_without_a_reply_may_have_run_and_one_that_waited_behind_it_never_does() {
     let redis = Redis::start().await;
-    let instance = Instance::start(redis.addr(), Limits { commands: 1, ..patient() }).await;
+    let instance = Instance::start(
+        redis.addr(),
+        Limits {
+            commands: 1,
+            ..patient()
+        },
+    )
+    .await;
     instance.wait_metric("redis_up", 1).await;
     let mut stream = ServiceStream::greeted_with(instance.addr, "2000").await;
     redis.pause();
@@ -41,14 +51,31 @@ async fn a_command_without_a_reply_may_have_run_and_one_that_waited_behind_it_ne
         idempotency::store::redis::resp::encode_command(&mut message, &claim(number));
     }
     stream.send_message(&message);
-    assert_eq!(fault(&mut stream).await, Fault::Unavailable(Cause::UpstreamFailure));
-    assert_eq!(fault(&mut stream).await, Fault::Unavailable(Cause::NoUpstreamHost));
+    assert_eq!(
+        fault(&mut stream).await,
+        Fault::Unavailable(Cause::UpstreamFailure)
+    );
+    assert_eq!(
+        fault(&mut stream).await,
+        Fault::Unavailable(Cause::NoUpstreamHost)
+    );
     redis.resume();
     instance.wait_metric("redis_up", 1).await;
-    assert_claimed(&ServiceStream::greeted(instance.addr).await.ask(&claim(3)).await, 3);
+    assert_claimed(
+        &ServiceStream::greeted(instance.addr)
+            .await
+            .ask(&claim(3))
+            .await,
+        3,
+    );
     assert_eq!(redis.ask(&["EXISTS", "idem:2"]).await, "0");
     assert_eq!(instance.refusals("overloaded").await, 1);
-    assert_eq!(instance.metric("commands_total{outcome=\"no_reply\"}").await, 1);
+    assert_eq!(
+        instance
+            .metric("commands_total{outcome=\"no_reply\"}")
+            .await,
+        1
+    );
 }
 
 #[tokio::test]
@@ -56,7 +83,11 @@ async fn a_command_that_waits_for_memory_past_its_timeout_is_not_sent() {
     let redis = Redis::start().await;
     let relay = Relay::to(redis.addr()).await;
     let one_claim = claim(1).concat().len() * 3 / 2;
-    let limits = Limits { message_bytes: one_claim, command_bytes: one_claim, ..patient() };
+    let limits = Limits {
+        message_bytes: one_claim,
+        command_bytes: one_claim,
+        ..patient()
+    };
     let instance = Instance::start(relay.addr(), limits).await;
     instance.wait_metric("redis_up", 1).await;
     let mut holder = ServiceStream::greeted(instance.addr).await;
@@ -68,7 +99,10 @@ async fn a_command_that_waits_for_memory_past_its_timeout_is_not_sent() {
     // The farewell takes a failed probe, which is far longer than the timeout.
     assert_eq!(hasty.reply().await.as_deref(), Ok(FAREWELL));
     relay.cut();
-    assert_eq!(fault(&mut hasty).await, Fault::Unavailable(Cause::NoUpstreamHost));
+    assert_eq!(
+        fault(&mut hasty).await,
+        Fault::Unavailable(Cause::NoUpstreamHost)
+    );
     assert_eq!(instance.refusals("overloaded").await, 1);
 }
 

@@ -12,19 +12,38 @@ use crate::instance::{Instance, assert_claimed, claim, patient};
 
 /// Each script of this version and of each release, with its version and name.
 fn scripts() -> Vec<(String, String)> {
-    let Scripts { claim, renew, complete, fail, release, upload, download } = SCRIPTS;
+    let Scripts {
+        claim,
+        renew,
+        complete,
+        fail,
+        release,
+        upload,
+        download,
+    } = SCRIPTS;
     let mut context = Context::new(String::new(), SCRIPTS, PATIENCE);
     let mut check = PendingCommand::new(Command::Eviction(0), Timestamp::default(), &context);
-    let eviction = String::from_utf8(check.argv(&mut context, Timestamp::default())[1].to_vec()).unwrap();
-    let names = ["claim", "renew", "complete", "fail", "release", "upload", "download", "eviction"];
-    let sources =
-        [claim, renew, complete, fail, release, upload, download].map(|script| script.source.to_owned());
+    let eviction =
+        String::from_utf8(check.argv(&mut context, Timestamp::default())[1].to_vec()).unwrap();
+    let names = [
+        "claim", "renew", "complete", "fail", "release", "upload", "download", "eviction",
+    ];
+    let sources = [claim, renew, complete, fail, release, upload, download]
+        .map(|script| script.source.to_owned());
     let mut scripts: Vec<_> = names
         .map(|name| format!("next {name}"))
         .into_iter()
         .zip(sources.into_iter().chain([eviction]))
         .collect();
-    let Scripts { claim, renew, complete, fail, release, upload, .. } = COMPACT_SCRIPTS;
+    let Scripts {
+        claim,
+        renew,
+        complete,
+        fail,
+        release,
+        upload,
+        ..
+    } = COMPACT_SCRIPTS;
     let compact = [
         ("claim", claim),
         ("renew", renew),
@@ -33,16 +52,30 @@ fn scripts() -> Vec<(String, String)> {
         ("release", release),
         ("upload", upload),
     ];
-    scripts.extend(compact.map(|(name, script)| (format!("next compact-{name}"), script.source.to_owned())));
+    scripts.extend(
+        compact.map(|(name, script)| (format!("next compact-{name}"), script.source.to_owned())),
+    );
 
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let releases = root.join("../cli/tests/released").read_dir().unwrap().map(Result::unwrap);
+    let releases = root
+        .join("../cli/tests/released")
+        .read_dir()
+        .unwrap()
+        .map(Result::unwrap);
     for release in releases.filter(|entry| entry.path().is_dir()) {
-        let folder = root.join("tests/service/released").join(release.file_name());
-        for file in folder.read_dir().unwrap_or_else(|_| panic!("put the release's scripts into {folder:?}"))
+        let folder = root
+            .join("tests/service/released")
+            .join(release.file_name());
+        for file in folder
+            .read_dir()
+            .unwrap_or_else(|_| panic!("put the release's scripts into {folder:?}"))
         {
             let path = file.unwrap().path();
-            let name = format!("{} {}", release.file_name().display(), path.file_stem().unwrap().display());
+            let name = format!(
+                "{} {}",
+                release.file_name().display(),
+                path.file_stem().unwrap().display()
+            );
             scripts.push((name, std::fs::read_to_string(path).unwrap()));
         }
     }
@@ -62,14 +95,39 @@ async fn the_scripts_of_this_version_and_of_every_release_run_by_text_and_by_dig
     for (name, source) in scripts {
         let digest = redis.ask(&["SCRIPT", "LOAD", &source]).await;
         let listed = include_str!("../../src/scripts.txt").contains(&digest);
-        assert!(listed, "add this line to src/scripts.txt, and keep the others:\n{name} {digest}");
+        assert!(
+            listed,
+            "add this line to src/scripts.txt, and keep the others:\n{name} {digest}"
+        );
         // The scripts of 0.1.0 have no nonce and no deadline.
         let digits = "0".repeat(64);
-        let claim = ["7", "99999999999999", &digits, &digits, "1", "1", "1", "retain", "", "", ""];
-        let arguments: &[&str] = if name.starts_with("0.1.0") { &[] } else { &claim };
+        let claim = [
+            "7",
+            "99999999999999",
+            &digits,
+            &digits,
+            "1",
+            "1",
+            "1",
+            "retain",
+            "",
+            "",
+            "",
+        ];
+        let arguments: &[&str] = if name.starts_with("0.1.0") {
+            &[]
+        } else {
+            &claim
+        };
         for call in [["EVALSHA", &digest], ["EVAL", &source]] {
-            let reply = stream.ask(&[&call[..], &["1", "idem:text"], arguments].concat()).await;
-            let expected = if name.ends_with("eviction") { "noeviction" } else { "unreadable" };
+            let reply = stream
+                .ask(&[&call[..], &["1", "idem:text"], arguments].concat())
+                .await;
+            let expected = if name.ends_with("eviction") {
+                "noeviction"
+            } else {
+                "unreadable"
+            };
             assert!(reply.contains(expected), "{name}: {reply}");
         }
     }
@@ -92,9 +150,16 @@ fn no_script_takes_a_key_from_its_arguments() {
                 "{name}: {command} {key}"
             );
         }
-        for line in source.lines().filter(|line| line.contains(" key =") || line.contains(" copy =")) {
+        for line in source
+            .lines()
+            .filter(|line| line.contains(" key =") || line.contains(" copy ="))
+        {
             assert!(
-                ["local key = KEYS[1]", "local copy = key .. ':{' .. key .. '}'"].contains(&line),
+                [
+                    "local key = KEYS[1]",
+                    "local copy = key .. ':{' .. key .. '}'"
+                ]
+                .contains(&line),
                 "{name}: {line}"
             );
         }
@@ -108,17 +173,35 @@ async fn anything_else_is_refused_in_its_place_and_never_reaches_redis() {
     let mut stream = ServiceStream::greeted(instance.addr).await;
     let own = "return redis.call('SET', KEYS[1], 1)";
     let cached = redis.ask(&["SCRIPT", "LOAD", own]).await;
-    let (source, appended) = (SCRIPTS.release.source, format!("{} ", SCRIPTS.release.source));
+    let (source, appended) = (
+        SCRIPTS.release.source,
+        format!("{} ", SCRIPTS.release.source),
+    );
     let refused: [(&[&str], &str); 9] = [
-        (&["SET", "idem:k", "v"], "-UNKNOWNSCRIPT - the store service runs only EVAL"),
+        (
+            &["SET", "idem:k", "v"],
+            "-UNKNOWNSCRIPT - the store service runs only EVAL",
+        ),
         (&[], "-UNKNOWNSCRIPT"),
         (&["EVAL", source, "0", "idem:k"], "-UNKNOWNSCRIPT"),
         (&["EVAL", source, "2", "idem:k", "other"], "-UNKNOWNSCRIPT"),
-        (&["EVAL", own, "1", "idem:k"], "update the store service first"),
-        (&["EVAL", &appended, "1", "idem:k"], "update the store service first"),
-        (&["EVALSHA", &cached, "1", "idem:k"], "update the store service first"),
+        (
+            &["EVAL", own, "1", "idem:k"],
+            "update the store service first",
+        ),
+        (
+            &["EVAL", &appended, "1", "idem:k"],
+            "update the store service first",
+        ),
+        (
+            &["EVALSHA", &cached, "1", "idem:k"],
+            "update the store service first",
+        ),
         (&["EVAL", source, "1", "other:idem:k"], "-WRONGPREFIX"),
-        (&["EVALSHA", SCRIPTS.release.sha1, "1", "idem"], "-WRONGPREFIX"),
+        (
+            &["EVALSHA", SCRIPTS.release.sha1, "1", "idem"],
+            "-WRONGPREFIX",
+        ),
     ];
     for (number, (words, _)) in refused.iter().enumerate() {
         stream.send(&claim(number));
@@ -130,7 +213,11 @@ async fn anything_else_is_refused_in_its_place_and_never_reaches_redis() {
         assert!(reply.contains(error), "{number}: {reply}");
     }
     assert_eq!(redis.ask(&["DBSIZE"]).await, refused.len().to_string());
-    for (reason, count) in [("unknown_command", 4), ("unknown_script", 3), ("wrong_prefix", 2)] {
+    for (reason, count) in [
+        ("unknown_command", 4),
+        ("unknown_script", 3),
+        ("wrong_prefix", 2),
+    ] {
         assert_eq!(instance.refusals(reason).await, count, "{reason}");
     }
 }

@@ -12,8 +12,7 @@ pub const NOT_KEPT: &str =
 pub const CALL_NOT_KEPT: &str = "the Lua filter that the Wasm module needs for gRPC replays is missing, or the response was too large to be stored";
 pub const ALTERED: &str =
     "the server stores only a part of the response, or something in front of it changes responses";
-pub const KEY_IGNORED: &str =
-    "the server recognises requests by something else than this key (--key-header), or a cache answers";
+pub const KEY_IGNORED: &str = "the server recognises requests by something else than this key (--key-header), or a cache answers";
 pub const BODY_IGNORED: &str = "the fingerprint leaves out the body (fingerprint.body: false), or covers only some fields \
     (fingerprint.body.include). If that is intended, give --config";
 pub const QUERY_IGNORED: &str =
@@ -32,7 +31,7 @@ pub const OTHER_FINGERPRINT: &str =
     "the proxies differ in their fingerprint, or one of them rewrites the request";
 pub const RELEASED: &str = "the server frees the key when the client disconnects (on_unknown: \"release\"), or each pod has its \
     own store";
-pub const NO_RESULT: &str = "the server doesn't finish the record of a request whose client has gone";
-pub const NOT_ATOMIC: &str =
-    "each pod has its own store, or the server doesn't claim the key atomically before it runs the request";
+pub const NO_RESULT: &str =
+    "the server doesn't finish the record of a request whose client has gone";
+pub const NOT_ATOMIC: &str = "each pod has its own store, or the server doesn't claim the key atomically before it runs the request";
 pub const OTHER_RULE: &str = "the proxy has another rule for this request than --config";

@@ -29,12 +29,17 @@ pub async fn hang_up(
     if baseline.work < SHORTEST_WORK {
         return Outcome::not_testable("the service responds too fast to hang up on it");
     }
-    let first = session.send(abandoned, Timing::HangUp(baseline.work / 2)).await;
+    let first = session
+        .send(abandoned, Timing::HangUp(baseline.work / 2))
+        .await;
     if !first.response.as_ref().is_err_and(|error| error == HUNG_UP) {
         if let Some(runs @ 2..) = session.count(&first, first.result().is_some().into()).await {
             return ran_repeatedly(runs, &first);
         }
-        return Outcome::not_testable(format!("the request got {} before the hang-up", first.answer()));
+        return Outcome::not_testable(format!(
+            "the request got {} before the hang-up",
+            first.answer()
+        ));
     }
     // The server must notice the hang-up before the retry comes.
     sleep(baseline.work).await;
@@ -42,8 +47,17 @@ pub async fn hang_up(
     if let Some(runs @ 2..) = before {
         return ran_repeatedly(runs, &first);
     }
-    let (retry, after) = session.retry(retry, retry.times, (before == Some(0)).into(), invites_retry).await;
-    let counted = before.zip(after).map(|(before, after)| before.saturating_add(after));
+    let (retry, after) = session
+        .retry(
+            retry,
+            retry.times,
+            (before == Some(0)).into(),
+            invites_retry,
+        )
+        .await;
+    let counted = before
+        .zip(after)
+        .map(|(before, after)| before.saturating_add(after));
     let proof = [&first, &retry];
     if let Some(runs @ 2..) = counted {
         return Outcome::double(
@@ -52,9 +66,15 @@ pub async fn hang_up(
             &proof,
         );
     }
-    let is_marked = retry.result().and_then(|result| session.evidence.is_marked(result));
-    if before == Some(0) && is_marked != Some(true) && (retry.result().is_some() || counted == Some(0)) {
-        return Outcome::not_testable("the request was not seen to run before its retry").showing(&proof);
+    let is_marked = retry
+        .result()
+        .and_then(|result| session.evidence.is_marked(result));
+    if before == Some(0)
+        && is_marked != Some(true)
+        && (retry.result().is_some() || counted == Some(0))
+    {
+        return Outcome::not_testable("the request was not seen to run before its retry")
+            .showing(&proof);
     }
     if retry.result().is_some() {
         if counted == Some(1) || is_marked == Some(true) {
@@ -66,7 +86,10 @@ pub async fn hang_up(
     if retry.is(|response| {
         response.status == StatusCode::FAILED_DEPENDENCY || response.refusal() == Some("failed")
     }) {
-        let detail = format!("the retry is refused with {}, so nothing runs twice", retry.answer());
+        let detail = format!(
+            "the retry is refused with {}, so nothing runs twice",
+            retry.answer()
+        );
         return match is_detached {
             Some(true) => Outcome::fail(format!("{detail}, but a detached rule promises the result"), causes::OTHER_RULE, &proof),
             Some(false) => Outcome::pass(detail),
@@ -93,42 +116,66 @@ fn invites_retry(response: &Response) -> bool {
 }
 
 fn ran_repeatedly(runs: u64, exchange: &Exchange) -> Outcome {
-    Outcome::double(format!("one request ran {runs} times"), causes::PROXY_RETRIES, &[exchange])
+    Outcome::double(
+        format!("one request ran {runs} times"),
+        causes::PROXY_RETRIES,
+        &[exchange],
+    )
 }
 
 pub async fn race(session: &mut Session, baseline: &Baseline, step: &Step) -> Outcome {
     let together = Timing::Together(Arc::new(Barrier::new(step.times)));
-    let requests: JoinSet<_> =
-        (0..step.times).map(|_| exchange::send(step.clone(), together.clone())).collect();
+    let requests: JoinSet<_> = (0..step.times)
+        .map(|_| exchange::send(step.clone(), together.clone()))
+        .collect();
     session.requests_sent += step.times;
     let mut all = requests.join_all().await;
     // The execution comes first: the earliest result that is not marked as a replay.
     all.sort_by_key(|exchange| {
         exchange.result().map_or((true, None, None), |result| {
-            (false, session.evidence.is_marked(result), Some(result.arrived))
+            (
+                false,
+                session.evidence.is_marked(result),
+                Some(result.arrived),
+            )
         })
     });
     let Some((winner, others)) = all.split_first() else {
         return Outcome::not_testable("no request was sent");
     };
-    let counted = session.count(winner, winner.result().is_some().into()).await;
+    let counted = session
+        .count(winner, winner.result().is_some().into())
+        .await;
     let extra = counted.map(|runs| runs.saturating_sub(1));
-    let source =
-        |other: &Exchange, extra| Some(session.evidence.source(winner.result()?, other.result()?, extra));
-    let is_rerun = |other: &&Exchange, extra| matches!(source(other, extra), Some(Source::OtherExecution(_)));
-    let rerun = others.iter().find(|other| is_rerun(other, extra.filter(|extra| *extra == 0)));
+    let source = |other: &Exchange, extra| {
+        Some(
+            session
+                .evidence
+                .source(winner.result()?, other.result()?, extra),
+        )
+    };
+    let is_rerun =
+        |other: &&Exchange, extra| matches!(source(other, extra), Some(Source::OtherExecution(_)));
+    let rerun = others
+        .iter()
+        .find(|other| is_rerun(other, extra.filter(|extra| *extra == 0)));
     if rerun.is_some() || extra > Some(0) {
         let runs = counted
             .filter(|runs| *runs > 1)
             .map_or("more than once".to_owned(), |runs| format!("{runs} times"));
-        let proof: Vec<_> = [winner].into_iter().chain(rerun.or(others.first())).collect();
+        let proof: Vec<_> = [winner]
+            .into_iter()
+            .chain(rerun.or(others.first()))
+            .collect();
         return Outcome::double(
             format!("{} requests with one key ran {runs}", step.times),
             causes::NOT_ATOMIC,
             &proof,
         );
     }
-    let Some(result) = winner.result() else { return Outcome::inconclusive(winner) };
+    let Some(result) = winner.result() else {
+        return Outcome::inconclusive(winner);
+    };
     // A request that ended in an error may have run, unless the count says otherwise.
     let is_settled = |other: &&Exchange| {
         other.is(Response::is_in_flight)
@@ -146,8 +193,14 @@ pub async fn race(session: &mut Session, baseline: &Baseline, step: &Step) -> Ou
             && apart < baseline.work / 2
             && other.sent < result.arrived
     };
-    match others.iter().filter(|other| other.is(Response::is_in_flight) || has_waited(other)).count() {
-        0 => Outcome::not_testable("the requests were not seen to overlap: the service responds too fast"),
+    match others
+        .iter()
+        .filter(|other| other.is(Response::is_in_flight) || has_waited(other))
+        .count()
+    {
+        0 => Outcome::not_testable(
+            "the requests were not seen to overlap: the service responds too fast",
+        ),
         overlapping => Outcome::pass(format!(
             "{} requests at once ran once; {overlapping} overlapped with the execution",
             step.times
@@ -173,6 +226,8 @@ pub async fn server_error(session: &mut Session, step: &Step) -> Outcome {
         }
         Some(_) => Outcome::not_testable(format!("the failing request got {answer}, not a 5xx"))
             .showing(&[&exchange]),
-        None => Outcome::not_testable("--count did not count the failing request").showing(&[&exchange]),
+        None => {
+            Outcome::not_testable("--count did not count the failing request").showing(&[&exchange])
+        }
     }
 }

@@ -36,7 +36,10 @@ pub async fn run(
     timeout: Duration,
     progress: &mut dyn FnMut(Progress),
 ) -> Result<Findings, String> {
-    let evidence = Evidence { distinct: detectors.distinct, marker: None };
+    let evidence = Evidence {
+        distinct: detectors.distinct,
+        marker: None,
+    };
     let mut session = Session {
         evidence,
         counter: detectors.counter,
@@ -46,48 +49,102 @@ pub async fn run(
         repeated: None,
     };
     if let Some(counter) = &mut session.counter {
-        counter.begin().await.map_err(|why| format!("--count: {why}. Nothing was sent to the service"))?;
+        counter
+            .begin()
+            .await
+            .map_err(|why| format!("--count: {why}. Nothing was sent to the service"))?;
         if let Err(why) = counter.expect_rest().await {
             session.distrust_counter(&why);
         }
     }
-    let (Opening { retry, new_key, baseline }, took) =
-        timed(Check::Retry, progress, replay::open(&mut session, plan, &detectors.markers)).await;
-    let is_unreachable = retry.exchanges.first().is_some_and(|first| first.response.is_err());
-    let mut checks = vec![Checked { check: Check::Retry, outcome: retry, took }];
+    let (
+        Opening {
+            retry,
+            new_key,
+            baseline,
+        },
+        took,
+    ) = timed(
+        Check::Retry,
+        progress,
+        replay::open(&mut session, plan, &detectors.markers),
+    )
+    .await;
+    let is_unreachable = retry
+        .exchanges
+        .first()
+        .is_some_and(|first| first.response.is_err());
+    let mut checks = vec![Checked {
+        check: Check::Retry,
+        outcome: retry,
+        took,
+    }];
     let outcome = new_key.unwrap_or_else(|| not_sent(&checks));
-    checks.push(Checked { check: Check::NewKey, outcome, took: Duration::ZERO });
+    checks.push(Checked {
+        check: Check::NewKey,
+        outcome,
+        took: Duration::ZERO,
+    });
     for (check, task) in &plan.later {
         let (outcome, took) = match (&baseline, task) {
             (Some(baseline), _) if !has_double(&checks) => {
-                timed(*check, progress, perform(&mut session, baseline, *check, task)).await
+                timed(
+                    *check,
+                    progress,
+                    perform(&mut session, baseline, *check, task),
+                )
+                .await
             }
             (_, Task::Nothing(outcome)) => (outcome.clone(), Duration::ZERO),
             _ => (not_sent(&checks), Duration::ZERO),
         };
-        checks.push(Checked { check: *check, outcome, took });
+        checks.push(Checked {
+            check: *check,
+            outcome,
+            took,
+        });
     }
-    let Session { evidence, counter, mut notes, requests_sent, .. } = session;
+    let Session {
+        evidence,
+        counter,
+        mut notes,
+        requests_sent,
+        ..
+    } = session;
     let kinds = [
         ("distinct", evidence.distinct.is_some()),
         ("count", counter.is_some()),
         ("marker", evidence.marker.is_some()),
     ];
-    let evidence: Vec<_> = kinds.into_iter().filter_map(|(name, is_used)| is_used.then_some(name)).collect();
+    let evidence: Vec<_> = kinds
+        .into_iter()
+        .filter_map(|(name, is_used)| is_used.then_some(name))
+        .collect();
     if evidence == ["marker"] {
         notes.push(ONLY_MARKER.to_owned());
     }
-    Ok(Findings { checks, evidence, notes, requests_sent, is_unreachable })
+    Ok(Findings {
+        checks,
+        evidence,
+        notes,
+        requests_sent,
+        is_unreachable,
+    })
 }
 
 fn has_double(checks: &[Checked]) -> bool {
-    checks.iter().any(|checked| checked.outcome.is_double_execution)
+    checks
+        .iter()
+        .any(|checked| checked.outcome.is_double_execution)
 }
 
 fn not_sent(earlier: &[Checked]) -> Outcome {
     if has_double(earlier) {
         Outcome::skipped("stopped at the first double execution")
-    } else if earlier.iter().any(|checked| checked.outcome.verdict == Verdict::Fail) {
+    } else if earlier
+        .iter()
+        .any(|checked| checked.outcome.verdict == Verdict::Fail)
+    {
         Outcome::skipped("stopped, since a retry is not replayed")
     } else {
         Outcome::not_testable("needs a retry that is seen to be replayed")
@@ -97,7 +154,11 @@ fn not_sent(earlier: &[Checked]) -> Outcome {
 async fn perform(session: &mut Session, baseline: &Baseline, check: Check, task: &Task) -> Outcome {
     let outcome = match task {
         Task::Mismatch { changed, control } => {
-            let cause = if check == Check::OtherBody { causes::BODY_IGNORED } else { causes::QUERY_IGNORED };
+            let cause = if check == Check::OtherBody {
+                causes::BODY_IGNORED
+            } else {
+                causes::QUERY_IGNORED
+            };
             refusals::mismatch(session, baseline, changed, control, cause).await
         }
         Task::Replayed(step) => replay::unread_change(session, baseline, step).await,
@@ -105,14 +166,20 @@ async fn perform(session: &mut Session, baseline: &Baseline, check: Check, task:
         Task::MalformedKey(step) => refusals::malformed_key(session, baseline, step).await,
         Task::OtherCaller(step) => sharing::other_caller(session, baseline, step).await,
         Task::SecondProxy(steps) => sharing::second_proxy(session, baseline, steps).await,
-        Task::HangUp { abandoned, retry, is_detached } => {
-            faults::hang_up(session, baseline, (abandoned, retry), *is_detached).await
-        }
+        Task::HangUp {
+            abandoned,
+            retry,
+            is_detached,
+        } => faults::hang_up(session, baseline, (abandoned, retry), *is_detached).await,
         Task::Race(step) => faults::race(session, baseline, step).await,
         Task::ServerError(step) => faults::server_error(session, step).await,
         Task::Nothing(outcome) => outcome.clone(),
     };
-    session.repeated.take().filter(|_| !outcome.is_double_execution).unwrap_or(outcome)
+    session
+        .repeated
+        .take()
+        .filter(|_| !outcome.is_double_execution)
+        .unwrap_or(outcome)
 }
 
 /// Awaits a check, and reports progress meanwhile.

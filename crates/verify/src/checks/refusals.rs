@@ -19,9 +19,11 @@ pub async fn mismatch(
     let (proof, label) = ([&baseline.first, &exchange], changed.label);
     if let Some(result) = exchange.result() {
         return match session.evidence.source(&baseline.result, result, counted) {
-            Source::SameExecution => {
-                Outcome::fail(format!("the {label} got the first one's response"), cause, &proof)
-            }
+            Source::SameExecution => Outcome::fail(
+                format!("the {label} got the first one's response"),
+                cause,
+                &proof,
+            ),
             Source::OtherExecution(sign) => Outcome::double(
                 format!("the {label} ran under the same key: {sign}"),
                 causes::CHANGE_RUNS,
@@ -44,8 +46,7 @@ pub async fn mismatch(
     if !exchange.is(|response| response.refusal() == Some("mismatch")) {
         let (control, _) = session.send_new(control).await;
         if control.result().is_none() {
-            let detail =
-                "the change is not accepted with a new key either, so its refusal says nothing about keys";
+            let detail = "the change is not accepted with a new key either, so its refusal says nothing about keys";
             return Outcome::not_testable(detail).showing(&[&exchange, &control]);
         }
     }
@@ -54,7 +55,11 @@ pub async fn mismatch(
 
 fn refused(exchange: &Exchange) -> Outcome {
     if exchange.is(Response::is_refusal) {
-        Outcome::pass(format!("the {} is refused with {}", exchange.step.label, exchange.answer()))
+        Outcome::pass(format!(
+            "the {} is refused with {}",
+            exchange.step.label,
+            exchange.answer()
+        ))
     } else {
         Outcome::inconclusive(exchange)
     }
@@ -90,7 +95,10 @@ pub async fn malformed_key(session: &mut Session, baseline: &Baseline, step: &St
     }
     let Some(result) = first.result() else {
         if counted > Some(0) {
-            let detail = format!("a request with an overlong key got {}, but it ran", first.answer());
+            let detail = format!(
+                "a request with an overlong key got {}, but it ran",
+                first.answer()
+            );
             return Outcome::fail(detail, causes::BAD_KEY_IGNORED, &[&baseline.first, &first]);
         }
         return refused_for_key(baseline, &first);
@@ -105,7 +113,11 @@ pub async fn malformed_key(session: &mut Session, baseline: &Baseline, step: &St
         )
     };
     let Some(replay) = retry.result() else {
-        return if counted > Some(0) { ran("--count rose") } else { Outcome::inconclusive(&retry) };
+        return if counted > Some(0) {
+            ran("--count rose")
+        } else {
+            Outcome::inconclusive(&retry)
+        };
     };
     match session.evidence.source(result, replay, counted) {
         Source::SameExecution => match compare(result, replay, &proof, &[]) {
@@ -113,7 +125,9 @@ pub async fn malformed_key(session: &mut Session, baseline: &Baseline, step: &St
             _ => Outcome::pass("an overlong key is accepted, and its retry does not run"),
         },
         Source::OtherExecution(sign) => ran(&sign),
-        Source::Unknown if replay.body != result.body => seeming_rerun(causes::BAD_KEY_IGNORED, &proof),
+        Source::Unknown if replay.body != result.body => {
+            seeming_rerun(causes::BAD_KEY_IGNORED, &proof)
+        }
         Source::Unknown => Outcome::without_evidence(&retry),
     }
 }

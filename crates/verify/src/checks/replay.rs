@@ -41,7 +41,11 @@ pub struct Opening {
 
 impl From<Outcome> for Opening {
     fn from(retry: Outcome) -> Self {
-        Self { retry, new_key: None, baseline: None }
+        Self {
+            retry,
+            new_key: None,
+            baseline: None,
+        }
     }
 }
 
@@ -61,23 +65,36 @@ pub async fn open(session: &mut Session, plan: &Plan, markers: &[String]) -> Ope
         };
         return Outcome::inconclusive(&first).noting(advice).into();
     };
-    if let Some(distinct) = session.evidence.distinct.take_if(|distinct| distinct.value_in(&result).is_none())
+    if let Some(distinct) = session
+        .evidence
+        .distinct
+        .take_if(|distinct| distinct.value_in(&result).is_none())
     {
-        session.notes.push(format!("--distinct was given up: the response has no {}.", distinct.name()));
+        session.notes.push(format!(
+            "--distinct was given up: the response has no {}.",
+            distinct.name()
+        ));
     }
-    let (retry, counted) = session.retry(&plan.retry, plan.retry.times, 0, Response::is_in_flight).await;
+    let (retry, counted) = session
+        .retry(&plan.retry, plan.retry.times, 0, Response::is_in_flight)
+        .await;
     let proof = [&first, &retry];
-    let Some(replay) = retry.result() else { return without_result(&first, &retry, counted).into() };
+    let Some(replay) = retry.result() else {
+        return without_result(&first, &retry, counted).into();
+    };
     session.evidence.marker = Marker::find(markers, &result, replay);
     // The count alone may be late, so it takes a second sign to overrule `--distinct`.
     if counted == Some(0)
         && (session.evidence.marker.is_some() || replay.body == result.body)
-        && let Some(distinct) =
-            session.evidence.distinct.take_if(|distinct| distinct.differs(&result, replay) == Some(true))
+        && let Some(distinct) = session
+            .evidence
+            .distinct
+            .take_if(|distinct| distinct.differs(&result, replay) == Some(true))
     {
-        session
-            .notes
-            .push(format!("--distinct was given up: {} also differs without an execution.", distinct.name()));
+        session.notes.push(format!(
+            "--distinct was given up: {} also differs without an execution.",
+            distinct.name()
+        ));
     }
     let source = session.evidence.source(&result, replay, counted);
     if let Source::OtherExecution(sign) = &source {
@@ -105,8 +122,11 @@ pub async fn open(session: &mut Session, plan: &Plan, markers: &[String]) -> Ope
             ..Outcome::without_evidence(&retry).showing(&proof).into()
         };
     }
-    let execution =
-        if other.result().is_some() { first.latency().min(other.latency()) } else { first.latency() };
+    let execution = if other.result().is_some() {
+        first.latency().min(other.latency())
+    } else {
+        first.latency()
+    };
     let outcome = compare(&result, replay, &proof, markers);
     let baseline = Baseline {
         work: execution.saturating_sub(retry.latency()),
@@ -114,7 +134,11 @@ pub async fn open(session: &mut Session, plan: &Plan, markers: &[String]) -> Ope
         result,
         takes_new_keys: other.result().is_some(),
     };
-    Opening { retry: outcome, new_key: Some(new_key), baseline: Some(baseline) }
+    Opening {
+        retry: outcome,
+        new_key: Some(new_key),
+        baseline: Some(baseline),
+    }
 }
 
 /// For a change that the rule leaves out of its fingerprint.
@@ -122,26 +146,39 @@ pub async fn unread_change(session: &mut Session, baseline: &Baseline, step: &St
     let (exchange, counted) = session.send_known(step).await;
     let (proof, label) = ([&baseline.first, &exchange], step.label);
     let ran = |sign: &str| {
-        Outcome::double(format!("the {label} ran under the same key: {sign}"), causes::CHANGE_RUNS, &proof)
+        Outcome::double(
+            format!("the {label} ran under the same key: {sign}"),
+            causes::CHANGE_RUNS,
+            &proof,
+        )
     };
-    match exchange.result().map(|result| session.evidence.source(&baseline.result, result, counted)) {
-        Some(Source::SameExecution) => {
-            Outcome::pass(format!("the {label} got the first one's response, as the rule's fingerprint says"))
-        }
+    match exchange
+        .result()
+        .map(|result| session.evidence.source(&baseline.result, result, counted))
+    {
+        Some(Source::SameExecution) => Outcome::pass(format!(
+            "the {label} got the first one's response, as the rule's fingerprint says"
+        )),
         Some(Source::OtherExecution(sign)) => ran(&sign),
         Some(Source::Unknown) => Outcome::without_evidence(&exchange),
         None if counted > Some(0) => ran("--count rose"),
-        None if exchange.is(|response| response.refusal() == Some("mismatch")) => {
-            Outcome::fail(format!("the {label} is refused, and not replayed"), causes::OTHER_RULE, &proof)
-        }
+        None if exchange.is(|response| response.refusal() == Some("mismatch")) => Outcome::fail(
+            format!("the {label} is refused, and not replayed"),
+            causes::OTHER_RULE,
+            &proof,
+        ),
         None => Outcome::inconclusive(&exchange),
     }
 }
 
 /// For a retry that got another body, while nothing reliable shows that it did not run.
 pub fn seeming_rerun(cause: &'static str, proof: &[&Exchange]) -> Outcome {
-    Outcome::double("the retry ran again, as it seems: it got another body", cause, proof)
-        .noting("If the body changes without an execution, --count can show that.")
+    Outcome::double(
+        "the retry ran again, as it seems: it got another body",
+        cause,
+        proof,
+    )
+    .noting("If the body changes without an execution, --count can show that.")
 }
 
 fn without_result(first: &Exchange, retry: &Exchange, counted: Option<u64>) -> Outcome {
@@ -161,7 +198,11 @@ fn without_result(first: &Exchange, retry: &Exchange, counted: Option<u64>) -> O
             (true, false) => causes::NOT_KEPT,
             (false, _) => causes::NOT_COVERED,
         };
-        Outcome::fail(format!("the retry got {answer}, not the first response"), cause, &proof)
+        Outcome::fail(
+            format!("the retry got {answer}, not the first response"),
+            cause,
+            &proof,
+        )
     } else {
         Outcome::inconclusive(retry).showing(&proof)
     }
@@ -185,8 +226,13 @@ fn judge_new_key(
     other: &Exchange,
     counted: Option<u64>,
 ) -> Outcome {
-    let differs = |distinct: &Distinct| other.result().and_then(|new| distinct.differs(result, new));
-    if let Some(distinct) = session.evidence.distinct.take_if(|distinct| differs(distinct) != Some(true)) {
+    let differs =
+        |distinct: &Distinct| other.result().and_then(|new| distinct.differs(result, new));
+    if let Some(distinct) = session
+        .evidence
+        .distinct
+        .take_if(|distinct| differs(distinct) != Some(true))
+    {
         session.notes.push(format!(
             "--distinct was given up: {} was not seen to differ between two executions.",
             distinct.name()
@@ -195,7 +241,9 @@ fn judge_new_key(
     if let Some(double) = session.repeated.take() {
         return double;
     }
-    let Some(new) = other.result() else { return Outcome::inconclusive(other) };
+    let Some(new) = other.result() else {
+        return Outcome::inconclusive(other);
+    };
     match session.evidence.source(result, new, counted) {
         Source::OtherExecution(sign) => {
             session.evidence.marker.take_if(|marker| marker.is_on(new));
@@ -203,21 +251,33 @@ fn judge_new_key(
         }
         Source::SameExecution => {
             session.evidence.marker = None;
-            Outcome::fail("a new key got a replay", causes::KEY_IGNORED, &[first, other])
+            Outcome::fail(
+                "a new key got a replay",
+                causes::KEY_IGNORED,
+                &[first, other],
+            )
         }
         Source::Unknown => Outcome::without_evidence(other),
     }
 }
 
 /// Compares a result with its replay.
-pub fn compare(result: &Response, replay: &Response, proof: &[&Exchange], markers: &[String]) -> Outcome {
+pub fn compare(
+    result: &Response,
+    replay: &Response,
+    proof: &[&Exchange],
+    markers: &[String],
+) -> Outcome {
     let differs = |name: &&str| result.headers.get_all(*name) != replay.headers.get_all(*name);
     let mut parts: Vec<_> = OF_THE_RESULT.into_iter().filter(differs).collect();
     parts.extend((result.status != replay.status).then_some("status"));
     parts.extend((result.body != replay.body).then_some("body"));
     parts.extend(has_other_trailers(result, replay).then_some("trailers"));
     if !parts.is_empty() {
-        let detail = format!("the retry did not run, but its response differs in: {}", parts.join(", "));
+        let detail = format!(
+            "the retry did not run, but its response differs in: {}",
+            parts.join(", ")
+        );
         return Outcome::fail(detail, causes::ALTERED, proof);
     }
     let is_expected = |name: &str| {
@@ -225,21 +285,35 @@ pub fn compare(result: &Response, replay: &Response, proof: &[&Exchange], marker
             || markers.iter().any(|marker| marker == name)
     };
     let names = result.headers.keys().map(|name| name.as_str());
-    let others: Vec<_> = names.filter(differs).filter(|name| !is_expected(name)).collect();
-    let same = if result.is_call { "messages and trailers" } else { "content headers and bytes" };
-    let outcome = Outcome::pass(format!("the retry got the same status, {same}, and did not run"));
+    let others: Vec<_> = names
+        .filter(differs)
+        .filter(|name| !is_expected(name))
+        .collect();
+    let same = if result.is_call {
+        "messages and trailers"
+    } else {
+        "content headers and bytes"
+    };
+    let outcome = Outcome::pass(format!(
+        "the retry got the same status, {same}, and did not run"
+    ));
     if others.is_empty() {
         outcome
     } else {
-        outcome.noting(format!("These headers differ in the replay: {}.", others.join(", ")))
+        outcome.noting(format!(
+            "These headers differ in the replay: {}.",
+            others.join(", ")
+        ))
     }
 }
 
 /// Whether the replay of a call lacks a trailer of the result, or has another value in it.
 fn has_other_trailers(result: &Response, replay: &Response) -> bool {
-    let mut names = result
-        .trailers
-        .keys()
-        .filter(|name| !TRANSFER_HEADERS.iter().any(|start| name.as_str().starts_with(start)));
-    result.is_call && names.any(|name| result.trailers.get_all(name) != replay.ending().get_all(name))
+    let mut names = result.trailers.keys().filter(|name| {
+        !TRANSFER_HEADERS
+            .iter()
+            .any(|start| name.as_str().starts_with(start))
+    });
+    result.is_call
+        && names.any(|name| result.trailers.get_all(name) != replay.ending().get_all(name))
 }

@@ -56,10 +56,14 @@ impl Session {
             let exchange = self.send(step, Timing::Plain).await;
             let is_bare = exchange.is(|response| response.refusal() != Some("in-flight"));
             most_bare = most_bare.saturating_sub(is_bare.into());
-            let is_last = !exchange.is(asks_again) || most_bare == 0 || Instant::now() + pause > deadline;
+            let is_last =
+                !exchange.is(asks_again) || most_bare == 0 || Instant::now() + pause > deadline;
             if is_bare || is_last {
                 let expected = exchange.result().map_or(0, |_| due.saturating_sub(total));
-                let counted = self.count(&exchange, expected).await.map(|rise| rise.saturating_add(total));
+                let counted = self
+                    .count(&exchange, expected)
+                    .await
+                    .map(|rise| rise.saturating_add(total));
                 if is_last || counted > Some(due) {
                     return (exchange, counted);
                 }
@@ -82,7 +86,9 @@ impl Session {
 
     async fn send_counted(&mut self, step: &Step, is_new: bool) -> (Exchange, Option<u64>) {
         let exchange = self.send(step, Timing::Plain).await;
-        let counted = self.count(&exchange, (is_new && exchange.result().is_some()).into()).await;
+        let counted = self
+            .count(&exchange, (is_new && exchange.result().is_some()).into())
+            .await;
         if let Some(runs @ 2..) = counted {
             let detail = format!("the {} ran {runs} times", step.label);
             self.repeated = Some(Outcome::double(detail, causes::PROXY_RETRIES, &[&exchange]));

@@ -21,14 +21,18 @@ pub async fn other_caller(session: &mut Session, baseline: &Baseline, step: &Ste
             &proof,
         );
     }
-    let Some(result) = exchange.result() else { return Outcome::inconclusive(&exchange) };
+    let Some(result) = exchange.result() else {
+        return Outcome::inconclusive(&exchange);
+    };
     match session.evidence.source(&baseline.result, result, counted) {
-        Source::OtherExecution(sign) => {
-            Outcome::pass(format!("the same key runs apart for the other caller: {sign}"))
-        }
-        Source::SameExecution => {
-            Outcome::fail("the other caller got the first one's response", causes::SHARED_SCOPE, &proof)
-        }
+        Source::OtherExecution(sign) => Outcome::pass(format!(
+            "the same key runs apart for the other caller: {sign}"
+        )),
+        Source::SameExecution => Outcome::fail(
+            "the other caller got the first one's response",
+            causes::SHARED_SCOPE,
+            &proof,
+        ),
         Source::Unknown => Outcome::without_evidence(&exchange),
     }
 }
@@ -50,7 +54,11 @@ async fn one_proxy(session: &mut Session, baseline: &Baseline, step: &Step) -> O
     let (exchange, counted) = session.send_known(step).await;
     let proof = [&baseline.first, &exchange];
     let ran = |sign: &str| {
-        Outcome::double(format!("the retry ran again at the other proxy: {sign}"), causes::OWN_STORES, &proof)
+        Outcome::double(
+            format!("the retry ran again at the other proxy: {sign}"),
+            causes::OWN_STORES,
+            &proof,
+        )
     };
     match exchange.result() {
         Some(replay) => match session.evidence.source(&baseline.result, replay, counted) {

@@ -69,7 +69,12 @@ const TRANSFER_OPTIONS_WITH_VALUE: &str = "--connect-to --unix-socket --abstract
     --crlfile --proxy-cacert --proxy-cert --proxy-key --proxy-header --preproxy --socks4 --socks4a --dns-servers --doh-url \
     --local-port --proto --proto-redir";
 /// What `--data-urlencode` escapes. It writes a space as `+`.
-const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b' ');
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'-')
+    .remove(b'.')
+    .remove(b'_')
+    .remove(b'~')
+    .remove(b' ');
 
 fn is_among(options: &str, option: &str) -> bool {
     options.split(' ').any(|known| known == option)
@@ -100,16 +105,24 @@ impl Curl {
     /// Parses a shell command line, with or without the leading `curl`.
     pub fn parse(line: &str) -> Result<Self, String> {
         let curl = Self::parse_with_variables(line)?;
-        curl.unexpanded.first().map(|(_, why)| why.clone()).map_or(Ok(curl), Err)
+        curl.unexpanded
+            .first()
+            .map(|(_, why)| why.clone())
+            .map_or(Ok(curl), Err)
     }
 
     /// The same, but a header's value may have a variable, which stays as it is written.
     pub fn parse_with_variables(line: &str) -> Result<Self, String> {
-        let is_program = |word: &Word| matches!(word.text.as_str(), "curl" | "curl.exe" | "/usr/bin/curl");
+        let is_program =
+            |word: &Word| matches!(word.text.as_str(), "curl" | "curl.exe" | "/usr/bin/curl");
         let words = shell::split(line.trim_start_matches('\u{feff}').trim())?;
         let (mut words, mut parser) = (words.into_iter().skip_while(is_program), Parser::default());
         let mut unexpanded = Vec::new();
-        while let Some(Word { text, unexpanded: of_option }) = words.next() {
+        while let Some(Word {
+            text,
+            unexpanded: of_option,
+        }) = words.next()
+        {
             let (options, attached) = words::options_in(&text);
             let mut attached = match (attached, of_option) {
                 (None, Some(why)) => return Err(why),
@@ -122,13 +135,19 @@ impl Curl {
                         .or_else(|| words.next())
                         .ok_or_else(|| format!("{option} has no value"))?;
                     if let Some(why) = value.unexpanded {
-                        unexpanded.push((header_of(&option, &value.text).ok_or_else(|| why.clone())?, why));
+                        unexpanded.push((
+                            header_of(&option, &value.text).ok_or_else(|| why.clone())?,
+                            why,
+                        ));
                     }
                     Ok(value.text)
                 })?;
             }
         }
-        Ok(Self { unexpanded, ..parser.finish()? })
+        Ok(Self {
+            unexpanded,
+            ..parser.finish()?
+        })
     }
 }
 
@@ -153,14 +172,17 @@ impl Parser {
         option: &str,
         mut value: impl FnMut() -> Result<String, String>,
     ) -> Result<(), String> {
-        let Curl { request, transfer, .. } = &mut self.curl;
+        let Curl {
+            request, transfer, ..
+        } = &mut self.curl;
         let mut header = |name, value| drop(self.own_headers.insert(name, value));
         match option {
             "-X" | "--request" => self.method = Some(value()?),
             "-I" | "--head" => self.method = Some("HEAD".to_owned()),
             "-H" | "--header" => {
-                for line in
-                    String::from_utf8_lossy(&content(&value()?)?).lines().filter(|line| !line.is_empty())
+                for line in String::from_utf8_lossy(&content(&value()?)?)
+                    .lines()
+                    .filter(|line| !line.is_empty())
                 {
                     match line
                         .trim()
@@ -200,13 +222,17 @@ impl Parser {
             "--data-raw" => self.add_data(value()?.as_bytes()),
             "--data-urlencode" => self.add_data(url_encoded(&value()?)?.as_bytes()),
             "--json" => {
-                self.data.get_or_insert_default().extend(content(&value()?)?);
+                self.data
+                    .get_or_insert_default()
+                    .extend(content(&value()?)?);
                 self.is_json = true;
             }
             "--url-query" => {
                 let value = value()?;
                 self.queries.push(
-                    value.strip_prefix('+').map_or_else(|| url_encoded(&value), |raw| Ok(raw.to_owned()))?,
+                    value
+                        .strip_prefix('+')
+                        .map_or_else(|| url_encoded(&value), |raw| Ok(raw.to_owned()))?,
                 );
             }
             "-G" | "--get" => self.is_query = true,
@@ -233,13 +259,17 @@ impl Parser {
             "--url" => self.set_url(value()?)?,
             _ if is_among(IRRELEVANT, option) => {}
             _ if is_among(IRRELEVANT_WITH_VALUE, option) => drop(value()?),
-            _ if is_among(TRANSFER_OPTIONS, option) => self.curl.unread_transfer = Some(option.to_owned()),
+            _ if is_among(TRANSFER_OPTIONS, option) => {
+                self.curl.unread_transfer = Some(option.to_owned())
+            }
             _ if is_among(TRANSFER_OPTIONS_WITH_VALUE, option) => {
                 value()?;
                 self.curl.unread_transfer = Some(option.to_owned());
             }
             _ if option.starts_with('-') => {
-                return Err(not_understood(option.split(['=', ' ']).next().unwrap_or_default()));
+                return Err(not_understood(
+                    option.split(['=', ' ']).next().unwrap_or_default(),
+                ));
             }
             _ => self.set_url(option.to_owned())?,
         }
@@ -248,7 +278,9 @@ impl Parser {
 
     fn set_url(&mut self, url: String) -> Result<(), String> {
         match self.url.replace(url) {
-            Some(_) => Err(not_understood("a second URL, or another word without an option")),
+            Some(_) => Err(not_understood(
+                "a second URL, or another word without an option",
+            )),
             None => Ok(()),
         }
     }
@@ -264,7 +296,11 @@ impl Parser {
     fn finish(mut self) -> Result<Curl, String> {
         let request = &mut self.curl.request;
         let url = self.url.ok_or("there is no URL in it")?;
-        let url = if self.has_no_globs { url } else { url::without_globs(&url)? };
+        let url = if self.has_no_globs {
+            url
+        } else {
+            url::without_globs(&url)?
+        };
         request.url(&url).ok_or("expected a URL with a host")?;
         if !self.keeps_path {
             request.path = url::without_dot_segments(&request.path);
@@ -272,17 +308,32 @@ impl Parser {
         if let Some((user, host)) = request.authority.rsplit_once('@') {
             let mut user: Vec<u8> = percent_decode_str(user).collect();
             user.extend((!user.contains(&b':')).then_some(b':'));
-            self.own_headers.entry("authorization").or_insert_with(|| basic(&user));
+            self.own_headers
+                .entry("authorization")
+                .or_insert_with(|| basic(&user));
             request.authority = host.to_owned();
         }
-        self.own_headers.extend(self.bearer.map(|token| ("authorization", format!("Bearer {token}"))));
-        let own_port = if request.scheme == "https" { ":443" } else { ":80" };
+        self.own_headers.extend(
+            self.bearer
+                .map(|token| ("authorization", format!("Bearer {token}"))),
+        );
+        let own_port = if request.scheme == "https" {
+            ":443"
+        } else {
+            ":80"
+        };
         request.authority = request.authority.trim_end_matches(own_port).to_owned();
         if !self.cookies.is_empty() {
             self.own_headers.insert("cookie", self.cookies.join("; "));
         }
-        request.headers.extend(self.empty_headers.iter().map(|name| (name.clone(), String::new())));
-        self.own_headers.iter().for_each(|(name, value)| request.default_header(name, value));
+        request.headers.extend(
+            self.empty_headers
+                .iter()
+                .map(|name| (name.clone(), String::new())),
+        );
+        self.own_headers
+            .iter()
+            .for_each(|(name, value)| request.default_header(name, value));
         if let Some(data) = self.data.take_if(|_| self.is_query) {
             // Curl then leaves out `--url-query`.
             self.queries = vec![String::from_utf8_lossy(&data).into_owned()];
@@ -298,9 +349,12 @@ impl Parser {
         }
         request.default_header("accept", "*/*");
         // `-H 'name:'` only keeps curl from sending a header of its own.
-        request.headers.retain(|(name, value)| !value.is_empty() || self.empty_headers.contains(name));
-        request.method =
-            self.method.unwrap_or_else(|| if self.data.is_some() { "POST" } else { "GET" }.to_owned());
+        request
+            .headers
+            .retain(|(name, value)| !value.is_empty() || self.empty_headers.contains(name));
+        request.method = self
+            .method
+            .unwrap_or_else(|| if self.data.is_some() { "POST" } else { "GET" }.to_owned());
         request.body = self.data.unwrap_or_default();
         Ok(self.curl)
     }
@@ -316,8 +370,12 @@ fn basic(user: &[u8]) -> String {
 
 /// The value itself, or the content of the file for `@FILE`.
 pub fn content(value: &str) -> Result<Vec<u8>, String> {
-    let Some(file) = value.strip_prefix('@') else { return Ok(value.as_bytes().to_vec()) };
-    File::read(Path::new(file)).map(|file| file.bytes).map_err(|error| error.0)
+    let Some(file) = value.strip_prefix('@') else {
+        return Ok(value.as_bytes().to_vec());
+    };
+    File::read(Path::new(file))
+        .map(|file| file.bytes)
+        .map_err(|error| error.0)
 }
 
 /// Encodes `TEXT`, `NAME=TEXT` or `NAME@FILE` as `--data-urlencode` does.
@@ -327,6 +385,12 @@ fn url_encoded(value: &str) -> Result<String, String> {
         (None, Some((name, file))) => (name, content(&format!("@{file}"))?),
         (None, None) => ("", value.as_bytes().to_vec()),
     };
-    let encoded = percent_encode(&bytes, ESCAPED).to_string().replace(' ', "+");
-    Ok(if name.is_empty() { encoded } else { format!("{name}={encoded}") })
+    let encoded = percent_encode(&bytes, ESCAPED)
+        .to_string()
+        .replace(' ', "+");
+    Ok(if name.is_empty() {
+        encoded
+    } else {
+        format!("{name}={encoded}")
+    })
 }

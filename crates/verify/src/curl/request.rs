@@ -16,7 +16,8 @@ pub struct ClientRequest {
 impl ClientRequest {
     pub fn header(&mut self, line: &str) -> Option<()> {
         let (name, value) = line.split_once(':').filter(|(name, _)| !name.is_empty())?;
-        self.headers.push((name.trim().to_ascii_lowercase(), value.trim().to_owned()));
+        self.headers
+            .push((name.trim().to_ascii_lowercase(), value.trim().to_owned()));
         Some(())
     }
 
@@ -27,7 +28,11 @@ impl ClientRequest {
         let end = rest.find(['/', '?']).unwrap_or(rest.len());
         let (authority, path) = rest.split_at_checked(end)?;
         authority.clone_into(&mut self.authority);
-        self.path = if path.starts_with('/') { path.to_owned() } else { format!("/{path}") };
+        self.path = if path.starts_with('/') {
+            path.to_owned()
+        } else {
+            format!("/{path}")
+        };
         (!authority.is_empty()).then_some(())
     }
 
@@ -39,7 +44,8 @@ impl ClientRequest {
     }
 
     pub fn append_query(&mut self, query: &str) {
-        self.path.push(if self.path.contains('?') { '&' } else { '?' });
+        self.path
+            .push(if self.path.contains('?') { '&' } else { '?' });
         self.path.push_str(query);
     }
 }

@@ -3,8 +3,7 @@
 use std::iter::Peekable;
 use std::str::Chars;
 
-const OF_CMD: &str =
-    "is the quoting of Windows's cmd, which is not read: quote as in Bash, or choose \"Copy as cURL (bash)\"";
+const OF_CMD: &str = "is the quoting of Windows's cmd, which is not read: quote as in Bash, or choose \"Copy as cURL (bash)\"";
 
 struct Splitter<'l> {
     letters: Peekable<Chars<'l>>,
@@ -24,12 +23,20 @@ pub struct Word {
 
 pub fn split(line: &str) -> Result<Vec<Word>, String> {
     let letters = line.chars().peekable();
-    let mut splitter =
-        Splitter { letters, words: Vec::new(), word: None, has_brace: false, unexpanded: None };
+    let mut splitter = Splitter {
+        letters,
+        words: Vec::new(),
+        word: None,
+        has_brace: false,
+        unexpanded: None,
+    };
     match splitter.read() {
         Ok(()) => Ok(splitter.words),
         // What follows `$(` only looks wrong.
-        Err(why) => Err(splitter.unexpanded.take().unwrap_or_else(|| splitter.placed(why))),
+        Err(why) => Err(splitter
+            .unexpanded
+            .take()
+            .unwrap_or_else(|| splitter.placed(why))),
     }
 }
 
@@ -38,7 +45,9 @@ impl Splitter<'_> {
         while let Some(letter) = self.letters.next() {
             match letter {
                 ' ' | '\t' | '\r' | '\n' => self.end_word()?,
-                '#' if self.word.is_none() => while self.letters.next_if(|it| *it != '\n').is_some() {},
+                '#' if self.word.is_none() => {
+                    while self.letters.next_if(|it| *it != '\n').is_some() {}
+                }
                 '\\' if self.skips_line_break() => {}
                 '\\' => {
                     let escaped = self.letters.next().ok_or("it ends with a backslash")?;
@@ -49,7 +58,11 @@ impl Splitter<'_> {
                 '$' if self.letters.next_if_eq(&'\'').is_some() => self.with_escapes()?,
                 // Bash translates `$"…"`, which changes nothing without a catalogue.
                 '$' if self.letters.next_if_eq(&'"').is_some() => self.double_quoted()?,
-                '^' if self.letters.peek().is_some_and(|next| "\"\r\n".contains(*next)) => {
+                '^' if self
+                    .letters
+                    .peek()
+                    .is_some_and(|next| "\"\r\n".contains(*next)) =>
+                {
                     return Err(format!("^ {OF_CMD}"));
                 }
                 // To a shell, `a=1&b=2` is a command and an assignment, which nobody means.
@@ -61,7 +74,8 @@ impl Splitter<'_> {
                 }
                 ',' | '.' if self.has_brace && (letter == ',' || self.is_before(".")) => {
                     return Err(
-                        "a shell makes several words of {…}: put the value in single quotes".to_owned()
+                        "a shell makes several words of {…}: put the value in single quotes"
+                            .to_owned(),
                     );
                 }
                 _ => {
@@ -75,7 +89,8 @@ impl Splitter<'_> {
 
     fn placed(&self, why: String) -> String {
         // Only the name of an option is sure to be no credential.
-        let is_option = |word: &&str| word.len() == 2 || word.starts_with("--") && !word.contains('=');
+        let is_option =
+            |word: &&str| word.len() == 2 || word.starts_with("--") && !word.contains('=');
         match self
             .words
             .last()
@@ -89,16 +104,25 @@ impl Splitter<'_> {
     }
 
     fn push(&mut self, letter: char) {
-        self.word.get_or_insert_default().extend(letter.encode_utf8(&mut [0; 4]).bytes());
+        self.word
+            .get_or_insert_default()
+            .extend(letter.encode_utf8(&mut [0; 4]).bytes());
     }
 
     fn end_word(&mut self) -> Result<(), String> {
         self.has_brace = false;
-        let Some(bytes) = self.word.take() else { return Ok(()) };
-        let word = String::from_utf8(bytes).ok().filter(|word| !word.contains('\0'));
-        let text =
-            word.ok_or("$'…' has bytes that are no text: give such a body with --data-binary @FILE")?;
-        self.words.push(Word { text, unexpanded: self.unexpanded.take() });
+        let Some(bytes) = self.word.take() else {
+            return Ok(());
+        };
+        let word = String::from_utf8(bytes)
+            .ok()
+            .filter(|word| !word.contains('\0'));
+        let text = word
+            .ok_or("$'…' has bytes that are no text: give such a body with --data-binary @FILE")?;
+        self.words.push(Word {
+            text,
+            unexpanded: self.unexpanded.take(),
+        });
         Ok(())
     }
 
@@ -117,7 +141,9 @@ impl Splitter<'_> {
 
     fn in_quotes(&mut self) -> Result<char, String> {
         self.word.get_or_insert_default();
-        self.letters.next().ok_or_else(|| "a quote is not closed".to_owned())
+        self.letters
+            .next()
+            .ok_or_else(|| "a quote is not closed".to_owned())
     }
 
     fn single_quoted(&mut self) -> Result<(), String> {
@@ -134,7 +160,9 @@ impl Splitter<'_> {
             match self.in_quotes()? {
                 '"' if self.letters.peek() == Some(&'"') => return Err(format!("\"\" {OF_CMD}")),
                 '"' => return Ok(()),
-                '^' if self.is_before("\\^") || self.is_before("%^") => return Err(format!("^ {OF_CMD}")),
+                '^' if self.is_before("\\^") || self.is_before("%^") => {
+                    return Err(format!("^ {OF_CMD}"));
+                }
                 '\\' if self.skips_line_break() => {}
                 '\\' => {
                     let escaped = self.letters.next_if(|next| "$`\"\\".contains(*next));
@@ -147,15 +175,32 @@ impl Splitter<'_> {
 
     /// A name in lower case is not shown, since it may be the rest of a password.
     fn push_unless_expanded(&mut self, letter: char) -> Result<(), String> {
-        let is_of_variable = |it: &char| it.is_ascii_uppercase() || it.is_ascii_digit() || *it == '_';
-        let name = || self.letters.clone().take_while(is_of_variable).collect::<String>();
+        let is_of_variable =
+            |it: &char| it.is_ascii_uppercase() || it.is_ascii_digit() || *it == '_';
+        let name = || {
+            self.letters
+                .clone()
+                .take_while(is_of_variable)
+                .collect::<String>()
+        };
         let part = match (letter, self.letters.clone().next()) {
             ('`', _) => "`".to_owned(),
             ('$', Some(open @ ('(' | '{' | '['))) => format!("${open}…"),
             ('$', Some(next)) if next.is_ascii_alphanumeric() || "_@*#?$!-".contains(next) => {
                 let name = name();
-                let is_whole = self.letters.clone().nth(name.len()).is_none_or(|it| !it.is_ascii_lowercase());
-                format!("${}", if is_whole && !name.is_empty() { &name } else { "…" })
+                let is_whole = self
+                    .letters
+                    .clone()
+                    .nth(name.len())
+                    .is_none_or(|it| !it.is_ascii_lowercase());
+                format!(
+                    "${}",
+                    if is_whole && !name.is_empty() {
+                        &name
+                    } else {
+                        "…"
+                    }
+                )
             }
             ('%', Some(next)) if next.is_ascii_uppercase() && self.is_variable_of_cmd(&name()) => {
                 return Err(format!(
@@ -178,8 +223,15 @@ impl Splitter<'_> {
 
     /// Tells `%NAME%` from two escapes of a URL, such as `%C3%A9`.
     fn is_variable_of_cmd(&self, name: &str) -> bool {
-        let begins_escape =
-            |at| self.letters.clone().skip(at).take(2).filter(char::is_ascii_hexdigit).count() == 2;
+        let begins_escape = |at| {
+            self.letters
+                .clone()
+                .skip(at)
+                .take(2)
+                .filter(char::is_ascii_hexdigit)
+                .count()
+                == 2
+        };
         self.letters.clone().nth(name.len()) == Some('%')
             && !(begins_escape(0) && begins_escape(name.len() + 1))
     }
@@ -198,13 +250,19 @@ impl Splitter<'_> {
     fn escape(&mut self) -> Result<(), String> {
         let wrong = |kind| format!("\\{kind} in $'…' is not read: write the character itself");
         if let Some(number) = self.number(8, 3) {
-            self.word.get_or_insert_default().push(u8::try_from(number).map_err(|_| wrong('7'))?);
+            self.word
+                .get_or_insert_default()
+                .push(u8::try_from(number).map_err(|_| wrong('7'))?);
             return Ok(());
         }
         let letter = match self.in_quotes()? {
             'x' => {
-                let byte = self.number(16, 2).and_then(|number| u8::try_from(number).ok());
-                self.word.get_or_insert_default().push(byte.ok_or_else(|| wrong('x'))?);
+                let byte = self
+                    .number(16, 2)
+                    .and_then(|number| u8::try_from(number).ok());
+                self.word
+                    .get_or_insert_default()
+                    .push(byte.ok_or_else(|| wrong('x'))?);
                 return Ok(());
             }
             kind @ ('u' | 'U') => {

@@ -5,7 +5,9 @@ const WITH_VALUE: &str = "AbcCdDeEFHKmoPQrtTuUwxXyYz";
 
 /// Splits `-sSXPOST` into the options `-s`, `-S` and `-X`, and the value `POST`.
 pub fn options_in(word: &str) -> (Vec<String>, Option<String>) {
-    let Some(letters) = word.strip_prefix('-').filter(|rest| !rest.is_empty() && !rest.starts_with('-'))
+    let Some(letters) = word
+        .strip_prefix('-')
+        .filter(|rest| !rest.is_empty() && !rest.starts_with('-'))
     else {
         return (vec![word.to_owned()], None);
     };
@@ -16,5 +18,8 @@ pub fn options_in(word: &str) -> (Vec<String>, Option<String>) {
             break;
         }
     }
-    (options, Some(letters.as_str().to_owned()).filter(|value| !value.is_empty()))
+    (
+        options,
+        Some(letters.as_str().to_owned()).filter(|value| !value.is_empty()),
+    )
 }

@@ -13,8 +13,25 @@ fn each_command_line_is_read_as_its_snapshot_says() {
     });
 }
 
-fn show(Curl { request, transfer, .. }: Curl) -> String {
-    let ClientRequest { method, scheme, authority, path, headers, body } = request;
-    let headers: String = headers.iter().map(|(name, value)| format!("{name}: {value}\n")).collect();
-    format!("{method} {scheme}://{authority}{path}\n{headers}\n{}\n\n{transfer:?}", body.escape_ascii())
+fn show(
+    Curl {
+        request, transfer, ..
+    }: Curl,
+) -> String {
+    let ClientRequest {
+        method,
+        scheme,
+        authority,
+        path,
+        headers,
+        body,
+    } = request;
+    let headers: String = headers
+        .iter()
+        .map(|(name, value)| format!("{name}: {value}\n"))
+        .collect();
+    format!(
+        "{method} {scheme}://{authority}{path}\n{headers}\n{}\n\n{transfer:?}",
+        body.escape_ascii()
+    )
 }

@@ -1,6 +1,11 @@
 //! `verify` in process, against good and known-bad servers.
 
-#![allow(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing, missing_docs)]
+#![allow(
+    clippy::unwrap_used,
+    clippy::panic,
+    clippy::indexing_slicing,
+    missing_docs
+)]
 
 mod curl;
 mod verdicts;
@@ -12,7 +17,8 @@ use serde_json::Value;
 fn in_process(curl: &str, arguments: &[&str]) -> (i32, Value) {
     let verification = Verification::plan(&options(curl, arguments), None).unwrap();
     let runtime = tokio::runtime::Handle::current();
-    let report = tokio::task::block_in_place(|| runtime.block_on(verification.run(&mut |_| {}))).unwrap();
+    let report =
+        tokio::task::block_in_place(|| runtime.block_on(verification.run(&mut |_| {}))).unwrap();
     assert!(!report.findings.is_unreachable);
     (i32::from(!report.is_ok()), report.to_json())
 }
@@ -25,7 +31,9 @@ fn options(curl: &str, arguments: &[&str]) -> Options {
         match name {
             "--count" => options.count = Some(value()),
             "--count-pointer" => options.count_pointer = Some(value()),
-            "--count-wait" => options.count_wait = idempotency::config::parse_duration(&value()).unwrap(),
+            "--count-wait" => {
+                options.count_wait = idempotency::config::parse_duration(&value()).unwrap()
+            }
             "--distinct" => options.distinct = Some(value()),
             "--replay-header" => options.replay_header = Some(value().parse().unwrap()),
             "--skip" => options.skip.extend(value().split(',').map(check)),
@@ -37,5 +45,8 @@ fn options(curl: &str, arguments: &[&str]) -> Options {
 }
 
 fn check(name: &str) -> Check {
-    Check::ALL.into_iter().find(|check| check.name() == name).unwrap()
+    Check::ALL
+        .into_iter()
+        .find(|check| check.name() == name)
+        .unwrap()
 }

@@ -51,19 +51,30 @@ impl Core {
             br#"{"store": {"shared_data": {}}, "rules": [{"name": "bench", "scope": [{"header": "x-account-id"}]}]}"#,
         )
         .unwrap();
-        let config::StoreConfig::SharedData(settings) = &config.store else { return Self::new() };
-        let store = SharedDataStore::open(MemoryCas::default(), "bench", settings, [0; 16]).unwrap();
+        let config::StoreConfig::SharedData(settings) = &config.store else {
+            return Self::new();
+        };
+        let store =
+            SharedDataStore::open(MemoryCas::default(), "bench", settings, [0; 16]).unwrap();
         let headers = HeaderBlock::from_pairs([
             (":method", "POST"),
             (":authority", "api.example.com"),
             (":path", "/pay?order=17&currency=EUR"),
             ("x-account-id", "bench"),
-            ("idempotency-key", "\"8e03978e-40d5-43e8-bc93-6894a57f9324\""),
+            (
+                "idempotency-key",
+                "\"8e03978e-40d5-43e8-bc93-6894a57f9324\"",
+            ),
             ("content-type", "application/json"),
             ("user-agent", "bench/1.0"),
             ("accept", "*/*"),
         ]);
-        Self { config, store, headers, now: Timestamp::from_millis(1_000_000) }
+        Self {
+            config,
+            store,
+            headers,
+            now: Timestamp::from_millis(1_000_000),
+        }
     }
 
     fn rule(&self) -> &Rule {
@@ -71,11 +82,16 @@ impl Core {
     }
 
     fn head(&self) -> RequestHead<'_> {
-        RequestHead { headers: &self.headers, attributes: &NoAttributes }
+        RequestHead {
+            headers: &self.headers,
+            attributes: &NoAttributes,
+        }
     }
 
     fn key(&self) -> StoreKey {
-        let key = parse_key(self.headers.lines("idempotency-key"), &self.rule().key).unwrap().unwrap();
+        let key = parse_key(self.headers.lines("idempotency-key"), &self.rule().key)
+            .unwrap()
+            .unwrap();
         let scope = resolve_scope(self.rule(), &self.head()).unwrap();
         StoreKey::derive("", &scope, &key)
     }
@@ -119,24 +135,41 @@ impl Core {
             on_abandoned: OnAbandoned::Takeover,
         };
         self.store
-            .claim(&Claim { key: claim_ref.key, terms, provenance: Default::default() }, self.now)
+            .claim(
+                &Claim {
+                    key: claim_ref.key,
+                    terms,
+                    provenance: Default::default(),
+                },
+                self.now,
+            )
             .unwrap()
     }
 
     fn complete(&mut self, claim_ref: &ClaimRef) {
-        let lines: [(&[u8], &[u8]); 2] =
-            [(b"content-type", b"application/json"), (b"location", b"/payments/pay-17")];
+        let lines: [(&[u8], &[u8]); 2] = [
+            (b"content-type", b"application/json"),
+            (b"location", b"/payments/pay-17"),
+        ];
         let mut encoder = ResponseEncoder::begin(201, lines, None).unwrap();
         encoder.push(&[b'a'; 200]);
-        let write =
-            Write::Complete { response: Rc::from(encoder.finish()), record_ttl: Duration::from_secs(86_400) };
-        assert_eq!(self.store.write(claim_ref, &write, self.now).unwrap(), WriteReply::Applied);
+        let write = Write::Complete {
+            response: Rc::from(encoder.finish()),
+            record_ttl: Duration::from_secs(86_400),
+        };
+        assert_eq!(
+            self.store.write(claim_ref, &write, self.now).unwrap(),
+            WriteReply::Applied
+        );
     }
 }
 
 fn main() {
     let mut arguments = std::env::args().skip(1);
-    let (operation, times) = (arguments.next().unwrap(), arguments.next().unwrap().parse::<u32>().unwrap());
+    let (operation, times) = (
+        arguments.next().unwrap(),
+        arguments.next().unwrap().parse::<u32>().unwrap(),
+    );
     let mut core = Core::new();
     if let Some(size) = operation.strip_prefix("fingerprint-") {
         let body = vec![b'x'; size.parse().unwrap()];
@@ -155,14 +188,20 @@ fn main() {
                     )
                 })
                 .collect();
-            let text = format!(r#"{{"store": {{"shared_data": {{}}}}, "rules": [{}]}}"#, rules.join(","));
+            let text = format!(
+                r#"{{"store": {{"shared_data": {{}}}}, "rules": [{}]}}"#,
+                rules.join(",")
+            );
             let rules = config::load(text.as_bytes()).unwrap().rules;
             let index = RuleIndex::of(&rules);
             let authority = Authority::parse(b"api.example.com", b"https");
             for _ in 0..times {
                 let path = black_box(&b"/v100/payments/17?currency=EUR"[..]);
-                let rules = index.candidates(&rules, b"POST", path, &RouteOverride::None).unwrap();
-                let covered = decide_coverage(rules, b"POST", &authority, path, &RouteOverride::None);
+                let rules = index
+                    .candidates(&rules, b"POST", path, &RouteOverride::None)
+                    .unwrap();
+                let covered =
+                    decide_coverage(rules, b"POST", &authority, path, &RouteOverride::None);
                 assert!(matches!(covered, Coverage::Covered(_)));
             }
         }
@@ -173,7 +212,10 @@ fn main() {
         }
         "claim" => {
             for number in 0..times {
-                assert_eq!(core.claim(&Core::claim_ref(number)), ClaimReply::Claimed { attempt: 1 });
+                assert_eq!(
+                    core.claim(&Core::claim_ref(number)),
+                    ClaimReply::Claimed { attempt: 1 }
+                );
             }
         }
         "claim-complete" => {
@@ -189,7 +231,10 @@ fn main() {
             if operation == "replay" {
                 core.complete(&first);
             }
-            let again = ClaimRef { owner: Owner::from_bytes([9; 16]), ..first };
+            let again = ClaimRef {
+                owner: Owner::from_bytes([9; 16]),
+                ..first
+            };
             for _ in 0..times {
                 match core.claim(&again) {
                     ClaimReply::Completed { response, .. } => {

@@ -12,8 +12,8 @@ use testkit::envoy::Builder;
 use testkit::envoy::config::{cluster, repository};
 use testkit::merge::value_of;
 use testkit::{
-    Envoy, FilterSpec, ListenerSpec, Pace, RedisServer, Wasm, native, with_direct_link, with_execution,
-    with_link,
+    Envoy, FilterSpec, ListenerSpec, Pace, RedisServer, Wasm, native, with_direct_link,
+    with_execution, with_link,
 };
 
 pub use self::variant::{Action, Filter, HTTP2_CLUSTER, Variant};
@@ -89,7 +89,10 @@ impl Proxy {
         variants: &[Variant],
         clusters: &[(&str, SocketAddr)],
     ) -> Self {
-        let clusters = clusters.iter().map(|(name, addr)| cluster(name, *addr, false)).collect();
+        let clusters = clusters
+            .iter()
+            .map(|(name, addr)| cluster(name, *addr, false))
+            .collect();
         Self::start_with_clusters(workers, around, variants, clusters)
     }
 
@@ -100,7 +103,11 @@ impl Proxy {
         variants: &[Variant],
         clusters: Vec<Value>,
     ) -> Self {
-        Self::launch(clusters.into_iter().fold(builder(workers, around, variants), Builder::extra_cluster))
+        Self::launch(
+            clusters
+                .into_iter()
+                .fold(builder(workers, around, variants), Builder::extra_cluster),
+        )
     }
 
     /// Starts an Envoy whose execution listener is on a socket, as the native module needs it.
@@ -111,12 +118,18 @@ impl Proxy {
     fn launch(builder: Builder) -> Self {
         let start = Instant::now();
         let envoy = wait(builder.start());
-        Self { envoy, started_in: start.elapsed() }
+        Self {
+            envoy,
+            started_in: start.elapsed(),
+        }
     }
 
     /// Returns a variant as a subject of the benchmark.
     pub fn subject(&self, variant: &Variant) -> Subject {
-        let is_filter = matches!(variant.filter, Filter::Idempotency(_) | Filter::Floor(_) | Filter::Lua(_));
+        let is_filter = matches!(
+            variant.filter,
+            Filter::Idempotency(_) | Filter::Floor(_) | Filter::Lua(_)
+        );
         Subject {
             name: variant.name.to_owned(),
             against: variant.against.to_owned(),
@@ -135,7 +148,10 @@ impl Proxy {
     }
 
     pub fn subjects(&self, variants: &[Variant]) -> Vec<Subject> {
-        variants.iter().map(|variant| self.subject(variant)).collect()
+        variants
+            .iter()
+            .map(|variant| self.subject(variant))
+            .collect()
     }
 }
 
@@ -146,13 +162,19 @@ fn builder(workers: u32, around: Around, variants: &[Variant]) -> Builder {
         .without_filter()
         .workers(workers as usize)
         .origin_addr(around.upstream)
-        .cluster_patch(json!({"circuit_breakers": {"thresholds": [many]}, "connect_timeout": "10s"}));
+        .cluster_patch(
+            json!({"circuit_breakers": {"thresholds": [many]}, "connect_timeout": "10s"}),
+        );
     for variant in variants {
         builder = builder.listener(listener(variant, around.redis.addr()));
     }
     builder = with_execution(builder, &[forward("origin")]);
     builder = with_direct_link(builder, "redis-direct", around.redis.addr());
-    with_link(builder, around.redis.addr(), &json!({"settings": {"op_timeout": Pace::PATIENT.op_timeout}}))
+    with_link(
+        builder,
+        around.redis.addr(),
+        &json!({"settings": {"op_timeout": Pace::PATIENT.op_timeout}}),
+    )
 }
 
 fn forward(cluster: &str) -> Value {
@@ -161,8 +183,14 @@ fn forward(cluster: &str) -> Value {
 
 /// A minimal Wasm module of `target/bench`.
 fn floor(name: &str) -> FilterSpec {
-    let module = repository().join("target/bench").join(name).with_extension("wasm");
-    FilterSpec { wasm: Wasm::File(module), ..FilterSpec::new(name, json!({})) }
+    let module = repository()
+        .join("target/bench")
+        .join(name)
+        .with_extension("wasm");
+    FilterSpec {
+        wasm: Wasm::File(module),
+        ..FilterSpec::new(name, json!({}))
+    }
 }
 
 pub fn listener(variant: &Variant, redis: SocketAddr) -> ListenerSpec {
@@ -178,23 +206,37 @@ pub fn listener(variant: &Variant, redis: SocketAddr) -> ListenerSpec {
         Filter::Idempotency(plugin) => {
             let filter = FilterSpec::new(variant.name, plugin.clone());
             let wasm = variant.build.clone().map_or(Wasm::Dist, Wasm::File);
-            let secrets =
-                [("KEY", "1"), ("HASH_KEY", "2")].map(|(name, digit)| (name.to_owned(), digit.repeat(64)));
-            let filter = FilterSpec { wasm, vm_env: secrets.into(), body_way: variant.body_way, ..filter };
+            let secrets = [("KEY", "1"), ("HASH_KEY", "2")]
+                .map(|(name, digit)| (name.to_owned(), digit.repeat(64)));
+            let filter = FilterSpec {
+                wasm,
+                vm_env: secrets.into(),
+                body_way: variant.body_way,
+                ..filter
+            };
             if variant.is_native {
                 let mut filter = filter.to_json();
-                native::convert(&mut filter, Some(&format!("redis://{redis}")), Path::new(""));
+                native::convert(
+                    &mut filter,
+                    Some(&format!("redis://{redis}")),
+                    Path::new(""),
+                );
                 listener.filters_before = vec![filter];
             } else if variant.has_matcher {
                 let skipping = Skipping::new(filter.to_json(), ["/other"]);
                 listener.filters_before = vec![value_of(&skipping.to_string())];
             } else {
-                listener.filters_before.extend(variant.floor_before.map(|name| floor(name).to_json()));
+                listener
+                    .filters_before
+                    .extend(variant.floor_before.map(|name| floor(name).to_json()));
                 listener.filter = Some(filter);
             }
         }
         Filter::Floor(name) if variant.is_native => {
-            let module = repository().join("target/bench").join(name).with_extension("so");
+            let module = repository()
+                .join("target/bench")
+                .join(name)
+                .with_extension("so");
             listener.filters_before = vec![json!({"name": name, "typed_config": {
                 "@type": "type.googleapis.com/envoy.extensions.filters.http.dynamic_modules.v3.DynamicModuleFilter",
                 "dynamic_module_config": {"module": {"local": {"filename": module}}}}})];

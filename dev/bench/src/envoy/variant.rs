@@ -103,12 +103,20 @@ impl Variant {
 
     /// Returns a copy that uses another Wasm module, if `OLD` names one.
     pub fn old(&self, name: &'static str) -> Option<Self> {
-        Some(Self { name, build: Some(text("OLD")?.into()), ..self.clone() })
+        Some(Self {
+            name,
+            build: Some(text("OLD")?.into()),
+            ..self.clone()
+        })
     }
 
     /// Returns a copy that uses the native module.
     pub fn native(&self, name: &'static str) -> Self {
-        Self { name, is_native: true, ..self.clone() }
+        Self {
+            name,
+            is_native: true,
+            ..self.clone()
+        }
     }
 
     /// A `direct_response` with the same bytes as a replay.
@@ -124,12 +132,20 @@ impl Variant {
 
     /// First executions under this plugin configuration.
     pub fn first(name: &'static str, plugin: Value) -> Self {
-        Self { name, filter: Filter::Idempotency(plugin), ..Self::plain() }
+        Self {
+            name,
+            filter: Filter::Idempotency(plugin),
+            ..Self::plain()
+        }
     }
 
     /// First executions behind a filter that does nothing, or only holds.
     pub fn floor(name: &'static str) -> Self {
-        Self { name, filter: Filter::Floor(name), ..Self::plain() }
+        Self {
+            name,
+            filter: Filter::Floor(name),
+            ..Self::plain()
+        }
     }
 
     /// Replays under this plugin configuration.
@@ -145,7 +161,11 @@ impl Variant {
 
     /// Returns a copy behind the matcher of `envoy-snippet --skip-uncovered` for the prefix `/other`.
     pub fn matched(&self, name: &'static str) -> Self {
-        Self { name, has_matcher: true, ..self.clone() }
+        Self {
+            name,
+            has_matcher: true,
+            ..self.clone()
+        }
     }
 
     /// Sets the baseline variant.

@@ -31,7 +31,9 @@ impl Content {
         let (begin, item, end) = match self {
             Self::Text => return vec![b'x'; size],
             Self::Grpc => return grpc::frame(vec![b'x'; size.saturating_sub(grpc::PREFIX)]),
-            Self::Items { begin, item, end, .. } => (begin, item, end),
+            Self::Items {
+                begin, item, end, ..
+            } => (begin, item, end),
         };
         let mut body = begin.to_owned();
         let mut random = fastrand::Rng::with_seed(7);

@@ -19,7 +19,9 @@ pub struct Shot {
 
 /// Returns a latency percentile in microseconds. `shots` must be sorted.
 pub fn percentile(shots: &[Shot], percent: usize) -> f64 {
-    shots.get(shots.len() * percent / 100).map_or(f64::NAN, |shot| shot.took.as_secs_f64() * 1e6)
+    shots
+        .get(shots.len() * percent / 100)
+        .map_or(f64::NAN, |shot| shot.took.as_secs_f64() * 1e6)
 }
 
 /// The result of one run.
@@ -47,15 +49,28 @@ pub struct Meter {
 
 impl Meter {
     pub fn new(processes: &[u32], servers: &[Server]) -> Self {
-        let servers = servers.iter().map(|server| (*server, Duration::ZERO)).collect();
+        let servers = servers
+            .iter()
+            .map(|server| (*server, Duration::ZERO))
+            .collect();
         let (shots, time, cpu) = Default::default();
-        Self { processes: processes.to_vec(), servers, shots, time, cpu }
+        Self {
+            processes: processes.to_vec(),
+            servers,
+            shots,
+            time,
+            cpu,
+        }
     }
 
     /// Runs one turn, and returns its shots.
     pub fn measure(&mut self, turn: impl FnOnce() -> Fallible<Vec<Shot>>) -> Fallible<&[Shot]> {
         let spent = || -> Duration { self.processes.iter().map(|id| cpu_time(*id)).sum() };
-        let servers_before: Vec<Duration> = self.servers.iter().map(|((_, id), _)| cpu_time(*id)).collect();
+        let servers_before: Vec<Duration> = self
+            .servers
+            .iter()
+            .map(|((_, id), _)| cpu_time(*id))
+            .collect();
         let (cpu_before, start) = (spent(), Instant::now());
         let shots = turn()?;
         self.time += start.elapsed();
@@ -79,7 +94,11 @@ impl Meter {
             p50: percentile(&shots, 50),
             p99: percentile(&shots, 99),
             cpu: each(&mut self.cpu),
-            servers: self.servers.iter_mut().map(|((name, _), cpu)| (*name, each(cpu))).collect(),
+            servers: self
+                .servers
+                .iter_mut()
+                .map(|((name, _), cpu)| (*name, each(cpu)))
+                .collect(),
         }
     }
 }

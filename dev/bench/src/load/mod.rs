@@ -28,8 +28,13 @@ pub struct Setting {
 
 impl Setting {
     /// A typical workload.
-    pub const USUAL: Self =
-        Self { workers: 1, connections: 32, body: 200, protocol: Protocol::Http1, rate: None };
+    pub const USUAL: Self = Self {
+        workers: 1,
+        connections: 32,
+        body: 200,
+        protocol: Protocol::Http1,
+        rate: None,
+    };
 }
 
 /// Which keys a load uses.
@@ -122,7 +127,10 @@ pub async fn shoot(
             while Instant::now() < end {
                 let (request, start) = (request(), Instant::now());
                 let status = client.send(&request).await.ok().map(|answer| answer.status);
-                shots.push(Shot { took: start.elapsed(), status });
+                shots.push(Shot {
+                    took: start.elapsed(),
+                    status,
+                });
                 if status.is_none() {
                     break;
                 }
@@ -142,20 +150,32 @@ pub async fn shoot(
 
 /// Sends a single request without a timeout.
 pub fn send(port: u16, request: &Request) -> Fallible<Response> {
-    let send = async { H1::connect(([127, 0, 0, 1], port).into()).await?.send(request).await };
+    let send = async {
+        H1::connect(([127, 0, 0, 1], port).into())
+            .await?
+            .send(request)
+            .await
+    };
     wait(send).map_err(|error| format!("port {port}: {error:?}").into())
 }
 
 impl Subject {
     /// A request as the load sends it.
     pub fn request(&self, key: &str, body: usize) -> Request {
-        let mut request =
-            Request::post(&self.path).header("content-type", self.content.media_type()).key(key);
+        let mut request = Request::post(&self.path)
+            .header("content-type", self.content.media_type())
+            .key(key);
         if self.content == Content::Grpc {
             request = request.header("te", "trailers").no_content_length();
         }
-        let own = self.headers.lines().filter_map(|line| line.split_once(": "));
-        own.fold(request, |request, (name, value)| request.header(name, value)).body(self.content.body(body))
+        let own = self
+            .headers
+            .lines()
+            .filter_map(|line| line.split_once(": "));
+        own.fold(request, |request, (name, value)| {
+            request.header(name, value)
+        })
+        .body(self.content.body(body))
     }
 
     /// Checks that the keys of [`Keys::Executed`] are replayed.
@@ -163,15 +183,18 @@ impl Subject {
         if self.keys != Keys::Executed {
             return Ok(());
         }
-        let keys: Vec<String> =
-            (0..EXECUTED_KEYS).map(|number| format!("executed-{body}-{number}")).collect();
+        let keys: Vec<String> = (0..EXECUTED_KEYS)
+            .map(|number| format!("executed-{body}-{number}"))
+            .collect();
         for key in &keys {
             send(self.port, &self.request(key, body))?;
         }
         let before = self.counter.read()?;
         for key in &keys {
             let answer = send(self.port, &self.request(key, body))?;
-            let is_marked = self.replay_mark.is_none_or(|mark| answer.header(mark) == Some("true"));
+            let is_marked = self
+                .replay_mark
+                .is_none_or(|mark| answer.header(mark) == Some("true"));
             if answer.status != 200 || answer.body.len() != upstream::ANSWER || !is_marked {
                 return Err(format!("{}: no replay, but {answer:?}", self.name).into());
             }
@@ -209,23 +232,39 @@ impl<'a> Load<'a> {
             _ => subject.request("", setting.body).without("idempotency-key"),
         });
         let meter = Meter::new(&subject.processes, &subject.servers);
-        Self { subject, clients, request, body: setting.body, rate: setting.rate, meter }
+        Self {
+            subject,
+            clients,
+            request,
+            body: setting.body,
+            rate: setting.rate,
+            meter,
+        }
     }
 
     /// Runs one turn, and checks how often the service ran.
     pub fn run(&mut self, time: Duration) -> Fallible<()> {
         static SENT: AtomicU64 = AtomicU64::new(0);
-        let Subject { name, counter, expected, .. } = self.subject;
+        let Subject {
+            name,
+            counter,
+            expected,
+            ..
+        } = self.subject;
         let (request, keys, body) = (Arc::clone(&self.request), self.subject.keys, self.body);
         let next = move || {
-            let (request, number) = (Request::clone(&request), SENT.fetch_add(1, Ordering::Relaxed));
+            let (request, number) = (
+                Request::clone(&request),
+                SENT.fetch_add(1, Ordering::Relaxed),
+            );
             match keys {
                 _ if request.method == "GET" => request,
                 Keys::New => request.key(format!("new-{number:024}")),
                 Keys::Absent => request.header("x-order", format!("new-{number:024}")),
-                Keys::Executed => {
-                    request.key(format!("executed-{body}-{}", number % u64::from(EXECUTED_KEYS)))
-                }
+                Keys::Executed => request.key(format!(
+                    "executed-{body}-{}",
+                    number % u64::from(EXECUTED_KEYS)
+                )),
             }
         };
         let executed_before = counter.read()?;
@@ -235,8 +274,17 @@ impl<'a> Load<'a> {
         })?;
         let (sent, executed) = (shots.len() as u64, counter.read()? - executed_before);
         let failed = shots.iter().filter(|shot| shot.status != Some(200)).count();
-        if failed > 0 || executed != if *expected == Expected::Executions { sent } else { 0 } {
-            return Err(format!("{name}: of {sent} requests, {executed} ran and {failed} failed").into());
+        if failed > 0
+            || executed
+                != if *expected == Expected::Executions {
+                    sent
+                } else {
+                    0
+                }
+        {
+            return Err(
+                format!("{name}: of {sent} requests, {executed} ran and {failed} failed").into(),
+            );
         }
         Ok(())
     }

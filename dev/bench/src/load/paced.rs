@@ -17,7 +17,9 @@ pub fn shoot(
     request: impl Fn() -> Request,
 ) -> Fallible<Vec<Shot>> {
     let (release, idle) = mpsc::channel();
-    clients.drain(..).try_for_each(|client| release.send(client).map_err(|_| "no receiver"))?;
+    clients
+        .drain(..)
+        .try_for_each(|client| release.send(client).map_err(|_| "no receiver"))?;
     let (start, mut tasks) = (Instant::now(), Vec::new());
     let schedule = (0..).map(|number| start + Duration::from_secs(number) / rate);
     for due in schedule.take_while(|due| *due < start + time) {
@@ -27,12 +29,17 @@ pub fn shoot(
         let mut client = idle.recv()?;
         tasks.push(RUNTIME.spawn(async move {
             let status = client.send(&request).await.ok().map(|answer| answer.status);
-            let shot = Shot { took: due.elapsed(), status };
+            let shot = Shot {
+                took: due.elapsed(),
+                status,
+            };
             let _ = release.send(client);
             shot
         }));
     }
-    let shots = wait(all_at_once(tasks)).into_iter().collect::<Result<_, _>>()?;
+    let shots = wait(all_at_once(tasks))
+        .into_iter()
+        .collect::<Result<_, _>>()?;
     clients.extend(idle.try_iter());
     Ok(shots)
 }

@@ -13,7 +13,12 @@ use crate::{Bench, Fallible};
 const SIZE: usize = 1 << 20;
 
 const fn json(item: &'static str) -> Content {
-    Content::Items { media_type: "application/json", begin: "[0", item, end: "]" }
+    Content::Items {
+        media_type: "application/json",
+        begin: "[0",
+        item,
+        end: "]",
+    }
 }
 
 const PARTS: &str = "multipart/form-data; boundary=----FormBoundary7MA4YWxkTrZu0gW";
@@ -29,7 +34,10 @@ const BODIES: [([&str; 2], Content); 7] = [
             r##""currency":"EUR"}},{"sku":"B-#","quantity":#,"unit_price":{"amount":"#.99","currency":"EUR"}}],"total":#.98,"note":null}"##
         )),
     ),
-    (["small_bytes", "small_value"], json(r##",{"id":#,"sku":"A-#","amount":#,"currency":"EUR"}"##)),
+    (
+        ["small_bytes", "small_value"],
+        json(r##",{"id":#,"sku":"A-#","amount":#,"currency":"EUR"}"##),
+    ),
     (
         ["pretty_bytes", "pretty_value"],
         json(
@@ -82,15 +90,33 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
         .into_iter()
         .flat_map(|([bytes, value], content)| {
             [
-                Variant::first(bytes, rule("bytes")).against(bytes).of(content),
-                Variant::first(value, rule("value")).against(bytes).of(content),
+                Variant::first(bytes, rule("bytes"))
+                    .against(bytes)
+                    .of(content),
+                Variant::first(value, rule("value"))
+                    .against(bytes)
+                    .of(content),
             ]
         })
         .collect();
     let redis = RedisServer::start();
-    let envoy = Proxy::start(1, Around { upstream: bench.upstream, redis: &redis }, &variants);
+    let envoy = Proxy::start(
+        1,
+        Around {
+            upstream: bench.upstream,
+            redis: &redis,
+        },
+        &variants,
+    );
     let subjects = envoy.subjects(&variants);
-    let measured =
-        take_turns(&subjects, Setting { connections: 1, body: SIZE, ..Setting::USUAL }, bench.effort)?;
+    let measured = take_turns(
+        &subjects,
+        Setting {
+            connections: 1,
+            body: SIZE,
+            ..Setting::USUAL
+        },
+        bench.effort,
+    )?;
     Ok(json!({"settings": [measured.json()]}))
 }

@@ -25,12 +25,16 @@ const OPERATIONS: [(&str, u32); 10] = [
 const TOLERANCE: f64 = 0.05;
 
 pub fn measure(_: &Bench) -> Fallible<Value> {
-    let program = std::env::var("CORE_COSTS").map_err(|_| "CORE_COSTS is not set: use `make bench`")?;
+    let program =
+        std::env::var("CORE_COSTS").map_err(|_| "CORE_COSTS is not set: use `make bench`")?;
     let rustc = Command::new("rustc").arg("--version").output()?;
     let rustc = String::from_utf8_lossy(&rustc.stdout).trim().to_owned();
     let mut counts = json!({});
     for (operation, times) in OPERATIONS {
-        let (once, thrice) = (count(&program, operation, times)?, count(&program, operation, 3 * times)?);
+        let (once, thrice) = (
+            count(&program, operation, times)?,
+            count(&program, operation, 3 * times)?,
+        );
         let each = (thrice - once) / (2 * u64::from(times));
         println!("  {operation:<20} {each:>10} instructions");
         counts[operation] = json!(each);
@@ -43,14 +47,24 @@ pub fn measure(_: &Bench) -> Fallible<Value> {
 
 fn count(program: &str, operation: &str, times: u32) -> Fallible<u64> {
     let output = Command::new("valgrind")
-        .args(["--tool=callgrind", "--callgrind-out-file=/dev/null", program, operation, &times.to_string()])
+        .args([
+            "--tool=callgrind",
+            "--callgrind-out-file=/dev/null",
+            program,
+            operation,
+            &times.to_string(),
+        ])
         .output()
         .map_err(|error| format!("valgrind: {error} (`apt-get install valgrind`)"))?;
     let text = String::from_utf8_lossy(&output.stderr);
-    let count = text.lines().find_map(|line| line.split("Collected : ").nth(1)?.trim().parse().ok());
+    let count = text
+        .lines()
+        .find_map(|line| line.split("Collected : ").nth(1)?.trim().parse().ok());
     match count {
         Some(count) if output.status.success() => Ok(count),
-        Some(_) | None => Err(format!("valgrind {program} {operation}: {}\n{text}", output.status).into()),
+        Some(_) | None => {
+            Err(format!("valgrind {program} {operation}: {}\n{text}", output.status).into())
+        }
     }
 }
 
@@ -68,8 +82,11 @@ fn check(rustc: &str, counts: &Value) -> Fallible<()> {
     }
     let mut grown = Vec::new();
     for (operation, _) in OPERATIONS {
-        let of =
-            |counts: &Value| counts[operation].as_f64().ok_or_else(|| format!("no count of {operation}"));
+        let of = |counts: &Value| {
+            counts[operation]
+                .as_f64()
+                .ok_or_else(|| format!("no count of {operation}"))
+        };
         let (before, after) = (of(&kept["instructions"])?, of(counts)?);
         if after > before * (1.0 + TOLERANCE) {
             grown.push(format!("{operation}: {before} -> {after}"));

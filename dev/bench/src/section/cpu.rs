@@ -18,8 +18,13 @@ fn short() -> Value {
 pub fn requests() -> [Variant; 6] {
     let other = plugin(embedded(), json!({"match": {"path": {"prefix": "/other"}}}));
     [
-        Variant::first("get", other.clone()).get().against("plain_get"),
-        Variant { keys: Keys::Absent, ..Variant::first("uncovered", other) },
+        Variant::first("get", other.clone())
+            .get()
+            .against("plain_get"),
+        Variant {
+            keys: Keys::Absent,
+            ..Variant::first("uncovered", other)
+        },
         Variant::first("first", plugin(embedded(), short())),
         Variant::replay("replay", plugin(embedded(), json!({}))),
         Variant::first("redis_first", plugin(on_redis("bench:"), short())),
@@ -32,9 +37,16 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
     let mut sealed = plugin(embedded(), short());
     sealed["protect"] =
         json!({"keys": [{"id": "a", "env": "KEY"}], "seal_with": "a", "hash_key_env": "HASH_KEY"});
-    let lua = Variant { name: "lua_webdis", ..crate::peer::lua() };
+    let lua = Variant {
+        name: "lua_webdis",
+        ..crate::peer::lua()
+    };
     let mut variants = vec![
-        Variant { name: "plain_get", against: "plain_get", ..Variant::plain().get() },
+        Variant {
+            name: "plain_get",
+            against: "plain_get",
+            ..Variant::plain().get()
+        },
         Variant::plain(),
         Variant::direct(),
         Variant::floor("filter_that_does_nothing"),
@@ -58,7 +70,10 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
     }
     let redis = RedisServer::start();
     let webdis = wait(Webdis::start(redis.addr()));
-    let around = Around { upstream: bench.upstream, redis: &redis };
+    let around = Around {
+        upstream: bench.upstream,
+        redis: &redis,
+    };
     let envoy = Proxy::start_with(1, around, &variants, &[("webdis", webdis.addr())]);
     let measured = take_turns(&envoy.subjects(&variants), Setting::USUAL, bench.effort)?;
     Ok(json!({"settings": [measured.json()]}))

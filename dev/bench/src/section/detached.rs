@@ -14,17 +14,27 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
         let rule = json!({"execution": execution, "record_ttl": "40s"});
         Variant::first(execution, plugin(embedded(), rule)).against("inline")
     });
-    let native =
-        [(&inline, "native_inline"), (&detached, "native_detached"), (&direct, "native_detached_direct")]
-            .map(|(variant, name)| variant.native(name).against("native_inline"));
+    let native = [
+        (&inline, "native_inline"),
+        (&detached, "native_detached"),
+        (&direct, "native_detached_direct"),
+    ]
+    .map(|(variant, name)| variant.native(name).against("native_inline"));
     let wasm = [inline, detached, direct];
     let [reads, calls] = ["filter_that_reads", "filter_that_calls"]
         .map(|name| Variant::floor(name).against("filter_that_reads"));
-    let two_passes = Variant { name: "two_passes", action: Action::ForwardTwice, ..Variant::plain() };
+    let two_passes = Variant {
+        name: "two_passes",
+        action: Action::ForwardTwice,
+        ..Variant::plain()
+    };
     let floors = [reads, calls, Variant::plain(), two_passes];
 
     let redis = RedisServer::start();
-    let around = Around { upstream: bench.upstream, redis: &redis };
+    let around = Around {
+        upstream: bench.upstream,
+        redis: &redis,
+    };
     let wasm_envoy = Proxy::start(1, around, &[wasm.as_slice(), &floors].concat());
     let native_envoy = Proxy::start_native(around, &native);
     let mut subjects = [wasm_envoy.subjects(&wasm), native_envoy.subjects(&native)].concat();

@@ -18,16 +18,40 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
     let first = Variant::first("first", plugin(embedded(), short.clone()));
     let redis_first = Variant::first("redis_first", plugin(on_redis("bench:"), short.clone()));
     let old = redis_first.old("old_redis_first");
-    let direct = Variant::first("direct_redis_first", plugin(through("redis-direct", "bench:"), short));
-    let native = [first.native("native_first"), redis_first.native("native_redis_first")];
-    let variants: Vec<Variant> =
-        [Variant::plain(), first, redis_first, direct].into_iter().chain(native).chain(old).collect();
+    let direct = Variant::first(
+        "direct_redis_first",
+        plugin(through("redis-direct", "bench:"), short),
+    );
+    let native = [
+        first.native("native_first"),
+        redis_first.native("native_redis_first"),
+    ];
+    let variants: Vec<Variant> = [Variant::plain(), first, redis_first, direct]
+        .into_iter()
+        .chain(native)
+        .chain(old)
+        .collect();
     let redis = RedisServer::start();
-    let around = Around { upstream: bench.upstream, redis: &redis };
+    let around = Around {
+        upstream: bench.upstream,
+        redis: &redis,
+    };
     let usual = Setting::USUAL;
-    let connections = [1, 8, 32, 128, 256].map(|connections| Setting { connections, ..usual });
+    let connections = [1, 8, 32, 128, 256].map(|connections| Setting {
+        connections,
+        ..usual
+    });
     let bodies = [16 << 10, 512 << 10].map(|body| Setting { body, ..usual });
-    let others = [Setting { protocol: Protocol::Http2, ..usual }, Setting { workers: 2, ..usual }];
+    let others = [
+        Setting {
+            protocol: Protocol::Http2,
+            ..usual
+        },
+        Setting {
+            workers: 2,
+            ..usual
+        },
+    ];
     let mut settings = Vec::new();
     for workers in [1, 2] {
         let envoy = Proxy::start(workers, around, &variants);
@@ -38,20 +62,32 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
             }
         }
     }
-    let by_connections = settings.get(..connections.len()).ok_or("a setting is missing")?;
+    let by_connections = settings
+        .get(..connections.len())
+        .ok_or("a setting is missing")?;
     draw(by_connections, &variants)?;
-    let adds: Vec<Value> =
-        by_connections.iter().map(|measured| what_redis_adds(measured, &variants)).collect();
+    let adds: Vec<Value> = by_connections
+        .iter()
+        .map(|measured| what_redis_adds(measured, &variants))
+        .collect();
     Ok(json!({"settings": settings.iter().map(Measured::json).collect::<Vec<_>>(), "adds": adds}))
 }
 
 /// Computes each variant's added median latency and CPU time over plain Envoy.
 fn what_redis_adds(measured: &Measured, variants: &[Variant]) -> Value {
     let mut added = json!({"connections": measured.setting.connections});
-    for variant in variants.iter().filter(|variant| variant.name != variant.against) {
-        if let (Some(with), Some(without)) = (measured.of(variant.name), measured.of(variant.against)) {
+    for variant in variants
+        .iter()
+        .filter(|variant| variant.name != variant.against)
+    {
+        if let (Some(with), Some(without)) =
+            (measured.of(variant.name), measured.of(variant.against))
+        {
             let (p50, cpu) = (with.p50 - without.p50, with.cpu - without.cpu);
-            println!("  {:<20} adds {p50:>6.0} µs, {cpu:>5.0} µs of processor time", variant.name);
+            println!(
+                "  {:<20} adds {p50:>6.0} µs, {cpu:>5.0} µs of processor time",
+                variant.name
+            );
             added[variant.name] = json!({"p50_us": p50.round(), "cpu_us": cpu.round()});
         }
     }
@@ -64,7 +100,10 @@ fn draw(settings: &[Measured], variants: &[Variant]) -> Fallible<()> {
         points: settings
             .iter()
             .filter_map(|measured| {
-                Some((measured.setting.connections.into(), measured.of(variant.name)?.cpu))
+                Some((
+                    measured.setting.connections.into(),
+                    measured.of(variant.name)?.cpu,
+                ))
             })
             .collect(),
     };

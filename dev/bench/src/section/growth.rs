@@ -19,25 +19,41 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
         Variant::first("first", plugin(embedded(), json!({}))).against("first"),
         Variant::first(
             "head_only",
-            plugin(embedded(), json!({"fingerprint": {"body": false}, "record_ttl": "20s"})),
+            plugin(
+                embedded(),
+                json!({"fingerprint": {"body": false}, "record_ttl": "20s"}),
+            ),
         ),
         Variant::replay("replay", plugin(embedded(), json!({}))).against("first"),
         Variant::first("redis_first", plugin(on_redis("bench:"), json!({}))).against("redis_first"),
-        Variant::replay("redis_replay", plugin(on_redis("bench:"), json!({}))).against("redis_first"),
+        Variant::replay("redis_replay", plugin(on_redis("bench:"), json!({})))
+            .against("redis_first"),
     ];
     let redis = RedisServer::start();
-    let around = Around { upstream: bench.upstream, redis: &redis };
+    let around = Around {
+        upstream: bench.upstream,
+        redis: &redis,
+    };
     let rules = with_rules(bench, around)?;
     let envoy = Proxy::start(1, around, &variants);
     let subject = |name: &str| {
-        let variant = variants.iter().find(|variant| variant.name == name).ok_or("no such variant")?;
+        let variant = variants
+            .iter()
+            .find(|variant| variant.name == name)
+            .ok_or("no such variant")?;
         Ok::<_, crate::Error>(envoy.subject(variant))
     };
     // The order matters: only the last measurement writes many records.
-    let body = with_body(bench, &[subject("plain")?, subject("head_only")?, subject("first")?])?;
+    let body = with_body(
+        bench,
+        &[subject("plain")?, subject("head_only")?, subject("first")?],
+    )?;
     let in_flight = with_keys_in_flight(bench, &subject("first")?)?;
-    let on_redis =
-        with_records_on_redis(bench, &redis, &[subject("redis_first")?, subject("redis_replay")?])?;
+    let on_redis = with_records_on_redis(
+        bench,
+        &redis,
+        &[subject("redis_first")?, subject("redis_replay")?],
+    )?;
     let (resident, begun) = (envoy.envoy.rss_bytes(), upstream::executed());
     let mut embedded = with_records(bench, &[subject("first")?, subject("replay")?])?;
     let grown = envoy.envoy.rss_bytes().saturating_sub(resident);
@@ -54,14 +70,26 @@ struct Point {
     samples: Vec<(String, Sample)>,
 }
 
-fn point(bench: &Bench, subjects: &[Subject], size: u64, setting: Setting, rounds: u32) -> Fallible<Point> {
+fn point(
+    bench: &Bench,
+    subjects: &[Subject],
+    size: u64,
+    setting: Setting,
+    rounds: u32,
+) -> Fallible<Point> {
     println!("\n  at {size}:");
-    let effort = Effort { rounds, ..bench.effort };
+    let effort = Effort {
+        rounds,
+        ..bench.effort
+    };
     let measured = take_turns(subjects, setting, effort)?;
     let samples = subjects
         .iter()
         .filter_map(|subject| Some((subject.name.clone(), measured.of(&subject.name)?.clone())));
-    Ok(Point { size, samples: samples.collect() })
+    Ok(Point {
+        size,
+        samples: samples.collect(),
+    })
 }
 
 /// Measures first executions that the last of 1 to 100 rules covers.
@@ -70,17 +98,27 @@ fn with_rules(bench: &Bench, around: Around) -> Fallible<Value> {
     let variants = SIZES.map(|(name, size)| {
         let rule = |number| {
             let path = json!({"prefix": format!("/v{number}/pay")});
-            plugin(embedded(), json!({"name": format!("r{number}"), "match": {"path": path}}))["rules"][0]
+            plugin(
+                embedded(),
+                json!({"name": format!("r{number}"), "match": {"path": path}}),
+            )["rules"][0]
                 .take()
         };
         let rules: Vec<Value> = (1..=size).rev().map(rule).collect();
         Variant::first(name, json!({"store": embedded(), "rules": rules})).against("1_rule")
     });
     let envoy = Proxy::start(1, around, &variants);
-    let subjects = variants.map(|variant| Subject { path: "/v1/pay".to_owned(), ..envoy.subject(&variant) });
+    let subjects = variants.map(|variant| Subject {
+        path: "/v1/pay".to_owned(),
+        ..envoy.subject(&variant)
+    });
     let measured = take_turns(&subjects, Setting::USUAL, bench.effort)?;
-    let point =
-        |(name, size)| Some(Point { size, samples: vec![("first".to_owned(), measured.of(name)?.clone())] });
+    let point = |(name, size)| {
+        Some(Point {
+            size,
+            samples: vec![("first".to_owned(), measured.of(name)?.clone())],
+        })
+    };
     let points: Vec<Point> = SIZES.into_iter().filter_map(point).collect();
     Ok(describe(&points))
 }
@@ -94,23 +132,51 @@ fn with_records(bench: &Bench, subjects: &[Subject; 2]) -> Fallible<Value> {
     for size in exponents.map(|exponent| 10_u64.pow(exponent)) {
         while upstream::executed() - begun < size {
             if size > 10_000 {
-                first.run(Setting { connections: 64, ..Setting::USUAL }, Duration::from_secs(5))?;
+                first.run(
+                    Setting {
+                        connections: 64,
+                        ..Setting::USUAL
+                    },
+                    Duration::from_secs(5),
+                )?;
             } else {
                 send(
                     first.port,
-                    &first.request(&format!("fill-{}", upstream::executed()), Setting::USUAL.body),
+                    &first.request(
+                        &format!("fill-{}", upstream::executed()),
+                        Setting::USUAL.body,
+                    ),
                 )?;
             }
         }
-        points.push(point(bench, subjects, upstream::executed() - begun, Setting::USUAL, 1)?);
+        points.push(point(
+            bench,
+            subjects,
+            upstream::executed() - begun,
+            Setting::USUAL,
+            1,
+        )?);
     }
-    draw("records-embedded", "Throughput against stored records, embedded store", "records", &points, false)?;
+    draw(
+        "records-embedded",
+        "Throughput against stored records, embedded store",
+        "records",
+        &points,
+        false,
+    )?;
     Ok(describe(&points))
 }
 
 /// Fills Redis with server-side copies of one record.
-fn with_records_on_redis(bench: &Bench, redis: &RedisServer, subjects: &[Subject; 2]) -> Fallible<Value> {
-    send(subjects[0].port, &subjects[0].request("to-be-copied", Setting::USUAL.body))?;
+fn with_records_on_redis(
+    bench: &Bench,
+    redis: &RedisServer,
+    subjects: &[Subject; 2],
+) -> Fallible<Value> {
+    send(
+        subjects[0].port,
+        &subjects[0].request("to-be-copied", Setting::USUAL.body),
+    )?;
     let mut points = Vec::new();
     for size in [1_000, 10_000, 100_000, 1_000_000] {
         records::fill(redis, size)?;
@@ -122,7 +188,13 @@ fn with_records_on_redis(bench: &Bench, redis: &RedisServer, subjects: &[Subject
             bench.effort.rounds.min(3),
         )?);
     }
-    draw("records-redis", "Throughput against stored records, Redis", "records", &points, false)?;
+    draw(
+        "records-redis",
+        "Throughput against stored records, Redis",
+        "records",
+        &points,
+        false,
+    )?;
     Ok(describe(&points))
 }
 
@@ -132,12 +204,16 @@ fn with_keys_in_flight(bench: &Bench, first: &Subject) -> Fallible<Value> {
     let mut held = Vec::new();
     for size in [1_usize, 100, 1_000, 4_000] {
         for number in held.len()..size {
-            let request = first.request(&format!("in-flight-{number}"), 1).header(upstream::HOLD, "1");
+            let request = first
+                .request(&format!("in-flight-{number}"), 1)
+                .header(upstream::HOLD, "1");
             let addr = ([127, 0, 0, 1], first.port).into();
             held.push(RUNTIME.spawn(async move { H1::connect(addr).await?.send(&request).await }));
         }
         let wanted = u64::try_from(size)?;
-        wait_until(PATIENCE, "the held requests arrive", || (upstream::held() >= wanted).then_some(()));
+        wait_until(PATIENCE, "the held requests arrive", || {
+            (upstream::held() >= wanted).then_some(())
+        });
         points.push(point(
             bench,
             std::slice::from_ref(first),
@@ -166,11 +242,35 @@ fn with_keys_in_flight(bench: &Bench, first: &Subject) -> Fallible<Value> {
 /// Bodies of growing size, one request at a time.
 fn with_body(bench: &Bench, subjects: &[Subject; 3]) -> Fallible<Value> {
     let mut points = Vec::new();
-    for body in [200, 4 << 10, 16 << 10, 64 << 10, 256 << 10, 512 << 10, 1 << 20] {
-        let setting = Setting { connections: 1, body, ..Setting::USUAL };
-        points.push(point(bench, subjects, u64::try_from(body)?, setting, bench.effort.rounds.min(3))?);
+    for body in [
+        200,
+        4 << 10,
+        16 << 10,
+        64 << 10,
+        256 << 10,
+        512 << 10,
+        1 << 20,
+    ] {
+        let setting = Setting {
+            connections: 1,
+            body,
+            ..Setting::USUAL
+        };
+        points.push(point(
+            bench,
+            subjects,
+            u64::try_from(body)?,
+            setting,
+            bench.effort.rounds.min(3),
+        )?);
     }
-    draw("body", "Latency against the request's body, 1 connection", "bytes", &points, true)?;
+    draw(
+        "body",
+        "Latency against the request's body, 1 connection",
+        "bytes",
+        &points,
+        true,
+    )?;
     let mut described = describe(&points);
     // `first` minus `head_only` is the cost of copying the body into the VM and hashing it.
     if let Some(point) = points.iter().find(|point| point.size == 512 << 10) {
@@ -209,16 +309,17 @@ fn describe(points: &[Point]) -> Value {
             println!(
                 "  {name}: processor time per request grows with the size to the power of {exponent:.2}"
             );
-            growth[name] =
-                json!({"cpu_exponent": round(exponent, 3), "cpu_ratio": round(to.cpu / from.cpu, 2)});
+            growth[name] = json!({"cpu_exponent": round(exponent, 3), "cpu_ratio": round(to.cpu / from.cpu, 2)});
         }
     }
     json!({"points": lines, "growth": growth})
 }
 
 fn draw(file: &str, title: &str, x_name: &str, points: &[Point], latency: bool) -> Fallible<()> {
-    let names: Vec<&String> =
-        points.first().map(|point| point.samples.iter().map(|(name, _)| name).collect()).unwrap_or_default();
+    let names: Vec<&String> = points
+        .first()
+        .map(|point| point.samples.iter().map(|(name, _)| name).collect())
+        .unwrap_or_default();
     #[allow(clippy::cast_precision_loss, reason = "sizes are below 2^53")]
     let series: Vec<Series> = names
         .into_iter()
@@ -228,13 +329,18 @@ fn draw(file: &str, title: &str, x_name: &str, points: &[Point], latency: bool) 
                 .iter()
                 .flat_map(|point| point.samples.iter().map(|sample| (point.size, sample)))
                 .filter(|(_, (candidate, _))| candidate == name)
-                .map(|(size, (_, sample))| (size as f64, if latency { sample.p50 } else { sample.rate }))
+                .map(|(size, (_, sample))| {
+                    (size as f64, if latency { sample.p50 } else { sample.rate })
+                })
                 .collect(),
         })
         .collect();
     let y_name = if latency { "p50, µs" } else { "requests/s" };
     let folder = repository().join("docs/images");
     fs::create_dir_all(&folder)?;
-    fs::write(folder.join(format!("{file}.svg")), chart(title, x_name, y_name, &series))?;
+    fs::write(
+        folder.join(format!("{file}.svg")),
+        chart(title, x_name, y_name, &series),
+    )?;
     Ok(())
 }

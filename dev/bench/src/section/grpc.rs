@@ -20,25 +20,48 @@ const PAIRS: [(&str, &str); 4] = [
 ];
 
 pub fn variants() -> [Variant; 10] {
-    let plain = Variant { action: Action::ForwardHttp2, ..Variant::plain() };
+    let plain = Variant {
+        action: Action::ForwardHttp2,
+        ..Variant::plain()
+    };
     let first = |name, rule| Variant {
         action: Action::ForwardHttp2,
         ..Variant::first(name, plugin(embedded(), rule))
     };
     let http = first("first", json!({"record_ttl": "20s"}));
-    let call = first("grpc_first_without_lua", json!({"record_ttl": "20s", "grpc": "protect"}));
+    let call = first(
+        "grpc_first_without_lua",
+        json!({"record_ttl": "20s", "grpc": "protect"}),
+    );
     let call = call.of(Content::Grpc).against("plain_grpc");
-    let plain_call = Variant { name: "plain_grpc", ..plain.clone().of(Content::Grpc).against("plain_grpc") };
-    let reads = Variant { action: Action::ForwardHttp2, ..Variant::floor("filter_that_reads") };
+    let plain_call = Variant {
+        name: "plain_grpc",
+        ..plain.clone().of(Content::Grpc).against("plain_grpc")
+    };
+    let reads = Variant {
+        action: Action::ForwardHttp2,
+        ..Variant::floor("filter_that_reads")
+    };
     [
         plain,
         http.native("native_first"),
-        Variant { name: "grpc_filter_that_reads", ..reads.clone().of(Content::Grpc).against("plain_grpc") },
+        Variant {
+            name: "grpc_filter_that_reads",
+            ..reads.clone().of(Content::Grpc).against("plain_grpc")
+        },
         reads,
         http,
-        Variant { name: "lua_alone", has_grpc_lua: true, ..plain_call.clone() },
+        Variant {
+            name: "lua_alone",
+            has_grpc_lua: true,
+            ..plain_call.clone()
+        },
         plain_call,
-        Variant { name: "grpc_first", has_grpc_lua: true, ..call.clone() },
+        Variant {
+            name: "grpc_first",
+            has_grpc_lua: true,
+            ..call.clone()
+        },
         call.native("native_grpc_first"),
         call,
     ]
@@ -47,22 +70,37 @@ pub fn variants() -> [Variant; 10] {
 pub fn measure(bench: &Bench) -> Fallible<Value> {
     let (variants, redis) = (variants(), RedisServer::start());
     let service = cluster(HTTP2_CLUSTER, upstream::start_http2()?, true);
-    let around = Around { upstream: bench.upstream, redis: &redis };
+    let around = Around {
+        upstream: bench.upstream,
+        redis: &redis,
+    };
     let envoy = Proxy::start_with_clusters(1, around, &variants, vec![service]);
     let subjects = envoy.subjects(&variants);
-    let setting = Setting { protocol: Protocol::Http2, ..Setting::USUAL };
-    for subject in subjects.iter().filter(|subject| subject.name.ends_with("first")) {
+    let setting = Setting {
+        protocol: Protocol::Http2,
+        ..Setting::USUAL
+    };
+    for subject in subjects
+        .iter()
+        .filter(|subject| subject.name.ends_with("first"))
+    {
         check_replay(subject, setting)?;
     }
     let measured = take_turns(&subjects, setting, bench.effort)?;
-    Ok(json!({"settings": [measured.json()], "added": compare(&measured), "floor": floor(&measured)}))
+    Ok(
+        json!({"settings": [measured.json()], "added": compare(&measured), "floor": floor(&measured)}),
+    )
 }
 
 /// A filter that kept no response would look cheap.
 fn check_replay(subject: &Subject, setting: Setting) -> Fallible<()> {
     let request = subject.request(&unique_key(), setting.body);
     let send = || {
-        let answer = wait(send_once(([127, 0, 0, 1], subject.port).into(), setting.protocol, &request));
+        let answer = wait(send_once(
+            ([127, 0, 0, 1], subject.port).into(),
+            setting.protocol,
+            &request,
+        ));
         answer.map_err(|error| format!("{}: {error:?}", subject.name))
     };
     let (first, retry) = (send()?, send()?);
@@ -74,7 +112,10 @@ fn check_replay(subject: &Subject, setting: Setting) -> Fallible<()> {
 }
 
 fn compare(measured: &Measured) -> Map<String, Value> {
-    println!("\n  {:<28} {:>8}   times what is added to HTTP/2", "", "adds µs");
+    println!(
+        "\n  {:<28} {:>8}   times what is added to HTTP/2",
+        "", "adds µs"
+    );
     let rows = PAIRS.map(|(call, request)| {
         let (own, other) = (measured.added_cpu(call), measured.added_cpu(request));
         println!("  {call:<28} {own:>8.1}   {:.2} ({request}: {other:.1} µs)", own / other);

@@ -17,7 +17,10 @@ const STARTS: u32 = 5;
 
 pub fn measure(bench: &Bench) -> Fallible<Value> {
     let redis = RedisServer::start();
-    let around = Around { upstream: bench.upstream, redis: &redis };
+    let around = Around {
+        upstream: bench.upstream,
+        redis: &redis,
+    };
     let first = Variant::first("first", plugin(embedded(), json!({})));
     let redis_first = Variant::first("redis_first", plugin(on_redis("bench:"), json!({})));
     let module = fs::metadata(Wasm::Dist.path())?.len();
@@ -37,7 +40,10 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
             "resident_bytes_each_further": five.resident.saturating_sub(one.resident) / 4,
             "allocated_bytes_each_further": five.allocated.saturating_sub(one.allocated) / 4,
         });
-        println!("  {:<12} starts in {} ms; {}", variant.name, starts[variant.name], workers[variant.name]);
+        println!(
+            "  {:<12} starts in {} ms; {}",
+            variant.name, starts[variant.name], workers[variant.name]
+        );
     }
 
     let embedded_record = {
@@ -68,14 +74,22 @@ struct Grown {
 /// Measures memory once every worker is warm.
 fn idle(around: Around, variant: &Variant, workers: u32) -> Fallible<Memory> {
     let envoy = Proxy::start(workers, around, std::slice::from_ref(variant));
-    let setting = Setting { workers, connections: 8 * workers, ..Setting::USUAL };
-    envoy.subject(variant).run(setting, Duration::from_secs(1))?;
+    let setting = Setting {
+        workers,
+        connections: 8 * workers,
+        ..Setting::USUAL
+    };
+    envoy
+        .subject(variant)
+        .run(setting, Duration::from_secs(1))?;
     memory(&envoy)
 }
 
 fn memory(envoy: &Proxy) -> Fallible<Memory> {
     let reported: Value = serde_json::from_str(&wait(envoy.envoy.admin_get("/memory")))?;
-    let allocated = reported["allocated"].as_str().and_then(|text| text.parse().ok());
+    let allocated = reported["allocated"]
+        .as_str()
+        .and_then(|text| text.parse().ok());
     Ok(Memory {
         resident: envoy.envoy.rss_bytes(),
         allocated: allocated.ok_or("/memory tells no `allocated`")?,

@@ -26,19 +26,38 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
     if !module.is_file() {
         return Err(format!("{RELEASED} is missing: run scripts/build-releases.sh").into());
     }
-    let first =
-        |name, store| Variant::first(name, plugin(store, json!({"name": "payments"}))).at(upstream::PAYMENT);
-    let (hash, compact) = (first("hash", on_redis(PREFIX)), first("compact", compact(PREFIX)));
+    let first = |name, store| {
+        Variant::first(name, plugin(store, json!({"name": "payments"}))).at(upstream::PAYMENT)
+    };
+    let (hash, compact) = (
+        first("hash", on_redis(PREFIX)),
+        first("compact", compact(PREFIX)),
+    );
     let redis = RedisServer::start();
     let variants = [
         Variant::plain().at(upstream::PAYMENT),
-        Variant { name: "released", build: Some(module), ..hash.clone() },
+        Variant {
+            name: "released",
+            build: Some(module),
+            ..hash.clone()
+        },
         compact.native("native_compact"),
         hash.clone(),
         compact.clone(),
-        Variant { name: FLOOR, build: Some(with_bare_commands(&redis)?), ..compact.clone() },
+        Variant {
+            name: FLOOR,
+            build: Some(with_bare_commands(&redis)?),
+            ..compact.clone()
+        },
     ];
-    let envoy = Proxy::start(1, Around { upstream: bench.upstream, redis: &redis }, &variants);
+    let envoy = Proxy::start(
+        1,
+        Around {
+            upstream: bench.upstream,
+            redis: &redis,
+        },
+        &variants,
+    );
 
     let mut memory = json!({});
     for variant in [hash, compact] {
@@ -50,14 +69,20 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
     }
 
     let mut subjects = envoy.subjects(&variants);
-    for subject in subjects.iter_mut().filter(|subject| subject.name != "plain") {
+    for subject in subjects
+        .iter_mut()
+        .filter(|subject| subject.name != "plain")
+    {
         subject.servers.push(("redis", redis.pid()));
         if subject.name != FLOOR {
             records::check_replay(subject)?;
         }
     }
     let measured = take_turns(&subjects, Setting::USUAL, bench.effort)?;
-    if subjects.iter().any(|subject| subject.name == FLOOR && records::check_replay(subject).is_ok()) {
+    if subjects
+        .iter()
+        .any(|subject| subject.name == FLOOR && records::check_replay(subject).is_ok())
+    {
         return Err("the floor replays, so it ran the filter's own scripts".into());
     }
     Ok(json!({"settings": [measured.json()], "memory": memory, "redis_cpu": compare(&measured)}))
@@ -68,12 +93,20 @@ fn with_bare_commands(redis: &RedisServer) -> Fallible<PathBuf> {
     let mut module = fs::read(repository().join("dist/idempotency.wasm"))?;
     for (script, floor) in [
         (COMPACT_SCRIPTS.claim, include_str!("../../floor/claim.lua")),
-        (COMPACT_SCRIPTS.complete, include_str!("../../floor/complete.lua")),
+        (
+            COMPACT_SCRIPTS.complete,
+            include_str!("../../floor/complete.lua"),
+        ),
     ] {
         let digest = script.sha1.as_bytes();
-        let at = module.windows(digest.len()).position(|bytes| bytes == digest);
+        let at = module
+            .windows(digest.len())
+            .position(|bytes| bytes == digest);
         let at = at.ok_or("dist/idempotency.wasm has other scripts: run make build")?;
-        module.splice(at..at + digest.len(), redis.command(&["SCRIPT", "LOAD", floor]).into_bytes());
+        module.splice(
+            at..at + digest.len(),
+            redis.command(&["SCRIPT", "LOAD", floor]).into_bytes(),
+        );
     }
     let copy = repository().join("target/bench/bare_commands.wasm");
     fs::write(&copy, module)?;
@@ -87,20 +120,28 @@ fn record_size(redis: &RedisServer, subject: &Subject) -> Fallible<Value> {
     redis.command(&["FLUSHALL", "SYNC"]);
     let before = used_memory(redis)?;
     execute(subject, RECORDS)?;
-    let (grown, stored) = (used_memory(redis)?.saturating_sub(before), records::count(redis)?);
+    let (grown, stored) = (
+        used_memory(redis)?.saturating_sub(before),
+        records::count(redis)?,
+    );
     if stored != u64::from(RECORDS) {
         return Err(format!("{}: {stored} records of {RECORDS} executions", subject.name).into());
     }
     let kind = redis.command(&["TYPE", &redis.command(&["RANDOMKEY"])]);
     let replay = records::check_replay(subject)?;
-    Ok(json!({"bytes": grown / stored, "records": stored, "response_bytes": replay.body.len(), "type": kind}))
+    Ok(
+        json!({"bytes": grown / stored, "records": stored, "response_bytes": replay.body.len(), "type": kind}),
+    )
 }
 
 /// Sends exactly `count` requests with new keys.
 fn execute(subject: &Subject, count: u32) -> Fallible<()> {
     let send_share = |mut client: Client| async move {
         for _ in 0..count / CLIENTS {
-            match client.send(&subject.request(&unique_key(), Setting::USUAL.body)).await {
+            match client
+                .send(&subject.request(&unique_key(), Setting::USUAL.body))
+                .await
+            {
                 Ok(answer) if answer.ran() => {}
                 other => return Err(format!("{}: no execution, but {other:?}", subject.name)),
             }
@@ -108,19 +149,27 @@ fn execute(subject: &Subject, count: u32) -> Fallible<()> {
         Ok(())
     };
     let clients = wait(connect(subject.port, Protocol::Http1, CLIENTS));
-    Ok(wait(all_at_once(clients.into_iter().map(send_share))).into_iter().collect::<Result<(), String>>()?)
+    Ok(wait(all_at_once(clients.into_iter().map(send_share)))
+        .into_iter()
+        .collect::<Result<(), String>>()?)
 }
 
 fn used_memory(redis: &RedisServer) -> Fallible<u64> {
     let info = redis.command(&["INFO", "memory"]);
-    let line = info.lines().find_map(|line| line.strip_prefix("used_memory:"));
+    let line = info
+        .lines()
+        .find_map(|line| line.strip_prefix("used_memory:"));
     Ok(line.ok_or("Redis tells no used_memory")?.trim().parse()?)
 }
 
 fn compare(measured: &Measured) -> Value {
     println!("\n  {:<28} {:>8}   times that of 0.2.0", "", "Redis µs");
-    let cpu =
-        |name| measured.of(name).and_then(|sample| sample.servers.first()).map_or(f64::NAN, |(_, cpu)| *cpu);
+    let cpu = |name| {
+        measured
+            .of(name)
+            .and_then(|sample| sample.servers.first())
+            .map_or(f64::NAN, |(_, cpu)| *cpu)
+    };
     let mut rows = json!({});
     for name in ["released", "hash", "compact", "native_compact", FLOOR] {
         let times = cpu(name) / cpu("released");

@@ -6,7 +6,9 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use testkit::redis_cluster::{SHARDS, SLOTS, Slots};
-use testkit::{Envoy, PATIENCE, Pace, Protocol, RedisCluster, Request, linked_to_cluster, poll_until};
+use testkit::{
+    Envoy, PATIENCE, Pace, Protocol, RedisCluster, Request, linked_to_cluster, poll_until,
+};
 
 use crate::envoy::{Variant, listener, plugin};
 use crate::load::{Shot, connect, percentile, shoot};
@@ -18,17 +20,25 @@ const CLIENTS: u32 = 8;
 
 pub fn measure(bench: &Bench) -> Fallible<Value> {
     let store = json!({"redis": {"cluster": "redis-link", "timeout": Pace::CLUSTER.timeout, "streams": 16}});
-    let plugin = plugin(store, json!({"scope": [{"constant": "bench"}], "lock_ttl": "5s"}));
+    let plugin = plugin(
+        store,
+        json!({"scope": [{"constant": "bench"}], "lock_ttl": "5s"}),
+    );
     let slots = Slots::under(&plugin);
     let first = Variant::first("wasm", plugin);
     let variants = [first.native("native"), first];
     wait(async {
         let cluster = RedisCluster::start(&[]).await;
-        let mut builder = Envoy::builder().without_filter().workers(1).origin_addr(bench.upstream);
+        let mut builder = Envoy::builder()
+            .without_filter()
+            .workers(1)
+            .origin_addr(bench.upstream);
         for variant in &variants {
             builder = builder.listener(listener(variant, cluster.nodes[0].addr()));
         }
-        let envoy = linked_to_cluster(builder, &cluster.addrs(), Pace::CLUSTER).start().await;
+        let envoy = linked_to_cluster(builder, &cluster.addrs(), Pace::CLUSTER)
+            .start()
+            .await;
         poll_until(PATIENCE, "Envoy knows the cluster", async || {
             let nodes = envoy.stat("cluster.redis.membership_total").await;
             (nodes == u64::try_from(cluster.nodes.len()).unwrap_or(0)).then_some(())
@@ -54,7 +64,10 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
                 }
             }
             let [well, hanging] = turns.map(|turns| medians(&turns));
-            println!("  {:<8} all well: {well}\n  {:<8} one hangs: {hanging}", variant.name, "");
+            println!(
+                "  {:<8} all well: {well}\n  {:<8} one hangs: {hanging}",
+                variant.name, ""
+            );
             result[variant.name] = json!({"all_well": well, "one_hangs": hanging});
         }
         Ok(result)
@@ -72,10 +85,18 @@ async fn load(port: u16, slots: &Slots, time: Duration) -> Fallible<Turn> {
     let clients = |count, range: std::ops::Range<usize>| {
         let slots = slots.clone();
         let request = move || Request::payment(slots.key_in(&range));
-        async move { shoot(&mut connect(port, Protocol::Http1, count).await, time, request).await }
+        async move {
+            shoot(
+                &mut connect(port, Protocol::Http1, count).await,
+                time,
+                request,
+            )
+            .await
+        }
     };
     let healthy = u32::try_from(SHARDS - 1)? * CLIENTS;
-    let (shots, others) = tokio::join!(clients(healthy, 0..border), clients(CLIENTS, border..SLOTS));
+    let (shots, others) =
+        tokio::join!(clients(healthy, 0..border), clients(CLIENTS, border..SLOTS));
     others?;
     let shots = shots?;
     let rate = f64::from(u32::try_from(shots.len())?) / time.as_secs_f64();
@@ -84,7 +105,11 @@ async fn load(port: u16, slots: &Slots, time: Duration) -> Fallible<Turn> {
 
 fn medians(turns: &[Turn]) -> Value {
     let middle = |figure: &dyn Fn(&Turn) -> f64| median(turns.iter().map(figure).collect());
-    let refused = turns.iter().flat_map(|turn| &turn.shots).filter(|shot| shot.status != Some(200)).count();
+    let refused = turns
+        .iter()
+        .flat_map(|turn| &turn.shots)
+        .filter(|shot| shot.status != Some(200))
+        .count();
     json!({
         "requests_per_second": middle(&|turn| turn.rate).round(),
         "p50_ms": round(middle(&|turn| percentile(&turn.shots, 50)) / 1e3, 1),

@@ -35,14 +35,23 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
         Variant::first("redis_detached", detached),
         peer::lua(),
     ];
-    let around = Around { upstream: bench.upstream, redis: &redis };
+    let around = Around {
+        upstream: bench.upstream,
+        redis: &redis,
+    };
     let envoy = Proxy::start_with(1, around, &variants, &[("webdis", webdis.addr())]);
     let mut subjects = Vec::new();
     for subject in envoy.subjects(&variants) {
         let checks = checks(bench, &subject, OTHER_CALLER)?;
-        subjects.push(json!({"name": subject.name, "version": env!("CARGO_PKG_VERSION"), "checks": checks}));
+        subjects.push(
+            json!({"name": subject.name, "version": env!("CARGO_PKG_VERSION"), "checks": checks}),
+        );
     }
-    let setup = Setup { upstream: bench.upstream, redis: redis.addr(), is_for_load: false };
+    let setup = Setup {
+        upstream: bench.upstream,
+        redis: redis.addr(),
+        is_for_load: false,
+    };
     for peer in &PEERS {
         let mut subject = json!({"name": peer.name, "version": peer.version()?});
         match (peer.start)(setup) {
@@ -58,9 +67,13 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
         subjects.push(subject);
     }
     let info = redis.command(&["INFO", "server"]);
-    let redis_version = info.lines().find_map(|line| line.strip_prefix("redis_version:"));
+    let redis_version = info
+        .lines()
+        .find_map(|line| line.strip_prefix("redis_version:"));
     let server: Value = serde_json::from_str(&crate::wait(envoy.envoy.admin_get("/server_info")))?;
-    let envoy_version = server["version"].as_str().and_then(|version| version.split('/').nth(1));
+    let envoy_version = server["version"]
+        .as_str()
+        .and_then(|version| version.split('/').nth(1));
     Ok(json!({
         "body": BODY, "handler_ms": WORK_MS, "envoy": envoy_version, "redis": redis_version, "subjects": subjects,
     }))
@@ -68,8 +81,7 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
 
 /// Only the settings that have no default.
 fn plugin(store: Value) -> Value {
-    let rule =
-        json!({"name": "pay", "match": {"path": {"prefix": "/"}}, "scope": [{"header": "x-account-id"}]});
+    let rule = json!({"name": "pay", "match": {"path": {"prefix": "/"}}, "scope": [{"header": "x-account-id"}]});
     json!({"store": store, "rules": [rule]})
 }
 
@@ -78,11 +90,17 @@ fn checks(bench: &Bench, subject: &Subject, other_caller: &str) -> Fallible<Valu
     println!("{}", subject.name);
     let mut decided: BTreeMap<String, Value> = BTreeMap::new();
     loop {
-        let skipped: Vec<&str> =
-            decided.keys().map(String::as_str).filter(|name| !BASIS.contains(name)).collect();
+        let skipped: Vec<&str> = decided
+            .keys()
+            .map(String::as_str)
+            .filter(|name| !BASIS.contains(name))
+            .collect();
         let report = verify(bench, subject, other_caller, &skipped)?;
         let mut has_stopped = false;
-        for check in report["checks"].as_array().ok_or_else(|| format!("no checks: {report}"))? {
+        for check in report["checks"]
+            .as_array()
+            .ok_or_else(|| format!("no checks: {report}"))?
+        {
             let text = |member: &str| check[member].as_str().unwrap_or_default();
             if text("verdict") == "skipped" {
                 continue;
@@ -90,7 +108,12 @@ fn checks(bench: &Bench, subject: &Subject, other_caller: &str) -> Fallible<Valu
             if BASIS.contains(&text("name")) && text("verdict") != "pass" {
                 return Err(format!("{}: no other check can run: {check:#}", subject.name).into());
             }
-            println!("  {:14}{:14}{}", text("name"), text("verdict"), text("detail"));
+            println!(
+                "  {:14}{:14}{}",
+                text("name"),
+                text("verdict"),
+                text("detail")
+            );
             has_stopped |= check["double_execution"] == true;
             let kept = ["verdict", "detail", "note", "double_execution"]
                 .map(|member| (member, check[member].clone()));
@@ -102,8 +125,17 @@ fn checks(bench: &Bench, subject: &Subject, other_caller: &str) -> Fallible<Valu
     }
 }
 
-fn verify(bench: &Bench, subject: &Subject, other_caller: &str, skipped: &[&str]) -> Fallible<Value> {
-    let own: String = subject.headers.lines().map(|line| format!(" -H '{line}'")).collect();
+fn verify(
+    bench: &Bench,
+    subject: &Subject,
+    other_caller: &str,
+    skipped: &[&str],
+) -> Fallible<Value> {
+    let own: String = subject
+        .headers
+        .lines()
+        .map(|line| format!(" -H '{line}'"))
+        .collect();
     let curl = format!(
         "curl http://127.0.0.1:{}{} -H 'x-account-id: alice' -H '{}: {WORK_MS}'{own} --json '{BODY}'",
         subject.port,
@@ -116,10 +148,26 @@ fn verify(bench: &Bench, subject: &Subject, other_caller: &str, skipped: &[&str]
     };
     let program = repository().join("dist/idempotency");
     let mut command = Command::new(&program);
-    command.args(["verify", "--yes", "--json", "--curl", &curl, "--other-caller", other_caller]);
+    command.args([
+        "verify",
+        "--yes",
+        "--json",
+        "--curl",
+        &curl,
+        "--other-caller",
+        other_caller,
+    ]);
     command.args(["--count", &format!("http://{service}/count")]);
     command.args(skipped.iter().flat_map(|name| ["--skip", name]));
-    let output = command.output().map_err(|error| format!("{}: {error}", program.display()))?;
-    serde_json::from_slice(&output.stdout)
-        .map_err(|_| format!("{}: {}", subject.name, String::from_utf8_lossy(&output.stderr)).into())
+    let output = command
+        .output()
+        .map_err(|error| format!("{}: {error}", program.display()))?;
+    serde_json::from_slice(&output.stdout).map_err(|_| {
+        format!(
+            "{}: {}",
+            subject.name,
+            String::from_utf8_lossy(&output.stderr)
+        )
+        .into()
+    })
 }

@@ -22,7 +22,11 @@ pub fn by(caller: u64, operation: Operation) -> Operation {
 pub fn run_and_retry(store: &mut dyn Store, number: u64, length: usize) {
     let number = VICTIMS_KEYS + number;
     let first = by(VICTIM, claim(number, number)).run(store, at(1));
-    assert_eq!(first, Reply::Claim(Ok(ClaimReply::Claimed { attempt: 1 })), "{number}");
+    assert_eq!(
+        first,
+        Reply::Claim(Ok(ClaimReply::Claimed { attempt: 1 })),
+        "{number}"
+    );
     let saved = by(VICTIM, complete(number, number, &response(VICTIM, length))).run(store, at(1));
     assert_eq!(saved, Reply::Write(Ok(WriteReply::Applied)), "{number}");
     assert_replayed(store, number, length);
@@ -30,7 +34,11 @@ pub fn run_and_retry(store: &mut dyn Store, number: u64, length: usize) {
 
 fn assert_replayed(store: &mut dyn Store, number: u64, length: usize) {
     let retry = by(VICTIM, claim(number, number + 1)).run(store, at(2));
-    assert_eq!(replayed(&retry).1, Some(vec![VICTIM as u8; length]), "{number}");
+    assert_eq!(
+        replayed(&retry).1,
+        Some(vec![VICTIM as u8; length]),
+        "{number}"
+    );
 }
 
 /// Claims `tries` new keys, each transformed by `aim`. The table fits 2,000 records.
@@ -52,7 +60,11 @@ pub fn flood_with_keys(
             WhenFull::Reject => write(
                 number,
                 number,
-                Write::Fail { reason: Reason::Status(500), failed_ttl: LIFE, error: None },
+                Write::Fail {
+                    reason: Reason::Status(500),
+                    failed_ttl: LIFE,
+                    error: None,
+                },
             ),
         };
         if claimed == Reply::Claim(Ok(ClaimReply::Claimed { attempt: 1 })) {
@@ -70,7 +82,11 @@ pub fn flood_with_keys(
 pub fn flood_with_answers(store: &mut dyn Store) {
     for number in 0..600 {
         by(ATTACKER, claim(number, number)).run(store, at(0));
-        by(ATTACKER, complete(number, number, &response(ATTACKER, 50_000))).run(store, at(0));
+        by(
+            ATTACKER,
+            complete(number, number, &response(ATTACKER, 50_000)),
+        )
+        .run(store, at(0));
     }
     for number in 0..200 {
         run_and_retry(store, number, 1_000);

@@ -82,17 +82,32 @@ pub fn claim(key_number: u64, owner_number: u64) -> Operation {
         record_ttl: LIFE,
         on_abandoned: OnAbandoned::Takeover,
     };
-    Operation::Claim(Claim { key: key(key_number), terms, provenance: Default::default() })
+    Operation::Claim(Claim {
+        key: key(key_number),
+        terms,
+        provenance: Default::default(),
+    })
 }
 
 pub fn write(key_number: u64, owner_number: u64, write: Write) -> Operation {
-    let claim_ref =
-        ClaimRef { key: key(key_number), owner: owner(owner_number), fingerprint: fingerprint(), attempt: 1 };
+    let claim_ref = ClaimRef {
+        key: key(key_number),
+        owner: owner(owner_number),
+        fingerprint: fingerprint(),
+        attempt: 1,
+    };
     Operation::Write(claim_ref, write)
 }
 
 pub fn complete(key_number: u64, owner_number: u64, response: &Rc<[u8]>) -> Operation {
-    write(key_number, owner_number, Write::Complete { response: Rc::clone(response), record_ttl: LIFE })
+    write(
+        key_number,
+        owner_number,
+        Write::Complete {
+            response: Rc::clone(response),
+            record_ttl: LIFE,
+        },
+    )
 }
 
 /// Builds a response with a Location and an owner-specific body of `length` bytes.
@@ -105,8 +120,17 @@ pub fn response(owner_number: u64, length: usize) -> Rc<[u8]> {
 
 /// Status, body and Location of a replay.
 pub fn replayed(reply: &Reply) -> (u16, Option<Vec<u8>>, Option<Vec<u8>>) {
-    let Reply::Claim(Ok(ClaimReply::Completed { response, .. })) = reply else { panic!("{reply:?}") };
+    let Reply::Claim(Ok(ClaimReply::Completed { response, .. })) = reply else {
+        panic!("{reply:?}")
+    };
     let decoded = StoredResponse::decode(response).expect("a kept response");
-    let location = decoded.headers.iter().find(|(name, _)| *name == b"location");
-    (decoded.status, decoded.body.map(<[u8]>::to_vec), location.map(|(_, value)| value.to_vec()))
+    let location = decoded
+        .headers
+        .iter()
+        .find(|(name, _)| *name == b"location");
+    (
+        decoded.status,
+        decoded.body.map(<[u8]>::to_vec),
+        location.map(|(_, value)| value.to_vec()),
+    )
 }

@@ -107,17 +107,46 @@ impl Caller {
     }
 
     fn with_fingerprint(self, of: u8) -> Self {
-        Self { fingerprint: fingerprint(of), ..self }
+        Self {
+            fingerprint: fingerprint(of),
+            ..self
+        }
     }
 
     fn retaining(self) -> Self {
-        Self { on_abandoned: OnAbandoned::Retain, ..self }
+        Self {
+            on_abandoned: OnAbandoned::Retain,
+            ..self
+        }
     }
 
-    fn try_claim(&self, subject: &mut dyn Subject, lock_ttl: Duration, record_ttl: Duration) -> ClaimReply {
-        let Self { key, owner, fingerprint, on_abandoned, .. } = *self;
-        let terms = ClaimTerms { owner, fingerprint, lock_ttl, record_ttl, on_abandoned };
-        subject.claim(&Claim { key, terms, provenance: Default::default() }).expect("the store answers")
+    fn try_claim(
+        &self,
+        subject: &mut dyn Subject,
+        lock_ttl: Duration,
+        record_ttl: Duration,
+    ) -> ClaimReply {
+        let Self {
+            key,
+            owner,
+            fingerprint,
+            on_abandoned,
+            ..
+        } = *self;
+        let terms = ClaimTerms {
+            owner,
+            fingerprint,
+            lock_ttl,
+            record_ttl,
+            on_abandoned,
+        };
+        subject
+            .claim(&Claim {
+                key,
+                terms,
+                provenance: Default::default(),
+            })
+            .expect("the store answers")
     }
 
     fn claim(&self, subject: &mut dyn Subject) -> ClaimReply {
@@ -132,8 +161,24 @@ impl Caller {
     }
 
     fn write(&self, subject: &mut dyn Subject, write: &Write) -> WriteReply {
-        let Self { key, owner, fingerprint, attempt, .. } = *self;
-        subject.write(&ClaimRef { key, owner, fingerprint, attempt }, write).expect("the store answers")
+        let Self {
+            key,
+            owner,
+            fingerprint,
+            attempt,
+            ..
+        } = *self;
+        subject
+            .write(
+                &ClaimRef {
+                    key,
+                    owner,
+                    fingerprint,
+                    attempt,
+                },
+                write,
+            )
+            .expect("the store answers")
     }
 
     fn apply(&self, subject: &mut dyn Subject, write: &Write) {
@@ -148,39 +193,69 @@ fn first_claim(subject: &mut dyn Subject) -> (StoreKey, Caller) {
 }
 
 fn response(status: u16, body: &[u8]) -> Rc<[u8]> {
-    let headers = [(&b"content-type"[..], &b"text/plain"[..]), (b"x-twice", b"1"), (b"x-twice", b"2")];
+    let headers = [
+        (&b"content-type"[..], &b"text/plain"[..]),
+        (b"x-twice", b"1"),
+        (b"x-twice", b"2"),
+    ];
     let mut encoder = ResponseEncoder::begin(status, headers, None).expect("headers fit");
     encoder.push(body);
     encoder.finish().into()
 }
 
 fn complete(response: &Rc<[u8]>) -> Write {
-    Write::Complete { response: Rc::clone(response), record_ttl: LIFE }
+    Write::Complete {
+        response: Rc::clone(response),
+        record_ttl: LIFE,
+    }
 }
 
 fn fail(reason: Reason) -> Write {
-    Write::Fail { reason, failed_ttl: LIFE, error: None }
+    Write::Fail {
+        reason,
+        failed_ttl: LIFE,
+        error: None,
+    }
 }
 
 const fn renew() -> Write {
-    Write::Renew { lock_ttl: LEASE, record_ttl: LIFE }
+    Write::Renew {
+        lock_ttl: LEASE,
+        record_ttl: LIFE,
+    }
 }
 
 /// Every operation that may follow on a claim.
 fn every_write() -> [Write; 4] {
-    [renew(), complete(&response(299, b"stale")), fail(Reason::Timeout), Write::Release]
+    [
+        renew(),
+        complete(&response(299, b"stale")),
+        fail(Reason::Timeout),
+        Write::Release,
+    ]
 }
 
 fn completed(fingerprint: Fingerprint, response: &[u8]) -> ClaimReply {
-    ClaimReply::Completed { fingerprint, response: response.to_vec() }
+    ClaimReply::Completed {
+        fingerprint,
+        response: response.to_vec(),
+    }
 }
 
 fn failed(reason: Reason) -> ClaimReply {
-    ClaimReply::Failed { fingerprint: fingerprint(1), reason, request: String::new() }
+    ClaimReply::Failed {
+        fingerprint: fingerprint(1),
+        reason,
+        request: String::new(),
+    }
 }
 
 const fn in_flight(fingerprint: Fingerprint, elapsed: Duration, remaining: Duration) -> ClaimReply {
-    ClaimReply::InFlight { fingerprint, elapsed, remaining }
+    ClaimReply::InFlight {
+        fingerprint,
+        elapsed,
+        remaining,
+    }
 }
 
 // The claim was applied and its reply lost.
@@ -190,7 +265,14 @@ fn a_claim_that_finds_its_own_owner_is_claimed(subject: &mut dyn Subject) {
     caller.claimed(subject, 1);
     // Claiming again does not renew the lease.
     let beside = Caller::of(key).claim(subject);
-    assert_eq!(beside, in_flight(fingerprint(1), Duration::from_secs(1), Duration::from_secs(59)));
+    assert_eq!(
+        beside,
+        in_flight(
+            fingerprint(1),
+            Duration::from_secs(1),
+            Duration::from_secs(59)
+        )
+    );
 }
 
 // 500 ms and 1500 ms are not rounded.
@@ -198,10 +280,16 @@ fn elapsed_and_remaining_are_exact_to_the_millisecond(subject: &mut dyn Subject)
     for lease in [500, 1_500] {
         let key = fresh_key();
         let lease = Duration::from_millis(lease);
-        assert_eq!(Caller::of(key).try_claim(subject, lease, LIFE), ClaimReply::Claimed { attempt: 1 });
+        assert_eq!(
+            Caller::of(key).try_claim(subject, lease, LIFE),
+            ClaimReply::Claimed { attempt: 1 }
+        );
         let elapsed = Duration::from_millis(123);
         subject.advance(elapsed);
-        assert_eq!(Caller::of(key).claim(subject), in_flight(fingerprint(1), elapsed, lease - elapsed));
+        assert_eq!(
+            Caller::of(key).claim(subject),
+            in_flight(fingerprint(1), elapsed, lease - elapsed)
+        );
     }
 }
 
@@ -209,7 +297,10 @@ fn a_lease_ends_at_its_millisecond(subject: &mut dyn Subject) {
     let (key, _) = first_claim(subject);
     subject.advance(LEASE - MILLISECOND);
     let last = Caller::of(key).claim(subject);
-    assert_eq!(last, in_flight(fingerprint(1), LEASE - MILLISECOND, MILLISECOND));
+    assert_eq!(
+        last,
+        in_flight(fingerprint(1), LEASE - MILLISECOND, MILLISECOND)
+    );
     subject.advance(MILLISECOND);
     Caller::of(key).claimed(subject, 2);
 }
@@ -218,10 +309,18 @@ fn an_abandoned_claim_is_retained_where_the_rule_says_so(subject: &mut dyn Subje
     let (key, _) = first_claim(subject);
     subject.advance(LEASE);
     // Another request never takes over, whatever its rule says.
-    for caller in [Caller::of(key).retaining(), Caller::of(key).with_fingerprint(2)].repeat(2) {
+    for caller in [
+        Caller::of(key).retaining(),
+        Caller::of(key).with_fingerprint(2),
+    ]
+    .repeat(2)
+    {
         assert_eq!(
             caller.claim(subject),
-            ClaimReply::Abandoned { fingerprint: fingerprint(1), request: String::new() }
+            ClaimReply::Abandoned {
+                fingerprint: fingerprint(1),
+                request: String::new()
+            }
         );
     }
     // The current rule decides, not the one that made the claim.
@@ -240,9 +339,18 @@ fn an_in_flight_record_is_forgotten_at_its_expiry(subject: &mut dyn Subject) {
     let (key, _) = first_claim(subject);
     subject.advance(LIFE - MILLISECOND);
     let reply = Caller::of(key).retaining().claim(subject);
-    assert_eq!(reply, ClaimReply::Abandoned { fingerprint: fingerprint(1), request: String::new() });
+    assert_eq!(
+        reply,
+        ClaimReply::Abandoned {
+            fingerprint: fingerprint(1),
+            request: String::new()
+        }
+    );
     subject.advance(MILLISECOND);
-    Caller::of(key).with_fingerprint(2).retaining().claimed(subject, 1);
+    Caller::of(key)
+        .with_fingerprint(2)
+        .retaining()
+        .claimed(subject, 1);
 }
 
 fn a_record_outlives_its_lease(subject: &mut dyn Subject) {
@@ -251,7 +359,10 @@ fn a_record_outlives_its_lease(subject: &mut dyn Subject) {
     assert_eq!(reply, ClaimReply::Claimed { attempt: 1 });
     subject.advance(LEASE - MILLISECOND);
     let last = Caller::of(key).claim(subject);
-    assert_eq!(last, in_flight(fingerprint(1), LEASE - MILLISECOND, MILLISECOND));
+    assert_eq!(
+        last,
+        in_flight(fingerprint(1), LEASE - MILLISECOND, MILLISECOND)
+    );
     subject.advance(MILLISECOND);
     Caller::of(key).claimed(subject, 1);
 }
@@ -264,7 +375,10 @@ fn a_completed_record_is_answered_as_it_was_written(subject: &mut dyn Subject) {
         assert_eq!(again.claim(subject), completed(fingerprint(1), &response));
     }
     subject.advance(LEASE);
-    assert_eq!(Caller::of(key).claim(subject), completed(fingerprint(1), &response));
+    assert_eq!(
+        Caller::of(key).claim(subject),
+        completed(fingerprint(1), &response)
+    );
 }
 
 /// The record's life starts at its completion.
@@ -274,12 +388,24 @@ fn a_completed_record_expires_from_its_completion(subject: &mut dyn Subject) {
     let key = fresh_key();
     let caller = Caller::of(key);
     let life = Duration::from_secs(100);
-    assert_eq!(caller.try_claim(subject, LEASE, life), ClaimReply::Claimed { attempt: 1 });
+    assert_eq!(
+        caller.try_claim(subject, LEASE, life),
+        ClaimReply::Claimed { attempt: 1 }
+    );
     subject.advance(Duration::from_secs(50));
     let response = response(200, b"kept");
-    caller.apply(subject, &Write::Complete { response: Rc::clone(&response), record_ttl: life });
+    caller.apply(
+        subject,
+        &Write::Complete {
+            response: Rc::clone(&response),
+            record_ttl: life,
+        },
+    );
     subject.advance(life - MILLISECOND);
-    assert_eq!(Caller::of(key).claim(subject), completed(fingerprint(1), &response));
+    assert_eq!(
+        Caller::of(key).claim(subject),
+        completed(fingerprint(1), &response)
+    );
     subject.advance(MILLISECOND);
     Caller::of(key).with_fingerprint(2).claimed(subject, 1);
 }
@@ -289,23 +415,44 @@ fn a_completed_record_expires_from_its_completion(subject: &mut dyn Subject) {
 fn empty_and_falsy_bodies_are_kept(subject: &mut dyn Subject) {
     let large: Vec<u8> = (0..=u16::MAX).flat_map(u16::to_le_bytes).collect();
     let bodies = [&b"\"\""[..], b"0", b"null", b"{}", &large].map(|body| response(200, body));
-    let without_headers = ResponseEncoder::begin(204, [], None).expect("fits").finish().into();
-    for kept in [response(204, b""), response(201, b""), without_headers].iter().chain(&bodies) {
+    let without_headers = ResponseEncoder::begin(204, [], None)
+        .expect("fits")
+        .finish()
+        .into();
+    for kept in [response(204, b""), response(201, b""), without_headers]
+        .iter()
+        .chain(&bodies)
+    {
         let (key, caller) = first_claim(subject);
         caller.apply(subject, &complete(kept));
-        assert_eq!(Caller::of(key).claim(subject), completed(fingerprint(1), kept));
+        assert_eq!(
+            Caller::of(key).claim(subject),
+            completed(fingerprint(1), kept)
+        );
     }
 }
 
 fn a_tombstone_is_answered_as_a_tombstone(subject: &mut dyn Subject) {
-    for headers in [vec![], vec![(&b"location"[..], &b"/payments/1"[..]), (b"etag", b"\"1\"")]] {
+    for headers in [
+        vec![],
+        vec![(&b"location"[..], &b"/payments/1"[..]), (b"etag", b"\"1\"")],
+    ] {
         let key = fresh_key();
-        let tombstone: Rc<[u8]> = ResponseEncoder::tombstone(201, headers.clone()).expect("fits").into();
-        Caller::of(key).claimed(subject, 1).apply(subject, &complete(&tombstone));
+        let tombstone: Rc<[u8]> = ResponseEncoder::tombstone(201, headers.clone())
+            .expect("fits")
+            .into();
+        Caller::of(key)
+            .claimed(subject, 1)
+            .apply(subject, &complete(&tombstone));
         let reply = Caller::of(key).claim(subject);
-        let ClaimReply::Completed { response, .. } = reply else { panic!("{reply:?}") };
+        let ClaimReply::Completed { response, .. } = reply else {
+            panic!("{reply:?}")
+        };
         let decoded = StoredResponse::decode(&response).expect("a tombstone");
-        assert_eq!((decoded.status, decoded.body, decoded.headers), (201, None, headers));
+        assert_eq!(
+            (decoded.status, decoded.body, decoded.headers),
+            (201, None, headers)
+        );
     }
 }
 
@@ -325,7 +472,14 @@ fn a_failed_record_expires_from_its_failure(subject: &mut dyn Subject) {
     let (key, caller) = first_claim(subject);
     subject.advance(Duration::from_secs(30));
     let failed_ttl = Duration::from_secs(7_200);
-    caller.apply(subject, &Write::Fail { reason: Reason::Reset, failed_ttl, error: None });
+    caller.apply(
+        subject,
+        &Write::Fail {
+            reason: Reason::Reset,
+            failed_ttl,
+            error: None,
+        },
+    );
     subject.advance(failed_ttl - MILLISECOND);
     assert_eq!(Caller::of(key).claim(subject), failed(Reason::Reset));
     subject.advance(MILLISECOND);
@@ -340,7 +494,10 @@ fn a_renewed_lease_holds_on(subject: &mut dyn Subject) {
     }
     subject.advance(LEASE - MILLISECOND);
     let reply = Caller::of(key).claim(subject);
-    assert_eq!(reply, in_flight(fingerprint(1), (LEASE - MILLISECOND) * 4, MILLISECOND));
+    assert_eq!(
+        reply,
+        in_flight(fingerprint(1), (LEASE - MILLISECOND) * 4, MILLISECOND)
+    );
     subject.advance(MILLISECOND);
     Caller::of(key).claimed(subject, 2);
 }
@@ -361,7 +518,10 @@ fn renewing_keeps_the_attempt_and_its_start(subject: &mut dyn Subject) {
     second.apply(subject, &renew());
     second.claimed(subject, 2);
     let reply = Caller::of(key).claim(subject);
-    assert_eq!(reply, in_flight(fingerprint(1), Duration::from_secs(10), LEASE));
+    assert_eq!(
+        reply,
+        in_flight(fingerprint(1), Duration::from_secs(10), LEASE)
+    );
 }
 
 // Only the acquirer ends a claim.
@@ -376,7 +536,10 @@ fn a_stale_owner_changes_nothing(subject: &mut dyn Subject) {
         let kept = response(200, b"second");
         second.apply(subject, &complete(&kept));
         assert_eq!(first.write(subject, &write), WriteReply::Stale, "{write:?}");
-        assert_eq!(Caller::of(key).claim(subject), completed(fingerprint(1), &kept));
+        assert_eq!(
+            Caller::of(key).claim(subject),
+            completed(fingerprint(1), &kept)
+        );
         // The first owner stays stale after the second lease expires.
         let (key, first) = first_claim(subject);
         subject.advance(LEASE);
@@ -391,26 +554,44 @@ fn a_stale_owner_changes_nothing(subject: &mut dyn Subject) {
 fn a_duplicate_cannot_release_the_claim(subject: &mut dyn Subject) {
     let (key, holder) = first_claim(subject);
     let duplicate = Caller::of(key).with_fingerprint(2);
-    assert_eq!(duplicate.claim(subject), in_flight(fingerprint(1), Duration::ZERO, LEASE));
+    assert_eq!(
+        duplicate.claim(subject),
+        in_flight(fingerprint(1), Duration::ZERO, LEASE)
+    );
     assert_eq!(duplicate.write(subject, &Write::Release), WriteReply::Stale);
-    assert_eq!(Caller::of(key).claim(subject), in_flight(fingerprint(1), Duration::ZERO, LEASE));
+    assert_eq!(
+        Caller::of(key).claim(subject),
+        in_flight(fingerprint(1), Duration::ZERO, LEASE)
+    );
     let kept = response(200, b"kept");
     holder.apply(subject, &complete(&kept));
     assert_eq!(duplicate.claim(subject), completed(fingerprint(1), &kept));
     assert_eq!(duplicate.write(subject, &Write::Release), WriteReply::Stale);
-    assert_eq!(Caller::of(key).claim(subject), completed(fingerprint(1), &kept));
+    assert_eq!(
+        Caller::of(key).claim(subject),
+        completed(fingerprint(1), &kept)
+    );
 }
 
 fn a_write_on_an_ended_record_is_stale_unless_it_made_it(subject: &mut dyn Subject) {
     let (kept, reason) = (response(200, b"kept"), Reason::Status(500));
-    for (end, reply) in [(complete(&kept), completed(fingerprint(1), &kept)), (fail(reason), failed(reason))]
-    {
+    for (end, reply) in [
+        (complete(&kept), completed(fingerprint(1), &kept)),
+        (fail(reason), failed(reason)),
+    ] {
         for write in every_write() {
             let caller = Caller::of(fresh_key()).claimed(subject, 1);
             caller.apply(subject, &end);
-            let own = if write.kind() == end.kind() { WriteReply::Applied } else { WriteReply::Stale };
+            let own = if write.kind() == end.kind() {
+                WriteReply::Applied
+            } else {
+                WriteReply::Stale
+            };
             assert_eq!(caller.write(subject, &write), own);
-            assert_eq!(Caller::of(caller.key).write(subject, &write), WriteReply::Stale);
+            assert_eq!(
+                Caller::of(caller.key).write(subject, &write),
+                WriteReply::Stale
+            );
             // The record is unchanged, even by a repeated final write with different bytes.
             assert_eq!(Caller::of(caller.key).claim(subject), reply);
         }
@@ -450,7 +631,10 @@ fn a_repeated_completion_does_not_extend_the_record(subject: &mut dyn Subject) {
 
 fn an_end_is_written_when_the_record_is_gone(subject: &mut dyn Subject) {
     let (kept, why) = (response(200, b"kept"), Reason::Reset);
-    for (end, reply) in [(complete(&kept), completed(fingerprint(1), &kept)), (fail(why), failed(why))] {
+    for (end, reply) in [
+        (complete(&kept), completed(fingerprint(1), &kept)),
+        (fail(why), failed(why)),
+    ] {
         // The record never existed, as when a request fails open.
         let unclaimed = Caller::of(fresh_key());
         unclaimed.apply(subject, &end);
@@ -494,7 +678,10 @@ fn a_gone_record_that_somebody_took_is_stale(subject: &mut dyn Subject) {
         subject.advance(LIFE);
         Caller::of(key).with_fingerprint(2).claimed(subject, 1);
         assert_eq!(first.write(subject, &write), WriteReply::Stale, "{write:?}");
-        assert_eq!(Caller::of(key).claim(subject), in_flight(fingerprint(2), Duration::ZERO, LEASE));
+        assert_eq!(
+            Caller::of(key).claim(subject),
+            in_flight(fingerprint(2), Duration::ZERO, LEASE)
+        );
     }
 }
 
@@ -508,7 +695,10 @@ fn the_attempt_is_known_over_many_takeovers(subject: &mut dyn Subject) {
 
 fn a_release_forgets_a_first_attempt_and_no_earlier_one(subject: &mut dyn Subject) {
     let key = fresh_key();
-    Caller::of(key).with_fingerprint(2).claimed(subject, 1).apply(subject, &Write::Release);
+    Caller::of(key)
+        .with_fingerprint(2)
+        .claimed(subject, 1)
+        .apply(subject, &Write::Release);
     Caller::of(key).retaining().claimed(subject, 1);
     subject.advance(LEASE);
     let second = Caller::of(key).claimed(subject, 2);
@@ -517,7 +707,10 @@ fn a_release_forgets_a_first_attempt_and_no_earlier_one(subject: &mut dyn Subjec
     // The first attempt may have run with its own payload.
     assert_eq!(
         Caller::of(key).with_fingerprint(2).claim(subject),
-        ClaimReply::Abandoned { fingerprint: fingerprint(1), request: String::new() }
+        ClaimReply::Abandoned {
+            fingerprint: fingerprint(1),
+            request: String::new()
+        }
     );
     Caller::of(key).claimed(subject, 3);
 }
@@ -527,18 +720,28 @@ fn a_release_forgets_a_first_attempt_and_no_earlier_one(subject: &mut dyn Subjec
 fn parallel_payloads_under_one_key_execute_once(subject: &mut dyn Subject) {
     let (key, first) = first_claim(subject);
     let second = Caller::of(key).with_fingerprint(2);
-    assert_eq!(second.claim(subject), in_flight(fingerprint(1), Duration::ZERO, LEASE));
+    assert_eq!(
+        second.claim(subject),
+        in_flight(fingerprint(1), Duration::ZERO, LEASE)
+    );
     let kept = response(200, b"first");
     first.apply(subject, &complete(&kept));
-    assert_eq!(second.write(subject, &complete(&response(200, b"second"))), WriteReply::Stale);
+    assert_eq!(
+        second.write(subject, &complete(&response(200, b"second"))),
+        WriteReply::Stale
+    );
     for caller in [Caller::of(key), Caller::of(key).with_fingerprint(2)] {
         assert_eq!(caller.claim(subject), completed(fingerprint(1), &kept));
     }
 }
 
 fn keys_do_not_touch_each_other(subject: &mut dyn Subject) {
-    let callers: Vec<Caller> = (0..40).map(|_| Caller::of(fresh_key()).claimed(subject, 1)).collect();
-    let kept: Vec<Rc<[u8]>> = (0..40u8).map(|number| response(200, &[number; 100])).collect();
+    let callers: Vec<Caller> = (0..40)
+        .map(|_| Caller::of(fresh_key()).claimed(subject, 1))
+        .collect();
+    let kept: Vec<Rc<[u8]>> = (0..40u8)
+        .map(|number| response(200, &[number; 100]))
+        .collect();
     for (number, (caller, kept)) in callers.iter().zip(&kept).enumerate() {
         match number % 4 {
             0 => caller.apply(subject, &complete(kept)),
@@ -566,7 +769,10 @@ fn claims_and_completions_follow_on_each_other(subject: &mut dyn Subject) {
         let caller = Caller::of(key).with_fingerprint(round).claimed(subject, 1);
         let kept = response(200, &vec![round; usize::from(round) * 50]);
         caller.apply(subject, &complete(&kept));
-        assert_eq!(Caller::of(key).claim(subject), completed(fingerprint(round), &kept));
+        assert_eq!(
+            Caller::of(key).claim(subject),
+            completed(fingerprint(round), &kept)
+        );
         subject.advance(LIFE);
     }
 }

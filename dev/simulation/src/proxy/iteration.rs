@@ -27,8 +27,15 @@ impl Proxy {
         half.has_ended = end;
         let holds_body = half.is_held && !half.body.is_empty();
         if let (Direction::Response, Piece::Body(bytes)) = (side, &piece) {
-            assert!(half.is_held || !half.is_buffering || bytes.is_empty(), "Envoy 1.36 loses this frame");
-            half.hidden_bytes = if half.has_watermark { half.body.len() } else { 0 };
+            assert!(
+                half.is_held || !half.is_buffering || bytes.is_empty(),
+                "Envoy 1.36 loses this frame"
+            );
+            half.hidden_bytes = if half.has_watermark {
+                half.body.len()
+            } else {
+                0
+            };
         }
         match &piece {
             Piece::Head(lines) => half.head = Some(lines.clone()),
@@ -39,7 +46,10 @@ impl Proxy {
         if half.is_paused_whole || (is_hidden && half.is_held) {
             return;
         }
-        let (size, is_head) = (half.body.len() - half.hidden_bytes, matches!(piece, Piece::Head(_)));
+        let (size, is_head) = (
+            half.body.len() - half.hidden_bytes,
+            matches!(piece, Piece::Head(_)),
+        );
         let is_body = matches!(piece, Piece::Body(_));
         let fits = side == Direction::Request || half.has_watermark || size <= SMALLEST_BUFFER;
         // Envoy appends to its buffer before calling the filter.
@@ -57,8 +67,12 @@ impl Proxy {
             (Direction::Request, Piece::Body(_), Some(exchange)) => {
                 worker.on_request_body(exchange, size, end)
             }
-            (Direction::Request, Piece::Trailers(_), Some(exchange)) => worker.on_request_trailers(exchange),
-            (Direction::Response, Piece::Head(_), Some(exchange)) => worker.on_response_head(exchange, end),
+            (Direction::Request, Piece::Trailers(_), Some(exchange)) => {
+                worker.on_request_trailers(exchange)
+            }
+            (Direction::Response, Piece::Head(_), Some(exchange)) => {
+                worker.on_response_head(exchange, end)
+            }
             (Direction::Response, Piece::Body(_), Some(exchange)) => {
                 worker.on_response_body(exchange, size, end)
             }
@@ -76,9 +90,18 @@ impl Proxy {
             assert!(!would_lose, "{LOSES_DATA}");
             self.let_go(id, side);
         } else {
-            assert!(fits || action == Action::PauseStreaming, "{TOO_LARGE_TO_HOLD}");
-            assert!(is_head || action != Action::PauseAll, "only a header callback can pause all");
-            assert!(is_body || action != Action::PauseStreaming, "only a body callback can pause so");
+            assert!(
+                fits || action == Action::PauseStreaming,
+                "{TOO_LARGE_TO_HOLD}"
+            );
+            assert!(
+                is_head || action != Action::PauseAll,
+                "only a header callback can pause all"
+            );
+            assert!(
+                is_body || action != Action::PauseStreaming,
+                "only a body callback can pause so"
+            );
             let half = worker.host().stream_mut(id).half(side);
             (half.is_held, half.is_paused_whole) = (true, action == Action::PauseAll);
         }
@@ -108,14 +131,31 @@ impl Proxy {
         let half = self.worker.host().stream_mut(id).half(side);
         (half.is_held, half.is_resumed, half.has_watermark) = (false, false, false);
         (half.is_in_own_buffer, half.hidden_bytes) = (false, 0);
-        let (head, body, is_whole) = (half.head.take(), std::mem::take(&mut half.body), half.has_ended);
+        let (head, body, is_whole) = (
+            half.head.take(),
+            std::mem::take(&mut half.body),
+            half.has_ended,
+        );
         let trailers = half.trailers.take();
-        let arrived = if side == Direction::Request { &mut self.forwarded } else { &mut self.received };
+        let arrived = if side == Direction::Request {
+            &mut self.forwarded
+        } else {
+            &mut self.received
+        };
         if let Some(lines) = head {
-            let status = lines
-                .first(":status")
-                .map_or(0, |status| std::str::from_utf8(status).unwrap().parse().unwrap());
-            arrived.insert(id, Message { status, lines, body: Vec::new(), trailers: None, is_whole: false });
+            let status = lines.first(":status").map_or(0, |status| {
+                std::str::from_utf8(status).unwrap().parse().unwrap()
+            });
+            arrived.insert(
+                id,
+                Message {
+                    status,
+                    lines,
+                    body: Vec::new(),
+                    trailers: None,
+                    is_whole: false,
+                },
+            );
             if side == Direction::Request {
                 self.executions.push(id);
             }
@@ -138,7 +178,12 @@ impl Proxy {
             self.worker.on_close(exchange);
             self.worker.host().callback = None;
         }
-        self.worker.host().streams.remove(&id).expect("a stream that was open").origin
+        self.worker
+            .host()
+            .streams
+            .remove(&id)
+            .expect("a stream that was open")
+            .origin
     }
 
     /// Does what Envoy does once a callback has returned.
@@ -147,7 +192,9 @@ impl Proxy {
             let host = self.worker.host();
             host.actions = 0;
             let mut streams = host.streams.iter_mut();
-            if let Some((id, reply)) = streams.find_map(|(id, stream)| Some((*id, stream.reply.take()?))) {
+            if let Some((id, reply)) =
+                streams.find_map(|(id, stream)| Some((*id, stream.reply.take()?)))
+            {
                 self.send_reply(id, &reply);
             } else if let Some((&id, _)) = host.streams.iter().find(|(_, stream)| stream.is_reset) {
                 self.close(id);

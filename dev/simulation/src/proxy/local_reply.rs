@@ -16,14 +16,25 @@ impl Proxy {
     pub(super) fn send_reply(&mut self, id: StreamId, reply: &LocalReply) {
         let own = HeaderBlock::parse(reply.headers.clone()).unwrap();
         let text = |bytes| std::str::from_utf8(bytes).unwrap();
-        let mut lines: Lines<'_> = own.iter().map(|(name, value)| (text(name), text(value))).collect();
+        let mut lines: Lines<'_> = own
+            .iter()
+            .map(|(name, value)| (text(name), text(value)))
+            .collect();
         let (made, body) = ((reply.code_details, None), reply.body());
         lines.retain(|(name, _)| *name != "content-length");
         let chain = self.host().chain;
         let status = chain.mapped_status.unwrap_or(reply.status);
         if chain.hides_grpc || self.host().stream_mut(id).origin.is_grpc() {
-            let message = chain.formatted_message.map_or_else(|| String::from_utf8_lossy(body), Into::into);
-            return self.begin_response(id, made, 200, &trailers_only(lines, status, &message), true);
+            let message = chain
+                .formatted_message
+                .map_or_else(|| String::from_utf8_lossy(body), Into::into);
+            return self.begin_response(
+                id,
+                made,
+                200,
+                &trailers_only(lines, status, &message),
+                true,
+            );
         }
         let length = body.len().to_string();
         if body.is_empty() {
@@ -37,19 +48,34 @@ impl Proxy {
         self.begin_response(id, made, status, &lines, body.is_empty());
         if !body.is_empty() {
             let is_lost = chain.delays_body && self.host().stream_mut(id).response.is_paused_whole;
-            self.deliver(id, Direction::Response, Piece::Body(if is_lost { &[] } else { body }), true);
+            self.deliver(
+                id,
+                Direction::Response,
+                Piece::Body(if is_lost { &[] } else { body }),
+                true,
+            );
         }
     }
 
     /// Passes a response's head to the Lua filter, if there is one, and then to the filter.
     pub(super) fn receive_response_head(&mut self, id: StreamId, head: HeaderBlock, end: bool) {
         let gets_body = end && self.host().chain.has_lua && head.first(NEEDS_BODY).is_some();
-        self.deliver(id, Direction::Response, Piece::Head(head), end && !gets_body);
+        self.deliver(
+            id,
+            Direction::Response,
+            Piece::Head(head),
+            end && !gets_body,
+        );
         if gets_body {
             let adds_trailers = self.host().chain.adds_trailers;
             self.deliver(id, Direction::Response, Piece::Body(&[]), !adds_trailers);
             if adds_trailers {
-                self.deliver(id, Direction::Response, Piece::Trailers(block(&[("x-added", "1")])), true);
+                self.deliver(
+                    id,
+                    Direction::Response,
+                    Piece::Trailers(block(&[("x-added", "1")])),
+                    true,
+                );
             }
         }
     }
@@ -57,7 +83,9 @@ impl Proxy {
 
 /// The head of a local reply to a gRPC call (`source/common/http/utility.cc`, `prepareLocalReply`).
 fn trailers_only<'a>(mut lines: Lines<'a>, status: u16, message: &'a str) -> Lines<'a> {
-    lines.retain(|(name, _)| *name != "content-type" && (*name != "grpc-message" || message.is_empty()));
+    lines.retain(|(name, _)| {
+        *name != "content-type" && (*name != "grpc-message" || message.is_empty())
+    });
     lines.push(("content-type", "application/grpc"));
     if lines.iter().all(|(name, _)| *name != STATUS) {
         let code = match status {

@@ -19,7 +19,11 @@ pub struct Memory {
 impl Default for Memory {
     fn default() -> Self {
         let now = Rc::new(Cell::new(Timestamp::from_millis(1_000_000)));
-        Self { shared_data: FakeCas::default(), now, last_random: Rc::default() }
+        Self {
+            shared_data: FakeCas::default(),
+            now,
+            last_random: Rc::default(),
+        }
     }
 }
 
@@ -43,7 +47,8 @@ impl Memory {
     /// Marks the remote store as continuously available to this process.
     pub fn know_store(&self) {
         let moments = [0, self.now().as_millis()].map(u64::to_le_bytes);
-        self.shared_data.overwrite("idem:answers:elsewhere", moments.as_flattened());
+        self.shared_data
+            .overwrite("idem:answers:elsewhere", moments.as_flattened());
     }
 
     /// Never repeats a 16-byte block.

@@ -27,7 +27,9 @@ impl Request {
             ("x-account-id", "alice"),
         ];
         Self {
-            lines: lines.map(|(name, value)| (name.to_owned(), value.into())).into(),
+            lines: lines
+                .map(|(name, value)| (name.to_owned(), value.into()))
+                .into(),
             body: body.as_ref().to_vec(),
             attributes: [("xds/cluster_name".to_owned(), b"service".to_vec())].into(),
             offered: None,
@@ -37,18 +39,28 @@ impl Request {
 
     /// Builds alice's unary gRPC call of `/pay` with this message.
     pub fn grpc(key: &str, message: impl AsRef<[u8]>) -> Self {
-        Self::post(key, grpc_frame(message)).and("content-type", "application/grpc").and("te", "trailers")
+        Self::post(key, grpc_frame(message))
+            .and("content-type", "application/grpc")
+            .and("te", "trailers")
     }
 
     /// Envoy's `grpc_web` filter has made this gRPC call, so a local reply to it keeps its body.
     pub fn through_grpc_web(self) -> Self {
-        Self { was_grpc_web: true, ..self }
+        Self {
+            was_grpc_web: true,
+            ..self
+        }
     }
 
     /// Whether Envoy took it for a gRPC call before any filter ran.
     pub(super) fn is_grpc(&self) -> bool {
-        let is_grpc = |kind: &[u8]| kind == b"application/grpc" || kind.starts_with(b"application/grpc+");
-        !self.was_grpc_web && self.lines.iter().any(|(name, value)| name == "content-type" && is_grpc(value))
+        let is_grpc =
+            |kind: &[u8]| kind == b"application/grpc" || kind.starts_with(b"application/grpc+");
+        !self.was_grpc_web
+            && self
+                .lines
+                .iter()
+                .any(|(name, value)| name == "content-type" && is_grpc(value))
     }
 
     /// Sets a header, replacing existing values.
@@ -69,7 +81,8 @@ impl Request {
 
     /// Sets a serialized attribute at a slash-separated path.
     pub fn attribute(mut self, path: &str, value: impl AsRef<[u8]>) -> Self {
-        self.attributes.insert(path.to_owned(), value.as_ref().to_vec());
+        self.attributes
+            .insert(path.to_owned(), value.as_ref().to_vec());
         self
     }
 }
@@ -84,11 +97,18 @@ pub struct Answer {
 
 impl Answer {
     pub fn new(lines: &[(&str, &str)], body: impl AsRef<[u8]>) -> Self {
-        Self { lines: block(lines), body: body.as_ref().to_vec(), trailers: block(&[]) }
+        Self {
+            lines: block(lines),
+            body: body.as_ref().to_vec(),
+            trailers: block(&[]),
+        }
     }
 
     pub fn with_trailers(self, lines: &[(&str, &str)]) -> Self {
-        Self { trailers: block(lines), ..self }
+        Self {
+            trailers: block(lines),
+            ..self
+        }
     }
 }
 
@@ -105,17 +125,26 @@ pub struct Message {
 
 impl Message {
     pub fn line(&self, name: &str) -> Option<&str> {
-        self.lines.first(name).map(|value| std::str::from_utf8(value).expect("text"))
+        self.lines
+            .first(name)
+            .map(|value| std::str::from_utf8(value).expect("text"))
     }
 
     pub fn trailer(&self, name: &str) -> Option<&str> {
-        self.trailers.as_ref()?.first(name).map(|value| std::str::from_utf8(value).expect("text"))
+        self.trailers
+            .as_ref()?
+            .first(name)
+            .map(|value| std::str::from_utf8(value).expect("text"))
     }
 
     /// The `grpc-status` of the trailers, or of a head that is the whole response.
     pub fn grpc_status(&self) -> Option<u32> {
         let is_trailers_only = self.is_whole && self.body.is_empty() && self.trailers.is_none();
-        let status = if is_trailers_only { self.line(STATUS) } else { self.trailer(STATUS) };
+        let status = if is_trailers_only {
+            self.line(STATUS)
+        } else {
+            self.trailer(STATUS)
+        };
         status.map(|status| status.parse().expect("a number"))
     }
 }
@@ -123,7 +152,15 @@ impl Message {
 /// Puts gRPC's prefix in front of an uncompressed message.
 pub fn grpc_frame(message: impl AsRef<[u8]>) -> Vec<u8> {
     let message = message.as_ref();
-    [&[0], u32::try_from(message.len()).unwrap().to_be_bytes().as_slice(), message].concat()
+    [
+        &[0],
+        u32::try_from(message.len())
+            .unwrap()
+            .to_be_bytes()
+            .as_slice(),
+        message,
+    ]
+    .concat()
 }
 
 /// A piece of a stream that reaches the filter.

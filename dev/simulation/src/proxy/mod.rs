@@ -60,12 +60,20 @@ impl Proxy {
     /// # Panics
     /// When the configuration is refused.
     pub fn new(memory: &Memory, configuration: &serde_json::Value) -> Self {
-        Self::open(memory, &config::load(configuration.to_string().as_bytes()).unwrap(), false)
+        Self::open(
+            memory,
+            &config::load(configuration.to_string().as_bytes()).unwrap(),
+            false,
+        )
     }
 
     /// Uses a remote store that the test drives through [`Self::next_request`].
     pub fn with_remote_store(memory: &Memory, configuration: &serde_json::Value) -> Self {
-        Self::open(memory, &config::load(configuration.to_string().as_bytes()).unwrap(), true)
+        Self::open(
+            memory,
+            &config::load(configuration.to_string().as_bytes()).unwrap(),
+            true,
+        )
     }
 
     pub fn open(memory: &Memory, config: &Config, is_store_elsewhere: bool) -> Self {
@@ -123,7 +131,10 @@ impl Proxy {
     pub fn host_calls(&mut self) -> [usize; 2] {
         let host = self.worker.host();
         let [calls, returned] = host.calls.get();
-        [calls + host.shared_data.steps(), returned + host.shared_data.values()]
+        [
+            calls + host.shared_data.steps(),
+            returned + host.shared_data.values(),
+        ]
     }
 
     /// Sends a whole request.
@@ -143,12 +154,20 @@ impl Proxy {
     fn begin_with(&mut self, request: &Request, end: bool) -> StreamId {
         self.last_stream += 1;
         let id = StreamId(self.last_stream);
-        let stream =
-            Stream { origin: request.clone(), attributes: request.attributes.clone(), ..Stream::default() };
+        let stream = Stream {
+            origin: request.clone(),
+            attributes: request.attributes.clone(),
+            ..Stream::default()
+        };
         self.host().streams.insert(id, stream);
-        let size = request.lines.iter().map(|(name, value)| name.len() + value.len()).sum();
+        let size = request
+            .lines
+            .iter()
+            .map(|(name, value)| name.len() + value.len())
+            .sum();
         self.host().stream_mut(id).count_received(size);
-        let lines = HeaderBlock::from_pairs(request.lines.iter().map(|(name, value)| (name, value)));
+        let lines =
+            HeaderBlock::from_pairs(request.lines.iter().map(|(name, value)| (name, value)));
         self.receive_request(id, Piece::Head(lines), end);
         id
     }
@@ -156,7 +175,9 @@ impl Proxy {
     /// Sends a part of the body. Envoy drops it where the client has its answer already.
     pub fn request_body(&mut self, id: StreamId, bytes: impl AsRef<[u8]>, end: bool) {
         if self.is_open(id) {
-            self.host().stream_mut(id).count_received(bytes.as_ref().len());
+            self.host()
+                .stream_mut(id)
+                .count_received(bytes.as_ref().len());
             self.receive_request(id, Piece::Body(bytes.as_ref()), end);
         }
     }
@@ -198,7 +219,10 @@ impl Proxy {
 
     /// The upstream begins to answer, at its first attempt.
     pub fn response_head(&mut self, id: StreamId, status: u16, lines: &[(&str, &str)], end: bool) {
-        assert!(self.executions.contains(&id), "nothing was sent to the upstream");
+        assert!(
+            self.executions.contains(&id),
+            "nothing was sent to the upstream"
+        );
         self.begin_response(id, ("via_upstream", Some(1)), status, lines, end);
         self.settle();
     }
@@ -233,10 +257,14 @@ impl Proxy {
     ) {
         let stream = self.host().stream_mut(id);
         stream.is_answered = true;
-        stream.attributes.insert("response/code_details".to_owned(), code_details.into());
+        stream
+            .attributes
+            .insert("response/code_details".to_owned(), code_details.into());
         if let Some(attempts) = attempts {
             let attempts = attempts.to_le_bytes().to_vec();
-            stream.attributes.insert("upstream/request_attempt_count".to_owned(), attempts);
+            stream
+                .attributes
+                .insert("upstream/request_attempt_count".to_owned(), attempts);
         }
         let head = block(&[&[(":status", status.to_string().as_str())], lines].concat());
         self.receive_response_head(id, head, end);
@@ -282,9 +310,18 @@ impl Proxy {
         loop {
             let host = self.worker.host();
             let tick = host.tick.map(|(_, due)| due);
-            let callout = host.callouts.iter().min_by_key(|callout| callout.until).cloned();
-            let due = tick.into_iter().chain(callout.as_ref().map(|callout| callout.until)).min();
-            let Some(due) = due.filter(|due| *due <= end) else { break };
+            let callout = host
+                .callouts
+                .iter()
+                .min_by_key(|callout| callout.until)
+                .cloned();
+            let due = tick
+                .into_iter()
+                .chain(callout.as_ref().map(|callout| callout.until))
+                .min();
+            let Some(due) = due.filter(|due| *due <= end) else {
+                break;
+            };
             self.memory.now.set(due.max(self.memory.now()));
             match callout {
                 Some(callout) if callout.until == due => self.end_callout(callout.id, None),
@@ -298,7 +335,9 @@ impl Proxy {
     fn tick(&mut self) {
         self.worker.on_tick();
         let host = self.worker.host();
-        host.tick = host.tick.map(|(period, _)| (period, host.memory.now().after(period)));
+        host.tick = host
+            .tick
+            .map(|(period, _)| (period, host.memory.now().after(period)));
         self.settle();
     }
 
@@ -311,11 +350,24 @@ impl Proxy {
     /// A callout is answered, or fails.
     pub fn end_callout(&mut self, id: CalloutId, answer: Option<Answer>) {
         let host = self.worker.host();
-        let at = host.callouts.iter().position(|callout| callout.id == id).expect("a callout that is out");
+        let at = host
+            .callouts
+            .iter()
+            .position(|callout| callout.id == id)
+            .expect("a callout that is out");
         host.callouts.remove(at);
-        let size = answer.as_ref().map_or(AnswerSize { lines: 0, body: 0, trailers: 0 }, |answer| {
-            AnswerSize { lines: answer.lines.len(), body: answer.body.len(), trailers: answer.trailers.len() }
-        });
+        let size = answer.as_ref().map_or(
+            AnswerSize {
+                lines: 0,
+                body: 0,
+                trailers: 0,
+            },
+            |answer| AnswerSize {
+                lines: answer.lines.len(),
+                body: answer.body.len(),
+                trailers: answer.trailers.len(),
+            },
+        );
         host.answer = answer;
         self.worker.on_callout(id, size);
         self.host().answer = None;
@@ -332,15 +384,25 @@ impl Proxy {
 
     /// A pipe ends, with what was sent on it.
     pub fn end_pipe(&mut self, pipe: PipeId) {
-        self.host().pipes.get_mut(&pipe).expect("a pipe that is open").has_ended = true;
+        self.host()
+            .pipes
+            .get_mut(&pipe)
+            .expect("a pipe that is open")
+            .has_ended = true;
         self.worker.on_pipe_end(pipe, GRPC_UNAVAILABLE);
-        assert!(!self.host().pipes.contains_key(&pipe), "Envoy keeps an entry for a pipe that nobody closes");
+        assert!(
+            !self.host().pipes.contains_key(&pipe),
+            "Envoy keeps an entry for a pipe that nobody closes"
+        );
         self.settle();
     }
 
     /// Takes the next remote store operation.
     pub fn next_request(&mut self) -> Option<worker::Request> {
-        self.requests.as_mut().expect("the store is elsewhere").pop_front()
+        self.requests
+            .as_mut()
+            .expect("the store is elsewhere")
+            .pop_front()
     }
 
     /// Delivers a remote store reply, possibly a duplicate.
@@ -360,7 +422,10 @@ impl Proxy {
     /// The configuration is replaced, and its last stream has closed. Envoy cancels its callouts.
     pub fn end(&mut self) {
         let host = self.worker.host();
-        assert!(host.streams.is_empty(), "a worker ends after its last stream");
+        assert!(
+            host.streams.is_empty(),
+            "a worker ends after its last stream"
+        );
         host.has_ended = true;
         host.tick = None;
         self.worker.on_end();
@@ -370,11 +435,17 @@ impl Proxy {
     }
 
     fn take_requests(&mut self) {
-        let Some(requests) = &mut self.requests else { return };
+        let Some(requests) = &mut self.requests else {
+            return;
+        };
         while let Some(request) = self.worker.next_request() {
             let claim = (*request.operation.store_key(), *request.operation.owner());
             let is_out = self.out.values().any(|other| *other == claim);
-            assert!(!is_out, "{:?} while another operation of its claim is out", request.operation);
+            assert!(
+                !is_out,
+                "{:?} while another operation of its claim is out",
+                request.operation
+            );
             self.out.insert(request.ticket, claim);
             requests.push_back(request);
         }
@@ -385,7 +456,9 @@ impl Proxy {
 pub fn carry_out(store: &mut impl Store, operation: &Operation, now: Timestamp) -> redis::Answer {
     match operation {
         Operation::Claim(claim) => redis::Answer::Claim(store.claim(claim, now)),
-        Operation::Write(claim_ref, write) => redis::Answer::Write(store.write(claim_ref, write, now)),
+        Operation::Write(claim_ref, write) => {
+            redis::Answer::Write(store.write(claim_ref, write, now))
+        }
         // These workers have one name for their store, so they probe with new owners only.
         Operation::Probe(..) => redis::Answer::Write(Ok(idempotency::store::WriteReply::Stale)),
     }

@@ -35,7 +35,12 @@ pub struct Chain {
 impl Chain {
     pub(super) fn of(config: &Config) -> Self {
         let has_reader = config.body_from == BodyFrom::Reader;
-        Self { has_reader, hides_held_body: has_reader, has_lua: true, ..Self::default() }
+        Self {
+            has_reader,
+            hides_held_body: has_reader,
+            has_lua: true,
+            ..Self::default()
+        }
     }
 }
 
@@ -55,7 +60,10 @@ impl ReaderHost for CurrentStream<'_> {
     }
 
     fn set_state(&mut self, value: &str) {
-        self.0.stream_mut(self.1).attributes.insert(STATE.to_owned(), value.into());
+        self.0
+            .stream_mut(self.1)
+            .attributes
+            .insert(STATE.to_owned(), value.into());
     }
 
     fn body(&self, size: usize) -> Option<Vec<u8>> {
@@ -90,7 +98,10 @@ impl Proxy {
             Piece::Body(bytes) => at_reader.buffer.extend_from_slice(bytes),
             Piece::Trailers(lines) => at_reader.trailers = Some(lines.clone()),
         }
-        let (mut reader, size) = (std::mem::take(&mut at_reader.reader), at_reader.buffer.len());
+        let (mut reader, size) = (
+            std::mem::take(&mut at_reader.reader),
+            at_reader.buffer.len(),
+        );
         let host = &mut CurrentStream(self.host(), id);
         let action = match &piece {
             Piece::Head(_) => {
@@ -103,7 +114,10 @@ impl Proxy {
         let at_reader = &mut self.host().stream_mut(id).at_reader;
         at_reader.reader = reader;
         if action == Action::Continue {
-            let (body, is_body) = (std::mem::take(&mut at_reader.buffer), matches!(piece, Piece::Body(_)));
+            let (body, is_body) = (
+                std::mem::take(&mut at_reader.buffer),
+                matches!(piece, Piece::Body(_)),
+            );
             if is_body || !body.is_empty() {
                 self.deliver(id, Direction::Request, Piece::Body(&body), end && is_body);
             }

@@ -10,14 +10,28 @@ impl Proxy {
     /// Describes a request's state: `held`, `forwarded`, a refusal's status and type, or a response's status and body.
     pub fn outcome(&self, id: StreamId) -> String {
         let Some(response) = self.received.get(&id) else {
-            return if self.executions.contains(&id) { "forwarded" } else { "held" }.to_owned();
+            return if self.executions.contains(&id) {
+                "forwarded"
+            } else {
+                "held"
+            }
+            .to_owned();
         };
         let status = response.status;
         if let Some(kind) = response.line("x-idempotency-refusal") {
             return format!("{status} {kind}");
         }
-        let source = if response.line("idempotent-replayed") == Some("true") { "replayed " } else { "" };
-        format!("{source}{status} {}", String::from_utf8_lossy(&response.body)).trim_end().to_owned()
+        let source = if response.line("idempotent-replayed") == Some("true") {
+            "replayed "
+        } else {
+            ""
+        };
+        format!(
+            "{source}{status} {}",
+            String::from_utf8_lossy(&response.body)
+        )
+        .trim_end()
+        .to_owned()
     }
 
     /// Sends a request with the key `k` and returns its outcome.
@@ -35,7 +49,11 @@ impl Proxy {
 
     /// Lets `store` answer every operation that waits.
     pub fn serve_from(&mut self, store: &mut ReferenceStore) {
-        while self.requests.as_ref().is_some_and(|requests| !requests.is_empty()) {
+        while self
+            .requests
+            .as_ref()
+            .is_some_and(|requests| !requests.is_empty())
+        {
             self.answer_from(store);
         }
     }
@@ -65,7 +83,10 @@ impl Proxy {
     /// The upstream answers a gRPC call with one head that has this status and these lines.
     pub fn respond_trailers_only(&mut self, id: StreamId, code: u32, lines: &[(&str, &str)]) {
         let code = code.to_string();
-        let own = [("content-type", "application/grpc"), (STATUS, code.as_str())];
+        let own = [
+            ("content-type", "application/grpc"),
+            (STATUS, code.as_str()),
+        ];
         self.response_head(id, 200, &[&own, lines].concat(), true);
     }
 

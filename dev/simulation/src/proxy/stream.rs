@@ -10,7 +10,8 @@ use idempotency::worker::host::{Direction, HeaderMap};
 use super::Request;
 use super::reader::AtReader;
 
-pub(super) const LOSES_DATA: &str = "a request goes on before its end, and a part of its body was held";
+pub(super) const LOSES_DATA: &str =
+    "a request goes on before its end, and a part of its body was held";
 /// The smallest response buffer that the filter must support, in bytes.
 pub(super) const SMALLEST_BUFFER: usize = 16 * 1024;
 
@@ -65,13 +66,22 @@ pub(super) struct Stream {
 
 impl Stream {
     pub fn half(&mut self, side: Direction) -> &mut Half {
-        if side == Direction::Request { &mut self.request } else { &mut self.response }
+        if side == Direction::Request {
+            &mut self.request
+        } else {
+            &mut self.response
+        }
     }
 
     /// Adds to the attribute `request.total_size`.
     pub fn count_received(&mut self, bytes: usize) {
-        let size = self.attributes.entry("request/total_size".to_owned()).or_insert_with(|| vec![0; 8]);
-        *size = (u64::from_le_bytes(size[..].try_into().unwrap()) + bytes as u64).to_le_bytes().to_vec();
+        let size = self
+            .attributes
+            .entry("request/total_size".to_owned())
+            .or_insert_with(|| vec![0; 8]);
+        *size = (u64::from_le_bytes(size[..].try_into().unwrap()) + bytes as u64)
+            .to_le_bytes()
+            .to_vec();
     }
 
     pub fn lines(&self, map: HeaderMap) -> &HeaderBlock {
@@ -81,6 +91,8 @@ impl Stream {
             HeaderMap::Response => &self.response.head,
             HeaderMap::ResponseTrailers => &self.response.trailers,
         };
-        lines.as_ref().unwrap_or_else(|| panic!("{map:?} headers that went on, or never came"))
+        lines
+            .as_ref()
+            .unwrap_or_else(|| panic!("{map:?} headers that went on, or never came"))
     }
 }

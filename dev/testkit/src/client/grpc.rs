@@ -14,7 +14,12 @@ pub const PREFIX: usize = 5;
 /// A message with its prefix: the flag for compression, and the length.
 pub fn frame(message: impl AsRef<[u8]>) -> Vec<u8> {
     let message = message.as_ref();
-    [&[0], &u32::try_from(message.len()).unwrap().to_be_bytes()[..], message].concat()
+    [
+        &[0],
+        &u32::try_from(message.len()).unwrap().to_be_bytes()[..],
+        message,
+    ]
+    .concat()
 }
 
 /// A protobuf field of wire type 2: a string, bytes or a message.
@@ -27,7 +32,9 @@ pub fn field(number: u32, value: impl AsRef<[u8]>) -> Vec<u8> {
 impl Request {
     /// A unary call.
     pub fn grpc(path: &str, message: impl AsRef<[u8]>) -> Request {
-        let head = Request::post(path).header("content-type", CONTENT_TYPE).header("te", "trailers");
+        let head = Request::post(path)
+            .header("content-type", CONTENT_TYPE)
+            .header("te", "trailers");
         head.no_content_length().body(frame(message))
     }
 }
@@ -35,7 +42,9 @@ impl Request {
 impl Reply {
     /// A head and nothing else so far. Add messages, and end with `grpc_status`.
     pub fn grpc() -> Reply {
-        Reply::status(200).header("content-type", CONTENT_TYPE).no_content_length()
+        Reply::status(200)
+            .header("content-type", CONTENT_TYPE)
+            .no_content_length()
     }
 
     pub fn message(self, message: impl AsRef<[u8]>) -> Reply {
@@ -58,7 +67,9 @@ impl Reply {
 
     /// One head that has the status and ends the stream.
     pub fn trailers_only(code: u32, message: &str) -> Reply {
-        Reply::grpc().header("grpc-status", code.to_string()).header("grpc-message", message)
+        Reply::grpc()
+            .header("grpc-status", code.to_string())
+            .header("grpc-message", message)
     }
 }
 
@@ -80,10 +91,12 @@ impl Response {
     pub fn messages(&self) -> Vec<&[u8]> {
         let (mut rest, mut messages) = (self.body.as_slice(), Vec::new());
         while !rest.is_empty() {
-            let ([_, length @ ..], after) = rest.split_first_chunk::<PREFIX>().expect("a whole prefix");
+            let ([_, length @ ..], after) =
+                rest.split_first_chunk::<PREFIX>().expect("a whole prefix");
             let message;
-            (message, rest) =
-                after.split_at_checked(u32::from_be_bytes(*length) as usize).expect("a whole message");
+            (message, rest) = after
+                .split_at_checked(u32::from_be_bytes(*length) as usize)
+                .expect("a whole message");
             messages.push(message);
         }
         messages
@@ -93,7 +106,10 @@ impl Response {
     pub fn grpc_kind(&self) -> (Option<u32>, Option<String>) {
         let reason = self.trailer("grpc-status-details-bin").and_then(|details| {
             let status = Status::decode(STANDARD_NO_PAD.decode(details).ok()?.as_slice()).ok()?;
-            let info = status.details.iter().find(|any| any.type_url.ends_with("/google.rpc.ErrorInfo"))?;
+            let info = status
+                .details
+                .iter()
+                .find(|any| any.type_url.ends_with("/google.rpc.ErrorInfo"))?;
             Some(ErrorInfo::decode(info.value.as_slice()).ok()?.reason)
         });
         (self.grpc_status(), reason)
@@ -104,7 +120,12 @@ impl Response {
         let mut trailers = first.trailers.iter().flatten();
         self.replays(first)
             && self.grpc_status() == first.grpc_status()
-            && trailers.all(|line| self.trailers.as_ref().unwrap_or(&self.headers).contains(line))
+            && trailers.all(|line| {
+                self.trailers
+                    .as_ref()
+                    .unwrap_or(&self.headers)
+                    .contains(line)
+            })
     }
 }
 
@@ -116,7 +137,10 @@ pub fn refusal(code: u32, problem: &str) -> (Option<u32>, Option<String>) {
 /// A new key, and a call with it.
 pub fn new_call(path: &str) -> (String, Request) {
     let key = unique_key();
-    (key.clone(), Request::grpc(path, field(1, "amount=1")).key(key))
+    (
+        key.clone(),
+        Request::grpc(path, field(1, "amount=1")).key(key),
+    )
 }
 
 pub async fn call(envoy: &Envoy, request: &Request) -> Response {
@@ -126,7 +150,8 @@ pub async fn call(envoy: &Envoy, request: &Request) -> Response {
 /// Retries while the key is in flight.
 pub async fn call_until_decided(envoy: &Envoy, request: &Request) -> Response {
     poll_until(PATIENCE, "an answer but in-flight", async || {
-        Some(call(envoy, request).await).filter(|answer| answer.grpc_kind() != refusal(14, "in-flight"))
+        Some(call(envoy, request).await)
+            .filter(|answer| answer.grpc_kind() != refusal(14, "in-flight"))
     })
     .await
 }
@@ -134,8 +159,17 @@ pub async fn call_until_decided(envoy: &Envoy, request: &Request) -> Response {
 /// Asserts that a retry immediately replays `first`, and that the key executed once.
 pub async fn assert_replayed(envoy: &Envoy, origin: &Origin, request: &Request, first: &Response) {
     let retry = call(envoy, request).await;
-    assert!(!first.is_replay() && retry.replays_call(first), "{}: {first:?}, then {retry:?}", request.path);
-    assert_eq!(origin.executions_of(request.value("idempotency-key").expect("a key")), 1, "{}", request.path);
+    assert!(
+        !first.is_replay() && retry.replays_call(first),
+        "{}: {first:?}, then {retry:?}",
+        request.path
+    );
+    assert_eq!(
+        origin.executions_of(request.value("idempotency-key").expect("a key")),
+        1,
+        "{}",
+        request.path
+    );
 }
 
 /// `google.rpc.Status`

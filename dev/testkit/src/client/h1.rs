@@ -36,18 +36,31 @@ pub struct H1 {
 
 impl H1 {
     pub async fn connect(addr: SocketAddr) -> Result<H1> {
-        TcpStream::connect(addr).await.map(H1::over).map_err(|e| ClientError::Closed(e.to_string()))
+        TcpStream::connect(addr)
+            .await
+            .map(H1::over)
+            .map_err(|e| ClientError::Closed(e.to_string()))
     }
 
     pub(crate) fn over(stream: TcpStream) -> H1 {
         stream.set_nodelay(true).expect("TCP_NODELAY");
-        H1 { stream, unread: vec![], rest: Rest::Head, head_only: false, partial: Response::default() }
+        H1 {
+            stream,
+            unread: vec![],
+            rest: Rest::Head,
+            head_only: false,
+            partial: Response::default(),
+        }
     }
 
     /// Reads a request line and headers. [`Self::read_response`] then reads the body.
     pub(crate) async fn read_request_head(&mut self) -> Result<(String, Vec<HeaderLine>)> {
         let (start, headers) = self.read_one_head().await?;
-        let head = Response { status: 0, headers, ..Response::default() };
+        let head = Response {
+            status: 0,
+            headers,
+            ..Response::default()
+        };
         self.rest = match self.body_framing(&head)? {
             Rest::UntilClose => Rest::Done,
             framed => framed,
@@ -71,7 +84,10 @@ impl H1 {
     }
 
     pub async fn write_raw(&mut self, bytes: &[u8]) -> Result<()> {
-        self.stream.write_all(bytes).await.map_err(|e| ClientError::Closed(format!("writing: {e}")))
+        self.stream
+            .write_all(bytes)
+            .await
+            .map_err(|e| ClientError::Closed(format!("writing: {e}")))
     }
 
     /// Reads the next response head, skipping 1xx responses.
@@ -79,7 +95,9 @@ impl H1 {
         assert_eq!(self.rest, Rest::Head, "the head was already read");
         loop {
             let (start, headers) = self.read_one_head().await?;
-            let status = start.strip_prefix("HTTP/1.").and_then(|rest| rest.split(' ').nth(1)?.parse().ok());
+            let status = start
+                .strip_prefix("HTTP/1.")
+                .and_then(|rest| rest.split(' ').nth(1)?.parse().ok());
             let head = Response {
                 status: status.ok_or(ClientError::Malformed(start))?,
                 headers,
@@ -161,7 +179,10 @@ impl H1 {
         if self.head_only || head.status == 204 || head.status == 304 {
             return Ok(Rest::Done);
         }
-        if head.header("transfer-encoding").is_some_and(|v| v.to_ascii_lowercase().ends_with("chunked")) {
+        if head
+            .header("transfer-encoding")
+            .is_some_and(|v| v.to_ascii_lowercase().ends_with("chunked"))
+        {
             return Ok(Rest::ChunkSize);
         }
         match head.header("content-length") {
@@ -181,7 +202,9 @@ impl H1 {
         match head.await {
             Ok((start, lines)) => Ok((String::from_utf8_lossy(&start).into_owned(), lines)),
             Err(ClientError::Truncated(_, why)) if why != END => Err(ClientError::Closed(why)),
-            Err(ClientError::Truncated(..)) => Err(ClientError::Malformed("the head was cut off".into())),
+            Err(ClientError::Truncated(..)) => {
+                Err(ClientError::Malformed("the head was cut off".into()))
+            }
             Err(other) => Err(other),
         }
     }
@@ -226,12 +249,20 @@ impl H1 {
     }
 
     async fn fill_or_truncated(&mut self) -> Result<()> {
-        if self.fill().await? { Ok(()) } else { Err(self.truncated(END)) }
+        if self.fill().await? {
+            Ok(())
+        } else {
+            Err(self.truncated(END))
+        }
     }
 
     /// Reads more bytes; false at the end of the stream.
     pub(crate) async fn fill(&mut self) -> Result<bool> {
-        self.unread.reserve(if let Rest::Length(left) = self.rest { left.min(MAX_READ) } else { MIN_READ });
+        self.unread.reserve(if let Rest::Length(left) = self.rest {
+            left.min(MAX_READ)
+        } else {
+            MIN_READ
+        });
         match self.stream.read_buf(&mut self.unread).await {
             Ok(n) => Ok(n > 0),
             Err(e) => Err(self.truncated(&e.to_string())),
@@ -246,7 +277,12 @@ impl H1 {
 /// The request's bytes on the wire.
 pub fn encode(request: &Request) -> Vec<u8> {
     let mut out = format!("{} {} HTTP/1.1\r\n", request.method, request.path).into_bytes();
-    let given = |name: &str| request.headers.iter().any(|(n, _)| n.eq_ignore_ascii_case(name.as_bytes()));
+    let given = |name: &str| {
+        request
+            .headers
+            .iter()
+            .any(|(n, _)| n.eq_ignore_ascii_case(name.as_bytes()))
+    };
     if !given("host") {
         push_line(&mut out, b"host", request.authority.as_bytes());
     }
@@ -256,8 +292,14 @@ pub fn encode(request: &Request) -> Vec<u8> {
     let chunked = matches!(request.framing, Framing::Chunks(_));
     if chunked {
         push_line(&mut out, b"transfer-encoding", b"chunked");
-    } else if !given("content-length") && (request.framing == Framing::Length || !request.body.is_empty()) {
-        push_line(&mut out, b"content-length", request.body.len().to_string().as_bytes());
+    } else if !given("content-length")
+        && (request.framing == Framing::Length || !request.body.is_empty())
+    {
+        push_line(
+            &mut out,
+            b"content-length",
+            request.body.len().to_string().as_bytes(),
+        );
     }
     out.extend_from_slice(b"\r\n");
     for piece in request.pieces() {
@@ -290,5 +332,8 @@ fn parse_line(line: &[u8]) -> Result<HeaderLine> {
         .iter()
         .position(|&b| b == b':')
         .ok_or_else(|| ClientError::Malformed(String::from_utf8_lossy(line).into_owned()))?;
-    Ok((line[..colon].to_vec(), line[colon + 1..].trim_ascii().to_vec()))
+    Ok((
+        line[..colon].to_vec(),
+        line[colon + 1..].trim_ascii().to_vec(),
+    ))
 }

@@ -23,7 +23,9 @@ pub struct H2 {
 
 impl H2 {
     pub async fn connect(addr: SocketAddr) -> Result<H2> {
-        let stream = TcpStream::connect(addr).await.map_err(|e| ClientError::Closed(e.to_string()))?;
+        let stream = TcpStream::connect(addr)
+            .await
+            .map_err(|e| ClientError::Closed(e.to_string()))?;
         stream.set_nodelay(true).expect("TCP_NODELAY");
         let (sender, connection) = ::h2::client::Builder::new()
             .initial_window_size(WINDOW)
@@ -33,7 +35,10 @@ impl H2 {
             .map_err(closed)?;
         // The streams report what ended the connection.
         let driver = tokio::spawn(connection);
-        Ok(H2 { sender, driver: driver.abort_handle() })
+        Ok(H2 {
+            sender,
+            driver: driver.abort_handle(),
+        })
     }
 
     pub async fn send(&self, request: &Request) -> Result<Response> {
@@ -55,7 +60,8 @@ impl H2 {
             .map_err(|e| ClientError::Malformed(e.to_string()))?;
         *head.headers_mut() = header_map(&request.headers)?;
         if request.framing == Framing::Length && !head.headers().contains_key("content-length") {
-            head.headers_mut().insert("content-length", request.body.len().into());
+            head.headers_mut()
+                .insert("content-length", request.body.len().into());
         }
         let bodyless = request.body.is_empty() && request.trailers.is_empty();
         let chunked = matches!(request.framing, Framing::Chunks(_));
@@ -95,10 +101,13 @@ impl H2Stream {
         while !rest.is_empty() {
             self.send.reserve_capacity(rest.len());
             let room = std::future::poll_fn(|cx| self.send.poll_capacity(cx)).await;
-            let room =
-                room.ok_or_else(|| ClientError::Closed("the stream was closed".into()))?.map_err(closed)?;
+            let room = room
+                .ok_or_else(|| ClientError::Closed("the stream was closed".into()))?
+                .map_err(closed)?;
             let (now, later) = rest.split_at(room.min(rest.len()));
-            self.send.send_data(Bytes::copy_from_slice(now), end && later.is_empty()).map_err(closed)?;
+            self.send
+                .send_data(Bytes::copy_from_slice(now), end && later.is_empty())
+                .map_err(closed)?;
             rest = later;
         }
         if data.is_empty() {
@@ -110,7 +119,9 @@ impl H2Stream {
 
     pub fn send_trailers(&mut self, trailers: &[HeaderLine]) -> Result<()> {
         self.send_ended = true;
-        self.send.send_trailers(header_map(trailers)?).map_err(closed)
+        self.send
+            .send_trailers(header_map(trailers)?)
+            .map_err(closed)
     }
 
     /// Sends the body and trailers of `request`.
@@ -121,7 +132,8 @@ impl H2Stream {
         let pieces = request.pieces();
         let last = pieces.len().saturating_sub(1);
         for (at, piece) in pieces.iter().enumerate() {
-            self.send_data(piece, at == last && request.trailers.is_empty()).await?;
+            self.send_data(piece, at == last && request.trailers.is_empty())
+                .await?;
         }
         if !request.trailers.is_empty() {
             self.send_trailers(&request.trailers)
@@ -167,7 +179,10 @@ impl H2Stream {
                 Err(e) => e,
             },
         };
-        Err(ClientError::Truncated(Box::new(std::mem::take(&mut self.partial)), failure.to_string()))
+        Err(ClientError::Truncated(
+            Box::new(std::mem::take(&mut self.partial)),
+            failure.to_string(),
+        ))
     }
 
     /// Reads the rest of the response.
@@ -188,15 +203,19 @@ impl H2Stream {
 pub(crate) fn header_map(lines: &[HeaderLine]) -> Result<HeaderMap> {
     let mut map = HeaderMap::new();
     for (name, value) in lines {
-        let name = HeaderName::from_bytes(name).map_err(|e| ClientError::Malformed(e.to_string()))?;
-        let value = HeaderValue::from_bytes(value).map_err(|e| ClientError::Malformed(e.to_string()))?;
+        let name =
+            HeaderName::from_bytes(name).map_err(|e| ClientError::Malformed(e.to_string()))?;
+        let value =
+            HeaderValue::from_bytes(value).map_err(|e| ClientError::Malformed(e.to_string()))?;
         map.append(name, value);
     }
     Ok(map)
 }
 
 pub(crate) fn header_lines(map: &HeaderMap) -> Vec<HeaderLine> {
-    map.iter().map(|(name, value)| (name.as_str().into(), value.as_bytes().into())).collect()
+    map.iter()
+        .map(|(name, value)| (name.as_str().into(), value.as_bytes().into()))
+        .collect()
 }
 
 fn closed(error: ::h2::Error) -> ClientError {

@@ -53,7 +53,10 @@ impl Request {
 
     pub fn get(path: &str) -> Request {
         let request = Self::new("GET", path);
-        Request { framing: Framing::NoLength, ..request }
+        Request {
+            framing: Framing::NoLength,
+            ..request
+        }
     }
 
     pub fn method(mut self, method: &str) -> Request {
@@ -76,12 +79,14 @@ impl Request {
 
     /// Appends a header, keeping others of the same name.
     pub fn header(mut self, name: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Request {
-        self.headers.push((name.as_ref().to_vec(), value.as_ref().to_vec()));
+        self.headers
+            .push((name.as_ref().to_vec(), value.as_ref().to_vec()));
         self
     }
 
     pub fn without(mut self, name: &str) -> Request {
-        self.headers.retain(|(line, _)| !line.eq_ignore_ascii_case(name.as_bytes()));
+        self.headers
+            .retain(|(line, _)| !line.eq_ignore_ascii_case(name.as_bytes()));
         self
     }
 
@@ -91,7 +96,8 @@ impl Request {
     }
 
     pub fn json(self, body: &Value) -> Request {
-        self.header("content-type", "application/json").body(body.to_string())
+        self.header("content-type", "application/json")
+            .body(body.to_string())
     }
 
     pub fn chunked(mut self, sizes: &[usize]) -> Request {
@@ -106,7 +112,8 @@ impl Request {
 
     /// Adds a trailer. HTTP/1.1 sends trailers only with `chunked`.
     pub fn trailer(mut self, name: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Request {
-        self.trailers.push((name.as_ref().to_vec(), value.as_ref().to_vec()));
+        self.trailers
+            .push((name.as_ref().to_vec(), value.as_ref().to_vec()));
         self
     }
 
@@ -118,7 +125,11 @@ impl Request {
     /// The body in the pieces that `framing` asks for.
     pub fn pieces(&self) -> Vec<&[u8]> {
         let Framing::Chunks(sizes) = &self.framing else {
-            return if self.body.is_empty() { vec![] } else { vec![&self.body] };
+            return if self.body.is_empty() {
+                vec![]
+            } else {
+                vec![&self.body]
+            };
         };
         let mut rest = self.body.as_slice();
         let mut sizes = sizes.iter().copied();
@@ -159,7 +170,8 @@ impl Response {
     }
 
     pub fn json(&self) -> Value {
-        serde_json::from_slice(&self.body).unwrap_or_else(|e| panic!("not JSON ({e}): {:?}", self.text()))
+        serde_json::from_slice(&self.body)
+            .unwrap_or_else(|e| panic!("not JSON ({e}): {:?}", self.text()))
     }
 
     /// The origin's `execution` number of its default echo.
@@ -171,12 +183,20 @@ impl Response {
 
     /// The last path segment of the `type` member, if this is an `application/problem+json`.
     pub fn problem_type(&self) -> Option<String> {
-        if !self.header("content-type")?.starts_with("application/problem+json") {
+        if !self
+            .header("content-type")?
+            .starts_with("application/problem+json")
+        {
             return None;
         }
         let problem = self.json();
         let kind = problem["type"].as_str()?;
-        Some(kind.trim_end_matches('/').rsplit(['/', '#']).next()?.to_owned())
+        Some(
+            kind.trim_end_matches('/')
+                .rsplit(['/', '#'])
+                .next()?
+                .to_owned(),
+        )
     }
 
     /// Returns the status and the problem type, if any.
@@ -207,7 +227,9 @@ pub fn refusal(status: u16, kind: &str) -> (u16, Option<String>) {
 /// Prints bytes as text where possible.
 impl fmt::Debug for Response {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let line = |(name, value): &HeaderLine| format!("{}: {}", name.escape_ascii(), value.escape_ascii());
+        let line = |(name, value): &HeaderLine| {
+            format!("{}: {}", name.escape_ascii(), value.escape_ascii())
+        };
         let lines = |lines: &[HeaderLine]| lines.iter().map(line).collect::<Vec<_>>();
         let shown = &self.body[..self.body.len().min(1000)];
         f.debug_struct("Response")
@@ -220,7 +242,10 @@ impl fmt::Debug for Response {
     }
 }
 
-pub(crate) fn lines_of<'a>(headers: &'a [HeaderLine], name: &str) -> impl Iterator<Item = &'a [u8]> {
+pub(crate) fn lines_of<'a>(
+    headers: &'a [HeaderLine],
+    name: &str,
+) -> impl Iterator<Item = &'a [u8]> {
     headers
         .iter()
         .filter(move |(line, _)| line.eq_ignore_ascii_case(name.as_bytes()))
@@ -228,7 +253,9 @@ pub(crate) fn lines_of<'a>(headers: &'a [HeaderLine], name: &str) -> impl Iterat
 }
 
 pub(crate) fn first_value<'a>(headers: &'a [HeaderLine], name: &str) -> Option<&'a str> {
-    lines_of(headers, name).next().and_then(|value| std::str::from_utf8(value).ok())
+    lines_of(headers, name)
+        .next()
+        .and_then(|value| std::str::from_utf8(value).ok())
 }
 
 /// Why there is no whole response.

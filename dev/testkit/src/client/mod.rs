@@ -35,7 +35,9 @@ pub enum Client {
 
 impl Client {
     pub async fn connect(addr: SocketAddr, protocol: Protocol) -> Client {
-        Self::try_connect(addr, protocol).await.expect("connecting to the proxy")
+        Self::try_connect(addr, protocol)
+            .await
+            .expect("connecting to the proxy")
     }
 
     pub async fn try_connect(addr: SocketAddr, protocol: Protocol) -> Result<Client> {
@@ -82,7 +84,10 @@ impl Client {
         match self {
             Client::Http1(mut client) => {
                 let bytes = h1::encode(request);
-                client.write_raw(&bytes[..bytes.len() - 1]).await.map(|()| client.abort())
+                client
+                    .write_raw(&bytes[..bytes.len() - 1])
+                    .await
+                    .map(|()| client.abort())
             }
             Client::Http2(client) => {
                 let mut stream = client.open(request, true).await?;
@@ -128,7 +133,11 @@ impl Pending {
     pub async fn read_exactly(&mut self, length: usize) -> Result<Vec<u8>> {
         let mut got = Vec::new();
         while got.len() < length {
-            got.extend(self.chunk().await?.ok_or_else(|| ClientError::Closed("the end of the body".into()))?);
+            got.extend(
+                self.chunk()
+                    .await?
+                    .ok_or_else(|| ClientError::Closed("the end of the body".into()))?,
+            );
         }
         Ok(got)
     }
@@ -154,18 +163,33 @@ impl Pending {
 }
 
 /// Sends one request on a new connection.
-pub async fn send_once(addr: SocketAddr, protocol: Protocol, request: &Request) -> Result<Response> {
-    Client::try_connect(addr, protocol).await?.send(request).await
+pub async fn send_once(
+    addr: SocketAddr,
+    protocol: Protocol,
+    request: &Request,
+) -> Result<Response> {
+    Client::try_connect(addr, protocol)
+        .await?
+        .send(request)
+        .await
 }
 
 /// Sends all requests at the same time, each on a connection of its own that is open before the first is sent.
 /// The answers come back in the order of the requests.
-pub async fn burst(addr: SocketAddr, protocol: Protocol, requests: Vec<Request>) -> Vec<Result<Response>> {
-    let clients = crate::all_at_once(requests.iter().map(|_| Client::try_connect(addr, protocol))).await;
+pub async fn burst(
+    addr: SocketAddr,
+    protocol: Protocol,
+    requests: Vec<Request>,
+) -> Vec<Result<Response>> {
+    let clients =
+        crate::all_at_once(requests.iter().map(|_| Client::try_connect(addr, protocol))).await;
     let sends = clients.into_iter().zip(requests);
-    crate::all_at_once(sends.map(|(client, request)| async move { client?.send(&request).await })).await
+    crate::all_at_once(sends.map(|(client, request)| async move { client?.send(&request).await }))
+        .await
 }
 
 async fn within<T>(limit: Duration, work: impl Future<Output = Result<T>>) -> Result<T> {
-    tokio::time::timeout(limit, work).await.unwrap_or(Err(ClientError::TimedOut))
+    tokio::time::timeout(limit, work)
+        .await
+        .unwrap_or(Err(ClientError::TimedOut))
 }

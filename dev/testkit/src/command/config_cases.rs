@@ -43,14 +43,22 @@ pub fn refused() -> impl Iterator<Item = &'static Case> {
 }
 
 pub fn named(name: &str) -> &'static Case {
-    CASES.iter().find(|case| case.name == name).unwrap_or_else(|| panic!("no case is named {name}"))
+    CASES
+        .iter()
+        .find(|case| case.name == name)
+        .unwrap_or_else(|| panic!("no case is named {name}"))
 }
 
 /// All cases of a checkout of this project, by name.
 pub fn of_source_tree(root: &Path) -> Vec<Case> {
     let mut cases = Vec::new();
     for file in files(root.join("tests/config"), "txt") {
-        cases.extend(format!("\n{}", read(file)).split("\n=== ").skip(1).map(parse));
+        cases.extend(
+            format!("\n{}", read(file))
+                .split("\n=== ")
+                .skip(1)
+                .map(parse),
+        );
     }
     cases.sort_by(|one, other| one.name.cmp(&other.name));
     for [one, other] in cases.array_windows() {
@@ -61,7 +69,9 @@ pub fn of_source_tree(root: &Path) -> Vec<Case> {
 
 fn parse(text: &str) -> Case {
     let (name, rest) = text.split_once('\n').unwrap_or((text, ""));
-    let (input, expected) = rest.split_once("\n--- ").unwrap_or_else(|| panic!("{name} has no verdict"));
+    let (input, expected) = rest
+        .split_once("\n--- ")
+        .unwrap_or_else(|| panic!("{name} has no verdict"));
     let mut lines = expected.trim_end().lines();
     let is_accepted = match lines.next() {
         Some("accepted") => true,
@@ -69,5 +79,10 @@ fn parse(text: &str) -> Case {
         other => panic!("{name} has the verdict {other:?}, expected accepted or refused"),
     };
     let messages = lines.map(str::to_owned).collect();
-    Case { name: name.to_owned(), input: format!("{input}\n"), is_accepted, messages }
+    Case {
+        name: name.to_owned(),
+        input: format!("{input}\n"),
+        is_accepted,
+        messages,
+    }
 }

@@ -26,7 +26,9 @@ impl Console {
         let log = dir.path().join(LOG);
         let printed = || Some(events(&log, "console").first()?["url"].as_str()?.to_owned());
         let mut process = Process::start(command, &log);
-        process.wait_ready(|| printed().is_some()).unwrap_or_else(|log| panic!("{log}"));
+        process
+            .wait_ready(|| printed().is_some())
+            .unwrap_or_else(|log| panic!("{log}"));
         let url = printed().expect("an address");
         Console { process, url, dir }
     }
@@ -37,7 +39,11 @@ impl Console {
     }
 
     pub fn addr(&self) -> SocketAddr {
-        self.url.split('/').nth(2).and_then(|authority| authority.parse().ok()).expect("http://IP:PORT/")
+        self.url
+            .split('/')
+            .nth(2)
+            .and_then(|authority| authority.parse().ok())
+            .expect("http://IP:PORT/")
     }
 
     /// The audit lines so far.
@@ -53,6 +59,8 @@ impl Console {
 
 fn events(log: &Path, name: &str) -> Vec<Value> {
     let text = std::fs::read(log).expect("the log");
-    let lines = text.split(|byte| *byte == b'\n').filter_map(|line| serde_json::from_slice(line).ok());
+    let lines = text
+        .split(|byte| *byte == b'\n')
+        .filter_map(|line| serde_json::from_slice(line).ok());
     lines.filter(|line: &Value| line["event"] == name).collect()
 }

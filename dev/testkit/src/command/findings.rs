@@ -30,25 +30,36 @@ impl<V: Validator> Cases<V> {
     #[track_caller]
     pub fn check(self) -> String {
         let scratch = Scratch::new();
-        let files =
-            self.0.iter().enumerate().map(|(index, (text, _))| scratch.put(&format!("{index}.yaml"), text));
+        let files = self
+            .0
+            .iter()
+            .enumerate()
+            .map(|(index, (text, _))| scratch.put(&format!("{index}.yaml"), text));
         let files: Vec<String> = files.collect();
         let out = V::validate_separately(&files, "on_failure");
-        let report: Value = serde_json::from_str(&out).unwrap_or_else(|error| panic!("{error}: {out}"));
+        let report: Value =
+            serde_json::from_str(&out).unwrap_or_else(|error| panic!("{error}: {out}"));
         let mut wrong = vec![];
         for (index, (text, expected)) in self.0.iter().enumerate() {
-            let found = report["files"][index]["findings"].as_array().unwrap_or_else(|| panic!("{out}"));
+            let found = report["files"][index]["findings"]
+                .as_array()
+                .unwrap_or_else(|| panic!("{out}"));
             let is_it = |(finding, expected): (&Value, &&str)| {
                 let (kind, words) = expected.split_once(' ').unwrap_or((expected, ""));
                 let field = |name: &str| finding[name].as_str().unwrap();
-                let line = finding["line"].as_u64().and_then(|line| text.lines().nth(line as usize - 1));
+                let line = finding["line"]
+                    .as_u64()
+                    .and_then(|line| text.lines().nth(line as usize - 1));
                 kind == format!("{}/{}", field("severity"), field("code"))
                     && [line.unwrap_or_default(), field("message"), field("advice")]
                         .iter()
                         .any(|it| it.contains(words))
             };
             if found.len() != expected.len() || !found.iter().zip(expected).all(is_it) {
-                wrong.push(format!("case {index}: wanted {expected:?}, got {}", Value::from(found.clone())));
+                wrong.push(format!(
+                    "case {index}: wanted {expected:?}, got {}",
+                    Value::from(found.clone())
+                ));
             }
         }
         assert!(wrong.is_empty(), "{}", wrong.join("\n\n"));
@@ -61,7 +72,11 @@ pub fn all(report: &Value, member: &str) -> Vec<String> {
     let mut found = vec![];
     for file in report["files"].as_array().unwrap() {
         found.extend(file[member].as_array().unwrap().iter().map(|it| {
-            format!("{}:{} {}/{}", file["file"], it["line"], it["severity"], it["code"]).replace('"', "")
+            format!(
+                "{}:{} {}/{}",
+                file["file"], it["line"], it["severity"], it["code"]
+            )
+            .replace('"', "")
         }));
     }
     found

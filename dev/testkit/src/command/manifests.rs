@@ -19,7 +19,11 @@ pub fn resource(kind: &str, name: &str, spec: &str) -> String {
 
 /// A `WasmPlugin` or a `TrafficExtension`.
 pub fn plugin(kind: &str, name: &str, spec: &str, configuration: &str) -> String {
-    let wasm = if kind == "WasmPlugin" { "" } else { "wasm:\n  " };
+    let wasm = if kind == "WasmPlugin" {
+        ""
+    } else {
+        "wasm:\n  "
+    };
     let indent = if wasm.is_empty() { "" } else { "  " };
     resource(
         kind,
@@ -51,7 +55,11 @@ pub fn buffer() -> String {
 }
 
 pub fn with_redis(text: &str, cluster: &str, more: &str) -> String {
-    edit(text, "shared_data: {}", &format!("redis: {{ cluster: \"{cluster}\", {more} }}"))
+    edit(
+        text,
+        "shared_data: {}",
+        &format!("redis: {{ cluster: \"{cluster}\", {more} }}"),
+    )
 }
 
 /// The configuration of a filter that needs no body.

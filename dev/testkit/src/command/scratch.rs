@@ -30,6 +30,9 @@ impl Scratch {
 
     /// Writes the configuration of a case of `tests/config/`.
     pub fn put_case(&self, name: &str) -> String {
-        self.put(&format!("{name}.json"), &crate::config_cases::named(name).input)
+        self.put(
+            &format!("{name}.json"),
+            &crate::config_cases::named(name).input,
+        )
     }
 }

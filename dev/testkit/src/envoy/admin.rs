@@ -20,7 +20,10 @@ impl Envoy {
 
     /// A counter or gauge; 0 if it does not exist.
     pub async fn stat(&self, name: &str) -> u64 {
-        self.stats_matching(&format!("^{}$", escape(name))).await.remove(name).unwrap_or(0)
+        self.stats_matching(&format!("^{}$", escape(name)))
+            .await
+            .remove(name)
+            .unwrap_or(0)
     }
 
     /// All counters and gauges whose names begin with `prefix`.
@@ -41,7 +44,12 @@ impl Envoy {
     }
 
     pub async fn wait_metric(&self, name: &str, at_least: u64, deadline: Duration) {
-        self.wait_stat(&format!("wasmcustom.idempotency.{name}"), at_least, deadline).await;
+        self.wait_stat(
+            &format!("wasmcustom.idempotency.{name}"),
+            at_least,
+            deadline,
+        )
+        .await;
     }
 
     /// Waits until no request is in flight and no write is pending.
@@ -59,7 +67,13 @@ impl Envoy {
     /// Waits until idle, then asserts that no store or internal error occurred.
     pub async fn assert_sound(&self) {
         self.settled().await;
-        for name in ["unexpected_events", "host_errors", "stale_writes", "store_errors", "outbox_dropped"] {
+        for name in [
+            "unexpected_events",
+            "host_errors",
+            "stale_writes",
+            "store_errors",
+            "outbox_dropped",
+        ] {
             assert_eq!(self.metric(name).await, 0, "{name}");
         }
     }
@@ -67,15 +81,26 @@ impl Envoy {
     /// How many workers have had a connection of the main listener.
     pub async fn workers_that_served(&self) -> usize {
         let stats = self.stats(&format!("listener.{MAIN}.worker_")).await;
-        stats.iter().filter(|(name, count)| name.ends_with(".downstream_cx_total") && **count > 0).count()
+        stats
+            .iter()
+            .filter(|(name, count)| name.ends_with(".downstream_cx_total") && **count > 0)
+            .count()
     }
 
     async fn stats_matching(&self, regex: &str) -> BTreeMap<String, u64> {
-        self.try_stats_matching(regex).await.unwrap_or_else(|e| panic!("the admin port of Envoy: {e:?}"))
+        self.try_stats_matching(regex)
+            .await
+            .unwrap_or_else(|e| panic!("the admin port of Envoy: {e:?}"))
     }
 
-    pub(super) async fn try_stats_matching(&self, regex: &str) -> Result<BTreeMap<String, u64>, ClientError> {
-        let path = format!("/stats?filter={}", utf8_percent_encode(regex, NON_ALPHANUMERIC));
+    pub(super) async fn try_stats_matching(
+        &self,
+        regex: &str,
+    ) -> Result<BTreeMap<String, u64>, ClientError> {
+        let path = format!(
+            "/stats?filter={}",
+            utf8_percent_encode(regex, NON_ALPHANUMERIC)
+        );
         let (_, text) = self.try_admin_call("GET", &path).await?;
         // Histograms and texts have no single number.
         let number = |line: &str| {
@@ -87,7 +112,9 @@ impl Envoy {
 
     async fn admin_call(&self, method: &str, path: &str) -> String {
         let answer = self.try_admin_call(method, path).await;
-        answer.unwrap_or_else(|e| panic!("{method} {path} at the admin port of Envoy: {e:?}")).1
+        answer
+            .unwrap_or_else(|e| panic!("{method} {path} at the admin port of Envoy: {e:?}"))
+            .1
     }
 
     pub(super) async fn try_admin_call(
@@ -95,12 +122,22 @@ impl Envoy {
         method: &str,
         path: &str,
     ) -> Result<(u16, String), ClientError> {
-        let request = Request::new(method, path).authority("admin").without("x-account-id");
+        let request = Request::new(method, path)
+            .authority("admin")
+            .without("x-account-id");
         let response = H1::connect(self.admin).await?.send(&request).await?;
         Ok((response.status, response.text()))
     }
 }
 
 fn escape(name: &str) -> String {
-    name.chars().flat_map(|c| if c.is_alphanumeric() || c == '_' { vec![c] } else { vec!['\\', c] }).collect()
+    name.chars()
+        .flat_map(|c| {
+            if c.is_alphanumeric() || c == '_' {
+                vec![c]
+            } else {
+                vec!['\\', c]
+            }
+        })
+        .collect()
 }

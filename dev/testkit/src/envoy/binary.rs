@@ -18,7 +18,14 @@ pub fn binary_version() -> [u32; 3] {
     let said = run(Command::new(binary()).arg("--version"));
     // `PATH  version: COMMIT/1.40.0/Clean/RELEASE/BoringSSL`
     let (_, build) = said.split_once("version: ").expect("a version");
-    let parts =
-        build.split('/').nth(1).expect("a version").split('.').map(|part| part.parse().expect("a number"));
-    parts.collect::<Vec<u32>>().try_into().expect("three numbers")
+    let parts = build
+        .split('/')
+        .nth(1)
+        .expect("a version")
+        .split('.')
+        .map(|part| part.parse().expect("a number"));
+    parts
+        .collect::<Vec<u32>>()
+        .try_into()
+        .expect("three numbers")
 }

@@ -26,12 +26,17 @@ impl Envoy {
         // Before 1.40, this setting is a sibling of `vm_config`.
         if binary_version() < [1, 40, 0]
             && let Some(config) = bootstrap.pointer_mut(CONFIG).and_then(Value::as_object_mut)
-            && let Some(capabilities) =
-                config.get_mut("vm_config").and_then(|vm| vm.as_object_mut()?.remove(CAPABILITIES))
+            && let Some(capabilities) = config
+                .get_mut("vm_config")
+                .and_then(|vm| vm.as_object_mut()?.remove(CAPABILITIES))
         {
             config.insert(CAPABILITIES.to_owned(), capabilities);
         }
-        Builder { workers: 1, shipped: Some(bootstrap), ..Builder::new() }
+        Builder {
+            workers: 1,
+            shipped: Some(bootstrap),
+            ..Builder::new()
+        }
     }
 }
 
@@ -105,7 +110,10 @@ impl Builder {
 
     /// An environment variable of the wasm VM, or of Envoy for the native module.
     pub fn vm_env(mut self, name: &str, value: &str) -> Builder {
-        self.main.filter_mut().vm_env.insert(name.to_owned(), value.to_owned());
+        self.main
+            .filter_mut()
+            .vm_env
+            .insert(name.to_owned(), value.to_owned());
         self
     }
 
@@ -231,7 +239,9 @@ impl Builder {
     }
 
     pub async fn start(self) -> Envoy {
-        self.try_start().await.unwrap_or_else(|log| panic!("Envoy did not start:\n{}", tail(&log)))
+        self.try_start()
+            .await
+            .unwrap_or_else(|log| panic!("Envoy did not start:\n{}", tail(&log)))
     }
 
     /// Starts Envoy in front of a new origin.
@@ -242,11 +252,16 @@ impl Builder {
 
     /// Like `start`, but returns the log if Envoy rejects the configuration.
     pub async fn try_start(self) -> Result<Envoy, String> {
-        let dir =
-            tempfile::Builder::new().prefix("idempotency-envoy-").tempdir().expect("a temporary directory");
+        let dir = tempfile::Builder::new()
+            .prefix("idempotency-envoy-")
+            .tempdir()
+            .expect("a temporary directory");
         std::fs::create_dir(dir.path().join("lds")).expect("the listeners' directory");
-        let mut reserved: BTreeMap<String, Port> =
-            self.listeners.iter().map(|listener| (listener.name.clone(), Port::new())).collect();
+        let mut reserved: BTreeMap<String, Port> = self
+            .listeners
+            .iter()
+            .map(|listener| (listener.name.clone(), Port::new()))
+            .collect();
         reserved.insert(self.main.name.clone(), Port::at(self.ports[0]));
         let mut envoy = Envoy {
             options: self,

@@ -31,7 +31,11 @@ impl Wasm {
         static DIST: LazyLock<PathBuf> =
             LazyLock::new(|| built("IDEMPOTENCY_WASM", "build", "dist/idempotency.wasm"));
         static TEST_HOOKS: LazyLock<PathBuf> = LazyLock::new(|| {
-            built("IDEMPOTENCY_TEST_WASM", "build-test-hooks", "target/test-hooks/idempotency.wasm")
+            built(
+                "IDEMPOTENCY_TEST_WASM",
+                "build-test-hooks",
+                "target/test-hooks/idempotency.wasm",
+            )
         });
         let path: &Path = match self {
             Wasm::Dist => &DIST,
@@ -111,7 +115,11 @@ impl FilterSpec {
     /// A body reader in this filter's VM, or in one of its own.
     pub fn reader(&self, is_apart: bool) -> FilterSpec {
         let name = format!("{}-reader", self.name);
-        let vm_id = if is_apart { &name } else { self.vm_id.as_ref().unwrap_or(&self.name) };
+        let vm_id = if is_apart {
+            &name
+        } else {
+            self.vm_id.as_ref().unwrap_or(&self.name)
+        };
         FilterSpec {
             vm_id: Some(vm_id.clone()),
             plugin: json!({"role": "body_reader"}),
@@ -124,7 +132,10 @@ impl FilterSpec {
 
     /// This filter, set to get bodies from a reader.
     pub fn behind_reader(&self) -> FilterSpec {
-        let mut filter = FilterSpec { headers_stop_iteration: false, ..self.clone() };
+        let mut filter = FilterSpec {
+            headers_stop_iteration: false,
+            ..self.clone()
+        };
         if let Some(plugin) = filter.plugin.as_object_mut() {
             plugin.insert("body_from".to_owned(), json!("reader"));
         }
@@ -149,7 +160,9 @@ impl FilterSpec {
             json!({"@type": "type.googleapis.com/google.protobuf.Struct", "value": plugin})
         } else {
             // A string is passed verbatim, so that tests can supply invalid JSON.
-            let text = plugin.as_str().map_or_else(|| plugin.to_string(), str::to_owned);
+            let text = plugin
+                .as_str()
+                .map_or_else(|| plugin.to_string(), str::to_owned);
             json!({"@type": "type.googleapis.com/google.protobuf.StringValue", "value": text})
         };
         let mut filter = value_of(&WasmFilter::new(Vm::default(), Plugin::new("{}")).to_string());
@@ -198,7 +211,9 @@ impl ListenerSpec {
             filters_before: vec![],
             grpc_lua: false,
             filters_after: vec![],
-            routes: vec![json!({"match": {"prefix": "/"}, "route": {"cluster": "origin", "timeout": "15s"}})],
+            routes: vec![
+                json!({"match": {"prefix": "/"}, "route": {"cluster": "origin", "timeout": "15s"}}),
+            ],
             virtual_host: json!({}),
             hcm_patch: json!({}),
             listener_patch: json!({}),
@@ -260,7 +275,9 @@ impl ListenerSpec {
 
 /// One of Envoy's HTTP filters. `kind` is the end of its type, such as `buffer.v3.Buffer`.
 pub fn http_filter(kind: &str, mut settings: Value) -> Value {
-    settings["@type"] = json!(format!("type.googleapis.com/envoy.extensions.filters.http.{kind}"));
+    settings["@type"] = json!(format!(
+        "type.googleapis.com/envoy.extensions.filters.http.{kind}"
+    ));
     json!({"name": kind, "typed_config": settings})
 }
 
@@ -301,7 +318,8 @@ pub fn cluster(name: &str, addr: SocketAddr, http2: bool) -> Value {
 
 /// The `endpoints` of a cluster's `load_assignment`.
 pub fn endpoints(addrs: &[SocketAddr]) -> Value {
-    let endpoint = |addr| json!({"endpoint": {"address": {"socket_address": socket_address(addr)}}});
+    let endpoint =
+        |addr| json!({"endpoint": {"address": {"socket_address": socket_address(addr)}}});
     json!([{"lb_endpoints": addrs.iter().copied().map(endpoint).collect::<Value>()}])
 }
 

@@ -9,8 +9,8 @@ use crate::link::Pace;
 use crate::native;
 use crate::wait::eventually;
 use crate::{
-    Barrier, Behaviour, Client, Origin, PATIENCE, Pending, Protocol, Redis, Request, Response, poll_until,
-    send_once, unique_key, with_link,
+    Barrier, Behaviour, Client, Origin, PATIENCE, Pending, Protocol, Redis, Request, Response,
+    poll_until, send_once, unique_key, with_link,
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,7 +31,11 @@ pub fn on_redis(mut plugin: Value, pace: Pace) -> Value {
 
 /// Adds a Redis link with the timeouts of `pace`.
 pub fn linked(builder: Builder, redis: SocketAddr, pace: Pace) -> Builder {
-    with_link(builder, redis, &json!({"settings": {"op_timeout": pace.op_timeout}}))
+    with_link(
+        builder,
+        redis,
+        &json!({"settings": {"op_timeout": pace.op_timeout}}),
+    )
 }
 
 pub struct Deployment {
@@ -42,22 +46,46 @@ pub struct Deployment {
 
 impl Deployment {
     /// `change` is applied to each Envoy's options.
-    pub async fn start(store: Store, plugin: Value, change: impl Fn(Builder) -> Builder) -> Deployment {
+    pub async fn start(
+        store: Store,
+        plugin: Value,
+        change: impl Fn(Builder) -> Builder,
+    ) -> Deployment {
         let origin = Origin::start().await;
-        let builder = |plugin| change(Envoy::builder().workers(2).plugin(plugin).origin_addr(origin.addr()));
+        let builder = |plugin| {
+            change(
+                Envoy::builder()
+                    .workers(2)
+                    .plugin(plugin)
+                    .origin_addr(origin.addr()),
+            )
+        };
         match store {
             Store::SharedData => {
                 let envoy = builder(plugin).start().await;
-                Deployment { redis: None, origin, envoys: vec![envoy] }
+                Deployment {
+                    redis: None,
+                    origin,
+                    envoys: vec![envoy],
+                }
             }
             Store::Redis => {
                 let redis = Redis::start().await;
                 let start = |number| {
                     let builder = builder(on_redis(plugin.clone(), Pace::PATIENT));
-                    linked(builder.native(native::is_asked_for(number)), redis.addr(), Pace::PATIENT).start()
+                    linked(
+                        builder.native(native::is_asked_for(number)),
+                        redis.addr(),
+                        Pace::PATIENT,
+                    )
+                    .start()
                 };
                 let (one, two) = tokio::join!(start(0), start(1));
-                Deployment { redis: Some(redis), origin, envoys: vec![one, two] }
+                Deployment {
+                    redis: Some(redis),
+                    origin,
+                    envoys: vec![one, two],
+                }
             }
         }
     }
@@ -81,7 +109,10 @@ impl Deployment {
     }
 
     pub async fn wait_metric(&self, name: &str, at_least: u64) {
-        eventually(&format!("{name} >= {at_least}"), async || self.metric(name).await >= at_least).await;
+        eventually(&format!("{name} >= {at_least}"), async || {
+            self.metric(name).await >= at_least
+        })
+        .await;
     }
 
     /// Waits until no request is in flight and no write is pending, and checks that no internal error occurred.
@@ -103,7 +134,11 @@ pub async fn ask(envoy: &Envoy, proto: Protocol, request: &Request) -> Response 
 
 /// Sends a request without reading the response.
 pub async fn begin(envoy: &Envoy, proto: Protocol, request: &Request) -> Pending {
-    Client::connect(envoy.addr(), proto).await.start(request).await.expect("a connection")
+    Client::connect(envoy.addr(), proto)
+        .await
+        .start(request)
+        .await
+        .expect("a connection")
 }
 
 /// A new key, and a payment with it.
@@ -130,9 +165,19 @@ pub async fn assert_replayed(
     request: &Request,
     first: &Response,
 ) {
-    let (retry, what) = (ask(envoy, proto, request).await, format!("{proto:?} {}", request.path));
-    assert!(!first.is_replay() && retry.replays(first), "{what}: {first:?}, then {retry:?}");
-    assert_eq!(origin.executions_of(request.value("idempotency-key").expect("a key")), 1, "{what}");
+    let (retry, what) = (
+        ask(envoy, proto, request).await,
+        format!("{proto:?} {}", request.path),
+    );
+    assert!(
+        !first.is_replay() && retry.replays(first),
+        "{what}: {first:?}, then {retry:?}"
+    );
+    assert_eq!(
+        origin.executions_of(request.value("idempotency-key").expect("a key")),
+        1,
+        "{what}"
+    );
 }
 
 /// Asserts that a new payment runs, and that its retry is replayed.
@@ -144,7 +189,11 @@ pub async fn assert_runs_once(envoy: &Envoy, origin: &Origin, path: &str) {
 }
 
 /// Retries while the key is in flight. Returns the final response and the refusal count.
-pub async fn ask_until_decided(envoy: &Envoy, proto: Protocol, request: &Request) -> (Response, usize) {
+pub async fn ask_until_decided(
+    envoy: &Envoy,
+    proto: Protocol,
+    request: &Request,
+) -> (Response, usize) {
     let mut refused = 0;
     let decided = poll_until(PATIENCE, "an answer but in-flight", async || {
         let answer = ask(envoy, proto, request).await;
@@ -174,7 +223,12 @@ impl Running {
         let request = Request::post(&path).key(&key).body("amount=1");
         let pending = begin(envoy, proto, &request).await;
         barrier.wait_arrived(1, PATIENCE).await;
-        Running { key, request, pending, barrier }
+        Running {
+            key,
+            request,
+            pending,
+            barrier,
+        }
     }
 
     /// Lets the service respond, and waits for the client's response.

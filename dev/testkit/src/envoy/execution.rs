@@ -36,7 +36,10 @@ pub fn with_changed_execution(
     let mut cluster = execution_cluster();
     change("listener", &mut listener);
     change("cluster", &mut cluster);
-    builder.extra_listener(listener).extra_cluster(cluster).internal_listeners()
+    builder
+        .extra_listener(listener)
+        .extra_cluster(cluster)
+        .internal_listeners()
 }
 
 pub fn execution_cluster() -> Value {
@@ -48,9 +51,17 @@ pub fn execution_listener(routes: &[Value], filters: Value) -> Value {
     let mut listener = value_of(&Execution::default().to_string());
     let manager = &mut listener["filter_chains"][0]["filters"][0]["typed_config"];
     manager["access_log"] = json!([]);
-    manager["route_config"]["virtual_hosts"] = json!([{"name": "all", "domains": ["*"], "routes": routes}]);
+    manager["route_config"]["virtual_hosts"] =
+        json!([{"name": "all", "domains": ["*"], "routes": routes}]);
     let chain = manager["http_filters"].as_array_mut().expect("filters");
     let router = chain.len() - 1;
-    chain.splice(router..router, filters.as_array().expect("a list of filters").iter().cloned());
+    chain.splice(
+        router..router,
+        filters
+            .as_array()
+            .expect("a list of filters")
+            .iter()
+            .cloned(),
+    );
     listener
 }

@@ -20,11 +20,18 @@ impl Envoy {
     /// Adapts a configuration to the selected module.
     fn for_host(&self, mut part: Value) -> Value {
         if self.options.is_native {
-            let shipped =
-                self.options.shipped.as_ref().map(|bootstrap| &bootstrap["static_resources"]["clusters"]);
+            let shipped = self
+                .options
+                .shipped
+                .as_ref()
+                .map(|bootstrap| &bootstrap["static_resources"]["clusters"]);
             let own = json!(self.options.clusters);
             let redis = native::redis_of(shipped.unwrap_or(&own));
-            native::convert(&mut part, redis.as_deref(), &self.dir.path().join("execute.sock"));
+            native::convert(
+                &mut part,
+                redis.as_deref(),
+                &self.dir.path().join("execute.sock"),
+            );
         }
         part
     }
@@ -32,7 +39,12 @@ impl Envoy {
     fn listeners_json(&self) -> Value {
         let mut all: Vec<Value> = std::iter::once(&self.options.main)
             .chain(&self.options.listeners)
-            .map(|listener| listener.to_json(self.addr_of(&listener.name), &self.access_log(&listener.name)))
+            .map(|listener| {
+                listener.to_json(
+                    self.addr_of(&listener.name),
+                    &self.access_log(&listener.name),
+                )
+            })
             .collect();
         all.extend(self.options.extra_listeners.iter().cloned());
         self.for_host(Value::Array(all))
@@ -67,10 +79,16 @@ impl Envoy {
     }
 
     fn write_shipped(&self, mut bootstrap: Value) {
-        let address = |port: u16| json!({"socket_address": {"address": "127.0.0.1", "port_value": port}});
+        let address =
+            |port: u16| json!({"socket_address": {"address": "127.0.0.1", "port_value": port}});
         bootstrap["admin"]["address"] = address(self.options.ports[1]);
-        let listeners = bootstrap["static_resources"]["listeners"].as_array_mut().expect("listeners");
-        let ingress = listeners.iter_mut().find(|listener| listener["name"] == INGRESS).expect("ingress");
+        let listeners = bootstrap["static_resources"]["listeners"]
+            .as_array_mut()
+            .expect("listeners");
+        let ingress = listeners
+            .iter_mut()
+            .find(|listener| listener["name"] == INGRESS)
+            .expect("ingress");
         ingress["address"] = address(self.addr().port());
         self.write(bootstrap);
     }

@@ -17,13 +17,25 @@ pub struct Pace {
 
 impl Pace {
     /// Tolerates a busy machine. For leases of 32 s or more.
-    pub const PATIENT: Pace = Pace { timeout: "8s", op_timeout: "3s" };
+    pub const PATIENT: Pace = Pace {
+        timeout: "8s",
+        op_timeout: "3s",
+    };
     /// For leases of 4.8 s or more.
-    pub const STEADY: Pace = Pace { timeout: "1200ms", op_timeout: "0.5s" };
+    pub const STEADY: Pace = Pace {
+        timeout: "1200ms",
+        op_timeout: "0.5s",
+    };
     /// For leases of 1.6 s or more.
-    pub const BRISK: Pace = Pace { timeout: "400ms", op_timeout: "0.15s" };
+    pub const BRISK: Pace = Pace {
+        timeout: "400ms",
+        op_timeout: "0.15s",
+    };
     /// A 4:1 ratio, as in envoy/redis-cluster.yaml. For leases of 3.2 s or more.
-    pub const CLUSTER: Pace = Pace { timeout: "800ms", op_timeout: "0.2s" };
+    pub const CLUSTER: Pace = Pace {
+        timeout: "800ms",
+        op_timeout: "0.2s",
+    };
 }
 
 /// Adds the link to an Envoy: a listener and two clusters. `patch` changes parts of it by name: `proxy`, `link_cluster`,
@@ -34,13 +46,20 @@ pub fn with_link(builder: Builder, redis: SocketAddr, patch: &Value) -> Builder 
             deep_merge(part, change);
         }
         if let ("proxy", Some(settings)) = (name, patch.get("settings")) {
-            deep_merge(&mut part["filter_chains"][0]["filters"][0]["typed_config"]["settings"], settings);
+            deep_merge(
+                &mut part["filter_chains"][0]["filters"][0]["typed_config"]["settings"],
+                settings,
+            );
         }
     })
 }
 
 /// Like `with_link`, but `change` edits each part, including its arrays.
-pub fn with_changed_link(builder: Builder, redis: SocketAddr, change: impl Fn(&str, &mut Value)) -> Builder {
+pub fn with_changed_link(
+    builder: Builder,
+    redis: SocketAddr,
+    change: impl Fn(&str, &mut Value),
+) -> Builder {
     with_parts(builder, &link(Topology::Single, &[redis]), change)
 }
 

@@ -52,7 +52,10 @@ impl Envoy {
     }
 
     pub fn addr_of(&self, listener: &str) -> SocketAddr {
-        self.reserved.get(listener).unwrap_or_else(|| panic!("no listener {listener}")).addr()
+        self.reserved
+            .get(listener)
+            .unwrap_or_else(|| panic!("no listener {listener}"))
+            .addr()
     }
 
     pub fn admin_addr(&self) -> SocketAddr {
@@ -95,7 +98,9 @@ impl Envoy {
     /// Restarts Envoy with the same configuration and ports. In-memory state is lost.
     pub async fn restart(&mut self) {
         self.kill9();
-        self.boot().await.unwrap_or_else(|log| panic!("Envoy did not start again:\n{}", tail(&log)));
+        self.boot()
+            .await
+            .unwrap_or_else(|log| panic!("Envoy did not start again:\n{}", tail(&log)));
     }
 
     /// Allows Envoy to crash without failing the test.
@@ -104,7 +109,9 @@ impl Envoy {
     }
 
     pub fn is_running(&mut self) -> bool {
-        self.process.as_mut().is_some_and(|process| process.exited().is_none())
+        self.process
+            .as_mut()
+            .is_some_and(|process| process.exited().is_none())
     }
 
     /// Fails the test if Envoy crashed unexpectedly.
@@ -132,14 +139,26 @@ impl Envoy {
             .arg(self.configuration())
             .arg("--admin-address-path")
             .arg(&admin_file)
-            .args(["--disable-hot-restart", "--concurrency", &self.options.workers.to_string()])
-            .args(["--log-level", "warning", "--component-log-level", &self.options.component_log_level])
+            .args([
+                "--disable-hot-restart",
+                "--concurrency",
+                &self.options.workers.to_string(),
+            ])
+            .args([
+                "--log-level",
+                "warning",
+                "--component-log-level",
+                &self.options.component_log_level,
+            ])
             // Otherwise Envoy only warns about a misspelt field in a pushed listener.
             .arg("--reject-unknown-dynamic-fields")
             .args(["--file-flush-interval-msec", "20"])
             .args(["--drain-time-s", &self.options.drain_time_s.to_string()])
             .args(["--drain-strategy", "immediate"])
-            .envs(self.loads_native_module().then(|| (native::SEARCH_PATH, native::folder())))
+            .envs(
+                self.loads_native_module()
+                    .then(|| (native::SEARCH_PATH, native::folder())),
+            )
             .envs(self.options.env.iter().cloned());
         if self.options.shipped.is_some() {
             // These files name the module by its path in `dist/`, so it must be built.
@@ -150,7 +169,9 @@ impl Envoy {
         }
         let mut process = Process::start(command, self.log());
         let expected = match &self.options.shipped {
-            Some(bootstrap) => bootstrap["static_resources"]["listeners"].as_array().map_or(0, Vec::len),
+            Some(bootstrap) => bootstrap["static_resources"]["listeners"]
+                .as_array()
+                .map_or(0, Vec::len),
             None => 1 + self.options.listeners.len() + self.options.extra_listeners.len(),
         };
         let none = ListenerStats::default();
@@ -158,7 +179,11 @@ impl Envoy {
             if process.exited().is_some() {
                 return Some(false);
             }
-            self.admin = std::fs::read_to_string(&admin_file).ok()?.trim().parse().ok()?;
+            self.admin = std::fs::read_to_string(&admin_file)
+                .ok()?
+                .trim()
+                .parse()
+                .ok()?;
             if self.try_admin_call("GET", "/ready").await.ok()?.0 != 200 {
                 return None;
             }
@@ -166,7 +191,9 @@ impl Envoy {
             if self.options.shipped.is_some() {
                 return (stats.created >= (expected * self.options.workers) as u64).then_some(true);
             }
-            stats.settled_after(&none, expected * self.options.workers).map(|refused| !refused)
+            stats
+                .settled_after(&none, expected * self.options.workers)
+                .map(|refused| !refused)
         })
         .await;
         if !started {

@@ -5,7 +5,9 @@ use std::sync::LazyLock;
 
 use serde_json::{Value, json};
 
-use crate::configuration::blocks::{Execution, ExecutionAddress, NativeFilter, NativeModule, Plugin, Scalar};
+use crate::configuration::blocks::{
+    Execution, ExecutionAddress, NativeFilter, NativeModule, Plugin, Scalar,
+};
 use crate::envoy::config::grpc_lua;
 use crate::merge::value_of;
 use crate::provided::built;
@@ -36,14 +38,22 @@ pub fn folder() -> PathBuf {
 /// listener listens.
 pub fn convert(part: &mut Value, redis: Option<&str>, socket: &Path) {
     let address = ExecutionAddress::Pipe(Scalar::from_path(socket));
-    let listener = value_of(&Execution { address, ..Execution::default() }.to_string());
+    let listener = value_of(
+        &Execution {
+            address,
+            ..Execution::default()
+        }
+        .to_string(),
+    );
     convert_in(part, redis, &listener);
 }
 
 fn convert_in(part: &mut Value, redis: Option<&str>, execution: &Value) {
     let leads_to = part.pointer("/address/envoy_internal_address/server_listener_name");
     // The Wasm module that frames the link's messages has no configuration.
-    if part.pointer("/typed_config/@type").is_some_and(|kind| kind == WASM)
+    if part
+        .pointer("/typed_config/@type")
+        .is_some_and(|kind| kind == WASM)
         && part.pointer("/typed_config/config/configuration").is_some()
     {
         *part = filter(part, redis);
@@ -59,15 +69,23 @@ fn convert_in(part: &mut Value, redis: Option<&str>, execution: &Value) {
     }
     if let Some(filters) = part.get_mut("http_filters").and_then(Value::as_array_mut) {
         let lua = grpc_lua();
-        filters.retain(|filter| !is_body_reader(filter) && filter["typed_config"] != lua["typed_config"]);
-        if let Some(at) = filters.iter().rposition(|filter| filter["name"] == "envoy.filters.http.jwt_authn")
+        filters.retain(|filter| {
+            !is_body_reader(filter) && filter["typed_config"] != lua["typed_config"]
+        });
+        if let Some(at) = filters
+            .iter()
+            .rposition(|filter| filter["name"] == "envoy.filters.http.jwt_authn")
         {
             filters.insert(at + 1, claims_filter());
         }
     }
     match part {
-        Value::Array(items) => items.iter_mut().for_each(|item| convert_in(item, redis, execution)),
-        Value::Object(fields) => fields.values_mut().for_each(|field| convert_in(field, redis, execution)),
+        Value::Array(items) => items
+            .iter_mut()
+            .for_each(|item| convert_in(item, redis, execution)),
+        Value::Object(fields) => fields
+            .values_mut()
+            .for_each(|field| convert_in(field, redis, execution)),
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
     }
 }
@@ -75,7 +93,9 @@ fn convert_in(part: &mut Value, redis: Option<&str>, execution: &Value) {
 /// The native module needs none.
 fn is_body_reader(filter: &Value) -> bool {
     let value = &filter["typed_config"]["config"]["configuration"]["value"];
-    let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+    let text = value
+        .as_str()
+        .map_or_else(|| value.to_string(), str::to_owned);
     idempotency::config::is_body_reader(text.as_bytes())
 }
 
@@ -86,15 +106,27 @@ pub fn claims_filter() -> Value {
 
 /// The URL of the Redis that the link of this configuration leads to.
 pub fn redis_of(clusters: &Value) -> Option<String> {
-    let named = |name: &str| clusters.as_array()?.iter().find(|cluster| cluster["name"] == name);
+    let named = |name: &str| {
+        clusters
+            .as_array()?
+            .iter()
+            .find(|cluster| cluster["name"] == name)
+    };
     let redis = named("redis").or_else(|| named("redis-link"))?;
     let endpoint = &redis["load_assignment"]["endpoints"][0]["lb_endpoints"][0]["endpoint"];
     let address = &endpoint["address"]["socket_address"];
-    Some(format!("redis://{}:{}", address["address"].as_str()?, address["port_value"]))
+    Some(format!(
+        "redis://{}:{}",
+        address["address"].as_str()?,
+        address["port_value"]
+    ))
 }
 
 fn filter(wasm: &Value, redis: Option<&str>) -> Value {
-    let native = NativeFilter { module: NativeModule::SearchPath, plugin: Plugin::new("{}") };
+    let native = NativeFilter {
+        module: NativeModule::SearchPath,
+        plugin: Plugin::new("{}"),
+    };
     let mut filter = value_of(&native.to_string());
     filter["name"] = wasm["name"].clone();
     let plugin = &wasm["typed_config"]["config"];
@@ -106,7 +138,9 @@ fn filter(wasm: &Value, redis: Option<&str>) -> Value {
     if let Some(redis) = redis {
         let configuration = &mut settings["filter_config"]["value"];
         // Some tests pass invalid JSON on purpose.
-        let text = configuration.as_str().and_then(|text| serde_json::from_str(text).ok());
+        let text = configuration
+            .as_str()
+            .and_then(|text| serde_json::from_str(text).ok());
         match text {
             Some(mut plugin) => {
                 name_redis(&mut plugin, redis);
@@ -120,7 +154,9 @@ fn filter(wasm: &Value, redis: Option<&str>) -> Value {
 
 /// Replaces the store's cluster with a URL.
 fn name_redis(plugin: &mut Value, redis: &str) {
-    if let Some(store) = plugin.pointer_mut("/store/redis").and_then(Value::as_object_mut)
+    if let Some(store) = plugin
+        .pointer_mut("/store/redis")
+        .and_then(Value::as_object_mut)
         && store.remove("cluster").is_some()
     {
         store.insert("url".to_owned(), json!(redis));
@@ -134,9 +170,13 @@ mod tests {
     #[test]
     fn the_page_shows_the_claims_filter_that_the_tests_run() {
         let page = crate::files::read("docs/reference/native.md");
-        let blocks = page.split("```").filter_map(|block| block.strip_prefix("yaml\n"));
-        let shown: Vec<Value> =
-            blocks.filter(|block| block.contains("set_filter_state")).map(value_of).collect();
+        let blocks = page
+            .split("```")
+            .filter_map(|block| block.strip_prefix("yaml\n"));
+        let shown: Vec<Value> = blocks
+            .filter(|block| block.contains("set_filter_state"))
+            .map(value_of)
+            .collect();
         assert_eq!(shown, [claims_filter()]);
     }
 }

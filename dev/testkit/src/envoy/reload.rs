@@ -29,41 +29,71 @@ impl Envoy {
     /// Replaces the Redis link's listeners with equivalent ones. Returns their count.
     pub async fn replace_link(&mut self) -> usize {
         let prefix = json!(format!("push_{}", self.pushes));
-        let of_link =
-            |listener: &&mut Value| listener["name"].as_str().is_some_and(|name| name.starts_with("redis"));
+        let of_link = |listener: &&mut Value| {
+            listener["name"]
+                .as_str()
+                .is_some_and(|name| name.starts_with("redis"))
+        };
         let replaced = self.options.extra_listeners.iter_mut().filter(of_link);
-        let replaced = replaced.map(|listener| listener["stat_prefix"] = prefix.clone()).count();
+        let replaced = replaced
+            .map(|listener| listener["stat_prefix"] = prefix.clone())
+            .count();
         self.push(replaced).await.expect("accepted listeners");
         replaced
     }
 
     /// Pushes all listeners, expecting `changed` updates.
     async fn push(&mut self, changed: usize) -> Result<(), String> {
-        assert!(self.options.shipped.is_none(), "static listeners can't be reloaded");
-        let stats = async |envoy: &Envoy| envoy.try_listener_stats().await.expect("the admin port of Envoy");
+        assert!(
+            self.options.shipped.is_none(),
+            "static listeners can't be reloaded"
+        );
+        let stats = async |envoy: &Envoy| {
+            envoy
+                .try_listener_stats()
+                .await
+                .expect("the admin port of Envoy")
+        };
         let before = stats(self).await;
         let log_before = self.log_text().len();
         self.write_listeners();
         let refused = poll_until(PATIENCE, "an answer to the pushed listeners", async || {
-            stats(self).await.settled_after(&before, changed * self.options.workers)
+            stats(self)
+                .await
+                .settled_after(&before, changed * self.options.workers)
         })
         .await;
-        if refused { Err(self.log_text().split_off(log_before)) } else { Ok(()) }
+        if refused {
+            Err(self.log_text().split_off(log_before))
+        } else {
+            Ok(())
+        }
     }
 
     /// Waits until the replaced listeners have drained.
     pub async fn wait_drained(&self, deadline: Duration) {
         poll_until(deadline, "the old listeners drained", async || {
             let stats = self.stats("listener_manager.").await;
-            let left = |name: &str| stats.get(&format!("listener_manager.{name}")).copied().unwrap_or(0);
-            (left("total_filter_chains_draining") + left("total_listeners_draining") == 0).then_some(())
+            let left = |name: &str| {
+                stats
+                    .get(&format!("listener_manager.{name}"))
+                    .copied()
+                    .unwrap_or(0)
+            };
+            (left("total_filter_chains_draining") + left("total_listeners_draining") == 0)
+                .then_some(())
         })
         .await;
     }
 
     pub(super) async fn try_listener_stats(&self) -> Result<ListenerStats, ClientError> {
         let stats = self.try_stats_matching("^listener_manager\\.").await?;
-        let stat = |name: &str| stats.get(&format!("listener_manager.{name}")).copied().unwrap_or(0);
+        let stat = |name: &str| {
+            stats
+                .get(&format!("listener_manager.{name}"))
+                .copied()
+                .unwrap_or(0)
+        };
         Ok(ListenerStats {
             accepted: stat("lds.update_success"),
             refused: stat("lds.update_rejected")

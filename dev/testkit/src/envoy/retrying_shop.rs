@@ -9,7 +9,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use serde_json::{Value, json};
 
 use crate::envoy::config::endpoints;
-use crate::{Behaviour, Envoy, Origin, Port, Protocol, Reply, Response, Server, ask, frames, new_payment};
+use crate::{
+    Behaviour, Envoy, Origin, Port, Protocol, Reply, Response, Server, ask, frames, new_payment,
+};
 
 const HTTP_OPTIONS: &str = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions";
 const SAFE_CONDITIONS: &str = "connect-failure,refused-stream,reset-before-request";
@@ -21,8 +23,15 @@ const RULES: [&str; 2] = ["inline", "detached"];
 /// The routes whose retries the guard covers. They stay as they are, unless a rule trusts them.
 const GUARDED_ROUTES: [&str; 3] = ["policy", "header", "weighted"];
 /// The routes that `--into` must split.
-const SPLIT_ROUTES: [&str; 7] =
-    ["per-try", "hedged", "rate-limited", "rate-limited-header", "computed", "own-filters", "mirrored"];
+const SPLIT_ROUTES: [&str; 7] = [
+    "per-try",
+    "hedged",
+    "rate-limited",
+    "rate-limited-header",
+    "computed",
+    "own-filters",
+    "mirrored",
+];
 
 /// Which module runs in the file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,10 +60,19 @@ struct RefusingService {
 impl RetryingShop {
     pub async fn start(trusts_retries: bool) -> Self {
         let origin = Origin::start().await;
-        origin.on("/", Behaviour::func(|seen, nth| async move { reply_by_path(&seen.path, nth) }));
+        origin.on(
+            "/",
+            Behaviour::func(|seen, nth| async move { reply_by_path(&seen.path, nth) }),
+        );
 
         let mirror = Origin::start().await;
-        Self { origin, mirror, dead: Port::new(), refusing: RefusingService::start(), trusts_retries }
+        Self {
+            origin,
+            mirror,
+            dead: Port::new(),
+            refusing: RefusingService::start(),
+            trusts_retries,
+        }
     }
 
     /// The plugin configuration.
@@ -77,8 +95,7 @@ impl RetryingShop {
             }));
         }
 
-        let defaults =
-            json!({"scope": [{"header": "x-account-id"}], "trust_route_retries": self.trusts_retries});
+        let defaults = json!({"scope": [{"header": "x-account-id"}], "trust_route_retries": self.trusts_retries});
         json!({"defaults": defaults, "rules": rules}).to_string()
     }
 
@@ -99,7 +116,10 @@ impl RetryingShop {
             "filter_chains": [{"filters": [{"name": "manager", "typed_config": manager}]}],
         });
 
-        format!("{:#}", json!({"static_resources": {"listeners": [listener], "clusters": self.clusters()}}))
+        format!(
+            "{:#}",
+            json!({"static_resources": {"listeners": [listener], "clusters": self.clusters()}})
+        )
     }
 
     fn clusters(&self) -> Vec<Value> {
@@ -135,20 +155,29 @@ impl RetryingShop {
     pub async fn assert_all(&self, envoy: &Envoy, module: Module) {
         for rule in RULES {
             // Such a module can't tell what several attempts have sent, so it blocks the key.
-            let sees_attempts = module == Module::Today || rule == "detached" || self.trusts_retries;
+            let sees_attempts =
+                module == Module::Today || rule == "detached" || self.trusts_retries;
 
             self.assert_nothing_runs_twice(envoy, rule).await;
-            self.assert_failed_connections_are_retried(envoy, rule, sees_attempts).await;
-            self.assert_a_reset_before_an_ejection_is_retained(envoy, rule).await;
-            self.assert_refused_streams_block_no_key(envoy, rule, sees_attempts).await;
+            self.assert_failed_connections_are_retried(envoy, rule, sees_attempts)
+                .await;
+            self.assert_a_reset_before_an_ejection_is_retained(envoy, rule)
+                .await;
+            self.assert_refused_streams_block_no_key(envoy, rule, sees_attempts)
+                .await;
         }
 
-        self.assert_uncovered_requests_keep_their_retries(envoy).await;
+        self.assert_uncovered_requests_keep_their_retries(envoy)
+            .await;
         assert_eq!(self.mirror.executions(|_| true), 0);
     }
 
     async fn assert_nothing_runs_twice(&self, envoy: &Envoy, rule: &str) {
-        for route in GUARDED_ROUTES.into_iter().chain(SPLIT_ROUTES).chain(["http2", "http2-statuses"]) {
+        for route in GUARDED_ROUTES
+            .into_iter()
+            .chain(SPLIT_ROUTES)
+            .chain(["http2", "http2-statuses"])
+        {
             for (behaviour, expected) in [
                 ("ok", ([200, 200], 1)),
                 ("fails", ([500, 424], 1)),
@@ -162,28 +191,52 @@ impl RetryingShop {
             for rule in [rule.to_owned(), format!("lenient-{rule}")] {
                 let path = format!("/{rule}/{route}/resets");
                 let ([first, retry], runs) = self.pay_twice(envoy, &path).await;
-                assert_eq!((matches!(first, 502 | 503), retry, runs), (true, 424, 1), "{path}: {first}");
+                assert_eq!(
+                    (matches!(first, 502 | 503), retry, runs),
+                    (true, 424, 1),
+                    "{path}: {first}"
+                );
             }
         }
 
         let (_, limited) = new_payment(&format!("/{rule}/policy/limited"));
         let response = ask(envoy, Protocol::Http1, &limited).await;
-        assert_eq!(response.header_lines("x-envoy-ratelimited"), [b"true"], "the service's own header stays");
+        assert_eq!(
+            response.header_lines("x-envoy-ratelimited"),
+            [b"true"],
+            "the service's own header stays"
+        );
     }
 
-    async fn assert_failed_connections_are_retried(&self, envoy: &Envoy, rule: &str, sees_attempts: bool) {
+    async fn assert_failed_connections_are_retried(
+        &self,
+        envoy: &Envoy,
+        rule: &str,
+        sees_attempts: bool,
+    ) {
         // With trust, a route with unsafe conditions is split.
-        let routes: &[&str] =
-            if self.trusts_retries { &["half-down-safe"] } else { &["half-down-safe", "half-down"] };
+        let routes: &[&str] = if self.trusts_retries {
+            &["half-down-safe"]
+        } else {
+            &["half-down-safe", "half-down"]
+        };
 
         for route in routes {
             for _ in 0..4 {
                 let path = format!("/{rule}/{route}/ok");
-                assert_eq!(self.pay_twice(envoy, &path).await, ([200, 200], 1), "{path}");
+                assert_eq!(
+                    self.pay_twice(envoy, &path).await,
+                    ([200, 200], 1),
+                    "{path}"
+                );
 
                 if sees_attempts {
                     let path = format!("/{rule}/{route}/busy");
-                    assert_eq!(self.pay_twice(envoy, &path).await, ([503, 200], 2), "{path}");
+                    assert_eq!(
+                        self.pay_twice(envoy, &path).await,
+                        ([503, 200], 2),
+                        "{path}"
+                    );
                 }
             }
         }
@@ -191,7 +244,11 @@ impl RetryingShop {
         for route in ["down", "ejected-down"] {
             let path = format!("/{rule}/{route}/ok");
             let retry = if sees_attempts { 503 } else { 424 };
-            assert_eq!(self.pay_twice(envoy, &path).await, ([503, retry], 0), "{path}");
+            assert_eq!(
+                self.pay_twice(envoy, &path).await,
+                ([503, retry], 0),
+                "{path}"
+            );
         }
     }
 
@@ -201,23 +258,45 @@ impl RetryingShop {
 
         // Envoy draws the pause before a retry. In rare cases it ends before the ejection, and the guard answers 502.
         let ([first, retry], runs) = self.pay_twice(envoy, &path).await;
-        assert_eq!((matches!(first, 502 | 503), retry, runs), (true, 424, 1), "{path}: {first}");
+        assert_eq!(
+            (matches!(first, 502 | 503), retry, runs),
+            (true, 424, 1),
+            "{path}: {first}"
+        );
     }
 
-    async fn assert_refused_streams_block_no_key(&self, envoy: &Envoy, rule: &str, sees_attempts: bool) {
+    async fn assert_refused_streams_block_no_key(
+        &self,
+        envoy: &Envoy,
+        rule: &str,
+        sees_attempts: bool,
+    ) {
         for route in ["refusing", "refusing-safe", "refusing-header"] {
             let path = format!("/{rule}/{route}/ok");
-            let is_retried = route == "refusing-safe" || (route == "refusing" && !self.trusts_retries);
+            let is_retried =
+                route == "refusing-safe" || (route == "refusing" && !self.trusts_retries);
 
             self.refusing.refuse(1);
             let (statuses, _) = self.pay_twice(envoy, &path).await;
             let first = if is_retried { 200 } else { 503 };
-            assert_eq!((statuses, self.refusing.take_executions()), ([first, 200], 1), "{path}");
+            assert_eq!(
+                (statuses, self.refusing.take_executions()),
+                ([first, 200], 1),
+                "{path}"
+            );
 
             self.refusing.refuse(usize::MAX);
             let (statuses, _) = self.pay_twice(envoy, &path).await;
-            let retry = if sees_attempts || !is_retried { 503 } else { 424 };
-            assert_eq!((statuses, self.refusing.take_executions()), ([503, retry], 0), "{path}");
+            let retry = if sees_attempts || !is_retried {
+                503
+            } else {
+                424
+            };
+            assert_eq!(
+                (statuses, self.refusing.take_executions()),
+                ([503, retry], 0),
+                "{path}"
+            );
         }
     }
 
@@ -233,8 +312,11 @@ impl RetryingShop {
             }
         }
 
-        let has_guards_header =
-            self.origin.requests().iter().any(|seen| seen.header("x-idempotency-sent").is_some());
+        let has_guards_header = self
+            .origin
+            .requests()
+            .iter()
+            .any(|seen| seen.header("x-idempotency-sent").is_some());
         assert!(!has_guards_header);
     }
 
@@ -262,7 +344,12 @@ impl RefusingService {
         let refusals = Arc::clone(&refusals_left);
         let runs = Arc::clone(&executions);
         let server = frames::start(move |stream| {
-            if refusals.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1)).is_ok() {
+            if refusals
+                .fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| {
+                    left.checked_sub(1)
+                })
+                .is_ok()
+            {
                 return frames::frame(RST_STREAM, 0, stream, &REFUSED_STREAM.to_be_bytes());
             }
 
@@ -270,7 +357,11 @@ impl RefusingService {
             frames::ok(stream, b"paid")
         });
 
-        Self { server, refusals_left, executions }
+        Self {
+            server,
+            refusals_left,
+            executions,
+        }
     }
 
     fn refuse(&self, streams: usize) {
@@ -300,7 +391,10 @@ fn assert_has_no_trace_of_the_guard(response: &Response) {
 }
 
 fn routes() -> Vec<Value> {
-    let retry_headers = [("x-envoy-retry-on", "5xx,retriable-4xx"), ("x-envoy-max-retries", "2")];
+    let retry_headers = [
+        ("x-envoy-retry-on", "5xx,retriable-4xx"),
+        ("x-envoy-max-retries", "2"),
+    ];
     let hedge_headers = [
         ("x-envoy-retry-on", "5xx"),
         ("x-envoy-hedge-on-per-try-timeout", "true"),
@@ -314,7 +408,10 @@ fn routes() -> Vec<Value> {
     per_try["retry_policy"]["per_try_timeout"] = json!("10s");
     let mut mirrored = retrying("shop", "5xx");
     mirrored["request_mirror_policies"] = json!([{"cluster": "mirror"}]);
-    let mut statuses = retrying("http2", "refused-stream,retriable-4xx,retriable-status-codes");
+    let mut statuses = retrying(
+        "http2",
+        "refused-stream,retriable-4xx,retriable-status-codes",
+    );
     statuses["retry_policy"]["retriable_status_codes"] = json!([500, 503]);
 
     let mut routes = vec![
@@ -323,23 +420,43 @@ fn routes() -> Vec<Value> {
         route("weighted", weighted, &[]),
         route("per-try", per_try, &[]),
         route("hedged", json!({"cluster": "shop"}), &hedge_headers),
-        route("rate-limited", retrying("shop", "envoy-ratelimited,5xx"), &[]),
+        route(
+            "rate-limited",
+            retrying("shop", "envoy-ratelimited,5xx"),
+            &[],
+        ),
         route(
             "rate-limited-header",
             json!({"cluster": "shop"}),
             &[("x-envoy-retry-on", "envoy-ratelimited")],
         ),
-        route("computed", json!({"cluster": "shop"}), &[("x-envoy-retry-on", "%REQ(x-condition)%")]),
-        route("own-filters", retrying("own-filters", "reset"), &retry_headers),
+        route(
+            "computed",
+            json!({"cluster": "shop"}),
+            &[("x-envoy-retry-on", "%REQ(x-condition)%")],
+        ),
+        route(
+            "own-filters",
+            retrying("own-filters", "reset"),
+            &retry_headers,
+        ),
         route("mirrored", mirrored, &[]),
         route("http2", retrying("http2", "5xx"), &[]),
         route("http2-statuses", statuses, &[]),
         route("half-down", retrying("half-down", "5xx"), &[]),
-        route("half-down-safe", retrying("half-down", SAFE_CONDITIONS), &[]),
+        route(
+            "half-down-safe",
+            retrying("half-down", SAFE_CONDITIONS),
+            &[],
+        ),
         route("down", retrying("down", SAFE_CONDITIONS), &[]),
         route("refusing", retrying("refusing", "5xx"), &[]),
         route("refusing-safe", retrying("refusing", SAFE_CONDITIONS), &[]),
-        route("refusing-header", json!({"cluster": "refusing"}), &retry_headers),
+        route(
+            "refusing-header",
+            json!({"cluster": "refusing"}),
+            &retry_headers,
+        ),
     ];
 
     for rule in RULES {
@@ -362,14 +479,16 @@ fn route(name: &str, action: Value, headers: &[(&str, &str)]) -> Value {
 }
 
 fn retrying(cluster: &str, conditions: &str) -> Value {
-    let policy =
-        json!({"retry_on": conditions, "num_retries": 2, "retry_back_off": {"base_interval": "0.001s"}});
+    let policy = json!({"retry_on": conditions, "num_retries": 2, "retry_back_off": {"base_interval": "0.001s"}});
 
     json!({"cluster": cluster, "retry_policy": policy})
 }
 
 fn header_options(headers: &[(&str, &str)]) -> Value {
-    headers.iter().map(|(name, value)| json!({"header": {"key": name, "value": value}})).collect()
+    headers
+        .iter()
+        .map(|(name, value)| json!({"header": {"key": name, "value": value}}))
+        .collect()
 }
 
 fn cluster(name: &str, hosts: &[SocketAddr]) -> Value {

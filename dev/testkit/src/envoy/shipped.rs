@@ -8,7 +8,8 @@ use crate::envoy::config::repository;
 
 /// The YAML documents of a file of the project.
 pub fn documents_of(path: &str) -> Vec<Value> {
-    let text = std::fs::read_to_string(repository().join(path)).unwrap_or_else(|e| panic!("{path}: {e}"));
+    let text =
+        std::fs::read_to_string(repository().join(path)).unwrap_or_else(|e| panic!("{path}: {e}"));
     serde_saphyr::from_multiple(&text).unwrap_or_else(|e| panic!("{path}: {e}"))
 }
 
@@ -21,11 +22,17 @@ pub fn replace_text(value: &mut Value, from: &str, to: &str) {
                 1
             }
             Value::Array(items) => items.iter_mut().map(|item| replace(item, from, to)).sum(),
-            Value::Object(fields) => fields.values_mut().map(|field| replace(field, from, to)).sum(),
+            Value::Object(fields) => fields
+                .values_mut()
+                .map(|field| replace(field, from, to))
+                .sum(),
             Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => 0,
         }
     }
-    assert!(replace(value, from, to) > 0, "{from:?} is nowhere in the configuration");
+    assert!(
+        replace(value, from, to) > 0,
+        "{from:?} is nowhere in the configuration"
+    );
 }
 
 /// A shipped bootstrap with these clusters at these addresses.
@@ -43,10 +50,15 @@ pub fn move_cluster(bootstrap: &mut Value, name: &str, addr: SocketAddr) {
 }
 
 fn lead_cluster(bootstrap: &mut Value, name: &str, addrs: &[SocketAddr]) {
-    let clusters = bootstrap["static_resources"]["clusters"].as_array_mut().expect("clusters");
+    let clusters = bootstrap["static_resources"]["clusters"]
+        .as_array_mut()
+        .expect("clusters");
     let cluster = clusters.iter_mut().find(|cluster| cluster["name"] == name);
     let cluster = cluster.unwrap_or_else(|| panic!("no cluster {name}"));
     let endpoints = &mut cluster["load_assignment"]["endpoints"][0]["lb_endpoints"];
-    assert!(endpoints[0]["endpoint"]["address"]["socket_address"].is_object(), "{name}: {endpoints}");
+    assert!(
+        endpoints[0]["endpoint"]["address"]["socket_address"].is_object(),
+        "{name}: {endpoints}"
+    );
     *endpoints = crate::envoy::config::endpoints(addrs)[0]["lb_endpoints"].take();
 }

@@ -24,11 +24,18 @@ pub struct Table {
 
 impl Table {
     pub fn new(proxies: &[SocketAddr]) -> Self {
-        Self { proxies: proxies.to_vec(), sent: AtomicUsize::new(0), authorization: None }
+        Self {
+            proxies: proxies.to_vec(),
+            sent: AtomicUsize::new(0),
+            authorization: None,
+        }
     }
 
     pub fn authorization(self, value: &str) -> Self {
-        Self { authorization: Some(value.to_owned()), ..self }
+        Self {
+            authorization: Some(value.to_owned()),
+            ..self
+        }
     }
 
     /// Starts the service, after a request that could not reach it.
@@ -54,7 +61,10 @@ impl Table {
             Request::post("/gives-up?a=1").body("amount=1"),
             Request::post("/gives-up").body("amount=2"),
         ] {
-            assert_eq!(self.ask(&other.key(&key)).await.kind(), refusal(422, "mismatch"));
+            assert_eq!(
+                self.ask(&other.key(&key)).await.kind(),
+                refusal(422, "mismatch")
+            );
         }
         assert_eq!(origin.executions_of(&key), 1);
 
@@ -64,24 +74,39 @@ impl Table {
         assert_eq!(self.ask(&request).await.kind(), refusal(409, "in-flight"));
         let duplicate = self.begin(origin, &request).await;
         barrier.open();
-        assert!(duplicate.finish().await.unwrap().replays(&first.finish().await.unwrap()));
+        assert!(
+            duplicate
+                .finish()
+                .await
+                .unwrap()
+                .replays(&first.finish().await.unwrap())
+        );
         assert_eq!(origin.executions_of(&key), 1);
 
         for status in [429, 503] {
             let path = format!("/busy/{status}");
-            origin.on(&path, Behaviour::Sequence(vec![Reply::status(status), Reply::echo(200)]));
+            origin.on(
+                &path,
+                Behaviour::Sequence(vec![Reply::status(status), Reply::echo(200)]),
+            );
             let (key, request) = new_payment(&path);
             assert_eq!(self.ask(&request).await.status, status);
             assert!(self.ask(&request).await.ran() && self.ask(&request).await.is_replay());
             assert_eq!(origin.executions_of(&key), 2);
         }
 
-        origin.respond("/fails", Reply::status(500)).respond("/resets", Reply::hang_up()).hold("/hangs");
+        origin
+            .respond("/fails", Reply::status(500))
+            .respond("/resets", Reply::hang_up())
+            .hold("/hangs");
         for path in ["/fails", "/resets", "/hangs"] {
             let (key, request) = new_payment(path);
             assert!(self.ask(&request).await.status >= 500, "{path}");
             assert_eq!(
-                (self.ask_while(&request, &[409]).await.status, origin.executions_of(&key)),
+                (
+                    self.ask_while(&request, &[409]).await.status,
+                    origin.executions_of(&key)
+                ),
                 (424, 1),
                 "{path}"
             );
@@ -89,7 +114,11 @@ impl Table {
     }
 
     /// `crash` kills every proxy, and starts it again.
-    pub async fn assert_crash_runs_nothing_again(&self, origin: &Origin, crash: impl AsyncFnOnce()) {
+    pub async fn assert_crash_runs_nothing_again(
+        &self,
+        origin: &Origin,
+        crash: impl AsyncFnOnce(),
+    ) {
         let ((paid_key, paid), (key, running)) = (new_payment("/pay"), new_payment("/crash"));
         let first = self.ask(&paid).await;
         origin.hold("/crash");
@@ -97,18 +126,25 @@ impl Table {
         crash().await;
         assert!(self.ask_while(&paid, &[503]).await.replays(&first));
         assert_eq!(self.ask_while(&running, &[409, 503]).await.status, 424);
-        assert_eq!((origin.executions_of(&paid_key), origin.executions_of(&key)), (1, 1));
+        assert_eq!(
+            (origin.executions_of(&paid_key), origin.executions_of(&key)),
+            (1, 1)
+        );
     }
 
     pub async fn ask(&self, request: &Request) -> Response {
-        send_once(self.next_proxy(), Protocol::Http1, &self.signed(request)).await.unwrap()
+        send_once(self.next_proxy(), Protocol::Http1, &self.signed(request))
+            .await
+            .unwrap()
     }
 
     /// Retries while the response has one of these statuses.
     pub async fn ask_while(&self, request: &Request, statuses: &[u16]) -> Response {
         let is_final = |response: &Response| !statuses.contains(&response.status);
-        poll_until(PATIENCE, "a final response", async || Some(self.ask(request).await).filter(is_final))
-            .await
+        poll_until(PATIENCE, "a final response", async || {
+            Some(self.ask(request).await).filter(is_final)
+        })
+        .await
     }
 
     /// Sends a request, and returns once the service is executing its key.
@@ -118,7 +154,9 @@ impl Table {
             .start(&self.signed(request))
             .await
             .unwrap();
-        origin.wait_executions_of(request.value("idempotency-key").unwrap(), 1, PATIENCE).await;
+        origin
+            .wait_executions_of(request.value("idempotency-key").unwrap(), 1, PATIENCE)
+            .await;
         pending
     }
 
@@ -129,6 +167,8 @@ impl Table {
     fn signed(&self, request: &Request) -> Request {
         self.authorization
             .iter()
-            .fold(request.clone(), |request, value| request.header("authorization", value))
+            .fold(request.clone(), |request, value| {
+                request.header("authorization", value)
+            })
     }
 }

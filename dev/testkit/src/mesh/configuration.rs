@@ -38,13 +38,19 @@ pub struct Shutdown {
 impl Configuration {
     /// The names of the HTTP filters, in order.
     pub fn filters(&self) -> Vec<&str> {
-        list(&self.connection_manager()["http_filters"]).iter().map(|filter| text(&filter["name"])).collect()
+        list(&self.connection_manager()["http_filters"])
+            .iter()
+            .map(|filter| text(&filter["name"]))
+            .collect()
     }
 
     /// The routes of all hosts.
     pub fn routes(&self) -> Vec<&Value> {
         let hosts = list(&self.connection_manager()["route_config"]["virtual_hosts"]);
-        hosts.iter().flat_map(|host| list(&host["routes"])).collect()
+        hosts
+            .iter()
+            .flat_map(|host| list(&host["routes"]))
+            .collect()
     }
 
     pub fn listener(&self) -> &Value {
@@ -61,31 +67,43 @@ impl Configuration {
     }
 
     fn connection_manager(&self) -> &Value {
-        let chain =
-            self.listener().get("default_filter_chain").unwrap_or(&self.listener()["filter_chains"][0]);
-        &list(&chain["filters"]).iter().find(|filter| filter["name"] == HCM).expect("HTTP")["typed_config"]
+        let chain = self
+            .listener()
+            .get("default_filter_chain")
+            .unwrap_or(&self.listener()["filter_chains"][0]);
+        &list(&chain["filters"])
+            .iter()
+            .find(|filter| filter["name"] == HCM)
+            .expect("HTTP")["typed_config"]
     }
 
     /// Stands for the pod's DNS and volumes. A cluster gets the endpoints of the Service that it names, so Envoy looks up nothing.
     pub(super) fn resolve_names(&mut self, kubernetes: &Cluster) {
         for cluster in &mut self.clusters {
-            let Some(address) = cluster
-                .pointer("/load_assignment/endpoints/0/lb_endpoints/0/endpoint/address/socket_address")
-            else {
+            let Some(address) = cluster.pointer(
+                "/load_assignment/endpoints/0/lb_endpoints/0/endpoint/address/socket_address",
+            ) else {
                 continue;
             };
             let host = kubernetes.resolve(text(&address["address"]), &address["port_value"]);
             let host = host.unwrap_or_else(|| panic!("no Service has the address {address}"));
-            assert!(text(&cluster["type"]).ends_with("_DNS"), "{} doesn't look up names", cluster["name"]);
-            let discovered =
-                json!({"type": "EDS", "eds_cluster_config": {"service_name": host}, "load_assignment": null});
+            assert!(
+                text(&cluster["type"]).ends_with("_DNS"),
+                "{} doesn't look up names",
+                cluster["name"]
+            );
+            let discovered = json!({"type": "EDS", "eds_cluster_config": {"service_name": host}, "load_assignment": null});
             json_patch::merge(cluster, &discovered);
         }
         for listener in &mut self.listeners {
             walk(listener, &mut |value| {
-                let Some(Value::String(file)) = value.get_mut("filename") else { return };
-                if let Some((folder, content)) =
-                    self.mounts.iter().find(|(folder, _)| file.starts_with(folder))
+                let Some(Value::String(file)) = value.get_mut("filename") else {
+                    return;
+                };
+                if let Some((folder, content)) = self
+                    .mounts
+                    .iter()
+                    .find(|(folder, _)| file.starts_with(folder))
                 {
                     *file = file.replacen(folder, content.to_str().expect("a path"), 1);
                 }

@@ -32,8 +32,13 @@ impl Cluster {
             if !kinds.any(|kind| resource["kind"] == kind) {
                 unknown("kind", &resource["kind"]);
             }
-            let identity = |one: &Value| format!("{} {}/{}", one["kind"], namespace(one), name(one));
-            match self.resources.iter_mut().find(|old| identity(old) == identity(&resource)) {
+            let identity =
+                |one: &Value| format!("{} {}/{}", one["kind"], namespace(one), name(one));
+            match self
+                .resources
+                .iter_mut()
+                .find(|old| identity(old) == identity(&resource))
+            {
                 Some(old) => *old = resource,
                 None => self.resources.push(resource),
             }
@@ -47,13 +52,17 @@ impl Cluster {
 
     /// Publishes an image, which holds a Wasm module or a folder.
     pub fn push_image(&mut self, reference: &str, content: impl Into<PathBuf>) {
-        self.images.insert(reference.trim_start_matches("oci://").to_owned(), content.into());
+        self.images.insert(
+            reference.trim_start_matches("oci://").to_owned(),
+            content.into(),
+        );
     }
 
     /// Creates the resources of a YAML text.
     pub fn apply_yaml(&mut self, manifests: &str) {
         self.apply(
-            serde_saphyr::from_multiple(manifests).unwrap_or_else(|error| panic!("{error}\n{manifests}")),
+            serde_saphyr::from_multiple(manifests)
+                .unwrap_or_else(|error| panic!("{error}\n{manifests}")),
         );
     }
 
@@ -62,16 +71,22 @@ impl Cluster {
         let labels = &deployment["spec"]["template"]["metadata"]["labels"];
         let is_its = |service: &&Value| {
             let selector = &service["spec"]["selector"];
-            namespace(service) == namespace(deployment) && selector.is_object() && selects(selector, labels)
+            namespace(service) == namespace(deployment)
+                && selector.is_object()
+                && selects(selector, labels)
         };
-        self.all("Service").find(is_its).unwrap_or_else(|| panic!("no Service selects {}", name(deployment)))
+        self.all("Service")
+            .find(is_its)
+            .unwrap_or_else(|| panic!("no Service selects {}", name(deployment)))
     }
 
     /// The variables that a container in this namespace gets from its `env`.
     pub fn environment(&self, env: &Value, in_namespace: &str) -> Vec<(String, String)> {
         let variable = |entry: &Value| {
-            let source =
-                &known(&known(entry, "name value valueFrom")["valueFrom"], "secretKeyRef")["secretKeyRef"];
+            let source = &known(
+                &known(entry, "name value valueFrom")["valueFrom"],
+                "secretKeyRef",
+            )["secretKeyRef"];
             let value = match known(source, "name key") {
                 Value::Null => text(&entry["value"]).to_owned(),
                 source => self.secret(in_namespace, text(&source["name"]), text(&source["key"])),
@@ -83,27 +98,38 @@ impl Cluster {
 
     fn secret(&self, in_namespace: &str, called: &str, key: &str) -> String {
         let secret = self.get("Secret", in_namespace, called);
-        let secret =
-            secret.unwrap_or_else(|| panic!("the pod doesn't start: no Secret {in_namespace}/{called}"));
+        let secret = secret
+            .unwrap_or_else(|| panic!("the pod doesn't start: no Secret {in_namespace}/{called}"));
         if let Some(plain) = secret["stringData"][key].as_str() {
             return plain.to_owned();
         }
-        let encoded =
-            secret["data"][key].as_str().unwrap_or_else(|| panic!("the Secret {called} has no {key}"));
+        let encoded = secret["data"][key]
+            .as_str()
+            .unwrap_or_else(|| panic!("the Secret {called} has no {key}"));
         String::from_utf8(BASE64_STANDARD.decode(encoded).expect("base64")).expect("text")
     }
 
     /// The resources of these kinds, a list with spaces.
     pub fn all(&self, kinds: &'static str) -> impl Iterator<Item = &Value> {
-        self.resources.iter().filter(move |resource| kinds.split(' ').any(|kind| resource["kind"] == kind))
+        self.resources
+            .iter()
+            .filter(move |resource| kinds.split(' ').any(|kind| resource["kind"] == kind))
     }
 
-    pub(super) fn get(&self, kind: &'static str, in_namespace: &str, called: &str) -> Option<&Value> {
-        self.all(kind).find(|resource| (namespace(resource), name(resource)) == (in_namespace, called))
+    pub(super) fn get(
+        &self,
+        kind: &'static str,
+        in_namespace: &str,
+        called: &str,
+    ) -> Option<&Value> {
+        self.all(kind)
+            .find(|resource| (namespace(resource), name(resource)) == (in_namespace, called))
     }
 
     pub(super) fn pull(&self, reference: &str) -> Option<&Path> {
-        self.images.get(reference.trim_start_matches("oci://")).map(PathBuf::as_path)
+        self.images
+            .get(reference.trim_start_matches("oci://"))
+            .map(PathBuf::as_path)
     }
 
     pub(super) fn endpoints(&self, host: &str) -> &[SocketAddr] {
@@ -113,8 +139,11 @@ impl Cluster {
     /// The full host name of the Service that a pod reaches at this DNS name and port.
     pub(super) fn resolve(&self, dns_name: &str, port: &Value) -> Option<String> {
         let dns_name = dns_name.trim_end_matches('.');
-        let has_port =
-            |service: &&Value| list(&service["spec"]["ports"]).iter().any(|own| own["port"] == *port);
+        let has_port = |service: &&Value| {
+            list(&service["spec"]["ports"])
+                .iter()
+                .any(|own| own["port"] == *port)
+        };
         let mut hosts = self.all("Service").filter(has_port).map(host);
         hosts.find(|host| host == dns_name || host.strip_suffix(".cluster.local") == Some(dns_name))
     }

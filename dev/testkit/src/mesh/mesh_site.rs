@@ -27,7 +27,12 @@ pub struct Site {
 /// The pods in front of the service, with the names of the guides.
 pub fn workload(role: Role) -> Workload {
     match role {
-        Role::Gateway => Workload::new(role, "istio-system", "public", json!({"istio": "ingressgateway"})),
+        Role::Gateway => Workload::new(
+            role,
+            "istio-system",
+            "public",
+            json!({"istio": "ingressgateway"}),
+        ),
         Role::Sidecar => Workload::new(role, "default", "payments", json!({"app": "payments"})),
         Role::Waypoint => Workload::waypoint("default", "waypoint", "payments"),
         Role::EnvoyGateway => Workload::new(role, "default", "eg", json!({})),
@@ -43,7 +48,10 @@ pub fn secret(namespace: &str, name: &str, key: &str, value: &str) -> Value {
 }
 
 pub fn payment(key: &str) -> Request {
-    Request::post(&format!("/payments/{key}")).authority(HOST).key(key).body("amount=1")
+    Request::post(&format!("/payments/{key}"))
+        .authority(HOST)
+        .key(key)
+        .body("amount=1")
 }
 
 impl Site {
@@ -56,12 +64,21 @@ impl Site {
         });
         let route = json!({"parentRefs": [{"name": "eg"}], "rules": [{"backendRefs": [{"name": "payments", "port": 8080}]}]});
         cluster.apply([
-            resource("Service", "default", "payments", json!({"ports": [{"name": "http", "port": 8080}]})),
+            resource(
+                "Service",
+                "default",
+                "payments",
+                json!({"ports": [{"name": "http", "port": 8080}]}),
+            ),
             resource("Gateway", "default", "eg", gateway),
             resource("HTTPRoute", "default", "payments", route),
         ]);
         let shipped = documents_of("envoy/istio/envoyfilter-embedded.yaml");
-        cluster.apply(shipped.into_iter().filter(|document| document["kind"] == "VirtualService"));
+        cluster.apply(
+            shipped
+                .into_iter()
+                .filter(|document| document["kind"] == "VirtualService"),
+        );
         cluster.set_endpoints(SERVICE, &[origin.addr()]);
         Site { cluster, origin }
     }
@@ -73,8 +90,9 @@ impl Site {
     /// A payment runs once and is replayed, another body of its length is a mismatch, and a revoked grant ends the replays.
     /// The large one is above the buffers and windows that a control plane sets by itself.
     pub async fn assert_protects(&self, pod: &Proxy) {
-        for (protocol, length) in
-            Protocol::BOTH.into_iter().flat_map(|protocol| [(protocol, 8), (protocol, 200_000)])
+        for (protocol, length) in Protocol::BOTH
+            .into_iter()
+            .flat_map(|protocol| [(protocol, 8), (protocol, 200_000)])
         {
             let (key, what) = (unique_key(), format!("{length} bytes over {protocol:?}"));
             let request = payment(&key).body(vec![b'1'; length]);
@@ -83,17 +101,34 @@ impl Site {
             let (retry, _) = ask_until_decided(pod, protocol, &request).await;
             assert!(retry.replays(&first), "{what}: {retry:?}");
             let other = payment(&key).body([vec![b'1'; length - 1], vec![b'2']].concat());
-            assert_eq!(ask(pod, protocol, &other).await.kind(), refusal(422, "mismatch"), "{what}");
+            assert_eq!(
+                ask(pod, protocol, &other).await.kind(),
+                refusal(422, "mismatch"),
+                "{what}"
+            );
             let revoked = ask(pod, protocol, &payment(&key).header(REVOKED, "1")).await;
-            assert_eq!((revoked.status, revoked.text().as_str()), (403, "RBAC: access denied"), "{what}");
+            assert_eq!(
+                (revoked.status, revoked.text().as_str()),
+                (403, "RBAC: access denied"),
+                "{what}"
+            );
             assert_eq!(self.origin.executions_of(&key), 1, "{what}");
             assert_eq!(
-                self.origin.executions(|seen| seen.path == request.path && seen.body == request.body),
+                self.origin
+                    .executions(|seen| seen.path == request.path && seen.body == request.body),
                 1,
                 "{what}"
             );
         }
-        assert!(ask(pod, Protocol::Http1, &Request::get("/payments").authority(HOST)).await.ran());
+        assert!(
+            ask(
+                pod,
+                Protocol::Http1,
+                &Request::get("/payments").authority(HOST)
+            )
+            .await
+            .ran()
+        );
     }
 
     /// The service holds the one execution until all duplicates were refused.
@@ -101,10 +136,14 @@ impl Site {
         let key = unique_key();
         let request = payment(&key);
         let barrier = self.origin.hold(&request.path);
-        let mut answers: FuturesUnordered<_> =
-            (0..CLIENTS).map(|client| ask(pods[client % 2], Protocol::Http1, &request)).collect();
+        let mut answers: FuturesUnordered<_> = (0..CLIENTS)
+            .map(|client| ask(pods[client % 2], Protocol::Http1, &request))
+            .collect();
         for _ in 1..CLIENTS {
-            assert_eq!(answers.next().await.expect("a duplicate").kind(), refusal(409, "in-flight"));
+            assert_eq!(
+                answers.next().await.expect("a duplicate").kind(),
+                refusal(409, "in-flight")
+            );
         }
         barrier.open();
         let first = answers.next().await.expect("the execution");
@@ -115,7 +154,10 @@ impl Site {
 
     pub async fn assert_replays(&self, pod: &Proxy, key: &str, first: &Response) {
         let (retry, _) = ask_until_decided(pod, Protocol::Http1, &payment(key)).await;
-        assert!(first.ran() && retry.replays(first), "{first:?}, then {retry:?}");
+        assert!(
+            first.ran() && retry.replays(first),
+            "{first:?}, then {retry:?}"
+        );
         assert_eq!(self.origin.executions_of(key), 1);
     }
 
@@ -123,10 +165,16 @@ impl Site {
     pub async fn running(&self, pod: &Proxy) -> Running {
         let (key, barrier) = (unique_key(), Barrier::new());
         let request = payment(&key);
-        self.origin.on(&request.path, Behaviour::first_waits(&barrier));
+        self.origin
+            .on(&request.path, Behaviour::first_waits(&barrier));
         let pending = begin(pod, Protocol::Http1, &request).await;
         barrier.wait_arrived(1, PATIENCE).await;
-        Running { key, request, pending, barrier }
+        Running {
+            key,
+            request,
+            pending,
+            barrier,
+        }
     }
 
     /// Clients pay and retry on these pods during `disturbance`, and a while after it. Each payment must succeed and run once.
@@ -139,13 +187,16 @@ impl Site {
                 let key = unique_key();
                 let first = ask(pods[number % pods.len()], Protocol::Http1, &payment(&key)).await;
                 assert!(first.ran(), "{first:?}: {}", first.text());
-                self.assert_replays(pods[(number + 1) % pods.len()], &key, &first).await;
+                self.assert_replays(pods[(number + 1) % pods.len()], &key, &first)
+                    .await;
             }
         };
         let before = self.origin.executions(|_| true);
         let disturb = async {
-            crate::eventually("the load", async || self.origin.executions(|_| true) >= before + CLIENTS)
-                .await;
+            crate::eventually("the load", async || {
+                self.origin.executions(|_| true) >= before + CLIENTS
+            })
+            .await;
             disturbance.await;
             is_over.set(true);
         };

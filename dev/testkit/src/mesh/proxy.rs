@@ -32,18 +32,31 @@ impl Deref for Proxy {
 impl Proxy {
     /// Starts the pod, and waits until it is ready.
     pub async fn start(kubernetes: &Cluster, configuration: Configuration) -> Proxy {
-        let Configuration { mut bootstrap, mut listeners, mut clusters, extensions, env, shutdown, .. } =
-            configuration;
+        let Configuration {
+            mut bootstrap,
+            mut listeners,
+            mut clusters,
+            extensions,
+            env,
+            shutdown,
+            ..
+        } = configuration;
         let folder = tempfile::tempdir().expect("a temporary directory");
         let mut discovered = vec![];
-        for cluster in clusters.iter_mut().filter(|cluster| cluster["type"] == "EDS") {
+        for cluster in clusters
+            .iter_mut()
+            .filter(|cluster| cluster["type"] == "EDS")
+        {
             let host = text(&cluster["eds_cluster_config"]["service_name"]).to_owned();
             cluster["eds_cluster_config"]["eds_config"] =
                 publish_endpoints(folder.path(), &host, kubernetes.endpoints(&host));
             discovered.push((text(&cluster["name"]).to_owned(), host));
         }
         walk(&mut listeners[0], &mut |filter| {
-            if filter.pointer("/config_discovery/config_source/ads").is_none() {
+            if filter
+                .pointer("/config_discovery/config_source/ads")
+                .is_none()
+            {
                 return;
             }
             let name = text(&filter["name"]).to_owned();
@@ -59,9 +72,20 @@ impl Proxy {
         bootstrap["node"] = json!({"id": "proxy", "cluster": "mesh"});
         bootstrap["static_resources"] = json!({"listeners": listeners, "clusters": clusters});
         let drain_time = u32::try_from(shutdown.drain_time.as_secs()).expect("seconds");
-        let builder = Envoy::shipped(bootstrap).native(false).drain_time_s(drain_time);
-        let envoy = env.iter().fold(builder, |builder, (name, value)| builder.env(name, value)).start().await;
-        Proxy { envoy, shutdown, discovered, folder }
+        let builder = Envoy::shipped(bootstrap)
+            .native(false)
+            .drain_time_s(drain_time);
+        let envoy = env
+            .iter()
+            .fold(builder, |builder, (name, value)| builder.env(name, value))
+            .start()
+            .await;
+        Proxy {
+            envoy,
+            shutdown,
+            discovered,
+            folder,
+        }
     }
 
     /// Tells Envoy of a change of a Service's ready pods, and waits until it has arrived.
@@ -70,11 +94,16 @@ impl Proxy {
         for (name, _) in self.discovered.iter().filter(|(_, own)| own == host) {
             eventually("the new endpoints", async || {
                 let all: Value =
-                    serde_json::from_str(&self.admin_get("/clusters?format=json").await).expect("JSON");
-                let cluster = list(&all["cluster_statuses"]).iter().find(|cluster| cluster["name"] == **name);
+                    serde_json::from_str(&self.admin_get("/clusters?format=json").await)
+                        .expect("JSON");
+                let cluster = list(&all["cluster_statuses"])
+                    .iter()
+                    .find(|cluster| cluster["name"] == **name);
                 let hosts = list(&cluster.expect("the cluster")["host_statuses"]);
                 let has = |pod: &SocketAddr| {
-                    hosts.iter().any(|host| host["address"]["socket_address"]["port_value"] == pod.port())
+                    hosts
+                        .iter()
+                        .any(|host| host["address"]["socket_address"]["port_value"] == pod.port())
                 };
                 hosts.len() == pods.len() && pods.iter().all(has)
             })
@@ -91,7 +120,11 @@ impl Proxy {
     pub async fn open_connections(&self) -> u64 {
         let is_counted = |name: &str| {
             name.ends_with(".downstream_cx_active")
-                && !self.shutdown.uncounted.iter().any(|word| name.contains(word))
+                && !self
+                    .shutdown
+                    .uncounted
+                    .iter()
+                    .any(|word| name.contains(word))
         };
         self.stats("listener.")
             .await
@@ -118,8 +151,12 @@ fn publish_endpoints(folder: &Path, host: &str, pods: &[SocketAddr]) -> Value {
 
 /// Returns the source that leads to the resource. Envoy watches for a file that is moved into place.
 fn publish(folder: &Path, name: &str, resource: &Value) -> Value {
-    let (draft, file) = (folder.join("draft"), folder.join(format!("{}.json", name.replace('/', "-"))));
-    std::fs::write(&draft, json!({"resources": [resource]}).to_string()).expect("writing a resource");
+    let (draft, file) = (
+        folder.join("draft"),
+        folder.join(format!("{}.json", name.replace('/', "-"))),
+    );
+    std::fs::write(&draft, json!({"resources": [resource]}).to_string())
+        .expect("writing a resource");
     std::fs::rename(draft, &file).expect("moving a resource into place");
     json!({"resource_api_version": "V3", "path_config_source": {"path": file}})
 }

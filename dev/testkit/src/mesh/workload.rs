@@ -51,17 +51,26 @@ impl Workload {
 
     /// The waypoint `name` of a Service in its own namespace.
     pub fn waypoint(namespace: &str, name: &str, service: &str) -> Workload {
-        Workload::new(Role::Waypoint, namespace, service, json!({GATEWAY_NAME: name}))
+        Workload::new(
+            Role::Waypoint,
+            namespace,
+            service,
+            json!({GATEWAY_NAME: name}),
+        )
     }
 
     /// As `kubectl patch deployment` changes the pods.
     pub fn patched(mut self, patch: &Value) -> Workload {
-        let pod = known(&known(&known(patch, "spec")["spec"], "template")["template"], "metadata spec");
+        let pod = known(
+            &known(&known(patch, "spec")["spec"], "template")["template"],
+            "metadata spec",
+        );
         if let Some(annotations) = known(&pod["metadata"], "annotations").get("annotations") {
             json_patch::merge(&mut self.annotations, annotations);
         }
         if let Some(period) =
-            known(&pod["spec"], "terminationGracePeriodSeconds")["terminationGracePeriodSeconds"].as_u64()
+            known(&pod["spec"], "terminationGracePeriodSeconds")["terminationGracePeriodSeconds"]
+                .as_u64()
         {
             self.grace_period = Duration::from_secs(period);
         }

@@ -11,14 +11,20 @@ pub const REVOKED: &str = "x-revoked";
 
 /// One of Envoy's HTTP filters, by the end of its name and its message.
 pub fn http_filter(name: &str, message: &str, mut config: Value) -> Value {
-    config["@type"] = json!(format!("type.googleapis.com/envoy.extensions.filters.http.{name}.v3.{message}"));
+    config["@type"] = json!(format!(
+        "type.googleapis.com/envoy.extensions.filters.http.{name}.v3.{message}"
+    ));
     json!({"name": format!("envoy.filters.http.{name}"), "typed_config": config})
 }
 
 /// Stands for the authorization policies that every workload is taken to have.
 pub fn authorization() -> Value {
     let revoked = json!({"permissions": [{"any": true}], "principals": [{"header": {"name": REVOKED, "present_match": true}}]});
-    http_filter("rbac", "RBAC", json!({"rules": {"action": "DENY", "policies": {"revoked": revoked}}}))
+    http_filter(
+        "rbac",
+        "RBAC",
+        json!({"rules": {"action": "DENY", "policies": {"revoked": revoked}}}),
+    )
 }
 
 pub fn string_value(configuration: &Value) -> Value {
@@ -33,7 +39,11 @@ pub fn internal_listeners() -> Value {
 }
 
 /// The network filter of an HTTP listener, with `settings` beside its filters and routes.
-pub fn connection_manager(filters: Vec<Value>, virtual_hosts: Vec<Value>, mut settings: Value) -> Value {
+pub fn connection_manager(
+    filters: Vec<Value>,
+    virtual_hosts: Vec<Value>,
+    mut settings: Value,
+) -> Value {
     settings["@type"] = json!(
         "type.googleapis.com/envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager"
     );

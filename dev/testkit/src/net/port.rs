@@ -20,7 +20,9 @@ impl Port {
         let socket = TcpSocket::new_v4().expect("a socket");
         socket.set_reuseport(true).expect("SO_REUSEPORT");
         socket.set_reuseaddr(true).expect("SO_REUSEADDR");
-        socket.bind(([127, 0, 0, 1], number).into()).expect("a free port");
+        socket
+            .bind(([127, 0, 0, 1], number).into())
+            .expect("a free port");
         Port(socket)
     }
 
@@ -49,7 +51,10 @@ pub struct Server {
 }
 
 impl Server {
-    pub fn start<F>(listener: TcpListener, serve: impl Fn(TcpStream) -> F + Send + 'static) -> Server
+    pub fn start<F>(
+        listener: TcpListener,
+        serve: impl Fn(TcpStream) -> F + Send + 'static,
+    ) -> Server
     where
         F: Future<Output: Send> + Send + 'static,
     {

@@ -61,14 +61,26 @@ impl Relay {
         let listener = TcpListener::bind(addr).await.expect("a free port");
         let road = watch::Sender::new(Road::To(target));
         let (connections, counts) = (Connections::default(), Arc::<Counts>::default());
-        let (roads, opened, counted) = (road.subscribe(), Arc::clone(&connections), Arc::clone(&counts));
+        let (roads, opened, counted) = (
+            road.subscribe(),
+            Arc::clone(&connections),
+            Arc::clone(&counts),
+        );
         let server = Server::start(listener, move |client| {
             let held_until = watch::Sender::new(Instant::now());
-            let gate = Gate { held_until: held_until.subscribe(), counts: Arc::clone(&counted) };
+            let gate = Gate {
+                held_until: held_until.subscribe(),
+                counts: Arc::clone(&counted),
+            };
             opened.lock().unwrap().push(held_until);
             carry(client, roads.clone(), gate)
         });
-        Relay { server, road, connections, counts }
+        Relay {
+            server,
+            road,
+            connections,
+            counts,
+        }
     }
 
     pub fn addr(&self) -> SocketAddr {
@@ -154,7 +166,9 @@ impl Gate {
                 if to.write_all(&bytes).await.is_err() {
                     return;
                 }
-                self.counts.late.fetch_add(usize::from(queued.is_closed()), Ordering::Relaxed);
+                self.counts
+                    .late
+                    .fetch_add(usize::from(queued.is_closed()), Ordering::Relaxed);
             }
         };
         tokio::join!(read, write);
@@ -166,7 +180,9 @@ async fn carry(client: TcpStream, mut roads: watch::Receiver<Road>, gate: Gate) 
         Road::To(target) | Road::Mute(target) => target,
         Road::Cut => return,
     };
-    let Ok(server) = TcpStream::connect(target).await else { return };
+    let Ok(server) = TcpStream::connect(target).await else {
+        return;
+    };
     let _ = server.set_nodelay(true);
     let ((from_client, mut to_client), (mut from_server, to_server)) =
         (client.into_split(), server.into_split());
@@ -181,12 +197,21 @@ async fn carry(client: TcpStream, mut roads: watch::Receiver<Road>, gate: Gate) 
             // Reorder only whole replies, since no protocol detects reordering within one.
             let is_one = matches!(decode(&bytes), Ok((Value::Array(_), [])));
             if let Some(earlier) = overtaken.take() {
-                gate.counts.damaged.fetch_add(usize::from(is_one), Ordering::Relaxed);
-                bytes = if is_one { [bytes, earlier] } else { [earlier, bytes] }.concat();
+                gate.counts
+                    .damaged
+                    .fetch_add(usize::from(is_one), Ordering::Relaxed);
+                bytes = if is_one {
+                    [bytes, earlier]
+                } else {
+                    [earlier, bytes]
+                }
+                .concat();
             }
             let damage = gate.counts.damage.lock().unwrap().take_if(|_| is_one);
             let is_done = damage.is_some_and(|damage| damage != Damage::Swapped);
-            gate.counts.damaged.fetch_add(usize::from(is_done), Ordering::Relaxed);
+            gate.counts
+                .damaged
+                .fetch_add(usize::from(is_done), Ordering::Relaxed);
             match damage {
                 None => {}
                 Some(Damage::Torn) => return drop(to_client.write_all(&bytes[..length / 2]).await),

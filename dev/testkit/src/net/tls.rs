@@ -23,8 +23,15 @@ impl Tls {
     }
 
     pub fn on_curve(name: &str, curve: &str) -> Tls {
-        let (directory, port) = (tempfile::tempdir().expect("a temporary directory"), Port::new());
-        let mut tls = Tls { directory, port, arguments: vec![] };
+        let (directory, port) = (
+            tempfile::tempdir().expect("a temporary directory"),
+            Port::new(),
+        );
+        let mut tls = Tls {
+            directory,
+            port,
+            arguments: vec![],
+        };
         let (certificate, key) = (tls.certificate(), tls.key());
         run(Command::new("openssl")
             .args([
@@ -36,8 +43,22 @@ impl Tls {
                 &format!("ec_paramgen_curve:{curve}"),
                 "-nodes",
             ])
-            .args(["-days", "2", "-subj", "/CN=redis", "-addext", &format!("subjectAltName={name}")])
-            .args(["-addext", "basicConstraints=critical,CA:FALSE", "-keyout", &key, "-out", &certificate]));
+            .args([
+                "-days",
+                "2",
+                "-subj",
+                "/CN=redis",
+                "-addext",
+                &format!("subjectAltName={name}"),
+            ])
+            .args([
+                "-addext",
+                "basicConstraints=critical,CA:FALSE",
+                "-keyout",
+                &key,
+                "-out",
+                &certificate,
+            ]));
         tls.arguments = [
             ("--tls-port", tls.port.number().to_string()),
             ("--tls-cert-file", certificate.clone()),
@@ -61,7 +82,12 @@ impl Tls {
     }
 
     fn file(&self, name: &str) -> String {
-        self.directory.path().join(name).to_str().expect("UTF-8").to_owned()
+        self.directory
+            .path()
+            .join(name)
+            .to_str()
+            .expect("UTF-8")
+            .to_owned()
     }
 
     pub fn certificate(&self) -> String {

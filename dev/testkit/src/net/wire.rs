@@ -36,7 +36,10 @@ impl Speed {
     pub const UNLIMITED: Speed = Speed::new(1_000_000, 0);
 
     pub const fn new(megabits: u32, round_trip_millis: u64) -> Speed {
-        Speed { megabits, round_trip: Duration::from_millis(round_trip_millis) }
+        Speed {
+            megabits,
+            round_trip: Duration::from_millis(round_trip_millis),
+        }
     }
 
     pub fn time_for(self, bytes: usize) -> Duration {
@@ -80,15 +83,29 @@ impl Wire {
             free_at: [Instant::now(); 2].map(Mutex::new),
             carried: Default::default(),
         };
-        let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a thread");
-        Wire { path: Arc::new(path), entrances: Vec::new(), runtime: Some(runtime) }
+        let runtime = Builder::new_multi_thread()
+            .worker_threads(1)
+            .enable_all()
+            .build()
+            .expect("a thread");
+        Wire {
+            path: Arc::new(path),
+            entrances: Vec::new(),
+            runtime: Some(runtime),
+        }
     }
 
     /// Returns an address that leads to `server` over this wire.
     pub fn lead_to(&mut self, server: SocketAddr) -> SocketAddr {
-        let _on_own_thread = self.runtime.as_ref().expect("a runtime until the drop").enter();
+        let _on_own_thread = self
+            .runtime
+            .as_ref()
+            .expect("a runtime until the drop")
+            .enter();
         let socket = small_socket().expect("a socket");
-        socket.bind(([127, 0, 0, 1], 0).into()).expect("a free port");
+        socket
+            .bind(([127, 0, 0, 1], 0).into())
+            .expect("a free port");
         let path = Arc::clone(&self.path);
         let entrance = Server::start(socket.listen(1024).expect("a free port"), move |client| {
             Arc::clone(&path).connect(client, server)
@@ -135,7 +152,8 @@ impl Path {
     async fn connect(self: Arc<Path>, client: TcpStream, server: SocketAddr) -> io::Result<()> {
         let server = small_socket()?.connect(server).await?;
         server.set_nodelay(true)?;
-        let ((from_client, to_client), (from_server, to_server)) = (client.into_split(), server.into_split());
+        let ((from_client, to_client), (from_server, to_server)) =
+            (client.into_split(), server.into_split());
         tokio::try_join!(
             self.carry(Direction::ToServer, from_client, to_server),
             self.carry(Direction::ToClient, from_server, to_client),
@@ -159,7 +177,10 @@ impl Path {
                     self.pass_stall().await;
                     wait_for(self.reserve(direction, packet.len())).await;
                     let arrival = Instant::now() + self.speed().round_trip / 2;
-                    under_way.send((arrival, packet.to_vec())).await.map_err(io::Error::other)?;
+                    under_way
+                        .send((arrival, packet.to_vec()))
+                        .await
+                        .map_err(io::Error::other)?;
                 }
             }
             Ok(())
@@ -191,7 +212,10 @@ impl Path {
         if *self.is_stalled.borrow() {
             self.stalled_packets.fetch_add(1, Ordering::Relaxed);
             let mut is_stalled = self.is_stalled.subscribe();
-            is_stalled.wait_for(|is_stalled| !is_stalled).await.expect("the path holds the sender");
+            is_stalled
+                .wait_for(|is_stalled| !is_stalled)
+                .await
+                .expect("the path holds the sender");
         }
     }
 }

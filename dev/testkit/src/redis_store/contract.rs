@@ -20,14 +20,32 @@ cases![redis_contract_tests in contract:
 /// Loads the scripts with a virtual clock, using the hashes that Redis returns.
 fn on_virtual_time(redis: &RedisServer, scripts: &Scripts) -> Scripts {
     let virtual_time = |script: Script| {
-        let source: &'static str = Box::leak([VIRTUAL_TIME, script.source].concat().into_boxed_str());
-        let sha1: &'static str = Box::leak(redis.command(&["SCRIPT", "LOAD", source]).into_boxed_str());
+        let source: &'static str =
+            Box::leak([VIRTUAL_TIME, script.source].concat().into_boxed_str());
+        let sha1: &'static str =
+            Box::leak(redis.command(&["SCRIPT", "LOAD", source]).into_boxed_str());
         Script { source, sha1 }
     };
-    let Scripts { claim, renew, complete, fail, release, upload, download } = *scripts;
+    let Scripts {
+        claim,
+        renew,
+        complete,
+        fail,
+        release,
+        upload,
+        download,
+    } = *scripts;
     let [claim, renew, complete, fail, release, upload, download] =
         [claim, renew, complete, fail, release, upload, download].map(virtual_time);
-    Scripts { claim, renew, complete, fail, release, upload, download }
+    Scripts {
+        claim,
+        renew,
+        complete,
+        fail,
+        release,
+        upload,
+        download,
+    }
 }
 
 /// The fault injected into each operation.
@@ -87,7 +105,9 @@ impl Subject for OverRedis<'_> {
 
     fn advance(&mut self, by: Duration) {
         self.clock += u64::try_from(by.as_millis()).unwrap();
-        self.workers[0].redis.command(&["SET", "clock", &self.clock.to_string()]);
+        self.workers[0]
+            .redis
+            .command(&["SET", "clock", &self.clock.to_string()]);
     }
 }
 
@@ -100,11 +120,21 @@ fn redis_keeps_the_contract(call: Call, scripts: &Scripts) {
 /// See redis/go-redis#2985.
 fn redis_keeps_the_contract_where_every_reply_is_lost_once(call: Call, scripts: &Scripts) {
     let redis = RedisServer::start();
-    suite::run_all(&mut OverRedis::new(&redis, call, scripts, Weather::RepliesLost));
+    suite::run_all(&mut OverRedis::new(
+        &redis,
+        call,
+        scripts,
+        Weather::RepliesLost,
+    ));
 }
 
 /// See CSenshi/nestjs-redis#15.
 fn redis_keeps_the_contract_where_it_forgets_every_script(call: Call, scripts: &Scripts) {
     let redis = RedisServer::start();
-    suite::run_all(&mut OverRedis::new(&redis, call, scripts, Weather::ScriptsForgotten));
+    suite::run_all(&mut OverRedis::new(
+        &redis,
+        call,
+        scripts,
+        Weather::ScriptsForgotten,
+    ));
 }

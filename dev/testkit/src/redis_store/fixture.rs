@@ -10,7 +10,9 @@ use idempotency::store::redis::{
 use idempotency::store::{ClaimRef, ClaimReply, StoreError, Write, WriteReply};
 
 use super::Call;
-pub use crate::record::{LEASE, LIFE, PREFIX, claim, claim_for, claim_ref, complete, name, response};
+pub use crate::record::{
+    LEASE, LIFE, PREFIX, claim, claim_for, claim_ref, complete, name, response,
+};
 use crate::redis::RedisServer;
 
 pub const TIMEOUT: Duration = Duration::from_millis(250);
@@ -52,8 +54,12 @@ impl<'a> Worker<'a> {
 
     pub fn submit(&mut self, operation: Operation) -> u64 {
         self.tickets += 1;
-        let command = Command::Operation { ticket: self.tickets, operation };
-        self.pipeline.submit(PendingCommand::new(command, self.now, &self.context));
+        let command = Command::Operation {
+            ticket: self.tickets,
+            operation,
+        };
+        self.pipeline
+            .submit(PendingCommand::new(command, self.now, &self.context));
         self.tickets
     }
 
@@ -66,8 +72,12 @@ impl<'a> Worker<'a> {
     /// Delivers replies to the worker.
     pub fn receive(&mut self, replies: &[u8]) -> Vec<(u64, Answer)> {
         let mut settled = Vec::new();
-        if !self.pipeline.on_data(replies.to_vec(), &mut self.context, self.now, &mut settled) {
-            self.pipeline.on_end(Cause::StrayReply, &mut self.context, self.now, &mut settled);
+        if !self
+            .pipeline
+            .on_data(replies.to_vec(), &mut self.context, self.now, &mut settled)
+        {
+            self.pipeline
+                .on_end(Cause::StrayReply, &mut self.context, self.now, &mut settled);
         }
         answers(settled)
     }
@@ -75,7 +85,8 @@ impl<'a> Worker<'a> {
     /// Ends the stream with operations pending.
     pub fn lose(&mut self) -> Vec<(u64, Answer)> {
         let mut settled = Vec::new();
-        self.pipeline.on_end(Cause::NoAnswer, &mut self.context, self.now, &mut settled);
+        self.pipeline
+            .on_end(Cause::NoAnswer, &mut self.context, self.now, &mut settled);
         answers(settled)
     }
 
@@ -106,7 +117,9 @@ impl<'a> Worker<'a> {
 pub fn answers(settled: Vec<Settled>) -> Vec<(u64, Answer)> {
     let answer = |settled| match settled {
         Settled::Answered(ticket, answer, _) => (ticket, answer),
-        other @ (Settled::Eviction(_) | Settled::Again(_) | Settled::Strayed(_)) => panic!("{other:?}"),
+        other @ (Settled::Eviction(_) | Settled::Again(_) | Settled::Strayed(_)) => {
+            panic!("{other:?}")
+        }
     };
     settled.into_iter().map(answer).collect()
 }
@@ -120,7 +133,9 @@ pub fn only(answers: Vec<(u64, Answer)>, ticket: u64) -> Answer {
 pub fn claim_reply(answer: Answer) -> Result<ClaimReply, StoreError> {
     match answer {
         Answer::Claim(answer) => answer,
-        answer @ (Answer::Write(_) | Answer::NotSent | Answer::UploadInterrupted) => panic!("{answer:?}"),
+        answer @ (Answer::Write(_) | Answer::NotSent | Answer::UploadInterrupted) => {
+            panic!("{answer:?}")
+        }
     }
 }
 

@@ -44,7 +44,11 @@ impl Webdis {
         let mut command = Command::new("webdis");
         command.arg("webdis.json").current_dir(&directory);
         let process = Process::serving(command, directory.path().join("log"), port.addr()).await;
-        Webdis { process: process.unwrap_or_else(|why| panic!("{why}")), port, _directory: directory }
+        Webdis {
+            process: process.unwrap_or_else(|why| panic!("{why}")),
+            port,
+            _directory: directory,
+        }
     }
 
     pub fn addr(&self) -> SocketAddr {
@@ -67,7 +71,8 @@ impl Upstash {
     pub async fn start(redis: SocketAddr) -> Upstash {
         Upstash(Server::start(Port::new().listen(), move |stream| {
             let service = hyper::service::service_fn(move |request| serve(request, redis));
-            hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), service)
+            hyper::server::conn::http1::Builder::new()
+                .serve_connection(TokioIo::new(stream), service)
         }))
     }
 
@@ -79,18 +84,30 @@ impl Upstash {
 type Answer = hyper::Response<Full<Bytes>>;
 
 fn answer(status: u16, body: impl Into<Bytes>) -> Answer {
-    hyper::Response::builder().status(status).body(Full::new(body.into())).unwrap()
+    hyper::Response::builder()
+        .status(status)
+        .body(Full::new(body.into()))
+        .unwrap()
 }
 
 fn refusal(status: u16, error: &str) -> Answer {
     answer(status, json!({"error": error}).to_string())
 }
 
-async fn serve(request: hyper::Request<Incoming>, redis: SocketAddr) -> Result<Answer, std::io::Error> {
+async fn serve(
+    request: hyper::Request<Incoming>,
+    redis: SocketAddr,
+) -> Result<Answer, std::io::Error> {
     let (head, body) = request.into_parts();
-    let Ok(body) = body.collect().await else { return Ok(refusal(400, "ERR broken body")) };
+    let Ok(body) = body.collect().await else {
+        return Ok(refusal(400, "ERR broken body"));
+    };
     let body = body.to_bytes();
-    let header = |name: &str| head.headers.get(name).map(|value| value.to_str().unwrap_or("?"));
+    let header = |name: &str| {
+        head.headers
+            .get(name)
+            .map(|value| value.to_str().unwrap_or("?"))
+    };
     if header("authorization") != Some(&format!("Bearer {TOKEN}")) {
         return Ok(refusal(401, "WRONGPASS invalid or missing auth token"));
     }
@@ -105,16 +122,23 @@ async fn serve(request: hyper::Request<Incoming>, redis: SocketAddr) -> Result<A
         let Ok(commands) = serde_json::from_slice::<Vec<Vec<String>>>(&body) else {
             return Ok(refusal(400, "ERR failed to parse pipeline request"));
         };
-        commands.into_iter().map(|words| words.into_iter().map(String::into_bytes).collect()).collect()
+        commands
+            .into_iter()
+            .map(|words| words.into_iter().map(String::into_bytes).collect())
+            .collect()
     } else {
         let words = head.uri.path()[1..].split('/');
-        let mut words: Vec<Vec<u8>> = words.map(|word| percent_decode_str(word).collect()).collect();
+        let mut words: Vec<Vec<u8>> = words
+            .map(|word| percent_decode_str(word).collect())
+            .collect();
         if !body.is_empty() {
             words.push(body.to_vec());
         }
         vec![words]
     };
-    let Ok(replies) = ask_redis(redis, &commands).await else { return Ok(refusal(503, "ERR no database")) };
+    let Ok(replies) = ask_redis(redis, &commands).await else {
+        return Ok(refusal(503, "ERR no database"));
+    };
     let mut rest = replies.as_slice();
     let mut results = Vec::new();
     for _ in &commands {
@@ -127,14 +151,23 @@ async fn serve(request: hyper::Request<Incoming>, redis: SocketAddr) -> Result<A
     if is_resp2 {
         return Ok(answer(status, replies.clone()));
     }
-    let results: Vec<Value> = results.iter().map(|result| result_of(result, is_base64)).collect();
-    let body = if is_pipeline { json!(results) } else { results[0].clone() };
+    let results: Vec<Value> = results
+        .iter()
+        .map(|result| result_of(result, is_base64))
+        .collect();
+    let body = if is_pipeline {
+        json!(results)
+    } else {
+        results[0].clone()
+    };
     Ok(answer(status, body.to_string()))
 }
 
 async fn ask_redis(redis: SocketAddr, commands: &[Vec<Vec<u8>>]) -> std::io::Result<Vec<u8>> {
     let mut out = Vec::new();
-    commands.iter().for_each(|argv| encode_command(&mut out, argv));
+    commands
+        .iter()
+        .for_each(|argv| encode_command(&mut out, argv));
     encode_command(&mut out, &["QUIT"]);
     let replies = blocking(move || exchange(redis, &out, PATIENCE)).await?;
     match replies.strip_suffix(b"+OK\r\n") {
@@ -158,7 +191,10 @@ fn json_of(value: &Resp<'_>, is_base64: bool) -> Value {
         Resp::Simple(text) | Resp::Bulk(text) => json!(String::from_utf8_lossy(text)),
         Resp::Integer(number) => json!(number),
         Resp::Null => Value::Null,
-        Resp::Array(values) => values.iter().map(|value| json_of(value, is_base64)).collect(),
+        Resp::Array(values) => values
+            .iter()
+            .map(|value| json_of(value, is_base64))
+            .collect(),
         Resp::Error(text) => json!(String::from_utf8_lossy(text)),
     }
 }

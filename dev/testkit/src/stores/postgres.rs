@@ -45,8 +45,16 @@ impl Postgres {
     }
 
     fn serve(directory: TempDir, settings: &[&str]) -> Postgres {
-        let (port, settings) = (Port::new(), settings.iter().map(|&it| it.to_owned()).collect::<Vec<_>>());
-        Postgres { process: serve(directory.path(), port.addr(), &settings), port, settings, directory }
+        let (port, settings) = (
+            Port::new(),
+            settings.iter().map(|&it| it.to_owned()).collect::<Vec<_>>(),
+        );
+        Postgres {
+            process: serve(directory.path(), port.addr(), &settings),
+            port,
+            settings,
+            directory,
+        }
     }
 
     pub fn addr(&self) -> SocketAddr {
@@ -77,7 +85,9 @@ impl Postgres {
         let dump = process::run(program("pg_dump", "/".as_ref()).args(["--no-owner", &self.url()]));
         let is_restriction =
             |line: &str| line.starts_with("\\restrict ") || line.starts_with("\\unrestrict ");
-        dump.split_inclusive('\n').filter(|line| !is_restriction(line)).collect()
+        dump.split_inclusive('\n')
+            .filter(|line| !is_restriction(line))
+            .collect()
     }
 
     pub fn restore(&self, dump: &str) {
@@ -106,14 +116,21 @@ impl Postgres {
     /// Runs the statements in a transaction that stays open until [`Postgres::release`].
     pub fn hold(&self, statements: &str) -> Process {
         let mut psql = program("psql", self.directory.path());
-        psql.args(["--no-psqlrc", &self.url(), "--command", &format!("{statements}; SELECT pg_sleep(600)")]);
+        psql.args([
+            "--no-psqlrc",
+            &self.url(),
+            "--command",
+            &format!("{statements}; SELECT pg_sleep(600)"),
+        ]);
         let holder = Process::start(psql, self.directory.path().join("psql.log"));
         self.wait_for("EXISTS (SELECT FROM pg_stat_activity WHERE wait_event = 'PgSleep')");
         holder
     }
 
     pub fn release(&self) {
-        self.sql("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE wait_event = 'PgSleep'");
+        self.sql(
+            "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE wait_event = 'PgSleep'",
+        );
     }
 
     /// Writes a file into the data directory, such as `pg_hba.conf` or `server.key`.
@@ -128,7 +145,12 @@ impl Postgres {
     pub fn standby(&self) -> Postgres {
         let directory = own_directory();
         let mut backup = program("pg_basebackup", directory.path());
-        backup.args(["--no-sync", "--no-manifest", "--checkpoint=fast", "--write-recovery-conf"]);
+        backup.args([
+            "--no-sync",
+            "--no-manifest",
+            "--checkpoint=fast",
+            "--write-recovery-conf",
+        ]);
         process::run(backup.args(["--pgdata=data", "--dbname", &self.url()]));
         let standby = Postgres::serve(directory, &[]);
         standby.wait_for("EXISTS (SELECT FROM pg_stat_wal_receiver WHERE status = 'streaming')");
@@ -149,9 +171,13 @@ impl Postgres {
     /// A stopped postmaster neither starts a child nor reaps one, so the ids stay valid.
     fn signal_children(&self, signal: libc::c_int) -> Vec<u32> {
         let stat = format!("/proc/{}/stat", self.process.pid());
-        let has_stopped =
-            || std::fs::read_to_string(&stat).is_ok_and(|it| it.contains(") T ") || it.contains(") Z "));
-        wait_until(PATIENCE, "the postmaster stops", || has_stopped().then_some(()));
+        let has_stopped = || {
+            std::fs::read_to_string(&stat)
+                .is_ok_and(|it| it.contains(") T ") || it.contains(") Z "))
+        };
+        wait_until(PATIENCE, "the postmaster stops", || {
+            has_stopped().then_some(())
+        });
         let children = self.pids().split_off(1);
         for child in &children {
             // SAFETY: it is a system call without a pointer.
@@ -166,7 +192,11 @@ impl Postgres {
         let children =
             std::fs::read_to_string(format!("/proc/{own}/task/{own}/children")).unwrap_or_default();
         std::iter::once(own)
-            .chain(children.split_whitespace().map(|pid| pid.parse().expect("a pid")))
+            .chain(
+                children
+                    .split_whitespace()
+                    .map(|pid| pid.parse().expect("a pid")),
+            )
             .collect()
     }
 
@@ -178,9 +208,12 @@ impl Postgres {
         self.process.pause();
         let children = self.signal_children(libc::SIGKILL);
         let has_ended = |pid: &u32| {
-            std::fs::read_to_string(format!("/proc/{pid}/stat")).map_or(true, |stat| stat.contains(") Z "))
+            std::fs::read_to_string(format!("/proc/{pid}/stat"))
+                .map_or(true, |stat| stat.contains(") Z "))
         };
-        wait_until(PATIENCE, "the end of PostgreSQL", || children.iter().all(has_ended).then_some(()));
+        wait_until(PATIENCE, "the end of PostgreSQL", || {
+            children.iter().all(has_ended).then_some(())
+        });
         self.process.kill();
     }
 
@@ -226,8 +259,14 @@ impl PgBouncer {
         let mut command = program("pgbouncer", directory.path());
         command.arg("pgbouncer.ini");
         let mut process = Process::start(command, directory.path().join("log"));
-        process.wait_ready(|| TcpStream::connect(port.addr()).is_ok()).unwrap_or_else(|why| panic!("{why}"));
-        PgBouncer { _process: process, port, _directory: directory }
+        process
+            .wait_ready(|| TcpStream::connect(port.addr()).is_ok())
+            .unwrap_or_else(|why| panic!("{why}"));
+        PgBouncer {
+            _process: process,
+            port,
+            _directory: directory,
+        }
     }
 
     pub fn url(&self) -> String {
@@ -237,12 +276,21 @@ impl PgBouncer {
 
 /// The same as [`Postgres::sql`] for any database.
 pub fn sql(url: &str, statements: &str) -> String {
-    process::run(psql(url).args(["--command", statements])).trim_end().to_owned()
+    process::run(psql(url).args(["--command", statements]))
+        .trim_end()
+        .to_owned()
 }
 
 fn psql(url: &str) -> Command {
     let mut psql = program("psql", "/".as_ref());
-    psql.args(["--no-psqlrc", "--quiet", "--no-align", "--tuples-only", "--set=ON_ERROR_STOP=1", url]);
+    psql.args([
+        "--no-psqlrc",
+        "--quiet",
+        "--no-align",
+        "--tuples-only",
+        "--set=ON_ERROR_STOP=1",
+        url,
+    ]);
     psql
 }
 
@@ -257,9 +305,14 @@ fn serve(directory: &Path, addr: SocketAddr, settings: &[String]) -> Process {
     let pid = process.pid().to_string();
     let is_ready = || {
         let lines = lock_file(directory);
-        lines.first() == Some(&pid) && lines.get(7).is_some_and(|status| status.starts_with("ready"))
+        lines.first() == Some(&pid)
+            && lines
+                .get(7)
+                .is_some_and(|status| status.starts_with("ready"))
     };
-    process.wait_ready(is_ready).unwrap_or_else(|why| panic!("{why}"));
+    process
+        .wait_ready(is_ready)
+        .unwrap_or_else(|why| panic!("{why}"));
     process
 }
 
@@ -282,12 +335,20 @@ fn give_away(path: &Path) {
 
 /// A program of the newest PostgreSQL that Debian has installed, or else of `PATH`.
 pub fn program(name: &str, directory: &Path) -> Command {
-    let versions = std::fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
-    let newest =
-        versions.map(|version| version.path().join("bin")).filter(|bin| bin.join("postgres").exists()).max();
+    let versions = std::fs::read_dir("/usr/lib/postgresql")
+        .into_iter()
+        .flatten()
+        .flatten();
+    let newest = versions
+        .map(|version| version.path().join("bin"))
+        .filter(|bin| bin.join("postgres").exists())
+        .max();
     // Only root has sbin, with PgBouncer, on its PATH.
-    let found =
-        newest.into_iter().chain(["/usr/sbin".into()]).map(|bin| bin.join(name)).find(|it| it.exists());
+    let found = newest
+        .into_iter()
+        .chain(["/usr/sbin".into()])
+        .map(|bin| bin.join(name))
+        .find(|it| it.exists());
     let mut command = Command::new(found.unwrap_or_else(|| PathBuf::from(name)));
     command.current_dir(directory);
     if is_root() {

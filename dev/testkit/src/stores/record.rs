@@ -56,14 +56,35 @@ pub fn claim(claim_ref: &ClaimRef) -> Operation {
 }
 
 pub fn claim_for(claim_ref: &ClaimRef, lock_ttl: Duration) -> Operation {
-    let ClaimRef { key, owner, fingerprint, .. } = *claim_ref;
+    let ClaimRef {
+        key,
+        owner,
+        fingerprint,
+        ..
+    } = *claim_ref;
     let on_abandoned = OnAbandoned::Takeover;
-    let terms = ClaimTerms { owner, fingerprint, lock_ttl, record_ttl: LIFE, on_abandoned };
-    Operation::Claim(Claim { key, terms, provenance: Default::default() })
+    let terms = ClaimTerms {
+        owner,
+        fingerprint,
+        lock_ttl,
+        record_ttl: LIFE,
+        on_abandoned,
+    };
+    Operation::Claim(Claim {
+        key,
+        terms,
+        provenance: Default::default(),
+    })
 }
 
 pub fn complete(claim_ref: &ClaimRef, response: &[u8]) -> Operation {
-    Operation::Write(*claim_ref, Write::Complete { response: Rc::from(response), record_ttl: LIFE })
+    Operation::Write(
+        *claim_ref,
+        Write::Complete {
+            response: Rc::from(response),
+            record_ttl: LIFE,
+        },
+    )
 }
 
 /// A stored response: 200, no header.
@@ -75,15 +96,24 @@ pub fn response(body: &[u8]) -> Vec<u8> {
 
 /// Builds a write that stores a 201 with a content type and a location.
 pub fn completion(body: &[u8]) -> Write {
-    let lines: [(&[u8], &[u8]); 2] =
-        [(b"content-type", b"application/json"), (b"location", b"/payments/pay-1")];
+    let lines: [(&[u8], &[u8]); 2] = [
+        (b"content-type", b"application/json"),
+        (b"location", b"/payments/pay-1"),
+    ];
     let mut encoder = ResponseEncoder::begin(201, lines, None).unwrap();
     encoder.push(body);
-    Write::Complete { response: Rc::from(encoder.finish()), record_ttl: LIFE }
+    Write::Complete {
+        response: Rc::from(encoder.finish()),
+        record_ttl: LIFE,
+    }
 }
 
 pub fn failure() -> Write {
-    Write::Fail { reason: Reason::Status(500), failed_ttl: LIFE, error: None }
+    Write::Fail {
+        reason: Reason::Status(500),
+        failed_ttl: LIFE,
+        error: None,
+    }
 }
 
 impl RedisServer {
@@ -109,7 +139,10 @@ impl RedisServer {
                     return BTreeMap::new();
                 };
                 let fields = compact::fields(&value).unwrap_or_else(|| vec![("string", value)]);
-                fields.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
+                fields
+                    .into_iter()
+                    .map(|(name, value)| (name.to_owned(), value))
+                    .collect()
             }
             hash => hash.unwrap(),
         }
@@ -133,10 +166,21 @@ impl RedisServer {
         let mut command = redis::Cmd::new();
         if self.command(&["TYPE", key]) == "string" {
             let found = self.fields(key);
-            let kept = found.iter().map(|(name, value)| (name.as_str(), value.clone()));
-            let fields: Vec<_> =
-                kept.chain(changes.iter().map(|(name, value)| (*name, value.as_bytes().to_vec()))).collect();
-            command.arg("SET").arg(key).arg(encode(&fields)).arg("KEEPTTL");
+            let kept = found
+                .iter()
+                .map(|(name, value)| (name.as_str(), value.clone()));
+            let fields: Vec<_> = kept
+                .chain(
+                    changes
+                        .iter()
+                        .map(|(name, value)| (*name, value.as_bytes().to_vec())),
+                )
+                .collect();
+            command
+                .arg("SET")
+                .arg(key)
+                .arg(encode(&fields))
+                .arg("KEEPTTL");
         } else {
             command.arg("HSET").arg(key).arg(changes);
         }
@@ -153,10 +197,18 @@ impl RedisServer {
         let mut command = Vec::new();
         encode_command(
             &mut command,
-            &operation.argv(PREFIX, &Scripts::writing(self.format), Call::Text, 0, u64::MAX),
+            &operation.argv(
+                PREFIX,
+                &Scripts::writing(self.format),
+                Call::Text,
+                0,
+                u64::MAX,
+            ),
         );
         let reply = self.call(&command);
-        let Ok((Value::Array(words), _)) = decode(&reply) else { panic!("{}", reply.escape_ascii()) };
+        let Ok((Value::Array(words), _)) = decode(&reply) else {
+            panic!("{}", reply.escape_ascii())
+        };
         // Skip the nonce and the time.
         read(&words[2..])
     }
@@ -171,18 +223,25 @@ impl RedisServer {
 
     /// Creates an in-flight record and returns its Redis key.
     pub fn in_flight(&self, key: u64) -> String {
-        assert_eq!(self.claim(&claim(&claim_ref(key, 1))), Ok(ClaimReply::Claimed { attempt: 1 }));
+        assert_eq!(
+            self.claim(&claim(&claim_ref(key, 1))),
+            Ok(ClaimReply::Claimed { attempt: 1 })
+        );
         name(&claim_ref(key, 1))
     }
 
     pub fn abandoned(&self, key: u64) -> String {
         let operation = claim_for(&claim_ref(key, 1), Duration::from_millis(1));
-        assert_eq!(self.claim(&operation), Ok(ClaimReply::Claimed { attempt: 1 }));
+        assert_eq!(
+            self.claim(&operation),
+            Ok(ClaimReply::Claimed { attempt: 1 })
+        );
         let name = name(&claim_ref(key, 1));
         wait_until(PATIENCE, "the lease is over", || {
             let time = self.command(&["TIME"]);
             let (seconds, micros) = time.split_once('\n').unwrap();
-            let now = seconds.parse::<u64>().unwrap() * 1000 + micros.parse::<u64>().unwrap() / 1000;
+            let now =
+                seconds.parse::<u64>().unwrap() * 1000 + micros.parse::<u64>().unwrap() / 1000;
             let until: u64 = self.field(&name, "lease_until").parse().unwrap();
             (now > until).then_some(())
         });
@@ -191,13 +250,19 @@ impl RedisServer {
 
     pub fn failed(&self, key: u64) -> String {
         let name = self.in_flight(key);
-        assert_eq!(self.write(&claim_ref(key, 1), failure()), Ok(WriteReply::Applied));
+        assert_eq!(
+            self.write(&claim_ref(key, 1), failure()),
+            Ok(WriteReply::Applied)
+        );
         name
     }
 
     pub fn completed(&self, key: u64, body: &[u8]) -> String {
         let name = self.in_flight(key);
-        assert_eq!(self.write(&claim_ref(key, 1), completion(body)), Ok(WriteReply::Applied));
+        assert_eq!(
+            self.write(&claim_ref(key, 1), completion(body)),
+            Ok(WriteReply::Applied)
+        );
         name
     }
 }

@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use idempotency::config::RecordFormat;
 use redis::{
-    Client, Cmd, ConnectionLike as _, IntoConnectionInfo as _, RedisConnectionInfo, RedisResult, Value,
+    Client, Cmd, ConnectionLike as _, IntoConnectionInfo as _, RedisConnectionInfo, RedisResult,
+    Value,
 };
 use tempfile::TempDir;
 
@@ -36,13 +37,27 @@ impl RedisServer {
 
     /// Appends `arguments` to the default `redis-server` arguments.
     pub fn start_with(arguments: &[&str]) -> RedisServer {
-        RedisServer::start_owned(arguments.iter().map(|argument| (*argument).to_owned()).collect())
+        RedisServer::start_owned(
+            arguments
+                .iter()
+                .map(|argument| (*argument).to_owned())
+                .collect(),
+        )
     }
 
     fn start_owned(arguments: Vec<String>) -> RedisServer {
-        let (port, directory) = (Port::new(), tempfile::tempdir().expect("a temporary directory"));
+        let (port, directory) = (
+            Port::new(),
+            tempfile::tempdir().expect("a temporary directory"),
+        );
         let process = serve(directory.path().to_owned(), port.addr(), &arguments);
-        RedisServer { format: RecordFormat::Hash, process, port, arguments, directory }
+        RedisServer {
+            format: RecordFormat::Hash,
+            process,
+            port,
+            arguments,
+            directory,
+        }
     }
 
     pub fn addr(&self) -> SocketAddr {
@@ -56,8 +71,12 @@ impl RedisServer {
     /// Sends commands and returns the replies.
     pub fn call(&self, commands: &[u8]) -> Vec<u8> {
         // Redis answers the QUIT last, and closes.
-        let mut replies = exchange(self.addr(), &[commands, b"*1\r\n$4\r\nQUIT\r\n"].concat(), PATIENCE)
-            .expect("replies of Redis");
+        let mut replies = exchange(
+            self.addr(),
+            &[commands, b"*1\r\n$4\r\nQUIT\r\n"].concat(),
+            PATIENCE,
+        )
+        .expect("replies of Redis");
         assert!(replies.ends_with(b"+OK\r\n"), "{}", replies.escape_ascii());
         replies.truncate(replies.len() - 5);
         replies
@@ -70,7 +89,9 @@ impl RedisServer {
 
     /// Runs a command and returns the reply with its bytes unchanged.
     pub(crate) fn value<T: redis::FromRedisValue>(&self, argv: &[&str]) -> RedisResult<T> {
-        Ok(redis::from_redis_value(query(self.addr(), argv, PATIENCE)?.extract_error()?)?)
+        Ok(redis::from_redis_value(
+            query(self.addr(), argv, PATIENCE)?.extract_error()?,
+        )?)
     }
 
     /// Sends SIGKILL.
@@ -98,7 +119,10 @@ impl Redis {
 
     /// Appends `arguments` to the default `redis-server` arguments.
     pub async fn start_with(arguments: &[&str]) -> Redis {
-        let arguments = arguments.iter().map(|argument| (*argument).to_owned()).collect();
+        let arguments = arguments
+            .iter()
+            .map(|argument| (*argument).to_owned())
+            .collect();
         Redis(blocking(move || RedisServer::start_owned(arguments)).await)
     }
 
@@ -120,13 +144,19 @@ impl Redis {
 
     /// Waits until the reply to an inline command contains this text.
     pub async fn wait_reply(&self, line: &str, text: &str) {
-        eventually(&format!("{text} in {line}"), async || self.command(line).await.contains(text)).await;
+        eventually(&format!("{text} in {line}"), async || {
+            self.command(line).await.contains(text)
+        })
+        .await;
     }
 
     /// Starts a replica of `primary` and waits until it is in sync.
     pub async fn replica_of(primary: SocketAddr) -> Redis {
-        let replica = Redis::start_with(&["--replicaof", "127.0.0.1", &primary.port().to_string()]).await;
-        replica.wait_reply("INFO replication", "master_link_status:up").await;
+        let replica =
+            Redis::start_with(&["--replicaof", "127.0.0.1", &primary.port().to_string()]).await;
+        replica
+            .wait_reply("INFO replication", "master_link_status:up")
+            .await;
         replica
     }
 
@@ -140,14 +170,21 @@ impl Redis {
 
     /// Runs a command and returns the reply, one array item per line. Panics on an error reply.
     pub async fn ask(&self, argv: &[&str]) -> String {
-        let (addr, argv) = (self.addr(), argv.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>());
+        let (addr, argv) = (
+            self.addr(),
+            argv.iter()
+                .map(|word| (*word).to_owned())
+                .collect::<Vec<_>>(),
+        );
         blocking(move || command(addr, &argv)).await
     }
 
     /// Whether it runs and is not paused.
     pub async fn answers(&self) -> bool {
         let addr = self.addr();
-        blocking(move || query(addr, &["PING"], Duration::from_millis(500))).await.is_ok()
+        blocking(move || query(addr, &["PING"], Duration::from_millis(500)))
+            .await
+            .is_ok()
     }
 
     /// Sends SIGKILL.
@@ -158,8 +195,14 @@ impl Redis {
     /// Restarts on the same port. Data is lost unless persistence is on.
     pub async fn restart(&mut self) {
         self.kill();
-        let RedisServer { directory, port, arguments, .. } = &self.0;
-        let (directory, addr, arguments) = (directory.path().to_owned(), port.addr(), arguments.clone());
+        let RedisServer {
+            directory,
+            port,
+            arguments,
+            ..
+        } = &self.0;
+        let (directory, addr, arguments) =
+            (directory.path().to_owned(), port.addr(), arguments.clone());
         self.0.process = blocking(move || serve(directory, addr, &arguments)).await;
     }
 
@@ -187,7 +230,10 @@ pub struct Sentinel {
 impl Sentinel {
     /// Watches this primary and its replicas.
     pub async fn of(primary: &Redis) -> Sentinel {
-        let (port, directory) = (Port::new(), tempfile::tempdir().expect("a temporary directory"));
+        let (port, directory) = (
+            Port::new(),
+            tempfile::tempdir().expect("a temporary directory"),
+        );
         let settings = format!(
             "port {}\nbind 127.0.0.1\nsentinel monitor {PRIMARY} 127.0.0.1 {} 1\n\
              sentinel down-after-milliseconds {PRIMARY} 500\nsentinel failover-timeout {PRIMARY} 4000\n\
@@ -195,12 +241,19 @@ impl Sentinel {
             port.number(),
             primary.addr().port()
         );
-        std::fs::write(directory.path().join("sentinel.conf"), settings).expect("a writable folder");
+        std::fs::write(directory.path().join("sentinel.conf"), settings)
+            .expect("a writable folder");
         let mut command = Command::new("redis-server");
-        command.args(["sentinel.conf", "--sentinel"]).current_dir(directory.path());
+        command
+            .args(["sentinel.conf", "--sentinel"])
+            .current_dir(directory.path());
         let process = Process::serving(command, directory.path().join("log"), port.addr()).await;
         let process = process.unwrap_or_else(|why| panic!("{why}"));
-        Sentinel { port, process, _directory: directory }
+        Sentinel {
+            port,
+            process,
+            _directory: directory,
+        }
     }
 
     pub fn addr(&self) -> SocketAddr {
@@ -232,7 +285,16 @@ impl Sentinel {
 fn serve(directory: PathBuf, addr: SocketAddr, arguments: &[String]) -> Process {
     let mut command = Command::new("redis-server");
     command
-        .args(["--port", &addr.port().to_string(), "--bind", "127.0.0.1", "--save", "", "--appendonly", "no"])
+        .args([
+            "--port",
+            &addr.port().to_string(),
+            "--bind",
+            "127.0.0.1",
+            "--save",
+            "",
+            "--appendonly",
+            "no",
+        ])
         .args(["--databases", "4", "--loglevel", "warning"])
         .args(arguments)
         .current_dir(&directory);
@@ -242,7 +304,9 @@ fn serve(directory: PathBuf, addr: SocketAddr, arguments: &[String]) -> Process 
         Ok(Value::ServerError(error)) => error.code() != "LOADING",
         reply => reply.is_ok(),
     };
-    process.wait_ready(is_ready).unwrap_or_else(|why| panic!("{why}"));
+    process
+        .wait_ready(is_ready)
+        .unwrap_or_else(|why| panic!("{why}"));
     process
 }
 
@@ -250,7 +314,9 @@ fn serve(directory: PathBuf, addr: SocketAddr, arguments: &[String]) -> Process 
 fn query(addr: SocketAddr, argv: &[impl AsRef<str>], limit: Duration) -> RedisResult<Value> {
     // Tests count the commands that a server has seen.
     let settings = RedisConnectionInfo::default().set_skip_set_lib_name();
-    let server = (addr.ip().to_string(), addr.port()).into_connection_info()?.set_redis_settings(settings);
+    let server = (addr.ip().to_string(), addr.port())
+        .into_connection_info()?
+        .set_redis_settings(settings);
     let mut connection = Client::open(server)?.get_connection_with_timeout(limit)?;
     connection.set_read_timeout(Some(limit))?;
     connection.req_command(Cmd::new().arg(argv.iter().map(AsRef::as_ref).collect::<Vec<&str>>()))

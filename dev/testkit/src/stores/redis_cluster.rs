@@ -57,21 +57,41 @@ impl RedisCluster {
             ok(node, &format!("CLUSTER SET-CONFIG-EPOCH {}", at + 1)).await;
             if at < SHARDS {
                 let (first, after) = (at * SLOTS / SHARDS, (at + 1) * SLOTS / SHARDS);
-                ok(node, &format!("CLUSTER ADDSLOTSRANGE {first} {}", after - 1)).await;
+                ok(
+                    node,
+                    &format!("CLUSTER ADDSLOTSRANGE {first} {}", after - 1),
+                )
+                .await;
             }
             if at > 0 {
-                let meet = format!("CLUSTER MEET 127.0.0.1 {} {}", node.addr().port(), buses[at].number());
+                let meet = format!(
+                    "CLUSTER MEET 127.0.0.1 {} {}",
+                    node.addr().port(),
+                    buses[at].number()
+                );
                 ok(&nodes[0], &meet).await;
             }
         }
-        let cluster = RedisCluster { nodes, ids, _buses: buses };
+        let cluster = RedisCluster {
+            nodes,
+            ids,
+            _buses: buses,
+        };
         for node in &cluster.nodes {
-            for line in ["cluster_known_nodes:6", "cluster_slots_assigned:16384", "cluster_state:ok"] {
+            for line in [
+                "cluster_known_nodes:6",
+                "cluster_slots_assigned:16384",
+                "cluster_state:ok",
+            ] {
                 node.wait_reply("CLUSTER INFO", line).await;
             }
         }
         for shard in 0..SHARDS {
-            ok(&cluster.nodes[SHARDS + shard], &format!("CLUSTER REPLICATE {}", cluster.ids[shard])).await;
+            ok(
+                &cluster.nodes[SHARDS + shard],
+                &format!("CLUSTER REPLICATE {}", cluster.ids[shard]),
+            )
+            .await;
         }
         cluster.wait_replicas().await;
         cluster
@@ -81,7 +101,9 @@ impl RedisCluster {
     pub async fn wait_replicas(&self) {
         for replica in &self.nodes {
             if !replica.command("ROLE").await.contains("master") {
-                replica.wait_reply("INFO replication", "master_link_status:up").await;
+                replica
+                    .wait_reply("INFO replication", "master_link_status:up")
+                    .await;
             }
         }
         for node in &self.nodes {
@@ -118,31 +140,59 @@ impl RedisCluster {
 
     /// How many keys each node has.
     pub async fn keys(&self) -> Vec<usize> {
-        all_at_once(self.nodes.iter().map(async |node| node.ask(&["DBSIZE"]).await.parse().unwrap())).await
+        all_at_once(
+            self.nodes
+                .iter()
+                .map(async |node| node.ask(&["DBSIZE"]).await.parse().unwrap()),
+        )
+        .await
     }
 
     /// Starts migrating a slot. `from` replies ASK for missing keys, and `to` replies MOVED without ASKING.
     pub async fn begin_move(&self, slot: usize, from: usize, to: usize) {
-        ok(&self.nodes[to], &format!("CLUSTER SETSLOT {slot} IMPORTING {}", self.ids[from])).await;
-        ok(&self.nodes[from], &format!("CLUSTER SETSLOT {slot} MIGRATING {}", self.ids[to])).await;
+        ok(
+            &self.nodes[to],
+            &format!("CLUSTER SETSLOT {slot} IMPORTING {}", self.ids[from]),
+        )
+        .await;
+        ok(
+            &self.nodes[from],
+            &format!("CLUSTER SETSLOT {slot} MIGRATING {}", self.ids[to]),
+        )
+        .await;
     }
 
     /// Moves a slot's keys and completes the migration.
     pub async fn end_move(&self, slot: usize, from: usize, to: usize) {
         let port = self.nodes[to].addr().port();
         loop {
-            let reply = self.nodes[from].command(&format!("CLUSTER GETKEYSINSLOT {slot} 100")).await;
-            let keys: Vec<&str> = reply.lines().filter(|line| line.starts_with("idem:")).collect();
+            let reply = self.nodes[from]
+                .command(&format!("CLUSTER GETKEYSINSLOT {slot} 100"))
+                .await;
+            let keys: Vec<&str> = reply
+                .lines()
+                .filter(|line| line.starts_with("idem:"))
+                .collect();
             if keys.is_empty() {
                 break;
             }
             let moved = self.nodes[from]
-                .command(&format!("MIGRATE 127.0.0.1 {port} \"\" 0 5000 KEYS {}", keys.join(" ")))
+                .command(&format!(
+                    "MIGRATE 127.0.0.1 {port} \"\" 0 5000 KEYS {}",
+                    keys.join(" ")
+                ))
                 .await;
-            assert!(moved.starts_with("+OK") || moved.starts_with("+NOKEY"), "{moved}");
+            assert!(
+                moved.starts_with("+OK") || moved.starts_with("+NOKEY"),
+                "{moved}"
+            );
         }
         for node in [to, from] {
-            ok(&self.nodes[node], &format!("CLUSTER SETSLOT {slot} NODE {}", self.ids[to])).await;
+            ok(
+                &self.nodes[node],
+                &format!("CLUSTER SETSLOT {slot} NODE {}", self.ids[to]),
+            )
+            .await;
         }
     }
 }
@@ -159,9 +209,15 @@ impl Slots {
     pub fn under(plugin: &Value) -> Slots {
         let config = load(plugin.to_string().as_bytes()).unwrap();
         let headers = HeaderBlock::from_pairs([(":method", "POST")]);
-        let head = RequestHead { headers: &headers, attributes: &NoAttributes };
+        let head = RequestHead {
+            headers: &headers,
+            attributes: &NoAttributes,
+        };
         let rule = &config.rules[0];
-        Slots { scope: resolve_scope(rule, &head).unwrap(), policy: rule.key.clone() }
+        Slots {
+            scope: resolve_scope(rule, &head).unwrap(),
+            policy: rule.key.clone(),
+        }
     }
 
     pub fn of(&self, key: &str) -> usize {
@@ -173,12 +229,16 @@ impl Slots {
     /// Returns the key's shard before any migration.
     pub fn shard_of(&self, key: &str) -> usize {
         let slot = self.of(key);
-        (0..SHARDS).find(|shard| slot < (shard + 1) * SLOTS / SHARDS).unwrap()
+        (0..SHARDS)
+            .find(|shard| slot < (shard + 1) * SLOTS / SHARDS)
+            .unwrap()
     }
 
     /// A new key in one of these slots.
     pub fn key_in(&self, slots: &Range<usize>) -> String {
-        std::iter::repeat_with(unique_key).find(|key| slots.contains(&self.of(key))).unwrap()
+        std::iter::repeat_with(unique_key)
+            .find(|key| slots.contains(&self.of(key)))
+            .unwrap()
     }
 }
 
@@ -194,8 +254,11 @@ async fn ok(node: &Redis, command: &str) {
 
 /// Whether a CLUSTER NODES line lists the slot, apart from migrations.
 fn has_slot(line: &str, slot: usize) -> bool {
-    line.split_whitespace().skip(8).filter(|word| !word.starts_with('[')).any(|word| {
-        let (first, last) = word.split_once('-').unwrap_or((word, word));
-        (first.parse().unwrap()..=last.parse().unwrap()).contains(&slot)
-    })
+    line.split_whitespace()
+        .skip(8)
+        .filter(|word| !word.starts_with('['))
+        .any(|word| {
+            let (first, last) = word.split_once('-').unwrap_or((word, word));
+            (first.parse().unwrap()..=last.parse().unwrap()).contains(&slot)
+        })
 }

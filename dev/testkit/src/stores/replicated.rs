@@ -8,8 +8,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
 use crate::{
-    Envoy, Origin, Protocol, Redis, Relay, Request, Running, Server, ask, ask_until_decided, first_payment,
-    new_payment, refusal,
+    Envoy, Origin, Protocol, Redis, Relay, Request, Running, Server, ask, ask_until_decided,
+    first_payment, new_payment, refusal,
 };
 
 /// A primary and its replica, behind one address that leads to the current primary.
@@ -23,10 +23,19 @@ pub struct Replicated {
 impl Replicated {
     /// `arguments` are those of the primary.
     pub async fn start(arguments: &[&str]) -> Replicated {
-        let primary = Redis::start_with(&[&["--repl-diskless-sync-delay", "0"], arguments].concat()).await;
-        let (replication, endpoint) = (Relay::to(primary.addr()).await, Relay::to(primary.addr()).await);
+        let primary =
+            Redis::start_with(&[&["--repl-diskless-sync-delay", "0"], arguments].concat()).await;
+        let (replication, endpoint) = (
+            Relay::to(primary.addr()).await,
+            Relay::to(primary.addr()).await,
+        );
         let replica = Redis::replica_of(replication.addr()).await;
-        let replicated = Replicated { primary, replica, replication, endpoint };
+        let replicated = Replicated {
+            primary,
+            replica,
+            replication,
+            endpoint,
+        };
         replicated.catch_up().await;
         replicated
     }
@@ -41,12 +50,16 @@ impl Replicated {
 
     /// Waits until the replica has all that the primary has written.
     pub async fn catch_up(&self) {
-        self.primary.wait_reply("PUBLISH mark 1\r\nWAIT 1 100", ":1\r\n+OK").await;
+        self.primary
+            .wait_reply("PUBLISH mark 1\r\nWAIT 1 100", ":1\r\n+OK")
+            .await;
     }
 
     pub async fn cut_replication(&self) {
         self.replication.cut();
-        self.primary.wait_reply("INFO replication", "connected_slaves:0").await;
+        self.primary
+            .wait_reply("INFO replication", "connected_slaves:0")
+            .await;
     }
 
     pub async fn mend_replication(&self) {
@@ -57,7 +70,9 @@ impl Replicated {
     /// Kills the primary and promotes the replica, which gets a new replica.
     pub async fn fail_over(&mut self) {
         self.primary.kill();
-        self.replica.ask(&["CONFIG", "SET", "repl-diskless-sync-delay", "0"]).await;
+        self.replica
+            .ask(&["CONFIG", "SET", "repl-diskless-sync-delay", "0"])
+            .await;
         self.replica.ask(&["REPLICAOF", "NO", "ONE"]).await;
         self.replication.lead_to(self.replica.addr());
         let replica = Redis::replica_of(self.replication.addr()).await;
@@ -78,7 +93,9 @@ impl Detour {
     pub async fn to(target: SocketAddr, lag: Duration) -> Detour {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let (target, current) = watch::channel(target);
-        let server = Server::start(listener, move |client| Detour::carry(client, *current.borrow(), lag));
+        let server = Server::start(listener, move |client| {
+            Detour::carry(client, *current.borrow(), lag)
+        });
         Detour { server, target }
     }
 
@@ -91,7 +108,9 @@ impl Detour {
     }
 
     async fn carry(mut client: TcpStream, target: SocketAddr, lag: Duration) {
-        let Ok(mut server) = TcpStream::connect(target).await else { return };
+        let Ok(mut server) = TcpStream::connect(target).await else {
+            return;
+        };
         let ((mut from_client, mut to_client), (mut from_server, mut to_server)) =
             (client.split(), server.split());
         let requests = async {
@@ -122,7 +141,11 @@ pub struct Losses {
 /// Cuts replication, pays through `envoy`, fails over, and retries every payment.
 ///
 /// `envoy` must keep its records in `redis`, and have a rule for every POST. A lease of a few seconds keeps the test short.
-pub async fn lose_writes_in_a_failover(redis: &mut Replicated, envoy: &Envoy, origin: &Origin) -> Losses {
+pub async fn lose_writes_in_a_failover(
+    redis: &mut Replicated,
+    envoy: &Envoy,
+    origin: &Origin,
+) -> Losses {
     first_payment(envoy).await;
     let running = Running::start(envoy, origin, Protocol::Http1, "/held").await;
     redis.catch_up().await;
@@ -133,7 +156,10 @@ pub async fn lose_writes_in_a_failover(redis: &mut Replicated, envoy: &Envoy, or
     let mut statuses_while_cut = Vec::new();
     for (key, request) in &payments {
         let answer = ask(envoy, Protocol::Http1, request).await;
-        assert!(answer.ran() || answer.kind() == refusal(503, "store-unavailable"), "{answer:?}");
+        assert!(
+            answer.ran() || answer.kind() == refusal(503, "store-unavailable"),
+            "{answer:?}"
+        );
         assert_eq!(origin.executions_of(key), usize::from(answer.ran()));
         statuses_while_cut.push(answer.status);
     }
@@ -146,7 +172,10 @@ pub async fn lose_writes_in_a_failover(redis: &mut Replicated, envoy: &Envoy, or
     }
     Losses {
         statuses_while_cut,
-        runs_begun_while_cut: payments.iter().map(|(key, _)| origin.executions_of(key)).collect(),
+        runs_begun_while_cut: payments
+            .iter()
+            .map(|(key, _)| origin.executions_of(key))
+            .collect(),
         runs_ended_while_cut: origin.executions_of(&held_key),
     }
 }

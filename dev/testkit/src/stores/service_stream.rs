@@ -27,36 +27,53 @@ impl ServiceStream {
     }
 
     pub async fn greeted_with(addr: SocketAddr, timeout_millis: &str) -> ServiceStream {
-        let mut stream =
-            ServiceStream::open(addr, PATH, &[(TIMEOUT_METADATA, timeout_millis)]).await.expect("a stream");
+        let mut stream = ServiceStream::open(addr, PATH, &[(TIMEOUT_METADATA, timeout_millis)])
+            .await
+            .expect("a stream");
         assert_eq!(stream.reply().await.as_deref(), Ok("+READY\r\n"));
         stream
     }
 
     /// Returns the gRPC status of a refusal.
-    pub async fn open(addr: SocketAddr, path: &str, headers: &[(&str, &str)]) -> Result<ServiceStream, u32> {
+    pub async fn open(
+        addr: SocketAddr,
+        path: &str,
+        headers: &[(&str, &str)],
+    ) -> Result<ServiceStream, u32> {
         let socket = TcpStream::connect(addr).await.expect("a connection");
         socket.set_nodelay(true).expect("an option");
         let (mut client, connection) = h2::client::handshake(socket).await.expect("HTTP/2");
         tokio::spawn(connection);
         let request = http::Request::post(format!("http://store{path}"));
-        let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
-        let (response, send) =
-            client.send_request(request.body(()).expect("a request"), false).expect("a stream");
+        let request = headers.iter().fold(request, |request, (name, value)| {
+            request.header(*name, *value)
+        });
+        let (response, send) = client
+            .send_request(request.body(()).expect("a request"), false)
+            .expect("a stream");
         let (head, receive) = response.await.expect("a response").into_parts();
         match status_in(&head.headers) {
             Some(status) => Err(status),
-            None => Ok(ServiceStream { send, receive, unread: Vec::new(), replies: VecDeque::new() }),
+            None => Ok(ServiceStream {
+                send,
+                receive,
+                unread: Vec::new(),
+                replies: VecDeque::new(),
+            }),
         }
     }
 
     /// Sends bytes without framing.
     pub fn send_raw(&mut self, bytes: &[u8]) {
-        self.send.send_data(Bytes::copy_from_slice(bytes), false).expect("an open stream");
+        self.send
+            .send_data(Bytes::copy_from_slice(bytes), false)
+            .expect("an open stream");
     }
 
     pub fn send_message(&mut self, message: &[u8]) {
-        let length = u32::try_from(message.len()).expect("a length").to_be_bytes();
+        let length = u32::try_from(message.len())
+            .expect("a length")
+            .to_be_bytes();
         self.send_raw(&[&[0], &length[..], message].concat());
     }
 
@@ -79,8 +96,9 @@ impl ServiceStream {
             let mut rest = message.as_slice();
             while !rest.is_empty() {
                 let (_, after) = decode(rest).expect("whole replies");
-                self.replies
-                    .push_back(String::from_utf8_lossy(&rest[..rest.len() - after.len()]).into_owned());
+                self.replies.push_back(
+                    String::from_utf8_lossy(&rest[..rest.len() - after.len()]).into_owned(),
+                );
                 rest = after;
             }
         }
@@ -97,8 +115,16 @@ impl ServiceStream {
                 self.unread.drain(..5 + message.len());
                 return Ok(message);
             }
-            let Some(chunk) = timeout(PATIENCE, self.receive.data()).await.expect("a message in time") else {
-                let trailers = self.receive.trailers().await.expect("an orderly end").expect("trailers");
+            let Some(chunk) = timeout(PATIENCE, self.receive.data())
+                .await
+                .expect("a message in time")
+            else {
+                let trailers = self
+                    .receive
+                    .trailers()
+                    .await
+                    .expect("an orderly end")
+                    .expect("trailers");
                 return Err(status_in(&trailers).expect("a status"));
             };
             let chunk = chunk.expect("no reset");

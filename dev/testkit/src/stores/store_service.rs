@@ -49,7 +49,9 @@ impl StoreService {
     /// The command for an instance on free ports, with an empty environment.
     pub fn command(binary: impl AsRef<Path>, redis: SocketAddr) -> Command {
         let mut command = Command::new(binary.as_ref());
-        command.env_clear().args(["serve-store", "--redis", &format!("redis://{redis}")]);
+        command
+            .env_clear()
+            .args(["serve-store", "--redis", &format!("redis://{redis}")]);
         command.args(["--listen", "127.0.0.1:0", "--admin-listen", "127.0.0.1:0"]);
         command
     }
@@ -65,10 +67,17 @@ impl StoreService {
                     .find_map(|line| line.strip_prefix(flag)?.strip_suffix('\n')?.parse().ok())
             };
             let mut process = Process::start(command, &log);
-            process.wait_ready(|| printed("admin-listen ").is_some()).unwrap_or_else(|log| panic!("{log}"));
+            process
+                .wait_ready(|| printed("admin-listen ").is_some())
+                .unwrap_or_else(|log| panic!("{log}"));
             let [addr, admin_addr] =
                 ["listen ", "admin-listen "].map(|flag| printed(flag).expect("an address"));
-            StoreService { process, addr, admin_addr, dir }
+            StoreService {
+                process,
+                addr,
+                admin_addr,
+                dir,
+            }
         })
         .await
     }
@@ -88,8 +97,10 @@ impl StoreService {
     }
 
     pub async fn wait_ready(&self) {
-        eventually("the store service is ready", async || self.admin_get("/readyz").await.status == 200)
-            .await;
+        eventually("the store service is ready", async || {
+            self.admin_get("/readyz").await.status == 200
+        })
+        .await;
     }
 
     pub async fn metric(&self, series: &str) -> u64 {
@@ -104,15 +115,23 @@ impl StoreService {
     /// Sends SIGTERM, and waits for the end.
     pub async fn stop(&mut self) -> ExitStatus {
         self.process.terminate();
-        poll_until(PATIENCE, "the store service stops", async || self.process.exited()).await
+        poll_until(PATIENCE, "the store service stops", async || {
+            self.process.exited()
+        })
+        .await
     }
 }
 
 /// The value of a series, named without `idempotency_store_`: `streams` or `commands_total{outcome="reply"}`.
 pub async fn metric(admin: SocketAddr, series: &str) -> u64 {
-    let text = send_once(admin, Protocol::Http1, &Request::get("/metrics")).await.expect("metrics").text();
+    let text = send_once(admin, Protocol::Http1, &Request::get("/metrics"))
+        .await
+        .expect("metrics")
+        .text();
     let name = format!("idempotency_store_{series} ");
-    let value = text.lines().find_map(|line| line.strip_prefix(&name)?.parse().ok());
+    let value = text
+        .lines()
+        .find_map(|line| line.strip_prefix(&name)?.parse().ok());
     value.unwrap_or_else(|| panic!("no {series} in:\n{text}"))
 }
 
@@ -125,6 +144,7 @@ pub fn service_cluster(name: &str, instances: &[SocketAddr]) -> Value {
 
 /// The plugin on a Redis behind the store service, which the cluster of this name leads to.
 pub fn on_service(mut plugin: Value, cluster: &str, pace: Pace) -> Value {
-    plugin["store"] = json!({"redis": {"cluster": cluster, "timeout": pace.timeout, "service": {}}});
+    plugin["store"] =
+        json!({"redis": {"cluster": cluster, "timeout": pace.timeout, "service": {}}});
     plugin
 }

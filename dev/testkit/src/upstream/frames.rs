@@ -15,7 +15,9 @@ const END_HEADERS: u8 = 4;
 
 /// `answer` receives the stream of each whole request, and returns frames.
 pub fn start(answer: impl Fn(u32) -> Vec<u8> + Clone + Send + 'static) -> Server {
-    Server::start(Port::new().listen(), move |stream| serve(stream, answer.clone()))
+    Server::start(Port::new().listen(), move |stream| {
+        serve(stream, answer.clone())
+    })
 }
 
 /// One frame (RFC 9113, section 4.1).
@@ -28,7 +30,11 @@ pub fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
 pub fn ok(stream: u32, body: &[u8]) -> Vec<u8> {
     let length = body.len().to_string();
     let head = [&[0x88, 0x0f, 0x0d, length.len() as u8], length.as_bytes()].concat();
-    [frame(HEADERS, END_HEADERS, stream, &head), frame(DATA, END_STREAM, stream, body)].concat()
+    [
+        frame(HEADERS, END_HEADERS, stream, &head),
+        frame(DATA, END_STREAM, stream, body),
+    ]
+    .concat()
 }
 
 async fn serve(stream: TcpStream, answer: impl Fn(u32) -> Vec<u8>) -> std::io::Result<()> {

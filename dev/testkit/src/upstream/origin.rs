@@ -72,8 +72,10 @@ impl Recorder {
     pub fn record(&self, seen: &mut Seen) -> usize {
         let mut recorded = self.0.lock().unwrap();
         recorded.requests.push(seen.clone());
-        let count =
-            recorded.executions.entry((seen.key().map(<[u8]>::to_vec), seen.path.clone())).or_default();
+        let count = recorded
+            .executions
+            .entry((seen.key().map(<[u8]>::to_vec), seen.path.clone()))
+            .or_default();
         *count += usize::from(seen.complete);
         *count
     }
@@ -84,14 +86,22 @@ impl Recorder {
     }
 
     pub fn executions(&self, which: impl Fn(&Seen) -> bool) -> usize {
-        self.0.lock().unwrap().requests.iter().filter(|seen| seen.complete && which(seen)).count()
+        self.0
+            .lock()
+            .unwrap()
+            .requests
+            .iter()
+            .filter(|seen| seen.complete && which(seen))
+            .count()
     }
 
     /// The requests that [`Self::executions_of`] counts.
     pub fn runs_of(&self, key: &str) -> Vec<Seen> {
         let recorded = self.0.lock().unwrap();
-        let runs =
-            recorded.requests.iter().filter(|seen| seen.complete && seen.key() == Some(key.as_bytes()));
+        let runs = recorded
+            .requests
+            .iter()
+            .filter(|seen| seen.complete && seen.key() == Some(key.as_bytes()));
         runs.cloned().collect()
     }
 
@@ -116,9 +126,11 @@ impl Barrier {
     }
 
     pub async fn wait_arrived(&self, count: usize, deadline: Duration) {
-        poll_until(deadline, &format!("{count} arrivals at the barrier"), async || {
-            (self.arrived() >= count).then_some(())
-        })
+        poll_until(
+            deadline,
+            &format!("{count} arrivals at the barrier"),
+            async || (self.arrived() >= count).then_some(()),
+        )
         .await;
     }
 
@@ -130,7 +142,10 @@ impl Barrier {
     pub async fn pass(&self) {
         let mut state = self.0.subscribe();
         self.0.send_modify(|state| state.0 += 1);
-        state.wait_for(|(_, open)| *open).await.expect("the barrier is held here");
+        state
+            .wait_for(|(_, open)| *open)
+            .await
+            .expect("the barrier is held here");
     }
 }
 
@@ -173,7 +188,10 @@ impl Reply {
 
     /// No response at all: the connection closes (HTTP/1.1), or the stream is reset (HTTP/2).
     pub fn hang_up() -> Reply {
-        Reply { hangs_up: true, ..Self::status(200) }
+        Reply {
+            hangs_up: true,
+            ..Self::status(200)
+        }
     }
 
     /// Responds with `{"execution":N}` for a unique N.
@@ -185,8 +203,14 @@ impl Reply {
     }
 
     fn echo_for(request: &Seen) -> Reply {
-        let is_grpc = request.header("content-type").is_some_and(|kind| kind.starts_with("application/grpc"));
-        if is_grpc { Reply::grpc_echo() } else { Reply::echo(200) }
+        let is_grpc = request
+            .header("content-type")
+            .is_some_and(|kind| kind.starts_with("application/grpc"));
+        if is_grpc {
+            Reply::grpc_echo()
+        } else {
+            Reply::echo(200)
+        }
     }
 
     /// Appends a header, keeping others of the same name.
@@ -222,7 +246,9 @@ impl Reply {
     /// Adds a trailer and drops `content-length`. HTTP/1.1 requests need `te: trailers` (see `RawOrigin`).
     pub fn trailer(mut self, name: &str, value: impl AsRef<[u8]>) -> Reply {
         self.with_content_length = false;
-        self.trailers.get_or_insert_default().push((name.into(), value.as_ref().to_vec()));
+        self.trailers
+            .get_or_insert_default()
+            .push((name.into(), value.as_ref().to_vec()));
         self
     }
 
@@ -279,8 +305,14 @@ impl Behaviour {
     ) -> Behaviour {
         let barrier = barrier.clone();
         Behaviour::func(move |seen, nth| {
-            let (barrier, reply) =
-                (barrier.clone(), if nth == 1 { first(&seen) } else { Reply::echo_for(&seen) });
+            let (barrier, reply) = (
+                barrier.clone(),
+                if nth == 1 {
+                    first(&seen)
+                } else {
+                    Reply::echo_for(&seen)
+                },
+            );
             async move {
                 if nth == 1 {
                     barrier.pass().await;
@@ -295,7 +327,10 @@ impl Behaviour {
             Behaviour::Echo => Reply::echo_for(&seen),
             Behaviour::Respond(reply) => reply,
             Behaviour::Sequence(mut replies) => {
-                let last = replies.len().checked_sub(1).expect("a sequence has at least one reply");
+                let last = replies
+                    .len()
+                    .checked_sub(1)
+                    .expect("a sequence has at least one reply");
                 replies.swap_remove((nth.max(1) - 1).min(last))
             }
             Behaviour::Barrier(barrier, reply) => {
@@ -344,8 +379,13 @@ impl Origin {
     pub fn serve(listener: TcpListener) -> Origin {
         let handler = Handler::default();
         let shared = handler.clone();
-        let server = Server::start(listener, move |stream| serve_connection(stream, shared.clone()));
-        Origin { handler, server: Arc::new(server) }
+        let server = Server::start(listener, move |stream| {
+            serve_connection(stream, shared.clone())
+        });
+        Origin {
+            handler,
+            server: Arc::new(server),
+        }
     }
 
     pub fn addr(&self) -> SocketAddr {
@@ -354,7 +394,11 @@ impl Origin {
 
     /// Sets the behaviour for a path prefix. The longest prefix wins, and the default is to echo.
     pub fn on(&self, path_prefix: &str, behaviour: Behaviour) -> &Origin {
-        self.handler.behaviours.lock().unwrap().insert(path_prefix.to_owned(), behaviour);
+        self.handler
+            .behaviours
+            .lock()
+            .unwrap()
+            .insert(path_prefix.to_owned(), behaviour);
         self
     }
 
@@ -373,13 +417,18 @@ impl Origin {
     /// Closes the port and all connections, but keeps the recorded requests.
     pub async fn stop(&self) {
         self.server.accept.abort();
-        crate::eventually("the origin stopped", async || self.server.accept.is_finished()).await;
+        crate::eventually("the origin stopped", async || {
+            self.server.accept.is_finished()
+        })
+        .await;
     }
 
     pub async fn wait_executions_of(&self, key: &str, count: usize, deadline: Duration) {
-        poll_until(deadline, &format!("{count} executions of {key}"), async || {
-            (self.executions_of(key) >= count).then_some(())
-        })
+        poll_until(
+            deadline,
+            &format!("{count} executions of {key}"),
+            async || (self.executions_of(key) >= count).then_some(()),
+        )
         .await;
     }
 }
@@ -399,19 +448,36 @@ async fn serve_connection(stream: TcpStream, handler: Handler) {
         .initial_stream_window_size(16 * 1024 * 1024)
         .initial_connection_window_size(16 * 1024 * 1024);
     // Many tests cause connection errors on purpose.
-    let _ = builder.serve_connection(TokioIo::new(stream), service).await;
+    let _ = builder
+        .serve_connection(TokioIo::new(stream), service)
+        .await;
 }
 
 impl Handler {
-    async fn answer(self, request: http::Request<Incoming>) -> std::io::Result<http::Response<ReplyBody>> {
+    async fn answer(
+        self,
+        request: http::Request<Incoming>,
+    ) -> std::io::Result<http::Response<ReplyBody>> {
         let (parts, mut body) = request.into_parts();
-        let authority = parts.uri.authority().map(|authority| authority.to_string()).unwrap_or_else(|| {
-            let host = parts.headers.get("host").map(HeaderValue::as_bytes).unwrap_or_default();
-            String::from_utf8_lossy(host).into_owned()
-        });
+        let authority = parts
+            .uri
+            .authority()
+            .map(|authority| authority.to_string())
+            .unwrap_or_else(|| {
+                let host = parts
+                    .headers
+                    .get("host")
+                    .map(HeaderValue::as_bytes)
+                    .unwrap_or_default();
+                String::from_utf8_lossy(host).into_owned()
+            });
         let mut seen = Seen {
             method: parts.method.to_string(),
-            path: parts.uri.path_and_query().map(ToString::to_string).unwrap_or_default(),
+            path: parts
+                .uri
+                .path_and_query()
+                .map(ToString::to_string)
+                .unwrap_or_default(),
             authority,
             headers: header_lines(&parts.headers),
             body: vec![],
@@ -423,7 +489,9 @@ impl Handler {
         {
             match frame.map(Frame::into_data) {
                 Ok(Ok(data)) => seen.body.extend_from_slice(&data),
-                Ok(Err(frame)) => seen.trailers = frame.trailers_ref().map(header_lines).unwrap_or_default(),
+                Ok(Err(frame)) => {
+                    seen.trailers = frame.trailers_ref().map(header_lines).unwrap_or_default()
+                }
                 Err(_) => seen.complete = false,
             }
         }
@@ -441,7 +509,9 @@ impl Handler {
 
     fn behaviour_of(&self, path: &str) -> Behaviour {
         let behaviours = self.behaviours.lock().unwrap();
-        let matching = behaviours.iter().filter(|(prefix, _)| path.starts_with(prefix.as_str()));
+        let matching = behaviours
+            .iter()
+            .filter(|(prefix, _)| path.starts_with(prefix.as_str()));
         let longest = matching.max_by_key(|(prefix, _)| prefix.len());
         longest.map_or(Behaviour::Echo, |(_, behaviour)| behaviour.clone())
     }
@@ -450,11 +520,19 @@ impl Handler {
 fn response(reply: Reply) -> http::Response<ReplyBody> {
     let mut response = http::Response::new(ReplyBody {
         length: reply.with_content_length.then(|| {
-            let data = |piece: &Piece| if let Piece::Data(data) = piece { data.len() as u64 } else { 0 };
+            let data = |piece: &Piece| {
+                if let Piece::Data(data) = piece {
+                    data.len() as u64
+                } else {
+                    0
+                }
+            };
             reply.pieces.iter().map(data).sum()
         }),
         pieces: reply.pieces,
-        trailers: reply.trailers.map(|trailers| header_map(&trailers).expect("valid trailers")),
+        trailers: reply
+            .trailers
+            .map(|trailers| header_map(&trailers).expect("valid trailers")),
         waiting: None,
     });
     *response.status_mut() = http::StatusCode::from_u16(reply.status).expect("a status");
@@ -493,9 +571,13 @@ impl Body for ReplyBody {
                     }));
                 }
                 Some(Piece::Abort) => {
-                    return Poll::Ready(Some(Err(std::io::Error::other("the reply breaks off here"))));
+                    return Poll::Ready(Some(Err(std::io::Error::other(
+                        "the reply breaks off here",
+                    ))));
                 }
-                None => return Poll::Ready(this.trailers.take().map(|map| Ok(Frame::trailers(map)))),
+                None => {
+                    return Poll::Ready(this.trailers.take().map(|map| Ok(Frame::trailers(map))));
+                }
             }
         }
     }
@@ -505,6 +587,7 @@ impl Body for ReplyBody {
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.length.map_or_else(SizeHint::default, SizeHint::with_exact)
+        self.length
+            .map_or_else(SizeHint::default, SizeHint::with_exact)
     }
 }

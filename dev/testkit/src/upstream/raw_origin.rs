@@ -31,7 +31,10 @@ pub struct RawReply {
 
 impl RawReply {
     pub fn new(bytes: impl AsRef<[u8]>, end: End) -> RawReply {
-        RawReply { bytes: bytes.as_ref().to_vec(), end }
+        RawReply {
+            bytes: bytes.as_ref().to_vec(),
+            end,
+        }
     }
 
     pub fn reset_before_response() -> RawReply {
@@ -51,8 +54,11 @@ impl RawReply {
 
     /// A whole, ordinary response on a connection that stays open.
     pub fn whole(status: u16, headers: &[(&str, &[u8])], body: &[u8]) -> RawReply {
-        let mut bytes =
-            format!("HTTP/1.1 {status} Status\r\ncontent-length: {}\r\n", body.len()).into_bytes();
+        let mut bytes = format!(
+            "HTTP/1.1 {status} Status\r\ncontent-length: {}\r\n",
+            body.len()
+        )
+        .into_bytes();
         for (name, value) in headers {
             push_line(&mut bytes, name.as_bytes(), value);
         }
@@ -86,12 +92,18 @@ impl RawOrigin {
     }
 
     /// `answer` receives the request and the 1-based execution number for its key and path.
-    pub async fn start_with(answer: impl Fn(&Seen, usize) -> RawReply + Send + Sync + 'static) -> RawOrigin {
+    pub async fn start_with(
+        answer: impl Fn(&Seen, usize) -> RawReply + Send + Sync + 'static,
+    ) -> RawOrigin {
         let recorder = Recorder::default();
         let answer: Arc<Mutex<Answer>> = Arc::new(Mutex::new(Arc::new(answer)));
         let (for_server, for_requests) = (recorder.clone(), answer.clone());
         let serve = move |stream| serve(stream, for_server.clone(), for_requests.clone());
-        RawOrigin { server: Server::start(Port::new().listen(), serve), recorder, answer }
+        RawOrigin {
+            server: Server::start(Port::new().listen(), serve),
+            recorder,
+            answer,
+        }
     }
 
     pub fn addr(&self) -> SocketAddr {

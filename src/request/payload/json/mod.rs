@@ -66,7 +66,11 @@ struct Member {
 impl Canonical {
     /// Wraps text that is already canonical.
     pub(super) const fn of(text: Vec<u8>) -> Self {
-        Self { text, objects: Vec::new(), found: Vec::new() }
+        Self {
+            text,
+            objects: Vec::new(),
+            found: Vec::new(),
+        }
     }
 
     /// Whether nothing of it was selected.
@@ -85,12 +89,23 @@ impl Canonical {
                 piece.push(b',');
             }
             let mut end = part.end;
-            let next = self.objects.partition_point(|object| object.start <= part.start);
-            if let Some(object) = self.objects.get(next).filter(|object| object.start < part.end) {
+            let next = self
+                .objects
+                .partition_point(|object| object.start <= part.start);
+            if let Some(object) = self
+                .objects
+                .get(next)
+                .filter(|object| object.start < part.end)
+            {
                 end = object.start;
                 open.push((object.end..part.end, false));
                 open.extend(
-                    object.members.iter().enumerate().rev().map(|(at, member)| (member.clone(), at > 0)),
+                    object
+                        .members
+                        .iter()
+                        .enumerate()
+                        .rev()
+                        .map(|(at, member)| (member.clone(), at > 0)),
                 );
             }
             let text = self.text.get(part.start..end).unwrap_or_default();
@@ -112,7 +127,11 @@ impl Canonical {
 ///
 /// # Errors
 /// Fails if the text has no canonical form.
-pub fn read(text: &[u8], selection: &Selection, sought: &[Pointer]) -> Result<Canonical, CanonicalizeError> {
+pub fn read(
+    text: &[u8],
+    selection: &Selection,
+    sought: &[Pointer],
+) -> Result<Canonical, CanonicalizeError> {
     std::str::from_utf8(text).map_err(|_| CanonicalizeError::NotUtf8)?;
     let (selected, is_wanted) = match selection {
         Selection::All => (&[][..], true),
@@ -130,8 +149,17 @@ pub fn read(text: &[u8], selection: &Selection, sought: &[Pointer]) -> Result<Ca
         sought,
         found: vec![None; sought.len()],
         is_hit_wanted: !is_wanted,
-        value: Place { paths, is_wanted, start: 0 },
-        around: Container { selects: paths != 0 || !is_wanted, closes: 0, position: 0, has_kept: false },
+        value: Place {
+            paths,
+            is_wanted,
+            start: 0,
+        },
+        around: Container {
+            selects: paths != 0 || !is_wanted,
+            closes: 0,
+            position: 0,
+            has_kept: false,
+        },
         places: Vec::new(),
         outer: Vec::new(),
         objects: Vec::new(),
@@ -141,8 +169,17 @@ pub fn read(text: &[u8], selection: &Selection, sought: &[Pointer]) -> Result<Ca
         count: 0,
     };
     reader.read()?;
-    let Reader { out: text, objects, found, .. } = reader;
-    Ok(Canonical { text, objects, found })
+    let Reader {
+        out: text,
+        objects,
+        found,
+        ..
+    } = reader;
+    Ok(Canonical {
+        text,
+        objects,
+        found,
+    })
 }
 
 struct Reader<'a> {
@@ -186,7 +223,11 @@ struct Place {
 }
 
 /// A value that is kept or left out together with its container.
-const WHOLE: Place = Place { paths: 0, is_wanted: true, start: 0 };
+const WHOLE: Place = Place {
+    paths: 0,
+    is_wanted: true,
+    start: 0,
+};
 
 #[derive(Clone, Copy)]
 struct Container {
@@ -215,7 +256,11 @@ impl<'a> Reader<'a> {
                     self.open(closes)?;
                     at = self.skip_space(text, at + 1);
                     if byte_at(text, at) != closes {
-                        at = if closes == b'}' { self.name(text, at)? } else { self.item(at) };
+                        at = if closes == b'}' {
+                            self.name(text, at)?
+                        } else {
+                            self.item(at)
+                        };
                         continue;
                     }
                     at = self.close(at)?;
@@ -258,7 +303,10 @@ impl<'a> Reader<'a> {
 
     fn take(&mut self, count: usize) -> Result<&'a [u8], CanonicalizeError> {
         let end = self.at.saturating_add(count);
-        let taken = self.text.get(self.at..end).ok_or(CanonicalizeError::Syntax)?;
+        let taken = self
+            .text
+            .get(self.at..end)
+            .ok_or(CanonicalizeError::Syntax)?;
         self.at = end;
         Ok(taken)
     }
@@ -277,7 +325,11 @@ impl<'a> Reader<'a> {
 
     #[inline(always)]
     fn skip_space(&mut self, text: &[u8], at: usize) -> usize {
-        if byte_at(text, at) > b' ' { at } else { self.skip_blanks(at) }
+        if byte_at(text, at) > b' ' {
+            at
+        } else {
+            self.skip_blanks(at)
+        }
     }
 
     fn skip_blanks(&mut self, mut at: usize) -> usize {
@@ -296,10 +348,19 @@ impl<'a> Reader<'a> {
         if self.around.selects {
             self.places.push(self.value);
         }
-        let position = if closes == b'}' { self.pending.len() } else { 0 };
+        let position = if closes == b'}' {
+            self.pending.len()
+        } else {
+            0
+        };
         let selects = self.around.selects && self.value.paths != 0;
         self.outer.push(self.around);
-        self.around = Container { selects, closes, position, has_kept: false };
+        self.around = Container {
+            selects,
+            closes,
+            position,
+            has_kept: false,
+        };
         Ok(())
     }
 
@@ -320,7 +381,11 @@ impl<'a> Reader<'a> {
         if self.count > MOST_MEMBERS {
             return Err(CanonicalizeError::TooMany);
         }
-        self.pending.push(Member { start, name_end, is_kept: true });
+        self.pending.push(Member {
+            start,
+            name_end,
+            is_kept: true,
+        });
         if self.around.selects {
             self.copy(at + 1);
             let name = self.out.get(start + 1..name_end).unwrap_or_default();
@@ -342,15 +407,22 @@ impl<'a> Reader<'a> {
 
     /// Returns the place of the next value; all earlier input must be copied. `leads` tests whether a pointer matches it at a given depth.
     fn place(&self, leads: &dyn Fn(&Pointer, usize) -> bool) -> Place {
-        let mut place = Place { start: self.out.len(), ..*self.places.last().unwrap_or(&WHOLE) };
+        let mut place = Place {
+            start: self.out.len(),
+            ..*self.places.last().unwrap_or(&WHOLE)
+        };
         let depth = self.outer.len();
         let mut rest = place.paths;
         while rest != 0 {
             let bit = rest & rest.wrapping_neg();
             rest ^= bit;
             let at = bit.trailing_zeros() as usize;
-            let sought = at.checked_sub(MOST_POINTERS).and_then(|at| self.sought.get(at));
-            let Some(pointer) = sought.or_else(|| self.selected.get(at)) else { continue };
+            let sought = at
+                .checked_sub(MOST_POINTERS)
+                .and_then(|at| self.sought.get(at));
+            let Some(pointer) = sought.or_else(|| self.selected.get(at)) else {
+                continue;
+            };
             if !leads(pointer, depth - 1) {
                 place.paths ^= bit;
             } else if pointer.depth() == depth && sought.is_none() {
@@ -363,12 +435,20 @@ impl<'a> Reader<'a> {
     /// Finishes [`Self::value`].
     fn end_value(&mut self) {
         self.copy(self.at);
-        let Place { start, is_wanted, paths } = self.value;
+        let Place {
+            start,
+            is_wanted,
+            paths,
+        } = self.value;
         let text = self.out.get(start..).unwrap_or_default();
         for (at, (pointer, found)) in self.sought.iter().zip(&mut self.found).enumerate() {
             if paths >> MOST_POINTERS >> at & 1 == 1 && pointer.depth() == self.outer.len() {
                 let is_container = matches!(text.first(), Some(b'{' | b'['));
-                *found = Some(if is_container { Vec::new() } else { text.to_vec() });
+                *found = Some(if is_container {
+                    Vec::new()
+                } else {
+                    text.to_vec()
+                });
             }
         }
         if is_wanted {
@@ -376,7 +456,11 @@ impl<'a> Reader<'a> {
             return;
         }
         self.out.truncate(start);
-        while self.objects.last().is_some_and(|object| object.start > start) {
+        while self
+            .objects
+            .last()
+            .is_some_and(|object| object.start > start)
+        {
             self.objects.pop();
         }
         if self.around.closes == b']' {
@@ -389,7 +473,12 @@ impl<'a> Reader<'a> {
 
     #[inline(always)]
     fn close(&mut self, at: usize) -> Result<usize, CanonicalizeError> {
-        let Container { closes, position, has_kept, .. } = self.around;
+        let Container {
+            closes,
+            position,
+            has_kept,
+            ..
+        } = self.around;
         if closes == b'}' {
             self.put_in_order(position, at)?;
             self.pending.truncate(position);
@@ -405,15 +494,31 @@ impl<'a> Reader<'a> {
     /// Sorts the members from `first` on, whose object ends at `at`. Short objects are rewritten now. Long ones are left to
     /// [`Canonical::write`], to avoid a copy per nesting level.
     fn put_in_order(&mut self, first: usize, at: usize) -> Result<(), CanonicalizeError> {
-        let Some(&Member { start, .. }) = self.pending.get(first) else { return Ok(()) };
+        let Some(&Member { start, .. }) = self.pending.get(first) else {
+            return Ok(());
+        };
         let end = self.length(at);
         // Read an unmodified object directly from the source.
         let is_in_source = start >= self.out.len();
         self.copy(if is_in_source { at - (end - start) } else { at });
-        let Self { text, copied, out, pending, objects, order, short, around, .. } = self;
+        let Self {
+            text,
+            copied,
+            out,
+            pending,
+            objects,
+            order,
+            short,
+            around,
+            ..
+        } = self;
         let members = pending.get(first..).unwrap_or_default();
         let mut source = text.get(*copied..).unwrap_or_default();
-        let object = if is_in_source { source } else { out.get(start..).unwrap_or_default() };
+        let object = if is_in_source {
+            source
+        } else {
+            out.get(start..).unwrap_or_default()
+        };
         let was_in_order = sort(members, object, start, order)?;
         if was_in_order && !around.selects {
             return Ok(());
@@ -421,11 +526,20 @@ impl<'a> Reader<'a> {
         let kept = order.iter().filter_map(|key| {
             let (member, later) = members.get((key & WHICH) as usize..)?.split_first()?;
             // Exclude the separating comma.
-            member.is_kept.then(|| member.start..later.first().map_or(end, |next| next.start - 1))
+            member
+                .is_kept
+                .then(|| member.start..later.first().map_or(end, |next| next.start - 1))
         });
         if end - start > SHORT {
             let place = objects.partition_point(|object| object.start < start);
-            objects.insert(place, Object { start, end, members: kept.collect() });
+            objects.insert(
+                place,
+                Object {
+                    start,
+                    end,
+                    members: kept.collect(),
+                },
+            );
             return Ok(());
         }
         if !is_in_source {
@@ -447,7 +561,9 @@ impl<'a> Reader<'a> {
 
     fn word(&self, at: usize) -> Result<usize, CanonicalizeError> {
         let rest = self.text.get(at..).unwrap_or_default();
-        let word = [&b"true"[..], b"false", b"null"].into_iter().find(|word| rest.starts_with(word));
+        let word = [&b"true"[..], b"false", b"null"]
+            .into_iter()
+            .find(|word| rest.starts_with(word));
         Ok(at + word.ok_or(CanonicalizeError::Syntax)?.len())
     }
 
@@ -552,11 +668,18 @@ impl<'a> Reader<'a> {
         if has_exponent {
             let is_negative = self.skip(b'-');
             let _ = is_negative || self.skip(b'+');
-            exponent = small_number(self.digits()?).map(|value| if is_negative { -value } else { value });
+            exponent =
+                small_number(self.digits()?).map(|value| if is_negative { -value } else { value });
         }
         self.copy(start);
         self.copied = self.at;
-        write_number(is_negative, &[whole, fraction].concat(), fraction.len(), exponent, &mut self.out)
+        write_number(
+            is_negative,
+            &[whole, fraction].concat(),
+            fraction.len(),
+            exponent,
+            &mut self.out,
+        )
     }
 
     /// Reads one or more digits.
@@ -565,7 +688,10 @@ impl<'a> Reader<'a> {
         while byte_at(self.text, self.at).is_ascii_digit() {
             self.at += 1;
         }
-        self.text.get(start..self.at).filter(|digits| !digits.is_empty()).ok_or(CanonicalizeError::Syntax)
+        self.text
+            .get(start..self.at)
+            .filter(|digits| !digits.is_empty())
+            .ok_or(CanonicalizeError::Syntax)
     }
 }
 
@@ -580,9 +706,16 @@ fn byte_at(text: &[u8], at: usize) -> u8 {
 pub(super) fn prefix(text: &[u8], length: usize) -> u64 {
     let word = match text.first_chunk() {
         Some(word) => u64::from_be_bytes(*word),
-        None => text.iter().rev().fold(0, |word, byte| word >> 8 | u64::from(*byte) << 56),
+        None => text
+            .iter()
+            .rev()
+            .fold(0, |word, byte| word >> 8 | u64::from(*byte) << 56),
     };
-    if length < 8 { word & !(u64::MAX >> (8 * length)) } else { word }
+    if length < 8 {
+        word & !(u64::MAX >> (8 * length))
+    } else {
+        word
+    }
 }
 
 /// Fills `order` with the members' sort keys in name order, rejecting duplicates. Returns whether they are known to be sorted already.
@@ -599,7 +732,11 @@ fn sort(
         object.get(member.start - start..member.name_end - start)
     };
     let compare = |one: u64, other: u64| {
-        if one ^ other > WHICH { one.cmp(&other) } else { name(one).cmp(&name(other)) }
+        if one ^ other > WHICH {
+            one.cmp(&other)
+        } else {
+            name(one).cmp(&name(other))
+        }
     };
     order.clear();
     order.extend(members.iter().enumerate().map(|(which, member)| {
@@ -665,7 +802,13 @@ fn write_number(
         if at == whole {
             out.push(b'.');
         }
-        out.push(usize::try_from(at).ok().and_then(|at| digits.get(at)).copied().unwrap_or(b'0'));
+        out.push(
+            usize::try_from(at)
+                .ok()
+                .and_then(|at| digits.get(at))
+                .copied()
+                .unwrap_or(b'0'),
+        );
     }
     Ok(())
 }

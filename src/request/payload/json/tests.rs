@@ -16,7 +16,10 @@ fn select(text: impl AsRef<[u8]>, selection: &Selection) -> Result<String, Canon
 }
 
 fn pointers(texts: &[&str]) -> Vec<Pointer> {
-    texts.iter().map(|text| Pointer::parse(text).unwrap()).collect()
+    texts
+        .iter()
+        .map(|text| Pointer::parse(text).unwrap())
+        .collect()
 }
 
 #[test]
@@ -33,7 +36,10 @@ fn members_are_sorted_at_every_level() {
             r#"[{"a":{"c":1,"b":2}},{"a":1,"b":{"b":1,"a":2}},3]"#,
             r#"[{"a":{"b":2,"c":1}},{"a":1,"b":{"a":2,"b":1}},3]"#,
         ),
-        (r#"{"a":{"a":{}},"":{"":[]}}"#, r#"{"":{"":[]},"a":{"a":{}}}"#),
+        (
+            r#"{"a":{"a":{}},"":{"":[]}}"#,
+            r#"{"":{"":[]},"a":{"a":{}}}"#,
+        ),
     ] {
         assert_eq!(canonical(text).as_deref(), Ok(expected), "{text}");
     }
@@ -42,37 +48,69 @@ fn members_are_sorted_at_every_level() {
 #[test]
 fn numbers_are_compared_by_their_exact_value() {
     for (texts, expected) in [
-        (&["1", "1.0", "10e-1", "0.1E+1", "1e0", "1.000e00", "0.001e3", "100e-2"][..], "1"),
-        (&["0", "-0", "0.0", "0e5", "-0.00E-999999999999999999999999"], "0"),
+        (
+            &[
+                "1", "1.0", "10e-1", "0.1E+1", "1e0", "1.000e00", "0.001e3", "100e-2",
+            ][..],
+            "1",
+        ),
+        (
+            &["0", "-0", "0.0", "0e5", "-0.00E-999999999999999999999999"],
+            "0",
+        ),
         (&["100", "1e2", "1.0e+2", "1000e-1"], "100"),
         (&["-1.5", "-15e-1", "-0.15e1", "-1.50"], "-1.5"),
-        (&["9007199254740993", "9007199254740993.0"], "9007199254740993"),
+        (
+            &["9007199254740993", "9007199254740993.0"],
+            "9007199254740993",
+        ),
         (&["9007199254740992"], "9007199254740992"),
-        (&["1e999999999", "10e999999998", "0.1e1000000000"], "1e999999999"),
+        (
+            &["1e999999999", "10e999999998", "0.1e1000000000"],
+            "1e999999999",
+        ),
         (&["1e-999999999"], "1e-999999999"),
         (&["0.05", "5e-2", "0.050"], "0.05"),
         (&["0.5", "5e-1", "0.50"], "0.5"),
         (&["1230.5", "12305e-1", "1.2305e3"], "1230.5"),
         (&["1e19", "10000000000000000000"], "10000000000000000000"),
         (&["1e20", "100000000000000000000"], "1e20"),
-        (&["1e-20", "0.00000000000000000001"], "0.00000000000000000001"),
+        (
+            &["1e-20", "0.00000000000000000001"],
+            "0.00000000000000000001",
+        ),
         (&["1e-21", "0.000000000000000000001"], "1e-21"),
-        (&["123456789012345678901234567890"], "12345678901234567890123456789e1"),
-        (&["123456789012345678901234567891"], "123456789012345678901234567891e0"),
+        (
+            &["123456789012345678901234567890"],
+            "12345678901234567890123456789e1",
+        ),
+        (
+            &["123456789012345678901234567891"],
+            "123456789012345678901234567891e0",
+        ),
     ] {
         for text in texts {
             assert_eq!(canonical(text).as_deref(), Ok(expected), "{text}");
         }
     }
-    assert_eq!(canonical("1e1000000000000000000"), Err(CanonicalizeError::Exponent));
+    assert_eq!(
+        canonical("1e1000000000000000000"),
+        Err(CanonicalizeError::Exponent)
+    );
 }
 
 #[test]
 fn a_character_is_the_same_however_it_is_written() {
     let one = canonical(r#""a/\u20ac\ud83d\ude00\n\"\\\u0000""#).unwrap();
     assert_eq!(one, r#""a/€😀\u000a\"\\\u0000""#);
-    assert_eq!(canonical(r#""\u0061\/€😀\u000A\u0022\u005c\u0000""#), Ok(one));
-    assert_eq!(canonical(r#"{"\u0061":1,"b":2}"#), canonical(r#"{"b":2,"a":1}"#));
+    assert_eq!(
+        canonical(r#""\u0061\/€😀\u000A\u0022\u005c\u0000""#),
+        Ok(one)
+    );
+    assert_eq!(
+        canonical(r#"{"\u0061":1,"b":2}"#),
+        canonical(r#"{"b":2,"a":1}"#)
+    );
     // No normalization (RFC 8785 section 3.1).
     assert_ne!(canonical("\"\u{e4}\""), canonical("\"a\u{308}\""));
 }
@@ -140,14 +178,22 @@ fn what_is_no_value_says_why() {
         (r#""\udc00""#, CanonicalizeError::LoneSurrogate),
         (r#""\ud800\ud800""#, CanonicalizeError::LoneSurrogate),
         (r#"{"a":1,"a":1}"#, CanonicalizeError::RepeatedName),
-        (r#"{"a":1,"b":2,"\u0061":1}"#, CanonicalizeError::RepeatedName),
+        (
+            r#"{"a":1,"b":2,"\u0061":1}"#,
+            CanonicalizeError::RepeatedName,
+        ),
         (&deep(128), CanonicalizeError::TooDeep),
         (&deep(100_000), CanonicalizeError::TooDeep),
         (&r#"{"a":"#.repeat(100_000), CanonicalizeError::TooDeep),
         (&many(100_001), CanonicalizeError::TooMany),
         (&many(1_000_000), CanonicalizeError::TooMany),
     ] {
-        assert_eq!(canonical(text).err(), Some(why), "{}", text.get(..20).unwrap_or(text));
+        assert_eq!(
+            canonical(text).err(),
+            Some(why),
+            "{}",
+            text.get(..20).unwrap_or(text)
+        );
     }
     assert_eq!(canonical(b"\"\xff\""), Err(CanonicalizeError::NotUtf8));
     assert!(canonical(deep(127)).is_ok());
@@ -161,11 +207,23 @@ fn values_can_be_left_out() {
         (&["/at"][..], r#"{"at":1,"id":2}"#, r#"{"id":2}"#),
         (&["/at"], r#"{"id":2}"#, r#"{"id":2}"#),
         (&["/at"], r#"{"at":{"b":[{"c":1,"b":2}]}}"#, "{}"),
-        (&["/m/at", "/n"], r#"{"m":{"at":1},"n":2,"at":3}"#, r#"{"at":3,"m":{}}"#),
-        (&["/i/*/at"], r#"{"i":[{"at":1,"b":1},{"c":{"at":1}},2]}"#, r#"{"i":[{"b":1},{"c":{"at":1}},2]}"#),
+        (
+            &["/m/at", "/n"],
+            r#"{"m":{"at":1},"n":2,"at":3}"#,
+            r#"{"at":3,"m":{}}"#,
+        ),
+        (
+            &["/i/*/at"],
+            r#"{"i":[{"at":1,"b":1},{"c":{"at":1}},2]}"#,
+            r#"{"i":[{"b":1},{"c":{"at":1}},2]}"#,
+        ),
         (&["/i/1"], r#"{"i":[1,2,3]}"#, r#"{"i":[1,_,3]}"#),
         (&["/i/*"], r#"{"i":[{"b":1,"a":2}]}"#, r#"{"i":[_]}"#),
-        (&["/*/a"], r#"{"y":{"a":1,"b":2},"x":{"a":1}}"#, r#"{"x":{},"y":{"b":2}}"#),
+        (
+            &["/*/a"],
+            r#"{"y":{"a":1,"b":2},"x":{"a":1}}"#,
+            r#"{"x":{},"y":{"b":2}}"#,
+        ),
         (&["/a\"b"], r#"{"a\"b":1}"#, "{}"),
     ] {
         assert_eq!(all_but(texts, text), expected, "{texts:?} {text}");
@@ -182,11 +240,19 @@ fn values_can_be_chosen() {
             r#"{"id":{"b":1,"a":[2,{"d":1,"c":2}]},"at":2}"#,
             r#"{"id":{"a":[2,{"c":2,"d":1}],"b":1}}"#,
         ),
-        (&["/a/b"], r#"{"a":{"b":null,"c":1}}"#, r#"{"a":{"b":null}}"#),
+        (
+            &["/a/b"],
+            r#"{"a":{"b":null,"c":1}}"#,
+            r#"{"a":{"b":null}}"#,
+        ),
         (&["/a/b"], r#"{"a":{"c":1}}"#, ""),
         (&["/a/b"], r#"{"a":5}"#, ""),
         (&["/a/b"], "7", ""),
-        (&["/i/*/s"], r#"{"i":[{"s":1},{"t":1},{"s":3,"t":1}]}"#, r#"{"i":[{"s":1},_,{"s":3}]}"#),
+        (
+            &["/i/*/s"],
+            r#"{"i":[{"s":1},{"t":1},{"s":3,"t":1}]}"#,
+            r#"{"i":[{"s":1},_,{"s":3}]}"#,
+        ),
         (&["/i/*/s"], r#"{"i":[{"t":1}]}"#, ""),
         (&["/0"], "[7,8]", "[7,_]"),
     ] {
@@ -197,17 +263,39 @@ fn values_can_be_chosen() {
 #[test]
 fn sought_values_are_found_whatever_is_selected() {
     let text = r#"{"id":"a\u0062","n":1e1,"data":{"ids":["x",{"a":1}]},"id2":null}"#;
-    let sought = pointers(&["/id", "/n", "/data/ids/0", "/data/ids/1", "/id2", "/none", "/id/0"]);
+    let sought = pointers(&[
+        "/id",
+        "/n",
+        "/data/ids/0",
+        "/data/ids/1",
+        "/id2",
+        "/none",
+        "/id/0",
+    ]);
     for selection in [
         Selection::All,
         Selection::Only(pointers(&["/n"])),
         Selection::AllBut(pointers(&["/id", "/data"])),
-        Selection::AllBut((0..32).map(|at| Pointer::parse(&format!("/{at}")).unwrap()).collect()),
+        Selection::AllBut(
+            (0..32)
+                .map(|at| Pointer::parse(&format!("/{at}")).unwrap())
+                .collect(),
+        ),
     ] {
         let found = read(text.as_bytes(), &selection, &sought).unwrap().found;
-        let found: Vec<_> =
-            found.into_iter().map(|found| found.map(|text| String::from_utf8(text).unwrap())).collect();
-        let expected = [Some("\"ab\""), Some("10"), Some("\"x\""), Some(""), Some("null"), None, None];
+        let found: Vec<_> = found
+            .into_iter()
+            .map(|found| found.map(|text| String::from_utf8(text).unwrap()))
+            .collect();
+        let expected = [
+            Some("\"ab\""),
+            Some("10"),
+            Some("\"x\""),
+            Some(""),
+            Some("null"),
+            None,
+            None,
+        ];
         assert_eq!(found, expected.map(|text| text.map(str::to_owned)));
     }
 }
@@ -224,7 +312,8 @@ enum Value {
 
 fn any_value() -> impl Strategy<Value = Value> {
     const TEXT: &str = "[ab\"\\\\/\n€😀]{0,4}";
-    let number = (-9_999_i64..9_999, -3_i8..4).prop_map(|(digits, exponent)| Value::Number(digits, exponent));
+    let number = (-9_999_i64..9_999, -3_i8..4)
+        .prop_map(|(digits, exponent)| Value::Number(digits, exponent));
     let word = prop_oneof![Just("null"), Just("true"), Just("false")].prop_map(Value::Word);
     let leaf = prop_oneof![number, word, TEXT.prop_map(Value::Text)];
     leaf.prop_recursive(4, 40, 5, |inner| {
@@ -243,13 +332,17 @@ struct Writer {
 
 impl Writer {
     fn write(value: &Value, seed: u64) -> String {
-        let mut writer = Self { random: fastrand::Rng::with_seed(seed), out: String::new() };
+        let mut writer = Self {
+            random: fastrand::Rng::with_seed(seed),
+            out: String::new(),
+        };
         writer.value(value);
         writer.out
     }
 
     fn blank(&mut self) {
-        self.out.push_str(["", " ", "\n\t", "", "\r"][self.random.usize(..5)]);
+        self.out
+            .push_str(["", " ", "\n\t", "", "\r"][self.random.usize(..5)]);
     }
 
     fn value(&mut self, value: &Value) {
@@ -299,7 +392,9 @@ impl Writer {
         self.out.push('"');
         for c in text.chars() {
             if self.random.u8(..3) == 0 || matches!(c, '"' | '\\' | '\n') {
-                c.encode_utf16(&mut [0; 2]).iter().for_each(|unit| self.out += &format!("\\u{unit:04x}"));
+                c.encode_utf16(&mut [0; 2])
+                    .iter()
+                    .for_each(|unit| self.out += &format!("\\u{unit:04x}"));
             } else {
                 self.out.push(c);
             }
@@ -310,12 +405,18 @@ impl Writer {
 
 /// By value: 10 and 1e1 are one number.
 fn is_same(one: &Value, other: &Value) -> bool {
-    let scaled = |digits: i64, exponent: i8| i128::from(digits) * 10_i128.pow((exponent + 3) as u32);
+    let scaled =
+        |digits: i64, exponent: i8| i128::from(digits) * 10_i128.pow((exponent + 3) as u32);
     match (one, other) {
         (Value::Number(a, x), Value::Number(b, y)) => scaled(*a, *x) == scaled(*b, *y),
-        (Value::List(a), Value::List(b)) => a.len() == b.len() && a.iter().zip(b).all(|(a, b)| is_same(a, b)),
+        (Value::List(a), Value::List(b)) => {
+            a.len() == b.len() && a.iter().zip(b).all(|(a, b)| is_same(a, b))
+        }
         (Value::Object(a), Value::Object(b)) => {
-            a.len() == b.len() && a.iter().zip(b).all(|((a, x), (b, y))| a == b && is_same(x, y))
+            a.len() == b.len()
+                && a.iter()
+                    .zip(b)
+                    .all(|((a, x), (b, y))| a == b && is_same(x, y))
         }
         (one, other) => one == other,
     }

@@ -10,13 +10,25 @@ use crate::request::payload::multipart::{each_part, only_name, plain_name};
 /// Searches `application/x-www-form-urlencoded`.
 pub(super) fn in_form(body: &[u8], sought: &[Pointer]) -> Hits {
     let mut search = Search::new(sought);
-    for pair in body.split(|byte| *byte == b'&').filter(|pair| !pair.is_empty()) {
+    for pair in body
+        .split(|byte| *byte == b'&')
+        .filter(|pair| !pair.is_empty())
+    {
         let mut halves = pair.splitn(2, |byte| *byte == b'=');
-        let (name, value) = (halves.next().unwrap_or_default(), halves.next().unwrap_or_default());
-        let decoded =
-            name.iter().any(|byte| matches!(byte, b'%' | b'+')).then(|| decode_form(name)).flatten();
+        let (name, value) = (
+            halves.next().unwrap_or_default(),
+            halves.next().unwrap_or_default(),
+        );
+        let decoded = name
+            .iter()
+            .any(|byte| matches!(byte, b'%' | b'+'))
+            .then(|| decode_form(name))
+            .flatten();
         let value = || decode_form(value).map(|value| quoted(&value));
-        if search.field(decoded.as_deref().unwrap_or(name), value).is_none() {
+        if search
+            .field(decoded.as_deref().unwrap_or(name), value)
+            .is_none()
+        {
             break;
         }
     }
@@ -45,8 +57,18 @@ struct Search<'a> {
 
 impl<'a> Search<'a> {
     fn new(sought: &'a [Pointer]) -> Self {
-        let hits = Hits { values: vec![None; sought.len()], is_all: true, fault: None };
-        Self { sought, counts: vec![0; sought.len()], name: Vec::new(), compared: 0, hits }
+        let hits = Hits {
+            values: vec![None; sought.len()],
+            is_all: true,
+            fault: None,
+        };
+        Self {
+            sought,
+            counts: vec![0; sought.len()],
+            name: Vec::new(),
+            compared: 0,
+            hits,
+        }
     }
 
     /// Takes the next field. `value` gives `None` for an invalid escape. Returns `None` if the search has ended.
@@ -57,8 +79,14 @@ impl<'a> Search<'a> {
             return None;
         }
         self.name.clear();
-        name.iter().for_each(|byte| push_byte(*byte, &mut self.name));
-        for ((pointer, count), hit) in self.sought.iter().zip(&mut self.counts).zip(&mut self.hits.values) {
+        name.iter()
+            .for_each(|byte| push_byte(*byte, &mut self.name));
+        for ((pointer, count), hit) in self
+            .sought
+            .iter()
+            .zip(&mut self.counts)
+            .zip(&mut self.hits.values)
+        {
             if !pointer.has_name(0, &self.name) {
                 continue;
             }

@@ -35,14 +35,18 @@ pub(super) fn search(mut text: &[u8], sought: &[Pointer]) -> Option<Hits> {
             (b"{" | b"[", None) if compared > 0 => return None,
             (_, None) => all,
             (_, Some(container)) if !container.is_object => {
-                matching(sought, container.paths, |pointer| pointer.has_item(depth - 1, container.index))
+                matching(sought, container.paths, |pointer| {
+                    pointer.has_item(depth - 1, container.index)
+                })
             }
             ([first, ..], Some(_)) if name.is_empty() && !matches!(first, b'{' | b'[') => {
                 name = token;
                 continue;
             }
             (_, Some(container)) => canonical_name(std::mem::take(&mut name)).map_or(0, |name| {
-                matching(sought, container.paths, |pointer| pointer.has_name(depth - 1, &name))
+                matching(sought, container.paths, |pointer| {
+                    pointer.has_name(depth - 1, &name)
+                })
             }),
         };
         if compared > MOST_COMPARED {
@@ -50,22 +54,40 @@ pub(super) fn search(mut text: &[u8], sought: &[Pointer]) -> Option<Hits> {
         }
         compared += 1;
         let ending = matching(sought, paths, |pointer| pointer.depth() == depth);
-        for (_, earlier) in found.iter_mut().enumerate().filter(|(at, _)| has(ending, *at)) {
-            if earlier.replace(token).is_some_and(|earlier| earlier != token) {
+        for (_, earlier) in found
+            .iter_mut()
+            .enumerate()
+            .filter(|(at, _)| has(ending, *at))
+        {
+            if earlier
+                .replace(token)
+                .is_some_and(|earlier| earlier != token)
+            {
                 *earlier = Some(&[]);
                 fault = Some(CanonicalizeError::RepeatedName);
             }
         }
         if matches!(token, b"{" | b"[") {
             if paths != ending {
-                open.push(Container { is_object: token == b"{", index: 0, paths: paths & !ending });
+                open.push(Container {
+                    is_object: token == b"{",
+                    index: 0,
+                    paths: paths & !ending,
+                });
             } else if skip_container(&mut text).is_none() {
                 break;
             }
         }
     }
-    let values = found.into_iter().map(|token| token.map(canonical_value)).collect();
-    Some(Hits { values, is_all: open.is_empty(), fault })
+    let values = found
+        .into_iter()
+        .map(|token| token.map(canonical_value))
+        .collect();
+    Some(Hits {
+        values,
+        is_all: open.is_empty(),
+        fault,
+    })
 }
 
 struct Container {
@@ -82,7 +104,10 @@ const fn has(paths: u64, at: usize) -> bool {
 
 /// Returns those of `paths` whose pointer passes `test`.
 fn matching(sought: &[Pointer], paths: u64, test: impl Fn(&Pointer) -> bool) -> u64 {
-    let passed = sought.iter().enumerate().filter(|(at, pointer)| has(paths, *at) && test(pointer));
+    let passed = sought
+        .iter()
+        .enumerate()
+        .filter(|(at, pointer)| has(paths, *at) && test(pointer));
     passed.fold(0, |paths, (at, _)| paths | 1 << at)
 }
 

@@ -14,14 +14,16 @@ const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
 /// Whether the parser may accept the body and still miss its values: nearly any text is a form.
 pub(crate) fn may_be_misread(declared: &Declared, body: &[u8]) -> bool {
-    declared.format == Kind::Form && (body.starts_with(BYTE_ORDER_MARK) || members::is_json(&as_utf8(body)))
+    declared.format == Kind::Form
+        && (body.starts_with(BYTE_ORDER_MARK) || members::is_json(&as_utf8(body)))
 }
 
 /// Searches a body for the values at `sought`. `None` if it is neither JSON nor a form.
 pub(crate) fn search(declared: &Declared, body: &[u8], sought: &[Pointer]) -> Option<Hits> {
     let text = as_utf8(body);
-    let json =
-        (!declared.is_sequence && members::is_json(&text)).then(|| members::search(&text, sought)).flatten();
+    let json = (!declared.is_sequence && members::is_json(&text))
+        .then(|| members::search(&text, sought))
+        .flatten();
     let has_hit = |hits: &Hits| hits.values.iter().any(Option::is_some);
     let hits = match &declared.format {
         _ if json.as_ref().is_some_and(has_hit) => json?,
@@ -29,7 +31,10 @@ pub(crate) fn search(declared: &Declared, body: &[u8], sought: &[Pointer]) -> Op
         Kind::Multipart(boundary) => fields::in_multipart(body, boundary, sought)?,
         Kind::Json | Kind::Encoded | Kind::Other => json?,
     };
-    Some(Hits { is_all: hits.is_all && declared.encoding != Encoding::Opaque, ..hits })
+    Some(Hits {
+        is_all: hits.is_all && declared.encoding != Encoding::Opaque,
+        ..hits
+    })
 }
 
 /// Removes a byte order mark, and converts UTF-16 and UTF-32, which many JSON parsers detect by the first character.
@@ -38,9 +43,10 @@ fn as_utf8(body: &[u8]) -> Cow<'_, [u8]> {
         .or_else(|| convert(body, u32::from_be_bytes, utf32))
         .or_else(|| convert(body, u16::from_le_bytes, utf16))
         .or_else(|| convert(body, u16::from_be_bytes, utf16));
-    converted.map_or(Cow::Borrowed(body.strip_prefix(BYTE_ORDER_MARK).unwrap_or(body)), |text| {
-        text.into_bytes().into()
-    })
+    converted.map_or(
+        Cow::Borrowed(body.strip_prefix(BYTE_ORDER_MARK).unwrap_or(body)),
+        |text| text.into_bytes().into(),
+    )
 }
 
 /// Decodes the body if its first code unit is a byte order mark or can begin JSON.
@@ -59,9 +65,13 @@ fn convert<const N: usize, Unit: Into<u32>>(
 }
 
 fn utf16(units: &mut dyn Iterator<Item = u16>) -> String {
-    char::decode_utf16(units).map(|c| c.unwrap_or(char::REPLACEMENT_CHARACTER)).collect()
+    char::decode_utf16(units)
+        .map(|c| c.unwrap_or(char::REPLACEMENT_CHARACTER))
+        .collect()
 }
 
 fn utf32(units: &mut dyn Iterator<Item = u32>) -> String {
-    units.map(|unit| char::from_u32(unit).unwrap_or(char::REPLACEMENT_CHARACTER)).collect()
+    units
+        .map(|unit| char::from_u32(unit).unwrap_or(char::REPLACEMENT_CHARACTER))
+        .collect()
 }

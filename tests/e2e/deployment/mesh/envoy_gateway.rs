@@ -6,7 +6,9 @@ use testkit::mesh::Role;
 use testkit::mesh_site::{Site, payment, resource, secret, workload};
 use testkit::*;
 
-use super::{PASSWORD, assert_cut_off_payment_runs_once, file, linked_site, native_file, site_with};
+use super::{
+    PASSWORD, assert_cut_off_payment_runs_once, file, linked_site, native_file, site_with,
+};
 
 /// The Gateway's own policy, which refuses requests with the header `x-blocked`.
 fn firewall() -> Value {
@@ -23,11 +25,25 @@ async fn assert_protects_behind_the_firewall(site: &mut Site) -> mesh::Proxy {
     let pod = site.pod(&workload(Role::EnvoyGateway)).await;
     site.assert_protects(&pod).await;
     let key = unique_key();
-    let blocked = ask(&pod, Protocol::Http1, &payment(&key).header("x-blocked", "1")).await;
-    assert_eq!((blocked.text().as_str(), site.origin.executions_of(&key)), ("firewall", 0));
+    let blocked = ask(
+        &pod,
+        Protocol::Http1,
+        &payment(&key).header("x-blocked", "1"),
+    )
+    .await;
+    assert_eq!(
+        (blocked.text().as_str(), site.origin.executions_of(&key)),
+        ("firewall", 0)
+    );
     // The policy belongs to the route, so it has no hosts by which a client could leave the rule.
     assert_eq!(
-        ask(&pod, Protocol::Http1, &Request::post("/payments").authority("other.example.com")).await.status,
+        ask(
+            &pod,
+            Protocol::Http1,
+            &Request::post("/payments").authority("other.example.com")
+        )
+        .await
+        .status,
         400
     );
     pod
@@ -51,11 +67,24 @@ async fn a_rollout_on_redis_refuses_nothing_and_does_not_wait_for_the_link() {
 async fn the_native_module_protects_without_a_patch_policy() {
     let redis = Redis::start().await;
     let mut site = site_with(native_file("envoy-gateway/native", &redis).await).await;
-    site.cluster.push_image("REGISTRY/envoy-idempotency-native:VERSION", native::folder());
-    site.cluster.apply([secret("envoy-gateway-system", "idempotency-redis", "password", PASSWORD)]);
+    site.cluster.push_image(
+        "REGISTRY/envoy-idempotency-native:VERSION",
+        native::folder(),
+    );
+    site.cluster.apply([secret(
+        "envoy-gateway-system",
+        "idempotency-redis",
+        "password",
+        PASSWORD,
+    )]);
     let pod = assert_protects_behind_the_firewall(&mut site).await;
-    assert_cut_off_payment_runs_once(&site, &redis, site.pod(&workload(Role::EnvoyGateway)).await, &pod)
-        .await;
+    assert_cut_off_payment_runs_once(
+        &site,
+        &redis,
+        site.pod(&workload(Role::EnvoyGateway)).await,
+        &pod,
+    )
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -67,8 +96,14 @@ async fn a_backend_carries_the_store_and_another_cluster_name_runs_nothing() {
         replace_text(&mut resources, "250ms", "8s");
         resources[1]["spec"]["backends"][0]["name"] = json!(alias);
         let mut site = site_with(resources).await;
-        site.cluster.apply([resource("Service", "default", "webdis", json!({"ports": [{"port": 7379}]}))]);
-        site.cluster.set_endpoints("webdis.default.svc.cluster.local", &[webdis.addr()]);
+        site.cluster.apply([resource(
+            "Service",
+            "default",
+            "webdis",
+            json!({"ports": [{"port": 7379}]}),
+        )]);
+        site.cluster
+            .set_endpoints("webdis.default.svc.cluster.local", &[webdis.addr()]);
         site
     };
     assert_protects_behind_the_firewall(&mut site_of("records").await).await;
@@ -77,5 +112,8 @@ async fn a_backend_carries_the_store_and_another_cluster_name_runs_nothing() {
     let (renamed, key) = (site_of("other").await, unique_key());
     let pod = renamed.pod(&workload(Role::EnvoyGateway)).await;
     let refused = ask(&pod, Protocol::Http1, &payment(&key)).await;
-    assert_eq!((refused.kind(), renamed.origin.executions_of(&key)), (refusal(503, "store-unavailable"), 0));
+    assert_eq!(
+        (refused.kind(), renamed.origin.executions_of(&key)),
+        (refusal(503, "store-unavailable"), 0)
+    );
 }

@@ -9,7 +9,8 @@ use testkit::mesh_site::{HOST, SERVICE, Site, payment, resource, workload};
 use testkit::*;
 
 use super::{
-    PASSWORD, REDIS_HOST, assert_cut_off_payment_runs_once, file, linked_site, native_file, site_with,
+    PASSWORD, REDIS_HOST, assert_cut_off_payment_runs_once, file, linked_site, native_file,
+    site_with,
 };
 
 fn edge_gateway() -> Workload {
@@ -22,13 +23,24 @@ fn edge_gateway() -> Workload {
 async fn assert_protects_only_its_host(mut site: Site, gateway: &Workload) -> (Site, mesh::Proxy) {
     let route = json!({"route": [{"destination": {"host": SERVICE, "port": {"number": 8080}}}]});
     let spec = json!({"hosts": ["shop.example.com"], "gateways": ["istio-system/public"], "http": [route]});
-    site.cluster.apply([resource("VirtualService", "default", "shop", spec)]);
+    site.cluster
+        .apply([resource("VirtualService", "default", "shop", spec)]);
     let pod = site.pod(gateway).await;
     site.assert_protects(&pod).await;
     let without_key = |host: &str| Request::post("/payments").authority(host);
-    assert!(ask(&pod, Protocol::Http1, &without_key("shop.example.com")).await.ran());
+    assert!(
+        ask(&pod, Protocol::Http1, &without_key("shop.example.com"))
+            .await
+            .ran()
+    );
     for spelling in [HOST, "PAYMENTS.example.com:8443"] {
-        assert_eq!(ask(&pod, Protocol::Http1, &without_key(spelling)).await.status, 400, "{spelling}");
+        assert_eq!(
+            ask(&pod, Protocol::Http1, &without_key(spelling))
+                .await
+                .status,
+            400,
+            "{spelling}"
+        );
     }
     (site, pod)
 }
@@ -38,7 +50,11 @@ async fn the_envoy_filter_protects_an_edge_gateway_whose_retries_repeat_nothing(
     let site = site_with(file("istio/envoyfilter-embedded")).await;
     let (site, pod) = assert_protects_only_its_host(site, &edge_gateway()).await;
 
-    for reply in [Reply::echo(503), Reply::echo(200).header("grpc-status", "14"), Reply::hang_up()] {
+    for reply in [
+        Reply::echo(503),
+        Reply::echo(200).header("grpc-status", "14"),
+        Reply::hang_up(),
+    ] {
         let key = unique_key();
         site.origin.respond(&payment(&key).path, reply);
         ask(&pod, Protocol::Http1, &payment(&key)).await;
@@ -46,7 +62,8 @@ async fn the_envoy_filter_protects_an_edge_gateway_whose_retries_repeat_nothing(
     }
     // A pod of the service has ended, and is still among the endpoints.
     let ended = Port::new();
-    pod.set_endpoints(SERVICE, &[ended.addr(), site.origin.addr()]).await;
+    pod.set_endpoints(SERVICE, &[ended.addr(), site.origin.addr()])
+        .await;
     let retries = format!("cluster.outbound|8080||{SERVICE}.upstream_rq_retry_success");
     eventually("a retry that hides the ended pod", async || {
         let answer = ask(&pod, Protocol::Http1, &payment(&unique_key())).await;
@@ -62,7 +79,12 @@ async fn a_rollout_of_gateways_on_redis_refuses_nothing_and_runs_nothing_twice()
     let gateway = workload(Role::Gateway).patched(&file("istio/gateway-drain")[0]);
     let site = linked_site(file("istio/envoyfilter-redis"), &redis).await;
     let configuration = translate(&site.cluster, &gateway);
-    assert!(configuration.routes().iter().all(|route| route["route"]["timeout"] == "15s"));
+    assert!(
+        configuration
+            .routes()
+            .iter()
+            .all(|route| route["route"]["timeout"] == "15s")
+    );
     assert!(configuration.time_to_finish() > Duration::from_secs(15));
 
     // The file's other way to Redis: Istio's own cluster.
@@ -74,10 +96,15 @@ async fn a_rollout_of_gateways_on_redis_refuses_nothing_and_runs_nothing_twice()
     });
     routes.unwrap()["catch_all_route"]["cluster"] = json!(format!("outbound|6379||{REDIS_HOST}"));
     let mut other_site = linked_site(in_mesh, &redis).await;
-    other_site.cluster.set_endpoints(SERVICE, &[site.origin.addr()]);
+    other_site
+        .cluster
+        .set_endpoints(SERVICE, &[site.origin.addr()]);
 
-    let (first, second, third) =
-        tokio::join!(site.pod(&gateway), site.pod(&gateway), other_site.pod(&gateway));
+    let (first, second, third) = tokio::join!(
+        site.pod(&gateway),
+        site.pod(&gateway),
+        other_site.pod(&gateway)
+    );
     site.assert_protects(&first).await;
     site.roll_out(first, &third).await;
     assert_cut_off_payment_runs_once(&site, &redis, second, &third).await;
@@ -87,8 +114,12 @@ async fn a_rollout_of_gateways_on_redis_refuses_nothing_and_runs_nothing_twice()
 async fn the_native_module_protects_an_edge_gateway() {
     let redis = Redis::start().await;
     let mut gateway = edge_gateway();
-    gateway.env.push(("REDIS_PASSWORD".to_owned(), PASSWORD.to_owned()));
-    gateway.mounts.push(("/etc/envoy-modules".to_owned(), native::folder()));
+    gateway
+        .env
+        .push(("REDIS_PASSWORD".to_owned(), PASSWORD.to_owned()));
+    gateway
+        .mounts
+        .push(("/etc/envoy-modules".to_owned(), native::folder()));
     let site = site_with(native_file("istio/envoyfilter-native", &redis).await).await;
     let (site, pod) = assert_protects_only_its_host(site, &gateway).await;
     assert_cut_off_payment_runs_once(&site, &redis, site.pod(&gateway).await, &pod).await;
@@ -104,9 +135,17 @@ async fn the_plugins_protect_a_gateway_and_compare_bodies() {
 /// The file of 0.2.0 has `mode: SERVER`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_released_wasm_plugin_is_not_inserted_on_a_gateway() {
-    let site = site_with(json!(documents_of("tests/e2e/deployment/mesh/released-wasmplugin.yaml"))).await;
+    let site = site_with(json!(documents_of(
+        "tests/e2e/deployment/mesh/released-wasmplugin.yaml"
+    )))
+    .await;
     let gateway = workload(Role::Gateway);
-    assert!(translate(&site.cluster, &gateway).filters().iter().all(|name| !name.contains("idempotency")));
+    assert!(
+        translate(&site.cluster, &gateway)
+            .filters()
+            .iter()
+            .all(|name| !name.contains("idempotency"))
+    );
     let (pod, key) = (site.pod(&gateway).await, unique_key());
     for _ in 0..2 {
         assert!(ask(&pod, Protocol::Http1, &payment(&key)).await.ran());
@@ -116,12 +155,19 @@ async fn the_released_wasm_plugin_is_not_inserted_on_a_gateway() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_pod_that_cannot_download_the_module_runs_nothing() {
-    for (name, status) in [("istio/envoyfilter-embedded", 500), ("istio/wasmplugin", 403)] {
+    for (name, status) in [
+        ("istio/envoyfilter-embedded", 500),
+        ("istio/wasmplugin", 403),
+    ] {
         let mut resources = file(name);
         replace_text(&mut resources, ":VERSION", ":missing");
         let site = site_with(resources).await;
         let (pod, key) = (site.pod(&workload(Role::Gateway)).await, unique_key());
         let answer = ask(&pod, Protocol::Http1, &payment(&key)).await;
-        assert_eq!((answer.status, site.origin.executions_of(&key)), (status, 0), "{name}");
+        assert_eq!(
+            (answer.status, site.origin.executions_of(&key)),
+            (status, 0),
+            "{name}"
+        );
     }
 }

@@ -31,14 +31,23 @@ async fn linked_site(mut resources: Value, redis: &Redis) -> Site {
     replace_text(&mut resources, "250ms", "8s");
     replace_text(&mut resources, "0.1s", "3s");
     let mut site = site_with(resources).await;
-    site.cluster.apply([resource("Service", "idempotency", "redis", json!({"ports": [{"port": 6379}]}))]);
+    site.cluster.apply([resource(
+        "Service",
+        "idempotency",
+        "redis",
+        json!({"ports": [{"port": 6379}]}),
+    )]);
     site.cluster.set_endpoints(REDIS_HOST, &[redis.addr()]);
     site
 }
 
 /// The native module looks up Redis by itself, so its file gets the address.
 async fn native_file(name: &str, redis: &Redis) -> Value {
-    redis.command(&format!("ACL SETUSER idempotency on >{PASSWORD} ~idem:* +@all")).await;
+    redis
+        .command(&format!(
+            "ACL SETUSER idempotency on >{PASSWORD} ~idem:* +@all"
+        ))
+        .await;
     let mut resources = file(name);
     replace_text(
         &mut resources,
@@ -47,7 +56,11 @@ async fn native_file(name: &str, redis: &Redis) -> Value {
     );
     match resources.pointer_mut("/1/spec/dynamicModule/0/config/store/redis") {
         Some(store) => store["timeout"] = json!("8s"),
-        None => replace_text(&mut resources, r#""password_env""#, r#""timeout": "8s", "password_env""#),
+        None => replace_text(
+            &mut resources,
+            r#""password_env""#,
+            r#""timeout": "8s", "password_env""#,
+        ),
     }
     resources
 }
@@ -58,9 +71,15 @@ async fn assert_cut_off_payment_runs_once(site: &Site, redis: &Redis, old: Proxy
     old.drain().await;
     old.kill();
     let (keys, server) = (redis.ask(&["KEYS", "idem:*"]).await, redis.blocking());
-    let in_flight: Vec<_> = keys.lines().filter(|key| server.field(key, "state") == "in_flight").collect();
+    let in_flight: Vec<_> = keys
+        .lines()
+        .filter(|key| server.field(key, "state") == "in_flight")
+        .collect();
     assert_eq!(in_flight.len(), 1);
     server.end_lease(in_flight[0]);
     let (retry, _) = ask_until_decided(other, Protocol::Http1, &running.request).await;
-    assert_eq!((retry.status, site.origin.executions_of(&running.key)), (424, 1));
+    assert_eq!(
+        (retry.status, site.origin.executions_of(&running.key)),
+        (424, 1)
+    );
 }

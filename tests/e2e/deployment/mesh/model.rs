@@ -25,8 +25,11 @@ fn target(kind: &str, name: &str) -> Value {
 
 /// The filters, each by the last word of its name.
 fn order(configuration: &Configuration) -> String {
-    let words: Vec<&str> =
-        configuration.filters().into_iter().filter_map(|name| name.rsplit('.').next()).collect();
+    let words: Vec<&str> = configuration
+        .filters()
+        .into_iter()
+        .filter_map(|name| name.rsplit('.').next())
+        .collect();
     words.join(" ")
 }
 
@@ -35,16 +38,44 @@ async fn istio_inserts_a_plugin_by_namespace_selector_target_and_mode() {
     for (namespace, spec, expected) in [
         ("istio-system", json!({}), [true, true, false]),
         ("default", json!({}), [false, true, false]),
-        ("other", json!({"selector": {"matchLabels": {"app": "payments"}}}), [false; 3]),
-        ("istio-system", json!({"selector": {"matchLabels": {"app": "payments"}}}), [false, true, false]),
-        ("istio-system", json!({"match": [{"mode": "SERVER"}]}), [false, true, false]),
-        ("default", json!({"targetRefs": target("Service", "payments")}), [false, false, true]),
-        ("default", json!({"targetRefs": target("Gateway", "waypoint")}), [false, false, true]),
-        ("istio-system", json!({"targetRefs": target("Gateway", "waypoint")}), [false; 3]),
+        (
+            "other",
+            json!({"selector": {"matchLabels": {"app": "payments"}}}),
+            [false; 3],
+        ),
+        (
+            "istio-system",
+            json!({"selector": {"matchLabels": {"app": "payments"}}}),
+            [false, true, false],
+        ),
+        (
+            "istio-system",
+            json!({"match": [{"mode": "SERVER"}]}),
+            [false, true, false],
+        ),
+        (
+            "default",
+            json!({"targetRefs": target("Service", "payments")}),
+            [false, false, true],
+        ),
+        (
+            "default",
+            json!({"targetRefs": target("Gateway", "waypoint")}),
+            [false, false, true],
+        ),
+        (
+            "istio-system",
+            json!({"targetRefs": target("Gateway", "waypoint")}),
+            [false; 3],
+        ),
     ] {
         for (role, expected) in ISTIO.into_iter().zip(expected) {
             let made = configuration(role, json!([plugin(namespace, "own", spec.clone())])).await;
-            assert_eq!(order(&made).contains("own"), expected, "{role:?}: {spec} in {namespace}");
+            assert_eq!(
+                order(&made).contains("own"),
+                expected,
+                "{role:?}: {spec} in {namespace}"
+            );
         }
     }
 }
@@ -52,7 +83,11 @@ async fn istio_inserts_a_plugin_by_namespace_selector_target_and_mode() {
 #[tokio::test]
 async fn istio_orders_plugins_by_phase_and_priority_and_only_a_waypoint_has_them_behind_cors() {
     for (role, place, expected) in [
-        (Role::Sidecar, json!({}), "authz rbac high low plain fault cors router"),
+        (
+            Role::Sidecar,
+            json!({}),
+            "authz rbac high low plain fault cors router",
+        ),
         (
             Role::Waypoint,
             json!({"targetRefs": target("Service", "payments")}),
@@ -79,7 +114,12 @@ async fn a_waypoint_takes_inbound_patches_and_references_only_through_its_gatewa
     for (targets, context, is_patched, has_cluster) in [
         (target("Gateway", "waypoint"), "SIDECAR_INBOUND", true, true),
         (target("Gateway", "waypoint"), "WAYPOINT", false, true),
-        (target("Service", "payments"), "SIDECAR_INBOUND", false, false),
+        (
+            target("Service", "payments"),
+            "SIDECAR_INBOUND",
+            false,
+            false,
+        ),
     ] {
         let mut patches = file("istio/envoyfilter-embedded")[0]["spec"]["configPatches"].take();
         replace_text(&mut patches, "GATEWAY", context);
@@ -89,11 +129,19 @@ async fn a_waypoint_takes_inbound_patches_and_references_only_through_its_gatewa
             "own",
             json!({"targetRefs": targets, "configPatches": patches}),
         );
-        filter["metadata"]["annotations"] = json!({"envoyfilter.istio.io/referenced-services": STORE});
-        let store = resource("Service", "default", "store", json!({"ports": [{"port": 9000}]}));
+        filter["metadata"]["annotations"] =
+            json!({"envoyfilter.istio.io/referenced-services": STORE});
+        let store = resource(
+            "Service",
+            "default",
+            "store",
+            json!({"ports": [{"port": 9000}]}),
+        );
         let made = configuration(Role::Waypoint, json!([filter, store])).await;
-        let found =
-            (order(&made).contains("idempotency"), made.has_cluster(&format!("outbound|9000||{STORE}")));
+        let found = (
+            order(&made).contains("idempotency"),
+            made.has_cluster(&format!("outbound|9000||{STORE}")),
+        );
         assert_eq!(found, (is_patched, has_cluster), "{context} for {targets}");
     }
 }
@@ -107,13 +155,19 @@ async fn envoy_gateway_takes_one_wasm_list_and_the_oldest_client_policy() {
     };
     let mut resources = file("envoy-gateway/embedded");
     resources[2] = of_gateway("EnvoyExtensionPolicy", json!({"wasm": wasm}));
-    resources
-        .as_array_mut()
-        .unwrap()
-        .extend([of_gateway("ClientTrafficPolicy", json!({})), file("envoy-gateway/native")[2].take()]);
+    resources.as_array_mut().unwrap().extend([
+        of_gateway("ClientTrafficPolicy", json!({})),
+        file("envoy-gateway/native")[2].take(),
+    ]);
     let made = configuration(Role::EnvoyGateway, resources).await;
-    assert_eq!(order(&made), "rbac compressor wasm/envoyextensionpolicy/default/idempotency/wasm/0 router");
-    assert_eq!(made.listener()["per_connection_buffer_limit_bytes"], 32 << 10);
+    assert_eq!(
+        order(&made),
+        "rbac compressor wasm/envoyextensionpolicy/default/idempotency/wasm/0 router"
+    );
+    assert_eq!(
+        made.listener()["per_connection_buffer_limit_bytes"],
+        32 << 10
+    );
 }
 
 #[tokio::test]

@@ -10,19 +10,26 @@ pub const AUTHORIZER: &str = "authorizer";
 pub const PROCESSOR: &str = "processor";
 
 /// Those that take parts of a response and pass them on later. In front of the module, docs/reference/limits.md asks for `commit: after_response`.
-pub const DELAYING: [&str; 5] =
-    ["ext_proc_streamed", "ext_proc_partial", "ext_proc_duplex", "bandwidth_limit", "fault"];
+pub const DELAYING: [&str; 5] = [
+    "ext_proc_streamed",
+    "ext_proc_partial",
+    "ext_proc_duplex",
+    "bandwidth_limit",
+    "fault",
+];
 
 pub fn all() -> Vec<(&'static str, Value)> {
-    let authorizer =
-        json!({"server_uri": {"uri": "http://authorizer", "cluster": AUTHORIZER, "timeout": "30s"}});
+    let authorizer = json!({"server_uri": {"uri": "http://authorizer", "cluster": AUTHORIZER, "timeout": "30s"}});
     let keys = r#"{"keys":[{"kty":"oct","alg":"HS256","k":"MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY"}]}"#;
     let optional = json!({"requirements": [{"provider_name": "issuer"}, {"allow_missing": {}}]});
     let gzip = json!({"@type": "type.googleapis.com/envoy.extensions.compression.gzip.compressor.v3.Gzip"});
     let added = json!([{"append": {"header": {"key": "x-added", "value": "1"}}}]);
     let always = json!({"numerator": 100});
     vec![
-        ("ext_authz", http_filter("ext_authz.v3.ExtAuthz", json!({"http_service": authorizer}))),
+        (
+            "ext_authz",
+            http_filter("ext_authz.v3.ExtAuthz", json!({"http_service": authorizer})),
+        ),
         ("ext_proc_headers", ext_proc("NONE")),
         ("ext_proc_streamed", ext_proc("STREAMED")),
         ("ext_proc_buffered", ext_proc("BUFFERED")),
@@ -38,8 +45,16 @@ pub fn all() -> Vec<(&'static str, Value)> {
                 }),
             ),
         ),
-        ("lua", lua("function envoy_on_request(h) h:body() end function envoy_on_response(h) h:body() end")),
-        ("buffer", http_filter("buffer.v3.Buffer", json!({"max_request_bytes": 1 << 20}))),
+        (
+            "lua",
+            lua(
+                "function envoy_on_request(h) h:body() end function envoy_on_response(h) h:body() end",
+            ),
+        ),
+        (
+            "buffer",
+            http_filter("buffer.v3.Buffer", json!({"max_request_bytes": 1 << 20})),
+        ),
         ("bandwidth_limit", bandwidth_limit()),
         (
             "compressor",
@@ -69,8 +84,7 @@ pub fn all() -> Vec<(&'static str, Value)> {
 }
 
 pub fn bandwidth_limit() -> Value {
-    let settings =
-        json!({"stat_prefix": "limit", "enable_mode": "REQUEST_AND_RESPONSE", "limit_kbps": 100_000});
+    let settings = json!({"stat_prefix": "limit", "enable_mode": "REQUEST_AND_RESPONSE", "limit_kbps": 100_000});
     http_filter("bandwidth_limit.v3.BandwidthLimit", settings)
 }
 

@@ -24,9 +24,13 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 /// The service's responses, by the last part of their path.
 fn responses() -> Vec<(&'static str, Reply)> {
     let json = |size: usize| {
-        Reply::status(201).header("content-type", "application/json").chunk(format!("{:?}", "a".repeat(size)))
+        Reply::status(201)
+            .header("content-type", "application/json")
+            .chunk(format!("{:?}", "a".repeat(size)))
     };
-    let events = Reply::status(200).header("content-type", "text/event-stream").no_content_length();
+    let events = Reply::status(200)
+        .header("content-type", "text/event-stream")
+        .no_content_length();
     vec![
         ("plain", json(100)),
         ("empty", Reply::status(204)),
@@ -34,14 +38,23 @@ fn responses() -> Vec<(&'static str, Reply)> {
         ("large-trailers", json(LARGE).trailer("x-sum", "1")),
         ("only-trailers", Reply::status(201).trailer("x-sum", "1")),
         ("grpc", Reply::grpc_ok("paid").trailer("x-sum", "1")),
-        ("large-grpc", Reply::grpc_ok(vec![7; LARGE]).trailer("x-sum", "1")),
-        ("events", events.chunk("data: a\n\n").chunk("data: [DONE]\n\n")),
+        (
+            "large-grpc",
+            Reply::grpc_ok(vec![7; LARGE]).trailer("x-sum", "1"),
+        ),
+        (
+            "events",
+            events.chunk("data: a\n\n").chunk("data: [DONE]\n\n"),
+        ),
     ]
 }
 
 fn plugin(commit: &str) -> Value {
     let rules = EXECUTIONS.map(|execution| {
-        let mut rule = rule_for(execution, json!({"execution": execution, "grpc": "protect"}));
+        let mut rule = rule_for(
+            execution,
+            json!({"execution": execution, "grpc": "protect"}),
+        );
         rule["match"]["path"]["prefix"] = json!(format!("/{execution}/"));
         if execution == "inline" {
             rule["commit"] = json!(commit);
@@ -74,7 +87,12 @@ struct Chain {
 
 impl Chain {
     fn new(name: &str, neighbour: &Value, setting: Setting) -> Self {
-        let Setting { is_behind, has_small_buffers, body_way, store } = setting;
+        let Setting {
+            is_behind,
+            has_small_buffers,
+            body_way,
+            store,
+        } = setting;
         let label = format!("{name} {setting:?}");
         let plugin = match store {
             Store::SharedData => plugin("before_response_end"),
@@ -91,13 +109,28 @@ impl Chain {
             without.hcm_patch["http2_protocol_options"] =
                 json!({"initial_stream_window_size": SMALL_BUFFERS.1});
         }
-        let side = if is_behind { &mut without.filters_after } else { &mut without.filters_before };
+        let side = if is_behind {
+            &mut without.filters_after
+        } else {
+            &mut without.filters_before
+        };
         side.push(neighbour.clone());
-        let filter = FilterSpec { body_way, ..FilterSpec::new("idempotency", plugin) };
-        let mut with = ListenerSpec { name, filter: Some(filter), ..without.clone() };
+        let filter = FilterSpec {
+            body_way,
+            ..FilterSpec::new("idempotency", plugin)
+        };
+        let mut with = ListenerSpec {
+            name,
+            filter: Some(filter),
+            ..without.clone()
+        };
         // Even a neighbour between the module and its Lua filter must do no harm.
         with.filters_after.push(grpc_lua());
-        Self { label, with, without }
+        Self {
+            label,
+            with,
+            without,
+        }
     }
 }
 
@@ -120,21 +153,41 @@ impl Content {
             .unwrap_or_else(|_| b"no gzip".to_vec()),
             None => response.body.clone(),
         };
-        let trailers = ["x-sum", "grpc-status"].map(|name| response.trailer(name).map(str::to_owned));
+        let trailers =
+            ["x-sum", "grpc-status"].map(|name| response.trailer(name).map(str::to_owned));
         let content_type = response.header("content-type").map(str::to_owned);
-        Self { status: response.status, content_type, body, trailers }
+        Self {
+            status: response.status,
+            content_type,
+            body,
+            trailers,
+        }
     }
 }
 
 impl std::fmt::Debug for Content {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { status, content_type, body, trailers } = self;
-        write!(formatter, "{status} with {} bytes of {content_type:?} and {trailers:?}", body.len())
+        let Self {
+            status,
+            content_type,
+            body,
+            trailers,
+        } = self;
+        write!(
+            formatter,
+            "{status} with {} bytes of {content_type:?} and {trailers:?}",
+            body.len()
+        )
     }
 }
 
 async fn send(addr: SocketAddr, proto: Protocol, request: &Request) -> Result<Response, String> {
-    let answer = async { Client::try_connect(addr, proto).await?.send_within(request, TIMEOUT).await };
+    let answer = async {
+        Client::try_connect(addr, proto)
+            .await?
+            .send_within(request, TIMEOUT)
+            .await
+    };
     answer.await.map_err(|error| format!("{error:?}"))
 }
 
@@ -151,13 +204,18 @@ async fn compare(
         Request::post(path).body("amount=1")
     };
     let (key, request) = (unique_key(), request.header("accept-encoding", "gzip"));
-    let expected = send(without, proto, &request).await.map(|response| Content::of(&response));
+    let expected = send(without, proto, &request)
+        .await
+        .map(|response| Content::of(&response));
     let request = request.key(&key);
     let first = send(with, proto, &request).await;
     // Not every response waits for its record.
     let deadline = Instant::now() + TIMEOUT;
     let mut retry = send(with, proto, &request).await;
-    while retry.as_ref().is_ok_and(|it| it.header(REFUSAL) == Some("in-flight")) && Instant::now() < deadline
+    while retry
+        .as_ref()
+        .is_ok_and(|it| it.header(REFUSAL) == Some("in-flight"))
+        && Instant::now() < deadline
     {
         retry = send(with, proto, &request).await;
     }
@@ -167,23 +225,34 @@ async fn compare(
     }
     // A neighbour that buffers fails by itself if a response exceeds its buffer.
     let is_passed = |content: &Content| {
-        content.status < 300 && content.trailers[1].as_deref().is_none_or(|code| code == "0")
+        content.status < 300
+            && content.trailers[1]
+                .as_deref()
+                .is_none_or(|code| code == "0")
     };
-    let Some(expected) = expected.ok().filter(is_passed) else { return Ok(false) };
+    let Some(expected) = expected.ok().filter(is_passed) else {
+        return Ok(false);
+    };
     let (first, retry) = (
         first.map_err(|error| format!("first: {error}"))?,
         retry.map_err(|error| format!("retry: {error}"))?,
     );
     if Content::of(&first) != expected {
-        return Err(format!("the first client got {:?}, not {expected:?}", Content::of(&first)));
+        return Err(format!(
+            "the first client got {:?}, not {expected:?}",
+            Content::of(&first)
+        ));
     }
-    let is_never_kept =
-        path.ends_with("only-trailers") || (path.ends_with("events") && !path.starts_with("/inline"));
+    let is_never_kept = path.ends_with("only-trailers")
+        || (path.ends_with("events") && !path.starts_with("/inline"));
     let is_refused = retry.header(REFUSAL) == Some("response-not-kept");
     if (retry.is_replay() && Content::of(&retry) == expected) || (is_refused && is_never_kept) {
         return Ok(true);
     }
-    Err(format!("the retry got {:?}, not {expected:?}", Content::of(&retry)))
+    Err(format!(
+        "the retry got {:?}, not {expected:?}",
+        Content::of(&retry)
+    ))
 }
 
 /// Returns a path for each kind of execution and of response, and lets the service answer it. Each kind meets both protocols.
@@ -194,7 +263,14 @@ fn cases(origin: &Origin) -> Vec<(Protocol, String)> {
             let path = format!("/{execution}/{name}");
             origin.respond(&path, reply);
             let is_http2 = name.ends_with("grpc") || (row + column) % 2 == 0;
-            cases.push((if is_http2 { Protocol::Http2 } else { Protocol::Http1 }, path));
+            cases.push((
+                if is_http2 {
+                    Protocol::Http2
+                } else {
+                    Protocol::Http1
+                },
+                path,
+            ));
         }
     }
     cases
@@ -202,7 +278,8 @@ fn cases(origin: &Origin) -> Vec<(Protocol, String)> {
 
 /// Runs all cases through each chain, in one Envoy.
 async fn check(chains: Vec<Chain>) {
-    let (origin, authorizer, redis) = tokio::join!(Origin::start(), Origin::start(), Redis::start());
+    let (origin, authorizer, redis) =
+        tokio::join!(Origin::start(), Origin::start(), Redis::start());
     let (processor, cases) = (processor::start(), cases(&origin));
     let builder = linked(Envoy::builder(), redis.addr(), Pace::PATIENT)
         .workers(1)
@@ -211,17 +288,29 @@ async fn check(chains: Vec<Chain>) {
         .origin_http2(true)
         .extra_cluster(cluster(AUTHORIZER, authorizer.addr(), false))
         .extra_cluster(cluster(PROCESSOR, processor.addr, true));
-    let listeners = chains.iter().flat_map(|chain| [chain.with.clone(), chain.without.clone()]);
-    let mut envoy =
-        with_execution(listeners.fold(builder, envoy::Builder::listener), &default_routes()).start().await;
+    let listeners = chains
+        .iter()
+        .flat_map(|chain| [chain.with.clone(), chain.without.clone()]);
+    let mut envoy = with_execution(
+        listeners.fold(builder, envoy::Builder::listener),
+        &default_routes(),
+    )
+    .start()
+    .await;
     let mut tasks = JoinSet::new();
-    for Chain { label, with, without } in chains {
+    for Chain {
+        label,
+        with,
+        without,
+    } in chains
+    {
         let addrs = [&with, &without].map(|listener| envoy.addr_of(&listener.name));
         let (origin, cases) = (origin.clone(), cases.clone());
         tasks.spawn(async move {
             let mut faults = Vec::new();
             for (proto, path) in cases {
-                let may_overflow = path.contains("large") && with.per_connection_buffer_limit_bytes.is_some();
+                let may_overflow =
+                    path.contains("large") && with.per_connection_buffer_limit_bytes.is_some();
                 let fault = match compare(addrs, &origin, proto, &path).await {
                     Ok(is_passed) if is_passed || may_overflow => continue,
                     Ok(_) => "it fails without the module".to_owned(),
@@ -233,8 +322,16 @@ async fn check(chains: Vec<Chain>) {
         });
     }
     let faults = tasks.join_all().await.concat();
-    assert!(envoy.is_running() && !envoy.has_trapped(), "Envoy or its VM has crashed");
-    assert!(faults.is_empty(), "{} faults:\n{}", faults.len(), faults.join("\n"));
+    assert!(
+        envoy.is_running() && !envoy.has_trapped(),
+        "Envoy or its VM has crashed"
+    );
+    assert!(
+        faults.is_empty(),
+        "{} faults:\n{}",
+        faults.len(),
+        faults.join("\n")
+    );
     envoy.assert_sound().await;
 }
 
@@ -242,18 +339,36 @@ async fn check(chains: Vec<Chain>) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_neighbour_changes_what_clients_get_or_how_often_the_service_runs() {
     let [_, minor, patch] = envoy::binary_version();
-    let takes_duplex_in_front = matches!((minor, patch), (37, 6..) | (38, 4..) | (39, 1..) | (40.., _));
+    let takes_duplex_in_front = matches!(
+        (minor, patch),
+        (37, 6..) | (38, 4..) | (39, 1..) | (40.., _)
+    );
     let mut chains = Vec::new();
     for (at, (name, neighbour)) in filters::all().iter().enumerate() {
-        for (is_behind, has_small_buffers) in [(false, false), (false, true), (true, false), (true, true)] {
+        for (is_behind, has_small_buffers) in
+            [(false, false), (false, true), (true, false), (true, true)]
+        {
             if *name == "ext_proc_duplex" && !is_behind && !takes_duplex_in_front {
                 println!("no full-duplex ext_proc in front: this Envoy has the bug envoy#45355");
                 continue;
             }
             let is_odd = has_small_buffers ^ (at % 2 == 1);
-            let body_way = if is_odd ^ is_behind { BodyWay::Reader } else { BodyWay::Envoy };
-            let store = if is_odd { Store::Redis } else { Store::SharedData };
-            let setting = Setting { is_behind, has_small_buffers, body_way, store };
+            let body_way = if is_odd ^ is_behind {
+                BodyWay::Reader
+            } else {
+                BodyWay::Envoy
+            };
+            let store = if is_odd {
+                Store::Redis
+            } else {
+                Store::SharedData
+            };
+            let setting = Setting {
+                is_behind,
+                has_small_buffers,
+                body_way,
+                store,
+            };
             chains.push(Chain::new(name, neighbour, setting));
         }
     }
@@ -265,7 +380,12 @@ async fn no_neighbour_changes_what_clients_get_or_how_often_the_service_runs() {
 async fn a_filter_that_delays_bodies_behind_the_module_leaves_its_replies_whole() {
     let chains = Store::EACH.into_iter().flat_map(|store| {
         [false, true].map(|has_small_buffers| {
-            let setting = Setting { is_behind: true, has_small_buffers, body_way: BodyWay::Envoy, store };
+            let setting = Setting {
+                is_behind: true,
+                has_small_buffers,
+                body_way: BodyWay::Envoy,
+                store,
+            };
             Chain::new("bandwidth_limit", &filters::bandwidth_limit(), setting)
         })
     });

@@ -38,36 +38,59 @@ struct Part {
 
 pub fn start() -> Server {
     Server::start(Port::new().listen(), async |socket| {
-        let Ok(mut connection) = h2::server::handshake(socket).await else { return };
+        let Ok(mut connection) = h2::server::handshake(socket).await else {
+            return;
+        };
         while let Some(Ok((request, response))) = connection.accept().await {
             tokio::spawn(serve(request, response));
         }
     })
 }
 
-async fn serve(request: http::Request<h2::RecvStream>, mut response: SendResponse<Bytes>) -> Option<()> {
+async fn serve(
+    request: http::Request<h2::RecvStream>,
+    mut response: SendResponse<Bytes>,
+) -> Option<()> {
     let is_duplex = request.uri().host() == Some(DUPLEX);
-    let head = http::Response::builder().header("content-type", CONTENT_TYPE).body(()).unwrap();
+    let head = http::Response::builder()
+        .header("content-type", CONTENT_TYPE)
+        .body(())
+        .unwrap();
     let mut answers = response.send_response(head, false).ok()?;
     let (mut questions, mut unread) = (request.into_body(), BytesMut::new());
     while let Some(data) = questions.data().await {
         let data = data.ok()?;
         questions.flow_control().release_capacity(data.len()).ok()?;
         unread.extend(data);
-        while let Some(length) = unread.get(1..PREFIX).map(|mut length| length.get_u32() as usize)
+        while let Some(length) = unread
+            .get(1..PREFIX)
+            .map(|mut length| length.get_u32() as usize)
             && unread.len() >= PREFIX + length
         {
             let question = Question::decode(&unread.split_to(PREFIX + length)[PREFIX..]).unwrap();
-            answers.send_data(frame(answer(question, is_duplex)).into(), false).ok()?;
+            answers
+                .send_data(frame(answer(question, is_duplex)).into(), false)
+                .ok()?;
         }
     }
-    answers.send_trailers([("grpc-status".parse().unwrap(), 0.into())].into_iter().collect()).ok()
+    answers
+        .send_trailers(
+            [("grpc-status".parse().unwrap(), 0.into())]
+                .into_iter()
+                .collect(),
+        )
+        .ok()
 }
 
 /// Returns a `ProcessingResponse`.
 fn answer(question: Question, is_duplex: bool) -> Vec<u8> {
-    let of_body =
-        |part: Part| if is_duplex { field(1, field(3, field(3, part.encode_to_vec()))) } else { vec![] };
+    let of_body = |part: Part| {
+        if is_duplex {
+            field(1, field(3, field(3, part.encode_to_vec())))
+        } else {
+            vec![]
+        }
+    };
     let kinds = [
         question.request_headers.map(|_| vec![]),
         question.response_headers.map(|_| vec![]),
@@ -76,5 +99,9 @@ fn answer(question: Question, is_duplex: bool) -> Vec<u8> {
         question.request_trailers.map(|_| vec![]),
         question.response_trailers.map(|_| vec![]),
     ];
-    kinds.into_iter().zip(1..).find_map(|(content, number)| Some(field(number, content?))).unwrap()
+    kinds
+        .into_iter()
+        .zip(1..)
+        .find_map(|(content, number)| Some(field(number, content?)))
+        .unwrap()
 }

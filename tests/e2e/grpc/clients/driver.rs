@@ -38,8 +38,11 @@ impl Call {
     /// A call with a new key, which also names its case at the service.
     pub fn new(address: SocketAddr, path: String) -> Call {
         let key = unique_key();
-        let metadata =
-            [("x-account-id", "alice".to_owned()), ("idempotency-key", key.clone()), ("x-case", key)];
+        let metadata = [
+            ("x-account-id", "alice".to_owned()),
+            ("idempotency-key", key.clone()),
+            ("x-case", key),
+        ];
         let messages = vec![message(&[(1, &"amount=1 ".repeat(12))])];
         Call {
             address,
@@ -65,7 +68,13 @@ impl Call {
 
 /// A protobuf message of short strings, all of whose bytes are ASCII.
 pub fn message(fields: &[(u32, &str)]) -> String {
-    String::from_utf8(fields.iter().flat_map(|(number, text)| grpc::field(*number, text)).collect()).unwrap()
+    String::from_utf8(
+        fields
+            .iter()
+            .flat_map(|(number, text)| grpc::field(*number, text))
+            .collect(),
+    )
+    .unwrap()
 }
 
 /// Repeated metadata is joined with commas, and binary metadata is in hex.
@@ -83,7 +92,10 @@ pub struct Outcome {
 impl Outcome {
     /// The libraries report the metadata of a response without messages as trailers.
     pub fn metadata(&self, name: &str) -> Option<&str> {
-        self.headers.get(name).or_else(|| self.trailers.get(name)).map(String::as_str)
+        self.headers
+            .get(name)
+            .or_else(|| self.trailers.get(name))
+            .map(String::as_str)
     }
 
     pub fn is_replay(&self) -> bool {
@@ -103,7 +115,9 @@ impl Driver {
             Library::GrpcJs => ("node", "driver.cjs", "NODE_PATH", "grpc-js"),
         };
         let mut command = Command::new(program);
-        command.arg(repository().join(FOLDER).join(script)).env(variable, provided::installed(package).await);
+        command
+            .arg(repository().join(FOLDER).join(script))
+            .env(variable, provided::installed(package).await);
         let mut child = command
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -125,7 +139,12 @@ impl Driver {
     /// The call's deadline bounds the wait.
     pub async fn finish(&mut self) -> Outcome {
         self.send(json!("finish")).await;
-        let line = self.outcomes.next_line().await.unwrap().expect("the driver has ended");
+        let line = self
+            .outcomes
+            .next_line()
+            .await
+            .unwrap()
+            .expect("the driver has ended");
         serde_json::from_str(&line).unwrap()
     }
 
@@ -135,6 +154,12 @@ impl Driver {
     }
 
     async fn send(&mut self, command: Value) {
-        self.child.stdin.as_mut().unwrap().write_all(format!("{command}\n").as_bytes()).await.unwrap();
+        self.child
+            .stdin
+            .as_mut()
+            .unwrap()
+            .write_all(format!("{command}\n").as_bytes())
+            .await
+            .unwrap();
     }
 }

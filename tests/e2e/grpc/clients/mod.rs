@@ -15,10 +15,17 @@ use self::site::Site;
 async fn real_clients_get_the_answer_of_one_execution() {
     let site = Site::start().await;
     let libraries = [Library::Grpcio, Library::GrpcJs];
-    let pairs =
-        libraries.into_iter().flat_map(|library| site.listeners().map(|listener| (library, listener)));
+    let pairs = libraries
+        .into_iter()
+        .flat_map(|library| site.listeners().map(|listener| (library, listener)));
     all_at_once(pairs.map(async |(library, (store, address))| {
-        let mut user = User { site: &site, driver: Driver::start(library).await, library, store, address };
+        let mut user = User {
+            site: &site,
+            driver: Driver::start(library).await,
+            library,
+            store,
+            address,
+        };
         for rule in ["inline", "detached"] {
             user.gets_replays(rule).await;
             user.cannot_stream(rule).await;
@@ -28,7 +35,8 @@ async fn real_clients_get_the_answer_of_one_execution() {
             }
         }
         user.retries_after_its_deadline(retry_policy()).await;
-        user.retries_after_its_deadline(policy_that_needs_the_pushback()).await;
+        user.retries_after_its_deadline(policy_that_needs_the_pushback())
+            .await;
         user.retries_after_cancelling().await;
         user.has_the_key_in_a_field().await;
     }))
@@ -48,8 +56,14 @@ struct User<'a> {
 /// The service config that the manual shows, for every method.
 fn retry_policy() -> Value {
     let page = files::read("docs/guides/grpc.md");
-    let mut blocks = page.split("```").filter_map(|block| block.strip_prefix("json\n"));
-    let mut config: Value = blocks.find(|block| block.contains("retryPolicy")).unwrap().parse().unwrap();
+    let mut blocks = page
+        .split("```")
+        .filter_map(|block| block.strip_prefix("json\n"));
+    let mut config: Value = blocks
+        .find(|block| block.contains("retryPolicy"))
+        .unwrap()
+        .parse()
+        .unwrap();
     config["methodConfig"][0]["name"] = json!([{}]);
     config
 }
@@ -69,23 +83,43 @@ impl User<'_> {
     }
 
     fn about(&self, call: &Call) -> String {
-        format!("{:?}, {}, {} {:?}", self.library, self.store, call.path, call.metadata.get("x-service"))
+        format!(
+            "{:?}, {}, {} {:?}",
+            self.library,
+            self.store,
+            call.path,
+            call.metadata.get("x-service")
+        )
     }
 
     async fn assert_executions(&self, call: &Call, expected: usize) {
-        assert_eq!(self.site.executions(call).await, expected, "{}", self.about(call));
+        assert_eq!(
+            self.site.executions(call).await,
+            expected,
+            "{}",
+            self.about(call)
+        );
     }
 
     async fn assert_refused(&mut self, call: &Call, code: &str, problem: &str) {
         let outcome = self.decided(call).await;
         let about = format!("{}: {outcome:?}", self.about(call));
         assert_eq!(
-            (outcome.code.as_str(), outcome.metadata("x-idempotency-refusal")),
+            (
+                outcome.code.as_str(),
+                outcome.metadata("x-idempotency-refusal")
+            ),
             (code, Some(problem)),
             "{about}"
         );
-        assert!(!outcome.text.is_empty() && outcome.messages.is_empty(), "{about}");
-        assert!(self.library != Library::Grpcio || outcome.reason.as_deref() == Some(problem), "{about}");
+        assert!(
+            !outcome.text.is_empty() && outcome.messages.is_empty(),
+            "{about}"
+        );
+        assert!(
+            self.library != Library::Grpcio || outcome.reason.as_deref() == Some(problem),
+            "{about}"
+        );
     }
 
     /// Calls until the record of an earlier attempt is written.
@@ -120,29 +154,52 @@ impl User<'_> {
     }
 
     async fn gets_replays(&mut self, rule: &str) {
-        let compressed = Call { gzip: true, ..self.new_call(rule, "Create").asking("gzip") };
-        for (call, messages) in
-            [(self.new_call(rule, "Create"), 1), (compressed, 1), (self.new_call(rule, "Watch"), 3)]
-        {
+        let compressed = Call {
+            gzip: true,
+            ..self.new_call(rule, "Create").asking("gzip")
+        };
+        for (call, messages) in [
+            (self.new_call(rule, "Create"), 1),
+            (compressed, 1),
+            (self.new_call(rule, "Watch"), 3),
+        ] {
             let first = self.driver.call(&call).await;
-            let seen =
-                (first.code.as_str(), first.messages.len(), first.metadata("x-head"), first.is_replay());
-            assert_eq!(seen, ("OK", messages, Some("h"), false), "{}: {first:?}", self.about(&call));
+            let seen = (
+                first.code.as_str(),
+                first.messages.len(),
+                first.metadata("x-head"),
+                first.is_replay(),
+            );
+            assert_eq!(
+                seen,
+                ("OK", messages, Some("h"), false),
+                "{}: {first:?}",
+                self.about(&call)
+            );
             self.assert_replayed(&call, &first).await;
         }
         let call = self.new_call(rule, "Create").asking("decline");
         let first = self.driver.call(&call).await;
-        assert_eq!((first.code.as_str(), first.text.as_str()), ("FAILED_PRECONDITION", "no fünds: 100%"));
+        assert_eq!(
+            (first.code.as_str(), first.text.as_str()),
+            ("FAILED_PRECONDITION", "no fünds: 100%")
+        );
         assert!(
-            first.metadata("grpc-status-details-bin").is_some_and(|it| it.contains(&hex::encode("NO_FUNDS")))
+            first
+                .metadata("grpc-status-details-bin")
+                .is_some_and(|it| it.contains(&hex::encode("NO_FUNDS")))
         );
         self.assert_replayed(&call, &first).await;
     }
 
     async fn cannot_stream(&mut self, rule: &str) {
-        let upload = Call { messages: vec![message(&[(1, "part")]); 2], ..self.new_call(rule, "Upload") };
+        let upload = Call {
+            messages: vec![message(&[(1, "part")]); 2],
+            ..self.new_call(rule, "Upload")
+        };
         for call in [upload, self.new_call(&format!("open-{rule}"), "Chat")] {
-            self.assert_refused(&call, "UNIMPLEMENTED", "grpc-not-protected").await;
+            self.assert_refused(&call, "UNIMPLEMENTED", "grpc-not-protected")
+                .await;
             self.assert_executions(&call, 0).await;
         }
     }
@@ -150,20 +207,34 @@ impl User<'_> {
     async fn reads_refusals(&mut self, rule: &str) {
         let mut keyless = self.new_call(rule, "Create");
         keyless.metadata.remove("idempotency-key");
-        self.assert_refused(&keyless, "INVALID_ARGUMENT", "missing-key").await;
+        self.assert_refused(&keyless, "INVALID_ARGUMENT", "missing-key")
+            .await;
         self.assert_executions(&keyless, 0).await;
 
         let call = self.new_call(rule, "Create").asking("raise");
-        assert_eq!(self.driver.call(&call).await.code, "UNKNOWN", "{}", self.about(&call));
-        self.assert_refused(&call, "FAILED_PRECONDITION", "failed").await;
-        let other = Call { messages: vec![message(&[(1, "amount=2")])], ..call.clone() };
-        self.assert_refused(&other, "INVALID_ARGUMENT", "mismatch").await;
+        assert_eq!(
+            self.driver.call(&call).await.code,
+            "UNKNOWN",
+            "{}",
+            self.about(&call)
+        );
+        self.assert_refused(&call, "FAILED_PRECONDITION", "failed")
+            .await;
+        let other = Call {
+            messages: vec![message(&[(1, "amount=2")])],
+            ..call.clone()
+        };
+        self.assert_refused(&other, "INVALID_ARGUMENT", "mismatch")
+            .await;
         self.assert_executions(&call, 1).await;
     }
 
     /// Lets the service answer once it runs and an attempt has been refused, and returns what the client makes of it.
     async fn finish_after_a_conflict(&mut self, call: &Call) -> Outcome {
-        eventually("an attempt that finds the call in flight", async || self.site.conflicts(call) > 0).await;
+        eventually("an attempt that finds the call in flight", async || {
+            self.site.conflicts(call) > 0
+        })
+        .await;
         self.site.release(call).await;
         self.driver.finish().await
     }
@@ -179,11 +250,15 @@ impl User<'_> {
     }
 
     async fn hedges(&mut self, rule: &str) {
-        let policy =
-            json!({"maxAttempts": 3, "hedgingDelay": "0.05s", "nonFatalStatusCodes": ["UNAVAILABLE"]});
+        let policy = json!({"maxAttempts": 3, "hedgingDelay": "0.05s", "nonFatalStatusCodes": ["UNAVAILABLE"]});
         let call = self.new_call(rule, "Create").asking("hold");
         let config = json!({"methodConfig": [{"name": [{}], "hedgingPolicy": policy}]});
-        self.driver.begin(&Call { config, ..call.clone() }).await;
+        self.driver
+            .begin(&Call {
+                config,
+                ..call.clone()
+            })
+            .await;
         let first = self.finish_after_a_conflict(&call).await;
         self.assert_answered_once(&call, &first).await;
     }
@@ -193,8 +268,19 @@ impl User<'_> {
         // On a busy machine, a short deadline can expire before the call has reached the service.
         for deadline_ms in [300, 1500, 7500, 30_000] {
             let call = self.new_call("detached", "Create").asking("hold");
-            let outcome = self.driver.call(&Call { deadline_ms, ..call.clone() }).await;
-            assert_eq!(outcome.code, "DEADLINE_EXCEEDED", "{}: {outcome:?}", self.about(&call));
+            let outcome = self
+                .driver
+                .call(&Call {
+                    deadline_ms,
+                    ..call.clone()
+                })
+                .await;
+            assert_eq!(
+                outcome.code,
+                "DEADLINE_EXCEEDED",
+                "{}: {outcome:?}",
+                self.about(&call)
+            );
             if self.site.executions(&call).await == 1 {
                 return call;
             }
@@ -207,7 +293,12 @@ impl User<'_> {
         // On a busy machine, the policy's attempts can run out before the service has answered.
         for _ in 0..10 {
             let call = self.expired_call().await;
-            self.driver.begin(&Call { config: config.clone(), ..call.clone() }).await;
+            self.driver
+                .begin(&Call {
+                    config: config.clone(),
+                    ..call.clone()
+                })
+                .await;
             let answer = self.finish_after_a_conflict(&call).await;
             if answer.metadata("x-idempotency-refusal") != Some("in-flight") {
                 assert!(answer.is_replay(), "{}: {answer:?}", self.about(&call));
@@ -215,25 +306,37 @@ impl User<'_> {
             }
             self.assert_executions(&call, 1).await;
         }
-        panic!("{:?}, {}: the policy never got the replay", self.library, self.store);
+        panic!(
+            "{:?}, {}: the policy never got the replay",
+            self.library, self.store
+        );
     }
 
     async fn cancelled_call(&mut self, rule: &str) -> Call {
         let call = self.new_call(rule, "Create").asking("hold");
         self.driver.begin(&call).await;
-        eventually("the execution", async || self.site.executions(&call).await == 1).await;
+        eventually("the execution", async || {
+            self.site.executions(&call).await == 1
+        })
+        .await;
         self.driver.cancel().await;
         call
     }
 
     async fn retries_after_cancelling(&mut self) {
         let inline = self.cancelled_call("inline").await;
-        self.assert_refused(&inline, "FAILED_PRECONDITION", "failed").await;
+        self.assert_refused(&inline, "FAILED_PRECONDITION", "failed")
+            .await;
         self.site.release(&inline).await;
         self.assert_executions(&inline, 1).await;
 
         let detached = self.cancelled_call("detached").await;
-        assert_eq!(self.driver.call(&detached).await.code, "UNAVAILABLE", "{}", self.about(&detached));
+        assert_eq!(
+            self.driver.call(&detached).await.code,
+            "UNAVAILABLE",
+            "{}",
+            self.about(&detached)
+        );
         self.site.release(&detached).await;
         let answer = self.decided(&detached).await;
         assert_eq!(answer.code, "OK", "{}: {answer:?}", self.about(&detached));
@@ -242,9 +345,13 @@ impl User<'_> {
 
     async fn has_the_key_in_a_field(&mut self) {
         for gzip in [false, true] {
-            let mut call = Call { gzip, ..self.new_call("field", "Create") };
+            let mut call = Call {
+                gzip,
+                ..self.new_call("field", "Create")
+            };
             let key = call.metadata.remove("idempotency-key").unwrap();
-            self.assert_refused(&call, "INVALID_ARGUMENT", "missing-key").await;
+            self.assert_refused(&call, "INVALID_ARGUMENT", "missing-key")
+                .await;
             call.messages = vec![message(&[(1, &"amount=1 ".repeat(12)), (2, &key)])];
             let first = self.driver.call(&call).await;
             assert_eq!(first.code, "OK", "{}: {first:?}", self.about(&call));

@@ -19,7 +19,11 @@ pub fn print(path: &Path, insertion: &Insertion<'_>, output: &Output) -> Result<
         )));
     }
     let in_file = |remark: &Remark| format!("{name}: {remark}");
-    let Inserted { text, changes, warnings } = insert(&file, insertion).map_err(|error| match error {
+    let Inserted {
+        text,
+        changes,
+        warnings,
+    } = insert(&file, insertion).map_err(|error| match error {
         Error::Input(error) => error.into(),
         Error::Choice(message) => Failure::usage(format!("{name}: {message}")),
         Error::Refused(remarks) => {
@@ -31,13 +35,25 @@ pub fn print(path: &Path, insertion: &Insertion<'_>, output: &Output) -> Result<
         return Ok(Exit::Ok);
     }
     output.print(&text);
-    changes.iter().for_each(|change| output.print_error(&format!("changed: {}", in_file(change))));
-    output.warn_of(warnings.iter().map(|it| if it.line.is_some() { in_file(it) } else { it.to_string() }));
+    changes
+        .iter()
+        .for_each(|change| output.print_error(&format!("changed: {}", in_file(change))));
+    output.warn_of(warnings.iter().map(|it| {
+        if it.line.is_some() {
+            in_file(it)
+        } else {
+            it.to_string()
+        }
+    }));
     Ok(Exit::Ok)
 }
 
 fn is_standard_output(path: &Path) -> bool {
-    let identity =
-        |path: &Path| path.metadata().ok().filter(|it| it.is_file()).map(|it| (it.dev(), it.ino()));
+    let identity = |path: &Path| {
+        path.metadata()
+            .ok()
+            .filter(|it| it.is_file())
+            .map(|it| (it.dev(), it.ino()))
+    };
     identity(path).is_some_and(|own| identity(Path::new("/dev/stdout")) == Some(own))
 }

@@ -12,7 +12,9 @@ use envoy_configuration::snippet::{Entries, Snippet};
 use idempotency_insert::Insertion;
 use idempotency_lint::{NEEDS_URL, NEEDS_URL_ADVICE};
 use idempotency_manifest::Loaded;
-use idempotency_settings::{self as resolved, Client, ConfigFile, Given, Settings, StoreArgs, StoreOptions};
+use idempotency_settings::{
+    self as resolved, Client, ConfigFile, Given, Settings, StoreArgs, StoreOptions,
+};
 
 pub use self::args::Args;
 use self::args::{Build, Topology};
@@ -25,14 +27,21 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let is_native = args.host.map_or(has_url, |host| host == Build::Native);
     let file = args.file.display().to_string();
     if has_url && !is_native {
-        let message = "store.redis.url is for the native module: give store.redis.cluster, or --host native";
+        let message =
+            "store.redis.url is for the native module: give store.redis.cluster, or --host native";
         return Err(Failure::usage(format!("{file}: {message}")));
     }
     if is_native && !has_url && config.redis().is_some() {
-        return Err(Failure::usage(format!("{file}: {NEEDS_URL}; {NEEDS_URL_ADVICE}")));
+        return Err(Failure::usage(format!(
+            "{file}: {NEEDS_URL}; {NEEDS_URL_ADVICE}"
+        )));
     }
     let store = store::way(args, &config, is_native, output)?;
-    let built = if is_native { "libidempotency.so" } else { "idempotency.wasm" };
+    let built = if is_native {
+        "libidempotency.so"
+    } else {
+        "idempotency.wasm"
+    };
     let module = args.module.clone().unwrap_or_else(|| module(built));
     let upstream = Address::verbatim(&args.upstream, Protocol::Http);
     let upstream = upstream.map_or_else(|| Address::parse_upstream(&args.upstream), Ok);
@@ -46,7 +55,15 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         skips_uncovered: args.skip_uncovered,
     };
     if let Some(path) = &args.into {
-        return into::print(path, &Insertion { filter, store, listeners: &args.listener }, output);
+        return into::print(
+            path,
+            &Insertion {
+                filter,
+                store,
+                listeners: &args.listener,
+            },
+            output,
+        );
     }
     warnings::of_missing_parts(args, &config, output);
     let snippet = Snippet {
@@ -57,7 +74,11 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         port: args.port,
         admin_port: args.admin_port,
     };
-    let text = if args.whole { snippet.whole() } else { snippet.excerpt() };
+    let text = if args.whole {
+        snippet.whole()
+    } else {
+        snippet.excerpt()
+    };
     if output.json {
         output.print_json(&serde_json::json!({ "yaml": text }));
     } else {
@@ -79,7 +100,10 @@ fn load(args: &Args, output: &Output) -> Result<Loaded, Failure> {
     let is_on_database = matches!(settings.store, resolved::Store::Database(_));
     let moves_to_redis = !args.redis.is_empty()
         && args.topology != Some(Topology::Embedded)
-        && (is_on_database || loaded.as_ref().is_none_or(|loaded| loaded.config.redis().is_none()));
+        && (is_on_database
+            || loaded
+                .as_ref()
+                .is_none_or(|loaded| loaded.config.redis().is_none()));
     if args.into.is_some() && args.redis.is_empty() && args.store_service.is_none() {
         check_store_of_run(&settings.store)?;
     }
@@ -91,7 +115,9 @@ fn load(args: &Args, output: &Output) -> Result<Loaded, Failure> {
         };
         eprintln!("note: the field `run` is left out: give the addresses as options{tokens}");
         if is_on_database && !moves_to_redis {
-            eprintln!("note: your own Envoy reaches a file or PostgreSQL through `serve-store --store`");
+            eprintln!(
+                "note: your own Envoy reaches a file or PostgreSQL through `serve-store --store`"
+            );
         }
     }
     if args.redis.is_empty() && args.store_service.is_none() {
@@ -105,10 +131,17 @@ fn load(args: &Args, output: &Output) -> Result<Loaded, Failure> {
             "--redis: the native module has its own client: put the address into store.redis.url",
         ));
     }
-    args.redis.iter().try_for_each(|text| store::redis_address(text).map(drop))?;
-    let cluster = args.topology.map_or(args.redis.len() > 1, |topology| topology == Topology::RedisCluster);
-    let flags =
-        StoreArgs::from_flags(StoreOptions { redis: args.redis.clone(), cluster, ..StoreOptions::default() });
+    args.redis
+        .iter()
+        .try_for_each(|text| store::redis_address(text).map(drop))?;
+    let cluster = args.topology.map_or(args.redis.len() > 1, |topology| {
+        topology == Topology::RedisCluster
+    });
+    let flags = StoreArgs::from_flags(StoreOptions {
+        redis: args.redis.clone(),
+        cluster,
+        ..StoreOptions::default()
+    });
     let store = Settings::resolve(&Given::from(&flags), None, Client::Service)?.store;
     Ok(settings.with_store(store).complete(&file)?)
 }
@@ -122,15 +155,25 @@ fn check_store_of_run(store: &resolved::Store) -> Result<(), Failure> {
             "--redis HOST:PORT, or --store-service with the address of `serve-store --store`"
         }
     };
-    Err(Failure::usage(format!("the store under `run` is for that command: give Envoy {options}")))
+    Err(Failure::usage(format!(
+        "the store under `run` is for that command: give Envoy {options}"
+    )))
 }
 
 /// The module's absolute path, because Envoy may have another working directory.
 fn module(name: &str) -> String {
-    let beside = std::env::current_exe().ok().and_then(|own| Some(own.parent()?.join(name)));
+    let beside = std::env::current_exe()
+        .ok()
+        .and_then(|own| Some(own.parent()?.join(name)));
     let built = Path::new("dist").join(name);
-    let found = beside.filter(|path| path.is_file()).or_else(|| built.canonicalize().ok());
-    if found.is_none() && built.extension().is_some_and(|extension| extension == "wasm") {
+    let found = beside
+        .filter(|path| path.is_file())
+        .or_else(|| built.canonicalize().ok());
+    if found.is_none()
+        && built
+            .extension()
+            .is_some_and(|extension| extension == "wasm")
+    {
         eprintln!(
             "note: there is no {}: write the module with `idempotency module FILE`, and add --module FILE",
             built.display()

@@ -17,8 +17,17 @@ use crate::output::Output;
 const DEFAULT_REDIS: &str = "127.0.0.1:6379";
 
 /// `None` for the embedded store, and for the native module, which has its own client.
-pub fn way(args: &Args, config: &Config, is_native: bool, output: &Output) -> Result<Option<Store>, Failure> {
-    let topology = if is_native { Topology::Embedded } else { topology(args, config)? };
+pub fn way(
+    args: &Args,
+    config: &Config,
+    is_native: bool,
+    output: &Output,
+) -> Result<Option<Store>, Failure> {
+    let topology = if is_native {
+        Topology::Embedded
+    } else {
+        topology(args, config)?
+    };
     let service = store_service(args.store_service.as_deref(), config)?;
     Ok(match (config.redis().filter(|_| !is_native), service) {
         (None, _) => None,
@@ -43,35 +52,70 @@ fn redis_store(
         Some(address) => Ok(address),
         None => parse_http("--redis", text),
     };
-    let texts = args.redis.iter().map(String::as_str).chain(args.redis.is_empty().then_some(DEFAULT_REDIS));
+    let texts = args
+        .redis
+        .iter()
+        .map(String::as_str)
+        .chain(args.redis.is_empty().then_some(DEFAULT_REDIS));
     let addresses: Vec<Address> = texts.map(parse).collect::<Result<_, _>>()?;
     if addresses.iter().any(|address| address.password.is_some()) {
         return Err(Failure::usage(
             "--redis has a password, which doesn't belong in arguments or in Envoy's configuration: use --password-file",
         ));
     }
-    let user = args.user.as_deref().or_else(|| addresses.iter().find_map(|address| address.user.as_deref()));
+    let user = args
+        .user
+        .as_deref()
+        .or_else(|| addresses.iter().find_map(|address| address.user.as_deref()));
     let login = match &args.password_file {
         Some(file) => {
             warn_of_line_break(file, output);
-            Some(Login { user: user.map(Scalar::quoted), password: Password::File(Scalar::quoted(file)) })
+            Some(Login {
+                user: user.map(Scalar::quoted),
+                password: Password::File(Scalar::quoted(file)),
+            })
         }
-        None if user.is_some() => return Err(Failure::usage("--redis has a user: add --password-file")),
+        None if user.is_some() => {
+            return Err(Failure::usage("--redis has a user: add --password-file"));
+        }
         None => None,
     };
     let is_tls = args.tls || addresses.iter().any(|address| address.is_tls);
     let nodes = Nodes::new(&addresses);
-    let tls = is_tls.then(|| Tls::new(Peer::Store, &nodes.sockets, Scalar::quoted(args.authorities())));
+    let tls = is_tls.then(|| {
+        Tls::new(
+            Peer::Store,
+            &nodes.sockets,
+            Scalar::quoted(args.authorities()),
+        )
+    });
     if has_gateway {
-        return Ok(Store::Gateway { name: redis.cluster.clone(), nodes, tls });
+        return Ok(Store::Gateway {
+            name: redis.cluster.clone(),
+            nodes,
+            tls,
+        });
     }
     let is_cluster = topology == Topology::RedisCluster;
     if !is_cluster && addresses.len() > 1 {
         output.warn("--topology redis: Envoy sends each command to any of these addresses, so retries run again unless all lead to one Redis");
     }
-    let topology = if is_cluster { blocks::Topology::CLUSTER } else { blocks::Topology::Single };
-    let platform = if args.into.is_some() { Platform::OwnEnvoy } else { Platform::Envoy };
-    Ok(Store::Link(Link { platform, login, tls, ..Link::from_config(redis, topology, nodes) }))
+    let topology = if is_cluster {
+        blocks::Topology::CLUSTER
+    } else {
+        blocks::Topology::Single
+    };
+    let platform = if args.into.is_some() {
+        Platform::OwnEnvoy
+    } else {
+        Platform::Envoy
+    };
+    Ok(Store::Link(Link {
+        platform,
+        login,
+        tls,
+        ..Link::from_config(redis, topology, nodes)
+    }))
 }
 
 /// Envoy sends the whole file as the password, and has no setting to trim it.
@@ -91,7 +135,9 @@ fn topology(args: &Args, config: &Config) -> Result<Topology, Failure> {
         (StoreConfig::SharedData(_), None | Some(Topology::Embedded)) => Ok(Topology::Embedded),
         (StoreConfig::Redis(_), None) if args.redis.len() > 1 => Ok(Topology::RedisCluster),
         (StoreConfig::Redis(_), None) => Ok(Topology::Redis),
-        (StoreConfig::Redis(_), Some(topology @ (Topology::Redis | Topology::RedisCluster))) => Ok(topology),
+        (StoreConfig::Redis(_), Some(topology @ (Topology::Redis | Topology::RedisCluster))) => {
+            Ok(topology)
+        }
         (StoreConfig::SharedData(_), Some(_)) => Err(Failure::usage(
             "the configuration's store is shared_data, and the topology asked for needs store.redis",
         )),
@@ -107,16 +153,16 @@ fn store_service(given: Option<&str>, config: &Config) -> Result<Option<Address>
     let has_service = config.redis().is_some_and(|redis| redis.service.is_some());
     match (given, has_service) {
         (None, false) => Ok(None),
-        (None, true) => {
-            Err(Failure::usage(format!("the configuration has store.redis.service: add {OPTION} HOST:PORT")))
-        }
-        (Some(_), false) => {
-            Err(Failure::usage(format!("{OPTION} needs a configuration with store.redis.service")))
-        }
+        (None, true) => Err(Failure::usage(format!(
+            "the configuration has store.redis.service: add {OPTION} HOST:PORT"
+        ))),
+        (Some(_), false) => Err(Failure::usage(format!(
+            "{OPTION} needs a configuration with store.redis.service"
+        ))),
         (Some(text), true) => match parse_http(OPTION, text)? {
-            address if address.is_tls => {
-                Err(Failure::usage(format!("{OPTION}: the store service has no TLS: give HOST:PORT")))
-            }
+            address if address.is_tls => Err(Failure::usage(format!(
+                "{OPTION}: the store service has no TLS: give HOST:PORT"
+            ))),
             address => Ok(Some(address)),
         },
     }

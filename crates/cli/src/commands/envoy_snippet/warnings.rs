@@ -35,7 +35,10 @@ pub fn of_unused_options(
     let unused = [
         ("--redis", !args.redis.is_empty() && !has_address),
         ("--tls", args.tls && !has_address),
-        ("--password-file", args.password_file.is_some() && !has_login),
+        (
+            "--password-file",
+            args.password_file.is_some() && !has_login,
+        ),
         ("--user", args.user.is_some() && !has_login),
         ("--topology", has_nodes && !has_login),
         ("--ca", args.ca.is_some() && !has_tls && !upstream.is_tls),
@@ -48,13 +51,19 @@ pub fn of_unused_options(
 /// For a snippet, which knows neither the user's routes nor their clusters.
 pub fn of_missing_parts(args: &Args, config: &Config, output: &Output) {
     if snippet::has_direct_rule(config) && !args.whole {
-        output.warn("detached_direct also needs a change of the service's cluster: --whole shows it");
+        output
+            .warn("detached_direct also needs a change of the service's cluster: --whole shows it");
     }
     if config.protects_grpc() && !args.whole {
         eprintln!("note: gRPC also needs HTTP/2 in the service's cluster: --whole shows it");
     }
-    let Some(shortest) = snippet::shortest_execution(config) else { return };
-    for rule in config.rules_through_listener().filter(|rule| rule.execute_timeout() > Some(shortest)) {
+    let Some(shortest) = snippet::shortest_execution(config) else {
+        return;
+    };
+    for rule in config
+        .rules_through_listener()
+        .filter(|rule| rule.execute_timeout() > Some(shortest))
+    {
         output.warn(&format!(
             "the route ends requests after {}, the shortest execute_timeout: give rule {} a route of its own",
             shown(shortest),

@@ -4,7 +4,8 @@ use std::rc::Rc;
 
 use envoy_configuration::starter::label_name;
 use idempotency::config::{
-    AuthorityPart, BodyPart, Config, Execution, KeySyntax, LabelWord, Mode, Rule, Scope, ScopePart, shown,
+    AuthorityPart, BodyPart, Config, Execution, KeySyntax, LabelWord, Mode, Rule, Scope, ScopePart,
+    shown,
 };
 use idempotency::request::fingerprint::FingerprintHasher;
 use idempotency::request::grpc::{is_call, unary_message};
@@ -68,8 +69,13 @@ impl Covered {
         } else {
             read_key(rule, &request.head(), &request.body)
         };
-        let (error, scope) = (key.as_ref().err().map(ToString::to_string), scope(rule, request));
-        let quoted = lines.first().is_some_and(|line| line.trim_ascii_start().starts_with(b"\""));
+        let (error, scope) = (
+            key.as_ref().err().map(ToString::to_string),
+            scope(rule, request),
+        );
+        let quoted = lines
+            .first()
+            .is_some_and(|line| line.trim_ascii_start().starts_with(b"\""));
         Self {
             rule: rule.name.clone(),
             mode: match rule.mode {
@@ -78,8 +84,15 @@ impl Covered {
                 Mode::Off => "off",
             },
             key: Key {
-                header: if rule.key_from.is_empty() { rule.header.clone() } else { places(rule) },
-                value: key.ok().flatten().map(|key| String::from_utf8_lossy(key.as_bytes()).into_owned()),
+                header: if rule.key_from.is_empty() {
+                    rule.header.clone()
+                } else {
+                    places(rule)
+                },
+                value: key
+                    .ok()
+                    .flatten()
+                    .map(|key| String::from_utf8_lossy(key.as_bytes()).into_owned()),
                 error,
                 syntax: match (quoted, rule.key.syntax) {
                     _ if !rule.key_from.is_empty() => "the value as it is",
@@ -105,14 +118,22 @@ impl Covered {
                         } else {
                             "detached"
                         };
-                        format!("{kind}, for at most {}{}", shown(timeout), late_answer(rule))
+                        format!(
+                            "{kind}, for at most {}{}",
+                            shown(timeout),
+                            late_answer(rule)
+                        )
                     }
                 },
                 lock_ttl: shown(rule.lock_ttl),
                 record_ttl: shown(rule.record_ttl),
                 failed_ttl: shown(rule.failed_ttl),
                 service_headers: service_headers(rule),
-                labels: if config.redis().is_some() { labels(rule) } else { Vec::new() },
+                labels: if config.redis().is_some() {
+                    labels(rule)
+                } else {
+                    Vec::new()
+                },
             },
         }
     }
@@ -120,24 +141,41 @@ impl Covered {
 
 /// What follows the limit of an execution that outlasts its client's.
 pub fn late_answer(rule: &Rule) -> String {
-    let note = |limit| format!(" (after {} the client is told to retry, and it goes on)", shown(limit));
+    let note = |limit| {
+        format!(
+            " (after {} the client is told to retry, and it goes on)",
+            shown(limit)
+        )
+    };
     rule.respond_timeout.map(note).unwrap_or_default()
 }
 
 fn labels(rule: &Rule) -> Vec<String> {
-    let is_secret = matches!(&rule.scope, Scope::Parts(parts) if parts.iter().any(ScopePart::is_credential));
-    let words = rule.labels.words.iter().filter(|word| **word != LabelWord::Caller || !is_secret);
+    let is_secret =
+        matches!(&rule.scope, Scope::Parts(parts) if parts.iter().any(ScopePart::is_credential));
+    let words = rule
+        .labels
+        .words
+        .iter()
+        .filter(|word| **word != LabelWord::Caller || !is_secret);
     let values = rule.labels.values.iter().map(|value| value.name.clone());
-    words.map(|word| label_name(*word).to_owned()).chain(values).collect()
+    words
+        .map(|word| label_name(*word).to_owned())
+        .chain(values)
+        .collect()
 }
 
 fn service_headers(rule: &Rule) -> Vec<String> {
-    let control =
-        rule.control.iter().map(|it| format!("the service can decide about the record with {}", it.header));
-    let not_processed = rule
-        .not_processed
+    let control = rule
+        .control
         .iter()
-        .map(|it| format!("the service can say \"not processed\" with {}: {}", it.header, it.value));
+        .map(|it| format!("the service can decide about the record with {}", it.header));
+    let not_processed = rule.not_processed.iter().map(|it| {
+        format!(
+            "the service can say \"not processed\" with {}: {}",
+            it.header, it.value
+        )
+    });
     control.chain(not_processed).collect()
 }
 
@@ -153,7 +191,10 @@ fn fingerprint_parts(rule: &Rule, request: &Request) -> Vec<String> {
     }
     parts.push(text(head.path_and_query()));
     for name in &rule.fingerprint.headers {
-        let value = request.headers.first(name).map_or_else(|| "absent".to_owned(), text);
+        let value = request
+            .headers
+            .first(name)
+            .map_or_else(|| "absent".to_owned(), text);
         parts.push(format!("{name}: {value}"));
     }
     parts.push(match rule.fingerprint.body {
@@ -166,10 +207,22 @@ fn fingerprint_parts(rule: &Rule, request: &Request) -> Vec<String> {
 
 /// The size of a call's message, and how a rule that compares values compares it.
 fn compared_message(rule: &Rc<Rule>, request: &Request) -> Vec<Part> {
-    let Ok(message) = unary_message(&request.body) else { return Vec::new() };
-    let part = |source: &str, value: &str| Part { source: source.to_owned(), value: value.to_owned() };
-    let compression = if message.is_compressed { ", compressed" } else { "" };
-    let mut parts = vec![part("gRPC message", &format!("{} bytes{compression}", message.bytes.len()))];
+    let Ok(message) = unary_message(&request.body) else {
+        return Vec::new();
+    };
+    let part = |source: &str, value: &str| Part {
+        source: source.to_owned(),
+        value: value.to_owned(),
+    };
+    let compression = if message.is_compressed {
+        ", compressed"
+    } else {
+        ""
+    };
+    let mut parts = vec![part(
+        "gRPC message",
+        &format!("{} bytes{compression}", message.bytes.len()),
+    )];
     if matches!(rule.fingerprint.body, BodyPart::Value(_)) {
         let mut hasher = FingerprintHasher::start(rule, &request.head());
         hasher.update_body(&request.body);
@@ -183,17 +236,23 @@ fn compared_message(rule: &Rc<Rule>, request: &Request) -> Vec<Part> {
 
 /// The canonical form of a body that is compared by value, or the reason why it has none.
 fn compared_body(rule: &Rule, request: &Request) -> Vec<Part> {
-    let BodyPart::Value(selection) = &rule.fingerprint.body else { return Vec::new() };
+    let BodyPart::Value(selection) = &rule.fingerprint.body else {
+        return Vec::new();
+    };
     if request.body.is_empty() {
         return Vec::new();
     }
     let kind = Kind::of(&request.headers);
     let form = |selection: &Selection| {
         let mut form = Vec::new();
-        kind.read(&request.body, selection, &[])?.write(&mut |piece| form.extend_from_slice(piece));
+        kind.read(&request.body, selection, &[])?
+            .write(&mut |piece| form.extend_from_slice(piece));
         Ok::<_, CanonicalizeError>(String::from_utf8_lossy(&form).into_owned())
     };
-    let part = |source: &str, value: String| Part { source: source.to_owned(), value };
+    let part = |source: &str, value: String| Part {
+        source: source.to_owned(),
+        value,
+    };
     let compared = match form(selection) {
         Ok(form) if !form.is_empty() => part("compared as", form),
         read => {
@@ -210,10 +269,16 @@ fn compared_body(rule: &Rule, request: &Request) -> Vec<Part> {
         let found = form(&Selection::Only(vec![pointer.clone()])).unwrap_or_default();
         part(
             &format!("{} {verb}", pointer.as_str()),
-            if found.is_empty() { "absent".to_owned() } else { found },
+            if found.is_empty() {
+                "absent".to_owned()
+            } else {
+                found
+            },
         )
     };
-    std::iter::once(compared).chain(pointers.iter().map(hit)).collect()
+    std::iter::once(compared)
+        .chain(pointers.iter().map(hit))
+        .collect()
 }
 
 /// The parts of the scope; secret values are shown by their length only.
@@ -221,29 +286,44 @@ fn scope(rule: &Rule, request: &Request) -> Result<Vec<Part>, String> {
     let head = request.head();
     resolve_scope(rule, &head).map_err(|error| error.to_string())?;
     let text = |bytes: Option<Vec<u8>>| {
-        bytes.map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).unwrap_or_default()
+        bytes
+            .map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
+            .unwrap_or_default()
     };
     let Scope::Parts(parts) = &rule.scope else {
-        return Ok(vec![Part { source: "shared".to_owned(), value: "by all callers".to_owned() }]);
+        return Ok(vec![Part {
+            source: "shared".to_owned(),
+            value: "by all callers".to_owned(),
+        }]);
     };
     let shown = parts.iter().map(|part| match part {
-        ScopePart::Header(name) => {
-            (format!("header {name}"), text(head.headers.first(name).map(<[u8]>::to_vec)))
-        }
+        ScopePart::Header(name) => (
+            format!("header {name}"),
+            text(head.headers.first(name).map(<[u8]>::to_vec)),
+        ),
         ScopePart::Authorization => {
             let length = head.headers.first("authorization").map_or(0, <[u8]>::len);
-            ("authorization".to_owned(), format!("({length} bytes, hashed)"))
+            (
+                "authorization".to_owned(),
+                format!("({length} bytes, hashed)"),
+            )
         }
         ScopePart::Cookie(name) => (format!("cookie {name}"), "(hashed)".to_owned()),
-        ScopePart::JwtClaim { claim, .. } => {
-            (format!("jwt_claim {claim}"), text(head.attributes.attribute(&["metadata", claim])))
-        }
+        ScopePart::JwtClaim { claim, .. } => (
+            format!("jwt_claim {claim}"),
+            text(head.attributes.attribute(&["metadata", claim])),
+        ),
         ScopePart::PeerCertificate(field) => ("peer_certificate".to_owned(), format!("{field:?}")),
         ScopePart::Property(path) => {
             let names: Vec<&str> = path.iter().map(String::as_str).collect();
-            (format!("property {}", path.join("/")), text(head.attributes.attribute(&names)))
+            (
+                format!("property {}", path.join("/")),
+                text(head.attributes.attribute(&names)),
+            )
         }
         ScopePart::Constant(value) => ("constant".to_owned(), value.clone()),
     });
-    Ok(shown.map(|(source, value)| Part { source, value }).collect())
+    Ok(shown
+        .map(|(source, value)| Part { source, value })
+        .collect())
 }

@@ -43,15 +43,18 @@ use crate::output::Output;
 pub use self::args::Args;
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
-    let path = args.file.clone().map_or_else(|| config_file::find("FILE", output), Ok)?;
+    let path = args
+        .file
+        .clone()
+        .map_or_else(|| config_file::find("FILE", output), Ok)?;
     let file = ConfigFile::read(&path, args.filter.as_deref())?;
     let flags = StoreArgs::from_addresses(args.store.clone(), args.redis.clone());
     let settings = Settings::for_rules(&flags, &file)?;
     output.warn_of(settings.warnings.iter().chain(&file.warning()));
     match settings.store.named_by() {
-        Some(flag) if !settings.completes(&file) => {
-            output.warn(&format!("{flag} has no effect: the file names its own store"))
-        }
+        Some(flag) if !settings.completes(&file) => output.warn(&format!(
+            "{flag} has no effect: the file names its own store"
+        )),
         _ if file.run.is_some() && !flags.is_named() => {
             output.warn_of(StoreArgs::unread_variables("explain"))
         }
@@ -61,21 +64,35 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     // There is no reader here, and the body gives the same result on either way.
     config.body_from = idempotency::config::BodyFrom::Envoy;
     let request = Request::new(args)?;
-    request.check_variables(&config.rules)?.iter().for_each(|warning| output.warn(warning));
+    request
+        .check_variables(&config.rules)?
+        .iter()
+        .for_each(|warning| output.warn(warning));
     let report = explain(&config, &request)?;
     if output.json {
         output.print_json(&serde_json::json!(report));
     } else {
         let is_database = matches!(settings.store, Store::Database(_))
             && config.redis().is_some_and(|redis| redis.service.is_some());
-        output.print(&report.to_text(if is_database { "database key" } else { "Redis key" }));
+        output.print(&report.to_text(if is_database {
+            "database key"
+        } else {
+            "Redis key"
+        }));
     }
-    Ok(if matches!(report.verdict, Verdict::Refused { .. }) { Exit::Findings } else { Exit::Ok })
+    Ok(if matches!(report.verdict, Verdict::Refused { .. }) {
+        Exit::Findings
+    } else {
+        Exit::Ok
+    })
 }
 
 fn explain(config: &Config, request: &Request) -> Result<Report, Failure> {
     // Only Envoy has the encryption keys, and the decision doesn't depend on them.
-    let config = &Config { protect: None, ..config.clone() };
+    let config = &Config {
+        protect: None,
+        ..config.clone()
+    };
     let (done, claim) = send(config, request, None)?;
     let (rule, bypass) = match request.covered_by(&config.rules, &request.route) {
         Coverage::Covered(rule) if is_call(rule, &request.headers) => (Some(rule), None),
@@ -87,15 +104,22 @@ fn explain(config: &Config, request: &Request) -> Result<Report, Failure> {
         (Some(_), ..) => Verdict::Claims,
         (None, Some(reply), _) => {
             let (plain, _) = send(&with_problem_details(config), request, None)?;
-            Verdict::Refused { reply: Refusal::explained_by(reply, plain.reply.as_ref().unwrap_or(reply)) }
+            Verdict::Refused {
+                reply: Refusal::explained_by(reply, plain.reply.as_ref().unwrap_or(reply)),
+            }
         }
-        (None, None, None) if rule.is_some_and(|rule| rule.mode == Mode::Shadow) => Verdict::Bypassed {
-            why: "shadow",
-            text: "the rule is in shadow mode: the request passes, and what enforce would have refused is counted",
-        },
+        (None, None, None) if rule.is_some_and(|rule| rule.mode == Mode::Shadow) => {
+            Verdict::Bypassed {
+                why: "shadow",
+                text: "the rule is in shadow mode: the request passes, and what enforce would have refused is counted",
+            }
+        }
         (None, None, bypass) => {
             let bypass = bypass.unwrap_or(Bypass::NoKey);
-            Verdict::Bypassed { why: bypass.as_str(), text: why_bypassed(bypass) }
+            Verdict::Bypassed {
+                why: bypass.as_str(),
+                text: why_bypassed(bypass),
+            }
         }
     };
     let covered = rule.filter(|_| bypass.is_none());
@@ -110,14 +134,23 @@ fn explain(config: &Config, request: &Request) -> Result<Report, Failure> {
             .map(|(rule, claim)| answers(config, rule, request, claim))
             .transpose()?
             .unwrap_or_default(),
-        upstream_answers: claimed.map(|(rule, _)| outcomes(rule, &request.headers)).unwrap_or_default(),
+        upstream_answers: claimed
+            .map(|(rule, _)| outcomes(rule, &request.headers))
+            .unwrap_or_default(),
     })
 }
 
 fn with_problem_details(config: &Config) -> Config {
-    let plain = |rule: &Rule| Rule { refusals: rule.refusals.without_formats(), ..rule.clone() };
+    let plain = |rule: &Rule| Rule {
+        refusals: rule.refusals.without_formats(),
+        ..rule.clone()
+    };
     let rules = config.rules.iter().map(|rule| plain(rule).into()).collect();
-    Config { rules, refusals: config.refusals.without_formats(), ..config.clone() }
+    Config {
+        rules,
+        refusals: config.refusals.without_formats(),
+        ..config.clone()
+    }
 }
 
 /// Runs the request through a new worker whose store gives this answer. Returns the worker's actions and the claim.
@@ -126,8 +159,12 @@ fn send(
     request: &Request,
     answer: Option<Result<ClaimReply, StoreError>>,
 ) -> Result<(Done, Option<Claim>), Failure> {
-    let proxy = Proxy { request, done: Done::default() };
-    let mut worker = Worker::with_remote_store(proxy, config.clone(), "none").map_err(Failure::usage)?;
+    let proxy = Proxy {
+        request,
+        done: Done::default(),
+    };
+    let mut worker =
+        Worker::with_remote_store(proxy, config.clone(), "none").map_err(Failure::usage)?;
     let end = request.body.is_empty();
     let (_, exchange) = worker.on_request_head(StreamId(1), end);
     if let Some(exchange) = exchange.filter(|_| !end) {
@@ -162,40 +199,73 @@ fn shown_claim(config: &Config, claim: &Claim) -> Claimed {
 }
 
 /// The client's response for each possible reply of the store.
-fn answers(config: &Config, rule: &Rule, request: &Request, claim: &Claim) -> Result<Vec<Answer>, Failure> {
+fn answers(
+    config: &Config,
+    rule: &Rule,
+    request: &Request,
+    claim: &Claim,
+) -> Result<Vec<Answer>, Failure> {
     let fingerprint = claim.terms.fingerprint;
     let mut other = *fingerprint.bytes();
     other[0] ^= 1;
     let other = Fingerprint::from_bytes(other);
     let (completed, response) = some_response(is_call(rule, &request.headers));
     let response = response.unwrap_or_default();
-    let in_flight =
-        |fingerprint| ClaimReply::InFlight { fingerprint, elapsed: Duration::ZERO, remaining: rule.lock_ttl };
+    let in_flight = |fingerprint| ClaimReply::InFlight {
+        fingerprint,
+        elapsed: Duration::ZERO,
+        remaining: rule.lock_ttl,
+    };
     let abandoned = match rule.on_abandoned {
         OnAbandoned::Takeover => ClaimReply::Claimed { attempt: 2 },
-        OnAbandoned::Retain => ClaimReply::Abandoned { fingerprint, request: String::new() },
+        OnAbandoned::Retain => ClaimReply::Abandoned {
+            fingerprint,
+            request: String::new(),
+        },
     };
     let mut cases = vec![
         ("no record", Ok(ClaimReply::Claimed { attempt: 1 })),
         ("in flight, with a valid lease", Ok(in_flight(fingerprint))),
         ("abandoned: its lease has expired", Ok(abandoned)),
-        (completed, Ok(ClaimReply::Completed { fingerprint, response: response.clone() })),
+        (
+            completed,
+            Ok(ClaimReply::Completed {
+                fingerprint,
+                response: response.clone(),
+            }),
+        ),
         (
             "failed",
-            Ok(ClaimReply::Failed { fingerprint, reason: Reason::Status(500), request: String::new() }),
+            Ok(ClaimReply::Failed {
+                fingerprint,
+                reason: Reason::Status(500),
+                request: String::new(),
+            }),
         ),
-        ("that of a different request", Ok(ClaimReply::Completed { fingerprint: other, response })),
+        (
+            "that of a different request",
+            Ok(ClaimReply::Completed {
+                fingerprint: other,
+                response,
+            }),
+        ),
         ("the store gives no answer", Err(StoreError::Unavailable)),
     ];
     if matches!(config.store, StoreConfig::SharedData(_)) {
         cases.push(("no record, and the table is full", Err(StoreError::Full)));
-        cases.push(("no record, caller over its share", Err(StoreError::OverShare)));
+        cases.push((
+            "no record, caller over its share",
+            Err(StoreError::OverShare),
+        ));
     }
     cases
         .into_iter()
         .map(|(record, answer)| {
             let (done, _) = send(config, request, Some(answer))?;
-            Ok(Answer { record, answer: what_happens(rule, &done) })
+            Ok(Answer {
+                record,
+                answer: what_happens(rule, &done),
+            })
         })
         .collect()
 }
@@ -208,7 +278,11 @@ fn some_response(is_call: bool) -> (&'static str, Option<Vec<u8>>) {
             ResponseEncoder::begin(201, [], None).map(ResponseEncoder::finish),
         );
     }
-    let head = ResponseEncoder::begin(200, [(&b"content-type"[..], grpc::CONTENT_TYPE.as_bytes())], None);
+    let head = ResponseEncoder::begin(
+        200,
+        [(&b"content-type"[..], grpc::CONTENT_TYPE.as_bytes())],
+        None,
+    );
     (
         "completed (with OK, say)",
         head.and_then(|head| {
@@ -218,8 +292,16 @@ fn some_response(is_call: bool) -> (&'static str, Option<Vec<u8>>) {
 }
 
 fn what_happens(rule: &Rule, done: &Done) -> String {
-    let line = |wanted| done.lines.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.as_str());
-    let (attempt, is_protected) = (line("x-idempotency-attempt"), line("idempotency-protection").is_none());
+    let line = |wanted| {
+        done.lines
+            .iter()
+            .find(|(name, _)| name == wanted)
+            .map(|(_, value)| value.as_str())
+    };
+    let (attempt, is_protected) = (
+        line("x-idempotency-attempt"),
+        line("idempotency-protection").is_none(),
+    );
     match (&done.reply, done.execution, attempt) {
         (Some(reply), ..) => Refusal::from_reply(reply).to_string(),
         (None, Some(timeout), attempt) => format!(
@@ -227,13 +309,22 @@ fn what_happens(rule: &Rule, done: &Done) -> String {
             attempt.unwrap_or("1"),
             if is_protected { "" } else { ", unprotected" },
             shown(timeout),
-            if is_protected { covered::late_answer(rule) } else { String::new() }
+            if is_protected {
+                covered::late_answer(rule)
+            } else {
+                String::new()
+            }
         ),
         (None, None, _) if !done.is_resumed => {
-            format!("waits for the first to end, at most {}, and gets its answer", shown(rule.wait_timeout))
+            format!(
+                "waits for the first to end, at most {}, and gets its answer",
+                shown(rule.wait_timeout)
+            )
         }
         (None, None, Some(attempt)) => format!("forwarded with x-idempotency-attempt: {attempt}"),
         (None, None, None) if is_protected => "forwarded; this request gets the claim".to_owned(),
-        (None, None, None) => "forwarded without protection, marked idempotency-protection: none".to_owned(),
+        (None, None, None) => {
+            "forwarded without protection, marked idempotency-protection: none".to_owned()
+        }
     }
 }

@@ -20,7 +20,12 @@ pub fn outcomes(rule: &Rule, request: &HeaderBlock) -> Vec<Outcome> {
         let ends = Code::ALL.map(|code| (code.name(), claim_end(rule, grpc_outcome(rule, code))));
         return grouped(rule, ends, |names| names.join(", "));
     }
-    let ends = (200..600).map(|status| (status, claim_end(rule, upstream_outcome(rule, status, None, b""))));
+    let ends = (200..600).map(|status| {
+        (
+            status,
+            claim_end(rule, upstream_outcome(rule, status, None, b"")),
+        )
+    });
     grouped(rule, ends, ranges)
 }
 
@@ -34,20 +39,31 @@ fn grouped<T>(
         let what = match end {
             ClaimEnd::Complete => format!("kept for {} and replayed", shown(rule.record_ttl)),
             ClaimEnd::Release(_) => "the claim is released: a retry runs".to_owned(),
-            ClaimEnd::Fail(_) => format!("kept as failed for {}: a retry is refused", shown(rule.failed_ttl)),
+            ClaimEnd::Fail(_) => format!(
+                "kept as failed for {}: a retry is refused",
+                shown(rule.failed_ttl)
+            ),
         };
         match groups.iter_mut().find(|(known, _)| *known == what) {
             Some((_, statuses)) => statuses.push(status),
             None => groups.push((what, vec![status])),
         }
     }
-    groups.into_iter().map(|(what, statuses)| Outcome { what, statuses: list(&statuses) }).collect()
+    groups
+        .into_iter()
+        .map(|(what, statuses)| Outcome {
+            what,
+            statuses: list(&statuses),
+        })
+        .collect()
 }
 
 fn ranges(statuses: &[u16]) -> String {
-    let ranges = statuses.chunk_by(|one, next| one + 1 == *next).map(|range| match range {
-        [first, .., last] => format!("{first}-{last}"),
-        one => one.iter().map(u16::to_string).collect(),
-    });
+    let ranges = statuses
+        .chunk_by(|one, next| one + 1 == *next)
+        .map(|range| match range {
+            [first, .., last] => format!("{first}-{last}"),
+            one => one.iter().map(u16::to_string).collect(),
+        });
     ranges.collect::<Vec<_>>().join(", ")
 }

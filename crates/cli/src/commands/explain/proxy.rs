@@ -56,7 +56,11 @@ impl Host for Proxy<'_> {
         Nothing
     }
 
-    fn open_table(&self, namespace: &str, settings: &SharedDataConfig) -> Result<Self::Table, String> {
+    fn open_table(
+        &self,
+        namespace: &str,
+        settings: &SharedDataConfig,
+    ) -> Result<Self::Table, String> {
         open_shared_table(self, namespace, settings)
     }
 
@@ -82,7 +86,10 @@ impl Host for Proxy<'_> {
         timeout: Duration,
     ) -> Result<CalloutId, CalloutError> {
         self.done.execution = Some(timeout);
-        self.done.lines = lines.iter().map(|(name, value)| ((*name).into(), (*value).into())).collect();
+        self.done.lines = lines
+            .iter()
+            .map(|(name, value)| ((*name).into(), (*value).into()))
+            .collect();
         Ok(CalloutId(1))
     }
 
@@ -112,10 +119,20 @@ impl Host for Proxy<'_> {
 
     fn attribute(&self, _: StreamId, path: &[&str]) -> Result<Option<Vec<u8>>, HostError> {
         let route = match path {
-            ["xds", "route_metadata", "filter_metadata", "idempotency", field @ ..] => field,
+            [
+                "xds",
+                "route_metadata",
+                "filter_metadata",
+                "idempotency",
+                field @ ..,
+            ] => field,
             // The command has no route table, so it assumes a route that leads to a service.
             ["xds", "cluster_name"] => {
-                return Ok(self.request.attributes.attribute(path).or_else(|| Some(b"service".to_vec())));
+                return Ok(self
+                    .request
+                    .attributes
+                    .attribute(path)
+                    .or_else(|| Some(b"service".to_vec())));
             }
             _ => return Ok(self.request.attributes.attribute(path)),
         };
@@ -132,7 +149,9 @@ impl Host for Proxy<'_> {
     }
 
     fn set_header(&mut self, _: StreamId, _: HeaderMap, name: &str, value: &[u8]) -> Changed {
-        self.done.lines.push((name.to_owned(), String::from_utf8_lossy(value).into_owned()));
+        self.done
+            .lines
+            .push((name.to_owned(), String::from_utf8_lossy(value).into_owned()));
         Ok(())
     }
 

@@ -33,9 +33,15 @@ impl Refusal {
     pub fn from_reply(reply: &LocalReply) -> Self {
         let headers = HeaderBlock::parse(reply.headers.clone())
             .unwrap_or_else(|_| HeaderBlock::from_pairs([("", ""); 0]));
-        let line = |name: &str| headers.first(name).map(|value| String::from_utf8_lossy(value).into_owned());
+        let line = |name: &str| {
+            headers
+                .first(name)
+                .map(|value| String::from_utf8_lossy(value).into_owned())
+        };
         let problem: Option<Value> = serde_json::from_slice(reply.body()).ok();
-        let detail = problem.as_ref().and_then(|problem| problem.get("detail")?.as_str().map(str::to_owned));
+        let detail = problem
+            .as_ref()
+            .and_then(|problem| problem.get("detail")?.as_str().map(str::to_owned));
         let grpc = Status::read(|name| headers.first(name));
         Self {
             status: reply.status,
@@ -50,20 +56,31 @@ impl Refusal {
 
     /// `problem` is the same refusal as problem details, which have a `detail` whatever the format of `reply`.
     pub fn explained_by(reply: &LocalReply, problem: &LocalReply) -> Self {
-        let body =
-            (reply.body() != problem.body()).then(|| String::from_utf8_lossy(reply.body()).into_owned());
-        Self { detail: Self::from_reply(problem).detail, body, ..Self::from_reply(reply) }
+        let body = (reply.body() != problem.body())
+            .then(|| String::from_utf8_lossy(reply.body()).into_owned());
+        Self {
+            detail: Self::from_reply(problem).detail,
+            body,
+            ..Self::from_reply(reply)
+        }
     }
 }
 
 impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let status = self.grpc.as_ref().map_or_else(|| self.status.to_string(), Status::to_string);
+        let status = self
+            .grpc
+            .as_ref()
+            .map_or_else(|| self.status.to_string(), Status::to_string);
         match &self.kind {
             Some(kind) => write!(f, "{status} {kind}")?,
             None => write!(f, "{status}, replayed from the record")?,
         }
-        self.pushback_ms.iter().try_for_each(|millis| write!(f, ", grpc-retry-pushback-ms: {millis}"))?;
-        self.retry_after.iter().try_for_each(|seconds| write!(f, ", Retry-After: {seconds}"))
+        self.pushback_ms
+            .iter()
+            .try_for_each(|millis| write!(f, ", grpc-retry-pushback-ms: {millis}"))?;
+        self.retry_after
+            .iter()
+            .try_for_each(|seconds| write!(f, ", Retry-After: {seconds}"))
     }
 }

@@ -28,7 +28,10 @@ pub enum Verdict {
     /// The request tries to claim its key.
     Claims,
     /// The request is forwarded unprotected.
-    Bypassed { why: &'static str, text: &'static str },
+    Bypassed {
+        why: &'static str,
+        text: &'static str,
+    },
     /// The filter rejects the request.
     Refused { reply: Refusal },
 }
@@ -66,53 +69,92 @@ impl Report {
             }
         }
         if let Some(covered) = &self.covered {
-            let Key { header, value, error, syntax } = &covered.key;
+            let Key {
+                header,
+                value,
+                error,
+                syntax,
+            } = &covered.key;
             match (value, error) {
                 (_, Some(error)) => line("key", &format!("{ERROR}{error}{ERROR:#} ({header})")),
                 (Some(key), None) => line("key", &format!("{key} ({syntax}; from {header})")),
                 (None, None) => line("key", &format!("none: not in {header}")),
             }
             for (index, Part { source, value }) in covered.scope.iter().flatten().enumerate() {
-                line(if index == 0 { "scope" } else { "" }, &format!("{source} {value}"));
+                line(
+                    if index == 0 { "scope" } else { "" },
+                    &format!("{source} {value}"),
+                );
             }
             if let Some(error) = &covered.scope_error {
                 line("scope", &format!("{ERROR}{error}{ERROR:#}"));
             }
-            let Terms { execution, lock_ttl, record_ttl, failed_ttl, service_headers, labels } =
-                &covered.terms;
-            let leases = format!("lock_ttl {lock_ttl}, record_ttl {record_ttl}, failed_ttl {failed_ttl}");
+            let Terms {
+                execution,
+                lock_ttl,
+                record_ttl,
+                failed_ttl,
+                service_headers,
+                labels,
+            } = &covered.terms;
+            let leases =
+                format!("lock_ttl {lock_ttl}, record_ttl {record_ttl}, failed_ttl {failed_ttl}");
             line("terms", &format!("execution {execution}, {leases}"));
             service_headers.iter().for_each(|header| line("", header));
             if !labels.is_empty() {
-                line("labels", &format!("{}, until the request has completed", labels.join(", ")));
+                line(
+                    "labels",
+                    &format!("{}, until the request has completed", labels.join(", ")),
+                );
             }
         }
         if let Some(claim) = &self.claim {
             line("fingerprint", &claim.fingerprint);
             if let Some(covered) = &self.covered {
-                line("", &format!("{DIM}of {}{DIM:#}", covered.fingerprint_parts.join(", ")));
+                line(
+                    "",
+                    &format!("{DIM}of {}{DIM:#}", covered.fingerprint_parts.join(", ")),
+                );
                 for Part { source, value } in &covered.body {
                     line("", &format!("{source}: {value}"));
                 }
             }
-            line("store key", &format!("{} (key={} in the access log)", claim.store_key, claim.log_key));
+            line(
+                "store key",
+                &format!(
+                    "{} (key={} in the access log)",
+                    claim.store_key, claim.log_key
+                ),
+            );
             if let Some(key) = &claim.redis_key {
                 line(key_label, key);
             }
         }
         match &self.verdict {
-            Verdict::Claims => line("verdict", &format!("{GOOD}protected{GOOD:#}: the record decides")),
+            Verdict::Claims => line(
+                "verdict",
+                &format!("{GOOD}protected{GOOD:#}: the record decides"),
+            ),
             Verdict::Bypassed { why, text } => {
-                line("verdict", &format!("{WARNING}passes without protection{WARNING:#} ({why}): {text}"));
+                line(
+                    "verdict",
+                    &format!("{WARNING}passes without protection{WARNING:#} ({why}): {text}"),
+                );
             }
             Verdict::Refused { reply } => {
                 let detail = reply.detail.as_deref().unwrap_or_default();
-                line("verdict", &format!("{ERROR}refused{ERROR:#}: {reply}; {detail}"));
+                line(
+                    "verdict",
+                    &format!("{ERROR}refused{ERROR:#}: {reply}; {detail}"),
+                );
                 reply.body.iter().for_each(|body| line("body", body));
             }
         }
         if !self.answers.is_empty() {
-            let _ = writeln!(text, "\nThe record of this key is    and then this request is");
+            let _ = writeln!(
+                text,
+                "\nThe record of this key is    and then this request is"
+            );
             for answer in &self.answers {
                 let _ = writeln!(text, "  {:<33} {}", answer.record, answer.answer);
             }

@@ -33,7 +33,9 @@ pub struct ConnectionFacts {
 impl Attributes for ConnectionFacts {
     fn attribute(&self, path: &[&str]) -> Option<Vec<u8>> {
         let find = |list: &[(String, String)], wanted: &dyn Fn(&str) -> bool| {
-            list.iter().find(|(name, _)| wanted(name)).map(|(_, value)| value.clone().into_bytes())
+            list.iter()
+                .find(|(name, _)| wanted(name))
+                .map(|(_, value)| value.clone().into_bytes())
         };
         let named = match path {
             ["metadata", .., claim] => find(&self.claims, &|name| name == *claim),
@@ -41,7 +43,11 @@ impl Attributes for ConnectionFacts {
             ["connection", field] => find(&self.certificates, &|name| field.starts_with(name)),
             _ => None,
         };
-        named.or_else(|| find(&self.properties, &|name| name.split('/').eq(path.iter().copied())))
+        named.or_else(|| {
+            find(&self.properties, &|name| {
+                name.split('/').eq(path.iter().copied())
+            })
+        })
     }
 }
 
@@ -50,7 +56,8 @@ impl Request {
         let mut unexpanded = Vec::new();
         let mut given = match (&args.curl, &args.har) {
             (Some(line), _) => {
-                let curl = parse_curl(line).map_err(|why| Failure::usage(format!("--curl: {why}")))?;
+                let curl =
+                    parse_curl(line).map_err(|why| Failure::usage(format!("--curl: {why}")))?;
                 unexpanded = curl.unexpanded;
                 curl.request
             }
@@ -68,9 +75,18 @@ impl Request {
             (None, None) => std::mem::take(&mut given.body),
         };
         for line in &args.headers {
-            given.header(line).ok_or_else(|| Failure::usage(format!("-H {line:?}: expected NAME: VALUE")))?;
+            given
+                .header(line)
+                .ok_or_else(|| Failure::usage(format!("-H {line:?}: expected NAME: VALUE")))?;
         }
-        let ClientRequest { method, scheme, authority, path, headers: mut lines, .. } = given;
+        let ClientRequest {
+            method,
+            scheme,
+            authority,
+            path,
+            headers: mut lines,
+            ..
+        } = given;
         let host = lines.extract_if(.., |(name, _)| name == "host").last();
         let authority = host.map_or(authority, |(_, value)| value);
         let says_length =
@@ -88,10 +104,18 @@ impl Request {
             ("url_path", url_path),
             ("query", query),
         ];
-        properties.extend(of_request.map(|(name, value)| (format!("request/{name}"), value.to_owned())));
-        let pseudo =
-            [(":method", &method), (":scheme", &scheme), (":authority", &authority), (":path", &path)];
-        let all = pseudo.map(|(name, value)| (name.to_owned(), value.clone())).into_iter().chain(lines);
+        properties
+            .extend(of_request.map(|(name, value)| (format!("request/{name}"), value.to_owned())));
+        let pseudo = [
+            (":method", &method),
+            (":scheme", &scheme),
+            (":authority", &authority),
+            (":path", &path),
+        ];
+        let all = pseudo
+            .map(|(name, value)| (name.to_owned(), value.clone()))
+            .into_iter()
+            .chain(lines);
         Ok(Self {
             headers: HeaderBlock::from_pairs(all),
             body,
@@ -111,8 +135,11 @@ impl Request {
 
     /// Fails if a variable of the shell stands in a header that the filter reads. Returns a warning for each other one.
     pub fn check_variables(&self, rules: &[Rc<Rule>]) -> Result<Vec<String>, Failure> {
-        let rule =
-            if let Coverage::Covered(rule) = self.covered_by(rules, &self.route) { Some(rule) } else { None };
+        let rule = if let Coverage::Covered(rule) = self.covered_by(rules, &self.route) {
+            Some(rule)
+        } else {
+            None
+        };
         let check = |(name, why): &(String, String)| {
             if is_of_protocol(name) || rule.is_some_and(|rule| reads(rule, name)) {
                 return Err(Failure::usage(format!("--curl: {why}")));
@@ -125,18 +152,36 @@ impl Request {
     }
 
     pub fn head(&self) -> RequestHead<'_> {
-        RequestHead { headers: &self.headers, attributes: &self.attributes }
+        RequestHead {
+            headers: &self.headers,
+            attributes: &self.attributes,
+        }
     }
 
     pub fn covered_by<'c>(&self, rules: &'c [Rc<Rule>], route: &RouteOverride) -> Coverage<'c> {
         let head = self.head();
-        decide_coverage(rules, head.method(), &head.authority(), head.path_and_query(), route)
+        decide_coverage(
+            rules,
+            head.method(),
+            &head.authority(),
+            head.path_and_query(),
+            route,
+        )
     }
 }
 
 fn is_of_protocol(name: &str) -> bool {
-    ["content-", "grpc-", "mcp-", "ce-"].iter().any(|start| name.starts_with(start))
-        || ["host", "origin", "upgrade", "connection", "transfer-encoding"].contains(&name)
+    ["content-", "grpc-", "mcp-", "ce-"]
+        .iter()
+        .any(|start| name.starts_with(start))
+        || [
+            "host",
+            "origin",
+            "upgrade",
+            "connection",
+            "transfer-encoding",
+        ]
+        .contains(&name)
 }
 
 fn reads(rule: &Rule, name: &str) -> bool {
@@ -146,7 +191,9 @@ fn reads(rule: &Rule, name: &str) -> bool {
         ScopePart::Authorization => name == "authorization",
         ScopePart::Cookie(_) => name == "cookie",
         ScopePart::Property(path) => in_property(path),
-        ScopePart::JwtClaim { .. } | ScopePart::PeerCertificate(_) | ScopePart::Constant(_) => false,
+        ScopePart::JwtClaim { .. } | ScopePart::PeerCertificate(_) | ScopePart::Constant(_) => {
+            false
+        }
     };
     let mut parts = rule
         .key_from
@@ -165,7 +212,12 @@ fn reads(rule: &Rule, name: &str) -> bool {
 fn parse_curl(line: &str) -> Result<Curl, String> {
     let curl = Curl::parse_with_variables(line)?;
     // Versions of curl differ in what they send for these.
-    if !curl.request.path.bytes().all(|byte| byte.is_ascii_graphic()) {
+    if !curl
+        .request
+        .path
+        .bytes()
+        .all(|byte| byte.is_ascii_graphic())
+    {
         return Err("the URL has a space or a character outside ASCII: write it with %".to_owned());
     }
     Ok(curl)

@@ -19,7 +19,10 @@ pub struct RuleVerdict {
 /// Explains why each rule matches or not. Each matcher condition is tested as a rule of its own.
 pub fn judge_rules(config: &Config, request: &Request) -> Vec<RuleVerdict> {
     let coverage = request.covered_by(&config.rules, &request.route);
-    let first = config.rules.iter().find(|rule| mismatch(rule, request).is_none());
+    let first = config
+        .rules
+        .iter()
+        .find(|rule| mismatch(rule, request).is_none());
     let why_not = |rule: &Rc<Rule>| match (&coverage, &request.route) {
         (Coverage::Covered(covering), _) if Rc::ptr_eq(covering, rule) => None,
         (_, RouteOverride::Off) => Some("the route switches the filter off".to_owned()),
@@ -38,7 +41,11 @@ pub fn judge_rules(config: &Config, request: &Request) -> Vec<RuleVerdict> {
     };
     let judge = |rule| {
         let why_not = why_not(rule);
-        RuleVerdict { name: rule.name.clone(), covers: why_not.is_none(), why_not }
+        RuleVerdict {
+            name: rule.name.clone(),
+            covers: why_not.is_none(),
+            why_not,
+        }
     };
     config.rules.iter().map(judge).collect()
 }
@@ -48,22 +55,48 @@ fn mismatch(rule: &Rc<Rule>, request: &Request) -> Option<String> {
     let head = request.head();
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let alone = |methods: Vec<String>, hosts: Vec<HostPattern>, path: PathMatcher| {
-        let rule =
-            Rule { matcher: Matcher { methods, hosts, path }, mode: Mode::Enforce, ..(**rule).clone() };
-        matches!(request.covered_by(&[Rc::new(rule)], &RouteOverride::None), Coverage::Covered(_))
+        let rule = Rule {
+            matcher: Matcher {
+                methods,
+                hosts,
+                path,
+            },
+            mode: Mode::Enforce,
+            ..(**rule).clone()
+        };
+        matches!(
+            request.covered_by(&[Rc::new(rule)], &RouteOverride::None),
+            Coverage::Covered(_)
+        )
     };
     let any_method = || vec![text(head.method())];
-    let Matcher { methods, hosts, path } = &rule.matcher;
+    let Matcher {
+        methods,
+        hosts,
+        path,
+    } = &rule.matcher;
     let mut reasons = Vec::new();
     if !alone(methods.clone(), Vec::new(), PathMatcher::Any) {
-        reasons.push(format!("method {} is not one of {}", text(head.method()), methods.join(", ")));
+        reasons.push(format!(
+            "method {} is not one of {}",
+            text(head.method()),
+            methods.join(", ")
+        ));
     }
     if !alone(any_method(), hosts.clone(), PathMatcher::Any) {
         let hosts: Vec<String> = hosts.iter().map(shown_host).collect();
-        reasons.push(format!("host {} is not one of {}", text(head.authority().host), hosts.join(", ")));
+        reasons.push(format!(
+            "host {} is not one of {}",
+            text(head.authority().host),
+            hosts.join(", ")
+        ));
     }
     if !alone(any_method(), Vec::new(), path.clone()) {
-        reasons.push(format!("path {} does not match {}", text(head.path_and_query()), shown_path(path)));
+        reasons.push(format!(
+            "path {} does not match {}",
+            text(head.path_and_query()),
+            shown_path(path)
+        ));
     }
     (!reasons.is_empty()).then(|| reasons.join("; "))
 }

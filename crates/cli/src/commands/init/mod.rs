@@ -12,7 +12,8 @@ use envoy_configuration::starter::{Caller, Head, Memory, RunSetting};
 use idempotency::config::{Config, ConfigErrors, LabelWord};
 use idempotency_manifest as manifest;
 use idempotency_settings::{
-    Client, ConfigFile, Given, Handling, ProxyOptions, Settings, StoreArgs, for_envoy, parse_duration,
+    Client, ConfigFile, Given, Handling, ProxyOptions, Settings, StoreArgs, for_envoy,
+    parse_duration,
 };
 use serde_json::json;
 
@@ -68,9 +69,16 @@ pub struct Args {
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     args.rules.check_scope(args.proxy.jwks.is_some())?;
-    args.rules.handling.check().map_err(|mistake| mistake.on_command_line())?;
+    args.rules
+        .handling
+        .check()
+        .map_err(|mistake| mistake.on_command_line())?;
     let mut rules = Rules::named(&args.recipe)?;
-    let yaml = if args.recipe.is_empty() { plain(args)? } else { from_recipes(args, &mut rules)? };
+    let yaml = if args.recipe.is_empty() {
+        plain(args)?
+    } else {
+        from_recipes(args, &mut rules)?
+    };
     let name = args.file.display().to_string();
     let config = check(&name, &yaml, output)?;
     let text = if name == "-" {
@@ -78,9 +86,20 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     } else {
         write(args, &yaml)?;
         let is_forgetful = rules.has_webhooks() && !args.has_run();
-        let note = if is_forgetful { format!("{}\n", recipe::NEEDS_STORE) } else { String::new() };
-        let shared = if args.may_share_store() { format!("{OWN_NAMESPACE}\n") } else { String::new() };
-        format!("wrote {name}\n{note}{shared}next: {}\n", args.next_command(&name))
+        let note = if is_forgetful {
+            format!("{}\n", recipe::NEEDS_STORE)
+        } else {
+            String::new()
+        };
+        let shared = if args.may_share_store() {
+            format!("{OWN_NAMESPACE}\n")
+        } else {
+            String::new()
+        };
+        format!(
+            "wrote {name}\n{note}{shared}next: {}\n",
+            args.next_command(&name)
+        )
     };
     if args.proxy.settle.is_some() {
         for gap in idempotency_settle::gaps(&config) {
@@ -89,8 +108,11 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     }
     output.warn_of(StoreArgs::unread_variables("init"));
     if output.json {
-        let rate = config.sustained_keys_per_100_seconds().map(|keys| keys as f64 / 100.0);
-        output.print_json(&json!({ "file": name, "yaml": yaml, "sustained_keys_per_second": rate }));
+        let rate = config
+            .sustained_keys_per_100_seconds()
+            .map(|keys| keys as f64 / 100.0);
+        output
+            .print_json(&json!({ "file": name, "yaml": yaml, "sustained_keys_per_second": rate }));
     } else {
         output.print(&text);
     }
@@ -98,13 +120,22 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
 }
 
 fn plain(args: &Args) -> Result<String, Failure> {
-    let scope = args.rules.scope.clone().unwrap_or_else(|| Caller::Header("x-account-id".to_owned()));
+    let scope = args
+        .rules
+        .scope
+        .clone()
+        .unwrap_or_else(|| Caller::Header("x-account-id".to_owned()));
     let record_ttl = args.record_ttl.unwrap_or(RECORD_TTL);
     let memory = Memory::plain(Size::sustaining(args.rate.unwrap_or(RATE), record_ttl));
     let mut rules = args.rules.clone();
     // `settle` needs the caller. A claim is no secret, but a header may be.
     if args.proxy.settle.is_some() && rules.labels.is_empty() && matches!(scope, Caller::Jwt(_)) {
-        rules.labels = vec![LabelWord::Method, LabelWord::Path, LabelWord::Key, LabelWord::Caller];
+        rules.labels = vec![
+            LabelWord::Method,
+            LabelWord::Path,
+            LabelWord::Key,
+            LabelWord::Caller,
+        ];
     }
     Ok(rules.starter(&scope, args.head(memory, rules.inline)?, record_ttl))
 }
@@ -114,20 +145,37 @@ fn from_recipes(args: &Args, rules: &mut Rules) -> Result<String, Failure> {
         rules.set_record_ttl(record_ttl)?;
     }
     rules.apply(&args.rules, args.proxy.upstream.is_some())?;
-    Ok(rules.yaml(&args.rules, args.head(rules.memory(args.rate), !rules.has_detached())?))
+    Ok(rules.yaml(
+        &args.rules,
+        args.head(rules.memory(args.rate), !rules.has_detached())?,
+    ))
 }
 
 /// Loads the text as `run` would. The files that it names may come later.
 fn check(name: &str, yaml: &str, output: &Output) -> Result<Config, Failure> {
-    let wrong =
-        |why: String| Failure::usage(format!("these options give a configuration with an error: {why}"));
-    let file = ConfigFile::parse(manifest::File { name: name.to_owned(), bytes: yaml.into() }, None)?;
+    let wrong = |why: String| {
+        Failure::usage(format!(
+            "these options give a configuration with an error: {why}"
+        ))
+    };
+    let file = ConfigFile::parse(
+        manifest::File {
+            name: name.to_owned(),
+            bytes: yaml.into(),
+        },
+        None,
+    )?;
     let settings = Settings::resolve(&Given::default(), file.run.as_ref(), Client::Envoy)?;
     output.warn_of(&settings.warnings);
     if file.run.is_none() {
-        return settings.load(&file).map(|loaded| loaded.config).map_err(|error| wrong(error.0));
+        return settings
+            .load(&file)
+            .map(|loaded| loaded.config)
+            .map_err(|error| wrong(error.0));
     }
-    settings.proxy().map_err(|mistake| mistake.on_command_line())?;
+    settings
+        .proxy()
+        .map_err(|mistake| mistake.on_command_line())?;
     settings
         .judge(&file.plugin)
         .map(|judged| judged.config)
@@ -142,33 +190,60 @@ impl Args {
 
     fn may_share_store(&self) -> bool {
         let options = &self.store.options;
-        !options.redis.is_empty() || options.store.as_ref().is_some_and(|store| store.contains("://"))
+        !options.redis.is_empty()
+            || options
+                .store
+                .as_ref()
+                .is_some_and(|store| store.contains("://"))
     }
 
     /// `is_inline` says that no rule has a time limit of its own.
     fn head(&self, memory: Memory, is_inline: bool) -> Result<Head, Failure> {
         if memory.size.max_records > MOST_RECORDS && !self.has_run() {
-            let remedy = if self.recipe.is_empty() { "shorten --record-ttl" } else { "lower it" };
+            let remedy = if self.recipe.is_empty() {
+                "shorten --record-ttl"
+            } else {
+                "lower it"
+            };
             return Err(Failure::usage(format!(
                 "--rate: that takes {} records, and the embedded store holds {MOST_RECORDS}: {remedy}, or leave \
                  out --rate and use `idempotency run --store records.db`",
                 memory.size.max_records
             )));
         }
-        Ok(Head { run: self.run_settings(is_inline)?, memory: (!self.has_run()).then_some(memory) })
+        Ok(Head {
+            run: self.run_settings(is_inline)?,
+            memory: (!self.has_run()).then_some(memory),
+        })
     }
 
     fn run_settings(&self, is_inline: bool) -> Result<Vec<RunSetting>, Failure> {
         if !self.has_run() {
             return Ok(Vec::new());
         }
-        let is_here = self.file.parent().is_none_or(|folder| ["", "."].map(Path::new).contains(&folder));
-        let place =
-            |path: &Path| std::path::absolute(path).ok().filter(|_| !is_here).unwrap_or(path.to_owned());
+        let is_here = self
+            .file
+            .parent()
+            .is_none_or(|folder| ["", "."].map(Path::new).contains(&folder));
+        let place = |path: &Path| {
+            std::path::absolute(path)
+                .ok()
+                .filter(|_| !is_here)
+                .unwrap_or(path.to_owned())
+        };
         // A detached rule has its limits itself.
         let timeout = self.rules.handling.timeout.filter(|_| is_inline);
-        let handling = Handling { timeout, execute_timeout: None, transparent: true };
-        Ok(Given { proxy: self.proxy.clone(), store: self.store.clone(), handling }.write(place)?)
+        let handling = Handling {
+            timeout,
+            execute_timeout: None,
+            transparent: true,
+        };
+        Ok(Given {
+            proxy: self.proxy.clone(),
+            store: self.store.clone(),
+            handling,
+        }
+        .write(place)?)
     }
 
     fn next_command(&self, name: &str) -> String {
@@ -182,13 +257,20 @@ impl Args {
 }
 
 fn write(args: &Args, yaml: &str) -> Result<(), Failure> {
-    let file = if args.force { File::create(&args.file) } else { File::create_new(&args.file) };
-    file.and_then(|mut file| file.write_all(yaml.as_bytes())).map_err(|error| {
-        let name = args.file.display();
-        if error.kind() == ErrorKind::AlreadyExists {
-            Failure::refused(format!("{name} exists: name another file, or replace it with --force"))
-        } else {
-            Failure::usage(format!("{name}: {error}"))
-        }
-    })
+    let file = if args.force {
+        File::create(&args.file)
+    } else {
+        File::create_new(&args.file)
+    };
+    file.and_then(|mut file| file.write_all(yaml.as_bytes()))
+        .map_err(|error| {
+            let name = args.file.display();
+            if error.kind() == ErrorKind::AlreadyExists {
+                Failure::refused(format!(
+                    "{name} exists: name another file, or replace it with --force"
+                ))
+            } else {
+                Failure::usage(format!("{name}: {error}"))
+            }
+        })
 }

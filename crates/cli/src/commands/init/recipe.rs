@@ -32,7 +32,9 @@ pub fn parser() -> impl TypedValueParser<Value = String> {
 impl Rules {
     pub fn named(names: &[String]) -> Result<Self, Failure> {
         let chosen = recipe::all().filter(|recipe| names.iter().any(|name| name == recipe.name));
-        let rules: Option<_> = chosen.map(|recipe| RecipeRule::parse(recipe).map(Rule)).collect();
+        let rules: Option<_> = chosen
+            .map(|recipe| RecipeRule::parse(recipe).map(Rule))
+            .collect();
         rules
             .map(Self)
             .ok_or_else(|| Failure::usage("--recipe: this build has a recipe that is not one rule"))
@@ -51,7 +53,11 @@ impl Rules {
         if let Some(scope) = &args.scope {
             self.set_scope(scope)?;
         }
-        if args.labels.iter().any(|word| [LabelWord::Key, LabelWord::Caller].contains(word)) {
+        if args
+            .labels
+            .iter()
+            .any(|word| [LabelWord::Key, LabelWord::Caller].contains(word))
+        {
             return Err(Failure::usage(
                 "--labels: the key and the caller of a recipe can hold a token: choose among method, path and error",
             ));
@@ -107,7 +113,8 @@ impl Rules {
             rule.0.set("record_ttl", &shown(record_ttl));
             // A webhook's failure leaves no record.
             if record_ttl > FAILED_TTL && !rule.is_webhook() {
-                rule.0.insert_below("record_ttl", "failed_ttl", &shown(record_ttl), None);
+                rule.0
+                    .insert_below("record_ttl", "failed_ttl", &shown(record_ttl), None);
             }
         }
         Ok(())
@@ -120,7 +127,10 @@ impl Rules {
             ));
         }
         if execution.inline {
-            self.0.iter_mut().filter(|rule| rule.is_webhook()).for_each(Rule::make_inline);
+            self.0
+                .iter_mut()
+                .filter(|rule| rule.is_webhook())
+                .for_each(Rule::make_inline);
         }
         if execution.handling.execute_timeout.is_some() && !self.has_detached() {
             return Err(Failure::usage(
@@ -144,8 +154,10 @@ impl Rules {
             }
             match execution.on_abandoned {
                 Some(OnAbandoned::Retain) if rule.is_webhook() => {
-                    return Err(rule
-                        .contradicts("--on-abandoned", "must run an unfinished event again, or it is lost"));
+                    return Err(rule.contradicts(
+                        "--on-abandoned",
+                        "must run an unfinished event again, or it is lost",
+                    ));
                 }
                 Some(asked) => rule.0.set("on_abandoned", asked.setting()),
                 None => {}
@@ -166,20 +178,35 @@ impl Rules {
         } else {
             "A restart empties this store; `idempotency run --store records.db` keeps the records."
         };
-        let capacity =
-            format!("In Envoy's memory. It takes {per_day} new keys a day, and up to max_bytes of memory.");
-        Memory { size, notes: [capacity, restart.to_owned()] }
+        let capacity = format!(
+            "In Envoy's memory. It takes {per_day} new keys a day, and up to max_bytes of memory."
+        );
+        Memory {
+            size,
+            notes: [capacity, restart.to_owned()],
+        }
     }
 
     pub fn yaml(&self, args: &RuleArgs, head: Head) -> String {
         let rules = self.0.iter().map(|rule| rule.0.to_string()).collect();
         let has_apis = !self.0.iter().all(Rule::is_webhook);
         let labels = args.labels_or(&head, &[LabelWord::Method, LabelWord::Path]);
-        Recipes { head, rules, has_apis, labels, has_detached: self.has_detached() }.to_string()
+        Recipes {
+            head,
+            rules,
+            has_apis,
+            labels,
+            has_detached: self.has_detached(),
+        }
+        .to_string()
     }
 
     fn record_ttl(&self) -> Duration {
-        self.0.iter().map(Rule::record_ttl).max().unwrap_or(RECORD_TTL)
+        self.0
+            .iter()
+            .map(Rule::record_ttl)
+            .max()
+            .unwrap_or(RECORD_TTL)
     }
 }
 
@@ -189,14 +216,29 @@ impl Rule {
         if given == Timeouts::default() && !is_late {
             return;
         }
-        let own = self.0.get("execute_timeout").and_then(|text| parse_duration(text).ok());
-        let timeouts = given.or(Timeouts { client: own, execution: None });
-        let timeouts = if is_late { timeouts.with_late_answers() } else { timeouts };
+        let own = self
+            .0
+            .get("execute_timeout")
+            .and_then(|text| parse_duration(text).ok());
+        let timeouts = given.or(Timeouts {
+            client: own,
+            execution: None,
+        });
+        let timeouts = if is_late {
+            timeouts.with_late_answers()
+        } else {
+            timeouts
+        };
         let execute_timeout = timeouts.execute_timeout();
         self.0.set("execute_timeout", &shown(execute_timeout));
         if let Some(limit) = timeouts.respond_timeout(execute_timeout) {
             let comment = "After this time the client gets 504, and the request goes on.";
-            self.0.insert_below("execute_timeout", "respond_timeout", &shown(limit), Some(comment));
+            self.0.insert_below(
+                "execute_timeout",
+                "respond_timeout",
+                &shown(limit),
+                Some(comment),
+            );
         }
     }
 
@@ -209,7 +251,10 @@ impl Rule {
     }
 
     fn record_ttl(&self) -> Duration {
-        self.0.get("record_ttl").and_then(|text| parse_duration(text).ok()).unwrap_or(RECORD_TTL)
+        self.0
+            .get("record_ttl")
+            .and_then(|text| parse_duration(text).ok())
+            .unwrap_or(RECORD_TTL)
     }
 
     fn is_webhook(&self) -> bool {
@@ -221,6 +266,9 @@ impl Rule {
     }
 
     fn contradicts(&self, option: &str, why: &str) -> Failure {
-        Failure::usage(format!("{option}: the recipe {} {why}: leave the option out", self.0.recipe.name))
+        Failure::usage(format!(
+            "{option}: the recipe {} {why}: leave the option out",
+            self.0.recipe.name
+        ))
     }
 }

@@ -11,7 +11,9 @@ use envoy_configuration::defaults::{RATE, RECORD_TTL, Size};
 use envoy_configuration::starter::{Head, Memory};
 use idempotency_manifest::File;
 use idempotency_runner::{Event, Options, Reporter as _};
-use idempotency_settings::{Client, ConfigFile, Given, ProxyOptions, Settings, StoreArgs, for_envoy};
+use idempotency_settings::{
+    Client, ConfigFile, Given, ProxyOptions, Settings, StoreArgs, for_envoy,
+};
 
 use self::report::Report;
 use crate::config_file;
@@ -21,8 +23,15 @@ use crate::rule_args::RuleArgs;
 use crate::wasm;
 
 /// The options that make the rules, in place of a file.
-const RULE_OPTIONS: [&str; 7] =
-    ["path", "labels", "optional_key", "max_body", "on_abandoned", "inline", "grpc"];
+const RULE_OPTIONS: [&str; 7] = [
+    "path",
+    "labels",
+    "optional_key",
+    "max_body",
+    "on_abandoned",
+    "inline",
+    "grpc",
+];
 
 /// Protect a service: start Envoy with the filter in front of it.
 ///
@@ -56,23 +65,34 @@ pub struct Args {
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let report = Report::new(output.clone());
-    let ended =
-        options(args, output, &report).and_then(|options| Ok(idempotency_runner::run(&options, &report)?));
+    let ended = options(args, output, &report)
+        .and_then(|options| Ok(idempotency_runner::run(&options, &report)?));
     let exit = ended.map_or_else(|failure| report.failure(&failure), |()| Exit::Ok);
     report.finish();
     Ok(exit)
 }
 
 fn options(args: &Args, output: &Output, report: &Report) -> Result<Options, Failure> {
-    let given =
-        Given { proxy: args.proxy.clone(), store: args.store.clone(), handling: args.rules.handling.clone() };
+    let given = Given {
+        proxy: args.proxy.clone(),
+        store: args.store.clone(),
+        handling: args.rules.handling.clone(),
+    };
     let (config_path, file) = configuration(args, output)?;
     let settings = Settings::resolve(&given, file.run.as_ref(), Client::Envoy)?;
-    let proxy = settings.check_proxy().map_err(|mistake| settings.locate(&mistake, &file))?;
+    let proxy = settings
+        .check_proxy()
+        .map_err(|mistake| settings.locate(&mistake, &file))?;
     for warning in &settings.warnings {
         report.event(Event::Warning(&warning.to_string()));
     }
-    Ok(Options { settings, proxy, config: file.file, config_path, module: wasm::MODULE })
+    Ok(Options {
+        settings,
+        proxy,
+        config: file.file,
+        config_path,
+        module: wasm::MODULE,
+    })
 }
 
 /// The rules, and their path unless they are made from the options.
@@ -82,8 +102,10 @@ fn configuration(args: &Args, output: &Output) -> Result<(Option<PathBuf>, Confi
         (Some(path), _) => path.clone(),
         (None, Some(scope)) => {
             rules.check_scope(args.proxy.jwks.is_some())?;
-            let head =
-                Head { run: Vec::new(), memory: Some(Memory::plain(Size::sustaining(RATE, RECORD_TTL))) };
+            let head = Head {
+                run: Vec::new(),
+                memory: Some(Memory::plain(Size::sustaining(RATE, RECORD_TTL))),
+            };
             let file = File {
                 name: "--scope".to_owned(),
                 bytes: rules.starter(scope, head, RECORD_TTL).into_bytes(),

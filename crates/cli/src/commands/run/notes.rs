@@ -44,10 +44,19 @@ fn size(bytes: u64) -> String {
 
 /// The ways in which the store can lose records.
 pub fn risks(started: &Started<'_>) -> impl Iterator<Item = String> {
-    let of_redis = started.redis.into_iter().flat_map(|redis| &redis.risks).map(|risk| ("Redis", risk));
-    let of_database =
-        started.database.into_iter().flat_map(|database| &database.risks).map(|risk| ("the store", risk));
-    of_redis.chain(of_database).map(|(name, risk)| format!("{WARNING_LABEL} {name}: {risk}"))
+    let of_redis = started
+        .redis
+        .into_iter()
+        .flat_map(|redis| &redis.risks)
+        .map(|risk| ("Redis", risk));
+    let of_database = started
+        .database
+        .into_iter()
+        .flat_map(|database| &database.risks)
+        .map(|risk| ("the store", risk));
+    of_redis
+        .chain(of_database)
+        .map(|(name, risk)| format!("{WARNING_LABEL} {name}: {risk}"))
 }
 
 /// What a record takes in Redis with a response of 1 KiB that doesn't compress: see docs/reference/benchmarks.md.
@@ -65,8 +74,14 @@ pub fn capacity(Started { redis, config, .. }: &Started<'_>) -> (Option<f64>, Op
         format!("the store sustains {rate:.digits$} new keys per second {note}")
     };
     let Some(store) = config.redis() else {
-        let rate = config.sustained_keys_per_100_seconds().map(|keys| keys as f64 / 100.0);
-        return (rate, rate.zip(config.capacity_note()).map(|(rate, note)| sentence(rate, &note)));
+        let rate = config
+            .sustained_keys_per_100_seconds()
+            .map(|keys| keys as f64 / 100.0);
+        return (
+            rate,
+            rate.zip(config.capacity_note())
+                .map(|(rate, note)| sentence(rate, &note)),
+        );
     };
     let Some(record_ttl) = config.active_rules().map(|rule| rule.record_ttl).max() else {
         return (None, None);
@@ -75,19 +90,30 @@ pub fn capacity(Started { redis, config, .. }: &Started<'_>) -> (Option<f64>, Op
     let record_bytes = redis_record_bytes(store.format);
     let limits = [
         (
-            redis.and_then(|redis| redis.max_bytes).map(|bytes| bytes as f64 / record_bytes),
+            redis
+                .and_then(|redis| redis.max_bytes)
+                .map(|bytes| bytes as f64 / record_bytes),
             "with responses of 1 KiB (maxmemory of Redis)",
         ),
         (
             store.max_bytes.map(|bytes| bytes as f64 / 1024.0),
             "with responses of 1 KiB (store.redis.max_bytes)",
         ),
-        (store.max_records.map(f64::from), "(store.redis.max_records)"),
+        (
+            store.max_records.map(f64::from),
+            "(store.redis.max_records)",
+        ),
     ];
-    let known = limits.into_iter().filter_map(|(records, note)| Some((rate_of(records?), note)));
+    let known = limits
+        .into_iter()
+        .filter_map(|(records, note)| Some((rate_of(records?), note)));
     if let Some((rate, note)) = known.min_by(|one, other| one.0.total_cmp(&other.0)) {
         // The quotas of a database follow from its limit.
-        let note = if redis.is_some() { note } else { "with responses of 1 KiB (--store-limit)" };
+        let note = if redis.is_some() {
+            note
+        } else {
+            "with responses of 1 KiB (--store-limit)"
+        };
         return (Some(rate), Some(sentence(rate, note)));
     }
     if redis.is_none() {
@@ -95,12 +121,17 @@ pub fn capacity(Started { redis, config, .. }: &Started<'_>) -> (Option<f64>, Op
     }
     let rate = f64::from(RATE);
     let needed = rate / rate_of(GIBIBYTE / record_bytes);
-    let note = format!("for each {needed:.2} GiB of memory that Redis has, with responses of 1 KiB");
+    let note =
+        format!("for each {needed:.2} GiB of memory that Redis has, with responses of 1 KiB");
     (None, Some(sentence(rate, &note)))
 }
 
 pub fn after_a_crash(config: &Config) -> Option<String> {
-    let taking_over = || config.enforced_rules().filter(|rule| rule.on_abandoned == OnAbandoned::Takeover);
+    let taking_over = || {
+        config
+            .enforced_rules()
+            .filter(|rule| rule.on_abandoned == OnAbandoned::Takeover)
+    };
     let mishap = match config.store {
         StoreConfig::Redis(_) => {
             "Envoy crashes during a request, or loses the store for longer than lock_ttl"
@@ -108,13 +139,18 @@ pub fn after_a_crash(config: &Config) -> Option<String> {
         StoreConfig::SharedData(_) => "Envoy crashes during a request",
     };
     let Some(lease) = taking_over().map(|rule| rule.lock_ttl).min() else {
-        let note =
-            format!("on_abandoned is retain: if {mishap}, its retries get 424 while its record is kept");
+        let note = format!(
+            "on_abandoned is retain: if {mishap}, its retries get 424 while its record is kept"
+        );
         return config.enforced_rules().next().map(|_| note);
     };
     // A rule for webhooks wants another run after any unknown outcome, and would lose events with `retain`.
     let is_wanted = taking_over().all(|rule| rule.on_unknown == OnFailure::Release);
-    let advice = if is_wanted { "" } else { "; with retain (--on-abandoned retain) it gets 424" };
+    let advice = if is_wanted {
+        ""
+    } else {
+        "; with retain (--on-abandoned retain) it gets 424"
+    };
     let names: Vec<&str> = taking_over().map(|rule| rule.name.as_str()).collect();
     let rules = if names.len() == config.enforced_rules().count() {
         String::new()

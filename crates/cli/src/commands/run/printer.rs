@@ -51,7 +51,11 @@ impl<T: Send + 'static> Printer<T> {
             }
         });
         Self {
-            priority: PrioritySender { events: queue, lines, unprinted: Arc::default() },
+            priority: PrioritySender {
+                events: queue,
+                lines,
+                unprinted: Arc::default(),
+            },
             dropped,
             running,
         }
@@ -66,8 +70,16 @@ impl<T: Send + 'static> Printer<T> {
 
     /// Drop it before [`Self::finish`].
     pub fn priority_sender(&self) -> PrioritySender<T> {
-        let PrioritySender { events, lines, unprinted } = &self.priority;
-        PrioritySender { events: events.clone(), lines: lines.clone(), unprinted: Arc::clone(unprinted) }
+        let PrioritySender {
+            events,
+            lines,
+            unprinted,
+        } = &self.priority;
+        PrioritySender {
+            events: events.clone(),
+            lines: lines.clone(),
+            unprinted: Arc::clone(unprinted),
+        }
     }
 
     /// Whether a priority line still waits for the reader.
@@ -86,10 +98,18 @@ impl<T> PrioritySender<T> {
     /// Calls `write` between two events, and returns its result. If the reader stalls, this fails, and `write` is called later.
     pub fn print(&self, write: impl FnOnce() -> io::Result<()> + Send + 'static) -> io::Result<()> {
         let written = self.send(write).recv_timeout(READER_TIMEOUT);
-        written.unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::TimedOut, "the output is not read")))
+        written.unwrap_or_else(|_| {
+            Err(io::Error::new(
+                io::ErrorKind::TimedOut,
+                "the output is not read",
+            ))
+        })
     }
 
-    fn send(&self, write: impl FnOnce() -> io::Result<()> + Send + 'static) -> Receiver<io::Result<()>> {
+    fn send(
+        &self,
+        write: impl FnOnce() -> io::Result<()> + Send + 'static,
+    ) -> Receiver<io::Result<()>> {
         let ((result, written), unprinted) = (mpsc::channel(), Arc::clone(&self.unprinted));
         unprinted.fetch_add(1, Ordering::SeqCst);
         let _ = self.lines.send(Box::new(move || {
@@ -125,12 +145,15 @@ mod tests {
         let (pipe, reader) = mpsc::sync_channel(0);
         let same_pipe = pipe.clone();
         let printer = Printer::start(move |event| pipe.send(event).unwrap(), |_| "loss");
-        let closed = printer.priority_sender().send(|| Err(io::ErrorKind::BrokenPipe.into()));
+        let closed = printer
+            .priority_sender()
+            .send(|| Err(io::ErrorKind::BrokenPipe.into()));
         assert!(closed.recv().unwrap().is_err());
 
         (0..3 * BACKLOG).for_each(|_| printer.print("request"));
-        let written =
-            printer.priority_sender().send(move || same_pipe.send("audit").map_err(io::Error::other));
+        let written = printer
+            .priority_sender()
+            .send(move || same_pipe.send("audit").map_err(io::Error::other));
         assert!(printer.has_priority_lines());
         drop(printer);
         let lines: Vec<&str> = reader.iter().collect();

@@ -39,7 +39,12 @@ struct Line {
 impl Line {
     fn warning(message: &str) -> Self {
         let text = warning_line(message);
-        Self { name: "warning", fields: json!({ "message": message }), text, is_problem: true }
+        Self {
+            name: "warning",
+            fields: json!({ "message": message }),
+            text,
+            is_problem: true,
+        }
     }
 
     fn print(mut self, output: &Output) {
@@ -68,16 +73,28 @@ impl Reporter for Report {
             Event::Request(request) => self.request(&request),
             Event::Contact { upstream, contact } => self.contact(upstream, contact),
             Event::StoreRecovered => {
-                self.print("store_recovered", json!({}), &format!("{GOOD}the store works again{GOOD:#}"));
+                self.print(
+                    "store_recovered",
+                    json!({}),
+                    &format!("{GOOD}the store works again{GOOD:#}"),
+                );
             }
             Event::Reloaded { file } => self.reloaded(file),
             Event::NotReloaded(error) => self.not_reloaded(error),
             Event::Warning(message) => self.warning(message),
-            Event::Renewed => {
-                self.print("renewed", json!({}), &format!("{GOOD}applied{GOOD:#} the new certificate"))
-            }
+            Event::Renewed => self.print(
+                "renewed",
+                json!({}),
+                &format!("{GOOD}applied{GOOD:#} the new certificate"),
+            ),
             Event::Uncovered { path, more } => {
-                self.note("uncovered", path, more, "no rule covers POST", "so a retry of it runs again");
+                self.note(
+                    "uncovered",
+                    path,
+                    more,
+                    "no rule covers POST",
+                    "so a retry of it runs again",
+                );
             }
             Event::BufferedStream { path, more } => self.note(
                 "buffered_stream",
@@ -109,7 +126,9 @@ impl Reporter for Report {
 impl Report {
     pub fn new(output: Output) -> Self {
         let loss = |count| {
-            Line::warning(&format!("{count} lines were dropped, because the output was not read in time"))
+            Line::warning(&format!(
+                "{count} lines were dropped, because the output was not read in time"
+            ))
         };
         Self {
             is_json: output.json,
@@ -125,25 +144,59 @@ impl Report {
     }
 
     fn started(&self, started: &Started<'_>) {
-        let Started { listen, is_tls, admin, probes, console, upstream, config, .. } = *started;
-        let (url, upstream) = (format!("{}://{listen}", hint::scheme(is_tls)), upstream.to_string());
+        let Started {
+            listen,
+            is_tls,
+            admin,
+            probes,
+            console,
+            upstream,
+            config,
+            ..
+        } = *started;
+        let (url, upstream) = (
+            format!("{}://{listen}", hint::scheme(is_tls)),
+            upstream.to_string(),
+        );
         let [admin, probes] =
             [admin, probes].map(|address| address.map(|address| format!("http://{address}")));
         let address = reachable(listen);
-        let curl = config.enforced_rules().find_map(|rule| hint::curl(rule, address, is_tls));
-        let grpcurl = config.enforced_rules().find_map(|rule| hint::grpcurl(rule, address, is_tls));
+        let curl = config
+            .enforced_rules()
+            .find_map(|rule| hint::curl(rule, address, is_tls));
+        let grpcurl = config
+            .enforced_rules()
+            .find_map(|rule| hint::grpcurl(rule, address, is_tls));
         let (rate, capacity) = capacity(started);
         let (store, place) = store(started);
         let mut notes = vec![place];
-        notes.extend(started.settle.map(|endpoint| format!("{endpoint} is asked about failed requests")));
+        notes.extend(
+            started
+                .settle
+                .map(|endpoint| format!("{endpoint} is asked about failed requests")),
+        );
         notes.extend(risks(started));
-        notes.extend(capacity.into_iter().chain(after_a_crash(config)).chain(after_a_disconnect(config)));
+        notes.extend(
+            capacity
+                .into_iter()
+                .chain(after_a_crash(config))
+                .chain(after_a_disconnect(config)),
+        );
 
         let mut text = format!("{GOOD}listening on {url}{GOOD:#}\n  forwarding to {upstream}");
-        let admin_note = admin.as_ref().map(|admin| format!("Envoy's admin interface is at {admin}"));
+        let admin_note = admin
+            .as_ref()
+            .map(|admin| format!("Envoy's admin interface is at {admin}"));
         let console_note = console.map(|url| format!("the console is at {STRONG}{url}{STRONG:#}"));
-        let probes_note = probes.as_ref().map(|url| format!("/healthz, /readyz and /metrics are at {url}"));
-        for note in admin_note.iter().chain(&probes_note).chain(&console_note).chain(&notes) {
+        let probes_note = probes
+            .as_ref()
+            .map(|url| format!("/healthz, /readyz and /metrics are at {url}"));
+        for note in admin_note
+            .iter()
+            .chain(&probes_note)
+            .chain(&console_note)
+            .chain(&notes)
+        {
             let _ = write!(text, "\n  {note}");
         }
         if let Some(curl) = &curl {
@@ -176,9 +229,24 @@ impl Report {
         if self.is_json {
             return self.print("request", json!(request), "");
         }
-        let [dim, strong] = if self.has_colors { [DIM, STRONG] } else { [Style::new(); 2] };
-        let Request { time, method, path, status, duration_ms, outcome, .. } = request;
-        let status = request.grpc_status.map(str::to_owned).or_else(|| status.map(|it| it.to_string()));
+        let [dim, strong] = if self.has_colors {
+            [DIM, STRONG]
+        } else {
+            [Style::new(); 2]
+        };
+        let Request {
+            time,
+            method,
+            path,
+            status,
+            duration_ms,
+            outcome,
+            ..
+        } = request;
+        let status = request
+            .grpc_status
+            .map(str::to_owned)
+            .or_else(|| status.map(|it| it.to_string()));
         let status = status.as_deref().unwrap_or("---");
         let mut text = format!(
             "{dim}{time}{dim:#} {method} {} {status} {strong}{outcome}{strong:#}",
@@ -194,7 +262,10 @@ impl Report {
             let _ = write!(text, " ({})", why.escape_debug());
         }
         let _ = write!(text, " {dim}{duration_ms}ms");
-        let attempt = request.attempt.filter(|attempt| *attempt > 1).map(|attempt| attempt.to_string());
+        let attempt = request
+            .attempt
+            .filter(|attempt| *attempt > 1)
+            .map(|attempt| attempt.to_string());
         for (name, value) in [
             ("rule", request.rule),
             ("attempt", attempt.as_deref()),
@@ -231,7 +302,9 @@ impl Report {
     }
 
     fn not_reloaded(&self, error: &Error) {
-        let text = error_line(format_args!("{error}\nthe previous configuration stays in use"));
+        let text = error_line(format_args!(
+            "{error}\nthe previous configuration stays in use"
+        ));
         self.problem("reload_failed", json!({ "error": error.message }), &text);
     }
 
@@ -246,25 +319,46 @@ impl Report {
     fn waiting(&self, work: Work, limit: Duration) {
         let parts = [
             (work.executions, "execution", "executions"),
-            (work.unstored, "result that is not stored yet", "results that are not stored yet"),
-            (work.releases, "key that is not released yet", "keys that are not released yet"),
+            (
+                work.unstored,
+                "result that is not stored yet",
+                "results that are not stored yet",
+            ),
+            (
+                work.releases,
+                "key that is not released yet",
+                "keys that are not released yet",
+            ),
             (work.requests, "open request", "open requests"),
-            (work.streams, "event stream or WebSocket", "event streams or WebSockets"),
+            (
+                work.streams,
+                "event stream or WebSocket",
+                "event streams or WebSockets",
+            ),
         ];
         let named = parts.iter().filter(|(count, ..)| *count > 0);
         let named: Vec<_> = named
             .map(|(count, one, many)| format!("{count} {}", if *count == 1 { one } else { many }))
             .collect();
-        let text =
-            format!("waiting for {}: {} s at most", named.join(", "), limit.as_millis().div_ceil(1000));
+        let text = format!(
+            "waiting for {}: {} s at most",
+            named.join(", "),
+            limit.as_millis().div_ceil(1000)
+        );
         self.print("waiting", json!(work), &text);
     }
 
     /// A line about a request to this path, and about `more` like it.
     fn note(&self, name: &'static str, path: &str, more: u64, before: &str, after: &str) {
-        let others =
-            if more == 0 { String::new() } else { format!(" ({more} more like it since the last note)") };
-        let text = format!("{STRONG}note:{STRONG:#} {before} {}, {after}{others}", path.escape_debug());
+        let others = if more == 0 {
+            String::new()
+        } else {
+            format!(" ({more} more like it since the last note)")
+        };
+        let text = format!(
+            "{STRONG}note:{STRONG:#} {before} {}, {after}{others}",
+            path.escape_debug()
+        );
         self.print(name, json!({ "path": path, "more": more }), &text);
     }
 
@@ -278,15 +372,29 @@ impl Report {
 
     /// Reports the failure that ends the command, and returns its exit code.
     pub fn failure(&self, failure: &Failure) -> Exit {
-        self.problem("error", json!({ "error": failure.message }), &error_line(failure));
+        self.problem(
+            "error",
+            json!({ "error": failure.message }),
+            &error_line(failure),
+        );
         failure.exit
     }
 
     fn print(&self, name: &'static str, fields: Value, text: &str) {
-        self.printer.print(Line { name, fields, text: text.to_owned(), is_problem: false });
+        self.printer.print(Line {
+            name,
+            fields,
+            text: text.to_owned(),
+            is_problem: false,
+        });
     }
 
     fn problem(&self, name: &'static str, fields: Value, text: &str) {
-        self.printer.print(Line { name, fields, text: text.to_owned(), is_problem: true });
+        self.printer.print(Line {
+            name,
+            fields,
+            text: text.to_owned(),
+            is_problem: true,
+        });
     }
 }

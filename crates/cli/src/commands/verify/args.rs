@@ -60,7 +60,12 @@ pub struct Args {
     #[arg(long, value_name = "NAME")]
     pub replay_header: Option<HeaderName>,
     /// A header that makes the request another caller's, or @FILE with one on each line; may be repeated.
-    #[arg(long, value_name = "NAME: VALUE", env = "IDEMPOTENCY_VERIFY_OTHER_CALLER", hide_env_values = true)]
+    #[arg(
+        long,
+        value_name = "NAME: VALUE",
+        env = "IDEMPOTENCY_VERIFY_OTHER_CALLER",
+        hide_env_values = true
+    )]
     pub other_caller: Vec<String>,
     /// Scheme, host and port of a second proxy; may be repeated. It gets the request with its credentials.
     #[arg(long, value_name = "URL")]
@@ -121,13 +126,19 @@ impl Args {
 }
 
 fn check_parser() -> impl TypedValueParser<Value = Check> {
-    let find =
-        |name: String| Check::ALL.into_iter().find(|check| check.name() == name).ok_or("no such check");
+    let find = |name: String| {
+        Check::ALL
+            .into_iter()
+            .find(|check| check.name() == name)
+            .ok_or("no such check")
+    };
     PossibleValuesParser::new(Check::ALL.map(Check::name)).try_map(find)
 }
 
 fn duration(text: &str) -> Result<Duration, String> {
     let allowed = Duration::from_millis(1)..=Duration::from_secs(3600);
-    let duration = humantime::parse_duration(text).ok().filter(|duration| allowed.contains(duration));
+    let duration = humantime::parse_duration(text)
+        .ok()
+        .filter(|duration| allowed.contains(duration));
     duration.ok_or_else(|| "expected a duration from 1ms to 1h, such as 5s".to_owned())
 }

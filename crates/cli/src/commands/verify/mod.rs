@@ -58,8 +58,11 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
 }
 
 fn send(verification: Verification) -> Result<Report, Failure> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| Failure::usage(format!("the HTTP client can't start: {error}")))?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build();
+    let runtime =
+        runtime.map_err(|error| Failure::usage(format!("the HTTP client can't start: {error}")))?;
     let mut line = progress::Progress::default();
     let report = runtime.block_on(verification.run(&mut |progress| match progress {
         Progress::Running { check, elapsed } => {
@@ -72,8 +75,12 @@ fn send(verification: Verification) -> Result<Report, Failure> {
     report.map_err(Failure::store)
 }
 
-fn write_junit(path: Option<&Path>, xml: impl FnOnce() -> Result<String, String>) -> Result<(), Failure> {
+fn write_junit(
+    path: Option<&Path>,
+    xml: impl FnOnce() -> Result<String, String>,
+) -> Result<(), Failure> {
     let Some(path) = path else { return Ok(()) };
-    let written = xml().and_then(|xml| std::fs::write(path, xml).map_err(|error| error.to_string()));
+    let written =
+        xml().and_then(|xml| std::fs::write(path, xml).map_err(|error| error.to_string()));
     written.map_err(|why| Failure::usage(format!("--junit {}: {why}", path.display())))
 }

@@ -6,7 +6,12 @@ use crate::output::{DIM, ERROR, GOOD, STRONG, WARNING};
 
 /// What the user confirms.
 pub fn statement(preview: &Preview) -> String {
-    let Preview { request, most_executions, remarks, .. } = preview;
+    let Preview {
+        request,
+        most_executions,
+        remarks,
+        ..
+    } = preview;
     format!(
         "{WARNING}This sends real requests:{WARNING:#} {request}\n\
          They cause {STRONG}at most {most_executions} executions{STRONG:#}, and more only if a proxy repeats requests by itself. \
@@ -17,16 +22,36 @@ pub fn statement(preview: &Preview) -> String {
 
 pub fn dry_run(preview: &Preview) -> String {
     let mut lines = Vec::new();
-    for PlannedCheck { check, skipped, requests } in &preview.checks {
-        let reason = skipped.as_ref().map(|reason| format!(": nothing; {reason}")).unwrap_or_default();
+    for PlannedCheck {
+        check,
+        skipped,
+        requests,
+    } in &preview.checks
+    {
+        let reason = skipped
+            .as_ref()
+            .map(|reason| format!(": nothing; {reason}"))
+            .unwrap_or_default();
         lines.push(format!("{STRONG}{}{STRONG:#}{reason}", check.name()));
-        for PlannedRequest { label, times, request } in requests {
-            let times = if *times > 1 { format!(", up to {times} times") } else { String::new() };
+        for PlannedRequest {
+            label,
+            times,
+            request,
+        } in requests
+        {
+            let times = if *times > 1 {
+                format!(", up to {times} times")
+            } else {
+                String::new()
+            };
             lines.push(format!("  {label}{times}"));
             lines.extend(request.lines().iter().map(|line| format!("    {line}")));
         }
     }
-    format!("{}\n\nA retry that is refused as in flight is repeated. Nothing was sent.\n", lines.join("\n"))
+    format!(
+        "{}\n\nA retry that is refused as in flight is repeated. Nothing was sent.\n",
+        lines.join("\n")
+    )
 }
 
 pub fn report(report: &Report) -> String {
@@ -44,7 +69,12 @@ pub fn report(report: &Report) -> String {
             check.name(),
             outcome.detail
         ));
-        lines.extend(report.explanation(outcome).iter().map(|line| format!("    {line}")));
+        lines.extend(
+            report
+                .explanation(outcome)
+                .iter()
+                .map(|line| format!("    {line}")),
+        );
     }
     lines.push(String::new());
     lines.extend(report.findings.notes.iter().cloned());
@@ -53,8 +83,8 @@ pub fn report(report: &Report) -> String {
         (false, 0) => (ERROR, "not shown"),
         (false, _) => (ERROR, "failed"),
     };
-    let numbers =
-        Verdict::ALL.map(|verdict| format!("{} {}", report.findings.count(verdict), verdict.in_words()));
+    let numbers = Verdict::ALL
+        .map(|verdict| format!("{} {}", report.findings.count(verdict), verdict.in_words()));
     lines.push(format!(
         "{style}{result}:{style:#} {}; requests sent: {}\n",
         numbers.join(", "),

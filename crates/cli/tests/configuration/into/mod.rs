@@ -24,12 +24,23 @@ rules:
 
 /// Runs the command, and checks that it leaves the user's file alone.
 fn insert(rules: &str, bootstrap: &str, more: &[&str]) -> Ended {
-    let (scratch, module) =
-        (Scratch::with_files(&[("idempotency.yaml", rules), ("envoy.yaml", bootstrap)]), Wasm::Dist.path());
-    let line =
-        ["envoy-snippet", "idempotency.yaml", "--into", "envoy.yaml", "--module", module.to_str().unwrap()];
+    let (scratch, module) = (
+        Scratch::with_files(&[("idempotency.yaml", rules), ("envoy.yaml", bootstrap)]),
+        Wasm::Dist.path(),
+    );
+    let line = [
+        "envoy-snippet",
+        "idempotency.yaml",
+        "--into",
+        "envoy.yaml",
+        "--module",
+        module.to_str().unwrap(),
+    ];
     let ended = run_in(scratch.path(), &[&line, more].concat());
-    assert_eq!(std::fs::read_to_string(scratch.path().join("envoy.yaml")).unwrap(), bootstrap);
+    assert_eq!(
+        std::fs::read_to_string(scratch.path().join("envoy.yaml")).unwrap(),
+        bootstrap
+    );
     assert!(ended.code == 0 || ended.out.is_empty(), "{ended:#?}");
     ended
 }
@@ -42,10 +53,11 @@ fn edit(text: &str, from: &str, to: &str) -> String {
 
 /// The shop with a second listener, whose first route denies the payments.
 fn with_public_listener(port: u16) -> String {
-    let listener = &SHOP[SHOP.find("  - name: ingress").unwrap()..SHOP.find("\n  clusters:").unwrap()];
-    let denial =
-        "routes:\n              - { match: { prefix: /payments }, direct_response: { status: 403 } }\n";
-    let public =
-        edit(listener, "routes:\n", denial).replace("ingress", "public").replace("10000", &port.to_string());
+    let listener =
+        &SHOP[SHOP.find("  - name: ingress").unwrap()..SHOP.find("\n  clusters:").unwrap()];
+    let denial = "routes:\n              - { match: { prefix: /payments }, direct_response: { status: 403 } }\n";
+    let public = edit(listener, "routes:\n", denial)
+        .replace("ingress", "public")
+        .replace("10000", &port.to_string());
     edit(SHOP, "\n  clusters:", &format!("{public}\n  clusters:"))
 }

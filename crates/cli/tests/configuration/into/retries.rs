@@ -3,20 +3,29 @@
 use serde_json::{Value, json};
 use testkit::merge::value_of;
 use testkit::retrying_shop::{Module, RetryingShop};
-use testkit::{Envoy, Origin, Port, Protocol, Reply, Request, ask, move_cluster, new_payment, unique_key};
+use testkit::{
+    Envoy, Origin, Port, Protocol, Reply, Request, ask, move_cluster, new_payment, unique_key,
+};
 
 use super::{edit, insert};
 
 /// A shop without authentication, whose one route retries.
 const PLAIN_SHOP: &str = include_str!("../../released/0.5.0/into-source.yaml");
-const INLINE_RULE: &str = "rules: [{ name: all, match: { path: { prefix: /payments } }, scope: shared }]";
+const INLINE_RULE: &str =
+    "rules: [{ name: all, match: { path: { prefix: /payments } }, scope: shared }]";
 
 async fn assert_shop_is_protected(trusts_retries: bool, is_native: bool) {
     let shop = RetryingShop::start(trusts_retries).await;
-    let protected = insert(&shop.rules(), &shop.bootstrap(), &[]).expect(0, "").out;
+    let protected = insert(&shop.rules(), &shop.bootstrap(), &[])
+        .expect(0, "")
+        .out;
 
     // With one worker, an ejection applies to the very next attempt.
-    let envoy = Envoy::shipped(value_of(&protected)).native(is_native).workers(1).start().await;
+    let envoy = Envoy::shipped(value_of(&protected))
+        .native(is_native)
+        .workers(1)
+        .start()
+        .await;
     shop.assert_all(&envoy, Module::Today).await;
 }
 
@@ -47,7 +56,13 @@ async fn a_request_that_runs_without_its_store_is_not_retried() {
     let origin = Origin::start().await;
     let closed_redis = Port::new();
     let rules = format!("on_store_error: allow\n{INLINE_RULE}");
-    let envoy = start(&rules, PLAIN_SHOP, &["--redis", &closed_redis.addr().to_string()], &origin).await;
+    let envoy = start(
+        &rules,
+        PLAIN_SHOP,
+        &["--redis", &closed_redis.addr().to_string()],
+        &origin,
+    )
+    .await;
 
     origin.respond("/payments", Reply::status(500));
     let (key, request) = new_payment("/payments");
@@ -61,9 +76,14 @@ async fn a_request_that_runs_without_its_store_is_not_retried() {
 async fn a_shadow_rule_changes_no_route_and_stops_no_retry() {
     let origin = Origin::start().await;
     let rules = edit(INLINE_RULE, "scope:", "mode: shadow, scope:");
-    let shop = edit(PLAIN_SHOP, "retry_on: 5xx", "per_try_timeout: 10s, retry_on: 5xx");
+    let shop = edit(
+        PLAIN_SHOP,
+        "retry_on: 5xx",
+        "per_try_timeout: 10s, retry_on: 5xx",
+    );
 
-    let inserted = insert(&rules, &shop, &[]).expect(0, "generate the file again when you change the mode");
+    let inserted =
+        insert(&rules, &shop, &[]).expect(0, "generate the file again when you change the mode");
     assert!(!inserted.err.contains("split"), "{}", inserted.err);
 
     let envoy = start(&rules, &shop, &[], &origin).await;
@@ -78,19 +98,32 @@ async fn a_shadow_rule_changes_no_route_and_stops_no_retry() {
 async fn the_target_of_an_internal_redirect_is_not_retried() {
     let origin = Origin::start().await;
     let mut shop = value_of(PLAIN_SHOP);
-    let manager =
-        &mut shop["static_resources"]["listeners"][0]["filter_chains"][0]["filters"][0]["typed_config"];
-    for route in manager["route_config"]["virtual_hosts"][0]["routes"].as_array_mut().unwrap() {
+    let manager = &mut shop["static_resources"]["listeners"][0]["filter_chains"][0]["filters"][0]["typed_config"];
+    for route in manager["route_config"]["virtual_hosts"][0]["routes"]
+        .as_array_mut()
+        .unwrap()
+    {
         route["route"]["internal_redirect_policy"] = json!({"redirect_response_codes": [307]});
     }
     let envoy = start(INLINE_RULE, &shop.to_string(), &[], &origin).await;
 
-    origin.respond("/payments/old", Reply::status(307).header("location", "http://shop.test/payments/new"));
+    origin.respond(
+        "/payments/old",
+        Reply::status(307).header("location", "http://shop.test/payments/new"),
+    );
     origin.respond("/payments/new", Reply::status(500));
-    let request = Request::post("/payments/old").key(unique_key()).body("amount=1");
+    let request = Request::post("/payments/old")
+        .key(unique_key())
+        .body("amount=1");
     let response = ask(&envoy, Protocol::Http1, &request).await;
 
-    assert_eq!((response.status, origin.executions(|seen| seen.path == "/payments/new")), (500, 1));
+    assert_eq!(
+        (
+            response.status,
+            origin.executions(|seen| seen.path == "/payments/new")
+        ),
+        (500, 1)
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -100,11 +133,16 @@ async fn a_client_gains_nothing_by_the_headers_of_the_guard() {
 
     origin.respond("/payments", Reply::hang_up());
     let (key, request) = new_payment("/payments");
-    let request = request.header("x-idempotency-sent", "0").header("x-idempotency-sent", "0");
+    let request = request
+        .header("x-idempotency-sent", "0")
+        .header("x-idempotency-sent", "0");
     let first = ask(&envoy, Protocol::Http1, &request).await;
     let retry = ask(&envoy, Protocol::Http1, &request).await;
 
-    assert_eq!((first.status, retry.status, origin.executions_of(&key)), (502, 424, 1));
+    assert_eq!(
+        (first.status, retry.status, origin.executions_of(&key)),
+        (502, 424, 1)
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -113,19 +151,21 @@ async fn a_later_filter_cannot_use_the_exception_for_refused_streams() {
     let mut shop = value_of(&PLAIN_SHOP.replace("retry_on: 5xx", "retry_on: refused-stream"));
     shop["static_resources"]["clusters"][0]["http2_protocol_options"] = json!({});
     move_cluster(&mut shop, "shop", origin.addr());
-    let inserted =
-        insert(INLINE_RULE, &shop.to_string(), &[]).expect(0, "pass the retry of a refused HTTP/2 stream");
+    let inserted = insert(INLINE_RULE, &shop.to_string(), &[])
+        .expect(0, "pass the retry of a refused HTTP/2 stream");
 
-    let script =
-        "function envoy_on_request(handle) handle:headers():replace('x-envoy-retry-on', 'reset') end";
+    let script = "function envoy_on_request(handle) handle:headers():replace('x-envoy-retry-on', 'reset') end";
     let asking = json!({"name": "asking", "typed_config": {
         "@type": "type.googleapis.com/envoy.extensions.filters.http.lua.v3.Lua",
         "default_source_code": {"inline_string": script},
     }});
     let mut protected = value_of(&inserted.out);
-    let manager =
-        &mut protected["static_resources"]["listeners"][0]["filter_chains"][0]["filters"][0]["typed_config"];
-    manager["http_filters"].as_array_mut().unwrap().insert(1, asking);
+    let manager = &mut protected["static_resources"]["listeners"][0]["filter_chains"][0]["filters"]
+        [0]["typed_config"];
+    manager["http_filters"]
+        .as_array_mut()
+        .unwrap()
+        .insert(1, asking);
     let envoy = Envoy::shipped(protected).native(false).start().await;
 
     origin.respond("/payments", Reply::hang_up());

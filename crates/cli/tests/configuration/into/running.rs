@@ -6,8 +6,8 @@ use serde_json::Value;
 use testkit::merge::value_of;
 use testkit::table::{SHORT_TIMES, Table};
 use testkit::{
-    Envoy, Origin, Port, Protocol, Redis, Reply, Request, Response, eventually, move_cluster, new_payment,
-    send_once,
+    Envoy, Origin, Port, Protocol, Redis, Reply, Request, Response, eventually, move_cluster,
+    new_payment, send_once,
 };
 
 use super::{RULES, SHOP, edit, insert, with_public_listener};
@@ -22,15 +22,30 @@ fn protected(rules: &str, bootstrap: &str, more: &[&str], service: SocketAddr) -
 }
 
 async fn ask(address: SocketAddr, protocol: Protocol, request: &Request) -> Response {
-    send_once(address, protocol, &request.clone().header("authorization", ALICE)).await.unwrap()
+    send_once(
+        address,
+        protocol,
+        &request.clone().header("authorization", ALICE),
+    )
+    .await
+    .unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_envoys_on_redis_give_the_table_of_the_readme() {
     let (service, redis) = (Port::new(), Redis::start().await);
-    let rules = edit(RULES, "rules:\n", &format!("rules:\n- {}\n", SHORT_TIMES.join("\n- ")));
+    let rules = edit(
+        RULES,
+        "rules:\n",
+        &format!("rules:\n- {}\n", SHORT_TIMES.join("\n- ")),
+    );
     let rules = edit(&rules, "prefix: /payments", "prefix: /");
-    let bootstrap = protected(&rules, SHOP, &["--redis", &redis.addr().to_string()], service.addr());
+    let bootstrap = protected(
+        &rules,
+        SHOP,
+        &["--redis", &redis.addr().to_string()],
+        service.addr(),
+    );
     let start = || Envoy::shipped(bootstrap.clone()).native(false).start();
     let (mut one, mut other) = tokio::join!(start(), start());
     let table = Table::new(&[one.addr(), other.addr()]).authorization(ALICE);
@@ -55,8 +70,12 @@ async fn a_covered_request_runs_once_as_its_caller_and_all_others_behave_as_befo
     );
     let cluster = &SHOP[SHOP.find("  - name: shop\n    load").unwrap()..];
     let shop = shop + &cluster.replace("shop", "mirror");
-    let mut bootstrap =
-        protected(RULES, &shop, &["--listener", "ingress", "--listener", "public"], origin.addr());
+    let mut bootstrap = protected(
+        RULES,
+        &shop,
+        &["--listener", "ingress", "--listener", "public"],
+        origin.addr(),
+    );
     move_cluster(&mut bootstrap, "mirror", mirror.addr());
     let envoy = Envoy::shipped(bootstrap).native(false).start().await;
 
@@ -73,12 +92,20 @@ async fn a_covered_request_runs_once_as_its_caller_and_all_others_behave_as_befo
         for has_trailers in [false, true] {
             let (key, request) = new_payment(path);
             // The filter can't send trailers itself, so such a request runs inline.
-            let request = if has_trailers { request.trailer("x-sum", "1") } else { request };
+            let request = if has_trailers {
+                request.trailer("x-sum", "1")
+            } else {
+                request
+            };
             let statuses = [
                 ask(envoy.addr(), Protocol::Http2, &request).await,
                 ask(envoy.addr(), Protocol::Http2, &request).await,
             ];
-            assert_eq!((statuses.map(|it| it.status), origin.executions_of(&key)), ([500, 424], 1), "{path}");
+            assert_eq!(
+                (statuses.map(|it| it.status), origin.executions_of(&key)),
+                ([500, 424], 1),
+                "{path}"
+            );
         }
     }
     for (request, runs) in [
@@ -87,36 +114,75 @@ async fn a_covered_request_runs_once_as_its_caller_and_all_others_behave_as_befo
         (Request::post("/other"), 1),
     ] {
         let key = testkit::unique_key();
-        assert_eq!(ask(envoy.addr(), Protocol::Http1, &request.key(&key)).await.status, 500);
+        assert_eq!(
+            ask(envoy.addr(), Protocol::Http1, &request.key(&key))
+                .await
+                .status,
+            500
+        );
         assert_eq!(origin.executions_of(&key), runs);
     }
-    eventually("the mirror has the GET and the search", async || mirror.executions(|_| true) >= 2).await;
+    eventually("the mirror has the GET and the search", async || {
+        mirror.executions(|_| true) >= 2
+    })
+    .await;
     assert_eq!(mirror.executions(|_| true), 2);
 
-    for (path, reply) in
-        [("/payments/made", Reply::ok([0xff, b'%', 0].to_vec())), ("/payments/empty", Reply::status(204))]
-    {
+    for (path, reply) in [
+        ("/payments/made", Reply::ok([0xff, b'%', 0].to_vec())),
+        ("/payments/empty", Reply::status(204)),
+    ] {
         origin.respond(path, reply);
         let (key, request) = new_payment(path);
-        let request = request.header("x-user", "mallory").header("origin", "https://shop.test");
+        let request = request
+            .header("x-user", "mallory")
+            .header("origin", "https://shop.test");
         let denied = ask(public.addr(), Protocol::Http1, &request).await;
         assert_eq!((denied.status, origin.executions_of(&key)), (403, 0));
         let (first, retry) = (
             ask(envoy.addr(), Protocol::Http1, &request).await,
             ask(envoy.addr(), Protocol::Http1, &request).await,
         );
-        assert!(retry.replays(&first) && origin.executions_of(&key) == 1, "{first:?} {retry:?}");
-        assert_eq!(origin.requests().last().unwrap().header_lines("x-user"), [b"alice"]);
+        assert!(
+            retry.replays(&first) && origin.executions_of(&key) == 1,
+            "{first:?} {retry:?}"
+        );
+        assert_eq!(
+            origin.requests().last().unwrap().header_lines("x-user"),
+            [b"alice"]
+        );
         for response in [first, retry] {
-            assert_eq!(response.body, if response.status == 204 { &[][..] } else { &[0xff, b'%', 0] });
+            assert_eq!(
+                response.body,
+                if response.status == 204 {
+                    &[][..]
+                } else {
+                    &[0xff, b'%', 0]
+                }
+            );
             assert_eq!(response.header_lines("x-shop"), [b"one"]);
-            assert_eq!(response.header_lines("access-control-allow-origin"), [b"https://shop.test"]);
+            assert_eq!(
+                response.header_lines("access-control-allow-origin"),
+                [b"https://shop.test"]
+            );
         }
     }
     let preflight = Request::new("OPTIONS", "/payments").header("origin", "https://shop.test");
-    let preflight =
-        ask(envoy.addr(), Protocol::Http1, &preflight.header("access-control-request-method", "POST")).await;
-    assert_eq!(preflight.header("access-control-allow-headers"), Some("authorization,idempotency-key"));
-    let anonymous = send_once(envoy.addr(), Protocol::Http1, &new_payment("/payments").1).await.unwrap();
-    assert_eq!((anonymous.status, anonymous.json()["error"].as_str()), (401, Some("Jwt is missing")));
+    let preflight = ask(
+        envoy.addr(),
+        Protocol::Http1,
+        &preflight.header("access-control-request-method", "POST"),
+    )
+    .await;
+    assert_eq!(
+        preflight.header("access-control-allow-headers"),
+        Some("authorization,idempotency-key")
+    );
+    let anonymous = send_once(envoy.addr(), Protocol::Http1, &new_payment("/payments").1)
+        .await
+        .unwrap();
+    assert_eq!(
+        (anonymous.status, anonymous.json()["error"].as_str()),
+        (401, Some("Jwt is missing"))
+    );
 }

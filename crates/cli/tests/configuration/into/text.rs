@@ -11,10 +11,13 @@ const LAST_ROUTE: &str = "- match: { prefix: / }\n                route: *shop";
 
 fn codes(bootstrap: &str) -> Vec<String> {
     let scratch = Scratch::new();
-    let report = run(&["--json", "validate", &scratch.put("envoy.yaml", bootstrap)]).expect(0, "").json();
+    let report = run(&["--json", "validate", &scratch.put("envoy.yaml", bootstrap)])
+        .expect(0, "")
+        .json();
     let findings = report["files"][0]["findings"].as_array().unwrap().iter();
-    let mut codes: Vec<String> =
-        findings.map(|finding| finding["code"].as_str().unwrap().to_owned()).collect();
+    let mut codes: Vec<String> = findings
+        .map(|finding| finding["code"].as_str().unwrap().to_owned())
+        .collect();
     codes.dedup();
     codes
 }
@@ -30,8 +33,22 @@ fn manager(bootstrap: &Value, listener: usize) -> &Value {
 /// The names of a listener's filters, without those of the retry guard.
 fn filter_names(bootstrap: &str, listener: usize) -> Vec<String> {
     let filters = manager(&value_of(bootstrap), listener)["http_filters"].clone();
-    let name = |filter: &Value| filter["name"].as_str().unwrap().rsplit('.').next().unwrap().to_owned();
-    filters.as_array().unwrap().iter().map(name).filter(|name| !name.starts_with("idempotency_")).collect()
+    let name = |filter: &Value| {
+        filter["name"]
+            .as_str()
+            .unwrap()
+            .rsplit('.')
+            .next()
+            .unwrap()
+            .to_owned()
+    };
+    filters
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(name)
+        .filter(|name| !name.starts_with("idempotency_"))
+        .collect()
 }
 
 fn with_filter(name: &str, kind: &str) -> String {
@@ -43,28 +60,53 @@ fn with_filter(name: &str, kind: &str) -> String {
 
 /// Gives the shop retries that the guard doesn't cover.
 fn with_try_limit(shop: &str) -> String {
-    edit(shop, "num_retries: 2", "num_retries: 2, per_try_timeout: 5s")
+    edit(
+        shop,
+        "num_retries: 2",
+        "num_retries: 2, per_try_timeout: 5s",
+    )
 }
 
 #[test]
 fn a_route_is_split_only_where_the_guard_is_not_certain_and_the_message_says_why() {
-    let on_route = |more: &str| edit(SHOP, LAST_ROUTE, &format!("{LAST_ROUTE}\n                {more}"));
-    let hedge_header =
-        "request_headers_to_add: [{ header: { key: x-envoy-hedge-on-per-try-timeout, value: 'true' } }]";
+    let on_route = |more: &str| {
+        edit(
+            SHOP,
+            LAST_ROUTE,
+            &format!("{LAST_ROUTE}\n                {more}"),
+        )
+    };
+    let hedge_header = "request_headers_to_add: [{ header: { key: x-envoy-hedge-on-per-try-timeout, value: 'true' } }]";
     let own_filters = "typed_extension_protocol_options: { envoy.extensions.upstreams.http.v3.HttpProtocolOptions: { http_filters: [{ name: envoy.filters.http.upstream_codec }] } }";
     let trusting = edit(RULES, "defaults:", "defaults:\n  trust_route_retries: true");
 
     for (rules, shop, reason) in [
         (RULES, with_try_limit(SHOP), "each try has a time limit"),
         (RULES, on_route(hedge_header), "the route hedges"),
-        (RULES, edit(SHOP, "retry_on: 5xx", "retry_on: envoy-ratelimited"), "envoy-ratelimited, which"),
-        (RULES, edit(SHOP, "{ cluster: shop }", "{ cluster: from-cds }"), "the file doesn't show how"),
         (
             RULES,
-            edit(SHOP, "    load_assignment:", &format!("    {own_filters}\n    load_assignment:")),
+            edit(SHOP, "retry_on: 5xx", "retry_on: envoy-ratelimited"),
+            "envoy-ratelimited, which",
+        ),
+        (
+            RULES,
+            edit(SHOP, "{ cluster: shop }", "{ cluster: from-cds }"),
+            "the file doesn't show how",
+        ),
+        (
+            RULES,
+            edit(
+                SHOP,
+                "    load_assignment:",
+                &format!("    {own_filters}\n    load_assignment:"),
+            ),
             "the route's cluster has http_filters",
         ),
-        (RULES, format!("header_prefix: x-shop\n{SHOP}"), "the bootstrap has a header_prefix"),
+        (
+            RULES,
+            format!("header_prefix: x-shop\n{SHOP}"),
+            "the bootstrap has a header_prefix",
+        ),
         (&trusting, SHOP.to_owned(), "a rule has trust_route_retries"),
     ] {
         let split = format!(
@@ -72,7 +114,9 @@ fn a_route_is_split_only_where_the_guard_is_not_certain_and_the_message_says_why
             line_of(&shop, "- match: { prefix: / }")
         );
 
-        insert(rules, &shop, &[]).expect(0, &split).expect(0, &format!("these retries, because {reason}"));
+        insert(rules, &shop, &[])
+            .expect(0, &split)
+            .expect(0, &format!("these retries, because {reason}"));
     }
 
     insert(RULES, &with_try_limit(SHOP), &[])
@@ -82,24 +126,43 @@ fn a_route_is_split_only_where_the_guard_is_not_certain_and_the_message_says_why
 #[test]
 fn the_guard_goes_in_front_of_the_routers_own_filters_however_the_router_is_written() {
     let router_config = "\n            typed_config:\n              \"@type\": type.googleapis.com/envoy.extensions.filters.http.router.v3.Router";
-    let own_filters =
-        "\n              upstream_http_filters: [{ name: own }, { name: envoy.filters.http.upstream_codec }]";
+    let own_filters = "\n              upstream_http_filters: [{ name: own }, { name: envoy.filters.http.upstream_codec }]";
     let typed_struct = "\n            typed_config: { '@type': type.googleapis.com/xds.type.v3.TypedStruct, type_url: type.googleapis.com/envoy.extensions.filters.http.router.v3.Router }";
     let guard = ["idempotency_bytes_sent", "idempotency_retry_guard"];
 
     for (router, place, own) in [
         (String::new(), "/typed_config", None),
-        (format!("{router_config}{own_filters}"), "/typed_config", Some("own")),
+        (
+            format!("{router_config}{own_filters}"),
+            "/typed_config",
+            Some("own"),
+        ),
         (typed_struct.to_owned(), "/typed_config/value", None),
     ] {
-        let protected = value_of(&insert(RULES, &edit(SHOP, router_config, &router), &[]).expect(0, "").out);
-        let expected: Vec<_> =
-            guard.into_iter().chain(own).chain(["envoy.filters.http.upstream_codec"]).collect();
+        let protected = value_of(
+            &insert(RULES, &edit(SHOP, router_config, &router), &[])
+                .expect(0, "")
+                .out,
+        );
+        let expected: Vec<_> = guard
+            .into_iter()
+            .chain(own)
+            .chain(["envoy.filters.http.upstream_codec"])
+            .collect();
 
         for listener in [0, 1] {
-            let router = manager(&protected, listener)["http_filters"].as_array().unwrap().last().unwrap();
-            let filters = router.pointer(place).unwrap()["upstream_http_filters"].as_array().unwrap();
-            let names: Vec<_> = filters.iter().map(|filter| filter["name"].as_str().unwrap()).collect();
+            let router = manager(&protected, listener)["http_filters"]
+                .as_array()
+                .unwrap()
+                .last()
+                .unwrap();
+            let filters = router.pointer(place).unwrap()["upstream_http_filters"]
+                .as_array()
+                .unwrap();
+            let names: Vec<_> = filters
+                .iter()
+                .map(|filter| filter["name"].as_str().unwrap())
+                .collect();
             assert_eq!(names, expected);
         }
     }
@@ -111,38 +174,80 @@ fn every_line_stays_but_those_that_it_lists() {
     let mut rest = ended.out.lines();
     let missing = SHOP.lines().filter(|own| {
         let mut after = rest.clone();
-        after.any(|line| line == *own).then(|| rest = after).is_none()
+        after
+            .any(|line| line == *own)
+            .then(|| rest = after)
+            .is_none()
     });
-    let missing: Vec<&str> = missing.map(|line| line.trim().split(':').next().unwrap()).collect();
-    assert_eq!(missing, ["per_connection_buffer_limit_bytes", "stream_idle_timeout", "allow_headers"]);
-    assert!(ended.out.contains("2097152  # As Envoy advises"), "{}", ended.out);
+    let missing: Vec<&str> = missing
+        .map(|line| line.trim().split(':').next().unwrap())
+        .collect();
+    assert_eq!(
+        missing,
+        [
+            "per_connection_buffer_limit_bytes",
+            "stream_idle_timeout",
+            "allow_headers"
+        ]
+    );
+    assert!(
+        ended.out.contains("2097152  # As Envoy advises"),
+        "{}",
+        ended.out
+    );
     for (place, says) in [
-        ("32768", "per_connection_buffer_limit_bytes is 2097152, not 32768"),
+        (
+            "32768",
+            "per_connection_buffer_limit_bytes is 2097152, not 32768",
+        ),
         ("10s", "stream_idle_timeout is 130s, not 10s"),
-        ("local_reply_config", "local_reply_config has a first mapper"),
+        (
+            "local_reply_config",
+            "local_reply_config has a first mapper",
+        ),
         (ROUTER, "the router has the retry guard"),
         (
             "- match: { prefix: / }",
             "a detached request has execute_timeout (2m) in place of the route's timeout (15s)",
         ),
-        ("allow_headers", "CORS also allows the header idempotency-key"),
+        (
+            "allow_headers",
+            "CORS also allows the header idempotency-key",
+        ),
         ("login:", "the provider login has payload_in_metadata: jwt"),
     ] {
         let said = format!("changed: envoy.yaml: line {}: {says}", line_of(SHOP, place));
         assert!(ended.err.contains(&said), "{said}\n{}", ended.err);
     }
     assert!(!ended.err.contains("split"), "{}", ended.err);
-    assert!(!ended.out.contains("normalize_path") && ended.err.contains("normalize_path is not set"));
-    assert!(ended.err.contains("the embedded store forgets its records at a restart"), "{}", ended.err);
-    assert_eq!(filter_names(&ended.out, 0), ["cors", "jwt_authn", "idempotency", "router"]);
-    assert_eq!(codes(&ended.out), ["path-normalization", "idle-connections"]);
+    assert!(
+        !ended.out.contains("normalize_path") && ended.err.contains("normalize_path is not set")
+    );
+    assert!(
+        ended
+            .err
+            .contains("the embedded store forgets its records at a restart"),
+        "{}",
+        ended.err
+    );
+    assert_eq!(
+        filter_names(&ended.out, 0),
+        ["cors", "jwt_authn", "idempotency", "router"]
+    );
+    assert_eq!(
+        codes(&ended.out),
+        ["path-normalization", "idle-connections"]
+    );
     insert(RULES, &ended.out, &[]).expect(4, "has the idempotency filter already");
 }
 
 #[test]
 fn json_gives_json_and_every_spelling_gives_the_same_tree() {
     let redis = ["--redis", "127.0.0.1:6379"];
-    let (shop, expected) = (value_of(SHOP), value_of(&insert(RULES, SHOP, &redis).expect(0, "").out));
+    let (shop, expected) = (
+        value_of(SHOP),
+        value_of(&insert(RULES, SHOP, &redis).expect(0, "").out),
+    );
     for json in [shop.to_string(), format!("{shop:#}\n")] {
         assert_eq!(
             serde_json::from_str::<Value>(&insert(RULES, &json, &redis).expect(0, "").out).unwrap(),
@@ -166,30 +271,59 @@ fn json_gives_json_and_every_spelling_gives_the_same_tree() {
         "virtual_hosts",
     ]
     .iter()
-    .fold(SHOP.to_owned(), |text, name| text.replace(name, &idempotency::config::camel_case(name)));
+    .fold(SHOP.to_owned(), |text, name| {
+        text.replace(name, &idempotency::config::camel_case(name))
+    });
     assert_eq!(
         codes(&insert(RULES, &camel, &redis).expect(0, "").out),
         ["path-normalization", "idle-connections"]
     );
-    let with_fraction = edit(&shop.to_string(), "\"num_retries\":2", "\"num_retries\":2.0");
-    assert!(insert(RULES, &with_fraction, &[]).expect(0, "").out.contains("\"num_retries\": 2.0"));
+    let with_fraction = edit(
+        &shop.to_string(),
+        "\"num_retries\":2",
+        "\"num_retries\":2.0",
+    );
+    assert!(
+        insert(RULES, &with_fraction, &[])
+            .expect(0, "")
+            .out
+            .contains("\"num_retries\": 2.0")
+    );
     let told = insert(RULES, SHOP, &["--json"]).expect(0, "").json();
     assert_eq!(told["changes"][0]["line"], line_of(SHOP, "32768"));
-    assert!(told["yaml"].as_str().unwrap().starts_with("# A shop's own Envoy"));
+    assert!(
+        told["yaml"]
+            .as_str()
+            .unwrap()
+            .starts_with("# A shop's own Envoy")
+    );
 }
 
 #[test]
 fn several_listeners_need_a_choice_and_each_gets_its_own_routes() {
     let both = with_public_listener(10001);
-    insert(RULES, &both, &[]).expect(2, "choose with --listener, among ingress (line 4), public (line");
+    insert(RULES, &both, &[]).expect(
+        2,
+        "choose with --listener, among ingress (line 4), public (line",
+    );
     insert(RULES, &both, &["--listener", "other"]).expect(2, "the listeners for HTTP are ingress");
-    let one = insert(RULES, &both, &["--listener", "10001"]).expect(0, "").out;
+    let one = insert(RULES, &both, &["--listener", "10001"])
+        .expect(0, "")
+        .out;
     assert_eq!(manager(&value_of(&one), 0), manager(&value_of(&both), 0));
     assert!(filter_names(&one, 1).contains(&"idempotency".to_owned()));
-    let alike = both
-        .replace("              - { match: { prefix: /payments }, direct_response: { status: 403 } }\n", "");
+    let alike = both.replace(
+        "              - { match: { prefix: /payments }, direct_response: { status: 403 } }\n",
+        "",
+    );
     for (text, executions) in [(&both, 2), (&alike, 1)] {
-        let out = insert(RULES, text, &["--listener", "ingress", "--listener", "public"]).expect(0, "").out;
+        let out = insert(
+            RULES,
+            text,
+            &["--listener", "ingress", "--listener", "public"],
+        )
+        .expect(0, "")
+        .out;
         assert_eq!(out.matches("internal_listener: {}").count(), executions);
         assert!(!codes(&out).contains(&"execute-routes".to_owned()));
     }
@@ -203,46 +337,84 @@ fn a_rate_limit_keeps_its_one_count_and_the_transcoder_moves_with_the_execution(
         ["limit", "idempotency", "router"]
     );
     let inline = "store: { shared_data: {} }\nrules: [{ name: all, scope: [{ header: x-user }] }]";
-    let ended =
-        insert(inline, &limited, &[]).expect(0, "set on_abandoned: retain").expect(0, "its retry gets 424");
+    let ended = insert(inline, &limited, &[])
+        .expect(0, "set on_abandoned: retain")
+        .expect(0, "its retry gets 424");
     insert(&inline.replace("x-user", "x-own"), SHOP, &[]).expect(0, "no filter sets x-own");
     assert!(!ended.err.contains("no filter sets"), "{}", ended.err);
-    assert_eq!(filter_names(&ended.out, 0)[2..], ["idempotency", "limit", "router"]);
+    assert_eq!(
+        filter_names(&ended.out, 0)[2..],
+        ["idempotency", "limit", "router"]
+    );
     assert!(!ended.out.contains("internal_listener"));
 
     let transcoding = with_filter("json", "grpc_json_transcoder.v3.GrpcJsonTranscoder");
     let ended = insert(RULES, &with_try_limit(&transcoding), &[]).expect(0, "");
-    assert_eq!(filter_names(&ended.out, 1), ["execution_report", "json", "router"]);
+    assert_eq!(
+        filter_names(&ended.out, 1),
+        ["execution_report", "json", "router"]
+    );
     // It changes the path, so any route can get the call.
-    assert_eq!(ended.err.matches("also those that no rule covers").count(), 3, "{}", ended.err);
+    assert_eq!(
+        ended.err.matches("also those that no rule covers").count(),
+        3,
+        "{}",
+        ended.err
+    );
 }
 
 #[test]
 fn what_would_lose_its_meaning_is_refused_with_its_line_and_a_remedy() {
-    let route = |more: &str| edit(SHOP, LAST_ROUTE, &format!("{LAST_ROUTE}\n                {more}"));
-    let cluster =
-        |more: &str| edit(SHOP, "    load_assignment:", &format!("    {more}\n    load_assignment:"));
+    let route = |more: &str| {
+        edit(
+            SHOP,
+            LAST_ROUTE,
+            &format!("{LAST_ROUTE}\n                {more}"),
+        )
+    };
+    let cluster = |more: &str| {
+        edit(
+            SHOP,
+            "    load_assignment:",
+            &format!("    {more}\n    load_assignment:"),
+        )
+    };
     let claim = "request_headers_to_add: [{ header: { key: x-user, value: '%DYNAMIC_METADATA(envoy.filters.http.jwt_authn:jwt:sub)%' } }]";
     let retries = "typed_extension_protocol_options: { envoy.extensions.upstreams.http.v3.HttpProtocolOptions: { retry_policy: { retry_on: reset, per_try_timeout: 1s } } }";
-    let upgrade =
-        "upgrade_configs: [{ upgrade_type: websocket, filters: [{ name: envoy.filters.http.router }] }]";
+    let upgrade = "upgrade_configs: [{ upgrade_type: websocket, filters: [{ name: envoy.filters.http.router }] }]";
     for (text, place, remedy) in [
         (route(claim), "DYNAMIC_METADATA", "claim_to_headers"),
-        (cluster("type: ORIGINAL_DST"), "ORIGINAL_DST", "\"execution\": \"inline\""),
+        (
+            cluster("type: ORIGINAL_DST"),
+            "ORIGINAL_DST",
+            "\"execution\": \"inline\"",
+        ),
         (cluster(retries), "retry_on: reset", "allow only retry_on"),
-        (edit(SHOP, "stream_idle_timeout: 10s", upgrade), "websocket", "remove filters"),
+        (
+            edit(SHOP, "stream_idle_timeout: 10s", upgrade),
+            "websocket",
+            "remove filters",
+        ),
         (
             edit(SHOP, "issuer: issuer", "payload_in_metadata: own"),
             "payload_in_metadata",
             "set metadata_key: own",
         ),
         (
-            edit(SHOP, "providers:", "providers:\n                other: { issuer: other }"),
+            edit(
+                SHOP,
+                "providers:",
+                "providers:\n                other: { issuer: other }",
+            ),
             "other:",
             "jwt_claim: iss",
         ),
         (
-            edit(SHOP, "  - name: shop\n    load", "  - name: idempotency-execute\n    load"),
+            edit(
+                SHOP,
+                "  - name: shop\n    load",
+                "  - name: idempotency-execute\n    load",
+            ),
             "idempotency-execute",
             "rename yours",
         ),
@@ -251,19 +423,34 @@ fn what_would_lose_its_meaning_is_refused_with_its_line_and_a_remedy() {
             .expect(4, &format!("envoy.yaml: line {}: ", line_of(&text, place)))
             .expect(4, remedy);
     }
-    insert(RULES, "dynamic_resources: { lds_config: { ads: {} } }", &[]).expect(4, "no listener for HTTP");
+    insert(RULES, "dynamic_resources: { lds_config: { ads: {} } }", &[])
+        .expect(4, "no listener for HTTP");
     insert(RULES, "", &[]).expect(2, "the file is empty");
     insert(RULES, "static_resources: [", &[]).expect(2, "neither JSON nor YAML");
-    let of_run =
-        "run: { upstream: '127.0.0.1:1', redis: '127.0.0.1:2' }\nrules: [{ name: all, scope: shared }]";
+    let of_run = "run: { upstream: '127.0.0.1:1', redis: '127.0.0.1:2' }\nrules: [{ name: all, scope: shared }]";
     insert(of_run, SHOP, &[]).expect(2, "give Envoy --redis");
 }
 
 #[test]
 fn the_source_is_not_its_own_output() {
     let scratch = Scratch::new();
-    let (rules, source) = (scratch.put("idempotency.yaml", RULES), scratch.put("envoy.yaml", SHOP));
-    let appending = std::fs::OpenOptions::new().append(true).open(&source).unwrap();
-    let ended = command(&["envoy-snippet", &rules, "--into", &source]).stdout(appending).output().unwrap();
-    assert_eq!((ended.status.code(), std::fs::read_to_string(source).unwrap().as_str()), (Some(2), SHOP));
+    let (rules, source) = (
+        scratch.put("idempotency.yaml", RULES),
+        scratch.put("envoy.yaml", SHOP),
+    );
+    let appending = std::fs::OpenOptions::new()
+        .append(true)
+        .open(&source)
+        .unwrap();
+    let ended = command(&["envoy-snippet", &rules, "--into", &source])
+        .stdout(appending)
+        .output()
+        .unwrap();
+    assert_eq!(
+        (
+            ended.status.code(),
+            std::fs::read_to_string(source).unwrap().as_str()
+        ),
+        (Some(2), SHOP)
+    );
 }

@@ -13,8 +13,13 @@ const RULES: &str = include_str!("../../released/0.5.0/into-rules.yaml");
 const FOR_CLIENTS: usize = 0;
 const FOR_EXECUTIONS: usize = 1;
 /// The codes that concern retries and the way to the execution listener.
-const CODES: [&str; 5] =
-    ["route-retries", "trust-route-retries", "refused-streams", "hedging", "execute-http2"];
+const CODES: [&str; 5] = [
+    "route-retries",
+    "trust-route-retries",
+    "refused-streams",
+    "hedging",
+    "execute-http2",
+];
 
 fn protected() -> Value {
     value_of(&insert(RULES, SHOP, &[]).expect(0, "").out)
@@ -25,7 +30,9 @@ fn manager(bootstrap: &mut Value, listener: usize) -> &mut Value {
 }
 
 fn router(bootstrap: &mut Value, listener: usize) -> &mut Value {
-    let filters = manager(bootstrap, listener)["http_filters"].as_array_mut().unwrap();
+    let filters = manager(bootstrap, listener)["http_filters"]
+        .as_array_mut()
+        .unwrap();
 
     &mut filters.last_mut().unwrap()["typed_config"]
 }
@@ -33,7 +40,8 @@ fn router(bootstrap: &mut Value, listener: usize) -> &mut Value {
 /// Changes each route of both listeners.
 fn with_routes(mut bootstrap: Value, change: impl Fn(&mut Value)) -> Value {
     for listener in [FOR_CLIENTS, FOR_EXECUTIONS] {
-        let routes = &mut manager(&mut bootstrap, listener)["route_config"]["virtual_hosts"][0]["routes"];
+        let routes =
+            &mut manager(&mut bootstrap, listener)["route_config"]["virtual_hosts"][0]["routes"];
         routes.as_array_mut().unwrap().iter_mut().for_each(&change);
     }
 
@@ -64,7 +72,12 @@ fn with_cluster_options(mut bootstrap: Value, options: &Value) -> Value {
 #[track_caller]
 fn assert_findings(bootstrap: &Value, expected: &[&str]) {
     let scratch = Scratch::new();
-    let report = run(&["--json", "validate", &scratch.put("envoy.json", &format!("{bootstrap:#}"))]).json();
+    let report = run(&[
+        "--json",
+        "validate",
+        &scratch.put("envoy.json", &format!("{bootstrap:#}")),
+    ])
+    .json();
 
     let mut found = Vec::new();
     let lists = ["findings", "notes"].map(|list| report["files"][0][list].as_array().unwrap());
@@ -82,7 +95,9 @@ fn assert_findings(bootstrap: &Value, expected: &[&str]) {
     for wanted in expected {
         let (kind, words) = wanted.split_once(": ").unwrap();
         assert!(
-            found.iter().any(|(own, message)| own == kind && message.contains(words)),
+            found
+                .iter()
+                .any(|(own, message)| own == kind && message.contains(words)),
             "{wanted}\n{found:#?}"
         );
     }
@@ -103,7 +118,13 @@ fn a_file_of_0_5_0_has_a_shared_connection_and_no_guard_against_retry_headers() 
     assert_findings(&value_of(FILE_OF_0_5_0), &[shared]);
 
     let asking = with_header(value_of(FILE_OF_0_5_0), "X-Envoy-Retry-On", "5xx");
-    assert_findings(&asking, &[shared, "error route-retries: the header X-Envoy-Retry-On: 5xx may send"]);
+    assert_findings(
+        &asking,
+        &[
+            shared,
+            "error route-retries: the header X-Envoy-Retry-On: 5xx may send",
+        ],
+    );
 }
 
 #[test]
@@ -112,18 +133,29 @@ fn a_guard_that_is_incomplete_or_edited_in_either_listener_counts_as_none() {
 
     for listener in [FOR_CLIENTS, FOR_EXECUTIONS] {
         let mut without_bytes = protected();
-        router(&mut without_bytes, listener)["upstream_http_filters"].as_array_mut().unwrap().remove(0);
+        router(&mut without_bytes, listener)["upstream_http_filters"]
+            .as_array_mut()
+            .unwrap()
+            .remove(0);
         assert_findings(&without_bytes, &unguarded);
 
         let mut edited = protected();
-        let script = &mut router(&mut edited, listener)["upstream_http_filters"][1]["typed_config"]["default_source_code"];
-        script["inline_string"] =
-            json!(script["inline_string"].as_str().unwrap().replace("sent == \"0\"", "true"));
+        let script = &mut router(&mut edited, listener)["upstream_http_filters"][1]["typed_config"]
+            ["default_source_code"];
+        script["inline_string"] = json!(
+            script["inline_string"]
+                .as_str()
+                .unwrap()
+                .replace("sent == \"0\"", "true")
+        );
         assert_findings(&edited, &unguarded);
 
         // The first listener loses the guard's report, and the second its mark of a claim.
         let mut incomplete = protected();
-        manager(&mut incomplete, listener)["http_filters"].as_array_mut().unwrap().remove(1);
+        manager(&mut incomplete, listener)["http_filters"]
+            .as_array_mut()
+            .unwrap()
+            .remove(1);
         assert_findings(&incomplete, &unguarded);
     }
 }
@@ -131,13 +163,23 @@ fn a_guard_that_is_incomplete_or_edited_in_either_listener_counts_as_none() {
 #[test]
 fn retries_that_the_guard_does_not_cover_are_reported_with_the_reason() {
     let limited = with_header(protected(), "x-envoy-upstream-rq-per-try-timeout-ms", "100");
-    let limit_warning = "warning route-retries: x-envoy-upstream-rq-per-try-timeout-ms gives up a try";
-    assert_findings(&limited, &["error route-retries: because each try has a time limit", limit_warning]);
+    let limit_warning =
+        "warning route-retries: x-envoy-upstream-rq-per-try-timeout-ms gives up a try";
+    assert_findings(
+        &limited,
+        &[
+            "error route-retries: because each try has a time limit",
+            limit_warning,
+        ],
+    );
 
     let hedged = with_header(protected(), "x-envoy-hedge-on-per-try-timeout", "true");
     assert_findings(
         &hedged,
-        &["error route-retries: because the route hedges", "error hedging: a second request"],
+        &[
+            "error route-retries: because the route hedges",
+            "error hedging: a second request",
+        ],
     );
 
     let disabled = with_routes(protected(), |route| {
@@ -150,14 +192,19 @@ fn retries_that_the_guard_does_not_cover_are_reported_with_the_reason() {
 
     let own_filters = json!({"http_filters": [{"name": "envoy.filters.http.upstream_codec"}]});
     let replaced = with_cluster_options(protected(), &own_filters);
-    assert_findings(&replaced, &["error route-retries: because the route's cluster has http_filters"]);
+    assert_findings(
+        &replaced,
+        &["error route-retries: because the route's cluster has http_filters"],
+    );
 
     let guard_in_cluster =
         json!({"http_filters": router(&mut protected(), FOR_CLIENTS)["upstream_http_filters"]});
     assert_findings(&with_cluster_options(protected(), &guard_in_cluster), &[]);
 
     let mut two_filters = protected();
-    let filters = manager(&mut two_filters, FOR_CLIENTS)["http_filters"].as_array_mut().unwrap();
+    let filters = manager(&mut two_filters, FOR_CLIENTS)["http_filters"]
+        .as_array_mut()
+        .unwrap();
     filters.insert(0, filters[0].clone());
     assert_findings(
         &two_filters,
@@ -167,8 +214,10 @@ fn retries_that_the_guard_does_not_cover_are_reported_with_the_reason() {
 
 #[test]
 fn only_a_route_with_safe_resets_may_tell_the_guard_to_pass_a_refused_stream() {
-    let http2 =
-        with_cluster_options(protected(), &json!({"explicit_http_config": {"http2_protocol_options": {}}}));
+    let http2 = with_cluster_options(
+        protected(),
+        &json!({"explicit_http_config": {"http2_protocol_options": {}}}),
+    );
     let retry_refused =
         |route: &mut Value| route["route"]["retry_policy"]["retry_on"] = json!("refused-stream");
     let mark = |route: &mut Value| {
@@ -176,10 +225,19 @@ fn only_a_route_with_safe_resets_may_tell_the_guard_to_pass_a_refused_stream() {
             json!({"filter_metadata": {"idempotency_retry_guard": {"only_safe_resets": true}}});
     };
 
-    assert_findings(&http2, &["note refused-streams: blocked although nothing ran"]);
-    assert_findings(&with_routes(http2.clone(), mark), &["error route-retries: says only_safe_resets"]);
+    assert_findings(
+        &http2,
+        &["note refused-streams: blocked although nothing ran"],
+    );
+    assert_findings(
+        &with_routes(http2.clone(), mark),
+        &["error route-retries: says only_safe_resets"],
+    );
 
     let safe = with_routes(http2, retry_refused);
-    assert_findings(&safe, &["warning refused-streams: blocked although nothing ran"]);
+    assert_findings(
+        &safe,
+        &["warning refused-streams: blocked although nothing ran"],
+    );
     assert_findings(&with_routes(safe, mark), &[]);
 }

@@ -14,11 +14,27 @@ use super::helm::{helm, output, tool};
 
 /// The kinds that get a definition without a schema, unless `MESH_CRDS` names a folder with the real ones.
 const KINDS: [(&str, &str, &[&str]); 6] = [
-    ("extensions.istio.io", "v1alpha1", &["WasmPlugin", "TrafficExtension"]),
+    (
+        "extensions.istio.io",
+        "v1alpha1",
+        &["WasmPlugin", "TrafficExtension"],
+    ),
     ("networking.istio.io", "v1alpha3", &["EnvoyFilter"]),
-    ("networking.istio.io", "v1", &["DestinationRule", "Gateway", "Sidecar", "VirtualService"]),
-    ("security.istio.io", "v1", &["AuthorizationPolicy", "PeerAuthentication"]),
-    ("gateway.networking.k8s.io", "v1", &["Gateway", "GatewayClass", "GRPCRoute", "HTTPRoute"]),
+    (
+        "networking.istio.io",
+        "v1",
+        &["DestinationRule", "Gateway", "Sidecar", "VirtualService"],
+    ),
+    (
+        "security.istio.io",
+        "v1",
+        &["AuthorizationPolicy", "PeerAuthentication"],
+    ),
+    (
+        "gateway.networking.k8s.io",
+        "v1",
+        &["Gateway", "GatewayClass", "GRPCRoute", "HTTPRoute"],
+    ),
     (
         "gateway.envoyproxy.io",
         "v1alpha1",
@@ -48,11 +64,16 @@ impl ApiServer {
         let ports = [Port::new(), Port::new(), Port::new()];
         let [clients, peers, api] = ports.each_ref().map(Port::addr);
         let token = unique_key();
-        fs::write(at("tokens.csv"), format!("{token},admin,admin,system:masters\n")).unwrap();
+        fs::write(
+            at("tokens.csv"),
+            format!("{token},admin,admin,system:masters\n"),
+        )
+        .unwrap();
         run(Command::new("openssl")
             .args(["ecparam", "-genkey", "-name", "prime256v1", "-out"])
             .arg(at("key")));
-        let cluster = json!({"server": format!("https://{api}"), "certificate-authority": "apiserver.crt"});
+        let cluster =
+            json!({"server": format!("https://{api}"), "certificate-authority": "apiserver.crt"});
         let config = json!({
             "apiVersion": "v1", "kind": "Config", "current-context": "test",
             "clusters": [{"name": "test", "cluster": cluster}],
@@ -63,7 +84,9 @@ impl ApiServer {
 
         let start = |name: &str, arguments: String| {
             let mut command = tool(name);
-            command.args(arguments.split_whitespace()).current_dir(folder.path());
+            command
+                .args(arguments.split_whitespace())
+                .current_dir(folder.path());
             Process::start(command, at(&format!("{name}.log")))
         };
         let etcd = format!(
@@ -80,10 +103,16 @@ impl ApiServer {
         );
         let processes = [start("etcd", etcd), start("kube-apiserver", server)];
         let crds = std::env::var_os("MESH_CRDS").filter(|path| !path.is_empty());
-        let mut server = ApiServer { processes, _ports: ports, crds, folder };
+        let mut server = ApiServer {
+            processes,
+            _ports: ports,
+            crds,
+            folder,
+        };
         let mut probe = server.connected(tool("kubectl"));
         probe.args(["get", "--raw", "/api/v1/namespaces/default"]);
-        let is_ready = || std::net::TcpStream::connect(api).is_ok() && output(&mut probe, "").is_ok();
+        let is_ready =
+            || std::net::TcpStream::connect(api).is_ok() && output(&mut probe, "").is_ok();
         server.processes[1].wait_ready(is_ready).unwrap();
         server.prepare();
         server
@@ -92,11 +121,23 @@ impl ApiServer {
     fn prepare(&self) {
         match &self.crds {
             Some(folder) => {
-                _ = self.kubectl(&["create", "-f", project(folder).to_str().unwrap()], "").unwrap()
+                _ = self
+                    .kubectl(&["create", "-f", project(folder).to_str().unwrap()], "")
+                    .unwrap()
             }
             None => self.apply(&stand_ins()),
         }
-        self.kubectl(&["wait", "--for=condition=Established", "--timeout=120s", "crd", "--all"], "").unwrap();
+        self.kubectl(
+            &[
+                "wait",
+                "--for=condition=Established",
+                "--timeout=120s",
+                "crd",
+                "--all",
+            ],
+            "",
+        )
+        .unwrap();
         let namespace = |name: &str| {
             let labels = json!({"pod-security.kubernetes.io/warn": "restricted"});
             json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name, "labels": labels}})
@@ -110,7 +151,14 @@ impl ApiServer {
 
     /// A warning counts as an error, such as one about a pod that the restricted security standard forbids.
     pub fn dry_run(&self, manifests: &str) -> Result<String, String> {
-        let strictly = ["create", "--dry-run=server", "--validate=strict", "--warnings-as-errors", "-f", "-"];
+        let strictly = [
+            "create",
+            "--dry-run=server",
+            "--validate=strict",
+            "--warnings-as-errors",
+            "-f",
+            "-",
+        ];
         self.kubectl(&strictly, manifests)
     }
 
@@ -130,26 +178,41 @@ impl ApiServer {
     }
 
     pub fn render_in(&self, namespace: &str, target: &str, values: &str) -> Result<String, String> {
-        let arguments = ["--dry-run=server", "--disable-openapi-validation", "--namespace", namespace];
-        output(self.connected(helm("template", target)).args(arguments), values)
+        let arguments = [
+            "--dry-run=server",
+            "--disable-openapi-validation",
+            "--namespace",
+            namespace,
+        ];
+        output(
+            self.connected(helm("template", target)).args(arguments),
+            values,
+        )
     }
 
     /// Installs or upgrades the release, and returns its notes. No Job can run here, so the hook is left out.
     pub fn install(&self, target: &str, values: &str) -> Result<String, String> {
-        output(self.connected(helm("upgrade", target)).args(["--install", "--no-hooks"]), values)
+        output(
+            self.connected(helm("upgrade", target))
+                .args(["--install", "--no-hooks"]),
+            values,
+        )
     }
 
     fn connected(&self, mut command: Command) -> Command {
-        command.env("HOME", self.folder.path()).env("KUBECONFIG", self.folder.path().join("kubeconfig"));
+        command
+            .env("HOME", self.folder.path())
+            .env("KUBECONFIG", self.folder.path().join("kubeconfig"));
         command
     }
 }
 
 fn stand_ins() -> Vec<Value> {
     let definition = |group: &str, version: &str, kind: &str| {
-        let plural = format!("{}s", kind.to_lowercase()).replace("ys", "ies").replace("sss", "sses");
-        let schema =
-            json!({"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}});
+        let plural = format!("{}s", kind.to_lowercase())
+            .replace("ys", "ies")
+            .replace("sss", "sses");
+        let schema = json!({"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}});
         json!({
             "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
             "metadata": {"name": format!("{plural}.{group}"), "annotations": {"api-approved.kubernetes.io": "unapproved"}},
@@ -160,8 +223,11 @@ fn stand_ins() -> Vec<Value> {
             },
         })
     };
-    let of_group = |(group, version, kinds): (&'static str, &'static str, &'static [&'static str])| {
-        kinds.iter().map(move |kind| definition(group, version, kind))
-    };
+    let of_group =
+        |(group, version, kinds): (&'static str, &'static str, &'static [&'static str])| {
+            kinds
+                .iter()
+                .map(move |kind| definition(group, version, kind))
+        };
     KINDS.into_iter().flat_map(of_group).collect()
 }

@@ -10,8 +10,15 @@ const GATEWAY_API: &str = "gateway.networking.k8s.io";
 
 pub fn istio(server: &ApiServer) {
     let waypoint = json!({"gateway.networking.k8s.io/gateway-name": "waypoint"});
-    let service =
-        |labels: Value| resource("v1", "Service", "payments", labels, json!({"ports": [{"port": 80}]}));
+    let service = |labels: Value| {
+        resource(
+            "v1",
+            "Service",
+            "payments",
+            labels,
+            json!({"ports": [{"port": 80}]}),
+        )
+    };
     server.apply(&[
         pod(
             "ingress",
@@ -19,35 +26,90 @@ pub fn istio(server: &ApiServer) {
             "istio-ingressgateway-service-account",
             Some("router"),
         ),
-        pod("payments", json!({"app": "payments"}), "payments", Some("sidecar")),
+        pod(
+            "payments",
+            json!({"app": "payments"}),
+            "payments",
+            Some("sidecar"),
+        ),
         pod("outside", json!({"app": "outside"}), "payments", None),
         pod("waypoint", waypoint, "waypoint", Some("waypoint")),
         service(json!({})),
-        resource("v1", "Service", "headless", json!({}), json!({"clusterIP": "None"})),
+        resource(
+            "v1",
+            "Service",
+            "headless",
+            json!({}),
+            json!({"clusterIP": "None"}),
+        ),
         secret("default", "redis", "password"),
     ]);
     for (target, values, advice) in [
-        ("istio-gateway", r#"{"selector": {"istio": "ingress"}}"#, "nothing would be protected"),
-        ("istio-gateway", r#"{"serviceAccounts": ["other"]}"#, "add istio-ingressgateway-service-account to"),
-        ("istio-sidecar", r#"{"target": "istio-gateway", "hosts": ["*"]}"#, "set `target` to istio-sidecar"),
-        ("istio-gateway", r#"{"detachedDirect": ["pay.default.svc.cluster.local"]}"#, "there is no Service"),
-        ("istio-sidecar", r#"{"selector": {"app": "outside"}}"#, "the pod outside has no istio-proxy"),
-        ("istio-sidecar", r#"{"store": {"tokenSecret": {"name": "t"}}}"#, "variable IDEMPOTENCY_STORE_TOKEN"),
+        (
+            "istio-gateway",
+            r#"{"selector": {"istio": "ingress"}}"#,
+            "nothing would be protected",
+        ),
+        (
+            "istio-gateway",
+            r#"{"serviceAccounts": ["other"]}"#,
+            "add istio-ingressgateway-service-account to",
+        ),
+        (
+            "istio-sidecar",
+            r#"{"target": "istio-gateway", "hosts": ["*"]}"#,
+            "set `target` to istio-sidecar",
+        ),
+        (
+            "istio-gateway",
+            r#"{"detachedDirect": ["pay.default.svc.cluster.local"]}"#,
+            "there is no Service",
+        ),
+        (
+            "istio-sidecar",
+            r#"{"selector": {"app": "outside"}}"#,
+            "the pod outside has no istio-proxy",
+        ),
+        (
+            "istio-sidecar",
+            r#"{"store": {"tokenSecret": {"name": "t"}}}"#,
+            "variable IDEMPOTENCY_STORE_TOKEN",
+        ),
         (
             "istio-sidecar",
             r#"{"redis": {"passwordSecret": {"key": "other"}}}"#,
             "Secret redis with the key other",
         ),
-        ("istio-sidecar", super::ON_POSTGRES, "Secret db with the key secret"),
+        (
+            "istio-sidecar",
+            super::ON_POSTGRES,
+            "Secret db with the key secret",
+        ),
         (
             "istio-gateway",
             r#"{"module": {"url": "file:///module/a.wasm"}}"#,
             "has no volume with /module/a.wasm",
         ),
-        ("istio-waypoint", r#"{"services": ["pay"]}"#, "has no Service pay"),
-        ("istio-gateway", r#"{"imagePullSecret": "pull"}"#, "Secret pull with the key .dockerconfigjson"),
-        ("istio-waypoint", r#"{"services": ["headless"]}"#, "is headless"),
-        ("istio-waypoint", "{}", "label it istio.io/use-waypoint=waypoint"),
+        (
+            "istio-waypoint",
+            r#"{"services": ["pay"]}"#,
+            "has no Service pay",
+        ),
+        (
+            "istio-gateway",
+            r#"{"imagePullSecret": "pull"}"#,
+            "Secret pull with the key .dockerconfigjson",
+        ),
+        (
+            "istio-waypoint",
+            r#"{"services": ["headless"]}"#,
+            "is headless",
+        ),
+        (
+            "istio-waypoint",
+            "{}",
+            "label it istio.io/use-waypoint=waypoint",
+        ),
     ] {
         assert_refused(server.render(target, values), advice);
     }
@@ -55,44 +117,78 @@ pub fn istio(server: &ApiServer) {
         let listener = json!({"name": "mesh", "port": 15008, "protocol": "HBONE"});
         let spec = json!({"gatewayClassName": "istio-waypoint", "listeners": [listener]});
         let labels = json!({"istio.io/waypoint-for": traffic});
-        resource(&format!("{GATEWAY_API}/v1"), "Gateway", "waypoint", labels, spec)
+        resource(
+            &format!("{GATEWAY_API}/v1"),
+            "Gateway",
+            "waypoint",
+            labels,
+            spec,
+        )
     };
-    server.apply(&[service(json!({"istio.io/use-waypoint": "waypoint"})), waypoint_for("workload")]);
-    assert_refused(server.render("istio-waypoint", "{}"), "takes no requests to Services");
+    server.apply(&[
+        service(json!({"istio.io/use-waypoint": "waypoint"})),
+        waypoint_for("workload"),
+    ]);
+    assert_refused(
+        server.render("istio-waypoint", "{}"),
+        "takes no requests to Services",
+    );
     server.apply(&[waypoint_for("all")]);
     for target in ["istio-gateway", "istio-sidecar"] {
         server.render(target, "{}").unwrap();
         the_install_refuses(server, target);
     }
     let notes = server.install("istio-waypoint", "{}").unwrap();
-    assert!(notes.contains("The store asks for no token") && !notes.contains("not compared"), "{notes}");
-    assert!(notes.contains("the pod waypoint drains for only 5 seconds"), "{notes}");
+    assert!(
+        notes.contains("The store asks for no token") && !notes.contains("not compared"),
+        "{notes}"
+    );
+    assert!(
+        notes.contains("the pod waypoint drains for only 5 seconds"),
+        "{notes}"
+    );
     a_selector_of_the_root_namespace_reaches_all_others(server);
 }
 
 fn a_selector_of_the_root_namespace_reaches_all_others(server: &ApiServer) {
     let labels = json!({"istio": "ingressgateway", "app": "public"});
-    let mut own = pod("public", labels, "istio-ingressgateway-service-account", Some("router"));
+    let mut own = pod(
+        "public",
+        labels,
+        "istio-ingressgateway-service-account",
+        Some("router"),
+    );
     own["metadata"]["namespace"] = json!("istio-system");
     server.apply(&[own, secret("istio-system", "redis", "password")]);
     let render = |values| server.render_in("istio-system", "istio-gateway", values);
-    assert_refused(render("{}"), "also reaches the pod ingress in the namespace default");
+    assert_refused(
+        render("{}"),
+        "also reaches the pod ingress in the namespace default",
+    );
     render(r#"{"selector": {"app": "public"}}"#).unwrap();
     server.render("istio-gateway", "{}").unwrap();
 }
 
 pub fn envoy_gateway(server: &ApiServer) {
-    let refuses = |values: &str, advice: &str| assert_refused(server.render("envoy-gateway", values), advice);
+    let refuses =
+        |values: &str, advice: &str| assert_refused(server.render("envoy-gateway", values), advice);
     let api = format!("{GATEWAY_API}/v1");
     let route = |name: &str, gateway: &str| {
         let parent = json!({"kind": "Gateway", "name": gateway});
-        resource(&api, "HTTPRoute", name, json!({"route": name}), json!({"parentRefs": [parent]}))
+        resource(
+            &api,
+            "HTTPRoute",
+            name,
+            json!({"route": name}),
+            json!({"parentRefs": [parent]}),
+        )
     };
     let gateway = |proxy: Option<&str>| {
         let listener = json!({"name": "http", "port": 80, "protocol": "HTTP"});
         let mut spec = json!({"gatewayClassName": "eg", "listeners": [listener]});
         if let Some(name) = proxy {
-            let reference = json!({"group": "gateway.envoyproxy.io", "kind": "EnvoyProxy", "name": name});
+            let reference =
+                json!({"group": "gateway.envoyproxy.io", "kind": "EnvoyProxy", "name": name});
             spec["infrastructure"] = json!({"parametersRef": reference});
         }
         resource(&api, "Gateway", "eg", json!({}), spec)
@@ -110,16 +206,32 @@ pub fn envoy_gateway(server: &ApiServer) {
         route("payments", "eg"),
         route("refunds", "eg"),
         route("internal", "other"),
-        policy("EnvoyExtensionPolicy", "audit", json!({"targetSelectors": of_refunds, "lua": lua})),
+        policy(
+            "EnvoyExtensionPolicy",
+            "audit",
+            json!({"targetSelectors": of_refunds, "lua": lua}),
+        ),
         secret("default", "idempotency-store", "token"),
     ]);
     refuses(r#"{"gateway": "public"}"#, "has no Gateway public");
     refuses(r#"{"routes": ["pay"]}"#, "has no HTTPRoute pay");
-    refuses(r#"{"routes": ["internal"]}"#, "belongs to the Gateway default/other");
-    refuses(r#"{"routes": ["refunds"]}"#, "the EnvoyExtensionPolicy audit would win");
-    refuses(r#"{"routes": ["retrying"]}"#, "remove `retry` from the HTTPRoute retrying");
+    refuses(
+        r#"{"routes": ["internal"]}"#,
+        "belongs to the Gateway default/other",
+    );
+    refuses(
+        r#"{"routes": ["refunds"]}"#,
+        "the EnvoyExtensionPolicy audit would win",
+    );
+    refuses(
+        r#"{"routes": ["retrying"]}"#,
+        "remove `retry` from the HTTPRoute retrying",
+    );
     let grpc = r#""filter": {"defaults": {"grpc": "protect"}}"#;
-    refuses(&format!(r#"{{{grpc}, "grpcRoutes": ["payments"]}}"#), "has no GRPCRoute payments");
+    refuses(
+        &format!(r#"{{{grpc}, "grpcRoutes": ["payments"]}}"#),
+        "has no GRPCRoute payments",
+    );
     refuses(
         &format!(r#"{{{grpc}, "envoyGateway": {{"lua": true}}}}"#),
         "the Lua of the EnvoyExtensionPolicy audit",
@@ -134,25 +246,47 @@ pub fn envoy_gateway(server: &ApiServer) {
     let disabled = r#"{"enabled": false}"#;
     refuses(disabled, "in the namespace envoy-gateway-system");
     server.apply(&[secret("envoy-gateway-system", "idempotency-store", "token")]);
-    refuses(r#"{"enabled": false, "module": {"caSecret": "ca"}}"#, "Secret ca with the key ca.crt");
+    refuses(
+        r#"{"enabled": false, "module": {"caSecret": "ca"}}"#,
+        "Secret ca with the key ca.crt",
+    );
     let notes = server.install("envoy-gateway", disabled).unwrap();
-    assert!(notes.contains("NOTHING IS PROTECTED") && notes.contains("patch gateway eg"), "{notes}");
+    assert!(
+        notes.contains("NOTHING IS PROTECTED") && notes.contains("patch gateway eg"),
+        "{notes}"
+    );
     server.apply(&[gateway(Some("idempotency"))]);
     refuses("{}", "correct `envoyGateway.proxyNamespace`");
     server.apply(&[
         gateway_pod("old", json!([])),
         gateway_pod("new", json!([{"name": "IDEMPOTENCY_STORE_TOKEN"}])),
     ]);
-    refuses("{}", "the pod old lacks the variable IDEMPOTENCY_STORE_TOKEN");
-    server.kubectl(&["delete", "pod", "old", "--namespace=envoy-gateway-system"], "").unwrap();
+    refuses(
+        "{}",
+        "the pod old lacks the variable IDEMPOTENCY_STORE_TOKEN",
+    );
+    server
+        .kubectl(
+            &["delete", "pod", "old", "--namespace=envoy-gateway-system"],
+            "",
+        )
+        .unwrap();
     server.install("envoy-gateway", "{}").unwrap();
     the_install_refuses(server, "envoy-gateway");
     only_the_charts_own_proxy_gets_a_new_key_by_an_upgrade(server);
     // The release's own policies are no rivals, and its EnvoyProxy has all that the chart asks of another.
-    server.render("envoy-gateway", r#"{"envoyGateway": {"createEnvoyProxy": false}}"#).unwrap();
+    server
+        .render(
+            "envoy-gateway",
+            r#"{"envoyGateway": {"createEnvoyProxy": false}}"#,
+        )
+        .unwrap();
 
     let buffers = |window: &str| {
-        let (connection, http2) = (json!({"bufferLimit": "2Mi"}), json!({"initialStreamWindowSize": window}));
+        let (connection, http2) = (
+            json!({"bufferLimit": "2Mi"}),
+            json!({"initialStreamWindowSize": window}),
+        );
         policy(
             "ClientTrafficPolicy",
             "own",
@@ -160,31 +294,48 @@ pub fn envoy_gateway(server: &ApiServer) {
         )
     };
     server.apply(&[
-        policy("EnvoyExtensionPolicy", "waf", json!({"targetRefs": of_gateway, "wasm": waf})),
+        policy(
+            "EnvoyExtensionPolicy",
+            "waf",
+            json!({"targetRefs": of_gateway, "wasm": waf}),
+        ),
         buffers("64Ki"),
     ]);
-    refuses("{}", "switch off the Wasm extensions of the EnvoyExtensionPolicy waf");
-    let values = json!({"envoyGateway": {"wasmBefore": waf, "createClientTrafficPolicy": false}}).to_string();
+    refuses(
+        "{}",
+        "switch off the Wasm extensions of the EnvoyExtensionPolicy waf",
+    );
+    let values = json!({"envoyGateway": {"wasmBefore": waf, "createClientTrafficPolicy": false}})
+        .to_string();
     refuses(&values, "the Gateway has the ClientTrafficPolicy own");
     server.apply(&[buffers("2Mi")]);
     let rendered = server.render("envoy-gateway", &values).unwrap();
-    assert!(rendered.find("waf:1").unwrap() < rendered.find("body_reader").unwrap(), "{rendered}");
+    assert!(
+        rendered.find("waf:1").unwrap() < rendered.find("body_reader").unwrap(),
+        "{rendered}"
+    );
 
-    let proxy = server.kubectl(&["get", "envoyproxy", "idempotency", "--output=json"], "").unwrap();
+    let proxy = server
+        .kubectl(&["get", "envoyproxy", "idempotency", "--output=json"], "")
+        .unwrap();
     let mut spec = serde_json::from_str::<Value>(&proxy).unwrap()["spec"].take();
-    let early = json!({"name": "envoy.filters.http.wasm", "before": "envoy.filters.http.jwt_authn"});
+    let early =
+        json!({"name": "envoy.filters.http.wasm", "before": "envoy.filters.http.jwt_authn"});
     spec["filterOrder"].as_array_mut().unwrap().insert(0, early);
     server.apply(&[policy("EnvoyProxy", "own", spec), gateway(Some("own"))]);
-    let values = json!({"wasmBefore": waf, "createClientTrafficPolicy": false, "createEnvoyProxy": false});
-    refuses(&json!({"envoyGateway": values}).to_string(), "could replay before authentication");
+    let values =
+        json!({"wasmBefore": waf, "createClientTrafficPolicy": false, "createEnvoyProxy": false});
+    refuses(
+        &json!({"envoyGateway": values}).to_string(),
+        "could replay before authentication",
+    );
 }
 
 fn only_the_charts_own_proxy_gets_a_new_key_by_an_upgrade(server: &ApiServer) {
     server.apply(&[secret("envoy-gateway-system", "keys", "KEY")]);
     let render = |creates: bool| {
         let filter = json!({"protect": {"keys": [{"id": "a", "env": "KEY"}]}});
-        let values =
-            json!({"filter": filter, "envoyGateway": {"protectSecret": "keys", "createEnvoyProxy": creates}});
+        let values = json!({"filter": filter, "envoyGateway": {"protectSecret": "keys", "createEnvoyProxy": creates}});
         server.render("envoy-gateway", &values.to_string())
     };
     render(true).unwrap();
@@ -196,7 +347,13 @@ fn resource(api: &str, kind: &str, name: &str, labels: Value, spec: Value) -> Va
 }
 
 fn policy(kind: &str, name: &str, spec: Value) -> Value {
-    resource("gateway.envoyproxy.io/v1alpha1", kind, name, json!({}), spec)
+    resource(
+        "gateway.envoyproxy.io/v1alpha1",
+        kind,
+        name,
+        json!({}),
+        spec,
+    )
 }
 
 /// `proxy` is the mode of its istio-proxy, if it has one.
@@ -205,7 +362,13 @@ fn pod(name: &str, labels: Value, account: &str, proxy: Option<&str>) -> Value {
         Some(mode) => json!({"name": "istio-proxy", "image": "proxy", "args": ["proxy", mode]}),
         None => json!({"name": "service", "image": "service"}),
     };
-    resource("v1", "Pod", name, labels, json!({"serviceAccountName": account, "containers": [container]}))
+    resource(
+        "v1",
+        "Pod",
+        name,
+        labels,
+        json!({"serviceAccountName": account, "containers": [container]}),
+    )
 }
 
 fn gateway_pod(name: &str, env: Value) -> Value {

@@ -15,18 +15,23 @@ const TARGETS: [&str; 3] = ["istio-sidecar", "istio-gateway", "envoy-gateway"];
 fn values(target: &str) -> Value {
     match target {
         "istio-gateway" => json!({"detached": true, "routeTable": "http.8080"}),
-        "envoy-gateway" => json!({"detached": true, "routeTable": "default/eg/http", "routes": ["shop"]}),
+        "envoy-gateway" => {
+            json!({"detached": true, "routeTable": "default/eg/http", "routes": ["shop"]})
+        }
         _ => json!({"detached": true}),
     }
 }
 
 /// The resources of each case, and the kind and the name of the one to refuse.
 fn cases(target: &str) -> Vec<(String, Option<(&'static str, &'static str)>)> {
-    let all = include_str!("detached.txt").split("=== ").filter_map(|case| case.strip_prefix(target));
+    let all = include_str!("detached.txt")
+        .split("=== ")
+        .filter_map(|case| case.strip_prefix(target));
     let mut all = all.map(|case| case.split_once('\n').unwrap());
     let (_, base) = all.next().unwrap();
-    let cases: Vec<_> =
-        all.map(|(name, own)| (format!("{base}---\n{own}"), name.trim().split_once(' '))).collect();
+    let cases: Vec<_> = all
+        .map(|(name, own)| (format!("{base}---\n{own}"), name.trim().split_once(' ')))
+        .collect();
     assert!(cases.len() >= 4, "{target}");
     cases
 }
@@ -34,18 +39,28 @@ fn cases(target: &str) -> Vec<(String, Option<(&'static str, &'static str)>)> {
 fn validate(manifests: &str) -> (bool, String) {
     let file = tempfile::Builder::new().suffix(".yaml").tempfile().unwrap();
     std::fs::write(&file, manifests).unwrap();
-    let ended = Command::new(COMMAND).args(["validate", "--strict"]).arg(file.path()).output().unwrap();
-    (ended.status.success(), String::from_utf8([ended.stdout, ended.stderr].concat()).unwrap())
+    let ended = Command::new(COMMAND)
+        .args(["validate", "--strict"])
+        .arg(file.path())
+        .output()
+        .unwrap();
+    (
+        ended.status.success(),
+        String::from_utf8([ended.stdout, ended.stderr].concat()).unwrap(),
+    )
 }
 
 pub fn the_install_refuses(server: &ApiServer, target: &str) {
     for (manifests, refused) in cases(target) {
-        server.kubectl(&["create", "--validate=false", "-f", "-"], &manifests).unwrap();
+        server
+            .kubectl(&["create", "--validate=false", "-f", "-"], &manifests)
+            .unwrap();
         let rendered = server.render(target, &values(target).to_string());
         if let Some((kind, name)) = refused {
             let error = rendered.unwrap_err();
             assert!(
-                error.contains(&format!("with the {kind} ")) && error.contains(&format!("/{name}: ")),
+                error.contains(&format!("with the {kind} "))
+                    && error.contains(&format!("/{name}: ")),
                 "{error}"
             );
         } else {
@@ -56,7 +71,9 @@ pub fn the_install_refuses(server: &ApiServer, target: &str) {
                 assert_refused(server.render(target, &wrong.to_string()), table);
             }
         }
-        server.kubectl(&["delete", "--wait=false", "-f", "-"], &manifests).unwrap();
+        server
+            .kubectl(&["delete", "--wait=false", "-f", "-"], &manifests)
+            .unwrap();
     }
 }
 
@@ -68,9 +85,13 @@ fn validate_names_each_resource_that_a_detached_request_would_lose() {
             let (passes, said) = validate(&format!("{chart}\n---\n{manifests}"));
             let names = |(kind, name)| {
                 let title = format!("the {kind} {name} ");
-                said.lines().any(|line| line.starts_with("error[execute-") && line.contains(&title))
+                said.lines()
+                    .any(|line| line.starts_with("error[execute-") && line.contains(&title))
             };
-            assert!(refused.map_or(passes, names), "{target}, {refused:?}: {said}");
+            assert!(
+                refused.map_or(passes, names),
+                "{target}, {refused:?}: {said}"
+            );
         }
     }
 }
@@ -78,10 +99,15 @@ fn validate_names_each_resource_that_a_detached_request_would_lose() {
 #[test]
 fn validate_finds_a_rate_limit_behind_the_filter() {
     let chart = render("envoy-gateway", &values("envoy-gateway").to_string()).unwrap();
-    let changed =
-        chart.replace("after: envoy.filters.http.local_ratelimit", "after: envoy.filters.http.rbac");
+    let changed = chart.replace(
+        "after: envoy.filters.http.local_ratelimit",
+        "after: envoy.filters.http.rbac",
+    );
     let (passes, said) = validate(&format!("{changed}\n---\n{}", cases("envoy-gateway")[0].0));
-    assert!(!passes && said.contains("the rate limit of the BackendTrafficPolicy limit is behind"), "{said}");
+    assert!(
+        !passes && said.contains("the rate limit of the BackendTrafficPolicy limit is behind"),
+        "{said}"
+    );
 }
 
 #[test]
@@ -89,11 +115,16 @@ fn the_job_accepts_a_filter_that_detaches_only_where_the_listener_is() {
     for target in TARGETS {
         let filter = validated(&resources(target, &values(target).to_string())).unwrap();
         assert_eq!(
-            [&filter["defaults"]["execution"], &filter["defaults"]["in_flight"]],
+            [
+                &filter["defaults"]["execution"],
+                &filter["defaults"]["in_flight"]
+            ],
             ["detached", "wait"]
         );
         assert!(
-            filter["execute_if"].to_string().contains(filter["execute_cluster"].as_str().unwrap()),
+            filter["execute_if"]
+                .to_string()
+                .contains(filter["execute_cluster"].as_str().unwrap()),
             "{filter}"
         );
     }
@@ -103,14 +134,38 @@ fn the_job_accepts_a_filter_that_detaches_only_where_the_listener_is() {
 fn values_that_would_detach_nothing_or_load_no_module_are_refused() {
     let file = r#"{"module": {"url": "file:///module/idempotency.wasm"}}"#;
     for (target, values, advice) in [
-        ("istio-waypoint", r#"{"detached": true}"#, "remove `detached`"),
+        (
+            "istio-waypoint",
+            r#"{"detached": true}"#,
+            "remove `detached`",
+        ),
         ("istio-gateway", r#"{"detached": true}"#, "set `routeTable`"),
-        ("envoy-gateway", r#"{"detached": true}"#, "such as default/eg/http"),
-        ("istio-sidecar", r#"{"detached": true, "routeTable": "http.80"}"#, "remove `routeTable`"),
-        ("istio-gateway", r#"{"detached": true, "detachedDirect": ["a.b.c"]}"#, "remove `detachedDirect`"),
-        ("istio-sidecar", r#"{"filter": {"execute_if": []}}"#, "remove `filter.execute_if`"),
+        (
+            "envoy-gateway",
+            r#"{"detached": true}"#,
+            "such as default/eg/http",
+        ),
+        (
+            "istio-sidecar",
+            r#"{"detached": true, "routeTable": "http.80"}"#,
+            "remove `routeTable`",
+        ),
+        (
+            "istio-gateway",
+            r#"{"detached": true, "detachedDirect": ["a.b.c"]}"#,
+            "remove `detachedDirect`",
+        ),
+        (
+            "istio-sidecar",
+            r#"{"filter": {"execute_if": []}}"#,
+            "remove `filter.execute_if`",
+        ),
         ("envoy-gateway", file, "can't load a file"),
-        ("istio-gateway", r#"{"module": {"url": "file://idempotency.wasm"}}"#, "as file:///PATH"),
+        (
+            "istio-gateway",
+            r#"{"module": {"url": "file://idempotency.wasm"}}"#,
+            "as file:///PATH",
+        ),
     ] {
         assert_refused(render(target, values), advice);
     }
@@ -118,19 +173,34 @@ fn values_that_would_detach_nothing_or_load_no_module_are_refused() {
 
 #[test]
 fn the_record_commands_take_the_stores_credentials_from_the_file_in_its_pods() {
-    let redis =
-        json!({"redis": {"url": "rediss://127.0.0.1:1", "user": "u", "caSecret": "ca", "clientSecret": "c"}});
+    let redis = json!({"redis": {"url": "rediss://127.0.0.1:1", "user": "u", "caSecret": "ca", "clientSecret": "c"}});
     let postgres = ON_POSTGRES.replace("db.example:5432", "127.0.0.1:1");
-    for (values, folder) in [(redis.to_string(), "/etc/redis/"), (postgres, "/etc/postgres/")] {
+    for (values, folder) in [
+        (redis.to_string(), "/etc/redis/"),
+        (postgres, "/etc/postgres/"),
+    ] {
         let rendered = resources("istio-sidecar", &values);
-        let pod = &rendered.iter().find(|it| it["kind"] == "Deployment").unwrap()["spec"]["template"];
+        let pod = &rendered
+            .iter()
+            .find(|it| it["kind"] == "Deployment")
+            .unwrap()["spec"]["template"];
         let address = &pod["spec"]["containers"][0]["env"][0];
         let mut list = Command::new(COMMAND);
-        list.args(["list", "--config", "-"]).env_clear().env("REDIS_PASSWORD", "unused");
-        list.env(address["name"].as_str().unwrap(), address["value"].as_str().unwrap());
-        let file = pod["metadata"]["annotations"]["envoy-idempotency/records"].as_str().unwrap();
+        list.args(["list", "--config", "-"])
+            .env_clear()
+            .env("REDIS_PASSWORD", "unused");
+        list.env(
+            address["name"].as_str().unwrap(),
+            address["value"].as_str().unwrap(),
+        );
+        let file = pod["metadata"]["annotations"]["envoy-idempotency/records"]
+            .as_str()
+            .unwrap();
         // It gets as far as the files of the pod's Secrets.
         let error = output(&mut list, file).unwrap_err();
-        assert!(error.starts_with("error: ") && error.contains(folder), "{error}");
+        assert!(
+            error.starts_with("error: ") && error.contains(folder),
+            "{error}"
+        );
     }
 }

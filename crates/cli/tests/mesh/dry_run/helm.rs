@@ -10,11 +10,19 @@ use testkit::documents_of;
 use testkit::files::project;
 
 pub const CHART: &str = "deploy/helm/envoy-idempotency";
-pub const TARGETS: [&str; 4] = ["istio-gateway", "istio-sidecar", "istio-waypoint", "envoy-gateway"];
+pub const TARGETS: [&str; 4] = [
+    "istio-gateway",
+    "istio-sidecar",
+    "istio-waypoint",
+    "envoy-gateway",
+];
 
 /// The manifests for a target's example, with `values` laid over it, or Helm's error.
 pub fn render(target: &str, values: &str) -> Result<String, String> {
-    output(helm("template", target).env("KUBECONFIG", "/dev/null"), values)
+    output(
+        helm("template", target).env("KUBECONFIG", "/dev/null"),
+        values,
+    )
 }
 
 /// What [`render`] prints, parsed.
@@ -28,7 +36,10 @@ pub fn resources(target: &str, values: &str) -> Vec<Value> {
 pub fn helm(action: &str, target: &str) -> Command {
     let mut command = tool("helm");
     command.args([action, "idempotency"]).arg(project(CHART));
-    command.arg("--values").arg(example(target)).args(["--values", "-"]);
+    command
+        .arg("--values")
+        .arg(example(target))
+        .args(["--values", "-"]);
     command
 }
 
@@ -51,11 +62,17 @@ pub fn output(command: &mut Command, input: &str) -> Result<String, String> {
     file.rewind().unwrap();
     let output = command.stdin(file).output().unwrap();
     let text = |bytes| String::from_utf8(bytes).unwrap();
-    if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
+    if output.status.success() {
+        Ok(text(output.stdout))
+    } else {
+        Err(text(output.stderr))
+    }
 }
 
 #[track_caller]
 pub fn assert_refused(result: Result<String, String>, advice: &str) {
-    let error = result.err().unwrap_or_else(|| panic!("accepted, but expected: {advice}"));
+    let error = result
+        .err()
+        .unwrap_or_else(|| panic!("accepted, but expected: {advice}"));
     assert!(error.contains(advice), "expected: {advice}\n{error}");
 }

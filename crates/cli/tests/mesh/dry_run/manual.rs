@@ -16,13 +16,25 @@ use crate::targets::assert_valid;
 fn the_values_for_a_web_application_work_on_each_target() {
     for target in TARGETS {
         let filter = validated(&resources(target, &values_in_manual("A web application"))).unwrap();
-        assert_eq!(filter["defaults"]["scope"], json!([{"cookie": "sessionid"}]), "{target}");
+        assert_eq!(
+            filter["defaults"]["scope"],
+            json!([{"cookie": "sessionid"}]),
+            "{target}"
+        );
     }
 }
 
 #[test]
 fn the_values_for_webhooks_give_the_recipe_with_a_takeover() {
-    let arguments = ["init", "--recipe", "stripe", "--inline", "--path", "/hooks/stripe", "-"];
+    let arguments = [
+        "init",
+        "--recipe",
+        "stripe",
+        "--inline",
+        "--path",
+        "/hooks/stripe",
+        "-",
+    ];
     let file = output(Command::new(COMMAND).args(arguments), "").unwrap();
     let recipe = value_of(&file)["rules"][0].take();
     assert_eq!(recipe["on_abandoned"], "takeover");
@@ -37,7 +49,9 @@ fn the_values_pass_the_guides_check_with_their_allowed_warnings() {
     for heading in ["A web application", "Webhooks"] {
         let values = value_of(&values_in_manual(heading));
         let allowed = values["allowWarnings"].as_array().unwrap().iter();
-        let flags: Vec<_> = allowed.flat_map(|code| ["--allow", code.as_str().unwrap()]).collect();
+        let flags: Vec<_> = allowed
+            .flat_map(|code| ["--allow", code.as_str().unwrap()])
+            .collect();
         for role in [Role::Gateway, Role::EnvoyGateway] {
             assert_valid(role, &values, &flags);
         }

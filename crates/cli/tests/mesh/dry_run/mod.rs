@@ -53,56 +53,98 @@ fn an_api_server_accepts_the_chart_and_the_chart_checks_the_cluster() {
     cluster_checks::istio(&server);
     cluster_checks::envoy_gateway(&server);
     if !server.has_real_crds() {
-        notice("the custom resources. Set MESH_CRDS to a folder with the CRDs of Istio and Envoy Gateway");
+        notice(
+            "the custom resources. Set MESH_CRDS to a folder with the CRDs of Istio and Envoy Gateway",
+        );
     }
 }
 
 fn accepts_each_target(server: &ApiServer) {
-    server.kubectl(&["create", "priorityclass", "high", "--value=1000"], "").unwrap();
+    server
+        .kubectl(&["create", "priorityclass", "high", "--value=1000"], "")
+        .unwrap();
     let direct = r#"{"gateway": "public", "selector": null, "detachedDirect": ["payments.default.svc.cluster.local"]}"#;
     let module = json!({"url": "https://files.example/idempotency.wasm", "sha256": "0".repeat(64)});
     let mut at_address = json!({"module": module});
     let of_istio = at_address.to_string();
     at_address["module"]["caSecret"] = json!("ca");
-    let usual = TARGETS.into_iter().flat_map(|target| [(target, "{}"), (target, OPTIONAL)]);
+    let usual = TARGETS
+        .into_iter()
+        .flat_map(|target| [(target, "{}"), (target, OPTIONAL)]);
     let rendered: Vec<String> = usual
         .chain([
             ("istio-gateway", direct),
             ("istio-sidecar", ON_POSTGRES),
-            ("istio-sidecar", r#"{"detached": true, "module": {"url": "file:///module/idempotency.wasm"}}"#),
-            ("envoy-gateway", r#"{"detached": true, "routeTable": "default/eg/http"}"#),
+            (
+                "istio-sidecar",
+                r#"{"detached": true, "module": {"url": "file:///module/idempotency.wasm"}}"#,
+            ),
+            (
+                "envoy-gateway",
+                r#"{"detached": true, "routeTable": "default/eg/http"}"#,
+            ),
             ("istio-gateway", &of_istio),
             ("envoy-gateway", &at_address.to_string()),
         ])
         .map(|(target, values)| render(target, values).unwrap())
         .collect();
     let accepted = server.dry_run(&rendered.concat()).unwrap();
-    assert_eq!(accepted.lines().count(), rendered.concat().matches("\nkind: ").count(), "{accepted}");
+    assert_eq!(
+        accepted.lines().count(),
+        rendered.concat().matches("\nkind: ").count(),
+        "{accepted}"
+    );
 }
 
 fn accepts_the_shipped_manifests(server: &ApiServer) {
-    let paths = ["envoy/istio", "envoy/envoy-gateway"].map(|folder| files(folder, "yaml")).concat();
+    let paths = ["envoy/istio", "envoy/envoy-gateway"]
+        .map(|folder| files(folder, "yaml"))
+        .concat();
     let texts = paths.iter().map(read);
     // A file without a kind is a patch for the gateway's Deployment.
     let (manifests, patches): (Vec<_>, Vec<_>) = texts.partition(|text| text.contains("\nkind: "));
-    let (with_backends, others): (Vec<_>, Vec<_>) =
-        manifests.into_iter().partition(|text| text.contains("\n  backends:\n"));
+    let (with_backends, others): (Vec<_>, Vec<_>) = manifests
+        .into_iter()
+        .partition(|text| text.contains("\n  backends:\n"));
     assert!(others.len() >= 8, "only {} manifests", others.len());
     server.dry_run(&others.join("---\n")).unwrap();
     if let Err(error) = server.dry_run(&with_backends.join("---\n")) {
-        assert!(error.lines().all(|line| line.ends_with(r#"unknown field "spec.backends""#)), "{error}");
+        assert!(
+            error
+                .lines()
+                .all(|line| line.ends_with(r#"unknown field "spec.backends""#)),
+            "{error}"
+        );
         notice("`backends` of an EnvoyExtensionPolicy, which these CRDs lack");
     }
-    server.kubectl(&["create", "deployment", "gateway", "--image=istio-proxy"], "").unwrap();
+    server
+        .kubectl(
+            &["create", "deployment", "gateway", "--image=istio-proxy"],
+            "",
+        )
+        .unwrap();
     for patch in patches {
-        let said =
-            server.kubectl(&["patch", "deployment", "gateway", "--dry-run=server", "--patch", &patch], "");
+        let said = server.kubectl(
+            &[
+                "patch",
+                "deployment",
+                "gateway",
+                "--dry-run=server",
+                "--patch",
+                &patch,
+            ],
+            "",
+        );
         assert_eq!(said.unwrap().trim(), "deployment.apps/gateway patched");
     }
 }
 
 fn refuses_a_misspelled_field(server: &ApiServer) {
-    let mut cases = vec![("istio-gateway", "readOnlyRootFilesystem", "readOnlyRootFileSystem")];
+    let mut cases = vec![(
+        "istio-gateway",
+        "readOnlyRootFilesystem",
+        "readOnlyRootFileSystem",
+    )];
     if server.has_real_crds() {
         cases.extend([
             ("istio-gateway", "failStrategy", "failStrategie"),
@@ -110,8 +152,13 @@ fn refuses_a_misspelled_field(server: &ApiServer) {
         ]);
     }
     for (target, right, wrong) in cases {
-        let error = server.dry_run(&render(target, "{}").unwrap().replace(right, wrong)).unwrap_err();
-        assert!(error.contains("unknown field") && error.contains(wrong), "{error}");
+        let error = server
+            .dry_run(&render(target, "{}").unwrap().replace(right, wrong))
+            .unwrap_err();
+        assert!(
+            error.contains("unknown field") && error.contains(wrong),
+            "{error}"
+        );
     }
 }
 

@@ -13,7 +13,10 @@ use crate::release::COMMAND;
 #[test]
 fn the_chart_has_the_version_of_the_workspace() {
     let chart = documents_of(&format!("{CHART}/Chart.yaml")).remove(0);
-    assert_eq!([&chart["version"], &chart["appVersion"]], [env!("CARGO_PKG_VERSION"); 2]);
+    assert_eq!(
+        [&chart["version"], &chart["appVersion"]],
+        [env!("CARGO_PKG_VERSION"); 2]
+    );
 }
 
 #[test]
@@ -43,14 +46,30 @@ fn the_values_of_0_5_0_give_a_valid_filter_with_the_same_rules() {
 
 /// Each line of the fixture has a target, and all values of the release with the example of that target.
 fn assert_released_values_hold(version: &str) {
-    let lines = read(format!("crates/cli/tests/released/{version}/chart-values.txt"));
-    let cases: Vec<_> = lines.lines().map(|line| line.split_once(' ').unwrap()).collect();
-    assert_eq!(Vec::from_iter(cases.iter().map(|(target, _)| *target)), TARGETS);
+    let lines = read(format!(
+        "crates/cli/tests/released/{version}/chart-values.txt"
+    ));
+    let cases: Vec<_> = lines
+        .lines()
+        .map(|line| line.split_once(' ').unwrap())
+        .collect();
+    assert_eq!(
+        Vec::from_iter(cases.iter().map(|(target, _)| *target)),
+        TARGETS
+    );
     for (target, values) in cases {
         let filter = validated(&resources(target, values)).unwrap();
-        assert_eq!(filter["defaults"]["scope"], json!([{"header": "x-account-id"}]), "{target}");
+        assert_eq!(
+            filter["defaults"]["scope"],
+            json!([{"header": "x-account-id"}]),
+            "{target}"
+        );
         assert_eq!(filter["defaults"]["on_abandoned"], "retain", "{target}");
-        assert_eq!(filter["rules"][0]["match"]["path"], json!({"prefix": "/payments"}), "{target}");
+        assert_eq!(
+            filter["rules"][0]["match"]["path"],
+            json!({"prefix": "/payments"}),
+            "{target}"
+        );
         assert_eq!(filter["store"]["redis"].get("timeout"), None, "{target}");
     }
 }
@@ -70,20 +89,41 @@ fn the_filters_own_settings_reach_it_and_a_mistake_in_them_fails_the_job() {
     assert_eq!(filter["store"]["redis"]["format"], "hash");
     assert_eq!(filter["defaults"]["execution"], "detached_direct");
     assert_eq!(filter["defaults"]["execute_timeout"], "9s");
-    assert_eq!(filter["rules"][0]["match"], json!({"methods": ["PUT"], "hosts": hosts}));
-    assert_eq!(filter["rules"][1]["match"], json!({"path": {"prefix": "/payments"}, "hosts": hosts}));
-    assert!(rendered.iter().any(|resource| resource["spec"]["pluginConfig"] == filter));
+    assert_eq!(
+        filter["rules"][0]["match"],
+        json!({"methods": ["PUT"], "hosts": hosts})
+    );
+    assert_eq!(
+        filter["rules"][1]["match"],
+        json!({"path": {"prefix": "/payments"}, "hosts": hosts})
+    );
+    assert!(
+        rendered
+            .iter()
+            .any(|resource| resource["spec"]["pluginConfig"] == filter)
+    );
     let store = &pod_of(&rendered, "Deployment")["spec"]["containers"][0];
-    assert!(store["args"].as_array().unwrap().contains(&json!("--key-prefix=shop:")), "{store}");
+    assert!(
+        store["args"]
+            .as_array()
+            .unwrap()
+            .contains(&json!("--key-prefix=shop:")),
+        "{store}"
+    );
 
     assert!(
-        validated(&resources("istio-gateway", r#"{"filter": {"defaults": {"lock_tll": "9s"}}}"#)).is_err()
+        validated(&resources(
+            "istio-gateway",
+            r#"{"filter": {"defaults": {"lock_tll": "9s"}}}"#
+        ))
+        .is_err()
     );
 }
 
 #[test]
 fn a_warning_fails_the_job_unless_it_is_allowed() {
-    let mut values = json!({"filter": {"rules": [{"name": "a", "match": {"path": {"prefix": "/a/:id"}}}]}});
+    let mut values =
+        json!({"filter": {"rules": [{"name": "a", "match": {"path": {"prefix": "/a/:id"}}}]}});
     assert!(validated(&resources("istio-gateway", &values.to_string())).is_err());
     values["allowWarnings"] = json!(["rule-path"]);
     validated(&resources("istio-gateway", &values.to_string())).unwrap();
@@ -93,7 +133,11 @@ fn a_warning_fails_the_job_unless_it_is_allowed() {
 fn the_scope_takes_each_part_that_the_filter_knows() {
     let parts = |schema: &str, parent: &str| -> Vec<String> {
         let schema: Value = serde_json::from_str(schema).unwrap();
-        let parts = schema.pointer(&format!("{parent}/properties/scope/anyOf/1/items/properties")).unwrap();
+        let parts = schema
+            .pointer(&format!(
+                "{parent}/properties/scope/anyOf/1/items/properties"
+            ))
+            .unwrap();
         let mut names: Vec<_> = parts.as_object().unwrap().keys().cloned().collect();
         // The chart takes none of the filter's settings in camel case.
         names.retain(|name| !name.contains(char::is_uppercase));
@@ -102,7 +146,10 @@ fn the_scope_takes_each_part_that_the_filter_knows() {
     };
     let of_chart = read(format!("{CHART}/values.schema.json"));
     let of_filter = output(Command::new(COMMAND).arg("schema"), "").unwrap();
-    assert_eq!(parts(&of_chart, ""), parts(&of_filter, "/properties/defaults"));
+    assert_eq!(
+        parts(&of_chart, ""),
+        parts(&of_filter, "/properties/defaults")
+    );
 }
 
 #[test]
@@ -110,40 +157,66 @@ fn a_module_with_a_digest_is_pulled_without_a_tag() {
     let values = json!({"module": {"digest": digest()}}).to_string();
     let image = format!("registry.example/envoy-idempotency@{}", digest());
     for target in ["istio-gateway", "envoy-gateway"] {
-        assert_eq!(render(target, &values).unwrap().matches(&image).count(), 2, "{target}");
+        assert_eq!(
+            render(target, &values).unwrap().matches(&image).count(),
+            2,
+            "{target}"
+        );
     }
 }
 
 #[test]
 fn a_module_at_an_address_needs_no_registry_password() {
     let (url, sum) = ("https://files.example/idempotency.wasm", "1".repeat(64));
-    let mut values =
-        json!({"imagePullSecret": "pull", "module": {"url": url, "sha256": sum, "digest": digest()}});
+    let mut values = json!({"imagePullSecret": "pull", "module": {"url": url, "sha256": sum, "digest": digest()}});
     let specs = |target, kind: &str, values: &Value| -> Vec<Value> {
         let all = resources(target, &values.to_string()).into_iter();
-        all.filter(|it| it["kind"] == kind).map(|mut it| it["spec"].take()).collect()
+        all.filter(|it| it["kind"] == kind)
+            .map(|mut it| it["spec"].take())
+            .collect()
     };
     let plugins = specs("istio-gateway", "WasmPlugin", &values);
-    let sources = plugins.iter().map(|it| json!([it["url"], it["sha256"], it["imagePullSecret"]]));
+    let sources = plugins
+        .iter()
+        .map(|it| json!([it["url"], it["sha256"], it["imagePullSecret"]]));
     assert_eq!(Vec::from_iter(sources), vec![json!([url, sum, null]); 2]);
 
     values["module"]["caSecret"] = json!("ca");
-    assert_refused(render("istio-gateway", &values.to_string()), "remove `module.caSecret`");
+    assert_refused(
+        render("istio-gateway", &values.to_string()),
+        "remove `module.caSecret`",
+    );
     let tls = json!({"caCertificateRef": {"name": "ca"}});
     let wasm = specs("envoy-gateway", "EnvoyExtensionPolicy", &values).remove(0)["wasm"].take();
     let code = json!({"type": "HTTP", "http": {"url": url, "sha256": sum, "tls": tls}});
     assert_eq!([&wasm[0]["code"], &wasm[1]["code"]], [&code; 2]);
-    let pulled = specs("envoy-gateway", "EnvoyExtensionPolicy", &json!({"module": {"caSecret": "ca"}}));
+    let pulled = specs(
+        "envoy-gateway",
+        "EnvoyExtensionPolicy",
+        &json!({"module": {"caSecret": "ca"}}),
+    );
     assert_eq!(pulled[0]["wasm"][1]["code"]["image"]["tls"], tls);
 
     for (module, advice) in [
         (json!({"url": url}), "set `module.sha256`"),
         (json!({"sha256": sum}), "set `module.url`"),
-        (json!({"url": url, "sha256": sum, "tag": "0.3.0"}), "remove `module.tag`"),
-        (json!({"url": "http://files.example/a.wasm", "sha256": sum}), "with https://"),
-        (json!({"url": "https://a:b@files.example/a.wasm", "sha256": sum}), "without a password"),
+        (
+            json!({"url": url, "sha256": sum, "tag": "0.3.0"}),
+            "remove `module.tag`",
+        ),
+        (
+            json!({"url": "http://files.example/a.wasm", "sha256": sum}),
+            "with https://",
+        ),
+        (
+            json!({"url": "https://a:b@files.example/a.wasm", "sha256": sum}),
+            "without a password",
+        ),
     ] {
-        assert_refused(render("envoy-gateway", &json!({"module": module}).to_string()), advice);
+        assert_refused(
+            render("envoy-gateway", &json!({"module": module}).to_string()),
+            advice,
+        );
     }
 }
 
@@ -152,17 +225,33 @@ fn a_module_at_an_address_needs_no_registry_password() {
 fn no_pod_names_its_user() {
     for target in TARGETS {
         let rendered = render(target, "{}").unwrap();
-        assert_eq!(rendered.matches("runAsNonRoot: true").count(), 3, "{target}");
-        assert!(!rendered.contains("runAsUser") && !rendered.contains("runAsGroup"), "{target}");
+        assert_eq!(
+            rendered.matches("runAsNonRoot: true").count(),
+            3,
+            "{target}"
+        );
+        assert!(
+            !rendered.contains("runAsUser") && !rendered.contains("runAsGroup"),
+            "{target}"
+        );
     }
 }
 
 #[test]
 fn with_ipv6_the_store_listens_where_its_sidecar_connects() {
     let rendered = resources("istio-sidecar", r#"{"store": {"bindAddress": "[::]"}}"#);
-    let sidecar = rendered.iter().find(|resource| resource["kind"] == "Sidecar").unwrap();
-    assert_eq!(sidecar["spec"]["ingress"][0]["defaultEndpoint"], "[::1]:9000");
-    assert_eq!(pod_of(&rendered, "Deployment")["spec"]["containers"][0]["args"][1], "--listen=[::1]:9000");
+    let sidecar = rendered
+        .iter()
+        .find(|resource| resource["kind"] == "Sidecar")
+        .unwrap();
+    assert_eq!(
+        sidecar["spec"]["ingress"][0]["defaultEndpoint"],
+        "[::1]:9000"
+    );
+    assert_eq!(
+        pod_of(&rendered, "Deployment")["spec"]["containers"][0]["args"][1],
+        "--listen=[::1]:9000"
+    );
 }
 
 #[test]
@@ -174,9 +263,21 @@ fn values_that_would_protect_less_than_they_seem_to_are_refused_with_advice() {
         (gateway, r#"{"target": "istio"}"#, "istio-waypoint"),
         (gateway, r#"{"path": "/payments"}"#, "'path' not allowed"),
         (gateway, r#"{"paths": ["/payments/*"]}"#, "/paths/0"),
-        (gateway, r#"{"paths": ["/payments/:id/capture"]}"#, "end it before the parameter"),
-        (gateway, r#"{"paths": ["/payments/{id}"]}"#, "end it before the parameter"),
-        (gateway, r#"{"hosts": ["payments.example.com:8443"]}"#, "remove the port"),
+        (
+            gateway,
+            r#"{"paths": ["/payments/:id/capture"]}"#,
+            "end it before the parameter",
+        ),
+        (
+            gateway,
+            r#"{"paths": ["/payments/{id}"]}"#,
+            "end it before the parameter",
+        ),
+        (
+            gateway,
+            r#"{"hosts": ["payments.example.com:8443"]}"#,
+            "remove the port",
+        ),
         (
             gateway,
             r#"{"filter": {"rules": [{"name": "a", "match": {"hosts": ["a:80"]}}]}}"#,
@@ -187,16 +288,32 @@ fn values_that_would_protect_less_than_they_seem_to_are_refused_with_advice() {
             &json!({"module": {"tag": "0.1.0", "digest": digest()}}).to_string(),
             "remove `module.tag`",
         ),
-        (gateway, r#"{"redis": {"password": "p"}}"#, "'password' not allowed"),
-        (gateway, r#"{"filter": {"defaults": {"onAbandoned": "takeover"}}}"#, "onAbandoned"),
+        (
+            gateway,
+            r#"{"redis": {"password": "p"}}"#,
+            "'password' not allowed",
+        ),
+        (
+            gateway,
+            r#"{"filter": {"defaults": {"onAbandoned": "takeover"}}}"#,
+            "onAbandoned",
+        ),
         (gateway, r#"{"registry": ""}"#, "set `registry`"),
         (gateway, r#"{"redis": {"url": ""}}"#, "set `redis.url`"),
         (gateway, r#"{"scope": []}"#, "set `scope`"),
         (gateway, r#"{"paths": []}"#, "set `paths`"),
         (gateway, r#"{"hosts": []}"#, "set `hosts`"),
         (gateway, r#"{"gateway": "public"}"#, "remove `selector`"),
-        (gateway, r#"{"filter": {"store": {"shared_data": {}}}}"#, "may only have `redis`"),
-        (gateway, r#"{"filter": {"body_from": "envoy"}}"#, "remove `filter.body_from`"),
+        (
+            gateway,
+            r#"{"filter": {"store": {"shared_data": {}}}}"#,
+            "may only have `redis`",
+        ),
+        (
+            gateway,
+            r#"{"filter": {"body_from": "envoy"}}"#,
+            "remove `filter.body_from`",
+        ),
         (
             gateway,
             r#"{"filter": {"defaults": {"execution": "detached_direct"}}}"#,
@@ -208,13 +325,33 @@ fn values_that_would_protect_less_than_they_seem_to_are_refused_with_advice() {
             "`bufferBytes` above 4194304",
         ),
         (sidecar, r#"{"selector": null}"#, "set `selector`"),
-        (sidecar, r#"{"store": {"podLabels": {"app": "payments"}}}"#, "matches the store's own pods"),
-        (sidecar, r#"{"verify": {"podLabels": {"app": "payments"}}}"#, "would count as one of the proxies"),
-        (sidecar, r#"{"verify": {"args": ["--dry-run"]}}"#, "would pass without a request"),
+        (
+            sidecar,
+            r#"{"store": {"podLabels": {"app": "payments"}}}"#,
+            "matches the store's own pods",
+        ),
+        (
+            sidecar,
+            r#"{"verify": {"podLabels": {"app": "payments"}}}"#,
+            "would count as one of the proxies",
+        ),
+        (
+            sidecar,
+            r#"{"verify": {"args": ["--dry-run"]}}"#,
+            "would pass without a request",
+        ),
         (sidecar, r#"{"hosts": ["payments"]}"#, "remove `hosts`"),
-        (waypoint, r#"{"filter": {"rules": [{"name": "a", "match": {"hosts": ["a"]}}]}}"#, "remove `hosts`"),
+        (
+            waypoint,
+            r#"{"filter": {"rules": [{"name": "a", "match": {"hosts": ["a"]}}]}}"#,
+            "remove `hosts`",
+        ),
         (waypoint, r#"{"services": []}"#, "set `services`"),
-        (envoy_gateway, r#"{"store": {"tokenSecret": {"name": ""}}}"#, "set `store.tokenSecret.name`"),
+        (
+            envoy_gateway,
+            r#"{"store": {"tokenSecret": {"name": ""}}}"#,
+            "set `store.tokenSecret.name`",
+        ),
         (sidecar, direct, "remove `detachedDirect`"),
         (waypoint, direct, "remove `detachedDirect`"),
         (envoy_gateway, direct, "remove `detachedDirect`"),
@@ -222,29 +359,52 @@ fn values_that_would_protect_less_than_they_seem_to_are_refused_with_advice() {
         assert_refused(render(target, values), advice);
     }
     let error = render(gateway, r#"{"redis": {"url": "redis://:hunter2@redis"}}"#).unwrap_err();
-    assert!(error.contains("set `redis.passwordSecret.name`") && !error.contains("hunter2"), "{error}");
+    assert!(
+        error.contains("set `redis.passwordSecret.name`") && !error.contains("hunter2"),
+        "{error}"
+    );
 }
 
 #[test]
 fn with_postgresql_the_store_gets_its_files_and_the_filter_time_for_a_flush() {
     for target in TARGETS {
         let rendered = resources(target, ON_POSTGRES);
-        assert_eq!(validated(&rendered).unwrap()["store"]["redis"]["timeout"], "1s", "{target}");
+        assert_eq!(
+            validated(&rendered).unwrap()["store"]["redis"]["timeout"],
+            "1s",
+            "{target}"
+        );
         let pod = &pod_of(&rendered, "Deployment")["spec"];
         let store = &pod["containers"][0];
         let url = "postgres://shop@db.example:5432/payments?sslrootcert=/etc/postgres/ca/ca.crt\
             &sslcert=/etc/postgres/client/tls.crt&sslkey=/etc/postgres/client/tls.key";
-        assert_eq!(store["env"][0], json!({"name": "IDEMPOTENCY_STORE_URL", "value": url}));
-        assert!(!store.to_string().to_lowercase().contains("redis"), "{store}");
-        for flag in ["--store-password-file=/etc/postgres/password/secret", "--store-limit=50GiB"] {
-            assert!(store["args"].as_array().unwrap().contains(&json!(flag)), "{store}");
+        assert_eq!(
+            store["env"][0],
+            json!({"name": "IDEMPOTENCY_STORE_URL", "value": url})
+        );
+        assert!(
+            !store.to_string().to_lowercase().contains("redis"),
+            "{store}"
+        );
+        for flag in [
+            "--store-password-file=/etc/postgres/password/secret",
+            "--store-limit=50GiB",
+        ] {
+            assert!(
+                store["args"].as_array().unwrap().contains(&json!(flag)),
+                "{store}"
+            );
         }
-        for (index, (name, secret)) in
-            [("ca", "ca"), ("client", "client"), ("password", "db")].iter().enumerate()
+        for (index, (name, secret)) in [("ca", "ca"), ("client", "client"), ("password", "db")]
+            .iter()
+            .enumerate()
         {
             let (mount, volume) = (&store["volumeMounts"][index], &pod["volumes"][index]);
             assert_eq!(mount["mountPath"], format!("/etc/postgres/{name}"));
-            assert_eq!([&volume["name"], &volume["secret"]["secretName"]], [&mount["name"], &json!(secret)]);
+            assert_eq!(
+                [&volume["name"], &volume["secret"]["secretName"]],
+                [&mount["name"], &json!(secret)]
+            );
         }
     }
     let own = json!({
@@ -252,7 +412,10 @@ fn with_postgresql_the_store_gets_its_files_and_the_filter_time_for_a_flush() {
         "filter": {"store": {"redis": {"timeout": "2s"}}},
     });
     let rendered = resources("istio-gateway", &on_postgres(&own));
-    assert_eq!(validated(&rendered).unwrap()["store"]["redis"]["timeout"], "2s");
+    assert_eq!(
+        validated(&rendered).unwrap()["store"]["redis"]["timeout"],
+        "2s"
+    );
     assert_eq!(
         pod_of(&rendered, "Deployment")["spec"]["containers"][0]["env"][0]["value"],
         "postgresql://db/payments?sslmode=verify-ca&sslrootcert=/etc/postgres/ca/ca.crt"
@@ -263,18 +426,39 @@ fn with_postgresql_the_store_gets_its_files_and_the_filter_time_for_a_flush() {
 fn a_second_store_or_a_password_in_the_url_of_postgresql_is_refused() {
     let url = |url| json!({"postgres": {"url": url}});
     for (change, advice) in [
-        (json!({"redis": {"url": "redis://redis"}}), "remove `redis.url`"),
-        (json!({"redis": {"minReplicas": 1}}), "remove `redis.minReplicas`"),
-        (json!({"redis": {"passwordSecret": {"name": "redis"}}}), "remove `redis.passwordSecret`"),
+        (
+            json!({"redis": {"url": "redis://redis"}}),
+            "remove `redis.url`",
+        ),
+        (
+            json!({"redis": {"minReplicas": 1}}),
+            "remove `redis.minReplicas`",
+        ),
+        (
+            json!({"redis": {"passwordSecret": {"name": "redis"}}}),
+            "remove `redis.passwordSecret`",
+        ),
         (json!({"postgres": {"sizeLimit": "50"}}), "sizeLimit"),
         (url(""), "set `postgres.url`"),
         (url("records.db"), "begin `postgres.url` with postgres://"),
-        (url("postgres://shop:hunter2/x@db/payments"), "set `postgres.passwordSecret.name`"),
-        (url("postgres://shop@db/payments?password=hunter2"), "set `postgres.passwordSecret.name`"),
-        (url("postgres://shop@db/payments?sslrootcert=ca.crt"), "set `postgres.caSecret`"),
+        (
+            url("postgres://shop:hunter2/x@db/payments"),
+            "set `postgres.passwordSecret.name`",
+        ),
+        (
+            url("postgres://shop@db/payments?password=hunter2"),
+            "set `postgres.passwordSecret.name`",
+        ),
+        (
+            url("postgres://shop@db/payments?sslrootcert=ca.crt"),
+            "set `postgres.caSecret`",
+        ),
     ] {
         let error = render("istio-gateway", &on_postgres(&change)).unwrap_err();
-        assert!(error.contains(advice) && !error.contains("hunter2"), "{change}: {error}");
+        assert!(
+            error.contains(advice) && !error.contains("hunter2"),
+            "{change}: {error}"
+        );
     }
 }
 
@@ -289,15 +473,24 @@ fn digest() -> String {
 }
 
 fn pod_of<'a>(resources: &'a [Value], kind: &str) -> &'a Value {
-    &resources.iter().find(|resource| resource["kind"] == kind).unwrap()["spec"]["template"]
+    &resources
+        .iter()
+        .find(|resource| resource["kind"] == kind)
+        .unwrap()["spec"]["template"]
 }
 
 /// Does what the chart's Job does, and returns the configuration that passed.
 pub fn validated(resources: &[Value]) -> Result<Value, String> {
     let job = pod_of(resources, "Job");
-    let (_file, arguments) = job["spec"]["containers"][0]["args"].as_array().unwrap().split_last().unwrap();
+    let (_file, arguments) = job["spec"]["containers"][0]["args"]
+        .as_array()
+        .unwrap()
+        .split_last()
+        .unwrap();
     let arguments = arguments.iter().map(|argument| argument.as_str().unwrap());
-    let filter = job["metadata"]["annotations"]["envoy-idempotency/filter"].as_str().unwrap();
+    let filter = job["metadata"]["annotations"]["envoy-idempotency/filter"]
+        .as_str()
+        .unwrap();
     output(Command::new(COMMAND).args(arguments).arg("-"), filter)?;
     Ok(serde_json::from_str(filter).unwrap())
 }

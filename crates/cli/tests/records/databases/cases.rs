@@ -17,25 +17,40 @@ use crate::records::{seal, search};
 use crate::run::running::{Running, url};
 
 fn keys(ended: &Ended) -> Vec<String> {
-    let mut keys: Vec<_> =
-        ended.lines().iter().map(|line| line["redis_key"].as_str().unwrap().to_owned()).collect();
+    let mut keys: Vec<_> = ended
+        .lines()
+        .iter()
+        .map(|line| line["redis_key"].as_str().unwrap().to_owned())
+        .collect();
     keys.sort();
     keys
 }
 
 /// Keeps of each time only whether there is one.
 fn timeless(mut record: Value) -> Value {
-    for (_, value) in record.as_object_mut().unwrap().iter_mut().filter(|(name, _)| name.ends_with("_ms")) {
+    for (_, value) in record
+        .as_object_mut()
+        .unwrap()
+        .iter_mut()
+        .filter(|(name, _)| name.ends_with("_ms"))
+    {
         *value = json!(value.is_null());
     }
     record
 }
 
 pub fn records_look_as_in_redis(address: &str) {
-    for arguments in [&["list"][..], &["inspect", "eb19260d"], &["forget", "--yes", "eb19260d"]] {
+    for arguments in [
+        &["list"][..],
+        &["inspect", "eb19260d"],
+        &["forget", "--yes", "eb19260d"],
+    ] {
         run(&[arguments, &["--store", address]].concat()).expect(3, "");
     }
-    let (database, redis) = (Database::create(address), RedisServer::of_each_format().next().unwrap());
+    let (database, redis) = (
+        Database::create(address),
+        RedisServer::of_each_format().next().unwrap(),
+    );
     let names = [
         database.in_flight(1 << 60),
         database.abandoned(2 << 60),
@@ -48,7 +63,10 @@ pub fn records_look_as_in_redis(address: &str) {
     redis
         .write(
             &claim_ref(4 << 60, 1),
-            Write::Complete { response: response(b"paid").into(), record_ttl: LIFE },
+            Write::Complete {
+                response: response(b"paid").into(),
+                record_ttl: LIFE,
+            },
         )
         .unwrap();
     for name in &names {
@@ -57,34 +75,72 @@ pub fn records_look_as_in_redis(address: &str) {
         let in_redis = run(&[&inspect[..], &["--redis", &redis.url()]].concat()).json();
         assert_eq!(timeless(database.run(&inspect).json()), timeless(in_redis));
     }
-    let claimed = database.run(&["inspect", "--json", &names[0]]).json()["created_ms"].as_u64().unwrap();
-    assert!((SystemTime::UNIX_EPOCH + Duration::from_millis(claimed)).elapsed().unwrap() < LIFE);
+    let claimed = database.run(&["inspect", "--json", &names[0]]).json()["created_ms"]
+        .as_u64()
+        .unwrap();
+    assert!(
+        (SystemTime::UNIX_EPOCH + Duration::from_millis(claimed))
+            .elapsed()
+            .unwrap()
+            < LIFE
+    );
 
     let expired = database.make(5 << 60, [claim(1, LEASE), fail(Duration::ZERO)]);
     let other = expired.replace("idem:", "idem:eu:");
     database.execute(&other, fail(LIFE));
-    assert_eq!(keys(&database.run(&["list", "--json"]).expect(0, "4 of 4 records")), names);
     assert_eq!(
-        keys(&database.run(&["list", "--json", "--state", "failed,abandoned"]).expect(0, "2 of 4 records\n")),
+        keys(
+            &database
+                .run(&["list", "--json"])
+                .expect(0, "4 of 4 records")
+        ),
+        names
+    );
+    assert_eq!(
+        keys(
+            &database
+                .run(&["list", "--json", "--state", "failed,abandoned"])
+                .expect(0, "2 of 4 records\n")
+        ),
         names[1..3]
     );
-    assert_eq!(keys(&database.run(&["list", "--json", "--key-prefix", "idem:eu:"])), [other]);
-    database.run(&["list", "--key-prefix", ""]).expect(0, "0 of 0 records");
-    database.run(&["list", "300"]).expect(0, "failed (status 500)");
-    database.run(&["list", "5000"]).expect(1, "no record's key begins with 5000");
+    assert_eq!(
+        keys(&database.run(&["list", "--json", "--key-prefix", "idem:eu:"])),
+        [other]
+    );
+    database
+        .run(&["list", "--key-prefix", ""])
+        .expect(0, "0 of 0 records");
+    database
+        .run(&["list", "300"])
+        .expect(0, "failed (status 500)");
+    database
+        .run(&["list", "5000"])
+        .expect(1, "no record's key begins with 5000");
     database.run(&["inspect", &expired]).expect(1, "no record");
     database.run(&["inspect", "probe"]).expect(1, "no record");
 
     let newer = Request::Fail {
         error: String::new(),
-        writer: Writer { fingerprint_version: 99, ..writer() },
+        writer: Writer {
+            fingerprint_version: 99,
+            ..writer()
+        },
         life: LIFE,
         reason: Reason::Reset,
     };
-    database.run(&["forget", "--yes", "--force", &database.make(6, [newer])]).expect(4, "unreadable");
+    database
+        .run(&["forget", "--yes", "--force", &database.make(6, [newer])])
+        .expect(4, "unreadable");
     let large = "0123456789".repeat(100_000);
-    let shown =
-        database.run(&["inspect", "--json", "--show-body", &database.completed(7, large.as_bytes())]).json();
+    let shown = database
+        .run(&[
+            "inspect",
+            "--json",
+            "--show-body",
+            &database.completed(7, large.as_bytes()),
+        ])
+        .json();
     assert!(shown["response"]["body"] == large);
 }
 
@@ -95,45 +151,92 @@ pub fn records_are_found_by_what_people_know(address: &str) {
 
     // More than a page of records, so that only the index of the open ones is read.
     database.complete_all(1_000..3_000);
-    let found = database.run(&["list", "--find", "ORD-1", "--object"]).json();
+    let found = database
+        .run(&["list", "--find", "ORD-1", "--object"])
+        .json();
     assert_eq!(found["records"].as_array().unwrap().len(), 1);
     assert!(found["scanned"].as_u64().unwrap() < 20, "{found}");
     database
         .run(&["list", "--find", "req-paid"])
         .expect(1, "not searched: completed records, which have no labels");
-    database.run(&["list", "--find", "req-paid", "--state", "completed"]).expect(0, "request_id=req-paid");
+    database
+        .run(&["list", "--find", "req-paid", "--state", "completed"])
+        .expect(0, "request_id=req-paid");
 }
 
 pub fn changes_are_fenced(address: &str) {
     let (database, config) = (Database::create(address), Config::payments(json!({})));
-    let (file, running, completed) = (config.file(), database.in_flight(1), database.completed(2, b"paid"));
-    for (name, why) in [(&running, "its lease holds"), (&completed, "it is completed")] {
-        database.run(&["resolve", "--yes", "--release", name]).expect(4, why);
+    let (file, running, completed) = (
+        config.file(),
+        database.in_flight(1),
+        database.completed(2, b"paid"),
+    );
+    for (name, why) in [
+        (&running, "its lease holds"),
+        (&completed, "it is completed"),
+    ] {
+        database
+            .run(&["resolve", "--yes", "--release", name])
+            .expect(4, why);
     }
-    database.run(&["forget", "--yes", &running]).expect(4, "--force");
-    database.run(&["forget", "--yes", "--force", &running]).expect(0, "Removed");
-    assert_eq!(database.execute(&running, claim(2, LEASE)), Reply::Claimed { attempt: 1 });
+    database
+        .run(&["forget", "--yes", &running])
+        .expect(4, "--force");
+    database
+        .run(&["forget", "--yes", "--force", &running])
+        .expect(0, "Removed");
+    assert_eq!(
+        database.execute(&running, claim(2, LEASE)),
+        Reply::Claimed { attempt: 1 }
+    );
 
-    let resolve = ["resolve", "--config", &file, "--status", "201", "--data", "booked", "--by", "ada"];
-    let renew = Request::Renew { writer: writer(), lock_ttl: LEASE, life: LIFE };
+    let resolve = [
+        "resolve", "--config", &file, "--status", "201", "--data", "booked", "--by", "ada",
+    ];
+    let renew = Request::Renew {
+        writer: writer(),
+        lock_ttl: LEASE,
+        life: LIFE,
+    };
     for (number, meanwhile, why) in [
         (3, renew, "its lease was renewed"),
-        (4, claim(2, Duration::ZERO), "no longer the one that was shown"),
+        (
+            4,
+            claim(2, Duration::ZERO),
+            "no longer the one that was shown",
+        ),
         (5, complete(b"late"), "no longer the one that was shown"),
-        (6, Request::Release { owner: writer().owner }, "the record is gone"),
+        (
+            6,
+            Request::Release {
+                owner: writer().owner,
+            },
+            "the record is gone",
+        ),
     ] {
         let name = database.abandoned(number);
         let asking = ask(&database.arguments(&[&resolve[..], &[&name]].concat()));
         database.execute(&name, meanwhile);
         asking.answer("yes").expect(6, why);
-        assert_eq!(database.run(&["inspect", "--json", &name]).json()["resolved"], Value::Null);
+        assert_eq!(
+            database.run(&["inspect", "--json", &name]).json()["resolved"],
+            Value::Null
+        );
     }
 
     let name = database.abandoned(7);
     database
-        .run(&[&resolve[..], &["--yes", "--note", &"x".repeat(70_000), &name]].concat())
+        .run(
+            &[
+                &resolve[..],
+                &["--yes", "--note", &"x".repeat(70_000), &name],
+            ]
+            .concat(),
+        )
         .expect(2, "--note");
-    database.run(&[&resolve[..], &["--yes", &name]].concat()).expect(0, "Resolved");
+    database
+        .run(&[&resolve[..], &["--yes", &name]].concat())
+        .expect(0, "Resolved");
     assert_eq!(database.execute(&name, complete(b"late")), Reply::Stale);
     database
         .run(&["inspect", "--show-body", &name])
@@ -142,9 +245,13 @@ pub fn changes_are_fenced(address: &str) {
 
     let failed = [0xaaaa_aaaa << 32, 0xbbbb_bbbb << 32].map(|number| database.failed(number));
     let release = database.arguments(&["resolve", "--yes", "--release", "-"]);
-    run_with(&release, b"aaaaaaaa\nbbbbbbbb\ncccccccc\n", |_| {}).expect(4, "2 of 3 records changed");
+    run_with(&release, b"aaaaaaaa\nbbbbbbbb\ncccccccc\n", |_| {})
+        .expect(4, "2 of 3 records changed");
     for name in &failed {
-        assert_eq!(database.execute(name, claim(2, LEASE)), Reply::Claimed { attempt: 1 });
+        assert_eq!(
+            database.execute(name, claim(2, LEASE)),
+            Reply::Claimed { attempt: 1 }
+        );
     }
 
     let (config, name) = (seal::protected(), database.failed(8));
@@ -157,9 +264,11 @@ pub fn changes_are_fenced(address: &str) {
             },
         )
     };
-    with_keys(&["resolve", "--yes", "--status", "201", "--data", "card 4111"]).expect(0, "Resolved");
-    let sealed =
-        database.run(&["inspect", "--show-body", &name]).expect(0, "201, encrypted with the key 2026-12");
+    with_keys(&["resolve", "--yes", "--status", "201", "--data", "card 4111"])
+        .expect(0, "Resolved");
+    let sealed = database
+        .run(&["inspect", "--show-body", &name])
+        .expect(0, "201, encrypted with the key 2026-12");
     assert!(!sealed.out.contains("card 4111"));
     with_keys(&["inspect", "--reveal", "--show-body"]).expect(0, "card 4111");
 }
@@ -167,44 +276,91 @@ pub fn changes_are_fenced(address: &str) {
 /// It has more records than a page, so the open ones come from their index.
 pub async fn the_console_serves_many_records(address: &str, kind: &str) {
     let config = Config::payments(json!({}));
-    let operator = OnCall::of(command(&["console", "--store", address, "--config", &config.file()])).await;
-    operator.overview().await.expect(503, &format!("{kind} is not available"));
+    let operator = OnCall::of(command(&[
+        "console",
+        "--store",
+        address,
+        "--config",
+        &config.file(),
+    ]))
+    .await;
+    operator
+        .overview()
+        .await
+        .expect(503, &format!("{kind} is not available"));
 
     let address = address.to_owned();
     // The driver of PostgreSQL has a runtime of its own.
     let (database, [failed, abandoned, running]) = std::thread::spawn(move || {
         let database = Database::create(&address);
         database.complete_all(10..4_510);
-        let open = [database.failed(0xeb19_260d << 32), database.abandoned(1), database.in_flight(2)];
+        let open = [
+            database.failed(0xeb19_260d << 32),
+            database.abandoned(1),
+            database.in_flight(2),
+        ];
         (database, open)
     })
     .join()
     .unwrap();
-    database.run(&["list", "--summary"]).expect(0, "4503 of 4503 records");
+    database
+        .run(&["list", "--summary"])
+        .expect(0, "4503 of 4503 records");
     let listed = database
         .run(&["list", "--json", "--state", "failed"])
         .expect(0, "1 of 3 records that are not completed");
     assert_eq!(keys(&listed), [&*failed]);
 
-    let page = operator.overview().await.expect(200, "1 failed 1 abandoned 1 running 4,500 completed");
-    assert_eq!((page.records("unknown").len(), page.records("running")), (2, vec![running]));
+    let page = operator
+        .overview()
+        .await
+        .expect(200, "1 failed 1 abandoned 1 running 4,500 completed");
+    assert_eq!(
+        (page.records("unknown").len(), page.records("running")),
+        (2, vec![running])
+    );
     assert_eq!(operator.find("key=eb19260d").await, failed);
     assert_eq!(operator.search("req-7").await.records("matches").len(), 3);
 
     let stale = operator.preview(&failed, &RELEASE).await;
     let completed = name(&claim_ref(10, 1));
     let pages = [
-        operator.change(&failed, &RESOLVE).await.expect(200, "Resolved"),
-        operator.submit(&stale).await.expect(409, "changed meanwhile"),
-        operator.change(&abandoned, &RELEASE).await.expect(200, "Released"),
-        operator.change(&completed, &FORGET).await.expect(200, "Removed"),
-        operator.search("record=ffff").await.expect(200, "No record matches"),
+        operator
+            .change(&failed, &RESOLVE)
+            .await
+            .expect(200, "Resolved"),
+        operator
+            .submit(&stale)
+            .await
+            .expect(409, "changed meanwhile"),
+        operator
+            .change(&abandoned, &RELEASE)
+            .await
+            .expect(200, "Released"),
+        operator
+            .change(&completed, &FORGET)
+            .await
+            .expect(200, "Removed"),
+        operator
+            .search("record=ffff")
+            .await
+            .expect(200, "No record matches"),
     ];
     assert!(pages.iter().all(|page| !page.html.contains("Redis")));
-    assert_eq!(operator.audited("done"), ["resolved", "released", "forgotten"]);
-    assert_eq!(operator.audited("redis_key"), [&*failed, &abandoned, &completed]);
-    database.run(&["inspect", "--show-body", &failed]).expect(0, "pay-7");
-    database.run(&["inspect", &abandoned]).expect(1, "no record");
+    assert_eq!(
+        operator.audited("done"),
+        ["resolved", "released", "forgotten"]
+    );
+    assert_eq!(
+        operator.audited("redis_key"),
+        [&*failed, &abandoned, &completed]
+    );
+    database
+        .run(&["inspect", "--show-body", &failed])
+        .expect(0, "pay-7");
+    database
+        .run(&["inspect", &abandoned])
+        .expect(1, "no record");
 }
 
 pub async fn failed_payments_are_resolved_and_replayed(address: &str) {
@@ -218,7 +374,8 @@ pub async fn failed_payments_are_resolved_and_replayed(address: &str) {
     let file = scratch.put("idempotency.yaml", &config.to_string());
     let folder = std::path::Path::new(&file).parent().unwrap();
     let running = Running::start(&url(&origin), &["--config", &file, "--console", "--json"]).await;
-    let operator = Operator::sign_in(running.events("listening")[0]["console"].as_str().unwrap()).await;
+    let operator =
+        Operator::sign_in(running.events("listening")[0]["console"].as_str().unwrap()).await;
 
     for in_console in [false, true] {
         let (key, payment) = new_payment("/pay");
@@ -228,24 +385,54 @@ pub async fn failed_payments_are_resolved_and_replayed(address: &str) {
         let refused = running.ask(&payment).await;
         assert_eq!(refused.kind(), refusal(424, "failed"));
         let record = operator.find(&refused.text()).await;
-        assert_eq!(keys(&run_in(folder, &["list", "--state", "failed", "--json"])), [&*record]);
+        assert_eq!(
+            keys(&run_in(folder, &["list", "--state", "failed", "--json"])),
+            [&*record]
+        );
         let shown = run_in(folder, &["inspect", "--find", &order, "--json"]).json();
-        assert_eq!((&shown["redis_key"], &shown["status"]), (&json!(record), &json!(500)));
-        assert_eq!(shown["labels"], json!({ "key": key, "caller": "alice", "order": order }));
+        assert_eq!(
+            (&shown["redis_key"], &shown["status"]),
+            (&json!(record), &json!(500))
+        );
+        assert_eq!(
+            shown["labels"],
+            json!({ "key": key, "caller": "alice", "order": order })
+        );
         let problem: Value = serde_json::from_str(&refused.text()).unwrap();
         let request_id = problem["request_id"].as_str().unwrap();
-        assert_eq!(keys(&run_in(folder, &["list", "--find", request_id, "--json"])), [&*record]);
+        assert_eq!(
+            keys(&run_in(folder, &["list", "--find", request_id, "--json"])),
+            [&*record]
+        );
         if in_console {
             operator.change(&record, &RESOLVE).await.expect(200, "Done");
             assert_eq!(running.events("audit")[0]["redis_key"], record);
         } else {
-            run_in(folder, &["resolve", &record[5..13], "--yes", "--status", "201", "--data", RESOLVE[3].1])
-                .expect(0, "Resolved");
+            run_in(
+                folder,
+                &[
+                    "resolve",
+                    &record[5..13],
+                    "--yes",
+                    "--status",
+                    "201",
+                    "--data",
+                    RESOLVE[3].1,
+                ],
+            )
+            .expect(0, "Resolved");
         }
         let retry = running.ask(&payment).await;
         assert_eq!((retry.status, retry.text().as_str()), (201, RESOLVE[3].1));
         assert_eq!(origin.executions_of(&key), 1);
-        let completed = run_in(folder, &["inspect", "--find", &key, "--find", "alice", "--json"]).json();
-        assert_eq!((&completed["redis_key"], &completed["labels"]), (&json!(record), &json!({})));
+        let completed = run_in(
+            folder,
+            &["inspect", "--find", &key, "--find", "alice", "--json"],
+        )
+        .json();
+        assert_eq!(
+            (&completed["redis_key"], &completed["labels"]),
+            (&json!(record), &json!({}))
+        );
     }
 }

@@ -23,8 +23,15 @@ pub struct Database {
 impl Database {
     pub fn create(address: &str) -> Self {
         let location = Location::parse(address, "".as_ref()).unwrap();
-        location.serve(Purpose::Run, None).unwrap().engine.close(PATIENCE);
-        Self { address: address.to_owned(), location }
+        location
+            .serve(Purpose::Run, None)
+            .unwrap()
+            .engine
+            .close(PATIENCE);
+        Self {
+            address: address.to_owned(),
+            location,
+        }
     }
 
     pub fn arguments<'a>(&'a self, arguments: &[&'a str]) -> Vec<&'a str> {
@@ -35,7 +42,10 @@ impl Database {
     pub fn run(&self, arguments: &[&str]) -> Ended {
         let ended = run(&self.arguments(arguments));
         let all = format!("{}{}", ended.out, ended.err);
-        assert!(!all.contains("Redis") && !all.contains("REDIS"), "{ended:#?}");
+        assert!(
+            !all.contains("Redis") && !all.contains("REDIS"),
+            "{ended:#?}"
+        );
         ended
     }
 
@@ -75,16 +85,22 @@ impl Database {
             request: complete(b"paid"),
             not_after: Timestamp::from_millis(u64::MAX),
         };
-        let (jobs, mut backend) =
-            (numbers.map(job).collect::<Vec<_>>(), self.location.connect(PATIENCE).unwrap());
+        let (jobs, mut backend) = (
+            numbers.map(job).collect::<Vec<_>>(),
+            self.location.connect(PATIENCE).unwrap(),
+        );
         Batches::default()
-            .run(&mut *backend, &jobs, &mut |_, answer| assert_eq!(answer.unwrap().0, Reply::Applied))
+            .run(&mut *backend, &jobs, &mut |_, answer| {
+                assert_eq!(answer.unwrap().0, Reply::Applied)
+            })
             .unwrap();
     }
 }
 
 pub fn claim(owner: u8, lock_ttl: Duration) -> Request {
-    let ClaimRef { owner, fingerprint, .. } = claim_ref(0, owner);
+    let ClaimRef {
+        owner, fingerprint, ..
+    } = claim_ref(0, owner);
     Request::Claim(Claim {
         terms: ClaimTerms {
             owner,
@@ -108,14 +124,33 @@ pub fn claim(owner: u8, lock_ttl: Duration) -> Request {
 }
 
 pub fn writer() -> Writer {
-    let ClaimRef { owner, fingerprint, attempt, .. } = claim_ref(0, 1);
-    Writer { owner, fingerprint, fingerprint_version: FINGERPRINT_VERSION, attempt }
+    let ClaimRef {
+        owner,
+        fingerprint,
+        attempt,
+        ..
+    } = claim_ref(0, 1);
+    Writer {
+        owner,
+        fingerprint,
+        fingerprint_version: FINGERPRINT_VERSION,
+        attempt,
+    }
 }
 
 pub fn complete(body: &[u8]) -> Request {
-    Request::Complete { writer: writer(), life: LIFE, response: response(body) }
+    Request::Complete {
+        writer: writer(),
+        life: LIFE,
+        response: response(body),
+    }
 }
 
 pub fn fail(life: Duration) -> Request {
-    Request::Fail { writer: writer(), life, reason: Reason::Status(500), error: String::new() }
+    Request::Fail {
+        writer: writer(),
+        life,
+        reason: Reason::Status(500),
+        error: String::new(),
+    }
 }

@@ -10,7 +10,12 @@ mod sqlite {
 
     fn file() -> (TempDir, String) {
         let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("records.db").to_str().unwrap().to_owned();
+        let path = folder
+            .path()
+            .join("records.db")
+            .to_str()
+            .unwrap()
+            .to_owned();
         (folder, path)
     }
 
@@ -68,8 +73,11 @@ mod postgres {
         ]);
         let database = Database::create(&server.url());
         database.failed(1);
-        database.run(&["list", "--state", "failed"]).expect(0, "failed");
-        let rows = r"substring(pg_read_file(pg_current_logfile()) FROM 'ORDER BY key\n[^\n]* rows=(\d+)')";
+        database
+            .run(&["list", "--state", "failed"])
+            .expect(0, "failed");
+        let rows =
+            r"substring(pg_read_file(pg_current_logfile()) FROM 'ORDER BY key\n[^\n]* rows=(\d+)')";
         server.wait_for(&format!("{rows} IS NOT NULL"));
         let expected: u64 = server.sql(&format!("SELECT {rows}")).parse().unwrap();
         assert!(expected < 1000, "{expected}");

@@ -11,20 +11,35 @@ const WAITING: &str = "FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
 async fn nothing_is_forwarded_before_the_standby_has_its_claim() {
     let mut primary = Postgres::start();
     let mut standby = primary.standby();
-    let start = ["run", "--upstream=http://127.0.0.1:1", "--listen=127.0.0.1:0", "--scope=shared", "--store"];
+    let start = [
+        "run",
+        "--upstream=http://127.0.0.1:1",
+        "--listen=127.0.0.1:0",
+        "--scope=shared",
+        "--store",
+    ];
     let ended = run(&[&start[..], &[&standby.url()]].concat());
-    assert!(ended.code != 0 && ended.err.contains("it is a standby"), "{ended:?}");
+    assert!(
+        ended.code != 0 && ended.err.contains("it is a standby"),
+        "{ended:?}"
+    );
 
     // The store's own transactions must wait for the standby, and hear of a cancelled wait, whatever the role has set.
     primary.sql("ALTER ROLE postgres SET client_min_messages = error; ALTER ROLE postgres SET synchronous_commit = local");
     primary.set("synchronous_standby_names", "*");
-    let mut shop =
-        Shop::open(&format!("postgres://postgres@{},{}/postgres", standby.addr(), primary.addr())).await;
+    let mut shop = Shop::open(&format!(
+        "postgres://postgres@{},{}/postgres",
+        standby.addr(),
+        primary.addr()
+    ))
+    .await;
 
     // The store gives up on a commit after some seconds, but the server's process goes on waiting.
     standby.pause();
     shop.assert_refuses_new_keys().await;
-    shop.running.wait_output("still waits for a synchronous standby").await;
+    shop.running
+        .wait_output("still waits for a synchronous standby")
+        .await;
     shop.assert_refuses_new_keys().await;
     assert_eq!(primary.sql(&format!("SELECT count(*) {WAITING}")), "1");
     standby.resume();

@@ -35,7 +35,9 @@ async fn each_fault_gives_503_and_loses_nothing() {
     let mut postgres = Postgres::start_with(&["synchronous_commit=off", "wal_writer_delay=10s"]);
     postgres.sql(FAKE_CLOCK);
     let mut shop = Shop::open(&postgres.url()).await;
-    shop.running.wait_output("it has synchronous_commit off").await;
+    shop.running
+        .wait_output("it has synchronous_commit off")
+        .await;
 
     crash(&mut postgres, &mut shop).await;
     crash_in_the_commit_of_a_result(&mut postgres, &mut shop).await;
@@ -61,11 +63,15 @@ async fn crash_in_the_commit_of_a_result(postgres: &mut Postgres, shop: &mut Sho
     let (handler, (_, request)) = (shop.origin.hold("/slow"), new_payment("/slow"));
     let pending = shop.running.begin(&shop.origin, &request).await;
     let start = postgres.sql("SELECT pg_postmaster_start_time()");
-    at_each_commit(postgres, &format!("PERFORM pg_sleep(60) WHERE pg_postmaster_start_time() = '{start}'"));
+    at_each_commit(
+        postgres,
+        &format!("PERFORM pg_sleep(60) WHERE pg_postmaster_start_time() = '{start}'"),
+    );
     handler.open();
     postgres.wait_for("EXISTS (SELECT FROM pg_stat_activity WHERE wait_event = 'PgSleep')");
     postgres.restart();
-    shop.assert_replayed(&request, &pending.finish().await.unwrap()).await;
+    shop.assert_replayed(&request, &pending.finish().await.unwrap())
+        .await;
     end_fault(postgres);
     shop.assert_resumes().await;
 }
@@ -80,18 +86,21 @@ async fn stall(postgres: &Postgres, shop: &mut Shop) {
 async fn locked_row(postgres: &Postgres, shop: &mut Shop) {
     let (handler, (_, request)) = (shop.origin.hold("/locked"), new_payment("/locked"));
     let pending = shop.running.begin(&shop.origin, &request).await;
-    let _holder = postgres.hold("SELECT FROM idempotency_v1.records WHERE open_since IS NOT NULL FOR UPDATE");
+    let _holder =
+        postgres.hold("SELECT FROM idempotency_v1.records WHERE open_since IS NOT NULL FOR UPDATE");
     handler.open();
     postgres.wait_for("EXISTS (SELECT FROM pg_stat_activity WHERE wait_event_type = 'Lock')");
     shop.pay(new_payment("/pay").1).await;
     assert!([409, 503].contains(&shop.running.ask(&request).await.status));
     postgres.release();
-    shop.assert_replayed(&request, &pending.finish().await.unwrap()).await;
+    shop.assert_replayed(&request, &pending.finish().await.unwrap())
+        .await;
 }
 
 /// A claim whose request has got 503 is not written when the lock ends.
 async fn locked_table(postgres: &Postgres, shop: &mut Shop) {
-    let rows = || postgres.sql("SELECT count(*) FROM idempotency_v1.records WHERE open_since IS NOT NULL");
+    let rows =
+        || postgres.sql("SELECT count(*) FROM idempotency_v1.records WHERE open_since IS NOT NULL");
     let _holder = postgres.hold("LOCK idempotency_v1.records IN SHARE MODE");
     shop.assert_refuses_new_keys().await;
     postgres.release();
@@ -113,37 +122,57 @@ async fn read_only(postgres: &Postgres, shop: &mut Shop) {
 async fn full_disk(postgres: &Postgres, shop: &mut Shop) {
     let (handler, (_, request)) = (shop.origin.hold("/full"), new_payment("/full"));
     let pending = shop.running.begin(&shop.origin, &request).await;
-    at_each_commit(postgres, "RAISE disk_full USING MESSAGE = 'No space left on device'");
+    at_each_commit(
+        postgres,
+        "RAISE disk_full USING MESSAGE = 'No space left on device'",
+    );
     handler.open();
     shop.assert_refuses_new_keys().await;
     shop.running.wait_output("No space left on device").await;
     end_fault(postgres);
-    shop.assert_replayed(&request, &pending.finish().await.unwrap()).await;
+    shop.assert_replayed(&request, &pending.finish().await.unwrap())
+        .await;
     shop.assert_resumes().await;
 }
 
 async fn jumps_of_the_clock(postgres: &Postgres, shop: &mut Shop) {
     // It forbids updates of a table without a primary key.
-    postgres.sql("ALTER TABLE fake.jump REPLICA IDENTITY FULL; CREATE PUBLICATION everything FOR ALL TABLES");
+    postgres.sql(
+        "ALTER TABLE fake.jump REPLICA IDENTITY FULL; CREATE PUBLICATION everything FOR ALL TABLES",
+    );
     for days in [40, -40] {
         let path = format!("/jump/{days}");
         let (handler, (_, request)) = (shop.origin.hold(&path), new_payment(&path));
         let pending = shop.running.begin(&shop.origin, &request).await;
-        postgres.sql(&format!("UPDATE fake.jump SET length = '{} hours'", days * 24));
-        let duplicate =
-            Client::connect(shop.running.addr, Protocol::Http1).await.start(&request).await.unwrap();
-        postgres.wait_for(&format!("round(correction / 864e5) = {} FROM idempotency_v1.clock", -days));
+        postgres.sql(&format!(
+            "UPDATE fake.jump SET length = '{} hours'",
+            days * 24
+        ));
+        let duplicate = Client::connect(shop.running.addr, Protocol::Http1)
+            .await
+            .start(&request)
+            .await
+            .unwrap();
+        postgres.wait_for(&format!(
+            "round(correction / 864e5) = {} FROM idempotency_v1.clock",
+            -days
+        ));
         shop.assert_resumes().await;
         handler.open();
         let first = pending.finish().await.unwrap();
-        assert!(!duplicate.finish().await.unwrap().ran(), "the lease goes on");
+        assert!(
+            !duplicate.finish().await.unwrap().ran(),
+            "the lease goes on"
+        );
         shop.assert_replayed(&request, &first).await;
     }
 }
 
 async fn missing_schema(postgres: &Postgres, shop: &mut Shop) {
     postgres.sql("ALTER SCHEMA idempotency_v1 RENAME TO gone");
-    shop.running.wait_output("it has no table idempotency_v1.records").await;
+    shop.running
+        .wait_output("it has no table idempotency_v1.records")
+        .await;
     shop.assert_refuses_new_keys().await;
     assert_eq!(shop.running.ask(&shop.first_payment().0).await.status, 503);
     // This fails if the schema was created again.
@@ -154,8 +183,16 @@ async fn missing_schema(postgres: &Postgres, shop: &mut Shop) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn risks_that_come_later_get_a_warning_and_a_stop_does_not_wait_for_a_dead_store() {
     let (mut postgres, origin) = (Postgres::start(), Origin::start().await);
-    let options =
-        ["--store", &postgres.url(), "--store-limit", "1MiB", "--scope", "shared", "--timeout", "10m"];
+    let options = [
+        "--store",
+        &postgres.url(),
+        "--store-limit",
+        "1MiB",
+        "--scope",
+        "shared",
+        "--timeout",
+        "10m",
+    ];
     let mut running = Running::start(&url(&origin), &options).await;
     postgres.sql("ALTER TABLE idempotency_v1.records SET UNLOGGED, SET (autovacuum_enabled = off)");
     let _snapshot = postgres.hold("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ; SELECT 1");
@@ -171,7 +208,10 @@ async fn risks_that_come_later_get_a_warning_and_a_stop_does_not_wait_for_a_dead
     assert_eq!(running.ask(&new_payment("/pay").1).await.status, 503);
     postgres.kill();
     running.signal(libc::SIGTERM);
-    assert_eq!((running.exit_code().await, origin.requests().len()), (Some(0), 0));
+    assert_eq!(
+        (running.exit_code().await, origin.requests().len()),
+        (Some(0), 0)
+    );
     assert!(!running.output().contains("may have run"));
 }
 
@@ -180,12 +220,19 @@ async fn it_works_through_pgbouncer_in_transaction_mode() {
     let mut postgres = Postgres::start_with(&["default_transaction_isolation=serializable"]);
     let pooler = PgBouncer::start(&postgres);
     let mut shop = Shop::open(&pooler.url()).await;
-    shop.origin.respond("/large", Reply::ok(Rng::new(1).bytes(250_000)));
+    shop.origin
+        .respond("/large", Reply::ok(Rng::new(1).bytes(250_000)));
     shop.pay(new_payment("/large").1).await;
     for _ in 0..10 {
         let (_, request) = new_payment("/pay");
         let answers = all_at_once((0..5).map(|_| shop.decided(&request))).await;
-        assert_eq!((answers.iter().filter(|it| it.ran()).count(), shop.executions(&request)), (1, 1));
+        assert_eq!(
+            (
+                answers.iter().filter(|it| it.ran()).count(),
+                shop.executions(&request)
+            ),
+            (1, 1)
+        );
     }
     postgres.kill();
     shop.assert_refuses_new_keys().await;

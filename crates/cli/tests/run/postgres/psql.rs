@@ -33,7 +33,9 @@ enum Both {
 
 fn is_version_1(scratch: &Scratch) -> bool {
     let text = process::run(
-        Command::new("openssl").args(["x509", "-text", "-in"]).arg(scratch.path().join("old.crt")),
+        Command::new("openssl")
+            .args(["x509", "-text", "-in"])
+            .arg(scratch.path().join("old.crt")),
     );
     text.contains("Version: 1 ")
 }
@@ -41,9 +43,16 @@ fn is_version_1(scratch: &Scratch) -> bool {
 #[test]
 fn urls_and_certificates_mean_what_they_do_to_psql() {
     use Both::{Connect, Differ, Refuse};
-    let (mut postgres, scratch, silent) =
-        (Postgres::start(), Scratch::new(), TcpListener::bind("127.0.0.1:0").unwrap());
-    process::run(Command::new("sh").args(["-ec", CERTIFICATES]).current_dir(scratch.path()));
+    let (mut postgres, scratch, silent) = (
+        Postgres::start(),
+        Scratch::new(),
+        TcpListener::bind("127.0.0.1:0").unwrap(),
+    );
+    process::run(
+        Command::new("sh")
+            .args(["-ec", CERTIFICATES])
+            .current_dir(scratch.path()),
+    );
     Location::parse(&postgres.url(), scratch.path())
         .unwrap()
         .serve(Purpose::Run, None)
@@ -51,38 +60,88 @@ fn urls_and_certificates_mean_what_they_do_to_psql() {
         .engine
         .close(PATIENCE);
     let (port, silent) = (postgres.addr().port(), silent.local_addr().unwrap());
-    let at = |host: &str, options: &str| format!("{host}:{port}/postgres?hostaddr=127.0.0.1&{options}");
+    let at =
+        |host: &str, options: &str| format!("{host}:{port}/postgres?hostaddr=127.0.0.1&{options}");
     let with = |options: &str| at("127.0.0.1", options);
     // OpenSSL 3.2 no longer makes version 1.
-    let of_old = if is_version_1(&scratch) { Differ("openssl x509 -req") } else { Connect };
+    let of_old = if is_version_1(&scratch) {
+        Differ("openssl x509 -req")
+    } else {
+        Connect
+    };
     let of_own = vec![
         (with("sslmode=require"), Connect),
-        (at("db.test", "sslmode=verify-full&sslrootcert=own.crt"), Connect),
-        (at("wrong.test", "sslmode=verify-full&sslrootcert=own.crt"), Refuse),
-        (at("wrong.test", "sslmode=verify-ca&sslrootcert=own.crt"), Connect),
-        (at("db.test", "sslmode=verify-ca&sslrootcert=other.crt"), Refuse),
-        (at("db.test", "sslmode=require&sslrootcert=other.crt"), Refuse),
-        (at("db.test", "sslmode=verify-full&sslrootcert=system"), Refuse),
+        (
+            at("db.test", "sslmode=verify-full&sslrootcert=own.crt"),
+            Connect,
+        ),
+        (
+            at("wrong.test", "sslmode=verify-full&sslrootcert=own.crt"),
+            Refuse,
+        ),
+        (
+            at("wrong.test", "sslmode=verify-ca&sslrootcert=own.crt"),
+            Connect,
+        ),
+        (
+            at("db.test", "sslmode=verify-ca&sslrootcert=other.crt"),
+            Refuse,
+        ),
+        (
+            at("db.test", "sslmode=require&sslrootcert=other.crt"),
+            Refuse,
+        ),
+        (
+            at("db.test", "sslmode=verify-full&sslrootcert=system"),
+            Refuse,
+        ),
         (with("sslmode=prefer&sslrootcert=other.crt"), Connect),
         (with("ssl=true"), Connect),
-        (with("target_session_attrs=primary&gssencmode=disable&client_encoding=UTF8"), Connect),
-        (with("keepalives=1&keepalives_idle=5&keepalives_count=3&tcp_user_timeout=9000"), Connect),
-        (with("application_name=a&options=-c%20geqo%3Doff&ssl_min_protocol_version=TLSv1.2"), Connect),
-        (with("ssl_min_protocol_version=TLSv1.3"), Differ("ssl_min_protocol_version: only")),
+        (
+            with("target_session_attrs=primary&gssencmode=disable&client_encoding=UTF8"),
+            Connect,
+        ),
+        (
+            with("keepalives=1&keepalives_idle=5&keepalives_count=3&tcp_user_timeout=9000"),
+            Connect,
+        ),
+        (
+            with("application_name=a&options=-c%20geqo%3Doff&ssl_min_protocol_version=TLSv1.2"),
+            Connect,
+        ),
+        (
+            with("ssl_min_protocol_version=TLSv1.3"),
+            Differ("ssl_min_protocol_version: only"),
+        ),
         (with("sslcrl=none.crl"), Differ("unknown option `sslcrl`")),
         (with("gssencmode=require"), Refuse),
         (with("channel_binding=require"), Refuse),
         (with("target_session_attrs=standby"), Refuse),
-        (format!("{silent},127.0.0.1:{port}/postgres?connect_timeout=2"), Connect),
+        (
+            format!("{silent},127.0.0.1:{port}/postgres?connect_timeout=2"),
+            Connect,
+        ),
     ];
     let of_version_1 = vec![
         (with("sslmode=require"), Connect),
-        (at("db.test", "sslmode=verify-ca&sslrootcert=root.crt"), of_old),
-        (at("db.test", "sslmode=verify-ca&sslrootcert=other.crt"), Refuse),
+        (
+            at("db.test", "sslmode=verify-ca&sslrootcert=root.crt"),
+            of_old,
+        ),
+        (
+            at("db.test", "sslmode=verify-ca&sslrootcert=other.crt"),
+            Refuse,
+        ),
     ];
     let of_signed = vec![
-        (at("db.test", "sslmode=verify-full&sslrootcert=root.crt"), Connect),
-        (at("wrong.test", "sslmode=verify-full&sslrootcert=root.crt"), Refuse),
+        (
+            at("db.test", "sslmode=verify-full&sslrootcert=root.crt"),
+            Connect,
+        ),
+        (
+            at("wrong.test", "sslmode=verify-full&sslrootcert=root.crt"),
+            Refuse,
+        ),
     ];
     let mut wrong = Vec::new();
     for (name, version, rows) in [
@@ -92,10 +151,15 @@ fn urls_and_certificates_mean_what_they_do_to_psql() {
         ("signed", "1.3", of_signed),
     ] {
         for kind in ["crt", "key"] {
-            postgres.put(&format!("server.{kind}"), &read(scratch.path().join(format!("{name}.{kind}"))));
+            postgres.put(
+                &format!("server.{kind}"),
+                &read(scratch.path().join(format!("{name}.{kind}"))),
+            );
         }
-        postgres
-            .put("postgresql.auto.conf", &format!("ssl = on\nssl_max_protocol_version = 'TLSv{version}'\n"));
+        postgres.put(
+            "postgresql.auto.conf",
+            &format!("ssl = on\nssl_max_protocol_version = 'TLSv{version}'\n"),
+        );
         postgres.restart();
         for (rest, both) in rows {
             let url = format!("postgres://postgres@{rest}");
@@ -121,6 +185,9 @@ fn urls_and_certificates_mean_what_they_do_to_psql() {
     }
     assert!(wrong.is_empty(), "{wrong:#?}");
     // Before version 16, `psql` takes `system` for a file, and then verifies nothing under `require`.
-    let system = format!("postgres://postgres@{}", at("db.test", "sslmode=require&sslrootcert=system"));
+    let system = format!(
+        "postgres://postgres@{}",
+        at("db.test", "sslmode=require&sslrootcert=system")
+    );
     run_in(scratch.path(), &["list", "--store", &system]).expect(3, "UnknownIssuer");
 }

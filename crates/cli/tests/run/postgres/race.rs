@@ -5,7 +5,8 @@ use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use testkit::{
-    Client, Origin, PATIENCE, Postgres, Protocol, Request, Response, all_at_once, new_payment, poll_until,
+    Client, Origin, PATIENCE, Postgres, Protocol, Request, Response, all_at_once, new_payment,
+    poll_until,
 };
 
 use crate::run::running::{Running, url};
@@ -47,7 +48,10 @@ async fn two_instances_run_each_of_10_000_raced_keys_once_while_it_crashes() {
                 decided(&mut one, &request, &refusals),
                 decided(&mut other, &request, &refusals)
             );
-            assert!(a.ran() && b.replays(&a) || b.ran() && a.replays(&b), "{a:?} {b:?}");
+            assert!(
+                a.ran() && b.replays(&a) || b.ran() && a.replays(&b),
+                "{a:?} {b:?}"
+            );
         }
     };
     let crashes = async {

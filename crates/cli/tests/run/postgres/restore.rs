@@ -10,9 +10,12 @@ use crate::configuration::{Scratch, read};
 
 /// The command of the manual that begins so, for this server.
 fn of_manual(name: &str, postgres: &Postgres, dump: &str) -> std::process::Command {
-    let manual =
-        read(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/deploy/sql.md")).replace("\\\n", "");
-    let line = manual.lines().find_map(|line| line.strip_prefix(&format!("{name} "))).unwrap();
+    let manual = read(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/deploy/sql.md"))
+        .replace("\\\n", "");
+    let line = manual
+        .lines()
+        .find_map(|line| line.strip_prefix(&format!("{name} ")))
+        .unwrap();
     let word = |word: &str| match word {
         "backup.dump" => dump.to_owned(),
         _ if word.starts_with("postgres://") => postgres.url(),
@@ -27,7 +30,11 @@ fn of_manual(name: &str, postgres: &Postgres, dump: &str) -> std::process::Comma
 async fn no_restored_key_runs_again_at_any_step_of_a_restore() {
     let (postgres, scratch) = (Postgres::start(), Scratch::new());
     // PostgreSQL's programs may run as another user.
-    process::run(std::process::Command::new("chmod").arg("777").arg(scratch.path()));
+    process::run(
+        std::process::Command::new("chmod")
+            .arg("777")
+            .arg(scratch.path()),
+    );
     let dump = scratch.path().join("backup.dump").display().to_string();
     let mut shop = Shop::open(&postgres.url()).await;
     let (request, first) = shop.first_payment().clone();
@@ -42,7 +49,13 @@ async fn no_restored_key_runs_again_at_any_step_of_a_restore() {
     restore("pre-data");
     postgres.sql("INSERT INTO idempotency_v1.clock VALUES (0)");
     eventually("the table is found without its key", async || {
-        assert_eq!((shop.running.ask(&request).await.status, shop.executions(&request)), (503, 1));
+        assert_eq!(
+            (
+                shop.running.ask(&request).await.status,
+                shop.executions(&request)
+            ),
+            (503, 1)
+        );
         shop.running.output().contains("has no primary key")
     })
     .await;
@@ -55,7 +68,11 @@ async fn no_restored_key_runs_again_at_any_step_of_a_restore() {
     let mut whole = of_manual("pg_restore", &postgres, &dump).spawn().unwrap();
     eventually("the restore ends", async || {
         assert!(!shop.running.ask(&request).await.ran());
-        whole.try_wait().unwrap().inspect(|status| assert!(status.success())).is_some()
+        whole
+            .try_wait()
+            .unwrap()
+            .inspect(|status| assert!(status.success()))
+            .is_some()
     })
     .await;
     shop.assert_replayed(&request, &first).await;

@@ -18,7 +18,12 @@ impl Shop {
     pub async fn open(store: &str) -> Self {
         let origin = Origin::start().await;
         let running = Running::start(&url(&origin), &["--store", store, "--scope", "shared"]).await;
-        let mut shop = Self { origin, running, paid: Vec::new(), refused: Vec::new() };
+        let mut shop = Self {
+            origin,
+            running,
+            paid: Vec::new(),
+            refused: Vec::new(),
+        };
         shop.pay(new_payment("/pay").1).await;
         shop
     }
@@ -26,7 +31,8 @@ impl Shop {
     /// Retries until the answer is neither 503 nor 409.
     pub async fn decided(&self, request: &Request) -> Response {
         poll_until(PATIENCE, "a final answer", async || {
-            Some(self.running.ask(request).await).filter(|answer| ![409, 503].contains(&answer.status))
+            Some(self.running.ask(request).await)
+                .filter(|answer| ![409, 503].contains(&answer.status))
         })
         .await
     }
@@ -45,7 +51,8 @@ impl Shop {
     }
 
     pub fn executions(&self, request: &Request) -> usize {
-        self.origin.executions_of(request.value("idempotency-key").unwrap())
+        self.origin
+            .executions_of(request.value("idempotency-key").unwrap())
     }
 
     pub fn first_payment(&self) -> &(Request, Response) {
@@ -54,7 +61,11 @@ impl Shop {
 
     pub async fn assert_refuses(&mut self, request: Request) {
         let answer = self.running.ask(&request).await;
-        assert_eq!((answer.status, self.executions(&request)), (503, 0), "{answer:?}");
+        assert_eq!(
+            (answer.status, self.executions(&request)),
+            (503, 0),
+            "{answer:?}"
+        );
         self.refused.push(request);
     }
 

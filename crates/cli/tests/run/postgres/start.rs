@@ -5,13 +5,25 @@ use testkit::Postgres;
 use crate::records::command::{Ended, run_with};
 
 fn refused(store: &str, says: &str) -> Ended {
-    let start =
-        ["run", "--upstream=http://127.0.0.1:1", "--listen=127.0.0.1:0", "--scope=shared", "--store", store];
+    let start = [
+        "run",
+        "--upstream=http://127.0.0.1:1",
+        "--listen=127.0.0.1:0",
+        "--scope=shared",
+        "--store",
+        store,
+    ];
     let ended = run_with(&start, b"", |command| {
         command.env("PGPASSWORD", "wrong-s3cret");
     });
-    assert!(ended.code != 0 && ended.err.contains(says), "expected {says:?}: {ended:?}");
-    assert!(!format!("{}{}", ended.out, ended.err).contains("s3cret"), "{ended:?}");
+    assert!(
+        ended.code != 0 && ended.err.contains(says),
+        "expected {says:?}: {ended:?}"
+    );
+    assert!(
+        !format!("{}{}", ended.out, ended.err).contains("s3cret"),
+        "{ended:?}"
+    );
     ended
 }
 
@@ -27,13 +39,34 @@ fn a_server_that_it_cannot_use_is_named_with_the_reason() {
     let addr = postgres.addr();
 
     refused(&postgres.url(), "a newer version of idempotency");
-    assert_eq!(postgres.sql("SELECT nspname FROM pg_namespace WHERE nspname LIKE 'idem%'"), "idempotency_v2");
-    refused(&postgres.url_of("other"), "database \"other\" does not exist");
-    refused(&format!("postgres://shop@{addr}/postgres"), "check the user, and PGPASSWORD");
-    refused(&format!("postgres://shop:s3cret@{addr}/postgres"), "put it into PGPASSWORD");
-    refused(&format!("postgres://shop@{addr}/postgres?password=s3cret"), "put it into PGPASSWORD");
-    refused(&format!("postgres://shop:s3cret@{addr}/postgres?colour=red"), "expected postgres://");
-    refused(&format!("{}?sslmode=require", postgres.url()), "does not support TLS");
+    assert_eq!(
+        postgres.sql("SELECT nspname FROM pg_namespace WHERE nspname LIKE 'idem%'"),
+        "idempotency_v2"
+    );
+    refused(
+        &postgres.url_of("other"),
+        "database \"other\" does not exist",
+    );
+    refused(
+        &format!("postgres://shop@{addr}/postgres"),
+        "check the user, and PGPASSWORD",
+    );
+    refused(
+        &format!("postgres://shop:s3cret@{addr}/postgres"),
+        "put it into PGPASSWORD",
+    );
+    refused(
+        &format!("postgres://shop@{addr}/postgres?password=s3cret"),
+        "put it into PGPASSWORD",
+    );
+    refused(
+        &format!("postgres://shop:s3cret@{addr}/postgres?colour=red"),
+        "expected postgres://",
+    );
+    refused(
+        &format!("{}?sslmode=require", postgres.url()),
+        "does not support TLS",
+    );
     // A name that is not known to be loopback demands TLS; `hostaddr` spares its lookup.
     let port = addr.port();
     refused(

@@ -38,8 +38,11 @@ impl Disk {
                 .current_dir(scratch.path())
                 .args(["-shared", "-fPIC", "-o", "disk.so", &source]),
         );
-        let knobs =
-            File::options().read(true).write(true).open(scratch.put("knobs", &"\0".repeat(32))).unwrap();
+        let knobs = File::options()
+            .read(true)
+            .write(true)
+            .open(scratch.put("knobs", &"\0".repeat(32)))
+            .unwrap();
         Self { knobs, scratch }
     }
 
@@ -59,7 +62,9 @@ impl Disk {
     }
 
     pub fn set(&self, knob: Knob, value: i32) {
-        self.knobs.write_all_at(&i64::from(value).to_ne_bytes(), knob as u64 * 8).unwrap();
+        self.knobs
+            .write_all_at(&i64::from(value).to_ne_bytes(), knob as u64 * 8)
+            .unwrap();
     }
 
     pub fn stall(&self, knob: Knob) {
@@ -70,7 +75,9 @@ impl Disk {
     pub async fn wait_stalled(&self) {
         let mut value = [0; 8];
         eventually("a call stalls", async || {
-            self.knobs.read_exact_at(&mut value, Knob::IsStalled as u64 * 8).unwrap();
+            self.knobs
+                .read_exact_at(&mut value, Knob::IsStalled as u64 * 8)
+                .unwrap();
             value != [0; 8]
         })
         .await;

@@ -24,13 +24,22 @@ struct Site {
 
 impl Site {
     async fn start(origin: Origin, disk: Disk) -> Self {
-        let options = ["--scope=shared", "--json", &format!("--store={}", disk.file().display())];
+        let options = [
+            "--scope=shared",
+            "--json",
+            &format!("--store={}", disk.file().display()),
+        ];
         let running = Running::start_with(&url(&origin), &options, |command| {
             command.envs(disk.environment());
         })
         .await;
         let paid = vec![Paid::at(&running, "/pay").await];
-        Self { running, origin, disk, paid }
+        Self {
+            running,
+            origin,
+            disk,
+            paid,
+        }
     }
 
     async fn assert_all_kept(&self) {
@@ -41,17 +50,30 @@ impl Site {
 
     async fn assert_all_survive_a_kill(self) {
         kill(self.running).await;
-        Self { paid: self.paid, ..Self::start(self.origin, self.disk).await }.assert_all_kept().await;
+        Self {
+            paid: self.paid,
+            ..Self::start(self.origin, self.disk).await
+        }
+        .assert_all_kept()
+        .await;
     }
 
     /// Checks a fault that has begun, and the time after `end`.
     async fn outage(&mut self, says: &str, end: impl FnOnce(&Disk)) {
-        let Self { running, origin, disk, paid } = self;
+        let Self {
+            running,
+            origin,
+            disk,
+            paid,
+        } = self;
         let (key, request) = new_payment("/pay");
         let warnings = || {
             let output = running.output();
             let since_recovery = output.rsplit("store_recovered").next().unwrap().lines();
-            since_recovery.filter(|line| line.contains("get 503")).map(str::to_owned).collect::<Vec<_>>()
+            since_recovery
+                .filter(|line| line.contains("get 503"))
+                .map(str::to_owned)
+                .collect::<Vec<_>>()
         };
         let began = std::time::Instant::now();
         // The engine tries again several times in that time.
@@ -62,24 +84,44 @@ impl Site {
         })
         .await;
         let retry = running.ask(&paid[0].request).await;
-        assert!(retry.status == 503 || retry.replays(&paid[0].response), "{says}: {retry:?}");
-        assert!(matches!(&*warnings(), [only] if only.contains(says)), "{says}: {:#?}", warnings());
+        assert!(
+            retry.status == 503 || retry.replays(&paid[0].response),
+            "{says}: {retry:?}"
+        );
+        assert!(
+            matches!(&*warnings(), [only] if only.contains(says)),
+            "{says}: {:#?}",
+            warnings()
+        );
         assert_eq!(origin.executions_of(&key), 0, "{says}");
 
         end(disk);
         let response = poll_until(PATIENCE, "the refused key runs", async || {
-            Some(running.ask(&request).await).filter(|response| ![409, 503].contains(&response.status))
+            Some(running.ask(&request).await)
+                .filter(|response| ![409, 503].contains(&response.status))
         })
         .await;
         assert!(response.ran(), "{says}: {response:?}");
-        eventually("`run` says that it works again", async || warnings().is_empty()).await;
-        paid.push(Paid { key, request, response });
+        eventually("`run` says that it works again", async || {
+            warnings().is_empty()
+        })
+        .await;
+        paid.push(Paid {
+            key,
+            request,
+            response,
+        });
         self.assert_all_kept().await;
     }
 
     /// The claim comes before the execution, and the result before the response.
     async fn assert_replies_follow_the_flush(&mut self) {
-        let Self { running, origin, disk, paid } = self;
+        let Self {
+            running,
+            origin,
+            disk,
+            paid,
+        } = self;
         let ((key, request), barrier) = (new_payment("/held"), origin.hold("/held"));
         disk.stall(Knob::Flush);
         let response = {
@@ -95,11 +137,18 @@ impl Site {
             disk.stall(Knob::Flush);
             barrier.open();
             disk.wait_stalled().await;
-            assert!(timeout(A_WHILE, &mut answer).await.is_err(), "the response is ahead of its record");
+            assert!(
+                timeout(A_WHILE, &mut answer).await.is_err(),
+                "the response is ahead of its record"
+            );
             disk.set(Knob::Flush, 0);
             answer.await
         };
-        paid.push(Paid { key, request, response });
+        paid.push(Paid {
+            key,
+            request,
+            response,
+        });
     }
 }
 
@@ -110,9 +159,17 @@ async fn a_disk_in_trouble_gives_503_and_loses_nothing() {
 
     for (knob, value, says) in [
         (Knob::Write, libc::ENOSPC, "its disk is full"),
-        (Knob::Write, libc::EROFS, "its disk fails, or has become read-only"),
+        (
+            Knob::Write,
+            libc::EROFS,
+            "its disk fails, or has become read-only",
+        ),
         (Knob::Flush, libc::EIO, "its disk fails"),
-        (Knob::Flush, super::disk::STALL, "is a flush or a standby stalled?"),
+        (
+            Knob::Flush,
+            super::disk::STALL,
+            "is a flush or a standby stalled?",
+        ),
     ] {
         // A request that is running keeps its result for the end of the fault.
         let path = format!("/running/{value}/");
@@ -122,8 +179,15 @@ async fn a_disk_in_trouble_gives_503_and_loses_nothing() {
         barrier.open();
         let response = pending.finish().await.unwrap();
         site.outage(says, |disk| disk.set(knob, 0)).await;
-        eventually("the result is stored", async || site.running.ask(&request).await.is_replay()).await;
-        site.paid.push(Paid { key, request, response });
+        eventually("the result is stored", async || {
+            site.running.ask(&request).await.is_replay()
+        })
+        .await;
+        site.paid.push(Paid {
+            key,
+            request,
+            response,
+        });
     }
 
     for days in [400, -400, 0] {
@@ -137,13 +201,18 @@ async fn a_disk_in_trouble_gives_503_and_loses_nothing() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_file_in_trouble_gives_503_and_loses_nothing() {
     let mut site = Site::start(Origin::start().await, Disk::new()).await;
-    let [file, aside, backup] = ["records.db", "aside.db", "backup.db"].map(|name| site.disk.path(name));
-    site.disk.connect().execute("VACUUM INTO ?", [backup.to_str()]).unwrap();
+    let [file, aside, backup] =
+        ["records.db", "aside.db", "backup.db"].map(|name| site.disk.path(name));
+    site.disk
+        .connect()
+        .execute("VACUUM INTO ?", [backup.to_str()])
+        .unwrap();
     let put_back = |_: &Disk| fs::rename(&aside, &file).unwrap();
 
     let lock = site.disk.lock();
     site.assert_all_kept().await;
-    site.outage("another program has locked it", |_| drop(lock)).await;
+    site.outage("another program has locked it", |_| drop(lock))
+        .await;
 
     fs::rename(&file, &aside).unwrap();
     site.outage("it was deleted or moved", |disk| {
@@ -172,26 +241,39 @@ async fn a_file_in_trouble_gives_503_and_loses_nothing() {
     }
 
     // The log and the cache would hide the damage. A checkpoint empties the one, and a write of another program the other.
-    site.disk.connect().execute_batch("PRAGMA wal_checkpoint(TRUNCATE)").unwrap();
+    site.disk
+        .connect()
+        .execute_batch("PRAGMA wal_checkpoint(TRUNCATE)")
+        .unwrap();
     let whole = fs::read(&file).unwrap();
     let mut damaged = whole.clone();
     damaged[PAGE_BYTES..3 * PAGE_BYTES].fill(0);
     overwrite(&file, &damaged);
-    site.disk.connect().execute_batch("UPDATE clock SET wall = wall + 1").unwrap();
-    site.outage("it is damaged", |_| overwrite(&file, &whole)).await;
+    site.disk
+        .connect()
+        .execute_batch("UPDATE clock SET wall = wall + 1")
+        .unwrap();
+    site.outage("it is damaged", |_| overwrite(&file, &whole))
+        .await;
 
     fs::remove_file(site.disk.path("records.db-wal")).unwrap();
     let (key, request) = new_payment("/pay");
     let runs = async || Some(site.running.ask(&request).await).filter(testkit::Response::ran);
     let response = poll_until(PATIENCE, "a new key runs", runs).await;
-    site.paid.push(Paid { key, request, response });
+    site.paid.push(Paid {
+        key,
+        request,
+        response,
+    });
     site.assert_all_survive_a_kill().await;
 }
 
 /// The beginning comes last, so that the file is not taken up half written.
 fn overwrite(file: &std::path::Path, bytes: &[u8]) {
-    let (file, (first, rest)) =
-        (fs::File::options().write(true).open(file).unwrap(), bytes.split_at(PAGE_BYTES));
+    let (file, (first, rest)) = (
+        fs::File::options().write(true).open(file).unwrap(),
+        bytes.split_at(PAGE_BYTES),
+    );
     file.write_all_at(rest, PAGE_BYTES as u64).unwrap();
     file.write_all_at(first, 0).unwrap();
 }

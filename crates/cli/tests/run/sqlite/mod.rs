@@ -25,7 +25,11 @@ impl Paid {
         let (key, request) = new_payment(path);
         let response = running.ask(&request).await;
         assert!(response.ran(), "{response:?}");
-        Self { key, request, response }
+        Self {
+            key,
+            request,
+            response,
+        }
     }
 
     async fn assert_kept(&self, running: &Running, origin: &Origin) {
@@ -51,6 +55,11 @@ async fn stop(mut running: Running) {
 fn contents(folder: &Path) -> BTreeMap<String, Vec<u8>> {
     let entries = std::fs::read_dir(folder).unwrap().map(Result::unwrap);
     entries
-        .map(|it| (it.file_name().into_string().unwrap(), std::fs::read(it.path()).unwrap_or_default()))
+        .map(|it| {
+            (
+                it.file_name().into_string().unwrap(),
+                std::fs::read(it.path()).unwrap_or_default(),
+            )
+        })
         .collect()
 }

@@ -15,20 +15,34 @@ use crate::configuration::{Scratch, read};
 use crate::records::command::command;
 use crate::run::running::after_script;
 
-pub const RUN: &[&str] = &["run", "--upstream=http://127.0.0.1:1", "--listen=127.0.0.1:0", "--scope=shared"];
+pub const RUN: &[&str] = &[
+    "run",
+    "--upstream=http://127.0.0.1:1",
+    "--listen=127.0.0.1:0",
+    "--scope=shared",
+];
 const SERVE: &[&str] = &["serve-store", "--listen=127.0.0.1:0"];
 const CAP_DAC_OVERRIDE: libc::c_ulong = 1;
 
 #[track_caller]
 pub fn refused(folder: &Path, subcommand: &[&str], store: &str, says: &str) -> String {
-    expect_refusal(folder, command(&[subcommand, &[&format!("--store={store}")]].concat()), says)
+    expect_refusal(
+        folder,
+        command(&[subcommand, &[&format!("--store={store}")]].concat()),
+        says,
+    )
 }
 
 /// A command that wrongly starts would never end, so there is a deadline.
 #[track_caller]
 fn expect_refusal(folder: &Path, mut command: Command, says: &str) -> String {
-    let (log, what) = (tempfile::NamedTempFile::new().unwrap(), format!("{command:?} ends"));
-    command.current_dir(folder).env("ENVOY_PATH", testkit::envoy::binary());
+    let (log, what) = (
+        tempfile::NamedTempFile::new().unwrap(),
+        format!("{command:?} ends"),
+    );
+    command
+        .current_dir(folder)
+        .env("ENVOY_PATH", testkit::envoy::binary());
     // SAFETY: it is a system call without a pointer. It makes root obey the modes of files, and fails for other users.
     unsafe {
         command.pre_exec(|| {
@@ -37,13 +51,23 @@ fn expect_refusal(folder: &Path, mut command: Command, says: &str) -> String {
         })
     };
     let mut process = Process::start(command, log.path());
-    let (code, output) = (wait_until(PATIENCE, &what, || process.exited()).code(), read(log.path()));
-    assert!(code == Some(2) && output.contains(says), "{what} with {code:?}: {output}");
+    let (code, output) = (
+        wait_until(PATIENCE, &what, || process.exited()).code(),
+        read(log.path()),
+    );
+    assert!(
+        code == Some(2) && output.contains(says),
+        "{what} with {code:?}: {output}"
+    );
     output
 }
 
 pub fn create(path: &Path) {
-    Location::File(path.to_owned()).serve(Purpose::Run, None).unwrap().engine.close(PATIENCE);
+    Location::File(path.to_owned())
+        .serve(Purpose::Run, None)
+        .unwrap()
+        .engine
+        .close(PATIENCE);
 }
 
 #[test]
@@ -75,7 +99,11 @@ fn a_slip_creates_no_file() {
         (RUN, "new/", "can't create"),
         (RUN, "link.db", "there is no such file"),
         (RUN, "lost.db", "its -wal file is there without it"),
-        (SERVE, "records.db", "Only the start of `idempotency run` creates a store"),
+        (
+            SERVE,
+            "records.db",
+            "Only the start of `idempotency run` creates a store",
+        ),
     ] {
         refused(folder, subcommand, store, says);
     }
@@ -103,7 +131,10 @@ fn a_value_that_was_not_filled_in_creates_no_file_but_an_earlier_one_is_kept() {
     }
     assert_eq!(contents(scratch.path()).len(), 1);
     // This refusal tells that the file was chosen.
-    for (value, file) in [("<no value>", "<no value>"), ("!ENV DATABASE_URL", "DATABASE_URL")] {
+    for (value, file) in [
+        ("<no value>", "<no value>"),
+        ("!ENV DATABASE_URL", "DATABASE_URL"),
+    ] {
         scratch.put(file, "");
         expect_refusal(scratch.path(), start(value), "is empty");
     }
@@ -114,7 +145,11 @@ fn a_file_that_is_mounted_without_its_folder_is_refused() {
     let scratch = Scratch::with_files(&[("records.db", "")]);
     create(&scratch.path().join("host.db"));
     let arguments = [RUN, &["--store=records.db"]].concat();
-    let mounted = after_script(scratch.path(), "mount --bind host.db records.db", &arguments);
+    let mounted = after_script(
+        scratch.path(),
+        "mount --bind host.db records.db",
+        &arguments,
+    );
     expect_refusal(scratch.path(), mounted, "mount its folder");
 }
 
@@ -127,8 +162,10 @@ fn a_password_is_refused_and_not_repeated() {
         "postgres://a:b@127.0.0.1:1/sesame@127.0.0.1:1/a",
         "redis://:sesame@127.0.0.1:1",
     ] {
-        let config = scratch
-            .put("own.yaml", &format!("run: {{ store: '{url}' }}\nrules: [{{ name: a, scope: shared }}]"));
+        let config = scratch.put(
+            "own.yaml",
+            &format!("run: {{ store: '{url}' }}\nrules: [{{ name: a, scope: shared }}]"),
+        );
         let in_file = command(&[&RUN[..3], &["--config", &config]].concat());
         for output in [
             refused(scratch.path(), RUN, url, "password"),
@@ -143,14 +180,28 @@ fn a_password_is_refused_and_not_repeated() {
 fn an_unknown_option_of_a_url_is_named_without_a_value() {
     let scratch = Scratch::new();
     for (options, says) in [
-        ("sslmode=disable&connect_timeout=1&colour=sesame", "--store: unknown option `colour`: expected"),
-        ("sslpassword=sesame", "--store: unknown option `sslpassword`: expected"),
-        ("connect_timeout=sesame", "--store: connect_timeout: this value is not supported"),
+        (
+            "sslmode=disable&connect_timeout=1&colour=sesame",
+            "--store: unknown option `colour`: expected",
+        ),
+        (
+            "sslpassword=sesame",
+            "--store: unknown option `sslpassword`: expected",
+        ),
+        (
+            "connect_timeout=sesame",
+            "--store: connect_timeout: this value is not supported",
+        ),
         ("sesame&colour", "--store: expected"),
         ("password:sesame=", "--store: expected"),
         ("password=open&sesame=", "--store: expected"),
     ] {
-        let output = refused(scratch.path(), RUN, &format!("postgres://a@127.0.0.1:1/a?{options}"), says);
+        let output = refused(
+            scratch.path(),
+            RUN,
+            &format!("postgres://a@127.0.0.1:1/a?{options}"),
+            says,
+        );
         assert!(!output.contains("sesame"), "{output}");
     }
 }
@@ -159,18 +210,29 @@ fn an_unknown_option_of_a_url_is_named_without_a_value() {
 fn the_option_overrides_the_environment_which_overrides_the_configuration() {
     let config = "run: { store: c.db }\nrules: [{ name: a, scope: shared }]";
     // The refusal of an empty file tells which one was chosen.
-    let scratch =
-        Scratch::with_files(&[("a.db", ""), ("b.db", ""), ("etc/c.db", ""), ("etc/own.yaml", config)]);
-    for (option, variable, chosen) in
-        [(Some("--store=a.db"), "b.db", "a.db"), (None, "b.db", "b.db"), (None, "", "etc/c.db")]
-    {
+    let scratch = Scratch::with_files(&[
+        ("a.db", ""),
+        ("b.db", ""),
+        ("etc/c.db", ""),
+        ("etc/own.yaml", config),
+    ]);
+    for (option, variable, chosen) in [
+        (Some("--store=a.db"), "b.db", "a.db"),
+        (None, "b.db", "b.db"),
+        (None, "", "etc/c.db"),
+    ] {
         let mut command = command(&RUN[..3]);
-        command.arg("--config=etc/own.yaml").args(option).env("IDEMPOTENCY_STORE_URL", variable);
+        command
+            .arg("--config=etc/own.yaml")
+            .args(option)
+            .env("IDEMPOTENCY_STORE_URL", variable);
         expect_refusal(scratch.path(), command, &format!("/{chosen} is empty"));
     }
     for subcommand in [&RUN[..3], &["list"]] {
         let mut command = command(subcommand);
-        command.arg("--config=etc/own.yaml").env("IDEMPOTENCY_REDIS_URL", "redis://127.0.0.1:1");
+        command
+            .arg("--config=etc/own.yaml")
+            .env("IDEMPOTENCY_REDIS_URL", "redis://127.0.0.1:1");
         expect_refusal(
             scratch.path(),
             command,
@@ -181,18 +243,28 @@ fn the_option_overrides_the_environment_which_overrides_the_configuration() {
 
 #[test]
 fn a_file_that_is_foreign_newer_or_read_only_stays_untouched() {
-    let scratch =
-        Scratch::with_files(&[("text.db", "a letter"), ("empty.db", ""), ("empty.db-wal", "a log")]);
+    let scratch = Scratch::with_files(&[
+        ("text.db", "a letter"),
+        ("empty.db", ""),
+        ("empty.db-wal", "a log"),
+    ]);
     let path = |name| scratch.path().join(name);
     // Another program has crashed, and left its log.
     let foreign = Connection::open(path("foreign.db")).unwrap();
-    foreign.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true).unwrap();
-    foreign.execute_batch("PRAGMA journal_mode = WAL; CREATE TABLE records (a)").unwrap();
+    foreign
+        .set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)
+        .unwrap();
+    foreign
+        .execute_batch("PRAGMA journal_mode = WAL; CREATE TABLE records (a)")
+        .unwrap();
     drop(foreign);
     for name in ["newer.db", "read-only.db"] {
         create(&path(name));
     }
-    Connection::open(path("newer.db")).unwrap().execute_batch("PRAGMA user_version = 2").unwrap();
+    Connection::open(path("newer.db"))
+        .unwrap()
+        .execute_batch("PRAGMA user_version = 2")
+        .unwrap();
     std::fs::set_permissions(path("read-only.db"), std::fs::Permissions::from_mode(0o400)).unwrap();
     let before = contents(scratch.path());
     for (name, says) in [

@@ -17,12 +17,20 @@ async fn a_payment_is_replayed_after_a_kill_and_only_one_process_has_the_file() 
     let (origin, scratch) = (Origin::start().await, Scratch::new());
     let folder = scratch.path().canonicalize().unwrap();
     let start = async |age: &str| {
-        let running =
-            Running::start_with(&url(&origin), &["--scope=shared", "--store=records.db"], |command| {
+        let running = Running::start_with(
+            &url(&origin),
+            &["--scope=shared", "--store=records.db"],
+            |command| {
                 command.current_dir(&folder);
-            })
+            },
+        )
+        .await;
+        running
+            .wait_output(&format!(
+                "records are in {}/records.db ({age} file",
+                folder.display()
+            ))
             .await;
-        running.wait_output(&format!("records are in {}/records.db ({age} file", folder.display())).await;
         running
     };
     let running = start("a new").await;
@@ -32,15 +40,31 @@ async fn a_payment_is_replayed_after_a_kill_and_only_one_process_has_the_file() 
     let running = start("an existing").await;
     paid.assert_kept(&running, &origin).await;
     let names = || contents(&folder).into_keys().collect::<Vec<_>>();
-    assert_eq!(names(), ["records.db", "records.db-lock", "records.db-shm", "records.db-wal"]);
+    assert_eq!(
+        names(),
+        [
+            "records.db",
+            "records.db-lock",
+            "records.db-shm",
+            "records.db-wal"
+        ]
+    );
     for name in names() {
-        assert_eq!(folder.join(&name).metadata().unwrap().mode() & 0o777, 0o600, "{name}");
+        assert_eq!(
+            folder.join(&name).metadata().unwrap().mode() & 0o777,
+            0o600,
+            "{name}"
+        );
     }
 
     let other = Scratch::new();
     std::os::unix::fs::symlink(folder.join("records.db"), other.path().join("link.db")).unwrap();
     std::os::unix::fs::symlink(&folder, other.path().join("folder")).unwrap();
-    for spelling in [folder.join("records.db").to_str().unwrap(), "link.db", "folder/./records.db"] {
+    for spelling in [
+        folder.join("records.db").to_str().unwrap(),
+        "link.db",
+        "folder/./records.db",
+    ] {
         for subcommand in [RUN, &["serve-store", "--listen=127.0.0.1:0"]] {
             refused(
                 other.path(),
@@ -58,30 +82,49 @@ async fn a_payment_is_replayed_after_a_kill_and_only_one_process_has_the_file() 
     stop(running).await;
     assert_eq!(names(), ["records.db", "records.db-lock"]);
     let file = rusqlite::Connection::open(folder.join("records.db")).unwrap();
-    let whole =
-        "SELECT count(*), (SELECT * FROM pragma_integrity_check) FROM records WHERE length(response) > 0";
-    assert_eq!(file.query_row(whole, [], |row| row.try_into()), Ok((2, "ok".to_owned())));
+    let whole = "SELECT count(*), (SELECT * FROM pragma_integrity_check) FROM records WHERE length(response) > 0";
+    assert_eq!(
+        file.query_row(whole, [], |row| row.try_into()),
+        Ok((2, "ok".to_owned()))
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn with_the_file_of_init_a_payment_that_was_running_at_a_kill_never_runs_again() {
     const SECRET: &str = "the number of a card";
     let (origin, disk) = (Origin::start().await, Disk::new());
-    run_in(&disk.path(""), &["init", "--upstream", &url(&origin), "--scope=shared"]).expect(0, "wrote");
+    run_in(
+        &disk.path(""),
+        &["init", "--upstream", &url(&origin), "--scope=shared"],
+    )
+    .expect(0, "wrote");
     let config = disk.path("idempotency.yaml");
     let sealed = "protect: { keys: [{ id: a, env: SEAL }], seal_with: a, hash_key_env: HASH }";
-    let changes = format!("\n{sealed}\ndefaults:\n  lock_ttl: 4s\n  max_response_body_bytes: 2097152\n");
+    let changes =
+        format!("\n{sealed}\ndefaults:\n  lock_ttl: 4s\n  max_response_body_bytes: 2097152\n");
     std::fs::write(&config, read(&config).replace("\ndefaults:\n", &changes)).unwrap();
     let start = async || {
-        Running::start_with(&url(&origin), &["--config", config.to_str().unwrap()], |command| {
-            command.envs(disk.environment()).env("SEAL", "ab".repeat(32)).env("HASH", "cd".repeat(32));
-        })
+        Running::start_with(
+            &url(&origin),
+            &["--config", config.to_str().unwrap()],
+            |command| {
+                command
+                    .envs(disk.environment())
+                    .env("SEAL", "ab".repeat(32))
+                    .env("HASH", "cd".repeat(32));
+            },
+        )
         .await
     };
-    origin.respond("/large", Reply::ok(Rng::new(1).bytes(1_500_000))).respond("/secret", Reply::ok(SECRET));
+    origin
+        .respond("/large", Reply::ok(Rng::new(1).bytes(1_500_000)))
+        .respond("/secret", Reply::ok(SECRET));
     origin.hold("/slow");
     let running = start().await;
-    let paid = [Paid::at(&running, "/large").await, Paid::at(&running, "/secret").await];
+    let paid = [
+        Paid::at(&running, "/large").await,
+        Paid::at(&running, "/secret").await,
+    ];
     // The end of a large response doesn't wait for its record.
     paid[0].assert_kept(&running, &origin).await;
     let (key, slow) = new_payment("/slow");
@@ -89,7 +132,10 @@ async fn with_the_file_of_init_a_payment_that_was_running_at_a_kill_never_runs_a
     kill(running).await;
     for (name, bytes) in contents(&disk.path("")) {
         let text = String::from_utf8_lossy(&bytes);
-        assert!(!text.contains(SECRET) && !text.contains(&paid[1].key), "{name}");
+        assert!(
+            !text.contains(SECRET) && !text.contains(&paid[1].key),
+            "{name}"
+        );
     }
 
     // By the time of day, every record has expired.
@@ -98,7 +144,10 @@ async fn with_the_file_of_init_a_payment_that_was_running_at_a_kill_never_runs_a
     let after_the_lease = poll_until(PATIENCE, "the lease ends", async || {
         Some(running.ask(&slow).await.status).filter(|status| *status != 409)
     });
-    assert_eq!((after_the_lease.await, running.ask(&slow).await.status), (424, 424));
+    assert_eq!(
+        (after_the_lease.await, running.ask(&slow).await.status),
+        (424, 424)
+    );
     assert_eq!(origin.executions_of(&key), 1);
     for paid in paid {
         paid.assert_kept(&running, &origin).await;
@@ -109,20 +158,28 @@ async fn with_the_file_of_init_a_payment_that_was_running_at_a_kill_never_runs_a
 async fn a_backup_has_what_was_answered_before_it_and_a_file_stops_at_its_limit() {
     let (origin, disk, scratch) = (Origin::start().await, Disk::new(), Scratch::new());
     // These quotas leave it to the file to refuse.
-    let config =
-        json!({"store": {"redis": {"max_bytes": 1 << 30}}, "rules": [{"name": "all", "scope": "shared"}]});
-    let (config, file) =
-        (scratch.put("idempotency.json", &config.to_string()), disk.file().display().to_string());
+    let config = json!({"store": {"redis": {"max_bytes": 1 << 30}}, "rules": [{"name": "all", "scope": "shared"}]});
+    let (config, file) = (
+        scratch.put("idempotency.json", &config.to_string()),
+        disk.file().display().to_string(),
+    );
     let options = ["--config", &config, "--store", &file, "--store-limit=1MiB"];
     let running = Running::start(&url(&origin), &options).await;
     let before = Paid::at(&running, "/pay").await;
-    disk.connect().execute("VACUUM INTO ?", [disk.path("backup.db").to_str()]).unwrap();
+    disk.connect()
+        .execute("VACUUM INTO ?", [disk.path("backup.db").to_str()])
+        .unwrap();
     let after = Paid::at(&running, "/pay").await;
     kill(running).await;
 
     std::fs::copy(disk.path("backup.db"), &file).unwrap();
     let untouched = contents(&disk.path(""));
-    refused(scratch.path(), RUN, &file, "the -wal file beside it belongs to the file that it has replaced");
+    refused(
+        scratch.path(),
+        RUN,
+        &file,
+        "the -wal file beside it belongs to the file that it has replaced",
+    );
     assert!(contents(&disk.path("")) == untouched);
     std::fs::remove_file(disk.path("records.db-wal")).unwrap();
     let running = Running::start(&url(&origin), &options).await;
@@ -133,17 +190,25 @@ async fn a_backup_has_what_was_answered_before_it_and_a_file_stops_at_its_limit(
         2,
         "a restored file has forgotten what came after the backup"
     );
-    assert!(disk.path("records.db-wal").metadata().unwrap().len() > 0, "it has a log again");
+    assert!(
+        disk.path("records.db-wal").metadata().unwrap().len() > 0,
+        "it has a log again"
+    );
 
     origin.respond("/large", Reply::ok(Rng::new(1).bytes(200_000)));
     eventually("a new key is refused", async || {
         let (key, request) = new_payment("/large");
         let status = running.ask(&request).await.status;
-        assert!(matches!((status, origin.executions_of(&key)), (200, 1) | (503, 0)), "{status}");
+        assert!(
+            matches!((status, origin.executions_of(&key)), (200, 1) | (503, 0)),
+            "{status}"
+        );
         status == 503
     })
     .await;
-    running.wait_output("has reached its limit of 1048576 bytes: raise --store-limit").await;
+    running
+        .wait_output("has reached its limit of 1048576 bytes: raise --store-limit")
+        .await;
     before.assert_kept(&running, &origin).await;
     stop(running).await;
     assert!(disk.file().metadata().unwrap().len() < 5 << 19);
@@ -154,10 +219,15 @@ async fn the_option_also_takes_the_url_of_redis() {
     let (origin, redis, scratch) = (Origin::start().await, Redis::start().await, Scratch::new());
     let store = format!("--store=redis://{}", redis.addr());
     let running = Running::start_with(&url(&origin), &["--scope=shared", &store], |command| {
-        command.current_dir(scratch.path()).env("IDEMPOTENCY_STORE_URL", "records.db");
+        command
+            .current_dir(scratch.path())
+            .env("IDEMPOTENCY_STORE_URL", "records.db");
     })
     .await;
-    Paid::at(&running, "/pay").await.assert_kept(&running, &origin).await;
+    Paid::at(&running, "/pay")
+        .await
+        .assert_kept(&running, &origin)
+        .await;
     assert!(String::from_utf8_lossy(&redis.blocking().call(b"KEYS *\r\n")).contains("idem:"));
     assert!(contents(scratch.path()).is_empty());
 }
@@ -168,14 +238,18 @@ async fn an_edit_that_hides_the_records_is_named_before_a_restart_and_after_it()
     let running = Running::init(scratch.path(), &url(&origin), &["--store-limit", "8MiB"]).await;
     let paid = Paid::at(&running, "/pay").await;
     let before = crate::configuration::read(scratch.path().join("idempotency.yaml"));
-    let edited = before.replace("8MiB", "9MiB").replace("defaults:\n", "defaults:\n  namespace: other\n");
+    let edited = before
+        .replace("8MiB", "9MiB")
+        .replace("defaults:\n", "defaults:\n  namespace: other\n");
     scratch.put("idempotency.yaml", &edited);
     running.wait_output("another namespace").await;
     assert!(!running.output().contains("needs a new Envoy"));
     stop(running).await;
 
     let running = Running::start_in(scratch.path()).await;
-    running.wait_output("may have live records of an earlier configuration").await;
+    running
+        .wait_output("may have live records of an earlier configuration")
+        .await;
     stop(running).await;
     scratch.put("idempotency.yaml", &before);
     let running = Running::start_in(scratch.path()).await;

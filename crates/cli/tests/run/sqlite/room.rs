@@ -13,36 +13,64 @@ async fn a_file_that_once_filled_its_volume_has_room_and_the_limit_follows_the_v
     let (origin, scratch) = (Origin::start().await, Scratch::new());
     let file = scratch.path().join("once.db");
     create(&file);
-    let fill_and_empty =
-        "CREATE TABLE gone AS SELECT zeroblob(13 << 20); DROP TABLE gone; PRAGMA wal_checkpoint(TRUNCATE)";
-    Connection::open(file).unwrap().execute_batch(fill_and_empty).unwrap();
-    let script = "mkdir volume; mount -t tmpfs -o size=16m none volume; cp once.db volume/records.db";
-    let arguments =
-        ["run", "--upstream", &url(&origin), "--listen=0", "--scope=shared", "--store=volume/records.db"];
+    let fill_and_empty = "CREATE TABLE gone AS SELECT zeroblob(13 << 20); DROP TABLE gone; PRAGMA wal_checkpoint(TRUNCATE)";
+    Connection::open(file)
+        .unwrap()
+        .execute_batch(fill_and_empty)
+        .unwrap();
+    let script =
+        "mkdir volume; mount -t tmpfs -o size=16m none volume; cp once.db volume/records.db";
+    let arguments = [
+        "run",
+        "--upstream",
+        &url(&origin),
+        "--listen=0",
+        "--scope=shared",
+        "--store=volume/records.db",
+    ];
     let running = Running::from_command(after_script(scratch.path(), script, &arguments)).await;
-    Paid::at(&running, "/pay").await.assert_kept(&running, &origin).await;
+    Paid::at(&running, "/pay")
+        .await
+        .assert_kept(&running, &origin)
+        .await;
     running.wait_output("10 MiB").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_caller_gets_429_before_another_gets_503() {
     // A row of just over half a page takes a whole one, and a failed request keeps its labels.
-    for (reply, padding) in [(Reply::ok(Rng::new(1).bytes(2000)), 0), (Reply::status(500), 240)] {
+    for (reply, padding) in [
+        (Reply::ok(Rng::new(1).bytes(2000)), 0),
+        (Reply::status(500), 240),
+    ] {
         let (origin, scratch) = (Origin::start().await, Scratch::new());
         origin.respond("/flood", reply);
-        let running = Running::init(scratch.path(), &url(&origin), &["--store-limit", "1MiB"]).await;
+        let running =
+            Running::init(scratch.path(), &url(&origin), &["--store-limit", "1MiB"]).await;
         let flood = async |_| {
-            let (path, key) =
-                (format!("/flood/{}", "a".repeat(padding)), unique_key() + &"b".repeat(padding / 2));
-            running.ask(&Request::post(&path).key(key).account("flood")).await.status
+            let (path, key) = (
+                format!("/flood/{}", "a".repeat(padding)),
+                unique_key() + &"b".repeat(padding / 2),
+            );
+            running
+                .ask(&Request::post(&path).key(key).account("flood"))
+                .await
+                .status
         };
         loop {
             let statuses = all_at_once((0..16).map(flood)).await;
-            assert!(!statuses.contains(&503), "after {} executions", origin.requests().len());
+            assert!(
+                !statuses.contains(&503),
+                "after {} executions",
+                origin.requests().len()
+            );
             if statuses.contains(&429) {
                 break;
             }
         }
-        Paid::at(&running, "/pay").await.assert_kept(&running, &origin).await;
+        Paid::at(&running, "/pay")
+            .await
+            .assert_kept(&running, &origin)
+            .await;
     }
 }

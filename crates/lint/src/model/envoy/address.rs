@@ -11,7 +11,10 @@ view! {
 
 impl<'m> Address<'m> {
     pub fn internal_listener(self) -> Option<(&'m str, Span)> {
-        text_with_span(self.0.at(&["envoy_internal_address", "server_listener_name"])?)
+        text_with_span(
+            self.0
+                .at(&["envoy_internal_address", "server_listener_name"])?,
+        )
     }
 
     /// The path of a Unix socket.
@@ -29,11 +32,14 @@ impl<'m> Address<'m> {
 
     /// Whether both have the same path or the same port, whatever their hosts are.
     pub fn has_same_path_or_port(self, other: Self) -> bool {
-        self.path_or_port().is_some_and(|own| other.path_or_port() == Some(own))
+        self.path_or_port()
+            .is_some_and(|own| other.path_or_port() == Some(own))
     }
 
     fn path_or_port(self) -> Option<serde_json::Value> {
-        self.pipe().or_else(|| port(self.socket()?)).map(Node::to_json)
+        self.pipe()
+            .or_else(|| port(self.socket()?))
+            .map(Node::to_json)
     }
 
     fn pipe(self) -> Option<&'m Node> {
@@ -47,7 +53,11 @@ impl<'m> Address<'m> {
 
 /// A `SocketAddress` as `HOST:PORT`.
 pub(super) fn host_and_port(socket: &Node) -> Option<String> {
-    Some(format!("{}:{}", socket.text_field("address")?, port(socket)?.integer()?))
+    Some(format!(
+        "{}:{}",
+        socket.text_field("address")?,
+        port(socket)?.integer()?
+    ))
 }
 
 fn port(socket: &Node) -> Option<&Node> {

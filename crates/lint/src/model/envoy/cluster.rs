@@ -17,8 +17,13 @@ const HTTP2: &str = "http2_protocol_options";
 const COMMON: &str = "common_http_protocol_options";
 const UPSTREAM: &str = "upstream_config";
 /// Extensions that take the host from the request. Envoy hashes the `Host` header of a Wasm callout.
-const HOST_CHOICES: [&str; 5] =
-    ["original_dst", "dynamic_forward_proxy", "override_host", "ring_hash", "maglev"];
+const HOST_CHOICES: [&str; 5] = [
+    "original_dst",
+    "dynamic_forward_proxy",
+    "override_host",
+    "ring_hash",
+    "maglev",
+];
 
 #[derive(Debug, Clone, Copy)]
 pub struct Cluster<'m>(&'m Placed);
@@ -45,14 +50,22 @@ impl<'m> Cluster<'m> {
     }
 
     pub fn endpoints(self) -> impl Iterator<Item = Address<'m>> {
-        let localities = self.load_assignment().into_iter().flat_map(|all| all.list("endpoints"));
+        let localities = self
+            .load_assignment()
+            .into_iter()
+            .flat_map(|all| all.list("endpoints"));
         let endpoints = localities.flat_map(|locality| locality.list("lb_endpoints"));
-        endpoints.filter_map(|endpoint| endpoint.at(&["endpoint", "address"])).map(Address::from)
+        endpoints
+            .filter_map(|endpoint| endpoint.at(&["endpoint", "address"]))
+            .map(Address::from)
     }
 
     /// Every `HOST:PORT` in lower case, also those of named endpoints and additional addresses.
     pub fn socket_addresses(self) -> BTreeSet<String> {
-        find_all(self.load_assignment(), host_and_port).iter().map(|it| it.to_ascii_lowercase()).collect()
+        find_all(self.load_assignment(), host_and_port)
+            .iter()
+            .map(|it| it.to_ascii_lowercase())
+            .collect()
     }
 
     fn load_assignment(self) -> Option<&'m Node> {
@@ -66,16 +79,25 @@ impl<'m> Cluster<'m> {
 
     /// The first internal listener that any part of the cluster names.
     pub fn any_internal_target(self) -> Option<&'m str> {
-        find_all([&self.0.node], |node| node.text_field("server_listener_name")).first().copied()
+        find_all([&self.0.node], |node| {
+            node.text_field("server_listener_name")
+        })
+        .first()
+        .copied()
     }
 
     /// The extension by which the cluster takes its host from the request, and its line.
     pub fn host_choice(self) -> Option<(&'static str, Span)> {
-        ["type", "lb_policy", "cluster_type", "load_balancing_policy"].into_iter().find_map(|setting| {
-            let value = self.0.node.get(setting)?;
-            let text = value.to_json().to_string().to_ascii_lowercase();
-            HOST_CHOICES.into_iter().find(|choice| text.contains(choice)).map(|choice| (choice, value.span()))
-        })
+        ["type", "lb_policy", "cluster_type", "load_balancing_policy"]
+            .into_iter()
+            .find_map(|setting| {
+                let value = self.0.node.get(setting)?;
+                let text = value.to_json().to_string().to_ascii_lowercase();
+                HOST_CHOICES
+                    .into_iter()
+                    .find(|choice| text.contains(choice))
+                    .map(|choice| (choice, value.span()))
+            })
     }
 
     /// The settings that divide the endpoints into subsets.
@@ -109,27 +131,42 @@ impl<'m> Cluster<'m> {
     }
 
     pub fn is_redis_cluster(self) -> bool {
-        self.0.node.at(&["cluster_type", "name"]).and_then(Node::text) == Some("envoy.clusters.redis")
+        self.0
+            .node
+            .at(&["cluster_type", "name"])
+            .and_then(Node::text)
+            == Some("envoy.clusters.redis")
     }
 
     /// The user names and passwords that `redis_proxy` sends, each with the name of its field.
     pub fn redis_credentials(self) -> impl Iterator<Item = (&'static str, DataSource<'m>)> {
-        let options = self.0.node.at(&[PROTOCOL_OPTIONS, "envoy.filters.network.redis_proxy"]);
-        options.and_then(Node::typed).into_iter().flat_map(|(_, options)| redis::credentials(options))
+        let options = self
+            .0
+            .node
+            .at(&[PROTOCOL_OPTIONS, "envoy.filters.network.redis_proxy"]);
+        options
+            .and_then(Node::typed)
+            .into_iter()
+            .flat_map(|(_, options)| redis::credentials(options))
     }
 
     /// The cluster's `HttpProtocolOptions`.
     fn http_options(self) -> Option<&'m Node> {
         let options = members(self.0.node.get(PROTOCOL_OPTIONS));
-        options.iter().find(|(name, _)| name.ends_with("HttpProtocolOptions")).map(|(_, node)| node)
+        options
+            .iter()
+            .find(|(name, _)| name.ends_with("HttpProtocolOptions"))
+            .map(|(_, node)| node)
     }
 
     fn has_http_option(self, path: &[&str]) -> bool {
-        self.http_options().is_some_and(|options| options.at(path).is_some())
+        self.http_options()
+            .is_some_and(|options| options.at(path).is_some())
     }
 
     fn http_option_span(self, name: &str) -> Span {
-        self.http_options().map_or(self.span(), |options| options.span_at(&[name]))
+        self.http_options()
+            .map_or(self.span(), |options| options.span_at(&[name]))
     }
 
     /// The line that sets the protocol.
@@ -159,7 +196,8 @@ impl<'m> Cluster<'m> {
             Some(_) => self.has_http_option(&[EXPLICIT, "http_protocol_options"]),
             None => {
                 !self.has_legacy_http2()
-                    && self.0.node.text_field("protocol_selection") != Some("USE_DOWNSTREAM_PROTOCOL")
+                    && self.0.node.text_field("protocol_selection")
+                        != Some("USE_DOWNSTREAM_PROTOCOL")
             }
         }
     }
@@ -167,23 +205,37 @@ impl<'m> Cluster<'m> {
     /// Whether each request has a connection of its own.
     pub fn shares_no_connection(self) -> bool {
         const LIMIT: &str = "max_requests_per_connection";
-        let in_options = self.http_options().and_then(|options| options.at(&[COMMON, LIMIT]));
+        let in_options = self
+            .http_options()
+            .and_then(|options| options.at(&[COMMON, LIMIT]));
 
-        in_options.or_else(|| self.0.node.get(LIMIT)).and_then(Node::integer) == Some(1)
+        in_options
+            .or_else(|| self.0.node.get(LIMIT))
+            .and_then(Node::integer)
+            == Some(1)
     }
 
     /// Whether it passes on the trailers of a response.
     pub fn keeps_trailers(self) -> bool {
         const TRAILERS: [&str; 2] = ["http_protocol_options", "enable_trailers"];
-        let explicit = self.http_options().and_then(|options| options.get(EXPLICIT));
+        let explicit = self
+            .http_options()
+            .and_then(|options| options.get(EXPLICIT));
 
-        !self.speaks_only_http1() || explicit.unwrap_or(&self.0.node).at(&TRAILERS).is_some_and(Node::is_true)
+        !self.speaks_only_http1()
+            || explicit
+                .unwrap_or(&self.0.node)
+                .at(&TRAILERS)
+                .is_some_and(Node::is_true)
     }
 
     /// Whether it sends over HTTP/1.1 or HTTP/2 by itself, where the retry guard is known to see the bytes.
     pub fn counts_sent_bytes(self) -> bool {
         let cluster = &self.0.node;
-        let kind = cluster.at(&["cluster_type", "name"]).and_then(Node::text).unwrap_or_default();
+        let kind = cluster
+            .at(&["cluster_type", "name"])
+            .and_then(Node::text)
+            .unwrap_or_default();
         let is_made_of_others = kind.contains("aggregate") || kind.contains("composite");
 
         !is_made_of_others
@@ -215,11 +267,17 @@ impl<'m> Cluster<'m> {
     /// What it reads besides the request.
     pub fn needs(self) -> Vec<Need> {
         let (cluster, mut all) = (&self.0.node, needs(&self.0.node));
-        let is_by_header =
-            cluster.at(&["original_dst_lb_config", "use_http_header"]).is_some_and(Node::is_true);
-        for (setting, value) in [("type", "ORIGINAL_DST"), ("protocol_selection", "USE_DOWNSTREAM_PROTOCOL")]
-        {
-            if cluster.text_field(setting).is_some_and(|own| own.eq_ignore_ascii_case(value)) && !is_by_header
+        let is_by_header = cluster
+            .at(&["original_dst_lb_config", "use_http_header"])
+            .is_some_and(Node::is_true);
+        for (setting, value) in [
+            ("type", "ORIGINAL_DST"),
+            ("protocol_selection", "USE_DOWNSTREAM_PROTOCOL"),
+        ] {
+            if cluster
+                .text_field(setting)
+                .is_some_and(|own| own.eq_ignore_ascii_case(value))
+                && !is_by_header
             {
                 all.push(Need {
                     name: value.to_owned(),
@@ -238,6 +296,8 @@ impl<'m> Cluster<'m> {
 
     /// The upstream HTTP filters, of which the codec is the last.
     pub fn http_filters(self) -> Vec<HttpFilter<'m>> {
-        self.http_options().map(HttpFilter::list).unwrap_or_default()
+        self.http_options()
+            .map(HttpFilter::list)
+            .unwrap_or_default()
     }
 }

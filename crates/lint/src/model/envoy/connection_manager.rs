@@ -86,18 +86,27 @@ impl<'m> ConnectionManager<'m> {
             return vec![table];
         }
         let is_scoped = self.0.manager.get("scoped_routes").is_some();
-        let is_free =
-            |table: &Placed| !manifest.chains.iter().any(|chain| table.path.starts_with(&chain.path));
-        let is_own = |table: &&Placed| is_scoped && (table.path.starts_with(self.path()) || is_free(table));
+        let is_free = |table: &Placed| {
+            !manifest
+                .chains
+                .iter()
+                .any(|chain| table.path.starts_with(&chain.path))
+        };
+        let is_own =
+            |table: &&Placed| is_scoped && (table.path.starts_with(self.path()) || is_free(table));
         manifest.routes.iter().filter(is_own).cloned().collect()
     }
 
     /// Whether any of its filters or early mutations names this header.
     pub fn may_set_header(self, header: &str) -> bool {
         let names = |node: &Node| {
-            node.text().is_some_and(|text| text.to_ascii_lowercase().contains(&header.to_ascii_lowercase()))
+            node.text().is_some_and(|text| {
+                text.to_ascii_lowercase()
+                    .contains(&header.to_ascii_lowercase())
+            })
         };
-        let parts = ["http_filters", "early_header_mutation_extensions"].map(|name| self.0.manager.get(name));
+        let parts = ["http_filters", "early_header_mutation_extensions"]
+            .map(|name| self.0.manager.get(name));
         parts.into_iter().flatten().any(|part| part.any(&names))
     }
 
@@ -112,7 +121,9 @@ impl<'m> ConnectionManager<'m> {
 
     /// The member that has its routes, or says where they are.
     fn route_source(self) -> Option<&'m Node> {
-        ["route_config", "rds", "scoped_routes"].into_iter().find_map(|name| self.0.manager.get(name))
+        ["route_config", "rds", "scoped_routes"]
+            .into_iter()
+            .find_map(|name| self.0.manager.get(name))
     }
 
     pub fn route_source_span(self) -> Span {
@@ -139,7 +150,9 @@ impl<'m> ConnectionManager<'m> {
 
     /// Zero turns the timeout off.
     pub fn stream_idle_seconds(self) -> Field<f64> {
-        Field::new(&self.0.manager, &["stream_idle_timeout"]).read(Node::seconds).or(STREAM_IDLE_SECONDS)
+        Field::new(&self.0.manager, &["stream_idle_timeout"])
+            .read(Node::seconds)
+            .or(STREAM_IDLE_SECONDS)
     }
 
     pub fn uses_remote_address(self) -> Field<bool> {
@@ -148,7 +161,9 @@ impl<'m> ConnectionManager<'m> {
 
     /// What it does with `x-forwarded-client-cert`.
     pub fn client_certificate_details(self) -> Field<&'m str> {
-        Field::new(&self.0.manager, &["forward_client_cert_details"]).read(Node::text).or("SANITIZE")
+        Field::new(&self.0.manager, &["forward_client_cert_details"])
+            .read(Node::text)
+            .or("SANITIZE")
     }
 
     pub fn normalizes_path(self) -> Field<bool> {
@@ -161,9 +176,13 @@ impl<'m> ConnectionManager<'m> {
 
     /// Whether a path with escaped slashes is refused, redirected or unescaped.
     pub fn handles_escaped_slashes(self) -> Field<bool> {
-        let action = Field::new(&self.0.manager, &["path_with_escaped_slashes_action"]).read(Node::text);
+        let action =
+            Field::new(&self.0.manager, &["path_with_escaped_slashes_action"]).read(Node::text);
         action.map(|action| {
-            !matches!(action, None | Some("IMPLEMENTATION_SPECIFIC_DEFAULT" | "KEEP_UNCHANGED"))
+            !matches!(
+                action,
+                None | Some("IMPLEMENTATION_SPECIFIC_DEFAULT" | "KEEP_UNCHANGED")
+            )
         })
     }
 }
@@ -172,7 +191,12 @@ impl<'m> Upgrade<'m> {
     /// Unless it is empty, this list replaces the manager's own.
     pub fn filters(self) -> Field<Vec<HttpFilter<'m>>> {
         let filters = Field::new(self.0, &["filters"]);
-        filters.map(|list| list.into_iter().flat_map(Node::items).map(HttpFilter::from).collect())
+        filters.map(|list| {
+            list.into_iter()
+                .flat_map(Node::items)
+                .map(HttpFilter::from)
+                .collect()
+        })
     }
 }
 

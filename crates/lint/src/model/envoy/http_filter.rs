@@ -21,8 +21,12 @@ const REROUTING: [&str; 9] = [
 ];
 const RATE_LIMITS: [&str; 3] = ["RateLimit", "LocalRateLimit", "RateLimitQuotaFilterConfig"];
 /// The packages of the filters that write the metadata or filter state which their settings name.
-const STATE_WRITERS: [&str; 4] =
-    ["header_to_metadata", "json_to_metadata", "set_filter_state", "set_metadata"];
+const STATE_WRITERS: [&str; 4] = [
+    "header_to_metadata",
+    "json_to_metadata",
+    "set_filter_state",
+    "set_metadata",
+];
 /// The beginnings of the filter state that the router and the clusters read.
 const ROUTER_STATE: [&str; 3] = ["envoy.network.", "envoy.router.", "envoy.upstream."];
 const DISCOVERY: &str = "config_discovery";
@@ -55,12 +59,18 @@ impl<'m> HttpFilter<'m> {
 
     /// The last segment of its configuration's type, such as `Router`, or else its name.
     pub fn kind(self) -> &'m str {
-        typed_config(self.0).map(|(kind, _)| kind).or_else(|| self.name()).unwrap_or_default()
+        typed_config(self.0)
+            .map(|(kind, _)| kind)
+            .or_else(|| self.name())
+            .unwrap_or_default()
     }
 
     /// Whether its type, or else its name, is that of one of Envoy's extensions, such as `grpc_web`.
     pub fn is_extension(self, extension: &str) -> bool {
-        let kind = self.raw_config().and_then(|config| config.text_field("@type")).or(self.name());
+        let kind = self
+            .raw_config()
+            .and_then(|config| config.text_field("@type"))
+            .or(self.name());
         kind.is_some_and(|kind| kind.contains(&format!("filters.http.{extension}")))
     }
 
@@ -71,7 +81,8 @@ impl<'m> HttpFilter<'m> {
 
     /// Whether any of its values contains the text.
     pub fn mentions(self, text: &str) -> bool {
-        self.0.any(&|node| node.text().is_some_and(|value| value.contains(text)))
+        self.0
+            .any(&|node| node.text().is_some_and(|value| value.contains(text)))
     }
 
     pub fn is_router(self) -> bool {
@@ -95,7 +106,9 @@ impl<'m> HttpFilter<'m> {
         key.strip_prefix("envoy.filters.http.") == Some(package)
             || (key == retry_guard::NAMESPACE && self.is_of_retry_guard())
             || (STATE_WRITERS.contains(&package) && is_named())
-            || ['"', '\''].iter().any(|quote| self.mentions(&format!(":set({quote}{key}{quote}")))
+            || ['"', '\'']
+                .iter()
+                .any(|quote| self.mentions(&format!(":set({quote}{key}{quote}")))
     }
 
     /// Whether it is the filter by which `run` gives the verdict to its routes.
@@ -109,7 +122,9 @@ impl<'m> HttpFilter<'m> {
         self.contains_type(".StatefulSession")
             || self.contains_type(".OriginalSrc")
             || self.mentions("envoy.lb")
-            || self.0.any(&|node| node.text_field("object_key").is_some_and(is_for_router))
+            || self
+                .0
+                .any(&|node| node.text_field("object_key").is_some_and(is_for_router))
     }
 
     pub fn clears_route_cache(self) -> bool {
@@ -128,19 +143,26 @@ impl<'m> HttpFilter<'m> {
     /// What a route, its virtual host or its table sets for this filter.
     pub fn route_setting<'r>(self, levels: &Levels<'r>) -> Option<&'r Node> {
         let name = self.name()?;
-        levels.iter().find_map(|level| RouteLevel::from(*level).filter_setting(name))
+        levels
+            .iter()
+            .find_map(|level| RouteLevel::from(*level).filter_setting(name))
     }
 
     /// All that one level tells this filter.
     pub fn settings_in(self, level: RouteLevel<'_>) -> Vec<&Node> {
         let limits = level.rate_limits().filter(|_| self.is_rate_limit());
-        self.name().and_then(|name| level.filter_setting(name)).into_iter().chain(limits).collect()
+        self.name()
+            .and_then(|name| level.filter_setting(name))
+            .into_iter()
+            .chain(limits)
+            .collect()
     }
 
     /// Whether a route, or anything in it, has a setting for this filter.
     pub fn has_setting_below(self, part: &Node) -> bool {
-        self.name()
-            .is_some_and(|name| part.any(&|node| RouteLevel::from(node).filter_setting(name).is_some()))
+        self.name().is_some_and(|name| {
+            part.any(&|node| RouteLevel::from(node).filter_setting(name).is_some())
+        })
     }
 
     /// Any setting of a route enables a filter that is disabled by default.
@@ -169,7 +191,10 @@ impl<'m> HttpFilter<'m> {
 
     /// The router's own filters, of which the codec is the last.
     pub fn upstream_filters(self) -> Vec<Self> {
-        let filters = self.config().map(|router| router.list(UPSTREAM_FILTERS)).unwrap_or_default();
+        let filters = self
+            .config()
+            .map(|router| router.list(UPSTREAM_FILTERS))
+            .unwrap_or_default();
 
         filters.iter().map(Self).collect()
     }
@@ -177,23 +202,28 @@ impl<'m> HttpFilter<'m> {
     /// The router's own filters without the codec and the retry guard.
     pub fn upstream_filters_of_user(self) -> Vec<Self> {
         let mut filters = self.upstream_filters();
-        filters.retain(|filter| !filter.is_of_retry_guard() && !filter.is_extension("upstream_codec"));
+        filters
+            .retain(|filter| !filter.is_of_retry_guard() && !filter.is_extension("upstream_codec"));
         filters
     }
 
     /// The setting that has the router's own filters, and its line.
     pub fn upstream_filters_setting(self) -> Vec<(&'static str, Span)> {
-        self.config().map(|router| enabled_settings(router, &[UPSTREAM_FILTERS])).unwrap_or_default()
+        self.config()
+            .map(|router| enabled_settings(router, &[UPSTREAM_FILTERS]))
+            .unwrap_or_default()
     }
 
     /// Whether it has the providers of `jwt_authn`.
     pub fn has_jwt_providers(self) -> bool {
-        self.raw_config().is_some_and(|config| config.get(PROVIDERS).is_some())
+        self.raw_config()
+            .is_some_and(|config| config.get(PROVIDERS).is_some())
     }
 
     /// The metadata keys under which `jwt_authn` puts verified claims.
     pub fn jwt_payload_keys(self) -> impl Iterator<Item = &'m str> {
-        self.jwt_providers().filter_map(|(_, provider)| provider.text_field("payload_in_metadata"))
+        self.jwt_providers()
+            .filter_map(|(_, provider)| provider.text_field("payload_in_metadata"))
     }
 
     /// The issuers of `jwt_authn`, by their names.
@@ -203,10 +233,17 @@ impl<'m> HttpFilter<'m> {
 
     /// The formats that `set_filter_state` writes under a key.
     pub fn filter_state_formats(self, key: &str) -> impl Iterator<Item = &'m str> {
-        let states = self.raw_config().into_iter().flat_map(|config| config.list("on_request_headers"));
+        let states = self
+            .raw_config()
+            .into_iter()
+            .flat_map(|config| config.list("on_request_headers"));
         states
             .filter(move |state| state.text_field("object_key") == Some(key))
-            .filter_map(|state| state.at(&["format_string", "text_format_source", "inline_string"])?.text())
+            .filter_map(|state| {
+                state
+                    .at(&["format_string", "text_format_source", "inline_string"])?
+                    .text()
+            })
     }
 
     pub fn is_header_mutation(self) -> bool {
@@ -214,20 +251,32 @@ impl<'m> HttpFilter<'m> {
     }
 
     pub fn removed_request_headers(self) -> impl Iterator<Item = &'m str> {
-        self.mutations("request_mutations").filter_map(|mutation| mutation.text_field("remove"))
+        self.mutations("request_mutations")
+            .filter_map(|mutation| mutation.text_field("remove"))
     }
 
     pub fn added_response_headers(self) -> impl Iterator<Item = AddedHeader<'m>> {
-        self.mutations("response_mutations").filter_map(|mutation| mutation.get("append")).map(AddedHeader)
+        self.mutations("response_mutations")
+            .filter_map(|mutation| mutation.get("append"))
+            .map(AddedHeader)
     }
 
     fn mutations(self, list: &'static str) -> impl Iterator<Item = &'m Node> {
-        self.config().into_iter().flat_map(move |config| config.list_at(&["mutations", list]))
+        self.config()
+            .into_iter()
+            .flat_map(move |config| config.list_at(&["mutations", list]))
     }
 
     /// A Wasm module that is written into the configuration, in base64.
     pub fn inline_wasm(self) -> Field<Option<&'m str>> {
-        let path = ["typed_config", "config", "vm_config", "code", "local", "inline_bytes"];
+        let path = [
+            "typed_config",
+            "config",
+            "vm_config",
+            "code",
+            "local",
+            "inline_bytes",
+        ];
         Field::new(self.0, &path).read(Node::text)
     }
 
@@ -246,10 +295,16 @@ impl<'m> HttpFilter<'m> {
 
     /// Its package below `envoy.extensions.filters.http`, by its type or else its name.
     pub fn package(self) -> Option<&'m str> {
-        let url = self
-            .raw_config()
-            .and_then(|config| config.text_field("type_url").or_else(|| config.text_field("@type")));
-        url.or(self.name())?.split_once("filters.http.")?.1.split('.').next()
+        let url = self.raw_config().and_then(|config| {
+            config
+                .text_field("type_url")
+                .or_else(|| config.text_field("@type"))
+        });
+        url.or(self.name())?
+            .split_once("filters.http.")?
+            .1
+            .split('.')
+            .next()
     }
 
     /// For `compressor`.
@@ -265,7 +320,9 @@ impl<'m> HttpFilter<'m> {
 
     /// For `bandwidth_limit`.
     pub fn limits_request_bandwidth(self) -> bool {
-        self.setting(&["enable_mode"]).and_then(Node::text).is_some_and(|mode| mode.starts_with("REQUEST"))
+        self.setting(&["enable_mode"])
+            .and_then(Node::text)
+            .is_some_and(|mode| mode.starts_with("REQUEST"))
     }
 
     /// For `ext_proc`.
@@ -277,7 +334,8 @@ impl<'m> HttpFilter<'m> {
 
     /// For `jwt_authn`.
     pub fn has_remote_jwks(self) -> bool {
-        self.config().is_some_and(|config| config.any(&|node| node.get("remote_jwks").is_some()))
+        self.config()
+            .is_some_and(|config| config.any(&|node| node.get("remote_jwks").is_some()))
     }
 
     pub(super) fn setting(self, path: &[&str]) -> Option<&'m Node> {
@@ -300,7 +358,10 @@ impl<'m> AddedHeader<'m> {
     }
 
     pub fn value(self) -> &'m str {
-        self.0.at(&["header", "value"]).and_then(Node::text).unwrap_or_default()
+        self.0
+            .at(&["header", "value"])
+            .and_then(Node::text)
+            .unwrap_or_default()
     }
 
     pub fn overwrites(self) -> bool {

@@ -58,27 +58,39 @@ impl<'m> Listener<'m> {
 
     /// In bytes.
     pub fn buffer_limit(self) -> Field<u64> {
-        Field::new(&self.0.node, &[BUFFER]).read(Node::integer).or(DEFAULT_BUFFER)
+        Field::new(&self.0.node, &[BUFFER])
+            .read(Node::integer)
+            .or(DEFAULT_BUFFER)
     }
 
     pub fn redis_proxy(self) -> Option<RedisProxy<'m>> {
         let mut filters = self.network_filters().filter_map(typed_config);
-        filters.find(|(kind, _)| *kind == "RedisProxy").map(|(_, proxy)| proxy.into())
+        filters
+            .find(|(kind, _)| *kind == "RedisProxy")
+            .map(|(_, proxy)| proxy.into())
     }
 
     /// The cluster of the first catch-all route in any part of the listener.
     pub fn any_redis_cluster(self) -> Option<&'m str> {
-        find_all([&self.0.node], |node| redis::catch_all_cluster(node).value).first().copied()
+        find_all([&self.0.node], |node| redis::catch_all_cluster(node).value)
+            .first()
+            .copied()
     }
 
     /// The line of the first network filter's type.
     pub fn filter_type_span(self) -> Span {
-        self.network_filters().next().unwrap_or(&self.0.node).span_at(&["typed_config", "@type"])
+        self.network_filters()
+            .next()
+            .unwrap_or(&self.0.node)
+            .span_at(&["typed_config", "@type"])
     }
 
     fn network_filters(self) -> impl Iterator<Item = &'m Node> {
         let listener = &self.0.node;
-        let chains = listener.list("filter_chains").iter().chain(listener.get("default_filter_chain"));
+        let chains = listener
+            .list("filter_chains")
+            .iter()
+            .chain(listener.get("default_filter_chain"));
         chains.flat_map(|chain| chain.list("filters"))
     }
 }

@@ -56,7 +56,10 @@ impl PartialEq for ConditionId<'_> {
 
 impl<'m> Matcher<'m> {
     pub fn from_extension(extension: &'m Node) -> Option<Self> {
-        extension.get("xds_matcher").or_else(|| extension.get("matcher")).map(Self)
+        extension
+            .get("xds_matcher")
+            .or_else(|| extension.get("matcher"))
+            .map(Self)
     }
 
     pub const fn node(self) -> &'m Node {
@@ -65,7 +68,12 @@ impl<'m> Matcher<'m> {
 
     pub fn list(self) -> impl Iterator<Item = (Option<Predicate<'m>>, Option<OnMatch<'m>>)> {
         let entries = self.0.list_at(&["matcher_list", "matchers"]).iter();
-        entries.map(|entry| (entry.get("predicate").map(Predicate), entry.get("on_match").map(OnMatch)))
+        entries.map(|entry| {
+            (
+                entry.get("predicate").map(Predicate),
+                entry.get("on_match").map(OnMatch),
+            )
+        })
     }
 
     /// What the tree tests, and its entries.
@@ -85,12 +93,16 @@ impl<'m> Matcher<'m> {
 
     /// The inputs at any depth.
     pub fn inputs(self) -> Vec<MatchInput<'m>> {
-        find_all([self.0], |node| input(node).filter(|input| input.raw_config().is_some()))
+        find_all([self.0], |node| {
+            input(node).filter(|input| input.raw_config().is_some())
+        })
     }
 
     /// Each condition on the path at any depth, as a regular expression for the whole path.
     pub fn path_conditions(self) -> Vec<(ConditionId<'m>, String)> {
-        let tests = find_all([self.0], |node| (input(node)?.request_header()? == ":path").then_some(node));
+        let tests = find_all([self.0], |node| {
+            (input(node)?.request_header()? == ":path").then_some(node)
+        });
         let mut found = Vec::new();
         for test in tests {
             found.extend(value_match(test).and_then(|value| Some((value.id(), value.to_regex()?))));
@@ -117,7 +129,10 @@ impl<'m> OnMatch<'m> {
 
     /// An action without a type may be any.
     pub fn may_skip_filter(self) -> bool {
-        self.0.get("action").and_then(typed_config).is_none_or(|(kind, _)| kind == "SkipFilter")
+        self.0
+            .get("action")
+            .and_then(typed_config)
+            .is_none_or(|(kind, _)| kind == "SkipFilter")
     }
 
     pub fn keeps_matching(self) -> bool {
@@ -130,13 +145,23 @@ impl<'m> Predicate<'m> {
         if let Some(single) = self.0.get("single_predicate") {
             return Some(PredicateKind::Single(input(single), value_match(single)));
         }
-        (self.0.get("not_matcher").map(|not| PredicateKind::Not(Self(not))))
-            .or_else(|| self.parts("or_matcher").map(PredicateKind::Or))
-            .or_else(|| self.parts("and_matcher").map(PredicateKind::And))
+        (self
+            .0
+            .get("not_matcher")
+            .map(|not| PredicateKind::Not(Self(not))))
+        .or_else(|| self.parts("or_matcher").map(PredicateKind::Or))
+        .or_else(|| self.parts("and_matcher").map(PredicateKind::And))
     }
 
     fn parts(self, operator: &str) -> Option<Vec<Self>> {
-        Some(self.0.get(operator)?.list("predicate").iter().map(Self).collect())
+        Some(
+            self.0
+                .get(operator)?
+                .list("predicate")
+                .iter()
+                .map(Self)
+                .collect(),
+        )
     }
 }
 
@@ -147,7 +172,10 @@ impl<'m> MatchInput<'m> {
     }
 
     pub fn response_header(self) -> Option<&'m str> {
-        header_name(self.raw_config().filter(|config| config.has_type(".HttpResponseHeaderMatchInput"))?)
+        header_name(
+            self.raw_config()
+                .filter(|config| config.has_type(".HttpResponseHeaderMatchInput"))?,
+        )
     }
 
     /// The header that it reads, of a request or a response.
@@ -174,8 +202,17 @@ impl<'m> StringMatcher<'m> {
             .or_else(|| Some(self.escaped("prefix")? + ".*"))
             .or_else(|| Some(format!(".*{}", self.escaped("suffix")?)))
             .or_else(|| Some(format!(".*{}.*", self.escaped("contains")?)))
-            .or_else(|| self.0.at(&["safe_regex", "regex"])?.text().map(str::to_owned))?;
-        Some(if self.0.flag("ignore_case") { format!("(?i:{pattern})") } else { pattern })
+            .or_else(|| {
+                self.0
+                    .at(&["safe_regex", "regex"])?
+                    .text()
+                    .map(str::to_owned)
+            })?;
+        Some(if self.0.flag("ignore_case") {
+            format!("(?i:{pattern})")
+        } else {
+            pattern
+        })
     }
 
     fn escaped(self, name: &str) -> Option<String> {
@@ -196,8 +233,14 @@ fn header_name(input: &Node) -> Option<&str> {
 }
 
 fn tree_entries(tree: &Node) -> impl Iterator<Item = TreeEntry<'_>> {
-    [("exact_match_map", false), ("prefix_match_map", true)].into_iter().flat_map(|(name, is_prefix)| {
-        let entries = members(tree.at(&[name, "map"])).iter();
-        entries.map(move |(key, on_match)| TreeEntry { key, is_prefix, on_match: OnMatch(on_match) })
-    })
+    [("exact_match_map", false), ("prefix_match_map", true)]
+        .into_iter()
+        .flat_map(|(name, is_prefix)| {
+            let entries = members(tree.at(&[name, "map"])).iter();
+            entries.map(move |(key, on_match)| TreeEntry {
+                key,
+                is_prefix,
+                on_match: OnMatch(on_match),
+            })
+        })
 }

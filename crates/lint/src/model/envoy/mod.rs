@@ -74,10 +74,13 @@ pub use self::redis::{DataSource, RedisProxy};
 pub use self::request_changes::RequestChanges;
 pub use self::retry_guard::Guard;
 pub use self::route::{
-    Destination, Levels, RetryPolicy, Route, RouteAction, RouteLevel, RouteTable, SAFE_RETRIES, VirtualHost,
+    Destination, Levels, RetryPolicy, Route, RouteAction, RouteLevel, RouteTable, SAFE_RETRIES,
+    VirtualHost,
 };
 pub use self::route_condition::{HeaderCondition, RouteCondition};
-pub use self::route_retries::{GuardGap, RefusedStreams, RetryHeader, RetryHeaderKind, RouteRetries};
+pub use self::route_retries::{
+    GuardGap, RefusedStreams, RetryHeader, RetryHeaderKind, RouteRetries,
+};
 
 /// The field of a listener that limits a request over HTTP/1.
 pub const BUFFER: &str = "per_connection_buffer_limit_bytes";
@@ -99,7 +102,11 @@ pub struct Field<T> {
 impl<'m> Field<Option<&'m Node>> {
     fn new(parent: &'m Node, path: &[&'static str]) -> Self {
         let name = path.last().copied().unwrap_or_default();
-        Self { name, value: parent.at(path), span: parent.span_at(path) }
+        Self {
+            name,
+            value: parent.at(path),
+            span: parent.span_at(path),
+        }
     }
 
     fn read<T>(self, read: impl FnOnce(&'m Node) -> Option<T>) -> Field<Option<T>> {
@@ -113,14 +120,22 @@ impl<'m> Field<Option<&'m Node>> {
 
 impl<T> Field<T> {
     fn map<U>(self, convert: impl FnOnce(T) -> U) -> Field<U> {
-        Field { name: self.name, value: convert(self.value), span: self.span }
+        Field {
+            name: self.name,
+            value: convert(self.value),
+            span: self.span,
+        }
     }
 }
 
 impl<T> Field<Option<T>> {
     /// The field, if it has a value.
     pub fn present(self) -> Option<Field<T>> {
-        Some(Field { name: self.name, value: self.value?, span: self.span })
+        Some(Field {
+            name: self.name,
+            value: self.value?,
+            span: self.span,
+        })
     }
 
     fn or(self, default: T) -> Field<T> {
@@ -134,7 +149,9 @@ pub fn find_all<'m, T>(
     select: impl Fn(&'m Node) -> Option<T>,
 ) -> Vec<T> {
     let mut found = Vec::new();
-    nodes.into_iter().for_each(|node| collect(node, &select, &mut found));
+    nodes
+        .into_iter()
+        .for_each(|node| collect(node, &select, &mut found));
     found
 }
 
@@ -144,12 +161,18 @@ fn collect<'m, T>(node: &'m Node, select: &impl Fn(&'m Node) -> Option<T>, found
 }
 
 fn children(node: &Node) -> impl Iterator<Item = &Node> {
-    node.members().iter().map(|(_, member)| member).chain(node.items())
+    node.members()
+        .iter()
+        .map(|(_, member)| member)
+        .chain(node.items())
 }
 
 /// Those of the named settings that are switched on, with their lines.
 pub fn enabled_settings(node: &Node, names: &[&'static str]) -> Vec<(&'static str, Span)> {
-    names.iter().filter_map(|name| Some((*name, node.get(name).filter(|it| is_on(it))?.span()))).collect()
+    names
+        .iter()
+        .filter_map(|name| Some((*name, node.get(name).filter(|it| is_on(it))?.span())))
+        .collect()
 }
 
 fn is_on(setting: &Node) -> bool {

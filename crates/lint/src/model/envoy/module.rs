@@ -33,12 +33,19 @@ view! {
 
 impl<'m> ModuleSettings<'m> {
     pub const fn new(filter: &'m Filter) -> Self {
-        Self { node: &filter.settings, host: filter.host, is_native: filter.is_native }
+        Self {
+            node: &filter.settings,
+            host: filter.host,
+            is_native: filter.is_native,
+        }
     }
 
     /// The name and the line of each field that is written, known or not.
     pub fn written_fields(self) -> impl Iterator<Item = (&'m str, Span)> {
-        self.node.members().iter().map(|(name, value)| (name.as_str(), value.span()))
+        self.node
+            .members()
+            .iter()
+            .map(|(name, value)| (name.as_str(), value.span()))
     }
 
     pub fn name(self) -> Option<&'m str> {
@@ -79,15 +86,25 @@ impl<'m> ModuleSettings<'m> {
         if fail_open.value {
             return fail_open.map(|_| Some("FAIL_OPEN"));
         }
-        let name = if self.host == Host::Istio { "failStrategy" } else { "failure_policy" };
+        let name = if self.host == Host::Istio {
+            "failStrategy"
+        } else {
+            "failure_policy"
+        };
         Field::new(self.node, &[name]).read(Node::text)
     }
 
     /// `None` if nothing is restricted, as with an empty list.
     pub fn allowed_capabilities(self) -> Option<Capabilities<'m>> {
         const RESTRICTION: &str = "capability_restriction_config";
-        let restriction = self.node.at(&[VM, RESTRICTION]).or_else(|| self.node.get(RESTRICTION))?;
-        restriction.get("allowed_capabilities").filter(|all| !all.members().is_empty()).map(Capabilities)
+        let restriction = self
+            .node
+            .at(&[VM, RESTRICTION])
+            .or_else(|| self.node.get(RESTRICTION))?;
+        restriction
+            .get("allowed_capabilities")
+            .filter(|all| !all.members().is_empty())
+            .map(Capabilities)
     }
 
     /// The path of the setting that lists the VM's environment variables.
@@ -103,10 +120,22 @@ impl<'m> ModuleSettings<'m> {
     pub fn variable_names(self) -> Field<Vec<&'m str>> {
         Field::new(self.node, self.variables_path()).map(|listed| {
             let listed = listed.unwrap_or(&Node::NULL);
-            let from_host = listed.list("host_env_keys").iter().chain(listed.list("hostKeys"));
+            let from_host = listed
+                .list("host_env_keys")
+                .iter()
+                .chain(listed.list("hostKeys"));
             (from_host.filter_map(Node::text))
-                .chain(members(listed.get(VALUES)).iter().map(|(name, _)| name.as_str()))
-                .chain(listed.items().iter().filter_map(|variable| variable.text_field("name")))
+                .chain(
+                    members(listed.get(VALUES))
+                        .iter()
+                        .map(|(name, _)| name.as_str()),
+                )
+                .chain(
+                    listed
+                        .items()
+                        .iter()
+                        .filter_map(|variable| variable.text_field("name")),
+                )
                 .collect()
         })
     }
@@ -116,16 +145,25 @@ impl<'m> ModuleSettings<'m> {
         let envoy = members(self.envoy_values()).iter();
         let envoy = envoy.filter_map(|(name, value)| Some((name.as_str(), value.text()?)));
         let istio = self.node.list_at(&ISTIO_VARIABLES).iter();
-        let istio = istio.filter_map(|entry| Some((entry.text_field("name")?, entry.text_field("value")?)));
-        envoy.chain(istio).map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+        let istio =
+            istio.filter_map(|entry| Some((entry.text_field("name")?, entry.text_field("value")?)));
+        envoy
+            .chain(istio)
+            .map(|(name, value)| (name.to_owned(), value.to_owned()))
+            .collect()
     }
 
     /// The line of a variable's value, if the file has it rather than Envoy's own environment.
     pub fn inline_variable_span(self, name: &str) -> Option<Span> {
         let istio = self.node.list_at(&ISTIO_VARIABLES).iter().find(|variable| {
-            variable.text_field("name") == Some(name) && variable.text_field("valueFrom") != Some("HOST")
+            variable.text_field("name") == Some(name)
+                && variable.text_field("valueFrom") != Some("HOST")
         });
-        Some(istio.or_else(|| self.envoy_values()?.get(name))?.span_at(&["value"]))
+        Some(
+            istio
+                .or_else(|| self.envoy_values()?.get(name))?
+                .span_at(&["value"]),
+        )
     }
 
     fn envoy_values(self) -> Option<&'m Node> {
@@ -137,7 +175,10 @@ impl<'m> ModuleSettings<'m> {
         let file = (self.node.at(&[VM, "code", "local", "filename"]))
             .or_else(|| self.native()?.at(&["module", "local", "filename"]))
             .or_else(|| {
-                let (_, module) = self.gateway_modules(manifest).next().filter(|_| self.is_native)?;
+                let (_, module) = self
+                    .gateway_modules(manifest)
+                    .next()
+                    .filter(|_| self.is_native)?;
                 module.at(&["source", "local", "path"])
             });
         if let Some(file) = file {
@@ -146,28 +187,40 @@ impl<'m> ModuleSettings<'m> {
         if let Some((url, span)) = self.node.get("url").and_then(text_with_span) {
             return Some((ModuleLocation::File(url.strip_prefix("file://")?), span));
         }
-        let name = self.native().filter(|native| native.get("module").is_none())?.get("name")?;
+        let name = self
+            .native()
+            .filter(|native| native.get("module").is_none())?
+            .get("name")?;
         Some((ModuleLocation::Library(name.text()?), name.span()))
     }
 
     /// The line of a native module's remote source, unless Envoy refuses the configuration while it lacks the module.
     pub fn unguarded_download(self) -> Option<Span> {
-        let native = self.native().filter(|native| !native.flag("nack_on_cache_miss"))?;
+        let native = self
+            .native()
+            .filter(|native| !native.flag("nack_on_cache_miss"))?;
         native.at(&["module", "remote"]).map(Node::span)
     }
 
     /// The path of each `EnvoyProxy` that downloads this native module, and the line of the source.
-    pub fn gateway_downloads(self, manifest: &'m Manifest) -> impl Iterator<Item = (&'m str, Span)> {
+    pub fn gateway_downloads(
+        self,
+        manifest: &'m Manifest,
+    ) -> impl Iterator<Item = (&'m str, Span)> {
         let modules = self.gateway_modules(manifest);
         modules.filter_map(|(path, module)| Some((path, module.at(&["source", "remote"])?.span())))
     }
 
     /// Envoy Gateway's policy only names a native module, and an `EnvoyProxy` says where it is.
     fn gateway_modules(self, manifest: &'m Manifest) -> impl Iterator<Item = (&'m str, &'m Node)> {
-        manifest.resources_by_kind("EnvoyProxy").flat_map(move |proxy| {
-            let modules = proxy.node.list_at(&["spec", "dynamicModules"]).iter();
-            modules.filter(move |it| it.text_field("name") == self.name()).map(|it| (proxy.path.as_str(), it))
-        })
+        manifest
+            .resources_by_kind("EnvoyProxy")
+            .flat_map(move |proxy| {
+                let modules = proxy.node.list_at(&["spec", "dynamicModules"]).iter();
+                modules
+                    .filter(move |it| it.text_field("name") == self.name())
+                    .map(|it| (proxy.path.as_str(), it))
+            })
     }
 
     fn native(self) -> Option<&'m Node> {

@@ -118,17 +118,30 @@ pub fn routing_needs(level: &Node) -> Vec<Need> {
 }
 
 fn collect(node: &Node, skipped: &[&str], found: &mut Vec<Need>) {
-    let mut add = |name: &str, source, span| found.push(Need { name: name.to_owned(), source, span });
+    let mut add = |name: &str, source, span| {
+        found.push(Need {
+            name: name.to_owned(),
+            source,
+            span,
+        })
+    };
     for (name, span) in enabled_settings(node, &CONNECTION_SETTINGS) {
         add(name, Source::Connection, span);
     }
     // A rate limit can read the route's own metadata.
     if node.text_field("source") != Some("ROUTE_ENTRY") {
         for (name, span) in enabled_settings(node, &STATE_SETTINGS) {
-            add(name, Source::State(node.get(name).map(texts).unwrap_or_default()), span);
+            add(
+                name,
+                Source::State(node.get(name).map(texts).unwrap_or_default()),
+                span,
+            );
         }
     }
-    if let Some(url) = node.text_field("type_url").or_else(|| node.text_field("@type")) {
+    if let Some(url) = node
+        .text_field("type_url")
+        .or_else(|| node.text_field("@type"))
+    {
         let name = url.rsplit('.').next().unwrap_or(url);
         if STATE_TYPES.iter().any(|kind| url.ends_with(kind)) {
             add(name, Source::State(texts(node)), node.span());
@@ -139,10 +152,19 @@ fn collect(node: &Node, skipped: &[&str], found: &mut Vec<Need>) {
     for (name, source) in node.text().map(in_text).unwrap_or_default() {
         add(&name, source, node.span());
     }
-    let is_skipped =
-        |member: &Node| skipped.iter().any(|name| node.get(name).is_some_and(|it| std::ptr::eq(it, member)));
-    let members = node.members().iter().map(|(_, member)| member).filter(|member| !is_skipped(member));
-    members.chain(node.items()).for_each(|child| collect(child, skipped, found));
+    let is_skipped = |member: &Node| {
+        skipped
+            .iter()
+            .any(|name| node.get(name).is_some_and(|it| std::ptr::eq(it, member)))
+    };
+    let members = node
+        .members()
+        .iter()
+        .map(|(_, member)| member)
+        .filter(|member| !is_skipped(member));
+    members
+        .chain(node.items())
+        .for_each(|child| collect(child, skipped, found));
 }
 
 /// The needs of a format string, or of a script.
@@ -150,7 +172,9 @@ fn in_text(text: &str) -> Vec<(String, Source)> {
     if text.contains("envoy_on_") {
         // A script's own notes are no need.
         let code = text.replace(":dynamicMetadata():set(", "(");
-        return in_code(&code, |mark| mark.starts_with(':')).into_iter().collect();
+        return in_code(&code, |mark| mark.starts_with(':'))
+            .into_iter()
+            .collect();
     }
     let of_command = |command: &str| {
         let (name, arguments) = command.split_once('(').unwrap_or((command, ""));
@@ -160,7 +184,12 @@ fn in_text(text: &str) -> Vec<(String, Source)> {
             ("METADATA", "DYNAMIC") => Source::State(vec![arguments.next()?.to_owned()]),
             ("METADATA", "LISTENER" | "LISTENER_FILTER_CHAIN") => Source::Connection,
             ("CEL" | "TYPED_CEL", _) => in_code(command, |_| true)?.1,
-            _ if CONNECTION_COMMANDS.iter().any(|start| name.starts_with(start)) => Source::Connection,
+            _ if CONNECTION_COMMANDS
+                .iter()
+                .any(|start| name.starts_with(start)) =>
+            {
+                Source::Connection
+            }
             _ => return None,
         };
         Some((format!("%{name}%"), source))
@@ -172,11 +201,16 @@ fn in_text(text: &str) -> Vec<(String, Source)> {
 fn commands(mut rest: &str) -> Vec<&str> {
     let mut found = Vec::new();
     while let Some((_, command)) = rest.split_once('%') {
-        let name = command.find(|c: char| !c.is_ascii_uppercase() && !c.is_ascii_digit() && c != '_');
-        let arguments = name.and_then(|name| command.get(name..)).filter(|after| after.starts_with('('));
+        let name =
+            command.find(|c: char| !c.is_ascii_uppercase() && !c.is_ascii_digit() && c != '_');
+        let arguments = name
+            .and_then(|name| command.get(name..))
+            .filter(|after| after.starts_with('('));
         let length = name.unwrap_or(0)
             + arguments.map_or(0, |it| it.find(")%").or_else(|| it.find("):")).unwrap_or(0));
-        let Some((command, after)) = command.split_at_checked(length) else { break };
+        let Some((command, after)) = command.split_at_checked(length) else {
+            break;
+        };
         found.push(command);
         rest = after.split_once('%').map_or("", |(_, rest)| rest);
     }
@@ -186,10 +220,27 @@ fn commands(mut rest: &str) -> Vec<&str> {
 fn in_code(code: &str, is_of_language: impl Fn(&str) -> bool) -> Option<(String, Source)> {
     // In CEL, the name of a header may look like an attribute.
     let bare: String = code.split(['"', '\'']).step_by(2).collect();
-    let has = |mark: &str| if mark.starts_with(':') { code.contains(mark) } else { bare.contains(mark) };
-    let find = |marks: &[&'static str]| marks.iter().copied().find(|mark| is_of_language(mark) && has(mark));
+    let has = |mark: &str| {
+        if mark.starts_with(':') {
+            code.contains(mark)
+        } else {
+            bare.contains(mark)
+        }
+    };
+    let find = |marks: &[&'static str]| {
+        marks
+            .iter()
+            .copied()
+            .find(|mark| is_of_language(mark) && has(mark))
+    };
     let name = |mark: &str| format!("the script's {}", mark.trim_matches([':', '(', ')']));
-    let quoted = || code.split(['"', '\'']).skip(1).step_by(2).map(str::to_owned).collect();
+    let quoted = || {
+        code.split(['"', '\''])
+            .skip(1)
+            .step_by(2)
+            .map(str::to_owned)
+            .collect()
+    };
     let of_connection = find(&CONNECTION_CODE).map(|mark| (name(mark), Source::Connection));
     of_connection.or_else(|| find(&STATE_CODE).map(|mark| (name(mark), Source::State(quoted()))))
 }

@@ -22,7 +22,8 @@ impl<'m> RedisProxy<'m> {
 
     /// The proxy holds commands back until it has this many bytes.
     pub fn flush_bytes(self) -> Field<Option<u64>> {
-        self.setting("max_buffer_size_before_flush").read(Node::integer)
+        self.setting("max_buffer_size_before_flush")
+            .read(Node::integer)
     }
 
     /// The proxy holds commands back for at most this long.
@@ -33,7 +34,11 @@ impl<'m> RedisProxy<'m> {
     pub fn catch_all_cluster(self) -> Field<Option<&'m str>> {
         match self.0.get("prefix_routes") {
             Some(routes) => catch_all_cluster(routes),
-            None => Field { name: "cluster", value: None, span: self.span() },
+            None => Field {
+                name: "cluster",
+                value: None,
+                span: self.span(),
+            },
         }
     }
 
@@ -52,8 +57,15 @@ impl<'m> DataSource<'m> {
     }
 
     pub fn inline_content(self) -> Option<Vec<u8>> {
-        let text = self.0.text_field("inline_string").map(|text| text.as_bytes().to_vec());
-        text.or_else(|| BASE64_STANDARD.decode(self.0.text_field("inline_bytes")?).ok())
+        let text = self
+            .0
+            .text_field("inline_string")
+            .map(|text| text.as_bytes().to_vec());
+        text.or_else(|| {
+            BASE64_STANDARD
+                .decode(self.0.text_field("inline_bytes")?)
+                .ok()
+        })
     }
 }
 
@@ -63,8 +75,10 @@ pub(super) fn catch_all_cluster(prefix_routes: &Node) -> Field<Option<&str>> {
 
 /// Those of a cluster's `RedisProtocolOptions`: for all endpoints, and for single ones.
 pub(super) fn credentials(options: &Node) -> impl Iterator<Item = (&'static str, DataSource<'_>)> {
-    std::iter::once(options).chain(options.list("credentials")).flat_map(|holder| {
-        let names = ["auth_username", "auth_password"].into_iter();
-        names.filter_map(|name| Some((name, DataSource(holder.get(name)?))))
-    })
+    std::iter::once(options)
+        .chain(options.list("credentials"))
+        .flat_map(|holder| {
+            let names = ["auth_username", "auth_password"].into_iter();
+            names.filter_map(|name| Some((name, DataSource(holder.get(name)?))))
+        })
 }

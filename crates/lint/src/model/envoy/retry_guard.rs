@@ -72,7 +72,10 @@ pub fn is_guarded(upstream_filters: &[HttpFilter<'_>]) -> bool {
 /// The filters that are these parts, one right behind the other.
 fn find_parts<'m>(chain: &[HttpFilter<'m>], parts: &[GuardPart]) -> Option<Vec<HttpFilter<'m>>> {
     let is_match = |filters: &&[HttpFilter<'m>]| {
-        filters.iter().zip(parts).all(|(filter, part)| filter.guard_part() == Some(*part))
+        filters
+            .iter()
+            .zip(parts)
+            .all(|(filter, part)| filter.guard_part() == Some(*part))
     };
 
     chain.windows(parts.len()).find(is_match).map(<[_]>::to_vec)
@@ -105,18 +108,23 @@ impl<'m> HttpFilter<'m> {
     }
 
     fn has_script(self, script: &str) -> bool {
-        let source = self.setting(&["default_source_code", "inline_string"]).and_then(Node::text);
+        let source = self
+            .setting(&["default_source_code", "inline_string"])
+            .and_then(Node::text);
 
         source.is_some_and(|source| source.trim() == script.trim())
     }
 
     fn marks_as_claimed(self) -> bool {
-        self.filter_state_formats(&format!("wasm.{CLAIMED_STATE}")).any(|value| value == "true")
+        self.filter_state_formats(&format!("wasm.{CLAIMED_STATE}"))
+            .any(|value| value == "true")
     }
 
     /// The list, the header and the value of a `header_mutation` that overwrites one header, and does nothing else.
     fn only_mutation(self) -> Option<(&'static str, &'m str, &'m str)> {
-        let mutations = self.setting(&["mutations"]).filter(|mutations| mutations.members().len() == 1)?;
+        let mutations = self
+            .setting(&["mutations"])
+            .filter(|mutations| mutations.members().len() == 1)?;
         let list = ["request_mutations", "response_mutations"]
             .into_iter()
             .find(|list| mutations.get(list).is_some())?;

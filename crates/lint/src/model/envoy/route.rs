@@ -36,8 +36,12 @@ const HEADER_CHANGES: [&str; 4] = [
     "response_headers_to_remove",
 ];
 /// Settings by which a request chooses among clusters.
-const CLUSTER_CHOICES: [&str; 4] =
-    ["cluster_header", "header_name", "cluster_specifier_plugin", "inline_cluster_specifier_plugin"];
+const CLUSTER_CHOICES: [&str; 4] = [
+    "cluster_header",
+    "header_name",
+    "cluster_specifier_plugin",
+    "inline_cluster_specifier_plugin",
+];
 
 /// A route, its virtual host and its table: the first with a setting decides.
 pub type Levels<'m> = [&'m Node; 3];
@@ -100,8 +104,10 @@ impl<'m> RouteTable<'m> {
 
     /// Each virtual host with its path below the table, and then the table itself, which may be one.
     pub fn hosts_with_paths(self) -> impl Iterator<Item = (String, VirtualHost<'m>)> {
-        let listed =
-            self.virtual_hosts().enumerate().map(|(index, host)| (format!(".{HOSTS}[{index}]"), host));
+        let listed = self
+            .virtual_hosts()
+            .enumerate()
+            .map(|(index, host)| (format!(".{HOSTS}[{index}]"), host));
         listed.chain([(String::new(), VirtualHost(self.0))])
     }
 
@@ -112,7 +118,9 @@ impl<'m> RouteTable<'m> {
 
     /// The line of the headers that it removes from the requests of external callers, if there are any.
     pub fn internal_only_headers_span(self) -> Option<Span> {
-        enabled_settings(self.0, &["internal_only_headers"]).pop().map(|(_, span)| span)
+        enabled_settings(self.0, &["internal_only_headers"])
+            .pop()
+            .map(|(_, span)| span)
     }
 
     pub fn is_internal_only(self, header: &str) -> bool {
@@ -131,14 +139,18 @@ impl<'m> RouteTable<'m> {
     /// The headers that name the cluster of a request, or of its mirror.
     pub fn cluster_headers(self) -> Vec<(&'m str, Span)> {
         find_all([self.0], |node| {
-            text_with_span(node.get("cluster_header").filter(|_| !mirrors_nothing(node))?)
+            text_with_span(
+                node.get("cluster_header")
+                    .filter(|_| !mirrors_nothing(node))?,
+            )
         })
     }
 
     /// The headers by which its routes choose the cluster of a request.
     pub fn routing_headers(self) -> Vec<(&'m str, Span)> {
-        let weighted =
-            find_all([self.0], |node| text_with_span(node.at(&["weighted_clusters", "header_name"])?));
+        let weighted = find_all([self.0], |node| {
+            text_with_span(node.at(&["weighted_clusters", "header_name"])?)
+        });
         [self.cluster_headers(), weighted].concat()
     }
 
@@ -151,11 +163,14 @@ impl<'m> RouteTable<'m> {
     pub fn lists_all_routes(self) -> bool {
         self.virtual_hosts().next().is_some()
             && self.0.get("vhds").is_none()
-            && self.virtual_hosts().all(|host| host.matcher_span().is_none())
+            && self
+                .virtual_hosts()
+                .all(|host| host.matcher_span().is_none())
     }
 
     pub fn has_buffer_limits(self) -> bool {
-        self.0.any(&|node| RouteLevel(node).buffer_limit().is_some())
+        self.0
+            .any(&|node| RouteLevel(node).buffer_limit().is_some())
     }
 
     /// Whether any part has metadata for the filter.
@@ -165,7 +180,9 @@ impl<'m> RouteTable<'m> {
 
     /// The routes at any depth that have a condition, and metadata for the filter.
     pub fn routes_with_metadata(self) -> Vec<(RouteCondition<'m>, RouteMetadata<'m>)> {
-        find_all([self.0], |node| Route(node).written_condition().zip(Route(node).metadata()))
+        find_all([self.0], |node| {
+            Route(node).written_condition().zip(Route(node).metadata())
+        })
     }
 }
 
@@ -184,14 +201,20 @@ impl<'m> VirtualHost<'m> {
 
     /// Each route with its path below the host, and then the host itself if a patch has a route in its place.
     pub fn routes_with_paths(self) -> impl Iterator<Item = (String, Route<'m>)> {
-        let listed = self.routes().enumerate().map(|(index, route)| (format!(".{ROUTES}[{index}]"), route));
+        let listed = self
+            .routes()
+            .enumerate()
+            .map(|(index, route)| (format!(".{ROUTES}[{index}]"), route));
         let own = Some(Route(self.0)).filter(|route| route.has_condition());
         listed.chain(own.map(|route| (String::new(), route)))
     }
 
     /// The line that asks only external callers for TLS.
     pub fn tls_for_external_span(self) -> Option<Span> {
-        self.0.get("require_tls").filter(|it| it.text() == Some("EXTERNAL_ONLY")).map(Node::span)
+        self.0
+            .get("require_tls")
+            .filter(|it| it.text() == Some("EXTERNAL_ONLY"))
+            .map(Node::span)
     }
 
     /// The line of the matcher that chooses the routes in place of a list.
@@ -202,7 +225,9 @@ impl<'m> VirtualHost<'m> {
     /// The forwarding routes of that matcher.
     pub fn matcher_routes(self) -> Vec<Route<'m>> {
         let mut found = Vec::new();
-        self.matcher().into_iter().for_each(|matcher| collect_routes(matcher, &mut found));
+        self.matcher()
+            .into_iter()
+            .for_each(|matcher| collect_routes(matcher, &mut found));
         found
     }
 
@@ -212,7 +237,10 @@ impl<'m> VirtualHost<'m> {
 }
 
 fn mirrors_nothing(mirror: &Node) -> bool {
-    mirror.at(&["runtime_fraction", "default_value", "numerator"]).and_then(Node::integer) == Some(0)
+    mirror
+        .at(&["runtime_fraction", "default_value", "numerator"])
+        .and_then(Node::integer)
+        == Some(0)
         && mirror.at(&["runtime_fraction", "runtime_key"]).is_none()
 }
 
@@ -256,7 +284,9 @@ impl<'m> Route<'m> {
 
     /// Whether its metadata lets the retry guard pass the retry of a reset.
     pub fn is_marked_for_safe_resets(self) -> bool {
-        let settings = self.0.at(&["metadata", "filter_metadata", retry_guard::NAMESPACE]);
+        let settings = self
+            .0
+            .at(&["metadata", "filter_metadata", retry_guard::NAMESPACE]);
 
         settings.is_some_and(|settings| settings.flag(RetryGuard::ONLY_SAFE_RESETS))
     }
@@ -276,9 +306,15 @@ impl<'m> Route<'m> {
 
     /// The line of each random choice that it has, with the parts among which that chooses.
     pub fn chances(self, host: VirtualHost<'m>) -> Vec<(Span, &'m [Node])> {
-        let of_routes = self.0.at(&["match", "runtime_fraction"]).map(|it| (it.span(), host.0.list(ROUTES)));
+        let of_routes = self
+            .0
+            .at(&["match", "runtime_fraction"])
+            .map(|it| (it.span(), host.0.list(ROUTES)));
         let weighted = self.action().and_then(RouteAction::weighted);
-        of_routes.into_iter().chain(weighted.map(|it| (it.span(), it.list("clusters")))).collect()
+        of_routes
+            .into_iter()
+            .chain(weighted.map(|it| (it.span(), it.list("clusters"))))
+            .collect()
     }
 
     /// The rule that its metadata names.
@@ -305,28 +341,46 @@ impl<'m> RouteAction<'m> {
 
     /// Zero turns the timeout off.
     pub fn timeout_seconds(self) -> Field<f64> {
-        Field::new(self.0, &["timeout"]).read(Node::seconds).or(ROUTE_SECONDS)
+        Field::new(self.0, &["timeout"])
+            .read(Node::seconds)
+            .or(ROUTE_SECONDS)
     }
 
     pub fn internal_redirect_span(self) -> Option<Span> {
         let legacy = || {
-            self.0.get("internal_redirect_action").filter(|it| it.text() == Some("HANDLE_INTERNAL_REDIRECT"))
+            self.0
+                .get("internal_redirect_action")
+                .filter(|it| it.text() == Some("HANDLE_INTERNAL_REDIRECT"))
         };
-        self.0.get("internal_redirect_policy").or_else(legacy).map(Node::span)
+        self.0
+            .get("internal_redirect_policy")
+            .or_else(legacy)
+            .map(Node::span)
     }
 
     pub const fn destination(self) -> Destination<'m> {
-        Destination { node: self.0, cluster_field: "cluster" }
+        Destination {
+            node: self.0,
+            cluster_field: "cluster",
+        }
     }
 
     pub fn weighted_clusters(self) -> impl Iterator<Item = Destination<'m>> {
-        let clusters = self.weighted().into_iter().flat_map(|weighted| weighted.list("clusters"));
-        clusters.map(|node| Destination { node, cluster_field: "name" })
+        let clusters = self
+            .weighted()
+            .into_iter()
+            .flat_map(|weighted| weighted.list("clusters"));
+        clusters.map(|node| Destination {
+            node,
+            cluster_field: "name",
+        })
     }
 
     /// The settings by which a request chooses among the weighted clusters.
     pub fn weighted_choices(self) -> Vec<(&'static str, Span)> {
-        self.weighted().map(|weighted| enabled_settings(weighted, &CLUSTER_CHOICES)).unwrap_or_default()
+        self.weighted()
+            .map(|weighted| enabled_settings(weighted, &CLUSTER_CHOICES))
+            .unwrap_or_default()
     }
 
     /// The names of all clusters that it may forward to.
@@ -377,7 +431,11 @@ impl<'m> RouteLevel<'m> {
 
     /// In bytes. The value is `None` if it is no number.
     pub fn buffer_limit(self) -> Option<Field<Option<u64>>> {
-        Some(Field::new(self.0, &[Self::BUFFER_LIMIT]).present()?.map(Node::integer))
+        Some(
+            Field::new(self.0, &[Self::BUFFER_LIMIT])
+                .present()?
+                .map(Node::integer),
+        )
     }
 
     pub fn retry_policy(self) -> Option<RetryPolicy<'m>> {
@@ -390,8 +448,12 @@ impl<'m> RouteLevel<'m> {
 
     /// The line of the mirror policies that apply. The first level that has any decides, also by one that mirrors nothing.
     pub fn mirrors_span(levels: &[Self]) -> Option<Span> {
-        let lists = levels.iter().filter_map(|level| level.0.get("request_mirror_policies"));
-        let mirrors = lists.into_iter().find(|mirrors| !mirrors.items().is_empty())?;
+        let lists = levels
+            .iter()
+            .filter_map(|level| level.0.get("request_mirror_policies"));
+        let mirrors = lists
+            .into_iter()
+            .find(|mirrors| !mirrors.items().is_empty())?;
         (!mirrors.items().iter().all(mirrors_nothing)).then(|| mirrors.span())
     }
 
@@ -416,12 +478,18 @@ impl<'m> RetryPolicy<'m> {
     }
 
     pub fn conditions(self) -> impl Iterator<Item = &'m str> {
-        self.retry_on().value.split(',').map(str::trim).filter(|condition| !condition.is_empty())
+        self.retry_on()
+            .value
+            .split(',')
+            .map(str::trim)
+            .filter(|condition| !condition.is_empty())
     }
 
     /// The conditions that can resend a request that the service has executed.
     pub fn unsafe_conditions(self) -> Vec<&'m str> {
-        self.conditions().filter(|condition| !SAFE_RETRIES.contains(condition)).collect()
+        self.conditions()
+            .filter(|condition| !SAFE_RETRIES.contains(condition))
+            .collect()
     }
 
     /// Whether it allows retries only for requests without a method. Envoy then also ignores the headers that ask for retries.
@@ -432,7 +500,9 @@ impl<'m> RetryPolicy<'m> {
 
         !self.allows_retries()
             && matcher.text_field("name") == Some(":method")
-            && matcher.get("present_match").is_some_and(|is_present| is_present.to_json() == false)
+            && matcher
+                .get("present_match")
+                .is_some_and(|is_present| is_present.to_json() == false)
             && !matcher.flag("invert_match")
     }
 

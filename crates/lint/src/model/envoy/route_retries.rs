@@ -10,7 +10,12 @@ use super::route::{Levels, RetryPolicy, Route, RouteLevel, SAFE_RETRIES};
 use super::{find_all, text_with_span};
 
 /// The conditions under which the router retries a reset that may follow an execution.
-const UNSAFE_RESETS: [&str; 4] = ["5xx", "gateway-error", "reset", "http3-post-connect-failure"];
+const UNSAFE_RESETS: [&str; 4] = [
+    "5xx",
+    "gateway-error",
+    "reset",
+    "http3-post-connect-failure",
+];
 /// The condition under which the router retries each response that the guard has marked.
 const RATE_LIMITED: &str = "envoy-ratelimited";
 
@@ -72,7 +77,11 @@ pub enum RefusedStreams {
 
 impl<'m> RouteRetries<'m> {
     /// `filters` are those whose headers reach the router. Returns `None` for a route that forwards nothing.
-    pub fn of(manifest: &'m Manifest, levels: &Levels<'m>, filters: &[HttpFilter<'m>]) -> Option<Self> {
+    pub fn of(
+        manifest: &'m Manifest,
+        levels: &Levels<'m>,
+        filters: &[HttpFilter<'m>],
+    ) -> Option<Self> {
         let [route, host, table] = levels.map(RouteLevel::from);
         let action = Route::from(route.node()).action()?;
         let policy_levels = [action.level(), host, table];
@@ -80,7 +89,10 @@ impl<'m> RouteRetries<'m> {
         let mut header_levels = vec![route, host, table];
         header_levels.extend(action.weighted_clusters().map(|cluster| cluster.level()));
 
-        let clusters: Option<Vec<_>> = action.clusters().map(|name| Cluster::named(manifest, name)).collect();
+        let clusters: Option<Vec<_>> = action
+            .clusters()
+            .map(|name| Cluster::named(manifest, name))
+            .collect();
         let hedge_policy = policy_levels.iter().find_map(|level| level.hedge_policy());
 
         Some(Self {
@@ -119,7 +131,10 @@ impl<'m> RouteRetries<'m> {
     }
 
     pub fn header(&self, kind: RetryHeaderKind) -> Option<RetryHeader<'m>> {
-        self.headers.iter().copied().find(|header| header.kind == kind)
+        self.headers
+            .iter()
+            .copied()
+            .find(|header| header.kind == kind)
     }
 
     /// Whether the route's own policy, or a header, can end a try that is executing.
@@ -130,7 +145,9 @@ impl<'m> RouteRetries<'m> {
 
     /// Whether the route's own settings retry only what has never reached the service.
     pub fn has_only_safe_conditions(&self) -> bool {
-        self.conditions().iter().all(|condition| SAFE_RETRIES.contains(condition))
+        self.conditions()
+            .iter()
+            .all(|condition| SAFE_RETRIES.contains(condition))
     }
 
     /// The first reason why a guard in the router may not cover these retries.
@@ -188,7 +205,10 @@ impl<'m> RouteRetries<'m> {
 
     /// Whether a header asks for the retry of such a reset, so that no change of the policy's conditions prevents it.
     pub fn has_header_for_unsafe_resets(&self) -> bool {
-        self.headers.iter().flat_map(RetryHeader::conditions).any(is_unsafe_reset)
+        self.headers
+            .iter()
+            .flat_map(RetryHeader::conditions)
+            .any(is_unsafe_reset)
     }
 
     /// The conditions, with those of the clusters.
@@ -199,7 +219,10 @@ impl<'m> RouteRetries<'m> {
     }
 
     fn cluster_policies(&self) -> impl Iterator<Item = RetryPolicy<'m>> {
-        self.clusters.iter().flatten().filter_map(|cluster| cluster.retry_policy())
+        self.clusters
+            .iter()
+            .flatten()
+            .filter_map(|cluster| cluster.retry_policy())
     }
 }
 
@@ -209,7 +232,11 @@ impl<'m> RetryHeader<'m> {
             return Vec::new();
         }
 
-        self.value.split(',').map(str::trim).filter(|condition| !condition.is_empty()).collect()
+        self.value
+            .split(',')
+            .map(str::trim)
+            .filter(|condition| !condition.is_empty())
+            .collect()
     }
 
     /// Reads a `HeaderValueOption`, as routes and `header_mutation` have it.
@@ -227,7 +254,12 @@ impl<'m> RetryHeader<'m> {
 
         // A `raw_value` is encoded, so it stands for any conditions, as a format string does.
         let value = header.text_field("value").unwrap_or("%unknown%");
-        Some(Self { name, value, span, kind })
+        Some(Self {
+            name,
+            value,
+            span,
+            kind,
+        })
     }
 }
 
@@ -244,7 +276,9 @@ impl GuardGap {
             }
             Self::HeaderPrefix => "the bootstrap has a header_prefix",
             Self::UnseenCluster => "the file doesn't show how the route's cluster sends requests",
-            Self::ClusterFilters => "the route's cluster has http_filters, which replace those of the router",
+            Self::ClusterFilters => {
+                "the route's cluster has http_filters, which replace those of the router"
+            }
             Self::SecondFilter => "the chain has a second idempotency filter",
             Self::ChangedByRoute => "the route has settings for the guard's filters",
             Self::WronglyMarked => "the route's metadata says only_safe_resets",
@@ -275,12 +309,20 @@ fn retry_headers<'m>(
     levels: &[RouteLevel<'m>],
     filters: &[HttpFilter<'m>],
 ) -> Vec<RetryHeader<'m>> {
-    let prefix = manifest.header_prefix.as_ref().and_then(|prefix| prefix.node.text()).unwrap_or("x-envoy");
+    let prefix = manifest
+        .header_prefix
+        .as_ref()
+        .and_then(|prefix| prefix.node.text())
+        .unwrap_or("x-envoy");
 
     let mut sources: Vec<&Node> = filters.iter().map(|filter| filter.node()).collect();
     for level in levels {
         sources.extend(level.node().get("request_headers_to_add"));
-        sources.extend(filters.iter().filter_map(|filter| level.filter_setting(filter.name()?)));
+        sources.extend(
+            filters
+                .iter()
+                .filter_map(|filter| level.filter_setting(filter.name()?)),
+        );
     }
 
     find_all(sources, |option| RetryHeader::read(option, prefix))

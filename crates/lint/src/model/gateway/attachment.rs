@@ -42,9 +42,15 @@ pub struct Attachment<'m> {
 impl<'m> Attachment<'m> {
     pub fn new(index: &Index<'m>, policy: EnvoyExtensionPolicy<'m>) -> Self {
         let targets = policy.resolve_targets(index);
-        let routes = targets.iter().filter(|it| !it.is_gateway()).map(|it| index.find(it.id));
-        let parents: Vec<Target<'m>> =
-            routes.clone().flatten().flat_map(|it| Route::from(it).parents()).collect();
+        let routes = targets
+            .iter()
+            .filter(|it| !it.is_gateway())
+            .map(|it| index.find(it.id));
+        let parents: Vec<Target<'m>> = routes
+            .clone()
+            .flatten()
+            .flat_map(|it| Route::from(it).parents())
+            .collect();
         let all = targets.iter().chain(&parents).map(|it| it.id);
         Self {
             policy,
@@ -58,32 +64,49 @@ impl<'m> Attachment<'m> {
 
     /// Those of its Gateways that the set has.
     pub fn known_gateways(&self, index: &Index<'m>) -> Vec<Gateway<'m>> {
-        self.gateways.iter().filter_map(|id| index.find(*id)).map(Gateway::from).collect()
+        self.gateways
+            .iter()
+            .filter_map(|id| index.find(*id))
+            .map(Gateway::from)
+            .collect()
     }
 
     /// Whether the pods belong to one of its Gateways.
     pub fn has_workload(&self, workload: &Workload<'_>) -> bool {
         let name = workload.label("gateway.envoyproxy.io/owning-gateway-name");
-        name.zip(workload.label("gateway.envoyproxy.io/owning-gateway-namespace")).is_some_and(
-            |(name, namespace)| {
-                self.gateways.iter().any(|id| id.1 == name && is_same_namespace(id.2, namespace))
-            },
-        )
+        name.zip(workload.label("gateway.envoyproxy.io/owning-gateway-namespace"))
+            .is_some_and(|(name, namespace)| {
+                self.gateways
+                    .iter()
+                    .any(|id| id.1 == name && is_same_namespace(id.2, namespace))
+            })
     }
 
     /// Those that patch a filter of the attached policy.
     pub fn patch_policies(&self, index: &Index<'m>) -> Vec<EnvoyPatchPolicy<'m>> {
         let all = index.all::<EnvoyPatchPolicy>();
-        all.filter(|policy| policy.operations().any(|it| it.changes_filter_in(self.policy))).collect()
+        all.filter(|policy| {
+            policy
+                .operations()
+                .any(|it| it.changes_filter_in(self.policy))
+        })
+        .collect()
     }
 
     /// Those that may decide on this gate for the filter's routes.
-    pub fn security_policies(&self, index: &Index<'m>, gate: Gate) -> Vec<Neighbour<'m, SecurityPolicy<'m>>> {
+    pub fn security_policies(
+        &self,
+        index: &Index<'m>,
+        gate: Gate,
+    ) -> Vec<Neighbour<'m, SecurityPolicy<'m>>> {
         self.in_effect(index, gate.field)
     }
 
     /// Those that may decide on the retries of the filter's routes.
-    pub fn retry_policies(&self, index: &Index<'m>) -> Vec<Neighbour<'m, BackendTrafficPolicy<'m>>> {
+    pub fn retry_policies(
+        &self,
+        index: &Index<'m>,
+    ) -> Vec<Neighbour<'m, BackendTrafficPolicy<'m>>> {
         self.in_effect(index, BackendTrafficPolicy::RETRY)
     }
 
@@ -93,11 +116,24 @@ impl<'m> Attachment<'m> {
         P: Kind<'m> + Deref<Target = Policy<'m>> + Copy,
     {
         let mut found = Vec::new();
-        for policy in index.all::<P>().filter(|other| other.id() != self.policy.id()) {
-            found.extend(policy.resolve_targets(index).into_iter().filter_map(|target| {
-                let (level, doubt) = self.level(index, target)?;
-                Some(Neighbour { policy, target, level, doubt: doubt.or(target.doubt) })
-            }));
+        for policy in index
+            .all::<P>()
+            .filter(|other| other.id() != self.policy.id())
+        {
+            found.extend(
+                policy
+                    .resolve_targets(index)
+                    .into_iter()
+                    .filter_map(|target| {
+                        let (level, doubt) = self.level(index, target)?;
+                        Some(Neighbour {
+                            policy,
+                            target,
+                            level,
+                            doubt: doubt.or(target.doubt),
+                        })
+                    }),
+            );
         }
         found
     }
@@ -108,11 +144,16 @@ impl<'m> Attachment<'m> {
         P: Kind<'m> + Deref<Target = Policy<'m>> + Copy,
     {
         let mut found = self.neighbours::<P>(index);
-        let replacing = found
-            .iter()
-            .filter(|it| it.level == Level::Same && it.doubt.is_none() && it.policy.replaces(field));
+        let replacing = found.iter().filter(|it| {
+            it.level == Level::Same && it.doubt.is_none() && it.policy.replaces(field)
+        });
         let replaced: ById<'m, ()> = replacing.map(|it| (it.target.id, ())).collect();
-        if !self.targets.is_empty() && self.targets.iter().all(|it| replaced.get(it.id).next().is_some()) {
+        if !self.targets.is_empty()
+            && self
+                .targets
+                .iter()
+                .all(|it| replaced.get(it.id).next().is_some())
+        {
             found.retain(|it| it.level != Level::Wider);
         }
         found
@@ -127,7 +168,11 @@ impl<'m> Attachment<'m> {
     }
 
     fn targets_parent(&self, route: Route<'m>) -> bool {
-        route.parents().any(|parent| self.own.get(parent.id).any(|own| may_share(*own, parent.section)))
+        route.parents().any(|parent| {
+            self.own
+                .get(parent.id)
+                .any(|own| may_share(*own, parent.section))
+        })
     }
 
     fn level(&self, index: &Index<'m>, other: Target<'m>) -> Option<(Level, Option<&'static str>)> {
@@ -139,18 +184,29 @@ impl<'m> Attachment<'m> {
         if let Some(level) = self.own.get(other.id).filter_map(section_level).min() {
             return Some((level, None));
         }
-        if self.parents.get(other.id).any(|section| may_share(*section, other.section)) {
+        if self
+            .parents
+            .get(other.id)
+            .any(|section| may_share(*section, other.section))
+        {
             return Some((Level::Wider, None));
         }
         if other.is_gateway() {
-            let doubt = "the filter's route is not in these files, so it may belong to another Gateway";
+            let doubt =
+                "the filter's route is not in these files, so it may belong to another Gateway";
             return self.lacks_route.then_some((Level::Wider, Some(doubt)));
         }
         match index.find(other.id) {
-            Some(route) => self.targets_parent(route.into()).then_some((Level::Narrower, None)),
+            Some(route) => self
+                .targets_parent(route.into())
+                .then_some((Level::Narrower, None)),
             None => {
-                let doubt = "the policy's route is not in these files, so it may belong to another Gateway";
-                let has_gateway = self.gateways.iter().any(|id| self.own.get(*id).next().is_some());
+                let doubt =
+                    "the policy's route is not in these files, so it may belong to another Gateway";
+                let has_gateway = self
+                    .gateways
+                    .iter()
+                    .any(|id| self.own.get(*id).next().is_some());
                 has_gateway.then_some((Level::Narrower, Some(doubt)))
             }
         }

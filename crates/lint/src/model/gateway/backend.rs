@@ -23,13 +23,25 @@ impl<'m> Backend<'m> {
         let patched = resources::<EnvoyPatchPolicy>(manifest).flat_map(|it| gateway_names(*it));
         let tuned = resources::<ClientTrafficPolicy>(manifest).flat_map(|it| gateway_names(**it));
         let others: BTreeSet<String> = patched.chain(tuned).collect();
-        let own = manifest.filters.iter().filter_map(|filter| Resource::from_instance(manifest, filter));
+        let own = manifest
+            .filters
+            .iter()
+            .filter_map(|filter| Resource::from_instance(manifest, filter));
         let mut found = Vec::new();
         for policy in own.filter(|resource| resource.is::<EnvoyExtensionPolicy>()) {
-            let gateways: BTreeSet<String> = others.iter().cloned().chain(gateway_names(policy)).collect();
+            let gateways: BTreeSet<String> = others
+                .iter()
+                .cloned()
+                .chain(gateway_names(policy))
+                .collect();
             for node in policy.spec_list("backends") {
-                let prefix = backend_prefix(policy.placed(), node.text_field("name").unwrap_or_default());
-                found.push(Self { node, prefix, gateways: gateways.clone() });
+                let prefix =
+                    backend_prefix(policy.placed(), node.text_field("name").unwrap_or_default());
+                found.push(Self {
+                    node,
+                    prefix,
+                    gateways: gateways.clone(),
+                });
             }
         }
         found
@@ -50,7 +62,9 @@ impl<'m> Backend<'m> {
     }
 
     pub fn has_cluster(&self, name: &str) -> bool {
-        let gateway = name.strip_prefix(&self.prefix).and_then(|rest| rest.strip_suffix("/0"));
+        let gateway = name
+            .strip_prefix(&self.prefix)
+            .and_then(|rest| rest.strip_suffix("/0"));
         gateway.is_some_and(|gateway| {
             self.gateways.contains(gateway) || (self.gateways.is_empty() && gateway.contains('/'))
         })
@@ -64,7 +78,9 @@ fn gateway_names(policy: Resource<'_>) -> impl Iterator<Item = String> {
 
 /// The name and the port of the Service behind a cluster that Envoy Gateway makes of a backend.
 pub fn backend_service<'m>(manifest: &'m Manifest, cluster: &str) -> Option<(&'m str, u64)> {
-    let backend = Backend::all(manifest).into_iter().find(|backend| backend.has_cluster(cluster))?;
+    let backend = Backend::all(manifest)
+        .into_iter()
+        .find(|backend| backend.has_cluster(cluster))?;
     let target = backend
         .node
         .get("backendRef")

@@ -21,7 +21,9 @@ impl<'m> EnvoyProxy<'m> {
         reference: ParametersRef<'m>,
         namespace: &'m str,
     ) -> Option<Self> {
-        let name = reference.name().filter(|_| reference.kind().is_none_or(|kind| kind == Self::KIND))?;
+        let name = reference
+            .name()
+            .filter(|_| reference.kind().is_none_or(|kind| kind == Self::KIND))?;
         index.get(name, reference.namespace().unwrap_or(namespace))
     }
 
@@ -31,12 +33,14 @@ impl<'m> EnvoyProxy<'m> {
 
     /// Whether a Gateway with this one also gets the settings of its class.
     pub fn inherits_from_class(self) -> bool {
-        self.spec("mergeType").is_some_and(|it| it.text() != Some("Replace"))
+        self.spec("mergeType")
+            .is_some_and(|it| it.text() != Some("Replace"))
     }
 
     /// Whether it names this variable, or has a source of variables that the files don't show.
     pub fn may_set_variable(self, name: &str) -> bool {
-        self.node().any(&|node| node.text_field("name") == Some(name) || node.get("envFrom").is_some())
+        self.node()
+            .any(&|node| node.text_field("name") == Some(name) || node.get("envFrom").is_some())
     }
 
     pub fn provider_location(self) -> Location<'m> {
@@ -58,16 +62,24 @@ impl<'m> EnvoyProxy<'m> {
     /// The inner `None` is a value that is no duration.
     #[allow(clippy::option_option)]
     pub(super) fn drain_timeout(self) -> Option<Option<Duration>> {
-        self.spec("shutdown")?.get("drainTimeout").map(parse_duration)
+        self.spec("shutdown")?
+            .get("drainTimeout")
+            .map(parse_duration)
     }
 
     pub(super) fn filter_order(self) -> Option<FilterOrder<'m>> {
         let order = self.spec("filterOrder")?;
-        Some(FilterOrder { entries: order.items(), location: Some((self.path(), order.span())) })
+        Some(FilterOrder {
+            entries: order.items(),
+            location: Some((self.path(), order.span())),
+        })
     }
 
     fn scaling(self, field: &str) -> Option<Scaling<'m>> {
-        Some(Scaling::new(*self, self.spec("provider")?.at(&["kubernetes", field])?))
+        Some(Scaling::new(
+            *self,
+            self.spec("provider")?.at(&["kubernetes", field])?,
+        ))
     }
 }
 
@@ -84,10 +96,13 @@ impl FilterOrder<'_> {
         let mut chain: Vec<&str> = ORDER.split(' ').filter(|kind| is_there(kind)).collect();
         for entry in self.entries {
             let place = |field| {
-                let kind = entry.text_field(field)?.strip_prefix("envoy.filters.http.")?;
+                let kind = entry
+                    .text_field(field)?
+                    .strip_prefix("envoy.filters.http.")?;
                 chain.iter().position(|it| *it == kind)
             };
-            if let Some((from, to)) = place("name").zip(place("before").or_else(|| Some(place("after")? + 1)))
+            if let Some((from, to)) =
+                place("name").zip(place("before").or_else(|| Some(place("after")? + 1)))
             {
                 let moved = chain.remove(from);
                 chain.insert(if from < to { to - 1 } else { to }, moved);
@@ -99,7 +114,12 @@ impl FilterOrder<'_> {
     /// Whether the Lua filters are behind the Wasm filters, whichever others the listener has.
     pub fn puts_lua_behind(self) -> bool {
         let is_own = |kind: &str| ["lua", "wasm"].contains(&kind);
-        let chains = [self.sort(&|kind| is_own(kind) || kind == "router"), self.sort(&|_| true)];
-        chains.into_iter().all(|chain| chain.into_iter().find(|it| is_own(it)) == Some("wasm"))
+        let chains = [
+            self.sort(&|kind| is_own(kind) || kind == "router"),
+            self.sort(&|_| true),
+        ];
+        chains
+            .into_iter()
+            .all(|chain| chain.into_iter().find(|it| is_own(it)) == Some("wasm"))
     }
 }

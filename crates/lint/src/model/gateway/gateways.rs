@@ -22,7 +22,9 @@ impl<'m> Gateway<'m> {
     }
 
     pub fn parameters(self) -> Option<ParametersRef<'m>> {
-        self.spec("infrastructure")?.get("parametersRef").map(ParametersRef)
+        self.spec("infrastructure")?
+            .get("parametersRef")
+            .map(ParametersRef)
     }
 }
 

@@ -3,10 +3,22 @@
 use crate::model::kubernetes::KnownFields;
 
 pub const GATEWAY_API: &[KnownFields] = &[
-    ("Gateway", "", "gatewayClassName listeners infrastructure addresses tls"),
+    (
+        "Gateway",
+        "",
+        "gatewayClassName listeners infrastructure addresses tls",
+    ),
     ("Gateway", "listeners", "name port protocol hostname tls"),
-    ("Gateway", "infrastructure", "labels annotations parametersRef"),
-    ("GatewayClass", "", "controllerName parametersRef description"),
+    (
+        "Gateway",
+        "infrastructure",
+        "labels annotations parametersRef",
+    ),
+    (
+        "GatewayClass",
+        "",
+        "controllerName parametersRef description",
+    ),
     ("HTTPRoute", "", "parentRefs hostnames rules"),
     ("GRPCRoute", "", "parentRefs hostnames rules"),
     ("GRPCRoute", "rules", "name matches backendRefs"),
@@ -18,7 +30,11 @@ pub const ENVOY_GATEWAY: &[KnownFields] = &[
         "targetRef targetRefs targetSelectors mergeType wasm dynamicModule extProc lua backends",
     ),
     ("EnvoyPatchPolicy", "", "targetRef type jsonPatches"),
-    ("ClientTrafficPolicy", "", "targetRef targetRefs targetSelectors connection http2 tls tcpKeepalive"),
+    (
+        "ClientTrafficPolicy",
+        "",
+        "targetRef targetRefs targetSelectors connection http2 tls tcpKeepalive",
+    ),
     (
         "EnvoyProxy",
         "",
@@ -37,6 +53,14 @@ pub const ENVOY_GATEWAY: &[KnownFields] = &[
         "provider.kubernetes.envoyDeployment",
         "name replicas strategy pod container initContainers",
     ),
-    ("EnvoyProxy", "provider.kubernetes.envoyDaemonSet", "name strategy pod container"),
-    ("EnvoyProxy", "provider.kubernetes.envoyHpa", "name minReplicas maxReplicas metrics behavior"),
+    (
+        "EnvoyProxy",
+        "provider.kubernetes.envoyDaemonSet",
+        "name strategy pod container",
+    ),
+    (
+        "EnvoyProxy",
+        "provider.kubernetes.envoyHpa",
+        "name minReplicas maxReplicas metrics behavior",
+    ),
 ];

@@ -22,8 +22,15 @@ impl<'m> Listener<'m> {
     }
 
     /// Those of a Gateway, or of its section.
-    pub fn from_target(index: &Index<'m>, target: Target<'m>) -> impl Iterator<Item = Self> + use<'m> {
-        let all = index.find(target.id).map(Gateway::from).into_iter().flat_map(Self::from_gateway);
+    pub fn from_target(
+        index: &Index<'m>,
+        target: Target<'m>,
+    ) -> impl Iterator<Item = Self> + use<'m> {
+        let all = index
+            .find(target.id)
+            .map(Gateway::from)
+            .into_iter()
+            .flat_map(Self::from_gateway);
         all.filter(move |it| target.section.is_none_or(|section| section == it.name()))
     }
 
@@ -33,7 +40,9 @@ impl<'m> Listener<'m> {
         for parent in route.parent_refs() {
             let all = Self::from_target(index, parent.resolve(route.namespace()));
             let on_port = all.filter(|it| parent.port().is_none() || parent.port() == it.port());
-            found.extend(on_port.filter(|it| hosts.is_empty() || hosts.iter().any(|host| it.shares(host))));
+            found.extend(
+                on_port.filter(|it| hosts.is_empty() || hosts.iter().any(|host| it.shares(host))),
+            );
         }
         found
     }
@@ -55,7 +64,9 @@ impl<'m> Listener<'m> {
 
     /// Listeners on one port share one of Envoy, which has the name of the first, or that of the port.
     pub fn envoy_names(self) -> [String; 2] {
-        let first = Self::from_gateway(self.gateway).find(|it| it.port() == self.port()).unwrap_or(self);
+        let first = Self::from_gateway(self.gateway)
+            .find(|it| it.port() == self.port())
+            .unwrap_or(self);
         [
             format!("{}/{}", self.gateway.qualified_name(), first.name()),
             format!("tcp-{}", self.port().unwrap_or_default()),
@@ -81,15 +92,25 @@ pub fn effective_hostnames<'m>(index: &Index<'m>, route: Route<'m>) -> Vec<&'m s
     if !own.is_empty() {
         return own;
     }
-    let mut hosts: Vec<&str> =
-        Listener::from_route(index, route).into_iter().map(Listener::hostname).collect();
-    let mut gateways = route.parents().map(|parent| Target { section: None, ..parent });
-    if hosts.is_empty() || gateways.any(|gateway| Listener::from_target(index, gateway).next().is_none()) {
+    let mut hosts: Vec<&str> = Listener::from_route(index, route)
+        .into_iter()
+        .map(Listener::hostname)
+        .collect();
+    let mut gateways = route.parents().map(|parent| Target {
+        section: None,
+        ..parent
+    });
+    if hosts.is_empty()
+        || gateways.any(|gateway| Listener::from_target(index, gateway).next().is_none())
+    {
         hosts.push("*");
     }
     hosts
 }
 
 fn is_within(host: &str, pattern: &str) -> bool {
-    host == pattern || pattern.strip_prefix('*').is_some_and(|end| host.ends_with(end))
+    host == pattern
+        || pattern
+            .strip_prefix('*')
+            .is_some_and(|end| host.ends_with(end))
 }

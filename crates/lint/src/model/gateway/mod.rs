@@ -30,7 +30,8 @@ pub use self::gateways::{Gateway, GatewayClass};
 pub use self::listener::{Listener, effective_hostnames};
 pub use self::patch_policy::EnvoyPatchPolicy;
 pub use self::policy::{
-    BackendTrafficPolicy, ClientTrafficPolicy, EnvoyExtensionPolicy, ExtensionList, Gate, SecurityPolicy,
+    BackendTrafficPolicy, ClientTrafficPolicy, EnvoyExtensionPolicy, ExtensionList, Gate,
+    SecurityPolicy,
 };
 pub use self::proxy_settings::{Merging, ProxySettings};
 pub(super) use self::route::is_path_only;

@@ -68,7 +68,8 @@ impl<'m> PatchOperation<'m> {
     }
 
     pub fn changes_filter_in(self, policy: EnvoyExtensionPolicy<'_>) -> bool {
-        self.json_path().is_some_and(|path| path.contains(&format!("/{}/wasm/", policy.name())))
+        self.json_path()
+            .is_some_and(|path| path.contains(&format!("/{}/wasm/", policy.name())))
     }
 
     fn json_path_with_span(self) -> Option<(&'m str, Span)> {

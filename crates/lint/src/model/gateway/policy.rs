@@ -21,7 +21,9 @@ impl<'m> ClientTrafficPolicy<'m> {
     /// The limits that it sets for the buffer of a listener and the window of a stream, each with its name.
     pub fn buffer_limits(self) -> impl Iterator<Item = (&'m str, &'m Node)> {
         let limits = [("connection", Self::BUFFER), ("http2", Self::WINDOW)];
-        limits.into_iter().filter_map(move |(group, name)| Some((name, self.spec(group)?.get(name)?)))
+        limits
+            .into_iter()
+            .filter_map(move |(group, name)| Some((name, self.spec(group)?.get(name)?)))
     }
 }
 
@@ -35,9 +37,17 @@ impl<'m> Policy<'m> {
     /// What it names, and the resources of the set that it selects.
     pub fn resolve_targets(self, index: &Index<'m>) -> Vec<Target<'m>> {
         let namespace = self.namespace();
-        let named = self.spec_list("targetRefs").iter().chain(self.spec("targetRef"));
-        let selected = self.target_selectors().flat_map(|selector| selector.resolve(index, namespace));
-        named.map(|node| TargetRef(node).resolve(namespace)).chain(selected).collect()
+        let named = self
+            .spec_list("targetRefs")
+            .iter()
+            .chain(self.spec("targetRef"));
+        let selected = self
+            .target_selectors()
+            .flat_map(|selector| selector.resolve(index, namespace));
+        named
+            .map(|node| TargetRef(node).resolve(namespace))
+            .chain(selected)
+            .collect()
     }
 
     pub fn target_selectors(self) -> impl Iterator<Item = TargetSelector<'m>> {
@@ -73,9 +83,13 @@ impl<'m> Policy<'m> {
         ancestors
             .flat_map(|ancestor| ancestor.list("conditions"))
             .filter(|it| {
-                (it.text_field("type"), it.text_field("status")) == (Some("Accepted"), Some("False"))
+                (it.text_field("type"), it.text_field("status"))
+                    == (Some("Accepted"), Some("False"))
             })
-            .map(move |it| Rejection { reason: it.text_field("reason"), location: (self.path(), it.span()) })
+            .map(move |it| Rejection {
+                reason: it.text_field("reason"),
+                location: (self.path(), it.span()),
+            })
     }
 }
 
@@ -92,7 +106,11 @@ impl ExtensionList {
     pub const ALL: [Self; 4] = [Self::Wasm, Self::DynamicModule, Self::ExtProc, Self::Lua];
 
     pub fn from_filter(filter: &Filter) -> Self {
-        if filter.is_native { Self::DynamicModule } else { Self::Wasm }
+        if filter.is_native {
+            Self::DynamicModule
+        } else {
+            Self::Wasm
+        }
     }
 
     pub fn field(self) -> &'static str {
@@ -164,13 +182,31 @@ pub struct Gate {
 }
 
 impl Gate {
-    pub const JWT: Self = Self { field: "jwt", filter: "jwt_authn" };
-    pub const AUTHORIZATION: Self = Self { field: "authorization", filter: "rbac" };
+    pub const JWT: Self = Self {
+        field: "jwt",
+        filter: "jwt_authn",
+    };
+    pub const AUTHORIZATION: Self = Self {
+        field: "authorization",
+        filter: "rbac",
+    };
     pub const ALL: [Self; 6] = [
-        Self { field: "extAuth", filter: "ext_authz" },
-        Self { field: "apiKeyAuth", filter: "api_key_auth" },
-        Self { field: "basicAuth", filter: "basic_auth" },
-        Self { field: "oidc", filter: "oauth2" },
+        Self {
+            field: "extAuth",
+            filter: "ext_authz",
+        },
+        Self {
+            field: "apiKeyAuth",
+            filter: "api_key_auth",
+        },
+        Self {
+            field: "basicAuth",
+            filter: "basic_auth",
+        },
+        Self {
+            field: "oidc",
+            filter: "oauth2",
+        },
         Self::JWT,
         Self::AUTHORIZATION,
     ];
@@ -184,15 +220,26 @@ impl<'m> SecurityPolicy<'m> {
     /// The headers that it sets on a request whose route stays as it was chosen before.
     pub fn late_headers(self) -> impl Iterator<Item = (&'m str, Span)> {
         let keeps_route = |setting: &&Node| !setting.flag("recomputeRoute");
-        let providers = self.node().list_at(&["spec", "jwt", "providers"]).iter().filter(keeps_route);
-        let of_claims = providers.flat_map(|it| it.list("claimToHeaders")).filter_map(|it| it.get("header"));
+        let providers = self
+            .node()
+            .list_at(&["spec", "jwt", "providers"])
+            .iter()
+            .filter(keeps_route);
+        let of_claims = providers
+            .flat_map(|it| it.list("claimToHeaders"))
+            .filter_map(|it| it.get("header"));
         let server = self.spec("extAuth").filter(keeps_route).into_iter();
         let of_server = server.flat_map(|it| it.list_at(&["http", "headersToBackend"]));
-        of_claims.chain(of_server).filter_map(|name| Some((name.text()?, name.span())))
+        of_claims
+            .chain(of_server)
+            .filter_map(|name| Some((name.text()?, name.span())))
     }
 
     pub fn jwt_providers(self) -> impl Iterator<Item = &'m str> {
-        self.node().list_at(&["spec", "jwt", "providers"]).iter().filter_map(|it| it.text_field("name"))
+        self.node()
+            .list_at(&["spec", "jwt", "providers"])
+            .iter()
+            .filter_map(|it| it.text_field("name"))
     }
 }
 
@@ -216,23 +263,34 @@ impl<'m> BackendTrafficPolicy<'m> {
     /// The type of the filter of each of its rate limits.
     pub fn rate_limits(self) -> impl Iterator<Item = (&'static str, Span)> {
         let kinds = [("local", "local_ratelimit"), ("global", "ratelimit")].into_iter();
-        kinds.filter_map(move |(field, filter)| Some((filter, self.spec("rateLimit")?.get(field)?.span())))
+        kinds.filter_map(move |(field, filter)| {
+            Some((filter, self.spec("rateLimit")?.get(field)?.span()))
+        })
     }
 
     /// `None` if the policy doesn't retry.
     pub fn retry(self) -> Option<Retry<'m>> {
-        let retry =
-            self.spec(Self::RETRY).filter(|it| it.get("numRetries").and_then(Node::integer) != Some(0))?;
+        let retry = self
+            .spec(Self::RETRY)
+            .filter(|it| it.get("numRetries").and_then(Node::integer) != Some(0))?;
         let retry_on = retry.get("retryOn").and_then(RetryOn::parse);
-        Some(Retry { path: format!("{}spec.retry", self.path()), span: retry.span(), retry_on })
+        Some(Retry {
+            path: format!("{}spec.retry", self.path()),
+            span: retry.span(),
+            retry_on,
+        })
     }
 }
 
 impl<'m> RetryOn<'m> {
     fn parse(node: &'m Node) -> Option<Self> {
-        let lists = ["triggers", "httpStatusCodes"].map(|name| node.get(name).filter(|list| !list.is_null()));
+        let lists = ["triggers", "httpStatusCodes"]
+            .map(|name| node.get(name).filter(|list| !list.is_null()));
         let [triggers, status_codes] = lists.map(|list| list.map_or(&[][..], Node::items));
-        lists.iter().any(Option::is_some).then_some(Self { triggers, status_codes })
+        lists.iter().any(Option::is_some).then_some(Self {
+            triggers,
+            status_codes,
+        })
     }
 
     /// `None` for the default ones.

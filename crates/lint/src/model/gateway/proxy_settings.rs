@@ -18,32 +18,54 @@ pub struct ProxySettings<'m> {
 impl<'m> ProxySettings<'m> {
     /// One for each Gateway.
     pub fn from_attachment(index: &Index<'m>, attachment: &Attachment<'m>) -> Vec<Self> {
-        let known = attachment.gateways.iter().map(|id| Self::from_gateway(index, index.find(*id)?.into()));
-        let found: Vec<Self> = known.map(|it| it.unwrap_or_else(|| Self::guess(index))).collect();
-        if found.is_empty() { vec![Self::guess(index)] } else { found }
+        let known = attachment
+            .gateways
+            .iter()
+            .map(|id| Self::from_gateway(index, index.find(*id)?.into()));
+        let found: Vec<Self> = known
+            .map(|it| it.unwrap_or_else(|| Self::guess(index)))
+            .collect();
+        if found.is_empty() {
+            vec![Self::guess(index)]
+        } else {
+            found
+        }
     }
 
     fn from_gateway(index: &Index<'m>, gateway: Gateway<'m>) -> Option<Self> {
         if let Some(Merging { proxy, doubt: None }) = Merging::from_gateway(index, gateway) {
-            return Some(Self { proxies: vec![proxy], doubt: None });
+            return Some(Self {
+                proxies: vec![proxy],
+                doubt: None,
+            });
         }
         let inherited = gateway.class_proxy(index);
         let proxies = match gateway.parameters() {
             Some(reference) => {
                 let own = EnvoyProxy::from_reference(index, reference, gateway.namespace())?;
-                [own].into_iter().chain(inherited.flatten().filter(|_| own.inherits_from_class())).collect()
+                [own]
+                    .into_iter()
+                    .chain(inherited.flatten().filter(|_| own.inherits_from_class()))
+                    .collect()
             }
             None => Vec::from_iter(inherited?),
         };
-        Some(Self { proxies, doubt: None })
+        Some(Self {
+            proxies,
+            doubt: None,
+        })
     }
 
     /// If the set doesn't show the way to an `EnvoyProxy`, its only one is taken to be meant.
     fn guess(index: &Index<'m>) -> Self {
         let mut all = index.all::<EnvoyProxy>();
         let only = all.next().filter(|_| all.next().is_none());
-        let doubt = "these files don't show which EnvoyProxy the filter's Gateway or its class names";
-        Self { proxies: Vec::from_iter(only), doubt: Some(doubt) }
+        let doubt =
+            "these files don't show which EnvoyProxy the filter's Gateway or its class names";
+        Self {
+            proxies: Vec::from_iter(only),
+            doubt: Some(doubt),
+        }
     }
 
     /// A setting from the first resource that has it.
@@ -74,19 +96,27 @@ impl<'m> Merging<'m> {
         if gateways.is_empty() {
             return Self::guess(index);
         }
-        gateways.into_iter().find_map(|gateway| Self::from_gateway(index, gateway))
+        gateways
+            .into_iter()
+            .find_map(|gateway| Self::from_gateway(index, gateway))
     }
 
     pub fn from_gateway(index: &Index<'m>, gateway: Gateway<'m>) -> Option<Self> {
         match gateway.class_proxy(index) {
-            Some(proxy) => proxy.filter(|it| it.merges_gateways()).map(|proxy| Self { proxy, doubt: None }),
+            Some(proxy) => proxy
+                .filter(|it| it.merges_gateways())
+                .map(|proxy| Self { proxy, doubt: None }),
             None => Self::guess(index),
         }
     }
 
     pub fn guess(index: &Index<'m>) -> Option<Self> {
-        let doubt = Some("these files don't show whether the Gateway's class names that EnvoyProxy");
-        index.all::<EnvoyProxy>().find(|it| it.merges_gateways()).map(|proxy| Self { proxy, doubt })
+        let doubt =
+            Some("these files don't show whether the Gateway's class names that EnvoyProxy");
+        index
+            .all::<EnvoyProxy>()
+            .find(|it| it.merges_gateways())
+            .map(|proxy| Self { proxy, doubt })
     }
 }
 

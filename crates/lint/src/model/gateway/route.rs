@@ -31,7 +31,8 @@ impl<'m> Route<'m> {
     /// What the route is attached to.
     pub fn parents(self) -> impl Iterator<Item = Target<'m>> {
         let namespace = self.namespace();
-        self.parent_refs().map(move |parent| parent.resolve(namespace))
+        self.parent_refs()
+            .map(move |parent| parent.resolve(namespace))
     }
 
     pub fn rules(self) -> impl Iterator<Item = RouteRule<'m>> {
@@ -80,9 +81,18 @@ impl<'m> RouteRule<'m> {
 
     /// The types of the filters by which it or one of its backends changes a request or a response.
     pub fn changes(self) -> Vec<(&'m str, Span)> {
-        const CHANGING: [&str; 4] =
-            ["URLRewrite", "RequestHeaderModifier", "ResponseHeaderModifier", "ExtensionRef"];
-        let filters = self.0.list("backendRefs").iter().chain([self.0]).flat_map(|node| node.list("filters"));
+        const CHANGING: [&str; 4] = [
+            "URLRewrite",
+            "RequestHeaderModifier",
+            "ResponseHeaderModifier",
+            "ExtensionRef",
+        ];
+        let filters = self
+            .0
+            .list("backendRefs")
+            .iter()
+            .chain([self.0])
+            .flat_map(|node| node.list("filters"));
         let typed = filters.filter_map(|filter| Some((filter.text_field("type")?, filter.span())));
         typed.filter(|(kind, _)| CHANGING.contains(kind)).collect()
     }
@@ -93,15 +103,30 @@ impl<'m> RouteRule<'m> {
 
     /// Its backends, and the resources of its filters. `namespace` is the route's.
     pub fn references(self, namespace: &'m str) -> impl Iterator<Item = Id<'m>> {
-        let filters = self.0.list("filters").iter().filter_map(|filter| filter.get("extensionRef"));
-        self.0.list("backendRefs").iter().chain(filters).filter_map(move |it| {
-            let kind = it.text_field("kind").unwrap_or("Service");
-            Some((kind, it.text_field("name")?, it.text_field("namespace").unwrap_or(namespace)))
-        })
+        let filters = self
+            .0
+            .list("filters")
+            .iter()
+            .filter_map(|filter| filter.get("extensionRef"));
+        self.0
+            .list("backendRefs")
+            .iter()
+            .chain(filters)
+            .filter_map(move |it| {
+                let kind = it.text_field("kind").unwrap_or("Service");
+                Some((
+                    kind,
+                    it.text_field("name")?,
+                    it.text_field("namespace").unwrap_or(namespace),
+                ))
+            })
     }
 
     fn filter(self, kind: &str) -> Option<&'m Node> {
-        self.0.list("filters").iter().find(|filter| filter.text_field("type") == Some(kind))
+        self.0
+            .list("filters")
+            .iter()
+            .find(|filter| filter.text_field("type") == Some(kind))
     }
 }
 
@@ -127,7 +152,10 @@ impl<'m> RuleMatch<'m> {
     }
 
     pub fn path(self) -> &'m str {
-        self.0.at(&["path", "value"]).and_then(Node::text).unwrap_or("/")
+        self.0
+            .at(&["path", "value"])
+            .and_then(Node::text)
+            .unwrap_or("/")
     }
 
     pub fn method(self) -> Option<&'m str> {
@@ -135,7 +163,11 @@ impl<'m> RuleMatch<'m> {
     }
 
     pub fn reads_header(self, name: &str) -> bool {
-        let mut names = self.0.list("headers").iter().filter_map(|header| header.text_field("name"));
+        let mut names = self
+            .0
+            .list("headers")
+            .iter()
+            .filter_map(|header| header.text_field("name"));
         names.any(|own| own.eq_ignore_ascii_case(name))
     }
 
@@ -145,8 +177,15 @@ impl<'m> RuleMatch<'m> {
 
     /// How the paths of the gRPC calls begin; `None` for any service.
     pub fn call_prefix(self) -> Option<String> {
-        let call = self.0.get("method").filter(|it| it.text_field("type") != Some("RegularExpression"))?;
-        Some(format!("/{}/{}", call.text_field("service")?, call.text_field("method").unwrap_or_default()))
+        let call = self
+            .0
+            .get("method")
+            .filter(|it| it.text_field("type") != Some("RegularExpression"))?;
+        Some(format!(
+            "/{}/{}",
+            call.text_field("service")?,
+            call.text_field("method").unwrap_or_default()
+        ))
     }
 }
 

@@ -22,8 +22,15 @@ impl<'m> Target<'m> {
 
     /// The name of each listener or rule of the resource that this target names.
     pub fn sections_in(self, resource: Resource<'m>) -> Vec<Option<&'m str>> {
-        let sections = resource.spec_list(if self.is_gateway() { "listeners" } else { "rules" });
-        sections.iter().map(|section| section.text_field("name")).collect()
+        let sections = resource.spec_list(if self.is_gateway() {
+            "listeners"
+        } else {
+            "rules"
+        });
+        sections
+            .iter()
+            .map(|section| section.text_field("name"))
+            .collect()
     }
 }
 
@@ -43,8 +50,16 @@ impl<'m> TargetRef<'m> {
     /// `namespace` is that of the resource with the reference.
     pub fn resolve(self, namespace: &'m str) -> Target<'m> {
         let name = self.0.text_field("name").unwrap_or_default();
-        let id = (self.kind(), name, self.0.text_field("namespace").unwrap_or(namespace));
-        Target { id, section: self.0.text_field("sectionName"), doubt: None }
+        let id = (
+            self.kind(),
+            name,
+            self.0.text_field("namespace").unwrap_or(namespace),
+        );
+        Target {
+            id,
+            section: self.0.text_field("sectionName"),
+            doubt: None,
+        }
     }
 }
 
@@ -59,16 +74,29 @@ impl<'m> TargetSelector<'m> {
 
     /// `namespace` is that of the policy.
     pub fn resolve(self, index: &Index<'m>, namespace: &str) -> Vec<Target<'m>> {
-        let from = self.0.at(&["namespaces", "from"]).and_then(Node::text).unwrap_or("Same");
+        let from = self
+            .0
+            .at(&["namespaces", "from"])
+            .and_then(Node::text)
+            .unwrap_or("Same");
         let labels = parse_labels(self.0.get("matchLabels"));
         let mut found = Vec::new();
         for resource in index.labelled(self.kind().unwrap_or_default(), &labels) {
             let is_near = is_same_namespace(namespace, resource.namespace());
             if (is_near || from != "Same")
-                && self.0.list("matchExpressions").iter().all(|it| meets(resource, it))
+                && self
+                    .0
+                    .list("matchExpressions")
+                    .iter()
+                    .all(|it| meets(resource, it))
             {
-                let doubt = (!is_near).then_some("a policy in another namespace needs a ReferenceGrant");
-                found.push(Target { id: resource.id(), section: None, doubt });
+                let doubt =
+                    (!is_near).then_some("a policy in another namespace needs a ReferenceGrant");
+                found.push(Target {
+                    id: resource.id(),
+                    section: None,
+                    doubt,
+                });
             }
         }
         found
@@ -76,8 +104,15 @@ impl<'m> TargetSelector<'m> {
 }
 
 fn meets(resource: Resource<'_>, expression: &Node) -> bool {
-    let value = label_value(&resource.labels(), expression.text_field("key").unwrap_or_default());
-    let is_listed = value.is_some() && expression.list("values").iter().any(|it| it.text() == value);
+    let value = label_value(
+        &resource.labels(),
+        expression.text_field("key").unwrap_or_default(),
+    );
+    let is_listed = value.is_some()
+        && expression
+            .list("values")
+            .iter()
+            .any(|it| it.text() == value);
     match expression.text_field("operator") {
         Some("In") => is_listed,
         Some("NotIn") => !is_listed,

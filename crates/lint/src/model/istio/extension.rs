@@ -33,7 +33,10 @@ impl<'m> Extension<'m> {
     /// Istio sorts plugins by phase, and then by falling priority. No priority is lower than any number.
     pub fn position(self) -> (usize, Reverse<Option<i64>>) {
         let phase = self.spec("phase").and_then(Node::text);
-        let phase = PHASES.iter().position(|known| Some(*known) == phase).unwrap_or(PHASES.len());
+        let phase = PHASES
+            .iter()
+            .position(|known| Some(*known) == phase)
+            .unwrap_or(PHASES.len());
         (phase, Reverse(self.placed().priority()))
     }
 
@@ -54,7 +57,9 @@ impl<'m> Extension<'m> {
 
     /// Whether it is only for one revision of Istio.
     pub fn has_revision(self) -> bool {
-        self.node().at(&["metadata", "labels", "istio.io/rev"]).is_some()
+        self.node()
+            .at(&["metadata", "labels", "istio.io/rev"])
+            .is_some()
     }
 
     /// Whether it has a `match`, and each entry there names ports.
@@ -67,14 +72,18 @@ impl<'m> Extension<'m> {
     pub fn has_filter_name(self, name: &str) -> bool {
         let current = name.strip_prefix("extensions.istio.io/trafficextension/");
         let named = if self.is::<WasmPlugin>() {
-            let translated = current.and_then(|rest| rest.strip_suffix("~istio-translated-wasmplugin"));
+            let translated =
+                current.and_then(|rest| rest.strip_suffix("~istio-translated-wasmplugin"));
             translated.or_else(|| name.strip_prefix("extensions.istio.io/wasmplugin/"))
         } else {
             current
         };
-        named.and_then(|named| named.split_once('.')).is_some_and(|(namespace, name)| {
-            name == self.name() && (self.namespace().is_empty() || namespace == self.namespace())
-        })
+        named
+            .and_then(|named| named.split_once('.'))
+            .is_some_and(|(namespace, name)| {
+                name == self.name()
+                    && (self.namespace().is_empty() || namespace == self.namespace())
+            })
     }
 
     pub fn mode_span(self) -> Span {
@@ -94,20 +103,34 @@ impl<'m> Extension<'m> {
     }
 
     pub fn selector_location(self) -> Location<'m> {
-        self.spec_location(if self.is::<EnvoyFilter>() { "workloadSelector" } else { "selector" })
+        self.spec_location(if self.is::<EnvoyFilter>() {
+            "workloadSelector"
+        } else {
+            "selector"
+        })
     }
 
     /// For a setting that [`Selection::lacks`] returns.
     pub fn setting_location(self, setting: &str) -> Location<'m> {
-        if setting == "namespace" { self.namespace_location() } else { self.spec_location(setting) }
+        if setting == "namespace" {
+            self.namespace_location()
+        } else {
+            self.spec_location(setting)
+        }
     }
 
     fn match_span(self, field: &str) -> Span {
-        self.spec_list("match").first().map_or(Span::NONE, |entry| entry.span_at(&[field]))
+        self.spec_list("match")
+            .first()
+            .map_or(Span::NONE, |entry| entry.span_at(&[field]))
     }
 }
 
 /// The line by which a plugin asks to be a network filter.
 pub fn network_type_span(plugin: &Filter) -> Option<Span> {
-    plugin.settings.get("type").filter(|it| it.text() == Some("NETWORK")).map(Node::span)
+    plugin
+        .settings
+        .get("type")
+        .filter(|it| it.text() == Some("NETWORK"))
+        .map(Node::span)
 }

@@ -17,12 +17,28 @@ pub const LOADER: &[KnownFields] = &[
     ),
     ("WasmPlugin", "selector", "matchLabels"),
     ("WasmPlugin", "match", "mode"),
-    ("TrafficExtension", "", "selector targetRefs match phase priority wasm"),
+    (
+        "TrafficExtension",
+        "",
+        "selector targetRefs match phase priority wasm",
+    ),
     ("TrafficExtension", "selector", "matchLabels"),
     ("TrafficExtension", "match", "mode"),
-    ("EnvoyFilter", "", "workloadSelector targetRefs priority configPatches"),
+    (
+        "EnvoyFilter",
+        "",
+        "workloadSelector targetRefs priority configPatches",
+    ),
     ("EnvoyFilter", "workloadSelector", "labels"),
-    ("EnvoyFilter", "configPatches.match", "context listener routeConfiguration cluster"),
+    (
+        "EnvoyFilter",
+        "configPatches.match",
+        "context listener routeConfiguration cluster",
+    ),
     ("EnvoyFilter", "configPatches.match.listener", "filterChain"),
-    ("EnvoyFilter", "configPatches.match.listener.filterChain", "filter"),
+    (
+        "EnvoyFilter",
+        "configPatches.match.listener.filterChain",
+        "filter",
+    ),
 ];

@@ -27,7 +27,8 @@ pub use self::extension::{
     EnvoyFilter, Extension, RequestAuthentication, TrafficExtension, WasmPlugin, network_type_span,
 };
 pub use self::networking::{
-    DestinationRule, IstioGateway, VirtualMatch, VirtualRoute, VirtualService, parse_outbound_cluster,
+    DestinationRule, IstioGateway, VirtualMatch, VirtualRoute, VirtualService,
+    parse_outbound_cluster,
 };
 pub use self::patch::{ConfigPatch, Context, Operation};
 pub use self::patch_content::PatchContent;

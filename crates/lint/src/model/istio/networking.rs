@@ -21,30 +21,38 @@ view!(
 
 impl DestinationRule<'_> {
     pub fn has_consistent_hash(self) -> bool {
-        self.node().any(&|node| node.get("consistentHash").is_some())
+        self.node()
+            .any(&|node| node.get("consistentHash").is_some())
     }
 
     /// `namespace` completes a short host. One that a file leaves open may be any.
     pub fn may_apply_to(self, host: &str, namespace: &str) -> bool {
         let own = self.spec("host").and_then(Node::text).unwrap_or_default();
-        let ((name, namespace), (own_name, own_namespace)) =
-            (split_host(host, namespace), split_host(own, self.namespace()));
+        let ((name, namespace), (own_name, own_namespace)) = (
+            split_host(host, namespace),
+            split_host(own, self.namespace()),
+        );
         match own.strip_prefix('*') {
             Some(end) => {
-                host.ends_with(end) || format!("{name}.{namespace}.svc.cluster.local").ends_with(end)
+                host.ends_with(end)
+                    || format!("{name}.{namespace}.svc.cluster.local").ends_with(end)
             }
             None => name == own_name && is_same_namespace(namespace, own_namespace),
         }
     }
 
     pub fn upgrades_to_http2(self) -> bool {
-        self.node().any(&|node| node.text_field("h2UpgradePolicy") == Some("UPGRADE"))
+        self.node()
+            .any(&|node| node.text_field("h2UpgradePolicy") == Some("UPGRADE"))
     }
 }
 
 fn split_host<'a>(host: &'a str, namespace: &'a str) -> (&'a str, &'a str) {
     let mut labels = host.split('.');
-    (labels.next().unwrap_or_default(), labels.next().unwrap_or(namespace))
+    (
+        labels.next().unwrap_or_default(),
+        labels.next().unwrap_or(namespace),
+    )
 }
 
 impl<'m> VirtualService<'m> {
@@ -61,7 +69,8 @@ impl<'m> VirtualService<'m> {
     pub fn gateways(self) -> impl Iterator<Item = (Option<&'m str>, &'m str)> {
         let names = self.spec_texts("gateways").into_iter();
         names.map(|name| {
-            name.split_once('/').map_or((None, name), |(namespace, name)| (Some(namespace), name))
+            name.split_once('/')
+                .map_or((None, name), |(namespace, name)| (Some(namespace), name))
         })
     }
 
@@ -104,14 +113,18 @@ impl<'m> VirtualRoute<'m> {
     /// Istio retries by default.
     pub fn retries(self) -> bool {
         let policy = self.0.get("retries").filter(|policy| !policy.is_null());
-        self.forwards() && policy.is_none_or(|it| it.get("attempts").and_then(Node::integer).unwrap_or(0) > 0)
+        self.forwards()
+            && policy.is_none_or(|it| it.get("attempts").and_then(Node::integer).unwrap_or(0) > 0)
     }
 
     /// The conditions, separated by commas; `None` for Istio's default.
     pub fn retry_on(self) -> Option<String> {
         let list = self.0.at(&["retries", "retryOn"])?;
         // A single status code is a number in YAML.
-        let list = list.text().map(str::to_owned).or_else(|| Some(list.integer()?.to_string()));
+        let list = list
+            .text()
+            .map(str::to_owned)
+            .or_else(|| Some(list.integer()?.to_string()));
         list.filter(|list| !list.is_empty())
     }
 
@@ -122,11 +135,16 @@ impl<'m> VirtualRoute<'m> {
     /// The settings by which it or one of its destinations changes a request or a response.
     pub fn changes(self) -> Vec<(&'static str, Span)> {
         let places = self.0.list("route").iter().chain([self.0]);
-        places.flat_map(|node| enabled_settings(node, &["rewrite", "headers"])).collect()
+        places
+            .flat_map(|node| enabled_settings(node, &["rewrite", "headers"]))
+            .collect()
     }
 
     pub fn destinations(self) -> impl Iterator<Item = &'m str> {
-        self.0.list("route").iter().filter_map(|it| it.at(&["destination", "host"])?.text())
+        self.0
+            .list("route")
+            .iter()
+            .filter_map(|it| it.at(&["destination", "host"])?.text())
     }
 
     pub fn client_needs(self) -> Vec<(String, Span)> {
@@ -134,7 +152,10 @@ impl<'m> VirtualRoute<'m> {
     }
 
     pub fn mirror_spans(self) -> impl Iterator<Item = Span> {
-        ["mirror", "mirrors"].into_iter().filter_map(move |name| self.0.get(name)).map(Node::span)
+        ["mirror", "mirrors"]
+            .into_iter()
+            .filter_map(move |name| self.0.get(name))
+            .map(Node::span)
     }
 }
 
@@ -170,7 +191,11 @@ impl<'m> VirtualMatch<'m> {
 
 /// The port and the host in the name of one of Istio's outbound clusters. The host of a Service is its full name.
 pub fn parse_outbound_cluster(cluster: &str) -> Option<(u64, &str)> {
-    let ["outbound", port, _subset, host] = *cluster.split('|').collect::<Vec<_>>() else { return None };
+    let ["outbound", port, _subset, host] = *cluster.split('|').collect::<Vec<_>>() else {
+        return None;
+    };
     let port = port.parse::<NonZeroU16>().ok()?;
-    host.rsplit_once('.').filter(|(_, last)| !["", "svc"].contains(last)).map(|_| (port.get().into(), host))
+    host.rsplit_once('.')
+        .filter(|(_, last)| !["", "svc"].contains(last))
+        .map(|_| (port.get().into(), host))
 }

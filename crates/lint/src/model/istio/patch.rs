@@ -44,7 +44,11 @@ pub struct ConfigPatch<'m> {
 
 impl<'m> ConfigPatch<'m> {
     pub(super) fn new(resource: Resource<'m>, index: usize, node: &'m Node) -> Self {
-        Self { resource, index, node }
+        Self {
+            resource,
+            index,
+            node,
+        }
     }
 
     pub fn node(self) -> &'m Node {
@@ -63,13 +67,20 @@ impl<'m> ConfigPatch<'m> {
     pub fn changes_what_a_route_sends(self) -> bool {
         let is_change = |(name, _): &(String, Node)| {
             let name = name.replace('_', "").to_ascii_lowercase();
-            ["headerstoadd", "headerstoremove", "rewrite", "cluster"].iter().any(|part| name.contains(part))
+            ["headerstoadd", "headerstoremove", "rewrite", "cluster"]
+                .iter()
+                .any(|part| name.contains(part))
         };
-        matches!(self.node.text_field("applyTo"), Some("HTTP_ROUTE" | "VIRTUAL_HOST" | "ROUTE_CONFIGURATION"))
-            && self.operation() == Some(Operation::Other("MERGE"))
+        matches!(
+            self.node.text_field("applyTo"),
+            Some("HTTP_ROUTE" | "VIRTUAL_HOST" | "ROUTE_CONFIGURATION")
+        ) && self.operation() == Some(Operation::Other("MERGE"))
             && self.value().is_some_and(|value| {
                 let levels = [Some(value), value.get("route")];
-                levels.into_iter().flatten().any(|level| level.members().iter().any(is_change))
+                levels
+                    .into_iter()
+                    .flatten()
+                    .any(|level| level.members().iter().any(is_change))
             })
     }
 
@@ -108,7 +119,16 @@ impl<'m> ConfigPatch<'m> {
 
     /// The name of the HTTP filter beside which it inserts.
     pub fn anchor(self) -> Option<&'m str> {
-        self.node.at(&["match", "listener", "filterChain", "filter", "subFilter", "name"])?.text()
+        self.node
+            .at(&[
+                "match",
+                "listener",
+                "filterChain",
+                "filter",
+                "subFilter",
+                "name",
+            ])?
+            .text()
     }
 
     /// The piece of Envoy's configuration that it inserts or merges.
@@ -126,7 +146,9 @@ impl<'m> ConfigPatch<'m> {
 
     /// The name of the filter that it inserts, if Envoy discovers that filter's configuration.
     pub fn discovered_filter(self) -> Option<&'m str> {
-        self.value()?.get("config_discovery").and(self.filter_name())
+        self.value()?
+            .get("config_discovery")
+            .and(self.filter_name())
     }
 
     /// The setting by which this patch misses chains that `other` reaches.

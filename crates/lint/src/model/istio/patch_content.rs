@@ -24,17 +24,31 @@ impl<'m> PatchContent<'m> {
 
     /// Whether it applies only to virtual hosts or routes of a certain name.
     pub fn selects_routes_by_name(self) -> bool {
-        let host = self.selector().and_then(|selector| selector.at(&["route_configuration", "vhost"]));
+        let host = self
+            .selector()
+            .and_then(|selector| selector.at(&["route_configuration", "vhost"]));
         let host = host.unwrap_or(&Node::NULL);
-        let names = [host.get("name"), host.get("domain_name"), host.at(&["route", "name"])];
-        names.into_iter().flatten().filter_map(Node::text).any(|name| !name.is_empty())
+        let names = [
+            host.get("name"),
+            host.get("domain_name"),
+            host.at(&["route", "name"]),
+        ];
+        names
+            .into_iter()
+            .flatten()
+            .filter_map(Node::text)
+            .any(|name| !name.is_empty())
     }
 
     /// The limits that it sets for the buffer of a listener and the window of a stream, each with its name.
     pub fn buffer_limits(self) -> impl Iterator<Item = (&'static str, &'m Node)> {
         let buffer = self.value().and_then(|listener| listener.get(BUFFER));
-        let window = self.value().and_then(|filter| stream_window(filter.get("typed_config")?).value);
-        [(BUFFER, buffer), (WINDOW, window)].into_iter().filter_map(|(name, limit)| Some((name, limit?)))
+        let window = self
+            .value()
+            .and_then(|filter| stream_window(filter.get("typed_config")?).value);
+        [(BUFFER, buffer), (WINDOW, window)]
+            .into_iter()
+            .filter_map(|(name, limit)| Some((name, limit?)))
     }
 
     fn selector(self) -> Option<&'m Node> {

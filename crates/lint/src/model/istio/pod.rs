@@ -29,18 +29,29 @@ pub enum NoSidecar {
 impl<'m> Workload<'m> {
     /// `None` if the pods have a sidecar, or the files don't show it.
     pub fn missing_sidecar(&self, index: &Index<'m>) -> Option<NoSidecar> {
-        if self.templates().any(|name| ["grpc-agent", "grpc-simple"].contains(&name)) {
+        if self
+            .templates()
+            .any(|name| ["grpc-agent", "grpc-simple"].contains(&name))
+        {
             return Some(NoSidecar::Proxyless);
         }
         if self.is_admitted() {
-            return self.container(CONTAINER).is_none().then_some(NoSidecar::NoContainer);
+            return self
+                .container(CONTAINER)
+                .is_none()
+                .then_some(NoSidecar::NoContainer);
         }
         let namespace = index.namespace(self.resource);
         let injection = namespace.and_then(|it| it.label("istio-injection"));
-        let wish = self.label(INJECT).or_else(|| self.annotation(INJECT)?.text());
+        let wish = self
+            .label(INJECT)
+            .or_else(|| self.annotation(INJECT)?.text());
         let is_requested = self.label(INJECT) == Some("true")
             || injection == Some("enabled")
-            || self.label(REVISION).or_else(|| namespace?.label(REVISION)).is_some();
+            || self
+                .label(REVISION)
+                .or_else(|| namespace?.label(REVISION))
+                .is_some();
         if self.runs_as("sidecar") {
             None
         } else if wish == Some("false") {
@@ -57,7 +68,9 @@ impl<'m> Workload<'m> {
     }
 
     pub fn interception_annotations(&self) -> impl Iterator<Item = &'static str> {
-        INTERCEPTION.into_iter().filter(|name| self.annotation(name).is_some())
+        INTERCEPTION
+            .into_iter()
+            .filter(|name| self.annotation(name).is_some())
     }
 
     pub(super) fn runs_waypoint(&self) -> bool {
@@ -69,8 +82,13 @@ impl<'m> Workload<'m> {
     }
 
     fn templates(&self) -> impl Iterator<Item = &'m str> {
-        let names = self.annotation("inject.istio.io/templates").and_then(Node::text);
-        names.into_iter().flat_map(|names| names.split(',')).map(str::trim)
+        let names = self
+            .annotation("inject.istio.io/templates")
+            .and_then(Node::text);
+        names
+            .into_iter()
+            .flat_map(|names| names.split(','))
+            .map(str::trim)
     }
 
     /// Whether Istio's agent is started with this argument.

@@ -5,7 +5,9 @@ use super::networking::IstioGateway;
 use super::patch::Context;
 use super::selection::{Mode, Selection, reaches};
 use crate::model::gateway::Gateway;
-use crate::model::kubernetes::{Index, Kind, Labels, Service, Workload, is_same_namespace, label_value};
+use crate::model::kubernetes::{
+    Index, Kind, Labels, Service, Workload, is_same_namespace, label_value,
+};
 
 /// The kind of proxy that a resource is for, as far as the set shows it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -30,7 +32,12 @@ pub struct Proxies<'i, 'm> {
 impl<'i, 'm> Proxies<'i, 'm> {
     pub fn new(index: &'i Index<'m>, resource: Extension<'m>) -> Self {
         let selection = resource.selection();
-        let Selection { namespace, labels, targets, .. } = &selection;
+        let Selection {
+            namespace,
+            labels,
+            targets,
+            ..
+        } = &selection;
         let from_target = |&(kind, name): &(&'m str, &'m str)| match kind {
             Gateway::KIND => Some((name, *namespace)),
             Service::KIND => index.get::<Service>(name, namespace)?.waypoint(index),
@@ -41,10 +48,13 @@ impl<'i, 'm> Proxies<'i, 'm> {
         gateways.dedup();
         let is_selected = |workload: &&Workload<'m>| {
             if targets.is_empty() {
-                return reaches(namespace, workload.namespace) && labels.is_subset(&workload.labels);
+                return reaches(namespace, workload.namespace)
+                    && labels.is_subset(&workload.labels);
             }
             gateway_name(&workload.labels).is_some_and(|name| {
-                gateways.iter().any(|it| it.0 == name && is_same_namespace(it.1, workload.namespace))
+                gateways
+                    .iter()
+                    .any(|it| it.0 == name && is_same_namespace(it.1, workload.namespace))
             })
         };
         let workloads: Vec<_> = index.workloads.iter().filter(is_selected).collect();
@@ -69,7 +79,11 @@ impl<'i, 'm> Proxies<'i, 'm> {
 
     /// Whether the filter is only in the sidecar of the service, behind the retries of its clients' proxies.
     pub fn is_only_in_server_sidecars(&self) -> bool {
-        let mut insertions = self.resource.patches().filter(|it| it.applies_to_http_filter()).peekable();
+        let mut insertions = self
+            .resource
+            .patches()
+            .filter(|it| it.applies_to_http_filter())
+            .peekable();
         let is_server = self.selection.has_only(Mode::Server)
             || (insertions.peek().is_some()
                 && insertions.all(|it| it.context() == Some(Context::SidecarInbound)));
@@ -78,7 +92,8 @@ impl<'i, 'm> Proxies<'i, 'm> {
 
     /// Whether a request reaches the service whatever its `Host` header says.
     pub fn accepts_any_host(&self) -> bool {
-        let is_inbound_sidecar = self.kind == Proxy::Sidecar && !self.selection.has_only(Mode::Client);
+        let is_inbound_sidecar =
+            self.kind == Proxy::Sidecar && !self.selection.has_only(Mode::Client);
         self.kind == Proxy::Waypoint || is_inbound_sidecar || self.is_only_in_server_sidecars()
     }
 }
@@ -118,23 +133,42 @@ impl Proxy {
         } else {
             match Self::from_labels(index, &workload.labels, workload.namespace) {
                 Self::Unknown => Self::Sidecar,
-                known @ (Self::Gateway | Self::GatewayOrWaypoint | Self::Waypoint | Self::Sidecar) => known,
+                known @ (Self::Gateway
+                | Self::GatewayOrWaypoint
+                | Self::Waypoint
+                | Self::Sidecar) => known,
             }
         }
     }
 
     fn from_gateway<'m>(index: &Index<'m>, name: &'m str, namespace: &'m str) -> Self {
-        match index.get::<Gateway>(name, namespace).filter(|it| it.class_name().is_some()) {
+        match index
+            .get::<Gateway>(name, namespace)
+            .filter(|it| it.class_name().is_some())
+        {
             Some(gateway) if gateway.is_waypoint() => Self::Waypoint,
             Some(_) => Self::Gateway,
             None => Self::GatewayOrWaypoint,
         }
     }
 
-    fn from_selection<'m>(index: &Index<'m>, selection: &Selection<'m>, workloads: &[&Workload<'m>]) -> Self {
-        let Selection { namespace, labels, targets, .. } = selection;
+    fn from_selection<'m>(
+        index: &Index<'m>,
+        selection: &Selection<'m>,
+        workloads: &[&Workload<'m>],
+    ) -> Self {
+        let Selection {
+            namespace,
+            labels,
+            targets,
+            ..
+        } = selection;
         let from_target = |&(kind, name): &(&'m str, &'m str)| {
-            if kind == Gateway::KIND { Self::from_gateway(index, name, namespace) } else { Self::Waypoint }
+            if kind == Gateway::KIND {
+                Self::from_gateway(index, name, namespace)
+            } else {
+                Self::Waypoint
+            }
         };
         if let Some(kind) = targets.iter().map(from_target).min() {
             return kind;
@@ -143,13 +177,21 @@ impl Proxy {
             let selector = gateway.pod_selector();
             !selector.is_empty() && selector.is_subset(labels)
         };
-        let mut kinds = workloads.iter().map(|workload| Self::from_workload(index, workload));
-        let common = kinds.next().filter(|first| !labels.is_empty() && kinds.all(|other| other == *first));
+        let mut kinds = workloads
+            .iter()
+            .map(|workload| Self::from_workload(index, workload));
+        let common = kinds
+            .next()
+            .filter(|first| !labels.is_empty() && kinds.all(|other| other == *first));
         if index.all::<IstioGateway>().any(is_its_gateway) {
             return Self::Gateway;
         }
         let kind = common.unwrap_or_else(|| Self::from_labels(index, labels, namespace));
         // A waypoint ignores selectors, so one that works is for a gateway.
-        if kind == Self::GatewayOrWaypoint { Self::Gateway } else { kind }
+        if kind == Self::GatewayOrWaypoint {
+            Self::Gateway
+        } else {
+            kind
+        }
     }
 }

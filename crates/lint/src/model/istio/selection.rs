@@ -40,8 +40,11 @@ impl<'m> Selection<'m> {
             };
             match entry.list("ports") {
                 [] => listeners.push((mode, None)),
-                ports => listeners
-                    .extend(ports.iter().map(|port| (mode, port.get("number").and_then(Node::integer)))),
+                ports => listeners.extend(
+                    ports
+                        .iter()
+                        .map(|port| (mode, port.get("number").and_then(Node::integer))),
+                ),
             }
         }
         if listeners.is_empty() {
@@ -59,9 +62,12 @@ impl<'m> Selection<'m> {
     pub fn lacks(&self, other: &Self) -> Option<&'static str> {
         let has = |(mode, port): &(Option<Mode>, Option<u64>)| {
             let takes = |own_mode: Option<Mode>, own_port: Option<u64>| {
-                (own_mode.is_none() || own_mode == *mode) && (own_port.is_none() || own_port == *port)
+                (own_mode.is_none() || own_mode == *mode)
+                    && (own_port.is_none() || own_port == *port)
             };
-            self.listeners.iter().any(|(own_mode, own_port)| takes(*own_mode, *own_port))
+            self.listeners
+                .iter()
+                .any(|(own_mode, own_port)| takes(*own_mode, *own_port))
         };
         if !self.reaches_namespace(other) {
             Some("namespace")
@@ -85,16 +91,25 @@ impl<'m> Selection<'m> {
 
     /// Whether the file proves that the two share no traffic. Different labels may be those of one pod.
     pub fn is_apart(&self, other: &Self) -> bool {
-        let contradicts =
-            |(name, value): &(&str, &str)| other.labels.iter().any(|it| it.0 == *name && it.1 != *value);
-        let kinds: BTreeSet<&str> = self.targets.union(&other.targets).map(|(kind, _)| *kind).collect();
+        let contradicts = |(name, value): &(&str, &str)| {
+            other
+                .labels
+                .iter()
+                .any(|it| it.0 == *name && it.1 != *value)
+        };
+        let kinds: BTreeSet<&str> = self
+            .targets
+            .union(&other.targets)
+            .map(|(kind, _)| *kind)
+            .collect();
         let has_other_targets = !self.targets.is_empty()
             && !other.targets.is_empty()
             && kinds.len() == 1
             && self.targets.is_disjoint(&other.targets);
         let shares = |(mode, port): &(Option<Mode>, Option<u64>)| {
             other.listeners.iter().any(|it| {
-                mode.zip(it.0).is_none_or(|(a, b)| a == b) && port.zip(it.1).is_none_or(|(a, b)| a == b)
+                mode.zip(it.0).is_none_or(|(a, b)| a == b)
+                    && port.zip(it.1).is_none_or(|(a, b)| a == b)
             })
         };
         !(self.reaches_namespace(other) || other.reaches_namespace(self))

@@ -18,7 +18,9 @@ impl<'m> Service<'m> {
     pub fn waypoint(self, index: &Index<'m>) -> Option<(&'m str, &'m str)> {
         let mut holders = [*self].into_iter().chain(index.namespace(*self));
         let (holder, name) = holders.find_map(|it| Some((it, it.label(USE_WAYPOINT)?)))?;
-        let namespace = holder.label("istio.io/use-waypoint-namespace").unwrap_or(self.namespace());
+        let namespace = holder
+            .label("istio.io/use-waypoint-namespace")
+            .unwrap_or(self.namespace());
         (name != "none").then_some((name, namespace))
     }
 
@@ -30,25 +32,38 @@ impl<'m> Service<'m> {
 
 /// Whether gateways send the requests for a Service, which the set may lack, to its waypoint.
 pub fn ingress_uses_waypoint<'m>(index: &Index<'m>, name: &'m str, namespace: &'m str) -> bool {
-    let mut holders = [(Service::KIND, name, namespace), ("Namespace", namespace, "")].into_iter();
+    let mut holders = [
+        (Service::KIND, name, namespace),
+        ("Namespace", namespace, ""),
+    ]
+    .into_iter();
     holders.find_map(|id| index.find(id)?.label("istio.io/ingress-use-waypoint")) == Some("true")
 }
 
 impl<'m> Gateway<'m> {
     pub fn is_waypoint(self) -> bool {
-        self.class_name().is_some_and(|class| class.contains("waypoint"))
+        self.class_name()
+            .is_some_and(|class| class.contains("waypoint"))
     }
 
     /// The value of [`WAYPOINT_FOR`]. The Gateway's label wins over that of its class.
     pub fn waypoint_traffic(self, index: &Index<'m>) -> Option<&'m str> {
-        self.label(WAYPOINT_FOR).or_else(|| self.class(index)?.label(WAYPOINT_FOR))
+        self.label(WAYPOINT_FOR)
+            .or_else(|| self.class(index)?.label(WAYPOINT_FOR))
     }
 
     /// A waypoint has only the clusters of its routes, of extension providers, and of [`REFERENCED_SERVICES`].
     pub fn waypoint_may_have_cluster(self, index: &Index<'m>, host: &str) -> bool {
-        let kinds = [VirtualService::KIND, HttpRoute::KIND, "ConfigMap", "IstioOperator"];
+        let kinds = [
+            VirtualService::KIND,
+            HttpRoute::KIND,
+            "ConfigMap",
+            "IstioOperator",
+        ];
         let mut others = kinds.into_iter().flat_map(|kind| index.with_kind(kind));
-        index.all::<EnvoyFilter>().any(|it| references(it, self, host))
+        index
+            .all::<EnvoyFilter>()
+            .any(|it| references(it, self, host))
             || others.any(|it| it.node().any(&|node| names_host(node, host)))
     }
 }
@@ -58,15 +73,20 @@ fn references(filter: EnvoyFilter<'_>, waypoint: Gateway<'_>, host: &str) -> boo
     filter
         .annotation(REFERENCED_SERVICES)
         .is_some_and(|hosts| hosts.split([',', '/']).any(|it| it.trim() == host))
-        && filter
-            .targets()
-            .any(|it| (it == (Gateway::KIND, waypoint.name()) && is_near) || it.0 == GatewayClass::KIND)
+        && filter.targets().any(|it| {
+            (it == (Gateway::KIND, waypoint.name()) && is_near) || it.0 == GatewayClass::KIND
+        })
 }
 
 fn names_host(node: &Node, host: &str) -> bool {
     let short = host.split('.').next();
-    node.text()
-        .is_some_and(|text| text == host || (text.contains("extensionProviders") && text.contains(host)))
-        || node.at(&["destination", "host"]).is_some_and(|it| it.text() == short)
-        || node.list("backendRefs").iter().any(|it| it.text_field("name") == short)
+    node.text().is_some_and(|text| {
+        text == host || (text.contains("extensionProviders") && text.contains(host))
+    }) || node
+        .at(&["destination", "host"])
+        .is_some_and(|it| it.text() == short)
+        || node
+            .list("backendRefs")
+            .iter()
+            .any(|it| it.text_field("name") == short)
 }

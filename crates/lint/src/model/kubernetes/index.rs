@@ -13,10 +13,16 @@ pub struct ById<'m, V>(BTreeMap<Id<'m>, Vec<V>>);
 
 impl<'m, V> ById<'m, V> {
     pub fn get(&self, (kind, name, namespace): Id<'m>) -> impl Iterator<Item = &V> {
-        let entries = self.0.range((kind, name, namespace)..).take_while(move |(id, _)| {
-            (id.0, id.1) == (kind, name) && (namespace.is_empty() || id.2 == namespace)
-        });
-        let left_open = self.0.get(&(kind, name, "")).filter(|_| !namespace.is_empty());
+        let entries = self
+            .0
+            .range((kind, name, namespace)..)
+            .take_while(move |(id, _)| {
+                (id.0, id.1) == (kind, name) && (namespace.is_empty() || id.2 == namespace)
+            });
+        let left_open = self
+            .0
+            .get(&(kind, name, ""))
+            .filter(|_| !namespace.is_empty());
         entries.map(|(_, values)| values).chain(left_open).flatten()
     }
 }
@@ -50,7 +56,10 @@ impl<'m> Index<'m> {
         let by_instance: BTreeMap<_, _> = instances
             .filter_map(|it| Some((it.path.as_str(), Resource::from_instance(manifest, it)?)))
             .collect();
-        let with_filter = manifest.filters.iter().filter_map(|it| by_instance.get(it.path.as_str()));
+        let with_filter = manifest
+            .filters
+            .iter()
+            .filter_map(|it| by_instance.get(it.path.as_str()));
         Self {
             manifest,
             workloads: all().filter_map(Workload::from_resource).collect(),
@@ -84,9 +93,18 @@ impl<'m> Index<'m> {
 
     /// The resources of a kind that have all these labels, in any namespace.
     pub fn labelled(&self, kind: &'m str, wanted: &Labels<'m>) -> Vec<Resource<'m>> {
-        let with_one = wanted.iter().map(|(name, value)| self.by_label.get(&(kind, name, value)));
-        let fewest = with_one.min_by_key(|found| found.map_or(0, Vec::len)).unwrap_or(self.by_kind.get(kind));
-        fewest.into_iter().flatten().copied().filter(|it| wanted.is_subset(&it.labels())).collect()
+        let with_one = wanted
+            .iter()
+            .map(|(name, value)| self.by_label.get(&(kind, name, value)));
+        let fewest = with_one
+            .min_by_key(|found| found.map_or(0, Vec::len))
+            .unwrap_or(self.by_kind.get(kind));
+        fewest
+            .into_iter()
+            .flatten()
+            .copied()
+            .filter(|it| wanted.is_subset(&it.labels()))
+            .collect()
     }
 
     /// The `Namespace` of a resource.
@@ -104,7 +122,9 @@ impl<'m> Index<'m> {
     }
 
     pub fn has_module_in(&self, namespace: &str) -> bool {
-        self.by_instance.values().any(|resource| resource.namespace() == namespace)
+        self.by_instance
+            .values()
+            .any(|resource| resource.namespace() == namespace)
     }
 }
 

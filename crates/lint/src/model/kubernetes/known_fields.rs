@@ -13,11 +13,16 @@ impl Resource<'_> {
     pub fn unknown_fields(self, known: &[KnownFields]) -> Vec<String> {
         let mut found = Vec::new();
         for (_, path, members) in known.iter().filter(|it| it.0 == self.indexed_kind()) {
-            let path: Vec<&str> = ["spec"].into_iter().chain(path.split_terminator('.')).collect();
+            let path: Vec<&str> = ["spec"]
+                .into_iter()
+                .chain(path.split_terminator('.'))
+                .collect();
             let mut nodes = vec![self.node()];
             for name in &path {
                 let inner = nodes.into_iter().filter_map(|node| node.get(name));
-                nodes = inner.flat_map(|node| node.items().iter().chain([node])).collect();
+                nodes = inner
+                    .flat_map(|node| node.items().iter().chain([node]))
+                    .collect();
             }
             for (name, value) in nodes.into_iter().flat_map(Node::members) {
                 if !value.is_null() && !members.split(' ').any(|it| it == name) {

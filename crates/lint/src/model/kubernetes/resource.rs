@@ -111,7 +111,11 @@ impl<'m> Resource<'m> {
 
     /// `NAMESPACE/NAME`, as if `kubectl` were given no namespace.
     pub fn qualified_name(self) -> String {
-        format!("{}/{}", idempotency_manifest::namespace(self.0), self.name())
+        format!(
+            "{}/{}",
+            idempotency_manifest::namespace(self.0),
+            self.name()
+        )
     }
 
     /// Kubernetes writes times in UTC, so their texts compare.
@@ -197,7 +201,10 @@ impl<'m> Resource<'m> {
     }
 
     pub(in crate::model) fn spec_texts(self, field: &str) -> Vec<&'m str> {
-        self.spec_list(field).iter().filter_map(Node::text).collect()
+        self.spec_list(field)
+            .iter()
+            .filter_map(Node::text)
+            .collect()
     }
 
     pub(in crate::model) fn spec_location(self, field: &str) -> Location<'m> {
@@ -214,7 +221,10 @@ impl<'m> Resource<'m> {
 
 /// The resources of a kind, for a check that has no index.
 pub fn resources<'m, T: Kind<'m>>(manifest: &'m Manifest) -> impl Iterator<Item = T> {
-    manifest.resources.iter().filter_map(|placed| Resource(placed).cast())
+    manifest
+        .resources
+        .iter()
+        .filter_map(|placed| Resource(placed).cast())
 }
 
 /// An empty namespace is left to `kubectl`, and may be any.

@@ -9,7 +9,11 @@ view!(Autoscaler(Resource) = "HorizontalPodAutoscaler");
 impl<'m> Autoscaler<'m> {
     pub fn scale_target(self) -> Option<Id<'m>> {
         let target = self.spec("scaleTargetRef")?;
-        Some((target.text_field("kind")?, target.text_field("name")?, self.namespace()))
+        Some((
+            target.text_field("kind")?,
+            target.text_field("name")?,
+            self.namespace(),
+        ))
     }
 }
 
@@ -26,7 +30,10 @@ impl<'m> Scaling<'m> {
     }
 
     pub fn from_spec(resource: Resource<'m>) -> Option<Self> {
-        Some(Self { resource, node: resource.node().get("spec")? })
+        Some(Self {
+            resource,
+            node: resource.node().get("spec")?,
+        })
     }
 
     pub fn replicas(self) -> Option<u64> {

@@ -14,7 +14,8 @@ impl<'m> Service<'m> {
 
     /// For each port, its `appProtocol`, or else the beginning of its name: `http` for `http-api`.
     pub fn port_protocols(self) -> impl Iterator<Item = Option<&'m str>> {
-        self.ports().map(|port| port.app_protocol().or_else(|| port.protocol_in_name()))
+        self.ports()
+            .map(|port| port.app_protocol().or_else(|| port.protocol_in_name()))
     }
 
     pub fn ports(self) -> impl Iterator<Item = ServicePort<'m>> {
@@ -23,7 +24,9 @@ impl<'m> Service<'m> {
 
     pub fn selects(self, workload: &Workload<'m>) -> bool {
         let selector = self.pod_selector();
-        self.namespace() == workload.namespace && !selector.is_empty() && selector.is_subset(&workload.labels)
+        self.namespace() == workload.namespace
+            && !selector.is_empty()
+            && selector.is_subset(&workload.labels)
     }
 
     pub fn cluster_ip_location(self) -> Location<'m> {
@@ -58,10 +61,19 @@ impl<'m> ServicePort<'m> {
 
     /// Whether Istio knows its protocol, and needn't take that of each client.
     pub fn declares_protocol(self) -> bool {
-        const KNOWN: &str = "http http2 https grpc grpc-web kubernetes.io/h2c tcp tls udp mongo mysql redis";
-        let own = self.app_protocol().or_else(|| self.protocol_in_name()).unwrap_or_default();
-        KNOWN.split(' ').any(|known| known.eq_ignore_ascii_case(own))
-            || self.0.text_field("protocol").is_some_and(|protocol| protocol != "TCP")
+        const KNOWN: &str =
+            "http http2 https grpc grpc-web kubernetes.io/h2c tcp tls udp mongo mysql redis";
+        let own = self
+            .app_protocol()
+            .or_else(|| self.protocol_in_name())
+            .unwrap_or_default();
+        KNOWN
+            .split(' ')
+            .any(|known| known.eq_ignore_ascii_case(own))
+            || self
+                .0
+                .text_field("protocol")
+                .is_some_and(|protocol| protocol != "TCP")
     }
 
     pub fn protocol_in_name(self) -> Option<&'m str> {

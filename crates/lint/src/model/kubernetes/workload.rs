@@ -23,7 +23,12 @@ impl<'m> Workload<'m> {
             _ => return None,
         };
         let labels = parse_labels(pod.at(&["metadata", "labels"]));
-        (!is_store(&labels)).then(|| Self { resource, namespace: resource.namespace(), pod, labels })
+        (!is_store(&labels)).then(|| Self {
+            resource,
+            namespace: resource.namespace(),
+            pod,
+            labels,
+        })
     }
 
     pub fn label(&self, name: &str) -> Option<&'m str> {
@@ -36,8 +41,14 @@ impl<'m> Workload<'m> {
 
     /// For a single pod, the name of the resource that made it.
     pub fn pod_owner(&self) -> Option<&'m str> {
-        let owners = self.resource.node().list_at(&["metadata", "ownerReferences"]);
-        owners.first().filter(|_| self.resource.kind() == "Pod")?.text_field("name")
+        let owners = self
+            .resource
+            .node()
+            .list_at(&["metadata", "ownerReferences"]);
+        owners
+            .first()
+            .filter(|_| self.resource.kind() == "Pod")?
+            .text_field("name")
     }
 
     /// Whether this is a pod as the cluster has it, after any injection.
@@ -46,7 +57,9 @@ impl<'m> Workload<'m> {
     }
 
     pub fn has_host_network(&self) -> bool {
-        self.pod.at(&["spec", "hostNetwork"]).is_some_and(Node::is_true)
+        self.pod
+            .at(&["spec", "hostNetwork"])
+            .is_some_and(Node::is_true)
     }
 
     pub(in crate::model) fn annotation(&self, name: &str) -> Option<&'m Node> {
@@ -55,11 +68,18 @@ impl<'m> Workload<'m> {
 
     pub(in crate::model) fn container(&self, name: &str) -> Option<&'m Node> {
         let lists = ["containers", "initContainers"].map(|list| self.pod.list_at(&["spec", list]));
-        lists.into_iter().flatten().find(|container| container.text_field("name") == Some(name))
+        lists
+            .into_iter()
+            .flatten()
+            .find(|container| container.text_field("name") == Some(name))
     }
 }
 
 fn has_ended(pod: &Node) -> bool {
-    pod.at(&["metadata", "deletionTimestamp"]).is_some_and(|time| !time.is_null())
-        || matches!(pod.at(&["status", "phase"]).and_then(Node::text), Some("Succeeded" | "Failed"))
+    pod.at(&["metadata", "deletionTimestamp"])
+        .is_some_and(|time| !time.is_null())
+        || matches!(
+            pod.at(&["status", "phase"]).and_then(Node::text),
+            Some("Succeeded" | "Failed")
+        )
 }

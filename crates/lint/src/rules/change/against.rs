@@ -24,11 +24,16 @@ struct Instance<'a> {
 
 /// Reads the files of `--against`, if there are any.
 pub fn read(old: &[PathBuf], new: &[PathBuf], separately: bool) -> Result<Option<Set>, InputError> {
-    if [old, new].iter().all(|paths| paths.iter().any(|path| path.as_os_str() == "-")) {
+    if [old, new]
+        .iter()
+        .all(|paths| paths.iter().any(|path| path.as_os_str() == "-"))
+    {
         let message = "standard input can be the new files or those of --against, not both";
         return Err(InputError(message.to_owned()));
     }
-    let set = (!old.is_empty()).then(|| Set::read(old, separately)).transpose()?;
+    let set = (!old.is_empty())
+        .then(|| Set::read(old, separately))
+        .transpose()?;
     match set.iter().flat_map(|set| &set.unreadable).next() {
         Some((_, cause)) => Err(InputError(cause.clone())),
         None => Ok(set),
@@ -39,15 +44,28 @@ pub fn read(old: &[PathBuf], new: &[PathBuf], separately: bool) -> Result<Option
 pub fn check(new: &Set, old: &Set, is_store_given: bool, reports: &mut [Report]) {
     let (new, old) = (instances(new), instances(old));
     let pairs = pair(&old, &new);
-    for (old, new) in pairs.iter().filter_map(|(one, other)| old.get(*one).zip(new.get(*other))) {
+    for (old, new) in pairs
+        .iter()
+        .filter_map(|(one, other)| old.get(*one).zip(new.get(*other)))
+    {
         if let Some(report) = reports.get_mut(new.group) {
-            let stores = if is_store_given { (None, None) } else { run_stores(old, new) };
+            let stores = if is_store_given {
+                (None, None)
+            } else {
+                run_stores(old, new)
+            };
             compare(old, new, stores, report);
         }
     }
     let (replaced, replacing): (BTreeSet<usize>, BTreeSet<usize>) = pairs.into_iter().unzip();
-    for (_, it) in new.iter().enumerate().filter(|(index, _)| !replacing.contains(index)) {
-        let Some(report) = reports.get_mut(it.group) else { continue };
+    for (_, it) in new
+        .iter()
+        .enumerate()
+        .filter(|(index, _)| !replacing.contains(index))
+    {
+        let Some(report) = reports.get_mut(it.group) else {
+            continue;
+        };
         report.warn(
             Code::NotCompared,
             (&it.filter.path, it.filter.plugin.span_at("")),
@@ -55,12 +73,21 @@ pub fn check(new: &Set, old: &Set, is_store_given: bool, reports: &mut [Report])
             "if it replaces a filter, give it that filter's name, or compare the two alone",
         );
     }
-    for (_, it) in old.iter().enumerate().filter(|(index, _)| !replaced.contains(index)) {
-        let Some(report) = reports.first_mut() else { continue };
+    for (_, it) in old
+        .iter()
+        .enumerate()
+        .filter(|(index, _)| !replaced.contains(index))
+    {
+        let Some(report) = reports.first_mut() else {
+            continue;
+        };
         report.warn(
             Code::NotCompared,
             ("", Span::NONE),
-            format!("{} has no partner: if it is removed, retries of its requests run again", it.title()),
+            format!(
+                "{} has no partner: if it is removed, retries of its requests run again",
+                it.title()
+            ),
             "add the file that has it now, or compare it alone with the filter that replaces it",
         );
     }
@@ -91,11 +118,18 @@ impl Instance<'_> {
 
     /// Where it runs: its listener, or the namespace of its resource.
     fn place(&self) -> &str {
-        let chain = self.filter.chain.and_then(|(chain, _)| self.manifest.chains.get(chain));
+        let chain = self
+            .filter
+            .chain
+            .and_then(|(chain, _)| self.manifest.chains.get(chain));
         if let Some(listener) = chain.and_then(|chain| chain.listener.as_ref()) {
             return listener.name();
         }
-        let resource = self.manifest.resources.iter().rfind(|it| self.filter.path.starts_with(&it.path));
+        let resource = self
+            .manifest
+            .resources
+            .iter()
+            .rfind(|it| self.filter.path.starts_with(&it.path));
         resource.map_or("", |resource| resource.identity().1)
     }
 
@@ -108,7 +142,13 @@ impl Instance<'_> {
     }
 
     fn rule_names(&self) -> Option<String> {
-        let names: BTreeSet<&str> = self.config.as_ref()?.rules.iter().map(|rule| &*rule.name).collect();
+        let names: BTreeSet<&str> = self
+            .config
+            .as_ref()?
+            .rules
+            .iter()
+            .map(|rule| &*rule.name)
+            .collect();
         Some(Vec::from_iter(names).join(" "))
     }
 }
@@ -123,16 +163,21 @@ fn pair(old: &[Instance<'_>], new: &[Instance<'_>]) -> BTreeSet<(usize, usize)> 
         |it| Some(it.name().to_owned()),
         |it| it.rule_names(),
     ];
-    let [mut old_left, mut new_left] = [old, new].map(|side| side.iter().enumerate().collect::<Vec<_>>());
+    let [mut old_left, mut new_left] =
+        [old, new].map(|side| side.iter().enumerate().collect::<Vec<_>>());
     let mut pairs = BTreeSet::new();
     for mark in marks {
         let mut waiting: BTreeMap<String, VecDeque<usize>> = BTreeMap::new();
-        for (index, mark) in old_left.iter().filter_map(|(index, it)| Some((*index, mark(it)?))) {
+        for (index, mark) in old_left
+            .iter()
+            .filter_map(|(index, it)| Some((*index, mark(it)?)))
+        {
             waiting.entry(mark).or_default().push_back(index);
         }
         let mut taken = BTreeSet::new();
         new_left.retain(|(index, it)| {
-            let Some(partner) = mark(it).and_then(|mark| waiting.get_mut(&mark)?.pop_front()) else {
+            let Some(partner) = mark(it).and_then(|mark| waiting.get_mut(&mark)?.pop_front())
+            else {
                 return true;
             };
             pairs.insert((partner, *index));
@@ -146,20 +191,34 @@ fn pair(old: &[Instance<'_>], new: &[Instance<'_>]) -> BTreeSet<(usize, usize)> 
         return pairs;
     }
     // A mesh puts one resource into many chains, so a dump has copies of it. They have the partner of their original.
-    let json = |side: &[Instance<'_>], index: usize| side.get(index).map(|it| it.filter.plugin.json.clone());
-    let of_old: BTreeMap<_, _> = pairs.iter().map(|(one, other)| (json(old, *one), *other)).collect();
-    let of_new: BTreeMap<_, _> = pairs.iter().map(|(one, other)| (json(new, *other), *one)).collect();
+    let json = |side: &[Instance<'_>], index: usize| {
+        side.get(index).map(|it| it.filter.plugin.json.clone())
+    };
+    let of_old: BTreeMap<_, _> = pairs
+        .iter()
+        .map(|(one, other)| (json(old, *one), *other))
+        .collect();
+    let of_new: BTreeMap<_, _> = pairs
+        .iter()
+        .map(|(one, other)| (json(new, *other), *one))
+        .collect();
     let is_copy = |it: &Instance<'_>, other: Option<&Instance<'_>>| {
         it.filter.host == Host::Envoy && other.is_some_and(|other| other.filter.host != Host::Envoy)
     };
     for (one, it) in old_left {
         pairs.extend(
-            of_old.get(&json(old, one)).filter(|at| is_copy(it, new.get(**at))).map(|other| (one, *other)),
+            of_old
+                .get(&json(old, one))
+                .filter(|at| is_copy(it, new.get(**at)))
+                .map(|other| (one, *other)),
         );
     }
     for (other, it) in new_left {
         pairs.extend(
-            of_new.get(&json(new, other)).filter(|at| is_copy(it, old.get(**at))).map(|one| (*one, other)),
+            of_new
+                .get(&json(new, other))
+                .filter(|at| is_copy(it, old.get(**at)))
+                .map(|one| (*one, other)),
         );
     }
     pairs
@@ -183,28 +242,65 @@ fn compare(
         );
         return;
     };
-    let old_surroundings = Surroundings::new(old.manifest, old.filter, before).with_run_store(old_store);
-    let new_surroundings = Surroundings::new(new.manifest, new.filter, after).with_run_store(new_store);
+    let old_surroundings =
+        Surroundings::new(old.manifest, old.filter, before).with_run_store(old_store);
+    let new_surroundings =
+        Surroundings::new(new.manifest, new.filter, after).with_run_store(new_store);
     let changes = change::compare(
-        Version { config: before, surroundings: &old_surroundings },
-        Version { config: after, surroundings: &new_surroundings },
+        Version {
+            config: before,
+            surroundings: &old_surroundings,
+        },
+        Version {
+            config: after,
+            surroundings: &new_surroundings,
+        },
     );
-    for Change { kind, is_certain, rule, setting, message, advice, example } in changes {
+    for Change {
+        kind,
+        is_certain,
+        rule,
+        setting,
+        message,
+        advice,
+        example,
+    } in changes
+    {
         // Some changes of the store are outside the configuration.
         let is_written = setting.starts_with("store") || setting.starts_with("run.");
-        let setting = if kind == Kind::Store && !is_written { "store" } else { setting };
+        let setting = if kind == Kind::Store && !is_written {
+            "store"
+        } else {
+            setting
+        };
         let (place, span) = match rule {
-            Some(rule) => (format!("rules[{rule}].{setting}"), plugin.setting_span(rule, setting)),
+            Some(rule) => (
+                format!("rules[{rule}].{setting}"),
+                plugin.setting_span(rule, setting),
+            ),
             None => (setting.to_owned(), plugin.span_at(setting)),
         };
-        let place = if path.is_empty() { place } else { format!("{path}: {place}") };
+        let place = if path.is_empty() {
+            place
+        } else {
+            format!("{path}: {place}")
+        };
         let message = match example {
             Some(example) => format!("{message} (such as {example})"),
             None => message,
         };
-        let severity = if is_certain { Severity::Error } else { Severity::Warning };
-        let rule = rule.and_then(|index| after.rules.get(index)).map(|rule| rule.name.clone());
-        report.push(Finding { rule, ..Finding::new(severity, code(kind), (&place, span), message, advice) });
+        let severity = if is_certain {
+            Severity::Error
+        } else {
+            Severity::Warning
+        };
+        let rule = rule
+            .and_then(|index| after.rules.get(index))
+            .map(|rule| rule.name.clone());
+        report.push(Finding {
+            rule,
+            ..Finding::new(severity, code(kind), (&place, span), message, advice)
+        });
     }
 }
 
@@ -212,11 +308,24 @@ fn compare(
 /// for the folder of the new one.
 fn run_stores(old: &Instance<'_>, new: &Instance<'_>) -> (Option<Store>, Option<Store>) {
     let store = |instance: &Instance<'_>, file: &str| {
-        RunMember::read(&instance.filter.plugin, file).ok()??.store().ok().filter(Store::is_named)
+        RunMember::read(&instance.filter.plugin, file)
+            .ok()??
+            .store()
+            .ok()
+            .filter(Store::is_named)
     };
     let after = store(new, new.file);
-    let is_kept = |before: &Store| after.as_ref().is_some_and(|after| before.has_address_of(after));
-    (store(old, old.file).filter(is_kept).or_else(|| store(old, new.file)), after)
+    let is_kept = |before: &Store| {
+        after
+            .as_ref()
+            .is_some_and(|after| before.has_address_of(after))
+    };
+    (
+        store(old, old.file)
+            .filter(is_kept)
+            .or_else(|| store(old, new.file)),
+        after,
+    )
 }
 
 const fn code(kind: Kind) -> Code {

@@ -67,7 +67,15 @@ impl Change {
         advice: impl Into<String>,
     ) -> Self {
         let (message, advice) = (message.into(), advice.into());
-        Self { kind, is_certain: true, rule: None, setting, message, advice, example: None }
+        Self {
+            kind,
+            is_certain: true,
+            rule: None,
+            setting,
+            message,
+            advice,
+            example: None,
+        }
     }
 
     fn possible(
@@ -76,7 +84,10 @@ impl Change {
         message: impl Into<String>,
         advice: impl Into<String>,
     ) -> Self {
-        Self { is_certain: false, ..Self::certain(kind, setting, message, advice) }
+        Self {
+            is_certain: false,
+            ..Self::certain(kind, setting, message, advice)
+        }
     }
 }
 
@@ -84,7 +95,9 @@ impl Change {
 pub fn compare(old: Version<'_>, new: Version<'_>) -> Vec<Change> {
     let enforced = old.config.enforced_rules();
     // Without an enforced rule there are no records to lose.
-    let Some(longest) = enforced.max_by_key(|rule| record_life(rule).0) else { return Vec::new() };
+    let Some(longest) = enforced.max_by_key(|rule| record_life(rule).0) else {
+        return Vec::new();
+    };
     let life = life(longest);
     let mut changes = store::compare(old, new, &life);
     changes.extend(protect::compare(old, new, &life));
@@ -95,13 +108,22 @@ pub fn compare(old: Version<'_>, new: Version<'_>) -> Vec<Change> {
 /// How long the records of a configuration live.
 pub fn longest_life(config: &Config) -> Duration {
     let enforced = config.enforced_rules();
-    enforced.map(|rule| record_life(rule).0).max().unwrap_or_default()
+    enforced
+        .map(|rule| record_life(rule).0)
+        .max()
+        .unwrap_or_default()
 }
 
 /// How long the records of a rule live, and the setting that says so.
 fn record_life(rule: &Rule) -> (Duration, &'static str) {
-    let extended = rule.control.as_ref().and_then(|control| control.max_ttl).unwrap_or_default();
-    (rule.record_ttl, "record_ttl").max((rule.failed_ttl, "failed_ttl")).max((extended, "control.max_ttl"))
+    let extended = rule
+        .control
+        .as_ref()
+        .and_then(|control| control.max_ttl)
+        .unwrap_or_default();
+    (rule.record_ttl, "record_ttl")
+        .max((rule.failed_ttl, "failed_ttl"))
+        .max((extended, "control.max_ttl"))
 }
 
 /// [`record_life`] for messages: `24h (record_ttl)`.

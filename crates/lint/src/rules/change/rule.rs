@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use idempotency::config::{
-    FingerprintSpec, KeyFormat, KeyPart, KeySource, KeySyntax, MissingKey, Mode, OnAbandoned, Rule, Scope,
-    ScopePart, Unprotectable,
+    FingerprintSpec, KeyFormat, KeyPart, KeySource, KeySyntax, MissingKey, Mode, OnAbandoned, Rule,
+    Scope, ScopePart, Unprotectable,
 };
 use idempotency::request::key_sources::places;
 
@@ -54,7 +54,11 @@ pub fn compare(old: &Rule, new: Option<&Rule>) -> Vec<Change> {
 /// The changes by which the same request has another store key, or none.
 fn store_key(old: &Rule, new: &Rule) -> Vec<Change> {
     let message = |what: &str, result: &str| {
-        let from = if new.name == old.name { String::new() } else { format!(" from rule {}", new.name) };
+        let from = if new.name == old.name {
+            String::new()
+        } else {
+            format!(" from rule {}", new.name)
+        };
         format!(
             "requests of rule {} would get another {what}{from}, so retries of earlier ones would {result}",
             old.name
@@ -69,18 +73,29 @@ fn store_key(old: &Rule, new: &Rule) -> Vec<Change> {
     };
     let mut changes = Vec::new();
     if old.scope != new.scope {
-        let is_reordered = parts(old).iter().collect::<BTreeSet<_>>() == parts(new).iter().collect();
+        let is_reordered =
+            parts(old).iter().collect::<BTreeSet<_>>() == parts(new).iter().collect();
         let advice = if is_reordered {
             "list the parts in their old order: it is part of the store key, and has no other effect"
                 .to_owned()
         } else {
             keep("scope")
         };
-        changes.push(Change::certain(Kind::Scope, "scope", message("scope", "run again"), advice));
+        changes.push(Change::certain(
+            Kind::Scope,
+            "scope",
+            message("scope", "run again"),
+            advice,
+        ));
     }
     if old.namespace != new.namespace {
         let message = message("namespace", "run again");
-        changes.push(Change::certain(Kind::Namespace, "namespace", message, keep("namespace")));
+        changes.push(Change::certain(
+            Kind::Namespace,
+            "namespace",
+            message,
+            keep("namespace"),
+        ));
     }
     // Only the key's value is in the store key, not its source.
     if !sources(old).is_subset(&sources(new)) {
@@ -166,7 +181,11 @@ fn grpc_calls(old: &Rule, new: &Rule) -> Option<Change> {
                 "rule {}: its gRPC calls are no longer protected, so retries of earlier ones {result}",
                 old.name
             ),
-            format!("keep grpc: protect in rule {} until {} after the last call", new.name, life(old)),
+            format!(
+                "keep grpc: protect in rule {} until {} after the last call",
+                new.name,
+                life(old)
+            ),
         ));
     };
     (after.end_timeout < before.end_timeout).then(|| {
@@ -200,17 +219,40 @@ fn mcp_calls(old: &Rule, new: &Rule) -> Option<Change> {
 /// The limits that refuse a retry before its record is looked up.
 fn limits(old: &Rule, new: &Rule) -> impl Iterator<Item = Change> {
     let is_uuid = old.key.format == KeyFormat::Uuid;
-    let longest_key = if is_uuid { old.key.max_length.min(UUID_LENGTH) } else { old.key.max_length };
-    let has_header =
-        || sources(old).iter().flat_map(|it| &it.0).any(|part| matches!(part, KeyPart::Header(_)));
+    let longest_key = if is_uuid {
+        old.key.max_length.min(UUID_LENGTH)
+    } else {
+        old.key.max_length
+    };
+    let has_header = || {
+        sources(old)
+            .iter()
+            .flat_map(|it| &it.0)
+            .any(|part| matches!(part, KeyPart::Header(_)))
+    };
     let is_limited = |part: &ScopePart| {
-        !matches!(part, ScopePart::Authorization | ScopePart::Cookie(_) | ScopePart::Constant(_))
+        !matches!(
+            part,
+            ScopePart::Authorization | ScopePart::Cookie(_) | ScopePart::Constant(_)
+        )
     };
     let is_stricter = (old.key.syntax, new.key.syntax) == (KeySyntax::Lenient, KeySyntax::Strict);
     let limits = [
-        ("key.syntax", is_stricter && has_header(), "a key without quotes get 400"),
-        ("key.format", !is_uuid && new.key.format == KeyFormat::Uuid, "a key that is no UUID get 400"),
-        ("key.max_length", new.key.max_length < longest_key, "a longer key get 400"),
+        (
+            "key.syntax",
+            is_stricter && has_header(),
+            "a key without quotes get 400",
+        ),
+        (
+            "key.format",
+            !is_uuid && new.key.format == KeyFormat::Uuid,
+            "a key that is no UUID get 400",
+        ),
+        (
+            "key.max_length",
+            new.key.max_length < longest_key,
+            "a longer key get 400",
+        ),
         (
             "max_scope_length",
             new.max_scope_length < old.max_scope_length && parts(new).iter().any(is_limited),
@@ -243,6 +285,9 @@ fn parts(rule: &Rule) -> &[ScopePart] {
 }
 
 fn sources(rule: &Rule) -> BTreeSet<KeySource> {
-    let header = rule.key_from.is_empty().then(|| KeySource(vec![KeyPart::Header(rule.header.clone())]));
+    let header = rule
+        .key_from
+        .is_empty()
+        .then(|| KeySource(vec![KeyPart::Header(rule.header.clone())]));
     rule.key_from.iter().cloned().chain(header).collect()
 }

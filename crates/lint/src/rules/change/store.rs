@@ -1,6 +1,8 @@
 //! Compares where the records are.
 
-use idempotency::config::{OnStoreError, RecordFormat, RedisConfig, SharedDataConfig, StoreConfig, WhenFull};
+use idempotency::config::{
+    OnStoreError, RecordFormat, RedisConfig, SharedDataConfig, StoreConfig, WhenFull,
+};
 use idempotency::store::embedded::Geometry;
 
 use super::surroundings::Server;
@@ -36,8 +38,12 @@ pub fn compare(old: Version<'_>, new: Version<'_>, life: &str) -> Vec<Change> {
                     "first update every store service and filter, and give the Redis user the permissions for compact records",
                 ));
             }
-            let prefix = (before.key_prefix != after.key_prefix).then_some(("store.redis.key_prefix", None));
-            prefix.into_iter().chain(redis(old, new, before, after)).collect()
+            let prefix =
+                (before.key_prefix != after.key_prefix).then_some(("store.redis.key_prefix", None));
+            prefix
+                .into_iter()
+                .chain(redis(old, new, before, after))
+                .collect()
         }
         _ => vec![("store", None)],
     };
@@ -45,16 +51,23 @@ pub fn compare(old: Version<'_>, new: Version<'_>, life: &str) -> Vec<Change> {
         let message = format!(
             "another {setting} would lose the records, and retries of earlier requests would run again"
         );
-        let advice =
-            format!("keep it. The filter can't move records, so the only other way is to {}", pause(life));
+        let advice = format!(
+            "keep it. The filter can't move records, so the only other way is to {}",
+            pause(life)
+        );
         changes.push(match unless {
             None => Change::certain(Kind::Store, setting, message, advice),
-            Some(unless) => {
-                Change::possible(Kind::Store, setting, format!("{message}, unless {unless}"), advice)
-            }
+            Some(unless) => Change::possible(
+                Kind::Store,
+                setting,
+                format!("{message}, unless {unless}"),
+                advice,
+            ),
         });
     }
-    if (old.config.on_store_error, new.config.on_store_error) == (OnStoreError::Deny, OnStoreError::Allow) {
+    if (old.config.on_store_error, new.config.on_store_error)
+        == (OnStoreError::Deny, OnStoreError::Allow)
+    {
         changes.push(Change::possible(
             Kind::Policy,
             "on_store_error",
@@ -79,7 +92,10 @@ fn table(
     }
     // The native module's default is a name that `namespace` can have too.
     let [name, new_name] = [(before, plugins.0), (after, plugins.1)].map(|(settings, plugin)| {
-        settings.namespace.as_ref().or(plugin.as_ref().filter(|it| it.is_native).map(|it| &it.name))
+        settings
+            .namespace
+            .as_ref()
+            .or(plugin.as_ref().filter(|it| it.is_native).map(|it| &it.name))
     });
     if before.namespace != after.namespace && name != new_name {
         return Some(("store.shared_data.namespace", None));
@@ -87,7 +103,12 @@ fn table(
     let (one, other) = match plugins {
         (Some(one), Some(other)) => (one, other),
         (None, None) => return None,
-        _ => return Some(("vm_id, name or root_id", Some("they are the same: only one side shows them"))),
+        _ => {
+            return Some((
+                "vm_id, name or root_id",
+                Some("they are the same: only one side shows them"),
+            ));
+        }
     };
     let is_default = before.namespace.is_none() && after.namespace.is_none();
     let settings = [
@@ -100,7 +121,10 @@ fn table(
         ("root_id", is_default && one.root_id != other.root_id),
     ];
     let (setting, _) = settings.into_iter().find(|(_, is_changed)| *is_changed)?;
-    Some((setting, (one.host != other.host).then_some("the mesh derives the same one from the resource")))
+    Some((
+        setting,
+        (one.host != other.host).then_some("the mesh derives the same one from the resource"),
+    ))
 }
 
 /// The Wasm module can't resize a table. The native one can, and `max_bytes` is only a limit in both.
@@ -110,7 +134,11 @@ fn table_size(
     after: &SharedDataConfig,
     life: &str,
 ) -> Option<Change> {
-    let is_native = new.surroundings.plugin.as_ref().is_some_and(|plugin| plugin.is_native);
+    let is_native = new
+        .surroundings
+        .plugin
+        .as_ref()
+        .is_some_and(|plugin| plugin.is_native);
     (!is_native && Geometry::for_records(before.max_records) != Geometry::for_records(after.max_records)).then(|| {
         Change::certain(
             Kind::Store,
@@ -125,29 +153,48 @@ fn table_size(
     })
 }
 
-fn redis(old: Version<'_>, new: Version<'_>, before: &RedisConfig, after: &RedisConfig) -> Option<Loss> {
+fn redis(
+    old: Version<'_>,
+    new: Version<'_>,
+    before: &RedisConfig,
+    after: &RedisConfig,
+) -> Option<Loss> {
     const SAME: Option<&str> = Some("both lead to the same data");
     if let (Some(one), Some(other)) = (&old.surroundings.run_store, &new.surroundings.run_store) {
-        return other.named_by().filter(|_| !one.has_address_of(other)).map(|setting| (setting, SAME));
+        return other
+            .named_by()
+            .filter(|_| !one.has_address_of(other))
+            .map(|setting| (setting, SAME));
     }
     let server = |version: Version<'_>, redis: &RedisConfig| match &redis.server {
-        Some(server) => Server::from_urls(server.urls.iter().map(String::as_str), server.sentinel.as_deref()),
+        Some(server) => Server::from_urls(
+            server.urls.iter().map(String::as_str),
+            server.sentinel.as_deref(),
+        ),
         None => version.surroundings.redis.clone(),
     };
     if let (Some(one), Some(other)) = (server(old, before), server(new, after)) {
         if one.database != other.database {
             return Some(("database of Redis", None));
         }
-        let is_other = one.addresses.is_disjoint(&other.addresses) || one.sentinel != other.sentinel;
+        let is_other =
+            one.addresses.is_disjoint(&other.addresses) || one.sentinel != other.sentinel;
         return is_other.then_some(("address of Redis", SAME));
     }
-    let host = |redis: &RedisConfig| redis.gateway.as_ref().map(|gateway| gateway.authority.clone());
+    let host = |redis: &RedisConfig| {
+        redis
+            .gateway
+            .as_ref()
+            .map(|gateway| gateway.authority.clone())
+    };
     if host(before) != host(after) {
         return Some(("store.redis.gateway", SAME));
     }
     let (one, other) = (&old.surroundings.endpoints, &new.surroundings.endpoints);
     if !one.is_empty() && !other.is_empty() {
-        return one.is_disjoint(other).then_some(("address of the store's cluster", SAME));
+        return one
+            .is_disjoint(other)
+            .then_some(("address of the store's cluster", SAME));
     }
     let is_other = before.cluster != after.cluster
         || before.service.is_some() != after.service.is_some()

@@ -32,8 +32,11 @@ struct Entry<'a> {
 
 pub fn compare(old: Version<'_>, new: Version<'_>) -> Vec<Change> {
     let (before, after) = (&old.config.rules, &new.config.rules);
-    let by_name: HashMap<&str, usize> =
-        after.iter().enumerate().map(|(at, rule)| (&*rule.name, at)).collect();
+    let by_name: HashMap<&str, usize> = after
+        .iter()
+        .enumerate()
+        .map(|(at, rule)| (&*rule.name, at))
+        .collect();
     let namesake = |rule: &Rule| by_name.get(&*rule.name).copied();
     let kept = kept_rules(before, after, namesake);
     let mut successions = Successions::new();
@@ -42,10 +45,18 @@ pub fn compare(old: Version<'_>, new: Version<'_>) -> Vec<Change> {
     let mut changes = Vec::new();
     let matched: BTreeSet<usize> = successions.keys().map(|(index, _)| *index).collect();
     let named = old.surroundings.named_rules(old.config);
-    for (index, rule) in before.iter().enumerate().filter(|(_, rule)| rule.mode == Mode::Enforce) {
+    for (index, rule) in before
+        .iter()
+        .enumerate()
+        .filter(|(_, rule)| rule.mode == Mode::Enforce)
+    {
         let Some(heir) = namesake(rule) else { continue };
         let is_matched = matched.contains(&index);
-        if named.as_ref().is_some_and(|named| named.contains(&*rule.name)) || !(is_complete || is_matched) {
+        if named
+            .as_ref()
+            .is_some_and(|named| named.contains(&*rule.name))
+            || !(is_complete || is_matched)
+        {
             successions.entry((index, Some(heir))).or_default();
         } else if named.is_none() && !is_matched && !kept.contains(&(false, index)) {
             // Its `match` gives it no request, so it is there for routes that name it.
@@ -57,8 +68,14 @@ pub fn compare(old: Version<'_>, new: Version<'_>) -> Vec<Change> {
         }
     }
     for ((index, heir), example) in successions {
-        let found = before.get(index).into_iter().flat_map(|rule| differences(rule, after, heir));
-        changes.extend(found.map(|change| Change { example: example.clone(), ..change }));
+        let found = before
+            .get(index)
+            .into_iter()
+            .flat_map(|rule| differences(rule, after, heir));
+        changes.extend(found.map(|change| Change {
+            example: example.clone(),
+            ..change
+        }));
     }
     changes.extend(old.surroundings.route_change(old.config, new));
     if !is_complete {
@@ -72,9 +89,18 @@ pub fn compare(old: Version<'_>, new: Version<'_>) -> Vec<Change> {
     changes
 }
 
-fn differences(old: &Rule, rules: &[Rc<Rule>], heir: Option<usize>) -> impl Iterator<Item = Change> + use<> {
+fn differences(
+    old: &Rule,
+    rules: &[Rc<Rule>],
+    heir: Option<usize>,
+) -> impl Iterator<Item = Change> + use<> {
     let new = heir.and_then(|index| rules.get(index)).map(|rule| &**rule);
-    rule::compare(old, new).into_iter().map(move |change| Change { rule: heir, ..change })
+    rule::compare(old, new)
+        .into_iter()
+        .map(move |change| Change {
+            rule: heir,
+            ..change
+        })
 }
 
 /// The rules that both lists have in the same order, and without a change that matters, each as `(is_new, index)`. A request
@@ -86,7 +112,9 @@ fn kept_rules(
 ) -> BTreeSet<(bool, usize)> {
     let (mut kept, mut last) = (BTreeSet::new(), None);
     for (index, old) in before.iter().enumerate() {
-        let Some((at, new)) = namesake(old).and_then(|at| Some((at, after.get(at)?))) else { continue };
+        let Some((at, new)) = namesake(old).and_then(|at| Some((at, after.get(at)?))) else {
+            continue;
+        };
         let matches_alike = old.matcher.methods == new.matcher.methods
             && old.matcher.hosts == new.matcher.hosts
             && path_text(old) == path_text(new);
@@ -123,7 +151,11 @@ fn search(
                 .entry((path_text(rule), is_wide))
                 .or_insert_with(|| (Pattern::new(&rule.matcher.path, is_wide, &room), Vec::new()));
             pattern.is_wanted |= !kept.contains(&(is_new, index));
-            entries.push(Entry { is_new, index, rule });
+            entries.push(Entry {
+                is_new,
+                index,
+                rule,
+            });
         }
     }
     let (patterns, entries): (Vec<_>, Vec<_>) = groups.into_values().unzip();
@@ -131,12 +163,21 @@ fn search(
         return Ok(());
     }
     let mut is_complete = true;
-    combinations::each_combination(&patterns, &mut Budget(MOST_STEPS), |path, matching, budget| {
-        is_complete &=
-            !matching.iter().filter_map(|index| patterns.get(*index)).any(Pattern::lacks_automaton);
-        let entries = matching.iter().filter_map(|index| entries.get(*index)).flatten();
-        try_hosts(entries.copied(), path, budget, successions)
-    })?;
+    combinations::each_combination(
+        &patterns,
+        &mut Budget(MOST_STEPS),
+        |path, matching, budget| {
+            is_complete &= !matching
+                .iter()
+                .filter_map(|index| patterns.get(*index))
+                .any(Pattern::lacks_automaton);
+            let entries = matching
+                .iter()
+                .filter_map(|index| entries.get(*index))
+                .flatten();
+            try_hosts(entries.copied(), path, budget, successions)
+        },
+    )?;
     if is_complete { Ok(()) } else { Err(TooComplex) }
 }
 
@@ -151,7 +192,10 @@ fn try_hosts<'a>(
     let mut by_host: BTreeMap<&[u8], Vec<_>> = BTreeMap::new();
     for entry in entries {
         let hosts = &entry.rule.matcher.hosts;
-        for host in hosts.iter().chain(hosts.is_empty().then_some(&HostPattern::Any)) {
+        for host in hosts
+            .iter()
+            .chain(hosts.is_empty().then_some(&HostPattern::Any))
+        {
             let (name, port) = match host {
                 HostPattern::Any => (&b""[..], None),
                 HostPattern::Exact(text) | HostPattern::Suffix(text) => split_port(text.as_bytes()),
@@ -162,21 +206,49 @@ fn try_hosts<'a>(
     for name in by_host.keys() {
         let mut host = name.to_vec();
         if name.first().is_none_or(|first| *first == b'.') {
-            let label = |number: usize| if number == 0 { "any".to_owned() } else { format!("any{number}") };
-            let mut hosts = (0..=by_host.len()).map(|number| [label(number).as_bytes(), name].concat());
-            host = hosts.find(|host| !by_host.contains_key(host.as_slice())).unwrap_or_default();
+            let label = |number: usize| {
+                if number == 0 {
+                    "any".to_owned()
+                } else {
+                    format!("any{number}")
+                }
+            };
+            let mut hosts =
+                (0..=by_host.len()).map(|number| [label(number).as_bytes(), name].concat());
+            host = hosts
+                .find(|host| !by_host.contains_key(host.as_slice()))
+                .unwrap_or_default();
         }
         let suffixes = (0..=host.len()).filter_map(|at| {
-            host.get(at..).filter(|rest| at == 0 || rest.first().is_none_or(|first| *first == b'.'))
+            host.get(at..)
+                .filter(|rest| at == 0 || rest.first().is_none_or(|first| *first == b'.'))
         });
-        let candidates: Vec<_> = suffixes.filter_map(|suffix| by_host.get(suffix)).flatten().collect();
+        let candidates: Vec<_> = suffixes
+            .filter_map(|suffix| by_host.get(suffix))
+            .flatten()
+            .collect();
         let ports: BTreeSet<&[u8]> = candidates.iter().filter_map(|(_, port)| *port).collect();
-        let other =
-            (80..=u16::MAX).map(|port| port.to_string()).find(|port| !ports.contains(port.as_bytes()));
+        let other = (80..=u16::MAX)
+            .map(|port| port.to_string())
+            .find(|port| !ports.contains(port.as_bytes()));
         let entries: Vec<Entry<'_>> = candidates.iter().map(|(entry, _)| *entry).collect();
-        for port in other.iter().map(String::as_bytes).chain(ports.iter().copied()) {
-            let authority = if port == b"80" { host.clone() } else { [&host, &b":"[..], port].concat() };
-            try_methods(&entries, (&authority, !name.is_empty()), path, budget, successions)?;
+        for port in other
+            .iter()
+            .map(String::as_bytes)
+            .chain(ports.iter().copied())
+        {
+            let authority = if port == b"80" {
+                host.clone()
+            } else {
+                [&host, &b":"[..], port].concat()
+            };
+            try_methods(
+                &entries,
+                (&authority, !name.is_empty()),
+                path,
+                budget,
+                successions,
+            )?;
         }
     }
     Ok(())
@@ -191,25 +263,46 @@ fn try_methods(
 ) -> Result<(), TooComplex> {
     let [before, after] = [false, true].map(|is_new| {
         let side = entries.iter().filter(|entry| entry.is_new == is_new);
-        let ordered: BTreeMap<usize, Rc<Rule>> =
-            side.map(|entry| (entry.index, Rc::clone(entry.rule))).collect();
+        let ordered: BTreeMap<usize, Rc<Rule>> = side
+            .map(|entry| (entry.index, Rc::clone(entry.rule)))
+            .collect();
         ordered.into_iter().unzip::<_, _, Vec<_>, Vec<_>>()
     });
     let authority = Authority::parse(host, b"http");
     // In reverse, so that examples have POST rather than PATCH.
-    let methods: BTreeSet<&String> = before.1.iter().flat_map(|rule| &rule.matcher.methods).collect();
+    let methods: BTreeSet<&String> = before
+        .1
+        .iter()
+        .flat_map(|rule| &rule.matcher.methods)
+        .collect();
     budget.spend(MATCH_STEPS * entries.len() * (methods.len() + 1))?;
     for method in methods.into_iter().rev() {
         let taker = |(indexes, rules): &(Vec<usize>, Vec<Rc<Rule>>)| {
-            let coverage = decide_coverage(rules, method.as_bytes(), &authority, path, &RouteOverride::None);
-            let Coverage::Covered(rule) = coverage else { return None };
-            Some((*indexes.get(rules.iter().position(|one| Rc::ptr_eq(one, rule))?)?, rule.mode))
+            let coverage = decide_coverage(
+                rules,
+                method.as_bytes(),
+                &authority,
+                path,
+                &RouteOverride::None,
+            );
+            let Coverage::Covered(rule) = coverage else {
+                return None;
+            };
+            Some((
+                *indexes.get(rules.iter().position(|one| Rc::ptr_eq(one, rule))?)?,
+                rule.mode,
+            ))
         };
         if let Some((index, Mode::Enforce)) = taker(&before) {
-            successions.entry((index, taker(&after).map(|(heir, _)| heir))).or_insert_with(|| {
-                let host = if is_named { host } else { b"" };
-                Some(format!("{method} {}", String::from_utf8_lossy(&[host, path].concat())))
-            });
+            successions
+                .entry((index, taker(&after).map(|(heir, _)| heir)))
+                .or_insert_with(|| {
+                    let host = if is_named { host } else { b"" };
+                    Some(format!(
+                        "{method} {}",
+                        String::from_utf8_lossy(&[host, path].concat())
+                    ))
+                });
         }
     }
     Ok(())

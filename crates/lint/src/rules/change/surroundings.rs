@@ -79,7 +79,10 @@ impl Surroundings {
 
     /// For an Envoy that stays the same, and whose routes have no metadata.
     pub fn without_overrides() -> Self {
-        Self { routes: Some(BTreeSet::new()), ..Self::default() }
+        Self {
+            routes: Some(BTreeSet::new()),
+            ..Self::default()
+        }
     }
 
     pub(super) fn variable(&self, name: &str) -> Option<&str> {
@@ -96,7 +99,12 @@ impl Surroundings {
 
     /// The rules that routes name; `None` if that is not known.
     pub(super) fn named_rules(&self, config: &Config) -> Option<BTreeSet<&str>> {
-        Some(self.overrides(config)?.into_iter().filter_map(|route| route.rule.as_deref()).collect())
+        Some(
+            self.overrides(config)?
+                .into_iter()
+                .filter_map(|route| route.rule.as_deref())
+                .collect(),
+        )
     }
 
     /// Whether routes choose other rules than before.
@@ -132,69 +140,127 @@ impl Plugin {
     /// Meshes derive the names as Istio's `model/extensions.go` and Envoy Gateway's `translator/wasm.go` do.
     fn new(manifest: &Manifest, filter: &Filter) -> Option<Self> {
         let settings = ModuleSettings::new(filter);
-        let root_id = settings.root_id().filter(|_| !filter.is_native).unwrap_or_default().to_owned();
-        let resource = || manifest.resources.iter().rfind(|resource| filter.path.starts_with(&resource.path));
+        let root_id = settings
+            .root_id()
+            .filter(|_| !filter.is_native)
+            .unwrap_or_default()
+            .to_owned();
+        let resource = || {
+            manifest
+                .resources
+                .iter()
+                .rfind(|resource| filter.path.starts_with(&resource.path))
+        };
         let (vm_id, name) = match filter.host {
             Host::None => return None,
-            _ if filter.is_native => {
-                (String::new(), settings.native_filter_name().unwrap_or_default().to_owned())
-            }
+            _ if filter.is_native => (
+                String::new(),
+                settings.native_filter_name().unwrap_or_default().to_owned(),
+            ),
             Host::Envoy => (
                 settings.vm_id().unwrap_or_default().to_owned(),
                 settings.name().unwrap_or_default().to_owned(),
             ),
-            Host::Istio => (String::new(), format!("{}.{}", namespace(resource()?), filter.name)),
+            Host::Istio => (
+                String::new(),
+                format!("{}.{}", namespace(resource()?), filter.name),
+            ),
             Host::EnvoyGateway => {
                 let in_chain = filter_name(resource()?, filter.index_in_policy()?);
                 let (_, vm_id) = in_chain.split_once('/')?;
-                (vm_id.to_owned(), settings.name().unwrap_or(vm_id).to_owned())
+                (
+                    vm_id.to_owned(),
+                    settings.name().unwrap_or(vm_id).to_owned(),
+                )
             }
         };
         let is_wasm_plugin = filter.host == Host::Istio && resource()?.kind() == "WasmPlugin";
-        Some(Self { host: filter.host, is_native: filter.is_native, is_wasm_plugin, vm_id, name, root_id })
+        Some(Self {
+            host: filter.host,
+            is_native: filter.is_native,
+            is_wasm_plugin,
+            vm_id,
+            name,
+            root_id,
+        })
     }
 }
 
 impl Server {
     /// `None` without a valid URL.
-    pub fn from_urls<'a>(urls: impl Iterator<Item = &'a str>, sentinel: Option<&str>) -> Option<Self> {
-        let servers: Vec<_> =
-            urls.filter_map(|url| RedisUrl::parse_with_scheme(url).ok()?.connection_info().ok()).collect();
+    pub fn from_urls<'a>(
+        urls: impl Iterator<Item = &'a str>,
+        sentinel: Option<&str>,
+    ) -> Option<Self> {
+        let servers: Vec<_> = urls
+            .filter_map(|url| {
+                RedisUrl::parse_with_scheme(url)
+                    .ok()?
+                    .connection_info()
+                    .ok()
+            })
+            .collect();
         Some(Self {
             database: servers.first()?.redis_settings().db(),
-            addresses: servers.iter().map(|server| server.addr().to_string().to_ascii_lowercase()).collect(),
+            addresses: servers
+                .iter()
+                .map(|server| server.addr().to_string().to_ascii_lowercase())
+                .collect(),
             sentinel: sentinel.map(str::to_owned),
         })
     }
 }
 
 fn endpoints(manifest: &Manifest, cluster: &str) -> BTreeSet<String> {
-    Cluster::named(manifest, cluster).map(Cluster::socket_addresses).unwrap_or_default()
+    Cluster::named(manifest, cluster)
+        .map(Cluster::socket_addresses)
+        .unwrap_or_default()
 }
 
 fn behind_link(manifest: &Manifest, cluster: &str) -> Option<Server> {
-    let listener = Listener::named(manifest, Cluster::named(manifest, cluster)?.any_internal_target()?)?;
+    let listener = Listener::named(
+        manifest,
+        Cluster::named(manifest, cluster)?.any_internal_target()?,
+    )?;
     let addresses = endpoints(manifest, listener.any_redis_cluster()?);
-    (!addresses.is_empty()).then_some(Server { addresses, database: 0, sentinel: None })
+    (!addresses.is_empty()).then_some(Server {
+        addresses,
+        database: 0,
+        sentinel: None,
+    })
 }
 
 /// The Redis of the containers that run `serve-store`.
 fn behind_service(manifest: &Manifest) -> Option<Server> {
     let resources = manifest.resources.iter().map(Resource::new);
-    let words: Vec<&str> =
-        resources.flat_map(|resource| resource.texts_in_containers_with("serve-store")).collect();
-    let sentinel = words.iter().find_map(|word| word.strip_prefix("--sentinel="));
-    let urls =
-        words.iter().map(|word| word.trim_start_matches("--redis=")).filter(|word| word.starts_with("redis"));
+    let words: Vec<&str> = resources
+        .flat_map(|resource| resource.texts_in_containers_with("serve-store"))
+        .collect();
+    let sentinel = words
+        .iter()
+        .find_map(|word| word.strip_prefix("--sentinel="));
+    let urls = words
+        .iter()
+        .map(|word| word.trim_start_matches("--redis="))
+        .filter(|word| word.starts_with("redis"));
     Server::from_urls(urls, sentinel)
 }
 
 fn routes(manifest: &Manifest, filter: &Filter) -> Option<BTreeSet<Override>> {
-    let table = ConnectionManager::containing(manifest, filter)?.0.routes(manifest)?;
+    let table = ConnectionManager::containing(manifest, filter)?
+        .0
+        .routes(manifest)?;
     let routes = RouteTable::from(&table.node).routes_with_metadata();
     let overrides = routes.into_iter().filter_map(|(condition, metadata)| {
-        let rule = if metadata.is_off() { None } else { Some(metadata.rule().value?.to_owned()) };
-        Some(Override { requests: condition.to_json().to_string(), rule })
+        let rule = if metadata.is_off() {
+            None
+        } else {
+            Some(metadata.rule().value?.to_owned())
+        };
+        Some(Override {
+            requests: condition.to_json().to_string(),
+            rule,
+        })
     });
     Some(overrides.collect())
 }

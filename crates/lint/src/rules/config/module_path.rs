@@ -13,18 +13,34 @@ const SEARCH_PATH: &str = "ENVOY_DYNAMIC_MODULES_SEARCH_PATH";
 
 /// A missing module is only a note unless `is_required`, because the path is often that of a container.
 pub fn check(set: &Set, group: &Group, is_required: bool, report: &mut Report) {
-    for instance in group.manifest.instances().filter(|instance| !instance.settings.is_null()) {
+    for instance in group
+        .manifest
+        .instances()
+        .filter(|instance| !instance.settings.is_null())
+    {
         let Some((module, span)) = local_path(&group.manifest, instance) else {
             report.unchecked("remote or inline code");
             continue;
         };
-        if set.files.get(group.holder(&instance.path, span)).and_then(|file| file.beside(&module)).is_some() {
+        if set
+            .files
+            .get(group.holder(&instance.path, span))
+            .and_then(|file| file.beside(&module))
+            .is_some()
+        {
             continue;
         }
-        let (at, message) =
-            ((instance.path.as_str(), span), format!("the module {module} does not exist here"));
+        let (at, message) = (
+            (instance.path.as_str(), span),
+            format!("the module {module} does not exist here"),
+        );
         if is_required {
-            report.error(Code::ModulePath, at, message, "correct the path, or put the module there");
+            report.error(
+                Code::ModulePath,
+                at,
+                message,
+                "correct the path, or put the module there",
+            );
         } else {
             report.note(
                 Code::ModulePath,
@@ -44,7 +60,10 @@ fn local_path(manifest: &Manifest, instance: &Filter) -> Option<(String, Span)> 
         ModuleLocation::File(path) => path.to_owned(),
         ModuleLocation::Library(name) => {
             let folder = std::env::var_os(SEARCH_PATH).unwrap_or_default();
-            Path::new(&folder).join(format!("lib{name}.so")).display().to_string()
+            Path::new(&folder)
+                .join(format!("lib{name}.so"))
+                .display()
+                .to_string()
         }
     };
     Some((path, span))

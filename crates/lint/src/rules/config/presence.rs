@@ -18,19 +18,26 @@ pub fn check_filter(group: &Group, is_elsewhere: bool, is_separate: bool, report
     const ADVICE: &str = "a filter is found by its configuration (store and rules), or by \"idempotency\" in its name, \
                           root_id or module; give a file of routes together with the file that loads the filter";
     let manifest = &group.manifest;
-    let is_link_plugin = manifest.link_filters.iter().any(|filter| filter.host == Host::None);
+    let is_link_plugin = manifest
+        .link_filters
+        .iter()
+        .any(|filter| filter.host == Host::None);
     // The filter of a reader can be in another file, unless this one shows all that a request passes, or the set has no filter.
     let is_beside_filter = |reader: &Filter| {
         let is_in_whole_set = reader.host != Host::None && !is_elsewhere && !is_separate;
         reader.host == Host::EnvoyGateway || manifest.is_closed || is_in_whole_set
     };
-    if !manifest.filters.is_empty() || is_link_plugin || !manifest.readers.iter().all(is_beside_filter) {
+    if !manifest.filters.is_empty()
+        || is_link_plugin
+        || !manifest.readers.iter().all(is_beside_filter)
+    {
         return;
     }
     for file in &group.files {
         let path = group.path_prefix(*file);
         if is_elsewhere {
-            let message = "none of the filters applies to this file, so what it serves may be unprotected";
+            let message =
+                "none of the filters applies to this file, so what it serves may be unprotected";
             report.warn(Code::NoFilter, (path, Span::NONE), message, ADVICE);
             report.unchecked("files that no filter applies to");
         } else {
@@ -49,12 +56,18 @@ pub fn check_kinds(manifest: &Manifest, report: &mut Report) {
     for resource in &manifest.resources {
         let kind = resource.kind();
         let is_meant = |known: &&str| {
-            strsim::damerau_levenshtein(&kind.to_ascii_lowercase(), &known.to_ascii_lowercase()) <= 1
+            strsim::damerau_levenshtein(&kind.to_ascii_lowercase(), &known.to_ascii_lowercase())
+                <= 1
         };
         // The Gateway API puts an X in front of its experimental kinds.
-        let meant = KINDS.split(' ').find(is_meant).filter(|known| *known != kind.trim_start_matches('X'));
+        let meant = KINDS
+            .split(' ')
+            .find(is_meant)
+            .filter(|known| *known != kind.trim_start_matches('X'));
         let is_of_mesh = Resource::new(resource).api_version().is_none_or(|api| {
-            ["istio.io/", "envoyproxy.io/", "gateway.networking."].iter().any(|group| api.contains(group))
+            ["istio.io/", "envoyproxy.io/", "gateway.networking."]
+                .iter()
+                .any(|group| api.contains(group))
         });
         let is_malformed = !kind.bytes().all(|byte| byte.is_ascii_alphanumeric());
         if is_of_mesh && (meant.is_some() || is_malformed) {
@@ -74,20 +87,33 @@ pub fn check_duplicates(set: &Set, reports: &mut [Report]) {
     let mut first = HashMap::new();
     for (index, (group, report)) in set.groups.iter().zip(reports).enumerate() {
         for resource in &group.manifest.resources {
-            let (name, file) = (resource.identity().0, group.holder(&resource.path, Span::NONE));
+            let (name, file) = (
+                resource.identity().0,
+                group.holder(&resource.path, Span::NONE),
+            );
             if name.is_empty() || !set.is_home(index, file) {
                 continue;
             }
             // Istio and the Gateway API both have a Gateway.
-            let api = Resource::new(resource).api_version().and_then(|version| version.split_once('/'));
-            let identity = (api.map(|(api, _)| api), resource.kind(), namespace(resource), name);
+            let api = Resource::new(resource)
+                .api_version()
+                .and_then(|version| version.split_once('/'));
+            let identity = (
+                api.map(|(api, _)| api),
+                resource.kind(),
+                namespace(resource),
+                name,
+            );
             let Some((other_group, other_file)) = first.get(&identity).copied() else {
                 first.insert(identity, (index, file));
                 continue;
             };
             let other = set.file_name(other_file);
-            let how =
-                if other_group == index { "both are checked" } else { "each is checked with its own filter" };
+            let how = if other_group == index {
+                "both are checked"
+            } else {
+                "each is checked with its own filter"
+            };
             report.note(
                 Code::Duplicate,
                 Resource::new(resource).name_location(),
@@ -107,8 +133,9 @@ pub fn note_gaps(manifest: &Manifest, filter: &Filter, report: &mut Report) {
         return report.unchecked("the Envoy around a bare plugin configuration");
     }
     let manager = ConnectionManager::containing(manifest, filter);
-    let has_routes =
-        manager.map_or(!manifest.routes.is_empty(), |(manager, _)| manager.routes(manifest).is_some());
+    let has_routes = manager.map_or(!manifest.routes.is_empty(), |(manager, _)| {
+        manager.routes(manifest).is_some()
+    });
     if !has_routes {
         report.unchecked("retries, for lack of routes");
     }

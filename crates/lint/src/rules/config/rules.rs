@@ -14,20 +14,34 @@ use crate::paths::trie::{Hosts, Trie};
 use crate::report::Report;
 
 pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
-    let paths: Vec<PathSet> =
-        config.rules.iter().map(|rule| PathSet::from_rule(&rule.matcher.path)).collect();
-    let table =
-        ConnectionManager::containing(manifest, filter).and_then(|(manager, _)| manager.routes(manifest));
-    let destinations = table.as_ref().and_then(|table| Destinations::new((&table.node).into(), config));
+    let paths: Vec<PathSet> = config
+        .rules
+        .iter()
+        .map(|rule| PathSet::from_rule(&rule.matcher.path))
+        .collect();
+    let table = ConnectionManager::containing(manifest, filter)
+        .and_then(|(manager, _)| manager.routes(manifest));
+    let destinations = table
+        .as_ref()
+        .and_then(|table| Destinations::new((&table.node).into(), config));
     let (mut reachable, mut has_given_up) = (Trie::default(), false);
     for (index, (rule, own)) in config.rules.iter().zip(&paths).enumerate() {
         let place = |member: &str| format!("rules[{index}]{member}");
         let mut warn = |code, member: &str, message: String, advice: &str| {
             let (path, span) = (place(member), filter.plugin.span_at(&place(member)));
-            let path = if filter.path.is_empty() { path } else { format!("{}: {path}", filter.path) };
+            let path = if filter.path.is_empty() {
+                path
+            } else {
+                format!("{}: {path}", filter.path)
+            };
             report.warn(code, (&path, span), message, advice);
         };
-        for (at, method) in rule.matcher.methods.iter().enumerate().filter(|(_, method)| is_mistyped(method))
+        for (at, method) in rule
+            .matcher
+            .methods
+            .iter()
+            .enumerate()
+            .filter(|(_, method)| is_mistyped(method))
         {
             warn(
                 Code::RuleMethod,
@@ -61,9 +75,13 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
         let hosts = Hosts::from_rule(&rule.matcher.hosts);
         let mut first: Option<usize> = None;
         let search = reachable.find(&hosts.sample(), &own.sample_outlines(), |at| {
-            let covers = config.rules.get(at).zip(paths.get(at)).is_some_and(|(earlier, paths)| {
-                covers_methods_and_hosts(&earlier.matcher, &rule.matcher) && paths.includes(own)
-            });
+            let covers = config
+                .rules
+                .get(at)
+                .zip(paths.get(at))
+                .is_some_and(|(earlier, paths)| {
+                    covers_methods_and_hosts(&earlier.matcher, &rule.matcher) && paths.includes(own)
+                });
             if covers && first.is_none_or(|first| at < first) {
                 first = Some(at);
             }
@@ -82,8 +100,12 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
             continue;
         }
         reachable.insert(&hosts, &own.outlines, index);
-        let is_routed = destinations.as_ref().map_or(Ok(true), |routes| routes.take(rule, &hosts, own));
-        if matches!(search.and(is_routed), Err(TooComplex)) && !std::mem::replace(&mut has_given_up, true) {
+        let is_routed = destinations
+            .as_ref()
+            .map_or(Ok(true), |routes| routes.take(rule, &hosts, own));
+        if matches!(search.and(is_routed), Err(TooComplex))
+            && !std::mem::replace(&mut has_given_up, true)
+        {
             warn(
                 Code::RuleUnchecked,
                 ".match",
@@ -116,10 +138,14 @@ fn is_mistyped(method: &str) -> bool {
 
 /// Finds an apparent placeholder in a literal path.
 fn pattern_in(path: &str) -> Option<&str> {
-    let end =
-        path.find('{').and_then(|begin| path.get(begin..)).and_then(|rest| rest.get(..=rest.find('}')?));
+    let end = path
+        .find('{')
+        .and_then(|begin| path.get(begin..))
+        .and_then(|rest| rest.get(..=rest.find('}')?));
     let star = path.find('*').and_then(|at| path.get(at..=at));
-    let named = path.split('/').find(|part| part.len() > 1 && part.starts_with(':'));
+    let named = path
+        .split('/')
+        .find(|part| part.len() > 1 && part.starts_with(':'));
     star.or(end).or(named)
 }
 

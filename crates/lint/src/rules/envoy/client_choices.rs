@@ -8,9 +8,15 @@ use crate::model::envoy::{ConnectionManager, RouteTable};
 use crate::report::Report;
 
 pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
-    let Some((own, _)) = ConnectionManager::containing(manifest, filter) else { return };
+    let Some((own, _)) = ConnectionManager::containing(manifest, filter) else {
+        return;
+    };
     check_clusters(manifest, filter, config, report);
-    if let Some(prefix) = manifest.header_prefix.as_ref().filter(|_| own.has_internal_callers()) {
+    if let Some(prefix) = manifest
+        .header_prefix
+        .as_ref()
+        .filter(|_| own.has_internal_callers())
+    {
         report.warn(
             Code::RouteRetries,
             (&prefix.path, prefix.node.span()),
@@ -26,9 +32,11 @@ fn check_clusters(manifest: &Manifest, filter: &Filter, config: &Config, report:
         .redis()
         .filter(|redis| redis.service.is_none() && !filter.is_native)
         .map(|redis| &redis.cluster);
-    let Some(cluster) = link.or(config.execute_cluster.as_ref()) else { return };
-    let managers =
-        (0..manifest.chains.len()).filter_map(|index| ConnectionManager::from_index(manifest, index));
+    let Some(cluster) = link.or(config.execute_cluster.as_ref()) else {
+        return;
+    };
+    let managers = (0..manifest.chains.len())
+        .filter_map(|index| ConnectionManager::from_index(manifest, index));
     let is_executions =
         |manager: &ConnectionManager<'_>| manager.listener().is_some_and(|it| it.is_internal());
     for manager in managers.filter(|manager| !is_executions(manager)) {
@@ -41,7 +49,8 @@ fn check_clusters(manifest: &Manifest, filter: &Filter, config: &Config, report:
                 let message = format!(
                     "with the header {header}, a client can send its request to the filter's cluster {cluster}"
                 );
-                let advice = "name the cluster in the route, or list the header in internal_only_headers";
+                let advice =
+                    "name the cluster in the route, or list the header in internal_only_headers";
                 if link.is_some() {
                     report.error(
                         Code::ClusterHeader,

@@ -15,15 +15,16 @@ use crate::paths::automaton::{Automaton, TooComplex};
 use crate::paths::search::{MOST_STATES, rule_pattern};
 use crate::report::Report;
 
-const ADVICE: &str =
-    "skip safe methods only, or print the matcher with `idempotency envoy-snippet --skip-uncovered`";
+const ADVICE: &str = "skip safe methods only, or print the matcher with `idempotency envoy-snippet --skip-uncovered`";
 /// Paths that a service may normalise: those with escapes, parameters, backslashes, non-ASCII bytes, empty segments or dot segments.
 const OTHER_SPELLINGS: &str = r".*([%;\\\x80-\xff]|/[/.]).*";
 /// Each condition on the path takes an automaton.
 const MOST_CONDITIONS: usize = 1_000;
 
 pub fn check(filter: &Filter, config: &Config, report: &mut Report) {
-    let Some(matcher) = filter.matcher.as_ref().and_then(Matcher::from_extension) else { return };
+    let Some(matcher) = filter.matcher.as_ref().and_then(Matcher::from_extension) else {
+        return;
+    };
     let at = (filter.path.as_str(), matcher.span());
     let mut search = Search::new(matcher);
     for rule in config.active_rules() {
@@ -50,18 +51,28 @@ pub fn check(filter: &Filter, config: &Config, report: &mut Report) {
 }
 
 /// The line of an instance's matcher, and a rule whose requests it may skip, or that it is too complex to tell.
-pub fn skips_rule<'c>(instance: &Filter, config: &'c Config) -> Option<(Span, Result<&'c str, TooComplex>)> {
+pub fn skips_rule<'c>(
+    instance: &Filter,
+    config: &'c Config,
+) -> Option<(Span, Result<&'c str, TooComplex>)> {
     let matcher = Matcher::from_extension(instance.matcher.as_ref()?)?;
     let mut search = Search::new(matcher);
-    let rule = config
-        .active_rules()
-        .find_map(|rule| Some(search.skipped_request(rule).transpose()?.map(|_| rule.name.as_str())))?;
+    let rule = config.active_rules().find_map(|rule| {
+        Some(
+            search
+                .skipped_request(rule)
+                .transpose()?
+                .map(|_| rule.name.as_str()),
+        )
+    })?;
     Some((matcher.span(), rule))
 }
 
 /// Whether a matcher may skip a POST on the paths of a rule.
 pub fn may_skip_post(matcher: Matcher<'_>, rule: &Rule) -> Result<bool, TooComplex> {
-    Ok(Search::new(matcher).skipped(&rule_pattern(&rule.matcher.path), "POST")?.is_some())
+    Ok(Search::new(matcher)
+        .skipped(&rule_pattern(&rule.matcher.path), "POST")?
+        .is_some())
 }
 
 /// A request that may skip the filter although a rule covers it.
@@ -85,16 +96,27 @@ impl<'m> Search<'m> {
     fn new(matcher: Matcher<'m>) -> Self {
         let conditions = matcher.path_conditions();
         let is_read = conditions.len() <= MOST_CONDITIONS && !matcher.has_custom_match();
-        let automata = conditions.iter().map(|(_, pattern)| Automaton::from_pattern(pattern));
+        let automata = conditions
+            .iter()
+            .map(|(_, pattern)| Automaton::from_pattern(pattern));
         let automata = if is_read { automata.collect() } else { None };
-        Self { matcher, conditions, automata, known: HashMap::new(), steps: 0 }
+        Self {
+            matcher,
+            conditions,
+            automata,
+            known: HashMap::new(),
+            steps: 0,
+        }
     }
 
     /// A request of the rule that may be skipped, and its method.
     fn skipped_request(&mut self, rule: &Rule) -> Result<Option<(Skipped, String)>, TooComplex> {
         // The filter refuses case variants of a method, which a service may treat as equal.
-        for method in
-            rule.matcher.methods.iter().flat_map(|method| [method.clone(), method.to_ascii_lowercase()])
+        for method in rule
+            .matcher
+            .methods
+            .iter()
+            .flat_map(|method| [method.clone(), method.to_ascii_lowercase()])
         {
             if self.skipped(".*", &method)?.is_none() {
                 continue;
@@ -123,13 +145,24 @@ impl<'m> Search<'m> {
     fn search(&mut self, wanted: &Automaton, method: &str) -> Result<Option<String>, TooComplex> {
         let automata = self.automata.as_ref().ok_or(TooComplex)?;
         let states: Option<Vec<StateID>> = automata.iter().map(Automaton::begin).collect();
-        let begin = (wanted.begin().ok_or(TooComplex)?, states.ok_or(TooComplex)?, false);
+        let begin = (
+            wanted.begin().ok_or(TooComplex)?,
+            states.ok_or(TooComplex)?,
+            false,
+        );
         let mut seen = BTreeSet::from([begin.clone()]);
         let mut open = VecDeque::from([(begin, "/".to_owned())]);
         while let Some(((own, states, in_query), path)) = open.pop_front() {
-            let ends: Vec<bool> =
-                automata.iter().zip(&states).map(|(paths, state)| paths.is_match(*state)).collect();
-            let request = Request { method, conditions: &self.conditions, ends: &ends };
+            let ends: Vec<bool> = automata
+                .iter()
+                .zip(&states)
+                .map(|(paths, state)| paths.is_match(*state))
+                .collect();
+            let request = Request {
+                method,
+                conditions: &self.conditions,
+                ends: &ends,
+            };
             if wanted.is_match(own) && request.evaluate(self.matcher).may_skip {
                 return Ok(Some(path));
             }
@@ -137,14 +170,25 @@ impl<'m> Search<'m> {
             if self.steps > MOST_STATES {
                 return Err(TooComplex);
             }
-            for byte in (b'a'..=b'~').chain(b'!'..b'a').chain(0x80..=0xff).filter(|byte| *byte != b'#') {
+            for byte in (b'a'..=b'~')
+                .chain(b'!'..b'a')
+                .chain(0x80..=0xff)
+                .filter(|byte| *byte != b'#')
+            {
                 // Rules don't see the query, and Envoy's matchers do.
                 let in_query = in_query || byte == b'?';
-                let own = if in_query { own } else { wanted.next(own, byte) };
+                let own = if in_query {
+                    own
+                } else {
+                    wanted.next(own, byte)
+                };
                 if wanted.is_dead(own) || (in_query && !wanted.is_match(own)) {
                     continue;
                 }
-                let states = automata.iter().zip(&states).map(|(paths, state)| paths.next(*state, byte));
+                let states = automata
+                    .iter()
+                    .zip(&states)
+                    .map(|(paths, state)| paths.next(*state, byte));
                 let next = (own, states.collect::<Vec<_>>(), in_query);
                 if !seen.contains(&next) {
                     seen.insert(next.clone());
@@ -175,14 +219,21 @@ impl Request<'_> {
     fn evaluate(&self, matcher: Matcher<'_>) -> Verdict {
         let mut may_skip = false;
         let mut take = |holds: Option<bool>, on_match: OnMatch<'_>| {
-            let verdict = if holds == Some(false) { return false } else { self.follow(on_match) };
+            let verdict = if holds == Some(false) {
+                return false;
+            } else {
+                self.follow(on_match)
+            };
             may_skip |= verdict.may_skip;
             holds == Some(true) && !verdict.may_match_nothing
         };
         for (predicate, on_match) in matcher.list() {
             let holds = predicate.and_then(|predicate| self.holds(predicate));
             if on_match.is_some_and(|on_match| take(holds, on_match)) {
-                return Verdict { may_skip, may_match_nothing: false };
+                return Verdict {
+                    may_skip,
+                    may_match_nothing: false,
+                };
             }
         }
         if let Some((input, mut entries)) = matcher.tree() {
@@ -191,28 +242,42 @@ impl Request<'_> {
             entries.sort_by_key(|entry| (entry.is_prefix, std::cmp::Reverse(entry.key.len())));
             for entry in entries {
                 let holds = value.map(|value| {
-                    if entry.is_prefix { value.starts_with(entry.key) } else { value == entry.key }
+                    if entry.is_prefix {
+                        value.starts_with(entry.key)
+                    } else {
+                        value == entry.key
+                    }
                 });
                 if take(holds.or_else(|| self.meets(entry.id())), entry.on_match) {
-                    return Verdict { may_skip, may_match_nothing: false };
+                    return Verdict {
+                        may_skip,
+                        may_match_nothing: false,
+                    };
                 }
             }
         }
         match matcher.on_no_match() {
             Some(otherwise) => {
                 let verdict = self.follow(otherwise);
-                Verdict { may_skip: may_skip || verdict.may_skip, ..verdict }
+                Verdict {
+                    may_skip: may_skip || verdict.may_skip,
+                    ..verdict
+                }
             }
-            None => Verdict { may_skip, may_match_nothing: true },
+            None => Verdict {
+                may_skip,
+                may_match_nothing: true,
+            },
         }
     }
 
     fn follow(&self, on_match: OnMatch<'_>) -> Verdict {
         match on_match.nested_matcher() {
             Some(matcher) => self.evaluate(matcher),
-            None => {
-                Verdict { may_skip: on_match.may_skip_filter(), may_match_nothing: on_match.keeps_matching() }
-            }
+            None => Verdict {
+                may_skip: on_match.may_skip_filter(),
+                may_match_nothing: on_match.keeps_matching(),
+            },
         }
     }
 
@@ -239,7 +304,10 @@ impl Request<'_> {
 
     /// Whether the path meets a condition on it.
     fn meets(&self, condition: ConditionId<'_>) -> Option<bool> {
-        let at = self.conditions.iter().position(|(known, _)| *known == condition)?;
+        let at = self
+            .conditions
+            .iter()
+            .position(|(known, _)| *known == condition)?;
         self.ends.get(at).copied()
     }
 

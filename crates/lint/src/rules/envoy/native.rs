@@ -1,7 +1,9 @@
 //! Checks the requirements of the native module.
 
 use idempotency::config::Config;
-use idempotency::request::native_attributes::{CLAIMS_FORMAT, CLAIMS_STATE, needs_claims, unreadable};
+use idempotency::request::native_attributes::{
+    CLAIMS_FORMAT, CLAIMS_STATE, needs_claims, unreadable,
+};
 use idempotency_manifest::{Filter, Manifest};
 
 use crate::codes::Code;
@@ -23,7 +25,10 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     if let Some(redis) = config.redis()
         && redis.server.is_none()
     {
-        let at = (filter.path.as_str(), filter.plugin.span_at("store.redis.cluster"));
+        let at = (
+            filter.path.as_str(),
+            filter.plugin.span_at("store.redis.cluster"),
+        );
         report.error(Code::RedisUrl, at, NEEDS_URL, NEEDS_URL_ADVICE);
     }
     for (index, rule) in config.rules.iter().enumerate() {
@@ -53,8 +58,12 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
 
 /// Claims have to be copied after the last `jwt_authn` in front of the filter.
 fn check_claims(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
-    let Some(index) = config.rules.iter().position(|rule| needs_claims(rule)) else { return };
-    let Some((manager, place)) = ConnectionManager::containing(manifest, filter) else { return };
+    let Some(index) = config.rules.iter().position(|rule| needs_claims(rule)) else {
+        return;
+    };
+    let Some((manager, place)) = ConnectionManager::containing(manifest, filter) else {
+        return;
+    };
     let before = manager.http_filters().into_iter().take(place).rev();
     let is_copied = before
         .take_while(|other| !other.has_jwt_providers())
@@ -73,7 +82,9 @@ fn check_claims(manifest: &Manifest, filter: &Filter, config: &Config, report: &
 /// Envoy skips a filter if its module fails to download.
 fn check_source(manifest: &Manifest, filter: &Filter, report: &mut Report) {
     let settings = ModuleSettings::new(filter);
-    let own = settings.unguarded_download().map(|span| (filter.path.as_str(), span));
+    let own = settings
+        .unguarded_download()
+        .map(|span| (filter.path.as_str(), span));
     for at in own.into_iter().chain(settings.gateway_downloads(manifest)) {
         report.error(
             Code::RemoteModule,

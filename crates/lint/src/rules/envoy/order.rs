@@ -25,11 +25,16 @@ const GATES: [&str; 9] = [
 
 pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
     check_insertion(filter, report);
-    let Some((manager, place)) = ConnectionManager::containing(manifest, filter) else { return };
+    let Some((manager, place)) = ConnectionManager::containing(manifest, filter) else {
+        return;
+    };
     let entries = manager.http_filters();
     let (before, rest) = entries.split_at_checked(place).unwrap_or((&entries, &[]));
     let after = rest.get(1..).unwrap_or_default();
-    let at = (filter.path.as_str(), rest.first().map_or(Span::NONE, |own| own.span()));
+    let at = (
+        filter.path.as_str(),
+        rest.first().map_or(Span::NONE, |own| own.span()),
+    );
     if before.iter().any(|entry| entry.kind() == "Router") {
         report.error(
             Code::FilterOrder,
@@ -42,7 +47,9 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
         report.error(
             Code::FilterOrder,
             (manager.path(), span),
-            format!("{kind} is behind the filter: a client whose access was revoked still gets replays"),
+            format!(
+                "{kind} is behind the filter: a client whose access was revoked still gets replays"
+            ),
             "put authentication and authorization before the idempotency filter",
         );
     }
@@ -64,8 +71,10 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
             "put CORS before the idempotency filter",
         );
     }
-    for (kind, span) in
-        before.iter().filter(|entry| entry.is_rate_limit()).map(|entry| (entry.kind(), entry.span()))
+    for (kind, span) in before
+        .iter()
+        .filter(|entry| entry.is_rate_limit())
+        .map(|entry| (entry.kind(), entry.span()))
     {
         report.warn(
             Code::FilterOrder,
@@ -78,13 +87,22 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
 }
 
 /// The kind and the line of each entry that has one of the kinds.
-fn with_kinds<'m>(entries: &[HttpFilter<'m>], kinds: &[&str]) -> impl Iterator<Item = (&'m str, Span)> {
-    entries.iter().map(|entry| (entry.kind(), entry.span())).filter(|(kind, _)| kinds.contains(kind))
+fn with_kinds<'m>(
+    entries: &[HttpFilter<'m>],
+    kinds: &[&str],
+) -> impl Iterator<Item = (&'m str, Span)> {
+    entries
+        .iter()
+        .map(|entry| (entry.kind(), entry.span()))
+        .filter(|(kind, _)| kinds.contains(kind))
 }
 
 fn check_insertion(filter: &Filter, report: &mut Report) {
     let phase = ModuleSettings::new(filter).phase_before_auth();
-    let first = filter.insertion.as_ref().filter(|(operation, _)| operation == "INSERT_FIRST");
+    let first = filter
+        .insertion
+        .as_ref()
+        .filter(|(operation, _)| operation == "INSERT_FIRST");
     if let Some(span) = phase.or(first.map(|(_, span)| *span))
         && filter.chain.is_none()
     {
@@ -109,8 +127,15 @@ fn check_scope_sources(
     if wanted.is_empty() {
         return;
     }
-    let index = config.rules.iter().position(|rule| metadata_keys(rule).next().is_some()).unwrap_or_default();
-    let at = (filter.path.as_str(), filter.plugin.setting_span(index, "scope"));
+    let index = config
+        .rules
+        .iter()
+        .position(|rule| metadata_keys(rule).next().is_some())
+        .unwrap_or_default();
+    let at = (
+        filter.path.as_str(),
+        filter.plugin.setting_span(index, "scope"),
+    );
     let overlap = if before.iter().any(may_hide_jwt_authn) {
         Overlap::Maybe(
             "an earlier filter that is discovered later, or is behind a matcher, may verify the token"
@@ -119,7 +144,10 @@ fn check_scope_sources(
     } else {
         Overlap::Yes
     };
-    if !before.iter().any(|entry| entry.kind() == "JwtAuthentication") {
+    if !before
+        .iter()
+        .any(|entry| entry.kind() == "JwtAuthentication")
+    {
         overlap.report(
             report,
             Code::ScopeJwt,
@@ -129,7 +157,10 @@ fn check_scope_sources(
         );
         return;
     }
-    let provided: BTreeSet<&str> = entries.iter().flat_map(|entry| entry.jwt_payload_keys()).collect();
+    let provided: BTreeSet<&str> = entries
+        .iter()
+        .flat_map(|entry| entry.jwt_payload_keys())
+        .collect();
     for key in wanted.difference(&provided) {
         overlap.report(
             report,
@@ -143,18 +174,21 @@ fn check_scope_sources(
 
 fn may_hide_jwt_authn(entry: &HttpFilter<'_>) -> bool {
     entry.is_discovered()
-        || (entry.contains_type(".ExtensionWithMatcher") && entry.contains_type(".JwtAuthentication"))
+        || (entry.contains_type(".ExtensionWithMatcher")
+            && entry.contains_type(".JwtAuthentication"))
 }
 
 /// Two filters on one request must not find each other's claims.
 pub fn check_pairs(loaded: &[(&Filter, Config)], report: &mut Report) {
     for (index, (filter, config)) in loaded.iter().enumerate() {
         for (other, other_config) in loaded.iter().take(index) {
-            let (StoreConfig::Redis(one), StoreConfig::Redis(two)) = (&config.store, &other_config.store)
+            let (StoreConfig::Redis(one), StoreConfig::Redis(two)) =
+                (&config.store, &other_config.store)
             else {
                 continue;
             };
-            let same_chain = filter.chain.map(|(chain, _)| chain) == other.chain.map(|(chain, _)| chain);
+            let same_chain =
+                filter.chain.map(|(chain, _)| chain) == other.chain.map(|(chain, _)| chain);
             if filter.chain.is_some() && same_chain && one.key_prefix == two.key_prefix {
                 report.error(
                     Code::SamePrefix,
@@ -173,9 +207,15 @@ pub fn check_pairs(loaded: &[(&Filter, Config)], report: &mut Report) {
 
 /// Where the claims of a rule's scope are in the metadata.
 pub fn metadata_keys(rule: &Rule) -> impl Iterator<Item = &str> {
-    let parts = if let Scope::Parts(parts) = &rule.scope { parts.as_slice() } else { &[] };
+    let parts = if let Scope::Parts(parts) = &rule.scope {
+        parts.as_slice()
+    } else {
+        &[]
+    };
     parts.iter().filter_map(|part| {
-        let ScopePart::JwtClaim { metadata_key, .. } = part else { return None };
+        let ScopePart::JwtClaim { metadata_key, .. } = part else {
+            return None;
+        };
         Some(metadata_key.as_str())
     })
 }

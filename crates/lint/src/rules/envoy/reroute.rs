@@ -8,8 +8,7 @@ use crate::model::envoy::{ConnectionManager, HttpFilter, RouteTable, contains_gr
 use crate::paths::route_table::{self, VisitedRoute};
 use crate::report::Report;
 
-pub const REMEDY: &str =
-    "put an envoy.filters.http.header_mutation without mutations right before the idempotency filter";
+pub const REMEDY: &str = "put an envoy.filters.http.header_mutation without mutations right before the idempotency filter";
 
 /// The chain of a filter, as far as it decides which route a request ends on.
 pub struct Rerouting<'m> {
@@ -29,7 +28,13 @@ impl<'m> Rerouting<'m> {
         let (chain, place) = filter.chain?;
         let entries = ConnectionManager::from_index(manifest, chain)?.http_filters();
         let sees_first_route = !filter.is_native && filter.matcher.is_none();
-        Some(Self { manifest, entries, chain, place, sees_first_route })
+        Some(Self {
+            manifest,
+            entries,
+            chain,
+            place,
+            sees_first_route,
+        })
     }
 
     /// The earlier filters that can change the route without the module noticing, the nearest first.
@@ -37,8 +42,12 @@ impl<'m> Rerouting<'m> {
         if !self.sees_first_route {
             return Vec::new();
         }
-        let refresh = self.mutations().find(|(_, entry)| !entry.is_disabled_by_default().value);
-        let earlier = self.rerouters(refresh.map_or(0, |(at, _)| at + 1)).filter(|(at, _)| *at < self.place);
+        let refresh = self
+            .mutations()
+            .find(|(_, entry)| !entry.is_disabled_by_default().value);
+        let earlier = self
+            .rerouters(refresh.map_or(0, |(at, _)| at + 1))
+            .filter(|(at, _)| *at < self.place);
         earlier.rev().map(|(_, entry)| entry).collect()
     }
 
@@ -63,33 +72,60 @@ impl<'m> Rerouting<'m> {
         if last.is_none_or(|(_, entry)| entry.is_enabled(&visited.levels)) {
             return Some(self.place);
         }
-        Some(self.mutations().find(|(_, entry)| entry.is_enabled(&visited.levels)).map_or(0, |(at, _)| at))
+        Some(
+            self.mutations()
+                .find(|(_, entry)| entry.is_enabled(&visited.levels))
+                .map_or(0, |(at, _)| at),
+        )
     }
 
     /// The header mutations in front of the filter, the nearest first.
     fn mutations(&self) -> impl Iterator<Item = (usize, HttpFilter<'m>)> {
-        let earlier = self.entries.iter().copied().enumerate().take(self.place).rev();
+        let earlier = self
+            .entries
+            .iter()
+            .copied()
+            .enumerate()
+            .take(self.place)
+            .rev();
         earlier.filter(|(_, entry)| entry.is_header_mutation())
     }
 
     /// The filters from a position on that can change the route, other than this one and its readers.
     fn rerouters(&self, first: usize) -> impl DoubleEndedIterator<Item = (usize, HttpFilter<'m>)> {
-        self.entries.iter().copied().enumerate().skip(first).filter(|(at, entry)| {
-            *at != self.place && !self.manifest.has_reader_at(self.chain, *at) && entry.may_reroute()
-        })
+        self.entries
+            .iter()
+            .copied()
+            .enumerate()
+            .skip(first)
+            .filter(|(at, entry)| {
+                *at != self.place
+                    && !self.manifest.has_reader_at(self.chain, *at)
+                    && entry.may_reroute()
+            })
     }
 }
 
 /// Reports that the metadata of a route could apply to a request that takes another.
 pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
-    let Some(rerouting) = Rerouting::new(manifest, filter) else { return };
-    let Some(manager) = ConnectionManager::from_index(manifest, rerouting.chain) else { return };
+    let Some(rerouting) = Rerouting::new(manifest, filter) else {
+        return;
+    };
+    let Some(manager) = ConnectionManager::from_index(manifest, rerouting.chain) else {
+        return;
+    };
     let table = manager.routes(manifest);
     if let Some(table) = &table {
         check_exits(&rerouting, table, config, report);
     }
-    let tables = table.as_ref().map_or(manifest.routes.as_slice(), std::slice::from_ref);
-    if !config.route_metadata || !tables.iter().any(|table| RouteTable::from(&table.node).has_metadata()) {
+    let tables = table
+        .as_ref()
+        .map_or(manifest.routes.as_slice(), std::slice::from_ref);
+    if !config.route_metadata
+        || !tables
+            .iter()
+            .any(|table| RouteTable::from(&table.node).has_metadata())
+    {
         return;
     }
     for entry in rerouting.unnoticed() {

@@ -5,8 +5,8 @@ use idempotency_manifest::{Filter, Manifest, Span};
 
 use crate::codes::Code;
 use crate::model::envoy::{
-    Cluster, ConnectionManager, Guard, GuardGap, HttpFilter, RefusedStreams, RetryHeaderKind, RetryPolicy,
-    RouteLevel, RouteRetries, SAFE_RETRIES,
+    Cluster, ConnectionManager, Guard, GuardGap, HttpFilter, RefusedStreams, RetryHeaderKind,
+    RetryPolicy, RouteLevel, RouteRetries, SAFE_RETRIES,
 };
 use crate::paths::overlap::{Overlap, RuleSet};
 use crate::paths::route_table::VisitedRoute;
@@ -48,7 +48,14 @@ impl<'a> RetryCheck<'a> {
             header_sources = manager.retry_header_sources(position, config);
         }
 
-        Self { manifest, filter, config, guard, header_sources, is_execution_listener: false }
+        Self {
+            manifest,
+            filter,
+            config,
+            guard,
+            header_sources,
+            is_execution_listener: false,
+        }
     }
 
     pub fn for_executions(
@@ -78,39 +85,62 @@ impl<'a> RetryCheck<'a> {
         let Some(action) = visited.route().action() else {
             return;
         };
-        let Some(retries) = RouteRetries::of(self.manifest, &visited.levels, &self.header_sources) else {
+        let Some(retries) = RouteRetries::of(self.manifest, &visited.levels, &self.header_sources)
+        else {
             return;
         };
 
         // `--into` leaves the routes of a shadow rule as they are, and it always adds the guard.
-        let (overlap, _) = visited.find(rules, |rule| self.guard.is_none() || rule.mode == Mode::Enforce);
+        let (overlap, _) = visited.find(rules, |rule| {
+            self.guard.is_none() || rule.mode == Mode::Enforce
+        });
         if overlap == Overlap::No {
             return;
         }
 
-        let gap = self.guard.as_ref().and_then(|guard| self.gap(guard, visited, &retries));
+        let gap = self
+            .guard
+            .as_ref()
+            .and_then(|guard| self.gap(guard, visited, &retries));
         let is_covered = self.guard.is_some() && gap.is_none();
-        let uncovered = Uncovered { path, overlap: &overlap, gap };
+        let uncovered = Uncovered {
+            path,
+            overlap: &overlap,
+            gap,
+        };
 
         let [_, host, table] = visited.settings();
         check_copies(&[action.level(), host, table], &uncovered, report);
 
         if !is_covered && !retries.is_switched_off() {
             let has_count_header = retries.header(RetryHeaderKind::MaxRetries).is_some();
-            if let Some(policy) = retries.policy.filter(|policy| policy.allows_retries() || has_count_header)
+            if let Some(policy) = retries
+                .policy
+                .filter(|policy| policy.allows_retries() || has_count_header)
             {
                 self.policy(policy, &uncovered, report);
             }
             self.headers(&retries, &uncovered, report);
         }
 
-        for cluster in action.clusters().filter_map(|name| Cluster::named(self.manifest, name)) {
+        for cluster in action
+            .clusters()
+            .filter_map(|name| Cluster::named(self.manifest, name))
+        {
             // A direct execution has a router of its own, without the guard.
             let (direct, _) = visited.find(rules, |rule| rule.is_direct);
             if !is_covered {
                 self.cluster_policy(cluster, &uncovered, report);
             } else if direct != Overlap::No {
-                self.cluster_policy(cluster, &Uncovered { path, overlap: &direct, gap: None }, report);
+                self.cluster_policy(
+                    cluster,
+                    &Uncovered {
+                        path,
+                        overlap: &direct,
+                        gap: None,
+                    },
+                    report,
+                );
             }
 
             if let Some(span) = cluster.mirrors_span() {
@@ -119,14 +149,27 @@ impl<'a> RetryCheck<'a> {
         }
 
         let (usual, _) = visited.find(rules, |rule| self.usually_sends(rule));
-        if self.guard.is_some() && usual != Overlap::No && !visited.route().is_marked_for_safe_resets() {
+        if self.guard.is_some()
+            && usual != Overlap::No
+            && !visited.route().is_marked_for_safe_resets()
+        {
             check_refused_streams(&retries, (path, visited.route().span()), report);
         }
     }
 
     /// Checks the settings that a patch merges into routes. The first of the `levels` that has a setting decides.
-    pub fn patch(&self, levels: &[RouteLevel<'_>], path: &str, overlap: &Overlap, report: &mut Report) {
-        let uncovered = Uncovered { path, overlap, gap: None };
+    pub fn patch(
+        &self,
+        levels: &[RouteLevel<'_>],
+        path: &str,
+        overlap: &Overlap,
+        report: &mut Report,
+    ) {
+        let uncovered = Uncovered {
+            path,
+            overlap,
+            gap: None,
+        };
 
         if let Some(policy) = levels.iter().find_map(|level| level.retry_policy())
             && policy.allows_retries()
@@ -160,7 +203,11 @@ impl<'a> RetryCheck<'a> {
         let Some((own_chain, _)) = self.filter.chain else {
             return false;
         };
-        let chains = self.manifest.filters.iter().filter_map(|filter| filter.chain);
+        let chains = self
+            .manifest
+            .filters
+            .iter()
+            .filter_map(|filter| filter.chain);
 
         chains.filter(|(chain, _)| *chain == own_chain).count() > 1
     }
@@ -171,8 +218,18 @@ impl<'a> RetryCheck<'a> {
     }
 
     fn cluster_policy(&self, cluster: Cluster<'_>, uncovered: &Uncovered<'_>, report: &mut Report) {
-        if let Some(policy) = cluster.retry_policy().filter(|policy| policy.allows_retries()) {
-            self.policy(policy, &Uncovered { path: cluster.path(), ..*uncovered }, report);
+        if let Some(policy) = cluster
+            .retry_policy()
+            .filter(|policy| policy.allows_retries())
+        {
+            self.policy(
+                policy,
+                &Uncovered {
+                    path: cluster.path(),
+                    ..*uncovered
+                },
+                report,
+            );
         }
     }
 
@@ -205,7 +262,11 @@ impl<'a> RetryCheck<'a> {
 
             match header.kind {
                 RetryHeaderKind::Conditions => {
-                    if header.conditions().iter().all(|condition| SAFE_RETRIES.contains(condition)) {
+                    if header
+                        .conditions()
+                        .iter()
+                        .all(|condition| SAFE_RETRIES.contains(condition))
+                    {
                         self.warn_of_distrust(uncovered, report);
                     } else {
                         let setting = format!("the header {}: {}", header.name, header.value);
@@ -214,7 +275,9 @@ impl<'a> RetryCheck<'a> {
                 }
                 RetryHeaderKind::PerTryTimeout => warn_of_try_limit(header.name, at, report),
                 RetryHeaderKind::Hedging => {
-                    uncovered.overlap.report(report, Code::Hedging, at, HEDGED, NO_HEADER)
+                    uncovered
+                        .overlap
+                        .report(report, Code::Hedging, at, HEDGED, NO_HEADER)
                 }
                 RetryHeaderKind::MaxRetries => {}
             }
@@ -223,7 +286,12 @@ impl<'a> RetryCheck<'a> {
 
     fn warn_of_distrust(&self, uncovered: &Uncovered<'_>, report: &mut Report) {
         let is_distrusting = |rule: &Rule| rule.mode != Mode::Off && !rule.trust_route_retries;
-        let Some(index) = self.config.rules.iter().position(|rule| is_distrusting(rule)) else {
+        let Some(index) = self
+            .config
+            .rules
+            .iter()
+            .position(|rule| is_distrusting(rule))
+        else {
             return;
         };
 
@@ -231,7 +299,10 @@ impl<'a> RetryCheck<'a> {
             None | Some(GuardGap::TrustedRetries) => {
                 "set trust_route_retries: true, and keep retry_on as it is".to_owned()
             }
-            Some(gap) => format!("let the retry guard cover them. It doesn't, because {}", gap.reason()),
+            Some(gap) => format!(
+                "let the retry guard cover them. It doesn't, because {}",
+                gap.reason()
+            ),
         };
         report.warn(
             Code::TrustRouteRetries,
@@ -244,12 +315,22 @@ impl<'a> RetryCheck<'a> {
 
 impl Uncovered<'_> {
     fn report_resending(&self, setting: &str, span: Span, advice: &str, report: &mut Report) {
-        let mut message = format!("{setting} may send a request again that the service has executed");
+        let mut message =
+            format!("{setting} may send a request again that the service has executed");
         if let Some(gap) = self.gap {
-            message = format!("{message}. The retry guard doesn't cover it, because {}", gap.reason());
+            message = format!(
+                "{message}. The retry guard doesn't cover it, because {}",
+                gap.reason()
+            );
         }
 
-        self.overlap.report(report, Code::RouteRetries, (self.path, span), message, advice);
+        self.overlap.report(
+            report,
+            Code::RouteRetries,
+            (self.path, span),
+            message,
+            advice,
+        );
     }
 }
 
@@ -259,7 +340,13 @@ fn check_copies(levels: &[RouteLevel<'_>], uncovered: &Uncovered<'_>, report: &m
         && hedge.sends_copies()
     {
         let advice = "take hedge_policy out of covered routes";
-        uncovered.overlap.report(report, Code::Hedging, (uncovered.path, hedge.span()), HEDGED, advice);
+        uncovered.overlap.report(
+            report,
+            Code::Hedging,
+            (uncovered.path, hedge.span()),
+            HEDGED,
+            advice,
+        );
     }
 
     if let Some(span) = RouteLevel::mirrors_span(levels) {
@@ -277,8 +364,7 @@ fn warn_of_try_limit(setting: &str, at: (&str, Span), report: &mut Report) {
 }
 
 fn check_refused_streams(retries: &RouteRetries<'_>, at: (&str, Span), report: &mut Report) {
-    const MESSAGE: &str =
-        "the retry guard stops the retry of a refused HTTP/2 stream: its key is blocked although nothing ran";
+    const MESSAGE: &str = "the retry guard stops the retry of a refused HTTP/2 stream: its key is blocked although nothing ran";
     const MARK: &str = "give the route metadata: { filter_metadata: { idempotency_retry_guard: { only_safe_resets: true } } }";
 
     match retries.refused_streams() {
@@ -286,10 +372,13 @@ fn check_refused_streams(retries: &RouteRetries<'_>, at: (&str, Span), report: &
         RefusedStreams::RetriedAlone => report.warn(Code::RefusedStreams, at, MESSAGE, MARK),
         // `--into` puts a copy in front of such a route, which takes the usual spelling of a covered path.
         RefusedStreams::RetriedWithUnsafeResets => {
-            let advice =
-                format!("replace 5xx, gateway-error and reset by {}, and {MARK}", SAFE_RETRIES.join(","));
-            let message =
-                format!("{MESSAGE}, unless its request takes a copy of this route with other retries");
+            let advice = format!(
+                "replace 5xx, gateway-error and reset by {}, and {MARK}",
+                SAFE_RETRIES.join(",")
+            );
+            let message = format!(
+                "{MESSAGE}, unless its request takes a copy of this route with other retries"
+            );
             report.note(Code::RefusedStreams, at, message, advice);
         }
     }

@@ -67,7 +67,8 @@ pub fn check_execution_table(
     let main_table =
         ConnectionManager::containing(manifest, filter).and_then(|(main, _)| main.routes(manifest));
     let hosts = RouteTable::from(&table.node).hosts_as_json();
-    let is_copy = main_table.is_none_or(|main| RouteTable::from(&main.node).hosts_as_json() == hosts);
+    let is_copy =
+        main_table.is_none_or(|main| RouteTable::from(&main.node).hosts_as_json() == hosts);
 
     if is_copy {
         found.findings.retain(|finding| {
@@ -108,8 +109,11 @@ impl Check<'_> {
                 Overlap::Yes
             };
             let route = Route::from(value);
-            let action = route.action().map_or(route.level(), |action| action.level());
-            self.retries.patch(&[action, route.level()], &placed.path, &overlap, report);
+            let action = route
+                .action()
+                .map_or(route.level(), |action| action.level());
+            self.retries
+                .patch(&[action, route.level()], &placed.path, &overlap, report);
         }
     }
 
@@ -121,7 +125,9 @@ impl Check<'_> {
     }
 
     fn route(&self, visited: &VisitedRoute<'_, '_>, path: &str, report: &mut Report) {
-        let Some(action) = visited.route().action() else { return };
+        let Some(action) = visited.route().action() else {
+            return;
+        };
         self.metadata(visited.route(), path, report);
         if !visited.runs(self.entry) {
             return;
@@ -132,13 +138,18 @@ impl Check<'_> {
         }
 
         self.retries.route(visited, path, self.rules, report);
-        for cluster in action.clusters().filter_map(|name| Cluster::named(self.manifest, name)) {
+        for cluster in action
+            .clusters()
+            .filter_map(|name| Cluster::named(self.manifest, name))
+        {
             check_idle_connections(cluster, report);
         }
     }
 
     fn metadata(&self, route: Route<'_>, path: &str, report: &mut Report) {
-        let Some(metadata) = route.metadata() else { return };
+        let Some(metadata) = route.metadata() else {
+            return;
+        };
         if !self.config.route_metadata {
             report.error(
                 Code::RouteRule,
@@ -148,7 +159,10 @@ impl Check<'_> {
             );
         }
         let rule = metadata.rule();
-        if let Some(name) = rule.value.filter(|name| !metadata.is_off() && self.rules.named(name).is_none()) {
+        if let Some(name) = rule
+            .value
+            .filter(|name| !metadata.is_off() && self.rules.named(name).is_none())
+        {
             report.error(
                 Code::RouteRule,
                 (path, rule.span),

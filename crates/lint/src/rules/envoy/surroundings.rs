@@ -32,11 +32,20 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     };
     buffers::check_chain(manifest, manager, (filter, config), report);
     check_upgrades(manager, ConnectionManager::entry(manifest, filter), report);
-    let matches_path = config.active_rules().any(|rule| !matches!(rule.matcher.path, PathMatcher::Any));
+    let matches_path = config
+        .active_rules()
+        .any(|rule| !matches!(rule.matcher.path, PathMatcher::Any));
     if manager.is_bare_list() || !matches_path {
         return;
     }
-    for (Field { name: setting, value: is_set, span }, value) in [
+    for (
+        Field {
+            name: setting,
+            value: is_set,
+            span,
+        },
+        value,
+    ) in [
         (manager.normalizes_path(), "true"),
         (manager.merges_slashes(), "true"),
         (manager.handles_escaped_slashes(), "UNESCAPE_AND_REDIRECT"),
@@ -59,7 +68,11 @@ pub fn check_reader(manifest: &Manifest, reader: &Filter, report: &mut Report) {
 }
 
 /// The `filters` of an upgrade replace `http_filters` for each request that asks for it, whatever its method.
-fn check_upgrades(manager: ConnectionManager<'_>, own: Option<HttpFilter<'_>>, report: &mut Report) {
+fn check_upgrades(
+    manager: ConnectionManager<'_>,
+    own: Option<HttpFilter<'_>>,
+    report: &mut Report,
+) {
     let name = own.and_then(HttpFilter::name);
     for filters in manager.upgrades().map(|upgrade| upgrade.filters()) {
         if !filters.value.is_empty() && filters.value.iter().all(|other| other.name() != name) {
@@ -82,13 +95,17 @@ pub fn rule_with_body(config: &Config) -> Option<&Rule> {
 }
 
 fn check_stop_iteration(filter: &Filter, config: &Config, report: &mut Report) {
-    let Some(Rule { name, .. }) = rule_with_body(config) else { return };
+    let Some(Rule { name, .. }) = rule_with_body(config) else {
+        return;
+    };
     let settings = ModuleSettings::new(filter);
     let allowed = settings.allows_stop_iteration();
     if allowed.value {
         return;
     }
-    let misspelt = settings.written_fields().find(|(name, _)| !did_you_mean(name, [allowed.name]).is_empty());
+    let misspelt = settings
+        .written_fields()
+        .find(|(name, _)| !did_you_mean(name, [allowed.name]).is_empty());
     let span = match misspelt {
         Some((_, span)) => span,
         // Istio does not expose this setting, so the configuration must change.
@@ -122,13 +139,21 @@ fn check_stop_iteration(filter: &Filter, config: &Config, report: &mut Report) {
 
 /// `is_pair` says that the instance is a reader, or has one.
 fn check_failure_policy(manifest: &Manifest, filter: &Filter, is_pair: bool, report: &mut Report) {
-    let Field { name, value: policy, span } = ModuleSettings::new(filter).failure_policy();
+    let Field {
+        name,
+        value: policy,
+        span,
+    } = ModuleSettings::new(filter).failure_policy();
     let at = (filter.path.as_str(), span);
     let is_policy = filter.host == Host::EnvoyGateway;
     // An EnvoyExtensionPolicy can't ask for a new VM, and the reader is for those who can't patch it.
-    let can_reload = !(is_policy && is_pair) || resources::<EnvoyPatchPolicy>(manifest).next().is_some();
+    let can_reload =
+        !(is_policy && is_pair) || resources::<EnvoyPatchPolicy>(manifest).next().is_some();
     if policy == Some("FAIL_OPEN") {
-        let is_reader = manifest.readers.iter().any(|reader| std::ptr::eq(reader, filter));
+        let is_reader = manifest
+            .readers
+            .iter()
+            .any(|reader| std::ptr::eq(reader, filter));
         report.error(
             Code::FailOpen,
             at,
@@ -140,7 +165,11 @@ fn check_failure_policy(manifest: &Manifest, filter: &Filter, is_pair: bool, rep
             "set failure_policy: FAIL_RELOAD (Istio: failStrategy: FAIL_RELOAD; Envoy Gateway: failOpen: false)",
         );
     } else if policy != Some("FAIL_RELOAD") && can_reload {
-        let place = if is_policy { " in an EnvoyPatchPolicy" } else { "" };
+        let place = if is_policy {
+            " in an EnvoyPatchPolicy"
+        } else {
+            ""
+        };
         report.warn(
             Code::FailurePolicy,
             at,
@@ -153,7 +182,9 @@ fn check_failure_policy(manifest: &Manifest, filter: &Filter, is_pair: bool, rep
 /// A VM has only the variables that are listed for it.
 fn check_environment(filter: &Filter, config: &Config, report: &mut Report) {
     let settings = ModuleSettings::new(filter);
-    let Field { value: known, span, .. } = settings.variable_names();
+    let Field {
+        value: known, span, ..
+    } = settings.variable_names();
     for name in config.environment_variables() {
         if !known.contains(&name) {
             report.error(
@@ -173,7 +204,9 @@ fn check_environment(filter: &Filter, config: &Config, report: &mut Report) {
 fn check_capabilities(filter: &Filter, is_detached: bool, report: &mut Report) {
     /// The module works without these, and the list that version 0.2.0 shipped lacks them.
     const FOR_DETACHED: [&str; 1] = ["proxy_on_done"];
-    let Some(allowed) = ModuleSettings::new(filter).allowed_capabilities() else { return };
+    let Some(allowed) = ModuleSettings::new(filter).allowed_capabilities() else {
+        return;
+    };
     let (optional, missing): (Vec<&str>, Vec<&str>) = envoy_configuration::capabilities()
         .filter(|name| !allowed.contains(name))
         .partition(|name| FOR_DETACHED.contains(name));

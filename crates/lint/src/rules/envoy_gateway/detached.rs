@@ -3,7 +3,9 @@
 use idempotency::config::Config;
 
 use crate::codes::Code;
-use crate::model::gateway::{Attachment, BackendTrafficPolicy, HttpRoute, ProxySettings, SecurityPolicy};
+use crate::model::gateway::{
+    Attachment, BackendTrafficPolicy, HttpRoute, ProxySettings, SecurityPolicy,
+};
 use crate::model::kubernetes::Index;
 use crate::paths::overlap::RuleSet;
 use crate::report::Report;
@@ -25,7 +27,11 @@ pub fn check<'m>(
         check_resource(**other.policy, report);
         for (limit, span) in other.policy.rate_limits() {
             let is_behind = |settings: &ProxySettings<'_>| {
-                settings.filter_order().sort(&|kind| ["wasm", limit].contains(&kind)).first() == Some(&"wasm")
+                settings
+                    .filter_order()
+                    .sort(&|kind| ["wasm", limit].contains(&kind))
+                    .first()
+                    == Some(&"wasm")
             };
             if all.iter().any(is_behind) {
                 report.error(
@@ -50,7 +56,8 @@ fn check_late_headers<'m>(
         for (header, span) in other.policy.late_headers() {
             let reads_it = |route: &HttpRoute<'m>| {
                 route.rules().any(|rule| {
-                    rule.conditions().any(|it| it.reads_header(header)) && http_rule_may_take(rules, rule)
+                    rule.conditions().any(|it| it.reads_header(header))
+                        && http_rule_may_take(rules, rule)
                 })
             };
             if let Some(route) = index.all::<HttpRoute>().find(reads_it) {

@@ -43,7 +43,9 @@ fn check_merging<'m>(index: &Index<'m>, attachment: &Attachment<'m>, report: &mu
         report_ignored(merging, other.location(), report);
     }
     for gateway in gateways {
-        let Some(reference) = gateway.parameters() else { continue };
+        let Some(reference) = gateway.parameters() else {
+            continue;
+        };
         if gateway.class_proxy(index).is_none() {
             report.unchecked("whether the Gateway's class merges its Gateways");
         }
@@ -61,7 +63,10 @@ fn report_ignored(Merging { proxy, doubt }: Merging<'_>, place: Location<'_>, re
         doubt,
         Code::PolicyConflict,
         place,
-        format!("{} has mergeGateways, so Envoy Gateway ignores the Gateway's own EnvoyProxy", proxy.title()),
+        format!(
+            "{} has mergeGateways, so Envoy Gateway ignores the Gateway's own EnvoyProxy",
+            proxy.title()
+        ),
         "move its settings into the EnvoyProxy of the class, and name no other in the Gateway",
     );
 }
@@ -73,16 +78,33 @@ fn check_order(
     filter: &Filter,
     report: &mut Report,
 ) {
-    let own = if filter.is_native { "dynamic_modules" } else { "wasm" };
+    let own = if filter.is_native {
+        "dynamic_modules"
+    } else {
+        "wasm"
+    };
     let order = settings.filter_order();
-    let here = order.location.unwrap_or((&filter.path, filter.settings.span()));
-    let used = gates.iter().filter(|(_, usage)| usage.is_some()).map(|(kind, _)| *kind);
+    let here = order
+        .location
+        .unwrap_or((&filter.path, filter.settings.span()));
+    let used = gates
+        .iter()
+        .filter(|(_, usage)| usage.is_some())
+        .map(|(kind, _)| *kind);
     for &(gate, usage) in gates {
         let fewest: BTreeSet<&str> = used.clone().chain([own, gate, "router"]).collect();
         let is_behind = |is_there: &dyn Fn(&str) -> bool| {
-            order.sort(is_there).into_iter().find(|kind| [own, gate].contains(kind)) == Some(own)
+            order
+                .sort(is_there)
+                .into_iter()
+                .find(|kind| [own, gate].contains(kind))
+                == Some(own)
         };
-        let doubt = match (usage, is_behind(&|kind| fewest.contains(kind)), is_behind(&|_| true)) {
+        let doubt = match (
+            usage,
+            is_behind(&|kind| fewest.contains(kind)),
+            is_behind(&|_| true),
+        ) {
             (_, false, false) => continue,
             // RBAC is behind by default, which is no fault where nothing uses it.
             (None, ..) if gate == "rbac" => continue,
@@ -94,8 +116,9 @@ fn check_order(
             "in filterOrder of the Gateway's EnvoyProxy, put envoy.filters.http.{own} after envoy.filters.http.rbac, and before no \
              filter that authenticates"
         );
-        let message =
-            format!("{gate} is behind the filter: a client whose access was revoked still gets replays");
+        let message = format!(
+            "{gate} is behind the filter: a client whose access was revoked still gets replays"
+        );
         judge(report, doubt, Code::FilterOrder, here, message, advice);
         // One entry often puts the filter in front of several.
         if usage.is_none() && used.clone().next().is_none() {
@@ -105,10 +128,20 @@ fn check_order(
 }
 
 /// If the filter lacks a variable, Envoy may reject the new listener and keep the one without the filter.
-fn check_variables(settings: &ProxySettings<'_>, (filter, config): (&Filter, &Config), report: &mut Report) {
-    let Some(proxy) = settings.proxies.first().filter(|_| !filter.is_native) else { return };
+fn check_variables(
+    settings: &ProxySettings<'_>,
+    (filter, config): (&Filter, &Config),
+    report: &mut Report,
+) {
+    let Some(proxy) = settings.proxies.first().filter(|_| !filter.is_native) else {
+        return;
+    };
     for name in config.environment_variables() {
-        if !settings.proxies.iter().any(|proxy| proxy.may_set_variable(name)) {
+        if !settings
+            .proxies
+            .iter()
+            .any(|proxy| proxy.may_set_variable(name))
+        {
             report.warn(
                 Code::Environment,
                 proxy.provider_location(),
@@ -131,9 +164,17 @@ fn check_cluster(
     report: &mut Report,
 ) {
     let Some(redis) = config.redis() else { return };
-    let clusters: Vec<_> = index.manifest.clusters.iter().filter(|it| it.name() == redis.cluster).collect();
-    let has_it =
-        |proxy: &EnvoyProxy<'_>| clusters.iter().any(|cluster| cluster.path.starts_with(proxy.path()));
+    let clusters: Vec<_> = index
+        .manifest
+        .clusters
+        .iter()
+        .filter(|it| it.name() == redis.cluster)
+        .collect();
+    let has_it = |proxy: &EnvoyProxy<'_>| {
+        clusters
+            .iter()
+            .any(|cluster| cluster.path.starts_with(proxy.path()))
+    };
     if settings.doubt.is_none()
         && !settings.proxies.iter().any(has_it)
         && let Some(proxy) = index.all::<EnvoyProxy>().find(has_it)

@@ -21,11 +21,15 @@ pub fn check<'m>(
         return;
     }
     let policies = attachment.security_policies(index, Gate::JWT);
-    for (key, at) in keys
-        .into_iter()
-        .filter(|(key, _)| !policies.iter().flat_map(|it| it.policy.jwt_providers()).any(|it| it == *key))
-    {
-        let with_provider = policies.iter().filter_map(|it| Some((it, it.policy.jwt_providers().next()?)));
+    for (key, at) in keys.into_iter().filter(|(key, _)| {
+        !policies
+            .iter()
+            .flat_map(|it| it.policy.jwt_providers())
+            .any(|it| it == *key)
+    }) {
+        let with_provider = policies
+            .iter()
+            .filter_map(|it| Some((it, it.policy.jwt_providers().next()?)));
         match with_provider.min_by_key(|(it, _)| (it.doubt.is_some(), it.level != Level::Same)) {
             Some((policy, name)) => judge(
                 report,

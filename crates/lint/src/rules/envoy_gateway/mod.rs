@@ -49,6 +49,10 @@ pub fn check_filter<'m>(
     }
     replicas::check(index, &attachment, &settings, own, report);
     let longest = routes::check(index, &Reach::EnvoyGateway(&attachment), own.1, report);
-    let drain = settings.iter().map(ProxySettings::drain_timeout).min().flatten();
+    let drain = settings
+        .iter()
+        .map(ProxySettings::drain_timeout)
+        .min()
+        .flatten();
     drain::check(drain, longest, &DRAIN, own, report);
 }

@@ -10,7 +10,9 @@ use crate::model::kubernetes::{Kind, resources};
 use crate::report::Report;
 
 pub fn check(manifest: &Manifest, report: &mut Report) {
-    let names = resources(manifest).flat_map(EnvoyExtensionPolicy::filter_names).collect();
+    let names = resources(manifest)
+        .flat_map(EnvoyExtensionPolicy::filter_names)
+        .collect();
     resources(manifest).for_each(|policy| check_policy(&names, policy, report));
 }
 
@@ -23,7 +25,11 @@ fn check_policy(names: &BTreeSet<String>, policy: EnvoyPatchPolicy<'_>, report: 
             && !names.contains(named)
         {
             let some: Vec<&str> = names.iter().take(MOST_NAMED).map(String::as_str).collect();
-            let more = if names.len() > MOST_NAMED { " and others" } else { "" };
+            let more = if names.len() > MOST_NAMED {
+                " and others"
+            } else {
+                ""
+            };
             report.error(
                 Code::PatchTarget,
                 (policy.path(), span),

@@ -29,23 +29,37 @@ pub fn check<'m>(index: &Index<'m>, attachment: &Attachment<'m>, report: &mut Re
     if merging.is_some() {
         return report.unchecked("the listeners of merged Gateways");
     }
-    let limits = if index.has_any::<ClientTrafficPolicy>() { &[][..] } else { &[BUFFER, WINDOW] };
+    let limits = if index.has_any::<ClientTrafficPolicy>() {
+        &[][..]
+    } else {
+        &[BUFFER, WINDOW]
+    };
     // By what they change, the names of the patched listeners.
     let mut patched = BTreeMap::<_, BTreeSet<&str>>::new();
     for policy in &policies {
         for patch in policy.patches() {
-            let Some((operation, (name, _))) = patch.operation().zip(patch.resource_name()) else { continue };
+            let Some((operation, (name, _))) = patch.operation().zip(patch.resource_name()) else {
+                continue;
+            };
             let path = operation.path();
-            if operation.changes_filter_in(attachment.policy) || limits.iter().any(|it| path.ends_with(it)) {
-                patched.entry((path, operation.json_path())).or_default().insert(name);
+            if operation.changes_filter_in(attachment.policy)
+                || limits.iter().any(|it| path.ends_with(it))
+            {
+                patched
+                    .entry((path, operation.json_path()))
+                    .or_default()
+                    .insert(name);
             }
         }
     }
     for (listener, doubt) in listeners {
         let names = listener.envoy_names();
-        let lacking =
-            patched.iter().filter(|(_, known)| !names.iter().any(|name| known.contains(name.as_str())));
-        let lacking: BTreeSet<&str> = lacking.map(|((path, _), _)| path.trim_start_matches('/')).collect();
+        let lacking = patched
+            .iter()
+            .filter(|(_, known)| !names.iter().any(|name| known.contains(name.as_str())));
+        let lacking: BTreeSet<&str> = lacking
+            .map(|((path, _), _)| path.trim_start_matches('/'))
+            .collect();
         if !lacking.is_empty() {
             let [name, by_port] = names;
             judge(
@@ -95,16 +109,29 @@ fn listeners<'m>(
     let mut found = Vec::new();
     for target in &attachment.targets {
         let (listeners, doubt): (Vec<_>, _) = match index.find(target.id) {
-            _ if target.is_gateway() => (Listener::from_target(index, *target).collect(), target.doubt),
+            _ if target.is_gateway() => (
+                Listener::from_target(index, *target).collect(),
+                target.doubt,
+            ),
             Some(route) => (Listener::from_route(index, route.into()), target.doubt),
             None => {
-                let named = attachment.patch_policies(index).into_iter().flat_map(|policy| {
-                    policy
-                        .targets()
-                        .filter_map(move |(kind, name)| index.find((kind, name, policy.namespace())))
-                });
-                let doubt = "the filter's route is not in these files, so it may have other listeners";
-                (named.map(Gateway::from).flat_map(Listener::from_gateway).collect(), Some(doubt))
+                let named = attachment
+                    .patch_policies(index)
+                    .into_iter()
+                    .flat_map(|policy| {
+                        policy.targets().filter_map(move |(kind, name)| {
+                            index.find((kind, name, policy.namespace()))
+                        })
+                    });
+                let doubt =
+                    "the filter's route is not in these files, so it may have other listeners";
+                (
+                    named
+                        .map(Gateway::from)
+                        .flat_map(Listener::from_gateway)
+                        .collect(),
+                    Some(doubt),
+                )
             }
         };
         found.extend(listeners.into_iter().map(|it| {

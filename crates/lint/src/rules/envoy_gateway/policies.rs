@@ -4,7 +4,9 @@ use idempotency::config::Config;
 use idempotency_manifest::Filter;
 
 use crate::codes::Code;
-use crate::model::gateway::{Attachment, EnvoyExtensionPolicy, ExtensionList, Level, Neighbour, Target};
+use crate::model::gateway::{
+    Attachment, EnvoyExtensionPolicy, ExtensionList, Level, Neighbour, Target,
+};
 use crate::model::kubernetes::Index;
 use crate::paths::overlap::{Overlap, RuleSet};
 use crate::report::Report;
@@ -51,7 +53,10 @@ pub fn check<'m>(
                         "on the {kind} {name}, {} is more specific and replaces the filter's: there, requests run unprotected",
                         other.policy.title()
                     ),
-                    format!("add the filter's entries of {} to that policy", list.field()),
+                    format!(
+                        "add the filter's entries of {} to that policy",
+                        list.field()
+                    ),
                 );
             }
         }
@@ -60,12 +65,15 @@ pub fn check<'m>(
 
 fn check_targets<'m>(index: &Index<'m>, attachment: &Attachment<'m>, report: &mut Report) {
     let own = attachment.policy;
-    own.targets().for_each(|target| check_target(index, **own, target, report));
+    own.targets()
+        .for_each(|target| check_target(index, **own, target, report));
     for target in attachment.targets.iter().filter(|it| it.doubt.is_none()) {
         check_section(index, own, *target, report);
     }
     for patch in attachment.patch_policies(index) {
-        patch.targets().for_each(|target| check_target(index, *patch, target, report));
+        patch
+            .targets()
+            .for_each(|target| check_target(index, *patch, target, report));
     }
     let mut kinds = own.target_selectors().filter_map(|it| it.kind());
     if let Some(kind) =
@@ -86,13 +94,18 @@ fn check_section<'m>(
     target: Target<'m>,
     report: &mut Report,
 ) {
-    let Some((resource, section)) = index.find(target.id).zip(target.section) else { return };
+    let Some((resource, section)) = index.find(target.id).zip(target.section) else {
+        return;
+    };
     let sections = target.sections_in(resource);
     if !sections.is_empty() && !sections.contains(&Some(section)) {
         report.error(
             Code::NotInserted,
             own.targets_location(),
-            format!("{} has no section {section}: there, requests run unprotected", resource.title()),
+            format!(
+                "{} has no section {section}: there, requests run unprotected",
+                resource.title()
+            ),
             "correct sectionName, or remove it",
         );
     }
@@ -102,25 +115,43 @@ fn check_section<'m>(
 fn check_status(policy: EnvoyExtensionPolicy<'_>, report: &mut Report) {
     for rejection in policy.rejections() {
         let reason = rejection.reason.unwrap_or("no reason");
-        let message =
-            format!("Envoy Gateway has not accepted the policy ({reason}), so the filter doesn't run");
-        report.error(Code::NotInserted, rejection.location, message, "read the message of this condition");
+        let message = format!(
+            "Envoy Gateway has not accepted the policy ({reason}), so the filter doesn't run"
+        );
+        report.error(
+            Code::NotInserted,
+            rejection.location,
+            message,
+            "read the message of this condition",
+        );
     }
 }
 
 fn report_equal(own: EnvoyExtensionPolicy<'_>, other: &OtherPolicy<'_>, report: &mut Report) {
     const ADVICE: &str = "merge the two policies into one, with the filter's entries last";
     let (kind, name, _) = other.target.id;
-    let both =
-        format!("{} targets the {kind} {name} too, and only the older policy applies", other.policy.title());
+    let both = format!(
+        "{} targets the {kind} {name} too, and only the older policy applies",
+        other.policy.title()
+    );
     let here = own.targets_location();
     let unprotected = format!("{both}: requests run unprotected");
     match own.seniority().zip(other.policy.seniority()) {
-        Some((own, others)) if own < others => {
-            report.warn(CODE, here, format!("{both}: that one has no effect"), ADVICE)
-        }
+        Some((own, others)) if own < others => report.warn(
+            CODE,
+            here,
+            format!("{both}: that one has no effect"),
+            ADVICE,
+        ),
         Some(_) => judge(report, other.doubt, CODE, here, unprotected, ADVICE),
-        None => judge(report, Some("these files don't show which is older"), CODE, here, unprotected, ADVICE),
+        None => judge(
+            report,
+            Some("these files don't show which is older"),
+            CODE,
+            here,
+            unprotected,
+            ADVICE,
+        ),
     }
 }
 
@@ -128,8 +159,15 @@ fn report_equal(own: EnvoyExtensionPolicy<'_>, other: &OtherPolicy<'_>, report: 
 fn check_wider(attachment: &Attachment<'_>, other: &OtherPolicy<'_>, report: &mut Report) {
     let own = attachment.policy;
     let merges = own.merges() && other.target.is_gateway();
-    for list in ExtensionList::ALL.into_iter().filter(|list| own.has_list(*list) || !merges) {
-        if !other.policy.entries(list).all(|entry| own.entries(list).any(|it| it.repeats(entry))) {
+    for list in ExtensionList::ALL
+        .into_iter()
+        .filter(|list| own.has_list(*list) || !merges)
+    {
+        if !other
+            .policy
+            .entries(list)
+            .all(|entry| own.entries(list).any(|it| it.repeats(entry)))
+        {
             let field = list.field();
             let advice = if own.has_list(list) {
                 format!("copy those entries to the front of {field}")
@@ -140,7 +178,14 @@ fn check_wider(attachment: &Attachment<'_>, other: &OtherPolicy<'_>, report: &mu
                 "on its targets, this policy switches off the extensions in {field} of {}",
                 other.policy.title()
             );
-            judge(report, other.doubt, CODE, own.list_location(list), message, advice);
+            judge(
+                report,
+                other.doubt,
+                CODE,
+                own.list_location(list),
+                message,
+                advice,
+            );
         }
     }
 }

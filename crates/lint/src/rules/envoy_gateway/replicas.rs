@@ -15,15 +15,27 @@ pub fn check<'m>(
     own: (&Filter, &Config),
     report: &mut Report,
 ) {
-    let workloads: Vec<_> = index.workloads.iter().filter(|it| attachment.has_workload(it)).collect();
-    let found =
-        settings.iter().filter_map(several_pods).chain(SeveralPods::from_workloads(index, &workloads));
+    let workloads: Vec<_> = index
+        .workloads
+        .iter()
+        .filter(|it| attachment.has_workload(it))
+        .collect();
+    let found = settings
+        .iter()
+        .filter_map(several_pods)
+        .chain(SeveralPods::from_workloads(index, &workloads));
     replicas::check(SeveralPods::most_certain(found), own, report);
 }
 
 fn several_pods(settings: &ProxySettings<'_>) -> Option<SeveralPods> {
-    let several = (settings.find(EnvoyProxy::autoscaler).and_then(SeveralPods::from_autoscaler))
-        .or_else(|| Some(SeveralPods::on_each_node(settings.find(EnvoyProxy::daemon_set)?.resource)))
-        .or_else(|| SeveralPods::from_replicas(settings.find(EnvoyProxy::deployment)?))?;
+    let several = (settings
+        .find(EnvoyProxy::autoscaler)
+        .and_then(SeveralPods::from_autoscaler))
+    .or_else(|| {
+        Some(SeveralPods::on_each_node(
+            settings.find(EnvoyProxy::daemon_set)?.resource,
+        ))
+    })
+    .or_else(|| SeveralPods::from_replicas(settings.find(EnvoyProxy::deployment)?))?;
     Some(several.or_doubt(settings.doubt))
 }

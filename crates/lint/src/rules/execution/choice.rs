@@ -12,15 +12,28 @@ use crate::report::Report;
 
 pub fn check(detour: &Detour<'_>, table: &Placed, report: &mut Report) {
     let (earlier, routes) = (detour.earlier_filters(), RouteTable::from(&table.node));
-    let unnoticed = earlier.iter().rev().take_while(|filter| !filter.clears_route_cache());
-    let changes = unnoticed.map(|filter| (filter.kind(), RequestChanges::of(*filter, routes))).collect();
+    let unnoticed = earlier
+        .iter()
+        .rev()
+        .take_while(|filter| !filter.clears_route_cache());
+    let changes = unnoticed
+        .map(|filter| (filter.kind(), RequestChanges::of(*filter, routes)))
+        .collect();
     // CORS decides nothing for the service.
     let gates = earlier
         .iter()
         .copied()
         .filter(|filter| filter.package() != Some("cors") && !filter.mentions("body_reader"));
-    let mut check = Check { path: table.path.clone(), changes, gates: gates.collect(), report };
-    routes.host_header().into_iter().for_each(|header| check.header(header));
+    let mut check = Check {
+        path: table.path.clone(),
+        changes,
+        gates: gates.collect(),
+        report,
+    };
+    routes
+        .host_header()
+        .into_iter()
+        .for_each(|header| check.header(header));
     detour.walk(table, |visited| {
         check.path = format!("{}{}", table.path, visited.path);
         check.route(visited);
@@ -40,8 +53,13 @@ struct Check<'a, 'm> {
 impl Check<'_, '_> {
     fn route(&mut self, visited: &VisitedRoute<'_, '_>) {
         let (route, host) = (visited.route(), visited.host());
-        let asked = route.condition().headers().map(|header| (header.name(), header.span()));
-        asked.chain(RouteTable::from(route.node()).routing_headers()).for_each(|header| self.header(header));
+        let asked = route
+            .condition()
+            .headers()
+            .map(|header| (header.name(), header.span()));
+        asked
+            .chain(RouteTable::from(route.node()).routing_headers())
+            .for_each(|header| self.header(header));
         let changing = self.changes.iter().find(|(_, changes)| changes.has_query);
         if let Some((kind, _)) = changing.filter(|_| route.condition().tests_query()) {
             self.changed("a query parameter", kind, route.condition().span());
@@ -59,23 +77,34 @@ impl Check<'_, '_> {
             self.error(span, fault, "remove it from this route");
         }
         for (span, alternatives) in route.chances(host) {
-            if let Some(gate) =
-                self.gates.iter().find(|gate| alternatives.iter().any(|it| gate.has_setting_below(it)))
+            if let Some(gate) = self
+                .gates
+                .iter()
+                .find(|gate| alternatives.iter().any(|it| gate.has_setting_below(it)))
             {
                 let fault = format!(
                     "the execution listener draws this chance anew, and {} has judged the request by the settings of the first draw",
                     gate.kind()
                 );
-                self.error(span, &fault, "give that filter its settings in the virtual host");
+                self.error(
+                    span,
+                    &fault,
+                    "give that filter its settings in the virtual host",
+                );
             }
         }
     }
 
     fn header(&mut self, (name, span): (&str, Span)) {
         let name = name.to_ascii_lowercase();
-        let is_it =
-            |pattern: &String| Automaton::from_pattern(pattern).is_none_or(|it| it.takes(name.as_bytes()));
-        if let Some((kind, _)) = self.changes.iter().find(|(_, changes)| changes.headers.iter().any(is_it)) {
+        let is_it = |pattern: &String| {
+            Automaton::from_pattern(pattern).is_none_or(|it| it.takes(name.as_bytes()))
+        };
+        if let Some((kind, _)) = self
+            .changes
+            .iter()
+            .find(|(_, changes)| changes.headers.iter().any(is_it))
+        {
             self.changed(&name, kind, span);
         } else if NOT_EXECUTED.contains(&&*name) || HOP_BY_HOP.contains(&&*name) {
             let fault = format!(
@@ -98,6 +127,7 @@ impl Check<'_, '_> {
 
     fn error(&mut self, span: Span, fault: &str, remedy: &str) {
         let advice = format!("{remedy}, or give the rule \"execution\": \"inline\"");
-        self.report.error(Code::ExecuteContext, (&self.path, span), fault, advice);
+        self.report
+            .error(Code::ExecuteContext, (&self.path, span), fault, advice);
     }
 }

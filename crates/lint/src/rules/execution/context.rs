@@ -4,14 +4,20 @@ use idempotency_manifest::{Placed, Span};
 
 use super::detour::Detour;
 use crate::codes::Code;
-use crate::model::envoy::{Cluster, HttpFilter, Need, RouteLevel, RouteTable, Source, needs, routing_needs};
+use crate::model::envoy::{
+    Cluster, HttpFilter, Need, RouteLevel, RouteTable, Source, needs, routing_needs,
+};
 use crate::paths::route_table::VisitedRoute;
 use crate::report::Report;
 
 const INLINE: &str = "or give the rule \"execution\": \"inline\"";
 
 pub fn check(detour: &Detour<'_>, report: &mut Report) {
-    let mut check = Check { detour, filters: detour.execution.http_filters(), report };
+    let mut check = Check {
+        detour,
+        filters: detour.execution.http_filters(),
+        report,
+    };
     check.manager();
     check.filters();
     for table in &detour.tables {
@@ -29,8 +35,13 @@ struct Check<'a, 'm> {
 
 impl Check<'_, '_> {
     fn manager(&mut self) {
-        let Detour { main, execution, .. } = self.detour;
-        let (forwards, is_edge) = (execution.client_certificate_details(), execution.uses_remote_address());
+        let Detour {
+            main, execution, ..
+        } = self.detour;
+        let (forwards, is_edge) = (
+            execution.client_certificate_details(),
+            execution.uses_remote_address(),
+        );
         let has_certificates =
             main.is_some_and(|(main, _)| main.client_certificate_details().value != "SANITIZE");
         if has_certificates && forwards.value != "ALWAYS_FORWARD_ONLY" {
@@ -53,9 +64,12 @@ impl Check<'_, '_> {
         for filter in self.filters.clone() {
             self.needs(needs(filter.node()), self.detour.execution.path());
         }
-        let Some((main, _)) = self.detour.main else { return };
+        let Some((main, _)) = self.detour.main else {
+            return;
+        };
         for earlier in self.detour.earlier_filters() {
-            if earlier.steers_router() && !self.filters.iter().any(|own| own.has_config_of(earlier)) {
+            if earlier.steers_router() && !self.filters.iter().any(|own| own.has_config_of(earlier))
+            {
                 self.error(
                     (main.path(), earlier.span()),
                     format!(
@@ -84,7 +98,10 @@ impl Check<'_, '_> {
         for level in visited.levels {
             self.needs(routing_needs(level), &path);
         }
-        let weighted = action.into_iter().flat_map(|action| action.weighted_clusters()).map(|it| it.level());
+        let weighted = action
+            .into_iter()
+            .flat_map(|action| action.weighted_clusters())
+            .map(|it| it.level());
         let levels: Vec<RouteLevel<'_>> = visited
             .settings()
             .into_iter()
@@ -106,13 +123,16 @@ impl Check<'_, '_> {
         for Need { name, source, span } in needs {
             let (lack, remedy) = match source {
                 Source::State(keys)
-                    if keys.iter().any(|key| self.filters.iter().any(|it| it.writes_state(key))) =>
+                    if keys
+                        .iter()
+                        .any(|key| self.filters.iter().any(|it| it.writes_state(key))) =>
                 {
                     continue;
                 }
-                Source::State(_) => {
-                    ("the metadata or state of earlier filters", "claim_to_headers of jwt_authn")
-                }
+                Source::State(_) => (
+                    "the metadata or state of earlier filters",
+                    "claim_to_headers of jwt_authn",
+                ),
                 Source::Connection => ("the client's connection", "header_mutation"),
             };
             self.error(

@@ -29,7 +29,9 @@ impl<'m> Detour<'m> {
         Self {
             manifest,
             config,
-            rules: RuleSet::filtered(config, |rule| rule.execute_timeout().is_some() && !rule.is_direct),
+            rules: RuleSet::filtered(config, |rule| {
+                rule.execute_timeout().is_some() && !rule.is_direct
+            }),
             main: ConnectionManager::containing(manifest, filter),
             execution,
             tables: execution.possible_tables(manifest),
@@ -37,7 +39,10 @@ impl<'m> Detour<'m> {
     }
 
     pub fn earlier_filters(&self) -> Vec<HttpFilter<'m>> {
-        self.main.into_iter().flat_map(|(main, place)| main.http_filters().into_iter().take(place)).collect()
+        self.main
+            .into_iter()
+            .flat_map(|(main, place)| main.http_filters().into_iter().take(place))
+            .collect()
     }
 
     /// With the router.
@@ -50,7 +55,9 @@ impl<'m> Detour<'m> {
 
     /// Visits the routes that a detached request may take. A doubt counts, because the client chooses the spelling of its path.
     pub fn walk(&self, table: &Placed, mut visit: impl FnMut(&VisitedRoute<'_, '_>)) {
-        let entry = self.main.and_then(|(main, place)| main.http_filters().get(place).copied());
+        let entry = self
+            .main
+            .and_then(|(main, place)| main.http_filters().get(place).copied());
         route_table::walk(&table.node, self.config, |visited| {
             if visited.runs(entry)
                 && !visited.route().reads_verdict()

@@ -16,15 +16,22 @@ use crate::report::Report;
 use crate::rules::envoy::reroute::{self, Rerouting};
 use crate::rules::mesh::matches::{http_rule_may_take, istio_route_may_take};
 
-const USE_LISTENER: &str = "remove it, or use \"execution\": \"detached\", whose listener has the routes";
-const REMOVE_INTERNAL: &str =
-    "remove the header in the cluster's http_filters, as docs/reference/execution.md#direct-execution shows";
+const USE_LISTENER: &str =
+    "remove it, or use \"execution\": \"detached\", whose listener has the routes";
+const REMOVE_INTERNAL: &str = "remove the header in the cluster's http_filters, as docs/reference/execution.md#direct-execution shows";
 
 pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
-    let Some(index) = config.rules.iter().position(|rule| rule.is_direct && rule.mode != Mode::Off) else {
+    let Some(index) = config
+        .rules
+        .iter()
+        .position(|rule| rule.is_direct && rule.mode != Mode::Off)
+    else {
         return;
     };
-    let at = (filter.path.as_str(), filter.plugin.setting_span(index, "execution"));
+    let at = (
+        filter.path.as_str(),
+        filter.plugin.setting_span(index, "execution"),
+    );
     if filter.is_native {
         report.warn(
             Code::DirectCaller,
@@ -41,9 +48,18 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
             "remove it, or use another execution",
         );
     }
-    let (rules, entry) =
-        (&RuleSet::filtered(config, |rule| rule.is_direct), ConnectionManager::entry(manifest, filter));
-    let mut check = Check { manifest, config, rules, entry, overlap: Overlap::Yes, report };
+    let (rules, entry) = (
+        &RuleSet::filtered(config, |rule| rule.is_direct),
+        ConnectionManager::entry(manifest, filter),
+    );
+    let mut check = Check {
+        manifest,
+        config,
+        rules,
+        entry,
+        overlap: Overlap::Yes,
+        report,
+    };
     let manager = ConnectionManager::containing(manifest, filter);
     if let Some((manager, place)) = manager {
         check.later_filters(manager, place);
@@ -106,7 +122,10 @@ impl Check<'_> {
     }
 
     fn earlier_filters(&mut self, filter: &Filter, manager: ConnectionManager<'_>, place: usize) {
-        for earlier in Rerouting::new(self.manifest, filter).iter().flat_map(Rerouting::unnoticed) {
+        for earlier in Rerouting::new(self.manifest, filter)
+            .iter()
+            .flat_map(Rerouting::unnoticed)
+        {
             let kind = earlier.kind();
             self.report.error(
                 Code::DirectRoute,
@@ -130,7 +149,13 @@ impl Check<'_> {
     /// Checks a route configuration, a virtual host or a route.
     fn table(&mut self, table: RouteTable<'_>, path: &str) {
         route_table::walk(table, self.config, |visited| {
-            let Some(action) = visited.route().action().filter(|_| visited.runs(self.entry)) else { return };
+            let Some(action) = visited
+                .route()
+                .action()
+                .filter(|_| visited.runs(self.entry))
+            else {
+                return;
+            };
             self.overlap = visited.overlap(self.rules);
             if self.overlap == Overlap::No {
                 return;
@@ -168,7 +193,12 @@ impl Check<'_> {
     fn destination(&mut self, destination: Destination<'_>, path: &str) {
         self.skipped(destination.rewrites(), path);
         self.chosen_cluster(destination.cluster_choices(), path);
-        let Some(Field { value: name, span, .. }) = destination.cluster().present() else { return };
+        let Some(Field {
+            value: name, span, ..
+        }) = destination.cluster().present()
+        else {
+            return;
+        };
         let Some(cluster) = Cluster::named(self.manifest, name) else {
             self.report.warn(
                 Code::DirectUnchecked,
@@ -221,7 +251,9 @@ impl Check<'_> {
     }
 
     fn skipped(&mut self, settings: Vec<(&str, Span)>, path: &str) {
-        settings.into_iter().for_each(|(name, span)| self.skip(name, (path, span)));
+        settings
+            .into_iter()
+            .for_each(|(name, span)| self.skip(name, (path, span)));
     }
 
     fn skip(&mut self, what: &str, at: (&str, Span)) {
@@ -242,14 +274,20 @@ impl Check<'_> {
             match table.kind() {
                 VirtualService::KIND => self.virtual_service(Resource::new(table).into()),
                 HttpRoute::KIND => self.http_route(Resource::new(table).into()),
-                _ if manifest.chains.iter().any(|chain| path.starts_with(&chain.path)) => {}
+                _ if manifest
+                    .chains
+                    .iter()
+                    .any(|chain| path.starts_with(&chain.path)) => {}
                 _ => match PatchContent::new(node).value() {
                     Some(value) => {
                         self.table(value.into(), path);
                         let route = Route::from(value);
                         if !route.has_condition() {
                             self.skipped(route.level().header_changes(), path);
-                            route.action().into_iter().for_each(|action| self.route(route, action, path));
+                            route
+                                .action()
+                                .into_iter()
+                                .for_each(|action| self.route(route, action, path));
                         }
                     }
                     None => self.table(node.into(), path),
@@ -276,6 +314,9 @@ impl Check<'_> {
 }
 
 fn removes_internal(cluster: Cluster<'_>) -> bool {
-    let mut removed = cluster.http_filters().into_iter().flat_map(HttpFilter::removed_request_headers);
+    let mut removed = cluster
+        .http_filters()
+        .into_iter()
+        .flat_map(HttpFilter::removed_request_headers);
     removed.any(|header| header == "x-envoy-internal")
 }

@@ -43,8 +43,10 @@ const ADVICE: &str = "give each listener an execution listener with its own rout
 pub fn check(detour: &Detour<'_>, report: &mut Report) {
     let Some((main, _)) = detour.main else { return };
     check_filters(detour, main, report);
-    let (Some(own), Some(other)) = (main.routes(detour.manifest), detour.execution.routes(detour.manifest))
-    else {
+    let (Some(own), Some(other)) = (
+        main.routes(detour.manifest),
+        detour.execution.routes(detour.manifest),
+    ) else {
         if !main.is_bare_list() && !main.has_route_source_of(detour.execution) {
             let overlap = if detour.manifest.is_closed {
                 Overlap::Yes
@@ -65,16 +67,27 @@ pub fn check(detour: &Detour<'_>, report: &mut Report) {
     let unmatched = |one: &Ways, other: &Ways| {
         one.iter().find_map(|(hosts, ways)| {
             let is_same = |(index, way): &(usize, &Way)| {
-                other.get(hosts).and_then(|ways| ways.get(*index)).is_some_and(|it| it.is_same(way))
+                other
+                    .get(hosts)
+                    .and_then(|ways| ways.get(*index))
+                    .is_some_and(|it| it.is_same(way))
             };
-            ways.iter().enumerate().find(|way| !is_same(way)).map(|(_, way)| way.span)
+            ways.iter()
+                .enumerate()
+                .find(|way| !is_same(way))
+                .map(|(_, way)| way.span)
         })
     };
     let in_own = unmatched(&own_ways, &other_ways).map(|span| (own.path.as_str(), span));
     let in_other = || unmatched(&other_ways, &own_ways).map(|span| (other.path.as_str(), span));
-    let Some(at) = in_own.or_else(in_other) else { return };
-    let listener =
-        main.listener().map(|it| it.name()).filter(|name| !name.is_empty()).unwrap_or("for clients");
+    let Some(at) = in_own.or_else(in_other) else {
+        return;
+    };
+    let listener = main
+        .listener()
+        .map(|it| it.name())
+        .filter(|name| !name.is_empty())
+        .unwrap_or("for clients");
     report.error(
         Code::ExecuteRoutes,
         at,
@@ -119,7 +132,10 @@ fn does_the_same(one: HttpFilter<'_>, other: HttpFilter<'_>) -> bool {
     let other_filters = other.upstream_filters_of_user();
 
     own_filters.len() == other_filters.len()
-        && own_filters.iter().zip(other_filters).all(|(own, other)| own.has_config_of(other))
+        && own_filters
+            .iter()
+            .zip(other_filters)
+            .all(|(own, other)| own.has_config_of(other))
 }
 
 /// The ways of each virtual host, by its domains.
@@ -141,15 +157,21 @@ impl Way {
 
 fn ways(detour: &Detour<'_>, table: &Placed) -> Ways {
     let rules = || detour.config.rules_through_listener();
-    let methods: BTreeSet<&str> =
-        rules().flat_map(|rule| &rule.matcher.methods).map(String::as_str).collect();
+    let methods: BTreeSet<&str> = rules()
+        .flat_map(|rule| &rule.matcher.methods)
+        .map(String::as_str)
+        .collect();
     let filters = detour.later_filters();
     let mut all = Ways::new();
     detour.walk(table, |visited| {
         let (route, condition) = (visited.route(), visited.route().condition());
-        let taken: Vec<&&str> = methods.iter().filter(|method| visited.has_method(method)).collect();
-        let for_filters =
-            filters.iter().map(|filter| filter.route_setting(&visited.levels).map(Node::to_json));
+        let taken: Vec<&&str> = methods
+            .iter()
+            .filter(|method| visited.has_method(method))
+            .collect();
+        let for_filters = filters
+            .iter()
+            .map(|filter| filter.route_setting(&visited.levels).map(Node::to_json));
         let way = Way {
             condition: json!([condition.without_methods(), taken]),
             effect: json!([
@@ -159,7 +181,9 @@ fn ways(detour: &Detour<'_>, table: &Placed) -> Ways {
             takes_all: condition.takes_every_path() && taken.len() == methods.len(),
             span: route.span(),
         };
-        let ways = all.entry(visited.host().domains().map(str::to_owned).collect()).or_default();
+        let ways = all
+            .entry(visited.host().domains().map(str::to_owned).collect())
+            .or_default();
         // A route changes nothing if the one for all paths follows it, and does the same.
         while way.takes_all && ways.last().is_some_and(|last| last.effect == way.effect) {
             ways.pop();
@@ -170,9 +194,14 @@ fn ways(detour: &Detour<'_>, table: &Placed) -> Ways {
     for host in RouteTable::from(&table.node).virtual_hosts() {
         let hosts = Hosts::new(host.domains());
         if rules().any(|rule| Hosts::from_rule(&rule.matcher.hosts).overlap(&hosts)) {
-            let none =
-                Way { condition: Value::Null, effect: Value::Null, takes_all: false, span: host.span() };
-            all.entry(host.domains().map(str::to_owned).collect()).or_insert_with(|| vec![none]);
+            let none = Way {
+                condition: Value::Null,
+                effect: Value::Null,
+                takes_all: false,
+                span: host.span(),
+            };
+            all.entry(host.domains().map(str::to_owned).collect())
+                .or_insert_with(|| vec![none]);
         }
     }
     all
@@ -180,8 +209,19 @@ fn ways(detour: &Detour<'_>, table: &Placed) -> Ways {
 
 /// A route, its action, a virtual host or a table without what may differ.
 fn compared(level: Value) -> Value {
-    let Value::Object(members) = level else { return level };
-    let members = members.into_iter().map(|(name, value)| (camel_case(&name), value));
+    let Value::Object(members) = level else {
+        return level;
+    };
+    let members = members
+        .into_iter()
+        .map(|(name, value)| (camel_case(&name), value));
     let kept = members.filter(|(name, _)| !UNCOMPARED.contains(&name.as_str()));
-    kept.map(|(name, value)| if name == "route" { (name, compared(value)) } else { (name, value) }).collect()
+    kept.map(|(name, value)| {
+        if name == "route" {
+            (name, compared(value))
+        } else {
+            (name, value)
+        }
+    })
+    .collect()
 }

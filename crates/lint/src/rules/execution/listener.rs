@@ -29,10 +29,17 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
         return;
     }
     let main = ConnectionManager::containing(manifest, filter).map(|(manager, _)| manager);
-    let waits =
-        config.active_rules().filter(|rule| rule.in_flight == InFlight::Wait).map(|rule| rule.wait_timeout);
+    let waits = config
+        .active_rules()
+        .filter(|rule| rule.in_flight == InFlight::Wait)
+        .map(|rule| rule.wait_timeout);
     if let Some((manager, longest)) = main.zip(waits.max()) {
-        check_idle(manager, ("wait_timeout", longest), "the client gets 504 or 408 while it waits", report);
+        check_idle(
+            manager,
+            ("wait_timeout", longest),
+            "the client gets 504 or 408 while it waits",
+            report,
+        );
     }
     if let Some((manager, (longest, setting))) = main.zip(client_limit(config)) {
         check_idle(
@@ -42,18 +49,29 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
             report,
         );
     }
-    let longest = config.rules_through_listener().filter_map(Rule::execute_timeout).max();
-    let (Some(longest), Some(name)) = (longest, &config.execute_cluster) else { return };
+    let longest = config
+        .rules_through_listener()
+        .filter_map(Rule::execute_timeout)
+        .max();
+    let (Some(longest), Some(name)) = (longest, &config.execute_cluster) else {
+        return;
+    };
     let longest = ("execute_timeout", longest);
-    let here = (filter.path.as_str(), filter.plugin.span_at("execute_cluster"));
+    let here = (
+        filter.path.as_str(),
+        filter.plugin.span_at("execute_cluster"),
+    );
     let Some(cluster) = Cluster::named(manifest, name) else {
         let meant = did_you_mean(name, Cluster::all(manifest).map(Cluster::name));
-        let message = format!("execute_cluster names {name}, and there is no cluster of that name{meant}");
+        let message =
+            format!("execute_cluster names {name}, and there is no cluster of that name{meant}");
         report.missing(manifest, Code::ExecuteCluster, here, message, SEE);
         return;
     };
     check_cluster(name, cluster, report);
-    let Some(listener) = listener_behind(manifest, name, cluster, report) else { return };
+    let Some(listener) = listener_behind(manifest, name, cluster, report) else {
+        return;
+    };
     let at = (listener.path(), listener.span());
     let Some(manager) = ConnectionManager::from_listener(manifest, listener) else {
         let message = format!("{} has no HTTP connection manager", listener.name());
@@ -65,7 +83,14 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     for table in &detour.tables {
         choice::check(&detour, table, report);
         check_route_timeouts(table, &detour, report);
-        routes::check_execution_table(manifest, (filter, config), &detour.rules, manager, table, report);
+        routes::check_execution_table(
+            manifest,
+            (filter, config),
+            &detour.rules,
+            manager,
+            table,
+            report,
+        );
     }
     check_idle(manager, longest, "Envoy then cancels the execution", report);
     likeness::check(&detour, report);
@@ -89,14 +114,27 @@ fn listener_behind<'a>(
             format!("the internal listener {target}, which does not exist{meant}"),
         )
     } else {
-        let found = cluster.endpoints().find_map(Address::to_text).and_then(|address| {
-            Listener::all(manifest)
-                .find(|it| it.address().and_then(Address::to_text).as_ref() == Some(&address))
-        });
-        ((cluster.path(), cluster.span()), found, "no listener of this file".to_owned())
+        let found = cluster
+            .endpoints()
+            .find_map(Address::to_text)
+            .and_then(|address| {
+                Listener::all(manifest)
+                    .find(|it| it.address().and_then(Address::to_text).as_ref() == Some(&address))
+            });
+        (
+            (cluster.path(), cluster.span()),
+            found,
+            "no listener of this file".to_owned(),
+        )
     };
     if found.is_none() {
-        report.missing(manifest, Code::ExecuteListener, at, format!("{name} leads to {what}"), SEE);
+        report.missing(
+            manifest,
+            Code::ExecuteListener,
+            at,
+            format!("{name} leads to {what}"),
+            SEE,
+        );
     }
     found
 }
@@ -105,13 +143,24 @@ fn listener_behind<'a>(
 fn check_route_timeouts(table: &Placed, detour: &Detour<'_>, report: &mut Report) {
     let Detour { config, rules, .. } = detour;
     let seconds = |rule: &Rule| rule.execute_timeout().unwrap_or_default().as_secs_f64();
-    let shortest = config.rules_through_listener().map(seconds).fold(f64::INFINITY, f64::min);
+    let shortest = config
+        .rules_through_listener()
+        .map(seconds)
+        .fold(f64::INFINITY, f64::min);
     route_table::walk(&table.node, config, |visited| {
-        let Some(action) = visited.route().action() else { return };
-        let Field { value: timeout, span, .. } = action.timeout_seconds();
+        let Some(action) = visited.route().action() else {
+            return;
+        };
+        let Field {
+            value: timeout,
+            span,
+            ..
+        } = action.timeout_seconds();
         let outlasts = |execution: f64| timeout == 0.0 || timeout >= execution;
         // Istio's routes have no timeout, and a copy of them is for all rules.
-        if !outlasts(shortest) || (timeout == 0.0 && detour.main.is_none() && !config.execute_if.is_empty()) {
+        if !outlasts(shortest)
+            || (timeout == 0.0 && detour.main.is_none() && !config.execute_if.is_empty())
+        {
             return;
         }
         let (overlap, rule) = visited.find(rules, |rule| outlasts(seconds(rule)));
@@ -168,9 +217,14 @@ fn check_cluster(name: &str, cluster: Cluster<'_>, report: &mut Report) {
 
 fn check_chain(manifest: &Manifest, manager: ConnectionManager<'_>, report: &mut Report) {
     let filters = manager.http_filters();
-    let index = manifest.chains.iter().position(|other| other.path == manager.path());
+    let index = manifest
+        .chains
+        .iter()
+        .position(|other| other.path == manager.path());
     let own = manifest.filters.iter().filter_map(|filter| filter.chain);
-    let looping = own.filter(|(chain, _)| Some(*chain) == index).find_map(|(_, place)| filters.get(place));
+    let looping = own
+        .filter(|(chain, _)| Some(*chain) == index)
+        .find_map(|(_, place)| filters.get(place));
     if let Some(looping) = looping {
         report.error(
             Code::ExecuteLoop,
@@ -181,16 +235,23 @@ fn check_chain(manifest: &Manifest, manager: ConnectionManager<'_>, report: &mut
     }
     let first = filters.first().copied();
     let mutation = first.filter(|entry| entry.is_header_mutation());
-    let mut added: Vec<_> = mutation.into_iter().flat_map(HttpFilter::added_response_headers).collect();
+    let mut added: Vec<_> = mutation
+        .into_iter()
+        .flat_map(HttpFilter::added_response_headers)
+        .collect();
     // The retry guard only corrects some values.
     added.retain(|header| !header.value().contains(retry_guard::NAMESPACE));
     for name in REPORTED {
-        let header = added.iter().find(|header| header.name().is_some_and(|(own, _)| own == name));
+        let header = added
+            .iter()
+            .find(|header| header.name().is_some_and(|(own, _)| own == name));
         if !header.is_some_and(|header| header.overwrites()) {
             let mut names = added.iter().filter_map(|header| header.name());
             let similar = names.find(|(own, _)| !did_you_mean(own, [name]).is_empty());
-            let span =
-                similar.map(|(_, span)| span).or(first.map(HttpFilter::span)).unwrap_or(manager.span());
+            let span = similar
+                .map(|(_, span)| span)
+                .or(first.map(HttpFilter::span))
+                .unwrap_or(manager.span());
             report.error(
                 Code::ExecuteReport,
                 (manager.path(), span),
@@ -210,7 +271,9 @@ fn check_idle(
     what: &str,
     report: &mut Report,
 ) {
-    let Field { value: idle, span, .. } = manager.stream_idle_seconds();
+    let Field {
+        value: idle, span, ..
+    } = manager.stream_idle_seconds();
     if idle > 0.0 && idle <= longest.as_secs_f64() {
         report.error(
             Code::StreamIdleTimeout,

@@ -22,8 +22,10 @@ pub fn fault(
     let entries = manager.http_filters();
     let (before, rest) = entries.split_at_checked(own)?;
     let (filter, behind) = rest.split_first()?;
-    let Some((distance, entry)) =
-        behind.iter().enumerate().find(|(_, entry)| contains_grpc_lua(entry.node()))
+    let Some((distance, entry)) = behind
+        .iter()
+        .enumerate()
+        .find(|(_, entry)| contains_grpc_lua(entry.node()))
     else {
         let fault = match before.iter().find(|entry| contains_grpc_lua(entry.node())) {
             Some(entry) => Fault::in_front((manager.path(), entry.span())),
@@ -42,8 +44,13 @@ pub fn fault(
 fn takes_only_grpc_web(manager: ConnectionManager<'_>, own: usize) -> bool {
     let entries = manager.http_filters();
     manager.accepts_only_http1()
-        && entries.iter().take(own).any(|entry| entry.kind() == "GrpcWeb")
-        && !entries.iter().any(|entry| entry.mentions("grpc_http1_bridge"))
+        && entries
+            .iter()
+            .take(own)
+            .any(|entry| entry.kind() == "GrpcWeb")
+        && !entries
+            .iter()
+            .any(|entry| entry.mentions("grpc_http1_bridge"))
 }
 
 /// Where the code may be although the chain doesn't show it.
@@ -59,7 +66,11 @@ fn hiding_place(
         Some("Envoy discovers a filter behind it later")
     } else if behind.iter().any(|entry| entry.has_unreadable_lua()) {
         Some("the code of a Lua filter behind it is not written here")
-    } else if has_lua && manager.routes(manifest).is_none_or(|table| contains_grpc_lua(&table.node)) {
+    } else if has_lua
+        && manager
+            .routes(manifest)
+            .is_none_or(|table| contains_grpc_lua(&table.node))
+    {
         Some("routes may give a Lua filter behind it that code")
     } else {
         None
@@ -86,8 +97,9 @@ fn disabled(
         if !visited.runs(Some(filter)) || entry.is_enabled(&visited.levels) {
             return;
         }
-        let span =
-            entry.route_setting(&visited.levels).map_or(visited.route().span(), |setting| setting.span());
+        let span = entry
+            .route_setting(&visited.levels)
+            .map_or(visited.route().span(), |setting| setting.span());
         let fault = Fault::new((&format!("{}{}", table.path, visited.path), span), CAUSE);
         match visited.overlap(&rules) {
             Overlap::No => {}
@@ -108,11 +120,15 @@ fn skipped(
     if lua::skips_only_unmarked(conditions) {
         return None;
     }
-    let mut results =
-        config.active_rules().filter(|rule| rules(rule)).map(|rule| matcher::may_skip_post(conditions, rule));
+    let mut results = config
+        .active_rules()
+        .filter(|rule| rules(rule))
+        .map(|rule| matcher::may_skip_post(conditions, rule));
     let is_read = results.find(|result| !matches!(result, Ok(false)))?.is_ok();
-    let asks_more =
-        conditions.inputs().iter().any(|input| !matches!(input.header(), Some(":method" | ":path")));
+    let asks_more = conditions
+        .inputs()
+        .iter()
+        .any(|input| !matches!(input.header(), Some(":method" | ":path")));
     let doubt = (!is_read || asks_more)
         .then_some("the matcher is too complex, or asks for more than method and path");
     let cause = "a matcher skips the Lua filter for gRPC replays for covered calls";

@@ -24,18 +24,26 @@ pub fn check_routes(
     if behind.any(|entry| BRIDGES.iter().any(|bridge| entry.mentions(bridge))) {
         return;
     }
-    let Some(table) = manager.routes(manifest) else { return };
+    let Some(table) = manager.routes(manifest) else {
+        return;
+    };
     let rules = RuleSet::filtered(config, |rule| rule.grpc_calls.is_some());
     let (mut has_http2, mut doubtful) = (false, Vec::new());
     route_table::walk_calls(&table.node, config, |visited| {
         let overlap = visited.overlap(&rules);
-        let Some(action) = visited.route().action().filter(|_| overlap != Overlap::No) else { return };
+        let Some(action) = visited.route().action().filter(|_| overlap != Overlap::No) else {
+            return;
+        };
         for name in action.clusters() {
             if let Some(cluster) =
                 Cluster::named(manifest, name).filter(|cluster| cluster.follows_client_protocol())
             {
                 // A direct execution has no client's connection, and counts as HTTP/1.1.
-                warn_or_fail(cluster, &visited.find(&rules, |rule| rule.is_direct).0, report);
+                warn_or_fail(
+                    cluster,
+                    &visited.find(&rules, |rule| rule.is_direct).0,
+                    report,
+                );
             }
             match Cluster::named(manifest, name).filter(|cluster| cluster.speaks_only_http1()) {
                 None => has_http2 = true,
@@ -56,9 +64,14 @@ pub fn check_routes(
 }
 
 pub fn check_execution(manifest: &Manifest, config: &Config, report: &mut Report) {
-    let cluster = config.execute_cluster.as_deref().and_then(|name| Cluster::named(manifest, name));
+    let cluster = config
+        .execute_cluster
+        .as_deref()
+        .and_then(|name| Cluster::named(manifest, name));
     if let Some(cluster) = cluster.filter(|cluster| !cluster.keeps_trailers())
-        && config.rules_through_listener().any(|rule| rule.grpc_calls.is_some())
+        && config
+            .rules_through_listener()
+            .any(|rule| rule.grpc_calls.is_some())
     {
         report.error(
             CODE,
@@ -73,6 +86,15 @@ pub fn check_execution(manifest: &Manifest, config: &Config, report: &mut Report
 }
 
 fn warn_or_fail(cluster: Cluster<'_>, overlap: &Overlap, report: &mut Report) {
-    let message = format!("{} speaks HTTP/1.1, so the gRPC calls that go there fail", cluster.name());
-    overlap.report(report, CODE, (cluster.path(), cluster.protocol_span()), message, ADVICE);
+    let message = format!(
+        "{} speaks HTTP/1.1, so the gRPC calls that go there fail",
+        cluster.name()
+    );
+    overlap.report(
+        report,
+        CODE,
+        (cluster.path(), cluster.protocol_span()),
+        message,
+        ADVICE,
+    );
 }

@@ -24,7 +24,13 @@ pub struct Fault {
 
 impl Fault {
     pub fn new((path, span): (&str, Span), cause: &str) -> Self {
-        Self { path: path.to_owned(), span, cause: cause.to_owned(), doubt: None, danger: None }
+        Self {
+            path: path.to_owned(),
+            span,
+            cause: cause.to_owned(),
+            doubt: None,
+            danger: None,
+        }
     }
 
     pub fn missing(at: (&str, Span)) -> Self {
@@ -32,26 +38,45 @@ impl Fault {
     }
 
     pub fn in_front(at: (&str, Span)) -> Self {
-        Self::new(at, "the Lua filter for gRPC replays is in front of the filter")
+        Self::new(
+            at,
+            "the Lua filter for gRPC replays is in front of the filter",
+        )
     }
 
     pub fn apart(at: (&str, Span)) -> Self {
-        let danger =
-            Some("if a filter between the two holds a response's body, a large replay can crash Envoy");
-        Self { danger, ..Self::new(at, "the Lua filter for gRPC replays is not right behind the filter") }
+        let danger = Some(
+            "if a filter between the two holds a response's body, a large replay can crash Envoy",
+        );
+        Self {
+            danger,
+            ..Self::new(
+                at,
+                "the Lua filter for gRPC replays is not right behind the filter",
+            )
+        }
     }
 
     pub fn unless(self, doubt: Option<&str>) -> Self {
-        Self { doubt: doubt.map(str::to_owned), ..self }
+        Self {
+            doubt: doubt.map(str::to_owned),
+            ..self
+        }
     }
 }
 
 /// Whether a matcher is the generated one, which skips Lua for the responses that don't ask for a body.
 pub fn skips_only_unmarked(matcher: Matcher<'_>) -> bool {
     let entries: Vec<_> = matcher.list().collect();
-    let [(only, _)] = entries.as_slice() else { return false };
-    let Some(PredicateKind::Not(test)) = only.and_then(Predicate::kind) else { return false };
-    let Some(PredicateKind::Single(input, Some(value))) = test.kind() else { return false };
+    let [(only, _)] = entries.as_slice() else {
+        return false;
+    };
+    let Some(PredicateKind::Not(test)) = only.and_then(Predicate::kind) else {
+        return false;
+    };
+    let Some(PredicateKind::Single(input, Some(value))) = test.kind() else {
+        return false;
+    };
     input.and_then(MatchInput::response_header) == Some(NEEDS_BODY)
         && value.exact() == Some("1")
         && matcher.on_no_match().is_none()
@@ -67,8 +92,14 @@ pub fn check(
     const ADVICE: &str = "put the Lua filter of envoy/grpc.yaml right behind the filter; the guides for Istio and Envoy Gateway \
                           say how in a mesh";
     for (is_detached, effect) in [
-        (true, "a detached call runs, and neither it nor a retry gets the response"),
-        (false, "a call runs once, and its retry gets ALREADY_EXISTS in place of the response"),
+        (
+            true,
+            "a detached call runs, and neither it nor a retry gets the response",
+        ),
+        (
+            false,
+            "a call runs once, and its retry gets ALREADY_EXISTS in place of the response",
+        ),
     ] {
         let needs_it = |rule: &Rule| {
             rule.grpc_calls.is_some()
@@ -78,8 +109,20 @@ pub fn check(
         if filter.is_native || !config.active_rules().any(needs_it) {
             continue;
         }
-        let Some(Fault { path, span, cause, doubt, danger }) = find(&needs_it) else { continue };
-        let (at, message) = ((path.as_str(), span), format!("{cause}: {}", danger.unwrap_or(effect)));
+        let Some(Fault {
+            path,
+            span,
+            cause,
+            doubt,
+            danger,
+        }) = find(&needs_it)
+        else {
+            continue;
+        };
+        let (at, message) = (
+            (path.as_str(), span),
+            format!("{cause}: {}", danger.unwrap_or(effect)),
+        );
         return match doubt {
             Some(doubt) => report.warn(CODE, at, format!("{message}; can't tell: {doubt}"), ADVICE),
             None if is_detached || danger.is_some() => report.error(CODE, at, message, ADVICE),

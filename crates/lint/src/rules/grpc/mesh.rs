@@ -20,19 +20,26 @@ pub fn fault_in_istio(manifest: &Manifest, filter: &Filter) -> Option<Fault> {
     let mut faults = Vec::new();
     if let Some(own) = Resource::from_instance(manifest, filter).map(Extension::from) {
         let selection = own.selection();
-        let extensions =
-            resources::<TrafficExtension>(manifest).filter(|it| !it.selection().is_apart(&selection));
+        let extensions = resources::<TrafficExtension>(manifest)
+            .filter(|it| !it.selection().is_apart(&selection));
         for extension in extensions.filter(|it| contains_grpc_lua(&it.placed().node)) {
             faults.push(extension_fault(extension, own, filter)?);
         }
-        for resource in resources::<EnvoyFilter>(manifest).filter(|it| !it.selection().is_apart(&selection)) {
+        for resource in
+            resources::<EnvoyFilter>(manifest).filter(|it| !it.selection().is_apart(&selection))
+        {
             for patch in resource.patches().filter(|it| contains_grpc_lua(it.node())) {
                 faults.push(patch_fault(patch, own, filter)?);
             }
         }
     }
     let missing = || Fault::missing((&filter.path, filter.settings.span())).unless(Some(ELSEWHERE));
-    Some(faults.into_iter().max_by_key(|fault| fault.doubt.is_some()).unwrap_or_else(missing))
+    Some(
+        faults
+            .into_iter()
+            .max_by_key(|fault| fault.doubt.is_some())
+            .unwrap_or_else(missing),
+    )
 }
 
 /// For the `filterOrder` of one Gateway.
@@ -44,20 +51,32 @@ pub fn check_envoy_gateway(
     report: &mut Report,
 ) {
     lua::check((filter, config), report, |_| {
-        let Some(entry) = policy.entries(ExtensionList::Lua).find(|entry| contains_grpc_lua(entry.node()))
+        let Some(entry) = policy
+            .entries(ExtensionList::Lua)
+            .find(|entry| contains_grpc_lua(entry.node()))
         else {
-            let doubt = match manifest.resources.iter().any(|resource| contains_grpc_lua(&resource.node)) {
+            let doubt = match manifest
+                .resources
+                .iter()
+                .any(|resource| contains_grpc_lua(&resource.node))
+            {
                 true => "another resource has its code",
                 false => ELSEWHERE,
             };
-            return Some(Fault::missing((&filter.path, filter.settings.span())).unless(Some(doubt)));
+            return Some(
+                Fault::missing((&filter.path, filter.settings.span())).unless(Some(doubt)),
+            );
         };
         let is_behind = settings.filter_order().puts_lua_behind();
         (!is_behind).then(|| Fault::in_front((policy.path(), entry.span())).unless(settings.doubt))
     });
 }
 
-fn extension_fault(extension: TrafficExtension<'_>, own: Extension<'_>, filter: &Filter) -> Option<Fault> {
+fn extension_fault(
+    extension: TrafficExtension<'_>,
+    own: Extension<'_>,
+    filter: &Filter,
+) -> Option<Fault> {
     let at = extension.priority_location();
     let unknown = |doubt| Some(Fault::new(at, UNKNOWN_PLACE).unless(Some(doubt)));
     if filter.host != Host::Istio {
@@ -76,15 +95,18 @@ fn extension_fault(extension: TrafficExtension<'_>, own: Extension<'_>, filter: 
 fn patch_fault(patch: ConfigPatch<'_>, own: Extension<'_>, filter: &Filter) -> Option<Fault> {
     let at = patch.operation_location();
     let names_filter = patch.anchor().is_some_and(|anchor| {
-        if filter.host == Host::Istio { own.has_filter_name(anchor) } else { anchor == filter.name }
+        if filter.host == Host::Istio {
+            own.has_filter_name(anchor)
+        } else {
+            anchor == filter.name
+        }
     });
     match patch.operation() {
         Some(Operation::InsertAfter) if names_filter => None,
         Some(Operation::InsertBefore) if names_filter => Some(Fault::in_front(at)),
         Some(Operation::InsertFirst) => Some(Fault::in_front(at)),
-        _ => Some(
-            Fault::new(at, UNKNOWN_PLACE)
-                .unless(Some("it is not inserted with INSERT_AFTER and the filter's name")),
-        ),
+        _ => Some(Fault::new(at, UNKNOWN_PLACE).unless(Some(
+            "it is not inserted with INSERT_AFTER and the filter's name",
+        ))),
     }
 }

@@ -28,10 +28,14 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     for (manager, place) in places {
         check_translators(manager, place, report);
         http2::check_routes(manifest, (manager, place), config, report);
-        lua::check((filter, config), report, |rules| chain::fault(manifest, (manager, place), config, rules));
+        lua::check((filter, config), report, |rules| {
+            chain::fault(manifest, (manager, place), config, rules)
+        });
     }
     if filter.chain.is_none() && filter.host != Host::EnvoyGateway {
-        lua::check((filter, config), report, |_| mesh::fault_in_istio(manifest, filter));
+        lua::check((filter, config), report, |_| {
+            mesh::fault_in_istio(manifest, filter)
+        });
     }
     http2::check_execution(manifest, config, report);
 }

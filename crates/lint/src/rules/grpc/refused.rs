@@ -29,9 +29,18 @@ fn refuses(rule: &Rule) -> bool {
 
 /// A rule that refuses the calls of some service. One without a package is known by the capital in the rule's path.
 fn rule_refusing_any_call(config: &Config) -> Option<&Rule> {
-    let route = |path| RouteMatch { path: RoutePath::Regex(path), ..RouteMatch::default() };
-    let has_capital =
-        |rule: &Rule| rule.matcher.path.beginning().as_bytes().get(1).is_some_and(u8::is_ascii_uppercase);
+    let route = |path| RouteMatch {
+        path: RoutePath::Regex(path),
+        ..RouteMatch::default()
+    };
+    let has_capital = |rule: &Rule| {
+        rule.matcher
+            .path
+            .beginning()
+            .as_bytes()
+            .get(1)
+            .is_some_and(u8::is_ascii_uppercase)
+    };
     refusing_rule(&rules(config), &route(ANY_METHOD)).or_else(|| {
         let named = RuleSet::filtered(config, |rule| refuses(rule) && has_capital(rule));
         refusing_rule(&named, &route("/[A-Za-z0-9_]+/[A-Za-z0-9_]+"))
@@ -40,7 +49,10 @@ fn rule_refusing_any_call(config: &Config) -> Option<&Rule> {
 
 /// One of those [`rules`] that gets calls of a route.
 pub fn refusing_rule<'c>(refusing: &RuleSet<'c>, route: &RouteMatch<'_>) -> Option<&'c Rule> {
-    let calls = RouteMatch { methods: vec!["POST"], ..route.clone() };
+    let calls = RouteMatch {
+        methods: vec!["POST"],
+        ..route.clone()
+    };
     let (overlap, rule) = refusing.overlap_with(&calls, |_| true);
     rule.filter(|_| overlap == Overlap::Yes)
 }
@@ -49,7 +61,9 @@ pub fn refusing_rule<'c>(refusing: &RuleSet<'c>, route: &RouteMatch<'_>) -> Opti
 pub fn check(manager: ConnectionManager<'_>, own: usize, config: &Config, report: &mut Report) {
     for (place, entry) in manager.http_filters().into_iter().enumerate() {
         // The filter knows gRPC-Web by its content-type, also before it is translated.
-        if let Some((name, code)) = TRANSLATORS.into_iter().find(|(name, _)| entry.is_extension(name))
+        if let Some((name, code)) = TRANSLATORS
+            .into_iter()
+            .find(|(name, _)| entry.is_extension(name))
             && (place < own || name == "grpc_web")
             && let Some(rule) = rule_refusing_any_call(config)
         {

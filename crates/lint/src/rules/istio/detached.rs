@@ -12,9 +12,22 @@ use crate::report::Report;
 use crate::rules::mesh::detached::{INLINE, report_needs};
 
 /// The ends of the names of the filters that Istio puts behind all plugins.
-const LAST_FILTERS: [&str; 7] = [".router", ".cors", ".fault", ".grpc_stats", ".grpc_web", ".stats", ".alpn"];
+const LAST_FILTERS: [&str; 7] = [
+    ".router",
+    ".cors",
+    ".fault",
+    ".grpc_stats",
+    ".grpc_web",
+    ".stats",
+    ".alpn",
+];
 
-pub fn check<'m>(index: &Index<'m>, proxies: &Proxies<'_, 'm>, config: &Config, report: &mut Report) {
+pub fn check<'m>(
+    index: &Index<'m>,
+    proxies: &Proxies<'_, 'm>,
+    config: &Config,
+    report: &mut Report,
+) {
     // An EnvoyFilter that loads the filter chooses its place itself.
     if config.rules_through_listener().next().is_none() || proxies.resource.is::<EnvoyFilter>() {
         return;
@@ -24,17 +37,39 @@ pub fn check<'m>(index: &Index<'m>, proxies: &Proxies<'_, 'm>, config: &Config, 
             && !other.is_of_the_chart()
             && !other.selection().is_apart(&proxies.selection)
     };
-    let plugins =
-        index.all::<WasmPlugin>().map(|it| *it).chain(index.all::<TrafficExtension>().map(|it| *it));
-    for plugin in plugins.filter(is_foreign).filter(|it| it.position() >= proxies.resource.position()) {
-        skipped(plugin, plugin.priority_location(), "give it a higher priority than the body reader", report);
+    let plugins = index
+        .all::<WasmPlugin>()
+        .map(|it| *it)
+        .chain(index.all::<TrafficExtension>().map(|it| *it));
+    for plugin in plugins
+        .filter(is_foreign)
+        .filter(|it| it.position() >= proxies.resource.position())
+    {
+        skipped(
+            plugin,
+            plugin.priority_location(),
+            "give it a higher priority than the body reader",
+            report,
+        );
     }
     let is_sidecar = proxies.is_only_in_server_sidecars() || proxies.kind == Proxy::Sidecar;
-    let context = if is_sidecar { Context::SidecarInbound } else { Context::Gateway };
+    let context = if is_sidecar {
+        Context::SidecarInbound
+    } else {
+        Context::Gateway
+    };
     for filter in index.all::<EnvoyFilter>().map(|it| *it).filter(is_foreign) {
-        for patch in filter.patches().filter(|patch| patch.context().is_none_or(|own| own == context)) {
+        for patch in filter
+            .patches()
+            .filter(|patch| patch.context().is_none_or(|own| own == context))
+        {
             if patch.applies_to_http_filter() && is_behind_plugins(patch) {
-                skipped(filter, patch.operation_location(), "insert it with INSERT_FIRST", report);
+                skipped(
+                    filter,
+                    patch.operation_location(),
+                    "insert it with INSERT_FIRST",
+                    report,
+                );
             } else if is_sidecar && patch.changes_what_a_route_sends() {
                 report.error(
                     Code::ExecuteRoutes,
@@ -51,7 +86,9 @@ pub fn check<'m>(index: &Index<'m>, proxies: &Proxies<'_, 'm>, config: &Config, 
     if is_sidecar {
         check_ports(index, proxies, report);
         let sidecars = index.with_kind("Sidecar").map(Extension::from);
-        sidecars.filter(is_foreign).for_each(|sidecar| check_inbound_protocol(*sidecar, report));
+        sidecars
+            .filter(is_foreign)
+            .for_each(|sidecar| check_inbound_protocol(*sidecar, report));
     }
 }
 
@@ -67,8 +104,16 @@ fn is_behind_plugins(patch: ConfigPatch<'_>) -> bool {
 }
 
 fn skipped(extension: Extension<'_>, at: Location<'_>, remedy: &str, report: &mut Report) {
-    let message = format!("{} is behind the filter, so a detached request skips it", extension.title());
-    report.error(Code::ExecuteFilters, at, message, format!("{remedy}, {INLINE}"));
+    let message = format!(
+        "{} is behind the filter, so a detached request skips it",
+        extension.title()
+    );
+    report.error(
+        Code::ExecuteFilters,
+        at,
+        message,
+        format!("{remedy}, {INLINE}"),
+    );
 }
 
 /// A sidecar takes no other of these settings for its own service.
@@ -83,11 +128,15 @@ fn check_ports<'m>(index: &Index<'m>, proxies: &Proxies<'_, 'm>, report: &mut Re
         let selector = service.pod_selector();
         let has_own_labels = !selector.is_empty() && selector.is_subset(&proxies.selection.labels);
         (has_own_labels && is_same_namespace(service.namespace(), proxies.selection.namespace))
-            || proxies.workloads.iter().any(|workload| service.selects(workload))
+            || proxies
+                .workloads
+                .iter()
+                .any(|workload| service.selects(workload))
     };
     for service in index.all::<Service>().filter(selects_proxies) {
-        for rule in
-            index.all::<DestinationRule>().filter(|it| it.may_apply_to(service.name(), service.namespace()))
+        for rule in index
+            .all::<DestinationRule>()
+            .filter(|it| it.may_apply_to(service.name(), service.namespace()))
         {
             check_inbound_protocol(*rule, report);
         }

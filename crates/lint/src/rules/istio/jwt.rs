@@ -8,14 +8,23 @@ use crate::model::kubernetes::Index;
 use crate::report::Report;
 use crate::rules::mesh::jwt::{CODE, REFUSED, keys};
 
-pub fn check(index: &Index<'_>, proxies: &Proxies<'_, '_>, own: (&Filter, &Config), report: &mut Report) {
+pub fn check(
+    index: &Index<'_>,
+    proxies: &Proxies<'_, '_>,
+    own: (&Filter, &Config),
+    report: &mut Report,
+) {
     let keys = keys(own);
-    let mut policies = index.all::<RequestAuthentication>().filter(|_| !keys.is_empty()).peekable();
+    let mut policies = index
+        .all::<RequestAuthentication>()
+        .filter(|_| !keys.is_empty())
+        .peekable();
     let is_unverified =
         policies.peek().is_some() && policies.all(|it| it.selection().is_apart(&proxies.selection));
     for (key, at) in keys {
         if key != "payload" {
-            let message = format!("Istio puts verified claims under payload, not under {key}: {REFUSED}");
+            let message =
+                format!("Istio puts verified claims under payload, not under {key}: {REFUSED}");
             report.error(CODE, at, message, "set metadata_key: payload");
         } else if is_unverified {
             let message = format!(

@@ -5,7 +5,9 @@ use std::collections::BTreeSet;
 use idempotency_manifest::{Filter, Host, Manifest};
 
 use crate::codes::Code;
-use crate::model::istio::{ConfigPatch, Context, EnvoyFilter, Mode, Proxies, Proxy, network_type_span};
+use crate::model::istio::{
+    ConfigPatch, Context, EnvoyFilter, Mode, Proxies, Proxy, network_type_span,
+};
 use crate::model::kubernetes::resources;
 use crate::report::Report;
 use crate::rules::mesh::targets::UNPROTECTED;
@@ -55,26 +57,46 @@ fn never_inserted(proxy: &str, counted: &str, mode: &str) -> String {
 /// The `context` of an `EnvoyFilter`'s patches must be that of its proxies.
 fn check_context(proxies: &Proxies<'_, '_>, report: &mut Report) {
     let (proxy, wanted, others): (_, _, &[Context]) = match proxies.kind {
-        Proxy::Gateway => ("gateway", "GATEWAY", &[Context::SidecarInbound, Context::SidecarOutbound]),
+        Proxy::Gateway => (
+            "gateway",
+            "GATEWAY",
+            &[Context::SidecarInbound, Context::SidecarOutbound],
+        ),
         Proxy::Sidecar => ("sidecar", "SIDECAR_INBOUND", &[Context::Gateway]),
-        Proxy::Waypoint => ("waypoint", "SIDECAR_INBOUND", &[Context::Gateway, Context::SidecarOutbound]),
+        Proxy::Waypoint => (
+            "waypoint",
+            "SIDECAR_INBOUND",
+            &[Context::Gateway, Context::SidecarOutbound],
+        ),
         Proxy::GatewayOrWaypoint | Proxy::Unknown => return,
     };
-    let mut insertions = proxies.resource.patches().filter(|it| it.applies_to_http_filter()).peekable();
+    let mut insertions = proxies
+        .resource
+        .patches()
+        .filter(|it| it.applies_to_http_filter())
+        .peekable();
     if let Some(first) = insertions.peek().copied()
         && insertions.all(|patch| patch.context().is_some_and(|it| others.contains(&it)))
     {
         let message = format!(
             "a {proxy} has no listener of this context: the filter is never inserted, and {UNPROTECTED}"
         );
-        report.error(CODE, first.context_location(), message, format!("set context: {wanted}"));
+        report.error(
+            CODE,
+            first.context_location(),
+            message,
+            format!("set context: {wanted}"),
+        );
     }
 }
 
 /// Needs no index, because no proxy has a listener of this context.
 pub fn check_waypoint_context(manifest: &Manifest, report: &mut Report) {
     for resource in envoy_filters(manifest) {
-        for patch in resource.patches().filter(|it| it.context() == Some(Context::Waypoint)) {
+        for patch in resource
+            .patches()
+            .filter(|it| it.context() == Some(Context::Waypoint))
+        {
             report.error(
                 Code::PatchTarget,
                 patch.context_location(),
@@ -88,11 +110,14 @@ pub fn check_waypoint_context(manifest: &Manifest, report: &mut Report) {
 /// The `EnvoyFilter`s that configure a filter or a reader, or insert one that Envoy discovers.
 fn envoy_filters(manifest: &Manifest) -> impl Iterator<Item = EnvoyFilter<'_>> {
     let instances = || manifest.filters.iter().chain(&manifest.readers);
-    let paths: BTreeSet<&str> =
-        instances().filter_map(|it| Some(manifest.owning_resource(it)?.path.as_str())).collect();
+    let paths: BTreeSet<&str> = instances()
+        .filter_map(|it| Some(manifest.owning_resource(it)?.path.as_str()))
+        .collect();
     let names: BTreeSet<&str> = instances().map(|it| it.name.as_str()).collect();
     resources::<EnvoyFilter>(manifest).filter(move |resource| {
-        let mut discovered = resource.patches().filter_map(ConfigPatch::discovered_filter);
+        let mut discovered = resource
+            .patches()
+            .filter_map(ConfigPatch::discovered_filter);
         paths.contains(resource.path()) || discovered.any(|name| names.contains(name))
     })
 }

@@ -33,7 +33,10 @@ const DRAIN: drain::Texts = drain::Texts {
 /// For each filter and reader, also one whose configuration has errors.
 pub fn check_instances(index: &Index<'_>, report: &mut Report) {
     for instance in index.manifest.filters.iter().chain(&index.manifest.readers) {
-        if let Some(resource) = index.loader(instance).and_then(|it| Extension::from_loader(instance, it)) {
+        if let Some(resource) = index
+            .loader(instance)
+            .and_then(|it| Extension::from_loader(instance, it))
+        {
             listeners::check(instance, &Proxies::new(index, resource), report);
         }
     }

@@ -8,12 +8,21 @@ pub const NEVER: &str = "its requests never meet the filter";
 const OPAQUE: [&str; 3] = ["tcp", "tls", "https"];
 
 pub fn check(services: &[Service<'_>], report: &mut Report) {
-    let mut ports = services.iter().flat_map(|service| service.port_protocols()).peekable();
-    if let Some(service) = services.first().filter(|_| ports.peek().is_some() && ports.all(is_opaque)) {
+    let mut ports = services
+        .iter()
+        .flat_map(|service| service.port_protocols())
+        .peekable();
+    if let Some(service) = services
+        .first()
+        .filter(|_| ports.peek().is_some() && ports.all(is_opaque))
+    {
         report.error(
             Code::Bypassed,
             service.ports_location(),
-            format!("Istio treats every port of {} as TCP or TLS, so {NEVER}", service.title()),
+            format!(
+                "Istio treats every port of {} as TCP or TLS, so {NEVER}",
+                service.title()
+            ),
             "serve plain HTTP inside the mesh, and set appProtocol: http",
         );
     }

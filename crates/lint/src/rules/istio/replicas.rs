@@ -8,11 +8,20 @@ use crate::model::kubernetes::Index;
 use crate::report::Report;
 use crate::rules::mesh::replicas::{self, SeveralPods};
 
-pub fn check<'m>(index: &Index<'m>, proxies: &Proxies<'_, 'm>, own: (&Filter, &Config), report: &mut Report) {
+pub fn check<'m>(
+    index: &Index<'m>,
+    proxies: &Proxies<'_, 'm>,
+    own: (&Filter, &Config),
+    report: &mut Report,
+) {
     let doubt = if proxies.selects_all_pods() {
         Some("the resource selects every pod, and these may get no covered requests")
-    } else if proxies.kind == Proxy::Sidecar && index.all().any(DestinationRule::has_consistent_hash) {
-        Some("consistentHash of a DestinationRule may keep a retry on its pod, until the pods change")
+    } else if proxies.kind == Proxy::Sidecar
+        && index.all().any(DestinationRule::has_consistent_hash)
+    {
+        Some(
+            "consistentHash of a DestinationRule may keep a retry on its pod, until the pods change",
+        )
     } else {
         None
     };

@@ -16,25 +16,37 @@ pub fn check<'m>(index: &Index<'m>, proxies: &Proxies<'_, 'm>, report: &mut Repo
     let (resource, labels) = (proxies.resource, &proxies.selection.labels);
     let here = resource.selector_location();
     let is_unknown_waypoint = |name: &'m str| {
-        name.contains("waypoint") && index.get::<Gateway>(name, proxies.selection.namespace).is_none()
+        name.contains("waypoint")
+            && index
+                .get::<Gateway>(name, proxies.selection.namespace)
+                .is_none()
     };
-    let ignores = format!("a waypoint ignores selectors: Istio never inserts the module, and {UNPROTECTED}");
+    let ignores =
+        format!("a waypoint ignores selectors: Istio never inserts the module, and {UNPROTECTED}");
     if proxies.kind == Proxy::Waypoint {
         return report.error(CODE, here, ignores, TARGETS);
     }
     if let Some(name) = gateway_name(labels).filter(|name| is_unknown_waypoint(name)) {
-        let doubt =
-            format!("the Gateway {name} is not in these files, and only its name says that it is one");
+        let doubt = format!(
+            "the Gateway {name} is not in these files, and only its name says that it is one"
+        );
         return judge(report, Some(&doubt), CODE, here, ignores, TARGETS);
     }
     if labels.is_empty() || !proxies.workloads.is_empty() {
         return;
     }
-    if let Some(elsewhere) = index.workloads.iter().find(|it| labels.is_subset(&it.labels)) {
+    if let Some(elsewhere) = index
+        .workloads
+        .iter()
+        .find(|it| labels.is_subset(&it.labels))
+    {
         return report_namespace(*resource, elsewhere.resource, report);
     }
     check_gateways_namespace(index, proxies, report);
-    let reached = index.workloads.iter().filter(|it| reaches(proxies.selection.namespace, it.namespace));
+    let reached = index
+        .workloads
+        .iter()
+        .filter(|it| reaches(proxies.selection.namespace, it.namespace));
     let similar = reached.filter(|it| labels.iter().any(|(name, _)| it.label(name).is_some()));
     if let Some(nearest) = similar.max_by_key(|it| labels.intersection(&it.labels).count())
         && let Some((name, value)) = labels.difference(&nearest.labels).next()
@@ -54,7 +66,10 @@ pub fn check<'m>(index: &Index<'m>, proxies: &Proxies<'_, 'm>, report: &mut Repo
 /// Without the gateway's pods, the namespace of its `Gateway` stands for theirs.
 fn check_gateways_namespace(index: &Index<'_>, proxies: &Proxies<'_, '_>, report: &mut Report) {
     let (resource, own) = (proxies.resource, proxies.selection.namespace);
-    let named = index.all().flat_map(VirtualService::gateways).filter(|it| *it != (None, "mesh"));
+    let named = index
+        .all()
+        .flat_map(VirtualService::gateways)
+        .filter(|it| *it != (None, "mesh"));
     let namespaces: Option<Vec<&str>> = named.map(|(namespace, _)| namespace).collect();
     if let Some(namespaces) = namespaces.as_deref()
         && proxies.kind == Proxy::Gateway

@@ -14,7 +14,10 @@ const CODE: Code = Code::NotInserted;
 pub fn check<'m>(index: &Index<'m>, proxies: &Proxies<'_, 'm>, report: &mut Report) {
     const ADVICE: &str =
         "give the pods a sidecar, narrow the selector, or name a waypoint's Services in targetRefs";
-    let candidates = proxies.workloads.iter().filter(|it| Proxy::from_workload(index, it) == Proxy::Sidecar);
+    let candidates = proxies
+        .workloads
+        .iter()
+        .filter(|it| Proxy::from_workload(index, it) == Proxy::Sidecar);
     let mut without = candidates.filter_map(|it| Some((it, explain(it.missing_sidecar(index)?))));
     let Some((workload, (cause, doubt))) = without.next() else {
         return check_services(index, proxies, report);
@@ -26,9 +29,18 @@ pub fn check<'m>(index: &Index<'m>, proxies: &Proxies<'_, 'm>, report: &mut Repo
     let doubt = doubt.or(proxies
         .selects_all_pods()
         .then_some("the resource may be meant for pods that are not in these files"));
-    let message =
-        format!("{} has no sidecar, because {cause}: there, {UNPROTECTED}", workload.resource.title());
-    judge(report, doubt, CODE, proxies.resource.selector_location(), message, ADVICE);
+    let message = format!(
+        "{} has no sidecar, because {cause}: there, {UNPROTECTED}",
+        workload.resource.title()
+    );
+    judge(
+        report,
+        doubt,
+        CODE,
+        proxies.resource.selector_location(),
+        message,
+        ADVICE,
+    );
 }
 
 /// The cause, and a doubt about it.
@@ -38,15 +50,31 @@ fn explain(missing: NoSidecar) -> (&'static str, Option<&'static str>) {
         NoSidecar::PodOptsOut => ("its pods have sidecar.istio.io/inject: \"false\"", None),
         NoSidecar::NamespaceOptsOut => ("its namespace has istio-injection: disabled", None),
         NoSidecar::Ambient => ("its namespace is in ambient mode", None),
-        NoSidecar::Proxyless => {
-            ("its inject.istio.io/templates are for proxyless gRPC, which has no Envoy", None)
-        }
-        NoSidecar::NotRequested => ("no label asks for one", Some("the mesh may inject sidecars by default")),
+        NoSidecar::Proxyless => (
+            "its inject.istio.io/templates are for proxyless gRPC, which has no Envoy",
+            None,
+        ),
+        NoSidecar::NotRequested => (
+            "no label asks for one",
+            Some("the mesh may inject sidecars by default"),
+        ),
     }
 }
 
 /// A sidecar takes the protocol of a port from the Services of its pod.
 fn check_services<'m>(index: &Index<'m>, proxies: &Proxies<'_, 'm>, report: &mut Report) {
-    let Some(workload) = proxies.workloads.first().filter(|_| proxies.kind == Proxy::Sidecar) else { return };
-    ports::check(&index.all::<Service>().filter(|it| it.selects(workload)).collect::<Vec<_>>(), report);
+    let Some(workload) = proxies
+        .workloads
+        .first()
+        .filter(|_| proxies.kind == Proxy::Sidecar)
+    else {
+        return;
+    };
+    ports::check(
+        &index
+            .all::<Service>()
+            .filter(|it| it.selects(workload))
+            .collect::<Vec<_>>(),
+        report,
+    );
 }

@@ -27,7 +27,12 @@ pub fn check<'m>(index: &Index<'m>, resource: Extension<'m>, report: &mut Report
             let message = format!(
                 "targetRefs name only Gateways of the Gateway API, and {name} is one of networking.istio.io: {UNPROTECTED}"
             );
-            report.error(CODE, here, message, "replace targetRefs with a selector for the gateway's pods");
+            report.error(
+                CODE,
+                here,
+                message,
+                "replace targetRefs with a selector for the gateway's pods",
+            );
         } else {
             check_target(index, *resource, (kind, name), report);
         }

@@ -17,8 +17,9 @@ pub fn check(index: &Index<'_>, proxies: &Proxies<'_, '_>, report: &mut Report) 
         note(*own, "the label istio.io/rev", report);
     }
     for workload in &proxies.workloads {
-        for name in
-            workload.interception_annotations().chain(workload.has_host_network().then_some("hostNetwork"))
+        for name in workload
+            .interception_annotations()
+            .chain(workload.has_host_network().then_some("hostNetwork"))
         {
             note(workload.resource, name, report);
         }

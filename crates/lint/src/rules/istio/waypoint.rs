@@ -6,19 +6,30 @@ use idempotency_manifest::Filter;
 use super::ports::{self, NEVER};
 use crate::codes::Code;
 use crate::model::gateway::Gateway;
-use crate::model::istio::{Proxies, Proxy, REFERENCED_SERVICES, WAYPOINT_FOR, parse_outbound_cluster};
+use crate::model::istio::{
+    Proxies, Proxy, REFERENCED_SERVICES, WAYPOINT_FOR, parse_outbound_cluster,
+};
 use crate::model::kubernetes::{Index, Kind, Service, is_same_namespace};
 use crate::report::Report;
 
 const CODE: Code = Code::Bypassed;
 
-pub fn check<'m>(index: &Index<'m>, proxies: &Proxies<'_, 'm>, own: (&Filter, &Config), report: &mut Report) {
+pub fn check<'m>(
+    index: &Index<'m>,
+    proxies: &Proxies<'_, 'm>,
+    own: (&Filter, &Config),
+    report: &mut Report,
+) {
     let namespace = proxies.selection.namespace;
     if proxies.kind != Proxy::Waypoint || proxies.selection.targets.is_empty() {
         return;
     }
     let mut services = Vec::new();
-    for target in proxies.resource.targets().filter_map(|(kind, name)| index.find((kind, name, namespace))) {
+    for target in proxies
+        .resource
+        .targets()
+        .filter_map(|(kind, name)| index.find((kind, name, namespace)))
+    {
         if let Some(service) = target.cast() {
             services.push(service);
             if let Some(gateway) = check_service(index, service, report) {
@@ -33,10 +44,19 @@ pub fn check<'m>(index: &Index<'m>, proxies: &Proxies<'_, 'm>, own: (&Filter, &C
 }
 
 /// Returns the Gateway of the Service's waypoint.
-fn check_service<'m>(index: &Index<'m>, service: Service<'m>, report: &mut Report) -> Option<Gateway<'m>> {
+fn check_service<'m>(
+    index: &Index<'m>,
+    service: Service<'m>,
+    report: &mut Report,
+) -> Option<Gateway<'m>> {
     if service.is_headless() {
         let message = format!("{} is headless, so {NEVER}", service.title());
-        report.error(CODE, service.cluster_ip_location(), message, "give it a cluster IP");
+        report.error(
+            CODE,
+            service.cluster_ip_location(),
+            message,
+            "give it a cluster IP",
+        );
     }
     ports::check(&[service], report);
     let Some((name, namespace)) = service.waypoint(index) else {
@@ -65,7 +85,10 @@ fn check_service<'m>(index: &Index<'m>, service: Service<'m>, report: &mut Repor
 }
 
 fn check_traffic<'m>(index: &Index<'m>, gateway: Gateway<'m>, wrong: &[&str], report: &mut Report) {
-    if let Some(traffic) = gateway.waypoint_traffic(index).filter(|it| wrong.contains(it)) {
+    if let Some(traffic) = gateway
+        .waypoint_traffic(index)
+        .filter(|it| wrong.contains(it))
+    {
         report.error(
             CODE,
             gateway.labels_location(),
@@ -89,8 +112,11 @@ fn check_other_services(
     if services.is_empty() || targets.iter().any(|(kind, _)| *kind != Service::KIND) {
         return;
     }
-    let selectors: Vec<_> =
-        services.iter().map(|it| (it.pod_selector(), it)).filter(|it| !it.0.is_empty()).collect();
+    let selectors: Vec<_> = services
+        .iter()
+        .map(|it| (it.pod_selector(), it))
+        .filter(|it| !it.0.is_empty())
+        .collect();
     for other in index.all::<Service>() {
         let (name, namespace, selector) = (other.name(), other.namespace(), other.pod_selector());
         if selector.is_empty()
@@ -99,8 +125,9 @@ fn check_other_services(
         {
             continue;
         }
-        if let Some((_, service)) =
-            selectors.iter().find(|it| it.0.is_subset(&selector) || selector.is_subset(&it.0))
+        if let Some((_, service)) = selectors
+            .iter()
+            .find(|it| it.0.is_subset(&selector) || selector.is_subset(&it.0))
         {
             report.warn(
                 CODE,
@@ -123,7 +150,9 @@ fn check_cluster(
     report: &mut Report,
 ) {
     let Some(redis) = config.redis() else { return };
-    let Some((_, host)) = parse_outbound_cluster(&redis.cluster) else { return };
+    let Some((_, host)) = parse_outbound_cluster(&redis.cluster) else {
+        return;
+    };
     if !gateway.waypoint_may_have_cluster(index, host) {
         let name = gateway.name();
         report.warn(

@@ -17,10 +17,17 @@ pub fn check_virtual_route(
     report: &mut Report,
 ) {
     report_needs(*service, route.client_needs(), report);
-    route.destinations().for_each(|host| check_backend(index, (host, service.namespace()), report));
+    route
+        .destinations()
+        .for_each(|host| check_backend(index, (host, service.namespace()), report));
 }
 
-pub fn check_rule<'m>(index: &Index<'m>, route: Route<'m>, rule: RouteRule<'m>, report: &mut Report) {
+pub fn check_rule<'m>(
+    index: &Index<'m>,
+    route: Route<'m>,
+    rule: RouteRule<'m>,
+    report: &mut Report,
+) {
     report_needs(*route, rule.client_needs(), report);
     for id @ (kind, name, namespace) in rule.references(route.namespace()) {
         if kind == "Service" {
@@ -36,7 +43,10 @@ pub fn check_resource(resource: Resource<'_>, report: &mut Report) {
 }
 
 fn check_backend(index: &Index<'_>, (host, namespace): (&str, &str), report: &mut Report) {
-    for rule in index.all::<DestinationRule>().filter(|rule| rule.may_apply_to(host, namespace)) {
+    for rule in index
+        .all::<DestinationRule>()
+        .filter(|rule| rule.may_apply_to(host, namespace))
+    {
         check_resource(*rule, report);
     }
 }

@@ -36,12 +36,19 @@ pub fn check(
         return;
     };
     // Such an execution outlasts its client, and so every route.
-    let late = config.active_rules().filter_map(|rule| rule.respond_timeout.and(rule.execute_timeout()));
+    let late = config
+        .active_rules()
+        .filter_map(|rule| rule.respond_timeout.and(rule.execute_timeout()));
     let longest = late.fold(longest, Duration::max);
     let cause = match drain {
         Some(drain) if drain > ISTIOS_DRAIN && drain >= longest => return,
-        Some(drain) => format!("a drain time of {} s is too short for a slow request", drain.as_secs_f64()),
-        None => format!("these files set no drain time for the filter's pods, and by default {default}"),
+        Some(drain) => format!(
+            "a drain time of {} s is too short for a slow request",
+            drain.as_secs_f64()
+        ),
+        None => {
+            format!("these files set no drain time for the filter's pods, and by default {default}")
+        }
     };
     let embedded = match config.store {
         StoreConfig::SharedData(_) => "; only records in Redis outlive their pod",
@@ -49,8 +56,14 @@ pub fn check(
     };
     report.warn(
         Code::Rollout,
-        (&filter.path, filter.plugin.setting_span(index, "on_abandoned")),
-        format!("{cause}: if a rollout cuts off a request, rule {} lets its retry run again", rule.name),
+        (
+            &filter.path,
+            filter.plugin.setting_span(index, "on_abandoned"),
+        ),
+        format!(
+            "{cause}: if a rollout cuts off a request, rule {} lets its retry run again",
+            rule.name
+        ),
         format!("set on_abandoned: retain, or set {setting} above the longest request{embedded}"),
     );
 }

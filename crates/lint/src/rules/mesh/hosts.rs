@@ -10,7 +10,10 @@ use crate::report::Report;
 pub const CODE: Code = Code::RuleHosts;
 
 pub fn check((filter, config): (&Filter, &Config), accepts_any_host: bool, report: &mut Report) {
-    let for_all: Vec<&Rule> = config.active_rules().filter(|rule| has_all_hosts(rule)).collect();
+    let for_all: Vec<&Rule> = config
+        .active_rules()
+        .filter(|rule| has_all_hosts(rule))
+        .collect();
     for (index, rule) in config.rules.iter().enumerate() {
         let hosts = &rule.matcher.hosts;
         let with_port = hosts.iter().find_map(|host| {
@@ -24,13 +27,21 @@ pub fn check((filter, config): (&Filter, &Config), accepts_any_host: bool, repor
         {
             continue;
         }
-        let at = (filter.path.as_str(), filter.plugin.span_at(&format!("rules[{index}].match.hosts")));
+        let at = (
+            filter.path.as_str(),
+            filter
+                .plugin
+                .span_at(&format!("rules[{index}].match.hosts")),
+        );
         let (cause, advice) = match with_port.filter(|_| !accepts_any_host) {
             Some(host) => (
                 format!("the mesh routes without regard to the port of {host}"),
                 "remove the port: a host without one covers all ports",
             ),
-            None => ("a sidecar or a waypoint accepts any host".to_owned(), "remove hosts"),
+            None => (
+                "a sidecar or a waypoint accepts any host".to_owned(),
+                "remove hosts",
+            ),
         };
         let message = format!(
             "{cause}: with another Host header, a request leaves rule {} and runs unprotected",
@@ -41,12 +52,17 @@ pub fn check((filter, config): (&Filter, &Config), accepts_any_host: bool, repor
 }
 
 /// Whether a route takes requests of a rule, and also the same with a host of its wildcard that no rule has.
-pub fn is_wider(config: &Config, rules: &RuleSet<'_>, route: &RouteMatch<'_>, wildcard: &str) -> bool {
-    let covers =
-        |host: &HostPattern| matches!(host, HostPattern::Suffix(end) if wildcard.ends_with(end.as_str()));
+pub fn is_wider(
+    config: &Config,
+    rules: &RuleSet<'_>,
+    route: &RouteMatch<'_>,
+    wildcard: &str,
+) -> bool {
+    let covers = |host: &HostPattern| matches!(host, HostPattern::Suffix(end) if wildcard.ends_with(end.as_str()));
     let is_wide = |rule: &Rule| has_all_hosts(rule) || rule.matcher.hosts.iter().any(covers);
     let wide: Vec<&Rule> = config.active_rules().filter(|rule| is_wide(rule)).collect();
-    let can_be_left = |rule: &Rule| !is_wide(rule) && !wide.iter().any(|other| covers_paths(other, rule));
+    let can_be_left =
+        |rule: &Rule| !is_wide(rule) && !wide.iter().any(|other| covers_paths(other, rule));
     rules.overlap_with(route, can_be_left).0 == Overlap::Yes
 }
 
@@ -60,16 +76,24 @@ fn has_all_hosts(rule: &Rule) -> bool {
 }
 
 fn covers_paths(wide: &Rule, narrow: &Rule) -> bool {
-    let has_methods = narrow.matcher.methods.iter().all(|method| wide.matcher.methods.contains(method));
+    let has_methods = narrow
+        .matcher
+        .methods
+        .iter()
+        .all(|method| wide.matcher.methods.contains(method));
     has_methods
         && match (&wide.matcher.path, &narrow.matcher.path) {
             (PathMatcher::Any, _) => true,
             (PathMatcher::Prefix(wide), PathMatcher::Prefix(path) | PathMatcher::Exact(path)) => {
                 path.starts_with(wide)
             }
-            (PathMatcher::Prefix(wide), other) => wide == "/" || other.beginning().starts_with(wide),
+            (PathMatcher::Prefix(wide), other) => {
+                wide == "/" || other.beginning().starts_with(wide)
+            }
             (PathMatcher::Exact(wide), PathMatcher::Exact(path)) => wide == path,
-            (PathMatcher::Regex(wide), PathMatcher::Regex(other)) => wide.as_str() == other.as_str(),
+            (PathMatcher::Regex(wide), PathMatcher::Regex(other)) => {
+                wide.as_str() == other.as_str()
+            }
             (PathMatcher::Exact(_) | PathMatcher::Regex(_), _) => false,
         }
 }
@@ -77,7 +101,9 @@ fn covers_paths(wide: &Rule, narrow: &Rule) -> bool {
 /// The text of a pattern that has a port, and the pattern without it.
 fn without_port(pattern: &HostPattern) -> Option<(&str, HostPattern)> {
     let rest = |text: &str| {
-        text.rsplit_once(':').filter(|(_, port)| port.parse::<u32>().is_ok()).map(|(host, _)| host.to_owned())
+        text.rsplit_once(':')
+            .filter(|(_, port)| port.parse::<u32>().is_ok())
+            .map(|(host, _)| host.to_owned())
     };
     match pattern {
         HostPattern::Any => None,

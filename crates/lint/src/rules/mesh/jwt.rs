@@ -14,11 +14,19 @@ pub const REFUSED: &str = "every covered request is refused with 400";
 /// Each `metadata_key` of the scopes, and its first place.
 pub fn keys<'c>((filter, config): (&'c Filter, &'c Config)) -> BTreeMap<&'c str, (&'c str, Span)> {
     let mut found = BTreeMap::new();
-    for (index, rule) in config.rules.iter().enumerate().filter(|(_, rule)| rule.mode != Mode::Off) {
+    for (index, rule) in config
+        .rules
+        .iter()
+        .enumerate()
+        .filter(|(_, rule)| rule.mode != Mode::Off)
+    {
         for key in metadata_keys(rule) {
-            found
-                .entry(key)
-                .or_insert_with(|| (filter.path.as_str(), filter.plugin.setting_span(index, "scope")));
+            found.entry(key).or_insert_with(|| {
+                (
+                    filter.path.as_str(),
+                    filter.plugin.setting_span(index, "scope"),
+                )
+            });
         }
     }
     found

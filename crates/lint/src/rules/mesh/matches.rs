@@ -38,7 +38,11 @@ impl<'m> From<RuleMatch<'m>> for RouteMatch<'m> {
             PathType::Regex => RoutePath::Regex(condition.path()),
             PathType::Other(name) => RoutePath::Unknown(name),
         };
-        Self { path, methods: Vec::from_iter(condition.method()), ..Self::default() }
+        Self {
+            path,
+            methods: Vec::from_iter(condition.method()),
+            ..Self::default()
+        }
     }
 }
 
@@ -51,20 +55,36 @@ pub fn matches<'m>(
     if all.is_empty() {
         all.push(RouteMatch::default());
     }
-    all.into_iter().map(|it| RouteMatch { hosts: hosts.to_vec(), ..it }).collect()
+    all.into_iter()
+        .map(|it| RouteMatch {
+            hosts: hosts.to_vec(),
+            ..it
+        })
+        .collect()
 }
 
 pub fn overlap(rules: &RuleSet<'_>, matches: &[RouteMatch<'_>]) -> Overlap {
-    matches.iter().map(|it| rules.overlap(it)).max().unwrap_or(Overlap::No)
+    matches
+        .iter()
+        .map(|it| rules.overlap(it))
+        .max()
+        .unwrap_or(Overlap::No)
 }
 
 /// Whether the target of a policy of Envoy Gateway takes covered requests. One that isn't a known `HTTPRoute` may take any.
 pub fn target_overlap<'m>(index: &Index<'m>, rules: &RuleSet<'_>, target: Target<'m>) -> Overlap {
     let route = index.find(target.id).and_then(Resource::cast::<HttpRoute>);
-    let Some(route) = route.filter(|it| it.rules().next().is_some()) else { return Overlap::Yes };
+    let Some(route) = route.filter(|it| it.rules().next().is_some()) else {
+        return Overlap::Yes;
+    };
     let hosts = route.hostnames();
-    let named = route.rules().filter(|rule| target.section.is_none() || target.section == rule.name());
-    named.map(|rule| overlap(rules, &matches(rule.conditions(), &hosts))).max().unwrap_or(Overlap::No)
+    let named = route
+        .rules()
+        .filter(|rule| target.section.is_none() || target.section == rule.name());
+    named
+        .map(|rule| overlap(rules, &matches(rule.conditions(), &hosts)))
+        .max()
+        .unwrap_or(Overlap::No)
 }
 
 /// Whether a route of a `VirtualService` may take requests of the rules, on any host.

@@ -42,9 +42,16 @@ pub fn check_cluster(
 }
 
 /// Checks a store that uses `backends` of Envoy Gateway 1.10. Returns `false` if it names no backend in this file.
-fn check_backend(manifest: &Manifest, redis: &RedisConfig, at: (&str, Span), report: &mut Report) -> bool {
+fn check_backend(
+    manifest: &Manifest,
+    redis: &RedisConfig,
+    at: (&str, Span),
+    report: &mut Report,
+) -> bool {
     let (backends, named) = (Backend::all(manifest), redis.cluster.as_str());
-    let is_alias = backends.iter().any(|backend| backend.alias() == Some(named));
+    let is_alias = backends
+        .iter()
+        .any(|backend| backend.alias() == Some(named));
     if backends.is_empty() || !(is_alias || named.starts_with("envoyextensionpolicy/")) {
         return false;
     }
@@ -56,7 +63,10 @@ fn check_backend(manifest: &Manifest, redis: &RedisConfig, at: (&str, Span), rep
         report.error(
             Code::RedisCluster,
             at,
-            format!("Envoy Gateway makes no cluster {named} of spec.backends, only {}", clusters.join(", ")),
+            format!(
+                "Envoy Gateway makes no cluster {named} of spec.backends, only {}",
+                clusters.join(", ")
+            ),
             "give the whole name: an alias can't be resolved between requests",
         );
     }

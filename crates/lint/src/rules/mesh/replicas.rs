@@ -18,17 +18,24 @@ pub struct SeveralPods {
 
 impl SeveralPods {
     pub fn from_workloads<'m>(index: &Index<'m>, workloads: &[&Workload<'m>]) -> Option<Self> {
-        let scalers: ById<'m, Autoscaler<'m>> =
-            index.all::<Autoscaler>().filter_map(|it| Some((it.scale_target()?, it))).collect();
+        let scalers: ById<'m, Autoscaler<'m>> = index
+            .all::<Autoscaler>()
+            .filter_map(|it| Some((it.scale_target()?, it)))
+            .collect();
         let (mut found, mut owners) = (Vec::new(), BTreeSet::new());
         for workload in workloads {
-            let scalings = scalers.get(workload.resource.id()).filter_map(|it| Scaling::from_spec(**it));
+            let scalings = scalers
+                .get(workload.resource.id())
+                .filter_map(|it| Scaling::from_spec(**it));
             found.extend(scalings.filter_map(Self::from_autoscaler));
             found.extend(if workload.is_daemon_set() {
                 Some(Self::on_each_node(workload.resource))
             } else if let Some(owner) = workload.pod_owner() {
                 let is_second = !owners.insert((owner, workload.namespace));
-                is_second.then(|| Self { cause: format!("{owner} has several pods"), doubt: None })
+                is_second.then(|| Self {
+                    cause: format!("{owner} has several pods"),
+                    doubt: None,
+                })
             } else {
                 Scaling::from_spec(workload.resource).and_then(Self::from_replicas)
             });
@@ -38,14 +45,21 @@ impl SeveralPods {
 
     pub fn from_replicas(scaling: Scaling<'_>) -> Option<Self> {
         let count = above_one(scaling.replicas())?;
-        Some(Self { cause: format!("{} has {count} replicas", scaling.resource.title()), doubt: None })
+        Some(Self {
+            cause: format!("{} has {count} replicas", scaling.resource.title()),
+            doubt: None,
+        })
     }
 
     pub fn from_autoscaler(scaling: Scaling<'_>) -> Option<Self> {
         let count = above_one(scaling.max_replicas())?;
-        let doubt =
-            above_one(scaling.min_replicas()).is_none().then_some("the load decides how many there are");
-        Some(Self { cause: format!("{} allows {count} replicas", scaling.resource.title()), doubt })
+        let doubt = above_one(scaling.min_replicas())
+            .is_none()
+            .then_some("the load decides how many there are");
+        Some(Self {
+            cause: format!("{} allows {count} replicas", scaling.resource.title()),
+            doubt,
+        })
     }
 
     pub fn on_each_node(resource: Resource<'_>) -> Self {
@@ -60,7 +74,10 @@ impl SeveralPods {
     }
 
     pub fn or_doubt(self, doubt: Option<&'static str>) -> Self {
-        Self { doubt: self.doubt.or(doubt), ..self }
+        Self {
+            doubt: self.doubt.or(doubt),
+            ..self
+        }
     }
 }
 
@@ -68,9 +85,13 @@ fn above_one(count: Option<u64>) -> Option<u64> {
     count.filter(|count| *count > 1)
 }
 
-pub fn check(several: Option<SeveralPods>, (filter, config): (&Filter, &Config), report: &mut Report) {
-    let is_embedded =
-        matches!(config.store, StoreConfig::SharedData(_)) && config.active_rules().next().is_some();
+pub fn check(
+    several: Option<SeveralPods>,
+    (filter, config): (&Filter, &Config),
+    report: &mut Report,
+) {
+    let is_embedded = matches!(config.store, StoreConfig::SharedData(_))
+        && config.active_rules().next().is_some();
     if let Some(SeveralPods { cause, doubt }) = several.filter(|_| is_embedded) {
         judge(
             report,

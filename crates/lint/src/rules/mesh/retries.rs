@@ -25,15 +25,28 @@ pub struct Fault {
 
 impl Fault {
     fn error((path, span): (&str, Span), message: impl Into<String>, advice: &'static str) -> Self {
-        Self { is_error: true, code: CODE, path: path.to_owned(), span, message: message.into(), advice }
+        Self {
+            is_error: true,
+            code: CODE,
+            path: path.to_owned(),
+            span,
+            message: message.into(),
+            advice,
+        }
     }
 
     fn warning(at: (&str, Span), message: impl Into<String>, advice: &'static str) -> Self {
-        Self { is_error: false, ..Self::error(at, message, advice) }
+        Self {
+            is_error: false,
+            ..Self::error(at, message, advice)
+        }
     }
 
     fn mirror(path: &str, span: Span) -> Self {
-        Self { code: Code::Mirroring, ..Self::warning((path, span), MIRRORED, MIRROR_ADVICE) }
+        Self {
+            code: Code::Mirroring,
+            ..Self::warning((path, span), MIRRORED, MIRROR_ADVICE)
+        }
     }
 }
 
@@ -43,35 +56,63 @@ pub fn virtual_route_faults(route: VirtualRoute<'_>, path: &str) -> Vec<Fault> {
     let at = (path, route.retry_on_span());
     let retries = match route.retry_on() {
         _ if !route.retries() => None,
-        Some(list) if list.split(',').all(|one| SAFE_RETRIES.contains(&one.trim())) => None,
+        Some(list)
+            if list
+                .split(',')
+                .all(|one| SAFE_RETRIES.contains(&one.trim())) =>
+        {
+            None
+        }
         Some(list) => {
-            let message = format!("retryOn: {list} sends a request again that may have been executed");
+            let message =
+                format!("retryOn: {list} sends a request again that may have been executed");
             Some(Fault::error(at, message, ADVICE))
         }
-        None => Some(Fault::warning(at, format!("Istio's default retries {ON_GRPC_STATUS}"), ADVICE)),
+        None => Some(Fault::warning(
+            at,
+            format!("Istio's default retries {ON_GRPC_STATUS}"),
+            ADVICE,
+        )),
     };
-    retries.into_iter().chain(route.mirror_spans().map(|span| Fault::mirror(path, span))).collect()
+    retries
+        .into_iter()
+        .chain(route.mirror_spans().map(|span| Fault::mirror(path, span)))
+        .collect()
 }
 
 /// Judges a rule of an `HTTPRoute`.
 pub fn http_rule_faults(rule: RouteRule<'_>, path: &str) -> Vec<Fault> {
     const ADVICE: &str = "remove retry, which can't be limited to connect-failure and refused-stream: a BackendTrafficPolicy or a VirtualService can";
-    let retry =
-        rule.retry_span().map(|span| Fault::error((&format!("{path}.retry"), span), MAY_HAVE_RUN, ADVICE));
-    rule.mirror_span().map(|span| Fault::mirror(path, span)).into_iter().chain(retry).collect()
+    let retry = rule
+        .retry_span()
+        .map(|span| Fault::error((&format!("{path}.retry"), span), MAY_HAVE_RUN, ADVICE));
+    rule.mirror_span()
+        .map(|span| Fault::mirror(path, span))
+        .into_iter()
+        .chain(retry)
+        .collect()
 }
 
 pub fn traffic_policy_faults(policy: BackendTrafficPolicy<'_>) -> Vec<Fault> {
-    let Some(retry) = policy.retry() else { return Vec::new() };
+    let Some(retry) = policy.retry() else {
+        return Vec::new();
+    };
     let at = (retry.path.as_str(), retry.span);
     let Some(retry_on) = retry.retry_on else {
         let message = "without triggers in retryOn, Envoy Gateway also retries after a 503, which may come from an execution";
         return vec![Fault::error(at, message, TRIGGERS)];
     };
     // Status codes count only with the trigger retriable-status-codes, which is among the default ones.
-    match retry_on.triggers().map(|mut triggers| triggers.all(|one| SAFE_RETRIES.contains(&one))) {
+    match retry_on
+        .triggers()
+        .map(|mut triggers| triggers.all(|one| SAFE_RETRIES.contains(&one)))
+    {
         None if !retry_on.has_status_codes() => {
-            vec![Fault::warning(at, format!("Envoy Gateway's default triggers {ON_GRPC_STATUS}"), TRIGGERS)]
+            vec![Fault::warning(
+                at,
+                format!("Envoy Gateway's default triggers {ON_GRPC_STATUS}"),
+                TRIGGERS,
+            )]
         }
         Some(true) => Vec::new(),
         Some(false) | None => vec![Fault::error(at, MAY_HAVE_RUN, TRIGGERS)],

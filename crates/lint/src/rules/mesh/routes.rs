@@ -51,7 +51,11 @@ struct HostList<'m> {
 
 impl<'m> HostList<'m> {
     fn from_virtual_service(service: VirtualService<'m>) -> Self {
-        Self { resource: *service, location: service.hosts_location(), is_empty: service.hosts().is_empty() }
+        Self {
+            resource: *service,
+            location: service.hosts_location(),
+            is_empty: service.hosts().is_empty(),
+        }
     }
 
     fn from_route(route: Route<'m>) -> Self {
@@ -64,9 +68,15 @@ impl<'m> HostList<'m> {
 }
 
 /// Returns the longest timeout of those routes.
-pub fn check<'m>(index: &Index<'m>, reach: &Reach<'_, 'm>, config: &Config, report: &mut Report) -> Duration {
+pub fn check<'m>(
+    index: &Index<'m>,
+    reach: &Reach<'_, 'm>,
+    config: &Config,
+    report: &mut Report,
+) -> Duration {
     const HOSTS: &str = "whether the routes have more hosts than the rules";
-    let has_hosts = hosts::are_named(config) && !matches!(reach, Reach::Unknown) && reach.routes_by_host();
+    let has_hosts =
+        hosts::are_named(config) && !matches!(reach, Reach::Unknown) && reach.routes_by_host();
     if !(index.has_any::<VirtualService>()
         || index.has_any::<HttpRoute>()
         || index.has_any::<GrpcRoute>()
@@ -93,18 +103,27 @@ pub fn check<'m>(index: &Index<'m>, reach: &Reach<'_, 'm>, config: &Config, repo
         has_hosts,
         has_seen_hosts: false,
     };
-    let delegations =
-        index.all::<VirtualService>().flat_map(|root| root.delegates().map(move |id| (id, root)));
+    let delegations = index
+        .all::<VirtualService>()
+        .flat_map(|root| root.delegates().map(move |id| (id, root)));
     let roots: ById<'m, VirtualService<'m>> = delegations.collect();
     for service in index.all::<VirtualService>() {
         let roots: Vec<_> = roots.get(service.id()).copied().collect();
-        for root in if roots.is_empty() { vec![service] } else { roots } {
+        for root in if roots.is_empty() {
+            vec![service]
+        } else {
+            roots
+        } {
             walk.virtual_service(service, root, report);
         }
     }
-    index.all::<HttpRoute>().for_each(|route| walk.http_route(*route, report));
+    index
+        .all::<HttpRoute>()
+        .for_each(|route| walk.http_route(*route, report));
     let refusing = LazyCell::new(|| refused::rules(config));
-    index.all::<GrpcRoute>().for_each(|route| walk.grpc_route(*route, &refusing, report));
+    index
+        .all::<GrpcRoute>()
+        .for_each(|route| walk.grpc_route(*route, &refusing, report));
     walk.traffic_policies(report);
     if has_hosts && !walk.has_seen_hosts {
         report.unchecked(HOSTS);
@@ -127,7 +146,11 @@ impl<'m> Walk<'_, 'm> {
         if is_used == Overlap::No {
             return;
         }
-        let hosts = if self.reach.routes_by_host() { root.hosts() } else { Vec::new() };
+        let hosts = if self.reach.routes_by_host() {
+            root.hosts()
+        } else {
+            Vec::new()
+        };
         let (list, mut is_shadowed) = (HostList::from_virtual_service(root), false);
         for (number, route) in service.routes().enumerate() {
             let matches = matches(route.conditions(), &hosts);
@@ -137,37 +160,56 @@ impl<'m> Walk<'_, 'm> {
             let overlap = overlap(&self.rules, &matches).min(is_used.clone());
             if overlap != Overlap::No {
                 let path = service.route_path(number);
-                report_faults(retries::virtual_route_faults(route, &path), &overlap, is_shadowed, report);
+                report_faults(
+                    retries::virtual_route_faults(route, &path),
+                    &overlap,
+                    is_shadowed,
+                    report,
+                );
                 if !is_shadowed && route.forwards() {
                     self.note(&list, &matches, route.timeout(), report);
                 }
             }
-            is_shadowed |=
-                self.longest_cover(route.conditions().map(VirtualMatch::is_path_only), &matches).is_some();
+            is_shadowed |= self
+                .longest_cover(route.conditions().map(VirtualMatch::is_path_only), &matches)
+                .is_some();
         }
     }
 
     /// The longest prefix wins.
     fn http_route(&mut self, route: Route<'m>, report: &mut Report) {
         let (hosts, list) = (self.hostnames(route), HostList::from_route(route));
-        let rules: Vec<_> = route.rules().map(|rule| (rule, matches(rule.conditions(), &hosts))).collect();
-        let covers = rules
-            .iter()
-            .filter_map(|(rule, it)| self.longest_cover(rule.conditions().map(RuleMatch::is_path_only), it));
+        let rules: Vec<_> = route
+            .rules()
+            .map(|rule| (rule, matches(rule.conditions(), &hosts)))
+            .collect();
+        let covers = rules.iter().filter_map(|(rule, it)| {
+            self.longest_cover(rule.conditions().map(RuleMatch::is_path_only), it)
+        });
         let cover = covers.max();
         for (number, (rule, matches)) in rules.iter().enumerate() {
             let is_used = Overlap::from(self.reach.rule_usage(self.index, route, *rule));
-            let overlap =
-                if is_used == Overlap::No { continue } else { overlap(&self.rules, matches).min(is_used) };
+            let overlap = if is_used == Overlap::No {
+                continue;
+            } else {
+                overlap(&self.rules, matches).min(is_used)
+            };
             if overlap == Overlap::No {
                 continue;
             }
             if self.may_detach(matches) {
                 detached::check_rule(self.index, route, *rule, report);
             }
-            let is_shadowed = matches.iter().all(|it| prefix(it).is_some_and(|own| Some(own.len()) < cover));
+            let is_shadowed = matches
+                .iter()
+                .all(|it| prefix(it).is_some_and(|own| Some(own.len()) < cover));
             let path = route.rule_path(number);
-            report_faults(retries::http_rule_faults(*rule, &path), &overlap, is_shadowed, report);
+            report_faults(
+                retries::http_rule_faults(*rule, &path),
+                &overlap,
+                is_shadowed,
+                report,
+            );
             if !is_shadowed && !rule.redirects() {
                 self.note(&list, matches, rule.timeout(), report);
             }
@@ -185,7 +227,9 @@ impl<'m> Walk<'_, 'm> {
                 paths.push(None);
             }
             let matches = paths.iter().map(|path| RouteMatch {
-                path: path.as_deref().map_or(RoutePath::Regex(refused::ANY_METHOD), RoutePath::Prefix),
+                path: path
+                    .as_deref()
+                    .map_or(RoutePath::Regex(refused::ANY_METHOD), RoutePath::Prefix),
                 hosts: hosts.clone(),
                 ..RouteMatch::default()
             });
@@ -194,9 +238,21 @@ impl<'m> Walk<'_, 'm> {
             if self.may_detach(&matches) {
                 detached::check_rule(self.index, route, rule, report);
             }
-            if let Some(refusing) = matches.iter().find_map(|it| refused::refusing_rule(refusing, it)) {
-                let message = format!("rule {} refuses the gRPC calls of {}", refusing.name, route.title());
-                report.warn(Code::GrpcRefused, (route.path(), rule.span()), message, refused::ADVICE);
+            if let Some(refusing) = matches
+                .iter()
+                .find_map(|it| refused::refusing_rule(refusing, it))
+            {
+                let message = format!(
+                    "rule {} refuses the gRPC calls of {}",
+                    refusing.name,
+                    route.title()
+                );
+                report.warn(
+                    Code::GrpcRefused,
+                    (route.path(), rule.span()),
+                    message,
+                    refused::ADVICE,
+                );
             }
         }
     }
@@ -206,15 +262,25 @@ impl<'m> Walk<'_, 'm> {
             return;
         }
         let mut check = |policy, overlap: Overlap| {
-            report_faults(retries::traffic_policy_faults(policy), &overlap, false, report);
+            report_faults(
+                retries::traffic_policy_faults(policy),
+                &overlap,
+                false,
+                report,
+            );
         };
         let all = self.index.all::<BackendTrafficPolicy>();
         all.filter(|it| matches!(self.reach, Reach::Unknown) || it.lacks_target())
             .for_each(|it| check(it, Overlap::Yes));
         if let Reach::EnvoyGateway(attachment) = self.reach {
             for other in attachment.retry_policies(self.index) {
-                let is_used = other.doubt.map_or(Overlap::Yes, |why| Overlap::Maybe(why.to_owned()));
-                check(other.policy, target_overlap(self.index, &self.rules, other.target).min(is_used));
+                let is_used = other
+                    .doubt
+                    .map_or(Overlap::Yes, |why| Overlap::Maybe(why.to_owned()));
+                check(
+                    other.policy,
+                    target_overlap(self.index, &self.rules, other.target).min(is_used),
+                );
             }
         }
     }
@@ -225,7 +291,11 @@ impl<'m> Walk<'_, 'm> {
     }
 
     fn hostnames(&self, route: Route<'m>) -> Vec<&'m str> {
-        if self.reach.routes_by_host() { effective_hostnames(self.index, route) } else { Vec::new() }
+        if self.reach.routes_by_host() {
+            effective_hostnames(self.index, route)
+        } else {
+            Vec::new()
+        }
     }
 
     /// The length of the longest prefix, without further conditions, that has the paths of all rules.
@@ -234,8 +304,14 @@ impl<'m> Walk<'_, 'm> {
         are_path_only: impl Iterator<Item = bool>,
         matches: &[RouteMatch<'_>],
     ) -> Option<usize> {
-        let plain = are_path_only.zip(matches).filter(|(is_path_only, _)| *is_path_only);
-        plain.filter(|(_, it)| self.is_cover(it)).filter_map(|(_, it)| prefix(it)).map(str::len).max()
+        let plain = are_path_only
+            .zip(matches)
+            .filter(|(is_path_only, _)| *is_path_only);
+        plain
+            .filter(|(_, it)| self.is_cover(it))
+            .filter_map(|(_, it)| prefix(it))
+            .map(str::len)
+            .max()
     }
 
     fn is_cover(&self, route: &RouteMatch<'_>) -> bool {
@@ -243,7 +319,8 @@ impl<'m> Walk<'_, 'm> {
             return prefix(route).is_some_and(|it| self.beginning.starts_with(it));
         };
         let rest = self.beginning.strip_prefix(path.trim_end_matches('/'));
-        path == "/" || rest.is_some_and(|it| it.starts_with('/') || (it.is_empty() && self.ends_segment))
+        path == "/"
+            || rest.is_some_and(|it| it.starts_with('/') || (it.is_empty() && self.ends_segment))
     }
 
     /// Notes the timeout and the hosts of a route that takes covered requests.
@@ -259,22 +336,40 @@ impl<'m> Walk<'_, 'm> {
     }
 
     /// Looks for a host by which a client can leave the rules.
-    fn check_hosts(&mut self, list: &HostList<'_>, matches: &[RouteMatch<'_>], report: &mut Report) {
-        for covered in matches.iter().filter(|it| self.has_hosts && self.rules.overlap(it) == Overlap::Yes) {
+    fn check_hosts(
+        &mut self,
+        list: &HostList<'_>,
+        matches: &[RouteMatch<'_>],
+        report: &mut Report,
+    ) {
+        for covered in matches
+            .iter()
+            .filter(|it| self.has_hosts && self.rules.overlap(it) == Overlap::Yes)
+        {
             self.has_seen_hosts |= !covered.hosts.is_empty();
             let is_left_out = |host: &&&str| {
-                let alone = RouteMatch { hosts: vec![**host], methods: covered.methods.clone(), ..*covered };
+                let alone = RouteMatch {
+                    hosts: vec![**host],
+                    methods: covered.methods.clone(),
+                    ..*covered
+                };
                 self.rules.overlap(&alone) == Overlap::No
-                    || (host.starts_with('*') && hosts::is_wider(self.config, &self.rules, &alone, host))
+                    || (host.starts_with('*')
+                        && hosts::is_wider(self.config, &self.rules, &alone, host))
             };
-            let Some(host) = covered.hosts.iter().find(is_left_out) else { continue };
+            let Some(host) = covered.hosts.iter().find(is_left_out) else {
+                continue;
+            };
             let (cause, advice) = if list.is_empty {
                 (
                     "has no hostnames, so it also routes",
                     "give it the hosts of the rules as hostnames, or remove those",
                 )
             } else {
-                ("also routes", "add it to the hosts of the rules, or remove those")
+                (
+                    "also routes",
+                    "add it to the hosts of the rules, or remove those",
+                )
             };
             return report.warn(
                 hosts::CODE,
@@ -293,7 +388,15 @@ fn report_faults(faults: Vec<Fault>, overlap: &Overlap, is_shadowed: bool, repor
         Overlap::Maybe(why) => Some(why.as_str()),
         Overlap::Yes => None,
     };
-    for Fault { is_error, code, path, span, message, advice } in faults {
+    for Fault {
+        is_error,
+        code,
+        path,
+        span,
+        message,
+        advice,
+    } in faults
+    {
         if is_error {
             judge(report, doubt, code, (&path, span), message, advice);
         } else if !is_shadowed {
@@ -327,7 +430,11 @@ fn beginning(config: &Config) -> &str {
         other @ (PathMatcher::Any | PathMatcher::Regex(_)) => other.beginning(),
     });
     let common = beginnings.reduce(|one, other| {
-        let length = one.bytes().zip(other.bytes()).take_while(|(one, other)| one == other).count();
+        let length = one
+            .bytes()
+            .zip(other.bytes())
+            .take_while(|(one, other)| one == other)
+            .count();
         one.get(..length).unwrap_or_default()
     });
     common.unwrap_or_default()

@@ -13,17 +13,32 @@ pub fn note_all(
     report: &mut Report,
 ) {
     for entry in GATEWAY_API.iter().chain(known) {
-        index.with_kind(entry.0).for_each(|resource| note_fields(resource, &[*entry], report));
+        index
+            .with_kind(entry.0)
+            .for_each(|resource| note_fields(resource, &[*entry], report));
     }
-    for resource in index.with_kind(Gateway::KIND).chain(index.with_kind(GatewayClass::KIND)) {
-        if resource.controller_name().is_some_and(|name| !name.starts_with(domain)) {
+    for resource in index
+        .with_kind(Gateway::KIND)
+        .chain(index.with_kind(GatewayClass::KIND))
+    {
+        if resource
+            .controller_name()
+            .is_some_and(|name| !name.starts_with(domain))
+        {
             note(resource, "spec.controllerName", report);
         }
-        if resource.parameters_kind().is_some_and(|kind| kind != parameters) {
+        if resource
+            .parameters_kind()
+            .is_some_and(|kind| kind != parameters)
+        {
             note(resource, "parametersRef", report);
         }
     }
-    for route in index.all::<HttpRoute>().map(|it| *it).chain(index.all::<GrpcRoute>().map(|it| *it)) {
+    for route in index
+        .all::<HttpRoute>()
+        .map(|it| *it)
+        .chain(index.all::<GrpcRoute>().map(|it| *it))
+    {
         let mut kinds = route.parent_refs().map(|it| it.kind());
         if let Some(kind) = kinds.find(|kind| ![Gateway::KIND, Service::KIND].contains(kind)) {
             note(*route, &format!("the parent {kind}"), report);
@@ -32,12 +47,18 @@ pub fn note_all(
 }
 
 pub fn note_fields(resource: Resource<'_>, known: &[KnownFields], report: &mut Report) {
-    resource.unknown_fields(known).iter().for_each(|field| note(resource, field, report));
+    resource
+        .unknown_fields(known)
+        .iter()
+        .for_each(|field| note(resource, field, report));
 }
 
 /// Other projects have kinds of the same names.
 pub fn note_api(resource: Resource<'_>, domain: &str, report: &mut Report) {
-    if resource.api_version().is_some_and(|api| !api.contains(&format!("{domain}/"))) {
+    if resource
+        .api_version()
+        .is_some_and(|api| !api.contains(&format!("{domain}/")))
+    {
         note(resource, "apiVersion", report);
     }
 }

@@ -14,7 +14,12 @@ pub fn judge(
     advice: impl Into<String>,
 ) {
     match doubt {
-        Some(doubt) => report.warn(code, at, format!("{}; can't tell: {doubt}", message.into()), advice),
+        Some(doubt) => report.warn(
+            code,
+            at,
+            format!("{}; can't tell: {doubt}", message.into()),
+            advice,
+        ),
         None => report.error(code, at, message, advice),
     }
 }

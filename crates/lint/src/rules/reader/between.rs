@@ -116,22 +116,36 @@ impl Between {
                 .map_or(Effect::Unknown, |(effect, _)| *effect),
             None => Effect::Unknown,
         };
-        Self { kind: package.unwrap_or(name).to_owned(), effect, path: path.to_owned(), span: entry.span() }
+        Self {
+            kind: package.unwrap_or(name).to_owned(),
+            effect,
+            path: path.to_owned(),
+            span: entry.span(),
+        }
     }
 
     /// Another plugin of a mesh.
     pub fn plugin(name: &str, path: &str, span: Span) -> Self {
-        Self { kind: format!("the plugin {name}"), effect: Effect::Unknown, path: path.to_owned(), span }
+        Self {
+            kind: format!("the plugin {name}"),
+            effect: Effect::Unknown,
+            path: path.to_owned(),
+            span,
+        }
     }
 
     pub fn report(&self, report: &mut Report) {
         const CODE: Code = Code::ReaderBetween;
         const ADVICE: &str = "put it in front of the reader";
         const OTHER_BODY: &str = "the filter would judge another body than the service gets";
-        const TOO_LATE: &str =
-            "the body passes the reader before the filter can ask for it, and the request is refused";
+        const TOO_LATE: &str = "the body passes the reader before the filter can ask for it, and the request is refused";
         let at = (self.path.as_str(), self.span);
-        let says = |what: &str| format!("{} is between the reader and the filter, and {what}", self.kind);
+        let says = |what: &str| {
+            format!(
+                "{} is between the reader and the filter, and {what}",
+                self.kind
+            )
+        };
         match self.effect {
             Effect::ChangesBody => {
                 report.error(CODE, at, says(&format!("changes the body: {OTHER_BODY}")), ADVICE)

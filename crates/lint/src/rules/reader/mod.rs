@@ -28,22 +28,43 @@ struct Need<'m> {
 }
 
 pub fn check(manifest: &Manifest, loaded: &[(&Filter, Config)], report: &mut Report) {
-    let readers = || manifest.readers.iter().enumerate().filter(|(_, reader)| reader.host != Host::None);
+    let readers = || {
+        manifest
+            .readers
+            .iter()
+            .enumerate()
+            .filter(|(_, reader)| reader.host != Host::None)
+    };
     let mut needs = Vec::new();
-    for (filter, config) in loaded.iter().filter(|(filter, config)| uses_reader(filter, config)) {
+    for (filter, config) in loaded
+        .iter()
+        .filter(|(filter, config)| uses_reader(filter, config))
+    {
         let places: Vec<_> = manifest.places(filter).into_iter().map(Some).collect();
-        for place in if places.is_empty() { vec![None] } else { places } {
+        for place in if places.is_empty() {
+            vec![None]
+        } else {
+            places
+        } {
             let positions = readers().filter_map(|(index, reader)| {
                 Some((index, position(manifest, reader, (filter, config), place)?))
             });
             let needs_body = surroundings::rule_with_body(config).is_some();
-            needs.push(Need { filter, needs_body, place, positions: positions.collect() });
+            needs.push(Need {
+                filter,
+                needs_body,
+                place,
+                positions: positions.collect(),
+            });
         }
     }
     let all = needs.iter().flat_map(|need| &need.positions);
     let serving: BTreeSet<usize> = all
         .filter(|(_, position)| {
-            matches!(position, ReaderPosition::InFront(_) | ReaderPosition::ComplexMatcher(..))
+            matches!(
+                position,
+                ReaderPosition::InFront(_) | ReaderPosition::ComplexMatcher(..)
+            )
         })
         .map(|(index, _)| *index)
         .collect();
@@ -55,9 +76,14 @@ pub fn check(manifest: &Manifest, loaded: &[(&Filter, Config)], report: &mut Rep
                 && serving.contains(index)
                 && matches!(position, ReaderPosition::OtherTraffic(..))
         };
-        let best =
-            need.positions.iter().filter(|it| !is_anothers(it)).min_by_key(|(_, position)| position.rank());
-        match best.and_then(|(index, position)| Some((*index, manifest.readers.get(*index)?, position))) {
+        let best = need
+            .positions
+            .iter()
+            .filter(|it| !is_anothers(it))
+            .min_by_key(|(_, position)| position.rank());
+        match best
+            .and_then(|(index, position)| Some((*index, manifest.readers.get(*index)?, position)))
+        {
             Some((index, reader, position)) => {
                 used.insert(index);
                 report_position(reader, position, report);
@@ -91,13 +117,18 @@ fn position(
     if let Some(place) = place {
         return chain::position(manifest, reader, (filter, config), place);
     }
-    let loaders = Resource::from_instance(manifest, reader).zip(Resource::from_instance(manifest, filter));
+    let loaders =
+        Resource::from_instance(manifest, reader).zip(Resource::from_instance(manifest, filter));
     Some(match (reader.host, filter.host, loaders) {
         (Host::Istio, Host::Istio, Some((readers, own))) => {
             plugins::istio_position(manifest, readers.into(), own.into())
         }
         (Host::EnvoyGateway, Host::EnvoyGateway, Some((readers, own))) => {
-            plugins::envoy_gateway_position(manifest, (reader, readers.into()), (filter, own.into()))
+            plugins::envoy_gateway_position(
+                manifest,
+                (reader, readers.into()),
+                (filter, own.into()),
+            )
         }
         _ => patches::position(manifest, reader, filter),
     })
@@ -152,7 +183,9 @@ fn report_missing(manifest: &Manifest, Need { filter, place, .. }: &Need<'_>, re
     };
     let chain = place.and_then(|(chain, _)| manifest.chains.get(chain));
     let listener = chain.and_then(|chain| chain.listener.as_ref());
-    let within = listener.map(|listener| format!(" in the listener {}", listener.name())).unwrap_or_default();
+    let within = listener
+        .map(|listener| format!(" in the listener {}", listener.name()))
+        .unwrap_or_default();
     match doubt {
         Some(doubt) => {
             let message = format!(
@@ -161,8 +194,9 @@ fn report_missing(manifest: &Manifest, Need { filter, place, .. }: &Need<'_>, re
             report.warn(CODE, at, message, ADVICE);
         }
         None => {
-            let message =
-                format!("body_from is reader, and no reader is in front of the filter{within}: {REFUSED}");
+            let message = format!(
+                "body_from is reader, and no reader is in front of the filter{within}: {REFUSED}"
+            );
             report.error(CODE, at, message, ADVICE);
         }
     }
@@ -170,7 +204,11 @@ fn report_missing(manifest: &Manifest, Need { filter, place, .. }: &Need<'_>, re
 
 fn report_unused(reader: &Filter, report: &mut Report) {
     let is_whole = reader.chain.is_some() || reader.host == Host::EnvoyGateway;
-    let elsewhere = if is_whole { "" } else { "; the filter may be in another file" };
+    let elsewhere = if is_whole {
+        ""
+    } else {
+        "; the filter may be in another file"
+    };
     report.warn(
         Code::ReaderUnused,
         (&reader.path, reader.plugin.span_at("role")),

@@ -71,14 +71,18 @@ pub fn position(manifest: &Manifest, reader: &Filter, filter: &Filter) -> Reader
     match (place(readers), place(own)) {
         (Some(first), Some(last)) if first < last => {
             let between = chain.iter().take(last).skip(first + 1);
-            let between = between.filter(|patch| !manifest.readers.iter().any(|it| patch.inserts(it)));
+            let between =
+                between.filter(|patch| !manifest.readers.iter().any(|it| patch.inserts(it)));
             let judge = |patch: &&Patch<'_>| {
                 let between = Between::from_entry(patch.entry.into(), &patch.path);
                 if patch.resource.selection().is_nested(&selection) {
                     between
                 } else {
                     // It may select other pods.
-                    Between { effect: between.effect.max(Effect::Unknown), ..between }
+                    Between {
+                        effect: between.effect.max(Effect::Unknown),
+                        ..between
+                    }
                 }
             };
             ReaderPosition::InFront(between.map(judge).collect())
@@ -95,33 +99,44 @@ pub fn position(manifest: &Manifest, reader: &Filter, filter: &Filter) -> Reader
 fn patches(manifest: &Manifest) -> Vec<Patch<'_>> {
     let mut found = Vec::new();
     for resource in resources::<EnvoyFilter>(manifest) {
-        found.extend(resource.patches().filter(|it| it.applies_to_http_filter()).filter_map(|source| {
-            let (operation, entry) = source.operation().zip(source.value())?;
-            Some(Patch {
-                resource: *resource,
-                path: source.path(),
-                source,
-                operation,
-                entry,
-                anchor: source.anchor(),
-            })
-        }));
+        found.extend(
+            resource
+                .patches()
+                .filter(|it| it.applies_to_http_filter())
+                .filter_map(|source| {
+                    let (operation, entry) = source.operation().zip(source.value())?;
+                    Some(Patch {
+                        resource: *resource,
+                        path: source.path(),
+                        source,
+                        operation,
+                        entry,
+                        anchor: source.anchor(),
+                    })
+                }),
+        );
     }
     found.sort_by_key(|patch| patch.resource.patch_priority());
     found
 }
 
 /// The order of the filters that the patches insert around one filter of Istio.
-fn apply<'p, 'm>(patches: impl Iterator<Item = &'p Patch<'m>>, istios: Option<&str>) -> Vec<&'p Patch<'m>> {
+fn apply<'p, 'm>(
+    patches: impl Iterator<Item = &'p Patch<'m>>,
+    istios: Option<&str>,
+) -> Vec<&'p Patch<'m>> {
     // `None` is Istio's filter.
     let mut chain: Vec<Option<&Patch<'m>>> = vec![None];
     for patch in patches {
-        let is_anchor = |entry: &Option<&Patch<'m>>| entry.map_or(istios, Patch::name) == patch.anchor;
+        let is_anchor =
+            |entry: &Option<&Patch<'m>>| entry.map_or(istios, Patch::name) == patch.anchor;
         let place = match (patch.operation, patch.anchor) {
             (Operation::InsertFirst, _) | (Operation::InsertBefore, None) => Some(0),
             (Operation::Add, _) | (Operation::InsertAfter, None) => Some(chain.len()),
             (Operation::InsertBefore, Some(_)) => chain.iter().position(is_anchor),
-            (Operation::InsertAfter, Some(_)) => chain.iter().position(is_anchor).map(|place| place + 1),
+            (Operation::InsertAfter, Some(_)) => {
+                chain.iter().position(is_anchor).map(|place| place + 1)
+            }
             (Operation::Other(_), _) => None,
         };
         if let Some(place) = place {

@@ -12,14 +12,22 @@ use crate::model::istio::{Extension, TrafficExtension, WasmPlugin};
 use crate::model::kubernetes::resources;
 
 /// Compares two `WasmPlugin`s or `TrafficExtension`s.
-pub fn istio_position(manifest: &Manifest, reader: Extension<'_>, filter: Extension<'_>) -> ReaderPosition {
+pub fn istio_position(
+    manifest: &Manifest,
+    reader: Extension<'_>,
+    filter: Extension<'_>,
+) -> ReaderPosition {
     const ADVICE: &str = "give both the same phase, and the reader the higher priority";
     let selection = filter.selection();
     if let Some(position) = other_workloads(reader, filter) {
         return position;
     }
     let (first, last) = (reader.position(), filter.position());
-    let (_, span) = if first.0 == last.0 { reader.priority_location() } else { reader.phase_location() };
+    let (_, span) = if first.0 == last.0 {
+        reader.priority_location()
+    } else {
+        reader.phase_location()
+    };
     match first.cmp(&last) {
         Ordering::Greater => ReaderPosition::Behind(span, ADVICE),
         Ordering::Equal => ReaderPosition::Undefined(span, ADVICE),
@@ -35,9 +43,12 @@ pub fn istio_position(manifest: &Manifest, reader: Extension<'_>, filter: Extens
             let between = others
                 .filter(|other| other.path() != filter.path() && !readers.contains(other.path()))
                 .filter(|other| {
-                    (first..=last).contains(&other.position()) && !other.selection().is_apart(&selection)
+                    (first..=last).contains(&other.position())
+                        && !other.selection().is_apart(&selection)
                 })
-                .map(|other| Between::plugin(other.name(), other.path(), other.priority_location().1));
+                .map(|other| {
+                    Between::plugin(other.name(), other.path(), other.priority_location().1)
+                });
             ReaderPosition::InFront(between.collect())
         }
     }
@@ -47,7 +58,10 @@ pub fn istio_position(manifest: &Manifest, reader: Extension<'_>, filter: Extens
 pub fn other_workloads(reader: Extension<'_>, filter: Extension<'_>) -> Option<ReaderPosition> {
     let setting = reader.selection().lacks(&filter.selection())?;
     let (_, span) = reader.setting_location(setting);
-    Some(ReaderPosition::OtherTraffic(span, format!("the two differ in {setting}")))
+    Some(ReaderPosition::OtherTraffic(
+        span,
+        format!("the two differ in {setting}"),
+    ))
 }
 
 /// Compares two `wasm` entries. A route gets the list of one `EnvoyExtensionPolicy` only.
@@ -58,14 +72,22 @@ pub fn envoy_gateway_position(
 ) -> ReaderPosition {
     let span = reader.settings.span();
     if readers_policy.path() != policy.path() {
-        let cause = "it is in another EnvoyExtensionPolicy, and a route gets the wasm list of only one";
+        let cause =
+            "it is in another EnvoyExtensionPolicy, and a route gets the wasm list of only one";
         return ReaderPosition::OtherTraffic(span, cause.to_owned());
     }
-    let (first, last) = (reader.index_in_policy().unwrap_or(0), filter.index_in_policy().unwrap_or(0));
+    let (first, last) = (
+        reader.index_in_policy().unwrap_or(0),
+        filter.index_in_policy().unwrap_or(0),
+    );
     if first > last {
         return ReaderPosition::Behind(span, "put the reader's entry of wasm before the filter's");
     }
-    let entries = policy.entries(ExtensionList::Wasm).enumerate().take(last).skip(first + 1);
+    let entries = policy
+        .entries(ExtensionList::Wasm)
+        .enumerate()
+        .take(last)
+        .skip(first + 1);
     let between = entries.filter_map(|(index, entry)| {
         let path = policy.entry_path(ExtensionList::Wasm, index);
         let is_reader = manifest.readers.iter().any(|it| it.path == path);

@@ -10,15 +10,22 @@ use crate::model::envoy::{
 use crate::report::Report;
 use crate::spelling::did_you_mean;
 
-const SEE: &str = "compare with envoy/redis.yaml, or print its parts with `idempotency envoy-snippet`";
+const SEE: &str =
+    "compare with envoy/redis.yaml, or print its parts with `idempotency envoy-snippet`";
 
 pub fn check(manifest: &Manifest, filter: &Filter, redis: &RedisConfig, report: &mut Report) {
     if filter.host == Host::None || filter.is_native || redis.service.is_some() {
         return;
     }
-    let here = (filter.path.as_str(), filter.plugin.span_at("store.redis.cluster"));
+    let here = (
+        filter.path.as_str(),
+        filter.plugin.span_at("store.redis.cluster"),
+    );
     if redis.server.is_some() {
-        let here = (filter.path.as_str(), filter.plugin.span_at("store.redis.url"));
+        let here = (
+            filter.path.as_str(),
+            filter.plugin.span_at("store.redis.url"),
+        );
         report.error(
             Code::RedisUrl,
             here,
@@ -39,8 +46,10 @@ pub fn check(manifest: &Manifest, filter: &Filter, redis: &RedisConfig, report: 
     };
     if redis.gateway.is_some() {
         if cluster.sends_tcp() {
-            let message =
-                format!("{} leads to a Redis listener, but store.redis.gateway sends HTTP", redis.cluster);
+            let message = format!(
+                "{} leads to a Redis listener, but store.redis.gateway sends HTTP",
+                redis.cluster
+            );
             report.error(
                 Code::RedisCluster,
                 here,
@@ -97,7 +106,12 @@ pub fn check(manifest: &Manifest, filter: &Filter, redis: &RedisConfig, report: 
     }
     let Some(proxy) = listener.redis_proxy() else {
         let message = format!("{target} has no redis_proxy filter");
-        report.error(Code::RedisLinkListener, (listener.path(), listener.filter_type_span()), message, SEE);
+        report.error(
+            Code::RedisLinkListener,
+            (listener.path(), listener.filter_type_span()),
+            message,
+            SEE,
+        );
         return;
     };
     check_proxy(manifest, listener.path(), proxy, redis, report);
@@ -111,8 +125,10 @@ pub fn no_cluster(
     report: &mut Report,
 ) {
     let meant = did_you_mean(&redis.cluster, Cluster::all(manifest).map(Cluster::name));
-    let message =
-        format!("store.redis.cluster names {}, and there is no cluster of that name{meant}", redis.cluster);
+    let message = format!(
+        "store.redis.cluster names {}, and there is no cluster of that name{meant}",
+        redis.cluster
+    );
     report.missing(manifest, Code::RedisCluster, at, message, advice);
 }
 
@@ -128,14 +144,27 @@ pub fn warn_of_old_link(manifest: &Manifest, report: &mut Report) {
 }
 
 /// The listener's connection manager, if it has the filters of the link of version 0.1.0.
-fn old_link_manager<'m>(manifest: &'m Manifest, listener: Listener<'_>) -> Option<ConnectionManager<'m>> {
+fn old_link_manager<'m>(
+    manifest: &'m Manifest,
+    listener: Listener<'_>,
+) -> Option<ConnectionManager<'m>> {
     ConnectionManager::from_listener(manifest, listener)
         .filter(|manager| count_link_filters(manifest, *manager) > 0)
 }
 
 fn count_link_filters(manifest: &Manifest, manager: ConnectionManager<'_>) -> usize {
-    let names = manager.http_filters().into_iter().filter_map(HttpFilter::name);
-    names.filter(|name| manifest.link_filters.iter().any(|filter| filter.name == *name)).count()
+    let names = manager
+        .http_filters()
+        .into_iter()
+        .filter_map(HttpFilter::name);
+    names
+        .filter(|name| {
+            manifest
+                .link_filters
+                .iter()
+                .any(|filter| filter.name == *name)
+        })
+        .count()
 }
 
 /// Follows the link of version 0.1.0: two filters, a route to a cluster, a Unix socket, and `redis_proxy`.
@@ -147,19 +176,25 @@ fn check_old_link(
 ) {
     let at = (manager.path(), manager.span());
     if count_link_filters(manifest, manager) != 2 {
-        let message = "the Redis listener of version 0.1.0 needs two filters with the role request_end_hold";
+        let message =
+            "the Redis listener of version 0.1.0 needs two filters with the role request_end_hold";
         report.error(Code::RedisLinkListener, at, message, SEE);
     }
-    let hosts = manager.inline_routes().into_iter().flat_map(RouteTable::virtual_hosts);
+    let hosts = manager
+        .inline_routes()
+        .into_iter()
+        .flat_map(RouteTable::virtual_hosts);
     let mut routes = hosts.flat_map(VirtualHost::routes);
-    let cluster =
-        routes.find_map(|route| Cluster::named(manifest, route.action()?.destination().cluster().value?));
+    let cluster = routes
+        .find_map(|route| Cluster::named(manifest, route.action()?.destination().cluster().value?));
     let socket = cluster.and_then(|cluster| {
         check_sockets(cluster, report);
         cluster.endpoints().next()
     });
     let listener = Listener::all(manifest).find(|listener| {
-        socket.zip(listener.address()).is_some_and(|(own, other)| own.has_same_path_or_port(other))
+        socket
+            .zip(listener.address())
+            .is_some_and(|(own, other)| own.has_same_path_or_port(other))
     });
     match listener.and_then(|listener| Some((listener, listener.redis_proxy()?))) {
         Some((listener, proxy)) => check_proxy(manifest, listener.path(), proxy, redis, report),
@@ -183,8 +218,11 @@ fn check_transport(cluster: Cluster<'_>, report: &mut Report) {
     }
     let filters = cluster.http_filters();
     let framing = envoy_configuration::framing();
-    if !matches!(filters.as_slice(), [first, _codec] if first.inline_wasm().value == Some(&*framing)) {
-        let span = filters.first().map_or(cluster.span(), |first| first.inline_wasm().span);
+    if !matches!(filters.as_slice(), [first, _codec] if first.inline_wasm().value == Some(&*framing))
+    {
+        let span = filters
+            .first()
+            .map_or(cluster.span(), |first| first.inline_wasm().span);
         report.error(
             Code::RedisLinkFraming,
             (cluster.path(), span),
@@ -224,7 +262,10 @@ fn check_direction(listener: Listener<'_>, report: &mut Report) {
 /// An internal listener needs its bootstrap extension.
 pub fn check_extension(manifest: &Manifest, at: (&str, Span), report: &mut Report) {
     if !manifest.has_internal_listener_extension {
-        let own = manifest.extensions.as_ref().map(|own| (own.path.as_str(), own.node.span()));
+        let own = manifest
+            .extensions
+            .as_ref()
+            .map(|own| (own.path.as_str(), own.node.span()));
         let at = own.unwrap_or(at);
         report.missing(
             manifest,
@@ -272,7 +313,8 @@ fn check_proxy(
     };
     let Some(cluster) = Cluster::named(manifest, name) else {
         let meant = did_you_mean(name, Cluster::all(manifest).map(Cluster::name));
-        let message = format!("redis_proxy leads to the cluster {name}, which does not exist{meant}");
+        let message =
+            format!("redis_proxy leads to the cluster {name}, which does not exist{meant}");
         return report.missing(manifest, Code::RedisUpstream, at, message, SEE);
     };
     // The nodes of a Redis Cluster redirect to a new primary.

@@ -8,11 +8,14 @@ use crate::report::Report;
 
 pub fn check(set: &Set, group: &Group, report: &mut Report) {
     for cluster in Cluster::all(&group.manifest) {
-        let Some(file) = set.files.get(group.holder(cluster.path(), Span::NONE)) else { continue };
+        let Some(file) = set.files.get(group.holder(cluster.path(), Span::NONE)) else {
+            continue;
+        };
         for (name, source) in cluster.redis_credentials() {
             // Only a warning, because Envoy may run in another environment.
             if let Some(variable) = source.environment_variable()
-                && let Some(flaw) = std::env::var_os(variable).and_then(|it| find_flaw(it.as_encoded_bytes()))
+                && let Some(flaw) =
+                    std::env::var_os(variable).and_then(|it| find_flaw(it.as_encoded_bytes()))
             {
                 report.warn(
                     Code::RedisPassword,
@@ -21,7 +24,9 @@ pub fn check(set: &Set, group: &Group, report: &mut Report) {
                     "set the variable without it",
                 );
             }
-            let Some(flaw) = content(file, source).as_deref().and_then(find_flaw) else { continue };
+            let Some(flaw) = content(file, source).as_deref().and_then(find_flaw) else {
+                continue;
+            };
             report.error(
                 Code::RedisPassword,
                 (cluster.path(), source.span()),

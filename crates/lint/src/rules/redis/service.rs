@@ -13,16 +13,23 @@ use crate::report::Report;
 use crate::rules::mesh::names as mesh;
 
 const HTTP2: Code = Code::StoreServiceHttp2;
-const SEE: &str =
-    "name an HTTP/2 cluster that leads to `idempotency serve-store`: see docs/deploy/store-service.md";
+const SEE: &str = "name an HTTP/2 cluster that leads to `idempotency serve-store`: see docs/deploy/store-service.md";
 
 pub fn check(manifest: &Manifest, filter: &Filter, redis: &RedisConfig, report: &mut Report) {
-    let Some(service) = &redis.service else { return };
+    let Some(service) = &redis.service else {
+        return;
+    };
     if filter.host == Host::None || filter.is_native {
         return;
     }
     check_token(manifest, filter, service, report);
-    let (name, here) = (&redis.cluster, (filter.path.as_str(), filter.plugin.span_at("store.redis.cluster")));
+    let (name, here) = (
+        &redis.cluster,
+        (
+            filter.path.as_str(),
+            filter.plugin.span_at("store.redis.cluster"),
+        ),
+    );
     match Cluster::named(manifest, name) {
         Some(cluster) if cluster.sends_tcp() => {
             let message = format!("{name} leads to a Redis listener, but store.redis.service sends HTTP/2");
@@ -48,22 +55,35 @@ pub fn check(manifest: &Manifest, filter: &Filter, redis: &RedisConfig, report: 
 fn check_port(manifest: &Manifest, cluster: &str, report: &mut Report) {
     let outbound = parse_outbound_cluster(cluster);
     let in_istio = outbound.and_then(|(port, host)| Some((host.split('.').next()?, port)));
-    let Some((name, number)) = in_istio.or_else(|| backend_service(manifest, cluster)) else { return };
+    let Some((name, number)) = in_istio.or_else(|| backend_service(manifest, cluster)) else {
+        return;
+    };
     let namespace = outbound.and_then(|(_, host)| host.split('.').nth(1));
     let is_it = |service: &Service<'_>| {
         let own = service.namespace();
-        service.name() == name && (own.is_empty() || namespace.is_none_or(|namespace| namespace == own))
+        service.name() == name
+            && (own.is_empty() || namespace.is_none_or(|namespace| namespace == own))
     };
     for service in resources::<Service>(manifest).filter(is_it) {
         let Some(port) = service.ports().find(|port| port.number() == Some(number)) else {
             let at = service.ports_location();
-            let message =
-                format!("the Service {name} has no port {number}, so there is no cluster {cluster}");
-            report.error(Code::RedisCluster, at, message, "give both the port of the store service");
+            let message = format!(
+                "the Service {name} has no port {number}, so there is no cluster {cluster}"
+            );
+            report.error(
+                Code::RedisCluster,
+                at,
+                message,
+                "give both the port of the store service",
+            );
             continue;
         };
         let by_name = port.protocol_in_name().filter(|_| outbound.is_some());
-        let protocol = port.app_protocol().or(by_name).unwrap_or_default().to_ascii_lowercase();
+        let protocol = port
+            .app_protocol()
+            .or(by_name)
+            .unwrap_or_default()
+            .to_ascii_lowercase();
         let is_http2 = match protocol.as_str() {
             "kubernetes.io/h2c" | "grpc" => true,
             "http2" => outbound.is_some(),
@@ -82,9 +102,16 @@ fn check_port(manifest: &Manifest, cluster: &str, report: &mut Report) {
 
 /// Whoever may read a resource, or the configuration of one of its proxies, could change every record.
 fn check_token(manifest: &Manifest, filter: &Filter, service: &ServiceConfig, report: &mut Report) {
-    let Some(name) = service.token_env.as_deref() else { return };
-    let is_in_resource = manifest.owning_resource(filter).is_some_and(|resource| resource.kind() != "Secret");
-    if let Some(span) = ModuleSettings::new(filter).inline_variable_span(name).filter(|_| is_in_resource) {
+    let Some(name) = service.token_env.as_deref() else {
+        return;
+    };
+    let is_in_resource = manifest
+        .owning_resource(filter)
+        .is_some_and(|resource| resource.kind() != "Secret");
+    if let Some(span) = ModuleSettings::new(filter)
+        .inline_variable_span(name)
+        .filter(|_| is_in_resource)
+    {
         report.error(
             Code::StoreServiceToken,
             (&filter.path, span),

@@ -23,8 +23,7 @@ fn plugin() -> Value {
 }
 
 fn wasm_plugin(name: &str, config: &Value) -> String {
-    let spec =
-        json!({ "url": "oci://registry.example/idempotency", "pluginName": "root", "pluginConfig": config });
+    let spec = json!({ "url": "oci://registry.example/idempotency", "pluginName": "root", "pluginConfig": config });
     let metadata = json!({ "name": name, "namespace": "shop" });
     format!(
         "---\napiVersion: extensions.istio.io/v1alpha1\nkind: WasmPlugin\nmetadata: {metadata}\nspec: {spec}\n"
@@ -48,30 +47,58 @@ fn dump(plugins: &[Value]) -> String {
 }
 
 fn loaded(name: &str, config: &Value) -> Value {
-    let value =
-        json!({ "@type": "type.googleapis.com/google.protobuf.StringValue", "value": config.to_string() });
+    let value = json!({ "@type": "type.googleapis.com/google.protobuf.StringValue", "value": config.to_string() });
     json!({ "name": name, "root_id": "root", "vm_config": {}, "configuration": value })
 }
 
 #[test]
 fn what_surrounds_a_configuration_counts() {
     let (table, redis) = (read("envoy/embedded.yaml"), read("envoy/redis.yaml"));
-    let named = edited(&table, "\"shared_data\": {", "\"shared_data\": { \"namespace\": \"a\",");
+    let named = edited(
+        &table,
+        "\"shared_data\": {",
+        "\"shared_data\": { \"namespace\": \"a\",",
+    );
     let route = "- match: { prefix: \"/\" }\n";
     let off = format!(
         "{route}                metadata: {{ filter_metadata: {{ idempotency: {{ off: true }} }} }}\n"
     );
     for (old, from, to, expected) in [
-        (&table, "vm_id: idempotency", "vm_id: other", "error changed-store"),
-        (&table, "root_id: idempotency", "root_id: other", "error changed-store"),
-        (&table, "  name: idempotency", "  name: other", "error changed-store"),
+        (
+            &table,
+            "vm_id: idempotency",
+            "vm_id: other",
+            "error changed-store",
+        ),
+        (
+            &table,
+            "root_id: idempotency",
+            "root_id: other",
+            "error changed-store",
+        ),
+        (
+            &table,
+            "  name: idempotency",
+            "  name: other",
+            "error changed-store",
+        ),
         (&table, "- name: idempotency", "- name: other", ""),
         (&named, "root_id: idempotency", "root_id: other", ""),
-        (&named, "vm_id: idempotency", "vm_id: other", "error changed-store"),
+        (
+            &named,
+            "vm_id: idempotency",
+            "vm_id: other",
+            "error changed-store",
+        ),
         (&table, route, &off, "warning changed-route"),
         (&redis, "vm_id: idempotency", "vm_id: other", ""),
         (&redis, "redis-link", "renamed", ""),
-        (&redis, "port_value: 6379", "port_value: 6380", "warning changed-store"),
+        (
+            &redis,
+            "port_value: 6379",
+            "port_value: 6380",
+            "warning changed-store",
+        ),
     ] {
         let report = compare(old, &edited(old, from, to));
         assert_eq!(summary(&report), expected, "{to}: {report:#}");
@@ -91,18 +118,26 @@ fn the_native_table_can_grow_and_a_key_counts_by_its_value() {
         json!({ "http_filters": [{ "name": "a", "typed_config": settings }] }).to_string()
     };
     assert_eq!(summary(&compare(&native(1000), &native(9000))), "");
-    assert_eq!(summary(&compare(&dump(&[loaded("a", &plugin())]), &native(131_072))), "error changed-store");
+    assert_eq!(
+        summary(&compare(&dump(&[loaded("a", &plugin())]), &native(131_072))),
+        "error changed-store"
+    );
 
     let sealed = |variable: &str, key: &str| {
         let mut config = plugin();
-        config["protect"] =
-            json!({ "keys": [{ "id": "a", "env": "A" }], "seal_with": "a", "hash_key_env": variable });
+        config["protect"] = json!({ "keys": [{ "id": "a", "env": "A" }], "seal_with": "a", "hash_key_env": variable });
         let mut plugin = loaded("a", &config);
         plugin["vm_config"]["environment_variables"] = json!({ "key_values": { variable: key } });
         dump(&[plugin])
     };
-    assert_eq!(summary(&compare(&sealed("H", "11"), &sealed("OTHER", "11"))), "");
-    assert_eq!(summary(&compare(&sealed("H", "11"), &sealed("H", "22"))), "error changed-protect");
+    assert_eq!(
+        summary(&compare(&sealed("H", "11"), &sealed("OTHER", "11"))),
+        ""
+    );
+    assert_eq!(
+        summary(&compare(&sealed("H", "11"), &sealed("H", "22"))),
+        "error changed-protect"
+    );
 }
 
 #[test]
@@ -110,16 +145,24 @@ fn the_redis_behind_the_store_service_counts() {
     let mut config = plugin();
     config["store"] = json!({ "redis": { "cluster": "store", "service": {} } });
     let chart = |url: &str| {
-        let container =
-            json!({ "args": ["serve-store"], "env": [{ "name": "IDEMPOTENCY_REDIS_URL", "value": url }] });
+        let container = json!({ "args": ["serve-store"], "env": [{ "name": "IDEMPOTENCY_REDIS_URL", "value": url }] });
         let spec = json!({ "template": { "spec": { "containers": [container] } } });
         let deployment = format!(
             "---\napiVersion: apps/v1\nkind: Deployment\nmetadata: {{ name: store }}\nspec: {spec}\n"
         );
         wasm_plugin("a", &config) + &deployment
     };
-    assert_eq!(summary(&compare(&chart("redis://a"), &chart("redis://a/2"))), "error changed-store");
-    assert_eq!(summary(&compare(&dump(&[loaded("shop.a", &config)]), &chart("redis://a"))), "");
+    assert_eq!(
+        summary(&compare(&chart("redis://a"), &chart("redis://a/2"))),
+        "error changed-store"
+    );
+    assert_eq!(
+        summary(&compare(
+            &dump(&[loaded("shop.a", &config)]),
+            &chart("redis://a")
+        )),
+        ""
+    );
 }
 
 #[test]
@@ -127,16 +170,32 @@ fn filters_are_paired_across_kinds_of_files() {
     let mut other = plugin();
     other["rules"] = json!([{ "name": "orders", "scope": [{ "header": "x-a" }] }]);
     let (pay, orders) = (wasm_plugin("a", &plugin()), wasm_plugin("b", &other));
-    let running = dump(&[loaded("shop.a", &plugin()), loaded("shop.b", &other), loaded("shop.a", &plugin())]);
+    let running = dump(&[
+        loaded("shop.a", &plugin()),
+        loaded("shop.b", &other),
+        loaded("shop.a", &plugin()),
+    ]);
     let both = format!("{orders}{pay}");
     for (old, new, expected) in [
         (&running, &both, ""),
-        (&running, &edited(&both, "x-a", "x-b"), "error changed-scope"),
+        (
+            &running,
+            &edited(&both, "x-a", "x-b"),
+            "error changed-scope",
+        ),
         (&both, &pay, "warning not-compared"),
         (&pay, &both, "warning not-compared"),
-        (&pay, &wasm_plugin("renamed", &plugin()), "error changed-store"),
+        (
+            &pay,
+            &wasm_plugin("renamed", &plugin()),
+            "error changed-store",
+        ),
         (&plugin().to_string(), &pay, "warning changed-store"),
-        (&edited(&pay, "\"shared\"", "\"mistake\""), &pay, "warning not-compared"),
+        (
+            &edited(&pay, "\"shared\"", "\"mistake\""),
+            &pay,
+            "warning not-compared",
+        ),
     ] {
         let report = compare(old, new);
         assert_eq!(summary(&report), expected, "{old}\n{new}\n{report:#}");

@@ -12,16 +12,22 @@ use crate::harness::Check;
 
 /// The findings of the comparison in the output of `--json`, file by file.
 fn findings(file: &Value) -> impl Iterator<Item = &Value> {
-    file["findings"].as_array().unwrap().iter().filter(|finding| {
-        let code = finding["code"].as_str().unwrap();
-        code.starts_with("changed-") || code == "not-compared"
-    })
+    file["findings"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .filter(|finding| {
+            let code = finding["code"].as_str().unwrap();
+            code.starts_with("changed-") || code == "not-compared"
+        })
 }
 
 /// The distinct findings of a file, such as `error changed-scope, warning changed-limit`.
 fn summary(file: &Value) -> String {
     let text = |value: &Value| value.as_str().unwrap().to_owned();
-    let mut all: Vec<_> = findings(file).map(|it| text(&it["severity"]) + " " + &text(&it["code"])).collect();
+    let mut all: Vec<_> = findings(file)
+        .map(|it| text(&it["severity"]) + " " + &text(&it["code"]))
+        .collect();
     all.sort();
     all.dedup();
     all.join(", ")
@@ -34,8 +40,13 @@ fn compare_each(pairs: &[(Value, Value)]) -> Vec<Value> {
         old.put(&format!("{index:04}.json"), &before.to_string());
         new.put(&format!("{index:04}.json"), &after.to_string());
     }
-    let mut files =
-        Check::new([new.path()]).against(old.path()).run_json().json()["files"].as_array().unwrap().clone();
+    let mut files = Check::new([new.path()])
+        .against(old.path())
+        .run_json()
+        .json()["files"]
+        .as_array()
+        .unwrap()
+        .clone();
     files.sort_by_key(|file| file["file"].to_string());
     assert_eq!(files.len(), pairs.len());
     files

@@ -14,7 +14,10 @@ struct Dice(u64);
 
 impl Dice {
     fn below(&mut self, sides: usize) -> usize {
-        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        self.0 = self
+            .0
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1_442_695_040_888_963_407);
         (self.0 >> 33) as usize % sides
     }
 
@@ -27,7 +30,14 @@ impl Dice {
             { "prefix": "/" }, { "prefix": "/a" }, { "prefix": "/a/" }, { "prefix": "/a/b" }, { "exact": "/a" },
             { "exact": "/A/b/" }, { "regex": "/[ab]/b" }, { "regex": "/a/[0-9]+" },
         ]));
-        let hosts = self.pick(json!([["*"], ["*"], ["*"], ["a.test"], ["*.test"], ["a.test:81", "b.test"]]));
+        let hosts = self.pick(json!([
+            ["*"],
+            ["*"],
+            ["*"],
+            ["a.test"],
+            ["*.test"],
+            ["a.test:81", "b.test"]
+        ]));
         let methods = self.pick(json!([["POST"], ["POST"], ["POST", "PUT"], ["PUT"]]));
         json!({
             "name": name,
@@ -56,7 +66,11 @@ fn a_change_of_the_rules_is_an_error_exactly_if_a_retry_loses_its_record() {
     let mut samples = Vec::new();
     for host in ["other", "a.test", "a.test:81", "b.test", "c.test"] {
         for method in ["POST", "PUT"] {
-            samples.extend(paths.split(' ').map(|path| Sample::new(method, host, path, "k")));
+            samples.extend(
+                paths
+                    .split(' ')
+                    .map(|path| Sample::new(method, host, path, "k")),
+            );
         }
     }
     let mut dice = Dice(1);
@@ -71,19 +85,35 @@ fn a_change_of_the_rules_is_an_error_exactly_if_a_retry_loses_its_record() {
     let mut harmful = 0;
     for ((old, new), report) in pairs.iter().zip(compare_each(&pairs)) {
         let (before, after) = (load(old), load(new));
-        let is_harmful = samples.iter().any(|sample| sample.is_harmed(&before, &after));
-        assert_eq!(summary(&report).contains("error"), is_harmful, "{old}\n{new}\n{report:#}");
+        let is_harmful = samples
+            .iter()
+            .any(|sample| sample.is_harmed(&before, &after));
+        assert_eq!(
+            summary(&report).contains("error"),
+            is_harmful,
+            "{old}\n{new}\n{report:#}"
+        );
         harmful += usize::from(is_harmful);
         for finding in findings(&report) {
             let message = finding["message"].as_str().unwrap();
-            let Some((_, example)) = message.strip_suffix(')').and_then(|it| it.split_once("(such as "))
+            let Some((_, example)) = message
+                .strip_suffix(')')
+                .and_then(|it| it.split_once("(such as "))
             else {
-                assert!(message.starts_with("if a route names the rule"), "{message}");
+                assert!(
+                    message.starts_with("if a route names the rule"),
+                    "{message}"
+                );
                 continue;
             };
             let (method, target) = example.split_once(' ').unwrap();
             let (host, path) = target.split_at(target.find('/').unwrap());
-            let sample = Sample::new(method, if host.is_empty() { "other" } else { host }, path, "k");
+            let sample = Sample::new(
+                method,
+                if host.is_empty() { "other" } else { host },
+                path,
+                "k",
+            );
             assert!(sample.is_harmed(&before, &after), "{old}\n{new}\n{message}");
         }
     }
@@ -96,8 +126,7 @@ fn a_change_of_the_rules_is_an_error_exactly_if_a_retry_loses_its_record() {
 #[test]
 fn a_rule_that_is_switched_on_takes_other_spellings_from_the_rules_below() {
     let rules = |mode: &str| {
-        let first =
-            json!({ "name": "a", "match": { "path": { "exact": "/a" } }, "namespace": "a", "mode": mode });
+        let first = json!({ "name": "a", "match": { "path": { "exact": "/a" } }, "namespace": "a", "mode": mode });
         config(&[first, json!({ "name": "rest" })])
     };
     let report = compare_each(&[(rules("off"), rules("enforce"))]).remove(0);
@@ -111,8 +140,12 @@ fn a_rule_that_is_switched_on_takes_other_spellings_from_the_rules_below() {
 
 #[test]
 fn an_expression_without_an_automaton_gives_a_warning() {
-    let odd = json!({ "name": "odd", "match": { "path": { "regex": "/[aé]+" } }, "namespace": "odd" });
+    let odd =
+        json!({ "name": "odd", "match": { "path": { "regex": "/[aé]+" } }, "namespace": "odd" });
     let rest = json!({ "name": "rest" });
     let (old, new) = (config(std::slice::from_ref(&rest)), config(&[odd, rest]));
-    assert_eq!(summary(&compare_each(&[(old, new)])[0]), "warning not-compared");
+    assert_eq!(
+        summary(&compare_each(&[(old, new)])[0]),
+        "warning not-compared"
+    );
 }

@@ -12,44 +12,79 @@ use super::{compare_each, summary};
 type Case = (Value, Value, String);
 
 fn cases(table: Value, whole: impl Fn(&Value) -> Value) -> Vec<Case> {
-    let case = |row: &Value| (whole(&row[0]), whole(&row[1]), row[2].as_str().unwrap().to_owned());
+    let case = |row: &Value| {
+        (
+            whole(&row[0]),
+            whole(&row[1]),
+            row[2].as_str().unwrap().to_owned(),
+        )
+    };
     table.as_array().unwrap().iter().map(case).collect()
 }
 
 fn merged(mut base: Value, settings: &Value) -> Value {
-    base.as_object_mut().unwrap().extend(settings.as_object().unwrap().clone());
+    base.as_object_mut()
+        .unwrap()
+        .extend(settings.as_object().unwrap().clone());
     base
 }
 
 fn with_rule(settings: &Value) -> Value {
-    let rule = merged(json!({ "name": "pay", "scope": [{ "header": "x-a" }] }), settings);
+    let rule = merged(
+        json!({ "name": "pay", "scope": [{ "header": "x-a" }] }),
+        settings,
+    );
     json!({ "store": { "shared_data": {} }, "rules": [rule] })
 }
 
 /// An object with this value for each member of a top-level setting.
 fn each_member(name: &str, value: &Value) -> Value {
-    let setting = settings().into_iter().find(|setting| setting.name == name).unwrap();
-    setting.kind.settings().iter().map(|member| (member.name, value.clone())).collect()
+    let setting = settings()
+        .into_iter()
+        .find(|setting| setting.name == name)
+        .unwrap();
+    setting
+        .kind
+        .settings()
+        .iter()
+        .map(|member| (member.name, value.clone()))
+        .collect()
 }
 
 fn formats() -> Value {
-    each_member("refusals", &json!({ "body": "${title}", "content_type": "text/json" }))
+    each_member(
+        "refusals",
+        &json!({ "body": "${title}", "content_type": "text/json" }),
+    )
 }
 
 /// The setting `labels`, with the key and a value from each of these places.
 fn labels(places: Value) -> Value {
     let value = |(number, from)| json!({ "name": format!("value{number}"), "from": from });
-    places.as_array().unwrap().iter().enumerate().map(value).chain([json!("key")]).collect()
+    places
+        .as_array()
+        .unwrap()
+        .iter()
+        .enumerate()
+        .map(value)
+        .chain([json!("key")])
+        .collect()
 }
 
 /// The changes that show in the store key or the fingerprint of a request, or in its refusal.
 fn request_cases() -> Vec<Case> {
-    let (a, b, key) =
-        (json!({ "header": "x-a" }), json!({ "header": "x-b" }), json!({ "header": "idempotency-key" }));
-    let [scope, source, print, limit] =
-        ["error changed-scope", "error changed-key", "error changed-fingerprint", "warning changed-limit"];
-    let recipe =
-        json!({ "authority": "host", "headers": ["x-a"], "body": { "as": "value", "exclude": ["/time"] } });
+    let (a, b, key) = (
+        json!({ "header": "x-a" }),
+        json!({ "header": "x-b" }),
+        json!({ "header": "idempotency-key" }),
+    );
+    let [scope, source, print, limit] = [
+        "error changed-scope",
+        "error changed-key",
+        "error changed-fingerprint",
+        "warning changed-limit",
+    ];
+    let recipe = json!({ "authority": "host", "headers": ["x-a"], "body": { "as": "value", "exclude": ["/time"] } });
     let selected = json!({ "body": { "as": "value", "include": ["/id", "/type"] } });
     let claim = |key: &str| json!({ "scope": [{ "jwt_claim": "sub", "metadata_key": key }] });
     let from = |sources: Value| json!({ "key": { "from": sources } });
@@ -116,18 +151,28 @@ fn request_cases() -> Vec<Case> {
         "cors": { "origins": ["https://a.test"], "credentials": true },
         "statuses": each_member("statuses", &json!(418)), "refusals": formats(),
     }, ""]]);
-    [identity, keys, fingerprints, harmless].into_iter().flat_map(|table| cases(table, with_rule)).collect()
+    [identity, keys, fingerprints, harmless]
+        .into_iter()
+        .flat_map(|table| cases(table, with_rule))
+        .collect()
 }
 
 /// The changes whose effect depends on the store, or on records that are older than the old configuration.
 fn record_cases() -> Vec<Case> {
-    let [lost, may_lose, policy] = ["error changed-store", "warning changed-store", "warning changed-policy"];
+    let [lost, may_lose, policy] = [
+        "error changed-store",
+        "warning changed-store",
+        "warning changed-policy",
+    ];
     let table = |settings: Value| json!({ "store": { "shared_data": settings } });
     let redis = |settings: Value| json!({ "store": { "redis": settings } });
-    let (link, url) = (redis(json!({ "cluster": "a" })), |url: &str| redis(json!({ "url": url })));
+    let (link, url) = (redis(json!({ "cluster": "a" })), |url: &str| {
+        redis(json!({ "url": url }))
+    });
     let sentinel = |name: &str| redis(json!({ "urls": ["redis://a:26379"], "sentinel": name }));
-    let gateway =
-        |host: &str| redis(json!({ "cluster": "a", "gateway": { "dialect": "webdis", "authority": host } }));
+    let gateway = |host: &str| {
+        redis(json!({ "cluster": "a", "gateway": { "dialect": "webdis", "authority": host } }))
+    };
     let compact = redis(json!({ "cluster": "a", "format": "compact" }));
     let stores = json!([
         [{}, link, lost],
@@ -135,11 +180,19 @@ fn record_cases() -> Vec<Case> {
         [{}, table(json!({ "max_records": 1000 })), lost],
         [{}, table(json!({ "max_bytes": 67_108_864 })), ""],
         [{}, table(json!({ "when_full": "evict_completed" })), policy],
-        [link, redis(json!({ "cluster": "a", "key_prefix": "new:" })), lost],
+        [
+            link,
+            redis(json!({ "cluster": "a", "key_prefix": "new:" })),
+            lost
+        ],
         [link, compact, "warning changed-format"],
         [compact, link, ""],
         [link, redis(json!({ "cluster": "b" })), may_lose],
-        [link, redis(json!({ "cluster": "a", "service": { "authority": "b", "token_env": "T" } })), may_lose],
+        [
+            link,
+            redis(json!({ "cluster": "a", "service": { "authority": "b", "token_env": "T" } })),
+            may_lose
+        ],
         [
             link,
             redis(
@@ -149,7 +202,9 @@ fn record_cases() -> Vec<Case> {
         ],
         [
             link,
-            redis(json!({ "cluster": "a", "gateway": { "dialect": "upstash_resp2", "token_env": "T" } })),
+            redis(
+                json!({ "cluster": "a", "gateway": { "dialect": "upstash_resp2", "token_env": "T" } })
+            ),
             may_lose
         ],
         [gateway("a"), gateway("b"), may_lose],
@@ -160,17 +215,33 @@ fn record_cases() -> Vec<Case> {
             redis(json!({ "url": "rediss://me@A:6379/0", "password_env": "P", "min_replicas": 1 })),
             ""
         ],
-        [url("redis://a"), redis(json!({ "urls": ["redis://b", "redis://a"] })), ""],
+        [
+            url("redis://a"),
+            redis(json!({ "urls": ["redis://b", "redis://a"] })),
+            ""
+        ],
         [sentinel("one"), sentinel("other"), may_lose],
     ]);
     let protect = |ids: &[&str], seal: &str, hash: &str| {
-        let keys: Vec<Value> = ids.iter().map(|id| json!({ "id": id, "env": id })).collect();
+        let keys: Vec<Value> = ids
+            .iter()
+            .map(|id| json!({ "id": id, "env": id }))
+            .collect();
         json!({ "protect": { "keys": keys, "seal_with": seal, "hash_key_env": hash } })
     };
     let (sealed, both) = (protect(&["a"], "a", "H"), protect(&["a", "b"], "b", "H"));
-    let opening = json!({ "protect": { "keys": [{ "id": "a", "env": "a" }], "hash_key_env": "H" } });
-    let statuses = settings().into_iter().find(|setting| setting.name == "statuses").unwrap();
-    let statuses: BTreeMap<_, _> = statuses.kind.settings().iter().map(|status| (status.name, 499)).collect();
+    let opening =
+        json!({ "protect": { "keys": [{ "id": "a", "env": "a" }], "hash_key_env": "H" } });
+    let statuses = settings()
+        .into_iter()
+        .find(|setting| setting.name == "statuses")
+        .unwrap();
+    let statuses: BTreeMap<_, _> = statuses
+        .kind
+        .settings()
+        .iter()
+        .map(|status| (status.name, 499))
+        .collect();
     let others = json!([
         [{}, sealed, ""],
         [sealed, both, ""],
@@ -223,7 +294,10 @@ fn call_and_stream_cases() -> Vec<Case> {
 }
 
 fn assert_findings(cases: &[Case]) {
-    let pairs: Vec<_> = cases.iter().map(|(old, new, _)| (old.clone(), new.clone())).collect();
+    let pairs: Vec<_> = cases
+        .iter()
+        .map(|(old, new, _)| (old.clone(), new.clone()))
+        .collect();
     for ((old, new, expected), report) in cases.iter().zip(compare_each(&pairs)) {
         assert_eq!(report["filters"][0]["valid"], true, "{report:#}");
         assert_eq!(summary(&report), *expected, "{old}\n{new}\n{report:#}");
@@ -236,7 +310,9 @@ fn a_setting_gives_a_finding_exactly_if_a_retry_loses_its_record() {
     let samples = keys.map(|key| Sample::new("POST", "b.test", "/pay", key));
     let cases = request_cases();
     for (old, new, expected) in &cases {
-        let is_harmful = samples.iter().any(|sample| sample.is_harmed(&load(old), &load(new)));
+        let is_harmful = samples
+            .iter()
+            .any(|sample| sample.is_harmed(&load(old), &load(new)));
         assert_eq!(is_harmful, !expected.is_empty(), "{old}\n{new}");
     }
     assert_findings(&cases);
@@ -256,15 +332,24 @@ fn changes_that_cost_calls_their_records_are_named() {
 fn the_advice_waits_for_the_longest_life_that_the_service_can_give() {
     let old = with_rule(&json!({ "control": { "max_ttl": "7d" } }));
     let reports = compare_each(&[(old, with_rule(&json!({ "namespace": "new" })))]);
-    assert!(reports[0].to_string().contains("168h (control.max_ttl)"), "{:#}", reports[0]);
+    assert!(
+        reports[0].to_string().contains("168h (control.max_ttl)"),
+        "{:#}",
+        reports[0]
+    );
 }
 
 /// The values at a path, through all lists on the way.
 fn values<'a>(value: &'a Value, path: &[&str]) -> Vec<&'a Value> {
     match (value, path.split_first()) {
         (_, None) => vec![value],
-        (Value::Array(items), Some(_)) => items.iter().flat_map(|item| values(item, path)).collect(),
-        (_, Some((name, rest))) => value.get(name).map(|member| values(member, rest)).unwrap_or_default(),
+        (Value::Array(items), Some(_)) => {
+            items.iter().flat_map(|item| values(item, path)).collect()
+        }
+        (_, Some((name, rest))) => value
+            .get(name)
+            .map(|member| values(member, rest))
+            .unwrap_or_default(),
     }
 }
 
@@ -272,16 +357,29 @@ fn values<'a>(value: &'a Value, path: &[&str]) -> Vec<&'a Value> {
 fn every_setting_is_changed_by_a_case() {
     let cases = [request_cases(), record_cases(), call_and_stream_cases()].concat();
     // `defaults` has the settings of a rule.
-    let top = settings().into_iter().filter(|setting| setting.name != "defaults");
-    let mut open: Vec<(Vec<&str>, Setting)> = top.map(|setting| (vec![setting.name], setting)).collect();
+    let top = settings()
+        .into_iter()
+        .filter(|setting| setting.name != "defaults");
+    let mut open: Vec<(Vec<&str>, Setting)> =
+        top.map(|setting| (vec![setting.name], setting)).collect();
     let mut missing = Vec::new();
     while let Some((path, setting)) = open.pop() {
-        if cases.iter().all(|(old, new, _)| values(old, &path) == values(new, &path)) {
+        if cases
+            .iter()
+            .all(|(old, new, _)| values(old, &path) == values(new, &path))
+        {
             missing.push(path.join("."));
         }
         open.extend(
-            setting.kind.settings().iter().map(|inner| ([&path[..], &[inner.name]].concat(), inner.clone())),
+            setting
+                .kind
+                .settings()
+                .iter()
+                .map(|inner| ([&path[..], &[inner.name]].concat(), inner.clone())),
         );
     }
-    assert!(missing.is_empty(), "decide in src/change what these do to retries, and add a case: {missing:?}");
+    assert!(
+        missing.is_empty(),
+        "decide in src/change what these do to retries, and add a case: {missing:?}"
+    );
 }

@@ -33,16 +33,25 @@ impl Sample {
             ("x-a", "alice"),
             ("x-b", "bob"),
         ];
-        Self(HeaderBlock::from_pairs(lines.map(|(name, value)| (name.to_owned(), value.to_owned()))))
+        Self(HeaderBlock::from_pairs(
+            lines.map(|(name, value)| (name.to_owned(), value.to_owned())),
+        ))
     }
 
     /// `None` if the request is not claimed by an enforced rule.
     fn claim(&self, config: &Config) -> Option<(StoreKey, RequestDigests)> {
-        let head = RequestHead { headers: &self.0, attributes: self };
+        let head = RequestHead {
+            headers: &self.0,
+            attributes: self,
+        };
         let (method, path) = (head.method(), head.path_and_query());
-        let Coverage::Covered(rule) =
-            decide_coverage(&config.rules, method, &head.authority(), path, &RouteOverride::None)
-        else {
+        let Coverage::Covered(rule) = decide_coverage(
+            &config.rules,
+            method,
+            &head.authority(),
+            path,
+            &RouteOverride::None,
+        ) else {
             return None;
         };
         if rule.mode != Mode::Enforce || BODY.len() as u64 > rule.max_request_body_bytes {
@@ -54,21 +63,27 @@ impl Sample {
         let key = if rule.key_from.is_empty() {
             parse_key(self.0.lines(&rule.header), &rule.key)
         } else {
-            read_head(rule, &head).ok()?.key(rule, digests.found.as_ref().unwrap())
+            read_head(rule, &head)
+                .ok()?
+                .key(rule, digests.found.as_ref().unwrap())
         };
-        Some((StoreKey::under(rule, &resolve_scope(rule, &head).ok()?, &key.ok()??), digests))
+        Some((
+            StoreKey::under(rule, &resolve_scope(rule, &head).ok()?, &key.ok()??),
+            digests,
+        ))
     }
 
     /// Whether it gets a record under `old` that its retry under `new` doesn't find, or doesn't match.
     pub fn is_harmed(&self, old: &Config, new: &Config) -> bool {
         self.claim(old).is_some_and(|(key, first)| {
-            !self
-                .claim(new)
-                .is_some_and(|(new_key, retry)| key == new_key && retry.all().any(|it| it == first.current))
+            !self.claim(new).is_some_and(|(new_key, retry)| {
+                key == new_key && retry.all().any(|it| it == first.current)
+            })
         })
     }
 }
 
 pub fn load(config: &Value) -> Config {
-    config::load(config.to_string().as_bytes()).unwrap_or_else(|errors| panic!("{config}: {errors}"))
+    config::load(config.to_string().as_bytes())
+        .unwrap_or_else(|errors| panic!("{config}: {errors}"))
 }

@@ -40,13 +40,29 @@ pub fn measure(_: &Bench) -> Fallible<Value> {
     }
     let began = Instant::now();
     let stocks = [
-        ("compact", Stock::fill(Servers::one(), RecordFormat::Compact, records)?),
-        ("hash", Stock::fill(Servers::one(), RecordFormat::Hash, records)?),
-        ("cluster", Stock::fill(Servers::cluster(), RecordFormat::Compact, records)?),
+        (
+            "compact",
+            Stock::fill(Servers::one(), RecordFormat::Compact, records)?,
+        ),
+        (
+            "hash",
+            Stock::fill(Servers::one(), RecordFormat::Hash, records)?,
+        ),
+        (
+            "cluster",
+            Stock::fill(Servers::cluster(), RecordFormat::Compact, records)?,
+        ),
     ];
-    println!("  {records} records in each store after {} s", began.elapsed().as_secs());
-    let figures =
-        thread::scope(|scope| stocks.each_ref().map(|(_, stock)| scope.spawn(|| visit(stock))).map(join));
+    println!(
+        "  {records} records in each store after {} s",
+        began.elapsed().as_secs()
+    );
+    let figures = thread::scope(|scope| {
+        stocks
+            .each_ref()
+            .map(|(_, stock)| scope.spawn(|| visit(stock)))
+            .map(join)
+    });
     let mut stores = json!({});
     for ((name, _), figures) in stocks.iter().zip(figures) {
         stores[name] = figures.map_err(|error| format!("{name}: {error}"))?;
@@ -67,14 +83,18 @@ fn visit(stock: &Stock) -> Fallible<Value> {
     let servers: Vec<u32> = primaries.iter().map(|primary| primary.pid()).collect();
 
     // The search comes first, or it could find its record in the overview's list.
-    let (search, search_share) = share::largest_during(&servers, || search_for_refusal(&operator, 0))?;
+    let (search, search_share) =
+        share::largest_during(&servers, || search_for_refusal(&operator, 0))?;
     let (overview, overview_share) = share::largest_during(&servers, || count(&operator, stock))?;
     let (crowded, crowded_share) = share::largest_during(&servers, || all_at_once(&operator))?;
     let memory = peak_resident_bytes(console.process.pid());
     drop(console);
 
     let idle = share::least(&servers);
-    let (seconds, percent) = (|time: Duration| round(time.as_secs_f64(), 1), |share| round(100.0 * share, 1));
+    let (seconds, percent) = (
+        |time: Duration| round(time.as_secs_f64(), 1),
+        |share| round(100.0 * share, 1),
+    );
     Ok(json!({
         "first_page_seconds": round(search.first_page.max(overview.first_page).max(crowded.first_page).as_secs_f64(), 2),
         "overview_seconds": seconds(overview.whole),
@@ -95,28 +115,45 @@ fn count(operator: &Operator, stock: &Stock) -> Fallible<Waits> {
     let totals = tab.page.part("survey").replace(',', "");
     for (state, count) in stock.counts() {
         if !totals.contains(&format!(" {count} {state}")) {
-            return Err(format!("{count} records are {state}, but the overview says: {totals}").into());
+            return Err(
+                format!("{count} records are {state}, but the overview says: {totals}").into(),
+            );
         }
     }
-    Ok(Waits { first_page: tab.came_in, whole })
+    Ok(Waits {
+        first_page: tab.came_in,
+        whole,
+    })
 }
 
 /// Pastes the 424 of a record, and waits for the end of the search.
 fn search_for_refusal(operator: &Operator, number: u64) -> Fallible<Waits> {
     let key = stock::key(number);
-    let instance = format!("urn:envoy-idempotency:records/{}", &key[PREFIX.len()..][..8]);
-    let mut tab = Tab::search(operator, &json!({"status": 424, "instance": instance}).to_string());
+    let instance = format!(
+        "urn:envoy-idempotency:records/{}",
+        &key[PREFIX.len()..][..8]
+    );
+    let mut tab = Tab::search(
+        operator,
+        &json!({"status": 424, "instance": instance}).to_string(),
+    );
     let whole = tab.fill_in(|| false);
     if !tab.page.records("matches").contains(&key) {
         return Err(format!("the search does not find {key}").into());
     }
-    Ok(Waits { first_page: tab.came_in, whole })
+    Ok(Waits {
+        first_page: tab.came_in,
+        whole,
+    })
 }
 
 /// Searches for a refusal while a new overview and a search for a request id fill in.
 fn all_at_once(operator: &Operator) -> Fallible<Waits> {
     wait(operator.get("/?again")).expect(303, "");
-    let others = [Tab::overview(operator), Tab::search(operator, &unique_key())];
+    let others = [
+        Tab::overview(operator),
+        Tab::search(operator, &unique_key()),
+    ];
     let ended = OnceLock::<Instant>::new();
     let is_enough = || ended.get().is_some_and(|at| at.elapsed() > AFTERWARDS);
     thread::scope(|scope| {
@@ -130,14 +167,24 @@ fn all_at_once(operator: &Operator) -> Fallible<Waits> {
 }
 
 fn join<T>(thread: ScopedJoinHandle<'_, T>) -> T {
-    thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    thread
+        .join()
+        .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
 fn print(stores: &Value) {
     let stores = || stores.as_object().into_iter().flatten();
-    println!("  {:<30}{}", "", stores().map(|(name, _)| format!("{name:>10}")).collect::<String>());
-    for figure in
-        stores().take(1).filter_map(|(_, figures)| figures.as_object()).flat_map(|figures| figures.keys())
+    println!(
+        "  {:<30}{}",
+        "",
+        stores()
+            .map(|(name, _)| format!("{name:>10}"))
+            .collect::<String>()
+    );
+    for figure in stores()
+        .take(1)
+        .filter_map(|(_, figures)| figures.as_object())
+        .flat_map(|figures| figures.keys())
     {
         let cells = stores().map(|(_, figures)| format!("{:>10}", figures[figure].to_string()));
         println!("  {figure:<30}{}", cells.collect::<String>());

@@ -15,7 +15,12 @@ use testkit::{RedisCluster, RedisServer, unique_key};
 use crate::{Fallible, wait};
 
 /// The states as the overview names them, and how many of a thousand records have each.
-const MIX: [(&str, u64); 4] = [("failed", 10), ("abandoned", 1), ("running", 1), ("completed", 988)];
+const MIX: [(&str, u64); 4] = [
+    ("failed", 10),
+    ("abandoned", 1),
+    ("running", 1),
+    ("completed", 988),
+];
 /// The records of one pipeline.
 const BATCH: u64 = 10_000;
 
@@ -42,7 +47,10 @@ impl Servers {
     pub fn primaries(&self) -> Vec<&RedisServer> {
         match self {
             Self::One(server) => vec![server],
-            Self::Cluster(cluster) => cluster.nodes[..SHARDS].iter().map(|node| node.blocking()).collect(),
+            Self::Cluster(cluster) => cluster.nodes[..SHARDS]
+                .iter()
+                .map(|node| node.blocking())
+                .collect(),
         }
     }
 }
@@ -50,7 +58,9 @@ impl Servers {
 impl Stock {
     pub fn fill(servers: Servers, format: RecordFormat, records: u64) -> Fallible<Self> {
         let source = RedisServer::start().writing(format);
-        let originals = (0..).zip(MIX).map(|(number, (state, _))| original(&source, number, state));
+        let originals = (0..)
+            .zip(MIX)
+            .map(|(number, (state, _))| original(&source, number, state));
         let originals = originals.collect::<Fallible<Vec<_>>>()?;
         let (primaries, life) = (servers.primaries(), LIFE.as_millis().to_string());
         for first in (0..records).step_by(usize::try_from(BATCH)?) {
@@ -58,8 +68,15 @@ impl Stock {
             for number in first..records.min(first + BATCH) {
                 let key = key(number);
                 let slot = slot_of(key.as_bytes());
-                let owner = (1..primaries.len()).filter(|at| at * SLOTS / primaries.len() <= slot).count();
-                let command = [b"RESTORE", key.as_bytes(), life.as_bytes(), &originals[state_of(number)]];
+                let owner = (1..primaries.len())
+                    .filter(|at| at * SLOTS / primaries.len() <= slot)
+                    .count();
+                let command = [
+                    b"RESTORE",
+                    key.as_bytes(),
+                    life.as_bytes(),
+                    &originals[state_of(number)],
+                ];
                 encode_command(&mut pipelines[owner], &command);
             }
             for (primary, pipeline) in primaries.iter().zip(pipelines) {
@@ -98,8 +115,14 @@ fn state_of(number: u64) -> usize {
 /// Writes a payment's record, and returns its `DUMP`.
 fn original(redis: &RedisServer, number: u64, state: &str) -> Fallible<Vec<u8>> {
     let claim_ref = record::claim_ref(number, 1);
-    let mut claim =
-        record::claim_for(&claim_ref, if state == "abandoned" { Duration::from_millis(1) } else { LIFE });
+    let mut claim = record::claim_for(
+        &claim_ref,
+        if state == "abandoned" {
+            Duration::from_millis(1)
+        } else {
+            LIFE
+        },
+    );
     if let Operation::Claim(claim) = &mut claim {
         let trace = unique_key().replace('-', "");
         claim.provenance = Rc::new(Provenance {
@@ -109,13 +132,19 @@ fn original(redis: &RedisServer, number: u64, state: &str) -> Fallible<Vec<u8>> 
             labels: String::new(),
         });
     }
-    redis.claim(&claim).map_err(|fault| format!("{state}: {fault:?}"))?;
+    redis
+        .claim(&claim)
+        .map_err(|fault| format!("{state}: {fault:?}"))?;
     let end = match state {
         "failed" => Some(record::failure()),
-        "completed" => Some(record::completion(include_bytes!("../../../samples/payment.json"))),
+        "completed" => Some(record::completion(include_bytes!(
+            "../../../samples/payment.json"
+        ))),
         _ => None,
     };
-    end.map(|end| redis.write(&claim_ref, end)).transpose().map_err(|fault| format!("{state}: {fault:?}"))?;
+    end.map(|end| redis.write(&claim_ref, end))
+        .transpose()
+        .map_err(|fault| format!("{state}: {fault:?}"))?;
     let mut command = Vec::new();
     encode_command(&mut command, &["DUMP", &record::name(&claim_ref)]);
     let reply = redis.call(&command);

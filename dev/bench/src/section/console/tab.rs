@@ -39,7 +39,13 @@ impl<'a> Tab<'a> {
 
     fn open(operator: &'a Operator, path: String) -> Self {
         let opened = Instant::now();
-        Self { page: load(operator, &path), came_in: opened.elapsed(), operator, path, opened }
+        Self {
+            page: load(operator, &path),
+            came_in: opened.elapsed(),
+            operator,
+            path,
+            opened,
+        }
     }
 }
 

@@ -24,7 +24,10 @@ const RESPONSE_BYTES: usize = ANSWER + 100;
 pub fn measure(services: &[Service], effort: Effort) -> Fallible<Value> {
     for service in services {
         for script in [SCRIPTS.claim, SCRIPTS.complete] {
-            service.redis.blocking().command(&["SCRIPT", "LOAD", script.source]);
+            service
+                .redis
+                .blocking()
+                .command(&["SCRIPT", "LOAD", script.source]);
         }
     }
     let mut rows = Vec::new();
@@ -58,9 +61,15 @@ pub fn measure(services: &[Service], effort: Effort) -> Fallible<Value> {
     Ok(rows.into())
 }
 
-async fn drive_all(streams: Vec<ServiceStream>, running: usize, time: Duration) -> Fallible<Vec<Shot>> {
+async fn drive_all(
+    streams: Vec<ServiceStream>,
+    running: usize,
+    time: Duration,
+) -> Fallible<Vec<Shot>> {
     let end = Instant::now() + time;
-    let tasks = streams.into_iter().map(|stream| RUNTIME.spawn(drive(stream, running, end)));
+    let tasks = streams
+        .into_iter()
+        .map(|stream| RUNTIME.spawn(drive(stream, running, end)));
     let mut shots = Vec::new();
     for task in all_at_once(tasks).await {
         shots.extend(task??);
@@ -70,18 +79,30 @@ async fn drive_all(streams: Vec<ServiceStream>, running: usize, time: Duration) 
 
 /// Keeps `running` executions on a stream until `end`, and checks that Redis grants each claim and stores each response.
 async fn drive(mut stream: ServiceStream, running: usize, end: Instant) -> Fallible<Vec<Shot>> {
-    let mut waiting: VecDeque<_> = (0..running).map(|_| Execution::claim(&mut stream)).collect();
+    let mut waiting: VecDeque<_> = (0..running)
+        .map(|_| Execution::claim(&mut stream))
+        .collect();
     let mut shots = Vec::new();
     while let Some(execution) = waiting.pop_front() {
-        let reply = stream.reply().await.map_err(|status| format!("a stream ended with status {status}"))?;
-        if !reply.contains(if execution.is_completing { "applied" } else { "claimed" }) {
+        let reply = stream
+            .reply()
+            .await
+            .map_err(|status| format!("a stream ended with status {status}"))?;
+        if !reply.contains(if execution.is_completing {
+            "applied"
+        } else {
+            "claimed"
+        }) {
             return Err(format!("an execution got the reply {reply:?}").into());
         }
         if !execution.is_completing {
             waiting.push_back(execution.complete(&mut stream));
             continue;
         }
-        shots.push(Shot { took: execution.start.elapsed(), status: Some(200) });
+        shots.push(Shot {
+            took: execution.start.elapsed(),
+            status: Some(200),
+        });
         if Instant::now() < end {
             waiting.push_back(Execution::claim(&mut stream));
         }
@@ -101,20 +122,45 @@ impl Execution {
     fn claim(stream: &mut ServiceStream) -> Self {
         static BEGUN: AtomicU64 = AtomicU64::new(0);
         let id = format!("{:064x}", BEGUN.fetch_add(1, Ordering::Relaxed));
-        let execution = Self { id, start: Instant::now(), is_completing: false };
-        execution.call(stream, SCRIPTS.claim, &["10000", "20000", "retain", "bench", "", ""]);
+        let execution = Self {
+            id,
+            start: Instant::now(),
+            is_completing: false,
+        };
+        execution.call(
+            stream,
+            SCRIPTS.claim,
+            &["10000", "20000", "retain", "bench", "", ""],
+        );
         execution
     }
 
     fn complete(self, stream: &mut ServiceStream) -> Self {
-        self.call(stream, SCRIPTS.complete, &["1", "20000", &"a".repeat(RESPONSE_BYTES)]);
-        Self { is_completing: true, ..self }
+        self.call(
+            stream,
+            SCRIPTS.complete,
+            &["1", "20000", &"a".repeat(RESPONSE_BYTES)],
+        );
+        Self {
+            is_completing: true,
+            ..self
+        }
     }
 
     fn call(&self, stream: &mut ServiceStream, script: Script, arguments: &[&str]) {
         let (key, nonce, never) = ([PREFIX, &self.id].concat(), "1", "9999999999999");
         let (owner, fingerprint, version) = (&self.id[32..], self.id.as_str(), "1");
-        let words = ["EVALSHA", script.sha1, "1", &key, nonce, never, owner, fingerprint, version];
+        let words = [
+            "EVALSHA",
+            script.sha1,
+            "1",
+            &key,
+            nonce,
+            never,
+            owner,
+            fingerprint,
+            version,
+        ];
         stream.send(&[&words[..], arguments].concat());
     }
 }

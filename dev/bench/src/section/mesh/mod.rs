@@ -28,8 +28,19 @@ struct Service<'a> {
 }
 
 impl<'a> Service<'a> {
-    fn start(name: &'static str, redis: &'a Redis, replica: Option<&Redis>, flags: &[&str]) -> Self {
-        Self::of_command(&repository().join("dist/idempotency"), name, redis, replica, flags)
+    fn start(
+        name: &'static str,
+        redis: &'a Redis,
+        replica: Option<&Redis>,
+        flags: &[&str],
+    ) -> Self {
+        Self::of_command(
+            &repository().join("dist/idempotency"),
+            name,
+            redis,
+            replica,
+            flags,
+        )
     }
 
     fn of_command(
@@ -42,7 +53,12 @@ impl<'a> Service<'a> {
         let instance = wait(StoreService::start_with(command, redis.addr(), flags, &[]));
         let mut servers = vec![("redis", redis.blocking().pid())];
         servers.extend(replica.map(|replica| ("replica", replica.blocking().pid())));
-        Self { name, instance, redis, servers }
+        Self {
+            name,
+            instance,
+            redis,
+            servers,
+        }
     }
 
     fn variant(&self) -> Variant {
@@ -53,8 +69,15 @@ impl<'a> Service<'a> {
 
     /// Returns a variant that uses this instance as a subject.
     fn subject(&self, envoy: &Proxy, variant: &Variant) -> Subject {
-        let servers = [&[("service", self.instance.process.pid())], &self.servers[..]].concat();
-        Subject { servers, ..envoy.subject(variant) }
+        let servers = [
+            &[("service", self.instance.process.pid())],
+            &self.servers[..],
+        ]
+        .concat();
+        Subject {
+            servers,
+            ..envoy.subject(variant)
+        }
     }
 }
 
@@ -67,9 +90,18 @@ fn body_ways() -> [Variant; 4] {
     let embedded = |name| first(name, embedded()).against("first");
     [
         embedded("first"),
-        Variant { body_way: BodyWay::Reader, ..embedded("reader_one_vm") },
-        Variant { body_way: BodyWay::ReaderApart, ..embedded("reader_two_vms") },
-        Variant { floor_before: Some("filter_that_does_nothing"), ..embedded("second_filter_does_nothing") },
+        Variant {
+            body_way: BodyWay::Reader,
+            ..embedded("reader_one_vm")
+        },
+        Variant {
+            body_way: BodyWay::ReaderApart,
+            ..embedded("reader_two_vms")
+        },
+        Variant {
+            floor_before: Some("filter_that_does_nothing"),
+            ..embedded("second_filter_does_nothing")
+        },
     ]
 }
 
@@ -77,7 +109,10 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
     let single = wait(Redis::start());
     if let Some(other) = crate::text("OTHER_COMMAND") {
         let other = Service::of_command(other.as_ref(), "other_command", &single, None, &[]);
-        return direct::measure(&[Service::start("service", &single, None, &[]), other], bench.effort);
+        return direct::measure(
+            &[Service::start("service", &single, None, &[]), other],
+            bench.effort,
+        );
     }
     let primary = wait(Redis::start_with(&["--repl-diskless-sync-delay", "0"]));
     let replica = wait(Redis::replica_of(primary.addr()));
@@ -85,13 +120,22 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
     let services = [
         Service::start("service", &single, None, &[]),
         Service::start("min_replicas_0", &primary, Some(&replica), &[]),
-        Service::start("min_replicas_1", &primary, Some(&replica), &["--min-replicas", "1"]),
+        Service::start(
+            "min_replicas_1",
+            &primary,
+            Some(&replica),
+            &["--min-replicas", "1"],
+        ),
     ];
     let [service, unconfirmed, confirmed] = &services;
 
     let link = first("link", on_redis(PREFIX)).against("link");
     let alone = service.variant().against("link");
-    let with_reader = Variant { name: "service_and_reader", body_way: BodyWay::Reader, ..alone.clone() };
+    let with_reader = Variant {
+        name: "service_and_reader",
+        body_way: BodyWay::Reader,
+        ..alone.clone()
+    };
     let on_services = [
         (service, alone),
         (service, with_reader),
@@ -100,17 +144,45 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
     ];
     let body_ways = body_ways();
     let mut variants = vec![link.clone()];
-    variants.extend(on_services.iter().map(|(_, variant)| variant).chain(&body_ways).cloned());
-    let clusters = services.iter().map(|service| service_cluster(service.name, &[service.instance.addr()]));
-    let around = Around { upstream: bench.upstream, redis: single.blocking() };
+    variants.extend(
+        on_services
+            .iter()
+            .map(|(_, variant)| variant)
+            .chain(&body_ways)
+            .cloned(),
+    );
+    let clusters = services
+        .iter()
+        .map(|service| service_cluster(service.name, &[service.instance.addr()]));
+    let around = Around {
+        upstream: bench.upstream,
+        redis: single.blocking(),
+    };
     let envoy = Proxy::start_with_clusters(1, around, &variants, clusters.collect());
 
-    let mut subjects = vec![Subject { servers: service.servers.clone(), ..envoy.subject(&link) }];
-    subjects.extend(on_services.iter().map(|(service, variant)| service.subject(&envoy, variant)));
+    let mut subjects = vec![Subject {
+        servers: service.servers.clone(),
+        ..envoy.subject(&link)
+    }];
+    subjects.extend(
+        on_services
+            .iter()
+            .map(|(service, variant)| service.subject(&envoy, variant)),
+    );
     subjects.extend(envoy.subjects(&body_ways));
     let loaded = take_turns(&subjects, Setting::USUAL, bench.effort)?;
-    let brief = Effort { time: bench.effort.time / 2, ..bench.effort };
-    let quiet = take_turns(&subjects, Setting { connections: 1, ..Setting::USUAL }, brief)?;
+    let brief = Effort {
+        time: bench.effort.time / 2,
+        ..bench.effort
+    };
+    let quiet = take_turns(
+        &subjects,
+        Setting {
+            connections: 1,
+            ..Setting::USUAL
+        },
+        brief,
+    )?;
     drop(envoy);
     let direct = direct::measure(&services, brief)?;
     Ok(json!({"settings": [loaded.json(), quiet.json()], "without_envoy": direct}))

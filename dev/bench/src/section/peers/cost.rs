@@ -45,7 +45,13 @@ impl<'a> Cost<'a> {
     }
 
     pub fn json(&self) -> Value {
-        let Entrant { subject, kind, lacks, race, redis_bytes } = self.entrant;
+        let Entrant {
+            subject,
+            kind,
+            lacks,
+            race,
+            redis_bytes,
+        } = self.entrant;
         json!({
             "name": subject.name, "kind": format!("{kind:?}"), "against": subject.against, "lacks": lacks,
             "survives_the_race": race.is_survived(), "20_at_once": race.json(), "redis_bytes_per_record": redis_bytes,
@@ -64,13 +70,23 @@ pub fn table(costs: &[Cost]) -> String {
         format!(
             "| {} | {} | {:.0} | {:.0} | {} | {:.0} | {:.0}{} |\n",
             cost.name(),
-            if cost.entrant.race.is_survived() { "yes" } else { "no" },
+            if cost.entrant.race.is_survived() {
+                "yes"
+            } else {
+                "no"
+            },
             cost.cpu,
             cost.cpu_with_redis,
-            cost.entrant.redis_bytes.map_or_else(|| "—".to_owned(), |bytes| bytes.to_string()),
+            cost.entrant
+                .redis_bytes
+                .map_or_else(|| "—".to_owned(), |bytes| bytes.to_string()),
             cost.p50,
             cost.p99,
-            if cost.carries_the_rate { "" } else { " (falls behind the rate)" },
+            if cost.carries_the_rate {
+                ""
+            } else {
+                " (falls behind the rate)"
+            },
         )
     };
     let head = "| adds | survives the race | CPU, µs | with Redis's, µs | bytes in Redis | p50, µs | p99, µs |\n\
@@ -80,9 +96,18 @@ pub fn table(costs: &[Cost]) -> String {
 
 pub fn picture(costs: &[Cost]) -> String {
     let bar = |cost: &Cost| Bar {
-        name: cost.name().to_owned() + if cost.entrant.race.is_survived() { "" } else { " (loses the race)" },
+        name: cost.name().to_owned()
+            + if cost.entrant.race.is_survived() {
+                ""
+            } else {
+                " (loses the race)"
+            },
         parts: vec![cost.cpu, cost.cpu_with_redis - cost.cpu],
     };
     let bars: Vec<Bar> = costs.iter().map(bar).collect();
-    bar_chart("Processor time that protection adds to a request, µs", &["proxy or service", "Redis"], &bars)
+    bar_chart(
+        "Processor time that protection adds to a request, µs",
+        &["proxy or service", "Redis"],
+        &bars,
+    )
 }

@@ -12,8 +12,7 @@ use crate::load::Subject;
 use crate::peer::{self, Kind, Peer, Running, Setup};
 use crate::{Bench, Fallible};
 
-const LUA_LACKS: &str =
-    "no fingerprint, no owner, one time to live, the body only and as text; needs Webdis beside Envoy";
+const LUA_LACKS: &str = "no fingerprint, no owner, one time to live, the body only and as text; needs Webdis beside Envoy";
 
 /// A way to protect a service, which has shown that it replays.
 pub struct Entrant {
@@ -59,18 +58,31 @@ impl Field {
         ];
         let mut variants = vec![Variant::plain()];
         variants.extend(filters.iter().map(|(variant, ..)| variant.clone()));
-        let around = Around { upstream: bench.upstream, redis: &redis };
+        let around = Around {
+            upstream: bench.upstream,
+            redis: &redis,
+        };
         let envoy = Proxy::start_with(1, around, &variants, &[("webdis", webdis.addr())]);
         self.baselines.push(envoy.subject(&Variant::plain()));
         for (variant, kind, has_redis) in filters {
             let (mut subject, is_lua) = (envoy.subject(&variant), kind == Kind::Proxy);
             subject.processes.extend(is_lua.then(|| webdis.pid()));
-            subject.servers.extend(has_redis.then(|| ("Redis", redis.pid())));
+            subject
+                .servers
+                .extend(has_redis.then(|| ("Redis", redis.pid())));
             trial::check_replays(&subject)?;
             let race = trial::race(&subject)?;
-            let redis_bytes = has_redis.then(|| trial::bytes_per_record(&subject, &redis)).transpose()?;
+            let redis_bytes = has_redis
+                .then(|| trial::bytes_per_record(&subject, &redis))
+                .transpose()?;
             let lacks = if is_lua { LUA_LACKS } else { "" };
-            self.entrants.push(Entrant { subject, kind, lacks, race, redis_bytes });
+            self.entrants.push(Entrant {
+                subject,
+                kind,
+                lacks,
+                race,
+                redis_bytes,
+            });
         }
         self.processes.push(Processes {
             _envoy: Some(envoy),
@@ -86,22 +98,40 @@ impl Field {
         // Each step has its own instance and Redis: a race can leave a peer stuck, and an emptied Redis has no sessions.
         let start = || -> Fallible<(Running, RedisServer)> {
             let redis = RedisServer::start();
-            let setup = Setup { upstream: bench.upstream, redis: redis.addr(), is_for_load: true };
+            let setup = Setup {
+                upstream: bench.upstream,
+                redis: redis.addr(),
+                is_for_load: true,
+            };
             Ok(((peer.start)(setup)?, redis))
         };
         let race = start().and_then(|(running, _redis)| {
             trial::check_replays(&running.first)?;
             trial::race(&running.first)
         })?;
-        let weigh = || start().and_then(|(running, redis)| trial::bytes_per_record(&running.first, &redis));
+        let weigh =
+            || start().and_then(|(running, redis)| trial::bytes_per_record(&running.first, &redis));
         let redis_bytes = peer.has_redis.then(weigh).transpose()?;
         let (running, redis) = start()?;
         let mut subject = running.first.clone();
-        subject.servers.extend(peer.has_redis.then(|| ("Redis", redis.pid())));
+        subject
+            .servers
+            .extend(peer.has_redis.then(|| ("Redis", redis.pid())));
         let envoy = (peer.kind == Kind::Proxy).then(|| put_behind_envoy(&mut subject, &redis));
         self.baselines.extend(running.bare.clone());
-        self.entrants.push(Entrant { subject, kind: peer.kind, lacks: peer.lacks, race, redis_bytes });
-        self.processes.push(Processes { _envoy: envoy, _webdis: None, _peer: Some(running), _redis: redis });
+        self.entrants.push(Entrant {
+            subject,
+            kind: peer.kind,
+            lacks: peer.lacks,
+            race,
+            redis_bytes,
+        });
+        self.processes.push(Processes {
+            _envoy: envoy,
+            _webdis: None,
+            _peer: Some(running),
+            _redis: redis,
+        });
         Ok(())
     }
 }

@@ -25,7 +25,10 @@ const RATE: u32 = 500;
 pub fn measure(bench: &Bench) -> Fallible<Value> {
     let without = text("WITHOUT").unwrap_or_default();
     let without: Vec<&str> = without.split_terminator(',').collect();
-    if let Some(unknown) = without.iter().find(|name| PEERS.iter().all(|peer| peer.name != **name)) {
+    if let Some(unknown) = without
+        .iter()
+        .find(|name| PEERS.iter().all(|peer| peer.name != **name))
+    {
         return Err(format!("WITHOUT: no peer {unknown}").into());
     }
     let (mut field, mut not_measured) = (Field::default(), BTreeMap::new());
@@ -40,12 +43,25 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
     let protected = field.entrants.iter().map(|entrant| &entrant.subject);
     let subjects: Vec<Subject> = field.baselines.iter().chain(protected).cloned().collect();
     // The two loads share a round's time. The paced one sends fewer requests, so it gets more.
-    let share = |part: f64| Effort { time: bench.effort.time.mul_f64(part), ..bench.effort };
+    let share = |part: f64| Effort {
+        time: bench.effort.time.mul_f64(part),
+        ..bench.effort
+    };
     let loaded = take_turns(&subjects, Setting::USUAL, share(0.4))?;
-    let paced = take_turns(&subjects, Setting { rate: Some(RATE), ..Setting::USUAL }, share(0.6))?;
+    let paced = take_turns(
+        &subjects,
+        Setting {
+            rate: Some(RATE),
+            ..Setting::USUAL
+        },
+        share(0.6),
+    )?;
 
-    let mut costs: Vec<Cost> =
-        field.entrants.iter().filter_map(|entrant| Cost::of(entrant, &loaded, &paced)).collect();
+    let mut costs: Vec<Cost> = field
+        .entrants
+        .iter()
+        .filter_map(|entrant| Cost::of(entrant, &loaded, &paced))
+        .collect();
     costs.sort_by(|one, other| one.cpu_with_redis.total_cmp(&other.cpu_with_redis));
     print!("\n{}", cost::table(&costs));
     for (name, reason) in &not_measured {

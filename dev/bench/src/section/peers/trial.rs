@@ -36,14 +36,23 @@ impl Race {
 pub fn check_replays(subject: &Subject) -> Fallible<()> {
     let before = subject.counter.read()?;
     let request = subject.request(&format!("one-by-one-{}", subject.name), Setting::USUAL.body);
-    let answers: Vec<Response> =
-        (0..DUPLICATES).map(|_| send(subject.port, &request)).collect::<Fallible<_>>()?;
+    let answers: Vec<Response> = (0..DUPLICATES)
+        .map(|_| send(subject.port, &request))
+        .collect::<Fallible<_>>()?;
     let executed = subject.counter.read()? - before;
-    if executed == 1 && answers.iter().all(|answer| answer.status == 200 && answer.body == answers[0].body) {
+    if executed == 1
+        && answers
+            .iter()
+            .all(|answer| answer.status == 200 && answer.body == answers[0].body)
+    {
         return Ok(());
     }
     let statuses: Vec<u16> = answers.iter().map(|answer| answer.status).collect();
-    Err(format!("{} ran {executed} times for duplicates one by one: {statuses:?}", subject.name).into())
+    Err(format!(
+        "{} ran {executed} times for duplicates one by one: {statuses:?}",
+        subject.name
+    )
+    .into())
 }
 
 /// Returns the first race that the subject loses, or else the last.
@@ -60,15 +69,25 @@ pub fn race(subject: &Subject) -> Fallible<Race> {
 fn race_once(subject: &Subject, number: u32) -> Fallible<Race> {
     let before = subject.counter.read()?;
     let key = format!("at-once-{}-{number}", subject.name);
-    let request = subject.request(&key, Setting::USUAL.body).header(upstream::WORK, "100");
+    let request = subject
+        .request(&key, Setting::USUAL.body)
+        .header(upstream::WORK, "100");
     let mut clients = wait(connect(subject.port, Protocol::Http1, DUPLICATES));
-    let sends = clients.iter_mut().map(|client| client.send_within(&request, Duration::from_secs(3)));
+    let sends = clients
+        .iter_mut()
+        .map(|client| client.send_within(&request, Duration::from_secs(3)));
     let mut answers = BTreeMap::new();
     for answer in wait(all_at_once(sends)) {
-        let status = answer.map_or_else(|_| "none within 3 s".to_owned(), |answer| answer.status.to_string());
+        let status = answer.map_or_else(
+            |_| "none within 3 s".to_owned(),
+            |answer| answer.status.to_string(),
+        );
         *answers.entry(status).or_default() += 1;
     }
-    Ok(Race { executions: subject.counter.read()? - before, answers })
+    Ok(Race {
+        executions: subject.counter.read()? - before,
+        answers,
+    })
 }
 
 /// Fills a Redis that is as good as empty, and empties it. What that frees is the records, without the buffers of the
@@ -76,10 +95,15 @@ fn race_once(subject: &Subject, number: u32) -> Fallible<Race> {
 pub fn bytes_per_record(subject: &Subject, redis: &RedisServer) -> Fallible<u64> {
     let used = || -> Fallible<u64> {
         let info = redis.command(&["INFO", "memory"]);
-        let line = info.lines().find_map(|line| line.strip_prefix("used_memory:"));
+        let line = info
+            .lines()
+            .find_map(|line| line.strip_prefix("used_memory:"));
         Ok(line.ok_or("Redis tells no used_memory")?.trim().parse()?)
     };
-    let (before, mut load) = (subject.counter.read()?, Load::connect(subject, Setting::USUAL));
+    let (before, mut load) = (
+        subject.counter.read()?,
+        Load::connect(subject, Setting::USUAL),
+    );
     while subject.counter.read()? - before < RECORDS {
         load.run(Duration::from_millis(50))?;
     }

@@ -17,14 +17,19 @@ use crate::turns::take_turns;
 use crate::{Bench, Fallible, text};
 
 /// So few that the store writes small batches.
-const FEW: Setting = Setting { workers: 2, connections: 8, ..Setting::USUAL };
+const FEW: Setting = Setting {
+    workers: 2,
+    connections: 8,
+    ..Setting::USUAL
+};
 
 pub fn measure(bench: &Bench) -> Fallible<Value> {
     let own = project("dist/idempotency");
     let builds = |name: &'static str, others: &[(&'static str, &str)]| -> Vec<(&str, PathBuf)> {
         let given = others.iter().filter_map(|(name, variable)| {
             let file = text(variable);
-            file.is_none().then(|| println!("  not measured: {name}, which needs {variable}=FILE"));
+            file.is_none()
+                .then(|| println!("  not measured: {name}, which needs {variable}=FILE"));
             Some((*name, file?.into()))
         });
         [(name, own.clone())].into_iter().chain(given).collect()
@@ -34,20 +39,38 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
     let uncovered = inserted::measure(bench, &new_and_old)?;
     let served = as_service(
         bench,
-        &builds("glibc", &[("static", "STATIC_COMMAND"), ("old_static", "OLD_STATIC_COMMAND")]),
+        &builds(
+            "glibc",
+            &[
+                ("static", "STATIC_COMMAND"),
+                ("old_static", "OLD_STATIC_COMMAND"),
+            ],
+        ),
     )?;
     Ok(json!({ "settings": [on_sqlite], "uncovered_after_into": uncovered, "served": served }))
 }
 
 fn on_file(bench: &Bench, name: &str, command: &Path) -> Fallible<(Instance, Database)> {
     let file = Database::Sqlite(Scratch::new());
-    Ok((Instance::start(bench, name, command, &Rule::Default, &["--store", &file.address()], None)?, file))
+    Ok((
+        Instance::start(
+            bench,
+            name,
+            command,
+            &Rule::Default,
+            &["--store", &file.address()],
+            None,
+        )?,
+        file,
+    ))
 }
 
 /// First executions and replays, each against those of the last build.
 fn under_few_connections(bench: &Bench, builds: &[(&str, PathBuf)]) -> Fallible<Value> {
-    let instances: Vec<_> =
-        builds.iter().map(|(name, command)| on_file(bench, name, command)).collect::<Fallible<_>>()?;
+    let instances: Vec<_> = builds
+        .iter()
+        .map(|(name, command)| on_file(bench, name, command))
+        .collect::<Fallible<_>>()?;
     let last = builds.last().map_or("", |(name, _)| name);
     let both = instances.iter().flat_map(|(Instance { subject, .. }, _)| {
         let replays = Subject {
@@ -58,7 +81,13 @@ fn under_few_connections(bench: &Bench, builds: &[(&str, PathBuf)]) -> Fallible<
             expected: Expected::NoExecutions,
             ..subject.clone()
         };
-        [Subject { against: last.to_owned(), ..subject.clone() }, replays]
+        [
+            Subject {
+                against: last.to_owned(),
+                ..subject.clone()
+            },
+            replays,
+        ]
     });
     Ok(take_turns(&both.collect::<Vec<_>>(), FEW, bench.effort)?.json())
 }
@@ -79,7 +108,8 @@ fn as_service(bench: &Bench, builds: &[(&str, PathBuf)]) -> Fallible<Value> {
         }
         stores.push((file, redis));
     }
-    let contenders =
-        services.iter().map(|([name, against], served)| Contender::served(name, against, served));
+    let contenders = services
+        .iter()
+        .map(|([name, against], served)| Contender::served(name, against, served));
     compare(contenders.collect(), bench.effort)
 }

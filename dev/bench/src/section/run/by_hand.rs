@@ -26,8 +26,9 @@ pub enum ByHand {
 impl ByHand {
     pub fn sqlite(path: &Path) -> Fallible<Self> {
         let connection = rusqlite::Connection::open(path)?;
-        connection
-            .execute_batch(&format!("PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL; {TABLE}"))?;
+        connection.execute_batch(&format!(
+            "PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL; {TABLE}"
+        ))?;
         Ok(Self::Sqlite(connection))
     }
 
@@ -37,33 +38,48 @@ impl ByHand {
             wait(async {
                 let (client, connection) = tokio_postgres::connect(url, NoTls).await?;
                 RUNTIME.spawn(connection);
-                let statements = [client.prepare(CLAIM).await?, client.prepare(COMPLETE).await?];
+                let statements = [
+                    client.prepare(CLAIM).await?,
+                    client.prepare(COMPLETE).await?,
+                ];
                 Ok((client, statements))
             })
         };
-        (0..POOL).map(connect).collect::<Fallible<_>>().map(Self::Postgres)
+        (0..POOL)
+            .map(connect)
+            .collect::<Fallible<_>>()
+            .map(Self::Postgres)
     }
 
     /// Returns the number of executions that it has recorded.
     pub fn run(&self, time: Duration) -> Fallible<u64> {
         let end = Instant::now() + time;
-        let records = move || std::iter::repeat_with(record).take_while(move |_| Instant::now() < end);
+        let records =
+            move || std::iter::repeat_with(record).take_while(move |_| Instant::now() < end);
         match self {
             Self::Sqlite(connection) => records()
                 .map(|(key, response, now)| {
-                    connection.prepare_cached(CLAIM)?.execute((&key, &key, now))?;
-                    Ok(connection.prepare_cached(COMPLETE)?.execute((&response, now + DAY, &key))? as u64)
+                    connection
+                        .prepare_cached(CLAIM)?
+                        .execute((&key, &key, now))?;
+                    Ok(connection
+                        .prepare_cached(COMPLETE)?
+                        .execute((&response, now + DAY, &key))? as u64)
                 })
                 .sum(),
             Self::Postgres(pool) => {
-                let each = pool.iter().map(async |(client, [claim, complete])| -> Fallible<u64> {
-                    let mut count = 0;
-                    for (key, response, now) in records() {
-                        client.execute(claim, &[&key, &key, &now]).await?;
-                        count += client.execute(complete, &[&response, &(now + DAY), &key]).await?;
-                    }
-                    Ok(count)
-                });
+                let each = pool
+                    .iter()
+                    .map(async |(client, [claim, complete])| -> Fallible<u64> {
+                        let mut count = 0;
+                        for (key, response, now) in records() {
+                            client.execute(claim, &[&key, &key, &now]).await?;
+                            count += client
+                                .execute(complete, &[&response, &(now + DAY), &key])
+                                .await?;
+                        }
+                        Ok(count)
+                    });
                 wait(all_at_once(each)).into_iter().sum()
             }
         }
@@ -72,7 +88,18 @@ impl ByHand {
 
 /// A key, a response and the time.
 fn record() -> (Vec<u8>, Vec<u8>, i64) {
-    let bytes = |length| std::iter::repeat_with(|| fastrand::u8(..)).take(length).collect();
-    let now = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis();
-    (bytes(32), bytes(RESPONSE_BYTES), now.try_into().unwrap_or_default())
+    let bytes = |length| {
+        std::iter::repeat_with(|| fastrand::u8(..))
+            .take(length)
+            .collect()
+    };
+    let now = std::time::UNIX_EPOCH
+        .elapsed()
+        .unwrap_or_default()
+        .as_millis();
+    (
+        bytes(32),
+        bytes(RESPONSE_BYTES),
+        now.try_into().unwrap_or_default(),
+    )
 }

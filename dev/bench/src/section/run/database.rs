@@ -24,13 +24,18 @@ impl Database {
     }
 
     pub fn server(&self) -> Option<u32> {
-        if let Self::Postgres(server) = self { server.pids().first().copied() } else { None }
+        if let Self::Postgres(server) = self {
+            server.pids().first().copied()
+        } else {
+            None
+        }
     }
 
     /// Copies a completed record under random keys, until there are this many.
     pub fn fill(&self, records: u64) -> Fallible<()> {
-        let missing =
-            records.checked_sub(self.weigh()?.0).ok_or("the database has too many records already")?;
+        let missing = records
+            .checked_sub(self.weigh()?.0)
+            .ok_or("the database has too many records already")?;
         match self {
             Self::Sqlite(folder) => rusqlite::Connection::open(file(folder))?.execute_batch(&format!(
                 "PRAGMA cache_size = -1000000;
@@ -59,7 +64,10 @@ impl Database {
             Self::Sqlite(folder) => {
                 let query = "SELECT count(*), (SELECT page_count * page_size FROM pragma_page_count, pragma_page_size) FROM records";
                 let read = |row: &rusqlite::Row<'_>| {
-                    Ok((row.get::<_, i64>(0)?.unsigned_abs(), row.get::<_, i64>(1)?.unsigned_abs()))
+                    Ok((
+                        row.get::<_, i64>(0)?.unsigned_abs(),
+                        row.get::<_, i64>(1)?.unsigned_abs(),
+                    ))
                 };
                 Ok(rusqlite::Connection::open(file(folder))?.query_row(query, [], read)?)
             }
@@ -73,7 +81,9 @@ impl Database {
 
     /// The bytes for a record in PostgreSQL: of its row, in the table, in the indexes, and in both once they are rewritten without gaps.
     pub fn parts(&self) -> Fallible<Value> {
-        let Self::Postgres(server) = self else { return Ok(Value::Null) };
+        let Self::Postgres(server) = self else {
+            return Ok(Value::Null);
+        };
         let each = |size: &str| format!("{size}('idempotency_v1.records') / count(*)");
         let mut parts: Value = serde_json::from_str(&server.sql(&format!(
             "SELECT json_build_object('row', avg(pg_column_size(records))::int, 'table', {}, 'indexes', {},

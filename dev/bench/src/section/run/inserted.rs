@@ -14,8 +14,7 @@ use crate::turns::take_turns;
 use crate::{Bench, Fallible, upstream, wait};
 
 const SHOP: &str = "crates/cli/tests/released/0.5.0/into-source.yaml";
-const RULES: &str =
-    "rules: [{ name: refunds, match: { path: { prefix: /refunds } }, scope: shared, execution: detached }]";
+const RULES: &str = "rules: [{ name: refunds, match: { path: { prefix: /refunds } }, scope: shared, execution: detached }]";
 
 /// Measures the file that each build writes, against the user's own file.
 pub fn measure(bench: &Bench, builds: &[(&str, PathBuf)]) -> Fallible<Value> {
@@ -27,7 +26,10 @@ pub fn measure(bench: &Bench, builds: &[(&str, PathBuf)]) -> Fallible<Value> {
         envoys.push((name, start(bench, &insert(command, &module, &scratch)?)));
     }
 
-    let subjects: Vec<Subject> = envoys.iter().map(|(name, envoy)| subject(name, envoy)).collect();
+    let subjects: Vec<Subject> = envoys
+        .iter()
+        .map(|(name, envoy)| subject(name, envoy))
+        .collect();
     Ok(take_turns(&subjects, Setting::USUAL, bench.effort)?.json())
 }
 

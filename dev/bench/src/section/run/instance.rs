@@ -49,17 +49,24 @@ impl Instance {
                     "on_abandoned": "takeover", "fingerprint": {"authority": "host"},
                 });
                 let mut rule = settings.clone();
-                (rule["name"], rule["match"]) = (json!("default"), json!({"path": {"prefix": "/"}}));
+                (rule["name"], rule["match"]) =
+                    (json!("default"), json!({"path": {"prefix": "/"}}));
                 let file = log.path().join("rules.json");
-                std::fs::write(&file, json!({"defaults": defaults, "rules": [rule]}).to_string())?;
+                std::fs::write(
+                    &file,
+                    json!({"defaults": defaults, "rules": [rule]}).to_string(),
+                )?;
                 command.arg("--config").arg(file)
             }
         };
-        command.args(["--listen", &port.addr().to_string()]).args(store);
+        command
+            .args(["--listen", &port.addr().to_string()])
+            .args(store);
         let (number, path) = (port.number(), log.path().join("log"));
         drop(port);
         let mut process = Process::start(command, &path);
-        process.wait_ready(|| read_to_string(&path).is_ok_and(|text| text.contains("listening on")))?;
+        process
+            .wait_ready(|| read_to_string(&path).is_ok_and(|text| text.contains("listening on")))?;
         let subject = Subject {
             name: name.to_owned(),
             against: "redis".to_owned(),
@@ -72,11 +79,19 @@ impl Instance {
             headers: String::new(),
             content: Content::Text,
             replay_mark: Some("idempotent-replayed"),
-            processes: [process.pid()].into_iter().chain(children(process.pid())).collect(),
+            processes: [process.pid()]
+                .into_iter()
+                .chain(children(process.pid()))
+                .collect(),
             servers: Vec::new(),
         };
         records::check_replay(&subject)?;
-        Ok(Self { subject, process, server, _log: log })
+        Ok(Self {
+            subject,
+            process,
+            server,
+            _log: log,
+        })
     }
 
     pub fn spent(&self) -> Spent {

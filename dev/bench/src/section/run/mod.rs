@@ -28,7 +28,10 @@ use crate::load::{Load, Setting, Subject};
 use crate::turns::{Effort, median, round, take_turns};
 use crate::{Bench, Fallible, records, text, upstream};
 
-const BUSY: Setting = Setting { connections: 64, ..Setting::USUAL };
+const BUSY: Setting = Setting {
+    connections: 64,
+    ..Setting::USUAL
+};
 const TURN: Duration = Duration::from_millis(200);
 const SIZES: [u64; 2] = [100_000, 1_000_000];
 
@@ -45,8 +48,15 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
     let command = project("dist/idempotency");
     let on_redis = |name, command: &PathBuf, rule: &Rule| {
         let redis = RedisServer::start();
-        Instance::start(bench, name, command, rule, &["--redis", &redis.url()], Some(redis.pid()))
-            .map(|instance| (instance, redis))
+        Instance::start(
+            bench,
+            name,
+            command,
+            rule,
+            &["--redis", &redis.url()],
+            Some(redis.pid()),
+        )
+        .map(|instance| (instance, redis))
     };
     let on = |name: &str, database: &Database| {
         Instance::start(
@@ -58,18 +68,30 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
             database.server(),
         )
     };
-    let new_databases = || [Database::Sqlite(Scratch::new()), Database::Postgres(Postgres::start())];
+    let new_databases = || {
+        [
+            Database::Sqlite(Scratch::new()),
+            Database::Postgres(Postgres::start()),
+        ]
+    };
 
     let (redis, _redis) = on_redis("redis", &command, &Rule::Default)?;
-    let old =
-        text("OLD_COMMAND").map(|old| on_redis("old_redis", &old.into(), &Rule::Default)).transpose()?;
+    let old = text("OLD_COMMAND")
+        .map(|old| on_redis("old_redis", &old.into(), &Rule::Default))
+        .transpose()?;
     let databases = new_databases();
     let durable = [on("sqlite", &databases[0])?, on("postgres", &databases[1])?];
     let memory = Instance::start(bench, "memory", &command, &Rule::Default, &[], None)?;
-    let instances: Vec<&Instance> =
-        [&redis, &memory].into_iter().chain(old.iter().map(|(it, _)| it)).chain(&durable).collect();
-    let (direct, _redis) =
-        on_redis("redis_direct", &command, &Rule::With(json!({"execution": "detached_direct"})))?;
+    let instances: Vec<&Instance> = [&redis, &memory]
+        .into_iter()
+        .chain(old.iter().map(|(it, _)| it))
+        .chain(&durable)
+        .collect();
+    let (direct, _redis) = on_redis(
+        "redis_direct",
+        &command,
+        &Rule::With(json!({"execution": "detached_direct"})),
+    )?;
     // The floor of a detached execution: the filter and Redis, without the access logs and the handling of headers that `run` adds.
     let rule = json!({"execution": "detached", "lock_ttl": "60s"});
     let variants = [
@@ -78,17 +100,33 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
     ];
     let own_redis = RedisServer::start();
     let envoys = variants.each_ref().map(|it| {
-        Proxy::start(2, Around { upstream: bench.upstream, redis: &own_redis }, std::slice::from_ref(it))
+        Proxy::start(
+            2,
+            Around {
+                upstream: bench.upstream,
+                redis: &own_redis,
+            },
+            std::slice::from_ref(it),
+        )
     });
-    let [plain, bare] =
-        [0, 1].map(|at| Subject { against: "redis".to_owned(), ..envoys[at].subject(&variants[at]) });
+    let [plain, bare] = [0, 1].map(|at| Subject {
+        against: "redis".to_owned(),
+        ..envoys[at].subject(&variants[at])
+    });
     records::check_replay(&bare)?;
     // Only `run` creates a file.
     let unserved = new_databases();
-    unserved.iter().try_for_each(|database| on("new", database).map(Instance::stop))?;
-    let served = unserved.each_ref().map(|it| Served::start(&command, &it.address(), it.server()));
+    unserved
+        .iter()
+        .try_for_each(|database| on("new", database).map(Instance::stop))?;
+    let served = unserved
+        .each_ref()
+        .map(|it| Served::start(&command, &it.address(), it.server()));
     let (folder, server) = (Scratch::new(), Postgres::start());
-    let by_hand = [ByHand::sqlite(&folder.path().join("keys.db"))?, ByHand::postgres(&server.url())?];
+    let by_hand = [
+        ByHand::sqlite(&folder.path().join("keys.db"))?,
+        ByHand::postgres(&server.url())?,
+    ];
 
     let of_envoy = |subject: &Subject, server: Option<u32>| Spent {
         envoy: subject.processes.iter().copied().map(cpu_time).sum(),
@@ -98,7 +136,9 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
     let mut contenders = vec![
         Contender::of_run(&redis, &["old_redis"]),
         Contender::of_run(&direct, &["redis", "old_redis"]),
-        Contender::under_load(&bare, &["redis", "old_redis"], || of_envoy(&bare, Some(own_redis.pid()))),
+        Contender::under_load(&bare, &["redis", "old_redis"], || {
+            of_envoy(&bare, Some(own_redis.pid()))
+        }),
         Contender::under_load(&plain, &["redis"], || of_envoy(&plain, None)),
         Contender::of_run(&memory, &["redis"]),
         Contender::of_run(&durable[0], &["redis", "sqlite_by_hand"]),
@@ -106,20 +146,38 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
         Contender::by_hand("sqlite_by_hand", &by_hand[0], None),
         Contender::of_run(&durable[1], &["redis", "postgres_by_hand"]),
         Contender::served("postgres_served", "postgres_by_hand", &served[1]),
-        Contender::by_hand("postgres_by_hand", &by_hand[1], server.pids().first().copied()),
+        Contender::by_hand(
+            "postgres_by_hand",
+            &by_hand[1],
+            server.pids().first().copied(),
+        ),
     ];
     contenders.extend(old.iter().map(|(old, _)| Contender::of_run(old, &[])));
     let busy = compare(contenders, bench.effort)?;
     drop(served);
-    let subjects: Vec<Subject> =
-        instances.iter().map(|instance| instance.subject.clone()).chain([plain]).collect();
-    let alone = take_turns(&subjects, Setting { connections: 1, ..BUSY }, bench.effort)?.json();
+    let subjects: Vec<Subject> = instances
+        .iter()
+        .map(|instance| instance.subject.clone())
+        .chain([plain])
+        .collect();
+    let alone = take_turns(
+        &subjects,
+        Setting {
+            connections: 1,
+            ..BUSY
+        },
+        bench.effort,
+    )?
+    .json();
 
     durable.into_iter().for_each(Instance::stop);
     let mut bytes = json!({});
     for (name, database) in ["sqlite", "postgres"].into_iter().zip(&databases) {
         let (records, size) = database.weigh()?;
-        println!("  {name}: {} bytes for each of {records} records", size / records);
+        println!(
+            "  {name}: {} bytes for each of {records} records",
+            size / records
+        );
         bytes[name] = json!(size / records);
     }
     bytes["postgres_parts"] = databases[1].parts()?;
@@ -132,8 +190,14 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
         database.fill(records)?;
         on(name, database)
     };
-    let few = [filled("sqlite_1e5", &small[0], SIZES[0])?, filled("postgres_1e5", &small[1], SIZES[0])?];
-    let many = [filled("sqlite_1e6", &large[0], SIZES[1])?, filled("postgres_1e6", &large[1], SIZES[1])?];
+    let few = [
+        filled("sqlite_1e5", &small[0], SIZES[0])?,
+        filled("postgres_1e5", &small[1], SIZES[0])?,
+    ];
+    let many = [
+        filled("sqlite_1e6", &large[0], SIZES[1])?,
+        filled("postgres_1e6", &large[1], SIZES[1])?,
+    ];
     let pairs = few
         .iter()
         .zip(&many)
@@ -149,14 +213,23 @@ impl<'a> Contender<'a> {
         Self::under_load(&instance.subject, against, || instance.spent())
     }
 
-    fn under_load(subject: &'a Subject, against: &[&'a str], spent: impl Fn() -> Spent + 'a) -> Self {
+    fn under_load(
+        subject: &'a Subject,
+        against: &[&'a str],
+        spent: impl Fn() -> Spent + 'a,
+    ) -> Self {
         let mut load = Load::connect(subject, BUSY);
         let turn = move || {
             let before = upstream::executed();
             load.run(TURN)?;
             Ok(upstream::executed() - before)
         };
-        Self { name: &subject.name, against: against.to_vec(), turn: Box::new(turn), spent: Box::new(spent) }
+        Self {
+            name: &subject.name,
+            against: against.to_vec(),
+            turn: Box::new(turn),
+            spent: Box::new(spent),
+        }
     }
 
     fn served(name: &'a str, against: &'a str, store: &'a Served) -> Self {
@@ -183,7 +256,12 @@ impl<'a> Contender<'a> {
             server: server.map(with_children).unwrap_or_default(),
             ..Spent::default()
         };
-        Self { name, against: Vec::new(), turn: Box::new(turn), spent: Box::new(spent) }
+        Self {
+            name,
+            against: Vec::new(),
+            turn: Box::new(turn),
+            spent: Box::new(spent),
+        }
     }
 }
 
@@ -194,8 +272,10 @@ fn compare(mut contenders: Vec<Contender>, effort: Effort) -> Fallible<Value> {
     let mut order: Vec<usize> = (0..contenders.len()).collect();
     for round in 0..=effort.rounds {
         let before: Vec<Spent> = contenders.iter().map(|it| (it.spent)()).collect();
-        let (mut counts, end) =
-            (vec![0; order.len()], Instant::now() + effort.time * u32::try_from(order.len())?);
+        let (mut counts, end) = (
+            vec![0; order.len()],
+            Instant::now() + effort.time * u32::try_from(order.len())?,
+        );
         while Instant::now() < end {
             fastrand::shuffle(&mut order);
             for &at in &order {
@@ -219,18 +299,28 @@ fn compare(mut contenders: Vec<Contender>, effort: Effort) -> Fallible<Value> {
                 .collect(),
         );
     }
-    let middle = |figure: &dyn Fn(&[Each]) -> f64| median(rounds.iter().map(|round| figure(round)).collect());
+    let middle = |figure: &dyn Fn(&[Each]) -> f64| {
+        median(rounds.iter().map(|round| figure(round)).collect())
+    };
     let heads = PARTS.map(|part| format!("{part:>11}")).concat();
-    println!("\n  {:<18}{heads}   the last three, times those of", "cpu µs");
+    println!(
+        "\n  {:<18}{heads}   the last three, times those of",
+        "cpu µs"
+    );
     let row = |(at, Contender { name, against, .. }): (usize, &Contender)| {
-        let mut row = json!({ "name": name, "executions_per_second": median(rates[at].clone()).round() });
+        let mut row =
+            json!({ "name": name, "executions_per_second": median(rates[at].clone()).round() });
         let mut line = format!("  {name:<18}");
         for (part, word) in PARTS.into_iter().enumerate() {
             let time = middle(&|round| round[at][part]);
             row["cpu_us"][word] = json!(round(time, 1));
             line += &format!("{time:>11.0}");
         }
-        for (other, it) in contenders.iter().enumerate().filter(|(_, it)| against.contains(&it.name)) {
+        for (other, it) in contenders
+            .iter()
+            .enumerate()
+            .filter(|(_, it)| against.contains(&it.name))
+        {
             line += "  ";
             for (part, word) in PARTS.into_iter().enumerate().skip(PARTS.len() - 3) {
                 let times = round(middle(&|round| round[at][part] / round[other][part]), 2);

@@ -47,11 +47,19 @@ impl Served {
         let end = Instant::now() + time;
         let each = (0..STREAMS).map(async |_| -> Fallible<u64> {
             let (mut stream, mut count) = (ServiceStream::greeted(self.service.addr()).await, 0);
-            let mut waiting: VecDeque<_> =
-                (0..BUSY.connections / STREAMS).map(|_| Client::claim(&mut stream)).collect();
+            let mut waiting: VecDeque<_> = (0..BUSY.connections / STREAMS)
+                .map(|_| Client::claim(&mut stream))
+                .collect();
             while let Some(client) = waiting.pop_front() {
-                let reply = stream.reply().await.map_err(|status| format!("gRPC status {status}"))?;
-                if !reply.contains(if client.has_claim { "applied" } else { "claimed" }) {
+                let reply = stream
+                    .reply()
+                    .await
+                    .map_err(|status| format!("gRPC status {status}"))?;
+                if !reply.contains(if client.has_claim {
+                    "applied"
+                } else {
+                    "claimed"
+                }) {
                     return Err(format!("serve-store: {reply}").into());
                 } else if client.has_claim {
                     count += 1;
@@ -69,15 +77,27 @@ impl Served {
         let pid = self.service.process.pid();
         let engine = of_thread(pid, ENGINE_THREAD);
         let server = self.server.map(with_children).unwrap_or_default();
-        Spent { service: cpu_time(pid).saturating_sub(engine), engine, server, ..Spent::default() }
+        Spent {
+            service: cpu_time(pid).saturating_sub(engine),
+            engine,
+            server,
+            ..Spent::default()
+        }
     }
 }
 
 impl Client {
     fn claim(stream: &mut ServiceStream) -> Self {
         let key = format!("idem:{}", hex(&random(32)));
-        let client = Self { key, owner: hex(&random(16)), has_claim: false };
-        let terms = format!("60000 {DAY} takeover default  {} 65536 3000 0", hex(&random(18)));
+        let client = Self {
+            key,
+            owner: hex(&random(16)),
+            has_claim: false,
+        };
+        let terms = format!(
+            "60000 {DAY} takeover default  {} 65536 3000 0",
+            hex(&random(18))
+        );
         let terms: Vec<_> = terms.split(' ').map(str::as_bytes).collect();
         client.send(stream, COMPACT_SCRIPTS.claim.sha1, &terms);
         client
@@ -85,18 +105,37 @@ impl Client {
 
     fn complete(self, stream: &mut ServiceStream) -> Self {
         let (life, response) = (DAY.to_string(), random(RESPONSE_BYTES));
-        self.send(stream, COMPACT_SCRIPTS.complete.sha1, &[b"1", life.as_bytes(), &response]);
-        Self { has_claim: true, ..self }
+        self.send(
+            stream,
+            COMPACT_SCRIPTS.complete.sha1,
+            &[b"1", life.as_bytes(), &response],
+        );
+        Self {
+            has_claim: true,
+            ..self
+        }
     }
 
     /// docs/dev/store-protocol.md has the words.
     fn send(&self, stream: &mut ServiceStream, digest: &str, rest: &[&[u8]]) {
         let (never, fingerprint) = (u64::MAX.to_string(), self.owner.repeat(2));
-        let words = ["EVALSHA", digest, "1", &self.key, "7", &never, &self.owner, &fingerprint, "1"];
+        let words = [
+            "EVALSHA",
+            digest,
+            "1",
+            &self.key,
+            "7",
+            &never,
+            &self.owner,
+            &fingerprint,
+            "1",
+        ];
         stream.send(&[&words.map(str::as_bytes), rest].concat());
     }
 }
 
 fn random(length: usize) -> Vec<u8> {
-    std::iter::repeat_with(|| fastrand::u8(..)).take(length).collect()
+    std::iter::repeat_with(|| fastrand::u8(..))
+        .take(length)
+        .collect()
 }

@@ -29,8 +29,16 @@ pub struct Spent {
 pub type Each = [f64; PARTS.len()];
 
 /// The last three are sums.
-pub const PARTS: [&str; 8] =
-    ["envoy", "command", "service", "engine", "server", "all", "store", "no_service"];
+pub const PARTS: [&str; 8] = [
+    "envoy",
+    "command",
+    "service",
+    "engine",
+    "server",
+    "all",
+    "store",
+    "no_service",
+];
 
 impl Spent {
     pub fn each_since(self, before: Self, executions: u64) -> Each {
@@ -43,15 +51,27 @@ impl Spent {
         ]
         .map(|(now, then)| now.saturating_sub(then).as_secs_f64() * 1e6 / executions as f64);
         let store = service + engine + server;
-        [envoy, command, service, engine, server, envoy + command + store, store, engine + server]
+        [
+            envoy,
+            command,
+            service,
+            engine,
+            server,
+            envoy + command + store,
+            store,
+            engine + server,
+        ]
     }
 }
 
 /// The processor time of a process's threads of this name.
 pub fn of_thread(pid: u32, name: &str) -> Duration {
-    let threads = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
-    let named =
-        threads.filter(|it| read_to_string(it.path().join("comm")).is_ok_and(|own| own.trim() == name));
+    let threads = std::fs::read_dir(format!("/proc/{pid}/task"))
+        .into_iter()
+        .flatten()
+        .flatten();
+    let named = threads
+        .filter(|it| read_to_string(it.path().join("comm")).is_ok_and(|own| own.trim() == name));
     named.map(|thread| on_processor(&thread.path())).sum()
 }
 
@@ -59,18 +79,36 @@ pub fn of_thread(pid: u32, name: &str) -> Duration {
 pub fn with_children(pid: u32) -> Duration {
     let stat = read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     // `cutime` and `cstime`.
-    let ended = stat.rsplit(") ").next().unwrap_or_default().split(' ').skip(13).take(2);
-    let ended = TICK * ended.filter_map(|ticks| ticks.parse::<u32>().ok()).sum::<u32>();
-    let running = children(pid).into_iter().map(|child| on_processor(format!("/proc/{child}").as_ref()));
+    let ended = stat
+        .rsplit(") ")
+        .next()
+        .unwrap_or_default()
+        .split(' ')
+        .skip(13)
+        .take(2);
+    let ended = TICK
+        * ended
+            .filter_map(|ticks| ticks.parse::<u32>().ok())
+            .sum::<u32>();
+    let running = children(pid)
+        .into_iter()
+        .map(|child| on_processor(format!("/proc/{child}").as_ref()));
     cpu_time(pid) + ended + running.sum()
 }
 
 fn on_processor(thread: &Path) -> Duration {
     let stat = read_to_string(thread.join("schedstat")).unwrap_or_default();
-    Duration::from_nanos(stat.split(' ').next().and_then(|it| it.parse().ok()).unwrap_or_default())
+    Duration::from_nanos(
+        stat.split(' ')
+            .next()
+            .and_then(|it| it.parse().ok())
+            .unwrap_or_default(),
+    )
 }
 
 pub fn children(pid: u32) -> Vec<u32> {
     let list = read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap_or_default();
-    list.split_whitespace().filter_map(|child| child.parse().ok()).collect()
+    list.split_whitespace()
+        .filter_map(|child| child.parse().ok())
+        .collect()
 }

@@ -25,8 +25,21 @@ const LIFETIMES: u32 = 3;
 pub fn measure(bench: &Bench, command: &Path) -> Fallible<Value> {
     let database = Database::Postgres(Postgres::start_with(&["autovacuum_naptime=1"]));
     let rule = Rule::With(json!({ "record_ttl": format!("{}s", TTL.as_secs()), "lock_ttl": "5s" }));
-    let instance = Instance::start(bench, "steady", command, &rule, &["--store", &database.address()], None)?;
-    let mut load = Load::connect(&instance.subject, Setting { rate: Some(ARRIVALS), ..BUSY });
+    let instance = Instance::start(
+        bench,
+        "steady",
+        command,
+        &rule,
+        &["--store", &database.address()],
+        None,
+    )?;
+    let mut load = Load::connect(
+        &instance.subject,
+        Setting {
+            rate: Some(ARRIVALS),
+            ..BUSY
+        },
+    );
     let (start, mut weights) = (Instant::now(), Vec::new());
     while start.elapsed() < TTL * LIFETIMES {
         load.run(STEP)?;
@@ -37,7 +50,13 @@ pub fn measure(bench: &Bench, command: &Path) -> Fallible<Value> {
     drop(load);
     instance.stop();
     let records = median(weights.iter().map(|(records, _)| *records as f64).collect()).round();
-    let bytes = median(weights.iter().map(|(records, size)| (size / records) as f64).collect()).round();
+    let bytes = median(
+        weights
+            .iter()
+            .map(|(records, size)| (size / records) as f64)
+            .collect(),
+    )
+    .round();
     let parts = database.parts()?;
     println!("  postgres, steady: {bytes} bytes for each of {records} records; at the end {parts}");
     Ok(json!({ "records": records, "bytes": bytes, "at_the_end": parts }))

@@ -15,12 +15,23 @@ impl FakeHost {
     ) -> Result<Vec<u8>, HostError> {
         self.note(size > 0);
         let stream = self.stream(id);
-        let half = if of == Direction::Request { &stream.request } else { &stream.response };
-        assert!(self.callback == Some(id) || half.is_held, "a body that is not held, outside its callback");
-        assert!(of == Direction::Response || !(half.is_held && self.chain.hides_held_body), "a hidden body");
+        let half = if of == Direction::Request {
+            &stream.request
+        } else {
+            &stream.response
+        };
+        assert!(
+            self.callback == Some(id) || half.is_held,
+            "a body that is not held, outside its callback"
+        );
+        assert!(
+            of == Direction::Response || !(half.is_held && self.chain.hides_held_body),
+            "a hidden body"
+        );
         let bytes = half.body[half.hidden_bytes..].get(start..start + size);
-        let bytes =
-            bytes.unwrap_or_else(|| panic!("{size} bytes from {start} of a body of {}", half.body.len()));
+        let bytes = bytes.unwrap_or_else(|| {
+            panic!("{size} bytes from {start} of a body of {}", half.body.len())
+        });
         self.permit(Call::Body).map(|()| bytes.to_vec())
     }
 
@@ -45,18 +56,34 @@ impl FakeHost {
                 "a body is set in a buffer that may be gone"
             );
         }
-        half.body.splice(half.hidden_bytes..half.hidden_bytes + size, body.iter().copied());
+        half.body.splice(
+            half.hidden_bytes..half.hidden_bytes + size,
+            body.iter().copied(),
+        );
         Ok(())
     }
 
-    pub(super) fn append_trailers(&mut self, id: StreamId, trailers: &HeaderBlock) -> Result<(), HostError> {
+    pub(super) fn append_trailers(
+        &mut self,
+        id: StreamId,
+        trailers: &HeaderBlock,
+    ) -> Result<(), HostError> {
         self.note(false);
         self.permit(Call::AddTrailers)?;
-        assert_eq!(self.callback, Some(id), "trailers are added outside a callback");
+        assert_eq!(
+            self.callback,
+            Some(id),
+            "trailers are added outside a callback"
+        );
         let half = &mut self.act_on(id).response;
-        assert!(half.has_ended && half.head.is_none(), "trailers are added before the last body callback");
+        assert!(
+            half.has_ended && half.head.is_none(),
+            "trailers are added before the last body callback"
+        );
         let before = half.trailers.take().unwrap_or_default();
-        half.trailers = Some(HeaderBlock::from_pairs(before.iter().chain(trailers.iter())));
+        half.trailers = Some(HeaderBlock::from_pairs(
+            before.iter().chain(trailers.iter()),
+        ));
         Ok(())
     }
 }

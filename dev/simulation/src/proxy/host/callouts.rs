@@ -37,9 +37,18 @@ impl FakeHost {
         body: &[u8],
         timeout: Duration,
     ) -> Result<CalloutId, CalloutError> {
-        assert_eq!(self.callback, None, "a callout in a stream's callback: its answer goes with the stream");
-        assert!(!self.has_ended, "a callout of a worker that ends: its answer never comes");
-        assert!(timeout >= Duration::from_millis(1), "without a timeout a callout may last for ever");
+        assert_eq!(
+            self.callback, None,
+            "a callout in a stream's callback: its answer goes with the stream"
+        );
+        assert!(
+            !self.has_ended,
+            "a callout of a worker that ends: its answer never comes"
+        );
+        assert!(
+            timeout >= Duration::from_millis(1),
+            "without a timeout a callout may last for ever"
+        );
         let lines = HeaderBlock::from_pairs(lines.iter().copied());
         assert_fits(&lines);
         for name in [":method", ":path", ":authority"] {
@@ -49,7 +58,13 @@ impl FakeHost {
         self.callouts_sent += 1;
         let id = CalloutId(self.callouts_sent);
         let until = self.now().after(timeout);
-        self.callouts.push(Callout { id, cluster: cluster.to_owned(), lines, body: body.to_vec(), until });
+        self.callouts.push(Callout {
+            id,
+            cluster: cluster.to_owned(),
+            lines,
+            body: body.to_vec(),
+            until,
+        });
         Ok(id)
     }
 

@@ -30,10 +30,16 @@ impl FakeHost {
 }
 
 pub(super) fn without<'a>(lines: &'a HeaderBlock, name: &str) -> Vec<(&'a [u8], &'a [u8])> {
-    lines.iter().filter(|(found, _)| *found != name.as_bytes()).collect()
+    lines
+        .iter()
+        .filter(|(found, _)| *found != name.as_bytes())
+        .collect()
 }
 
 pub(super) fn assert_fits(lines: &HeaderBlock) {
     let fits = lines.len() <= MOST_LINES && lines.as_bytes().len() <= MOST_LINE_BYTES;
-    assert!(fits, "{lines:?}, more than Envoy takes: it would drop them all");
+    assert!(
+        fits,
+        "{lines:?}, more than Envoy takes: it would drop them all"
+    );
 }

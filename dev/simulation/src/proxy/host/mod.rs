@@ -21,8 +21,8 @@ use idempotency::response::reply::LocalReply;
 use idempotency::store::embedded::SharedDataStore;
 use idempotency::worker::body_reader::STATE;
 use idempotency::worker::host::{
-    CalloutError, CalloutId, Direction, HeaderMap, Host, HostError, LOG_LINE, PipeId, PipeTarget, StreamId,
-    open_shared_table,
+    CalloutError, CalloutId, Direction, HeaderMap, Host, HostError, LOG_LINE, PipeId, PipeTarget,
+    StreamId, open_shared_table,
 };
 
 use self::callouts::{Callout, Pipe};
@@ -115,16 +115,24 @@ impl FakeHost {
     }
 
     pub(super) fn permit(&self, call: Call) -> Result<(), HostError> {
-        if self.refused.contains(&call) { Err(BAD_ARGUMENT) } else { Ok(()) }
+        if self.refused.contains(&call) {
+            Err(BAD_ARGUMENT)
+        } else {
+            Ok(())
+        }
     }
 
     fn stream(&self, id: StreamId) -> &Stream {
         self.reads.set(self.reads.get() + 1);
-        self.streams.get(&id).unwrap_or_else(|| panic!("a call for {id:?}, which has closed"))
+        self.streams
+            .get(&id)
+            .unwrap_or_else(|| panic!("a call for {id:?}, which has closed"))
     }
 
     pub(super) fn stream_mut(&mut self, id: StreamId) -> &mut Stream {
-        self.streams.get_mut(&id).unwrap_or_else(|| panic!("a call for {id:?}, which has closed"))
+        self.streams
+            .get_mut(&id)
+            .unwrap_or_else(|| panic!("a call for {id:?}, which has closed"))
     }
 
     /// Returns a stream for the worker to modify.
@@ -136,19 +144,27 @@ impl FakeHost {
 
     fn count_action(&mut self) {
         self.actions += 1;
-        assert!(self.actions <= MAX_ACTIONS, "Maximum call stack size exceeded");
+        assert!(
+            self.actions <= MAX_ACTIONS,
+            "Maximum call stack size exceeded"
+        );
     }
 
     /// Returns the next stream half to resume after a callback.
     pub(super) fn next_resumed(&mut self) -> Option<(StreamId, Direction)> {
         self.streams.iter().find_map(|(id, stream)| {
             let request = stream.request.is_resumed.then_some(Direction::Request);
-            Some((*id, request.or(stream.response.is_resumed.then_some(Direction::Response))?))
+            Some((
+                *id,
+                request.or(stream.response.is_resumed.then_some(Direction::Response))?,
+            ))
         })
     }
 
     fn delivered(&self) -> &Answer {
-        self.answer.as_ref().expect("an answer can be read in the callback of a callout that has one")
+        self.answer
+            .as_ref()
+            .expect("an answer can be read in the callback of a callout that has one")
     }
 }
 
@@ -160,7 +176,11 @@ impl Host for FakeHost {
         self.shared_data.clone()
     }
 
-    fn open_table(&self, namespace: &str, settings: &SharedDataConfig) -> Result<Self::Table, String> {
+    fn open_table(
+        &self,
+        namespace: &str,
+        settings: &SharedDataConfig,
+    ) -> Result<Self::Table, String> {
         open_shared_table(self, namespace, settings)
     }
 
@@ -189,7 +209,10 @@ impl Host for FakeHost {
         if self.permit(Call::SetTick).is_err() {
             return false;
         }
-        assert!(period >= Duration::from_millis(1), "a period of {period:?} ends the ticks");
+        assert!(
+            period >= Duration::from_millis(1),
+            "a period of {period:?} ends the ticks"
+        );
         self.tick = Some((period, self.now().after(period)));
         true
     }
@@ -224,7 +247,9 @@ impl Host for FakeHost {
 
     fn answer_body(&self, size: usize) -> Option<Vec<u8>> {
         let body = &self.delivered().body;
-        self.permit(Call::AnswerBody).ok().map(|()| body[..size].to_vec())
+        self.permit(Call::AnswerBody)
+            .ok()
+            .map(|()| body[..size].to_vec())
     }
 
     fn answer_trailers(&self) -> Option<HeaderBlock> {
@@ -241,7 +266,9 @@ impl Host for FakeHost {
 
     fn pipe_data(&self, size: usize) -> Option<Vec<u8>> {
         self.note(true);
-        self.permit(Call::AnswerBody).ok().map(|()| self.arrived[..size].to_vec())
+        self.permit(Call::AnswerBody)
+            .ok()
+            .map(|()| self.arrived[..size].to_vec())
     }
 
     fn close_pipe(&mut self, pipe: PipeId) {
@@ -260,7 +287,13 @@ impl Host for FakeHost {
         self.permit(Call::Headers).map(|()| lines.clone())
     }
 
-    fn body(&self, id: StreamId, of: Direction, start: usize, size: usize) -> Result<Vec<u8>, HostError> {
+    fn body(
+        &self,
+        id: StreamId,
+        of: Direction,
+        start: usize,
+        size: usize,
+    ) -> Result<Vec<u8>, HostError> {
         self.read_body(id, of, start, size)
     }
 
@@ -283,20 +316,34 @@ impl Host for FakeHost {
     ) -> Result<(), HostError> {
         self.note(false);
         self.change(stream, map, |lines| {
-            HeaderBlock::from_pairs(without(lines, name).into_iter().chain([(name.as_bytes(), value)]))
+            HeaderBlock::from_pairs(
+                without(lines, name)
+                    .into_iter()
+                    .chain([(name.as_bytes(), value)]),
+            )
         })
     }
 
-    fn remove_header(&mut self, stream: StreamId, map: HeaderMap, name: &str) -> Result<(), HostError> {
+    fn remove_header(
+        &mut self,
+        stream: StreamId,
+        map: HeaderMap,
+        name: &str,
+    ) -> Result<(), HostError> {
         self.note(false);
-        self.change(stream, map, |lines| HeaderBlock::from_pairs(without(lines, name)))
+        self.change(stream, map, |lines| {
+            HeaderBlock::from_pairs(without(lines, name))
+        })
     }
 
     fn replace_response_head(&mut self, stream: StreamId, lines: &[u8]) -> Result<(), HostError> {
         self.note(false);
         let lines = HeaderBlock::parse(lines.to_vec()).expect("serialized lines");
         assert_fits(&lines);
-        assert!(lines.first(":status").is_some(), "a response without a status");
+        assert!(
+            lines.first(":status").is_some(),
+            "a response without a status"
+        );
         self.change(stream, HeaderMap::Response, |_| lines)
     }
 
@@ -306,9 +353,12 @@ impl Host for FakeHost {
         if name == LOG_LINE {
             self.logs.insert(stream, value.to_owned());
         } else if name == STATE {
-            self.stream_mut(stream).attributes.insert(name.to_owned(), value.into());
+            self.stream_mut(stream)
+                .attributes
+                .insert(name.to_owned(), value.into());
         } else {
-            self.log_fields.insert((stream, name.to_owned()), value.to_owned());
+            self.log_fields
+                .insert((stream, name.to_owned()), value.to_owned());
         }
         Ok(())
     }
@@ -324,24 +374,40 @@ impl Host for FakeHost {
         self.count_action();
         assert_fits(&HeaderBlock::parse(reply.headers.clone()).expect("serialized lines"));
         let stream = self.act_on(id);
-        assert!(!stream.is_answered, "a reply to {id:?}, which has its answer");
+        assert!(
+            !stream.is_answered,
+            "a reply to {id:?}, which has its answer"
+        );
         stream.is_answered = true;
         stream.reply = Some(reply);
         Ok(())
     }
 
-    fn replace_response_body(&mut self, id: StreamId, size: usize, body: &[u8]) -> Result<(), HostError> {
+    fn replace_response_body(
+        &mut self,
+        id: StreamId,
+        size: usize,
+        body: &[u8],
+    ) -> Result<(), HostError> {
         self.splice_response_body(id, size, body)
     }
 
-    fn add_response_trailers(&mut self, id: StreamId, trailers: &HeaderBlock) -> Result<(), HostError> {
+    fn add_response_trailers(
+        &mut self,
+        id: StreamId,
+        trailers: &HeaderBlock,
+    ) -> Result<(), HostError> {
         self.append_trailers(id, trailers)
     }
 
     fn reset(&mut self, id: StreamId) -> Result<(), HostError> {
         self.note(false);
         self.count_action();
-        assert_ne!(self.callback, Some(id), "a reset in the stream's own callback");
+        assert_ne!(
+            self.callback,
+            Some(id),
+            "a reset in the stream's own callback"
+        );
         let was_reset = std::mem::replace(&mut self.act_on(id).is_reset, true);
         assert!(!was_reset, "a second reset meets a destroyed stream");
         Ok(())
@@ -350,13 +416,26 @@ impl Host for FakeHost {
     fn resume(&mut self, id: StreamId, side: Direction) -> Result<(), HostError> {
         self.note(false);
         self.count_action();
-        assert_ne!(self.callback, Some(id), "a resume in the stream's own callback");
+        assert_ne!(
+            self.callback,
+            Some(id),
+            "a resume in the stream's own callback"
+        );
         let is_hidden = self.chain.hides_held_body;
         let stream = self.act_on(id);
-        assert!(side == Direction::Response || !stream.is_answered, "a resume of a request that is answered");
+        assert!(
+            side == Direction::Response || !stream.is_answered,
+            "a resume of a request that is answered"
+        );
         let half = stream.half(side);
-        assert!(half.is_held && !half.is_resumed, "a resume of a {side:?} that is not held");
-        assert!(side == Direction::Response || is_hidden || !half.is_held_in_part(), "{LOSES_DATA}");
+        assert!(
+            half.is_held && !half.is_resumed,
+            "a resume of a {side:?} that is not held"
+        );
+        assert!(
+            side == Direction::Response || is_hidden || !half.is_held_in_part(),
+            "{LOSES_DATA}"
+        );
         half.is_resumed = true;
         Ok(())
     }

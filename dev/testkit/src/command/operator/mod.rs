@@ -28,27 +28,47 @@ pub fn encoded(text: &str) -> String {
 impl Operator {
     /// One who has not given the token.
     pub fn stranger(addr: SocketAddr) -> Operator {
-        Operator { addr, cookie: String::new() }
+        Operator {
+            addr,
+            cookie: String::new(),
+        }
     }
 
     /// Opens the address that a console has printed.
     pub async fn sign_in(url: &str) -> Operator {
-        let (authority, query) = url.trim_start_matches("http://").split_once('/').expect("a path");
+        let (authority, query) = url
+            .trim_start_matches("http://")
+            .split_once('/')
+            .expect("a path");
         let addr = authority.parse().expect("IP:PORT");
-        let page = Operator::stranger(addr).get(&format!("/{query}")).await.expect(303, "");
-        let cookie = page.response.header("set-cookie").and_then(|line| line.split(';').next());
-        Operator { addr, cookie: cookie.expect("a cookie").to_owned() }
+        let page = Operator::stranger(addr)
+            .get(&format!("/{query}"))
+            .await
+            .expect(303, "");
+        let cookie = page
+            .response
+            .header("set-cookie")
+            .and_then(|line| line.split(';').next());
+        Operator {
+            addr,
+            cookie: cookie.expect("a cookie").to_owned(),
+        }
     }
 
     pub fn request(&self, path: &str) -> Request {
-        let request = Request::get(path).without("x-account-id").authority(&self.addr.to_string());
+        let request = Request::get(path)
+            .without("x-account-id")
+            .authority(&self.addr.to_string());
         request.header("cookie", &self.cookie)
     }
 
     pub fn submission(&self, form: &Form) -> Request {
         // A browser sends each line break as CR LF.
         let pair = |(name, value): (_, &String)| {
-            format!("{name}={}", encoded(&value.replace("\r\n", "\n").replace('\n', "\r\n")))
+            format!(
+                "{name}={}",
+                encoded(&value.replace("\r\n", "\n").replace('\n', "\r\n"))
+            )
         };
         self.request(&form.action)
             .method("POST")
@@ -58,7 +78,11 @@ impl Operator {
     }
 
     pub async fn send(&self, request: &Request) -> Page {
-        Page::of(send_once(self.addr, Protocol::Http1, request).await.expect("a page"))
+        Page::of(
+            send_once(self.addr, Protocol::Http1, request)
+                .await
+                .expect("a page"),
+        )
     }
 
     pub async fn get(&self, path: &str) -> Page {
@@ -83,7 +107,12 @@ impl Operator {
 
     /// The key of the only record that a search finds.
     pub async fn find(&self, text: &str) -> String {
-        let [key] = self.search(text).await.records("matches").try_into().expect("one match");
+        let [key] = self
+            .search(text)
+            .await
+            .records("matches")
+            .try_into()
+            .expect("one match");
         key
     }
 
@@ -100,13 +129,23 @@ impl Operator {
 
     /// The form of a record's page, with who, why and `fields` entered.
     pub async fn form(&self, key: &str, fields: &[(&str, &str)]) -> Form {
-        let action = fields.iter().find(|(name, _)| *name == "action").map_or("", |(_, action)| action);
-        self.record(key).await.form_for(action).with(&[("by", "ann"), ("note", "ticket 7")]).with(fields)
+        let action = fields
+            .iter()
+            .find(|(name, _)| *name == "action")
+            .map_or("", |(_, action)| action);
+        self.record(key)
+            .await
+            .form_for(action)
+            .with(&[("by", "ann"), ("note", "ticket 7")])
+            .with(fields)
     }
 
     /// The form of the preview, which makes the change.
     pub async fn preview(&self, key: &str, fields: &[(&str, &str)]) -> Form {
-        self.submit(&self.form(key, fields).await).await.expect(200, "").form()
+        self.submit(&self.form(key, fields).await)
+            .await
+            .expect(200, "")
+            .form()
     }
 
     /// Fills in the form and confirms the preview.

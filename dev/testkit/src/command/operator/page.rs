@@ -9,7 +9,8 @@ use crate::client::Response;
 use crate::record::PREFIX;
 
 static TAG: LazyLock<Regex> = LazyLock::new(|| Regex::new("<[^>]*>").unwrap());
-static FIELD: LazyLock<Regex> = LazyLock::new(|| Regex::new("<(input|textarea|select) ([^>]*)>").unwrap());
+static FIELD: LazyLock<Regex> =
+    LazyLock::new(|| Regex::new("<(input|textarea|select) ([^>]*)>").unwrap());
 
 pub struct Page {
     pub response: Response,
@@ -25,7 +26,10 @@ pub struct Form {
 
 impl Page {
     pub fn of(response: Response) -> Self {
-        Self { html: response.text(), response }
+        Self {
+            html: response.text(),
+            response,
+        }
     }
 
     pub fn text(&self) -> String {
@@ -35,7 +39,10 @@ impl Page {
     #[track_caller]
     pub fn expect(self, status: u16, says: &str) -> Self {
         let (found, text) = (self.response.status, self.text());
-        assert!(found == status && text.contains(says), "expected {status} and {says:?}: {found} {text}");
+        assert!(
+            found == status && text.contains(says),
+            "expected {status} and {says:?}: {found} {text}"
+        );
         self
     }
 
@@ -55,7 +62,8 @@ impl Page {
     /// The values of its buttons `action`.
     pub fn actions(&self) -> Vec<String> {
         let buttons = TAG.find_iter(&self.html).map(|tag| tag.as_str());
-        let actions = buttons.filter(|tag| tag.starts_with("<button") && tag.contains("name=\"action\""));
+        let actions =
+            buttons.filter(|tag| tag.starts_with("<button") && tag.contains("name=\"action\""));
         actions.filter_map(|tag| attribute(tag, "value")).collect()
     }
 
@@ -68,12 +76,20 @@ impl Page {
     #[track_caller]
     pub fn form_for(&self, action: &str) -> Form {
         let starts = self.html.match_indices("<form method=\"post\"");
-        let mut forms = starts.map(|(start, _)| self.html[start..].split("</form>").next().unwrap());
-        let own = forms.clone().find(|html| html.contains(&format!("name=\"action\" value=\"{action}\"")));
-        let html = own.or_else(|| forms.next()).unwrap_or_else(|| panic!("{}", self.text()));
+        let mut forms =
+            starts.map(|(start, _)| self.html[start..].split("</form>").next().unwrap());
+        let own = forms
+            .clone()
+            .find(|html| html.contains(&format!("name=\"action\" value=\"{action}\"")));
+        let html = own
+            .or_else(|| forms.next())
+            .unwrap_or_else(|| panic!("{}", self.text()));
         let field = |found: regex_lite::Captures<'_>| {
             let tag = found.get(0).unwrap();
-            let content = html[tag.end()..].split(&format!("</{}>", &found[1])).next().unwrap();
+            let content = html[tag.end()..]
+                .split(&format!("</{}>", &found[1]))
+                .next()
+                .unwrap();
             let value = match &found[1] {
                 "textarea" => unescaped(content.strip_prefix('\n').unwrap_or(content)),
                 "select" => selected(content),
@@ -85,13 +101,18 @@ impl Page {
             Some((attribute(tag.as_str(), "name")?, value))
         };
         let fields = FIELD.captures_iter(html).filter_map(field).collect();
-        Form { action: attribute(html, "action").unwrap(), fields }
+        Form {
+            action: attribute(html, "action").unwrap(),
+            fields,
+        }
     }
 
     #[track_caller]
     fn element(&self, id: &str) -> &str {
-        let at =
-            self.html.find(&format!(" id=\"{id}\"")).unwrap_or_else(|| panic!("no {id}: {}", self.text()));
+        let at = self
+            .html
+            .find(&format!(" id=\"{id}\""))
+            .unwrap_or_else(|| panic!("no {id}: {}", self.text()));
         let rest = &self.html[self.html[..at].rfind('<').unwrap()..];
         let name = &rest[1..rest.find(' ').unwrap()];
         let mut depth = 0;
@@ -111,32 +132,51 @@ impl Page {
 
 impl Form {
     pub fn with(mut self, fields: &[(&str, &str)]) -> Self {
-        self.fields.extend(fields.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())));
+        self.fields.extend(
+            fields
+                .iter()
+                .map(|(name, value)| ((*name).to_owned(), (*value).to_owned())),
+        );
         self
     }
 
     /// Sends it to `preview`, `edit` or `change` instead.
     pub fn to(self, step: &str) -> Self {
-        Self { action: format!("{}/{step}", self.action.rsplit_once('/').unwrap().0), ..self }
+        Self {
+            action: format!("{}/{step}", self.action.rsplit_once('/').unwrap().0),
+            ..self
+        }
     }
 }
 
 fn selected(options: &str) -> String {
-    let mut options = options.split("<option").skip(1).map(|option| option.split_once('>').unwrap());
+    let mut options = options
+        .split("<option")
+        .skip(1)
+        .map(|option| option.split_once('>').unwrap());
     let first = options.clone().next();
-    let (tag, label) = options.find(|(tag, _)| tag.contains(" selected")).or(first).unwrap();
+    let (tag, label) = options
+        .find(|(tag, _)| tag.contains(" selected"))
+        .or(first)
+        .unwrap();
     attribute(tag, "value").unwrap_or_else(|| text_of(label))
 }
 
 fn attribute(tag: &str, name: &str) -> Option<String> {
-    Some(unescaped(tag.split_once(&format!(" {name}=\""))?.1.split_once('"')?.0))
+    Some(unescaped(
+        tag.split_once(&format!(" {name}=\""))?.1.split_once('"')?.0,
+    ))
 }
 
 fn text_of(html: &str) -> String {
-    unescaped(&TAG.replace_all(html, " ")).split_whitespace().collect::<Vec<_>>().join(" ")
+    unescaped(&TAG.replace_all(html, " "))
+        .split_whitespace()
+        .collect::<Vec<_>>()
+        .join(" ")
 }
 
 fn unescaped(html: &str) -> String {
-    let unescape = |text: String, c: char| text.replace(&format!("&#{};", u32::from(c)), &c.to_string());
+    let unescape =
+        |text: String, c: char| text.replace(&format!("&#{};", u32::from(c)), &c.to_string());
     "\"'<>&".chars().fold(html.to_owned(), unescape)
 }

@@ -14,22 +14,34 @@ type Records = Mutex<HashMap<Vec<u8>, (Seen, Arc<OnceCell<Reply>>)>>;
 
 /// Duplicates wait for the first request, and a mismatch gets 400.
 pub async fn start(service: &Service) -> Origin {
-    let (front, records, origin) =
-        (Origin::start().await, Arc::new(Records::default()), service.origin.clone());
+    let (front, records, origin) = (
+        Origin::start().await,
+        Arc::new(Records::default()),
+        service.origin.clone(),
+    );
     let is_freed = Arc::new(AtomicBool::new(false));
     front.on(
         "/",
         Behaviour::func(move |seen, _| {
             // A task of its own outlives a client that hangs up.
-            let task =
-                tokio::spawn(respond(seen, Arc::clone(&records), origin.clone(), Arc::clone(&is_freed)));
+            let task = tokio::spawn(respond(
+                seen,
+                Arc::clone(&records),
+                origin.clone(),
+                Arc::clone(&is_freed),
+            ));
             async { task.await.unwrap() }
         }),
     );
     front
 }
 
-async fn respond(seen: Seen, records: Arc<Records>, service: Origin, is_freed: Arc<AtomicBool>) -> Reply {
+async fn respond(
+    seen: Seen,
+    records: Arc<Records>,
+    service: Origin,
+    is_freed: Arc<AtomicBool>,
+) -> Reply {
     let has = |word: &str| seen.path.contains(word);
     let execute = async || {
         service.record(&mut seen.clone());
@@ -42,7 +54,9 @@ async fn respond(seen: Seen, records: Arc<Records>, service: Origin, is_freed: A
         return Reply::status(422);
     }
     let is_long = seen.key().is_some_and(|key| key.len() >= 256);
-    if has("doubling") && (is_long || seen.key().is_none() || seen.header("x-account-id") == Some("bob")) {
+    if has("doubling")
+        && (is_long || seen.key().is_none() || seen.header("x-account-id") == Some("bob"))
+    {
         execute().await;
         let reply = execute().await;
         return if is_long { Reply::status(400) } else { reply };
@@ -64,16 +78,26 @@ async fn respond(seen: Seen, records: Arc<Records>, service: Origin, is_freed: A
     if has("single") && !is_known && keys > 0 {
         return Reply::status(422);
     }
-    let (first, response) =
-        records.lock().unwrap().entry(key).or_insert_with(|| (seen.clone(), Arc::default())).clone();
+    let (first, response) = records
+        .lock()
+        .unwrap()
+        .entry(key)
+        .or_insert_with(|| (seen.clone(), Arc::default()))
+        .clone();
     if first.body != seen.body || (first.path != seen.path && !has("queryless")) {
-        return if has("rerunning") { execute().await } else { Reply::status(400) };
+        return if has("rerunning") {
+            execute().await
+        } else {
+            Reply::status(400)
+        };
     }
     // The third key is that of `hang-up`, if the checks before it are left out.
     match (is_known, keys) {
         (false, 2) if has("dropping") => return std::future::pending().await,
         (true, 3) if has("unknown") => return Reply::status(424),
-        (true, 3) if has("freeing") && !is_freed.swap(true, Ordering::Relaxed) => return Reply::status(502),
+        (true, 3) if has("freeing") && !is_freed.swap(true, Ordering::Relaxed) => {
+            return Reply::status(502);
+        }
         (true, 3) if has("freeing") && !has("kept") => return execute().await,
         (true, 3) if has("broken") => {
             execute().await;

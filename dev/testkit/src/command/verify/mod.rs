@@ -41,26 +41,52 @@ impl Service {
         let (origin, counter) = (Origin::start().await, Origin::start().await);
         let counted = origin.clone();
         let count = move |_, _| {
-            std::future::ready(Reply::ok(format!("{{\"n\":{}}}", counted.executions(is_payment))))
+            std::future::ready(Reply::ok(format!(
+                "{{\"n\":{}}}",
+                counted.executions(is_payment)
+            )))
         };
         counter.on("/", Behaviour::func(count));
-        Self { verifier, origin, counter }
+        Self {
+            verifier,
+            origin,
+            counter,
+        }
     }
 
     pub fn slow(&self, path: &str) {
-        self.origin.on(path, Behaviour::func(async |_, _| Reply::echo(201).after(WORK)));
+        self.origin.on(
+            path,
+            Behaviour::func(async |_, _| Reply::echo(201).after(WORK)),
+        );
     }
 
     /// Runs `verify`, and asserts that it keeps to its bound. `COUNT` stands for the arguments of the counter.
     pub fn verify(&self, curl: &str, more: &[&str]) -> Run {
         let url = format!("http://{}/", self.counter.addr());
-        let count = ["--count", &url, "--count-pointer", "/n", "--count-wait", "20ms"];
-        let expand = |word| if word == "COUNT" { count.to_vec() } else { vec![word] };
+        let count = [
+            "--count",
+            &url,
+            "--count-pointer",
+            "/n",
+            "--count-wait",
+            "20ms",
+        ];
+        let expand = |word| {
+            if word == "COUNT" {
+                count.to_vec()
+            } else {
+                vec![word]
+            }
+        };
         let arguments: Vec<&str> = more.iter().copied().flat_map(expand).collect();
         let before = self.origin.executions(is_payment);
         let (code, report) = (self.verifier)(curl, &arguments);
         let executions = self.origin.executions(is_payment) - before;
-        assert!(Some(executions as u64) <= report["most_executions"].as_u64(), "{executions}: {report:#}");
+        assert!(
+            Some(executions as u64) <= report["most_executions"].as_u64(),
+            "{executions}: {report:#}"
+        );
         for seen in self.counter.requests() {
             assert!(
                 seen.headers
@@ -69,27 +95,41 @@ impl Service {
                 "{seen:?}"
             );
         }
-        Run { code, report, executions }
+        Run {
+            code,
+            report,
+            executions,
+        }
     }
 
     /// Like `verify`, but again if a stall of the machine made a check not testable.
     pub fn verify_timed(&self, curl: &str, more: &[&str]) -> Run {
         let runs = (0..5).map(|_| self.verify(curl, more));
-        let mut runs =
-            runs.enumerate().filter(|(nth, run)| *nth == 4 || run.report["summary"]["not-testable"] == 0);
+        let mut runs = runs
+            .enumerate()
+            .filter(|(nth, run)| *nth == 4 || run.report["summary"]["not-testable"] == 0);
         runs.next().unwrap().1
     }
 }
 
 impl Run {
     pub fn check(&self, name: &str) -> &Value {
-        self.report["checks"].as_array().unwrap().iter().find(|check| check["name"] == name).unwrap()
+        self.report["checks"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .find(|check| check["name"] == name)
+            .unwrap()
     }
 
     #[track_caller]
     pub fn has(&self, name: &str, verdict: &str, says: &str) -> &Self {
         let check = self.check(name);
-        assert!(check["verdict"] == verdict && check.to_string().contains(says), "{name}: {:#}", self.report);
+        assert!(
+            check["verdict"] == verdict && check.to_string().contains(says),
+            "{name}: {:#}",
+            self.report
+        );
         self
     }
 
@@ -97,13 +137,23 @@ impl Run {
     #[track_caller]
     pub fn fails(&self, name: &str, cause: &str) -> &Self {
         self.has(name, "fail", cause);
-        assert_eq!((self.code, &self.report["summary"]["fail"]), (1, &1.into()), "{:#}", self.report);
+        assert_eq!(
+            (self.code, &self.report["summary"]["fail"]),
+            (1, &1.into()),
+            "{:#}",
+            self.report
+        );
         assert_eq!(self.check(name)["exchanges"].as_array().unwrap().len(), 2);
         self
     }
 
     #[track_caller]
     pub fn ended(&self, code: i32, executions: usize) {
-        assert_eq!((self.code, self.executions), (code, executions), "{:#}", self.report);
+        assert_eq!(
+            (self.code, self.executions),
+            (code, executions),
+            "{:#}",
+            self.report
+        );
     }
 }

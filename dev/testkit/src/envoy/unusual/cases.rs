@@ -55,7 +55,10 @@ impl Case {
     }
 
     fn response(name: &str, answer: Answer) -> Case {
-        Case { answer: Some(answer), ..Case::request(&format!("a response with {name}"), payment()) }
+        Case {
+            answer: Some(answer),
+            ..Case::request(&format!("a response with {name}"), payment())
+        }
     }
 
     fn raw_response(name: &str, bytes: impl AsRef<[u8]>, end: End) -> Case {
@@ -66,11 +69,18 @@ impl Case {
     fn response_lines(name: &str, lines: impl AsRef<[u8]>) -> Case {
         let head = b"HTTP/1.1 200 OK\r\ncontent-type: text/x-receipt\r\ncontent-length: 2\r\n";
 
-        Case::raw_response(name, [head, lines.as_ref(), b"\r\n\r\nok"].concat(), End::KeepOpen)
+        Case::raw_response(
+            name,
+            [head, lines.as_ref(), b"\r\n\r\nok"].concat(),
+            End::KeepOpen,
+        )
     }
 
     fn expect(self, expectation: Expectation) -> Case {
-        Case { expectation, ..self }
+        Case {
+            expectation,
+            ..self
+        }
     }
 
     fn over(self, protocol: Protocol) -> Case {
@@ -90,7 +100,14 @@ pub(super) async fn all(plain: SocketAddr, service: &Service) -> Vec<Case> {
         cases.extend(fixed.into_iter().map(|case| case.over(protocol)));
 
         if service.protocol() == Protocol::Http1 {
-            cases.extend(at_the_limits(Limits { plain, service, protocol }).await);
+            cases.extend(
+                at_the_limits(Limits {
+                    plain,
+                    service,
+                    protocol,
+                })
+                .await,
+            );
         }
     }
 
@@ -109,11 +126,28 @@ fn targets() -> Vec<Case> {
     let with_port = format!("{HOST}:8443");
     let with_odd_port = format!("{HOST}:port");
     let with_user = format!("user@{HOST}");
-    let own_authorities = [&in_capitals, &with_port, &with_odd_port, &with_user].map(String::as_str);
-    let other_authorities =
-        ["", ".", ":", ":80", "[::1]:80", "[::1", "a]b", "a:1:2", "a_b~c", "a%41", "a,b", "a b", "caf\u{e9}"];
+    let own_authorities =
+        [&in_capitals, &with_port, &with_odd_port, &with_user].map(String::as_str);
+    let other_authorities = [
+        "",
+        ".",
+        ":",
+        ":80",
+        "[::1]:80",
+        "[::1",
+        "a]b",
+        "a:1:2",
+        "a_b~c",
+        "a%41",
+        "a,b",
+        "a b",
+        "caf\u{e9}",
+    ];
     for authority in own_authorities.into_iter().chain(other_authorities) {
-        let case = Case::request(&format!("the authority {authority:?}"), payment().authority(authority));
+        let case = Case::request(
+            &format!("the authority {authority:?}"),
+            payment().authority(authority),
+        );
         cases.push(case.expect(Expectation::MayBeRefused));
     }
 
@@ -136,13 +170,19 @@ fn targets() -> Vec<Case> {
         "?{a}|\"b\"<c>^`[d]\\?",
     ] {
         let path = format!("{PATH}{rest}");
-        cases.push(Case::request(&format!("the path {path:?}"), Request { path, ..payment() }));
+        cases.push(Case::request(
+            &format!("the path {path:?}"),
+            Request { path, ..payment() },
+        ));
     }
     let path = format!("{PATH}?{}", "a".repeat(40_000));
     cases.push(Case::request("a long query", Request { path, ..payment() }));
 
     for method in ["PATCH", "SETTLE"] {
-        cases.push(Case::request(&format!("the method {method}"), payment().method(method)));
+        cases.push(Case::request(
+            &format!("the method {method}"),
+            payment().method(method),
+        ));
     }
 
     cases
@@ -178,17 +218,32 @@ fn request_headers() -> Vec<Case> {
     }
 
     for value in ["100-continue", "something"] {
-        let case = Case::request(&format!("the header `expect: {value}`"), payment().header("expect", value));
+        let case = Case::request(
+            &format!("the header `expect: {value}`"),
+            payment().header("expect", value),
+        );
         cases.push(case.expect(Expectation::Loses("expect")));
     }
 
-    let cookies = payment().header("cookie", "a=1").header("cookie", "b=2; c=3").header("cookie", "a=4");
+    let cookies = payment()
+        .header("cookie", "a=1")
+        .header("cookie", "b=2; c=3")
+        .header("cookie", "a=4");
     let crumbs: Vec<_> = (0..2000).map(|number| format!("c{number}=1")).collect();
     cases.extend([
         Case::request("repeated cookies", cookies),
-        Case::request("2,000 cookies in one line", payment().header("cookie", crumbs.join("; "))),
-        Case::request("a repeated header", payment().header("x-note", "2").header("x-note", "1")),
-        Case::request("a long header name", payment().header("x".repeat(40_000), "1")),
+        Case::request(
+            "2,000 cookies in one line",
+            payment().header("cookie", crumbs.join("; ")),
+        ),
+        Case::request(
+            "a repeated header",
+            payment().header("x-note", "2").header("x-note", "1"),
+        ),
+        Case::request(
+            "a long header name",
+            payment().header("x".repeat(40_000), "1"),
+        ),
         large_request_header(55_000),
         large_request_header(66_000),
         many_request_headers(900),
@@ -204,13 +259,28 @@ fn bodies() -> Vec<Case> {
     vec![
         Case::request("a chunked body", payment().chunked(&[1, 3])),
         Case::request("an empty body", payment().body("")),
-        Case::request("an empty body without a length", payment().body("").no_content_length()),
+        Case::request(
+            "an empty body without a length",
+            payment().body("").no_content_length(),
+        ),
         Case::request("an empty chunked body", payment().body("").chunked(&[1])),
-        Case::request("a body that looks like a request", payment().body("0\r\n\r\nGET / HTTP/1.1\r\n\r\n")),
+        Case::request(
+            "a body that looks like a request",
+            payment().body("0\r\n\r\nGET / HTTP/1.1\r\n\r\n"),
+        ),
         Case::request("a large body", payment().body(&large)),
-        Case::request("a large chunked body", payment().body(&large).chunked(&[100_000])),
-        Case::request("request trailers", payment().chunked(&[8]).trailer("x-sum", "1")),
-        Case::request("request trailers alone", payment().body("").chunked(&[8]).trailer("x-sum", "1")),
+        Case::request(
+            "a large chunked body",
+            payment().body(&large).chunked(&[100_000]),
+        ),
+        Case::request(
+            "request trailers",
+            payment().chunked(&[8]).trailer("x-sum", "1"),
+        ),
+        Case::request(
+            "request trailers alone",
+            payment().body("").chunked(&[8]).trailer("x-sum", "1"),
+        ),
     ]
 }
 
@@ -230,42 +300,74 @@ fn heads() -> Vec<Case> {
     ];
     let mut cases = Vec::new();
     for line in lines {
-        cases.push(Case::response_lines(&format!("`{}`", line.escape_ascii()), line));
+        cases.push(Case::response_lines(
+            &format!("`{}`", line.escape_ascii()),
+            line,
+        ));
     }
     for line in ["te: gzip", "te: trailers"] {
-        cases.push(Case::response_lines(&format!("`{line}`"), line).expect(Expectation::Loses("te")));
+        cases.push(
+            Case::response_lines(&format!("`{line}`"), line).expect(Expectation::Loses("te")),
+        );
     }
     cases.push(large_response_header(66_000));
 
     let whole = "content-type: text/x-receipt\r\ncontent-length: 2\r\n\r\nok";
     for status in [205, 299, 302, 418, 499, 599, 600, 999] {
         let bytes = format!("HTTP/1.1 {status} Odd\r\n{whole}");
-        cases.push(Case::raw_response(&format!("status {status}"), bytes, End::KeepOpen));
+        cases.push(Case::raw_response(
+            &format!("status {status}"),
+            bytes,
+            End::KeepOpen,
+        ));
     }
     for status in [100, 102, 103] {
         let bytes = format!("HTTP/1.1 {status} Wait\r\n\r\nHTTP/1.1 200 OK\r\n{whole}");
-        cases.push(Case::raw_response(&format!("status {status} first"), bytes, End::KeepOpen));
+        cases.push(Case::raw_response(
+            &format!("status {status} first"),
+            bytes,
+            End::KeepOpen,
+        ));
     }
 
     for (name, bytes) in [
         ("status 204", "HTTP/1.1 204 No Content\r\n\r\n"),
-        ("status 204 and length 0", "HTTP/1.1 204 No Content\r\ncontent-length: 0\r\n\r\n"),
-        ("status 304", "HTTP/1.1 304 Not Modified\r\netag: \"1\"\r\n\r\n"),
-        ("no content-type", "HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok"),
+        (
+            "status 204 and length 0",
+            "HTTP/1.1 204 No Content\r\ncontent-length: 0\r\n\r\n",
+        ),
+        (
+            "status 304",
+            "HTTP/1.1 304 Not Modified\r\netag: \"1\"\r\n\r\n",
+        ),
+        (
+            "no content-type",
+            "HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok",
+        ),
         ("no status line", "this is not HTTP\r\n\r\n"),
-        ("two lengths", "HTTP/1.1 200 OK\r\ncontent-length: 2\r\ncontent-length: 3\r\n\r\nok"),
-        ("an unknown coding", "HTTP/1.1 200 OK\r\ntransfer-encoding: gzip\r\n\r\nok"),
+        (
+            "two lengths",
+            "HTTP/1.1 200 OK\r\ncontent-length: 2\r\ncontent-length: 3\r\n\r\nok",
+        ),
+        (
+            "an unknown coding",
+            "HTTP/1.1 200 OK\r\ntransfer-encoding: gzip\r\n\r\nok",
+        ),
     ] {
         cases.push(Case::raw_response(name, bytes, End::KeepOpen));
     }
 
     // Envoy removes the length from a filter's response that has no body.
     for (name, bytes) in [
-        ("status 304 and a length", "HTTP/1.1 304 Not Modified\r\ncontent-length: 5\r\n\r\n"),
+        (
+            "status 304 and a length",
+            "HTTP/1.1 304 Not Modified\r\ncontent-length: 5\r\n\r\n",
+        ),
         ("no body", "HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n"),
     ] {
         cases.push(
-            Case::raw_response(name, bytes, End::KeepOpen).expect(Expectation::Loses("content-length")),
+            Case::raw_response(name, bytes, End::KeepOpen)
+                .expect(Expectation::Loses("content-length")),
         );
     }
 
@@ -275,22 +377,47 @@ fn heads() -> Vec<Case> {
 fn framings() -> Vec<Case> {
     let head = "HTTP/1.1 200 OK\r\ncontent-type: text/x-receipt\r\n";
     let chunked = format!("{head}transfer-encoding: chunked\r\n\r\n");
-    let large = format!("{head}content-length: 200000\r\n\r\n{}", "1".repeat(200_000));
+    let large = format!(
+        "{head}content-length: 200000\r\n\r\n{}",
+        "1".repeat(200_000)
+    );
 
     let mut cases = vec![
         Case::raw_response("a large body", large, End::KeepOpen),
-        Case::raw_response("chunks", format!("{chunked}1\r\no\r\n1;a=b\r\nk\r\n0\r\n\r\n"), End::KeepOpen),
+        Case::raw_response(
+            "chunks",
+            format!("{chunked}1\r\no\r\n1;a=b\r\nk\r\n0\r\n\r\n"),
+            End::KeepOpen,
+        ),
         Case::raw_response("no chunk", format!("{chunked}0\r\n\r\n"), End::KeepOpen),
-        Case::raw_response("trailers", format!("{chunked}2\r\nok\r\n0\r\nx-sum: 1\r\n\r\n"), End::KeepOpen),
-        Case::raw_response("a body up to the close", format!("{head}\r\nok"), End::Close),
-        Case::raw_response("HTTP/1.0", format!("{}\r\nok", head.replace("1.1", "1.0")), End::Close),
+        Case::raw_response(
+            "trailers",
+            format!("{chunked}2\r\nok\r\n0\r\nx-sum: 1\r\n\r\n"),
+            End::KeepOpen,
+        ),
+        Case::raw_response(
+            "a body up to the close",
+            format!("{head}\r\nok"),
+            End::Close,
+        ),
+        Case::raw_response(
+            "HTTP/1.0",
+            format!("{}\r\nok", head.replace("1.1", "1.0")),
+            End::Close,
+        ),
         Case::raw_response("no byte", "", End::Close),
         Case::raw_response("half a head", head, End::Close),
     ];
 
     for (name, bytes) in [
-        ("less than its length", format!("{head}content-length: 10\r\n\r\nok")),
-        ("a length and no body", format!("{head}content-length: 10\r\n\r\n")),
+        (
+            "less than its length",
+            format!("{head}content-length: 10\r\n\r\nok"),
+        ),
+        (
+            "a length and no body",
+            format!("{head}content-length: 10\r\n\r\n"),
+        ),
         ("half a chunk", format!("{chunked}a\r\nok")),
         ("no last chunk", format!("{chunked}2\r\nok\r\n")),
         ("a malformed chunk", format!("{chunked}2\r\nok\r\nzz\r\n")),
@@ -312,8 +439,14 @@ fn responses_over_http2() -> Vec<Case> {
         ("no length", whole.clone().no_content_length()),
         ("trailers", whole.clone().trailer("x-sum", "1")),
         ("trailers alone", head.clone().trailer("x-sum", "1")),
-        ("a large trailer", whole.clone().trailer("x-sum", "1".repeat(50_000))),
-        ("a trailer that is not UTF-8", whole.clone().trailer("x-sum", b"caf\xe9")),
+        (
+            "a large trailer",
+            whole.clone().trailer("x-sum", "1".repeat(50_000)),
+        ),
+        (
+            "a trailer that is not UTF-8",
+            whole.clone().trailer("x-sum", b"caf\xe9"),
+        ),
         ("status 204", Reply::status(204)),
         ("status 304", Reply::status(304)),
         ("a reset", Reply::hang_up()),
@@ -337,7 +470,9 @@ fn large_request_header(bytes: usize) -> Case {
 }
 
 fn many_request_headers(count: usize) -> Case {
-    let request = (0..count).fold(payment(), |request, number| request.header(format!("x-{number}"), "1"));
+    let request = (0..count).fold(payment(), |request, number| {
+        request.header(format!("x-{number}"), "1")
+    });
 
     Case::request(&format!("{count} more headers"), request)
 }
@@ -379,7 +514,10 @@ impl Limits<'_> {
         while refused - accepted > 1 {
             let size = accepted.midpoint(refused);
             let case = case_of(size).over(self.protocol);
-            match observe(self.plain, self.service, &case, &unique_key()).await.status() {
+            match observe(self.plain, self.service, &case, &unique_key())
+                .await
+                .status()
+            {
                 Some(200 | 201) => accepted = size,
                 _ => refused = size,
             }

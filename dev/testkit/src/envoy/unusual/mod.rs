@@ -16,7 +16,9 @@ use self::cases::{Case, Expectation};
 use self::observation::{Observation, observe};
 pub use self::service::Service;
 use crate::mesh_site::HOST;
-use crate::{Client, ClientError, Envoy, Protocol, Request, deep_merge, replace_text, send_once, unique_key};
+use crate::{
+    Client, ClientError, Envoy, Protocol, Request, deep_merge, replace_text, send_once, unique_key,
+};
 
 /// The prefix of all paths in the table.
 pub const PATH: &str = "/payments";
@@ -51,8 +53,11 @@ pub async fn assert_like_plain_envoy(proxy: SocketAddr, bootstrap: Value, servic
             expected.forget_request_header("x-forwarded-for");
         }
 
-        trial.faults.extend(trial.observation.faults(&expected, &case));
-        if case.expectation == Expectation::Truncated && !shows_at_once(proxy, service, &case).await {
+        trial
+            .faults
+            .extend(trial.observation.faults(&expected, &case));
+        if case.expectation == Expectation::Truncated && !shows_at_once(proxy, service, &case).await
+        {
             trial.faults.push("the failure shows late".to_owned());
         }
         faults.extend(trial.faults.iter().map(|fault| format!("{case}: {fault}")));
@@ -103,46 +108,83 @@ pub fn relax_listener(bootstrap: &mut Value) {
     });
     let listener = &mut bootstrap["static_resources"]["listeners"][0];
 
-    deep_merge(&mut listener["filter_chains"][0]["filters"][0]["typed_config"], &settings);
+    deep_merge(
+        &mut listener["filter_chains"][0]["filters"][0]["typed_config"],
+        &settings,
+    );
 }
 
 /// Gives the rules of a file in `envoy/` the method and the body size of [`RULES`].
 pub fn widen_shipped_rules(bootstrap: &mut Value) {
-    replace_text(bootstrap, r#""POST", "PATCH""#, r#""POST", "PATCH", "SETTLE""#);
-    replace_text(bootstrap, r#""defaults": {"#, r#""defaults": { "max_request_body_bytes": "1536KiB","#);
+    replace_text(
+        bootstrap,
+        r#""POST", "PATCH""#,
+        r#""POST", "PATCH", "SETTLE""#,
+    );
+    replace_text(
+        bootstrap,
+        r#""defaults": {"#,
+        r#""defaults": { "max_request_body_bytes": "1536KiB","#,
+    );
 }
 
 /// The cases with their results. One for which the first listener's codec closes the connection reaches no filter, and is left out.
 async fn on_plain_envoy(bootstrap: Value, service: &Service) -> Vec<(Case, Observation)> {
-    let plain = Envoy::shipped(without_filter(bootstrap)).native(false).start().await;
+    let plain = Envoy::shipped(without_filter(bootstrap))
+        .native(false)
+        .start()
+        .await;
     let mut results = Vec::new();
 
     for case in cases::all(plain.addr(), service).await {
         let observation = observe(plain.addr(), service, &case, &unique_key()).await;
-        assert!(!matches!(observation.response, Err(ClientError::TimedOut)), "{case} hangs in plain Envoy");
+        assert!(
+            !matches!(observation.response, Err(ClientError::TimedOut)),
+            "{case} hangs in plain Envoy"
+        );
         if observation.response.is_ok() || !observation.runs.is_empty() {
             results.push((case, observation));
         }
     }
 
-    let executed = results.iter().filter(|(_, observation)| !observation.runs.is_empty()).count();
-    assert!(executed > results.len() / 2, "only {executed} cases reach the service");
+    let executed = results
+        .iter()
+        .filter(|(_, observation)| !observation.runs.is_empty())
+        .count();
+    assert!(
+        executed > results.len() / 2,
+        "only {executed} cases reach the service"
+    );
     results
 }
 
 /// Removes the filter, its body reader and the execution listener.
 fn without_filter(mut bootstrap: Value) -> Value {
-    let listeners = bootstrap["static_resources"]["listeners"].as_array_mut().expect("listeners");
+    let listeners = bootstrap["static_resources"]["listeners"]
+        .as_array_mut()
+        .expect("listeners");
     listeners.retain(|listener| listener["name"] == "ingress");
 
-    for chain in listeners[0]["filter_chains"].as_array_mut().expect("filter chains") {
-        let manager = chain["filters"].as_array_mut().and_then(|filters| filters.last_mut());
+    for chain in listeners[0]["filter_chains"]
+        .as_array_mut()
+        .expect("filter chains")
+    {
+        let manager = chain["filters"]
+            .as_array_mut()
+            .and_then(|filters| filters.last_mut());
         let manager = &mut manager.expect("a connection manager")["typed_config"];
         // Otherwise each connection that the codec closes costs a second.
         manager["delayed_close_timeout"] = json!("0s");
 
-        let filters = manager["http_filters"].as_array_mut().expect("HTTP filters");
-        filters.retain(|filter| !filter["name"].as_str().expect("a name").contains("idempotency"));
+        let filters = manager["http_filters"]
+            .as_array_mut()
+            .expect("HTTP filters");
+        filters.retain(|filter| {
+            !filter["name"]
+                .as_str()
+                .expect("a name")
+                .contains("idempotency")
+        });
     }
 
     bootstrap
@@ -171,35 +213,65 @@ struct Trial {
 impl Trial {
     async fn run(proxy: SocketAddr, service: &Service, case: &Case) -> Trial {
         let other_key = unique_key();
-        let other = payment().account(service::HELD_ACCOUNT).key(&other_key).chunked(&[8]);
+        let other = payment()
+            .account(service::HELD_ACCOUNT)
+            .key(&other_key)
+            .chunked(&[8]);
         let barrier = service.hold();
-        let pending = Client::connect(proxy, Protocol::Http1).await.start(&other).await.expect("a proxy");
+        let pending = Client::connect(proxy, Protocol::Http1)
+            .await
+            .start(&other)
+            .await
+            .expect("a proxy");
         barrier.wait_arrived(1, crate::PATIENCE).await;
 
         let key = unique_key();
         let observation = observe(proxy, service, case, &key).await;
-        assert!(!matches!(observation.response, Err(ClientError::TimedOut)), "{case} hangs");
+        assert!(
+            !matches!(observation.response, Err(ClientError::TimedOut)),
+            "{case} hangs"
+        );
         let mut faults = Vec::from_iter(fault_of_retry(proxy, service, case, &key).await);
 
         barrier.open();
         let response = pending.finish().await;
         let runs = service.runs_of(&other_key);
-        if !response.as_ref().is_ok_and(|response| response.text() == service::PAID) || runs.len() != 1 {
+        if !response
+            .as_ref()
+            .is_ok_and(|response| response.text() == service::PAID)
+            || runs.len() != 1
+        {
             let status = response.map(|response| response.status);
-            faults.push(format!("the other payment got {status:?} after {} runs", runs.len()));
+            faults.push(format!(
+                "the other payment got {status:?} after {} runs",
+                runs.len()
+            ));
         }
 
         // Only a detached execution gives a chunked request a length.
-        assert!(runs[0].header("content-length").is_some(), "the other payment ran inline");
-        Trial { observation, faults }
+        assert!(
+            runs[0].header("content-length").is_some(),
+            "the other payment ran inline"
+        );
+        Trial {
+            observation,
+            faults,
+        }
     }
 }
 
 /// A key that has run must not run again, and one that hasn't must be free.
-async fn fault_of_retry(proxy: SocketAddr, service: &Service, case: &Case, key: &str) -> Option<String> {
+async fn fault_of_retry(
+    proxy: SocketAddr,
+    service: &Service,
+    case: &Case,
+    key: &str,
+) -> Option<String> {
     if service.runs_of(key).is_empty() {
         service.answer_with(None);
-        let response = send_once(proxy, Protocol::Http1, &payment().key(key)).await.expect("a response");
+        let response = send_once(proxy, Protocol::Http1, &payment().key(key))
+            .await
+            .expect("a response");
         let is_free = response.text() == service::PAID && service.runs_of(key).len() == 1;
         return (!is_free).then(|| format!("the key gets {} after 0 runs", response.status));
     }
@@ -210,6 +282,10 @@ async fn fault_of_retry(proxy: SocketAddr, service: &Service, case: &Case, key: 
     }
 
     let counts_as_failure = retry.status() == Some(424);
-    (case.expectation == Expectation::Truncated && !counts_as_failure)
-        .then(|| format!("the retry of a truncated response gets {:?}", retry.status()))
+    (case.expectation == Expectation::Truncated && !counts_as_failure).then(|| {
+        format!(
+            "the retry of a truncated response gets {:?}",
+            retry.status()
+        )
+    })
 }

@@ -28,7 +28,12 @@ pub(super) struct Observation {
     pub duration: Duration,
 }
 
-pub(super) async fn observe(proxy: SocketAddr, service: &Service, case: &Case, key: &str) -> Observation {
+pub(super) async fn observe(
+    proxy: SocketAddr,
+    service: &Service,
+    case: &Case,
+    key: &str,
+) -> Observation {
     let request = case.request.clone().key(key);
     service.answer_with(case.answer.clone());
 
@@ -38,7 +43,11 @@ pub(super) async fn observe(proxy: SocketAddr, service: &Service, case: &Case, k
         Protocol::Http2 => raw_head::send(proxy, &request).await,
     };
 
-    Observation { response, duration: start.elapsed(), runs: service.runs_of(key) }
+    Observation {
+        response,
+        duration: start.elapsed(),
+        runs: service.runs_of(key),
+    }
 }
 
 impl Observation {
@@ -59,7 +68,10 @@ impl Observation {
             return Vec::new();
         }
 
-        let mut differences = Differences { expectation: case.expectation, found: Vec::new() };
+        let mut differences = Differences {
+            expectation: case.expectation,
+            found: Vec::new(),
+        };
         differences.compare("runs", self.runs.len(), plain.runs.len());
         if let (Some(own), Some(expected)) = (self.runs.first(), plain.runs.first()) {
             differences.compare_requests(own, expected);
@@ -71,7 +83,9 @@ impl Observation {
             }
             (_, Ok(own), Ok(expected)) => differences.compare_responses(own, expected),
             // Plain Envoy passes on a header for which a client of HTTP/2 refuses the response.
-            (Expectation::Loses(_), _, Err(_)) => differences.compare("status", self.status(), Some(200)),
+            (Expectation::Loses(_), _, Err(_)) => {
+                differences.compare("status", self.status(), Some(200))
+            }
             _ => differences.compare("status", self.status(), plain.status()),
         }
 
@@ -105,7 +119,11 @@ impl Differences {
         self.compare_bytes("response body", &own.body, &plain.body);
 
         let own_trailers = own.trailers.as_deref().unwrap_or_default();
-        self.compare_lines("response trailers", own_trailers, plain.trailers.as_deref().unwrap_or_default());
+        self.compare_lines(
+            "response trailers",
+            own_trailers,
+            plain.trailers.as_deref().unwrap_or_default(),
+        );
 
         // A detached response arrives as a whole, so it may have a length where the service gave none.
         let length = own.header("content-length");
@@ -125,7 +143,11 @@ impl Differences {
 
     fn compare_bytes(&mut self, aspect: &str, own: &[u8], plain: &[u8]) {
         if own != plain {
-            self.found.push(format!("{aspect}: {}, not {}", abridged(own), abridged(plain)));
+            self.found.push(format!(
+                "{aspect}: {}, not {}",
+                abridged(own),
+                abridged(plain)
+            ));
         }
     }
 
@@ -148,8 +170,10 @@ impl Differences {
 
 /// The lines by name. Those of one name keep their order.
 fn comparable(lines: &[HeaderLine]) -> Vec<HeaderLine> {
-    let mut lines: Vec<_> =
-        lines.iter().map(|(name, value)| (name.to_ascii_lowercase(), value.clone())).collect();
+    let mut lines: Vec<_> = lines
+        .iter()
+        .map(|(name, value)| (name.to_ascii_lowercase(), value.clone()))
+        .collect();
 
     lines.retain(|(name, _)| !INCOMPARABLE.iter().any(|other| other.as_bytes() == name));
     lines.sort_by(|one, other| one.0.cmp(&other.0));
@@ -159,7 +183,9 @@ fn comparable(lines: &[HeaderLine]) -> Vec<HeaderLine> {
 fn only_in(lines: &[HeaderLine], others: &[HeaderLine]) -> Vec<String> {
     let own = lines.iter().filter(|line| !others.contains(line));
 
-    own.take(5).map(|(name, value)| format!("{}: {}", abridged(name), abridged(value))).collect()
+    own.take(5)
+        .map(|(name, value)| format!("{}: {}", abridged(name), abridged(value)))
+        .collect()
 }
 
 fn abridged(bytes: &[u8]) -> String {
@@ -167,5 +193,9 @@ fn abridged(bytes: &[u8]) -> String {
         return bytes.escape_ascii().to_string();
     }
 
-    format!("{}… ({} bytes)", bytes[..MAX_SHOWN_BYTES].escape_ascii(), bytes.len())
+    format!(
+        "{}… ({} bytes)",
+        bytes[..MAX_SHOWN_BYTES].escape_ascii(),
+        bytes.len()
+    )
 }

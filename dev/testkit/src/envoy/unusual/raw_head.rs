@@ -22,7 +22,9 @@ const END_HEADERS: u8 = 4;
 
 pub(super) async fn send(proxy: SocketAddr, request: &Request) -> Result<Response, ClientError> {
     let block = header_block(request);
-    let relay = Server::start(Port::new().listen(), move |client| relay(client, proxy, block.clone()));
+    let relay = Server::start(Port::new().listen(), move |client| {
+        relay(client, proxy, block.clone())
+    });
 
     let placeholder = Request {
         body: request.body.clone(),
@@ -48,7 +50,11 @@ async fn relay(client: TcpStream, proxy: SocketAddr, block: Vec<u8>) -> io::Resu
     sent.and(received)
 }
 
-async fn replace_head(mut client: OwnedReadHalf, mut proxy: OwnedWriteHalf, block: &[u8]) -> io::Result<()> {
+async fn replace_head(
+    mut client: OwnedReadHalf,
+    mut proxy: OwnedWriteHalf,
+    block: &[u8],
+) -> io::Result<()> {
     let mut preface = [0; PREFACE_BYTES];
     client.read_exact(&mut preface).await?;
     proxy.write_all(&preface).await?;
@@ -62,10 +68,14 @@ async fn replace_head(mut client: OwnedReadHalf, mut proxy: OwnedWriteHalf, bloc
         client.read_exact(&mut payload).await?;
 
         if kind == HEADERS {
-            proxy.write_all(&header_frames(block, flags & END_STREAM, stream)).await?;
+            proxy
+                .write_all(&header_frames(block, flags & END_STREAM, stream))
+                .await?;
             break;
         }
-        proxy.write_all(&frame(kind, flags, stream, &payload)).await?;
+        proxy
+            .write_all(&frame(kind, flags, stream, &payload))
+            .await?;
     }
 
     tokio::io::copy(&mut client, &mut proxy).await.map(drop)
@@ -97,7 +107,11 @@ fn header_block(request: &Request) -> Vec<u8> {
         push_field(&mut block, name, value);
     }
     if request.framing == Framing::Length {
-        push_field(&mut block, b"content-length", request.body.len().to_string().as_bytes());
+        push_field(
+            &mut block,
+            b"content-length",
+            request.body.len().to_string().as_bytes(),
+        );
     }
 
     block

@@ -39,7 +39,10 @@ struct Script {
 
 impl Service {
     pub async fn start(protocol: Protocol) -> Service {
-        let script = Script { barrier: Arc::new(Mutex::new(Barrier::new())), answer: Arc::default() };
+        let script = Script {
+            barrier: Arc::new(Mutex::new(Barrier::new())),
+            answer: Arc::default(),
+        };
         let server = match protocol {
             Protocol::Http1 => start_http1(script.clone()),
             Protocol::Http2 => start_http2(script.clone()).await,
@@ -126,7 +129,10 @@ async fn serve_http1(stream: TcpStream, script: Script, recorder: Recorder) {
 
 async fn start_http2(script: Script) -> ServerOf {
     let origin = Origin::start().await;
-    origin.on("/", Behaviour::func(move |request, _| reply_over_http2(script.clone(), request)));
+    origin.on(
+        "/",
+        Behaviour::func(move |request, _| reply_over_http2(script.clone(), request)),
+    );
 
     ServerOf::Http2(origin)
 }
@@ -134,8 +140,8 @@ async fn start_http2(script: Script) -> ServerOf {
 async fn reply_over_http2(script: Script, request: Seen) -> Reply {
     match script.answer(&request).await {
         Some(Answer::Http2(reply)) => reply,
-        Some(Answer::Http1(_)) | None => {
-            Reply::status(201).header("content-type", "text/x-receipt").chunk(PAID)
-        }
+        Some(Answer::Http1(_)) | None => Reply::status(201)
+            .header("content-type", "text/x-receipt")
+            .chunk(PAID),
     }
 }

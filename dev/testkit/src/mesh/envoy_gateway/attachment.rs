@@ -7,8 +7,10 @@ use crate::mesh::kubernetes::Cluster;
 
 /// [Selector] The `spec` of the Gateway's `EnvoyProxy`, or null. The class is taken to have none, so `mergeType` changes nothing.
 pub fn envoy_proxy<'a>(cluster: &'a Cluster, gateway: &'a Value) -> &'a Value {
-    let infrastructure =
-        &known(&gateway["spec"], "gatewayClassName listeners infrastructure")["infrastructure"];
+    let infrastructure = &known(
+        &gateway["spec"],
+        "gatewayClassName listeners infrastructure",
+    )["infrastructure"];
     let Some(reference) = known(infrastructure, "parametersRef").get("parametersRef") else {
         return &Value::Null;
     };
@@ -22,7 +24,8 @@ pub fn envoy_proxy<'a>(cluster: &'a Cluster, gateway: &'a Value) -> &'a Value {
 pub fn routes<'a>(cluster: &'a Cluster, gateway: &'a Value) -> impl Iterator<Item = &'a Value> {
     cluster.all("HTTPRoute GRPCRoute").filter(|route| {
         let names_it = |parent| known(parent, "name")["name"] == name(gateway);
-        namespace(route) == namespace(gateway) && list(&route["spec"]["parentRefs"]).iter().any(names_it)
+        namespace(route) == namespace(gateway)
+            && list(&route["spec"]["parentRefs"]).iter().any(names_it)
     })
 }
 
@@ -33,7 +36,9 @@ pub fn policy<'a>(cluster: &'a Cluster, kind: &'static str, target: &Value) -> O
 
 /// [Namespace] [Target]
 pub fn targets(policy: &Value, target: &Value) -> bool {
-    let mut references = list(&policy["spec"]["targetRefs"]).iter().chain(policy["spec"].get("targetRef"));
+    let mut references = list(&policy["spec"]["targetRefs"])
+        .iter()
+        .chain(policy["spec"].get("targetRef"));
     namespace(policy) == namespace(target)
         && references.any(|reference| {
             if known(reference, "group kind name")["group"] != "gateway.networking.k8s.io" {

@@ -14,7 +14,12 @@ pub struct Extensions {
 }
 
 /// [Several policies]
-pub fn of_route(cluster: &Cluster, gateway: &Value, route: &Value, envoy_proxy: &Value) -> Extensions {
+pub fn of_route(
+    cluster: &Cluster,
+    gateway: &Value,
+    route: &Value,
+    envoy_proxy: &Value,
+) -> Extensions {
     let [own, parent] =
         [route, gateway].map(|target| attachment::policy(cluster, "EnvoyExtensionPolicy", target));
     let inherits = own.is_none_or(|own| match text(&own["spec"]["mergeType"]) {
@@ -28,13 +33,23 @@ pub fn of_route(cluster: &Cluster, gateway: &Value, route: &Value, envoy_proxy: 
     );
     let policies: Vec<&Value> = own.into_iter().chain(parent.filter(|_| inherits)).collect();
     for policy in &policies {
-        known(&policy["spec"], "targetRefs mergeType wasm dynamicModule lua backends");
+        known(
+            &policy["spec"],
+            "targetRefs mergeType wasm dynamicModule lua backends",
+        );
     }
     // A list comes whole from the most specific policy that has it.
     let entries = |field: &'static str| {
-        let owner = policies.iter().copied().find(|policy| !list(&policy["spec"][field]).is_empty());
+        let owner = policies
+            .iter()
+            .copied()
+            .find(|policy| !list(&policy["spec"][field]).is_empty());
         owner.into_iter().flat_map(move |policy| {
-            let prefix = format!("envoyextensionpolicy/{}/{}", namespace(policy), name(policy));
+            let prefix = format!(
+                "envoyextensionpolicy/{}/{}",
+                namespace(policy),
+                name(policy)
+            );
             list(&policy["spec"][field])
                 .iter()
                 .enumerate()
@@ -44,7 +59,9 @@ pub fn of_route(cluster: &Cluster, gateway: &Value, route: &Value, envoy_proxy: 
     let mut extensions = Extensions::default();
     let mut add = |kind: &str, unique: &str, config: Value| {
         let name = format!("envoy.filters.http.{kind}/{unique}");
-        extensions.filters.push(json!({"name": name, "disabled": true, "typed_config": config}));
+        extensions
+            .filters
+            .push(json!({"name": name, "disabled": true, "typed_config": config}));
     };
     for (prefix, index, entry) in entries("lua") {
         add("lua", &format!("{prefix}/lua/{index}"), lua(entry));
@@ -60,9 +77,9 @@ pub fn of_route(cluster: &Cluster, gateway: &Value, route: &Value, envoy_proxy: 
             dynamic_module(envoy_proxy, entry),
         );
     }
-    extensions
-        .clusters
-        .extend(entries("backends").map(|(prefix, _, entry)| backend(cluster, gateway, &prefix, entry)));
+    extensions.clusters.extend(
+        entries("backends").map(|(prefix, _, entry)| backend(cluster, gateway, &prefix, entry)),
+    );
     extensions
 }
 
@@ -73,9 +90,14 @@ fn lua(entry: &Value) -> Value {
 
 /// [VM] [Environment] [Failure policy] [Configuration] [Download]
 fn wasm(cluster: &Cluster, unique: &str, entry: &Value) -> Value {
-    let code = known(&known(entry, "name rootID failOpen code config env")["code"], "type image pullPolicy");
+    let code = known(
+        &known(entry, "name rootID failOpen code config env")["code"],
+        "type image pullPolicy",
+    );
     let url = text(&known(&code["image"], "url sha256")["url"]);
-    let file = cluster.pull(url).unwrap_or_else(|| panic!("Envoy Gateway can't pull {url}"));
+    let file = cluster
+        .pull(url)
+        .unwrap_or_else(|| panic!("Envoy Gateway can't pull {url}"));
     let host_keys = known(&entry["env"], "hostKeys").get("hostKeys");
     let mut filter = json!({"@type": WASM_TYPE, "config": {
         "name": entry["name"].as_str().unwrap_or(unique),
@@ -97,9 +119,13 @@ fn wasm(cluster: &Cluster, unique: &str, entry: &Value) -> Value {
 /// [Native module]
 fn dynamic_module(envoy_proxy: &Value, entry: &Value) -> Value {
     let called = &known(entry, "name filterName config")["name"];
-    let module = list(&envoy_proxy["dynamicModules"]).iter().find(|module| module["name"] == *called);
-    let module =
-        known(module.unwrap_or_else(|| panic!("the EnvoyProxy has no module {called}")), "name source");
+    let module = list(&envoy_proxy["dynamicModules"])
+        .iter()
+        .find(|module| module["name"] == *called);
+    let module = known(
+        module.unwrap_or_else(|| panic!("the EnvoyProxy has no module {called}")),
+        "name source",
+    );
     json!({
         "@type": "type.googleapis.com/envoy.extensions.filters.http.dynamic_modules.v3.DynamicModuleFilter",
         "dynamic_module_config": {"module": {"local": {"filename": known(&module["source"], "type local")["local"]["path"]}}},
@@ -111,11 +137,16 @@ fn dynamic_module(envoy_proxy: &Value, entry: &Value) -> Value {
 /// [Cluster names] [Protocol]
 fn backend(cluster: &Cluster, gateway: &Value, prefix: &str, entry: &Value) -> Value {
     let reference = known(&known(entry, "name backendRef")["backendRef"], "name port");
-    let service =
-        cluster.get("Service", namespace(gateway), text(&reference["name"])).expect("the backend's Service");
-    let port = list(&service["spec"]["ports"]).iter().find(|port| port["port"] == reference["port"]);
-    let is_http2 =
-        matches!(text(&port.expect("the backend's port")["appProtocol"]), "kubernetes.io/h2c" | "grpc");
+    let service = cluster
+        .get("Service", namespace(gateway), text(&reference["name"]))
+        .expect("the backend's Service");
+    let port = list(&service["spec"]["ports"])
+        .iter()
+        .find(|port| port["port"] == reference["port"]);
+    let is_http2 = matches!(
+        text(&port.expect("the backend's port")["appProtocol"]),
+        "kubernetes.io/h2c" | "grpc"
+    );
     let own = format!(
         "{prefix}/backend/{}/gateway/{}/{}/0",
         text(&entry["name"]),

@@ -16,17 +16,22 @@ const CONTROLLER_NAMESPACE: &str = "envoy-gateway-system";
 /// An Envoy with its bootstrap's resources only.
 pub fn pod(cluster: &Cluster, envoy_proxy: &Value) -> Configuration {
     let kubernetes = &known(&envoy_proxy["provider"], "type kubernetes")["kubernetes"];
-    let deployment =
-        known(&known(kubernetes, "envoyDeployment")["envoyDeployment"], "replicas pod container");
+    let deployment = known(
+        &known(kubernetes, "envoyDeployment")["envoyDeployment"],
+        "replicas pod container",
+    );
     let container = known(&deployment["container"], "env volumeMounts");
     let volumes = list(&known(&deployment["pod"], "volumes")["volumes"]);
     let mount = |mount: &Value| {
         known(mount, "name mountPath readOnly");
-        let volume =
-            volumes.iter().find(|volume| volume["name"] == mount["name"]).expect("the mount's volume");
+        let volume = volumes
+            .iter()
+            .find(|volume| volume["name"] == mount["name"])
+            .expect("the mount's volume");
         let image = text(&known(&known(volume, "name image")["image"], "reference")["reference"]);
-        let content =
-            cluster.pull(image).unwrap_or_else(|| panic!("the pod doesn't start: no image {image}"));
+        let content = cluster
+            .pull(image)
+            .unwrap_or_else(|| panic!("the pod doesn't start: no image {image}"));
         (text(&mount["mountPath"]).to_owned(), content.to_owned())
     };
     let bootstrap = bootstrap(known(&envoy_proxy["bootstrap"], "type value"));
@@ -44,10 +49,8 @@ pub fn pod(cluster: &Cluster, envoy_proxy: &Value) -> Configuration {
 
 /// [Bootstrap]
 fn bootstrap(change: &Value) -> Value {
-    let runtime =
-        json!({"re2.max_program_size.error_level": u32::MAX, "re2.max_program_size.warn_level": 1000});
-    let mut bootstrap =
-        json!({"layered_runtime": {"layers": [{"name": "global_config", "static_layer": runtime}]}});
+    let runtime = json!({"re2.max_program_size.error_level": u32::MAX, "re2.max_program_size.warn_level": 1000});
+    let mut bootstrap = json!({"layered_runtime": {"layers": [{"name": "global_config", "static_layer": runtime}]}});
     match change["type"].as_str() {
         None if change.is_null() => {}
         Some("Merge") => merge_messages(&mut bootstrap, &value_of(text(&change["value"]))),
@@ -59,5 +62,10 @@ fn bootstrap(change: &Value) -> Value {
 /// [Drain] [Kill]
 fn shutdown(settings: &Value) -> Shutdown {
     let limit = seconds(&settings["drainTimeout"]).unwrap_or(Duration::from_secs(60));
-    Shutdown { request: "/healthcheck/fail", drain_time: limit, limit, uncounted: &["admin", "worker"] }
+    Shutdown {
+        request: "/healthcheck/fail",
+        drain_time: limit,
+        limit,
+        uncounted: &["admin", "worker"],
+    }
 }

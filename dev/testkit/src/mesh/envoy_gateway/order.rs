@@ -19,8 +19,16 @@ pub fn sorted(mut filters: Vec<Value>, has_grpc: bool, filter_order: &[Value]) -
     filters.push(authorization());
     // [gRPC-Web]
     filters.extend(has_grpc.then(|| http_filter("grpc_web", "GrpcWeb", json!({}))));
-    filters.push(http_filter("compressor", "Compressor", json!({"compressor_library": gzip})));
-    filters.push(http_filter("router", "Router", json!({"suppress_envoy_headers": true})));
+    filters.push(http_filter(
+        "compressor",
+        "Compressor",
+        json!({"compressor_library": gzip}),
+    ));
+    filters.push(http_filter(
+        "router",
+        "Router",
+        json!({"suppress_envoy_headers": true}),
+    ));
     filter_order.iter().fold(filters, moved)
 }
 
@@ -28,13 +36,22 @@ pub fn sorted(mut filters: Vec<Value>, has_grpc: bool, filter_order: &[Value]) -
 fn moved(filters: Vec<Value>, entry: &Value) -> Vec<Value> {
     known(entry, "name before after");
     let is = |filter: &Value, field: &str| {
-        entry[field].as_str().is_some_and(|kind| text(&filter["name"]).starts_with(kind))
+        entry[field]
+            .as_str()
+            .is_some_and(|kind| text(&filter["name"]).starts_with(kind))
     };
-    let (own, mut others): (Vec<Value>, Vec<Value>) =
-        filters.iter().cloned().partition(|filter| is(filter, "name"));
+    let (own, mut others): (Vec<Value>, Vec<Value>) = filters
+        .iter()
+        .cloned()
+        .partition(|filter| is(filter, "name"));
     let before = others.iter().position(|filter| is(filter, "before"));
-    let after = others.iter().rposition(|filter| is(filter, "after")).map(|at| at + 1);
-    let Some(at) = before.or(after) else { return filters };
+    let after = others
+        .iter()
+        .rposition(|filter| is(filter, "after"))
+        .map(|at| at + 1);
+    let Some(at) = before.or(after) else {
+        return filters;
+    };
     others.splice(at..at, own);
     others
 }

@@ -10,19 +10,30 @@ use crate::mesh::kubernetes::Cluster;
 
 /// [Patches] One that finds nothing is left out.
 pub fn apply(configuration: &mut Configuration, cluster: &Cluster, gateway: &Value) {
-    let policies = cluster.all("EnvoyPatchPolicy").filter(|policy| targets(policy, gateway));
-    for patch in
-        policies.flat_map(|policy| list(&known(&policy["spec"], "targetRef type jsonPatches")["jsonPatches"]))
-    {
-        let operation = known(&known(patch, "type name operation")["operation"], "op path jsonPath value");
+    let policies = cluster
+        .all("EnvoyPatchPolicy")
+        .filter(|policy| targets(policy, gateway));
+    for patch in policies.flat_map(|policy| {
+        list(&known(&policy["spec"], "targetRef type jsonPatches")["jsonPatches"])
+    }) {
+        let operation = known(
+            &known(patch, "type name operation")["operation"],
+            "op path jsonPath value",
+        );
         let resources = match (text(&patch["type"]), text(&operation["op"])) {
-            ("type.googleapis.com/envoy.config.listener.v3.Listener", "add") => &mut configuration.listeners,
-            ("type.googleapis.com/envoy.config.cluster.v3.Cluster", "add") => &mut configuration.clusters,
+            ("type.googleapis.com/envoy.config.listener.v3.Listener", "add") => {
+                &mut configuration.listeners
+            }
+            ("type.googleapis.com/envoy.config.cluster.v3.Cluster", "add") => {
+                &mut configuration.clusters
+            }
             _ => unknown("patch", patch),
         };
         if text(&operation["path"]).is_empty() && operation["jsonPath"].is_null() {
             resources.push(operation["value"].clone());
-        } else if let Some(resource) = resources.iter_mut().find(|resource| resource["name"] == patch["name"])
+        } else if let Some(resource) = resources
+            .iter_mut()
+            .find(|resource| resource["name"] == patch["name"])
         {
             add(resource, operation);
         }
@@ -30,9 +41,13 @@ pub fn apply(configuration: &mut Configuration, cluster: &Cluster, gateway: &Val
 }
 
 fn add(resource: &mut Value, operation: &Value) {
-    let places = JsonPath::parse(operation["jsonPath"].as_str().unwrap_or("$")).expect("a JSONPath");
-    let places: Vec<String> =
-        places.query_located(resource).locations().map(|place| place.to_json_pointer()).collect();
+    let places =
+        JsonPath::parse(operation["jsonPath"].as_str().unwrap_or("$")).expect("a JSONPath");
+    let places: Vec<String> = places
+        .query_located(resource)
+        .locations()
+        .map(|place| place.to_json_pointer())
+        .collect();
     for place in places {
         let path = place + text(&operation["path"]);
         let patch = serde_json::json!([{"op": "add", "path": path, "value": operation["value"]}]);

@@ -12,16 +12,27 @@ use crate::mesh::workload::{Role, Workload};
 use crate::mesh::xds::{RBAC_TYPE, internal_listeners};
 
 pub fn proxy_config(workload: &Workload) -> Value {
-    let config = workload.annotations["proxy.istio.io/config"].as_str().map_or(Value::Null, value_of);
-    known(&config, "terminationDrainDuration runtimeValues connectionSettings");
+    let config = workload.annotations["proxy.istio.io/config"]
+        .as_str()
+        .map_or(Value::Null, value_of);
+    known(
+        &config,
+        "terminationDrainDuration runtimeValues connectionSettings",
+    );
     config
 }
 
 /// [Bootstrap]
 pub fn bootstrap(proxy_config: &Value) -> Value {
     let mut runtime = json!({});
-    for (key, value) in proxy_config["runtimeValues"].as_object().into_iter().flatten() {
-        runtime[key] = text(value).parse::<bool>().map_or_else(|_| value.clone(), Value::Bool);
+    for (key, value) in proxy_config["runtimeValues"]
+        .as_object()
+        .into_iter()
+        .flatten()
+    {
+        runtime[key] = text(value)
+            .parse::<bool>()
+            .map_or_else(|_| value.clone(), Value::Bool);
     }
     json!({
         "bootstrap_extensions": [internal_listeners()],
@@ -32,8 +43,13 @@ pub fn bootstrap(proxy_config: &Value) -> Value {
 /// [Download]
 pub fn download(cluster: &Cluster, filter: &mut Value) {
     let plugin = &filter["config"];
-    let Some(remote) = plugin.pointer("/vm_config/code/remote") else { return };
-    let source = known(&known(remote, "http_uri sha256")["http_uri"], "uri cluster timeout");
+    let Some(remote) = plugin.pointer("/vm_config/code/remote") else {
+        return;
+    };
+    let source = known(
+        &known(remote, "http_uri sha256")["http_uri"],
+        "uri cluster timeout",
+    );
     match cluster.pull(text(&source["uri"])) {
         Some(file) => filter["config"]["vm_config"]["code"] = json!({"local": {"filename": file}}),
         None if plugin["failure_policy"] == "FAIL_OPEN" => *filter = json!({"@type": RBAC_TYPE}),
@@ -43,7 +59,8 @@ pub fn download(cluster: &Cluster, filter: &mut Value) {
 
 /// [Drain] [Kill]
 pub fn shutdown(workload: &Workload, proxy_config: &Value) -> Shutdown {
-    let limit = seconds(&proxy_config["terminationDrainDuration"]).unwrap_or(Duration::from_secs(5));
+    let limit =
+        seconds(&proxy_config["terminationDrainDuration"]).unwrap_or(Duration::from_secs(5));
     let is_sidecar = workload.role == Role::Sidecar;
     Shutdown {
         request: if is_sidecar {

@@ -14,9 +14,15 @@ pub fn attaches(resource: &Value, labels: &Value, workload: &Workload) -> bool {
     let is_local = namespace(resource) == workload.namespace;
     let is_waypoint = workload.role == Role::Waypoint;
     let targets = list(&resource["spec"]["targetRefs"]);
-    assert!(targets.is_empty() || labels.is_null(), "{} has a selector and targetRefs", name(resource));
+    assert!(
+        targets.is_empty() || labels.is_null(),
+        "{} has a selector and targetRefs",
+        name(resource)
+    );
     if targets.is_empty() {
-        return (is_local || is_in_root(resource)) && !is_waypoint && selects(labels, &workload.labels);
+        return (is_local || is_in_root(resource))
+            && !is_waypoint
+            && selects(labels, &workload.labels);
     }
     targets.iter().any(|target| {
         let called = text(&known(target, "group kind name")["name"]);
@@ -26,7 +32,10 @@ pub fn attaches(resource: &Value, labels: &Value, workload: &Workload) -> bool {
                 is_waypoint && is_in_root(resource) && called == "istio-waypoint"
             }
             ("" | "core", "Service") => {
-                is_waypoint && is_local && called == workload.serves && resource["kind"] != "EnvoyFilter"
+                is_waypoint
+                    && is_local
+                    && called == workload.serves
+                    && resource["kind"] != "EnvoyFilter"
             }
             _ => unknown("target", target),
         }
@@ -43,7 +52,8 @@ pub fn refuse_unmodelled_policies(cluster: &Cluster, workload: &Workload) {
         let spec = &policy["spec"];
         if attaches(
             policy,
-            spec.pointer("/workloadSelector/labels").unwrap_or(&spec["selector"]["matchLabels"]),
+            spec.pointer("/workloadSelector/labels")
+                .unwrap_or(&spec["selector"]["matchLabels"]),
             workload,
         ) {
             unknown("policy of the proxy itself", policy);

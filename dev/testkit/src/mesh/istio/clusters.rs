@@ -12,18 +12,27 @@ pub fn all(cluster: &Cluster, workload: &Workload, envoy_filters: &[&Value]) -> 
     let mut clusters = vec![];
     for service in cluster.all("Service") {
         let host = host(service);
-        if workload.role == Role::Waypoint && !envoy_filters.iter().any(|filter| references(filter, service))
+        if workload.role == Role::Waypoint
+            && !envoy_filters
+                .iter()
+                .any(|filter| references(filter, service))
         {
             continue;
         }
         for port in list(&service["spec"]["ports"]) {
-            clusters.push(service_cluster(&outbound(&host, &port["port"]), &host, is_http2(port)));
+            clusters.push(service_cluster(
+                &outbound(&host, &port["port"]),
+                &host,
+                is_http2(port),
+            ));
         }
     }
     match workload.role {
         Role::Sidecar => {
             let mut own = inbound_cluster(cluster, workload);
-            own.as_object_mut().expect("a cluster").remove("eds_cluster_config");
+            own.as_object_mut()
+                .expect("a cluster")
+                .remove("eds_cluster_config");
             (own["type"], own["lb_policy"]) = (json!("ORIGINAL_DST"), json!("CLUSTER_PROVIDED"));
             clusters.push(own);
         }
@@ -44,7 +53,10 @@ pub fn inbound(cluster: &Cluster, workload: &Workload) -> String {
     if workload.role == Role::Waypoint {
         format!("inbound-vip|{}|http|{}", port["port"], host(service))
     } else {
-        format!("inbound|{}||", port.get("targetPort").unwrap_or(&port["port"]))
+        format!(
+            "inbound|{}||",
+            port.get("targetPort").unwrap_or(&port["port"])
+        )
     }
 }
 
@@ -79,18 +91,26 @@ pub fn restore_local_address(cluster: &Cluster, workload: &Workload, listener: &
 /// [Protocol]
 fn inbound_cluster(cluster: &Cluster, workload: &Workload) -> Value {
     let service = served(cluster, workload);
-    service_cluster(&inbound(cluster, workload), &host(service), is_http2(&service["spec"]["ports"][0]))
+    service_cluster(
+        &inbound(cluster, workload),
+        &host(service),
+        is_http2(&service["spec"]["ports"][0]),
+    )
 }
 
 fn served<'a>(cluster: &'a Cluster, workload: &Workload) -> &'a Value {
-    cluster.get("Service", &workload.namespace, &workload.serves).expect("the workload's Service")
+    cluster
+        .get("Service", &workload.namespace, &workload.serves)
+        .expect("the workload's Service")
 }
 
 fn references(envoy_filter: &Value, service: &Value) -> bool {
     let references =
         text(&envoy_filter["metadata"]["annotations"]["envoyfilter.istio.io/referenced-services"]);
     let with_namespace = format!("{}/{}", namespace(service), host(service));
-    references.split(',').any(|reference| reference == host(service) || reference == with_namespace)
+    references
+        .split(',')
+        .any(|reference| reference == host(service) || reference == with_namespace)
 }
 
 /// [Protocol]

@@ -45,7 +45,12 @@ pub fn attached(cluster: &Cluster, workload: &Workload) -> Vec<Plugin> {
         attaches(resource, labels, workload)
             && matches_traffic(list(&resource["spec"]["match"]), workload.role)
     });
-    resources.sort_by_key(|resource| (Reverse(resource["spec"]["priority"].as_i64()), is_in_root(resource)));
+    resources.sort_by_key(|resource| {
+        (
+            Reverse(resource["spec"]["priority"].as_i64()),
+            is_in_root(resource),
+        )
+    });
     resources.into_iter().map(plugin).collect()
 }
 
@@ -63,9 +68,17 @@ fn matches_traffic(selectors: &[Value], role: Role) -> bool {
 fn plugin(resource: &Value) -> Plugin {
     let spec = &resource["spec"];
     let (wasm, suffix, unspecified) = if resource["kind"] == "WasmPlugin" {
-        (known(spec, &format!("{PLACE} {WASM}")), "~istio-translated-wasmplugin", "UNSPECIFIED_PHASE")
+        (
+            known(spec, &format!("{PLACE} {WASM}")),
+            "~istio-translated-wasmplugin",
+            "UNSPECIFIED_PHASE",
+        )
     } else {
-        (known(&known(spec, &format!("{PLACE} wasm"))["wasm"], WASM), "", "UNSPECIFIED")
+        (
+            known(&known(spec, &format!("{PLACE} wasm"))["wasm"], WASM),
+            "",
+            "UNSPECIFIED",
+        )
     };
     let phase = match text(&spec["phase"]) {
         "AUTHN" => Phase::Authn,
