@@ -37,7 +37,7 @@ const CRATES: &[&str] = &[
     "store-service",
     "verify",
     "records",
-    "settings",
+    "options",
     "settle",
     "console",
     "lint",

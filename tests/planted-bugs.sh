@@ -22,8 +22,8 @@ fresh_tree() {
         xargs -0 cp --parents -t "$tree")
     # Another package: Cargo takes the copy for the same one, and would reuse a planted artefact for the clean tree.
     # What it depends on is the same, and is built already.
-    sed -i -e 's/"envoy-\(idempotency\|configuration\)"/"envoy-\1-planted"/; s/^envoy-idempotency\( = \|\.\)/envoy-idempotency-planted\1/' \
-        -e 's/^envoy-configuration = { /&package = "envoy-configuration-planted", /' \
+    sed -i -e 's/"envoy-\(idempotency\|config\)"/"envoy-\1-planted"/; s/^envoy-idempotency\( = \|\.\)/envoy-idempotency-planted\1/' \
+        -e 's/^envoy-config = { /&package = "envoy-config-planted", /' \
         "$tree/Cargo.lock" "$tree/Cargo.toml" "$tree"/{crates,dev}/*/Cargo.toml "$tree/tests/e2e/Cargo.toml"
     # The copy runs few tests, so optimizing it would cost more than it saves.
     sed -i '/^\(envoy-idempotency-planted\|idempotency-simulation\) = { opt-level/d' "$tree/Cargo.toml"

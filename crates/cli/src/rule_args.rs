@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use envoy_configuration::starter::{Caller, Head, LabelList, Starter, label_name};
-use envoy_configuration::timeouts::Timeouts;
+use envoy_config::starter::{Caller, Head, LabelList, Starter, label_name};
+use envoy_config::timeouts::Timeouts;
 use idempotency::config::{LabelWord, parse_size};
-use idempotency_settings::Handling;
+use idempotency_options::Handling;
 
 use crate::exit::Failure;
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use envoy_configuration::snippet::Entries;
+use envoy_config::snippet::Entries;
 use idempotency::config::{Config, Rule, Scope, ScopePart, camel_case};
 use idempotency_lint::envoy::{ConnectionManager, HttpFilter};
 use idempotency_manifest::InputError;

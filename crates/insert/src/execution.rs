@@ -1,7 +1,7 @@
 //! Makes the execution listeners. Managers share one only if their routes and their later filters are the same.
 
-use envoy_configuration::blocks::{self, Execution, LogFormat};
-use envoy_configuration::snippet::Entries;
+use envoy_config::blocks::{self, Execution, LogFormat};
+use envoy_config::snippet::Entries;
 use idempotency_manifest::edit::{Document, EditError, Part};
 
 use crate::chain::FILTERS;

@@ -1,6 +1,6 @@
 //! Adds the retry guard to a connection manager.
 
-use envoy_configuration::blocks::RetryGuard;
+use envoy_config::blocks::RetryGuard;
 use idempotency::http::retry_guard::NAMESPACE;
 use idempotency_manifest::edit::{EditError, Part};
 

@@ -27,8 +27,8 @@ mod routes;
 mod source;
 mod verdict;
 
-use envoy_configuration::blocks::Store;
-use envoy_configuration::snippet::Entries;
+use envoy_config::blocks::Store;
+use envoy_config::snippet::Entries;
 use idempotency_lint::envoy::ConnectionManager;
 use idempotency_manifest::edit::Document;
 use idempotency_manifest::{File, Manifest};

@@ -1,7 +1,7 @@
 //! Raises the buffers and the idle timeout of a listener, where they are too low for the rules.
 
-use envoy_configuration::snippet::{idle_timeout, longest_silence};
-use envoy_configuration::{buffer_limit, largest_body};
+use envoy_config::snippet::{idle_timeout, longest_silence};
+use envoy_config::{buffer_limit, largest_body};
 use idempotency::config::Config;
 use idempotency_lint::envoy::{ConnectionManager, Field};
 use idempotency_manifest::edit::Part;

@@ -1,6 +1,6 @@
 //! Adds the listeners and the clusters of the executions and of the store.
 
-use envoy_configuration::blocks::{INTERNAL_LISTENERS, Store};
+use envoy_config::blocks::{INTERNAL_LISTENERS, Store};
 use idempotency_manifest::edit::Part;
 use idempotency_manifest::{Manifest, Placed, Span};
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use envoy_configuration::largest_body;
+use envoy_config::largest_body;
 use idempotency::config::{Config, Mode, PathMatcher, Rule};
 use idempotency_lint::envoy::{
     ConnectionManager, GuardGap, HttpFilter, RefusedStreams, RouteAction, RouteLevel, RouteRetries,

@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use envoy_configuration::blocks::Seconds;
-use envoy_configuration::{buffer_limit, route_timeout};
+use envoy_config::blocks::Seconds;
+use envoy_config::{buffer_limit, route_timeout};
 use idempotency::config::{Config, Mode, SAFE_METHODS, shown};
 use idempotency_lint::envoy::{RouteLevel, SAFE_RETRIES};
 use idempotency_manifest::edit::Part;

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use envoy_configuration::buffer_limit;
+use envoy_config::buffer_limit;
 use idempotency::config::Config;
 use idempotency_lint::change::{self, Change, Kind, Surroundings, Version};
-use idempotency_settings::metadata_key;
+use idempotency_options::metadata_key;
 
 /// The replaced configurations whose records may still exist, also those of a rule that has been off or absent since.
 #[derive(Default)]

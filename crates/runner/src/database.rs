@@ -28,7 +28,7 @@ pub struct Database {
 
 impl Database {
     pub(crate) fn open(
-        options: &idempotency_settings::Database,
+        options: &idempotency_options::Database,
         plugin: &Plugin,
     ) -> Result<Self, Error> {
         let (location, size_limit) = (options.location.clone(), options.size_limit);

@@ -7,9 +7,9 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use envoy_configuration::run::{self, Jwt, Keys, Paths, Run};
+use envoy_config::run::{self, Jwt, Keys, Paths, Run};
+use idempotency_options::{metadata_key, read_key_set};
 use idempotency_records::session::PASSWORD;
-use idempotency_settings::{metadata_key, read_key_set};
 use tempfile::TempDir;
 
 use crate::error::Error;

@@ -4,10 +4,10 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use envoy_configuration::address::Address;
+use envoy_config::address::Address;
 use idempotency::config::Config;
+use idempotency_options::Endpoint;
 use idempotency_records::audit::WriteAudit;
-use idempotency_settings::Endpoint;
 
 use crate::access_log::{Contact, Request};
 use crate::database::Database;

@@ -35,7 +35,7 @@ mod signals;
 mod supervisor;
 mod watch;
 
-use idempotency_settings::{Settings, Store};
+use idempotency_options::{Settings, Store};
 
 pub use crate::access_log::{Contact, Request};
 pub use crate::admin::Admin;

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use idempotency_manifest::File;
-use idempotency_settings::{Database, Proxy, Settings, Store};
+use idempotency_options::{Database, Proxy, Settings, Store};
 
 pub struct Options {
     pub settings: Settings,

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use envoy_configuration::client_limit;
-use envoy_configuration::defaults::TIMEOUT;
+use envoy_config::client_limit;
+use envoy_config::defaults::TIMEOUT;
 use idempotency::config::{Config, ConfigWarning, InFlight};
 use idempotency_lint::allowed_warnings;
 use idempotency_manifest::{File, Node};
-use idempotency_settings::Completed;
+use idempotency_options::Completed;
 
 use crate::Setup;
 use crate::error::Error;

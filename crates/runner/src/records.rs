@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use idempotency_options::Database;
 use idempotency_records::store::Store;
-use idempotency_settings::Database;
 
 use crate::error::Error;
 use crate::plugin::Plugin;

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use envoy_configuration::address::Address;
+use envoy_config::address::Address;
 use idempotency::config::DEFAULT_KEY_PREFIX;
 use idempotency::store::redis::eviction::{Eviction, WITHOUT_AOF};
 use idempotency::store::redis::version::{TOO_OLD, ignores_min_replicas};
+use idempotency_options::RedisLogin;
 use idempotency_records::session::{Node, Session, Store};
 use idempotency_redis_client::endpoint::{Shard, endpoint_of};
 use idempotency_redis_client::{Certificates, Role};
-use idempotency_settings::RedisLogin;
 
 use crate::error::Error;
 
@@ -159,7 +159,7 @@ fn find_risks(node: &mut Node, memory: &Info) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use envoy_configuration::address::Protocol;
+    use envoy_config::address::Protocol;
     use idempotency_redis_client::endpoint::parse_shards;
     use redis::{IntoConnectionInfo as _, Value};
 

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver};
 
+use idempotency_options::Endpoint;
 use idempotency_records::audit::WriteAudit;
 use idempotency_records::store::Store;
-use idempotency_settings::Endpoint;
 use idempotency_settle::{Client, Metrics, Options, Secret, Settler};
 
 use crate::error::Error;

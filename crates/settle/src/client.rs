@@ -5,7 +5,7 @@ use std::time::Duration;
 use idempotency::config::StatusMeaning;
 use idempotency::http::headers::HeaderBlock;
 use idempotency::response::control::{Directives, Malformed};
-use idempotency_settings::Endpoint;
+use idempotency_options::Endpoint;
 use idempotency_transport::{innermost_cause, tls};
 use reqwest::header::{ACCEPT_ENCODING, CONTENT_TYPE, TRANSFER_ENCODING};
 use reqwest::{Response, Version, redirect, retry};

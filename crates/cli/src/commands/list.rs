@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use idempotency::record::Reason;
+use idempotency_options::parse_duration;
 use idempotency_records::record::{Found, State};
 use idempotency_records::scan::{Selection, pasted};
 use idempotency_records::seal::reveal_labels;
-use idempotency_settings::parse_duration;
 use serde_json::{Value, json};
 
 use crate::exit::{Exit, Failure};

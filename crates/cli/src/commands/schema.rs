@@ -9,7 +9,7 @@ use idempotency::config::{
     settings, size_pattern,
 };
 use idempotency::http::header_names::{TABLE, Trait};
-use idempotency_settings::RunMember;
+use idempotency_options::RunMember;
 use serde_json::{Map, Value, json};
 
 use crate::Cli;

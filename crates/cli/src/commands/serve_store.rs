@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 use std::time::{Duration, SystemTime};
 
 use idempotency::config::DEFAULT_KEY_PREFIX;
+use idempotency_options::{self as resolved, Client, Database, Given, StoreArgs, parse_duration};
 use idempotency_redis_client::Redis;
-use idempotency_settings::{self as resolved, Client, Database, Given, StoreArgs, parse_duration};
 use idempotency_sql_store::Purpose;
 use idempotency_store_service::{Limits, Settings, Store, Token, block_on, serve};
 use log::{LevelFilter, Log, Metadata, Record};

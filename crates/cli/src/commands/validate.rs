@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use idempotency::config::ConfigError;
 use idempotency_lint::{Options, Styles, explain, validate_with};
 use idempotency_manifest::{InputError, Plugin};
-use idempotency_settings::{Client, Completed, Given, Mistake, RunMember, Settings, StoreArgs};
+use idempotency_options::{Client, Completed, Given, Mistake, RunMember, Settings, StoreArgs};
 
 use crate::config_file;
 use crate::exit::{Exit, Failure};

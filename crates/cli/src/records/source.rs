@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use idempotency::config::{Config, ConfigWarning, DEFAULT_KEY_PREFIX, RedisConfig};
 use idempotency::record::encryption::Protection;
-use idempotency_records::seal;
-use idempotency_records::store::{Records, Store};
-use idempotency_settings::{
+use idempotency_options::{
     Client, ConfigFile, Given, Settings, StoreArgs, for_reading, parse_duration,
 };
+use idempotency_records::seal;
+use idempotency_records::store::{Records, Store};
 
 use crate::config_file;
 use crate::exit::Failure;

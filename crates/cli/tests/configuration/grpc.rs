@@ -1,6 +1,6 @@
 //! What `validate` finds around a rule with `grpc: protect`, and what `envoy-snippet` prints for one.
 
-use envoy_configuration::lua_source;
+use envoy_config::lua_source;
 use serde_json::{Value, json};
 use testkit::documents_of;
 use testkit::manifests::{FILTER, READER, buffer, edit, plugin, policy, resource};

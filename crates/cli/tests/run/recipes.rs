@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use envoy_configuration::recipe;
+use envoy_config::recipe;
 use idempotency_manifest::File;
 use serde_json::json;
 use testkit::files::files;

@@ -101,7 +101,7 @@ impl Supervisor<'_> {
             .proxy
             .tls
             .iter()
-            .try_for_each(idempotency_settings::check_pair)
+            .try_for_each(idempotency_options::check_pair)
         {
             return Ok(Err(mistake.why));
         }

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use envoy_configuration::run::{Trust, forwarded_names, has_peer_as_caller};
+use envoy_config::run::{Trust, forwarded_names, has_peer_as_caller};
 use idempotency_console::reachable;
 
 use super::{ENVOY_TIMEOUT, Interruption, Supervisor, TICK, filter_answers};

@@ -7,12 +7,12 @@ mod warnings;
 
 use std::path::Path;
 
-use envoy_configuration::address::{Address, Protocol};
-use envoy_configuration::snippet::{Entries, Snippet};
+use envoy_config::address::{Address, Protocol};
+use envoy_config::snippet::{Entries, Snippet};
 use idempotency_insert::Insertion;
 use idempotency_lint::{NEEDS_URL, NEEDS_URL_ADVICE};
 use idempotency_manifest::Loaded;
-use idempotency_settings::{
+use idempotency_options::{
     self as resolved, Client, ConfigFile, Given, Settings, StoreArgs, StoreOptions,
 };
 

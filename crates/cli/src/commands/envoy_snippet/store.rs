@@ -2,13 +2,13 @@
 
 use std::path::Path;
 
-use envoy_configuration::address::{Address, Protocol};
-use envoy_configuration::blocks::{
+use envoy_config::address::{Address, Protocol};
+use envoy_config::blocks::{
     self, Endpoints, Link, Login, Nodes, Password, Peer, Platform, Scalar, Store, Tls,
 };
 use idempotency::config::{Config, RedisConfig, StoreConfig};
 use idempotency_manifest as manifest;
-use idempotency_settings::envoy_address;
+use idempotency_options::envoy_address;
 
 use super::args::{Args, Topology};
 use crate::exit::Failure;

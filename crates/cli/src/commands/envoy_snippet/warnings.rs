@@ -1,8 +1,8 @@
 //! The options without an effect, and what the printed parts leave to the user.
 
-use envoy_configuration::address::Address;
-use envoy_configuration::blocks::Store;
-use envoy_configuration::snippet;
+use envoy_config::address::Address;
+use envoy_config::blocks::Store;
+use envoy_config::snippet;
 use idempotency::config::{Config, shown};
 
 use super::args::{Args, Topology};

@@ -27,7 +27,7 @@ use idempotency::store::{Claim, ClaimReply, StoreError, WriteReply};
 use idempotency::worker::Worker;
 use idempotency::worker::host::StreamId;
 use idempotency_grpc as grpc;
-use idempotency_settings::{ConfigFile, Settings, Store, StoreArgs};
+use idempotency_options::{ConfigFile, Settings, Store, StoreArgs};
 
 use self::covered::Covered;
 use self::outcomes::outcomes;

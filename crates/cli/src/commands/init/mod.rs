@@ -7,11 +7,11 @@ use std::io::{ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use envoy_configuration::defaults::{RATE, RECORD_TTL, Size};
-use envoy_configuration::starter::{Caller, Head, Memory, RunSetting};
+use envoy_config::defaults::{RATE, RECORD_TTL, Size};
+use envoy_config::starter::{Caller, Head, Memory, RunSetting};
 use idempotency::config::{Config, ConfigErrors, LabelWord};
 use idempotency_manifest as manifest;
-use idempotency_settings::{
+use idempotency_options::{
     Client, ConfigFile, Given, Handling, ProxyOptions, Settings, StoreArgs, for_envoy,
     parse_duration,
 };

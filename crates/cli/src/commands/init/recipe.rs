@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
-use envoy_configuration::defaults::{FAILED_TTL, RATE, RECORD_TTL, Size};
-use envoy_configuration::recipe;
-use envoy_configuration::recipe_rule::RecipeRule;
-use envoy_configuration::starter::{Caller, Head, Memory, Recipes};
-use envoy_configuration::timeouts::Timeouts;
+use envoy_config::defaults::{FAILED_TTL, RATE, RECORD_TTL, Size};
+use envoy_config::recipe;
+use envoy_config::recipe_rule::RecipeRule;
+use envoy_config::starter::{Caller, Head, Memory, Recipes};
+use envoy_config::timeouts::Timeouts;
 use idempotency::config::{LabelWord, shown};
-use idempotency_settings::parse_duration;
+use idempotency_options::parse_duration;
 
 use crate::exit::Failure;
 use crate::rule_args::{OnAbandoned, RuleArgs};

@@ -7,13 +7,13 @@ mod report;
 
 use std::path::PathBuf;
 
-use envoy_configuration::defaults::{RATE, RECORD_TTL, Size};
-use envoy_configuration::starter::{Head, Memory};
+use envoy_config::defaults::{RATE, RECORD_TTL, Size};
+use envoy_config::starter::{Head, Memory};
 use idempotency_manifest::File;
-use idempotency_runner::{Event, Options, Reporter as _};
-use idempotency_settings::{
+use idempotency_options::{
     Client, ConfigFile, Given, ProxyOptions, Settings, StoreArgs, for_envoy,
 };
+use idempotency_runner::{Event, Options, Reporter as _};
 
 use self::report::Report;
 use crate::config_file;

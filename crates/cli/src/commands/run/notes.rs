@@ -1,6 +1,6 @@
 //! What the start lines say about the store and the rules.
 
-use envoy_configuration::defaults::RATE;
+use envoy_config::defaults::RATE;
 use idempotency::config::{Config, OnAbandoned, OnFailure, RecordFormat, StoreConfig};
 use idempotency_runner::{Database, Started};
 use idempotency_sql_store::Location;

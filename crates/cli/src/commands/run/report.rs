@@ -6,7 +6,7 @@ use std::io::{self, Write as _};
 use std::time::Duration;
 
 use anstyle::Style;
-use envoy_configuration::address::Address;
+use envoy_config::address::Address;
 use idempotency_console::reachable;
 use idempotency_records::audit::WriteAudit;
 use idempotency_runner::{Contact, Error, Event, Reporter, Request, Started, Work};

@@ -5,7 +5,7 @@ mod text;
 
 use std::path::Path;
 
-use idempotency_settings::{ConfigFile, Settings, StoreArgs};
+use idempotency_options::{ConfigFile, Settings, StoreArgs};
 use idempotency_verify::{Progress, Report, Verification};
 
 use crate::confirm::confirm;

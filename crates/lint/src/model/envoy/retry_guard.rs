@@ -1,6 +1,6 @@
 //! Recognises the retry guard. Only the filters that `envoy-snippet` writes count, with the same scripts.
 
-use envoy_configuration::blocks::RetryGuard;
+use envoy_config::blocks::RetryGuard;
 use idempotency::http::retry_guard::CLAIMED_STATE;
 use idempotency_manifest::Node;
 

@@ -1,7 +1,7 @@
 //! A route table and its parts.
 
-use envoy_configuration::ROUTE_SECONDS;
-use envoy_configuration::blocks::RetryGuard;
+use envoy_config::ROUTE_SECONDS;
+use envoy_config::blocks::RetryGuard;
 use idempotency::http::retry_guard;
 use idempotency_manifest::{Node, Span};
 

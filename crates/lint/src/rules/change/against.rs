@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use idempotency::config::{self, Config};
 use idempotency_manifest::{Filter, Host, InputError, Manifest, Set, Span};
-use idempotency_settings::{RunMember, Store};
+use idempotency_options::{RunMember, Store};
 
 use super::{Change, Kind, Surroundings, Version};
 use crate::codes::Code;

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use idempotency::config::Config;
 use idempotency_manifest::{Filter, Host, Manifest, filter_name, namespace};
+use idempotency_options::Store;
 use idempotency_redis_client::RedisUrl;
-use idempotency_settings::Store;
 
 use super::{Change, Kind, Version};
 use crate::model::envoy::{Cluster, ConnectionManager, Listener, ModuleSettings, RouteTable};

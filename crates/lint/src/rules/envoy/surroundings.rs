@@ -207,7 +207,7 @@ fn check_capabilities(filter: &Filter, is_detached: bool, report: &mut Report) {
     let Some(allowed) = ModuleSettings::new(filter).allowed_capabilities() else {
         return;
     };
-    let (optional, missing): (Vec<&str>, Vec<&str>) = envoy_configuration::capabilities()
+    let (optional, missing): (Vec<&str>, Vec<&str>) = envoy_config::capabilities()
         .filter(|name| !allowed.contains(name))
         .partition(|name| FOR_DETACHED.contains(name));
     if !optional.is_empty() && is_detached {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use envoy_configuration::client_limit;
+use envoy_config::client_limit;
 use idempotency::config::{Config, InFlight, Rule};
 use idempotency::http::retry_guard;
 use idempotency_manifest::{Filter, Host, Manifest, Placed};

@@ -217,7 +217,7 @@ fn check_transport(cluster: Cluster<'_>, report: &mut Report) {
         );
     }
     let filters = cluster.http_filters();
-    let framing = envoy_configuration::framing();
+    let framing = envoy_config::framing();
     if !matches!(filters.as_slice(), [first, _codec] if first.inline_wasm().value == Some(&*framing))
     {
         let span = filters

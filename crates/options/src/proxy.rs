@@ -3,9 +3,9 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use envoy_configuration::address::Address;
-use envoy_configuration::run::{Certificate, Keys, Trust};
-use envoy_configuration::timeouts::Timeouts;
+use envoy_config::address::Address;
+use envoy_config::run::{Certificate, Keys, Trust};
+use envoy_config::timeouts::Timeouts;
 
 use crate::endpoint::Endpoint;
 use crate::mistake::Mistake;

@@ -25,7 +25,7 @@ macro_rules! options {
             }
 
             /// The options that are given, as settings under `run`.
-            pub(crate) fn write(&self, place: $crate::options::form::Place<'_>) -> Vec<envoy_configuration::starter::RunSetting> {
+            pub(crate) fn write(&self, place: $crate::options::form::Place<'_>) -> Vec<envoy_config::starter::RunSetting> {
                 let given = self.given();
                 let all = [$($crate::options::form::Form::<$type>::write(&$form, stringify!($name), &self.$name, place)),*];
                 all.into_iter().flatten().filter(|setting| given.contains(&setting.name)).collect()

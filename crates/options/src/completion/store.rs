@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use envoy_configuration::defaults::{RATE, RECORD_TTL, Size};
+use envoy_config::defaults::{RATE, RECORD_TTL, Size};
 use idempotency::config::{
     Config, ConfigError, ConfigWarning, StoreConfig, camel_case, longest_store_timeout, shown,
 };

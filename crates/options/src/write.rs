@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use envoy_configuration::starter::RunSetting;
+use envoy_config::starter::RunSetting;
 use idempotency_manifest::InputError;
 use serde_json::json;
 

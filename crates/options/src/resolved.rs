@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use envoy_configuration::address::Address;
+use envoy_config::address::Address;
 use idempotency::config::{ConfigError, ConfigWarning};
 use idempotency_manifest::{InputError, Loaded, Plugin};
 

@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use envoy_configuration::timeouts::{LONGEST, Timeouts};
+use envoy_config::timeouts::{LONGEST, Timeouts};
 use idempotency::config::shown;
 
 use super::declare::options;

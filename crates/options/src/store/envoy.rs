@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use envoy_configuration::address::Address;
+use envoy_config::address::Address;
 use idempotency_manifest::InputError;
 use idempotency_records::session::{self, PASSWORD};
 use idempotency_redis_client::{Access, Certificates};

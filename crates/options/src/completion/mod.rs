@@ -4,7 +4,7 @@ mod scopes;
 mod store;
 mod timeouts;
 
-use envoy_configuration::timeouts::Timeouts;
+use envoy_config::timeouts::Timeouts;
 use idempotency::config::{
     self, Config, ConfigError, ConfigErrorKind, ConfigWarning, buffer_warning, camel_case,
 };

@@ -5,8 +5,8 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use envoy_configuration::address::Address;
-use envoy_configuration::run::Keys;
+use envoy_config::address::Address;
+use envoy_config::run::Keys;
 use ipnet::IpNet;
 use serde_json::json;
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use envoy_configuration::timeouts::Timeouts;
+use envoy_config::timeouts::Timeouts;
 use idempotency::config::{Config, ConfigWarning, parse_duration};
 use serde_json::{Value, json};
 
