@@ -5,7 +5,7 @@ use super::settings::Mode;
 
 /// Minimum bytes per record: an index entry, equal headroom so that buckets don't fill early, and some space for
 /// the response.
-pub const LEAST_BYTES_PER_RECORD: u64 = 320;
+pub const MIN_BYTES_PER_RECORD: u64 = 320;
 
 /// What the embedded table adds to each response that it stores.
 const BYTES_PER_RESPONSE: u64 = 56;
@@ -56,7 +56,7 @@ impl Config {
         let per_record = store.max_bytes.checked_div(store.max_records.into())?;
         // A tenth is left for the uneven load of the table's parts.
         Some(
-            (per_record.saturating_sub(LEAST_BYTES_PER_RECORD) / 10 * 9)
+            (per_record.saturating_sub(MIN_BYTES_PER_RECORD) / 10 * 9)
                 .saturating_sub(BYTES_PER_RESPONSE),
         )
     }

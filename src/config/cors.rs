@@ -7,7 +7,7 @@ use super::reader::table::{Group, read_group, refuse_absent};
 use super::reader::value::{Items, Kind, Members, Setting, Value, description, list};
 
 /// The longest origin: a scheme, a name of 253 bytes and a port fit.
-const LONGEST_ALLOWED: usize = 300;
+const MAX_ALLOWED: usize = 300;
 
 /// The origins that get CORS headers from the filter.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,9 +21,7 @@ impl Cors {
     /// Whether the value of a request's `Origin` header is listed. If so, it is short and in visible ASCII.
     #[must_use]
     pub fn allows(&self, origin: &[u8]) -> bool {
-        if !(1..=LONGEST_ALLOWED).contains(&origin.len())
-            || !origin.iter().all(u8::is_ascii_graphic)
-        {
+        if !(1..=MAX_ALLOWED).contains(&origin.len()) || !origin.iter().all(u8::is_ascii_graphic) {
             return false;
         }
         let origin = String::from_utf8_lossy(origin).to_ascii_lowercase();
@@ -97,7 +95,7 @@ impl OriginPattern {
         // A browser leaves out the scheme's own port.
         let port = port.filter(|port| !matches!((scheme, port), ("http", 80) | ("https", 443)));
         let port = port.map(|port| format!(":{port}")).unwrap_or_default();
-        if text.len() > LONGEST_ALLOWED
+        if text.len() > MAX_ALLOWED
             || !is_made_of(scheme, |c| c.is_ascii_alphanumeric() || "+.-".contains(c))
         {
             return None;

@@ -6,7 +6,7 @@ use super::reader::problem::Problems;
 use super::reader::table::{Group, read_group, refuse_absent};
 use super::reader::text::{Text, headers};
 use super::reader::value::{Items, Kind, Members, Setting, Value, description, one_of, read_word};
-use crate::encoding::json_pointer::{MOST_POINTERS, Pointer, Selection};
+use crate::encoding::json_pointer::{MAX_POINTERS, Pointer, Selection};
 use crate::http::header_names::{HOP_BY_HOP, REMOVED};
 
 /// The request parts that are hashed besides method, path and query.
@@ -47,7 +47,7 @@ words! {
 }
 
 /// How many older recipes a rule may have.
-const MOST_PREVIOUS: usize = 2;
+const MAX_PREVIOUS: usize = 2;
 
 const FINGERPRINT_HEADER: Text = Text::Header(&[
     (
@@ -63,7 +63,7 @@ const FINGERPRINT_HEADER: Text = Text::Header(&[
 const PREVIOUS: Items<FingerprintSpec> = Items {
     of: (),
     least: 0,
-    most: MOST_PREVIOUS,
+    most: MAX_PREVIOUS,
     distinct: true,
     expected: "a list of at most 2 earlier settings, such as [{\"body\": true}]",
 };
@@ -71,7 +71,7 @@ const PREVIOUS: Items<FingerprintSpec> = Items {
 const POINTERS: Items<Pointer> = Items {
     of: (),
     least: 1,
-    most: MOST_POINTERS,
+    most: MAX_POINTERS,
     distinct: true,
     expected: "a list of 1 to 32 JSON pointers such as [\"/data/id\", \"/items/*/price\"]",
 };

@@ -9,7 +9,7 @@ use super::reader::text::Text;
 use super::reader::value::{Items, Kind, Members, Setting, Value, description, one_of, read_word};
 use super::scope::is_credential_attribute;
 
-const MOST_VALUES: usize = 4;
+const MAX_VALUES: usize = 4;
 /// The words of [`LabelWord`], and what the tools show beside the labels.
 const RESERVED: [&str; 8] = [
     "method", "path", "key", "caller", "error", "rule", "reason", "status",
@@ -102,11 +102,11 @@ impl Labels {
 
     /// Refuses what only the whole list shows.
     pub(super) fn check(&self, at: &str, problems: &mut Problems) {
-        if self.values.len() > MOST_VALUES {
+        if self.values.len() > MAX_VALUES {
             problems.refuse(
                 at,
                 format!(
-                    "got {} values, expected at most {MOST_VALUES}",
+                    "got {} values, expected at most {MAX_VALUES}",
                     self.values.len()
                 ),
             );

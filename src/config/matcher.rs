@@ -150,7 +150,7 @@ fn is_port(text: &str) -> bool {
 }
 
 /// Longest pattern, in bytes.
-const LONGEST_PATTERN: usize = 4096;
+const MAX_PATTERN: usize = 4096;
 /// Size limit of a compiled pattern, in bytes.
 const COMPILED_SIZE: usize = 1024 * 1024;
 
@@ -173,7 +173,7 @@ impl Value for Regex {
     fn read(json: &Json, (): &(), path: &str, problems: &mut Problems) -> Option<Self> {
         let Some(pattern) = json
             .text()
-            .filter(|text| (1..=LONGEST_PATTERN).contains(&text.len()))
+            .filter(|text| (1..=MAX_PATTERN).contains(&text.len()))
         else {
             problems.refuse(path, got(json, &Self::expected(&())));
             return None;
@@ -205,7 +205,7 @@ impl Value for Regex {
     }
 
     fn kind((): &()) -> Kind {
-        let pattern = format!(r"^[\s\S]{{1,{LONGEST_PATTERN}}}$");
+        let pattern = format!(r"^[\s\S]{{1,{MAX_PATTERN}}}$");
         Kind::Text {
             pattern,
             allowed: Self::expected(&()),

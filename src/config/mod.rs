@@ -54,8 +54,8 @@ pub use template::RefusalValues;
 // These are public only for the command, the native module and the tests.
 #[doc(hidden)]
 pub use self::{
-    capacity::LEAST_BYTES_PER_RECORD,
-    check::{LEAST_EXECUTION_BYTES, longest_store_timeout},
+    capacity::MIN_BYTES_PER_RECORD,
+    check::{MIN_EXECUTION_BYTES, longest_store_timeout},
     load::load_with_warnings,
     reader::field::{OBSOLETE_REDIS_SETTINGS, camel_case},
     reader::problem::ConfigWarning,

@@ -9,9 +9,9 @@ use super::reader::problem::Problems;
 use super::reader::value::{Kind, LAST_EXACT, Value};
 
 /// These bound the work and the size of one refusal.
-const MOST_BYTES: usize = 4096;
-const MOST_LEVELS: usize = 16;
-const MOST_PLACEHOLDERS: usize = 32;
+const MAX_BYTES: usize = 4096;
+const MAX_LEVELS: usize = 16;
+const MAX_PLACEHOLDERS: usize = 32;
 
 /// What the placeholders of these names stand for in one refusal.
 #[derive(Debug, Clone, Copy)]
@@ -134,11 +134,11 @@ impl Value for Template {
     fn read(json: &Json, (): &(), path: &str, problems: &mut Problems) -> Option<Self> {
         let mut parser = Parser::default();
         parser.value(json, path, 0);
-        if parser.bytes > MOST_BYTES {
+        if parser.bytes > MAX_BYTES {
             parser.refuse(
                 path,
                 format!(
-                    "got {} bytes of JSON, expected at most {MOST_BYTES}",
+                    "got {} bytes of JSON, expected at most {MAX_BYTES}",
                     parser.bytes
                 ),
             );
@@ -148,10 +148,10 @@ impl Value for Template {
             .iter()
             .filter(|piece| !matches!(piece, Piece::Literal(_)))
             .count();
-        if placeholders > MOST_PLACEHOLDERS {
+        if placeholders > MAX_PLACEHOLDERS {
             parser.refuse(
                 path,
-                format!("got {placeholders} placeholders, expected at most {MOST_PLACEHOLDERS}"),
+                format!("got {placeholders} placeholders, expected at most {MAX_PLACEHOLDERS}"),
             );
         }
         for (path, message) in &parser.mistakes {
@@ -206,10 +206,10 @@ impl Parser {
                     self.refuse(path, message);
                 }
             }
-            Json::List(_) | Json::Object(_) if level == MOST_LEVELS => {
+            Json::List(_) | Json::Object(_) if level == MAX_LEVELS => {
                 self.refuse(
                     path,
-                    format!("nested too deeply, expected at most {MOST_LEVELS} levels"),
+                    format!("nested too deeply, expected at most {MAX_LEVELS} levels"),
                 );
             }
             Json::List(items) => {

@@ -3,7 +3,7 @@
 use super::json_text::push_text;
 
 /// How many pointers a selection may have, and how many values may be sought.
-pub const MOST_POINTERS: usize = 32;
+pub const MAX_POINTERS: usize = 32;
 const FIELD: &str = "the field ";
 const BEGIN: &str = "it must begin with \"/\"";
 

@@ -16,7 +16,7 @@ use crate::response::refusal::{Problem, retry_after_seconds};
 use crate::store::{Claim, ClaimRef, ClaimReply, StoreError, Write, WriteReply};
 
 const FIRST_POLL: Duration = Duration::from_millis(25);
-const LONGEST_POLL: Duration = Duration::from_secs(1);
+const MAX_POLL: Duration = Duration::from_secs(1);
 /// What an upload counts while it waits for an earlier attempt: Envoy reads two HTTP/2 stream windows, of 16 MiB by default.
 const WAITING_UPLOAD_BYTES: u64 = 32 << 20;
 
@@ -432,7 +432,7 @@ fn wait_on(rule: &Rule, caller: Caller, wait: Option<Wait>, cx: &StepContext<'_>
         None => None,
         Some(wait) if cx.now >= wait.until => None,
         Some(wait) => Some(Wait {
-            pause: wait.pause.saturating_mul(2).min(LONGEST_POLL),
+            pause: wait.pause.saturating_mul(2).min(MAX_POLL),
             ..wait
         }),
     }

@@ -58,10 +58,10 @@ pub struct ExchangeEnv {
 }
 
 /// The default of `limits.held_bytes`, and a quarter of what V8 gives one VM.
-const MOST_COPIED_BYTES: u64 = 256 << 20;
+const MAX_COPIED_BYTES: u64 = 256 << 20;
 /// They wait for one turn of the proxy's event loop, so only a burst of large replays reaches this.
-const MOST_STAGED_BYTES: u64 = 64 << 20;
-const LONGEST_SAMPLE: Duration = Duration::from_secs(30);
+const MAX_STAGED_BYTES: u64 = 64 << 20;
+const MAX_SAMPLE: Duration = Duration::from_secs(30);
 const FIRST_USUAL_MILLIS: u64 = 1000;
 
 impl ExchangeEnv {
@@ -70,7 +70,7 @@ impl ExchangeEnv {
         Self {
             captured: Budget::new(config.limits.captured_bytes),
             detached: Budget::new(config.limits.detached_bytes),
-            staged: Budget::new(MOST_STAGED_BYTES),
+            staged: Budget::new(MAX_STAGED_BYTES),
             held: Budget::new(held_bytes(&config)),
             reserve: reserve_for(config.limits.detached_bytes),
             shadow_held: Budget::new(config.limits.held_bytes),
@@ -160,7 +160,7 @@ impl ExchangeEnv {
             .and_then(|index| self.usual_millis.get_mut(index));
         if let Some(usual) = usual {
             // Cap the sample so that one long stream doesn't skew the mean.
-            let sample = u64::try_from(elapsed.min(LONGEST_SAMPLE).as_millis()).unwrap_or(0);
+            let sample = u64::try_from(elapsed.min(MAX_SAMPLE).as_millis()).unwrap_or(0);
             *usual = usual.saturating_mul(7).saturating_add(sample) / 8;
         }
     }
@@ -186,7 +186,7 @@ fn held_bytes(config: &Config) -> u64 {
             .iter()
             .any(|rule| rule.execution != Execution::Inline);
     if keeps_copies {
-        config.limits.held_bytes.min(MOST_COPIED_BYTES)
+        config.limits.held_bytes.min(MAX_COPIED_BYTES)
     } else {
         config.limits.held_bytes
     }

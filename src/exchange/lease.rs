@@ -22,9 +22,9 @@ use crate::response::reply::LocalReply;
 use crate::response::verdict::RecordTerms;
 use crate::store::{ClaimRef, StoreError, Write, WriteReply};
 
-/// The minimum delay before a failed renewal is retried is the lease divided by this, capped at [`LONGEST_PAUSE`].
-const SHORTEST_PAUSE: u32 = 64;
-const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+/// The minimum delay before a failed renewal is retried is the lease divided by this, capped at [`MAX_PAUSE`].
+const MIN_PAUSE: u32 = 64;
+const MAX_PAUSE: Duration = Duration::from_secs(1);
 
 /// Returns when a lease requested at `asked_at` expires, less an eighth as a margin for clock drift and processing time.
 pub(super) fn end(asked_at: Timestamp, rule: &Rule) -> Timestamp {
@@ -150,9 +150,9 @@ impl Lease {
                 cx.count(Counter::StoreErrors);
                 // Wait a quarter of the remaining lease, so that several retries fit.
                 let left = self.asked_at.after(self.rule.lock_ttl).since(cx.now);
-                self.renew_at = cx.now.after(
-                    (left / 4).max((self.rule.lock_ttl / SHORTEST_PAUSE).min(LONGEST_PAUSE)),
-                );
+                self.renew_at = cx
+                    .now
+                    .after((left / 4).max((self.rule.lock_ttl / MIN_PAUSE).min(MAX_PAUSE)));
             }
         }
     }

@@ -22,10 +22,10 @@ use crate::request::grpc::{PREFIX_BYTES, is_call};
 use crate::request::labels::LabelReader;
 use crate::request::policy::Bypass;
 use crate::response::refusal::Problem;
-use crate::response::refusal_reply::LONGEST_ORIGIN;
+use crate::response::refusal_reply::MAX_ORIGIN;
 
 /// Envoy Gateway's default, and the least that Envoy recommends.
-const SMALLEST_BUFFER: u64 = 32 * 1024;
+const MIN_BUFFER: u64 = 32 * 1024;
 /// What an upload counts while the store answers: Envoy's default buffer.
 const PENDING_UPLOAD_BYTES: u64 = 1 << 20;
 
@@ -89,7 +89,7 @@ pub(super) fn on_head(
         origin: head
             .headers
             .first("origin")
-            .filter(|origin| origin.len() <= LONGEST_ORIGIN)
+            .filter(|origin| origin.len() <= MAX_ORIGIN)
             .map(<[u8]>::to_vec),
         marks: HeadersToStrip::of_covered(&rule, head.headers),
         held: cx.env.held.begin(key.caller()),
@@ -338,7 +338,7 @@ impl Reading {
         // A full buffer and a silent client look the same, so neither is refused earlier.
         if is_silent
             && cx.env.config.body_from == BodyFrom::Reader
-            && self.request.held.bytes() >= SMALLEST_BUFFER
+            && self.request.held.bytes() >= MIN_BUFFER
         {
             cx.push(Effect::Warn(Warning::BodyStalled));
         }

@@ -6,7 +6,7 @@
 
 use std::rc::Rc;
 
-use crate::config::LEAST_EXECUTION_BYTES;
+use crate::config::MIN_EXECUTION_BYTES;
 use crate::quota::budget::{Budget, QuotaError, Reservation};
 use crate::request::caller::Caller;
 
@@ -51,7 +51,7 @@ impl ExecutionMemory {
         let bytes = request_bytes.saturating_add(response_bytes - reserved.bytes());
         Ok(Self {
             request_bytes,
-            own: detached.reserve(caller, bytes.max(LEAST_EXECUTION_BYTES))?,
+            own: detached.reserve(caller, bytes.max(MIN_EXECUTION_BYTES))?,
             reserved,
         })
     }

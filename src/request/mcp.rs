@@ -7,7 +7,7 @@ use crate::http::headers::HeaderBlock;
 
 pub(crate) const SESSION_ID: &str = "mcp-session-id";
 /// An id outlives the reservation for its body, and a refusal may repeat it.
-const LONGEST_ID: usize = 1024;
+const MAX_ID: usize = 1024;
 
 /// A request under a rule with `mcp`.
 #[derive(Debug)]
@@ -42,7 +42,7 @@ impl McpCall {
             .and_then(|id| str::from_utf8(id).ok())
             .filter(|id| is_id(id));
         let id = id.ok_or_else(|| {
-            format!("The JSON-RPC id must be a string or a number of at most {LONGEST_ID} bytes")
+            format!("The JSON-RPC id must be a string or a number of at most {MAX_ID} bytes")
         })?;
         self.id.get_or_init(|| id.into());
         Ok(())
@@ -50,7 +50,7 @@ impl McpCall {
 }
 
 fn is_id(json: &str) -> bool {
-    json.len() <= LONGEST_ID
+    json.len() <= MAX_ID
         && (serde_json::from_slice::<String>(json.as_bytes()).is_ok()
             || serde_json::from_slice::<serde_json::Number>(json.as_bytes()).is_ok())
 }

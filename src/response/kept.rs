@@ -2,7 +2,7 @@
 
 use super::grpc_status::is_protected_grpc;
 use super::replay::{
-    FIRST_TIME, FIRST_TRACE, are_remarks, has_cors, is_kept_by_tombstones, kept_fields,
+    FIRST_TIME, FIRST_TRACE, are_annotations, has_cors, is_kept_by_tombstones, kept_fields,
     tombstone_headers,
 };
 use super::reply::fit_a_reply;
@@ -129,7 +129,7 @@ impl Kept {
     /// Adds the trailers that follow `body_bytes`.
     pub fn add_trailers(&mut self, all: &HeaderBlock, body_bytes: u64, is_grpc: bool, rule: &Rule) {
         let lines: Vec<_> = kept_fields(all, is_grpc, rule).collect();
-        if lines.is_empty() || are_remarks(all) {
+        if lines.is_empty() || are_annotations(all) {
             return;
         }
         let size: u64 = lines

@@ -15,7 +15,7 @@ use crate::request::key::{IdempotencyKey, StoreKey};
 use crate::request::mcp::McpCall;
 
 /// The longest `Origin` that is retained. Browsers send shorter ones.
-pub const LONGEST_ORIGIN: usize = 1024;
+pub const MAX_ORIGIN: usize = 1024;
 
 const ALLOW_CREDENTIALS: &[u8] = b"access-control-allow-credentials";
 
@@ -74,7 +74,7 @@ impl RefusalContext {
         let origin = origin
             .as_ref()
             .map(O::as_ref)
-            .filter(|origin| (1..=LONGEST_ORIGIN).contains(&origin.len()));
+            .filter(|origin| (1..=MAX_ORIGIN).contains(&origin.len()));
         Self {
             rule: Some(Rc::clone(rule)),
             origin: origin.map(Box::from),

@@ -138,7 +138,7 @@ pub fn status_of(response: &[u8]) -> Option<Vec<u8>> {
 
 /// Whether all trailers are Envoy's own annotations, such as decompressor byte counts, which can be ignored.
 #[must_use]
-pub fn are_remarks(trailers: &HeaderBlock) -> bool {
+pub fn are_annotations(trailers: &HeaderBlock) -> bool {
     trailers
         .iter()
         .all(|(name, _)| name.starts_with(b"x-envoy-"))
@@ -251,7 +251,7 @@ mod tests {
     #[test]
     fn only_envoys_own_trailers_are_remarks() {
         let remarks = |names: &[&str]| {
-            are_remarks(&HeaderBlock::from_pairs(
+            are_annotations(&HeaderBlock::from_pairs(
                 names.iter().map(|name| (*name, "1")),
             ))
         };

@@ -97,8 +97,8 @@ pub(crate) fn is_made_grpc(own: &HeaderBlock, made: &HeaderBlock) -> bool {
 /// filter adds.
 #[must_use]
 pub fn fit_a_reply<'a>(lines: impl IntoIterator<Item = (&'a [u8], &'a [u8])>) -> bool {
-    const MOST_LINES: usize = 1000;
-    const MOST_BYTES: usize = (1024 - 16) * 1024;
+    const MAX_LINES: usize = 1000;
+    const MAX_BYTES: usize = (1024 - 16) * 1024;
     /// Two sizes and two NULs.
     const FRAMING: usize = 10;
     let (mut count, mut bytes) = (0_usize, 0_usize);
@@ -109,7 +109,7 @@ pub fn fit_a_reply<'a>(lines: impl IntoIterator<Item = (&'a [u8], &'a [u8])>) ->
             .saturating_add(value.len())
             .saturating_add(FRAMING);
     }
-    count <= MOST_LINES && bytes <= MOST_BYTES
+    count <= MAX_LINES && bytes <= MAX_BYTES
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ use crate::response::outcome::ResponseFacts;
 /// The largest part of a response's body that is held back, in bytes. Envoy resets a response of which it holds more than its buffer bound,
 /// and no attribute tells that bound. It is the listener's `per_connection_buffer_limit_bytes` for HTTP/1, for which 32 KiB is the least that
 /// Envoy's documentation recommends, and the stream's window for HTTP/2, which is never below 64 KiB.
-const MOST_HELD_BYTES: usize = 16 * 1024;
+const MAX_HELD_BYTES: usize = 16 * 1024;
 
 /// An exchange and its stream state.
 pub struct Entry {
@@ -344,7 +344,7 @@ impl Entry {
 
     /// Decides whether to hold the `size` buffered response bytes.
     pub fn response_body_action(&mut self, size: usize, end: bool) -> Action {
-        if size > MOST_HELD_BYTES {
+        if size > MAX_HELD_BYTES {
             self.exchange.let_response_go();
         }
         let action = match self.response_action() {

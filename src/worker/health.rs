@@ -19,7 +19,7 @@ pub use crate::store::redis::context::GRACE;
 use crate::store::redis::context::grace_for;
 
 /// The minimum tolerance for a late probe. An idle worker ticks twice a second.
-const SHORTEST_MARGIN: Duration = Duration::from_secs(1);
+const MIN_MARGIN: Duration = Duration::from_secs(1);
 /// How often a worker shares store health.
 const SHARE_PAUSE: Duration = Duration::from_millis(500);
 
@@ -78,7 +78,7 @@ impl Health {
             probe: None,
             grace: grace_for(timeout),
             silence,
-            gap: silence.saturating_add((silence / 4).max(SHORTEST_MARGIN)),
+            gap: silence.saturating_add((silence / 4).max(MIN_MARGIN)),
             name: format!("idem:answers:{store_name}"),
             next_share: Timestamp::default(),
             has_failed: false,

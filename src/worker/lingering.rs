@@ -14,9 +14,9 @@ pub const RECEIVED: [&str; 2] = ["request", "total_size"];
 /// A client sends a body up to this size without waiting for Envoy to read it.
 const SENT_AT_ONCE: u64 = 32 * 1024;
 /// A client may wait for an answer first, and Envoy reads no more once its buffer has filled before the reply.
-const LONGEST_SILENCE: Duration = Duration::from_secs(1);
+const MAX_SILENCE: Duration = Duration::from_secs(1);
 /// Half the time for which GitHub waits for an answer.
-const LONGEST_DELAY: Duration = Duration::from_secs(5);
+const MAX_DELAY: Duration = Duration::from_secs(5);
 
 /// Returns the value of [`RECEIVED`] at the end of a large request whose length is known, and whose body is on its way.
 pub fn size_of_upload(headers: &HeaderBlock) -> Option<u64> {
@@ -50,7 +50,7 @@ impl Lingering {
             size,
             received,
             progress_at: now,
-            until: now.after(LONGEST_DELAY),
+            until: now.after(MAX_DELAY),
         })
     }
 
@@ -59,6 +59,6 @@ impl Lingering {
         if received > self.received {
             (self.received, self.progress_at) = (received, now);
         }
-        received >= self.size || now >= self.until || now.since(self.progress_at) >= LONGEST_SILENCE
+        received >= self.size || now >= self.until || now.since(self.progress_at) >= MAX_SILENCE
     }
 }

@@ -4,13 +4,13 @@ use super::host::Host;
 use super::store::Backend;
 use crate::clock::Timestamp;
 use crate::config::{
-    Config, LEAST_BYTES_PER_RECORD, Mode, RedisConfig, SharedDataConfig, StoreConfig,
+    Config, MIN_BYTES_PER_RECORD, Mode, RedisConfig, SharedDataConfig, StoreConfig,
 };
 use crate::exchange::{Records, ShadowTable};
 use crate::quota::usage::{Usage, Witness};
 
 /// Covers a record of shadow mode, whose response is a status and a hash.
-const BYTES_PER_SHADOW_RECORD: u64 = LEAST_BYTES_PER_RECORD + 192;
+const BYTES_PER_SHADOW_RECORD: u64 = MIN_BYTES_PER_RECORD + 192;
 
 /// Behind the store service, the labels of open records may take `max_bytes` divided by this.
 const BYTES_PER_LABEL_BYTE: u64 = 8;

@@ -19,7 +19,7 @@ use crate::store::outbox::spilled_claims;
 use crate::store::{StoreError, WriteReply};
 
 /// The most claims in a notice.
-const MOST_CLAIMS: usize = 64;
+const MAX_CLAIMS: usize = 64;
 
 /// One worker's view of the notices.
 #[derive(Debug)]
@@ -53,7 +53,7 @@ impl SpillIndex {
             let (all, remaining) = spilled_claims(spill.bytes());
             let (mut claims, mut bytes) = (Vec::new(), Vec::new());
             // Retries may have taken over the oldest claims, so the sample spans the whole spill.
-            for claim in all.iter().step_by(all.len() / MOST_CLAIMS + 1) {
+            for claim in all.iter().step_by(all.len() / MAX_CLAIMS + 1) {
                 claims.extend_from_slice(claim.key.bytes());
                 claims.extend_from_slice(claim.owner.bytes());
             }

@@ -98,7 +98,7 @@ pub enum Asked {
 }
 
 /// The timeout of operations that the host transports.
-const LONGEST_OPERATION: Duration = Duration::from_millis(500);
+const MAX_OPERATION: Duration = Duration::from_millis(500);
 
 /// The pending operations on a remote store.
 #[derive(Debug)]
@@ -122,7 +122,7 @@ impl Remote {
     pub fn new(config: &Config, store_name: &str) -> Self {
         let timeout = match &config.store {
             StoreConfig::Redis(redis) => redis.timeout,
-            StoreConfig::SharedData(_) => LONGEST_OPERATION,
+            StoreConfig::SharedData(_) => MAX_OPERATION,
         };
         Self {
             health: Health::of(config, store_name),

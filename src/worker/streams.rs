@@ -13,7 +13,7 @@ use crate::http::protocol::is_grpc;
 use crate::http::retry_guard;
 use crate::metrics::Counter;
 use crate::response::outcome::{ClosingFacts, ResponseFacts, VIA_UPSTREAM};
-use crate::response::replay::are_remarks;
+use crate::response::replay::are_annotations;
 
 /// The `response.code_details` of Envoy's own 413.
 const BUFFER_EXCEEDED: &[u8] = b"request_payload_too_large";
@@ -97,7 +97,9 @@ impl<H: Host> Worker<H> {
                     Some(Vec::new())
                 };
                 let event = match &body {
-                    Some(chunk) if has_remarks_only(host, stream, HeaderMap::RequestTrailers) => {
+                    Some(chunk)
+                        if has_only_annotations(host, stream, HeaderMap::RequestTrailers) =>
+                    {
                         Event::RequestBody {
                             chunk,
                             arrived: 0,
@@ -339,7 +341,7 @@ fn request_body<H: Host>(host: &H, stream: StreamId, start: usize, size: usize) 
 }
 
 /// Whether the trailers are only Envoy's annotations.
-fn has_remarks_only<H: Host>(host: &H, stream: StreamId, trailers: HeaderMap) -> bool {
+fn has_only_annotations<H: Host>(host: &H, stream: StreamId, trailers: HeaderMap) -> bool {
     host.headers(stream, trailers)
-        .is_ok_and(|trailers| are_remarks(&trailers))
+        .is_ok_and(|trailers| are_annotations(&trailers))
 }

@@ -9,7 +9,7 @@ use crate::config::{Config, InFlight, StoreConfig};
 const LONGEST: Duration = Duration::from_millis(100);
 const SHORTEST: Duration = Duration::from_millis(5);
 /// Ten times the first poll interval of a waiting duplicate.
-const SHORTEST_WAIT: Duration = Duration::from_millis(250);
+const MIN_WAIT: Duration = Duration::from_millis(250);
 /// The idle tick. Even without traffic, a worker must adopt spilled writes before their leases expire.
 const IDLE: Duration = Duration::from_millis(500);
 /// Ticks without work before the worker counts as idle.
@@ -46,7 +46,7 @@ impl Ticker {
             .chain(call_ends)
             .chain(responses)
             .chain(store_timeout)
-            .chain(waits.then_some(SHORTEST_WAIT))
+            .chain(waits.then_some(MIN_WAIT))
             .min();
         let period = shortest.map_or(LONGEST, |time| (time / 10).clamp(SHORTEST, LONGEST));
         Self {

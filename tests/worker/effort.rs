@@ -12,7 +12,7 @@ use crate::{SECOND, configuration};
 
 const LARGE: usize = 256_000;
 /// This many large responses are 4 MiB.
-const MOST_LARGE: usize = 17;
+const MAX_LARGE: usize = 17;
 
 /// Each response is below the 64 KiB that count as one more reply.
 #[test]
@@ -68,8 +68,8 @@ fn failing_writes_get_their_tombstones_over_several_callbacks() {
         proxy.memory.pass(SECOND / 100);
         proxy.worker.on_tick();
     }
-    assert_eq!(most_outcomes, MOST_LARGE);
-    assert!((1..=MOST_LARGE).contains(&most_degraded), "{most_degraded}");
+    assert_eq!(most_outcomes, MAX_LARGE);
+    assert!((1..=MAX_LARGE).contains(&most_degraded), "{most_degraded}");
     assert_eq!(proxy.gauge(Gauge::Outbox), 0);
     for key in 0..WRITES {
         let retry = proxy.post(&format!("k{key}"), "b");

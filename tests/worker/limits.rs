@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use idempotency::config::{self, LEAST_BYTES_PER_RECORD};
+use idempotency::config::{self, MIN_BYTES_PER_RECORD};
 use idempotency::metrics::Counter;
 use serde_json::{Value, json};
 use simulation::proxy::{Memory, Proxy, Request};
@@ -110,7 +110,7 @@ fn max_records_of_the_embedded_table_fit() {
 fn max_bytes_keeps_that_many_bytes_of_responses() {
     const RECORDS: usize = 1_000;
     for (setting, index) in [
-        (EMBEDDED, RECORDS * LEAST_BYTES_PER_RECORD as usize),
+        (EMBEDDED, RECORDS * MIN_BYTES_PER_RECORD as usize),
         (REDIS, 0),
     ] {
         for rule in crowds() {

@@ -10,7 +10,7 @@ use idempotency_options::Handling;
 use crate::exit::Failure;
 
 /// The limit of `max_request_body_bytes`.
-const LONGEST_BODY: u64 = 16 << 20;
+const MAX_BODY: u64 = 16 << 20;
 const REQUESTS: &str = "Covered requests";
 
 #[derive(Debug, Clone, clap::Args)]
@@ -156,7 +156,7 @@ fn parse_prefix(text: &str) -> Result<String, &'static str> {
 }
 
 fn parse_max_body(text: &str) -> Result<String, &'static str> {
-    if parse_size(text)? > LONGEST_BODY {
+    if parse_size(text)? > MAX_BODY {
         return Err(
             "expected at most 16MiB, because Envoy holds the body; docs/reference/settings.md has \"unlimited\" for more",
         );

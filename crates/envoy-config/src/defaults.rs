@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use idempotency::config::LEAST_BYTES_PER_RECORD;
+use idempotency::config::MIN_BYTES_PER_RECORD;
 
 /// New keys per second for which the embedded store has room, unless `--rate` says otherwise.
 pub const RATE: u32 = 10;
@@ -14,7 +14,7 @@ pub const TIMEOUT: Duration = Duration::from_secs(30);
 /// The least time that the file of `init --upstream` gives an execution, unless `--execute-timeout` says otherwise.
 pub const LATE_EXECUTION: Duration = Duration::from_mins(2);
 /// Room for a response of 1 KiB on average, with what the table adds to it.
-const BYTES_PER_RECORD: u64 = LEAST_BYTES_PER_RECORD + 1200;
+const BYTES_PER_RECORD: u64 = MIN_BYTES_PER_RECORD + 1200;
 const MEBIBYTE: u64 = 1 << 20;
 
 /// The size of an embedded store.

@@ -9,10 +9,10 @@ pub const ROUTE_SECONDS: f64 = 15.0;
 /// The listener's buffer for a request, unless a rule needs more.
 pub const USUAL_BUFFER_BYTES: u64 = 2_097_152;
 /// How many header lines `run` takes in a request or a response. Envoy's default is 100, and a Wasm module can read 1,024.
-pub const MOST_HEADERS: u32 = 500;
+pub const MAX_HEADERS: u32 = 500;
 /// Envoy's default for the window of an HTTP/2 stream.
 const USUAL_HTTP2_WINDOW: u64 = 16 << 20;
-const LARGEST_HTTP2_WINDOW: u64 = (1 << 31) - 1;
+const MAX_HTTP2_WINDOW: u64 = (1 << 31) - 1;
 
 /// The longest request body that a rule makes Envoy hold.
 pub fn largest_body(config: &Config) -> u64 {
@@ -37,8 +37,7 @@ pub fn buffer_limit(config: &Config) -> u64 {
 /// The window that a gRPC call needs to fill the buffer, if Envoy's default is too small.
 pub fn http2_window(config: &Config) -> Option<u64> {
     let buffer = buffer_limit(config);
-    (config.protects_grpc() && buffer > USUAL_HTTP2_WINDOW)
-        .then(|| buffer.min(LARGEST_HTTP2_WINDOW))
+    (config.protects_grpc() && buffer > USUAL_HTTP2_WINDOW).then(|| buffer.min(MAX_HTTP2_WINDOW))
 }
 
 /// The route times out just before the filter would, and so tells it how the execution ended.

@@ -15,7 +15,7 @@ use crate::timeouts::Timeouts;
 /// The range of `wait_timeout`.
 const WAIT: (Duration, Duration) = (Duration::from_secs(1), Duration::from_mins(5));
 /// It leaves room for a number within the 64 characters of a rule's name.
-const LONGEST_NAME: usize = 56;
+const MAX_NAME: usize = 56;
 
 #[derive(Template)]
 #[template(path = "starter/plain.yaml", escape = "none")]
@@ -187,7 +187,7 @@ impl Starter<'_> {
                 .split(|one: char| !one.is_ascii_alphanumeric())
                 .filter(|word| !word.is_empty());
             let mut name = words.collect::<Vec<_>>().join("-");
-            name.truncate(LONGEST_NAME);
+            name.truncate(MAX_NAME);
             if name.is_empty() {
                 name.push_str("default");
             }

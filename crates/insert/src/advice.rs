@@ -4,11 +4,11 @@ use idempotency::config::{Config, OnAbandoned, Rule, Scope, ScopePart};
 use idempotency_lint::envoy::{ConnectionManager, HttpFilter, RouteTable};
 use idempotency_manifest::Manifest;
 
-use crate::remark::Remark;
+use crate::diagnostic::Diagnostic;
 
-pub fn on_rules(config: &Config, warnings: &mut Vec<Remark>) {
+pub fn on_rules(config: &Config, warnings: &mut Vec<Diagnostic>) {
     if let Some(rate) = config.sustained_keys_per_100_seconds() {
-        warnings.push(Remark::general(format!(
+        warnings.push(Diagnostic::general(format!(
             "the embedded store forgets its records at a restart, and each Envoy has its own, so retries then run again. It takes {}.{:02} \
              new keys per second\n  -> add --redis HOST:PORT",
             rate / 100,
@@ -22,7 +22,7 @@ pub fn on_rules(config: &Config, warnings: &mut Vec<Remark>) {
             .map(|rule| &*rule.name)
             .collect();
         if !names.is_empty() {
-            warnings.push(Remark::general(format!(
+            warnings.push(Diagnostic::general(format!(
                 "rule {}: {what}\n  -> for payments, set {remedy}",
                 names.join(", ")
             )));
@@ -45,11 +45,11 @@ pub fn on_listener(
     manifest: &Manifest,
     (manager, place): (ConnectionManager<'_>, usize),
     config: &Config,
-    warnings: &mut Vec<Remark>,
+    warnings: &mut Vec<Diagnostic>,
 ) {
     let table = manager.routes(manifest).filter(|_| !manager.uses_rds());
     if !table.is_some_and(|it| RouteTable::from(&it.node).lists_all_routes()) {
-        warnings.push(Remark::at(
+        warnings.push(Diagnostic::at(
             manager.route_source_span().line,
             "routes from RDS, from scopes or from a matcher are not changed, and keep their timeouts\n  -> see that none hedges or \
              mirrors a covered request, or has retries that the retry guard doesn't cover, now or later. One that retries \
@@ -72,7 +72,7 @@ pub fn on_listener(
         if let ScopePart::Header(name) = part
             && !manager.may_set_header(name)
         {
-            warnings.push(Remark::general(format!(
+            warnings.push(Diagnostic::general(format!(
                 "no filter sets {name}, so a client can pose as another caller, unless a proxy in front sets it\n  -> let your \
                  authentication set it, or use a claim of jwt_authn as the scope"
             )));

@@ -9,16 +9,16 @@ use idempotency_manifest::InputError;
 use idempotency_manifest::edit::Part;
 use serde_json::{Map, Value};
 
-use crate::remark::{Error, Remark, found};
+use crate::diagnostic::{Diagnostic, Error, found};
 
 pub const FILTERS: &str = "http_filters";
 const PAYLOAD: &str = "payload_in_metadata";
 
 /// The filter's position: as late as it can be, since any filter may authenticate, and those in front keep the client's connection.
-pub fn place(manager: ConnectionManager<'_>, config: &Config) -> Result<usize, Remark> {
+pub fn place(manager: ConnectionManager<'_>, config: &Config) -> Result<usize, Diagnostic> {
     let filters = manager.http_filters();
     let Some((_, others)) = filters.split_last().filter(|(last, _)| last.is_router()) else {
-        return Err(Remark::at(
+        return Err(Diagnostic::at(
             manager.span().line,
             "the last of these http_filters is not the router: add it",
         ));
@@ -36,7 +36,7 @@ pub fn place(manager: ConnectionManager<'_>, config: &Config) -> Result<usize, R
     let place = others.len() - behind.count();
     match others.iter().take(place).find(is_transcoder) {
         None => Ok(place),
-        Some(transcoder) => Err(Remark::at(
+        Some(transcoder) => Err(Diagnostic::at(
             transcoder.span().line,
             "the idempotency filter must be in front of the transcoder, and behind the filters that follow it: move the \
              transcoder right before the router",
@@ -76,7 +76,7 @@ pub fn provide_claims(
     manager: ConnectionManager<'_>,
     config: &Config,
     part: &mut Part,
-    changes: &mut Vec<Remark>,
+    changes: &mut Vec<Diagnostic>,
 ) -> Result<(), Error> {
     let filters = manager.http_filters();
     let providers: Vec<_> = (0..)
@@ -101,7 +101,7 @@ pub fn provide_claims(
         let message = format!(
             "jwt_authn leaves the claims under {own}, and a scope reads {key}: set metadata_key: {own} in that scope"
         );
-        return Err(Remark::at(first.span_at(&[PAYLOAD]).line, message).into());
+        return Err(Diagnostic::at(first.span_at(&[PAYLOAD]).line, message).into());
     }
     let names_issuer =
         |rule| claims(rule).next().is_none() || claims(rule).any(|(claim, _)| claim == "iss");
@@ -110,13 +110,13 @@ pub fn provide_claims(
             "jwt_authn has several providers, which may give two callers the same claim: add \
              {{ jwt_claim: iss, metadata_key: {key} }} to the scope"
         );
-        return Err(Remark::at(first.line, message).into());
+        return Err(Diagnostic::at(first.line, message).into());
     }
     for (index, (name, provider)) in providers {
         let config = part.find_mut(&format!("{FILTERS}[{index}].typed_config"));
         let own = config.and_then(|config| config.at_mut(&["providers", name]));
         found(own, provider.span())?.set(PAYLOAD, Part::from_text(key));
-        changes.push(Remark::at(
+        changes.push(Diagnostic::at(
             provider.line,
             format!("the provider {name} has {PAYLOAD}: {key}, for the scope"),
         ));
@@ -147,7 +147,7 @@ fn claims(rule: &Rule) -> impl Iterator<Item = (&str, &str)> {
 pub fn keep_own_replies(
     manager: ConnectionManager<'_>,
     part: &mut Part,
-    changes: &mut Vec<Remark>,
+    changes: &mut Vec<Diagnostic>,
 ) -> Result<(), Error> {
     if let Some(replies) = part.get_mut("local_reply_config") {
         replies.insert(
@@ -156,7 +156,7 @@ pub fn keep_own_replies(
             Part::parse(include_str!("../parts/own-replies.yaml"))?,
         );
         let line = replies.line().unwrap_or(manager.span().line);
-        changes.push(Remark::at(
+        changes.push(Diagnostic::at(
             line,
             "local_reply_config has a first mapper, which leaves the filter's responses as they are",
         ));

@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use idempotency::config::Config;
 use idempotency_manifest::edit::Part;
 
-use crate::remark::Remark;
+use crate::diagnostic::Diagnostic;
 use crate::routes::TABLE;
 
 const ALLOWED: &str = "allow_headers";
 
-pub fn allow_keys(config: &Config, manager: &mut Part, changes: &mut Vec<Remark>) {
+pub fn allow_keys(config: &Config, manager: &mut Part, changes: &mut Vec<Diagnostic>) {
     let keyed = config
         .active_rules()
         .filter(|rule| rule.key_from.is_empty());
@@ -44,7 +44,7 @@ pub fn allow_keys(config: &Config, manager: &mut Part, changes: &mut Vec<Remark>
             ALLOWED,
             Part::from_text(format!("{list},{missing}").trim_start_matches(',')),
         );
-        changes.push(Remark {
+        changes.push(Diagnostic {
             line,
             message: format!(
                 "CORS also allows the header {missing}, so that a browser can send a key"

@@ -5,7 +5,7 @@ use envoy_config::snippet::Entries;
 use idempotency_manifest::edit::{Document, EditError, Part};
 
 use crate::chain::FILTERS;
-use crate::remark::Error;
+use crate::diagnostic::Error;
 use crate::routes::{Routes, TABLE};
 use crate::{Inserted, guard};
 

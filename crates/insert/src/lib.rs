@@ -16,11 +16,11 @@
 mod advice;
 mod chain;
 mod cors;
+mod diagnostic;
 mod execution;
 mod guard;
 mod limits;
 mod listeners;
-mod remark;
 mod resources;
 mod route_plan;
 mod routes;
@@ -33,8 +33,8 @@ use idempotency_lint::envoy::ConnectionManager;
 use idempotency_manifest::edit::Document;
 use idempotency_manifest::{File, Manifest};
 
+pub use self::diagnostic::{Diagnostic, Error};
 use self::execution::Executions;
-pub use self::remark::{Error, Remark};
 use self::route_plan::Planner;
 use self::routes::Routes;
 
@@ -46,13 +46,13 @@ pub struct Insertion<'a> {
     pub listeners: &'a [String],
 }
 
-/// A bootstrap with the filter. The lines of the remarks are those of the user's file.
+/// A bootstrap with the filter. The lines of the diagnostics are those of the user's file.
 #[derive(Debug, Default)]
 pub struct Inserted {
     pub text: String,
     /// What is different outside the filter's own parts.
-    pub changes: Vec<Remark>,
-    pub warnings: Vec<Remark>,
+    pub changes: Vec<Diagnostic>,
+    pub warnings: Vec<Diagnostic>,
 }
 
 pub fn insert(file: &File, insertion: &Insertion<'_>) -> Result<Inserted, Error> {
@@ -79,7 +79,7 @@ pub fn insert(file: &File, insertion: &Insertion<'_>) -> Result<Inserted, Error>
     )?;
     let printed = document.print()?;
     for line in &printed.written_out {
-        result.changes.push(Remark::at(
+        result.changes.push(Diagnostic::at(
             *line,
             "the alias is written out, because only one of its places changes",
         ));
@@ -88,8 +88,8 @@ pub fn insert(file: &File, insertion: &Insertion<'_>) -> Result<Inserted, Error>
     result
         .warnings
         .extend(verdict::judge(&file.name, &printed)?);
-    remark::tidy(&mut result.changes);
-    remark::tidy(&mut result.warnings);
+    diagnostic::tidy(&mut result.changes);
+    diagnostic::tidy(&mut result.warnings);
     Ok(Inserted {
         text: printed.text,
         ..result
@@ -107,7 +107,7 @@ fn protect(
     let config = filter.config;
     let place = chain::place(manager, config)?;
     limits::raise(manager, config, &mut document.root, &mut result.changes)?;
-    let part = remark::found(document.root.find_mut(manager.path()), manager.span())?;
+    let part = diagnostic::found(document.root.find_mut(manager.path()), manager.span())?;
     cors::allow_keys(config, part, &mut result.changes);
     let routes = Routes::new(&Planner::new(manifest, manager, place, config), config);
     let cluster = executions.serve(part, place, &routes, filter, result)?;
@@ -116,7 +116,9 @@ fn protect(
     if let Some(router) = manager.http_filters().last() {
         let message =
             "the router has the retry guard, so that no retry sends a covered request twice";
-        result.changes.push(Remark::at(router.span().line, message));
+        result
+            .changes
+            .push(Diagnostic::at(router.span().line, message));
     }
     chain::provide_claims(manager, config, part, &mut result.changes)?;
     chain::keep_own_replies(manager, part, &mut result.changes)?;

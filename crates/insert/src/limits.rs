@@ -6,13 +6,13 @@ use idempotency::config::Config;
 use idempotency_lint::envoy::{ConnectionManager, Field};
 use idempotency_manifest::edit::Part;
 
-use crate::remark::{Error, Remark, found};
+use crate::diagnostic::{Diagnostic, Error, found};
 
 pub fn raise(
     manager: ConnectionManager<'_>,
     config: &Config,
     root: &mut Part,
-    changes: &mut Vec<Remark>,
+    changes: &mut Vec<Diagnostic>,
 ) -> Result<(), Error> {
     let mut set = |path: &str, (name, span), value: String, why: &str| -> Result<(), Error> {
         let owner = found(root.find_mut(path), span)?;
@@ -22,7 +22,10 @@ pub fn raise(
             "http_filters"
         };
         owner.set_before(next, name, Part::parse(&value)?);
-        changes.push(Remark::at(span.line, format!("{name} is {value}, {why}")));
+        changes.push(Diagnostic::at(
+            span.line,
+            format!("{name} is {value}, {why}"),
+        ));
         Ok(())
     };
     let buffer = manager

@@ -3,7 +3,7 @@
 use idempotency_lint::envoy::{ConnectionManager, Listener};
 use idempotency_manifest::{Host, Manifest};
 
-use crate::remark::{Error, Remark};
+use crate::diagnostic::{Diagnostic, Error};
 
 /// Each filter chain of a listener has its own manager.
 pub fn choose<'m>(
@@ -15,7 +15,7 @@ pub fn choose<'m>(
         .find(|filter| filter.host != Host::None)
     {
         let message = "it has the idempotency filter already: give the file without it, which stays the source";
-        return Err(Remark {
+        return Err(Diagnostic {
             line: is_own(&filter.path).then_some(filter.settings.line),
             message: message.into(),
         }
@@ -39,7 +39,7 @@ pub fn choose<'m>(
     if listeners.is_empty() {
         let message = "it has no listener for HTTP under static_resources. For listeners from elsewhere, leave out \
                        --into, and add the printed parts there";
-        return Err(Remark::general(message).into());
+        return Err(Diagnostic::general(message).into());
     }
     if wanted.is_empty() && listeners.len() > 1 {
         return Err(Error::Choice(format!(

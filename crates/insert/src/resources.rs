@@ -4,9 +4,9 @@ use envoy_config::blocks::{INTERNAL_LISTENERS, Store};
 use idempotency_manifest::edit::Part;
 use idempotency_manifest::{Manifest, Placed, Span};
 
+use crate::diagnostic::{Diagnostic, Error, found};
 use crate::execution::Executions;
 use crate::listeners::is_own;
-use crate::remark::{Error, Remark, found};
 
 const EXTENSIONS: &str = "bootstrap_extensions";
 
@@ -46,7 +46,7 @@ pub fn add(
     Ok(())
 }
 
-fn check_name(part: &Part, known: &[Placed]) -> Result<(), Remark> {
+fn check_name(part: &Part, known: &[Placed]) -> Result<(), Diagnostic> {
     let Some(taken) = known
         .iter()
         .find(|it| part.get("name") == Some(&Part::from_text(it.name())))
@@ -57,7 +57,7 @@ fn check_name(part: &Part, known: &[Placed]) -> Result<(), Remark> {
         "the filter needs the name {} for a part of its own: rename yours, or choose another store.redis.cluster or execute_cluster",
         taken.name()
     );
-    Err(Remark {
+    Err(Diagnostic {
         line: is_own(&taken.path).then_some(taken.node.line),
         message,
     })

@@ -13,7 +13,7 @@ use idempotency_lint::envoy::{RouteLevel, SAFE_RETRIES};
 use idempotency_manifest::edit::Part;
 use serde_json::json;
 
-use crate::remark::{Error, Remark, found};
+use crate::diagnostic::{Diagnostic, Error, found};
 use crate::route_plan::{Fault, Plan, Planner, Resets, Takes};
 use crate::{Inserted, guard};
 
@@ -70,7 +70,7 @@ impl Routes {
                 .chain(self.describe_resets(plan));
             result
                 .changes
-                .extend(changes.map(|message| Remark::at(plan.span.line, message)));
+                .extend(changes.map(|message| Diagnostic::at(plan.span.line, message)));
         }
 
         for plan in self
@@ -83,7 +83,9 @@ impl Routes {
                  generate the file again when you change the mode",
                 plan.losses()
             );
-            result.warnings.push(Remark::at(plan.span.line, message));
+            result
+                .warnings
+                .push(Diagnostic::at(plan.span.line, message));
         }
 
         Ok(())
@@ -284,19 +286,19 @@ impl Plan {
         let message = format!(
             "a detached request has execute_timeout ({shown}) in place of the route's timeout ({own}){tries}"
         );
-        result.changes.push(Remark::at(line, message));
+        result.changes.push(Diagnostic::at(line, message));
         if self.own_timeout > limit.as_secs_f64() {
             let message = format!(
                 "a detached request now fails after {shown}, and its retry gets 424\n  -> raise execute_timeout above {own}"
             );
-            result.warnings.push(Remark::at(line, message));
+            result.warnings.push(Diagnostic::at(line, message));
         }
         for (_, rule) in self.execute_timeouts.iter().filter(|(own, _)| *own > limit) {
             let message = format!(
                 "the route ends requests of rule {rule} after {shown}, the shortest execute_timeout of its rules\n  -> give \
                  the rules the same execute_timeout, or routes of their own"
             );
-            result.warnings.push(Remark::at(line, message));
+            result.warnings.push(Diagnostic::at(line, message));
         }
     }
 

@@ -5,8 +5,8 @@ use idempotency_lint::{Code, Finding, Severity, findings};
 use idempotency_manifest::File;
 use idempotency_manifest::edit::Printed;
 
+use crate::diagnostic::{self, Diagnostic, Error};
 use crate::listeners::is_own;
-use crate::remark::{self, Error, Remark};
 
 /// `validate` only warns of these, where it can't be sure or the user may have a reason. Each can run a request twice.
 const UNSAFE: [Code; 4] = [
@@ -17,7 +17,7 @@ const UNSAFE: [Code; 4] = [
 ];
 
 /// Returns the warnings.
-pub fn judge(name: &str, printed: &Printed) -> Result<Vec<Remark>, Error> {
+pub fn judge(name: &str, printed: &Printed) -> Result<Vec<Diagnostic>, Error> {
     let mut found = findings(File {
         name: name.to_owned(),
         bytes: printed.text.clone().into_bytes(),
@@ -27,21 +27,21 @@ pub fn judge(name: &str, printed: &Printed) -> Result<Vec<Remark>, Error> {
     let (faults, warnings): (Vec<_>, Vec<_>) = found
         .iter()
         .partition(|it| it.severity == Severity::Error || UNSAFE.contains(&it.code));
-    let remarks = |findings: Vec<&Finding>| {
+    let diagnostics = |findings: Vec<&Finding>| {
         findings
             .into_iter()
-            .map(|it| remark(it, printed))
+            .map(|it| diagnostic(it, printed))
             .collect::<Vec<_>>()
     };
     if faults.is_empty() {
-        return Ok(remarks(warnings));
+        return Ok(diagnostics(warnings));
     }
-    let mut faults = remarks(faults);
-    remark::tidy(&mut faults);
+    let mut faults = diagnostics(faults);
+    diagnostic::tidy(&mut faults);
     Err(Error::Refused(faults))
 }
 
-fn remark(
+fn diagnostic(
     Finding {
         code,
         path,
@@ -51,7 +51,7 @@ fn remark(
         ..
     }: &Finding,
     printed: &Printed,
-) -> Remark {
+) -> Diagnostic {
     let (place, line) = match path.split_once(": ") {
         Some((file, _)) if !is_own(path) => (format!("{file}, line {}: ", span.line), None),
         Some((_, setting)) => (format!("{setting}: "), None),
@@ -64,7 +64,7 @@ fn remark(
     };
     // The copies of a route may or may not share a line.
     let message = message.split(" (and ").next().unwrap_or(message);
-    Remark {
+    Diagnostic {
         line,
         message: format!("{place}{message} [{code}]{advice}"),
     }

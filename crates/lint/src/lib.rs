@@ -40,7 +40,7 @@ use crate::rules::redis::{link, password, service};
 use crate::rules::{control_planes, envoy_gateway, grpc, istio, reader};
 
 pub use crate::codes::Code;
-pub use crate::loader::{Judge, Judgement};
+pub use crate::loader::{ConfigLoader, LoadedConfig};
 pub use crate::model::envoy;
 pub use crate::paths::{overlap, route_table};
 pub use crate::report::allow::allowed_warnings;
@@ -92,7 +92,10 @@ pub fn validate(options: &Options) -> Result<Validation, InputError> {
 }
 
 /// The same, with a judge of the files that `idempotency run` completes.
-pub fn validate_with(options: &Options, judge: &mut Judge<'_>) -> Result<Validation, InputError> {
+pub fn validate_with(
+    options: &Options,
+    judge: &mut ConfigLoader<'_>,
+) -> Result<Validation, InputError> {
     let mut old = against::read(&options.against, &options.files, options.separately)?;
     let mut set = Set::read(&options.files, options.separately)?;
     if let Some(old) = &mut old {
@@ -145,7 +148,7 @@ pub fn findings(file: File) -> Result<Vec<Finding>, InputError> {
         .collect())
 }
 
-fn check(set: &Set, group: &Group, judgement: Option<&Judgement>) -> Report {
+fn check(set: &Set, group: &Group, judgement: Option<&LoadedConfig>) -> Report {
     let manifest = &group.manifest;
     let mut report = Report::default();
     let mut loaded = Vec::new();

@@ -7,13 +7,13 @@ use crate::codes::Code;
 use crate::report::{FilterSummary, Finding, Report};
 
 /// Says what `idempotency run` makes of a bare plugin configuration; `None` if the filter gets it as it is written.
-pub type Judge<'a> = dyn FnMut(&File, &Plugin) -> Option<Judgement> + 'a;
+pub type ConfigLoader<'a> = dyn FnMut(&File, &Plugin) -> Option<LoadedConfig> + 'a;
 
 /// The configuration that the filter gets with its warnings, or all mistakes.
-pub type Judgement = Result<(String, Vec<ConfigWarning>), Vec<ConfigError>>;
+pub type LoadedConfig = Result<(String, Vec<ConfigWarning>), Vec<ConfigError>>;
 
 /// Replaces each configuration that the judge completes. Returns the judgement of each group.
-pub fn complete(set: &mut Set, judge: &mut Judge<'_>) -> Vec<Option<Judgement>> {
+pub fn complete(set: &mut Set, judge: &mut ConfigLoader<'_>) -> Vec<Option<LoadedConfig>> {
     let of_group = |group: &mut Group| {
         let plugin = &mut group
             .manifest
@@ -31,7 +31,11 @@ pub fn complete(set: &mut Set, judge: &mut Judge<'_>) -> Vec<Option<Judgement>> 
 }
 
 /// Adds the filter to the report. Returns its configuration, unless that has errors.
-pub fn load(filter: &Filter, judgement: Option<&Judgement>, report: &mut Report) -> Option<Config> {
+pub fn load(
+    filter: &Filter,
+    judgement: Option<&LoadedConfig>,
+    report: &mut Report,
+) -> Option<Config> {
     let plugin = &filter.plugin;
     let loaded = match judgement {
         Some(Err(errors)) => Err(ConfigErrors(errors.clone())),

@@ -87,9 +87,9 @@ pub fn parse_yaml(text: &str, depth: usize, used: &mut Extent) -> Result<Vec<Wri
 /// Envoy and kubectl take a closing bracket in the column of its name, and the parser doesn't. Returns the text with such
 /// brackets indented, if it has any.
 pub fn indent_brackets(text: &str) -> Option<String> {
-    const MOST_BRACKETS: usize = 64;
+    const MAX_BRACKETS: usize = 64;
     let mut lines: Vec<String> = text.split_inclusive('\n').map(str::to_owned).collect();
-    for indented in 0..MOST_BRACKETS {
+    for indented in 0..MAX_BRACKETS {
         let text = lines.concat();
         let Err(Error::Unexplained(line, _)) = parse_yaml(&text, 0, &mut Extent::default()) else {
             return (indented > 0).then_some(text);

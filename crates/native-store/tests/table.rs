@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use idempotency::clock::Timestamp;
-use idempotency::config::{LEAST_BYTES_PER_RECORD, OnAbandoned, SharedDataConfig, WhenFull};
+use idempotency::config::{MIN_BYTES_PER_RECORD, OnAbandoned, SharedDataConfig, WhenFull};
 use idempotency::record::codec::{ResponseEncoder, StoredResponse};
 use idempotency::record::{ClaimTerms, Owner};
 use idempotency::request::fingerprint::Fingerprint;
@@ -267,7 +267,7 @@ fn many_callers_together_get_what_the_limits_say() {
                 };
             }
         }
-        let room = max_bytes - u64::from(max_records) * LEAST_BYTES_PER_RECORD;
+        let room = max_bytes - u64::from(max_records) * MIN_BYTES_PER_RECORD;
         assert!(
             (max_records / 10 * 9..=max_records).contains(&ran),
             "{ran} of {max_records}"

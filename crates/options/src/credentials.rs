@@ -12,7 +12,7 @@ use x509_cert::der::oid::db::rfc5912::{
 use x509_cert::der::{Decode as _, Encode as _};
 use x509_cert::spki::SubjectPublicKeyInfoOwned as PublicKey;
 
-use crate::mistake::Mistake;
+use crate::invalid_option::InvalidOption;
 use crate::proxy::Proxy;
 
 /// Room for thousands of keys.
@@ -21,22 +21,22 @@ const KEY_SET_KIB: usize = 4096;
 const SHORT_RSA_BYTES: usize = 256;
 
 /// Fails at a file that Envoy can't use.
-pub fn check_files(proxy: &Proxy) -> Result<(), Mistake> {
+pub fn check_files(proxy: &Proxy) -> Result<(), InvalidOption> {
     if let Some(certificate) = &proxy.tls {
         check_pair(certificate)?;
     }
     match proxy.tokens.as_ref().map(|tokens| &tokens.keys) {
         Some(Keys::File(path)) => read_key_set(path)
             .map(drop)
-            .map_err(|why| Mistake::new("jwks", why)),
+            .map_err(|why| InvalidOption::new("jwks", why)),
         Some(Keys::Server { .. }) | None => Ok(()),
     }
 }
 
-pub fn check_pair(Certificate { chain, key }: &Certificate) -> Result<(), Mistake> {
-    let public = read_public_key(chain).map_err(|why| Mistake::new("tls_cert", why))?;
+pub fn check_pair(Certificate { chain, key }: &Certificate) -> Result<(), InvalidOption> {
+    let public = read_public_key(chain).map_err(|why| InvalidOption::new("tls_cert", why))?;
     let private = check_for_envoy(key).and_then(|()| read_private_key(key));
-    let private = private.map_err(|why| Mistake::new("tls_key", why))?;
+    let private = private.map_err(|why| InvalidOption::new("tls_key", why))?;
     // Envoy knows more kinds of keys and certificates than this check.
     let private = provider().key_provider.load_private_key(private).ok();
     let pair = public
@@ -47,7 +47,7 @@ pub fn check_pair(Certificate { chain, key }: &Certificate) -> Result<(), Mistak
             "{}: it is not the key of the first certificate",
             key.display()
         );
-        return Err(Mistake::new("tls_key", why));
+        return Err(InvalidOption::new("tls_key", why));
     }
     Ok(())
 }

@@ -14,12 +14,12 @@ pub struct ConfigFile {
     pub file: File,
     pub plugin: Plugin,
     /// `None` if the file has no member `run`.
-    pub run: Option<RunMember>,
+    pub run: Option<RunSection>,
 }
 
 /// The options under `run`.
 #[derive(Default)]
-pub struct RunMember {
+pub struct RunSection {
     pub(crate) proxy: ProxyOptions,
     pub(crate) store: StoreOptions,
     pub(crate) handling: Handling,
@@ -35,7 +35,7 @@ impl ConfigFile {
 
     pub fn parse(file: File, filter: Option<&str>) -> Result<Self, InputError> {
         let plugin = file.plugin(filter)?;
-        let run = RunMember::read(&plugin, &file.name)
+        let run = RunSection::read(&plugin, &file.name)
             .map_err(|errors| file.mistakes(&plugin, &errors))?;
         Ok(Self { file, plugin, run })
     }
@@ -50,7 +50,7 @@ impl ConfigFile {
     }
 }
 
-impl RunMember {
+impl RunSection {
     /// Its paths are relative to the file of this name. `None` if the configuration has no such member.
     pub fn read(plugin: &Plugin, file_name: &str) -> Result<Option<Self>, Vec<ConfigError>> {
         let Some(node) = plugin.run() else {

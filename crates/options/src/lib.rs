@@ -16,8 +16,8 @@ mod completion;
 mod credentials;
 mod endpoint;
 mod file;
+mod invalid_option;
 mod member;
-mod mistake;
 mod options;
 mod proxy;
 mod resolved;
@@ -29,8 +29,8 @@ pub use self::address::envoy_address;
 pub use self::completion::{Completed, metadata_key};
 pub use self::credentials::{check_pair, read_key_set};
 pub use self::endpoint::Endpoint;
-pub use self::file::{ConfigFile, RunMember};
-pub use self::mistake::Mistake;
+pub use self::file::{ConfigFile, RunSection};
+pub use self::invalid_option::InvalidOption;
 pub use self::options::{
     Given, Handling, Origin, ProxyOptions, StoreArgs, StoreOptions, for_envoy, for_reading,
 };

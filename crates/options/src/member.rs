@@ -6,7 +6,7 @@ use std::path::Path;
 use idempotency::config::{ConfigError, camel_case};
 use idempotency_manifest::Node;
 
-use crate::mistake::invalid;
+use crate::invalid_option::invalid;
 
 /// The least similarity at which a name is taken for a slip.
 const SIMILAR: f64 = 0.8;

@@ -8,7 +8,7 @@ use envoy_config::run::{Certificate, Keys, Trust};
 use envoy_config::timeouts::Timeouts;
 
 use crate::endpoint::Endpoint;
-use crate::mistake::Mistake;
+use crate::invalid_option::InvalidOption;
 use crate::options::{Handling, LISTEN, Peers, ProxyOptions};
 
 /// An option that needs no check has no field here: its user reads [`Settings::options`](crate::Settings::options).
@@ -44,7 +44,7 @@ pub struct Tokens {
 
 impl ProxyOptions {
     /// Checks that the options fit together. It reads no file.
-    pub(crate) fn check(&self, handling: &Handling) -> Result<Proxy, Mistake> {
+    pub(crate) fn check(&self, handling: &Handling) -> Result<Proxy, InvalidOption> {
         let upstream = self
             .upstream
             .as_deref()
@@ -56,13 +56,13 @@ impl ProxyOptions {
             }),
             (None, None) => None,
             (Some(_), None) => {
-                return Err(Mistake::new(
+                return Err(InvalidOption::new(
                     "tls_key",
                     "missing: a certificate needs its key",
                 ));
             }
             (None, Some(_)) => {
-                return Err(Mistake::new(
+                return Err(InvalidOption::new(
                     "tls_cert",
                     "missing: a key needs its certificate",
                 ));
@@ -71,7 +71,7 @@ impl ProxyOptions {
         Ok(Proxy {
             upstream: upstream
                 .and_then(Address::parse_upstream)
-                .map_err(|why| Mistake::new("upstream", why))?,
+                .map_err(|why| InvalidOption::new("upstream", why))?,
             listen: self.listen.unwrap_or(LISTEN),
             tls,
             trust: self.trust()?,
@@ -81,7 +81,9 @@ impl ProxyOptions {
             admin: self.admin,
             probes: self.admin_listen,
             console: self.console,
-            settle: self.endpoint().map_err(|why| Mistake::new("settle", why))?,
+            settle: self
+                .endpoint()
+                .map_err(|why| InvalidOption::new("settle", why))?,
         })
     }
 
@@ -94,7 +96,7 @@ impl ProxyOptions {
         Ok(Some(endpoint))
     }
 
-    fn trust(&self) -> Result<Trust, Mistake> {
+    fn trust(&self) -> Result<Trust, InvalidOption> {
         let range = |peers: &Peers| {
             if let Peers::Range(range) = peers {
                 Some(*range)
@@ -109,11 +111,11 @@ impl ProxyOptions {
             ([], _) => Ok(Trust::Unstated),
             ([Peers::None], _) => Ok(Trust::Nobody),
             (_, Some(ranges)) => Ok(Trust::LoopbackAnd(ranges)),
-            (_, None) => Err(Mistake::new("trusted_proxy", "`none` stands alone")),
+            (_, None) => Err(InvalidOption::new("trusted_proxy", "`none` stands alone")),
         }
     }
 
-    fn tokens(&self) -> Result<Option<Tokens>, Mistake> {
+    fn tokens(&self) -> Result<Option<Tokens>, InvalidOption> {
         let lists = [
             ("jwt_audience", &self.jwt_audience),
             ("jwt_client", &self.jwt_client),
@@ -127,7 +129,7 @@ impl ProxyOptions {
             return Ok(None);
         }
         let missing = |setting| {
-            Mistake::new(
+            InvalidOption::new(
                 setting,
                 "missing: a token is verified only with its keys, its issuer and its audience or client",
             )
@@ -140,8 +142,8 @@ impl ProxyOptions {
                 .filter(|it| !is_blank(it))
                 .ok_or_else(|| missing(setting))
         };
-        let keys =
-            Keys::parse(&needed("jwks", &self.jwks)?).map_err(|why| Mistake::new("jwks", why))?;
+        let keys = Keys::parse(&needed("jwks", &self.jwks)?)
+            .map_err(|why| InvalidOption::new("jwks", why))?;
         let issuer = needed("jwt_issuer", &self.jwt_issuer)?;
         if let Some((setting, _)) = lists
             .into_iter()

@@ -8,8 +8,8 @@ use idempotency_manifest::{InputError, Loaded, Plugin};
 
 use crate::completion::{Completed, Provided};
 use crate::credentials::check_files;
-use crate::file::{ConfigFile, RunMember};
-use crate::mistake::Mistake;
+use crate::file::{ConfigFile, RunSection};
+use crate::invalid_option::InvalidOption;
 use crate::options::{Given, Handling, Origin, ProxyOptions, StoreArgs};
 use crate::proxy::Proxy;
 use crate::store::{Client, Store};
@@ -29,7 +29,7 @@ impl Settings {
     /// It reads no file that an option names.
     pub fn resolve(
         given: &Given,
-        file: Option<&RunMember>,
+        file: Option<&RunSection>,
         client: Client,
     ) -> Result<Self, InputError> {
         let in_file = file.map(|file| (&file.store, file.folder.as_path()));
@@ -61,8 +61,8 @@ impl Settings {
         )
     }
 
-    fn without_store(given: &Given, file: Option<&RunMember>) -> Self {
-        let none = RunMember::default();
+    fn without_store(given: &Given, file: Option<&RunSection>) -> Self {
+        let none = RunSection::default();
         let file = file.unwrap_or(&none);
         let in_file = [
             file.proxy.given(),
@@ -106,7 +106,7 @@ impl Settings {
     }
 
     /// Checks that the options of `run` fit together. It reads no file.
-    pub fn proxy(&self) -> Result<Proxy, Mistake> {
+    pub fn proxy(&self) -> Result<Proxy, InvalidOption> {
         self.handling.check()?;
         let proxy = self.options.check(&self.handling)?;
         let reader = proxy
@@ -114,7 +114,7 @@ impl Settings {
             .map(|_| "console")
             .or(proxy.settle.as_ref().map(|_| "settle"));
         if let Some(reader) = reader.filter(|_| !self.store.is_named()) {
-            return Err(Mistake::new(
+            return Err(InvalidOption::new(
                 reader,
                 "it can't read the records in Envoy's memory: add --store records.db",
             ));
@@ -123,13 +123,13 @@ impl Settings {
     }
 
     /// The same, and checks the certificate and the keys of tokens.
-    pub fn check_proxy(&self) -> Result<Proxy, Mistake> {
+    pub fn check_proxy(&self) -> Result<Proxy, InvalidOption> {
         let proxy = self.proxy()?;
         check_files(&proxy).map(|()| proxy)
     }
 
     /// Words a mistake for the place where its option was given. One that is missing belongs where the others are.
-    pub fn locate(&self, mistake: &Mistake, file: &ConfigFile) -> InputError {
+    pub fn locate(&self, mistake: &InvalidOption, file: &ConfigFile) -> InputError {
         let has_flags = self
             .options
             .given()

@@ -8,7 +8,7 @@ use idempotency_manifest::InputError;
 use serde_json::json;
 
 use crate::address::{check_redis_for_file, check_store_for_file, is_url};
-use crate::mistake::usage;
+use crate::invalid_option::usage;
 use crate::options::{Given, Handling, LISTEN, Place, ProxyOptions, StoreArgs, StoreOptions};
 use crate::store::{Client, Store};
 

@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 /// A server rests this many times as long as it has worked. That is 4 %, and leaves room for single records below 5 %.
 const REST_FACTOR: u32 = 24;
 /// A step takes milliseconds. If it seems to take much longer, the server has stalled or served others.
-const LONGEST_STEP: Duration = Duration::from_millis(200);
+const MAX_STEP: Duration = Duration::from_millis(200);
 /// Shorter rests are saved up: a server that wakes for every step needs a fifth more time.
-const SHORTEST_REST: Duration = Duration::from_millis(100);
+const MIN_REST: Duration = Duration::from_millis(100);
 /// The additional rest before a step that gives way. It is not endless, so that every progress bar moves.
 const GIVE_WAY: Duration = Duration::from_secs(2);
 /// An urgent pass that is this late for its step has paused or failed.
@@ -40,7 +40,7 @@ impl Pace {
         let owed = rest.until.saturating_duration_since(now);
         if priority == Priority::Usual && rest.reserved_until.is_some_and(|until| now < until) {
             owed + GIVE_WAY
-        } else if owed < SHORTEST_REST {
+        } else if owed < MIN_REST {
             Duration::ZERO
         } else {
             owed
@@ -52,7 +52,7 @@ impl Pace {
             until: now,
             reserved_until: None,
         });
-        rest.until = rest.until.max(now) + busy.min(LONGEST_STEP) * REST_FACTOR;
+        rest.until = rest.until.max(now) + busy.min(MAX_STEP) * REST_FACTOR;
     }
 
     /// Keeps the server's next step for an urgent pass.

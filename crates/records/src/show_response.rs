@@ -11,7 +11,7 @@ use idempotency_grpc::{self as grpc, Status};
 use serde_json::{Map, Value, json};
 
 /// How many sizes of messages the text lists.
-const MOST_SIZES: usize = 8;
+const MAX_SIZES: usize = 8;
 
 /// Returns a trailer, or else a header: a call without messages may have its status in its head.
 fn field<'a>(response: &StoredResponse<'a>, wanted: &str) -> Option<&'a [u8]> {
@@ -130,7 +130,7 @@ fn sizes(messages: &[Message<'_>]) -> String {
     };
     let listed = messages
         .iter()
-        .take(MOST_SIZES)
+        .take(MAX_SIZES)
         .map(size)
         .collect::<Vec<_>>()
         .join(", ");
@@ -138,7 +138,7 @@ fn sizes(messages: &[Message<'_>]) -> String {
         0 => "none".to_owned(),
         count => format!(
             "{count}: {listed}{}",
-            if count > MOST_SIZES { ", …" } else { "" }
+            if count > MAX_SIZES { ", …" } else { "" }
         ),
     }
 }

@@ -724,7 +724,7 @@ async fn the_client_pauses_between_attempts_while_a_whole_cluster_is_down() {
 /// Sends commands that must fail, and counts the client's attempts meanwhile. A slow machine only lowers their rate.
 async fn assert_pauses(client: &Redis, attempts: impl AsyncFn() -> u32) {
     // Each shard has an old and a new client. Both pause for 20 ms after a failure, and the new one connects once for two questions.
-    const MOST_PER_SECOND: usize = SHARDS * (50 + 50 + 25) + 25;
+    const MAX_PER_SECOND: usize = SHARDS * (50 + 50 + 25) + 25;
     let (began, before) = (Instant::now(), attempts().await);
     let mut pace = tokio::time::interval(TRY);
     for key in 0..16 {
@@ -746,7 +746,7 @@ async fn assert_pauses(client: &Redis, attempts: impl AsyncFn() -> u32) {
     let rate = f64::from(attempts().await - before) / began.elapsed().as_secs_f64();
     println!("{rate:.0} attempts per second");
     assert!(
-        rate > 0.0 && rate <= MOST_PER_SECOND as f64,
+        rate > 0.0 && rate <= MAX_PER_SECOND as f64,
         "{rate:.0} attempts per second"
     );
 }

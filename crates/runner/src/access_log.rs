@@ -4,7 +4,7 @@ use idempotency::response::replay::EXECUTED;
 use serde::{Deserialize, Serialize};
 
 /// The longest request id that a record stores.
-const LONGEST_ID: usize = 128;
+const MAX_ID: usize = 128;
 
 /// An entry of either listener. That of the execution listener only tells how the service was reached.
 #[derive(Debug, Default, Deserialize)]
@@ -94,8 +94,7 @@ impl Entry {
             attempt: field("attempt=").and_then(|attempt| attempt.parse().ok()),
             record: field("key="),
             request_id: self.request_id.as_deref().filter(|id| {
-                (1..=LONGEST_ID).contains(&id.len())
-                    && id.bytes().all(|byte| byte.is_ascii_graphic())
+                (1..=MAX_ID).contains(&id.len()) && id.bytes().all(|byte| byte.is_ascii_graphic())
             }),
             token_failure: self.token_failure.as_deref().filter(|_| {
                 words

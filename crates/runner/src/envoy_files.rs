@@ -31,7 +31,7 @@ const RENEWALS: &str = "renewals";
 const KEY_SET: &str = "keys.json";
 const ROOTS: &str = "roots.pem";
 /// The path of a Unix socket has about 100 bytes, of which the folder's name and the socket's take 30.
-const LONGEST_PARENT: usize = 64;
+const MAX_PARENT: usize = 64;
 
 /// The folder is removed on drop.
 pub struct EnvoyFiles {
@@ -45,7 +45,7 @@ impl EnvoyFiles {
     /// Writes everything that Envoy needs to start.
     pub fn create(setup: &Setup<'_>, plugin: &Plugin, envoy: &Path) -> Result<Self, Error> {
         let parent =
-            Some(std::env::temp_dir()).filter(|parent| parent.as_os_str().len() <= LONGEST_PARENT);
+            Some(std::env::temp_dir()).filter(|parent| parent.as_os_str().len() <= MAX_PARENT);
         let parent = parent.unwrap_or_else(|| "/tmp".into());
         let mut builder = tempfile::Builder::new();
         let directory = builder
@@ -85,8 +85,8 @@ impl EnvoyFiles {
         self.directory.path().join(name)
     }
 
-    pub const fn most_connections(&self) -> u64 {
-        self.run.most_connections
+    pub const fn max_connections(&self) -> u64 {
+        self.run.max_connections
     }
 
     /// Gives Envoy a copy of a key set whose file has a byte order mark.
@@ -183,7 +183,7 @@ fn describe(setup: &Setup<'_>, plugin: &Plugin, envoy: &Path, folder: &Path) -> 
             client_certificate: redis.certificates().client.clone(),
         }),
         idle_timeout: plugin.hang_timeout(),
-        most_connections: network::allow_connections(),
+        max_connections: network::allow_connections(),
         is_envoy_old: proxy.is_transparent && envoy_binary::is_old(envoy),
         paths: Paths {
             module: folder.join(MODULE),

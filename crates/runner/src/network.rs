@@ -12,10 +12,10 @@ use crate::error::Error;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// As in Envoy's advice for edge proxies.
-const MOST_CONNECTIONS: u64 = 50_000;
+const MAX_CONNECTIONS: u64 = 50_000;
 /// What Envoy needs for itself, with many workers.
 const OWN_FILES: u64 = 256;
-const LEAST_CONNECTIONS: u64 = 64;
+const MIN_CONNECTIONS: u64 = 64;
 
 /// Fails unless Envoy can listen on both addresses at once.
 pub fn check_free(listen: SocketAddr, admin: Option<SocketAddr>) -> Result<(), Error> {
@@ -41,7 +41,7 @@ pub fn allow_connections() -> u64 {
     );
     // Each may need one to the service.
     let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-    (files.saturating_sub(OWN_FILES) / 2).clamp(LEAST_CONNECTIONS, MOST_CONNECTIONS)
+    (files.saturating_sub(OWN_FILES) / 2).clamp(MIN_CONNECTIONS, MAX_CONNECTIONS)
 }
 
 /// Opens a connection to the service, and sends nothing.

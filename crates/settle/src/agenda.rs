@@ -8,15 +8,15 @@ use crate::question::Subject;
 /// The time between two questions: 20 a second.
 const INTERVAL: Duration = Duration::from_millis(50);
 /// Questions that wait for their reply.
-const MOST_ASKED: usize = 32;
-const MOST_ASKED_OF_CALLER: usize = 4;
+const MAX_ASKED: usize = 32;
+const MAX_ASKED_OF_CALLER: usize = 4;
 /// Records in memory. The others are drawn by lot, in each pass anew.
-const MOST_RECORDS: usize = 100_000;
-const MOST_RECORDS_OF_CALLER: usize = 10_000;
+const MAX_RECORDS: usize = 100_000;
+const MAX_RECORDS_OF_CALLER: usize = 10_000;
 const LOTS_PER_PASS: usize = 64;
 /// The wait after a record's first question. Each further one is half as long again.
 const FIRST_WAIT: Duration = Duration::from_secs(2);
-const LONGEST_WAIT: Duration = Duration::from_secs(300);
+const MAX_WAIT: Duration = Duration::from_secs(300);
 
 /// A hash of whose a record is.
 pub type Caller = u64;
@@ -102,7 +102,7 @@ impl Agenda {
 
     /// When [`Self::take`] has an item, unless a reply or a record comes first.
     pub fn next_due(&self) -> Option<Instant> {
-        let (turn, _) = self.turns.first().filter(|_| self.asked < MOST_ASKED)?;
+        let (turn, _) = self.turns.first().filter(|_| self.asked < MAX_ASKED)?;
         Some(self.next_question.max(*turn))
     }
 
@@ -129,7 +129,7 @@ impl Agenda {
             return;
         };
         let (due, caller) = (now + entry.wait, entry.item.caller);
-        (entry.due, entry.wait) = (Some(due), (entry.wait * 3 / 2).min(LONGEST_WAIT));
+        (entry.due, entry.wait) = (Some(due), (entry.wait * 3 / 2).min(MAX_WAIT));
         self.asked -= 1;
         self.change(caller, |queue| {
             queue.asked -= 1;
@@ -154,8 +154,8 @@ impl Agenda {
         let has_its_share = self
             .queues
             .get(&caller)
-            .is_some_and(|own| own.len() >= MOST_RECORDS_OF_CALLER);
-        if !has_its_share && self.entries.len() < MOST_RECORDS {
+            .is_some_and(|own| own.len() >= MAX_RECORDS_OF_CALLER);
+        if !has_its_share && self.entries.len() < MAX_RECORDS {
             return true;
         }
         self.surplus = self.surplus.saturating_add(1);
@@ -200,7 +200,7 @@ impl Queue {
         let (due, _) = self
             .waiting
             .first()
-            .filter(|_| self.asked < MOST_ASKED_OF_CALLER)?;
+            .filter(|_| self.asked < MAX_ASKED_OF_CALLER)?;
         Some(self.served.map_or(*due, |served| served.max(*due)))
     }
 }
@@ -267,7 +267,7 @@ mod tests {
         for hangs in [false, true] {
             let mut now = clock::now();
             let (mut agenda, mut asked) = (Agenda::new(now), 0);
-            see(&mut agenda, 1, 2 * MOST_RECORDS_OF_CALLER, now);
+            see(&mut agenda, 1, 2 * MAX_RECORDS_OF_CALLER, now);
             while let Some(item) = next(&mut agenda, &mut now).filter(|_| asked < 100) {
                 asked += 1;
                 if !hangs {
@@ -276,7 +276,7 @@ mod tests {
             }
             assert_eq!(
                 (asked, agenda.entries.len()),
-                (if hangs { 4 } else { 100 }, MOST_RECORDS_OF_CALLER)
+                (if hangs { 4 } else { 100 }, MAX_RECORDS_OF_CALLER)
             );
             see(&mut agenda, 2, 1, now);
             assert!((0..2).any(|_| next(&mut agenda, &mut now) == Some(item(2, 0))));
@@ -287,11 +287,11 @@ mod tests {
     fn records_beyond_the_memory_get_their_question_although_the_others_stay_open() {
         let mut now = clock::now();
         let (mut agenda, mut asked) = (Agenda::new(now), HashSet::new());
-        let records = MOST_RECORDS_OF_CALLER + 10;
+        let records = MAX_RECORDS_OF_CALLER + 10;
         for _pass in 0..8 {
             see(&mut agenda, 1, records, now);
             agenda.end_pass();
-            for _ in 0..MOST_RECORDS_OF_CALLER / 2 {
+            for _ in 0..MAX_RECORDS_OF_CALLER / 2 {
                 let item = next(&mut agenda, &mut now).unwrap();
                 agenda.postpone(&item.subject, now);
                 asked.insert(item.subject);
@@ -299,7 +299,7 @@ mod tests {
         }
         assert_eq!(
             (asked.len(), agenda.entries.len()),
-            (records, MOST_RECORDS_OF_CALLER)
+            (records, MAX_RECORDS_OF_CALLER)
         );
     }
 
@@ -307,11 +307,11 @@ mod tests {
     fn a_full_agenda_takes_the_room_for_a_new_caller_from_the_largest() {
         let now = clock::now();
         let mut agenda = Agenda::new(now);
-        (0..10).for_each(|caller| see(&mut agenda, caller, MOST_RECORDS_OF_CALLER, now));
+        (0..10).for_each(|caller| see(&mut agenda, caller, MAX_RECORDS_OF_CALLER, now));
         see(&mut agenda, 10, 3, now);
         assert_eq!(
             (agenda.entries.len(), agenda.queues[&10].len()),
-            (MOST_RECORDS, 3)
+            (MAX_RECORDS, 3)
         );
     }
 

@@ -10,7 +10,7 @@ pub const SECRET: &str = "IDEMPOTENCY_SETTLE_SECRET";
 
 const PREFIX: &str = "whsec_";
 /// The least that the specification allows.
-const LEAST_BYTES: usize = 24;
+const MIN_BYTES: usize = 24;
 
 #[derive(Clone)]
 pub struct Secret(Hmac<Sha256>);
@@ -38,10 +38,10 @@ impl Secret {
             .ok_or_else(|| format!("is not {PREFIX} and base64"))?;
         let signer = Hmac::new_from_slice(&key)
             .ok()
-            .filter(|_| key.len() >= LEAST_BYTES);
+            .filter(|_| key.len() >= MIN_BYTES);
         signer
             .map(Self)
-            .ok_or_else(|| format!("is too short: it needs at least {LEAST_BYTES} random bytes"))
+            .ok_or_else(|| format!("is too short: it needs at least {MIN_BYTES} random bytes"))
     }
 
     /// The value of `webhook-signature`.

@@ -5,11 +5,11 @@ use std::path::Path;
 use crate::file::{read_text, wrong};
 
 /// A token of a cloud has a few KiB, and Linux passes no variable of 128 KiB to Envoy.
-const MOST_KIB: usize = 64;
+const MAX_KIB: usize = 64;
 
 /// Leaves out the line break and the byte order mark that `echo` and editors add. An error is a message that names the file.
 pub fn read_password(file: &Path) -> Result<String, String> {
-    let text = String::from_utf8(read_text(file, MOST_KIB)?)
+    let text = String::from_utf8(read_text(file, MAX_KIB)?)
         .map_err(|_| wrong(file, "the password is not UTF-8"))?;
     Ok(text.trim_end_matches(['\r', '\n']).to_owned())
 }

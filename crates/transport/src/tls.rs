@@ -10,7 +10,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use crate::file::{BYTE_ORDER_MARK, read, read_text, wrong};
 
 /// Far above any bundle of certificates.
-const MOST_KIB: usize = 64 * 1024;
+const MAX_KIB: usize = 64 * 1024;
 
 pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
@@ -25,7 +25,7 @@ pub fn install_provider() {
 /// At least one.
 pub fn read_certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
     let found: Result<Vec<_>, _> =
-        CertificateDer::pem_slice_iter(&read_text(file, MOST_KIB)?).collect();
+        CertificateDer::pem_slice_iter(&read_text(file, MAX_KIB)?).collect();
     found
         .ok()
         .filter(|found| !found.is_empty())
@@ -34,13 +34,13 @@ pub fn read_certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, St
 
 pub fn read_private_key(file: &Path) -> Result<PrivateKeyDer<'static>, String> {
     // The parser's errors can quote the key.
-    PrivateKeyDer::from_pem_slice(&read_text(file, MOST_KIB)?)
+    PrivateKeyDer::from_pem_slice(&read_text(file, MAX_KIB)?)
         .map_err(|_| wrong(file, "expected a private key as PEM, without a passphrase"))
 }
 
 /// Fails at PEM that the readers above accept, and Envoy's doesn't.
 pub fn check_for_envoy(file: &Path) -> Result<(), String> {
-    let bytes = read(file, MOST_KIB)?;
+    let bytes = read(file, MAX_KIB)?;
     if bytes
         .strip_prefix(BYTE_ORDER_MARK)
         .is_some_and(|rest| rest.starts_with(b"-----"))

@@ -45,8 +45,8 @@ const SENSITIVE: [&str; 9] = [
     "card",
 ];
 /// Shorter texts occur everywhere by chance.
-const SHORTEST_SECRET: usize = 3;
-const LONGEST_SHOWN: usize = 240;
+const MIN_SECRET: usize = 3;
+const MAX_SHOWN: usize = 240;
 
 #[derive(Serialize)]
 pub struct ShownRequest {
@@ -106,7 +106,7 @@ impl Redactor {
             .iter()
             .any(|request| body_values(request).is_none());
         let mut secrets: Vec<_> = requests.into_iter().flat_map(find_secrets).collect();
-        secrets.retain(|secret| secret.len() >= SHORTEST_SECRET);
+        secrets.retain(|secret| secret.len() >= MIN_SECRET);
         secrets.sort_by(|one, other| (Reverse(one.len()), one).cmp(&(Reverse(other.len()), other)));
         secrets.dedup();
         Self {
@@ -123,7 +123,7 @@ impl Redactor {
             .secrets
             .iter()
             .fold(text.to_owned(), |text, secret| text.replace(secret, HIDDEN));
-        shorten(&text.replace(char::is_control, " "), LONGEST_SHOWN)
+        shorten(&text.replace(char::is_control, " "), MAX_SHOWN)
     }
 
     pub fn exchange(&self, exchange: &Exchange) -> ShownExchange {

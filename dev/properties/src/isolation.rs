@@ -13,7 +13,7 @@ const SECRET: &[u8] = b"the victim's card";
 const KEY: &str = "k";
 const BODY: &str = "amount=1";
 /// Steps of the attacker for one input.
-const MOST_STEPS: usize = 32;
+const MAX_STEPS: usize = 32;
 /// All steps together take far less than any `record_ttl`.
 const STEP: Duration = Duration::from_millis(700);
 
@@ -57,7 +57,7 @@ pub fn isolation(data: &[u8]) {
     shared.respond(finished, 201, SECRET);
     let running = shared.send(&victims("running"));
 
-    let steps: Vec<&[u8]> = data.split(|byte| *byte == b'\n').take(MOST_STEPS).collect();
+    let steps: Vec<&[u8]> = data.split(|byte| *byte == b'\n').take(MAX_STEPS).collect();
     let in_company = attack(&mut shared, &steps);
     assert_eq!(
         in_company,

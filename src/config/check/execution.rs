@@ -11,7 +11,7 @@ use crate::config::reader::value::SizeLimit;
 use crate::config::settings::{ExecutionKind, Mode, RuleSettings, SharedSettings, in_rule};
 
 /// Minimum bytes reserved for a detached execution's headers and state.
-pub const LEAST_EXECUTION_BYTES: u64 = 1024;
+pub const MIN_EXECUTION_BYTES: u64 = 1024;
 
 /// Whether the rule is detached in either way, by its own setting or through `defaults`.
 fn is_detached(rule: &SharedSettings) -> bool {
@@ -118,7 +118,7 @@ fn check_room(rule: &SharedSettings, detached_bytes: &Field<u64>, problems: &mut
     else {
         return;
     };
-    let least = request.saturating_add(*response).max(LEAST_EXECUTION_BYTES);
+    let least = request.saturating_add(*response).max(MIN_EXECUTION_BYTES);
     if *room >= least {
         return;
     }

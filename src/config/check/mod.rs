@@ -7,7 +7,7 @@ mod labels;
 mod rule;
 mod store;
 
-pub use self::execution::LEAST_EXECUTION_BYTES;
+pub use self::execution::MIN_EXECUTION_BYTES;
 pub use self::store::longest_store_timeout;
 
 use std::collections::BTreeMap;
@@ -35,7 +35,7 @@ use crate::config::warnings::{
 };
 
 /// Envoy never frees the counters of a rule.
-const MOST_COUNTED_RULES: usize = 64;
+const MAX_COUNTED_RULES: usize = 64;
 
 /// Returns `None` if a setting is invalid.
 pub(super) fn check(settings: &mut PluginSettings, problems: &mut Problems) -> Option<Config> {
@@ -58,12 +58,12 @@ pub(super) fn check(settings: &mut PluginSettings, problems: &mut Problems) -> O
     check_names(&rules, problems);
     let per_rule = settings.metrics.take().unwrap_or_default().per_rule;
     if let Some((true, at)) = per_rule.given()
-        && rules.len() > MOST_COUNTED_RULES
+        && rules.len() > MAX_COUNTED_RULES
     {
         problems.refuse(
             at,
             format!(
-                "got {} rules, expected at most {MOST_COUNTED_RULES}",
+                "got {} rules, expected at most {MAX_COUNTED_RULES}",
                 rules.len()
             ),
         );

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::config::capacity::LEAST_BYTES_PER_RECORD;
+use crate::config::capacity::MIN_BYTES_PER_RECORD;
 use crate::config::checked::{
     GatewayConfig, RedisConfig, ServerConfig, ServiceConfig, SharedDataConfig, StoreConfig,
 };
@@ -137,11 +137,11 @@ fn compare_sizes(max_records: &Field<u32>, max_bytes: &Field<u64>, problems: &mu
     let Some((bytes, bytes_at)) = max_bytes.known() else {
         return;
     };
-    let needed = u64::from(*records).saturating_mul(LEAST_BYTES_PER_RECORD);
+    let needed = u64::from(*records).saturating_mul(MIN_BYTES_PER_RECORD);
     if *bytes >= needed {
         return;
     }
-    let most = bytes / LEAST_BYTES_PER_RECORD;
+    let most = bytes / MIN_BYTES_PER_RECORD;
     if let Some(at) = bytes_at {
         problems.refuse(
             at,

@@ -10,7 +10,7 @@ use crate::record::Reason;
 use crate::response::outcome::{ClaimEnd, Outcome};
 use crate::response::refusal::Problem;
 use crate::response::replay::{
-    EXECUTED, HopByHop, PROTECTION_HEADER, are_remarks, copy_result_pointers, is_control,
+    EXECUTED, HopByHop, PROTECTION_HEADER, are_annotations, copy_result_pointers, is_control,
     is_execution_report,
 };
 use crate::response::reply::{LocalReply, fit_a_reply};
@@ -68,7 +68,7 @@ fn as_reply(response: ExecutionResponse<'_>, protected: bool, rule: &Rule) -> Op
     let is_passed = |(name, _): &(&[u8], &[u8])| is_for_the_client(name, &hop_by_hop, rule);
     let mut lines: Vec<_> = headers.iter().filter(is_passed).collect();
     // A replay lacks Envoy's remarks, too.
-    let trailers: Vec<_> = if are_remarks(&trailers) {
+    let trailers: Vec<_> = if are_annotations(&trailers) {
         Vec::new()
     } else {
         trailers.iter().filter(is_passed).collect()

@@ -16,9 +16,9 @@ const FIRST_BUFFER: usize = 4096;
 /// Each deflate block builds its Huffman tables, even an empty one of 10 bits. Further blocks need output.
 const FREE_BLOCKS: usize = 16;
 const BYTES_PER_BLOCK: usize = 1024;
-/// Budgets count the bytes that a caller sends, so a message above `FREE_BYTES` may grow only by `MOST_GROWTH` times.
+/// Budgets count the bytes that a caller sends, so a message above `FREE_BYTES` may grow only by `MAX_GROWTH` times.
 const FREE_BYTES: usize = 64 << 10;
-const MOST_GROWTH: usize = 100;
+const MAX_GROWTH: usize = 100;
 /// The checksum and the length that end a gzip member. The service checks them.
 const GZIP_TRAILER_BYTES: usize = 8;
 
@@ -89,7 +89,7 @@ impl Compression {
 
 /// Returns the size to which a message may inflate, and the error for a longer one.
 fn most_output(compressed: usize, limit: u64) -> (usize, CanonicalizeError) {
-    let in_proportion = compressed.saturating_mul(MOST_GROWTH).max(FREE_BYTES);
+    let in_proportion = compressed.saturating_mul(MAX_GROWTH).max(FREE_BYTES);
     match usize::try_from(limit) {
         Ok(limit) if limit <= in_proportion => (limit, CanonicalizeError::InflatedTooLarge),
         Ok(_) | Err(_) => (in_proportion, CanonicalizeError::CostlyCompression),

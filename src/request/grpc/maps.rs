@@ -11,7 +11,7 @@ use super::wire::{Field, Fields, Malformed, Value};
 /// How many levels of messages are sorted. Each level may copy the message once.
 const DEEPEST: usize = 32;
 /// A longer map keeps its order, which bounds the memory for sorting it.
-const MOST_ENTRIES: usize = 100_000;
+const MAX_ENTRIES: usize = 100_000;
 
 /// Sorts the maps in place. A malformed message stays as it is.
 pub(super) fn sort_maps(message: &mut [u8]) -> Result<(), Malformed> {
@@ -40,7 +40,7 @@ fn sort_levels(message: &mut [u8], levels: usize) -> Result<(), Malformed> {
 }
 
 fn sort_run(message: &mut [u8], run: Range<usize>, count: usize) {
-    if (2..=MOST_ENTRIES).contains(&count)
+    if (2..=MAX_ENTRIES).contains(&count)
         && let Some(run) = message.get_mut(run)
         && let Some(sorted) = sorted_entries(run)
     {

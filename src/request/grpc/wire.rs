@@ -6,7 +6,7 @@ use crate::encoding::framing::Reader;
 
 /// How deep groups may be nested: the limit of protobuf's own parsers.
 const DEEPEST_GROUP: usize = 100;
-const LONGEST_VARINT: usize = 10;
+const MAX_VARINT: usize = 10;
 
 /// The bytes are no protobuf message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -115,12 +115,12 @@ impl<'a> Fields<'a> {
 
     fn varint(&mut self) -> Option<u64> {
         let mut value = 0;
-        for at in 0..LONGEST_VARINT {
+        for at in 0..MAX_VARINT {
             let [byte] = *self.rest.array()?;
             value |= u64::from(byte & 0x7f) << (7 * at);
             if byte < 0x80 {
                 // The last byte has room for one bit.
-                return (at + 1 < LONGEST_VARINT || byte <= 1).then_some(value);
+                return (at + 1 < MAX_VARINT || byte <= 1).then_some(value);
             }
         }
         None

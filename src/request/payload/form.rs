@@ -5,7 +5,7 @@ use crate::encoding::hex_text::decode_byte;
 use crate::encoding::json_text::{bytes_equal, first_special, push_byte, push_part};
 
 /// How many fields a form may have.
-const MOST_FIELDS: usize = 100_000;
+const MAX_FIELDS: usize = 100_000;
 /// Decoded fields may always take this many bytes.
 const ALWAYS_FITS: usize = 1 << 20;
 
@@ -124,7 +124,7 @@ impl Fields {
             position: 0,
         });
         // Limit expansion: a two-byte field needs far more memory, and a control character needs six bytes.
-        (self.fields.len() <= MOST_FIELDS && self.text.len() <= self.longest).then_some(())
+        (self.fields.len() <= MAX_FIELDS && self.text.len() <= self.longest).then_some(())
     }
 
     /// Returns a canonical JSON object that maps each name to its ordered values.

@@ -13,7 +13,7 @@ pub use self::error::CanonicalizeError;
 pub use self::form::decode_form;
 pub use self::json::Canonical;
 pub(crate) use self::search::{may_be_misread, search};
-pub use crate::encoding::json_pointer::{MOST_POINTERS, Pointer, Selection};
+pub use crate::encoding::json_pointer::{MAX_POINTERS, Pointer, Selection};
 
 use crate::http::headers::HeaderBlock;
 

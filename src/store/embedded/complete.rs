@@ -18,7 +18,7 @@ use crate::store::transition::completed;
 use crate::store::{ClaimRef, StoreError, WriteReply};
 
 /// The maximum encoded size of a tombstone.
-const LONGEST_TOMBSTONE: usize = 2_048;
+const MAX_TOMBSTONE: usize = 2_048;
 /// How long an entry is reserved for recreating a record, which takes microseconds.
 const SEAT_KEPT: Duration = Duration::from_secs(10);
 
@@ -266,7 +266,7 @@ impl Saving {
         let pointers: Vec<_> = tombstone_fields(&completion.decoded).collect();
         if !pointers.is_empty()
             && let Some(bytes) = ResponseEncoder::tombstone(completion.decoded.status, pointers)
-            && bytes.len() <= LONGEST_TOMBSTONE
+            && bytes.len() <= MAX_TOMBSTONE
         {
             let draft = BodyDraft::of(completion.place.tag, completion.claim.owner, &bytes);
             self.draft = draft.filter(|draft| (draft.size() as usize) < length);

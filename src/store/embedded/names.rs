@@ -8,7 +8,7 @@ use sha2::{Digest as _, Sha256};
 use super::geometry::Geometry;
 
 /// Longest namespace that is spelt out in a name.
-const LONGEST_SPELT: usize = 64;
+const MAX_SPELT: usize = 64;
 
 /// Formats names in a reused buffer.
 #[derive(Debug)]
@@ -69,7 +69,7 @@ impl Names {
 fn spelt(namespace: &str) -> String {
     const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'_').remove(b'.').remove(b'-');
     let spelt = utf8_percent_encode(namespace, ESCAPED).to_string();
-    if spelt.len() > LONGEST_SPELT {
+    if spelt.len() > MAX_SPELT {
         format!("~{}", hex::encode(Sha256::digest(namespace)))
     } else {
         spelt

@@ -27,7 +27,7 @@ use crate::request::caller::Caller;
 use crate::response::replay::{status_of, tombstone_of};
 
 /// A worker that ends can't pause. After this many bytes, it keeps only the status of a response that it would have to inflate.
-const MOST_INFLATED_BYTES: usize = 16 << 20;
+const MAX_INFLATED_BYTES: usize = 16 << 20;
 /// The limit on queued releases. In an outage each refused request adds one.
 const MAX_RELEASES: u64 = 65_536;
 /// The limit on all writes. Only `on_store_error: allow` adds outcomes throughout an outage.
@@ -35,9 +35,9 @@ pub const MAX_WRITES: usize = 262_144;
 /// The most operations in one callback.
 pub const MAX_AT_ONCE: usize = 256;
 /// Renewals of a very short lease must not starve its write.
-const SHORTEST_RENEWAL: Duration = Duration::from_millis(1);
+const MIN_RENEWAL: Duration = Duration::from_millis(1);
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
-const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+const MAX_PAUSE: Duration = Duration::from_secs(1);
 /// A write counts as too large after this many successful renewals in a row, each preceded by `FAILURES_OF_A_ROUND` failures.
 const FAILED_ROUNDS: u8 = 3;
 const FAILURES_OF_A_ROUND: u8 = 3;
@@ -243,7 +243,7 @@ impl Outbox {
             return count(Counter::OutboxDropped);
         }
         let inflated = inflated_bytes(&write);
-        let is_costly = inflated > 0 && self.inflated_bytes >= MOST_INFLATED_BYTES;
+        let is_costly = inflated > 0 && self.inflated_bytes >= MAX_INFLATED_BYTES;
         let (smaller, room) = if write == Write::Release {
             let Ok(place) = self.releases.reserve(claim.key.caller(), 1) else {
                 return count(Counter::OutboxDropped);
@@ -375,7 +375,7 @@ impl Outbox {
                 return self.forget(id);
             }
             Ok(WriteReply::Applied | WriteReply::AppliedAsTombstone) if renewal => {
-                entry.renew_at = now.after((entry.lock_ttl / 3).max(SHORTEST_RENEWAL));
+                entry.renew_at = now.after((entry.lock_ttl / 3).max(MIN_RENEWAL));
                 let has_failed = entry.failures >= FAILURES_OF_A_ROUND;
                 entry.rounds = if has_failed {
                     entry.rounds.saturating_add(1)
@@ -420,7 +420,7 @@ impl Outbox {
                 count(Counter::StoreErrors);
                 entry.failures = entry.failures.saturating_add(1);
                 entry.next_try = now.after(entry.pause);
-                entry.pause = entry.pause.saturating_mul(2).min(LONGEST_PAUSE);
+                entry.pause = entry.pause.saturating_mul(2).min(MAX_PAUSE);
             }
         }
         self.wait(id);

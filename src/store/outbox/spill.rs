@@ -33,9 +33,9 @@ const FIXED: usize = 118;
 /// The bytes of an entry's caller, and of the lengths of both.
 const FRAMING: usize = 16;
 /// The longest timeout of any store operation.
-const LONGEST_WAIT: Duration = Duration::from_secs(30);
+const MAX_WAIT: Duration = Duration::from_secs(30);
 /// A spill is one callback. After this many tombstones, it keeps only the status of a response that it would have to inflate.
-const MOST_INFLATED: u64 = 64;
+const MAX_INFLATED: u64 = 64;
 /// An adopted write counts once more for each part of this size that is inflated for its tombstone.
 const INFLATED_BYTES_PER_WRITE: usize = 16 << 10;
 
@@ -90,7 +90,7 @@ impl Outbox {
         }
         for entry in self.entries.values() {
             let caller = entry.claim.key.caller();
-            let is_costly = spill.tombstones >= MOST_INFLATED
+            let is_costly = spill.tombstones >= MAX_INFLATED
                 && matches!(&entry.write, Write::Complete { response, .. } if is_compressed(response));
             let reduce = if is_costly { status_of } else { tombstone_of };
             let (degraded, room) = super::fit(&entry.write, caller, &budget, reduce);
@@ -296,7 +296,7 @@ fn decode(caller: Caller, bytes: &[u8]) -> Option<Spilled> {
         _ => return None,
     };
     let wait = if write == Write::Release {
-        ttl.min(LONGEST_WAIT)
+        ttl.min(MAX_WAIT)
     } else {
         Duration::ZERO
     };

@@ -30,7 +30,7 @@ use crate::request::caller::Caller;
 use crate::store::{ClaimReply, StoreError, Write, WriteReply};
 
 /// A `late` reply contains the time, so a second one means that the clock is unstable.
-const MOST_LATE: u8 = 3;
+const MAX_LATE: u8 = 3;
 /// A job waits for its turn for this many timeouts.
 const TIMEOUTS_OF_PATIENCE: u32 = 8;
 /// A download takes at most this many timeouts: by default twice what the largest response needs at 10 Mbit/s.
@@ -382,7 +382,7 @@ impl PendingCommand {
         };
         if let [Value::Bulk(b"late")] = words {
             self.lates = self.lates.saturating_add(1);
-            if self.lates <= MOST_LATE && !self.has_expired(now, context, now) {
+            if self.lates <= MAX_LATE && !self.has_expired(now, context, now) {
                 return Settled::Again(self);
             }
             context.note(Cause::TimedOut);

@@ -27,7 +27,7 @@ const KEY: &str = "eviction-check";
 const MAX_NAMES: u32 = 4096;
 /// The delay before retrying an unanswered check.
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
-const LONGEST_POLICY: usize = 32;
+const MAX_POLICY: usize = 32;
 
 /// What to tell the operator of a server with `appendonly no`.
 pub const WITHOUT_AOF: &str = "it has appendonly off, so a crash loses the records since its last snapshot, and their keys run \
@@ -58,7 +58,7 @@ impl Eviction {
         match (number(maxmemory), policy) {
             (Some(0), _) | (Some(_), b"noeviction") => Self::Keeps,
             (Some(maxmemory), policy)
-                if (1..=LONGEST_POLICY).contains(&policy.len()) && policy.iter().all(is_word) =>
+                if (1..=MAX_POLICY).contains(&policy.len()) && policy.iter().all(is_word) =>
             {
                 Self::Drops {
                     policy: String::from_utf8_lossy(policy).into_owned(),

@@ -2,7 +2,7 @@
 
 use super::messages::{Ask, Progress, Report, State};
 use crate::http::headers::HeaderBlock;
-use crate::response::replay::are_remarks;
+use crate::response::replay::are_annotations;
 use crate::worker::host::Action;
 
 /// A proxy, as a reader sees it in a callback of one stream. If a call fails, the filter refuses the request.
@@ -83,7 +83,7 @@ impl BodyReader {
             Phase::Holding { ask, size } => {
                 let are_envoys = host
                     .trailers()
-                    .is_some_and(|trailers| are_remarks(&trailers));
+                    .is_some_and(|trailers| are_annotations(&trailers));
                 self.finish(
                     host,
                     ask,

@@ -10,7 +10,7 @@ use crate::store::redis::{Attempt, PendingCommand, Scheduler, gateway};
 use crate::worker::host::{AnswerSize, CalloutError, CalloutId, Host};
 
 /// The maximum concurrent callouts.
-const MOST_CALLOUTS: usize = 32;
+const MAX_CALLOUTS: usize = 32;
 
 const GATEWAY_REFUSES: &str = "the gateway rejects the commands: is the token that of this database, and may it write and run scripts?";
 const GATEWAY_FAILS: &str = "the gateway sent no valid reply in time: is it up, and Redis behind it, and does \
@@ -62,7 +62,7 @@ impl Gateway {
         if !may_open {
             return self.waiting.is_empty();
         }
-        for _ in self.out.len()..MOST_CALLOUTS {
+        for _ in self.out.len()..MAX_CALLOUTS {
             let Some(mut attempt) = self.waiting.pop(&session.context, now) else {
                 break;
             };

@@ -20,7 +20,7 @@ use testkit::{Store, native};
 
 use self::audit::audit;
 use self::report::{Summary, table};
-use self::storm::{LEAST_RUNS, LOCK_TTL, Plan, Storm};
+use self::storm::{LOCK_TTL, MIN_RUNS, Plan, Storm};
 
 fn number(variable: &str) -> Option<u64> {
     let text = std::env::var(variable)
@@ -114,7 +114,7 @@ async fn survive(store: Store) -> Summary {
         assert!(summary.answer(name) > 0, "no answer of the kind {name:?}");
     }
     assert!(
-        summary.executions > LEAST_RUNS,
+        summary.executions > MIN_RUNS,
         "{} runs are no load",
         summary.executions
     );

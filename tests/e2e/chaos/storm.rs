@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::clients::{Crowd, is_final};
 use super::history::{Fault, History, Life, Millis, Rest, Rule, Store, millis};
 use super::ledger::Ledger;
-use super::upstream::{LARGEST_KEPT, Upstream, mix};
+use super::upstream::{MAX_KEPT, Upstream, mix};
 use crate::failures::crashes::traps as traps_of;
 use testkit::*;
 
@@ -23,7 +23,7 @@ const UPLOAD_WAIT: Duration = Duration::from_secs(7);
 /// Slack beyond the lease for client back-off, VM reloads and a busy machine.
 const WEDGE_SLACK: Duration = Duration::from_secs(4);
 /// A storm goes on until the upstream has run more often than this, because a busy machine spends most of a short one on restarts.
-pub const LEAST_RUNS: usize = 150;
+pub const MIN_RUNS: usize = 150;
 /// The number of concurrent probes after the storm.
 const PROBES: usize = 32;
 /// The Envoy whose link has no `redis_proxy`, so that surplus replies reach the filter.
@@ -172,7 +172,7 @@ impl Storm {
         let mut round = 0;
         while Instant::now() < end
             || round == 1 && !bag.is_empty()
-            || self.runs() <= LEAST_RUNS && Instant::now() < end + PATIENCE * 2
+            || self.runs() <= MIN_RUNS && Instant::now() < end + PATIENCE * 2
         {
             if bag.is_empty() {
                 round += 1;
@@ -477,7 +477,7 @@ impl Storm {
         History {
             store: self.plan.store,
             lock_ttl: millis(LOCK_TTL),
-            largest_kept: LARGEST_KEPT,
+            largest_kept: MAX_KEPT,
             keys,
             faults: self.ledger.faults(),
             lives: self.lives,
@@ -551,7 +551,7 @@ fn plugin(store: Store, envoy: usize, push: u64) -> Value {
         let mut json = json!({
             "lock_ttl": format!("{}ms", LOCK_TTL.as_millis()),
             "max_request_body_bytes": 100_000 + push,
-            "max_response_body_bytes": LARGEST_KEPT,
+            "max_response_body_bytes": MAX_KEPT,
         });
         let more = match rule {
             Rule::Takeover => json!({}),

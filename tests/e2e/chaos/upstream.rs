@@ -12,7 +12,7 @@ use super::ledger::Ledger;
 use testkit::*;
 
 pub const EXECUTION_HEADER: &str = "x-execution";
-pub const LARGEST_KEPT: usize = 32 * 1024;
+pub const MAX_KEPT: usize = 32 * 1024;
 /// Marks a body that matches no variant.
 const NO_VARIANT: u8 = 255;
 
@@ -178,7 +178,7 @@ impl Upstream {
             78..85 => plan.status = 500,
             85..89 => plan.end = PlannedEnd::Reset,
             89..93 => plan.end = PlannedEnd::CutOff,
-            93..95 => plan.length = LARGEST_KEPT + 1000,
+            93..95 => plan.length = MAX_KEPT + 1000,
             _ => plan.end = PlannedEnd::Chunked,
         }
         plan

@@ -10,7 +10,7 @@ const SMALL_BUFFER: u32 = 32 << 10;
 /// The least that Envoy accepts.
 const SMALL_WINDOW: u32 = 65_535;
 /// The filter stops waiting for an upload after this time at the earliest. On a busy machine, the client then tries again.
-const LONGEST_SILENCE: Duration = Duration::from_secs(1);
+const MAX_SILENCE: Duration = Duration::from_secs(1);
 
 fn plugin() -> Value {
     plugin_with(json!({
@@ -218,7 +218,7 @@ async fn a_client_that_reads_only_after_its_upload_gets_the_replay() {
                 }
                 .await;
                 assert!(
-                    answer.is_ok() || began.elapsed() >= LONGEST_SILENCE,
+                    answer.is_ok() || began.elapsed() >= MAX_SILENCE,
                     "{protocol:?}: {answer:?}"
                 );
                 answer

@@ -16,7 +16,7 @@ use tokio::task::JoinSet;
 
 const KIB: u32 = 1024;
 /// The least that Envoy accepts.
-const SMALLEST_WINDOW: u32 = 64 * KIB - 1;
+const MIN_WINDOW: u32 = 64 * KIB - 1;
 const LARGEST: u32 = 3_000_000;
 /// Odd, because Envoy 1.36 loses the trailers of any response whose body ends exactly with the client's flow-control window.
 const OF_A_BURST: u32 = 70_001;
@@ -46,23 +46,23 @@ fn listener(name: &str, connection: u32, window: u32) -> ListenerSpec {
 }
 
 fn listeners() -> [ListenerSpec; 8] {
-    let mut reader = listener("reader", 32 * KIB, SMALLEST_WINDOW);
+    let mut reader = listener("reader", 32 * KIB, MIN_WINDOW);
     reader.filter_mut().body_way = BodyWay::Reader;
     // This filter holds the head and the body until it has seen the trailers.
     let mut buffered = listener("buffered", 2 * LARGEST, 2 * LARGEST);
     buffered.filters_before = vec![lua("function envoy_on_response(h) h:body() end")];
-    let mut tight = listener("tight", 16 * KIB, SMALLEST_WINDOW);
+    let mut tight = listener("tight", 16 * KIB, MIN_WINDOW);
     tight.filters_before = buffered.filters_before.clone();
     // This one holds the head until a call of its own is answered.
-    let mut paused = listener("paused", 16 * KIB, SMALLEST_WINDOW);
+    let mut paused = listener("paused", 16 * KIB, MIN_WINDOW);
     let call = r#"h:httpCall("origin", {[":method"] = "GET", [":path"] = "/", [":authority"] = "a"}, "", 60000)"#;
     paused.filters_before = vec![lua(&format!("function envoy_on_response(h) {call} end"))];
-    let mut formatted = listener("formatted", 16 * KIB, SMALLEST_WINDOW);
+    let mut formatted = listener("formatted", 16 * KIB, MIN_WINDOW);
     formatted.hcm_patch["local_reply_config"] =
         json!({"body_format": {"json_format": {"error": "%LOCAL_REPLY_BODY%"}}});
     let no_lua = ListenerSpec {
         grpc_lua: false,
-        ..listener("no_lua", 16 * KIB, SMALLEST_WINDOW)
+        ..listener("no_lua", 16 * KIB, MIN_WINDOW)
     };
     let mut web = ListenerSpec {
         name: "web".to_owned(),
@@ -339,13 +339,13 @@ async fn assert_heads_keep_their_message(envoy: &Envoy, origin: &Origin) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replays_with_trailers_arrive_whole_around_each_limit_of_envoys_buffers() {
     let builder = Envoy::builder().workers(1).grpc().main(|main| {
-        *main = listener(&main.name, 16 * KIB, SMALLEST_WINDOW);
+        *main = listener(&main.name, 16 * KIB, MIN_WINDOW);
     });
     let builder = listeners()
         .into_iter()
         .fold(builder, |builder, listener| builder.listener(listener));
     let (envoy, origin) = builder.with_origin().await;
-    let limits = [16 * KIB, 32 * KIB, SMALLEST_WINDOW, 1024 * KIB];
+    let limits = [16 * KIB, 32 * KIB, MIN_WINDOW, 1024 * KIB];
     let sizes = limits
         .into_iter()
         .flat_map(|limit| limit - 1..=limit + 1)
@@ -368,7 +368,7 @@ async fn replays_with_trailers_arrive_whole_around_each_limit_of_envoys_buffers(
         let retry = send_once(envoy.addr_of("tight"), Protocol::Http2, &case.request)
             .await
             .unwrap();
-        if size <= SMALLEST_WINDOW || retry.is_replay() {
+        if size <= MIN_WINDOW || retry.is_replay() {
             case.assert_replay(&retry, "tight");
         }
         case.leave(envoy.addr()).await;

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::execution::detached::detached_plugin;
 use testkit::*;
 
-const LARGEST_RESPONSE: usize = 256 << 10;
+const MAX_RESPONSE: usize = 256 << 10;
 
 /// Sends a payment with a new key for each of these accounts, and returns how many ran.
 async fn pay(envoy: &Envoy, origin: &Origin, path: &str, accounts: Range<usize>) -> usize {
@@ -184,5 +184,5 @@ async fn detached_payments_that_all_return_the_largest_response_keep_it_in_redis
     )
     .start()
     .await;
-    assert_all_are_served(&envoy, &origin, count, LARGEST_RESPONSE).await;
+    assert_all_are_served(&envoy, &origin, count, MAX_RESPONSE).await;
 }

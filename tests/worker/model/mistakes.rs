@@ -4,7 +4,7 @@ use super::oracle::Broken;
 use super::store::Mistake;
 use super::{STEPS, run};
 
-const MOST_RUNS: u64 = 1_000;
+const MAX_RUNS: u64 = 1_000;
 
 #[test]
 fn each_mistake_is_caught() {
@@ -19,11 +19,11 @@ fn each_mistake_is_caught() {
         (Mistake::FingerprintIgnored, Broken::MismatchReplayed),
         (Mistake::Silence, Broken::LeftWaiting),
     ] {
-        let mut failures = (1..=MOST_RUNS).filter_map(|seed| run(seed, STEPS, Some(mistake)).err());
+        let mut failures = (1..=MAX_RUNS).filter_map(|seed| run(seed, STEPS, Some(mistake)).err());
         let is_caught = failures.any(|failure| failure.violation.broken == expected);
         assert!(
             is_caught,
-            "{mistake:?} did not show as {expected:?} in {MOST_RUNS} runs"
+            "{mistake:?} did not show as {expected:?} in {MAX_RUNS} runs"
         );
     }
 }

@@ -9,7 +9,7 @@ use idempotency::config::{
     settings, size_pattern,
 };
 use idempotency::http::header_names::{TABLE, Trait};
-use idempotency_options::RunMember;
+use idempotency_options::RunSection;
 use serde_json::{Map, Value, json};
 
 use crate::Cli;
@@ -89,7 +89,7 @@ fn run_member() -> Value {
     json!({
         "description": "The options of `idempotency run`, by the names of its flags. The filter doesn't get them.",
         "type": "object",
-        "properties": RunMember::names().into_iter().flat_map(spellings).collect::<Map<_, _>>(),
+        "properties": RunSection::names().into_iter().flat_map(spellings).collect::<Map<_, _>>(),
         "additionalProperties": false,
     })
 }

@@ -6,7 +6,9 @@ use std::path::PathBuf;
 use idempotency::config::ConfigError;
 use idempotency_lint::{Options, Styles, explain, validate_with};
 use idempotency_manifest::{InputError, Plugin};
-use idempotency_options::{Client, Completed, Given, Mistake, RunMember, Settings, StoreArgs};
+use idempotency_options::{
+    Client, Completed, Given, InvalidOption, RunSection, Settings, StoreArgs,
+};
 
 use crate::config_file;
 use crate::exit::{Exit, Failure};
@@ -108,7 +110,7 @@ fn check_files(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let mut is_store_used = false;
     let validation = validate_with(&options, &mut |file, plugin| {
         is_store_used = true;
-        let settings = match RunMember::read(plugin, &file.name) {
+        let settings = match RunSection::read(plugin, &file.name) {
             Ok(None) if !store.is_named() => return None,
             Ok(None) => Ok(of_flags.clone()),
             Ok(Some(run)) => under_run(&run, plugin, &store),
@@ -141,7 +143,7 @@ fn check_files(args: &Args, output: &Output) -> Result<Exit, Failure> {
 
 /// The settings that `run` would have with this member, after the checks that need no server.
 fn under_run(
-    run: &RunMember,
+    run: &RunSection,
     plugin: &Plugin,
     flags: &StoreArgs,
 ) -> Result<Settings, Vec<ConfigError>> {
@@ -155,7 +157,7 @@ fn under_run(
     } else {
         "store"
     };
-    let in_store = |InputError(why)| vec![Mistake::new(setting, why).in_file()];
+    let in_store = |InputError(why)| vec![InvalidOption::new(setting, why).in_file()];
     let settings =
         Settings::resolve(&Given::from(&store), Some(run), Client::Envoy).map_err(in_store)?;
     settings

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tempfile::NamedTempFile;
 use testkit::{PATIENCE, Process, wait_until};
 
-const LONGEST_COMMAND: Duration = Duration::from_secs(120);
+const MAX_COMMAND: Duration = Duration::from_secs(120);
 
 pub struct Terminal {
     shell: Process,
@@ -29,7 +29,7 @@ impl Terminal {
     }
 
     pub fn wait_for_exit(&mut self) -> Option<i32> {
-        wait_until(LONGEST_COMMAND, "the command ends", || self.shell.exited()).code()
+        wait_until(MAX_COMMAND, "the command ends", || self.shell.exited()).code()
     }
 
     pub fn press_ctrl_c(&mut self) {

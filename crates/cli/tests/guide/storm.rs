@@ -19,7 +19,7 @@ const STEADY: usize = 0;
 const CRASHING: usize = 1;
 const STARTS_WITHIN_MS: usize = 3000;
 /// Shorter stalls give late answers, and longer ones end before, during or after the question.
-const LONGEST_STALL_MS: usize = 8000;
+const MAX_STALL_MS: usize = 8000;
 
 #[derive(Debug)]
 struct Plan {
@@ -86,7 +86,7 @@ async fn of_200_payments_that_time_out_or_crash_each_gets_a_true_final_answer_an
 
 fn plan(number: usize, rng: &mut Rng) -> Plan {
     let mut up_to = |millis| Duration::from_millis(rng.below(millis) as u64);
-    let (start, stall) = (up_to(STARTS_WITHIN_MS), up_to(LONGEST_STALL_MS));
+    let (start, stall) = (up_to(STARTS_WITHIN_MS), up_to(MAX_STALL_MS));
     let point = rng.pick(&[BeforeRow, BeforeCharge, AfterCharge, AfterCommit]);
     Plan {
         order: format!("order-{number}"),

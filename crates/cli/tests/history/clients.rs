@@ -15,7 +15,7 @@ use super::proxies::LEASE;
 
 const NEW_KEY_EVERY: Duration = Duration::from_millis(25);
 const HANDLER_TIME: Duration = Duration::from_millis(400);
-const LONGEST_PAUSE: Duration = Duration::from_secs(2);
+const MAX_PAUSE: Duration = Duration::from_secs(2);
 /// The rules, which differ in `on_abandoned`.
 pub const RULES: [&str; 2] = ["retain", "takeover"];
 const SIZES: [usize; 7] = [100, 100, 100, 100, 100, 4_000, 40_000];
@@ -194,7 +194,7 @@ impl<'a> Clients<'a> {
                     return end;
                 }
                 sleep(pause).await;
-                (pause, turn) = ((pause * 2).min(LONGEST_PAUSE), turn + 1);
+                (pause, turn) = ((pause * 2).min(MAX_PAUSE), turn + 1);
             }
         };
         self.open.borrow_mut().insert(key.clone(), Instant::now());

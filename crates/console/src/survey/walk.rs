@@ -21,7 +21,7 @@ use super::tally::Tally;
 const PAUSE_AFTER: Duration = Duration::from_secs(4);
 const END_AFTER: Duration = Duration::from_secs(300);
 /// The least `timeout` that Redis can have.
-const SHORTEST_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
+const MIN_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What all surveys of a console share.
 pub struct Ground {
@@ -285,7 +285,7 @@ impl Survey {
             };
             // Longer keys belong to another prefix that begins like this one.
             let step = scan.step(&mut |key| key.len() == ground.key_prefix.len() + DIGITS);
-            if step.is_err() && pause > SHORTEST_IDLE_TIMEOUT {
+            if step.is_err() && pause > MIN_IDLE_TIMEOUT {
                 // The server may be well, and have closed an idle connection.
                 self.end(Progress::Dropped);
             }

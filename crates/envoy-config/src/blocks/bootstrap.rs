@@ -42,7 +42,7 @@ pub enum Node {
     ForEcds,
     /// It comes with the runtime layers by which `run` stops Envoy, and with its limit of connections.
     Run {
-        most_connections: u64,
+        max_connections: u64,
     },
 }
 
@@ -81,9 +81,9 @@ impl<L: Display> Bootstrap<L> {
                 .is_some_and(|execution| execution.address.is_internal())
     }
 
-    const fn most_connections(&self) -> u64 {
-        if let Some(Node::Run { most_connections }) = self.node {
-            most_connections
+    const fn max_connections(&self) -> u64 {
+        if let Some(Node::Run { max_connections }) = self.node {
+            max_connections
         } else {
             10_000
         }

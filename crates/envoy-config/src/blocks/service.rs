@@ -6,7 +6,7 @@ use super::scalar::{Scalar, Seconds};
 use super::socket::Socket;
 use super::tls::{Peer, Tls};
 use crate::address::Address;
-use crate::limits::MOST_HEADERS;
+use crate::limits::MAX_HEADERS;
 
 #[derive(Clone, Template)]
 #[template(path = "blocks/service.yaml", escape = "none")]

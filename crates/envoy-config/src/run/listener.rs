@@ -10,7 +10,7 @@ use ipnet::IpNet;
 use super::Run;
 use super::routes::{self, EXECUTION, INGRESS, NO_HOST};
 use crate::blocks::{Execution, HttpFilter, LogFormat, Routes, Scalar, Seconds, Socket};
-use crate::limits::{MOST_HEADERS, buffer_limit};
+use crate::limits::{MAX_HEADERS, buffer_limit};
 
 const LOOPBACK: [&str; 2] = ["127.0.0.0/8", "::1/128"];
 

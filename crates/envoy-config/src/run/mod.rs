@@ -54,7 +54,7 @@ pub struct Run {
     /// After this time, the listeners end a request that hangs, unless its route has a time of its own.
     pub idle_timeout: Duration,
     /// How many connections of clients may be open.
-    pub most_connections: u64,
+    pub max_connections: u64,
     /// Before 1.38, `set_filter_state` can't clear the route cache.
     pub is_envoy_old: bool,
     pub paths: Paths,
@@ -106,7 +106,7 @@ impl Run {
         let key_server = self.jwt.as_ref().and_then(|jwt| jwt.keys.server());
         let bootstrap = Bootstrap {
             node: Some(Node::Run {
-                most_connections: self.most_connections,
+                max_connections: self.max_connections,
             }),
             admin,
             key_server: key_server.map(|address| clusters::key_server(address, &self.paths.roots)),

@@ -26,7 +26,7 @@ overload_manager:
   - name: envoy.resource_monitors.global_downstream_max_connections
     typed_config:
       "@type": type.googleapis.com/envoy.extensions.resource_monitors.downstream_connections.v3.DownstreamConnectionsConfig
-      max_active_downstream_connections: {{ self.most_connections() }}
+      max_active_downstream_connections: {{ self.max_connections() }}
 
 static_resources:
   listeners:

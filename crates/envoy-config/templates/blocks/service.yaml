@@ -21,7 +21,7 @@ typed_extension_protocol_options:
   envoy.extensions.upstreams.http.v3.HttpProtocolOptions:
     "@type": type.googleapis.com/envoy.extensions.upstreams.http.v3.HttpProtocolOptions
     # Below the service's own: if the service closes a connection as a request arrives, the outcome is unknown.
-    common_http_protocol_options: { idle_timeout: {{ idle_timeout }}{% if is_of_run %}, max_headers_count: {{ MOST_HEADERS }}{% endif %} }
+    common_http_protocol_options: { idle_timeout: {{ idle_timeout }}{% if is_of_run %}, max_headers_count: {{ MAX_HEADERS }}{% endif %} }
     explicit_http_config: { {{ version.options() }} }
     {%- if removes_internal_mark %}
     # Envoy marks the requests of a detached_direct rule as internal, whoever sent them.

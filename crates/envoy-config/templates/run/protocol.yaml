@@ -9,7 +9,7 @@ http_protocol_options:
   # Envoy would refuse an offer such as `Upgrade: TLS/1.2`, which a server may ignore (RFC 9110 section 7.8).
   ignore_http_11_upgrade: [ { safe_regex: { regex: "[^wW].*" } } ]
 upgrade_configs: [ { upgrade_type: websocket } ]
-common_http_protocol_options: { max_headers_count: {{ MOST_HEADERS }} }
+common_http_protocol_options: { max_headers_count: {{ MAX_HEADERS }} }
 {%- if let Some(window) = crate::limits::http2_window(run.config) %}
 # Over HTTP/2 this limits the buffer of a request.
 http2_protocol_options: { initial_stream_window_size: {{ window }} }

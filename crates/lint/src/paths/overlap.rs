@@ -18,7 +18,7 @@ use crate::report::Report;
 pub use super::path_set::RoutePath;
 
 /// How often the paths that earlier routes leave are searched with automata, which are slow to build.
-const MOST_SEARCHES: usize = 100;
+const MAX_SEARCHES: usize = 100;
 
 /// The conditions of a route that a rule has too. A client can meet all others.
 #[derive(Debug, Default, Clone)]
@@ -256,7 +256,7 @@ impl<'c> RuleSet<'c> {
                 .any(|it| is_shared(it) && is_left(it))
         };
         let has_other = || {
-            self.searches.replace(self.searches.get() + 1) < MOST_SEARCHES
+            self.searches.replace(self.searches.get() + 1) < MAX_SEARCHES
                 && route
                     .paths
                     .shares_written_path(&own.rule.matcher.path, is_left)

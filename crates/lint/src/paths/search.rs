@@ -9,9 +9,9 @@ use regex_syntax::escape;
 use super::automaton::{Automaton, TooComplex};
 
 /// The state limit when comparing two automata.
-pub const MOST_STATES: usize = 50_000;
+pub const MAX_STATES: usize = 50_000;
 /// How many shared paths a search tests.
-const MOST_TESTS: usize = 1_000;
+const MAX_TESTS: usize = 1_000;
 
 /// The query is cut off, and a path has no spaces.
 pub fn path_bytes() -> impl Iterator<Item = u8> {
@@ -56,7 +56,7 @@ impl Automaton {
             if self.is_dead(own) {
                 continue;
             }
-            if seen.len() > MOST_STATES {
+            if seen.len() > MAX_STATES {
                 return true;
             }
             for byte in path_bytes() {
@@ -114,7 +114,7 @@ impl Automaton {
                 }
                 tests += 1;
             }
-            if seen.len() > MOST_STATES || tests > MOST_TESTS {
+            if seen.len() > MAX_STATES || tests > MAX_TESTS {
                 return Err(TooComplex);
             }
             if !is_new {

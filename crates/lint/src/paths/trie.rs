@@ -16,7 +16,7 @@ const STEPS_PER_ENTRY: usize = 20;
 /// Every entry is also kept under this host, for searches that take any host.
 const ALL_HOSTS: u8 = 2;
 /// A search with more hosts goes by the path alone.
-const MOST_HOSTS: usize = 8;
+const MAX_HOSTS: usize = 8;
 
 /// Host patterns in lower case, which may begin or end with `*`. Empty for all hosts.
 #[derive(Debug, Clone, Default)]
@@ -182,7 +182,7 @@ impl Trie {
             return Ok(false);
         }
         self.searches.set(self.searches.get() + 1);
-        let hosts = if (1..=MOST_HOSTS).contains(&hosts.0.len()) {
+        let hosts = if (1..=MAX_HOSTS).contains(&hosts.0.len()) {
             hosts.keys()
         } else {
             vec![vec![ALL_HOSTS]]

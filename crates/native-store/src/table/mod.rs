@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use idempotency::clock::Timestamp;
-use idempotency::config::{LEAST_BYTES_PER_RECORD, SharedDataConfig, WhenFull};
+use idempotency::config::{MIN_BYTES_PER_RECORD, SharedDataConfig, WhenFull};
 use idempotency::record::{ClaimDecision, WriteDecision, decide_claim, decide_write, in_flight};
 use idempotency::response::replay::{status_of, tombstone_of};
 use idempotency::store::embedded::StoreEvents;
@@ -53,7 +53,7 @@ impl TableStore {
         let records = u64::from(settings.max_records);
         let bytes = settings
             .max_bytes
-            .saturating_sub(records.saturating_mul(LEAST_BYTES_PER_RECORD));
+            .saturating_sub(records.saturating_mul(MIN_BYTES_PER_RECORD));
         let (limits, when_full) = (Limits { records, bytes }, settings.when_full);
         Self {
             table,

@@ -14,7 +14,7 @@ use serde_json::{Map, Value, json};
 pub use self::scopes::metadata_key;
 pub use self::store::unused_memory;
 use self::store::{complete_store, raise_timeout};
-use crate::mistake::invalid;
+use crate::invalid_option::invalid;
 use crate::store::Store;
 
 /// The name that the parts of Envoy's configuration give to this cluster.

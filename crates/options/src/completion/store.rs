@@ -10,7 +10,7 @@ use idempotency_manifest::Plugin;
 use serde_json::{Value, json};
 
 use super::{Object, get};
-use crate::mistake::invalid;
+use crate::invalid_option::invalid;
 use crate::store::Store;
 
 const LINK_CLUSTER: &str = "redis-link";

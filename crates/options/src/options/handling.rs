@@ -8,7 +8,7 @@ use idempotency::config::shown;
 
 use super::declare::options;
 use super::form::{duration, switch};
-use crate::mistake::Mistake;
+use crate::invalid_option::InvalidOption;
 use crate::values::parse_duration;
 
 /// The range of `execute_timeout`.
@@ -40,9 +40,9 @@ impl Handling {
     }
 
     /// Refuses an execution that would end while its client still has time.
-    pub fn check(&self) -> Result<(), Mistake> {
+    pub fn check(&self) -> Result<(), InvalidOption> {
         match self.timeout.zip(self.execute_timeout) {
-            Some((client, execution)) if execution < client => Err(Mistake::new(
+            Some((client, execution)) if execution < client => Err(InvalidOption::new(
                 "execute_timeout",
                 format!(
                     "got {}, expected at least the timeout of {}, for which a client waits",

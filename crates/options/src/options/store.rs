@@ -15,7 +15,7 @@ use super::declare::options;
 use super::form::{Form, only_a_flag, path, switch, text, value};
 use crate::address::{check_redis_for_file, check_store_for_file, is_url};
 
-const LEAST_LIMIT: u64 = 1 << 20;
+const MIN_LIMIT: u64 = 1 << 20;
 const RECORDS: &str = "Records";
 const REDIS: &str = "Redis";
 
@@ -245,7 +245,7 @@ fn one_redis() -> Form<Vec<String>> {
 }
 
 fn parse_limit(text: &str) -> Result<String, &'static str> {
-    if parse_size(text)? < LEAST_LIMIT {
+    if parse_size(text)? < MIN_LIMIT {
         Err("expected at least 1MiB")
     } else {
         Ok(text.trim().to_owned())

@@ -9,7 +9,7 @@ use idempotency_sql_store::{Location, PASSWORD, URL as STORE_URL};
 
 use super::{Database, RedisStore, Store};
 use crate::address::is_redis;
-use crate::mistake::{flag_name, usage};
+use crate::invalid_option::{flag_name, usage};
 use crate::options::{Origin, StoreArgs, StoreOptions};
 
 const ADDRESSES: [&str; 2] = ["store", "redis"];

@@ -10,7 +10,7 @@ use idempotency_transport::tls::check_for_envoy;
 
 use super::RedisStore;
 use crate::address::{MALFORMED, for_envoy};
-use crate::mistake::usage;
+use crate::invalid_option::usage;
 
 /// How long `run` waits for Redis, as the record commands do without `--timeout`.
 const TIMEOUT: Duration = Duration::from_secs(5);

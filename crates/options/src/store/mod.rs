@@ -14,7 +14,7 @@ use idempotency_sql_store::Location;
 pub use self::choice::Client;
 pub use self::envoy::RedisLogin;
 pub use self::redis::RedisStore;
-use crate::mistake::usage;
+use crate::invalid_option::usage;
 
 #[derive(Clone, Default)]
 pub enum Store {

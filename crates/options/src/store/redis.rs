@@ -11,7 +11,7 @@ use redis::ConnectionInfo;
 
 use super::Client;
 use crate::address::parse_for_envoy;
-use crate::mistake::usage;
+use crate::invalid_option::usage;
 use crate::options::StoreOptions;
 
 #[derive(Clone)]

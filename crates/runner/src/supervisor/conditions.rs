@@ -23,7 +23,7 @@ impl Supervisor<'_> {
             self.warn(&format!(
                 "{} connections are open, which is the limit, so new ones are refused: add an instance. Below \
                  50,000, a higher limit of open files helps too (ulimit -Hn, or LimitNOFILE)",
-                self.files.most_connections()
+                self.files.max_connections()
             ));
         }
     }

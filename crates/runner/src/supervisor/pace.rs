@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 const FIRST_PAUSE: Duration = Duration::from_mins(1);
-const LONGEST_PAUSE: Duration = Duration::from_hours(1);
+const MAX_PAUSE: Duration = Duration::from_hours(1);
 
 /// The pauses grow, because what goes on for hours is meant to be so.
 #[derive(Default)]
@@ -21,7 +21,7 @@ impl Pace {
                 self.skipped += 1;
                 return None;
             }
-            Some((_, pause)) => LONGEST_PAUSE.min(pause * 2),
+            Some((_, pause)) => MAX_PAUSE.min(pause * 2),
             None => FIRST_PAUSE,
         };
         self.last = Some((now, pause));

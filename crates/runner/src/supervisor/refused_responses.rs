@@ -11,7 +11,7 @@ use super::pace::Pace;
 const CAUSE: &str = "Error dispatching received data: ";
 /// How the lines about a connection begin.
 const OF_CONNECTION: &str = "[Tags: \"ConnectionId\"";
-const MOST_LINES: u32 = 10_000;
+const MAX_LINES: u32 = 10_000;
 
 #[derive(Default)]
 pub struct RefusedResponses {
@@ -28,7 +28,7 @@ impl Supervisor<'_> {
             return;
         }
         self.refused.has_logged = true;
-        self.refused.lines_left = self.admin.log_client(true).map(|()| MOST_LINES);
+        self.refused.lines_left = self.admin.log_client(true).map(|()| MAX_LINES);
         self.warn(&format!(
             "Envoy has refused the service's response for {} as invalid HTTP, so the client got 502 although the request has run. \
              A usual cause is a 204 with Content-Length or Transfer-Encoding; the next such response gets a line with its cause",

@@ -16,7 +16,7 @@ use super::{APPLICATION_ID, File, neighbours, read_mark};
 use crate::error::Error;
 
 /// Earlier versions can lose commits when two processes write.
-const LEAST_SQLITE: i32 = 3_051_003;
+const MIN_SQLITE: i32 = 3_051_003;
 /// How long the engine waits for another process's lock. It tries again while its calls have time.
 const BUSY_TIMEOUT: Duration = Duration::from_millis(50);
 /// `fullfsync` is what makes macOS flush. `secure_delete` overwrites a deleted response where that costs no write.
@@ -32,7 +32,7 @@ impl File {
     }
 
     fn connect(path: &Path, timeout: Duration) -> Result<Self, Error> {
-        if rusqlite::version_number() < LEAST_SQLITE {
+        if rusqlite::version_number() < MIN_SQLITE {
             return Err(Error::invalid(format!(
                 "this build has SQLite {}, which can lose commits",
                 rusqlite::version()

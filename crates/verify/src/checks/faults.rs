@@ -15,7 +15,7 @@ use crate::exchange::{self, Exchange, HUNG_UP, Response, Step, Timing};
 use crate::outcome::Outcome;
 
 /// Below this, the duration of an execution is lost in the jitter of the network.
-const SHORTEST_WORK: Duration = Duration::from_millis(10);
+const MIN_WORK: Duration = Duration::from_millis(10);
 
 pub async fn hang_up(
     session: &mut Session,
@@ -26,7 +26,7 @@ pub async fn hang_up(
     if !baseline.takes_new_keys {
         return Outcome::not_testable("needs a new key that gets a result");
     }
-    if baseline.work < SHORTEST_WORK {
+    if baseline.work < MIN_WORK {
         return Outcome::not_testable("the service responds too fast to hang up on it");
     }
     let first = session
@@ -189,7 +189,7 @@ pub async fn race(session: &mut Session, baseline: &Baseline, step: &Step) -> Ou
     let has_waited = |other: &Exchange| {
         let apart = other.sent.max(winner.sent) - other.sent.min(winner.sent);
         other.result().is_some()
-            && baseline.work >= SHORTEST_WORK
+            && baseline.work >= MIN_WORK
             && apart < baseline.work / 2
             && other.sent < result.arrived
     };

@@ -10,7 +10,7 @@ use crate::evidence::Evidence;
 use crate::exchange::{self, Exchange, Response, Step, Timing};
 use crate::outcome::Outcome;
 
-const LONGEST_PAUSE: Duration = Duration::from_secs(2);
+const MAX_PAUSE: Duration = Duration::from_secs(2);
 
 pub struct Session {
     pub evidence: Evidence,
@@ -70,7 +70,7 @@ impl Session {
                 total = counted.unwrap_or(total);
             }
             sleep(pause).await;
-            pause = LONGEST_PAUSE.min(pause * 2);
+            pause = MAX_PAUSE.min(pause * 2);
         }
     }
 

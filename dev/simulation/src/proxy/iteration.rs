@@ -4,7 +4,7 @@ use idempotency::worker::host::{Action, Direction, StreamId};
 
 use super::Proxy;
 use super::messages::{Message, Piece, Request};
-use super::stream::{LOSES_DATA, SMALLEST_BUFFER};
+use super::stream::{LOSES_DATA, MIN_BUFFER};
 
 const TOO_LARGE_TO_HOLD: &str =
     "more of a response is held than fits Envoy's buffer: the client's answer is cut off";
@@ -51,7 +51,7 @@ impl Proxy {
             matches!(piece, Piece::Head(_)),
         );
         let is_body = matches!(piece, Piece::Body(_));
-        let fits = side == Direction::Request || half.has_watermark || size <= SMALLEST_BUFFER;
+        let fits = side == Direction::Request || half.has_watermark || size <= MIN_BUFFER;
         // Envoy appends to its buffer before calling the filter.
         assert!(!holds_body || fits, "{TOO_LARGE_TO_HOLD}");
         host.callback = Some(id);

@@ -13,7 +13,7 @@ use super::reader::AtReader;
 pub(super) const LOSES_DATA: &str =
     "a request goes on before its end, and a part of its body was held";
 /// The smallest response buffer that the filter must support, in bytes.
-pub(super) const SMALLEST_BUFFER: usize = 16 * 1024;
+pub(super) const MIN_BUFFER: usize = 16 * 1024;
 
 /// One direction of a stream, with the data not yet forwarded.
 #[derive(Default)]

@@ -13,24 +13,24 @@ use std::ops::Range;
 use hex::FromHex;
 
 use super::error::CanonicalizeError;
-use crate::encoding::json_pointer::{MOST_POINTERS, Pointer, Selection};
+use crate::encoding::json_pointer::{MAX_POINTERS, Pointer, Selection};
 use crate::encoding::json_text::{SHORT_PART, plain_end, push_byte, push_part};
 
 /// How deep containers may be nested.
 const DEEPEST: usize = 127;
 /// How many members all objects may have together.
-const MOST_MEMBERS: usize = 100_000;
+const MAX_MEMBERS: usize = 100_000;
 /// The maximum digits on either side of the point before an exponent is used.
 const PLAIN_DIGITS: usize = 20;
 /// An exponent of this many digits can't overflow when the length of a text is added.
-const MOST_EXPONENT_DIGITS: usize = 18;
+const MAX_EXPONENT_DIGITS: usize = 18;
 
 /// Objects up to this size in bytes are reordered immediately, which is cheap.
 const SHORT: usize = 512;
 /// Up to this many members are sorted in place.
 const FEW: usize = 16;
 /// The sort key bits that hold the member index. The rest hold its name prefix.
-const WHICH: u64 = MOST_MEMBERS.next_power_of_two() as u64 - 1;
+const WHICH: u64 = MAX_MEMBERS.next_power_of_two() as u64 - 1;
 
 /// The output chunk size, in bytes.
 const PIECE: usize = 4096;
@@ -138,8 +138,8 @@ pub fn read(
         Selection::AllBut(pointers) => (pointers.as_slice(), true),
         Selection::Only(pointers) => (pointers.as_slice(), false),
     };
-    let bits = |pointers: &[Pointer]| (1_u64 << pointers.len().min(MOST_POINTERS)) - 1;
-    let paths = bits(selected) | bits(sought) << MOST_POINTERS;
+    let bits = |pointers: &[Pointer]| (1_u64 << pointers.len().min(MAX_POINTERS)) - 1;
+    let paths = bits(selected) | bits(sought) << MAX_POINTERS;
     let mut reader = Reader {
         text,
         at: 0,
@@ -378,7 +378,7 @@ impl<'a> Reader<'a> {
             return Err(CanonicalizeError::Syntax);
         }
         self.count += 1;
-        if self.count > MOST_MEMBERS {
+        if self.count > MAX_MEMBERS {
             return Err(CanonicalizeError::TooMany);
         }
         self.pending.push(Member {
@@ -418,7 +418,7 @@ impl<'a> Reader<'a> {
             rest ^= bit;
             let at = bit.trailing_zeros() as usize;
             let sought = at
-                .checked_sub(MOST_POINTERS)
+                .checked_sub(MAX_POINTERS)
                 .and_then(|at| self.sought.get(at));
             let Some(pointer) = sought.or_else(|| self.selected.get(at)) else {
                 continue;
@@ -442,7 +442,7 @@ impl<'a> Reader<'a> {
         } = self.value;
         let text = self.out.get(start..).unwrap_or_default();
         for (at, (pointer, found)) in self.sought.iter().zip(&mut self.found).enumerate() {
-            if paths >> MOST_POINTERS >> at & 1 == 1 && pointer.depth() == self.outer.len() {
+            if paths >> MAX_POINTERS >> at & 1 == 1 && pointer.depth() == self.outer.len() {
                 let is_container = matches!(text.first(), Some(b'{' | b'['));
                 *found = Some(if is_container {
                     Vec::new()
@@ -786,7 +786,7 @@ fn write_number(
     }
     // No text is long enough to make this overflow.
     let exponent = exponent.ok_or(CanonicalizeError::Exponent)? + zeros as i64 - fraction as i64;
-    if exponent.unsigned_abs() >= 10_u64.pow(MOST_EXPONENT_DIGITS as u32) {
+    if exponent.unsigned_abs() >= 10_u64.pow(MAX_EXPONENT_DIGITS as u32) {
         return Err(CanonicalizeError::Exponent);
     }
     let whole = digits.len() as i64 + exponent;
@@ -821,7 +821,7 @@ fn count_zeros<'a>(digits: impl Iterator<Item = &'a u8>) -> usize {
 fn small_number(digits: &[u8]) -> Option<i64> {
     let digits = digits.get(count_zeros(digits.iter())..)?;
     let add = |number: i64, digit: &u8| number * 10 + i64::from(digit.wrapping_sub(b'0'));
-    (digits.len() <= MOST_EXPONENT_DIGITS).then(|| digits.iter().fold(0, add))
+    (digits.len() <= MAX_EXPONENT_DIGITS).then(|| digits.iter().fold(0, add))
 }
 
 #[cfg(test)]

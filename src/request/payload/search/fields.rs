@@ -1,6 +1,6 @@
 //! Searches forms. As in their canonical form, each name has a list of values.
 
-use super::hits::{Hits, MOST_COMPARED};
+use super::hits::{Hits, MAX_COMPARED};
 use crate::encoding::json_pointer::Pointer;
 use crate::encoding::json_text::push_byte;
 use crate::request::payload::error::CanonicalizeError;
@@ -74,7 +74,7 @@ impl<'a> Search<'a> {
     /// Takes the next field. `value` gives `None` for an invalid escape. Returns `None` if the search has ended.
     fn field(&mut self, name: &[u8], value: impl Fn() -> Option<Vec<u8>>) -> Option<()> {
         self.compared += 1;
-        if self.compared > MOST_COMPARED {
+        if self.compared > MAX_COMPARED {
             self.hits.is_all = false;
             return None;
         }

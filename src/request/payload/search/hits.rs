@@ -3,7 +3,7 @@
 use crate::request::payload::error::CanonicalizeError;
 
 /// A search ends after this many members, items or fields, as the parser does.
-pub(super) const MOST_COMPARED: usize = 100_000;
+pub(super) const MAX_COMPARED: usize = 100_000;
 
 /// The values that a search has found.
 #[derive(Debug)]

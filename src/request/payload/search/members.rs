@@ -1,7 +1,7 @@
 //! Searches JSON by its brackets, commas and quotes alone, in one pass. Only the sought values have to be valid.
 
-use super::hits::{Hits, MOST_COMPARED};
-use crate::encoding::json_pointer::{MOST_POINTERS, Pointer, Selection};
+use super::hits::{Hits, MAX_COMPARED};
+use crate::encoding::json_pointer::{MAX_POINTERS, Pointer, Selection};
 use crate::encoding::json_tokens::{canonical_name, next_token, skip_container};
 use crate::request::payload::error::CanonicalizeError;
 use crate::request::payload::json;
@@ -16,7 +16,7 @@ pub(super) fn search(mut text: &[u8], sought: &[Pointer]) -> Option<Hits> {
     let mut found: Vec<Option<&[u8]>> = vec![None; sought.len()];
     // Only containers that a pointer leads into are remembered, so the depth of the text takes no memory.
     let mut open: Vec<Container> = Vec::new();
-    let all = (1 << sought.len().min(MOST_POINTERS)) - 1;
+    let all = (1 << sought.len().min(MAX_POINTERS)) - 1;
     let mut name: &[u8] = &[];
     let (mut compared, mut fault) = (0, None);
     while let Some(token) = next_token(&mut text) {
@@ -49,7 +49,7 @@ pub(super) fn search(mut text: &[u8], sought: &[Pointer]) -> Option<Hits> {
                 })
             }),
         };
-        if compared > MOST_COMPARED {
+        if compared > MAX_COMPARED {
             break;
         }
         compared += 1;
@@ -99,7 +99,7 @@ struct Container {
 }
 
 const fn has(paths: u64, at: usize) -> bool {
-    at < MOST_POINTERS && paths >> at & 1 == 1
+    at < MAX_POINTERS && paths >> at & 1 == 1
 }
 
 /// Returns those of `paths` whose pointer passes `test`.

@@ -3,7 +3,7 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use idempotency_insert::{Error, Inserted, Insertion, Remark, insert};
+use idempotency_insert::{Diagnostic, Error, Inserted, Insertion, insert};
 use idempotency_manifest::File;
 use serde_json::json;
 
@@ -18,7 +18,7 @@ pub fn print(path: &Path, insertion: &Insertion<'_>, output: &Output) -> Result<
             "{name} is also the output: it stays the source, so write to another file"
         )));
     }
-    let in_file = |remark: &Remark| format!("{name}: {remark}");
+    let in_file = |remark: &Diagnostic| format!("{name}: {remark}");
     let Inserted {
         text,
         changes,

@@ -24,7 +24,7 @@ use crate::output::Output;
 use crate::rule_args::RuleArgs;
 
 /// The limit of `shared_data.max_records`.
-const MOST_RECORDS: u64 = 1 << 24;
+const MAX_RECORDS: u64 = 1 << 24;
 /// The command invents none, because the store keys of a file that it writes again must stay.
 const OWN_NAMESPACE: &str = "If several applications share this store, give each its own `namespace` under `defaults` before its \
                              first request, or one gets the other's responses.";
@@ -199,14 +199,14 @@ impl Args {
 
     /// `is_inline` says that no rule has a time limit of its own.
     fn head(&self, memory: Memory, is_inline: bool) -> Result<Head, Failure> {
-        if memory.size.max_records > MOST_RECORDS && !self.has_run() {
+        if memory.size.max_records > MAX_RECORDS && !self.has_run() {
             let remedy = if self.recipe.is_empty() {
                 "shorten --record-ttl"
             } else {
                 "lower it"
             };
             return Err(Failure::usage(format!(
-                "--rate: that takes {} records, and the embedded store holds {MOST_RECORDS}: {remedy}, or leave \
+                "--rate: that takes {} records, and the embedded store holds {MAX_RECORDS}: {remedy}, or leave \
                  out --rate and use `idempotency run --store records.db`",
                 memory.size.max_records
             )));

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use idempotency::config::{self, Config};
 use idempotency_manifest::{Filter, Host, InputError, Manifest, Set, Span};
-use idempotency_options::{RunMember, Store};
+use idempotency_options::{RunSection, Store};
 
 use super::{Change, Kind, Surroundings, Version};
 use crate::codes::Code;
@@ -308,7 +308,7 @@ fn compare(
 /// for the folder of the new one.
 fn run_stores(old: &Instance<'_>, new: &Instance<'_>) -> (Option<Store>, Option<Store>) {
     let store = |instance: &Instance<'_>, file: &str| {
-        RunMember::read(&instance.filter.plugin, file)
+        RunSection::read(&instance.filter.plugin, file)
             .ok()??
             .store()
             .ok()

@@ -15,7 +15,7 @@ use crate::paths::automaton::TooComplex;
 use crate::paths::combinations::{self, Budget, Pattern};
 
 /// The most steps of one comparison. 10,000 rules with a path or a host each take a small part of them.
-const MOST_STEPS: usize = 100_000_000;
+const MAX_STEPS: usize = 100_000_000;
 /// What it costs to match a request against a rule, in steps.
 const MATCH_STEPS: usize = 8;
 
@@ -165,7 +165,7 @@ fn search(
     let mut is_complete = true;
     combinations::each_combination(
         &patterns,
-        &mut Budget(MOST_STEPS),
+        &mut Budget(MAX_STEPS),
         |path, matching, budget| {
             is_complete &= !matching
                 .iter()

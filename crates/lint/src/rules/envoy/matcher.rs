@@ -12,14 +12,14 @@ use regex_automata::util::primitives::StateID;
 use crate::codes::Code;
 use crate::model::envoy::{ConditionId, MatchInput, Matcher, OnMatch, Predicate, PredicateKind};
 use crate::paths::automaton::{Automaton, TooComplex};
-use crate::paths::search::{MOST_STATES, rule_pattern};
+use crate::paths::search::{MAX_STATES, rule_pattern};
 use crate::report::Report;
 
 const ADVICE: &str = "skip safe methods only, or print the matcher with `idempotency envoy-snippet --skip-uncovered`";
 /// Paths that a service may normalise: those with escapes, parameters, backslashes, non-ASCII bytes, empty segments or dot segments.
 const OTHER_SPELLINGS: &str = r".*([%;\\\x80-\xff]|/[/.]).*";
 /// Each condition on the path takes an automaton.
-const MOST_CONDITIONS: usize = 1_000;
+const MAX_CONDITIONS: usize = 1_000;
 
 pub fn check(filter: &Filter, config: &Config, report: &mut Report) {
     let Some(matcher) = filter.matcher.as_ref().and_then(Matcher::from_extension) else {
@@ -95,7 +95,7 @@ struct Search<'m> {
 impl<'m> Search<'m> {
     fn new(matcher: Matcher<'m>) -> Self {
         let conditions = matcher.path_conditions();
-        let is_read = conditions.len() <= MOST_CONDITIONS && !matcher.has_custom_match();
+        let is_read = conditions.len() <= MAX_CONDITIONS && !matcher.has_custom_match();
         let automata = conditions
             .iter()
             .map(|(_, pattern)| Automaton::from_pattern(pattern));
@@ -167,7 +167,7 @@ impl<'m> Search<'m> {
                 return Ok(Some(path));
             }
             self.steps += 1 + automata.len() / 4;
-            if self.steps > MOST_STATES {
+            if self.steps > MAX_STATES {
                 return Err(TooComplex);
             }
             for byte in (b'a'..=b'~')

@@ -17,15 +17,15 @@ pub fn check(manifest: &Manifest, report: &mut Report) {
 }
 
 fn check_policy(names: &BTreeSet<String>, policy: EnvoyPatchPolicy<'_>, report: &mut Report) {
-    const MOST_NAMED: usize = 5;
+    const MAX_NAMED: usize = 5;
     let (gateway, namespace) = (policy.target_name().unwrap_or_default(), policy.namespace());
     for patch in policy.patches() {
         if let Some((named, span)) = patch.operation().and_then(|it| it.wasm_filter_name())
             && !names.is_empty()
             && !names.contains(named)
         {
-            let some: Vec<&str> = names.iter().take(MOST_NAMED).map(String::as_str).collect();
-            let more = if names.len() > MOST_NAMED {
+            let some: Vec<&str> = names.iter().take(MAX_NAMED).map(String::as_str).collect();
+            let more = if names.len() > MAX_NAMED {
                 " and others"
             } else {
                 ""

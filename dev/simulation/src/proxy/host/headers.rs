@@ -6,8 +6,8 @@ use idempotency::worker::host::{HeaderMap, HostError, StreamId};
 use super::{Call, FakeHost};
 
 /// Envoy silently drops all headers of a larger map.
-const MOST_LINES: usize = 1024;
-const MOST_LINE_BYTES: usize = 1 << 20;
+const MAX_LINES: usize = 1024;
+const MAX_LINE_BYTES: usize = 1 << 20;
 
 impl FakeHost {
     pub(super) fn change(
@@ -37,7 +37,7 @@ pub(super) fn without<'a>(lines: &'a HeaderBlock, name: &str) -> Vec<(&'a [u8], 
 }
 
 pub(super) fn assert_fits(lines: &HeaderBlock) {
-    let fits = lines.len() <= MOST_LINES && lines.as_bytes().len() <= MOST_LINE_BYTES;
+    let fits = lines.len() <= MAX_LINES && lines.as_bytes().len() <= MAX_LINE_BYTES;
     assert!(
         fits,
         "{lines:?}, more than Envoy takes: it would drop them all"

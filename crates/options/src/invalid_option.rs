@@ -3,13 +3,13 @@
 use idempotency::config::{ConfigError, ConfigErrorKind};
 use idempotency_manifest::InputError;
 
-pub struct Mistake {
+pub struct InvalidOption {
     /// Its name under `run`.
     pub setting: &'static str,
     pub why: String,
 }
 
-impl Mistake {
+impl InvalidOption {
     pub fn new(setting: &'static str, why: impl Into<String>) -> Self {
         Self {
             setting,

@@ -8,7 +8,7 @@ use serde::Serialize;
 
 /// The field names are those of the `--json` output.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-pub struct Remark {
+pub struct Diagnostic {
     pub line: Option<usize>,
     pub message: String,
 }
@@ -20,10 +20,10 @@ pub enum Error {
     /// The arguments must name a listener. It says which there are.
     Choice(String),
     /// The result would be unsafe, or would change the meaning of the file.
-    Refused(Vec<Remark>),
+    Refused(Vec<Diagnostic>),
 }
 
-impl Remark {
+impl Diagnostic {
     pub(crate) fn at(line: usize, message: impl Into<String>) -> Self {
         Self {
             line: Some(line),
@@ -39,7 +39,7 @@ impl Remark {
     }
 }
 
-impl fmt::Display for Remark {
+impl fmt::Display for Diagnostic {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.line
             .iter()
@@ -48,9 +48,9 @@ impl fmt::Display for Remark {
     }
 }
 
-impl From<Remark> for Error {
-    fn from(remark: Remark) -> Self {
-        Self::Refused(vec![remark])
+impl From<Diagnostic> for Error {
+    fn from(diagnostic: Diagnostic) -> Self {
+        Self::Refused(vec![diagnostic])
     }
 }
 
@@ -62,7 +62,7 @@ impl From<InputError> for Error {
 
 impl From<EditError> for Error {
     fn from(error: EditError) -> Self {
-        Remark::general(error.to_string()).into()
+        Diagnostic::general(error.to_string()).into()
     }
 }
 
@@ -72,7 +72,7 @@ pub fn found<T>(part: Option<T>, span: Span) -> Result<T, EditError> {
 }
 
 /// Sorts by line, and drops the repeats that aliases and copies cause.
-pub fn tidy(remarks: &mut Vec<Remark>) {
-    remarks.sort();
-    remarks.dedup();
+pub fn tidy(diagnostics: &mut Vec<Diagnostic>) {
+    diagnostics.sort();
+    diagnostics.dedup();
 }
