@@ -1,4 +1,5 @@
 //! The README's table, row by row: `idempotency run` with the file of `init`, on a real Envoy and each store that needs no other program.
+//! It also holds after `envoy-snippet --into`.
 
 #![allow(
     clippy::unwrap_used,
@@ -12,11 +13,17 @@ use std::net::TcpStream;
 use std::process::Command;
 
 use tempfile::TempDir;
+use testkit::merge::value_of;
 use testkit::process::run;
+use testkit::scratch::Scratch;
 use testkit::table::{SHORT_TIMES, Table};
-use testkit::{Origin, Port, Process, Redis, envoy, eventually, new_payment, unique_key};
+use testkit::{
+    Envoy, Origin, Port, Process, Redis, Wasm, envoy, eventually, move_cluster, new_payment,
+    unique_key,
+};
 
 const COMMAND: &str = env!("CARGO_BIN_EXE_idempotency");
+const RETRYING_SHOP: &str = include_str!("released/0.5.0/into-source.yaml");
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_table_holds_on_shared_data_until_a_restart() {
@@ -57,6 +64,36 @@ async fn the_table_holds_on_sqlite() {
     table
         .assert_crash_runs_nothing_again(&origin, async || shop.crash().await)
         .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_table_holds_in_a_users_own_envoy() {
+    let service = Port::new();
+    let defaults = "{ scope: [{ header: x-account-id }], execution: detached, in_flight: wait, wait_timeout: 30s }";
+    let rules = format!(
+        "defaults: {defaults}\nrules:\n- {}\n- {{ name: all }}\n",
+        SHORT_TIMES.join("\n- ")
+    );
+    let scratch =
+        Scratch::with_files(&[("idempotency.yaml", &rules), ("envoy.yaml", RETRYING_SHOP)]);
+
+    let mut into = Command::new(COMMAND);
+    into.args([
+        "envoy-snippet",
+        "idempotency.yaml",
+        "--into",
+        "envoy.yaml",
+        "--module",
+    ]);
+    let mut protected = value_of(&run(into
+        .arg(Wasm::Dist.path())
+        .current_dir(scratch.path())));
+    move_cluster(&mut protected, "shop", service.addr());
+    let envoy = Envoy::shipped(protected).native(false).start().await;
+
+    let table = Table::new(&[envoy.addr()]);
+    let origin = table.start_service(service.addr()).await;
+    table.assert_rows_without_a_crash(&origin).await;
 }
 
 /// The command, in a folder with its file.
