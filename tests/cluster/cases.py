@@ -34,7 +34,7 @@ class Cases(Namespace):
         key = uuid.uuid4().hex
         answers = [self.send("/payments?status=500", key=key) for _ in range(2)]
         expect([(it["status"], it["runs"]) for it in answers] == [(500, 1), (424, 1)], f"a failed handler: {answers}")
-        with self.load("M1, clients that time out", [{"delay": 1.5, "leaves": True}]):
+        with self.load("clients that time out get one execution", [{"delay": 1.5, "leaves": True}]):
             pass
 
     def check_inline(self, url, where):
@@ -73,7 +73,7 @@ class Cases(Namespace):
             self.run(self.upgrade("--set filter.defaults.record_ttl=25h"))
             self.settle(STORE)
         pod = self.run("kubectl get pods -l app.kubernetes.io/component=store -o name").split()[0]
-        with self.load("M7, a store pod is cut off", QUICK, after=50):
+        with self.load("payments run once while a store pod is cut off", QUICK, after=50):
             self.run(f"kubectl debug {pod} --profile netadmin --image {self.settings.variables['NODE_IMAGE']} -- ip link set eth0 down")
             self.run(f"kubectl wait --for condition=Ready=false --timeout 1m {pod}")
         self.run(f"kubectl delete {pod} --grace-period 1; kubectl rollout status {STORE}")
@@ -87,7 +87,7 @@ class Cases(Namespace):
         self.run(find + resolve)
         answer = self.send(**request)
         expect((answer["status"], answer["body"], answer["runs"]) == (201, '{"id": "pay-1"}', 1), f"after resolve: {answer}")
-        self.report("M8", "found by key, by order and in the console; resolved; ran 1")
+        self.report("a 424 is found and resolved", "found by key, by order and in the console; resolved; ran 1")
 
     def check_console(self, script):
         with socket.create_server(("127.0.0.1", 0)) as free:
@@ -114,7 +114,7 @@ class Cases(Namespace):
         self.await_filter(is_there=False)
         statuses = [self.send()["status"] for _ in range(10)]
         expect(statuses == [201] * 10, f"after the uninstall: {statuses}")
-        self.report("M5, an uninstall", "10 of 10 pass")
+        self.report("requests pass after an uninstall", "10 of 10 pass")
 
     def check_update(self, settle=lambda: None):
         """Installs 0.4.0 with the values that it knows, updates it as docs/operate/upgrade.md says, and rolls back."""

@@ -47,7 +47,7 @@ class EnvoyGateway(Cases):
         self.check_denied(f"{self.url}:81")
         self.check_inline(f"https://{address}", "HTTPS, another table")
         self.check_on_call()
-        with self.without_registry(), self.load("M4, a rollout of the proxies without the registry"):
+        with self.without_registry(), self.load("a rollout of the proxies without the registry loses no result"):
             self.restart(self.proxies(), SYSTEM)
         with self.load("a rollout of the service and of the controller"):
             self.restart("deployment/payments")
@@ -75,7 +75,7 @@ class EnvoyGateway(Cases):
         self.shell.write("values.yaml", values)
         printed = self.run("".join(self.guide(name) for name in ["secrets", "install", "policies", "wait", "test"]))
         expect("WARNING" not in printed and "Overridden" not in printed, printed)
-        self.report("M6, the guide", "helm test passes at the first try")
+        self.report("the guide protects the service", "helm test passes at the first try")
 
     def check_rate_limit(self):
         def statuses(count):
@@ -101,17 +101,17 @@ class EnvoyGateway(Cases):
         until("the policy is gone", lambda: all(self.send()["status"] == 201 for _ in range(8)))
 
     def check_outage(self):
-        """M3 stays open, so this shows that nothing runs, that the guide's alert fires, and that its command heals."""
+        """A controller without the registry fails the routes. This shows that nothing runs, that the guide's alert fires, and that its command heals."""
         key = uuid.uuid4().hex
         with self.without_registry():
             self.restart("deployment/envoy-gateway", SYSTEM)
             until("the routes fail", lambda: all(self.send(method="GET")["status"] == 500 for _ in range(8)), 300)
             answer = self.send(key=key)
-            expect((answer["status"], answer["runs"]) == (500, 0), f"M3: {answer}")
+            expect((answer["status"], answer["runs"]) == (500, 0), f"without the registry: {answer}")
             metrics = self.run(f"kubectl get --raw /api/v1/namespaces/{SYSTEM}/services/envoy-gateway:19001/proxy/metrics")
-            expect(any(line.startswith("wasm_remote_fetch_total") and 'status="failure"' in line for line in metrics.splitlines()), "M3: no alert")
+            expect(any(line.startswith("wasm_remote_fetch_total") and 'status="failure"' in line for line in metrics.splitlines()), "no alert without the registry")
         self.run(self.guide("heal"))
         self.await_filter()
         answer = self.send(key=key)
-        expect((answer["status"], answer["runs"]) == (201, 1), f"M3, healed: {answer}")
-        self.report("M3, the controller restarts without the registry", "500, ran 0; the alert fires; after the guide's command 201, ran 1")
+        expect((answer["status"], answer["runs"]) == (201, 1), f"after the guide's command: {answer}")
+        self.report("nothing runs while the controller lacks the registry", "500, ran 0; the alert fires; after the guide's command 201, ran 1")

@@ -53,7 +53,7 @@ class Istio(Cases):
         self.report("the guide", "helm test passes at the first try")
 
     def check_rollout(self):
-        with self.without_registry(), self.load("M2 and M4, a rollout of the proxies without the registry"):
+        with self.without_registry(), self.load("a rollout of the proxies without the registry loses no result"):
             self.restart(self.proxies)
 
 
@@ -101,9 +101,9 @@ class Sidecar(Istio):
     def check_retries(self):
         self.run(self.guide("retry"))
         until("the mesh retries", lambda: self.send("/payments?status=500")["status"] == 424)
-        with self.load("M1, the route retries after 1 s", [{"delay": 1.5}], after=90):
+        with self.load("a route that retries after 1 s gets one execution", [{"delay": 1.5}], after=90):
             pass
-        with self.load("M1, the same in a rollout", [{"delay": 1.5}]):
+        with self.load("a route that retries in a rollout gets one execution", [{"delay": 1.5}]):
             self.restart(self.proxies)
         self.run(self.guide("no-retry"))
         until("the mesh no longer retries", lambda: self.send("/payments?status=500")["status"] == 500)
