@@ -4,7 +4,7 @@
 
 .PHONY: configurations
 configurations: ## the files of envoy/ and deploy/, from crates/envoy-config
-	UPDATE_CONFIGURATIONS=1 $(CARGO_TEST) --test deploy the_shipped_configurations
+	UPDATE_CONFIGURATIONS=1 $(CARGO_TEST) --test deploy configurations::
 
 .PHONY: reference
 reference: any-module ## the pages on commands, settings, findings, metrics and refusals, from the code

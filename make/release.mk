@@ -22,13 +22,13 @@ images: image-tools build ## build the chart and its two images for this machine
 
 .PHONY: install-test
 install-test: setup build ## install the CLI from the last commit with Cargo, and protect a service with it
-	@$(CARGO_TEST) --test installed -- cargo_install
+	@$(CARGO_TEST) --test installed -- from_source::
 
 .PHONY: dist-test
 dist-test: setup ## check that dist/ is reproducible, and that its archive, wheel, image and CLI work (as root on Debian)
 	@[ -f dist/SHA256SUMS ] || { echo 'make: dist/ has no release: make dist' >&2; exit 1; }
 	@scripts/require.sh venv
-	@$(CARGO_TEST) --test installed -- _of_the_release
+	@$(CARGO_TEST) --test installed -- of_release::
 	@scripts/test-dist.sh
 
 .PHONY: publish

@@ -6,12 +6,12 @@ CARGO_TEST := cargo test $(WORKSPACE)
 
 # The test targets that need neither Envoy nor the CLI, and those of `make test`.
 LIBRARY_TESTS := complexity config corpus deploy documents layers observability project redis_store store_contract worker \
-    lint manifest verify table redis replicas service sql_contract
+    grpc transport options lint insert manifest verify table redis replicas service sql_contract
 FIRST_TESTS := $(LIBRARY_TESTS) guarantees released
-# Their tests with this in the name wait for `make test-rest`: they need another program, or have a large size.
+# Tests are chosen by their target or their module, never by their own names.
+# The tests in these modules wait for `make test-rest`: they need another program, or have a large size.
 WITH_OTHER_PROGRAM := postgres:: systemd::
-LARGE := model::random model::late model::search model::mistakes a_caller_that_fills_the no_storm_runs \
-    neighbours_of_the_corpus bounds::a_table_without_room bounds::a_flood_of_keys bounds::max_records_live bounds::bytes_stay
+LARGE := large:: model::late:: model::search:: model::mistakes::
 LATER := $(WITH_OTHER_PROGRAM) $(LARGE)
 LIBRARY_TEST := $(CARGO_TEST) --quiet --no-fail-fast --lib $(addprefix --test ,$(LIBRARY_TESTS))
 
@@ -25,8 +25,8 @@ WITH_LIFTOFF := ENVOY_PATH=$$(scripts/liftoff-envoy.sh)
 export RUST_TEST_THREADS ?= $(shell echo $$(($$(nproc 2>/dev/null || echo 1) + 1)))
 
 # The end-to-end tests that need one of the two builds.
-SKIP_WASM_ONLY = $(shell sed -n 's/^[a-z]/--skip &/p' tests/e2e/wasm-only.txt)
-NATIVE_ONLY := the_native_module_protects redis::replicas::
+SKIP_WASM_ONLY := --skip wasm_only::
+NATIVE_ONLY := native_only:: redis::replicas::
 
 ##@ Test a part
 
@@ -40,8 +40,8 @@ e2e: setup setup-redis setup-webdis setup-prometheus setup-node build build-test
 
 .PHONY: e2e-reader
 e2e-reader: setup setup-redis build build-test-hooks ## run some of them behind a body reader, in one VM and in two
-	IDEMPOTENCY_BODY=reader $(CARGO_TEST) --test e2e -- exchanges::requests:: exchanges::bad_input::random execution::direct::
-	IDEMPOTENCY_BODY=reader-apart $(CARGO_TEST) --test e2e -- chaos::storm_on_redis
+	IDEMPOTENCY_BODY=reader $(CARGO_TEST) --test e2e -- exchanges::requests:: exchanges::bad_input::random:: execution::direct::
+	IDEMPOTENCY_BODY=reader-apart $(CARGO_TEST) --test e2e -- chaos::storms::
 
 .PHONY: cli-test
 cli-test: setup setup-redis setup-prometheus build build-test-hooks build-tests ## test the CLI, its libraries, and the fixtures of the releases; ARGS=… as for e2e
@@ -97,17 +97,17 @@ compat: setup setup-redis build ## run the released versions beside today's modu
 
 .PHONY: chaos
 chaos: setup setup-redis build build-test-hooks build-tests ## break and overload real processes; MINUTES=10 SEED=…
-	CHAOS_MINUTES=$(or $(MINUTES),10) CHAOS_SEED=$(SEED) $(CARGO_TEST) --test e2e -- chaos::storm redis_cluster::storm --nocapture --test-threads 1
+	CHAOS_MINUTES=$(or $(MINUTES),10) CHAOS_SEED=$(SEED) $(CARGO_TEST) --test e2e -- storms:: --nocapture --test-threads 1
 	for host in wasm native; do \
 	    $(WITH_NATIVE_HOOKS) IDEMPOTENCY_HOST=$$host OVERLOAD_MINUTES=$(or $(MINUTES),10) OVERLOAD_SEED=$(SEED) \
-	        $(CARGO_TEST) --test e2e -- overload::storm --nocapture; \
+	        $(CARGO_TEST) --test e2e -- overload::storm:: --nocapture; \
 	done
 	HISTORY_MINUTES=$(or $(MINUTES),10) HISTORY_SEED=$(SEED) $(CARGO_TEST) --test main -- history:: --nocapture --test-threads 1
 
 .PHONY: model
 model: ## run the random model with a larger budget; RUNS=50000 STEPS=160 SEED=…
 	MODEL_RUNS=$(or $(RUNS),50000) MODEL_STEPS=$(or $(STEPS),160) MODEL_SEED=$(or $(SEED),$$(date +%s)) \
-	    cargo test --locked --release --test worker -- model::random model::late --nocapture
+	    cargo test --locked --release --test worker -- model::large:: model::late:: --nocapture
 
 .PHONY: fuzz
 fuzz: ## look for inputs that break a parser; TARGET=resp SECONDS=20 RUNS=…
@@ -164,7 +164,7 @@ other-tests: setup setup-prometheus build-test-hooks build-tests validate valida
 ON_UNCHANGED_ENVOY := binary(=mesh) | (binary(=e2e) & test(/^overload::/))
 
 # The largest sizes, and the histories but for that of SQLite. With them, `.ci/run` would take too long on two cores.
-LONGEST := test(floods_of_distinct_keys) | test(a_million_keys) | test(a_hundred_thousand_records) | test(/^history::(postgres::)?through_two/)
+LONGEST := test(longest::)
 
 # The longest tests, and some tests again: behind a body reader, on the native module, on both builds at once, and on an unchanged Envoy.
 .PHONY: test-repeats
@@ -173,15 +173,15 @@ test-repeats: e2e-reader repeat-on-native
 	$(WITH_NATIVE_HOOKS) IDEMPOTENCY_HOST=native $(CARGO_TEST) --test e2e -- overload:: --test-threads 1
 	$(WITH_NATIVE_HOOKS) $(CARGO_TEST) --test released
 	$(WITH_NATIVE_HOOKS) $(CARGO_TEST) --test e2e --test main -- --skip postgres:: exchanges::requests:: failures::outcomes:: failures::guarantees:: \
-	    shipped_configurations:: of_racing_duplicates_on run:: install:: under_run
+	    shipped_configurations:: redis_pair::both_builds:: run:: install:: under_run:: databases::sqlite::
 
 .PHONY: repeat-on-native
 repeat-on-native: setup setup-redis build-test-hooks build-tests
 	$(WITH_NATIVE_HOOKS) $(WITH_LIFTOFF) IDEMPOTENCY_HOST=native $(CARGO_TEST) --test e2e -- $(SKIP_WASM_ONLY) \
-	    requests:: outcomes:: fidelity:: bad_input:: not_processed:: redis_faults:: compact_records:: lifecycle:: detached grpc:: recipes::apis:: \
-	    recipes::mcp:: any_size:: changed_routes:: event_streams:: exchanges::neighbours:: hosts::a_refused hosts::an_update guarantees::a_listener guarantees::a_push
+	    requests:: outcomes:: fidelity:: bad_input:: not_processed:: redis_faults:: compact_records:: lifecycle:: detached:: detached_equivalence:: grpc:: recipes::apis:: \
+	    recipes::mcp:: any_size:: changed_routes:: event_streams:: exchanges::neighbours:: also_native::
 	$(WITH_NATIVE_HOOKS) $(WITH_LIFTOFF) IDEMPOTENCY_HOST=mixed $(CARGO_TEST) --test e2e --test main -- \
-	    of_racing_duplicates_on_two_envoys an_owner_cut_off_from_redis each_store_gives_each_record records::envoy::
+	    both_builds:: records::envoy::
 
 .PHONY: cli-and-native-test
 cli-and-native-test: cli-test native-test
@@ -209,4 +209,4 @@ build-native-hooks:
 # Check the dashboard's queries. Grafana draws observability/dashboard.json.
 .PHONY: dashboard-image
 dashboard-image:
-	@$(MAKE) e2e ARGS=every_query_of_the_dashboard
+	@$(MAKE) e2e ARGS=observability::

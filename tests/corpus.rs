@@ -69,38 +69,6 @@ fn every_input_of_the_corpus_keeps_its_property() {
     assert!(broken.is_empty(), "{}", broken.join("\n"));
 }
 
-/// Seeded mutations explore nearby inputs without the fuzzer.
-#[test]
-fn neighbours_of_the_corpus_keep_its_properties() {
-    const SPECIAL: &[u8] = b"\0\xff\r\n\t \"\\,;:=&?%$*+-019az{}[]";
-    let mut broken = Vec::new();
-    for (target, property) in TARGETS {
-        let mut random = simulation::Rng::new(1);
-        let mut draw = |below: usize| random.below(below.max(1));
-        let inputs = inputs(target);
-        let neighbours = (2_000 / inputs.len()).min(60);
-        for (path, bytes) in inputs {
-            for _ in 0..neighbours {
-                let mut other = bytes.clone();
-                for _ in 0..=draw(3) {
-                    let at = draw(other.len());
-                    let special = SPECIAL[draw(SPECIAL.len())];
-                    match draw(5) {
-                        0 => other.truncate(at),
-                        1 => other.insert(at, special),
-                        2 if !other.is_empty() => drop(other.remove(at)),
-                        3 if !other.is_empty() => other[at] = special,
-                        _ if !other.is_empty() => other[at] ^= 1 << draw(8),
-                        _ => {}
-                    }
-                }
-                broken.extend(run(property, &other, &path));
-            }
-        }
-    }
-    assert!(broken.is_empty(), "{}", broken.join("\n"));
-}
-
 /// Runs a property and describes any failure and its input.
 fn run(property: fn(&[u8]), bytes: &[u8], path: &Path) -> Option<String> {
     let panic = catch_unwind(AssertUnwindSafe(|| property(bytes))).err()?;
@@ -113,4 +81,41 @@ fn run(property: fn(&[u8]), bytes: &[u8], path: &Path) -> Option<String> {
         path.display(),
         bytes.escape_ascii()
     ))
+}
+
+/// `make test` leaves these tests to `make test-rest`, because of their sizes.
+mod large {
+    use super::*;
+
+    /// Seeded mutations explore nearby inputs without the fuzzer.
+    #[test]
+    fn neighbours_of_the_corpus_keep_its_properties() {
+        const SPECIAL: &[u8] = b"\0\xff\r\n\t \"\\,;:=&?%$*+-019az{}[]";
+        let mut broken = Vec::new();
+        for (target, property) in TARGETS {
+            let mut random = simulation::Rng::new(1);
+            let mut draw = |below: usize| random.below(below.max(1));
+            let inputs = inputs(target);
+            let neighbours = (2_000 / inputs.len()).min(60);
+            for (path, bytes) in inputs {
+                for _ in 0..neighbours {
+                    let mut other = bytes.clone();
+                    for _ in 0..=draw(3) {
+                        let at = draw(other.len());
+                        let special = SPECIAL[draw(SPECIAL.len())];
+                        match draw(5) {
+                            0 => other.truncate(at),
+                            1 => other.insert(at, special),
+                            2 if !other.is_empty() => drop(other.remove(at)),
+                            3 if !other.is_empty() => other[at] = special,
+                            _ if !other.is_empty() => other[at] ^= 1 << draw(8),
+                            _ => {}
+                        }
+                    }
+                    broken.extend(run(property, &other, &path));
+                }
+            }
+        }
+        assert!(broken.is_empty(), "{}", broken.join("\n"));
+    }
 }

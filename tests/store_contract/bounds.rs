@@ -29,28 +29,6 @@ fn fail() -> Write {
 }
 
 #[test]
-fn max_records_live_records_fit() {
-    for max_records in [1, 4, 64, 1_000, 20_000, 131_072] {
-        let cas = FakeCas::default();
-        let mut store = open(&cas, &config(max_records, 1 << 30, WhenFull::Reject));
-        for number in 0..u64::from(max_records) {
-            assert_eq!(
-                claim(number, number).run(&mut store, at(0)),
-                CLAIMED,
-                "{number} of {max_records}"
-            );
-        }
-        let geometry = *store.geometry();
-        let ways = u64::from(geometry.buckets()) * u64::from(geometry.ways());
-        println!(
-            "max_records {max_records}: {geometry}, {ways} ways, {} index bytes",
-            geometry.index_bytes()
-        );
-        assert!(cas.bytes() <= geometry.index_bytes());
-    }
-}
-
-#[test]
 fn a_full_table_refuses_and_runs_nothing_again() {
     let mut store = open(&FakeCas::default(), &config(4, 1 << 20, WhenFull::Reject));
     for number in 0..4 {
@@ -204,105 +182,6 @@ fn the_oldest_bodies_make_room_and_their_keys_are_not_run_again() {
     assert!(store.take_events().evicted_bodies <= 1);
 }
 
-/// Unused bucket grants waste body space, so few may remain when space is scarce.
-#[test]
-fn a_table_without_room_is_full_of_bodies() {
-    const BUDGET: u64 = 1_500_000;
-    for when_full in [WhenFull::Reject, WhenFull::EvictCompleted] {
-        let config = config(
-            4_000,
-            Geometry::for_records(4_000).index_bytes() + BUDGET,
-            when_full,
-        );
-        let cas = FakeCas::default();
-        let mut stores = [open(&cas, &config), open(&cas, &config)];
-        let mut random = Rng::new(1);
-        let mut least = BUDGET;
-        for key in 0..12_000 {
-            let store = &mut stores[random.below(2)];
-            // 200 requests a second with a ten-second TTL need twice the capacity.
-            let now = Timestamp::from_millis(1_000_000 + 5 * key);
-            let Operation::Claim(mut wanted) = claim(key, key) else {
-                unreachable!()
-            };
-            wanted.terms.record_ttl = std::time::Duration::from_secs(10);
-            assert_eq!(Operation::Claim(wanted).run(store, now), CLAIMED);
-            let response = response(key, 200 + random.below(2_600));
-            let write_down = Write::Complete {
-                response,
-                record_ttl: std::time::Duration::from_secs(10),
-            };
-            write(key, key, write_down).run(store, now);
-            if key > 4_000 && key.is_multiple_of(50) {
-                let names = cas.names().into_iter().filter(|name| name.contains(":s"));
-                least = least.min(
-                    names
-                        .filter_map(|name| Some(cas.get(&name)?.len() as u64))
-                        .sum(),
-                );
-            }
-        }
-        assert!(
-            least >= BUDGET / 100 * 95,
-            "{when_full:?}: {least} of {BUDGET}"
-        );
-        assert!(cas.peak_bytes() <= config.max_bytes);
-    }
-}
-
-/// Four workers interleave and crash at arbitrary steps, and the host never exceeds its byte limit.
-#[test]
-fn bytes_stay_within_max_bytes_under_load() {
-    for seed in 0..40 {
-        let mut random = Rng::new(seed);
-        let when_full = if seed % 2 == 0 {
-            WhenFull::Reject
-        } else {
-            WhenFull::EvictCompleted
-        };
-        let max_records = [8, 64, 300, 20_000][seed as usize / 2 % 4];
-        let config = config(
-            max_records,
-            Geometry::for_records(max_records).index_bytes() + 20_000,
-            when_full,
-        );
-        let cas = FakeCas::default();
-        let handles: Vec<FakeCas> = (0..4).map(|_| cas.another_worker()).collect();
-        let workers: Vec<_> = handles
-            .iter()
-            .map(|handle| Rc::new(RefCell::new(worker_on(handle, &config))))
-            .collect();
-        let (mut now, mut applied) = (1_000_000u64, 0);
-        for _ in 0..1_500 {
-            now += random.next() % 40_000;
-            let moment = Timestamp::from_millis(now);
-            let first = random.below(4);
-            let second = (first + 1 + random.below(3)) % 4;
-            let (operation, other) = (random_operation(&mut random), random_operation(&mut random));
-            let handle = &handles[first];
-            handle.reset();
-            if random.one_in(8) {
-                handle.die_at(random.below(12));
-            }
-            let (worker, steps) = (Rc::clone(&workers[second]), random.below(20));
-            handles[second].reset();
-            handle.after_steps(steps, move || {
-                drop(other.run(&mut *worker.borrow_mut(), moment))
-            });
-            let reply = operation.run(&mut *workers[first].borrow_mut(), moment);
-            applied += u64::from(reply == Reply::Write(Ok(WriteReply::Applied)));
-            let bytes = cas.peak_bytes();
-            assert!(
-                bytes <= config.max_bytes,
-                "seed {seed}: {bytes} of {}",
-                config.max_bytes
-            );
-            assert!(cas.keys() as u64 <= Geometry::for_records(max_records).host_keys());
-        }
-        assert!(applied > 100, "seed {seed}: {applied}");
-    }
-}
-
 fn random_operation(random: &mut Rng) -> Operation {
     let (key, owner) = (random.next() % 60, random.next() % 6);
     match random.next() % 10 {
@@ -316,68 +195,195 @@ fn random_operation(random: &mut Rng) -> Operation {
     }
 }
 
-/// Claims and completes eighty times the capacity, one key in eight with a body.
-#[test]
-fn a_flood_of_keys_leaves_what_it_found() {
-    let config = config(512, 1 << 20, WhenFull::EvictCompleted);
-    let cas = FakeCas::default();
-    let mut store = open(&cas, &config);
-    let geometry = *store.geometry();
-    let (body, bare): (_, Rc<[u8]>) = (
-        response(7, 500),
-        ResponseEncoder::tombstone(204, []).unwrap().into(),
-    );
-    let day = std::time::Duration::from_secs(1 << 20);
-    let keeping = |key: u64| {
-        let Operation::Claim(mut keeping) = claim(key, key) else {
-            unreachable!()
-        };
-        keeping.terms.record_ttl = day;
-        keeping
-    };
-    // Alive, abandoned, and failed.
-    let mut alive = keeping(u64::MAX);
-    alive.terms.lock_ttl = day;
-    for keeping in [alive, keeping(u64::MAX - 1), keeping(u64::MAX - 2)] {
-        assert_eq!(Operation::Claim(keeping).run(&mut store, at(0)), CLAIMED);
-    }
-    let failure = Write::Fail {
-        reason: Reason::Reset,
-        failed_ttl: day,
-        error: None,
-    };
-    write(u64::MAX - 2, u64::MAX - 2, failure).run(&mut store, at(0));
-    let mut flood = |from: u64, keys: u64| {
-        for key in from..from + keys {
-            assert_eq!(claim(key, key).run(&mut store, at(key / 1_000)), CLAIMED);
-            let kept = if key.is_multiple_of(8) { &body } else { &bare };
-            let reply = complete(key, key, kept).run(&mut store, at(key / 1_000));
-            assert_eq!(reply, Reply::Write(Ok(WriteReply::Applied)));
+/// `make test` leaves these tests to `make test-rest`, because of their sizes.
+mod large {
+    use super::*;
+
+    /// Unused bucket grants waste body space, so few may remain when space is scarce.
+    #[test]
+    fn a_table_without_room_is_full_of_bodies() {
+        const BUDGET: u64 = 1_500_000;
+        for when_full in [WhenFull::Reject, WhenFull::EvictCompleted] {
+            let config = config(
+                4_000,
+                Geometry::for_records(4_000).index_bytes() + BUDGET,
+                when_full,
+            );
+            let cas = FakeCas::default();
+            let mut stores = [open(&cas, &config), open(&cas, &config)];
+            let mut random = Rng::new(1);
+            let mut least = BUDGET;
+            for key in 0..12_000 {
+                let store = &mut stores[random.below(2)];
+                // 200 requests a second with a ten-second TTL need twice the capacity.
+                let now = Timestamp::from_millis(1_000_000 + 5 * key);
+                let Operation::Claim(mut wanted) = claim(key, key) else {
+                    unreachable!()
+                };
+                wanted.terms.record_ttl = std::time::Duration::from_secs(10);
+                assert_eq!(Operation::Claim(wanted).run(store, now), CLAIMED);
+                let response = response(key, 200 + random.below(2_600));
+                let write_down = Write::Complete {
+                    response,
+                    record_ttl: std::time::Duration::from_secs(10),
+                };
+                write(key, key, write_down).run(store, now);
+                if key > 4_000 && key.is_multiple_of(50) {
+                    let names = cas.names().into_iter().filter(|name| name.contains(":s"));
+                    least = least.min(
+                        names
+                            .filter_map(|name| Some(cas.get(&name)?.len() as u64))
+                            .sum(),
+                    );
+                }
+            }
+            assert!(
+                least >= BUDGET / 100 * 95,
+                "{when_full:?}: {least} of {BUDGET}"
+            );
+            assert!(cas.peak_bytes() <= config.max_bytes);
         }
-        (cas.keys(), cas.bytes(), store.take_events())
-    };
-    let (keys, bytes, events) = flood(0, 30_000);
-    println!("after the first flood: {keys} host keys, {bytes} bytes, {events:?}");
-    assert!(events.evictions > 28_000);
-    assert!(keys as u64 <= geometry.host_keys() && cas.peak_bytes() <= config.max_bytes);
-    let (keys_again, bytes_again, _) = flood(30_000, 12_000);
-    println!("after a second flood: {keys_again} host keys, {bytes_again} bytes");
-    assert_eq!(keys_again, keys);
-    assert!(bytes_again.abs_diff(bytes) < bytes / 10 && cas.peak_bytes() <= config.max_bytes);
-    let now = at(2_000);
-    let beside = claim(u64::MAX, 1).run(&mut store, now);
-    assert!(
-        matches!(beside, Reply::Claim(Ok(ClaimReply::InFlight { .. }))),
-        "{beside:?}"
-    );
-    let failed = claim(u64::MAX - 2, 1).run(&mut store, now);
-    assert!(
-        matches!(failed, Reply::Claim(Ok(ClaimReply::Failed { .. }))),
-        "{failed:?}"
-    );
-    let takeover = claim(u64::MAX - 1, 1).run(&mut store, now);
-    assert_eq!(
-        takeover,
-        Reply::Claim(Ok(ClaimReply::Claimed { attempt: 2 }))
-    );
+    }
+
+    /// Claims and completes eighty times the capacity, one key in eight with a body.
+    #[test]
+    fn a_flood_of_keys_leaves_what_it_found() {
+        let config = config(512, 1 << 20, WhenFull::EvictCompleted);
+        let cas = FakeCas::default();
+        let mut store = open(&cas, &config);
+        let geometry = *store.geometry();
+        let (body, bare): (_, Rc<[u8]>) = (
+            response(7, 500),
+            ResponseEncoder::tombstone(204, []).unwrap().into(),
+        );
+        let day = std::time::Duration::from_secs(1 << 20);
+        let keeping = |key: u64| {
+            let Operation::Claim(mut keeping) = claim(key, key) else {
+                unreachable!()
+            };
+            keeping.terms.record_ttl = day;
+            keeping
+        };
+        // Alive, abandoned, and failed.
+        let mut alive = keeping(u64::MAX);
+        alive.terms.lock_ttl = day;
+        for keeping in [alive, keeping(u64::MAX - 1), keeping(u64::MAX - 2)] {
+            assert_eq!(Operation::Claim(keeping).run(&mut store, at(0)), CLAIMED);
+        }
+        let failure = Write::Fail {
+            reason: Reason::Reset,
+            failed_ttl: day,
+            error: None,
+        };
+        write(u64::MAX - 2, u64::MAX - 2, failure).run(&mut store, at(0));
+        let mut flood = |from: u64, keys: u64| {
+            for key in from..from + keys {
+                assert_eq!(claim(key, key).run(&mut store, at(key / 1_000)), CLAIMED);
+                let kept = if key.is_multiple_of(8) { &body } else { &bare };
+                let reply = complete(key, key, kept).run(&mut store, at(key / 1_000));
+                assert_eq!(reply, Reply::Write(Ok(WriteReply::Applied)));
+            }
+            (cas.keys(), cas.bytes(), store.take_events())
+        };
+        let (keys, bytes, events) = flood(0, 30_000);
+        println!("after the first flood: {keys} host keys, {bytes} bytes, {events:?}");
+        assert!(events.evictions > 28_000);
+        assert!(keys as u64 <= geometry.host_keys() && cas.peak_bytes() <= config.max_bytes);
+        let (keys_again, bytes_again, _) = flood(30_000, 12_000);
+        println!("after a second flood: {keys_again} host keys, {bytes_again} bytes");
+        assert_eq!(keys_again, keys);
+        assert!(bytes_again.abs_diff(bytes) < bytes / 10 && cas.peak_bytes() <= config.max_bytes);
+        let now = at(2_000);
+        let beside = claim(u64::MAX, 1).run(&mut store, now);
+        assert!(
+            matches!(beside, Reply::Claim(Ok(ClaimReply::InFlight { .. }))),
+            "{beside:?}"
+        );
+        let failed = claim(u64::MAX - 2, 1).run(&mut store, now);
+        assert!(
+            matches!(failed, Reply::Claim(Ok(ClaimReply::Failed { .. }))),
+            "{failed:?}"
+        );
+        let takeover = claim(u64::MAX - 1, 1).run(&mut store, now);
+        assert_eq!(
+            takeover,
+            Reply::Claim(Ok(ClaimReply::Claimed { attempt: 2 }))
+        );
+    }
+
+    #[test]
+    fn max_records_live_records_fit() {
+        for max_records in [1, 4, 64, 1_000, 20_000, 131_072] {
+            let cas = FakeCas::default();
+            let mut store = open(&cas, &config(max_records, 1 << 30, WhenFull::Reject));
+            for number in 0..u64::from(max_records) {
+                assert_eq!(
+                    claim(number, number).run(&mut store, at(0)),
+                    CLAIMED,
+                    "{number} of {max_records}"
+                );
+            }
+            let geometry = *store.geometry();
+            let ways = u64::from(geometry.buckets()) * u64::from(geometry.ways());
+            println!(
+                "max_records {max_records}: {geometry}, {ways} ways, {} index bytes",
+                geometry.index_bytes()
+            );
+            assert!(cas.bytes() <= geometry.index_bytes());
+        }
+    }
+
+    /// Four workers interleave and crash at arbitrary steps, and the host never exceeds its byte limit.
+    #[test]
+    fn bytes_stay_within_max_bytes_under_load() {
+        for seed in 0..40 {
+            let mut random = Rng::new(seed);
+            let when_full = if seed % 2 == 0 {
+                WhenFull::Reject
+            } else {
+                WhenFull::EvictCompleted
+            };
+            let max_records = [8, 64, 300, 20_000][seed as usize / 2 % 4];
+            let config = config(
+                max_records,
+                Geometry::for_records(max_records).index_bytes() + 20_000,
+                when_full,
+            );
+            let cas = FakeCas::default();
+            let handles: Vec<FakeCas> = (0..4).map(|_| cas.another_worker()).collect();
+            let workers: Vec<_> = handles
+                .iter()
+                .map(|handle| Rc::new(RefCell::new(worker_on(handle, &config))))
+                .collect();
+            let (mut now, mut applied) = (1_000_000u64, 0);
+            for _ in 0..1_500 {
+                now += random.next() % 40_000;
+                let moment = Timestamp::from_millis(now);
+                let first = random.below(4);
+                let second = (first + 1 + random.below(3)) % 4;
+                let (operation, other) =
+                    (random_operation(&mut random), random_operation(&mut random));
+                let handle = &handles[first];
+                handle.reset();
+                if random.one_in(8) {
+                    handle.die_at(random.below(12));
+                }
+                let (worker, steps) = (Rc::clone(&workers[second]), random.below(20));
+                handles[second].reset();
+                handle.after_steps(steps, move || {
+                    drop(other.run(&mut *worker.borrow_mut(), moment))
+                });
+                let reply = operation.run(&mut *workers[first].borrow_mut(), moment);
+                applied += u64::from(reply == Reply::Write(Ok(WriteReply::Applied)));
+                let bytes = cas.peak_bytes();
+                assert!(
+                    bytes <= config.max_bytes,
+                    "seed {seed}: {bytes} of {}",
+                    config.max_bytes
+                );
+                assert!(cas.keys() as u64 <= Geometry::for_records(max_records).host_keys());
+            }
+            assert!(applied > 100, "seed {seed}: {applied}");
+        }
+    }
 }

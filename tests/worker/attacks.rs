@@ -194,62 +194,6 @@ impl Target {
 }
 
 #[test]
-fn a_caller_that_fills_the_store_with_keys_is_refused_alone() {
-    // How a request is executed makes no difference here.
-    let [inline, _, on_redis, _] = SETTINGS;
-    for (setting, when_full) in [(inline, "evict_completed"), (on_redis, "")] {
-        let store = json!({"shared_data": {"max_records": RECORDS, "when_full": when_full}});
-        let mut target = Target::with_store(setting, store, json!({}), json!({}));
-        let mut refused = 0;
-        for number in 0..RECORDS * 7 / 4 {
-            if number % 16 == 0 {
-                // Unprocessed requests use no space.
-                let (busy, _) = target.attack(&format!("busy{number}"));
-                target.respond(busy, 503, "");
-            }
-            let (id, outcome) = target.attack(&format!("a{number}"));
-            refused += usize::from(outcome == "429 over-share");
-            // The record of a failure stays, however full the table is.
-            target.respond(id, 500, "");
-        }
-        assert!(refused > RECORDS / 8, "{setting:?}: {refused}");
-        target.assert_that_the_victim_is_served();
-        let counters =
-            [Counter::StoreFull, Counter::Evictions].map(|counter| target.proxy.count(counter));
-        assert_eq!(counters, [0, 0], "{setting:?}");
-    }
-}
-
-#[test]
-fn a_caller_that_fills_the_table_with_answers_loses_its_own() {
-    for setting in SETTINGS {
-        for when_full in ["reject", "evict_completed"] {
-            let store = json!({"shared_data": {"max_records": 8192, "max_bytes": 8 * MEBIBYTE, "when_full": when_full}});
-            let mut target = Target::with_store(setting, store, json!({}), json!({}));
-            for number in 0..100 {
-                let (id, _) = target.attack(&format!("a{number}"));
-                target.respond(id, 200, vec![b'x'; 200_000]);
-            }
-            target.assert_that_the_victim_is_served();
-            let retries: Vec<_> = (0..100)
-                .map(|number| target.attack(&format!("a{number}")).1)
-                .collect();
-            let count = |start| {
-                retries
-                    .iter()
-                    .filter(|outcome| outcome.starts_with(start))
-                    .count()
-            };
-            let (kept, lost) = (count("replayed 200"), count("409 response-not-kept"));
-            assert!(
-                (1..=32).contains(&kept) && kept + lost == 100,
-                "{setting:?}: {kept} + {lost}"
-            );
-        }
-    }
-}
-
-#[test]
 fn a_caller_whose_duplicates_wait_leaves_places_for_others() {
     for setting in SETTINGS {
         let rule = json!({"in_flight": "wait", "wait_timeout": "60s", "lock_ttl": "60s"});
@@ -479,4 +423,65 @@ fn a_get_loses_forged_marks() {
             .with("x-idempotency-attempt", "7"),
     );
     assert_eq!(proxy.forwarded[&id].line("x-idempotency-attempt"), None);
+}
+
+/// `make test` leaves these tests to `make test-rest`, because of their sizes.
+mod large {
+    use super::*;
+
+    #[test]
+    fn a_caller_that_fills_the_store_with_keys_is_refused_alone() {
+        // How a request is executed makes no difference here.
+        let [inline, _, on_redis, _] = SETTINGS;
+        for (setting, when_full) in [(inline, "evict_completed"), (on_redis, "")] {
+            let store = json!({"shared_data": {"max_records": RECORDS, "when_full": when_full}});
+            let mut target = Target::with_store(setting, store, json!({}), json!({}));
+            let mut refused = 0;
+            for number in 0..RECORDS * 7 / 4 {
+                if number % 16 == 0 {
+                    // Unprocessed requests use no space.
+                    let (busy, _) = target.attack(&format!("busy{number}"));
+                    target.respond(busy, 503, "");
+                }
+                let (id, outcome) = target.attack(&format!("a{number}"));
+                refused += usize::from(outcome == "429 over-share");
+                // The record of a failure stays, however full the table is.
+                target.respond(id, 500, "");
+            }
+            assert!(refused > RECORDS / 8, "{setting:?}: {refused}");
+            target.assert_that_the_victim_is_served();
+            let counters =
+                [Counter::StoreFull, Counter::Evictions].map(|counter| target.proxy.count(counter));
+            assert_eq!(counters, [0, 0], "{setting:?}");
+        }
+    }
+
+    #[test]
+    fn a_caller_that_fills_the_table_with_answers_loses_its_own() {
+        for setting in SETTINGS {
+            for when_full in ["reject", "evict_completed"] {
+                let store = json!({"shared_data": {"max_records": 8192, "max_bytes": 8 * MEBIBYTE, "when_full": when_full}});
+                let mut target = Target::with_store(setting, store, json!({}), json!({}));
+                for number in 0..100 {
+                    let (id, _) = target.attack(&format!("a{number}"));
+                    target.respond(id, 200, vec![b'x'; 200_000]);
+                }
+                target.assert_that_the_victim_is_served();
+                let retries: Vec<_> = (0..100)
+                    .map(|number| target.attack(&format!("a{number}")).1)
+                    .collect();
+                let count = |start| {
+                    retries
+                        .iter()
+                        .filter(|outcome| outcome.starts_with(start))
+                        .count()
+                };
+                let (kept, lost) = (count("replayed 200"), count("409 response-not-kept"));
+                assert!(
+                    (1..=32).contains(&kept) && kept + lost == 100,
+                    "{setting:?}: {kept} + {lost}"
+                );
+            }
+        }
+    }
 }

@@ -452,18 +452,6 @@ fn a_failure_waits_in_the_outbox_for_as_long_as_it_would_live() {
     );
 }
 
-/// `MODEL_RUNS` and `MODEL_SEED` choose more storms, or others.
-#[test]
-fn no_storm_runs_a_request_twice_or_outlasts_its_backlog() {
-    let setting =
-        |name, default: u64| std::env::var(name).map_or(default, |value| value.parse().unwrap());
-    let first = setting("MODEL_SEED", 0);
-    for seed in first..first + (setting("MODEL_RUNS", 0) / 100).max(12) {
-        println!("storm {seed}");
-        storm(&mut Rng::new(seed));
-    }
-}
-
 fn storm(rng: &mut Rng) {
     let (mut proxy, mut path) = on_path(rng.pick(&[10, 100, 1000]), rng.below(21) as u32);
     let (keys, callers) = (20 + rng.below(200), rng.pick(&[1, 3, 200]));
@@ -520,5 +508,23 @@ fn storm(rng: &mut Rng) {
             proxy.received[&retry].body == body(sizes[key]).as_bytes(),
             "k{key}"
         );
+    }
+}
+
+/// `make test` leaves these tests to `make test-rest`, because of their sizes.
+mod large {
+    use super::*;
+
+    /// `MODEL_RUNS` and `MODEL_SEED` choose more storms, or others.
+    #[test]
+    fn no_storm_runs_a_request_twice_or_outlasts_its_backlog() {
+        let setting = |name, default: u64| {
+            std::env::var(name).map_or(default, |value| value.parse().unwrap())
+        };
+        let first = setting("MODEL_SEED", 0);
+        for seed in first..first + (setting("MODEL_RUNS", 0) / 100).max(12) {
+            println!("storm {seed}");
+            storm(&mut Rng::new(seed));
+        }
     }
 }

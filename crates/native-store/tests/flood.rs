@@ -34,58 +34,66 @@ fn by_caller(number: u64, operation: Operation) -> Operation {
     operation.on(key)
 }
 
-#[test]
-fn a_million_keys_fill_the_table_and_no_more() {
-    let Write::Complete { response: kept, .. } = testkit::record::completion(&[b'x'; 200]) else {
-        panic!()
-    };
-    let bytes = u64::from(MAX_RECORDS) * (320 + kept.len() as u64);
-    let settings = SharedDataConfig {
-        namespace: None,
-        max_records: MAX_RECORDS,
-        max_bytes: bytes,
-        when_full: WhenFull::EvictCompleted,
-    };
-    let mut store = TableStore::open("flood", &settings);
-    let running = u64::from(MAX_RECORDS) / 10;
-    let before = resident_bytes();
-    for key in 0..KEYS {
-        let claimed = by_caller(key, claim(key, key)).run(&mut store, at(0));
-        assert_eq!(
-            claimed,
-            Reply::Claim(Ok(ClaimReply::Claimed { attempt: 1 })),
-            "{key}"
-        );
-        if key >= running {
-            let saved = by_caller(key, complete(key, key, &kept)).run(&mut store, at(0));
-            assert_eq!(saved, Reply::Write(Ok(WriteReply::Applied)), "{key}");
+/// `make test-rest` leaves these tests to `make test-repeats`, because they take longest.
+mod longest {
+    use super::*;
+
+    #[test]
+    fn a_million_keys_fill_the_table_and_no_more() {
+        let Write::Complete { response: kept, .. } = testkit::record::completion(&[b'x'; 200])
+        else {
+            panic!()
+        };
+        let bytes = u64::from(MAX_RECORDS) * (320 + kept.len() as u64);
+        let settings = SharedDataConfig {
+            namespace: None,
+            max_records: MAX_RECORDS,
+            max_bytes: bytes,
+            when_full: WhenFull::EvictCompleted,
+        };
+        let mut store = TableStore::open("flood", &settings);
+        let running = u64::from(MAX_RECORDS) / 10;
+        let before = resident_bytes();
+        for key in 0..KEYS {
+            let claimed = by_caller(key, claim(key, key)).run(&mut store, at(0));
+            assert_eq!(
+                claimed,
+                Reply::Claim(Ok(ClaimReply::Claimed { attempt: 1 })),
+                "{key}"
+            );
+            if key >= running {
+                let saved = by_caller(key, complete(key, key, &kept)).run(&mut store, at(0));
+                assert_eq!(saved, Reply::Write(Ok(WriteReply::Applied)), "{key}");
+            }
+            let (records, bytes) = store.usage();
+            assert!(
+                records <= settings.max_records.into()
+                    && bytes + 320 * records <= settings.max_bytes
+            );
         }
         let (records, bytes) = store.usage();
-        assert!(
-            records <= settings.max_records.into() && bytes + 320 * records <= settings.max_bytes
+        let (resident, held) = (resident_bytes() - before, records * FIELDS + bytes);
+        println!(
+            "{records} records hold {held} bytes and take {resident}; {:?}",
+            store.take_events()
         );
+        assert!(records * 100 >= u64::from(MAX_RECORDS) * 98, "{records}");
+        // The index and the allocator add less than a third to the payload.
+        assert!(resident * 10 <= held * 13, "{resident} for {held}");
+        // No in-flight record was evicted.
+        for key in 0..running {
+            let again = by_caller(key, claim(key, KEYS)).run(&mut store, at(1));
+            assert!(
+                matches!(again, Reply::Claim(Ok(ClaimReply::InFlight { .. }))),
+                "{key}: {again:?}"
+            );
+        }
+        // Expired records are removed before any eviction.
+        for key in KEYS..KEYS + records * 9 / 10 {
+            by_caller(key, claim(key, key)).run(&mut store, at(operation::LIFE.as_secs()));
+            by_caller(key, complete(key, key, &kept))
+                .run(&mut store, at(operation::LIFE.as_secs()));
+        }
+        assert_eq!(store.take_events().evictions, 0);
     }
-    let (records, bytes) = store.usage();
-    let (resident, held) = (resident_bytes() - before, records * FIELDS + bytes);
-    println!(
-        "{records} records hold {held} bytes and take {resident}; {:?}",
-        store.take_events()
-    );
-    assert!(records * 100 >= u64::from(MAX_RECORDS) * 98, "{records}");
-    // The index and the allocator add less than a third to the payload.
-    assert!(resident * 10 <= held * 13, "{resident} for {held}");
-    // No in-flight record was evicted.
-    for key in 0..running {
-        let again = by_caller(key, claim(key, KEYS)).run(&mut store, at(1));
-        assert!(
-            matches!(again, Reply::Claim(Ok(ClaimReply::InFlight { .. }))),
-            "{key}: {again:?}"
-        );
-    }
-    // Expired records are removed before any eviction.
-    for key in KEYS..KEYS + records * 9 / 10 {
-        by_caller(key, claim(key, key)).run(&mut store, at(operation::LIFE.as_secs()));
-        by_caller(key, complete(key, key, &kept)).run(&mut store, at(operation::LIFE.as_secs()));
-    }
-    assert_eq!(store.take_events().evictions, 0);
 }

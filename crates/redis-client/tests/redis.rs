@@ -134,11 +134,20 @@ async fn whatever_happens_to_a_server_commands_are_answered_in_time_and_it_is_fo
             _ => relay.mute(server.addr()),
         }
         for _ in 0..3 {
-            let began = Instant::now();
-            let replies =
-                all_at_once((0..50).map(async |_| reply(&client, &["GET", "a"], TRY).await)).await;
+            let commands =
+                all_at_once((0..50).map(async |_| reply(&client, &["GET", "a"], TRY).await));
+
+            // A machine that stalls delays each of these steps too, so it uses up only one of them.
+            let deadline = async {
+                for _ in 0..IN_TIME.as_millis() / 10 {
+                    tokio::time::sleep(Duration::from_millis(10)).await;
+                }
+            };
+            let replies = tokio::select! {
+                replies = commands => replies,
+                () = deadline => panic!("{fault}: the commands outlast their timeout"),
+            };
             assert!(replies.iter().all(Option::is_none), "{fault}: {replies:?}");
-            assert!(began.elapsed() < IN_TIME, "{fault}: {:?}", began.elapsed());
         }
         match fault {
             "killed" => server.restart().await,

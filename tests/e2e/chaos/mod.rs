@@ -136,31 +136,36 @@ async fn survive(store: Store) -> Summary {
     summary
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn storm_on_redis_breaks_no_guarantee() {
-    let summary = survive(Store::Redis).await;
-    assert_happened(
-        &summary,
-        &[
-            "redis paused",
-            "redis killed and restarted",
-            "connections to redis delayed",
-            "reply of redis torn",
-            "reply of redis dropped",
-            "reply of redis repeated",
-            "reply of redis swapped",
-        ],
-    );
-    if !native::is_asked_for(0) {
-        assert_happened(&summary, &["listeners of the link replaced"]);
-    }
-    assert!(
-        summary.answer("503 store-unavailable") > 0,
-        "nobody noticed that Redis was away"
-    );
-}
+/// `make chaos` runs these tests for longer.
+mod storms {
+    use super::*;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn storm_on_the_embedded_store_breaks_no_guarantee() {
-    survive(Store::SharedData).await;
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn storm_on_redis_breaks_no_guarantee() {
+        let summary = survive(Store::Redis).await;
+        assert_happened(
+            &summary,
+            &[
+                "redis paused",
+                "redis killed and restarted",
+                "connections to redis delayed",
+                "reply of redis torn",
+                "reply of redis dropped",
+                "reply of redis repeated",
+                "reply of redis swapped",
+            ],
+        );
+        if !native::is_asked_for(0) {
+            assert_happened(&summary, &["listeners of the link replaced"]);
+        }
+        assert!(
+            summary.answer("503 store-unavailable") > 0,
+            "nobody noticed that Redis was away"
+        );
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn storm_on_the_embedded_store_breaks_no_guarantee() {
+        survive(Store::SharedData).await;
+    }
 }

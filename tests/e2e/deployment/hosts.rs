@@ -7,30 +7,6 @@ use testkit::*;
 
 use crate::execution::detached::{detached_plugin, leave_during_execution};
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_refused_grpc_call_gets_the_status_of_an_error() {
-    let (envoy, origin) = Envoy::builder().with_origin().await;
-    for content_type in ["application/grpc", "application/grpc+proto"] {
-        let (key, request) = new_payment("/shop.Payments/Pay");
-        let call = request.header("content-type", content_type);
-        for call in [call.clone(), call.without("idempotency-key")] {
-            let response = ask(&envoy, Protocol::Http2, &call).await;
-            assert_eq!(
-                (response.status, response.header("grpc-status")),
-                (200, Some("2")),
-                "{response:?}"
-            );
-        }
-        assert_eq!(origin.executions_of(&key), 0);
-    }
-    let plain = ask(&envoy, Protocol::Http2, &Request::post("/pay")).await;
-    assert_eq!(
-        (plain.kind(), plain.header("grpc-status")),
-        (refusal(400, "missing-key"), None)
-    );
-    assert_eq!(origin.requests().len(), 0);
-}
-
 /// An Envoy with a detached rule whose filter comes from a file, by ECDS.
 struct Ecds {
     envoy: Envoy,
@@ -190,22 +166,6 @@ async fn an_execution_that_cannot_outlive_its_configuration_is_recorded_as_faile
     .await;
 }
 
-/// Envoy cancels the callouts of a native module together with their configuration.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_update_by_ecds_ends_an_execution_without_a_client_only_in_the_native_module() {
-    let ecds = Ecds::start(Store::SharedData, native::is_asked_for(0)).await;
-    let execution = ecds.leave().await;
-    let staying = Running::start(&ecds.envoy, &ecds.origin, Protocol::Http1, "/stays").await;
-    ecds.update("x-second", json!({})).await;
-    let (key, ..) = staying.finish().await;
-    assert_eq!(ecds.origin.executions_of(&key), 1);
-    if ecds.filter.is_native {
-        ecds.assert_is_reset(execution).await;
-    } else {
-        ecds.assert_finishes(execution).await;
-    }
-}
-
 /// A bootstrap as a release shipped it, in front of this service.
 fn released(version: &str, path: &str, origin: &Origin) -> Value {
     let all = files::read(format!(
@@ -294,4 +254,49 @@ async fn the_link_of_version_0_1_works_with_a_warning() {
         ":1\r\n+OK\r\n"
     );
     envoy.assert_sound().await;
+}
+
+/// `make test-repeats` also runs these tests with the native module.
+mod also_native {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_refused_grpc_call_gets_the_status_of_an_error() {
+        let (envoy, origin) = Envoy::builder().with_origin().await;
+        for content_type in ["application/grpc", "application/grpc+proto"] {
+            let (key, request) = new_payment("/shop.Payments/Pay");
+            let call = request.header("content-type", content_type);
+            for call in [call.clone(), call.without("idempotency-key")] {
+                let response = ask(&envoy, Protocol::Http2, &call).await;
+                assert_eq!(
+                    (response.status, response.header("grpc-status")),
+                    (200, Some("2")),
+                    "{response:?}"
+                );
+            }
+            assert_eq!(origin.executions_of(&key), 0);
+        }
+        let plain = ask(&envoy, Protocol::Http2, &Request::post("/pay")).await;
+        assert_eq!(
+            (plain.kind(), plain.header("grpc-status")),
+            (refusal(400, "missing-key"), None)
+        );
+        assert_eq!(origin.requests().len(), 0);
+    }
+
+    /// Envoy cancels the callouts of a native module together with their configuration.
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn an_update_by_ecds_ends_an_execution_without_a_client_only_in_the_native_module() {
+        let ecds = Ecds::start(Store::SharedData, native::is_asked_for(0)).await;
+        let execution = ecds.leave().await;
+        let staying = Running::start(&ecds.envoy, &ecds.origin, Protocol::Http1, "/stays").await;
+        ecds.update("x-second", json!({})).await;
+        let (key, ..) = staying.finish().await;
+        assert_eq!(ecds.origin.executions_of(&key), 1);
+        if ecds.filter.is_native {
+            ecds.assert_is_reset(execution).await;
+        } else {
+            ecds.assert_finishes(execution).await;
+        }
+    }
 }

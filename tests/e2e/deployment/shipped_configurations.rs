@@ -134,50 +134,6 @@ async fn the_configuration_for_grpc_replays_a_call() {
     grpc::assert_replayed(&envoy, &origin, &request, &first).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_least_privileges_are_what_the_module_needs() {
-    const CAPABILITIES: &str = "/static_resources/listeners/0/filter_chains/0/filters/0/typed_config/http_filters/0/typed_config/config/\
-                                vm_config/capability_restriction_config/allowed_capabilities";
-    let origin = Origin::start().await;
-    let mut bootstrap = shipped(
-        "envoy/least-privilege.yaml",
-        &[("payments", &[origin.addr()])],
-    );
-    let allowed = bootstrap
-        .pointer_mut(CAPABILITIES)
-        .unwrap()
-        .as_object_mut()
-        .unwrap();
-    let mut needed = BTreeSet::new();
-    for section in wasmparser::Parser::new(0)
-        .parse_all(&module())
-        .map(Result::unwrap)
-    {
-        if let wasmparser::Payload::ImportSection(imports) = section {
-            needed.extend(
-                imports
-                    .into_imports()
-                    .map(|import| import.unwrap().name.to_owned()),
-            );
-        } else if let wasmparser::Payload::ExportSection(exports) = section {
-            let names = exports
-                .into_iter()
-                .map(|export| export.unwrap().name.to_owned());
-            needed.extend(names.filter(|name| name.starts_with("proxy_on_")));
-        }
-    }
-    // Envoy always lets a module allocate.
-    assert!(needed.remove("proxy_on_memory_allocate"));
-    assert_eq!(allowed.keys().cloned().collect::<BTreeSet<_>>(), needed);
-    // The list is enforced: the module fails to load if an entry is missing.
-    assert!(allowed.remove("proxy_register_shared_queue").is_some());
-    let log = Envoy::shipped(bootstrap).try_start().await.err().unwrap();
-    assert!(
-        log.contains("restricted proxy-wasm capability: proxy_register_shared_queue"),
-        "{log}"
-    );
-}
-
 /// A Redis that speaks TLS, with the user that the documents name.
 async fn tls_redis(tls: &Tls) -> Redis {
     let redis = Redis::start_with(&tls.arguments()).await;
@@ -219,19 +175,6 @@ async fn tls_envoy(redis: &Tls, origin: &Origin, trusted: &Tls, password: &str) 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn redis_over_tls_with_a_password_runs_a_key_once() {
-    let (ours, origin) = (Tls::new(REDIS_NAME), Origin::start().await);
-    let redis = tls_redis(&ours).await;
-    let envoy = tls_envoy(&ours, &origin, &ours, "s3cret").await;
-    assert_runs_once(&envoy, &origin, "/pay").await;
-    assert!(
-        envoy.stat("cluster.redis.ssl.handshake").await > 0,
-        "no TLS"
-    );
-    assert!(redis.command("KEYS *").await.contains("idem:"));
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_redis_that_is_not_the_one_meant_or_a_wrong_password_refuses() {
     let origin = Origin::start().await;
     let [ours, foreign, other_name] =
@@ -247,32 +190,6 @@ async fn a_redis_that_is_not_the_one_meant_or_a_wrong_password_refuses() {
         assert_eq!(answer.kind(), refusal(503, "store-unavailable"), "{what}");
     }
     assert!(!redis.command("KEYS *").await.contains("idem:"));
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_wrong_password_or_a_missing_right_is_the_first_cause_in_the_log() {
-    let (tls, origin) = (Tls::new(REDIS_NAME), Origin::start().await);
-    let redis = tls_redis(&tls).await;
-    for change in [
-        "ACL SETUSER idempotency -set",
-        "ACL SETUSER default resetpass >other",
-    ] {
-        assert_eq!(redis.command(change).await.lines().next(), Some("+OK"));
-        let password = if change.contains("resetpass") {
-            "wrong"
-        } else {
-            "s3cret"
-        };
-        let envoy = tls_envoy(&tls, &origin, &tls, password).await;
-        refuses(envoy.addr(), &origin).await;
-        envoy.wait_log("operations failed: ", PATIENCE).await;
-        let log = envoy.log_text();
-        let (_, causes) = log.split_once("operations failed: ").unwrap();
-        assert!(
-            causes.starts_with("not_allowed") && !causes.contains("other_error"),
-            "{change}: {log}"
-        );
-    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -337,45 +254,6 @@ fn remote_code(artifacts: SocketAddr, origin: &Origin, digest: &str) -> Value {
     assert_eq!(retries["num_retries"], 5);
     *retries = json!({"num_retries": 1, "retry_back_off": {"base_interval": "0.01s", "max_interval": "0.02s"}});
     bootstrap
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_module_fetched_over_http_runs_a_key_once() {
-    let (artifacts, origin) = (Origin::start().await, Origin::start().await);
-    artifacts.respond("/envoy-idempotency/", Reply::ok(module()));
-    let bootstrap = remote_code(artifacts.addr(), &origin, &hex(&Sha256::digest(module())));
-    let envoy = Envoy::shipped(bootstrap).start().await;
-    assert_eq!(artifacts.requests().len(), 1);
-    assert_runs_once(&envoy, &origin, "/pay").await;
-}
-
-/// With a wrong digest, a missing file or an unreachable server, even uncovered requests are refused.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_module_that_is_not_fetched_lets_nothing_pass() {
-    let (artifacts, origin) = (Origin::start().await, Origin::start().await);
-    artifacts.respond("/", Reply::status(404));
-    let wrong = Origin::start().await;
-    wrong.respond("/", Reply::ok(module()));
-    let digest = hex(&Sha256::digest(module()));
-    let nobody = Port::new();
-    for (what, addr, digest) in [
-        (
-            "another digest",
-            wrong.addr(),
-            hex(&Sha256::digest(b"another")),
-        ),
-        ("not found", artifacts.addr(), digest.clone()),
-        ("nobody listens", nobody.addr(), digest),
-    ] {
-        let envoy = Envoy::shipped(remote_code(addr, &origin, &digest))
-            .start()
-            .await;
-        refuses(envoy.addr(), &origin).await;
-        let uncovered = ask(&envoy, Protocol::Http1, &Request::get("/")).await;
-        assert!(uncovered.status >= 500, "{what}: {uncovered:?}");
-    }
-    assert!(!wrong.requests().is_empty() && !artifacts.requests().is_empty());
-    assert_eq!(origin.requests().len(), 0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -514,4 +392,134 @@ async fn what_compose_starts_takes_one_payment_for_two_requests() {
     );
     let count = ask(&envoy, Protocol::Http1, &Request::get("/count")).await;
     assert_eq!(count.text(), "{\"payments\": 1}");
+}
+
+/// `HOST=native` skips these tests. With the native module:
+///
+/// - Redis Cluster, Sentinel and TLS are set by `url`, `urls` and `sentinel`, not by clusters.
+/// - `allow_on_headers_stop_iteration`, remote code and capabilities are not needed.
+mod wasm_only {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn redis_over_tls_with_a_password_runs_a_key_once() {
+        let (ours, origin) = (Tls::new(REDIS_NAME), Origin::start().await);
+        let redis = tls_redis(&ours).await;
+        let envoy = tls_envoy(&ours, &origin, &ours, "s3cret").await;
+        assert_runs_once(&envoy, &origin, "/pay").await;
+        assert!(
+            envoy.stat("cluster.redis.ssl.handshake").await > 0,
+            "no TLS"
+        );
+        assert!(redis.command("KEYS *").await.contains("idem:"));
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_wrong_password_or_a_missing_right_is_the_first_cause_in_the_log() {
+        let (tls, origin) = (Tls::new(REDIS_NAME), Origin::start().await);
+        let redis = tls_redis(&tls).await;
+        for change in [
+            "ACL SETUSER idempotency -set",
+            "ACL SETUSER default resetpass >other",
+        ] {
+            assert_eq!(redis.command(change).await.lines().next(), Some("+OK"));
+            let password = if change.contains("resetpass") {
+                "wrong"
+            } else {
+                "s3cret"
+            };
+            let envoy = tls_envoy(&tls, &origin, &tls, password).await;
+            refuses(envoy.addr(), &origin).await;
+            envoy.wait_log("operations failed: ", PATIENCE).await;
+            let log = envoy.log_text();
+            let (_, causes) = log.split_once("operations failed: ").unwrap();
+            assert!(
+                causes.starts_with("not_allowed") && !causes.contains("other_error"),
+                "{change}: {log}"
+            );
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_module_fetched_over_http_runs_a_key_once() {
+        let (artifacts, origin) = (Origin::start().await, Origin::start().await);
+        artifacts.respond("/envoy-idempotency/", Reply::ok(module()));
+        let bootstrap = remote_code(artifacts.addr(), &origin, &hex(&Sha256::digest(module())));
+        let envoy = Envoy::shipped(bootstrap).start().await;
+        assert_eq!(artifacts.requests().len(), 1);
+        assert_runs_once(&envoy, &origin, "/pay").await;
+    }
+
+    /// With a wrong digest, a missing file or an unreachable server, even uncovered requests are refused.
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_module_that_is_not_fetched_lets_nothing_pass() {
+        let (artifacts, origin) = (Origin::start().await, Origin::start().await);
+        artifacts.respond("/", Reply::status(404));
+        let wrong = Origin::start().await;
+        wrong.respond("/", Reply::ok(module()));
+        let digest = hex(&Sha256::digest(module()));
+        let nobody = Port::new();
+        for (what, addr, digest) in [
+            (
+                "another digest",
+                wrong.addr(),
+                hex(&Sha256::digest(b"another")),
+            ),
+            ("not found", artifacts.addr(), digest.clone()),
+            ("nobody listens", nobody.addr(), digest),
+        ] {
+            let envoy = Envoy::shipped(remote_code(addr, &origin, &digest))
+                .start()
+                .await;
+            refuses(envoy.addr(), &origin).await;
+            let uncovered = ask(&envoy, Protocol::Http1, &Request::get("/")).await;
+            assert!(uncovered.status >= 500, "{what}: {uncovered:?}");
+        }
+        assert!(!wrong.requests().is_empty() && !artifacts.requests().is_empty());
+        assert_eq!(origin.requests().len(), 0);
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn the_least_privileges_are_what_the_module_needs() {
+        const CAPABILITIES: &str = "/static_resources/listeners/0/filter_chains/0/filters/0/typed_config/http_filters/0/typed_config/config/\
+                                vm_config/capability_restriction_config/allowed_capabilities";
+        let origin = Origin::start().await;
+        let mut bootstrap = shipped(
+            "envoy/least-privilege.yaml",
+            &[("payments", &[origin.addr()])],
+        );
+        let allowed = bootstrap
+            .pointer_mut(CAPABILITIES)
+            .unwrap()
+            .as_object_mut()
+            .unwrap();
+        let mut needed = BTreeSet::new();
+        for section in wasmparser::Parser::new(0)
+            .parse_all(&module())
+            .map(Result::unwrap)
+        {
+            if let wasmparser::Payload::ImportSection(imports) = section {
+                needed.extend(
+                    imports
+                        .into_imports()
+                        .map(|import| import.unwrap().name.to_owned()),
+                );
+            } else if let wasmparser::Payload::ExportSection(exports) = section {
+                let names = exports
+                    .into_iter()
+                    .map(|export| export.unwrap().name.to_owned());
+                needed.extend(names.filter(|name| name.starts_with("proxy_on_")));
+            }
+        }
+        // Envoy always lets a module allocate.
+        assert!(needed.remove("proxy_on_memory_allocate"));
+        assert_eq!(allowed.keys().cloned().collect::<BTreeSet<_>>(), needed);
+        // The list is enforced: the module fails to load if an entry is missing.
+        assert!(allowed.remove("proxy_register_shared_queue").is_some());
+        let log = Envoy::shipped(bootstrap).try_start().await.err().unwrap();
+        assert!(
+            log.contains("restricted proxy-wasm capability: proxy_register_shared_queue"),
+            "{log}"
+        );
+    }
 }

@@ -188,45 +188,54 @@ async fn an_upload_waits_outside_envoy_and_then_reaches_the_service_whole() {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_that_reads_only_after_its_upload_gets_the_replay() {
-    let origin = Origin::start().await;
-    let builder = Envoy::builder().workers(1).origin_addr(origin.addr());
-    let envoy = builder
-        .listener(small("small", &plugin(), BodyWay::Envoy))
-        .plugin(plugin())
-        .start()
-        .await;
-    let addr = envoy.addr_of("small");
-    // More than the sockets take, and more than the stream's window.
-    for (protocol, length) in Protocol::BOTH.into_iter().zip([20 * MIB, MIB]) {
-        let key = unique_key();
-        let head = Request::post("/upload").key(&key);
-        let first = send_once(addr, protocol, &head).await.unwrap();
-        let upload = head.body(content(length));
-        eventually(
-            &format!("{protocol:?}: an upload is fast enough for its replay"),
-            async || {
-                let began = Instant::now();
-                let answer = async {
-                    Client::connect(addr, protocol)
-                        .await
-                        .start(&upload)
-                        .await?
-                        .finish()
-                        .await
-                }
-                .await;
-                assert!(
-                    answer.is_ok() || began.elapsed() >= MAX_SILENCE,
-                    "{protocol:?}: {answer:?}"
-                );
-                answer
-                    .inspect(|answer| assert!(answer.replays(&first), "{protocol:?}: {answer:?}"))
-                    .is_ok()
-            },
-        )
-        .await;
-        assert_eq!(origin.executions_of(&key), 1);
+/// `HOST=native` skips these tests. With the native module:
+///
+/// - A reply doesn't wait for the end of an upload.
+mod wasm_only {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_client_that_reads_only_after_its_upload_gets_the_replay() {
+        let origin = Origin::start().await;
+        let builder = Envoy::builder().workers(1).origin_addr(origin.addr());
+        let envoy = builder
+            .listener(small("small", &plugin(), BodyWay::Envoy))
+            .plugin(plugin())
+            .start()
+            .await;
+        let addr = envoy.addr_of("small");
+        // More than the sockets take, and more than the stream's window.
+        for (protocol, length) in Protocol::BOTH.into_iter().zip([20 * MIB, MIB]) {
+            let key = unique_key();
+            let head = Request::post("/upload").key(&key);
+            let first = send_once(addr, protocol, &head).await.unwrap();
+            let upload = head.body(content(length));
+            eventually(
+                &format!("{protocol:?}: an upload is fast enough for its replay"),
+                async || {
+                    let began = Instant::now();
+                    let answer = async {
+                        Client::connect(addr, protocol)
+                            .await
+                            .start(&upload)
+                            .await?
+                            .finish()
+                            .await
+                    }
+                    .await;
+                    assert!(
+                        answer.is_ok() || began.elapsed() >= MAX_SILENCE,
+                        "{protocol:?}: {answer:?}"
+                    );
+                    answer
+                        .inspect(|answer| {
+                            assert!(answer.replays(&first), "{protocol:?}: {answer:?}")
+                        })
+                        .is_ok()
+                },
+            )
+            .await;
+            assert_eq!(origin.executions_of(&key), 1);
+        }
     }
 }

@@ -80,254 +80,265 @@ async fn assert_protected(
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn both_kinds_of_envoy_share_the_records_of_all_kinds_of_bodies() {
-    let (origin, redis) = tokio::join!(Origin::start(), Redis::start());
-    let limited = |settings: Value| {
-        let mut rule = json!({"max_request_body_bytes": LIMIT});
-        deep_merge(&mut rule, &settings);
-        rule
-    };
-    let rules = [
-        rule_for("pay", limited(json!({}))),
-        rule_for(
-            "direct",
-            limited(json!({"execution": "detached_direct", "execute_timeout": "30s"})),
-        ),
-        rule_for(
-            "hook",
-            json!({"key": {"from": [{"body": "/id"}]}, "fingerprint": {"body": {"as": "value"}}}),
-        ),
-    ];
-    let start = |way| {
-        let builder = Envoy::builder()
-            .plugin(on_redis(plugin(&rules), Pace::PATIENT))
-            .body_way(way)
-            .origin_addr(origin.addr())
-            .origin_http2(true)
-            .access_log_format("%REQ(:PATH)% %FILTER_STATE(wasm.idempotency_body_reader:PLAIN)%")
-            .hcm_patch(json!({"http_protocol_options": {"enable_trailers": true}}));
-        linked(builder, redis.addr(), Pace::PATIENT).start()
-    };
-    let (read, ordinary) = tokio::join!(start(BodyWay::ReaderApart), start(BodyWay::Envoy));
-    let mut rng = Rng::new(33);
-    for (proto, path) in Protocol::BOTH
-        .into_iter()
-        .flat_map(|proto| [(proto, "/pay"), (proto, "/direct")])
-    {
-        for envoys in [
-            [read.addr(), ordinary.addr()],
-            [ordinary.addr(), read.addr()],
-        ] {
-            for length in [0, 1, LIMIT] {
-                let request = Request::post(path).body(rng.bytes(length));
-                let chunked = request.clone().chunked(&[1, 8191, 16_000]);
-                for request in [request, chunked.clone(), chunked.trailer("checksum", "1")] {
-                    assert_protected(envoys, &origin, proto, request).await;
+/// `HOST=native` skips these tests. With the native module:
+///
+/// - `allow_on_headers_stop_iteration`, remote code and capabilities are not needed.
+mod wasm_only {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn both_kinds_of_envoy_share_the_records_of_all_kinds_of_bodies() {
+        let (origin, redis) = tokio::join!(Origin::start(), Redis::start());
+        let limited = |settings: Value| {
+            let mut rule = json!({"max_request_body_bytes": LIMIT});
+            deep_merge(&mut rule, &settings);
+            rule
+        };
+        let rules = [
+            rule_for("pay", limited(json!({}))),
+            rule_for(
+                "direct",
+                limited(json!({"execution": "detached_direct", "execute_timeout": "30s"})),
+            ),
+            rule_for(
+                "hook",
+                json!({"key": {"from": [{"body": "/id"}]}, "fingerprint": {"body": {"as": "value"}}}),
+            ),
+        ];
+        let start = |way| {
+            let builder = Envoy::builder()
+                .plugin(on_redis(plugin(&rules), Pace::PATIENT))
+                .body_way(way)
+                .origin_addr(origin.addr())
+                .origin_http2(true)
+                .access_log_format(
+                    "%REQ(:PATH)% %FILTER_STATE(wasm.idempotency_body_reader:PLAIN)%",
+                )
+                .hcm_patch(json!({"http_protocol_options": {"enable_trailers": true}}));
+            linked(builder, redis.addr(), Pace::PATIENT).start()
+        };
+        let (read, ordinary) = tokio::join!(start(BodyWay::ReaderApart), start(BodyWay::Envoy));
+        let mut rng = Rng::new(33);
+        for (proto, path) in Protocol::BOTH
+            .into_iter()
+            .flat_map(|proto| [(proto, "/pay"), (proto, "/direct")])
+        {
+            for envoys in [
+                [read.addr(), ordinary.addr()],
+                [ordinary.addr(), read.addr()],
+            ] {
+                for length in [0, 1, LIMIT] {
+                    let request = Request::post(path).body(rng.bytes(length));
+                    let chunked = request.clone().chunked(&[1, 8191, 16_000]);
+                    for request in [request, chunked.clone(), chunked.trailer("checksum", "1")] {
+                        assert_protected(envoys, &origin, proto, request).await;
+                    }
                 }
             }
-        }
-        let large = Request::post(path)
-            .key(unique_key())
-            .body(vec![0; 3 * LIMIT])
-            .chunked(&[16_000]);
-        let (before, answer) = (origin.requests().len(), ask(&read, proto, &large).await);
-        assert_eq!(
-            (answer.kind(), origin.requests().len()),
-            (refusal(413, "payload-too-large"), before)
-        );
-    }
-
-    let event = |body: &str| {
-        Request::post("/hook")
-            .header("content-type", "application/json")
-            .body(body)
-    };
-    let first = ask(
-        &read,
-        Protocol::Http1,
-        &event(r#"{"id": "e1", "secret": 1}"#).chunked(&[5]),
-    )
-    .await;
-    for envoy in [&read, &ordinary] {
-        assert!(
-            ask(envoy, Protocol::Http2, &event(r#"{"secret":1,"id":"e1"}"#))
-                .await
-                .replays(&first)
-        );
-    }
-    assert_eq!(origin.executions(|seen| seen.path == "/hook"), 1);
-    read.wait_access_log(|line| line.starts_with("/hook "), PATIENCE)
-        .await;
-    assert!(!(read.access_log_lines().concat() + &read.log_text()).contains("secret"));
-
-    // Each worker gets the reports of its own requests.
-    let (key, request) = new_payment("/pay");
-    let answers = burst(read.addr(), Protocol::Http1, vec![request; 32]).await;
-    assert!(
-        answers
-            .iter()
-            .all(|answer| matches!(answer.as_ref().unwrap().status, 200 | 409))
-    );
-    assert_eq!(
-        (origin.executions_of(&key), read.workers_that_served().await),
-        (1, 2)
-    );
-    read.assert_sound().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_order_of_readers_and_filters_protects_or_refuses() {
-    let (one, two) = (
-        filter("one", &["one", "both"]),
-        filter("two", &["two", "both"]),
-    );
-    let [f1, f2, r1, r2] =
-        [&one, &two, &one.reader(false), &two.reader(false)].map(FilterSpec::to_json);
-    let with_setting = FilterSpec {
-        headers_stop_iteration: true,
-        ..filter("set", &["one"])
-    }
-    .to_json();
-    let holding = lua("function envoy_on_request(request) request:body() end");
-    let delaying = json!({"name": "bandwidth_limit", "typed_config": {
-        "@type": "type.googleapis.com/envoy.extensions.filters.http.bandwidth_limit.v3.BandwidthLimit",
-        "stat_prefix": "slow", "enable_mode": "REQUEST", "limit_kbps": 1,
-    }});
-    let chain =
-        |name, filters: &[&Value]| listener(name, filters.iter().copied().cloned().collect());
-    let small = |listener| ListenerSpec {
-        per_connection_buffer_limit_bytes: Some(32 << 10),
-        hcm_patch: json!({"http2_protocol_options": {"initial_stream_window_size": 65_536}}),
-        ..listener
-    };
-    let continuing = ListenerSpec {
-        hcm_patch: json!({"proxy_100_continue": true}),
-        ..chain("continuing", &[&r1, &f1])
-    };
-    let mut builder = Envoy::builder()
-        .workers(1)
-        .without_filter()
-        .listener(chain("paired", &[&r1, &f1, &r2, &f2]))
-        .listener(chain("sorted", &[&r1, &r2, &f1, &f2]))
-        .listener(chain("with_setting", &[&r1, &with_setting]))
-        .listener(small(chain("small", &[&r1, &f1])))
-        .listener(continuing);
-    // A filter logs each cause only once in a while, so each case has its own.
-    let name_of = |case: &str, proto: Protocol| format!("{case}-{proto:?}");
-    for proto in Protocol::BOTH {
-        let mistake = |case, before: &[&Value], behind: &[&Value]| {
-            let name = name_of(case, proto);
-            let own = filter(&name, &["both"]).to_json();
-            listener(
-                &name,
-                [before, &[&own], behind]
-                    .concat()
-                    .into_iter()
-                    .cloned()
-                    .collect(),
-            )
-        };
-        builder = builder
-            .listener(mistake("missing", &[], &[]))
-            .listener(mistake("behind", &[], &[&r1]))
-            .listener(mistake("between", &[&r1, &holding], &[]))
-            .listener(mistake("second", &[&r1, &r2, &f1], &[]))
-            .listener(mistake("delayed", &[&r1, &delaying], &[]))
-            .listener(small(mistake("small", &[&r1], &[])));
-    }
-    let (envoy, origin) = builder.with_origin().await;
-    let post = |path| {
-        Request::post(path)
-            .body(Rng::new(1).bytes(LIMIT))
-            .chunked(&[16_000])
-    };
-    for proto in Protocol::BOTH {
-        for (name, request) in [
-            ("paired", post("/one")),
-            ("paired", post("/two")),
-            ("paired", post("/both")),
-            ("sorted", post("/one")),
-            ("sorted", post("/two")),
-            ("with_setting", post("/one")),
-            ("small", post("/one").body("fits")),
-            ("continuing", post("/one").header("expect", "100-continue")),
-        ] {
-            assert_protected([envoy.addr_of(name); 2], &origin, proto, request).await;
-        }
-        // No rule covers it, so Envoy's buffer is no limit.
-        assert!(
-            send(envoy.addr_of("small"), proto, &post("/other"))
-                .await
-                .ran()
-        );
-        assert!(origin.requests().pop().unwrap().body == post("/other").body);
-
-        let (key, request) = new_payment("/one");
-        let client = Client::connect(envoy.addr_of("paired"), proto).await;
-        client.leave_within_the_body(&request).await.unwrap();
-        assert!(
-            send(envoy.addr_of("paired"), proto, &request.body("another"))
-                .await
-                .ran()
-        );
-        assert_eq!(origin.executions_of(&key), 1);
-    }
-
-    let before = origin.requests().len();
-    for proto in Protocol::BOTH {
-        for (case, kind, cause) in [
-            (
-                "missing",
-                refusal(500, "misconfigured"),
-                "no body reader is in front of this filter",
-            ),
-            (
-                "behind",
-                refusal(500, "misconfigured"),
-                "no body reader is in front of this filter",
-            ),
-            (
-                "between",
-                refusal(500, "misconfigured"),
-                "passed the body reader",
-            ),
-            (
-                "second",
-                refusal(500, "misconfigured"),
-                "passed the body reader",
-            ),
-            (
-                "delayed",
-                refusal(502, "failed"),
-                "delays or changes their body",
-            ),
-            ("small", (413, None), "exceeds Envoy's buffer"),
-        ] {
-            let name = name_of(case, proto);
-            let request = post("/both")
-                .key(format!("{name}-{}", unique_key()))
-                .header("idempotency_body_reader", "offer 1 1");
+            let large = Request::post(path)
+                .key(unique_key())
+                .body(vec![0; 3 * LIMIT])
+                .chunked(&[16_000]);
+            let (before, answer) = (origin.requests().len(), ask(&read, proto, &large).await);
             assert_eq!(
-                send(envoy.addr_of(&name), proto, &request).await.kind(),
-                kind,
-                "{name}"
+                (answer.kind(), origin.requests().len()),
+                (refusal(413, "payload-too-large"), before)
             );
-            poll_until(PATIENCE, &format!("{cause:?} from {name}"), async || {
-                envoy
-                    .log_text()
-                    .lines()
-                    .any(|line| line.contains(&name) && line.contains(cause))
-                    .then_some(())
-            })
-            .await;
         }
-    }
-    // At most the head of a delayed request has reached the service.
-    for seen in origin.requests().split_off(before) {
+
+        let event = |body: &str| {
+            Request::post("/hook")
+                .header("content-type", "application/json")
+                .body(body)
+        };
+        let first = ask(
+            &read,
+            Protocol::Http1,
+            &event(r#"{"id": "e1", "secret": 1}"#).chunked(&[5]),
+        )
+        .await;
+        for envoy in [&read, &ordinary] {
+            assert!(
+                ask(envoy, Protocol::Http2, &event(r#"{"secret":1,"id":"e1"}"#))
+                    .await
+                    .replays(&first)
+            );
+        }
+        assert_eq!(origin.executions(|seen| seen.path == "/hook"), 1);
+        read.wait_access_log(|line| line.starts_with("/hook "), PATIENCE)
+            .await;
+        assert!(!(read.access_log_lines().concat() + &read.log_text()).contains("secret"));
+
+        // Each worker gets the reports of its own requests.
+        let (key, request) = new_payment("/pay");
+        let answers = burst(read.addr(), Protocol::Http1, vec![request; 32]).await;
         assert!(
-            seen.key().unwrap().starts_with(b"delayed") && !seen.complete && seen.body.is_empty()
+            answers
+                .iter()
+                .all(|answer| matches!(answer.as_ref().unwrap().status, 200 | 409))
         );
+        assert_eq!(
+            (origin.executions_of(&key), read.workers_that_served().await),
+            (1, 2)
+        );
+        read.assert_sound().await;
     }
-    envoy.assert_sound().await;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn every_order_of_readers_and_filters_protects_or_refuses() {
+        let (one, two) = (
+            filter("one", &["one", "both"]),
+            filter("two", &["two", "both"]),
+        );
+        let [f1, f2, r1, r2] =
+            [&one, &two, &one.reader(false), &two.reader(false)].map(FilterSpec::to_json);
+        let with_setting = FilterSpec {
+            headers_stop_iteration: true,
+            ..filter("set", &["one"])
+        }
+        .to_json();
+        let holding = lua("function envoy_on_request(request) request:body() end");
+        let delaying = json!({"name": "bandwidth_limit", "typed_config": {
+            "@type": "type.googleapis.com/envoy.extensions.filters.http.bandwidth_limit.v3.BandwidthLimit",
+            "stat_prefix": "slow", "enable_mode": "REQUEST", "limit_kbps": 1,
+        }});
+        let chain =
+            |name, filters: &[&Value]| listener(name, filters.iter().copied().cloned().collect());
+        let small = |listener| ListenerSpec {
+            per_connection_buffer_limit_bytes: Some(32 << 10),
+            hcm_patch: json!({"http2_protocol_options": {"initial_stream_window_size": 65_536}}),
+            ..listener
+        };
+        let continuing = ListenerSpec {
+            hcm_patch: json!({"proxy_100_continue": true}),
+            ..chain("continuing", &[&r1, &f1])
+        };
+        let mut builder = Envoy::builder()
+            .workers(1)
+            .without_filter()
+            .listener(chain("paired", &[&r1, &f1, &r2, &f2]))
+            .listener(chain("sorted", &[&r1, &r2, &f1, &f2]))
+            .listener(chain("with_setting", &[&r1, &with_setting]))
+            .listener(small(chain("small", &[&r1, &f1])))
+            .listener(continuing);
+        // A filter logs each cause only once in a while, so each case has its own.
+        let name_of = |case: &str, proto: Protocol| format!("{case}-{proto:?}");
+        for proto in Protocol::BOTH {
+            let mistake = |case, before: &[&Value], behind: &[&Value]| {
+                let name = name_of(case, proto);
+                let own = filter(&name, &["both"]).to_json();
+                listener(
+                    &name,
+                    [before, &[&own], behind]
+                        .concat()
+                        .into_iter()
+                        .cloned()
+                        .collect(),
+                )
+            };
+            builder = builder
+                .listener(mistake("missing", &[], &[]))
+                .listener(mistake("behind", &[], &[&r1]))
+                .listener(mistake("between", &[&r1, &holding], &[]))
+                .listener(mistake("second", &[&r1, &r2, &f1], &[]))
+                .listener(mistake("delayed", &[&r1, &delaying], &[]))
+                .listener(small(mistake("small", &[&r1], &[])));
+        }
+        let (envoy, origin) = builder.with_origin().await;
+        let post = |path| {
+            Request::post(path)
+                .body(Rng::new(1).bytes(LIMIT))
+                .chunked(&[16_000])
+        };
+        for proto in Protocol::BOTH {
+            for (name, request) in [
+                ("paired", post("/one")),
+                ("paired", post("/two")),
+                ("paired", post("/both")),
+                ("sorted", post("/one")),
+                ("sorted", post("/two")),
+                ("with_setting", post("/one")),
+                ("small", post("/one").body("fits")),
+                ("continuing", post("/one").header("expect", "100-continue")),
+            ] {
+                assert_protected([envoy.addr_of(name); 2], &origin, proto, request).await;
+            }
+            // No rule covers it, so Envoy's buffer is no limit.
+            assert!(
+                send(envoy.addr_of("small"), proto, &post("/other"))
+                    .await
+                    .ran()
+            );
+            assert!(origin.requests().pop().unwrap().body == post("/other").body);
+
+            let (key, request) = new_payment("/one");
+            let client = Client::connect(envoy.addr_of("paired"), proto).await;
+            client.leave_within_the_body(&request).await.unwrap();
+            assert!(
+                send(envoy.addr_of("paired"), proto, &request.body("another"))
+                    .await
+                    .ran()
+            );
+            assert_eq!(origin.executions_of(&key), 1);
+        }
+
+        let before = origin.requests().len();
+        for proto in Protocol::BOTH {
+            for (case, kind, cause) in [
+                (
+                    "missing",
+                    refusal(500, "misconfigured"),
+                    "no body reader is in front of this filter",
+                ),
+                (
+                    "behind",
+                    refusal(500, "misconfigured"),
+                    "no body reader is in front of this filter",
+                ),
+                (
+                    "between",
+                    refusal(500, "misconfigured"),
+                    "passed the body reader",
+                ),
+                (
+                    "second",
+                    refusal(500, "misconfigured"),
+                    "passed the body reader",
+                ),
+                (
+                    "delayed",
+                    refusal(502, "failed"),
+                    "delays or changes their body",
+                ),
+                ("small", (413, None), "exceeds Envoy's buffer"),
+            ] {
+                let name = name_of(case, proto);
+                let request = post("/both")
+                    .key(format!("{name}-{}", unique_key()))
+                    .header("idempotency_body_reader", "offer 1 1");
+                assert_eq!(
+                    send(envoy.addr_of(&name), proto, &request).await.kind(),
+                    kind,
+                    "{name}"
+                );
+                poll_until(PATIENCE, &format!("{cause:?} from {name}"), async || {
+                    envoy
+                        .log_text()
+                        .lines()
+                        .any(|line| line.contains(&name) && line.contains(cause))
+                        .then_some(())
+                })
+                .await;
+            }
+        }
+        // At most the head of a delayed request has reached the service.
+        for seen in origin.requests().split_off(before) {
+            assert!(
+                seen.key().unwrap().starts_with(b"delayed")
+                    && !seen.complete
+                    && seen.body.is_empty()
+            );
+        }
+        envoy.assert_sound().await;
+    }
 }

@@ -437,58 +437,6 @@ async fn trailers_end_a_request_and_are_replayed_with_a_response() {
     envoy.assert_sound().await;
 }
 
-/// Envoy adds route and virtual host headers to replays too. Stored headers are not duplicated, and the others get
-/// fresh values.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn lines_that_the_route_adds_are_not_doubled_on_a_replay() {
-    let add = |name: &str, value: &str, action: &str| json!({"header": {"key": name, "value": value}, "append_action": action});
-    let routes = vec![json!({
-        "match": {"prefix": "/"}, "route": {"cluster": "origin"},
-        "response_headers_to_add": [
-            add("x-route", "route", "APPEND_IF_EXISTS_OR_ADD"),
-            add("x-both", "route", "APPEND_IF_EXISTS_OR_ADD"),
-            add("cache-control", "private", "OVERWRITE_IF_EXISTS_OR_ADD"),
-            add("set-cookie", "a=%REQ(x-cookie)%", "APPEND_IF_EXISTS_OR_ADD"),
-        ]
-    })];
-    let host =
-        json!({"response_headers_to_add": [add("x-host", "host", "OVERWRITE_IF_EXISTS_OR_ADD")]});
-    let (envoy, origin) = Envoy::builder()
-        .routes(routes)
-        .main(|main| main.virtual_host = host)
-        .with_origin()
-        .await;
-    origin.respond(
-        "/",
-        Reply::ok("hi")
-            .header("x-both", "upstream")
-            .header("cache-control", "public"),
-    );
-    for proto in Protocol::BOTH {
-        let (key, request) = new_payment("/pay");
-        let first = ask(&envoy, proto, &request.clone().header("x-cookie", "1")).await;
-        let replay = ask(&envoy, proto, &request.clone().header("x-cookie", "2")).await;
-        assert_replay(&replay, "route");
-        for response in [&first, &replay] {
-            assert_eq!(response.header_lines("x-route"), [b"route"], "{response:?}");
-            assert_eq!(response.header_lines("x-host"), [b"host"], "{response:?}");
-            assert_eq!(
-                response.header_lines("x-both"),
-                [&b"upstream"[..], b"route"],
-                "{response:?}"
-            );
-        }
-        assert_eq!(first.header("cache-control"), Some("private"));
-        // This header is not stored, so the route adds a fresh value.
-        assert_eq!(replay.header_lines("set-cookie"), [b"a=2"], "{replay:?}");
-        assert_eq!(origin.executions_of(&key), 1);
-        let mismatch = ask(&envoy, proto, &request.body("amount=2")).await;
-        assert_eq!(mismatch.kind(), refusal(422, "mismatch"));
-        assert_eq!(mismatch.header_lines("x-route"), [b"route"], "{mismatch:?}");
-    }
-    envoy.assert_sound().await;
-}
-
 /// Capturing a response does not delay its chunks.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_slow_response_is_not_delayed() {
@@ -694,5 +642,63 @@ async fn a_replays_names_have_the_case_that_the_connection_manager_sets() {
                 "{name}: {answer:?}"
             );
         }
+    }
+}
+
+/// `HOST=native` skips these tests. With the native module:
+///
+/// - A replay has the route's headers of the first response, not new ones.
+mod wasm_only {
+    use super::*;
+
+    /// Envoy adds route and virtual host headers to replays too. Stored headers are not duplicated, and the others get
+    /// fresh values.
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn lines_that_the_route_adds_are_not_doubled_on_a_replay() {
+        let add = |name: &str, value: &str, action: &str| json!({"header": {"key": name, "value": value}, "append_action": action});
+        let routes = vec![json!({
+            "match": {"prefix": "/"}, "route": {"cluster": "origin"},
+            "response_headers_to_add": [
+                add("x-route", "route", "APPEND_IF_EXISTS_OR_ADD"),
+                add("x-both", "route", "APPEND_IF_EXISTS_OR_ADD"),
+                add("cache-control", "private", "OVERWRITE_IF_EXISTS_OR_ADD"),
+                add("set-cookie", "a=%REQ(x-cookie)%", "APPEND_IF_EXISTS_OR_ADD"),
+            ]
+        })];
+        let host = json!({"response_headers_to_add": [add("x-host", "host", "OVERWRITE_IF_EXISTS_OR_ADD")]});
+        let (envoy, origin) = Envoy::builder()
+            .routes(routes)
+            .main(|main| main.virtual_host = host)
+            .with_origin()
+            .await;
+        origin.respond(
+            "/",
+            Reply::ok("hi")
+                .header("x-both", "upstream")
+                .header("cache-control", "public"),
+        );
+        for proto in Protocol::BOTH {
+            let (key, request) = new_payment("/pay");
+            let first = ask(&envoy, proto, &request.clone().header("x-cookie", "1")).await;
+            let replay = ask(&envoy, proto, &request.clone().header("x-cookie", "2")).await;
+            assert_replay(&replay, "route");
+            for response in [&first, &replay] {
+                assert_eq!(response.header_lines("x-route"), [b"route"], "{response:?}");
+                assert_eq!(response.header_lines("x-host"), [b"host"], "{response:?}");
+                assert_eq!(
+                    response.header_lines("x-both"),
+                    [&b"upstream"[..], b"route"],
+                    "{response:?}"
+                );
+            }
+            assert_eq!(first.header("cache-control"), Some("private"));
+            // This header is not stored, so the route adds a fresh value.
+            assert_eq!(replay.header_lines("set-cookie"), [b"a=2"], "{replay:?}");
+            assert_eq!(origin.executions_of(&key), 1);
+            let mismatch = ask(&envoy, proto, &request.body("amount=2")).await;
+            assert_eq!(mismatch.kind(), refusal(422, "mismatch"));
+            assert_eq!(mismatch.header_lines("x-route"), [b"route"], "{mismatch:?}");
+        }
+        envoy.assert_sound().await;
     }
 }

@@ -14,51 +14,6 @@ async fn envoy(rule: Value) -> (Envoy, Origin) {
     builder.workers(1).with_origin().await
 }
 
-/// A request with a body is refused after `body_timeout`, and log and metric name the cause.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_the_setting_a_body_is_refused_and_nothing_hangs() {
-    let (envoy, origin) = envoy(json!({"body_timeout": "300ms"})).await;
-    let mut refused = 0;
-    for proto in Protocol::BOTH {
-        // A small body, a chunked one, and one above every buffer limit.
-        for (length, sizes) in [(1, None), (5000, Some([1000].as_slice())), (900_000, None)] {
-            let key = unique_key();
-            let request = Request::post("/pay").key(&key).body(vec![b'x'; length]);
-            let request = sizes.map_or(request.clone(), |sizes| request.chunked(sizes));
-            let what = format!("{proto:?} {length} {sizes:?}");
-            let began = Instant::now();
-            let answer = ask(&envoy, proto, &request).await;
-            let took = began.elapsed();
-            assert_eq!(
-                answer.kind(),
-                refusal(408, "body-timeout"),
-                "{what}: {answer:?}"
-            );
-            assert!(
-                took >= Duration::from_millis(250) && took < Duration::from_secs(5),
-                "{what}: {took:?}"
-            );
-            refused += 1;
-            assert_eq!(
-                envoy.metric("headers_stop_iteration_missing").await,
-                refused,
-                "{what}"
-            );
-            assert_eq!(origin.executions_of(&key), 0, "{what}");
-            // Nothing was claimed: the same key without a body is no mismatch, and runs.
-            let bodyless = Request::post("/pay").key(&key);
-            assert!(ask(&envoy, proto, &bodyless).await.ran(), "{what}");
-            assert!(ask(&envoy, proto, &bodyless).await.is_replay(), "{what}");
-        }
-    }
-    assert!(
-        envoy.log_contains("allow_on_headers_stop_iteration"),
-        "{}",
-        envoy.log_text()
-    );
-    assert!(origin.requests().iter().all(|seen| seen.body.is_empty()));
-}
-
 /// `fingerprint.body: false` is the mode for hosts that can't set it: protection, replay and whole bodies.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_the_setting_the_head_alone_still_protects() {
@@ -102,4 +57,56 @@ async fn without_the_setting_the_head_alone_still_protects() {
         }
     }
     assert_eq!(envoy.metric("headers_stop_iteration_missing").await, 0);
+}
+
+/// `HOST=native` skips these tests. With the native module:
+///
+/// - `allow_on_headers_stop_iteration`, remote code and capabilities are not needed.
+mod wasm_only {
+    use super::*;
+
+    /// A request with a body is refused after `body_timeout`, and log and metric name the cause.
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn without_the_setting_a_body_is_refused_and_nothing_hangs() {
+        let (envoy, origin) = envoy(json!({"body_timeout": "300ms"})).await;
+        let mut refused = 0;
+        for proto in Protocol::BOTH {
+            // A small body, a chunked one, and one above every buffer limit.
+            for (length, sizes) in [(1, None), (5000, Some([1000].as_slice())), (900_000, None)] {
+                let key = unique_key();
+                let request = Request::post("/pay").key(&key).body(vec![b'x'; length]);
+                let request = sizes.map_or(request.clone(), |sizes| request.chunked(sizes));
+                let what = format!("{proto:?} {length} {sizes:?}");
+                let began = Instant::now();
+                let answer = ask(&envoy, proto, &request).await;
+                let took = began.elapsed();
+                assert_eq!(
+                    answer.kind(),
+                    refusal(408, "body-timeout"),
+                    "{what}: {answer:?}"
+                );
+                assert!(
+                    took >= Duration::from_millis(250) && took < Duration::from_secs(5),
+                    "{what}: {took:?}"
+                );
+                refused += 1;
+                assert_eq!(
+                    envoy.metric("headers_stop_iteration_missing").await,
+                    refused,
+                    "{what}"
+                );
+                assert_eq!(origin.executions_of(&key), 0, "{what}");
+                // Nothing was claimed: the same key without a body is no mismatch, and runs.
+                let bodyless = Request::post("/pay").key(&key);
+                assert!(ask(&envoy, proto, &bodyless).await.ran(), "{what}");
+                assert!(ask(&envoy, proto, &bodyless).await.is_replay(), "{what}");
+            }
+        }
+        assert!(
+            envoy.log_contains("allow_on_headers_stop_iteration"),
+            "{}",
+            envoy.log_text()
+        );
+        assert!(origin.requests().iter().all(|seen| seen.body.is_empty()));
+    }
 }

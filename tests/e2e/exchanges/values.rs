@@ -23,47 +23,6 @@ fn pay(key: &str, body: &str) -> Request {
         .body(body)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_retry_in_other_words_is_replayed_on_both_stores_inline_and_detached() {
-    for store in [Store::SharedData, Store::Redis] {
-        let rule = json!({"fingerprint": {"body": body()}});
-        for plugin in [plugin_with(rule.clone()), detached_plugin(rule)] {
-            let setup = Deployment::start(store, plugin, |builder| {
-                with_execution(builder, &default_routes())
-            })
-            .await;
-            for proto in Protocol::BOTH {
-                let key = unique_key();
-                let send = async |request: &Request| {
-                    send_once(setup.first().addr(), proto, request)
-                        .await
-                        .unwrap()
-                };
-                let first = send(&pay(&key, WRITTEN[0])).await;
-                assert_eq!((first.status, first.is_replay()), (200, false), "{first:?}");
-                assert_eq!(
-                    setup.origin.requests().pop().unwrap().body,
-                    WRITTEN[0].as_bytes()
-                );
-                for written in WRITTEN {
-                    for request in [
-                        pay(&key, written),
-                        pay(&key, written).chunked(&[1, 30, 7]),
-                        pay(&key, written).chunked(&[40]).trailer("x-sum", "1"),
-                    ] {
-                        assert!(send(&request).await.is_replay(), "{request:?}");
-                    }
-                }
-                assert_eq!(
-                    send(&pay(&key, OTHER)).await.kind(),
-                    refusal(422, "mismatch")
-                );
-                assert_eq!(setup.origin.executions_of(&key), 1);
-            }
-        }
-    }
-}
-
 /// Old and new Envoys share a Redis while clients retry, so adjacent rollout steps overlap.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_recipe_changes_under_load_and_only_other_requests_get_422() {
@@ -117,5 +76,51 @@ async fn a_recipe_changes_under_load_and_only_other_requests_get_422() {
     }
     for envoy in [&old, &changing, &new] {
         assert_eq!(envoy.metric("mismatches.recipe").await, 0);
+    }
+}
+
+/// `make test-repeats` also runs these tests with the native module.
+mod also_native {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_retry_in_other_words_is_replayed_on_both_stores_inline_and_detached() {
+        for store in [Store::SharedData, Store::Redis] {
+            let rule = json!({"fingerprint": {"body": body()}});
+            for plugin in [plugin_with(rule.clone()), detached_plugin(rule)] {
+                let setup = Deployment::start(store, plugin, |builder| {
+                    with_execution(builder, &default_routes())
+                })
+                .await;
+                for proto in Protocol::BOTH {
+                    let key = unique_key();
+                    let send = async |request: &Request| {
+                        send_once(setup.first().addr(), proto, request)
+                            .await
+                            .unwrap()
+                    };
+                    let first = send(&pay(&key, WRITTEN[0])).await;
+                    assert_eq!((first.status, first.is_replay()), (200, false), "{first:?}");
+                    assert_eq!(
+                        setup.origin.requests().pop().unwrap().body,
+                        WRITTEN[0].as_bytes()
+                    );
+                    for written in WRITTEN {
+                        for request in [
+                            pay(&key, written),
+                            pay(&key, written).chunked(&[1, 30, 7]),
+                            pay(&key, written).chunked(&[40]).trailer("x-sum", "1"),
+                        ] {
+                            assert!(send(&request).await.is_replay(), "{request:?}");
+                        }
+                    }
+                    assert_eq!(
+                        send(&pay(&key, OTHER)).await.kind(),
+                        refusal(422, "mismatch")
+                    );
+                    assert_eq!(setup.origin.executions_of(&key), 1);
+                }
+            }
+        }
     }
 }

@@ -115,43 +115,48 @@ async fn fifteen_hundred_payments_run_at_once_on_one_worker() {
     assert_all_run_at_once(bootstrap(WASM_FILE, &origin), &origin, 1).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_native_module_protects_fifteen_hundred_payments_at_once() {
-    let origin = Origin::start().await;
-    let folder = Scratch::new();
-    let mut bootstrap = bootstrap(NATIVE_FILE, &origin);
-    move_socket(&mut bootstrap, &folder);
+/// These tests need the native module.
+mod native_only {
+    use super::*;
 
-    // Beside the connection to the service, Envoy has both ends of the one to the socket.
-    assert_all_run_at_once(bootstrap, &origin, 3).await;
-}
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn the_native_module_protects_fifteen_hundred_payments_at_once() {
+        let origin = Origin::start().await;
+        let folder = Scratch::new();
+        let mut bootstrap = bootstrap(NATIVE_FILE, &origin);
+        move_socket(&mut bootstrap, &folder);
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_native_module_protects_a_payment_that_finds_the_backlog_of_its_socket_full() {
-    let origin = Origin::start().await;
-    let folder = Scratch::new();
-    let mut bootstrap = bootstrap(NATIVE_FILE, &origin);
-    move_socket(&mut bootstrap, &folder);
-    bootstrap["static_resources"]["listeners"][1]["tcp_backlog_size"] = json!(1);
-    let envoy = Envoy::shipped(bootstrap).native(false).start().await;
-
-    let mut refused = Vec::new();
-    for mut payment in send_payments(&envoy).await {
-        let response = payment.stream.response().await.unwrap();
-        assert_eq!(
-            origin.executions_of(&payment.key),
-            usize::from(response.ran()),
-            "{response:?}"
-        );
-        if !response.ran() {
-            assert_eq!(response.kind(), refusal(503, "execution-unavailable"));
-            refused.push(payment);
-        }
+        // Beside the connection to the service, Envoy has both ends of the one to the socket.
+        assert_all_run_at_once(bootstrap, &origin, 3).await;
     }
-    assert!(!refused.is_empty(), "the backlog was never full");
 
-    for payment in refused {
-        assert!(ask(&envoy, Protocol::Http1, &payment.request).await.ran());
-        assert_eq!(origin.executions_of(&payment.key), 1);
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn the_native_module_protects_a_payment_that_finds_the_backlog_of_its_socket_full() {
+        let origin = Origin::start().await;
+        let folder = Scratch::new();
+        let mut bootstrap = bootstrap(NATIVE_FILE, &origin);
+        move_socket(&mut bootstrap, &folder);
+        bootstrap["static_resources"]["listeners"][1]["tcp_backlog_size"] = json!(1);
+        let envoy = Envoy::shipped(bootstrap).native(false).start().await;
+
+        let mut refused = Vec::new();
+        for mut payment in send_payments(&envoy).await {
+            let response = payment.stream.response().await.unwrap();
+            assert_eq!(
+                origin.executions_of(&payment.key),
+                usize::from(response.ran()),
+                "{response:?}"
+            );
+            if !response.ran() {
+                assert_eq!(response.kind(), refusal(503, "execution-unavailable"));
+                refused.push(payment);
+            }
+        }
+        assert!(!refused.is_empty(), "the backlog was never full");
+
+        for payment in refused {
+            assert!(ask(&envoy, Protocol::Http1, &payment.request).await.ran());
+            assert_eq!(origin.executions_of(&payment.key), 1);
+        }
     }
 }

@@ -49,24 +49,29 @@ async fn no_case_harms_another_payment_of_a_service_with_http2() {
     assert_table(WASM_FILE, Protocol::Http2, use_http2_to_the_service).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_native_module_protects_other_payments_from_each_case() {
-    let folder = Scratch::new();
+/// These tests need the native module.
+mod native_only {
+    use super::*;
 
-    assert_table(NATIVE_FILE, Protocol::Http1, |bootstrap| {
-        move_socket(bootstrap, &folder);
-        relax_listener(bootstrap);
-    })
-    .await;
-}
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn the_native_module_protects_other_payments_from_each_case() {
+        let folder = Scratch::new();
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_native_module_protects_other_payments_of_a_service_with_http2() {
-    let folder = Scratch::new();
+        assert_table(NATIVE_FILE, Protocol::Http1, |bootstrap| {
+            move_socket(bootstrap, &folder);
+            relax_listener(bootstrap);
+        })
+        .await;
+    }
 
-    assert_table(NATIVE_FILE, Protocol::Http2, |bootstrap| {
-        move_socket(bootstrap, &folder);
-        use_http2_to_the_service(bootstrap);
-    })
-    .await;
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn the_native_module_protects_other_payments_of_a_service_with_http2() {
+        let folder = Scratch::new();
+
+        assert_table(NATIVE_FILE, Protocol::Http2, |bootstrap| {
+            move_socket(bootstrap, &folder);
+            use_http2_to_the_service(bootstrap);
+        })
+        .await;
+    }
 }

@@ -159,41 +159,6 @@ async fn crash_and_heal(envoy: &Envoy, origin: &Origin, proto: Protocol, crash: 
     assert_eq!(origin.executions_of(&key), ran + 1, "{what}");
 }
 
-// After a crash, the key recovers when the lease expires, a day before the record would.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_crash_between_claim_and_completion_heals_after_the_lease() {
-    let (envoy, origin) = trapping_envoy().await;
-    for path in ["/takeover", "/retain"] {
-        let first_traps = |_: Seen, nth| async move {
-            let reply = Reply::echo(200);
-            if nth == 1 {
-                reply.header(TRAP.0, TRAP.1)
-            } else {
-                reply
-            }
-        };
-        origin.on(&format!("{path}/response"), Behaviour::func(first_traps));
-    }
-    // One crash after the other: two at the same time could be in the same VM.
-    for (proto, crash, path) in [
-        (Protocol::Http1, Crash::AtTheResponse, "/takeover/response"),
-        (Protocol::Http2, Crash::AtTheResponse, "/retain/response"),
-        (
-            Protocol::Http2,
-            Crash::BeforeForwarding,
-            "/takeover/request",
-        ),
-        (Protocol::Http1, Crash::BeforeForwarding, "/retain/request"),
-    ] {
-        crash_and_heal(&envoy, &origin, proto, crash, path).await;
-    }
-    assert!(envoy.workers_that_served().await >= 2);
-    all_alive(&envoy).await;
-    assert_eq!((traps(&envoy), reloads(&envoy).await), (4, 4));
-    assert_eq!(envoy.metric("takeovers").await, 2);
-    assert!(envoy.metric("failed_replies").await >= 4);
-}
-
 /// Open connections of the main listener by worker.
 async fn connections_by_worker(envoy: &Envoy) -> BTreeMap<String, u64> {
     let stats = envoy.stats("listener.main.worker_").await;
@@ -203,141 +168,183 @@ async fn connections_by_worker(envoy: &Envoy) -> BTreeMap<String, u64> {
         .collect()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_trap_on_one_worker_leaves_the_others_and_every_record_alone() {
-    let (envoy, origin) = trapping_envoy().await;
-    for proto in Protocol::BOTH {
-        all_alive(&envoy).await;
-        let path = format!("/takeover/{proto:?}");
-        let barrier = origin.hold(&path);
-        let done = Request::post("/retain/done").key(unique_key()).body("done");
-        let first = ask(&envoy, proto, &done).await;
-        assert_eq!(first.status, 200);
+/// `HOST=native` skips these tests. With the native module:
+///
+/// - A bug costs one request, not one worker's VM; it is counted as `panics`.
+mod wasm_only {
+    use super::*;
 
-        const HELD: usize = 12;
-        let keys: Vec<String> = (0..HELD).map(|_| unique_key()).collect();
-        let mut held = Vec::new();
-        for key in &keys {
-            held.push(begin(&envoy, proto, &Request::post(&path).key(key)).await);
+    // After a crash, the key recovers when the lease expires, a day before the record would.
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_crash_between_claim_and_completion_heals_after_the_lease() {
+        let (envoy, origin) = trapping_envoy().await;
+        for path in ["/takeover", "/retain"] {
+            let first_traps = |_: Seen, nth| async move {
+                let reply = Reply::echo(200);
+                if nth == 1 {
+                    reply.header(TRAP.0, TRAP.1)
+                } else {
+                    reply
+                }
+            };
+            origin.on(&format!("{path}/response"), Behaviour::func(first_traps));
         }
-        barrier.wait_arrived(HELD, PATIENCE).await;
-        let before = connections_by_worker(&envoy).await;
-        assert!(
-            before.values().filter(|count| **count > 0).count() >= 2,
-            "{before:?}"
-        );
-        assert_eq!(before.values().sum::<u64>(), HELD as u64);
+        // One crash after the other: two at the same time could be in the same VM.
+        for (proto, crash, path) in [
+            (Protocol::Http1, Crash::AtTheResponse, "/takeover/response"),
+            (Protocol::Http2, Crash::AtTheResponse, "/retain/response"),
+            (
+                Protocol::Http2,
+                Crash::BeforeForwarding,
+                "/takeover/request",
+            ),
+            (Protocol::Http1, Crash::BeforeForwarding, "/retain/request"),
+        ] {
+            crash_and_heal(&envoy, &origin, proto, crash, path).await;
+        }
+        assert!(envoy.workers_that_served().await >= 2);
+        all_alive(&envoy).await;
+        assert_eq!((traps(&envoy), reloads(&envoy).await), (4, 4));
+        assert_eq!(envoy.metric("takeovers").await, 2);
+        assert!(envoy.metric("failed_replies").await >= 4);
+    }
 
-        // Connect before sending the fault, to identify the worker.
-        let mut victim = Client::connect(envoy.addr(), proto).await;
-        let after = poll_until(PATIENCE, "the connection's worker", async || {
-            let after = connections_by_worker(&envoy).await;
-            (after.values().sum::<u64>() == HELD as u64 + 1).then_some(after)
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_trap_on_one_worker_leaves_the_others_and_every_record_alone() {
+        let (envoy, origin) = trapping_envoy().await;
+        for proto in Protocol::BOTH {
+            all_alive(&envoy).await;
+            let path = format!("/takeover/{proto:?}");
+            let barrier = origin.hold(&path);
+            let done = Request::post("/retain/done").key(unique_key()).body("done");
+            let first = ask(&envoy, proto, &done).await;
+            assert_eq!(first.status, 200);
+
+            const HELD: usize = 12;
+            let keys: Vec<String> = (0..HELD).map(|_| unique_key()).collect();
+            let mut held = Vec::new();
+            for key in &keys {
+                held.push(begin(&envoy, proto, &Request::post(&path).key(key)).await);
+            }
+            barrier.wait_arrived(HELD, PATIENCE).await;
+            let before = connections_by_worker(&envoy).await;
+            assert!(
+                before.values().filter(|count| **count > 0).count() >= 2,
+                "{before:?}"
+            );
+            assert_eq!(before.values().sum::<u64>(), HELD as u64);
+
+            // Connect before sending the fault, to identify the worker.
+            let mut victim = Client::connect(envoy.addr(), proto).await;
+            let after = poll_until(PATIENCE, "the connection's worker", async || {
+                let after = connections_by_worker(&envoy).await;
+                (after.values().sum::<u64>() == HELD as u64 + 1).then_some(after)
+            })
+            .await;
+            let trapped = before
+                .keys()
+                .find(|name| before[*name] < after[*name])
+                .expect("a worker");
+            let traps_before = traps(&envoy);
+            let fault = Request::post("/retain/victim")
+                .key(unique_key())
+                .header(TRAP.0, TRAP.1);
+            let answer = victim.send_within(&fault, Duration::from_secs(1)).await;
+            assert!(
+                !matches!(&answer, Ok(answer) if answer.status != 503),
+                "{answer:?}"
+            );
+            eventually("the trap", async || traps(&envoy) > traps_before).await;
+
+            barrier.open();
+            let survivors = HELD - before[trapped] as usize;
+            let answers = held
+                .into_iter()
+                .map(|pending| tokio::time::timeout(Duration::from_secs(2), pending.finish()));
+            let mut finished = Vec::new();
+            for (key, answer) in keys.iter().zip(all_at_once(answers).await) {
+                match answer {
+                    Ok(Ok(answer)) if answer.status == 200 => finished.push((key, answer)),
+                    // With its VM gone, the request hangs or Envoy fails it.
+                    Ok(Ok(answer)) => assert_eq!(answer.status, 503, "{answer:?}"),
+                    Ok(Err(_)) | Err(_) => {}
+                }
+            }
+            assert_eq!(
+                finished.len(),
+                survivors,
+                "{proto:?}: {before:?}, {trapped} trapped"
+            );
+            // Earlier records and those of other workers survive.
+            for (key, answer) in finished {
+                let replay = ask(&envoy, proto, &Request::post(&path).key(key)).await;
+                assert!(replay.replays(&answer), "{replay:?}");
+                assert_eq!(origin.executions_of(key), 1);
+            }
+            let replay = ask(&envoy, proto, &done).await;
+            assert!(replay.replays(&first), "{replay:?}");
+            assert_eq!(
+                origin.executions_of(done.value("idempotency-key").unwrap()),
+                1
+            );
+        }
+        assert!(envoy.workers_that_served().await >= 2);
+    }
+
+    /// Envoy tells the new VM of the reader's report, under the id that the queue's owner had in the old one. There it is a payment's.
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn an_upload_from_before_a_trap_does_no_harm_to_the_next_vm() {
+        let filter = |name: &str| {
+            let plugin = json!({"store": {"shared_data": {}}, "rules": [rule_for(name, json!({"lock_ttl": "4s"}))]});
+            FilterSpec {
+                vm_id: Some("filters".to_owned()),
+                wasm: Wasm::TestHooks,
+                // Both filters return with the first request after the trap, so that its stream gets the id that matters.
+                patch: json!({"reload_config": {"backoff": {"base_interval": "0.002s"}}}),
+                ..FilterSpec::new(name, plugin)
+            }
+        };
+        let [pay, upload] = ["pay", "upload"].map(filter);
+        let filters = [
+            pay.reader(true),
+            pay.behind_reader(),
+            upload.behind_reader(),
+        ]
+        .map(|it| it.to_json());
+        let builder = Envoy::builder()
+            .workers(1)
+            .without_filter()
+            .filters_before(filters.to_vec());
+        let (envoy, origin) = builder.with_origin().await;
+        // Envoy handles the streams of one connection in their order.
+        let client = H2::connect(envoy.addr()).await.unwrap();
+        let mut upload = client.open(&new_payment("/upload").1, true).await.unwrap();
+        let _trapping = client
+            .open(
+                &Request::post("/pay").key("trap").header(TRAP.0, TRAP.1),
+                false,
+            )
+            .await
+            .unwrap();
+        eventually("the trap", async || traps(&envoy) == 1).await;
+
+        let barrier = Barrier::new();
+        origin.on("/pay", Behaviour::first_waits(&barrier));
+        let (key, request) = new_payment("/pay");
+        let _running = begin(&envoy, Protocol::Http2, &request).await;
+        barrier.wait_arrived(1, PATIENCE).await;
+        upload.send_data(b"amount=1", true).await.unwrap();
+        client.send(&Request::get("/other")).await.unwrap();
+        barrier.open();
+        let retry = poll_until(PATIENCE, "the payment's end", async || {
+            Some(ask(&envoy, Protocol::Http2, &request).await).filter(|answer| answer.status != 409)
         })
         .await;
-        let trapped = before
-            .keys()
-            .find(|name| before[*name] < after[*name])
-            .expect("a worker");
-        let traps_before = traps(&envoy);
-        let fault = Request::post("/retain/victim")
-            .key(unique_key())
-            .header(TRAP.0, TRAP.1);
-        let answer = victim.send_within(&fault, Duration::from_secs(1)).await;
-        assert!(
-            !matches!(&answer, Ok(answer) if answer.status != 503),
-            "{answer:?}"
-        );
-        eventually("the trap", async || traps(&envoy) > traps_before).await;
-
-        barrier.open();
-        let survivors = HELD - before[trapped] as usize;
-        let answers = held
-            .into_iter()
-            .map(|pending| tokio::time::timeout(Duration::from_secs(2), pending.finish()));
-        let mut finished = Vec::new();
-        for (key, answer) in keys.iter().zip(all_at_once(answers).await) {
-            match answer {
-                Ok(Ok(answer)) if answer.status == 200 => finished.push((key, answer)),
-                // With its VM gone, the request hangs or Envoy fails it.
-                Ok(Ok(answer)) => assert_eq!(answer.status, 503, "{answer:?}"),
-                Ok(Err(_)) | Err(_) => {}
-            }
-        }
         assert_eq!(
-            finished.len(),
-            survivors,
-            "{proto:?}: {before:?}, {trapped} trapped"
+            (origin.executions_of(&key), retry.is_replay()),
+            (1, true),
+            "{retry:?}"
         );
-        // Earlier records and those of other workers survive.
-        for (key, answer) in finished {
-            let replay = ask(&envoy, proto, &Request::post(&path).key(key)).await;
-            assert!(replay.replays(&answer), "{replay:?}");
-            assert_eq!(origin.executions_of(key), 1);
-        }
-        let replay = ask(&envoy, proto, &done).await;
-        assert!(replay.replays(&first), "{replay:?}");
-        assert_eq!(
-            origin.executions_of(done.value("idempotency-key").unwrap()),
-            1
-        );
+        assert!(!envoy.log_contains("panicked at"));
     }
-    assert!(envoy.workers_that_served().await >= 2);
-}
-
-/// Envoy tells the new VM of the reader's report, under the id that the queue's owner had in the old one. There it is a payment's.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_upload_from_before_a_trap_does_no_harm_to_the_next_vm() {
-    let filter = |name: &str| {
-        let plugin = json!({"store": {"shared_data": {}}, "rules": [rule_for(name, json!({"lock_ttl": "4s"}))]});
-        FilterSpec {
-            vm_id: Some("filters".to_owned()),
-            wasm: Wasm::TestHooks,
-            // Both filters return with the first request after the trap, so that its stream gets the id that matters.
-            patch: json!({"reload_config": {"backoff": {"base_interval": "0.002s"}}}),
-            ..FilterSpec::new(name, plugin)
-        }
-    };
-    let [pay, upload] = ["pay", "upload"].map(filter);
-    let filters = [
-        pay.reader(true),
-        pay.behind_reader(),
-        upload.behind_reader(),
-    ]
-    .map(|it| it.to_json());
-    let builder = Envoy::builder()
-        .workers(1)
-        .without_filter()
-        .filters_before(filters.to_vec());
-    let (envoy, origin) = builder.with_origin().await;
-    // Envoy handles the streams of one connection in their order.
-    let client = H2::connect(envoy.addr()).await.unwrap();
-    let mut upload = client.open(&new_payment("/upload").1, true).await.unwrap();
-    let _trapping = client
-        .open(
-            &Request::post("/pay").key("trap").header(TRAP.0, TRAP.1),
-            false,
-        )
-        .await
-        .unwrap();
-    eventually("the trap", async || traps(&envoy) == 1).await;
-
-    let barrier = Barrier::new();
-    origin.on("/pay", Behaviour::first_waits(&barrier));
-    let (key, request) = new_payment("/pay");
-    let _running = begin(&envoy, Protocol::Http2, &request).await;
-    barrier.wait_arrived(1, PATIENCE).await;
-    upload.send_data(b"amount=1", true).await.unwrap();
-    client.send(&Request::get("/other")).await.unwrap();
-    barrier.open();
-    let retry = poll_until(PATIENCE, "the payment's end", async || {
-        Some(ask(&envoy, Protocol::Http2, &request).await).filter(|answer| answer.status != 409)
-    })
-    .await;
-    assert_eq!(
-        (origin.executions_of(&key), retry.is_replay()),
-        (1, true),
-        "{retry:?}"
-    );
-    assert!(!envoy.log_contains("panicked at"));
 }

@@ -88,145 +88,6 @@ async fn assert_abandoned(
 
 // ---- each store
 
-/// A retry gets the answer that its record calls for, whichever Envoy and whichever store is asked.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_store_gives_each_record_its_answer_on_every_envoy() {
-    let routes = vec![
-        json!({"match": {"prefix": "/impatient"}, "route": {"cluster": "origin", "timeout": "0.4s"}}),
-        json!({"match": {"prefix": "/"}, "route": {"cluster": "origin", "timeout": "15s"}}),
-    ];
-    for store in Store::EACH {
-        let world = Deployment::start(store, plugin_with(json!({})), |builder| {
-            builder.routes(routes.clone())
-        })
-        .await;
-        let origin = &world.origin;
-        origin.on(
-            "/busy",
-            Behaviour::Sequence(vec![Reply::status(503), Reply::echo(200)]),
-        );
-        for proto in Protocol::BOTH {
-            let what = format!("{store:?} {proto:?}");
-            let (first, other) = (world.first(), world.other());
-
-            // All Envoys report the key as in flight. A mismatch takes precedence and leaves the claim intact.
-            let running = Running::start(first, origin, proto, "/pay").await;
-            let request = running.request.clone();
-            for envoy in [other, first] {
-                for _ in 0..2 {
-                    assert_eq!(
-                        ask(envoy, proto, &request).await.kind(),
-                        refusal(409, "in-flight"),
-                        "{what}"
-                    );
-                    let mismatch = ask(envoy, proto, &request.clone().body("amount=2")).await;
-                    assert_eq!(mismatch.kind(), refusal(422, "mismatch"), "{what}");
-                }
-            }
-            let (_, request, answer) = running.finish().await;
-            for envoy in [other, first] {
-                let mismatch = ask(envoy, proto, &request.clone().body("amount=2")).await;
-                assert_eq!(mismatch.kind(), refusal(422, "mismatch"), "{what}");
-                assert_replayed(envoy, origin, proto, &request, &answer).await;
-            }
-
-            // A duplicate never gets a success for an execution that later fails.
-            let ((key, request), barrier) = (new_payment("/fails"), Barrier::new());
-            origin.on(
-                "/fails",
-                Behaviour::Barrier(barrier.clone(), Reply::status(500)),
-            );
-            let pending = Client::connect(first.addr(), proto)
-                .await
-                .start(&request)
-                .await
-                .unwrap();
-            barrier.wait_arrived(1, PATIENCE).await;
-            assert_eq!(
-                ask(other, proto, &request).await.kind(),
-                refusal(409, "in-flight"),
-                "{what}"
-            );
-            barrier.open();
-            assert_eq!(pending.finish().await.unwrap().status, 500, "{what}");
-            for envoy in [other, first] {
-                assert_failed(envoy, proto, &request, "status").await;
-            }
-            assert_eq!(origin.executions_of(&key), 1, "{what}");
-
-            // A timeout or a disconnect leaves the outcome unknown.
-            let (key, request) = new_payment("/impatient");
-            origin.hold("/impatient");
-            assert_eq!(ask(first, proto, &request).await.status, 504, "{what}");
-            assert_failed(other, proto, &request, "timeout").await;
-            assert_eq!(origin.executions_of(&key), 1, "{what}");
-            let (key, request) = Running::start(first, origin, proto, "/pay").await.leave();
-            assert_failed(other, proto, &request, "client_gone").await;
-            assert_eq!(origin.executions_of(&key), 1, "{what}");
-
-            // An unprocessed request runs again.
-            let (key, request) = new_payment("/busy");
-            assert_eq!(ask(first, proto, &request).await.status, 503, "{what}");
-            let (run, _) = ask_until_decided(other, proto, &request).await;
-            assert_eq!((run.status, run.is_replay()), (200, false), "{what}");
-            assert_eq!(origin.executions_of(&key), 2, "{what}");
-
-            // Store, path and pattern metacharacters have no special meaning in keys.
-            let salt = unique_key();
-            let keys = [
-                "ord.1",
-                "ord.2",
-                "ord",
-                "ord*",
-                "o/r?d#1",
-                "50%25+1",
-                "a:b:c",
-                "{tag}",
-                "idem:0",
-                "\"\\\"q\\\"\"",
-            ]
-            .map(|key| {
-                if key.starts_with('"') {
-                    key.to_owned()
-                } else {
-                    format!("{salt}{key}")
-                }
-            });
-            let mut bodies = std::collections::BTreeSet::new();
-            for key in &keys {
-                let request = Request::post("/keys")
-                    .account(&salt)
-                    .key(key)
-                    .body("amount=1");
-                let first_answer = ask(first, proto, &request).await;
-                assert_eq!(
-                    (first_answer.status, first_answer.is_replay()),
-                    (200, false),
-                    "{what} {key}"
-                );
-                assert!(bodies.insert(first_answer.body), "{what} {key}");
-            }
-            for key in &keys {
-                let request = Request::post("/keys")
-                    .account(&salt)
-                    .key(key)
-                    .body("amount=1");
-                let replay = ask(other, proto, &request).await;
-                assert!(
-                    replay.is_replay() && bodies.remove(&replay.body),
-                    "{what} {key}: {replay:?}"
-                );
-            }
-            assert_eq!(
-                origin.executions(|seen| seen.header("x-account-id") == Some(&salt)),
-                keys.len(),
-                "{what}"
-            );
-        }
-        world.settled().await;
-    }
-}
-
 /// All waiters receive the execution's failure, and none of them runs.
 /// See novuhq/novu#12418.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -413,12 +274,6 @@ async fn an_owner_that_slept_past_its_lease_overwrites_nothing() {
     a_silent_owner(Silence::Asleep).await;
 }
 
-/// Fencing also applies to an owner that could not reach Redis to renew.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_owner_cut_off_from_redis_past_its_lease_overwrites_nothing() {
-    a_silent_owner(Silence::CutOff).await;
-}
-
 // ---- Redis outage without data loss
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -581,65 +436,6 @@ async fn a_restart_of_envoy_forgets_the_embedded_store() {
 
 // ---- listener updates
 
-/// An execution outlives an update of its listener and keeps its lease; what had failed stays failed.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_listener_update_keeps_failures_and_renews_leases() {
-    all_at_once(Store::EACH.map(|store| async move {
-        let (redis, origin) = (Redis::start().await, Origin::start().await);
-        let mut plugin = leases("1600ms");
-        let mut builder = Envoy::builder().drain_time_s(30).origin_addr(origin.addr());
-        if store == Store::Redis {
-            plugin = on_redis(plugin, Pace::BRISK);
-            builder = linked(builder, redis.addr(), Pace::BRISK);
-        }
-        let mut envoy = builder.plugin(plugin.clone()).start().await;
-        let (gone_key, gone) = Running::start(&envoy, &origin, Protocol::Http1, "/pay")
-            .await
-            .leave();
-        assert_failed(&envoy, Protocol::Http1, &gone, "client_gone").await;
-        let running = run_each(&envoy, &origin).await;
-        plugin["rules"][2]["replay_header"] = json!("x-new");
-        envoy.reload_listener(plugin).await.unwrap();
-        let updated = std::time::Instant::now();
-        let mut refused = 0;
-        eventually("a lease and a half", async || {
-            for (.., owner) in &running {
-                let duplicate = ask(&envoy, Protocol::Http1, &owner.request).await;
-                assert_eq!(
-                    duplicate.kind(),
-                    refusal(409, "in-flight"),
-                    "{store:?}: {duplicate:?}"
-                );
-                refused += 1;
-            }
-            updated.elapsed().as_millis() > 2500
-        })
-        .await;
-        assert!(refused > 8, "{store:?}: {refused}");
-        for (.., owner) in running {
-            let (key, request, first) = owner.finish().await;
-            let (replay, _) = ask_until_decided(&envoy, Protocol::Http2, &request).await;
-            assert_eq!(
-                (replay.is_replay(), replay.body),
-                (true, first.body),
-                "{store:?}"
-            );
-            assert_eq!(origin.executions_of(&key), 1, "{store:?}");
-        }
-        assert_failed(&envoy, Protocol::Http2, &gone, "client_gone").await;
-        assert_eq!(origin.executions_of(&gone_key), 1, "{store:?}");
-        assert_eq!(envoy.metric("takeovers").await, 0, "{store:?}");
-    }))
-    .await;
-}
-
-/// The old configuration is destroyed with an unwritten result, and its successor gets no request until long after the lease
-/// expires.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_push_loses_no_result_when_no_request_follows_it() {
-    tokio::join!(push_without_requests(false), push_without_requests(true));
-}
-
 /// `is_renamed`: the new configuration reaches the same Redis under another name.
 async fn push_without_requests(is_renamed: bool) {
     let (redis, origin) = (Redis::start().await, Origin::start().await);
@@ -684,4 +480,218 @@ async fn push_without_requests(is_renamed: bool) {
         assert_eq!(origin.executions_of(&key), 1);
     }
     assert_eq!(envoy.metric("takeovers").await, 0);
+}
+
+/// `make test-repeats` also runs these tests with the native module.
+mod also_native {
+    use super::*;
+
+    /// An execution outlives an update of its listener and keeps its lease; what had failed stays failed.
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_listener_update_keeps_failures_and_renews_leases() {
+        all_at_once(Store::EACH.map(|store| async move {
+            let (redis, origin) = (Redis::start().await, Origin::start().await);
+            let mut plugin = leases("1600ms");
+            let mut builder = Envoy::builder().drain_time_s(30).origin_addr(origin.addr());
+            if store == Store::Redis {
+                plugin = on_redis(plugin, Pace::BRISK);
+                builder = linked(builder, redis.addr(), Pace::BRISK);
+            }
+            let mut envoy = builder.plugin(plugin.clone()).start().await;
+            let (gone_key, gone) = Running::start(&envoy, &origin, Protocol::Http1, "/pay")
+                .await
+                .leave();
+            assert_failed(&envoy, Protocol::Http1, &gone, "client_gone").await;
+            let running = run_each(&envoy, &origin).await;
+            plugin["rules"][2]["replay_header"] = json!("x-new");
+            envoy.reload_listener(plugin).await.unwrap();
+            let updated = std::time::Instant::now();
+            let mut refused = 0;
+            eventually("a lease and a half", async || {
+                for (.., owner) in &running {
+                    let duplicate = ask(&envoy, Protocol::Http1, &owner.request).await;
+                    assert_eq!(
+                        duplicate.kind(),
+                        refusal(409, "in-flight"),
+                        "{store:?}: {duplicate:?}"
+                    );
+                    refused += 1;
+                }
+                updated.elapsed().as_millis() > 2500
+            })
+            .await;
+            assert!(refused > 8, "{store:?}: {refused}");
+            for (.., owner) in running {
+                let (key, request, first) = owner.finish().await;
+                let (replay, _) = ask_until_decided(&envoy, Protocol::Http2, &request).await;
+                assert_eq!(
+                    (replay.is_replay(), replay.body),
+                    (true, first.body),
+                    "{store:?}"
+                );
+                assert_eq!(origin.executions_of(&key), 1, "{store:?}");
+            }
+            assert_failed(&envoy, Protocol::Http2, &gone, "client_gone").await;
+            assert_eq!(origin.executions_of(&gone_key), 1, "{store:?}");
+            assert_eq!(envoy.metric("takeovers").await, 0, "{store:?}");
+        }))
+        .await;
+    }
+
+    /// The old configuration is destroyed with an unwritten result, and its successor gets no request until long after the lease
+    /// expires.
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_push_loses_no_result_when_no_request_follows_it() {
+        tokio::join!(push_without_requests(false), push_without_requests(true));
+    }
+}
+
+/// `make test-repeats` also runs these tests with one Envoy of each build.
+mod both_builds {
+    use super::*;
+
+    /// Fencing also applies to an owner that could not reach Redis to renew.
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn an_owner_cut_off_from_redis_past_its_lease_overwrites_nothing() {
+        a_silent_owner(Silence::CutOff).await;
+    }
+
+    /// A retry gets the answer that its record calls for, whichever Envoy and whichever store is asked.
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn each_store_gives_each_record_its_answer_on_every_envoy() {
+        let routes = vec![
+            json!({"match": {"prefix": "/impatient"}, "route": {"cluster": "origin", "timeout": "0.4s"}}),
+            json!({"match": {"prefix": "/"}, "route": {"cluster": "origin", "timeout": "15s"}}),
+        ];
+        for store in Store::EACH {
+            let world = Deployment::start(store, plugin_with(json!({})), |builder| {
+                builder.routes(routes.clone())
+            })
+            .await;
+            let origin = &world.origin;
+            origin.on(
+                "/busy",
+                Behaviour::Sequence(vec![Reply::status(503), Reply::echo(200)]),
+            );
+            for proto in Protocol::BOTH {
+                let what = format!("{store:?} {proto:?}");
+                let (first, other) = (world.first(), world.other());
+
+                // All Envoys report the key as in flight. A mismatch takes precedence and leaves the claim intact.
+                let running = Running::start(first, origin, proto, "/pay").await;
+                let request = running.request.clone();
+                for envoy in [other, first] {
+                    for _ in 0..2 {
+                        assert_eq!(
+                            ask(envoy, proto, &request).await.kind(),
+                            refusal(409, "in-flight"),
+                            "{what}"
+                        );
+                        let mismatch = ask(envoy, proto, &request.clone().body("amount=2")).await;
+                        assert_eq!(mismatch.kind(), refusal(422, "mismatch"), "{what}");
+                    }
+                }
+                let (_, request, answer) = running.finish().await;
+                for envoy in [other, first] {
+                    let mismatch = ask(envoy, proto, &request.clone().body("amount=2")).await;
+                    assert_eq!(mismatch.kind(), refusal(422, "mismatch"), "{what}");
+                    assert_replayed(envoy, origin, proto, &request, &answer).await;
+                }
+
+                // A duplicate never gets a success for an execution that later fails.
+                let ((key, request), barrier) = (new_payment("/fails"), Barrier::new());
+                origin.on(
+                    "/fails",
+                    Behaviour::Barrier(barrier.clone(), Reply::status(500)),
+                );
+                let pending = Client::connect(first.addr(), proto)
+                    .await
+                    .start(&request)
+                    .await
+                    .unwrap();
+                barrier.wait_arrived(1, PATIENCE).await;
+                assert_eq!(
+                    ask(other, proto, &request).await.kind(),
+                    refusal(409, "in-flight"),
+                    "{what}"
+                );
+                barrier.open();
+                assert_eq!(pending.finish().await.unwrap().status, 500, "{what}");
+                for envoy in [other, first] {
+                    assert_failed(envoy, proto, &request, "status").await;
+                }
+                assert_eq!(origin.executions_of(&key), 1, "{what}");
+
+                // A timeout or a disconnect leaves the outcome unknown.
+                let (key, request) = new_payment("/impatient");
+                origin.hold("/impatient");
+                assert_eq!(ask(first, proto, &request).await.status, 504, "{what}");
+                assert_failed(other, proto, &request, "timeout").await;
+                assert_eq!(origin.executions_of(&key), 1, "{what}");
+                let (key, request) = Running::start(first, origin, proto, "/pay").await.leave();
+                assert_failed(other, proto, &request, "client_gone").await;
+                assert_eq!(origin.executions_of(&key), 1, "{what}");
+
+                // An unprocessed request runs again.
+                let (key, request) = new_payment("/busy");
+                assert_eq!(ask(first, proto, &request).await.status, 503, "{what}");
+                let (run, _) = ask_until_decided(other, proto, &request).await;
+                assert_eq!((run.status, run.is_replay()), (200, false), "{what}");
+                assert_eq!(origin.executions_of(&key), 2, "{what}");
+
+                // Store, path and pattern metacharacters have no special meaning in keys.
+                let salt = unique_key();
+                let keys = [
+                    "ord.1",
+                    "ord.2",
+                    "ord",
+                    "ord*",
+                    "o/r?d#1",
+                    "50%25+1",
+                    "a:b:c",
+                    "{tag}",
+                    "idem:0",
+                    "\"\\\"q\\\"\"",
+                ]
+                .map(|key| {
+                    if key.starts_with('"') {
+                        key.to_owned()
+                    } else {
+                        format!("{salt}{key}")
+                    }
+                });
+                let mut bodies = std::collections::BTreeSet::new();
+                for key in &keys {
+                    let request = Request::post("/keys")
+                        .account(&salt)
+                        .key(key)
+                        .body("amount=1");
+                    let first_answer = ask(first, proto, &request).await;
+                    assert_eq!(
+                        (first_answer.status, first_answer.is_replay()),
+                        (200, false),
+                        "{what} {key}"
+                    );
+                    assert!(bodies.insert(first_answer.body), "{what} {key}");
+                }
+                for key in &keys {
+                    let request = Request::post("/keys")
+                        .account(&salt)
+                        .key(key)
+                        .body("amount=1");
+                    let replay = ask(other, proto, &request).await;
+                    assert!(
+                        replay.is_replay() && bodies.remove(&replay.body),
+                        "{what} {key}: {replay:?}"
+                    );
+                }
+                assert_eq!(
+                    origin.executions(|seen| seen.header("x-account-id") == Some(&salt)),
+                    keys.len(),
+                    "{what}"
+                );
+            }
+            world.settled().await;
+        }
+    }
 }

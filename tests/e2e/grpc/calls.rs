@@ -10,11 +10,6 @@ async fn only_unary_calls_run() {
     assert_only_unary_calls_run(BodyWay::Envoy).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn behind_a_reader_streams_are_refused_as_early() {
-    assert_only_unary_calls_run(BodyWay::Reader).await;
-}
-
 async fn assert_only_unary_calls_run(way: BodyWay) {
     let origin = Origin::start().await;
     origin.respond("/", Reply::trailers_only(5, "no such account"));
@@ -89,4 +84,16 @@ async fn assert_only_unary_calls_run(way: BodyWay) {
         ),
         (1, 1)
     );
+}
+
+/// `HOST=native` skips these tests. With the native module:
+///
+/// - `allow_on_headers_stop_iteration`, remote code and capabilities are not needed.
+mod wasm_only {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn behind_a_reader_streams_are_refused_as_early() {
+        assert_only_unary_calls_run(BodyWay::Reader).await;
+    }
 }

@@ -120,237 +120,6 @@ const END: u64 = START + 300;
 /// times this window equals the count.
 const WINDOW: u64 = END - START + 1;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_query_of_the_dashboard_tells_what_happened() {
-    let (mut redis, origin, envoy) = world().await;
-    let ask = async |request: &Request| ask(&envoy, Protocol::Http1, request).await.status;
-    let mut history = History::default();
-    let idle = scrape(&envoy).await;
-    history.add(&idle, "a", START);
-    // An idle second Envoy checks that queries aggregate over instances.
-    for at in [START, HELD, END] {
-        history.add(&idle, "b", at);
-    }
-
-    let keys: Vec<String> = (0..7).map(|_| unique_key()).collect();
-    for key in &keys {
-        assert_eq!(ask(&pay("/pay", key)).await, 200);
-    }
-    let answered = Instant::now();
-    for nth in 0..11 {
-        assert_eq!(ask(&pay("/pay", &keys[nth % 7])).await, 200);
-    }
-    for key in &keys[..3] {
-        assert_eq!(ask(&pay("/pay", key).body("amount=2")).await, 422);
-    }
-    for _ in 0..6 {
-        assert_eq!(ask(&Request::post("/pay").body("amount=1")).await, 400);
-    }
-    origin.on("/fails", Behaviour::Respond(Reply::status(500)));
-    origin.on("/busy", Behaviour::Respond(Reply::status(503)));
-    for _ in 0..4 {
-        let key = unique_key();
-        assert_eq!(
-            (
-                ask(&pay("/fails", &key)).await,
-                ask(&pay("/fails", &key)).await
-            ),
-            (500, 424)
-        );
-    }
-    assert_eq!(ask(&pay("/busy", &unique_key())).await, 503);
-
-    let barrier = Barrier::new();
-    origin.on("/held", Behaviour::BarrierEcho(barrier.clone()));
-    let reply = redis.command("KEYS idem:*").await;
-    let known: BTreeSet<String> = reply
-        .lines()
-        .filter(|line| line.starts_with("idem:"))
-        .map(str::to_owned)
-        .collect();
-    let (lost, held) = (unique_key(), [unique_key(), unique_key()]);
-    let addr = envoy.addr();
-    let start = |key: &str| tokio::spawn(burst(addr, Protocol::Http1, vec![pay("/held", key)]));
-    let mut running = vec![start(&lost)];
-    barrier.wait_arrived(1, PATIENCE).await;
-    abandon(&redis, 1, &known).await;
-    // With an 8 s store timeout, takeovers start 5.5 s after Redis first replies.
-    tokio::time::sleep_until((answered + Duration::from_secs(6)).into()).await;
-    // The lease has expired, so the second request takes over and the first completion is stale.
-    running.push(start(&lost));
-    running.extend(held.iter().map(|key| start(key)));
-    barrier.wait_arrived(4, PATIENCE).await;
-    for nth in 0..5 {
-        assert_eq!(ask(&pay("/held", &held[nth % 2])).await, 409);
-    }
-    let at_held = scrape(&envoy).await;
-    history.add(&at_held, "a", HELD);
-    barrier.open();
-    for task in running {
-        assert_eq!(task.await.unwrap().remove(0).unwrap().status, 200);
-    }
-
-    redis.kill();
-    for _ in 0..3 {
-        let answer = send_once(addr, Protocol::Http1, &pay("/pay", &unique_key()))
-            .await
-            .unwrap();
-        assert_eq!(
-            (answer.status, answer.header("idempotency-protection")),
-            (200, Some("none"))
-        );
-    }
-    envoy.wait_metric("outbox", 3, PATIENCE).await;
-    let before = value_of(&at_held, "idempotency_store_ms_count{}").expect("store_ms");
-    let at_end = poll_until(PATIENCE, "the histograms' flush", async || {
-        let scrape = scrape(&envoy).await;
-        // Four completions, and three claims that failed.
-        value_of(&scrape, "idempotency_store_ms_count{}")
-            .is_some_and(|count| count >= before + 7.0)
-            .then_some(scrape)
-    })
-    .await;
-    history.add(&at_end, "a", END);
-
-    let forwarded = origin.executions(|_| true);
-    let unprotected =
-        origin.executions(|seen| seen.header("idempotency-protection") == Some("none"));
-    assert_eq!((forwarded, unprotected), (7 + 4 + 1 + 4 + 3, 3));
-    // This counts unanswered claims and completions, plus ongoing outbox retries.
-    let errors = value_of(&at_end, "idempotency_store_errors{}").expect("store_errors") as usize;
-    assert!(errors >= 6, "{errors}");
-    let expected: &[(&str, &str, u64, usize)] = &[
-        ("Executed", "Executed", 1, forwarded),
-        ("Replayed", "Replayed", 1, 11),
-        ("Unprotected", "Unprotected", 1, unprotected),
-        ("Failed records", "Failed records", 1, 4),
-        ("Taken over", "Taken over", 1, 1),
-        ("Outbox", "Outbox", 1, 3),
-        ("Redis evicts", "Redis evicts", 1, 0),
-        ("Outcomes", "executed", WINDOW, forwarded),
-        ("Outcomes", "replayed", WINDOW, 11),
-        ("Outcomes", "409 in flight", WINDOW, 5),
-        ("Outcomes", "422 mismatch", WINDOW, 3),
-        ("Outcomes", "424 failed", WINDOW, 4),
-        (
-            "Requests by rule",
-            "{{rule}}",
-            WINDOW,
-            forwarded + 11 + 5 + 3 + 4 + 6,
-        ),
-        ("Refused before any claim", "no key", WINDOW, 6),
-        ("Failed records by reason", "status", WINDOW, 4),
-        ("Abandoned and lost claims", "taken over", WINDOW, 1),
-        ("Abandoned and lost claims", "stale writes", WINDOW, 1),
-        ("Abandoned and lost claims", "claims lost", WINDOW, 1),
-        ("Claims given back", "status says not processed", WINDOW, 1),
-        ("Unprotected requests", "store down", WINDOW, unprotected),
-        ("Store errors", "no answer", WINDOW, errors),
-        ("Outbox flow", "queued", WINDOW, 3),
-    ];
-    let prometheus = Prometheus::start(&history, &[envoy.admin_addr()]).await;
-    let mut left: BTreeMap<(&str, &str), (u64, usize)> = expected
-        .iter()
-        .map(|&(panel, legend, times, count)| ((panel, legend), (times, count)))
-        .collect();
-    let queries = queries();
-    for (panel, legend, expr) in &queries {
-        let expr = filled_in(expr, &format!("{WINDOW}s"));
-        let series = prometheus.query(&expr, Some(END)).await;
-        let by_envoy = legend == "{{instance}}";
-        let is_right = match legend.as_str() {
-            "{{instance}}" => series.len() == 2,
-            "{{outcome}}" => series.len() > 4,
-            _ => series.len() == 1,
-        };
-        assert!(is_right, "{panel}, {legend}: {expr} gave {series:?}");
-        let value = series[0].1;
-        assert!(value.is_finite(), "{panel}, {legend}: {expr} gave {value}");
-        if let Some((times, count)) = left.remove(&(panel.as_str(), legend.as_str())) {
-            let counted = value * times as f64;
-            assert!(
-                (counted - count as f64).abs() < 1e-6,
-                "{panel}, {legend}: {counted}, not {count}"
-            );
-        }
-        // The gauges, while requests were held.
-        for gauge in ["In flight", "Claims held"] {
-            if panel == gauge {
-                let held = prometheus.query(&expr, Some(HELD)).await;
-                assert_eq!((held[0].1, barrier.arrived()), (4.0, 4), "{gauge}");
-                assert!(
-                    !by_envoy || (&held[0].0["instance"], held[1].1) == (&"a".to_owned(), 0.0),
-                    "{held:?}"
-                );
-            }
-        }
-    }
-    assert!(left.is_empty(), "the dashboard has no {left:?}");
-
-    // Prometheus itself can scrape it, and finds there what the upstream saw.
-    poll_until(PATIENCE, "a live scrape", async || {
-        let up = prometheus
-            .query(
-                "up{job=\"live\"} == 1 and on (instance) idempotency_executed",
-                None,
-            )
-            .await;
-        (up.len() == 1).then_some(())
-    })
-    .await;
-    let live = prometheus
-        .query("idempotency_executed{job=\"live\"}", None)
-        .await;
-    assert_eq!(live[0].1, forwarded as f64);
-    // Each alert is evaluated without an error.
-    poll_until(PATIENCE, "all alert rules evaluated", async || {
-        let data = prometheus.get("/api/v1/rules").await;
-        let rules = data["groups"][0]["rules"].as_array().unwrap().clone();
-        let bad: Vec<&Value> = rules
-            .iter()
-            .filter(|rule| rule["health"] == "err")
-            .collect();
-        assert!(bad.is_empty(), "{bad:?}");
-        (rules.len() >= 18 && rules.iter().all(|rule| rule["health"] == "ok")).then_some(())
-    })
-    .await;
-
-    // The scrape has every metric that the dashboard, the alerts and the filter use.
-    let scraped = names_scraped(&at_end);
-    let mut asked: BTreeSet<String> = queries
-        .iter()
-        .flat_map(|(_, _, expr)| names_in(expr))
-        .collect();
-    let rules = prometheus.get("/api/v1/rules").await;
-    for rule in rules["groups"][0]["rules"].as_array().unwrap() {
-        asked.extend(names_in(rule["query"].as_str().unwrap()));
-    }
-    assert!(
-        asked.remove("idempotency_panics"),
-        "the native module's own"
-    );
-    let absent: Vec<_> = asked.difference(&scraped).collect();
-    assert!(
-        absent.is_empty(),
-        "not in Envoy's /stats/prometheus: {absent:?}"
-    );
-    let types = |kind: &str, names: Vec<&'static str>| {
-        for name in names {
-            let line = format!("# TYPE idempotency_{} {kind}\n", name.replace('.', "_"));
-            assert!(at_end.contains(&line), "{line}");
-        }
-    };
-    types(
-        "counter",
-        Counter::ALL.iter().map(|each| each.name()).collect(),
-    );
-    types("gauge", Gauge::ALL.iter().map(|each| each.name()).collect());
-    types(
-        "histogram",
-        Histogram::ALL.iter().map(|each| each.name()).collect(),
-    );
-}
-
 #[test]
 fn each_alert_fires_when_it_should_and_not_else() {
     let promtool = tools().join("promtool");
@@ -378,141 +147,382 @@ fn each_alert_fires_when_it_should_and_not_else() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_vm_that_traps_shows_in_the_metrics_that_the_alert_watches() {
-    let origin = Origin::start().await;
-    let envoy = Envoy::builder()
-        .workers(1)
-        .wasm(Wasm::TestHooks)
-        .plugin(plugin_with(json!({})))
-        .origin_addr(origin.addr())
-        .start()
-        .await;
-    let reloads = "envoy_wasm_idempotency_vm_reload_success{}";
-    assert_eq!(value_of(&scrape(&envoy).await, reloads), Some(0.0));
-    let trapped = Request::post("/pay")
-        .key(unique_key())
-        .header("x-test-fault", "trap");
-    let _ = send_once(envoy.addr(), Protocol::Http1, &trapped).await;
-    poll_until(PATIENCE, "a reload that is counted", async || {
-        let _ = send_once(envoy.addr(), Protocol::Http1, &pay("/pay", &unique_key())).await;
-        (value_of(&scrape(&envoy).await, reloads) >= Some(1.0)).then_some(())
-    })
-    .await;
-}
+/// `HOST=native` skips these tests. With the native module:
+///
+/// - `%RESPONSE_CODE_DETAILS%` of a replay and of a detached response is empty; the filter state has the outcome.
+/// - A bug costs one request, not one worker's VM; it is counted as `panics`.
+/// - `allow_on_headers_stop_iteration`, remote code and capabilities are not needed.
+mod wasm_only {
+    use super::*;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_module_that_never_came_shows_as_the_alert_on_an_absent_filter_asks() {
-    let origin = Origin::start().await;
-    let nowhere = Port::new();
-    let remote = json!({
-        "http_uri": {"uri": "http://modules.example/idempotency.wasm", "cluster": "modules", "timeout": "1s"},
-        "sha256": "00",
-        "retry_policy": {"num_retries": 0},
-    });
-    let envoy = Envoy::builder()
-        .workers(1)
-        .plugin(plugin_with(json!({})))
-        .main(|main| {
-            main.filter_mut().patch =
-                json!({"vm_config": {"code": {"local": null, "remote": remote}}})
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn the_access_log_says_what_the_filter_did() {
+        let origin = Origin::start().await;
+        origin.on("/fails", Behaviour::Respond(Reply::status(500)));
+        let mut bootstrap = shipped("envoy/embedded.yaml", &[("payments", &[origin.addr()])]);
+        replace_text(&mut bootstrap, "\"detached\"", "\"inline\"");
+        let manager = "/static_resources/listeners/0/filter_chains/0/filters/0/typed_config";
+        bootstrap.pointer_mut(manager).unwrap()["access_log"] =
+            documents_of("observability/access-log.yaml").remove(0);
+        let envoy = Envoy::shipped(bootstrap).start().await;
+
+        let (paid, failed) = (unique_key(), unique_key());
+        let asked = [
+            pay("/pay?card=1234", &paid),
+            pay("/pay?card=1234", &paid),
+            pay("/pay?card=9999", &paid),
+            pay("/fails", &failed),
+            Request::post("/pay").body("x"),
+            Request::get("/pay"),
+        ];
+        for request in &asked {
+            ask(&envoy, Protocol::Http1, request).await;
+        }
+        let lines: Vec<Value> = poll_until(PATIENCE, "a line for each request", async || {
+            let lines: Vec<Value> = envoy
+                .log_text()
+                .lines()
+                .filter_map(|line| serde_json::from_str(line).ok())
+                .collect();
+            (lines.len() >= asked.len()).then_some(lines)
         })
-        .extra_cluster(cluster("modules", nowhere.addr(), false))
-        .origin_addr(origin.addr())
-        .start()
         .await;
-    envoy
-        .wait_stat("wasm.remote_load_fetch_failures", 1, PATIENCE)
-        .await;
-    let answer = send_once(envoy.addr(), Protocol::Http1, &pay("/pay", &unique_key()))
-        .await
-        .unwrap();
-    assert_eq!((answer.status, origin.executions(|_| true)), (503, 0));
-    let mut history = History::default();
-    history.add(&scrape(&envoy).await, "a", START);
-    let prometheus = Prometheus::start(&history, &[]).await;
-    let rules = prometheus.get("/api/v1/rules").await;
-    let rules = rules["groups"][0]["rules"].as_array().unwrap();
-    let absent = rules
-        .iter()
-        .find(|rule| rule["name"] == "IdempotencyFilterAbsent")
-        .unwrap();
-    let fires = prometheus
-        .query(absent["query"].as_str().unwrap(), Some(START))
-        .await;
-    assert_eq!(fires.len(), 1, "{fires:?}");
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_access_log_says_what_the_filter_did() {
-    let origin = Origin::start().await;
-    origin.on("/fails", Behaviour::Respond(Reply::status(500)));
-    let mut bootstrap = shipped("envoy/embedded.yaml", &[("payments", &[origin.addr()])]);
-    replace_text(&mut bootstrap, "\"detached\"", "\"inline\"");
-    let manager = "/static_resources/listeners/0/filter_chains/0/filters/0/typed_config";
-    bootstrap.pointer_mut(manager).unwrap()["access_log"] =
-        documents_of("observability/access-log.yaml").remove(0);
-    let envoy = Envoy::shipped(bootstrap).start().await;
-
-    let (paid, failed) = (unique_key(), unique_key());
-    let asked = [
-        pay("/pay?card=1234", &paid),
-        pay("/pay?card=1234", &paid),
-        pay("/pay?card=9999", &paid),
-        pay("/fails", &failed),
-        Request::post("/pay").body("x"),
-        Request::get("/pay"),
-    ];
-    for request in &asked {
-        ask(&envoy, Protocol::Http1, request).await;
-    }
-    let lines: Vec<Value> = poll_until(PATIENCE, "a line for each request", async || {
-        let lines: Vec<Value> = envoy
-            .log_text()
-            .lines()
-            .filter_map(|line| serde_json::from_str(line).ok())
-            .collect();
-        (lines.len() >= asked.len()).then_some(lines)
-    })
-    .await;
-    let key = lines[0]["idempotency"]
-        .as_str()
-        .and_then(|line| line.rsplit_once("key="))
-        .expect("a key")
-        .1
-        .to_owned();
-    assert!(
-        key.len() == 8 && key.bytes().all(|byte| byte.is_ascii_hexdigit()),
-        "{key}"
-    );
-    let expected = [
-        json!({"status": 200, "details": "via_upstream", "replayed": null, "refusal": null,
+        let key = lines[0]["idempotency"]
+            .as_str()
+            .and_then(|line| line.rsplit_once("key="))
+            .expect("a key")
+            .1
+            .to_owned();
+        assert!(
+            key.len() == 8 && key.bytes().all(|byte| byte.is_ascii_hexdigit()),
+            "{key}"
+        );
+        let expected = [
+            json!({"status": 200, "details": "via_upstream", "replayed": null, "refusal": null,
                "idempotency": format!("executed rule=payments attempt=1 key={key}"), "path": "/pay"}),
-        json!({"status": 200, "details": "idempotency_replayed", "replayed": "true", "refusal": null,
+            json!({"status": 200, "details": "idempotency_replayed", "replayed": "true", "refusal": null,
                "idempotency": format!("replayed rule=payments attempt=0 key={key}")}),
-        json!({"status": 422, "details": "idempotency_mismatch", "replayed": null, "refusal": "mismatch",
+            json!({"status": 422, "details": "idempotency_mismatch", "replayed": null, "refusal": "mismatch",
                "idempotency": format!("mismatch rule=payments attempt=0 key={key}")}),
-        json!({"status": 500, "details": "via_upstream", "refusal": null, "upstream_attempts": 1}),
-        json!({"status": 400, "details": "idempotency_missing_key", "refusal": "missing-key",
+            json!({"status": 500, "details": "via_upstream", "refusal": null, "upstream_attempts": 1}),
+            json!({"status": 400, "details": "idempotency_missing_key", "refusal": "missing-key",
                "idempotency": "refused.missing-key rule=payments attempt=0 key=-"}),
-        json!({"status": 200, "details": "via_upstream", "idempotency": null, "method": "GET"}),
-    ];
-    for (line, expected) in lines.iter().zip(&expected) {
-        for (field, value) in expected.as_object().unwrap() {
-            assert_eq!(&line[field], value, "{field} of {line}");
+            json!({"status": 200, "details": "via_upstream", "idempotency": null, "method": "GET"}),
+        ];
+        for (line, expected) in lines.iter().zip(&expected) {
+            for (field, value) in expected.as_object().unwrap() {
+                assert_eq!(&line[field], value, "{field} of {line}");
+            }
+        }
+        let failure = lines[3]["idempotency"].as_str().unwrap();
+        assert!(
+            failure.starts_with("failed.status rule=payments attempt=1 key="),
+            "{failure}"
+        );
+        assert_eq!(origin.executions_of(&paid), 1);
+        // The log contains no key, caller or query.
+        for secret in [paid.as_str(), failed.as_str(), "alice", "1234"] {
+            assert!(
+                !lines.iter().any(|line| line.to_string().contains(secret)),
+                "{secret}: {lines:?}"
+            );
         }
     }
-    let failure = lines[3]["idempotency"].as_str().unwrap();
-    assert!(
-        failure.starts_with("failed.status rule=payments attempt=1 key="),
-        "{failure}"
-    );
-    assert_eq!(origin.executions_of(&paid), 1);
-    // The log contains no key, caller or query.
-    for secret in [paid.as_str(), failed.as_str(), "alice", "1234"] {
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_vm_that_traps_shows_in_the_metrics_that_the_alert_watches() {
+        let origin = Origin::start().await;
+        let envoy = Envoy::builder()
+            .workers(1)
+            .wasm(Wasm::TestHooks)
+            .plugin(plugin_with(json!({})))
+            .origin_addr(origin.addr())
+            .start()
+            .await;
+        let reloads = "envoy_wasm_idempotency_vm_reload_success{}";
+        assert_eq!(value_of(&scrape(&envoy).await, reloads), Some(0.0));
+        let trapped = Request::post("/pay")
+            .key(unique_key())
+            .header("x-test-fault", "trap");
+        let _ = send_once(envoy.addr(), Protocol::Http1, &trapped).await;
+        poll_until(PATIENCE, "a reload that is counted", async || {
+            let _ = send_once(envoy.addr(), Protocol::Http1, &pay("/pay", &unique_key())).await;
+            (value_of(&scrape(&envoy).await, reloads) >= Some(1.0)).then_some(())
+        })
+        .await;
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn every_query_of_the_dashboard_tells_what_happened() {
+        let (mut redis, origin, envoy) = world().await;
+        let ask = async |request: &Request| ask(&envoy, Protocol::Http1, request).await.status;
+        let mut history = History::default();
+        let idle = scrape(&envoy).await;
+        history.add(&idle, "a", START);
+        // An idle second Envoy checks that queries aggregate over instances.
+        for at in [START, HELD, END] {
+            history.add(&idle, "b", at);
+        }
+
+        let keys: Vec<String> = (0..7).map(|_| unique_key()).collect();
+        for key in &keys {
+            assert_eq!(ask(&pay("/pay", key)).await, 200);
+        }
+        let answered = Instant::now();
+        for nth in 0..11 {
+            assert_eq!(ask(&pay("/pay", &keys[nth % 7])).await, 200);
+        }
+        for key in &keys[..3] {
+            assert_eq!(ask(&pay("/pay", key).body("amount=2")).await, 422);
+        }
+        for _ in 0..6 {
+            assert_eq!(ask(&Request::post("/pay").body("amount=1")).await, 400);
+        }
+        origin.on("/fails", Behaviour::Respond(Reply::status(500)));
+        origin.on("/busy", Behaviour::Respond(Reply::status(503)));
+        for _ in 0..4 {
+            let key = unique_key();
+            assert_eq!(
+                (
+                    ask(&pay("/fails", &key)).await,
+                    ask(&pay("/fails", &key)).await
+                ),
+                (500, 424)
+            );
+        }
+        assert_eq!(ask(&pay("/busy", &unique_key())).await, 503);
+
+        let barrier = Barrier::new();
+        origin.on("/held", Behaviour::BarrierEcho(barrier.clone()));
+        let reply = redis.command("KEYS idem:*").await;
+        let known: BTreeSet<String> = reply
+            .lines()
+            .filter(|line| line.starts_with("idem:"))
+            .map(str::to_owned)
+            .collect();
+        let (lost, held) = (unique_key(), [unique_key(), unique_key()]);
+        let addr = envoy.addr();
+        let start = |key: &str| tokio::spawn(burst(addr, Protocol::Http1, vec![pay("/held", key)]));
+        let mut running = vec![start(&lost)];
+        barrier.wait_arrived(1, PATIENCE).await;
+        abandon(&redis, 1, &known).await;
+        // With an 8 s store timeout, takeovers start 5.5 s after Redis first replies.
+        tokio::time::sleep_until((answered + Duration::from_secs(6)).into()).await;
+        // The lease has expired, so the second request takes over and the first completion is stale.
+        running.push(start(&lost));
+        running.extend(held.iter().map(|key| start(key)));
+        barrier.wait_arrived(4, PATIENCE).await;
+        for nth in 0..5 {
+            assert_eq!(ask(&pay("/held", &held[nth % 2])).await, 409);
+        }
+        let at_held = scrape(&envoy).await;
+        history.add(&at_held, "a", HELD);
+        barrier.open();
+        for task in running {
+            assert_eq!(task.await.unwrap().remove(0).unwrap().status, 200);
+        }
+
+        redis.kill();
+        for _ in 0..3 {
+            let answer = send_once(addr, Protocol::Http1, &pay("/pay", &unique_key()))
+                .await
+                .unwrap();
+            assert_eq!(
+                (answer.status, answer.header("idempotency-protection")),
+                (200, Some("none"))
+            );
+        }
+        envoy.wait_metric("outbox", 3, PATIENCE).await;
+        let before = value_of(&at_held, "idempotency_store_ms_count{}").expect("store_ms");
+        let at_end = poll_until(PATIENCE, "the histograms' flush", async || {
+            let scrape = scrape(&envoy).await;
+            // Four completions, and three claims that failed.
+            value_of(&scrape, "idempotency_store_ms_count{}")
+                .is_some_and(|count| count >= before + 7.0)
+                .then_some(scrape)
+        })
+        .await;
+        history.add(&at_end, "a", END);
+
+        let forwarded = origin.executions(|_| true);
+        let unprotected =
+            origin.executions(|seen| seen.header("idempotency-protection") == Some("none"));
+        assert_eq!((forwarded, unprotected), (7 + 4 + 1 + 4 + 3, 3));
+        // This counts unanswered claims and completions, plus ongoing outbox retries.
+        let errors =
+            value_of(&at_end, "idempotency_store_errors{}").expect("store_errors") as usize;
+        assert!(errors >= 6, "{errors}");
+        let expected: &[(&str, &str, u64, usize)] = &[
+            ("Executed", "Executed", 1, forwarded),
+            ("Replayed", "Replayed", 1, 11),
+            ("Unprotected", "Unprotected", 1, unprotected),
+            ("Failed records", "Failed records", 1, 4),
+            ("Taken over", "Taken over", 1, 1),
+            ("Outbox", "Outbox", 1, 3),
+            ("Redis evicts", "Redis evicts", 1, 0),
+            ("Outcomes", "executed", WINDOW, forwarded),
+            ("Outcomes", "replayed", WINDOW, 11),
+            ("Outcomes", "409 in flight", WINDOW, 5),
+            ("Outcomes", "422 mismatch", WINDOW, 3),
+            ("Outcomes", "424 failed", WINDOW, 4),
+            (
+                "Requests by rule",
+                "{{rule}}",
+                WINDOW,
+                forwarded + 11 + 5 + 3 + 4 + 6,
+            ),
+            ("Refused before any claim", "no key", WINDOW, 6),
+            ("Failed records by reason", "status", WINDOW, 4),
+            ("Abandoned and lost claims", "taken over", WINDOW, 1),
+            ("Abandoned and lost claims", "stale writes", WINDOW, 1),
+            ("Abandoned and lost claims", "claims lost", WINDOW, 1),
+            ("Claims given back", "status says not processed", WINDOW, 1),
+            ("Unprotected requests", "store down", WINDOW, unprotected),
+            ("Store errors", "no answer", WINDOW, errors),
+            ("Outbox flow", "queued", WINDOW, 3),
+        ];
+        let prometheus = Prometheus::start(&history, &[envoy.admin_addr()]).await;
+        let mut left: BTreeMap<(&str, &str), (u64, usize)> = expected
+            .iter()
+            .map(|&(panel, legend, times, count)| ((panel, legend), (times, count)))
+            .collect();
+        let queries = queries();
+        for (panel, legend, expr) in &queries {
+            let expr = filled_in(expr, &format!("{WINDOW}s"));
+            let series = prometheus.query(&expr, Some(END)).await;
+            let by_envoy = legend == "{{instance}}";
+            let is_right = match legend.as_str() {
+                "{{instance}}" => series.len() == 2,
+                "{{outcome}}" => series.len() > 4,
+                _ => series.len() == 1,
+            };
+            assert!(is_right, "{panel}, {legend}: {expr} gave {series:?}");
+            let value = series[0].1;
+            assert!(value.is_finite(), "{panel}, {legend}: {expr} gave {value}");
+            if let Some((times, count)) = left.remove(&(panel.as_str(), legend.as_str())) {
+                let counted = value * times as f64;
+                assert!(
+                    (counted - count as f64).abs() < 1e-6,
+                    "{panel}, {legend}: {counted}, not {count}"
+                );
+            }
+            // The gauges, while requests were held.
+            for gauge in ["In flight", "Claims held"] {
+                if panel == gauge {
+                    let held = prometheus.query(&expr, Some(HELD)).await;
+                    assert_eq!((held[0].1, barrier.arrived()), (4.0, 4), "{gauge}");
+                    assert!(
+                        !by_envoy || (&held[0].0["instance"], held[1].1) == (&"a".to_owned(), 0.0),
+                        "{held:?}"
+                    );
+                }
+            }
+        }
+        assert!(left.is_empty(), "the dashboard has no {left:?}");
+
+        // Prometheus itself can scrape it, and finds there what the upstream saw.
+        poll_until(PATIENCE, "a live scrape", async || {
+            let up = prometheus
+                .query(
+                    "up{job=\"live\"} == 1 and on (instance) idempotency_executed",
+                    None,
+                )
+                .await;
+            (up.len() == 1).then_some(())
+        })
+        .await;
+        let live = prometheus
+            .query("idempotency_executed{job=\"live\"}", None)
+            .await;
+        assert_eq!(live[0].1, forwarded as f64);
+        // Each alert is evaluated without an error.
+        poll_until(PATIENCE, "all alert rules evaluated", async || {
+            let data = prometheus.get("/api/v1/rules").await;
+            let rules = data["groups"][0]["rules"].as_array().unwrap().clone();
+            let bad: Vec<&Value> = rules
+                .iter()
+                .filter(|rule| rule["health"] == "err")
+                .collect();
+            assert!(bad.is_empty(), "{bad:?}");
+            (rules.len() >= 18 && rules.iter().all(|rule| rule["health"] == "ok")).then_some(())
+        })
+        .await;
+
+        // The scrape has every metric that the dashboard, the alerts and the filter use.
+        let scraped = names_scraped(&at_end);
+        let mut asked: BTreeSet<String> = queries
+            .iter()
+            .flat_map(|(_, _, expr)| names_in(expr))
+            .collect();
+        let rules = prometheus.get("/api/v1/rules").await;
+        for rule in rules["groups"][0]["rules"].as_array().unwrap() {
+            asked.extend(names_in(rule["query"].as_str().unwrap()));
+        }
         assert!(
-            !lines.iter().any(|line| line.to_string().contains(secret)),
-            "{secret}: {lines:?}"
+            asked.remove("idempotency_panics"),
+            "the native module's own"
         );
+        let absent: Vec<_> = asked.difference(&scraped).collect();
+        assert!(
+            absent.is_empty(),
+            "not in Envoy's /stats/prometheus: {absent:?}"
+        );
+        let types = |kind: &str, names: Vec<&'static str>| {
+            for name in names {
+                let line = format!("# TYPE idempotency_{} {kind}\n", name.replace('.', "_"));
+                assert!(at_end.contains(&line), "{line}");
+            }
+        };
+        types(
+            "counter",
+            Counter::ALL.iter().map(|each| each.name()).collect(),
+        );
+        types("gauge", Gauge::ALL.iter().map(|each| each.name()).collect());
+        types(
+            "histogram",
+            Histogram::ALL.iter().map(|each| each.name()).collect(),
+        );
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_module_that_never_came_shows_as_the_alert_on_an_absent_filter_asks() {
+        let origin = Origin::start().await;
+        let nowhere = Port::new();
+        let remote = json!({
+            "http_uri": {"uri": "http://modules.example/idempotency.wasm", "cluster": "modules", "timeout": "1s"},
+            "sha256": "00",
+            "retry_policy": {"num_retries": 0},
+        });
+        let envoy = Envoy::builder()
+            .workers(1)
+            .plugin(plugin_with(json!({})))
+            .main(|main| {
+                main.filter_mut().patch =
+                    json!({"vm_config": {"code": {"local": null, "remote": remote}}})
+            })
+            .extra_cluster(cluster("modules", nowhere.addr(), false))
+            .origin_addr(origin.addr())
+            .start()
+            .await;
+        envoy
+            .wait_stat("wasm.remote_load_fetch_failures", 1, PATIENCE)
+            .await;
+        let answer = send_once(envoy.addr(), Protocol::Http1, &pay("/pay", &unique_key()))
+            .await
+            .unwrap();
+        assert_eq!((answer.status, origin.executions(|_| true)), (503, 0));
+        let mut history = History::default();
+        history.add(&scrape(&envoy).await, "a", START);
+        let prometheus = Prometheus::start(&history, &[]).await;
+        let rules = prometheus.get("/api/v1/rules").await;
+        let rules = rules["groups"][0]["rules"].as_array().unwrap();
+        let absent = rules
+            .iter()
+            .find(|rule| rule["name"] == "IdempotencyFilterAbsent")
+            .unwrap();
+        let fires = prometheus
+            .query(absent["query"].as_str().unwrap(), Some(START))
+            .await;
+        assert_eq!(fires.len(), 1, "{fires:?}");
     }
 }

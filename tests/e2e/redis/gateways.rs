@@ -110,71 +110,80 @@ async fn runs_each_key_once(dialect: &str) {
     tokio::join!(one.assert_sound(), two.assert_sound());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_key_runs_once_over_webdis() {
-    runs_each_key_once("webdis").await;
-}
+/// `HOST=native` skips these tests. With the native module:
+///
+/// - HTTP gateways to Redis are not supported.
+mod wasm_only {
+    use super::*;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_key_runs_once_over_the_rest_dialect_of_upstash() {
-    for dialect in ["upstash_resp2", "upstash_base64"] {
-        runs_each_key_once(dialect).await;
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn each_key_runs_once_over_webdis() {
+        runs_each_key_once("webdis").await;
     }
-}
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_gateway_that_fails_or_refuses_forwards_nothing() {
-    for (dialect, token, says) in [
-        ("webdis", TOKEN, "the gateway sent no valid reply in time"),
-        (
-            "upstash_resp2",
-            "stolen",
-            "the gateway rejects the commands",
-        ),
-        // The gateway's Redis is down.
-        (
-            "upstash_base64",
-            TOKEN,
-            "the gateway sent no valid reply in time",
-        ),
-    ] {
-        let (mut redis, origin) = (Redis::start().await, Origin::start().await);
-        let (gateway, _running) = gateway(dialect, &redis).await;
-        let envoy = envoy(gateway, &origin, plugin(dialect, "compact"), token).await;
-        redis.kill();
-        let key = unique_key();
-        let refused = ask(&envoy, Protocol::Http1, &Request::payment(&key)).await;
-        assert_eq!(
-            refused.kind(),
-            refusal(503, "store-unavailable"),
-            "{dialect}: {refused:?}"
-        );
-        assert_eq!(origin.executions_of(&key), 0);
-        envoy.wait_log(says, PATIENCE).await;
-        assert!(!envoy.log_contains(token));
-        redis.restart().await;
-        if token == TOKEN {
-            eventually("the store is back", async || {
-                ask(&envoy, Protocol::Http2, &Request::payment(&key))
-                    .await
-                    .status
-                    == 200
-            })
-            .await;
-            assert_eq!(origin.executions_of(&key), 1, "{dialect}");
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn each_key_runs_once_over_the_rest_dialect_of_upstash() {
+        for dialect in ["upstash_resp2", "upstash_base64"] {
+            runs_each_key_once(dialect).await;
         }
     }
-}
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_envoy_without_the_token_does_not_start() {
-    let refused = Envoy::builder()
-        .plugin(plugin("upstash_resp2", "hash"))
-        .try_start()
-        .await;
-    let log = refused.err().expect("it does not start");
-    assert!(
-        log.contains("the VM has no token in its environment variable UPSTASH_REDIS_REST_TOKEN"),
-        "{log}"
-    );
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_gateway_that_fails_or_refuses_forwards_nothing() {
+        for (dialect, token, says) in [
+            ("webdis", TOKEN, "the gateway sent no valid reply in time"),
+            (
+                "upstash_resp2",
+                "stolen",
+                "the gateway rejects the commands",
+            ),
+            // The gateway's Redis is down.
+            (
+                "upstash_base64",
+                TOKEN,
+                "the gateway sent no valid reply in time",
+            ),
+        ] {
+            let (mut redis, origin) = (Redis::start().await, Origin::start().await);
+            let (gateway, _running) = gateway(dialect, &redis).await;
+            let envoy = envoy(gateway, &origin, plugin(dialect, "compact"), token).await;
+            redis.kill();
+            let key = unique_key();
+            let refused = ask(&envoy, Protocol::Http1, &Request::payment(&key)).await;
+            assert_eq!(
+                refused.kind(),
+                refusal(503, "store-unavailable"),
+                "{dialect}: {refused:?}"
+            );
+            assert_eq!(origin.executions_of(&key), 0);
+            envoy.wait_log(says, PATIENCE).await;
+            assert!(!envoy.log_contains(token));
+            redis.restart().await;
+            if token == TOKEN {
+                eventually("the store is back", async || {
+                    ask(&envoy, Protocol::Http2, &Request::payment(&key))
+                        .await
+                        .status
+                        == 200
+                })
+                .await;
+                assert_eq!(origin.executions_of(&key), 1, "{dialect}");
+            }
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn an_envoy_without_the_token_does_not_start() {
+        let refused = Envoy::builder()
+            .plugin(plugin("upstash_resp2", "hash"))
+            .try_start()
+            .await;
+        let log = refused.err().expect("it does not start");
+        assert!(
+            log.contains(
+                "the VM has no token in its environment variable UPSTASH_REDIS_REST_TOKEN"
+            ),
+            "{log}"
+        );
+    }
 }

@@ -21,98 +21,6 @@ async fn pay(envoy: &Envoy) -> (String, Response) {
     (key, answer)
 }
 
-/// All servers are in Envoy's cluster, and the health check lets only the primary in.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_sentinel_failover_is_followed() {
-    let own = [
-        "--min-replicas-to-write",
-        "1",
-        "--min-replicas-max-lag",
-        "2",
-        "--repl-diskless-sync-delay",
-        "0",
-    ];
-    let mut old = Redis::start_with(&own).await;
-    let of = format!("127.0.0.1 {}", old.addr().port());
-    let replica = async || Redis::start_with(&[&own[..], &["--replicaof", &of]].concat()).await;
-    let (one, two) = tokio::join!(replica(), replica());
-    old.wait_reply("INFO replication", "min_slaves_good_slaves:2")
-        .await;
-    let _sentinel = redis::Sentinel::of(&old).await;
-    let origin = Origin::start().await;
-    let plugin = on_redis(plugin_with(json!({"lock_ttl": "5s"})), Pace::STEADY);
-    let builder = Envoy::builder()
-        .workers(1)
-        .plugin(plugin)
-        .origin_addr(origin.addr());
-    let patch = json!({
-        "settings": {"op_timeout": Pace::STEADY.op_timeout},
-        "redis_cluster": {
-            // No host at all is better than a wrong one.
-            "common_lb_config": {"healthy_panic_threshold": {"value": 0}},
-            "load_assignment": {"endpoints": envoy::config::endpoints(&[old.addr(), one.addr(), two.addr()])},
-            "health_checks": [{
-                "timeout": "1s", "interval": "0.25s", "no_traffic_interval": "0.25s",
-                "unhealthy_threshold": 1, "healthy_threshold": 1,
-                "tcp_health_check": {"send": {"text": hex(b"ROLE\r\n")}, "receive": [{"text": hex(b"$6\r\nmaster")}]},
-            }],
-        },
-    });
-    let envoy = with_link(builder, old.addr(), &patch).start().await;
-    let mut firsts = vec![first_payment(&envoy).await];
-    for _ in 0..15 {
-        firsts.push(pay(&envoy).await);
-    }
-    eventually("the replicas have it", async || {
-        let sizes = [
-            one.command("DBSIZE").await,
-            two.command("DBSIZE").await,
-            old.command("DBSIZE").await,
-        ];
-        sizes[0] == sizes[2] && sizes[1] == sizes[2]
-    })
-    .await;
-    old.kill();
-    let killed = Instant::now();
-    first_payment(&envoy).await;
-    println!(
-        "the store works again {:?} after its primary was killed",
-        killed.elapsed()
-    );
-    assert!(
-        killed.elapsed() < Duration::from_secs(15),
-        "{:?}",
-        killed.elapsed()
-    );
-    // No new key goes to a replica either.
-    for _ in 0..12 {
-        firsts.push(pay(&envoy).await);
-    }
-    for (key, first) in &firsts {
-        assert_eq!(first.status, 200, "{first:?}");
-        let replay = poll_until(PATIENCE, "the store works for each key", async || {
-            let answer = ask(&envoy, Protocol::Http2, &Request::payment(key)).await;
-            (answer.status == 200).then_some(answer)
-        })
-        .await;
-        assert_eq!(
-            (replay.is_replay(), &replay.body, origin.executions_of(key)),
-            (true, &first.body, 1)
-        );
-    }
-    let runs = origin
-        .requests()
-        .into_iter()
-        .filter(|seen| seen.complete)
-        .count();
-    let keys: std::collections::BTreeSet<_> = origin
-        .requests()
-        .into_iter()
-        .map(|seen| seen.key().map(<[u8]>::to_vec))
-        .collect();
-    assert_eq!(runs, keys.len(), "a key ran twice");
-}
-
 /// Starts a DNS server that answers every A query with 127.0.0.`last`. Returns its port.
 async fn dns(last: Arc<AtomicU8>) -> u16 {
     let socket = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
@@ -146,71 +54,6 @@ fn answer(query: &[u8], last: u8) -> Vec<u8> {
         answer.extend([0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 1, 0, 4, 127, 0, 0, last]);
     }
     answer
-}
-
-/// A managed Redis moves the primary's DNS name when the primary dies or is demoted.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_name_that_moves_to_the_new_primary_is_followed() {
-    for dies in [false, true] {
-        let mut old = Redis::start_with(&["--repl-diskless-sync-delay", "0"]).await;
-        let new = Redis::replica_of(old.addr()).await;
-        // The same port at another address leads to the replica.
-        let _road = Relay::at(([127, 0, 0, 2], old.addr().port()).into(), new.addr()).await;
-        let last = Arc::new(AtomicU8::new(1));
-        let (dns, origin) = (dns(Arc::clone(&last)).await, Origin::start().await);
-        let plugin = on_redis(plugin_with(json!({"lock_ttl": "5s"})), Pace::STEADY);
-        let builder = Envoy::builder()
-            .workers(1)
-            .plugin(plugin)
-            .origin_addr(origin.addr());
-        let patch = json!({
-            "settings": {"op_timeout": Pace::STEADY.op_timeout},
-            "redis_cluster": {
-                "type": "STRICT_DNS", "dns_lookup_family": "V4_ONLY", "dns_refresh_rate": "0.5s",
-                "load_assignment": {"endpoints": [{"lb_endpoints": [{"endpoint": {"address": {"socket_address": {
-                    "address": "redis.test", "port_value": old.addr().port()}}}}]}]},
-                "typed_dns_resolver_config": {"name": "envoy.network.dns_resolver.cares", "typed_config": {
-                    "@type": "type.googleapis.com/envoy.extensions.network.dns_resolver.cares.v3.CaresDnsResolverConfig",
-                    "resolvers": [{"socket_address": {"address": "127.0.0.1", "port_value": dns}}],
-                }},
-            },
-        });
-        let envoy = with_link(builder, old.addr(), &patch).start().await;
-        let (key, first) = first_payment(&envoy).await;
-        eventually("the replica has it", async || {
-            new.command("DBSIZE").await == old.command("DBSIZE").await
-        })
-        .await;
-        assert!(new.command("REPLICAOF NO ONE").await.starts_with("+OK"));
-        if dies {
-            old.kill();
-        } else {
-            let of = format!("REPLICAOF 127.0.0.1 {}", new.addr().port());
-            assert!(old.command(&of).await.starts_with("+OK"));
-        }
-        let moved = Instant::now();
-        let (refused, answer) = pay(&envoy).await;
-        assert_eq!(
-            answer.kind(),
-            refusal(503, "store-unavailable"),
-            "{dies}: {answer:?}"
-        );
-        assert_eq!(origin.executions_of(&refused), 0);
-        last.store(2, Ordering::Relaxed);
-        first_payment(&envoy).await;
-        println!(
-            "dies: {dies}: the store works again after {:?}",
-            moved.elapsed()
-        );
-        assert_replayed(
-            &envoy,
-            &origin,
-            Protocol::Http2,
-            &Request::payment(key),
-            &first,
-        )
-        .await;
-    }
 }
 
 /// The former primary keeps its connections, and answers each write on them with an error.
@@ -257,5 +100,169 @@ async fn an_address_that_follows_the_primary_gets_a_new_connection() {
         envoy.settled().await;
         assert_replayed(&envoy, &origin, Protocol::Http2, &request, &first).await;
         assert_eq!(origin.executions_of(&key), 1);
+    }
+}
+
+/// `HOST=native` skips these tests. With the native module:
+///
+/// - Redis Cluster, Sentinel and TLS are set by `url`, `urls` and `sentinel`, not by clusters.
+mod wasm_only {
+    use super::*;
+
+    /// All servers are in Envoy's cluster, and the health check lets only the primary in.
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_sentinel_failover_is_followed() {
+        let own = [
+            "--min-replicas-to-write",
+            "1",
+            "--min-replicas-max-lag",
+            "2",
+            "--repl-diskless-sync-delay",
+            "0",
+        ];
+        let mut old = Redis::start_with(&own).await;
+        let of = format!("127.0.0.1 {}", old.addr().port());
+        let replica = async || Redis::start_with(&[&own[..], &["--replicaof", &of]].concat()).await;
+        let (one, two) = tokio::join!(replica(), replica());
+        old.wait_reply("INFO replication", "min_slaves_good_slaves:2")
+            .await;
+        let _sentinel = redis::Sentinel::of(&old).await;
+        let origin = Origin::start().await;
+        let plugin = on_redis(plugin_with(json!({"lock_ttl": "5s"})), Pace::STEADY);
+        let builder = Envoy::builder()
+            .workers(1)
+            .plugin(plugin)
+            .origin_addr(origin.addr());
+        let patch = json!({
+            "settings": {"op_timeout": Pace::STEADY.op_timeout},
+            "redis_cluster": {
+                // No host at all is better than a wrong one.
+                "common_lb_config": {"healthy_panic_threshold": {"value": 0}},
+                "load_assignment": {"endpoints": envoy::config::endpoints(&[old.addr(), one.addr(), two.addr()])},
+                "health_checks": [{
+                    "timeout": "1s", "interval": "0.25s", "no_traffic_interval": "0.25s",
+                    "unhealthy_threshold": 1, "healthy_threshold": 1,
+                    "tcp_health_check": {"send": {"text": hex(b"ROLE\r\n")}, "receive": [{"text": hex(b"$6\r\nmaster")}]},
+                }],
+            },
+        });
+        let envoy = with_link(builder, old.addr(), &patch).start().await;
+        let mut firsts = vec![first_payment(&envoy).await];
+        for _ in 0..15 {
+            firsts.push(pay(&envoy).await);
+        }
+        eventually("the replicas have it", async || {
+            let sizes = [
+                one.command("DBSIZE").await,
+                two.command("DBSIZE").await,
+                old.command("DBSIZE").await,
+            ];
+            sizes[0] == sizes[2] && sizes[1] == sizes[2]
+        })
+        .await;
+        old.kill();
+        let killed = Instant::now();
+        first_payment(&envoy).await;
+        println!(
+            "the store works again {:?} after its primary was killed",
+            killed.elapsed()
+        );
+        assert!(
+            killed.elapsed() < Duration::from_secs(15),
+            "{:?}",
+            killed.elapsed()
+        );
+        // No new key goes to a replica either.
+        for _ in 0..12 {
+            firsts.push(pay(&envoy).await);
+        }
+        for (key, first) in &firsts {
+            assert_eq!(first.status, 200, "{first:?}");
+            let replay = poll_until(PATIENCE, "the store works for each key", async || {
+                let answer = ask(&envoy, Protocol::Http2, &Request::payment(key)).await;
+                (answer.status == 200).then_some(answer)
+            })
+            .await;
+            assert_eq!(
+                (replay.is_replay(), &replay.body, origin.executions_of(key)),
+                (true, &first.body, 1)
+            );
+        }
+        let runs = origin
+            .requests()
+            .into_iter()
+            .filter(|seen| seen.complete)
+            .count();
+        let keys: std::collections::BTreeSet<_> = origin
+            .requests()
+            .into_iter()
+            .map(|seen| seen.key().map(<[u8]>::to_vec))
+            .collect();
+        assert_eq!(runs, keys.len(), "a key ran twice");
+    }
+
+    /// A managed Redis moves the primary's DNS name when the primary dies or is demoted.
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_name_that_moves_to_the_new_primary_is_followed() {
+        for dies in [false, true] {
+            let mut old = Redis::start_with(&["--repl-diskless-sync-delay", "0"]).await;
+            let new = Redis::replica_of(old.addr()).await;
+            // The same port at another address leads to the replica.
+            let _road = Relay::at(([127, 0, 0, 2], old.addr().port()).into(), new.addr()).await;
+            let last = Arc::new(AtomicU8::new(1));
+            let (dns, origin) = (dns(Arc::clone(&last)).await, Origin::start().await);
+            let plugin = on_redis(plugin_with(json!({"lock_ttl": "5s"})), Pace::STEADY);
+            let builder = Envoy::builder()
+                .workers(1)
+                .plugin(plugin)
+                .origin_addr(origin.addr());
+            let patch = json!({
+                "settings": {"op_timeout": Pace::STEADY.op_timeout},
+                "redis_cluster": {
+                    "type": "STRICT_DNS", "dns_lookup_family": "V4_ONLY", "dns_refresh_rate": "0.5s",
+                    "load_assignment": {"endpoints": [{"lb_endpoints": [{"endpoint": {"address": {"socket_address": {
+                        "address": "redis.test", "port_value": old.addr().port()}}}}]}]},
+                    "typed_dns_resolver_config": {"name": "envoy.network.dns_resolver.cares", "typed_config": {
+                        "@type": "type.googleapis.com/envoy.extensions.network.dns_resolver.cares.v3.CaresDnsResolverConfig",
+                        "resolvers": [{"socket_address": {"address": "127.0.0.1", "port_value": dns}}],
+                    }},
+                },
+            });
+            let envoy = with_link(builder, old.addr(), &patch).start().await;
+            let (key, first) = first_payment(&envoy).await;
+            eventually("the replica has it", async || {
+                new.command("DBSIZE").await == old.command("DBSIZE").await
+            })
+            .await;
+            assert!(new.command("REPLICAOF NO ONE").await.starts_with("+OK"));
+            if dies {
+                old.kill();
+            } else {
+                let of = format!("REPLICAOF 127.0.0.1 {}", new.addr().port());
+                assert!(old.command(&of).await.starts_with("+OK"));
+            }
+            let moved = Instant::now();
+            let (refused, answer) = pay(&envoy).await;
+            assert_eq!(
+                answer.kind(),
+                refusal(503, "store-unavailable"),
+                "{dies}: {answer:?}"
+            );
+            assert_eq!(origin.executions_of(&refused), 0);
+            last.store(2, Ordering::Relaxed);
+            first_payment(&envoy).await;
+            println!(
+                "dies: {dies}: the store works again after {:?}",
+                moved.elapsed()
+            );
+            assert_replayed(
+                &envoy,
+                &origin,
+                Protocol::Http2,
+                &Request::payment(key),
+                &first,
+            )
+            .await;
+        }
     }
 }

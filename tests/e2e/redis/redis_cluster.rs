@@ -196,140 +196,6 @@ async fn redirects(envoy: &Envoy) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn keys_are_spread_over_the_shards_and_each_runs_once() {
-    let (cluster, origin) = (RedisCluster::start(&[]).await, Origin::start().await);
-    let (one, two) = tokio::join!(
-        envoy(&cluster, &origin, Pace::PATIENT, 2),
-        envoy(&cluster, &origin, Pace::PATIENT, 2)
-    );
-    // Send the same keys through both Envoys at once.
-    let lanes: Vec<Vec<String>> = (0..16)
-        .map(|_| (0..20).map(|_| unique_key()).collect())
-        .collect();
-    let race = async |envoy: &Envoy, nth: usize| {
-        let mut client = Client::connect(envoy.addr(), Protocol::BOTH[nth % 2]).await;
-        for key in &lanes[nth] {
-            let shot = shoot(&mut client, key).await;
-            assert!(
-                shot.status == 200 || shot.kind.as_deref() == Some("in-flight"),
-                "{shot:?}"
-            );
-        }
-    };
-    all_at_once((0..lanes.len()).flat_map(|nth| [race(&one, nth), race(&two, nth)])).await;
-    let runs = audit(&two, &origin, lanes.into_iter().flatten().collect()).await;
-    assert_eq!(runs.len(), 320);
-    assert!(runs.values().all(|runs| *runs == 1), "{runs:?}");
-    for envoy in [&one, &two] {
-        assert_eq!(
-            (redirects(envoy).await, envoy.metric("store_errors").await),
-            (0, 0)
-        );
-        let (streams, operations) = (
-            envoy.stat("cluster.redis-link.upstream_rq_total").await,
-            envoy.stat("redis.redis.command.evalsha.total").await,
-        );
-        assert!(
-            operations > streams,
-            "{operations} operations on {streams} streams"
-        );
-    }
-    let keys = cluster.keys().await;
-    assert!(keys[..SHARDS].iter().all(|keys| *keys > 60), "{keys:?}");
-    assert_eq!(keys[..SHARDS].iter().sum::<usize>(), 320);
-}
-
-/// Nodes name themselves by a host name, so a redirect has to be resolved.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn slots_that_move_under_load_lose_no_key_and_no_answer() {
-    const MOVED: Range<usize> = 1_000..1_060;
-    let by_name = [
-        "--cluster-announce-hostname",
-        "localhost",
-        "--cluster-preferred-endpoint-type",
-        "hostname",
-    ];
-    let (cluster, origin) = (RedisCluster::start(&by_name).await, Origin::start().await);
-    let (one, two) = tokio::join!(
-        envoy(&cluster, &origin, Pace::PATIENT, 2),
-        envoy(&cluster, &origin, Pace::PATIENT, 2)
-    );
-    let slots = slots_of_keys();
-    let some_move = move || slots.key_in(&if fastrand::bool() { MOVED } else { 0..SLOTS });
-    let load = Load::start(&[&one, &two], 16, usize::MAX, some_move);
-    load.wait(200, "load", |shot| shot.is_replay).await;
-    for slot in MOVED {
-        cluster.begin_move(slot, 0, 1).await;
-    }
-    let before = redirects(&one).await;
-    load.wait(
-        load.count(|shot| shot.is_replay) + 200,
-        "load while slots move",
-        |shot| shot.is_replay,
-    )
-    .await;
-    for slot in MOVED {
-        cluster.end_move(slot, 0, 1).await;
-    }
-    let end = load.count(|shot| shot.is_replay);
-    load.wait(end + 200, "load after it", |shot| shot.is_replay)
-        .await;
-    let shots = load.end().await;
-    let redirected = redirects(&one).await + redirects(&two).await;
-    println!(
-        "moved 60 slots: {:?}, {redirected} redirects",
-        summary(shots.iter())
-    );
-    assert!(
-        cluster.nodes[1]
-            .command("INFO commandstats")
-            .await
-            .contains("cmdstat_asking")
-    );
-    assert!(
-        cluster.nodes[0]
-            .command("INFO errorstats")
-            .await
-            .contains("errorstat_ASK")
-    );
-    assert!(redirects(&one).await > before);
-    for envoy in [&one, &two] {
-        assert_eq!(
-            envoy
-                .stat("cluster.redis.upstream_internal_redirect_failed_total")
-                .await,
-            0
-        );
-        assert_eq!(
-            envoy.metric("store_errors").await,
-            0,
-            "{}",
-            envoy.log_text()
-        );
-    }
-    assert!(
-        shots.iter().all(|shot| shot.status == 200),
-        "{:?}",
-        summary(shots.iter())
-    );
-    let runs = audit(&one, &origin, keys_of(&shots)).await;
-    assert!(runs.values().all(|runs| *runs == 1), "{runs:?}");
-    // Envoy refreshes its slot map and uses the new owner directly.
-    let (slots, mut client) = (
-        slots_of_keys(),
-        Client::connect(one.addr(), Protocol::Http1).await,
-    );
-    eventually("no redirect any more", async || {
-        let before = redirects(&one).await;
-        for _ in 0..8 {
-            assert_eq!(shoot(&mut client, &slots.key_in(&MOVED)).await.status, 200);
-        }
-        redirects(&one).await == before
-    })
-    .await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_dead_shard_fails_its_own_keys_only() {
     // A failover could lose acknowledged writes, which is the subject of the next test.
     let cluster = RedisCluster::start(&["--cluster-replica-no-failover", "yes"]).await;
@@ -430,103 +296,249 @@ async fn a_dead_shard_fails_its_own_keys_only() {
     assert!(runs.values().all(|runs| *runs == 1), "{runs:?}");
 }
 
-/// Primaries crash and hang under load, and replicas take over. Only keys whose acknowledged writes were not
-/// replicated may run once more.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn storm_of_failovers_runs_nothing_twice_but_what_a_primary_took_with_it() {
-    let minutes: Option<u64> = std::env::var("CHAOS_MINUTES")
-        .ok()
-        .and_then(|minutes| minutes.parse().ok());
-    let end = Instant::now() + Duration::from_secs(minutes.unwrap_or(0) * 20);
-    let (mut cluster, origin, slots) = (
-        RedisCluster::start(&[]).await,
-        Origin::start().await,
-        slots_of_keys(),
-    );
-    let (one, two) = tokio::join!(
-        envoy(&cluster, &origin, Pace::CLUSTER, 2),
-        envoy(&cluster, &origin, Pace::CLUSTER, 2)
-    );
-    let mut round = 0;
-    while round < 2 || Instant::now() < end {
-        let (shard, dies) = (round % SHARDS, round % 2 == 0);
-        let range = shard * SLOTS / SHARDS..(shard + 1) * SLOTS / SHARDS;
-        let old = cluster.owner_of(range.start).await;
-        let new = (old + SHARDS) % (2 * SHARDS);
-        let load = Load::start(&[&one, &two], 16, 400, unique_key);
-        load.wait(300, "load", |shot| shot.is_replay).await;
-        let fault = Instant::now();
-        if dies {
-            cluster.nodes[old].kill();
-        } else {
-            cluster.nodes[old].pause();
-        }
-        let gone = Instant::now();
-        eventually("the replica takes over", async || {
-            cluster.owner_of(range.start).await == new
-        })
-        .await;
-        let elected = fault.elapsed();
-        let is_hit = |shot: &Shot| range.contains(&slots.of(&shot.key));
-        load.wait(50, "the shard is back", |shot| {
-            shot.at > fault + elected && shot.status == 200 && is_hit(shot)
-        })
-        .await;
-        if dies {
-            cluster.nodes[old].restart().await;
-        } else {
-            cluster.nodes[old].resume();
-        }
-        cluster.wait_replicas().await;
-        let shots = load.end().await;
-        let after = |shot: &&Shot| shot.at > fault;
-        let back = shots
-            .iter()
-            .filter(after)
-            .filter(|shot| is_hit(shot) && shot.status == 200 && !shot.is_replay);
-        let back = back.map(|shot| shot.at + shot.took - fault).min().unwrap();
-        println!(
-            "round {round}: shard {shard} {}, replica elected after {elected:?}, first answer after {back:?}",
-            if dies { "killed" } else { "paused" }
+/// `HOST=native` skips these tests. With the native module:
+///
+/// - Redis Cluster, Sentinel and TLS are set by `url`, `urls` and `sentinel`, not by clusters.
+mod wasm_only {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn keys_are_spread_over_the_shards_and_each_runs_once() {
+        let (cluster, origin) = (RedisCluster::start(&[]).await, Origin::start().await);
+        let (one, two) = tokio::join!(
+            envoy(&cluster, &origin, Pace::PATIENT, 2),
+            envoy(&cluster, &origin, Pace::PATIENT, 2)
         );
-        println!(
-            "  its keys     {:?}",
-            summary(shots.iter().filter(after).filter(|shot| is_hit(shot)))
-        );
-        println!(
-            "  other shards {:?}",
-            summary(shots.iter().filter(after).filter(|shot| !is_hit(shot)))
-        );
-        assert!(back < Duration::from_secs(10), "{back:?}");
-        let refused = shots
-            .iter()
-            .filter(after)
-            .filter(|shot| is_hit(shot) && shot.status == 503)
-            .count();
-        assert!(refused > 0, "nobody noticed");
-        let runs = audit(&one, &origin, keys_of(&shots)).await;
-        let again: Vec<&String> = runs
-            .iter()
-            .filter(|(_, runs)| **runs != 1)
-            .map(|(key, _)| key)
+        // Send the same keys through both Envoys at once.
+        let lanes: Vec<Vec<String>> = (0..16)
+            .map(|_| (0..20).map(|_| unique_key()).collect())
             .collect();
-        println!("  {} keys, {} ran again", runs.len(), again.len());
-        for key in &again {
-            let at_the_fault = shots.iter().any(|shot| {
-                shot.key == **key
-                    && shot.at < gone
-                    && shot.at + shot.took + Duration::from_secs(1) > fault
-            });
+        let race = async |envoy: &Envoy, nth: usize| {
+            let mut client = Client::connect(envoy.addr(), Protocol::BOTH[nth % 2]).await;
+            for key in &lanes[nth] {
+                let shot = shoot(&mut client, key).await;
+                assert!(
+                    shot.status == 200 || shot.kind.as_deref() == Some("in-flight"),
+                    "{shot:?}"
+                );
+            }
+        };
+        all_at_once((0..lanes.len()).flat_map(|nth| [race(&one, nth), race(&two, nth)])).await;
+        let runs = audit(&two, &origin, lanes.into_iter().flatten().collect()).await;
+        assert_eq!(runs.len(), 320);
+        assert!(runs.values().all(|runs| *runs == 1), "{runs:?}");
+        for envoy in [&one, &two] {
+            assert_eq!(
+                (redirects(envoy).await, envoy.metric("store_errors").await),
+                (0, 0)
+            );
+            let (streams, operations) = (
+                envoy.stat("cluster.redis-link.upstream_rq_total").await,
+                envoy.stat("redis.redis.command.evalsha.total").await,
+            );
             assert!(
-                at_the_fault && range.contains(&slots.of(key)) && runs[*key] == 2,
-                "{key} ran {} times",
-                runs[*key]
+                operations > streams,
+                "{operations} operations on {streams} streams"
             );
         }
-        round += 1;
+        let keys = cluster.keys().await;
+        assert!(keys[..SHARDS].iter().all(|keys| *keys > 60), "{keys:?}");
+        assert_eq!(keys[..SHARDS].iter().sum::<usize>(), 320);
     }
-    for envoy in [&one, &two] {
-        println!("{:?}", envoy.stats("redis.redis.command.evalsha").await);
-        envoy.settled().await;
+
+    /// Nodes name themselves by a host name, so a redirect has to be resolved.
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn slots_that_move_under_load_lose_no_key_and_no_answer() {
+        const MOVED: Range<usize> = 1_000..1_060;
+        let by_name = [
+            "--cluster-announce-hostname",
+            "localhost",
+            "--cluster-preferred-endpoint-type",
+            "hostname",
+        ];
+        let (cluster, origin) = (RedisCluster::start(&by_name).await, Origin::start().await);
+        let (one, two) = tokio::join!(
+            envoy(&cluster, &origin, Pace::PATIENT, 2),
+            envoy(&cluster, &origin, Pace::PATIENT, 2)
+        );
+        let slots = slots_of_keys();
+        let some_move = move || slots.key_in(&if fastrand::bool() { MOVED } else { 0..SLOTS });
+        let load = Load::start(&[&one, &two], 16, usize::MAX, some_move);
+        load.wait(200, "load", |shot| shot.is_replay).await;
+        for slot in MOVED {
+            cluster.begin_move(slot, 0, 1).await;
+        }
+        let before = redirects(&one).await;
+        load.wait(
+            load.count(|shot| shot.is_replay) + 200,
+            "load while slots move",
+            |shot| shot.is_replay,
+        )
+        .await;
+        for slot in MOVED {
+            cluster.end_move(slot, 0, 1).await;
+        }
+        let end = load.count(|shot| shot.is_replay);
+        load.wait(end + 200, "load after it", |shot| shot.is_replay)
+            .await;
+        let shots = load.end().await;
+        let redirected = redirects(&one).await + redirects(&two).await;
+        println!(
+            "moved 60 slots: {:?}, {redirected} redirects",
+            summary(shots.iter())
+        );
+        assert!(
+            cluster.nodes[1]
+                .command("INFO commandstats")
+                .await
+                .contains("cmdstat_asking")
+        );
+        assert!(
+            cluster.nodes[0]
+                .command("INFO errorstats")
+                .await
+                .contains("errorstat_ASK")
+        );
+        assert!(redirects(&one).await > before);
+        for envoy in [&one, &two] {
+            assert_eq!(
+                envoy
+                    .stat("cluster.redis.upstream_internal_redirect_failed_total")
+                    .await,
+                0
+            );
+            assert_eq!(
+                envoy.metric("store_errors").await,
+                0,
+                "{}",
+                envoy.log_text()
+            );
+        }
+        assert!(
+            shots.iter().all(|shot| shot.status == 200),
+            "{:?}",
+            summary(shots.iter())
+        );
+        let runs = audit(&one, &origin, keys_of(&shots)).await;
+        assert!(runs.values().all(|runs| *runs == 1), "{runs:?}");
+        // Envoy refreshes its slot map and uses the new owner directly.
+        let (slots, mut client) = (
+            slots_of_keys(),
+            Client::connect(one.addr(), Protocol::Http1).await,
+        );
+        eventually("no redirect any more", async || {
+            let before = redirects(&one).await;
+            for _ in 0..8 {
+                assert_eq!(shoot(&mut client, &slots.key_in(&MOVED)).await.status, 200);
+            }
+            redirects(&one).await == before
+        })
+        .await;
+    }
+}
+
+/// `make chaos` runs these tests for longer.
+mod storms {
+    use super::*;
+
+    /// Primaries crash and hang under load, and replicas take over. Only keys whose acknowledged writes were not
+    /// replicated may run once more.
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn storm_of_failovers_runs_nothing_twice_but_what_a_primary_took_with_it() {
+        let minutes: Option<u64> = std::env::var("CHAOS_MINUTES")
+            .ok()
+            .and_then(|minutes| minutes.parse().ok());
+        let end = Instant::now() + Duration::from_secs(minutes.unwrap_or(0) * 20);
+        let (mut cluster, origin, slots) = (
+            RedisCluster::start(&[]).await,
+            Origin::start().await,
+            slots_of_keys(),
+        );
+        let (one, two) = tokio::join!(
+            envoy(&cluster, &origin, Pace::CLUSTER, 2),
+            envoy(&cluster, &origin, Pace::CLUSTER, 2)
+        );
+        let mut round = 0;
+        while round < 2 || Instant::now() < end {
+            let (shard, dies) = (round % SHARDS, round % 2 == 0);
+            let range = shard * SLOTS / SHARDS..(shard + 1) * SLOTS / SHARDS;
+            let old = cluster.owner_of(range.start).await;
+            let new = (old + SHARDS) % (2 * SHARDS);
+            let load = Load::start(&[&one, &two], 16, 400, unique_key);
+            load.wait(300, "load", |shot| shot.is_replay).await;
+            let fault = Instant::now();
+            if dies {
+                cluster.nodes[old].kill();
+            } else {
+                cluster.nodes[old].pause();
+            }
+            let gone = Instant::now();
+            eventually("the replica takes over", async || {
+                cluster.owner_of(range.start).await == new
+            })
+            .await;
+            let elected = fault.elapsed();
+            let is_hit = |shot: &Shot| range.contains(&slots.of(&shot.key));
+            load.wait(50, "the shard is back", |shot| {
+                shot.at > fault + elected && shot.status == 200 && is_hit(shot)
+            })
+            .await;
+            if dies {
+                cluster.nodes[old].restart().await;
+            } else {
+                cluster.nodes[old].resume();
+            }
+            cluster.wait_replicas().await;
+            let shots = load.end().await;
+            let after = |shot: &&Shot| shot.at > fault;
+            let back = shots
+                .iter()
+                .filter(after)
+                .filter(|shot| is_hit(shot) && shot.status == 200 && !shot.is_replay);
+            let back = back.map(|shot| shot.at + shot.took - fault).min().unwrap();
+            println!(
+                "round {round}: shard {shard} {}, replica elected after {elected:?}, first answer after {back:?}",
+                if dies { "killed" } else { "paused" }
+            );
+            println!(
+                "  its keys     {:?}",
+                summary(shots.iter().filter(after).filter(|shot| is_hit(shot)))
+            );
+            println!(
+                "  other shards {:?}",
+                summary(shots.iter().filter(after).filter(|shot| !is_hit(shot)))
+            );
+            assert!(back < Duration::from_secs(10), "{back:?}");
+            let refused = shots
+                .iter()
+                .filter(after)
+                .filter(|shot| is_hit(shot) && shot.status == 503)
+                .count();
+            assert!(refused > 0, "nobody noticed");
+            let runs = audit(&one, &origin, keys_of(&shots)).await;
+            let again: Vec<&String> = runs
+                .iter()
+                .filter(|(_, runs)| **runs != 1)
+                .map(|(key, _)| key)
+                .collect();
+            println!("  {} keys, {} ran again", runs.len(), again.len());
+            for key in &again {
+                let at_the_fault = shots.iter().any(|shot| {
+                    shot.key == **key
+                        && shot.at < gone
+                        && shot.at + shot.took + Duration::from_secs(1) > fault
+                });
+                assert!(
+                    at_the_fault && range.contains(&slots.of(key)) && runs[*key] == 2,
+                    "{key} ran {} times",
+                    runs[*key]
+                );
+            }
+            round += 1;
+        }
+        for envoy in [&one, &two] {
+            println!("{:?}", envoy.stats("redis.redis.command.evalsha").await);
+            envoy.settled().await;
+        }
     }
 }

@@ -60,44 +60,6 @@ async fn a_redis_that_evicts_is_told_of_with_what_to_set() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_acl_without_info_and_a_redis_that_is_gone_are_no_store_errors() {
-    let mut redis =
-        Redis::start_with(&["--maxmemory", "100mb", "--maxmemory-policy", "allkeys-lru"]).await;
-    let reply = redis.command("ACL SETUSER default -info").await;
-    assert!(reply.starts_with("+OK"), "{reply}");
-    let (origin, envoy) = world(&redis, Wasm::TestHooks).await;
-    assert_runs_once(&envoy, &origin, "/pay").await;
-    envoy
-        .wait_log("Redis: whether it evicts records is unknown", PATIENCE)
-        .await;
-    assert_runs_once(&envoy, &origin, "/pay").await;
-    let counts = (
-        envoy.metric("redis.evicting").await,
-        envoy.metric("store_errors").await,
-    );
-    assert_eq!((counts, envoy.log_contains(TOLD)), ((0, 0), false));
-
-    // Without the ACL, the check succeeds. The gauge then survives a Redis outage.
-    redis.restart().await;
-    eventually("it is found out", async || {
-        let (key, request) = new_payment("/pay");
-        let _ = ask(&envoy, Protocol::Http1, &request).await;
-        assert!(origin.executions_of(&key) <= 1);
-        envoy.metric("redis.evicting").await == 1
-    })
-    .await;
-    redis.kill();
-    let gone = ask(
-        &envoy,
-        Protocol::Http1,
-        &Request::post("/pay").key(unique_key()),
-    )
-    .await;
-    assert_eq!(gone.status, 503);
-    assert_eq!(envoy.metric("redis.evicting").await, 1);
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_redis_that_hides_its_policy_is_warned_of_and_so_is_a_loss() {
     let redis = Redis::start_with(&["--rename-command", "INFO", ""]).await;
     let (origin, envoy) = world(&redis, Wasm::Dist).await;
@@ -123,4 +85,49 @@ async fn a_redis_that_hides_its_policy_is_warned_of_and_so_is_a_loss() {
         .wait_log("Redis: it has lost a record", PATIENCE)
         .await;
     assert_eq!(origin.executions_of(&key), 2);
+}
+
+/// `HOST=native` skips these tests. With the native module:
+///
+/// - Redis is reached by the module itself, not through Envoy's listeners.
+mod wasm_only {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn an_acl_without_info_and_a_redis_that_is_gone_are_no_store_errors() {
+        let mut redis =
+            Redis::start_with(&["--maxmemory", "100mb", "--maxmemory-policy", "allkeys-lru"]).await;
+        let reply = redis.command("ACL SETUSER default -info").await;
+        assert!(reply.starts_with("+OK"), "{reply}");
+        let (origin, envoy) = world(&redis, Wasm::TestHooks).await;
+        assert_runs_once(&envoy, &origin, "/pay").await;
+        envoy
+            .wait_log("Redis: whether it evicts records is unknown", PATIENCE)
+            .await;
+        assert_runs_once(&envoy, &origin, "/pay").await;
+        let counts = (
+            envoy.metric("redis.evicting").await,
+            envoy.metric("store_errors").await,
+        );
+        assert_eq!((counts, envoy.log_contains(TOLD)), ((0, 0), false));
+
+        // Without the ACL, the check succeeds. The gauge then survives a Redis outage.
+        redis.restart().await;
+        eventually("it is found out", async || {
+            let (key, request) = new_payment("/pay");
+            let _ = ask(&envoy, Protocol::Http1, &request).await;
+            assert!(origin.executions_of(&key) <= 1);
+            envoy.metric("redis.evicting").await == 1
+        })
+        .await;
+        redis.kill();
+        let gone = ask(
+            &envoy,
+            Protocol::Http1,
+            &Request::post("/pay").key(unique_key()),
+        )
+        .await;
+        assert_eq!(gone.status, 503);
+        assert_eq!(envoy.metric("redis.evicting").await, 1);
+    }
 }

@@ -224,13 +224,15 @@ async fn what_arrives_seconds_late_neither_holds_nor_revives_a_key() {
         );
         let mut keys = Vec::new();
         let mut running = Vec::new();
+        // No lease is renewed before this, however long the payments take to arrive.
+        let first_renewal = tokio::time::Instant::now() + RENEWED;
         for _ in 0..4 {
             let (key, request) = new_payment("/busy");
             running.push(begin(&envoy, Protocol::Http1, &request).await);
             keys.push((key, request, 2));
         }
         busy.wait_arrived(4, PATIENCE).await;
-        tokio::time::sleep(RENEWED - Duration::from_millis(50)).await;
+        tokio::time::sleep_until(first_renewal - Duration::from_millis(50)).await;
         let late = relay.late();
         assert!(relay.delay(delay) > 0);
         // Delay the claims of disconnecting clients, and then the renewals.

@@ -8,63 +8,6 @@ const LANES: usize = 8;
 const KEYS_OF_A_LANE: usize = 25;
 const RACERS: usize = 20;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn of_racing_duplicates_on_two_envoys_one_runs() {
-    let world =
-        Deployment::start(Store::Redis, default_plugin(), |builder| builder.workers(4)).await;
-    let lanes = (0..LANES).map(async |_| {
-        let connect = |racer: usize| {
-            Client::connect(
-                world.envoys[racer % 2].addr(),
-                Protocol::BOTH[racer / 2 % 2],
-            )
-        };
-        let mut racers = all_at_once((0..RACERS).map(connect)).await;
-        for _ in 0..KEYS_OF_A_LANE {
-            let (key, request) = new_payment("/pay");
-            let answers = all_at_once(racers.iter_mut().map(|racer| racer.send(&request))).await;
-            let (firsts, others): (Vec<_>, Vec<_>) = answers
-                .into_iter()
-                .map(Result::unwrap)
-                .partition(Response::ran);
-            assert_eq!(
-                (world.origin.executions_of(&key), firsts.len()),
-                (1, 1),
-                "{key}"
-            );
-            for other in others {
-                assert!(
-                    other.replays(&firsts[0]) || other.kind() == refusal(409, "in-flight"),
-                    "{other:?}"
-                );
-            }
-        }
-    });
-    all_at_once(lanes).await;
-    assert!(world.metric("conflicts").await > 0, "no race at all");
-    assert!(
-        world
-            .redis
-            .as_ref()
-            .unwrap()
-            .command("DBSIZE")
-            .await
-            .starts_with(":200\r")
-    );
-    world.settled().await;
-    assert_eq!(world.metric("executed").await, 200);
-    assert_eq!(
-        (
-            world.metric("store_errors").await,
-            world.metric("stale_writes").await
-        ),
-        (0, 0)
-    );
-    for envoy in &world.envoys {
-        assert!(envoy.workers_that_served().await >= 2);
-    }
-}
-
 /// Asserts that a misconfigured link refuses in time, executes nothing, and logs the cause.
 async fn is_named(cluster: &str, says: &[&str], change: impl Fn(&str, &mut Value)) {
     let (redis, origin) = (Redis::start().await, Origin::start().await);
@@ -94,39 +37,109 @@ async fn is_named(cluster: &str, says: &[&str], change: impl Fn(&str, &mut Value
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_mistake_in_the_link_is_named() {
-    const FILTERS: &str = "/typed_extension_protocol_options/envoy.extensions.upstreams.http.v3.HttpProtocolOptions/http_filters";
-    const WRONG_WAY: [&str; 2] = [
-        "nothing was answered on the stream to Redis",
-        "a reply on the stream to Redis was not the expected one",
-    ];
-    tokio::join!(
-        is_named(
-            "no-such-cluster",
-            &["Envoy has no cluster of the name in store.redis.cluster"],
-            |_, _| ()
-        ),
-        is_named("origin", &WRONG_WAY, |_, _| ()),
-        is_named("redis", &WRONG_WAY, |_, _| ()),
-        is_named("redis-link", &WRONG_WAY, |name, part| {
-            if name == "link_cluster" {
-                let filters = part
-                    .pointer_mut(FILTERS)
-                    .and_then(Value::as_array_mut)
-                    .unwrap();
-                assert_eq!(filters.remove(0)["name"], "framing");
-            }
-        }),
-        is_named("redis-link", &WRONG_WAY, |name, part| {
-            if name == "link_cluster" {
-                assert!(
-                    part.as_object_mut()
-                        .unwrap()
-                        .remove("upstream_config")
-                        .is_some()
+/// `HOST=native` skips these tests. With the native module:
+///
+/// - Redis is reached by the module itself, not through Envoy's listeners.
+mod wasm_only {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_mistake_in_the_link_is_named() {
+        const FILTERS: &str = "/typed_extension_protocol_options/envoy.extensions.upstreams.http.v3.HttpProtocolOptions/http_filters";
+        const WRONG_WAY: [&str; 2] = [
+            "nothing was answered on the stream to Redis",
+            "a reply on the stream to Redis was not the expected one",
+        ];
+        tokio::join!(
+            is_named(
+                "no-such-cluster",
+                &["Envoy has no cluster of the name in store.redis.cluster"],
+                |_, _| ()
+            ),
+            is_named("origin", &WRONG_WAY, |_, _| ()),
+            is_named("redis", &WRONG_WAY, |_, _| ()),
+            is_named("redis-link", &WRONG_WAY, |name, part| {
+                if name == "link_cluster" {
+                    let filters = part
+                        .pointer_mut(FILTERS)
+                        .and_then(Value::as_array_mut)
+                        .unwrap();
+                    assert_eq!(filters.remove(0)["name"], "framing");
+                }
+            }),
+            is_named("redis-link", &WRONG_WAY, |name, part| {
+                if name == "link_cluster" {
+                    assert!(
+                        part.as_object_mut()
+                            .unwrap()
+                            .remove("upstream_config")
+                            .is_some()
+                    );
+                }
+            }),
+        );
+    }
+}
+
+/// `make test-repeats` also runs these tests with one Envoy of each build.
+mod both_builds {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn of_racing_duplicates_on_two_envoys_one_runs() {
+        let world =
+            Deployment::start(Store::Redis, default_plugin(), |builder| builder.workers(4)).await;
+        let lanes = (0..LANES).map(async |_| {
+            let connect = |racer: usize| {
+                Client::connect(
+                    world.envoys[racer % 2].addr(),
+                    Protocol::BOTH[racer / 2 % 2],
+                )
+            };
+            let mut racers = all_at_once((0..RACERS).map(connect)).await;
+            for _ in 0..KEYS_OF_A_LANE {
+                let (key, request) = new_payment("/pay");
+                let answers =
+                    all_at_once(racers.iter_mut().map(|racer| racer.send(&request))).await;
+                let (firsts, others): (Vec<_>, Vec<_>) = answers
+                    .into_iter()
+                    .map(Result::unwrap)
+                    .partition(Response::ran);
+                assert_eq!(
+                    (world.origin.executions_of(&key), firsts.len()),
+                    (1, 1),
+                    "{key}"
                 );
+                for other in others {
+                    assert!(
+                        other.replays(&firsts[0]) || other.kind() == refusal(409, "in-flight"),
+                        "{other:?}"
+                    );
+                }
             }
-        }),
-    );
+        });
+        all_at_once(lanes).await;
+        assert!(world.metric("conflicts").await > 0, "no race at all");
+        assert!(
+            world
+                .redis
+                .as_ref()
+                .unwrap()
+                .command("DBSIZE")
+                .await
+                .starts_with(":200\r")
+        );
+        world.settled().await;
+        assert_eq!(world.metric("executed").await, 200);
+        assert_eq!(
+            (
+                world.metric("store_errors").await,
+                world.metric("stale_writes").await
+            ),
+            (0, 0)
+        );
+        for envoy in &world.envoys {
+            assert!(envoy.workers_that_served().await >= 2);
+        }
+    }
 }

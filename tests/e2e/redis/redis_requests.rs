@@ -124,143 +124,6 @@ fn patient_processor() -> Server {
     })
 }
 
-/// A body is held while Redis is slow, then forwarded entirely or not at all.
-/// On a large duplicate, see tetratelabs/proxy-wasm-go-sdk#278 and proxy-wasm/proxy-wasm-cpp-host#417.
-/// On an upload that waited for its claim, see Kuadrant/wasm-shim#388 and envoyproxy/envoy#46842.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn bodies_are_held_while_redis_is_slow_and_go_on_whole_or_not_at_all() {
-    let (redis, origin) = (Redis::start().await, Origin::start().await);
-    let processor = json!({
-        "name": "ext_proc",
-        "typed_config": {
-            "@type": "type.googleapis.com/envoy.extensions.filters.http.ext_proc.v3.ExternalProcessor",
-            "grpc_service": {"envoy_grpc": {"cluster_name": "processor"}},
-            "message_timeout": "10s",
-            "processing_mode": {
-                "request_header_mode": "SKIP", "response_header_mode": "SKIP", "request_body_mode": "STREAMED"
-            }
-        }
-    });
-    let server = patient_processor();
-    let processing = envoy::config::cluster("processor", server.addr, true);
-    let plugin = plugin_with(json!({"max_request_body_bytes": 2 << 20}));
-    let envoy = envoy(&redis, plugin, |builder| {
-        builder
-            .origin_addr(origin.addr())
-            .filters_after(vec![processor])
-            .extra_cluster(processing)
-            .per_connection_buffer_limit_bytes(4 << 20)
-    })
-    .await;
-    warm(&envoy).await;
-    let mut rng = Rng::new(6);
-    for proto in Protocol::BOTH {
-        for (length, chunk) in [(1_600_000, 16_384), (900 << 10, 8192), (160_000, 1000)] {
-            let what = format!("{proto:?} {length}");
-            let key = unique_key();
-            let body = rng.bytes(length);
-            let request = Request::post("/large")
-                .key(&key)
-                .body(&body)
-                .chunked(&[chunk]);
-            let mut other = request.clone();
-            *other.body.last_mut().unwrap() ^= 1;
-            let mut first: Option<Response> = None;
-            for (request, duplicate) in [(&request, false), (&request, true), (&other, true)] {
-                let (asked, sent) = (envoy.stat(ASKED).await, envoy.stat(SENT).await);
-                redis.pause();
-                let pending = tokio::spawn({
-                    let (addr, request) = (envoy.addr(), request.clone());
-                    async move { send_once(addr, proto, &request).await }
-                });
-                envoy.wait_stat(ASKED, asked + 1, PATIENCE).await;
-                assert_eq!(envoy.stat(SENT).await, sent, "{what}");
-                redis.resume();
-                let answer = pending.await.unwrap().unwrap();
-                assert_eq!(
-                    envoy.stat(SENT).await,
-                    sent + u64::from(!duplicate),
-                    "{what}"
-                );
-                match &first {
-                    None => {
-                        assert!(answer.ran(), "{what}: {answer:?}");
-                        let seen = origin.requests().pop().unwrap();
-                        assert!(
-                            seen.complete && seen.body == body,
-                            "{what}: {} bytes",
-                            seen.body.len()
-                        );
-                        first = Some(answer);
-                    }
-                    Some(first) if request.body == body => {
-                        assert_eq!(
-                            (answer.is_replay(), &answer.body),
-                            (true, &first.body),
-                            "{what}"
-                        );
-                    }
-                    Some(_) => assert_eq!(answer.kind(), refusal(422, "mismatch"), "{what}"),
-                }
-                assert_eq!(origin.executions_of(&key), 1, "{what}");
-            }
-        }
-    }
-    assert!(!envoy.has_trapped(), "{}", envoy.log_text());
-}
-
-/// A callout that fails immediately because a cluster has no hosts is a store failure.
-/// See istio/istio#31194.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_way_to_redis_without_hosts_is_a_store_failure() {
-    let (redis, origin) = (Redis::start().await, Origin::start().await);
-    let cases = [
-        ("link_cluster", "deny"),
-        ("link_cluster", "allow"),
-        ("redis_cluster", "deny"),
-    ];
-    all_at_once(cases.map(async |(empty, on_store_error)| {
-        let mut plugin = on_redis(default_plugin(), Pace::BRISK);
-        plugin["on_store_error"] = json!(on_store_error);
-        let builder = Envoy::builder()
-            .workers(1)
-            .plugin(plugin)
-            .origin_addr(origin.addr());
-        let envoy = with_changed_link(builder, redis.addr(), |name, part| {
-            if name == empty {
-                part["load_assignment"]["endpoints"] = json!([]);
-            }
-        })
-        .start()
-        .await;
-        for proto in Protocol::BOTH {
-            let what = format!("{empty} {on_store_error} {proto:?}");
-            let (key, request) = new_payment("/pay");
-            for runs in 1..=2 {
-                let answer = ask(&envoy, proto, &request).await;
-                if on_store_error == "deny" {
-                    assert_eq!(
-                        answer.kind(),
-                        refusal(503, "store-unavailable"),
-                        "{what}: {answer:?}"
-                    );
-                    assert_eq!(origin.executions_of(&key), 0, "{what}");
-                } else {
-                    let mark = answer.header("idempotency-protection");
-                    assert_eq!(
-                        (answer.status, mark),
-                        (200, Some("none")),
-                        "{what}: {answer:?}"
-                    );
-                    assert_eq!(origin.executions_of(&key), runs, "{what}");
-                }
-            }
-        }
-        assert!(!envoy.has_trapped(), "{empty}: {}", envoy.log_text());
-    }))
-    .await;
-}
-
 /// A headers-only claim may be answered at any point of the body, and nothing is lost.
 /// See proxy-wasm/proxy-wasm-rust-sdk#54 and proxy-wasm/proxy-wasm-rust-sdk#43.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -360,4 +223,148 @@ async fn records_of_every_size_come_back_from_redis_whole() {
         (0, 0)
     );
     world.settled().await;
+}
+
+/// `HOST=native` skips these tests. With the native module:
+///
+/// - Redis is reached by the module itself, not through Envoy's listeners.
+mod wasm_only {
+    use super::*;
+
+    /// A callout that fails immediately because a cluster has no hosts is a store failure.
+    /// See istio/istio#31194.
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_way_to_redis_without_hosts_is_a_store_failure() {
+        let (redis, origin) = (Redis::start().await, Origin::start().await);
+        let cases = [
+            ("link_cluster", "deny"),
+            ("link_cluster", "allow"),
+            ("redis_cluster", "deny"),
+        ];
+        all_at_once(cases.map(async |(empty, on_store_error)| {
+            let mut plugin = on_redis(default_plugin(), Pace::BRISK);
+            plugin["on_store_error"] = json!(on_store_error);
+            let builder = Envoy::builder()
+                .workers(1)
+                .plugin(plugin)
+                .origin_addr(origin.addr());
+            let envoy = with_changed_link(builder, redis.addr(), |name, part| {
+                if name == empty {
+                    part["load_assignment"]["endpoints"] = json!([]);
+                }
+            })
+            .start()
+            .await;
+            for proto in Protocol::BOTH {
+                let what = format!("{empty} {on_store_error} {proto:?}");
+                let (key, request) = new_payment("/pay");
+                for runs in 1..=2 {
+                    let answer = ask(&envoy, proto, &request).await;
+                    if on_store_error == "deny" {
+                        assert_eq!(
+                            answer.kind(),
+                            refusal(503, "store-unavailable"),
+                            "{what}: {answer:?}"
+                        );
+                        assert_eq!(origin.executions_of(&key), 0, "{what}");
+                    } else {
+                        let mark = answer.header("idempotency-protection");
+                        assert_eq!(
+                            (answer.status, mark),
+                            (200, Some("none")),
+                            "{what}: {answer:?}"
+                        );
+                        assert_eq!(origin.executions_of(&key), runs, "{what}");
+                    }
+                }
+            }
+            assert!(!envoy.has_trapped(), "{empty}: {}", envoy.log_text());
+        }))
+        .await;
+    }
+
+    /// A body is held while Redis is slow, then forwarded entirely or not at all.
+    /// On a large duplicate, see tetratelabs/proxy-wasm-go-sdk#278 and proxy-wasm/proxy-wasm-cpp-host#417.
+    /// On an upload that waited for its claim, see Kuadrant/wasm-shim#388 and envoyproxy/envoy#46842.
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn bodies_are_held_while_redis_is_slow_and_go_on_whole_or_not_at_all() {
+        let (redis, origin) = (Redis::start().await, Origin::start().await);
+        let processor = json!({
+            "name": "ext_proc",
+            "typed_config": {
+                "@type": "type.googleapis.com/envoy.extensions.filters.http.ext_proc.v3.ExternalProcessor",
+                "grpc_service": {"envoy_grpc": {"cluster_name": "processor"}},
+                "message_timeout": "10s",
+                "processing_mode": {
+                    "request_header_mode": "SKIP", "response_header_mode": "SKIP", "request_body_mode": "STREAMED"
+                }
+            }
+        });
+        let server = patient_processor();
+        let processing = envoy::config::cluster("processor", server.addr, true);
+        let plugin = plugin_with(json!({"max_request_body_bytes": 2 << 20}));
+        let envoy = envoy(&redis, plugin, |builder| {
+            builder
+                .origin_addr(origin.addr())
+                .filters_after(vec![processor])
+                .extra_cluster(processing)
+                .per_connection_buffer_limit_bytes(4 << 20)
+        })
+        .await;
+        warm(&envoy).await;
+        let mut rng = Rng::new(6);
+        for proto in Protocol::BOTH {
+            for (length, chunk) in [(1_600_000, 16_384), (900 << 10, 8192), (160_000, 1000)] {
+                let what = format!("{proto:?} {length}");
+                let key = unique_key();
+                let body = rng.bytes(length);
+                let request = Request::post("/large")
+                    .key(&key)
+                    .body(&body)
+                    .chunked(&[chunk]);
+                let mut other = request.clone();
+                *other.body.last_mut().unwrap() ^= 1;
+                let mut first: Option<Response> = None;
+                for (request, duplicate) in [(&request, false), (&request, true), (&other, true)] {
+                    let (asked, sent) = (envoy.stat(ASKED).await, envoy.stat(SENT).await);
+                    redis.pause();
+                    let pending = tokio::spawn({
+                        let (addr, request) = (envoy.addr(), request.clone());
+                        async move { send_once(addr, proto, &request).await }
+                    });
+                    envoy.wait_stat(ASKED, asked + 1, PATIENCE).await;
+                    assert_eq!(envoy.stat(SENT).await, sent, "{what}");
+                    redis.resume();
+                    let answer = pending.await.unwrap().unwrap();
+                    assert_eq!(
+                        envoy.stat(SENT).await,
+                        sent + u64::from(!duplicate),
+                        "{what}"
+                    );
+                    match &first {
+                        None => {
+                            assert!(answer.ran(), "{what}: {answer:?}");
+                            let seen = origin.requests().pop().unwrap();
+                            assert!(
+                                seen.complete && seen.body == body,
+                                "{what}: {} bytes",
+                                seen.body.len()
+                            );
+                            first = Some(answer);
+                        }
+                        Some(first) if request.body == body => {
+                            assert_eq!(
+                                (answer.is_replay(), &answer.body),
+                                (true, &first.body),
+                                "{what}"
+                            );
+                        }
+                        Some(_) => assert_eq!(answer.kind(), refusal(422, "mismatch"), "{what}"),
+                    }
+                    assert_eq!(origin.executions_of(&key), 1, "{what}");
+                }
+            }
+        }
+        assert!(!envoy.has_trapped(), "{}", envoy.log_text());
+    }
 }

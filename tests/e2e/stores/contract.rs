@@ -74,25 +74,6 @@ impl suite::Subject for Driven {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_store_contract_holds_through_the_compiled_filter_on_every_worker() {
-    let envoy = driver().await;
-    let addr = envoy.addr();
-    tokio::task::spawn_blocking(move || {
-        // Twice on one table: a case relies on nothing that is in the store already.
-        let mut subject = Driven {
-            wires: (0..12).map(|_| Wire::connect(addr)).collect(),
-            now_ms: 1_000_000,
-        };
-        suite::run_all(&mut subject);
-        suite::run_all(&mut subject);
-    })
-    .await
-    .unwrap();
-    assert!(envoy.workers_that_served().await >= 2);
-    assert_eq!(envoy.stat("http.main.downstream_rq_5xx").await, 0);
-}
-
 /// Callers of each key, on a connection each.
 const CALLERS: usize = 8;
 const KEYS: usize = 500;
@@ -169,18 +150,43 @@ fn winners(replies: &[Vec<ClaimReply>]) -> Vec<usize> {
     replies.iter().map(winner).collect()
 }
 
-/// No claim is won twice, and a released key, whose place the host never forgets, is won once again.
-/// See `shared_data.cc` in proxy-wasm/proxy-wasm-cpp-host.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn of_racing_claims_exactly_one_is_claimed() {
-    let envoy = driver().await;
-    let addr = envoy.addr();
-    let hold = |key: usize, round: usize, caller: usize| ClaimRef {
-        // As evenly spread as real keys are.
-        key: StoreKey::from_bytes(Rng::new(key as u64).bytes(32).try_into().unwrap()),
-        ..record::claim_ref(0, u8::try_from(round * CALLERS + caller).unwrap())
-    };
-    tokio::task::spawn_blocking(move || {
+/// `HOST=native` skips these tests. With the native module:
+///
+/// - The embedded store is a table of its own, which takes new limits at once.
+mod wasm_only {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn the_store_contract_holds_through_the_compiled_filter_on_every_worker() {
+        let envoy = driver().await;
+        let addr = envoy.addr();
+        tokio::task::spawn_blocking(move || {
+            // Twice on one table: a case relies on nothing that is in the store already.
+            let mut subject = Driven {
+                wires: (0..12).map(|_| Wire::connect(addr)).collect(),
+                now_ms: 1_000_000,
+            };
+            suite::run_all(&mut subject);
+            suite::run_all(&mut subject);
+        })
+        .await
+        .unwrap();
+        assert!(envoy.workers_that_served().await >= 2);
+        assert_eq!(envoy.stat("http.main.downstream_rq_5xx").await, 0);
+    }
+
+    /// No claim is won twice, and a released key, whose place the host never forgets, is won once again.
+    /// See `shared_data.cc` in proxy-wasm/proxy-wasm-cpp-host.
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn of_racing_claims_exactly_one_is_claimed() {
+        let envoy = driver().await;
+        let addr = envoy.addr();
+        let hold = |key: usize, round: usize, caller: usize| ClaimRef {
+            // As evenly spread as real keys are.
+            key: StoreKey::from_bytes(Rng::new(key as u64).bytes(32).try_into().unwrap()),
+            ..record::claim_ref(0, u8::try_from(round * CALLERS + caller).unwrap())
+        };
+        tokio::task::spawn_blocking(move || {
         let first = winners(&fire(addr, |key, caller| {
             record::claim(&hold(key, 1, caller))
         }));
@@ -221,6 +227,7 @@ async fn of_racing_claims_exactly_one_is_claimed() {
     })
     .await
     .unwrap();
-    assert!(envoy.workers_that_served().await >= 2);
-    assert_eq!(envoy.stat("http.main.downstream_rq_5xx").await, 0);
+        assert!(envoy.workers_that_served().await >= 2);
+        assert_eq!(envoy.stat("http.main.downstream_rq_5xx").await, 0);
+    }
 }

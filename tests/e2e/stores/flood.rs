@@ -62,82 +62,87 @@ async fn flooded(plugin: Value, answering: &Server) -> (Envoy, Origin) {
         .await
 }
 
-/// The flood uses HTTP/1.1 pipelining for speed. The claims that must survive it use both protocols.
-/// See envoyproxy/envoy#28339, envoyproxy/envoy#17217 and gofiber/fiber#3262.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn floods_of_distinct_keys_leave_memory_bounded_and_live_claims_alone() {
-    const MAX_RECORDS: u64 = 10_000;
-    // The table is full after some 15,000 keys. From then on nothing may grow: not over the 90,000 keys that end the
-    // first flood, nor over the second flood.
-    const PARTS: [(&str, u64); 3] = [
-        ("the first quarter", 30_000),
-        ("the first flood", 90_000),
-        ("the second flood", 20_000),
-    ];
-    let mut plugin = plugin_with(json!({"lock_ttl": "4s"}));
-    plugin["store"]["shared_data"] =
-        json!({"max_records": MAX_RECORDS, "when_full": "evict_completed"});
-    let answering = frames::start(|stream| frames::ok(stream, BODY.as_bytes()));
-    let (envoy, origin) = flooded(plugin, &answering).await;
-    let barrier = origin.hold("/held");
-    let mut live = Vec::new();
-    for proto in Protocol::BOTH {
-        let (key, request) = new_payment("/held");
-        let pending = begin(&envoy, proto, &request).await;
-        live.push((proto, key, request, pending));
-    }
-    barrier.wait_arrived(live.len(), PATIENCE).await;
+/// `make test-rest` leaves these tests to `make test-repeats`, because they take longest.
+mod longest {
+    use super::*;
 
-    let mut sent = 0;
-    let mut memory = Vec::new();
-    for (number, (name, count)) in PARTS.into_iter().enumerate() {
-        let (fine, took) = flood(envoy.addr(), ["a", "b", "c"][number], count).await;
-        assert_eq!(
-            fine, count,
-            "{name}: every request is answered by the upstream"
-        );
-        sent += count;
-        let rss = envoy.rss_bytes();
-        println!(
-            "{name}: {count} keys in {took:.1?}, {:.0}/s; evictions {}, RSS {:.1} MiB",
-            count as f64 / took.as_secs_f64(),
-            envoy.metric("evictions").await,
-            rss as f64 / f64::from(1 << 20)
-        );
-        memory.push(rss);
-        for (proto, key, request, _) in &live {
-            let duplicate = ask(&envoy, *proto, request).await;
-            assert_eq!(
-                duplicate.kind(),
-                refusal(409, "in-flight"),
-                "{name}, {proto:?}: {duplicate:?}"
-            );
-            assert_eq!(origin.executions_of(key), 1);
+    /// The flood uses HTTP/1.1 pipelining for speed. The claims that must survive it use both protocols.
+    /// See envoyproxy/envoy#28339, envoyproxy/envoy#17217 and gofiber/fiber#3262.
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn floods_of_distinct_keys_leave_memory_bounded_and_live_claims_alone() {
+        const MAX_RECORDS: u64 = 10_000;
+        // The table is full after some 15,000 keys. From then on nothing may grow: not over the 90,000 keys that end the
+        // first flood, nor over the second flood.
+        const PARTS: [(&str, u64); 3] = [
+            ("the first quarter", 30_000),
+            ("the first flood", 90_000),
+            ("the second flood", 20_000),
+        ];
+        let mut plugin = plugin_with(json!({"lock_ttl": "4s"}));
+        plugin["store"]["shared_data"] =
+            json!({"max_records": MAX_RECORDS, "when_full": "evict_completed"});
+        let answering = frames::start(|stream| frames::ok(stream, BODY.as_bytes()));
+        let (envoy, origin) = flooded(plugin, &answering).await;
+        let barrier = origin.hold("/held");
+        let mut live = Vec::new();
+        for proto in Protocol::BOTH {
+            let (key, request) = new_payment("/held");
+            let pending = begin(&envoy, proto, &request).await;
+            live.push((proto, key, request, pending));
         }
-    }
-    assert_eq!(envoy.metric("executed").await, sent + 2);
-    assert_eq!(envoy.metric("store_full").await, 0);
-    assert_eq!(envoy.metric("stale_writes").await, 0);
-    let evictions = envoy.metric("evictions").await;
-    assert!(
-        (sent - 2 * MAX_RECORDS..sent).contains(&evictions),
-        "{evictions} evictions of {sent}"
-    );
-    for later in &memory[1..] {
-        assert!(
-            *later <= memory[0] + memory[0] / 25,
-            "memory grows: {memory:?}"
-        );
-    }
+        barrier.wait_arrived(live.len(), PATIENCE).await;
 
-    barrier.open();
-    for (proto, _, request, pending) in live {
-        let answer = pending.finish().await.unwrap();
-        assert_eq!(
-            (answer.status, answer.header("idempotent-replayed")),
-            (200, None),
-            "{proto:?}"
+        let mut sent = 0;
+        let mut memory = Vec::new();
+        for (number, (name, count)) in PARTS.into_iter().enumerate() {
+            let (fine, took) = flood(envoy.addr(), ["a", "b", "c"][number], count).await;
+            assert_eq!(
+                fine, count,
+                "{name}: every request is answered by the upstream"
+            );
+            sent += count;
+            let rss = envoy.rss_bytes();
+            println!(
+                "{name}: {count} keys in {took:.1?}, {:.0}/s; evictions {}, RSS {:.1} MiB",
+                count as f64 / took.as_secs_f64(),
+                envoy.metric("evictions").await,
+                rss as f64 / f64::from(1 << 20)
+            );
+            memory.push(rss);
+            for (proto, key, request, _) in &live {
+                let duplicate = ask(&envoy, *proto, request).await;
+                assert_eq!(
+                    duplicate.kind(),
+                    refusal(409, "in-flight"),
+                    "{name}, {proto:?}: {duplicate:?}"
+                );
+                assert_eq!(origin.executions_of(key), 1);
+            }
+        }
+        assert_eq!(envoy.metric("executed").await, sent + 2);
+        assert_eq!(envoy.metric("store_full").await, 0);
+        assert_eq!(envoy.metric("stale_writes").await, 0);
+        let evictions = envoy.metric("evictions").await;
+        assert!(
+            (sent - 2 * MAX_RECORDS..sent).contains(&evictions),
+            "{evictions} evictions of {sent}"
         );
-        assert_replayed(&envoy, &origin, proto, &request, &answer).await;
+        for later in &memory[1..] {
+            assert!(
+                *later <= memory[0] + memory[0] / 25,
+                "memory grows: {memory:?}"
+            );
+        }
+
+        barrier.open();
+        for (proto, _, request, pending) in live {
+            let answer = pending.finish().await.unwrap();
+            assert_eq!(
+                (answer.status, answer.header("idempotent-replayed")),
+                (200, None),
+                "{proto:?}"
+            );
+            assert_replayed(&envoy, &origin, proto, &request, &answer).await;
+        }
     }
 }

@@ -12,149 +12,6 @@ fn with_store(store: Value) -> Value {
     plugin
 }
 
-/// Starting empty would run live keys again.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_changed_geometry_is_refused_until_it_gets_a_namespace_of_its_own() {
-    let (mut envoy, origin) = Envoy::builder()
-        .plugin(with_store(json!({"max_records": 1000})))
-        .with_origin()
-        .await;
-    let payments = Protocol::BOTH.map(|proto| (proto, new_payment("/pay")));
-    let pay = async |envoy: &Envoy, is_replay: bool, runs: usize| {
-        for (proto, (key, request)) in &payments {
-            let answer = ask(envoy, *proto, request).await;
-            assert_eq!(
-                (answer.status, answer.is_replay(), origin.executions_of(key)),
-                (200, is_replay, runs)
-            );
-        }
-    };
-    pay(&envoy, false, 1).await;
-    let why = envoy
-        .reload_listener(with_store(json!({"max_records": 5000})))
-        .await
-        .unwrap_err();
-    for part in ["1000", "5000", "namespace", "restart Envoy"] {
-        assert!(why.contains(part), "{part:?} is not in {why}");
-    }
-    assert_eq!(envoy.stat("listener_manager.lds.update_rejected").await, 1);
-    pay(&envoy, true, 1).await;
-    // These settings do not affect the geometry.
-    let other_bounds =
-        json!({"max_records": 1000, "max_bytes": 67_108_864, "when_full": "evict_completed"});
-    envoy
-        .reload_listener(with_store(other_bounds))
-        .await
-        .unwrap();
-    pay(&envoy, true, 1).await;
-    envoy
-        .reload_listener(with_store(
-            json!({"max_records": 5000, "namespace": "larger"}),
-        ))
-        .await
-        .unwrap();
-    pay(&envoy, false, 2).await;
-    pay(&envoy, true, 2).await;
-    // The original table still exists.
-    envoy
-        .reload_listener(with_store(json!({"max_records": 1000})))
-        .await
-        .unwrap();
-    pay(&envoy, true, 2).await;
-}
-
-/// Three more listeners beside the main one, all in the main one's VM: another plugin name, another root id, and
-/// another plugin name with the main one's namespace.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn plugins_of_one_vm_share_records_only_where_they_name_one_namespace() {
-    let origin = Origin::start().await;
-    let builder = || Envoy::builder().workers(4).origin_addr(origin.addr());
-    let active = "wasm.envoy.wasm.runtime.v8.active";
-    let alone = builder().start().await.stat(active).await;
-    let mut builder = builder();
-    for (listener, name, root_id, store) in [
-        ("by_name", "other", "idempotency", json!({})),
-        ("by_root", "idempotency", "other", json!({})),
-        (
-            "joined",
-            "third",
-            "idempotency",
-            json!({"namespace": "joined"}),
-        ),
-        (
-            "joined_too",
-            "fourth",
-            "idempotency",
-            json!({"namespace": "joined"}),
-        ),
-    ] {
-        let mut filter = FilterSpec::new("idempotency", with_store(store));
-        (filter.plugin_name, filter.root_id) = (Some(name.to_owned()), root_id.to_owned());
-        builder = builder.listener(ListenerSpec::new(listener, Some(filter)));
-    }
-    let envoy = builder.start().await;
-    assert!(alone > 0);
-    assert_eq!(
-        envoy.stat(active).await,
-        alone,
-        "the listeners share their VMs"
-    );
-    for proto in Protocol::BOTH {
-        let (key, request) = new_payment("/pay");
-        let mut runs = 0;
-        for (name, shared) in [
-            ("main", false),
-            ("by_name", false),
-            ("by_root", false),
-            ("joined", false),
-            ("joined_too", true),
-        ] {
-            let first = send_once(envoy.addr_of(name), proto, &request)
-                .await
-                .unwrap();
-            assert_eq!(
-                (first.status, first.is_replay()),
-                (200, shared),
-                "{proto:?} {name}: {first:?}"
-            );
-            let retry = send_once(envoy.addr_of(name), proto, &request)
-                .await
-                .unwrap();
-            assert!(retry.replays(&first), "{proto:?} {name}");
-            runs += usize::from(!shared);
-            assert_eq!(origin.executions_of(&key), runs, "{proto:?} {name}");
-        }
-        // A key in flight in one namespace is free in another.
-        let barrier = origin.hold("/held");
-        let (key, request) = new_payment("/held");
-        let names = ["main", "by_name", "by_root", "joined"];
-        let start = async |name| {
-            Client::connect(envoy.addr_of(name), proto)
-                .await
-                .start(&request)
-                .await
-        };
-        let running = all_at_once(names.map(start)).await;
-        barrier.wait_arrived(names.len(), PATIENCE).await;
-        for name in names.into_iter().chain(["joined_too"]) {
-            let refused = send_once(envoy.addr_of(name), proto, &request)
-                .await
-                .unwrap();
-            assert_eq!(
-                refused.problem_type().as_deref(),
-                Some("in-flight"),
-                "{proto:?} {name}"
-            );
-        }
-        barrier.open();
-        for answer in running {
-            assert_eq!(answer.unwrap().finish().await.unwrap().status, 200);
-        }
-        assert_eq!(origin.executions_of(&key), names.len());
-    }
-    envoy.settled().await;
-}
-
 /// Sends each request `times` times at once over as many connections, and holds the winners at the barrier until all
 /// others were refused.
 async fn race(envoy: &Envoy, origin: &Origin, proto: Protocol, keys: usize, times: usize) {
@@ -240,4 +97,154 @@ async fn racing_duplicates_run_once_per_key_on_four_workers() {
     race(&envoy, &origin, Protocol::Http1, 25, 20).await;
     assert!(envoy.workers_that_served().await >= 2);
     envoy.assert_sound().await;
+}
+
+/// `HOST=native` skips these tests. With the native module:
+///
+/// - The embedded store is a table of its own, which takes new limits at once.
+mod wasm_only {
+    use super::*;
+
+    /// Starting empty would run live keys again.
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_changed_geometry_is_refused_until_it_gets_a_namespace_of_its_own() {
+        let (mut envoy, origin) = Envoy::builder()
+            .plugin(with_store(json!({"max_records": 1000})))
+            .with_origin()
+            .await;
+        let payments = Protocol::BOTH.map(|proto| (proto, new_payment("/pay")));
+        let pay = async |envoy: &Envoy, is_replay: bool, runs: usize| {
+            for (proto, (key, request)) in &payments {
+                let answer = ask(envoy, *proto, request).await;
+                assert_eq!(
+                    (answer.status, answer.is_replay(), origin.executions_of(key)),
+                    (200, is_replay, runs)
+                );
+            }
+        };
+        pay(&envoy, false, 1).await;
+        let why = envoy
+            .reload_listener(with_store(json!({"max_records": 5000})))
+            .await
+            .unwrap_err();
+        for part in ["1000", "5000", "namespace", "restart Envoy"] {
+            assert!(why.contains(part), "{part:?} is not in {why}");
+        }
+        assert_eq!(envoy.stat("listener_manager.lds.update_rejected").await, 1);
+        pay(&envoy, true, 1).await;
+        // These settings do not affect the geometry.
+        let other_bounds =
+            json!({"max_records": 1000, "max_bytes": 67_108_864, "when_full": "evict_completed"});
+        envoy
+            .reload_listener(with_store(other_bounds))
+            .await
+            .unwrap();
+        pay(&envoy, true, 1).await;
+        envoy
+            .reload_listener(with_store(
+                json!({"max_records": 5000, "namespace": "larger"}),
+            ))
+            .await
+            .unwrap();
+        pay(&envoy, false, 2).await;
+        pay(&envoy, true, 2).await;
+        // The original table still exists.
+        envoy
+            .reload_listener(with_store(json!({"max_records": 1000})))
+            .await
+            .unwrap();
+        pay(&envoy, true, 2).await;
+    }
+
+    /// Three more listeners beside the main one, all in the main one's VM: another plugin name, another root id, and
+    /// another plugin name with the main one's namespace.
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn plugins_of_one_vm_share_records_only_where_they_name_one_namespace() {
+        let origin = Origin::start().await;
+        let builder = || Envoy::builder().workers(4).origin_addr(origin.addr());
+        let active = "wasm.envoy.wasm.runtime.v8.active";
+        let alone = builder().start().await.stat(active).await;
+        let mut builder = builder();
+        for (listener, name, root_id, store) in [
+            ("by_name", "other", "idempotency", json!({})),
+            ("by_root", "idempotency", "other", json!({})),
+            (
+                "joined",
+                "third",
+                "idempotency",
+                json!({"namespace": "joined"}),
+            ),
+            (
+                "joined_too",
+                "fourth",
+                "idempotency",
+                json!({"namespace": "joined"}),
+            ),
+        ] {
+            let mut filter = FilterSpec::new("idempotency", with_store(store));
+            (filter.plugin_name, filter.root_id) = (Some(name.to_owned()), root_id.to_owned());
+            builder = builder.listener(ListenerSpec::new(listener, Some(filter)));
+        }
+        let envoy = builder.start().await;
+        assert!(alone > 0);
+        assert_eq!(
+            envoy.stat(active).await,
+            alone,
+            "the listeners share their VMs"
+        );
+        for proto in Protocol::BOTH {
+            let (key, request) = new_payment("/pay");
+            let mut runs = 0;
+            for (name, shared) in [
+                ("main", false),
+                ("by_name", false),
+                ("by_root", false),
+                ("joined", false),
+                ("joined_too", true),
+            ] {
+                let first = send_once(envoy.addr_of(name), proto, &request)
+                    .await
+                    .unwrap();
+                assert_eq!(
+                    (first.status, first.is_replay()),
+                    (200, shared),
+                    "{proto:?} {name}: {first:?}"
+                );
+                let retry = send_once(envoy.addr_of(name), proto, &request)
+                    .await
+                    .unwrap();
+                assert!(retry.replays(&first), "{proto:?} {name}");
+                runs += usize::from(!shared);
+                assert_eq!(origin.executions_of(&key), runs, "{proto:?} {name}");
+            }
+            // A key in flight in one namespace is free in another.
+            let barrier = origin.hold("/held");
+            let (key, request) = new_payment("/held");
+            let names = ["main", "by_name", "by_root", "joined"];
+            let start = async |name| {
+                Client::connect(envoy.addr_of(name), proto)
+                    .await
+                    .start(&request)
+                    .await
+            };
+            let running = all_at_once(names.map(start)).await;
+            barrier.wait_arrived(names.len(), PATIENCE).await;
+            for name in names.into_iter().chain(["joined_too"]) {
+                let refused = send_once(envoy.addr_of(name), proto, &request)
+                    .await
+                    .unwrap();
+                assert_eq!(
+                    refused.problem_type().as_deref(),
+                    Some("in-flight"),
+                    "{proto:?} {name}"
+                );
+            }
+            barrier.open();
+            for answer in running {
+                assert_eq!(answer.unwrap().finish().await.unwrap().status, 200);
+            }
+            assert_eq!(origin.executions_of(&key), names.len());
+        }
+        envoy.settled().await;
+    }
 }

@@ -154,35 +154,40 @@ async fn assert_all_are_served(envoy: &Envoy, origin: &Origin, count: usize, byt
     assert_eq!(origin.executions(|_| true), count + 1);
 }
 
-/// These are more than Envoy's default circuit breakers allow.
-#[tokio::test(flavor = "multi_thread")]
-async fn the_shipped_configuration_runs_over_a_thousand_detached_payments_of_one_caller() {
-    let origin = Origin::start().await;
-    let envoy = Envoy::shipped(shipped(
-        "envoy/detached.yaml",
-        &[("payments", &[origin.addr()])],
-    ))
-    .start()
-    .await;
-    assert_all_are_served(&envoy, &origin, 1_050, 200).await;
-}
+/// `make test-repeats` also runs these tests with the native module.
+mod also_native {
+    use super::*;
 
-#[tokio::test(flavor = "multi_thread")]
-async fn detached_payments_that_all_return_the_largest_response_keep_it_in_redis() {
-    let count =
-        std::env::var("IDEMPOTENCY_DETACHED_PAYMENTS").map_or(300, |count| count.parse().unwrap());
-    let (origin, redis) = (Origin::start().await, Redis::start().await);
-    let plugin = on_redis(detached_plugin(json!({})), Pace::PATIENT);
-    let builder = Envoy::builder()
-        .workers(1)
-        .plugin(plugin)
-        .origin_addr(origin.addr());
-    let envoy = linked(
-        with_execution(builder, &default_routes()),
-        redis.addr(),
-        Pace::PATIENT,
-    )
-    .start()
-    .await;
-    assert_all_are_served(&envoy, &origin, count, MAX_RESPONSE).await;
+    #[tokio::test(flavor = "multi_thread")]
+    async fn detached_payments_that_all_return_the_largest_response_keep_it_in_redis() {
+        let count = std::env::var("IDEMPOTENCY_DETACHED_PAYMENTS")
+            .map_or(300, |count| count.parse().unwrap());
+        let (origin, redis) = (Origin::start().await, Redis::start().await);
+        let plugin = on_redis(detached_plugin(json!({})), Pace::PATIENT);
+        let builder = Envoy::builder()
+            .workers(1)
+            .plugin(plugin)
+            .origin_addr(origin.addr());
+        let envoy = linked(
+            with_execution(builder, &default_routes()),
+            redis.addr(),
+            Pace::PATIENT,
+        )
+        .start()
+        .await;
+        assert_all_are_served(&envoy, &origin, count, MAX_RESPONSE).await;
+    }
+
+    /// These are more than Envoy's default circuit breakers allow.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn the_shipped_configuration_runs_over_a_thousand_detached_payments_of_one_caller() {
+        let origin = Origin::start().await;
+        let envoy = Envoy::shipped(shipped(
+            "envoy/detached.yaml",
+            &[("payments", &[origin.addr()])],
+        ))
+        .start()
+        .await;
+        assert_all_are_served(&envoy, &origin, 1_050, 200).await;
+    }
 }

@@ -150,40 +150,6 @@ fn from_environment(name: &str, default: u64) -> u64 {
     })
 }
 
-#[test]
-fn random_interleavings_break_no_guarantee() {
-    let (seed, runs) = (
-        from_environment("MODEL_SEED", 1),
-        from_environment("MODEL_RUNS", RUNS),
-    );
-    let steps = from_environment("MODEL_STEPS", STEPS);
-    println!("MODEL_SEED={seed} MODEL_RUNS={runs} MODEL_STEPS={steps}");
-    let (mut tally, mut most) = (Tally::new(), 0);
-    for seed in seed..seed.saturating_add(runs) {
-        match run(seed, steps, None) {
-            Ok((happened, executions)) => {
-                happened
-                    .into_iter()
-                    .for_each(|(what, times)| *tally.entry(what).or_default() += times);
-                most = most.max(executions);
-            }
-            Err(failure) => panic!("{failure}"),
-        }
-    }
-    println!("{tally:#?}\nat most {most} executions of one key");
-    // A model in which nothing happens proves nothing.
-    if runs >= RUNS && steps >= STEPS {
-        for what in HAPPENS {
-            assert!(
-                tally.get(what).is_some_and(|times| *times >= 5),
-                "{what}: {:?}",
-                tally.get(what)
-            );
-        }
-        assert!(most > 1, "no key was ever executed again");
-    }
-}
-
 const HAPPENS: [&str; 17] = [
     "a claim was handed over",
     "a client left",
@@ -210,5 +176,44 @@ fn a_seed_repeats_its_run() {
         let [first, second] =
             [(); 2].map(|()| run(seed, STEPS, None).map_err(|failure| failure.to_string()));
         assert_eq!(first, second);
+    }
+}
+
+/// `make test` leaves these tests to `make test-rest`, because of their sizes.
+mod large {
+    use super::*;
+
+    #[test]
+    fn random_interleavings_break_no_guarantee() {
+        let (seed, runs) = (
+            from_environment("MODEL_SEED", 1),
+            from_environment("MODEL_RUNS", RUNS),
+        );
+        let steps = from_environment("MODEL_STEPS", STEPS);
+        println!("MODEL_SEED={seed} MODEL_RUNS={runs} MODEL_STEPS={steps}");
+        let (mut tally, mut most) = (Tally::new(), 0);
+        for seed in seed..seed.saturating_add(runs) {
+            match run(seed, steps, None) {
+                Ok((happened, executions)) => {
+                    happened
+                        .into_iter()
+                        .for_each(|(what, times)| *tally.entry(what).or_default() += times);
+                    most = most.max(executions);
+                }
+                Err(failure) => panic!("{failure}"),
+            }
+        }
+        println!("{tally:#?}\nat most {most} executions of one key");
+        // A model in which nothing happens proves nothing.
+        if runs >= RUNS && steps >= STEPS {
+            for what in HAPPENS {
+                assert!(
+                    tally.get(what).is_some_and(|times| *times >= 5),
+                    "{what}: {:?}",
+                    tally.get(what)
+                );
+            }
+            assert!(most > 1, "no key was ever executed again");
+        }
     }
 }

@@ -81,32 +81,37 @@ async fn check<S: Store>(mut store: S, way: Way, short: &[[S::Fault; 2]]) {
     assert!(findings.are_none(), "{findings:#?}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn through_two_instances_of_run() {
-    check(
-        Servers::start().await,
-        Way::Run,
-        &[
-            [Failover, Reload],
-            [Full, Stop],
-            [ReadOnly, Kill],
-            [Password, Stall],
-        ],
-    )
-    .await;
-}
+/// `make test-rest` leaves these tests to `make test-repeats`, because they take longest.
+mod longest {
+    use super::*;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn through_two_store_services() {
-    check(
-        Servers::start().await,
-        Way::Service,
-        &[
-            [Failover, Kill],
-            [Password, Crash],
-            [Full, Reload],
-            [Stall, Stop],
-        ],
-    )
-    .await;
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn through_two_instances_of_run() {
+        check(
+            Servers::start().await,
+            Way::Run,
+            &[
+                [Failover, Reload],
+                [Full, Stop],
+                [ReadOnly, Kill],
+                [Password, Stall],
+            ],
+        )
+        .await;
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn through_two_store_services() {
+        check(
+            Servers::start().await,
+            Way::Service,
+            &[
+                [Failover, Kill],
+                [Password, Crash],
+                [Full, Reload],
+                [Stall, Stop],
+            ],
+        )
+        .await;
+    }
 }

@@ -120,23 +120,28 @@ impl Store for Servers {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn through_two_instances_of_run() {
-    let pairs = [
-        [Crash, Kill],
-        [StalledStandby, Failover],
-        [Lock, Stop],
-        [ReadOnly, Stall],
-    ];
-    check(Servers::start().await, Way::Run, &pairs).await;
-}
+/// `make test-rest` leaves these tests to `make test-repeats`, because they take longest.
+mod longest {
+    use super::*;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn through_two_store_services() {
-    check(
-        Servers::start().await,
-        Way::Service,
-        &[[StalledStandby, Crash], [Failover, Kill]],
-    )
-    .await;
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn through_two_instances_of_run() {
+        let pairs = [
+            [Crash, Kill],
+            [StalledStandby, Failover],
+            [Lock, Stop],
+            [ReadOnly, Stall],
+        ];
+        check(Servers::start().await, Way::Run, &pairs).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn through_two_store_services() {
+        check(
+            Servers::start().await,
+            Way::Service,
+            &[[StalledStandby, Crash], [Failover, Kill]],
+        )
+        .await;
+    }
 }

@@ -147,64 +147,6 @@ fn a_user_of_an_acl_needs_the_rights_that_are_documented_and_no_more() {
 
 const MANY: usize = 100_000;
 
-#[test]
-fn a_hundred_thousand_records_are_scanned_in_small_steps() {
-    let redis = RedisServer::start();
-    let template = redis.failed(0);
-    let fill = "for i = 1, tonumber(ARGV[1]) do
-        local key = string.format('idem:%064x', i)
-        redis.call('HSET', key, unpack(redis.call('HGETALL', KEYS[1])))
-        if i % 1000 ~= 0 then redis.call('HSET', key, 'state', 'completed', 'response', 'r') end
-    end";
-    redis.command(&["EVAL", fill, "1", &template, &MANY.to_string()]);
-    redis.command(&["CONFIG", "RESETSTAT"]);
-    let found = list(&redis, &["--state", "failed"]);
-    let found = found.expect(0, &format!("of {} records", MANY + 1));
-    assert_eq!(keys(&found).len(), MANY / 1000 + 1);
-    let stats = redis.command(&["INFO", "commandstats"]);
-    let used: Vec<&str> = stats
-        .lines()
-        .filter_map(|line| line.strip_prefix("cmdstat_"))
-        .collect();
-    let scan = used
-        .iter()
-        .find(|line| line.starts_with("scan:"))
-        .expect("SCAN");
-    let number = |name: &str| -> f64 {
-        scan.split([':', ','])
-            .find_map(|part| part.strip_prefix(name))
-            .unwrap()
-            .parse()
-            .unwrap()
-    };
-    // SCAN calls are short on average, so other clients barely wait.
-    assert!(
-        number("calls=") >= 200.0 && number("usec_per_call=") < 5_000.0,
-        "{scan}"
-    );
-    let read_only = [
-        "scan",
-        "dbsize",
-        "hmget",
-        "hexists",
-        "pttl",
-        "time",
-        "info",
-        "quit",
-        "config|resetstat",
-        "ping",
-    ];
-    for line in used {
-        let name = line.split(':').next().unwrap();
-        assert!(read_only.contains(&name), "{name}");
-    }
-    // Progress goes to the terminal, not into the pipe.
-    let watched = run_watched(&["list", "--redis", &redis.url(), "--state", "failed"])
-        .expect(0, "of about 100001 keys");
-    assert_eq!(watched.out.lines().count(), 1 + MANY / 1000 + 1);
-    assert!(!found.err.contains('\r'), "{}", found.err);
-}
-
 /// The digits come from the access log, a refusal or a Redis key.
 #[test]
 fn the_first_digits_of_a_key_find_its_record() {
@@ -289,4 +231,67 @@ fn an_empty_store_is_an_empty_list() {
     assert_eq!(list(&redis, &[]).out, "");
     let text = run(&["list", "--redis", &redis.url()]).expect(0, "0 of 0 records");
     assert_eq!(text.out, "");
+}
+
+/// `make test-rest` leaves these tests to `make test-repeats`, because they take longest.
+mod longest {
+    use super::*;
+
+    #[test]
+    fn a_hundred_thousand_records_are_scanned_in_small_steps() {
+        let redis = RedisServer::start();
+        let template = redis.failed(0);
+        let fill = "for i = 1, tonumber(ARGV[1]) do
+        local key = string.format('idem:%064x', i)
+        redis.call('HSET', key, unpack(redis.call('HGETALL', KEYS[1])))
+        if i % 1000 ~= 0 then redis.call('HSET', key, 'state', 'completed', 'response', 'r') end
+    end";
+        redis.command(&["EVAL", fill, "1", &template, &MANY.to_string()]);
+        redis.command(&["CONFIG", "RESETSTAT"]);
+        let found = list(&redis, &["--state", "failed"]);
+        let found = found.expect(0, &format!("of {} records", MANY + 1));
+        assert_eq!(keys(&found).len(), MANY / 1000 + 1);
+        let stats = redis.command(&["INFO", "commandstats"]);
+        let used: Vec<&str> = stats
+            .lines()
+            .filter_map(|line| line.strip_prefix("cmdstat_"))
+            .collect();
+        let scan = used
+            .iter()
+            .find(|line| line.starts_with("scan:"))
+            .expect("SCAN");
+        let number = |name: &str| -> f64 {
+            scan.split([':', ','])
+                .find_map(|part| part.strip_prefix(name))
+                .unwrap()
+                .parse()
+                .unwrap()
+        };
+        // SCAN calls are short on average, so other clients barely wait.
+        assert!(
+            number("calls=") >= 200.0 && number("usec_per_call=") < 5_000.0,
+            "{scan}"
+        );
+        let read_only = [
+            "scan",
+            "dbsize",
+            "hmget",
+            "hexists",
+            "pttl",
+            "time",
+            "info",
+            "quit",
+            "config|resetstat",
+            "ping",
+        ];
+        for line in used {
+            let name = line.split(':').next().unwrap();
+            assert!(read_only.contains(&name), "{name}");
+        }
+        // Progress goes to the terminal, not into the pipe.
+        let watched = run_watched(&["list", "--redis", &redis.url(), "--state", "failed"])
+            .expect(0, "of about 100001 keys");
+        assert_eq!(watched.out.lines().count(), 1 + MANY / 1000 + 1);
+        assert!(!found.err.contains('\r'), "{}", found.err);
+    }
 }

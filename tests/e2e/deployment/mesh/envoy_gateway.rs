@@ -64,30 +64,6 @@ async fn a_rollout_on_redis_refuses_nothing_and_does_not_wait_for_the_link() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_native_module_protects_without_a_patch_policy() {
-    let redis = Redis::start().await;
-    let mut site = site_with(native_file("envoy-gateway/native", &redis).await).await;
-    site.cluster.push_image(
-        "REGISTRY/envoy-idempotency-native:VERSION",
-        native::folder(),
-    );
-    site.cluster.apply([secret(
-        "envoy-gateway-system",
-        "idempotency-redis",
-        "password",
-        PASSWORD,
-    )]);
-    let pod = assert_protects_behind_the_firewall(&mut site).await;
-    assert_cut_off_payment_runs_once(
-        &site,
-        &redis,
-        site.pod(&workload(Role::EnvoyGateway)).await,
-        &pod,
-    )
-    .await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backend_carries_the_store_and_another_cluster_name_runs_nothing() {
     let redis = Redis::start().await;
     let webdis = Webdis::start(redis.addr()).await;
@@ -116,4 +92,33 @@ async fn a_backend_carries_the_store_and_another_cluster_name_runs_nothing() {
         (refused.kind(), renamed.origin.executions_of(&key)),
         (refusal(503, "store-unavailable"), 0)
     );
+}
+
+/// These tests need the native module.
+mod native_only {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn the_native_module_protects_without_a_patch_policy() {
+        let redis = Redis::start().await;
+        let mut site = site_with(native_file("envoy-gateway/native", &redis).await).await;
+        site.cluster.push_image(
+            "REGISTRY/envoy-idempotency-native:VERSION",
+            native::folder(),
+        );
+        site.cluster.apply([secret(
+            "envoy-gateway-system",
+            "idempotency-redis",
+            "password",
+            PASSWORD,
+        )]);
+        let pod = assert_protects_behind_the_firewall(&mut site).await;
+        assert_cut_off_payment_runs_once(
+            &site,
+            &redis,
+            site.pod(&workload(Role::EnvoyGateway)).await,
+            &pod,
+        )
+        .await;
+    }
 }

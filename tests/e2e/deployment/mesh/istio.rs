@@ -111,21 +111,6 @@ async fn a_rollout_of_gateways_on_redis_refuses_nothing_and_runs_nothing_twice()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_native_module_protects_an_edge_gateway() {
-    let redis = Redis::start().await;
-    let mut gateway = edge_gateway();
-    gateway
-        .env
-        .push(("REDIS_PASSWORD".to_owned(), PASSWORD.to_owned()));
-    gateway
-        .mounts
-        .push(("/etc/envoy-modules".to_owned(), native::folder()));
-    let site = site_with(native_file("istio/envoyfilter-native", &redis).await).await;
-    let (site, pod) = assert_protects_only_its_host(site, &gateway).await;
-    assert_cut_off_payment_runs_once(&site, &redis, site.pod(&gateway).await, &pod).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_plugins_protect_a_gateway_and_compare_bodies() {
     for name in ["istio/wasmplugin", "istio/trafficextension"] {
         assert_protects_only_its_host(site_with(file(name)).await, &workload(Role::Gateway)).await;
@@ -169,5 +154,25 @@ async fn a_new_pod_that_cannot_download_the_module_runs_nothing() {
             (status, 0),
             "{name}"
         );
+    }
+}
+
+/// These tests need the native module.
+mod native_only {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn the_native_module_protects_an_edge_gateway() {
+        let redis = Redis::start().await;
+        let mut gateway = edge_gateway();
+        gateway
+            .env
+            .push(("REDIS_PASSWORD".to_owned(), PASSWORD.to_owned()));
+        gateway
+            .mounts
+            .push(("/etc/envoy-modules".to_owned(), native::folder()));
+        let site = site_with(native_file("istio/envoyfilter-native", &redis).await).await;
+        let (site, pod) = assert_protects_only_its_host(site, &gateway).await;
+        assert_cut_off_payment_runs_once(&site, &redis, site.pod(&gateway).await, &pod).await;
     }
 }
