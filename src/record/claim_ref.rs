@@ -28,7 +28,7 @@ impl ClaimRef {
         }
     }
 
-    /// Whether [`Self::of_redirect`] made it.
+    /// Whether [`Self::of_redirect`] made this claim.
     #[must_use]
     pub fn is_of_redirect(&self) -> bool {
         *self.owner.bytes() == self.key.tag()

@@ -25,12 +25,12 @@ pub const TRAILERS_VERSION: u8 = 2;
 
 const TOMBSTONE: u8 = 1;
 const SEALED: u8 = 2;
-const FIXED: usize = 18;
+const FIXED_HEAD_BYTES: usize = 18;
 /// The length of a response that has nothing but a status.
-pub const EMPTY: usize = FIXED;
+pub const EMPTY: usize = FIXED_HEAD_BYTES;
 const BODY_LENGTH_AT: usize = 10;
 /// The two lengths in front of a header or trailer.
-const FIELD_LENGTHS: usize = 6;
+const FIELD_PREFIX_BYTES: usize = 6;
 
 /// Why a stored response can't be decoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -64,12 +64,15 @@ impl ResponseEncoder {
         bytes.extend_from_slice(&[FORMAT_VERSION, 0]);
         bytes.extend_from_slice(&status.to_le_bytes());
         bytes.extend_from_slice(&[0; 2]);
+
         let origin = origin.unwrap_or_default();
         bytes.extend_from_slice(&u32::try_from(origin.len()).ok()?.to_le_bytes());
         bytes.extend_from_slice(&[0; 8]);
         bytes.extend_from_slice(origin);
+
         let count = write_fields(&mut bytes, headers)?;
         bytes.get_mut(4..6)?.copy_from_slice(&count.to_le_bytes());
+
         let head = bytes.len();
         Some(Self { bytes, head })
     }
@@ -92,6 +95,7 @@ impl ResponseEncoder {
         let Ok(response) = StoredResponse::decode(head) else {
             return Vec::new();
         };
+
         let lines = response
             .headers
             .iter()
@@ -130,7 +134,7 @@ impl ResponseEncoder {
     #[must_use]
     pub fn finish(mut self) -> Vec<u8> {
         let length = (self.body().len() as u64).to_le_bytes();
-        if let Some(field) = self.bytes.get_mut(BODY_LENGTH_AT..FIXED) {
+        if let Some(field) = self.bytes.get_mut(BODY_LENGTH_AT..FIXED_HEAD_BYTES) {
             field.copy_from_slice(&length);
         }
         self.bytes
@@ -146,6 +150,7 @@ impl ResponseEncoder {
     ) -> Option<Vec<u8>> {
         let mut fields = Vec::new();
         let count = write_fields(&mut fields, trailers)?.to_le_bytes();
+
         let mut bytes = self.finish();
         *bytes.first_mut()? = TRAILERS_VERSION;
         bytes.reserve_exact(count.len() + fields.len());
@@ -173,7 +178,7 @@ fn write_fields<'a>(
 
 fn read_fields<'a>(rest: &mut Reader<'a>, count: u16) -> Option<Vec<(&'a [u8], &'a [u8])>> {
     // The count is untrusted.
-    let mut fields = Vec::with_capacity(usize::from(count).min(rest.0.len() / FIELD_LENGTHS));
+    let mut fields = Vec::with_capacity(usize::from(count).min(rest.0.len() / FIELD_PREFIX_BYTES));
     for _ in 0..count {
         let name_length = u16::from_le_bytes(*rest.array()?);
         let value_length = u32::from_le_bytes(*rest.array()?);
@@ -195,6 +200,7 @@ pub(crate) fn seal_in_place(status: u16, seal: &[u8], mut text: Vec<u8>) -> Opti
     let ResponseEncoder { bytes, head } = ResponseEncoder::begin(status, [], Some(seal))?;
     text.reserve_exact(head);
     text.splice(..0, bytes);
+
     let mut bytes = ResponseEncoder { bytes: text, head }.finish();
     *bytes.get_mut(1)? |= SEALED;
     Some(bytes)
@@ -230,30 +236,15 @@ pub fn is_sealed(encoded: &[u8]) -> bool {
 
 /// Returns the status, and the bytes that hold the origin or the seal, of an encoding of a known version. Does not validate it.
 pub(crate) fn status_and_origin(encoded: &[u8]) -> Option<(u16, &[u8])> {
-    let (
-        &[
-            FORMAT_VERSION | TRAILERS_VERSION,
-            _,
-            s0,
-            s1,
-            _,
-            _,
-            o0,
-            o1,
-            o2,
-            o3,
-            ..,
-        ],
-        rest,
-    ) = encoded.split_first_chunk::<FIXED>()?
-    else {
+    let (head, rest) = encoded.split_first_chunk::<FIXED_HEAD_BYTES>()?;
+    let &[version, _, s0, s1, _, _, o0, o1, o2, o3, ..] = head;
+    if !matches!(version, FORMAT_VERSION | TRAILERS_VERSION) {
         return None;
-    };
-    let length = u32::from_le_bytes([o0, o1, o2, o3]) as usize;
-    Some((
-        u16::from_le_bytes([s0, s1]),
-        rest.get(..length).unwrap_or(rest),
-    ))
+    }
+
+    let status = u16::from_le_bytes([s0, s1]);
+    let origin_length = u32::from_le_bytes([o0, o1, o2, o3]) as usize;
+    Some((status, rest.get(..origin_length).unwrap_or(rest)))
 }
 
 impl<'a> StoredResponse<'a> {
@@ -283,16 +274,19 @@ impl<'a> StoredResponse<'a> {
 
     fn read(mut rest: Reader<'a>, has_trailers: bool) -> Option<Self> {
         let [flags] = *rest.array::<1>()?;
-        if flags & !(TOMBSTONE | SEALED) != 0 || has_trailers && flags != 0 {
+        if flags & !(TOMBSTONE | SEALED) != 0 || (has_trailers && flags != 0) {
             return None;
         }
+
         let status = u16::from_le_bytes(*rest.array()?);
-        let count = u16::from_le_bytes(*rest.array()?);
+        let header_count = u16::from_le_bytes(*rest.array()?);
         let origin_length = u32::from_le_bytes(*rest.array()?);
         let body_length = u64::from_le_bytes(*rest.array()?);
+
         let origin = rest.take(origin_length as usize)?;
-        let headers = read_fields(&mut rest, count)?;
+        let headers = read_fields(&mut rest, header_count)?;
         let body = rest.take(usize::try_from(body_length).ok()?)?;
+
         let trailer_count = if has_trailers {
             u16::from_le_bytes(*rest.array()?)
         } else {
@@ -302,10 +296,16 @@ impl<'a> StoredResponse<'a> {
         if !rest.0.is_empty() {
             return None;
         }
-        let (tombstone, sealed) = (flags & TOMBSTONE != 0, flags & SEALED != 0);
-        if tombstone && (body_length != 0 || origin_length != 0 || sealed) || sealed && count != 0 {
+
+        let tombstone = flags & TOMBSTONE != 0;
+        let sealed = flags & SEALED != 0;
+        if tombstone && (body_length != 0 || origin_length != 0 || sealed) {
             return None;
         }
+        if sealed && header_count != 0 {
+            return None;
+        }
+
         Some(Self {
             status,
             headers,

@@ -15,7 +15,7 @@ pub const COMPRESSED_VERSION: u8 = 3;
 pub const MAX_INFLATED_BYTES: usize = 256 << 10;
 /// A shorter encoding has too few repeats to be worth the time.
 const MIN_INFLATED_BYTES: usize = 512;
-const HEAD: usize = 8;
+const HEAD_BYTES: usize = 8;
 
 /// Compresses an encoded response if that saves at least an eighth. Otherwise returns it unchanged.
 #[must_use]
@@ -27,12 +27,14 @@ fn compressed(encoded: &[u8]) -> Option<Vec<u8>> {
     if !(MIN_INFLATED_BYTES..=MAX_INFLATED_BYTES).contains(&encoded.len()) {
         return None;
     }
+
     let [s0, s1] = whole_status(encoded)?.to_le_bytes();
     let [l0, l1, l2, l3] = u32::try_from(encoded.len()).ok()?.to_le_bytes();
-    let head: [u8; HEAD] = [COMPRESSED_VERSION, 0, s0, s1, l0, l1, l2, l3];
+    let head: [u8; HEAD_BYTES] = [COMPRESSED_VERSION, 0, s0, s1, l0, l1, l2, l3];
     let block = lz4_flex::block::compress(encoded);
-    (HEAD + block.len() <= encoded.len() - encoded.len() / 8)
-        .then(|| [head.as_slice(), &block].concat())
+
+    let saves_an_eighth = HEAD_BYTES + block.len() <= encoded.len() - encoded.len() / 8;
+    saves_an_eighth.then(|| [head.as_slice(), &block].concat())
 }
 
 /// Returns what [`compress`] was given. An encoding of another version is returned unchanged.
@@ -62,11 +64,16 @@ pub fn inflated(encoded: &[u8]) -> Result<Cow<'_, [u8]>, DecodeError> {
 }
 
 fn decompressed(encoded: &[u8]) -> Option<Vec<u8>> {
-    let (status, length, block) = parts(encoded)?;
+    let Compressed {
+        status,
+        length,
+        block,
+    } = Compressed::parse(encoded)?;
     // The library adds up lengths unchecked, which a block of many MiB could overflow in 32 bits.
     if length > MAX_INFLATED_BYTES || block.len() > length {
         return None;
     }
+
     let mut bytes = vec![0; length];
     let written = lz4_flex::block::decompress_into(block, &mut bytes).ok()?;
     (written == length && whole_status(&bytes) == Some(status)).then_some(bytes)
@@ -80,26 +87,35 @@ pub fn is_compressed(encoded: &[u8]) -> bool {
 
 /// The status of a compressed response, without inflating it.
 pub(crate) fn compressed_status(encoded: &[u8]) -> Option<u16> {
-    parts(encoded).map(|(status, ..)| status)
+    Compressed::parse(encoded).map(|compressed| compressed.status)
 }
 
 /// The most bytes that inflating this encoding writes; 0 unless it is compressed.
 pub(crate) fn inflated_length(encoded: &[u8]) -> usize {
-    parts(encoded).map_or(0, |(_, length, _)| length.min(MAX_INFLATED_BYTES))
+    Compressed::parse(encoded).map_or(0, |compressed| compressed.length.min(MAX_INFLATED_BYTES))
 }
 
-/// Splits a compressed response into its status, its inflated length and its block.
-fn parts(encoded: &[u8]) -> Option<(u16, usize, &[u8])> {
-    let (&[COMPRESSED_VERSION, 0, s0, s1, l0, l1, l2, l3], block) =
-        encoded.split_first_chunk::<HEAD>()?
-    else {
-        return None;
-    };
-    Some((
-        u16::from_le_bytes([s0, s1]),
-        u32::from_le_bytes([l0, l1, l2, l3]) as usize,
-        block,
-    ))
+/// The parts of a compressed response.
+struct Compressed<'a> {
+    status: u16,
+    /// The length when inflated.
+    length: usize,
+    block: &'a [u8],
+}
+
+impl<'a> Compressed<'a> {
+    fn parse(encoded: &'a [u8]) -> Option<Self> {
+        let (head, block) = encoded.split_first_chunk::<HEAD_BYTES>()?;
+        let &[COMPRESSED_VERSION, 0, s0, s1, l0, l1, l2, l3] = head else {
+            return None;
+        };
+
+        Some(Self {
+            status: u16::from_le_bytes([s0, s1]),
+            length: u32::from_le_bytes([l0, l1, l2, l3]) as usize,
+            block,
+        })
+    }
 }
 
 /// The status of an encoding of version 1 or 2 that is neither a tombstone nor sealed.

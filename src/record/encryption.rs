@@ -22,7 +22,7 @@ use crate::record::{ClaimRef, Owner};
 use crate::request::fingerprint::{Fingerprint, Plain};
 use crate::request::key::{StoreKey, parse_hex};
 
-const NONCE: usize = 24;
+const NONCE_BYTES: usize = 24;
 /// The bytes that a seal adds at most: the header, the nonce, a key's id and the tag.
 const MAX_SEAL_BYTES: usize = 192;
 
@@ -68,25 +68,18 @@ impl Protection {
         config: &ProtectConfig,
         variable: impl Fn(&str) -> Option<String>,
     ) -> Result<Self, String> {
-        let read = |name: &str| {
-            variable(name).and_then(|text| parse_hex(text.trim_ascii().as_bytes())).ok_or_else(|| {
-                format!(
-                    "protect: the environment variable {name} has no key, expected 64 hexadecimal digits in lower case, as \
-                     `openssl rand -hex 32` prints them. The VM gets them by vm_config.environment_variables"
-                )
-            })
-        };
         let mut keys = Vec::with_capacity(config.keys.len());
         for key in &config.keys {
-            keys.push((
-                key.id.clone(),
-                XChaCha20Poly1305::new(&read(&key.env)?.into()),
-            ));
+            let secret = read_secret(&key.env, &variable)?;
+            keys.push((key.id.clone(), XChaCha20Poly1305::new(&secret.into())));
         }
         let seals_with = keys
             .iter()
             .position(|(id, _)| Some(id) == config.seal_with.as_ref());
-        let hashing = <Hmac<Sha256> as KeyInit>::new_from_slice(&read(&config.hash_key_env)?).ok();
+
+        let hash_key = read_secret(&config.hash_key_env, &variable)?;
+        let hashing = <Hmac<Sha256> as KeyInit>::new_from_slice(&hash_key).ok();
+
         Ok(Self {
             keys,
             seals_with,
@@ -112,36 +105,36 @@ impl Protection {
 
     /// A reader of the store could guess a small body from its plain hash.
     fn keyed(&self, plain: Plain) -> Fingerprint {
-        plain.as_hashed(match &self.hashing {
-            Some(hashing) => hashing
-                .clone()
-                .chain_update(plain.bytes())
-                .finalize()
-                .into_bytes()
-                .into(),
-            None => *plain.bytes(),
-        })
+        let Some(hashing) = &self.hashing else {
+            return plain.as_hashed(*plain.bytes());
+        };
+
+        let mac = hashing.clone().chain_update(plain.bytes()).finalize();
+        plain.as_hashed(mac.into_bytes().into())
     }
 
     /// Seals an encoded response for the record of `claim`. The nonce is the claim's owner and the time: a claim ends once.
     #[must_use]
     pub fn seal(&self, claim: &ClaimRef, mut response: Vec<u8>, now: Timestamp) -> Vec<u8> {
-        let Some((id, key)) = self.seals_with.and_then(|at| self.keys.get(at)) else {
+        let Some((id, cipher)) = self.sealing_key() else {
             return response;
         };
         // A bare status needs no encryption.
         if response.len() <= EMPTY {
             return response;
         }
+
         let status = compressed_status(&response)
             .unwrap_or_else(|| StoredResponse::decode(&response).map_or(0, |stored| stored.status));
-        let mut nonce = [0; NONCE];
+
+        let mut nonce = [0; NONCE_BYTES];
         let (owner, time) = nonce.split_at_mut(claim.owner.bytes().len());
         owner.copy_from_slice(claim.owner.bytes());
         time.copy_from_slice(&now.as_millis().to_le_bytes());
-        let record = record(&claim.key, &claim.fingerprint, status);
+
+        let associated = associated_data(&claim.key, &claim.fingerprint, status);
         response.reserve_exact(MAX_SEAL_BYTES);
-        let sealed = match key.encrypt_in_place(&nonce.into(), &record, &mut response) {
+        let sealed = match cipher.encrypt_in_place(&nonce.into(), &associated, &mut response) {
             Ok(()) => seal_in_place(status, &[&nonce, id.as_bytes()].concat(), response),
             Err(_) => ResponseEncoder::tombstone(status, []),
         };
@@ -160,31 +153,25 @@ impl Protection {
     ) -> Result<Vec<u8>, OpenError> {
         let head = status_and_origin(&response);
         // The flag is not authenticated. A nonce ends with the high byte of a time, zero, which no `Origin` header can contain.
-        if !is_sealed(&response) && head.is_none_or(|(_, origin)| origin.get(NONCE - 1) != Some(&0))
-        {
+        let has_nonce = head.is_some_and(|(_, origin)| origin.get(NONCE_BYTES - 1) == Some(&0));
+        if !is_sealed(&response) && !has_nonce {
             return Ok(response);
         }
-        let refused = head.map(|(status, _)| OpenError::Sealed { status });
-        let stored = StoredResponse::decode(&response)
-            .map_err(|why| refused.unwrap_or(OpenError::Unreadable(why)))?;
-        let (status, text_at) = (
-            stored.status,
-            response.len() - stored.body.map_or(0, <[u8]>::len),
-        );
-        let opener = stored.seal.and_then(|seal| {
-            let (nonce, id) = seal.split_first_chunk::<NONCE>()?;
-            self.keys
-                .iter()
-                .find(|(known, _)| known.as_bytes() == id)
-                .map(|(_, cipher)| (*nonce, cipher))
-        });
-        let (nonce, cipher) = opener.ok_or(OpenError::Sealed { status })?;
-        response.drain(..text_at);
-        match cipher.decrypt_in_place(
-            &nonce.into(),
-            &record(key, fingerprint, status),
-            &mut response,
-        ) {
+
+        let stored = StoredResponse::decode(&response).map_err(|why| match head {
+            Some((status, _)) => OpenError::Sealed { status },
+            None => OpenError::Unreadable(why),
+        })?;
+        let status = stored.status;
+        let ciphertext_at = response.len() - stored.body.map_or(0, <[u8]>::len);
+        let (nonce, cipher) = stored
+            .seal
+            .and_then(|seal| self.nonce_and_cipher(seal))
+            .ok_or(OpenError::Sealed { status })?;
+
+        response.drain(..ciphertext_at);
+        let associated = associated_data(key, fingerprint, status);
+        match cipher.decrypt_in_place(&nonce.into(), &associated, &mut response) {
             Ok(()) => Ok(response),
             Err(_) => Err(OpenError::Sealed { status }),
         }
@@ -199,22 +186,21 @@ impl Protection {
         part: LabelPart,
         json: String,
     ) -> String {
-        let Some((id, cipher)) = self.seals_with.and_then(|at| self.keys.get(at)) else {
+        let Some((id, cipher)) = self.sealing_key() else {
             return json;
         };
+
+        let nonce = label_nonce(owner.bytes(), part);
         let mut text = json.into_bytes();
-        match cipher.encrypt_in_place(
-            &label_nonce(owner.bytes(), part).into(),
-            key.bytes(),
-            &mut text,
-        ) {
-            Ok(()) => {
-                let encoded =
-                    BASE64_STANDARD_NO_PAD.encode([owner.bytes().as_slice(), &text].concat());
-                format!("{SEALED_LABEL}{id}:{encoded}")
-            }
-            Err(_) => String::new(),
+        if cipher
+            .encrypt_in_place(&nonce.into(), key.bytes(), &mut text)
+            .is_err()
+        {
+            return String::new();
         }
+
+        let encoded = BASE64_STANDARD_NO_PAD.encode([owner.bytes().as_slice(), &text].concat());
+        format!("{SEALED_LABEL}{id}:{encoded}")
     }
 
     /// Returns a stored label's JSON; `None` if its key is missing, it was changed, or it is another record's.
@@ -223,20 +209,45 @@ impl Protection {
         let Some(sealed) = stored.strip_prefix(SEALED_LABEL) else {
             return Some(stored.to_owned());
         };
+
         let (id, encoded) = sealed.rsplit_once(':')?;
         let (_, cipher) = self.keys.iter().find(|(known, _)| known == id)?;
         let bytes = BASE64_STANDARD_NO_PAD.decode(encoded).ok()?;
         let (owner, text) = bytes.split_first_chunk()?;
+
         let mut text = text.to_vec();
         cipher
             .decrypt_in_place(&label_nonce(owner, part).into(), key.bytes(), &mut text)
             .ok()?;
         String::from_utf8(text).ok()
     }
+
+    /// The id and the cipher of the key that seals new records.
+    fn sealing_key(&self) -> Option<&(String, XChaCha20Poly1305)> {
+        self.keys.get(self.seals_with?)
+    }
+
+    /// Splits a response's seal into its nonce and the cipher of the key that it names.
+    fn nonce_and_cipher(&self, seal: &[u8]) -> Option<([u8; NONCE_BYTES], &XChaCha20Poly1305)> {
+        let (nonce, id) = seal.split_first_chunk::<NONCE_BYTES>()?;
+        let (_, cipher) = self.keys.iter().find(|(known, _)| known.as_bytes() == id)?;
+        Some((*nonce, cipher))
+    }
 }
 
-fn label_nonce(owner: &[u8; 16], part: LabelPart) -> [u8; NONCE] {
-    let mut nonce = [0; NONCE];
+/// Reads a key from the environment variable `name`.
+fn read_secret(name: &str, variable: impl Fn(&str) -> Option<String>) -> Result<[u8; 32], String> {
+    let secret = variable(name).and_then(|text| parse_hex(text.trim_ascii().as_bytes()));
+    secret.ok_or_else(|| {
+        format!(
+            "protect: the environment variable {name} has no key, expected 64 hexadecimal digits in lower case, as \
+             `openssl rand -hex 32` prints them. The VM gets them by vm_config.environment_variables"
+        )
+    })
+}
+
+fn label_nonce(owner: &[u8; 16], part: LabelPart) -> [u8; NONCE_BYTES] {
+    let mut nonce = [0; NONCE_BYTES];
     let (start, end) = nonce.split_at_mut(owner.len());
     start.copy_from_slice(owner);
     end.copy_from_slice(&(part as u64).to_be_bytes());
@@ -246,7 +257,8 @@ fn label_nonce(owner: &[u8; 16], part: LabelPart) -> [u8; NONCE] {
 /// The id of the key that a stored label was sealed with.
 #[must_use]
 pub fn label_sealed_with(stored: &str) -> Option<&str> {
-    Some(stored.strip_prefix(SEALED_LABEL)?.rsplit_once(':')?.0)
+    let (id, _) = stored.strip_prefix(SEALED_LABEL)?.rsplit_once(':')?;
+    Some(id)
 }
 
 impl fmt::Debug for Protection {
@@ -258,12 +270,12 @@ impl fmt::Debug for Protection {
 /// The id of the key that a response was sealed with.
 #[must_use]
 pub fn sealed_with(response: &StoredResponse<'_>) -> Option<String> {
-    let id = response.seal?.get(NONCE..)?;
+    let id = response.seal?.get(NONCE_BYTES..)?;
     Some(String::from_utf8_lossy(id).into_owned())
 }
 
 /// Returns the associated data that binds a seal to its record.
-fn record(key: &StoreKey, fingerprint: &Fingerprint, status: u16) -> Vec<u8> {
+fn associated_data(key: &StoreKey, fingerprint: &Fingerprint, status: u16) -> Vec<u8> {
     [
         &[FORMAT_VERSION],
         &status.to_le_bytes()[..],

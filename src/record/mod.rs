@@ -200,7 +200,7 @@ pub enum ClaimDecision {
     },
     /// This owner already holds the claim; its earlier reply was lost.
     Own {
-        /// The attempt it holds.
+        /// The attempt that the owner holds.
         attempt: u32,
     },
     /// Another owner holds a live lease.
@@ -229,6 +229,7 @@ pub fn decide_claim<R>(
     let Some(record) = found.filter(|record| now < record.expires) else {
         return ClaimDecision::Take { attempt: 1 };
     };
+
     match &record.state {
         RecordState::InFlight { .. } if record.owner == terms.owner => ClaimDecision::Own {
             attempt: record.attempt,
@@ -321,6 +322,7 @@ pub fn decide_write<R>(
     if record.owner != *owner {
         return WriteDecision::Stale;
     }
+
     match (&record.state, kind) {
         (RecordState::InFlight { .. }, _) => WriteDecision::Apply,
         (RecordState::Completed { .. }, WriteKind::Complete)

@@ -3,7 +3,7 @@
 use crate::http::headers::HeaderBlock;
 
 /// Longest identifier that is taken from a request, in bytes.
-const LONGEST: usize = 128;
+const MAX_IDENTIFIER_BYTES: usize = 128;
 
 /// The rule and the execution that made a record. No decision depends on it.
 #[derive(Clone, Default, PartialEq, Eq)]
@@ -13,9 +13,9 @@ pub struct Provenance {
     pub rule: String,
     /// The trace id of the executed request; empty if it named none.
     pub trace: String,
-    /// Its `x-request-id`; empty if it had none.
+    /// The request's `x-request-id`; empty if it had none.
     pub request: String,
-    /// Its labels: a JSON object, which may be [sealed](super::encryption::Protection::seal_label). Empty if it has none.
+    /// The request's labels: a JSON object, which may be [sealed](super::encryption::Protection::seal_label). Empty if it has none.
     #[cfg_attr(feature = "serialize", serde(default))]
     pub labels: String,
 }
@@ -58,7 +58,8 @@ pub(crate) fn identifier(value: Option<&[u8]>) -> String {
     let value = value
         .and_then(|value| std::str::from_utf8(value).ok())
         .unwrap_or_default();
-    let is_identifier = value.len() <= LONGEST && value.bytes().all(|byte| byte.is_ascii_graphic());
+    let is_identifier =
+        value.len() <= MAX_IDENTIFIER_BYTES && value.bytes().all(|byte| byte.is_ascii_graphic());
     if is_identifier {
         value.to_owned()
     } else {

@@ -22,12 +22,12 @@ use crate::record::{Owner, Provenance, Reason, Record, RecordState};
 use crate::request::fingerprint::Fingerprint;
 
 const FORMAT: u8 = 1;
-/// It has room for the usual texts.
+/// The initial capacity of an encoding, which has room for the usual texts.
 const USUAL_BYTES: usize = 192;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Head {
-    /// It has the length of the response.
+    /// The record, with the length of its response in place of the response.
     pub record: Record<usize>,
     pub fingerprint_version: u8,
     /// `created` in milliseconds since 1970.
@@ -52,7 +52,7 @@ pub struct Upload {
 pub struct Resolution {
     /// In milliseconds since 1970. The store sets it.
     pub at: u64,
-    /// The state before it.
+    /// The state before the resolution.
     pub from: String,
     pub by: String,
     pub note: String,
@@ -68,7 +68,7 @@ impl Head {
         }
     }
 
-    /// Since when it has been without a response. Operators look for those records.
+    /// Since when the record has been without a response. Operators look for those records.
     #[must_use]
     pub fn open_since(&self) -> Option<Timestamp> {
         self.response_length()
@@ -114,7 +114,7 @@ impl Head {
             state,
             ..
         } = &self.record;
-        let length = |bytes: usize| u32::try_from(bytes).unwrap_or(u32::MAX).to_be_bytes();
+
         let mut out = Vec::with_capacity(USUAL_BYTES);
         out.push(FORMAT);
         out.extend_from_slice(owner.bytes());
@@ -123,6 +123,7 @@ impl Head {
         out.extend(attempt.to_be_bytes());
         out.extend(created.as_millis().to_be_bytes());
         out.extend(self.claimed_at.to_be_bytes());
+
         match (state, self.upload) {
             (RecordState::InFlight { lease_until }, _) => {
                 out.push(b'i');
@@ -134,13 +135,14 @@ impl Head {
             }
             (RecordState::Completed { response }, upload) => {
                 out.push(if upload.is_some() { b'u' } else { b'c' });
-                out.extend(length(*response));
+                push_length(&mut out, *response);
                 if let Some(Upload { until, total }) = upload {
                     out.extend(until.as_millis().to_be_bytes());
-                    out.extend(length(total));
+                    push_length(&mut out, total);
                 }
             }
         }
+
         let Provenance {
             rule,
             trace,
@@ -148,13 +150,17 @@ impl Head {
             labels,
         } = &self.provenance;
         push_texts(&mut out, [rule, trace, request]);
-        if self.open_since().is_some() && !(labels.is_empty() && self.error.is_empty()) {
+
+        let has_labels = !labels.is_empty() || !self.error.is_empty();
+        if self.open_since().is_some() && has_labels {
             push_texts(&mut out, [labels, &self.error]);
         }
+
         if let Some(Resolution { at, from, by, note }) = &self.resolution {
             out.extend(at.to_be_bytes());
             push_texts(&mut out, [from, by, note]);
         }
+
         out
     }
 
@@ -162,76 +168,54 @@ impl Head {
     #[must_use]
     pub fn decode(bytes: &[u8], expires: Timestamp) -> Option<Self> {
         let rest = &mut bytes.strip_prefix(&[FORMAT])?;
-        let time = |rest: &mut &[u8]| {
-            take(rest)
-                .map(u64::from_be_bytes)
-                .map(Timestamp::from_millis)
-        };
-        let length = |rest: &mut &[u8]| usize::try_from(u32::from_be_bytes(take(rest)?)).ok();
-        let (owner, fingerprint) = (
-            Owner::from_bytes(take(rest)?),
-            Fingerprint::from_bytes(take(rest)?),
-        );
-        let ([fingerprint_version], attempt) = (take(rest)?, u32::from_be_bytes(take(rest)?));
-        let (created, claimed_at) = (time(rest)?, u64::from_be_bytes(take(rest)?));
+        let owner = Owner::from_bytes(take(rest)?);
+        let fingerprint = Fingerprint::from_bytes(take(rest)?);
+        let [fingerprint_version] = take(rest)?;
+        let attempt = u32::from_be_bytes(take(rest)?);
+        let created = take_time(rest)?;
+        let claimed_at = u64::from_be_bytes(take(rest)?);
+
         let [letter] = take(rest)?;
-        let state = match letter {
-            b'i' => RecordState::InFlight {
-                lease_until: time(rest)?,
-            },
-            b'f' => {
-                let [code] = take(rest)?;
-                RecordState::Failed {
-                    reason: Reason::from_code(code, u16::from_be_bytes(take(rest)?))?,
-                }
-            }
-            b'c' | b'u' => RecordState::Completed {
-                response: length(rest)?,
-            },
-            _ => return None,
-        };
+        let state = take_state(letter, rest)?;
         let upload = if letter == b'u' {
             Some(Upload {
-                until: time(rest)?,
-                total: length(rest)?,
+                until: take_time(rest)?,
+                total: take_length(rest)?,
             })
         } else {
             None
         };
-        let (rule, trace, request) = (take_text(rest)?, take_text(rest)?, take_text(rest)?);
-        let has_labels = matches!(letter, b'i' | b'f') && !rest.is_empty();
-        let (labels, error) = if has_labels {
-            (take_text(rest)?, take_text(rest)?)
-        } else {
-            Default::default()
+
+        let mut provenance = Provenance {
+            rule: take_text(rest)?,
+            trace: take_text(rest)?,
+            request: take_text(rest)?,
+            labels: String::new(),
         };
-        let provenance = Provenance {
-            rule,
-            trace,
-            request,
-            labels,
-        };
+        let mut error = String::new();
+        if matches!(letter, b'i' | b'f') && !rest.is_empty() {
+            provenance.labels = take_text(rest)?;
+            error = take_text(rest)?;
+        }
+
         let resolution = if rest.is_empty() {
             None
         } else {
-            let at = u64::from_be_bytes(take(rest)?);
-            Some(Resolution {
-                at,
-                from: take_text(rest)?,
-                by: take_text(rest)?,
-                note: take_text(rest)?,
-            })
+            Some(take_resolution(rest)?)
         };
-        let record = Record {
-            fingerprint,
-            owner,
-            attempt,
-            created,
-            expires,
-            state,
-        };
-        rest.is_empty().then_some(Self {
-            record,
+        if !rest.is_empty() {
+            return None;
+        }
+
+        Some(Self {
+            record: Record {
+                fingerprint,
+                owner,
+                attempt,
+                created,
+                expires,
+                state,
+            },
             fingerprint_version,
             claimed_at,
             provenance,
@@ -250,6 +234,10 @@ fn push_texts<const N: usize>(out: &mut Vec<u8>, texts: [&String; N]) {
     }
 }
 
+fn push_length(out: &mut Vec<u8>, length: usize) {
+    out.extend(u32::try_from(length).unwrap_or(u32::MAX).to_be_bytes());
+}
+
 fn take<const N: usize>(rest: &mut &[u8]) -> Option<[u8; N]> {
     rest.split_off(..N)?.try_into().ok()
 }
@@ -257,4 +245,42 @@ fn take<const N: usize>(rest: &mut &[u8]) -> Option<[u8; N]> {
 fn take_text(rest: &mut &[u8]) -> Option<String> {
     let length = usize::from(u16::from_be_bytes(take(rest)?));
     Some(String::from_utf8_lossy(rest.split_off(..length)?).into_owned())
+}
+
+fn take_time(rest: &mut &[u8]) -> Option<Timestamp> {
+    Some(Timestamp::from_millis(u64::from_be_bytes(take(rest)?)))
+}
+
+fn take_length(rest: &mut &[u8]) -> Option<usize> {
+    usize::try_from(u32::from_be_bytes(take(rest)?)).ok()
+}
+
+/// Reads the state that `letter` announces.
+fn take_state(letter: u8, rest: &mut &[u8]) -> Option<RecordState<usize>> {
+    match letter {
+        b'i' => {
+            let lease_until = take_time(rest)?;
+            Some(RecordState::InFlight { lease_until })
+        }
+        b'f' => {
+            let [code] = take(rest)?;
+            let status = u16::from_be_bytes(take(rest)?);
+            let reason = Reason::from_code(code, status)?;
+            Some(RecordState::Failed { reason })
+        }
+        b'c' | b'u' => {
+            let response = take_length(rest)?;
+            Some(RecordState::Completed { response })
+        }
+        _ => None,
+    }
+}
+
+fn take_resolution(rest: &mut &[u8]) -> Option<Resolution> {
+    Some(Resolution {
+        at: u64::from_be_bytes(take(rest)?),
+        from: take_text(rest)?,
+        by: take_text(rest)?,
+        note: take_text(rest)?,
+    })
 }

@@ -110,7 +110,7 @@ pub enum Request {
         wait: Duration,
         tombstone: Vec<u8>,
     },
-    /// A part of that response.
+    /// A part of the response that an `Outcome` has announced.
     Part {
         writer: Writer,
         life: Duration,
@@ -128,7 +128,7 @@ pub enum Request {
     Forget {
         shown: Shown,
     },
-    /// An operator completes it. The new `owner` makes the old one's writes stale.
+    /// An operator completes the record. The new `owner` makes the old one's writes stale.
     Resolve {
         shown: Shown,
         owner: Owner,
@@ -256,7 +256,7 @@ impl Request {
         }
     }
 
-    /// The bytes of a response that it brings.
+    /// The bytes of a response that the request carries.
     #[must_use]
     pub fn carried(&self) -> &[u8] {
         match self {
@@ -287,9 +287,11 @@ impl Request {
         let Self::Claim(claim) = self else {
             return None;
         };
-        let head = found
-            .head()
-            .filter(|head| head.record.owner != claim.terms.owner)?;
+        let head = found.head()?;
+        if head.record.owner == claim.terms.owner {
+            return None;
+        }
+
         Some(head.in_flight(claim.grace, None, now))
     }
 }

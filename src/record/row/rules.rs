@@ -8,101 +8,63 @@ use super::{
 };
 use crate::clock::Timestamp;
 use crate::record::{
-    ClaimDecision, Owner, Provenance, Record, RecordState, WriteDecision, WriteKind, decide_claim,
-    decide_write, in_flight,
+    ClaimDecision, Owner, Provenance, Reason, Record, RecordState, WriteDecision, WriteKind,
+    decide_claim, decide_write, in_flight,
 };
 
 /// Returns the reply to a request, and what has to be written first.
 #[must_use]
-pub fn decide(request: &Request, it: &Situation<'_>) -> Decision {
-    if it.now.store > it.not_after {
-        return only(Reply::Late);
+pub fn decide(request: &Request, situation: &Situation<'_>) -> Decision {
+    if situation.now.store > situation.not_after {
+        return reply_only(Reply::Late);
     }
-    if *it.found == Found::Unreadable {
-        return only(Reply::Unreadable);
+    if *situation.found == Found::Unreadable {
+        return reply_only(Reply::Unreadable);
     }
+
     match request {
-        Request::Claim(claim) => it.claim(claim),
+        Request::Claim(claim) => situation.claim(claim),
         Request::Renew {
             writer,
             lock_ttl,
             life,
-        } => it.renew(writer, it.now.store.after(*lock_ttl), *life),
+        } => situation.renew(writer, situation.now.store.after(*lock_ttl), *life),
         Request::Complete {
             writer,
             life,
             response,
-        } => it.complete(writer, *life, response),
+        } => situation.complete(writer, *life, response),
         Request::Fail {
             writer,
             life,
             reason,
             error,
-        } => it.fail(
-            writer,
-            *life,
-            RecordState::Failed { reason: *reason },
-            error,
-        ),
-        Request::Release { owner } => it.release(owner),
-        Request::Probe { owner } => confirmed(if it.own(owner).is_some() {
-            Reply::Applied
-        } else {
-            Reply::Stale
-        }),
+        } => situation.fail(writer, *life, *reason, error),
+        Request::Release { owner } => situation.release(owner),
+        Request::Probe { owner } => situation.probe(owner),
         Request::Outcome {
             writer,
             life,
             total,
             wait,
             tombstone,
-        } => it
-            .ended_upload(writer, *total)
-            .unwrap_or_else(|| it.outcome(writer, *life, *total, *wait, tombstone)),
+        } => situation.outcome(writer, *life, *total, *wait, tombstone),
         Request::Part {
             writer,
             life,
             total,
             offset,
             bytes,
-        } => it
-            .ended_upload(writer, *total)
-            .unwrap_or_else(|| it.part(writer, *life, *total, *offset, bytes)),
-        Request::Download { owner, length, .. } => {
-            let is_same = it
-                .own(owner)
-                .is_some_and(|head| head.response_length() == Some(*length));
-            only(if is_same {
-                Reply::Part(it.piece.to_vec())
-            } else {
-                Reply::Changed
-            })
-        }
-        Request::Forget { shown } => it.fence(shown).map_or_else(only, |_| Decision {
-            reply: Reply::Applied,
-            change: Change::Remove,
-        }),
+        } => situation.part(writer, *life, *total, *offset, bytes),
+        Request::Download { owner, length, .. } => situation.download(owner, *length),
+        Request::Forget { shown } => situation.forget(shown),
         Request::Resolve {
             shown,
             owner,
             life,
             response,
             resolution,
-        } => it.fence(shown).map_or_else(only, |head| {
-            let mut head = it.with_state(
-                head.clone(),
-                RecordState::Completed {
-                    response: response.len(),
-                },
-                *life,
-            );
-            head.record.owner = *owner;
-            head.resolution = Some(Resolution {
-                at: it.now.wall,
-                ..resolution.clone()
-            });
-            put(Reply::Applied, head, Some(response.clone()))
-        }),
+        } => situation.resolve(shown, owner, *life, response, resolution),
     }
 }
 
@@ -114,35 +76,37 @@ impl Situation<'_> {
         };
         // Fingerprints of different versions can't be compared.
         if head.fingerprint_version != claim.fingerprint_version {
-            return only(Reply::Unreadable);
+            return reply_only(Reply::Unreadable);
         }
+
         let fingerprint = head.record.fingerprint;
-        let request = || {
-            if claim.reads_request_id {
-                head.provenance.request.clone()
-            } else {
-                String::new()
-            }
+        let request_id = if claim.reads_request_id {
+            head.provenance.request.as_str()
+        } else {
+            ""
         };
-        only(match decide_claim(Some(&head.record), &claim.terms, now) {
+
+        match decide_claim(Some(&head.record), &claim.terms, now) {
             // After an outage, an owner that is alive needs time to write.
             ClaimDecision::Take { .. } if claim.suspects_outage && !claim.grace.is_zero() => {
-                head.in_flight(claim.grace, None, now)
+                reply_only(head.in_flight(claim.grace, None, now))
             }
-            ClaimDecision::Take { attempt } => return self.take(claim, attempt),
-            ClaimDecision::Own { attempt } => return confirmed(Reply::Claimed { attempt }),
-            ClaimDecision::InFlight { remaining, .. } => head.in_flight(remaining, None, now),
-            ClaimDecision::Abandoned => Reply::Abandoned {
+            ClaimDecision::Take { attempt } => self.take(claim, attempt),
+            ClaimDecision::Own { attempt } => confirmed(Reply::Claimed { attempt }),
+            ClaimDecision::InFlight { remaining, .. } => {
+                reply_only(head.in_flight(remaining, None, now))
+            }
+            ClaimDecision::Abandoned => reply_only(Reply::Abandoned {
                 fingerprint,
-                request: request(),
-            },
-            ClaimDecision::Failed { reason } => Reply::Failed {
+                request: request_id.to_owned(),
+            }),
+            ClaimDecision::Failed { reason } => reply_only(Reply::Failed {
                 fingerprint,
                 reason,
-                request: request(),
-            },
-            ClaimDecision::Completed => return self.replay(claim, head),
-        })
+                request: request_id.to_owned(),
+            }),
+            ClaimDecision::Completed => self.replay(claim, head),
+        }
     }
 
     fn take(&self, claim: &Claim, attempt: u32) -> Decision {
@@ -152,14 +116,36 @@ impl Situation<'_> {
     }
 
     fn replay(&self, claim: &Claim, head: &Head) -> Decision {
-        let Record {
-            fingerprint, owner, ..
-        } = head.record;
+        let reply = self.completed_reply(claim, head);
+        let Some(Upload { until, .. }) = head.upload else {
+            return reply_only(reply);
+        };
+
+        let now = self.now.store;
+        let remaining = if now < until {
+            until.since(now)
+        } else if claim.suspects_outage {
+            claim.grace
+        } else {
+            Duration::ZERO
+        };
+        if !remaining.is_zero() {
+            return reply_only(head.in_flight(remaining, Some(self.parts.len()), now));
+        }
+
+        // The tombstone is a final answer, so a late owner must not take it back.
+        put(reply, with_upload(head.clone(), None), None)
+    }
+
+    /// The reply that carries a completed record's response, or says that it has to be downloaded.
+    fn completed_reply(&self, claim: &Claim, head: &Head) -> Reply {
+        let fingerprint = head.record.fingerprint;
         let length = head.response_length().unwrap_or_default();
-        let reply = if length > claim.room.min(super::MAX_PIECE_BYTES) {
+
+        if length > claim.room.min(super::MAX_PIECE_BYTES) {
             Reply::Large {
                 fingerprint,
-                owner,
+                owner: head.record.owner,
                 length,
             }
         } else if self.piece.len() == length {
@@ -169,97 +155,44 @@ impl Situation<'_> {
             }
         } else {
             Reply::Unreadable
-        };
-        let Some(Upload { until, .. }) = head.upload else {
-            return only(reply);
-        };
-        let grace = if claim.suspects_outage {
-            claim.grace
-        } else {
-            Duration::ZERO
-        };
-        let left = if self.now.store < until {
-            until.since(self.now.store)
-        } else {
-            grace
-        };
-        if !left.is_zero() {
-            return only(head.in_flight(left, Some(self.parts.len()), self.now.store));
         }
-        // The tombstone is a final answer, so a late owner must not take it back.
-        put(
-            reply,
-            Head {
-                upload: None,
-                ..head.clone()
-            },
-            None,
-        )
     }
 
     fn renew(&self, writer: &Writer, lease_until: Timestamp, life: Duration) -> Decision {
-        if let Some((head, upload)) = self.uploading(writer) {
-            let upload = Some(Upload {
-                until: upload.until.max(lease_until),
-                ..upload
-            });
-            return put(
-                Reply::Applied,
-                Head {
-                    upload,
-                    ..head.clone()
-                },
-                None,
-            );
+        if let Some((head, mut upload)) = self.uploading(writer) {
+            upload.until = upload.until.max(lease_until);
+            let head = with_upload(head.clone(), Some(upload));
+            return put(Reply::Applied, head, None);
         }
-        self.write(
-            writer,
-            WriteKind::Renew,
-            RecordState::InFlight { lease_until },
-            life,
-            &[],
-        )
+
+        let state = RecordState::InFlight { lease_until };
+        self.write(writer, WriteKind::Renew, state, life, &[])
     }
 
     fn complete(&self, writer: &Writer, life: Duration, response: &[u8]) -> Decision {
         let state = RecordState::Completed {
             response: response.len(),
         };
-        match self.uploading(writer) {
-            Some((head, _)) => put(
-                Reply::Applied,
-                self.with_state(head.clone(), state, life),
-                Some(response.to_vec()),
-            ),
-            None => self.write(writer, WriteKind::Complete, state, life, response),
+        if let Some((head, _)) = self.uploading(writer) {
+            let head = self.with_state(head.clone(), state, life);
+            return put(Reply::Applied, head, Some(response.to_vec()));
         }
+
+        self.write(writer, WriteKind::Complete, state, life, response)
     }
 
-    fn fail(
-        &self,
-        writer: &Writer,
-        life: Duration,
-        state: RecordState<usize>,
-        error: &str,
-    ) -> Decision {
-        match self.uploading(writer) {
-            // The owner has given its response up. The outcome that it has stored says more than this failure.
-            Some((head, _)) => put(
-                Reply::Applied,
-                Head {
-                    upload: None,
-                    ..head.clone()
-                },
-                None,
-            ),
-            None => {
-                let mut decision = self.write(writer, WriteKind::Fail, state, life, &[]);
-                if let Change::Put { head, .. } = &mut decision.change {
-                    error.clone_into(&mut head.error);
-                }
-                decision
-            }
+    fn fail(&self, writer: &Writer, life: Duration, reason: Reason, error: &str) -> Decision {
+        // The owner has given its response up. The outcome that it has stored says more than this failure.
+        if let Some((head, _)) = self.uploading(writer) {
+            return put(Reply::Applied, with_upload(head.clone(), None), None);
         }
+
+        let state = RecordState::Failed { reason };
+        let mut decision = self.write(writer, WriteKind::Fail, state, life, &[]);
+        if let Change::Put { head, .. } = &mut decision.change {
+            error.clone_into(&mut head.error);
+        }
+        decision
     }
 
     fn write(
@@ -277,15 +210,14 @@ impl Situation<'_> {
                 Some(response.to_vec()),
             ),
             WriteDecision::AlreadyApplied => confirmed(Reply::Applied),
-            WriteDecision::Stale => only(Reply::Stale),
+            WriteDecision::Stale => reply_only(Reply::Stale),
         }
     }
 
     fn release(&self, owner: &Owner) -> Decision {
-        match (
-            self.decide_write(owner, WriteKind::Release),
-            self.found.head(),
-        ) {
+        let decision = self.decide_write(owner, WriteKind::Release);
+
+        match (decision, self.found.head()) {
             // An earlier attempt may have run: the next one has to know, so its record stays, without a lease.
             (WriteDecision::Apply, Some(head)) if head.record.attempt > 1 => {
                 let mut head = head.clone();
@@ -304,10 +236,17 @@ impl Situation<'_> {
         }
     }
 
+    fn probe(&self, owner: &Owner) -> Decision {
+        match self.head_owned_by(owner) {
+            Some(_) => confirmed(Reply::Applied),
+            None => confirmed(Reply::Stale),
+        }
+    }
+
     /// The decision on a step of an upload, if the record takes no more of them.
     fn ended_upload(&self, writer: &Writer, total: usize) -> Option<Decision> {
         match self.decide_write(&writer.owner, WriteKind::Complete) {
-            WriteDecision::Stale => Some(only(Reply::Stale)),
+            WriteDecision::Stale => Some(reply_only(Reply::Stale)),
             WriteDecision::AlreadyApplied if self.uploading(writer).is_none() => {
                 let is_whole = self.found.head()?.response_length() >= Some(total);
                 Some(confirmed(if is_whole {
@@ -328,42 +267,37 @@ impl Situation<'_> {
         wait: Duration,
         tombstone: &[u8],
     ) -> Decision {
-        let promised = self.found.head().and_then(|head| match head.record.state {
+        if let Some(decision) = self.ended_upload(writer, total) {
+            return decision;
+        }
+
+        let promised = self.promised_until().unwrap_or_default();
+        let until = self.now.store.after(wait).max(promised);
+        let upload = Some(Upload { until, total });
+
+        // The parts of another length are of a response that the owner has given up.
+        if let Some((head, begun)) = self.uploading(writer)
+            && begun.total == total
+        {
+            let head = self.with_state(head.clone(), head.record.state.clone(), life);
+            let reply = Reply::Received(self.parts.len());
+            return put(reply, with_upload(head, upload), None);
+        }
+
+        let state = RecordState::Completed {
+            response: tombstone.len(),
+        };
+        let head = with_upload(self.written(writer, state, life), upload);
+        put(Reply::Received(0), head, Some(tombstone.to_vec()))
+    }
+
+    /// Until when retries have been told to wait: the end of the lease, or of the upload.
+    fn promised_until(&self) -> Option<Timestamp> {
+        let head = self.found.head()?;
+        match head.record.state {
             RecordState::InFlight { lease_until } => Some(lease_until),
             RecordState::Completed { .. } | RecordState::Failed { .. } => {
                 head.upload.map(|upload| upload.until)
-            }
-        });
-        let upload = Some(Upload {
-            until: self.now.store.after(wait).max(promised.unwrap_or_default()),
-            total,
-        });
-        // The parts of another length are of a response that the owner has given up.
-        match self
-            .uploading(writer)
-            .filter(|(_, begun)| begun.total == total)
-        {
-            Some((head, _)) => {
-                let head = self.with_state(head.clone(), head.record.state.clone(), life);
-                put(
-                    Reply::Received(self.parts.len()),
-                    Head { upload, ..head },
-                    None,
-                )
-            }
-            None => {
-                let head = self.written(
-                    writer,
-                    RecordState::Completed {
-                        response: tombstone.len(),
-                    },
-                    life,
-                );
-                put(
-                    Reply::Received(0),
-                    Head { upload, ..head },
-                    Some(tombstone.to_vec()),
-                )
             }
         }
     }
@@ -376,16 +310,18 @@ impl Situation<'_> {
         offset: usize,
         bytes: &[u8],
     ) -> Decision {
-        let Some((head, _)) = self
-            .uploading(writer)
-            .filter(|(_, begun)| begun.total == total)
-        else {
-            return only(Reply::NoOutcome);
+        if let Some(decision) = self.ended_upload(writer, total) {
+            return decision;
+        }
+        let head = match self.uploading(writer) {
+            Some((head, begun)) if begun.total == total => head,
+            Some(_) | None => return reply_only(Reply::NoOutcome),
         };
         // A repeated part, or one whose predecessors are lost.
         if offset != self.parts.len() {
-            return only(Reply::Received(self.parts.len()));
+            return reply_only(Reply::Received(self.parts.len()));
         }
+
         let received = offset.saturating_add(bytes.len());
         if received < total {
             return Decision {
@@ -393,28 +329,75 @@ impl Situation<'_> {
                 change: Change::KeepPart,
             };
         }
-        let head = self.with_state(
-            head.clone(),
-            RecordState::Completed { response: received },
-            life,
-        );
+
+        let state = RecordState::Completed { response: received };
+        let head = self.with_state(head.clone(), state, life);
         put(Reply::Applied, head, Some([self.parts, bytes].concat()))
+    }
+
+    fn download(&self, owner: &Owner, length: usize) -> Decision {
+        let stored_length = self.head_owned_by(owner).and_then(Head::response_length);
+        if stored_length == Some(length) {
+            reply_only(Reply::Part(self.piece.to_vec()))
+        } else {
+            reply_only(Reply::Changed)
+        }
+    }
+
+    fn forget(&self, shown: &Shown) -> Decision {
+        match self.fence(shown) {
+            Ok(_) => Decision {
+                reply: Reply::Applied,
+                change: Change::Remove,
+            },
+            Err(reply) => reply_only(reply),
+        }
+    }
+
+    fn resolve(
+        &self,
+        shown: &Shown,
+        owner: &Owner,
+        life: Duration,
+        response: &[u8],
+        resolution: &Resolution,
+    ) -> Decision {
+        let head = match self.fence(shown) {
+            Ok(head) => head,
+            Err(reply) => return reply_only(reply),
+        };
+
+        let state = RecordState::Completed {
+            response: response.len(),
+        };
+        let mut head = self.with_state(head.clone(), state, life);
+        head.record.owner = *owner;
+        head.resolution = Some(Resolution {
+            at: self.now.wall,
+            ..resolution.clone()
+        });
+
+        put(Reply::Applied, head, Some(response.to_vec()))
     }
 
     /// The record, if it is still the one on which an operator has decided.
     fn fence(&self, shown: &Shown) -> Result<&Head, Reply> {
         let head = self.found.head().ok_or(Reply::Gone)?;
-        if (head.state_word(), head.record.owner, head.record.attempt)
-            != (shown.state, shown.owner, shown.attempt)
-        {
+        let is_as_shown = head.state_word() == shown.state
+            && head.record.owner == shown.owner
+            && head.record.attempt == shown.attempt;
+        if !is_as_shown {
             return Err(Reply::Changed);
         }
-        let is_alive = matches!(head.record.state, RecordState::InFlight { lease_until } if self.now.store < lease_until);
-        if is_alive && !shown.any_lease {
-            Err(Reply::Alive)
-        } else {
-            Ok(head)
+
+        if let RecordState::InFlight { lease_until } = head.record.state
+            && self.now.store < lease_until
+            && !shown.any_lease
+        {
+            return Err(Reply::Alive);
         }
+
+        Ok(head)
     }
 
     fn decide_write(&self, owner: &Owner, kind: WriteKind) -> WriteDecision {
@@ -426,13 +409,13 @@ impl Situation<'_> {
         )
     }
 
-    fn own(&self, owner: &Owner) -> Option<&Head> {
+    fn head_owned_by(&self, owner: &Owner) -> Option<&Head> {
         self.found.head().filter(|head| head.record.owner == *owner)
     }
 
     fn uploading(&self, writer: &Writer) -> Option<(&Head, Upload)> {
-        self.own(&writer.owner)
-            .and_then(|head| Some((head, head.upload?)))
+        let head = self.head_owned_by(&writer.owner)?;
+        Some((head, head.upload?))
     }
 
     /// The head after an owner's write. No retry has taken a lost record over: without a new one, the execution would run again.
@@ -440,21 +423,14 @@ impl Situation<'_> {
         if let Some(head) = self.found.head() {
             return self.with_state(head.clone(), state, life);
         }
-        let (
-            Writer {
-                owner,
-                fingerprint,
-                attempt,
-                ..
-            },
-            created,
-        ) = (*writer, self.now.store);
+
+        let now = self.now.store;
         let record = Record {
-            fingerprint,
-            owner,
-            attempt,
-            created,
-            expires: created.after(life),
+            fingerprint: writer.fingerprint,
+            owner: writer.owner,
+            attempt: writer.attempt,
+            created: now,
+            expires: now.after(life),
             state,
         };
         self.new_head(record, writer.fingerprint_version, Provenance::default())
@@ -462,17 +438,14 @@ impl Situation<'_> {
 
     fn with_state(&self, mut head: Head, state: RecordState<usize>, life: Duration) -> Head {
         if let RecordState::Completed { .. } = state {
-            (head.provenance.labels, head.error) = Default::default();
+            head.provenance.labels = String::new();
+            head.error = String::new();
         }
-        Head {
-            record: Record {
-                state,
-                expires: self.now.store.after(life),
-                ..head.record
-            },
-            upload: None,
-            ..head
-        }
+
+        head.record.state = state;
+        head.record.expires = self.now.store.after(life);
+        head.upload = None;
+        head
     }
 
     const fn new_head(
@@ -493,7 +466,11 @@ impl Situation<'_> {
     }
 }
 
-const fn only(reply: Reply) -> Decision {
+fn with_upload(head: Head, upload: Option<Upload>) -> Head {
+    Head { upload, ..head }
+}
+
+const fn reply_only(reply: Reply) -> Decision {
     Decision {
         reply,
         change: Change::None,
