@@ -15,26 +15,30 @@ pub(super) fn has_id(source: &KeySource) -> bool {
 
 /// Whether the body is the event itself, rather than its data (section 3).
 pub(super) fn is_structured(headers: &HeaderBlock) -> bool {
-    const BEGIN: &[u8] = b"application/cloudevents";
-    let begin = headers
+    const PREFIX: &[u8] = b"application/cloudevents";
+    headers
         .first("content-type")
-        .and_then(|media_type| media_type.get(..BEGIN.len()));
-    begin.is_some_and(|begin| begin.eq_ignore_ascii_case(BEGIN))
+        .and_then(|media_type| media_type.get(..PREFIX.len()))
+        .is_some_and(|start| start.eq_ignore_ascii_case(PREFIX))
 }
 
 /// Returns the header's value if it is an event's attribute and `error` is only about its punctuation or a missing escape.
 ///
 /// An attribute is no structured field: a URI may have commas, semicolons and parentheses (section 3.1.3.2).
 pub(super) fn attribute(headers: &HeaderBlock, name: &str, error: KeyError) -> Option<Vec<u8>> {
+    if !name.starts_with("ce-") {
+        return None;
+    }
+    let (_, value) = trim_ows(headers.first(name)?);
+
     let is_punctuation = matches!(
         error,
         KeyError::List { .. } | KeyError::ForbiddenCharacter { .. } | KeyError::OtherType { .. }
     );
-    let (_, value) = trim_ows(headers.first(name)?);
     let is_unescaped = matches!(error, KeyError::Space { .. } | KeyError::NonAscii { .. });
+    let is_attribute = is_unescaped || (is_punctuation && !value.starts_with(b"\""));
     // An ID may be any text. Elsewhere these are two lines that a proxy has joined.
     let is_list = name != "ce-id" && value.windows(2).any(|pair| pair == b", ");
-    let is_attribute = is_unescaped || (is_punctuation && !value.starts_with(b"\""));
-    (name.starts_with("ce-") && is_attribute && !is_list)
-        .then(|| percent_encode(value, needs_escape))
+
+    (is_attribute && !is_list).then(|| percent_encode(value, needs_escape))
 }

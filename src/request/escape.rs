@@ -29,9 +29,10 @@ pub(super) const fn needs_escape(byte: u8) -> bool {
 
 /// Stops once the result is longer than any key, since a value may be as long as its body.
 pub(super) fn percent_encode(value: &[u8], is_escaped: fn(u8) -> bool) -> Vec<u8> {
-    const BEYOND_ANY_KEY: usize = 1 << 16;
+    const MAX_INPUT_BYTES: usize = 1 << 16;
+
     let mut text = Vec::new();
-    for byte in value.iter().copied().take(BEYOND_ANY_KEY) {
+    for byte in value.iter().copied().take(MAX_INPUT_BYTES) {
         if is_escaped(byte) {
             text.push(b'%');
             text.extend(hex::encode_upper([byte]).bytes());

@@ -12,24 +12,25 @@ pub(super) type Value = Result<Option<IdempotencyKey>, KeyError>;
 
 /// A head has nothing at a place in the body.
 pub(super) fn head_value(part: &KeyPart, rule: &Rule, head: &RequestHead<'_>) -> Value {
-    let checked = |value: Option<Vec<u8>>| {
-        value
-            .map(|value| IdempotencyKey::from_value(&value, &rule.key))
-            .transpose()
+    let value = match part {
+        KeyPart::Header(name) => match parse_key(head.headers.lines(name), &rule.key) {
+            Ok(key) => return Ok(key),
+            Err(error) => Some(cloud_events::attribute(head.headers, name, error).ok_or(error)?),
+        },
+        KeyPart::Query(name) => query_value(head.path_and_query(), name)?,
+        KeyPart::Property(path) => property_value(head, path),
+        KeyPart::Body(_) | KeyPart::Protobuf(_) => None,
     };
-    match part {
-        KeyPart::Header(name) => parse_key(head.headers.lines(name), &rule.key).or_else(|error| {
-            checked(Some(
-                cloud_events::attribute(head.headers, name, error).ok_or(error)?,
-            ))
-        }),
-        KeyPart::Query(name) => query_value(head.path_and_query(), name).and_then(checked),
-        KeyPart::Property(path) => {
-            let path: Vec<&str> = path.iter().map(String::as_str).collect();
-            checked(head.attributes.attribute(&path).map(as_text))
-        }
-        KeyPart::Body(_) | KeyPart::Protobuf(_) => Ok(None),
-    }
+
+    value
+        .map(|value| IdempotencyKey::from_value(&value, &rule.key))
+        .transpose()
+}
+
+/// Reads one of Envoy's attributes as text.
+pub(super) fn property_value(head: &RequestHead<'_>, path: &[String]) -> Option<Vec<u8>> {
+    let path: Vec<&str> = path.iter().map(String::as_str).collect();
+    head.attributes.attribute(&path).map(as_text)
 }
 
 pub(super) fn query_value(target: &[u8], name: &str) -> Result<Option<Vec<u8>>, KeyError> {
@@ -37,20 +38,25 @@ pub(super) fn query_value(target: &[u8], name: &str) -> Result<Option<Vec<u8>>, 
         .splitn(2, |byte| *byte == b'?')
         .nth(1)
         .unwrap_or_default();
+
     let mut found = None;
     for pair in query.split(|byte| *byte == b'&') {
-        let mut halves = pair.splitn(2, |byte| *byte == b'=').map(decode_form);
-        if halves.next().flatten().as_deref() == Some(name.as_bytes()) {
-            let value = halves.next().unwrap_or(Some(Vec::new()));
-            if found.replace(value).is_some() {
-                return Err(KeyError::SeveralLines);
-            }
+        let mut halves = pair.splitn(2, |byte| *byte == b'=');
+        let pair_name = halves.next().and_then(decode_form);
+        if pair_name.as_deref() != Some(name.as_bytes()) {
+            continue;
         }
+        if found.is_some() {
+            return Err(KeyError::SeveralLines);
+        }
+        found = Some(halves.next().unwrap_or_default());
     }
+
+    let Some(value) = found else {
+        return Ok(None);
+    };
     // A value that can't be decoded is not an empty one, for which a fallback stands in.
-    found
-        .map(|value| value.ok_or(KeyError::NotAText))
-        .transpose()
+    decode_form(value).map(Some).ok_or(KeyError::NotAText)
 }
 
 /// Whether the canonical `json` says that there is no value.
@@ -78,22 +84,24 @@ fn json_value(json: &[u8]) -> Result<Vec<u8>, KeyError> {
     if !digits.is_empty() && digits.iter().all(u8::is_ascii_digit) {
         return Ok(json.to_vec());
     }
+
     let text = json
         .strip_prefix(b"\"")
         .and_then(|text| text.strip_suffix(b"\""))
         .ok_or(KeyError::NotAText)?;
+
     let mut value = Vec::with_capacity(text.len());
     let mut bytes = text.iter();
     while let Some(byte) = bytes.next() {
         // The canonical form escapes quotes, backslashes and control characters. The last are refused, however they are written.
-        value.push(match byte {
-            b'\\' => bytes
-                .next()
-                .copied()
-                .filter(|byte| *byte != b'u')
-                .unwrap_or_default(),
+        let unescaped = match byte {
+            b'\\' => match bytes.next() {
+                Some(b'u') | None => 0,
+                Some(escaped) => *escaped,
+            },
             byte => *byte,
-        });
+        };
+        value.push(unescaped);
     }
     Ok(value)
 }
@@ -101,6 +109,7 @@ fn json_value(json: &[u8]) -> Result<Vec<u8>, KeyError> {
 /// Envoy encodes metadata numbers as 8-byte doubles.
 pub(super) fn as_text(value: Vec<u8>) -> Vec<u8> {
     const FIRST_INEXACT: f64 = 9_007_199_254_740_992.0;
+
     let is_text = value.iter().all(u8::is_ascii_graphic);
     match <[u8; 8]>::try_from(value.as_slice()).map(f64::from_le_bytes) {
         Ok(number) if !is_text && number.fract() == 0.0 && number.abs() < FIRST_INEXACT => {

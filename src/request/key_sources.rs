@@ -38,18 +38,18 @@ pub fn read_key(
     if body.is_empty() || !values.needs_body(rule) {
         return values.key(rule, &[]);
     }
+
     if values.is_call {
         let message = MessageFormat::of(head.headers).open(body, rule, &mut 0);
-        return values.key_with(
-            rule,
-            &message.and_then(|message| message.strings(&key_fields(rule))),
-        );
+        let found = message.and_then(|message| message.strings(&key_fields(rule)));
+        return values.key_with(rule, &found);
     }
+
     let declared = Declared::of(head.headers);
-    let read = declared
+    let parsed = declared
         .kind()
         .read(body, &Selection::Only(Vec::new()), &rule.key_pointers);
-    let mut found = read.map(|read| read.found);
+    let mut found = parsed.map(|value| value.found);
     values.search(rule, &declared, body, &mut found);
     values.key_with(rule, &found)
 }
@@ -69,31 +69,37 @@ impl HeadValues {
         head: &RequestHead<'_>,
         is_call: bool,
     ) -> Result<Self, KeyError> {
-        let mut read = Self {
-            values: Vec::new(),
-            is_body_data: false,
-            is_call,
-        };
+        let mut values = Vec::new();
+        let mut is_body_data = false;
+
         for source in &rule.key_from {
-            let first = read.values.len();
+            let first = values.len();
             let in_head = source.0.iter().filter(|part| !is_in_body(part, is_call));
-            read.values
-                .extend(in_head.map(|part| head_value(part, rule, head)));
-            let own = read.values.get(first..).unwrap_or_default();
-            if own.len() < source.0.len() || own.contains(&Ok(None)) {
+            values.extend(in_head.map(|part| head_value(part, rule, head)));
+
+            let source_values = values.get(first..).unwrap_or_default();
+            let is_complete =
+                source_values.len() >= source.0.len() && !source_values.contains(&Ok(None));
+            if !is_complete {
                 continue;
             }
-            if let Some(error) = own
-                .iter()
-                .filter_map(|value| value.as_ref().err())
-                .find(|e| is_ambiguous(e))
-            {
-                return Err(*error);
+
+            for value in source_values {
+                if let Err(error) = value
+                    && is_ambiguous(error)
+                {
+                    return Err(*error);
+                }
             }
-            read.is_body_data |= has_sns_id(source)
+            is_body_data |= has_sns_id(source)
                 || (cloud_events::has_id(source) && !cloud_events::is_structured(head.headers));
         }
-        Ok(read)
+
+        Ok(Self {
+            values,
+            is_body_data,
+            is_call,
+        })
     }
 
     /// Whether the key may be in this request's body.
@@ -113,58 +119,53 @@ impl HeadValues {
         rule: &Rule,
         body: &[Option<Vec<u8>>],
     ) -> Result<Option<IdempotencyKey>, KeyError> {
+        let plain_error = match self.key_with_spelling(rule, body, Spelling::Plain) {
+            Ok(key) => return Ok(key),
+            Err(error) => error,
+        };
+
         // Escaping comes last, so that it neither replaces nor contradicts another key.
-        self.key_spelt(rule, body, Spelling::Plain)
-            .or_else(|error| {
-                self.key_spelt(rule, body, Spelling::Escaped)
-                    .map_err(|_| error)
-            })
+        self.key_with_spelling(rule, body, Spelling::Escaped)
+            .map_err(|_| plain_error)
     }
 
-    fn key_spelt(&self, rule: &Rule, body: &[Option<Vec<u8>>], spelling: Spelling) -> Value {
-        let (mut in_head, mut in_body) = (self.values.iter().cloned(), body.iter());
-        let (mut key, mut invalid, mut complete) = (None, None, None);
+    fn key_with_spelling(
+        &self,
+        rule: &Rule,
+        body: &[Option<Vec<u8>>],
+        spelling: Spelling,
+    ) -> Value {
+        // Each source takes as many of these as it has parts.
+        let mut in_head = self.values.iter().cloned();
+        let mut in_body = body.iter();
+
+        let mut key = None;
+        let mut first_error = None;
+        let mut first_complete = None;
         for source in &rule.key_from {
-            let may_be_blank = rule
-                .key_from
-                .iter()
-                .any(|other| is_fallback(other, source) || is_fallback(source, other));
+            let may_be_blank = has_or_is_fallback(source, rule);
             let spelling = if source.0.len() > 1 {
                 spelling
             } else {
                 Spelling::Plain
             };
             let values = source.0.iter().map(|part| {
-                if !is_in_body(part, self.is_call) {
-                    let value = in_head.next().unwrap_or(Ok(None));
-                    return if may_be_blank && value == Err(KeyError::Empty) {
-                        Ok(None)
-                    } else {
-                        value
-                    };
+                if is_in_body(part, self.is_call) {
+                    let found = in_body.next().and_then(Option::as_deref);
+                    self.body_part(found, source, rule, spelling, may_be_blank)
+                } else {
+                    head_part(in_head.next(), may_be_blank)
                 }
-                let found = in_body
-                    .next()
-                    .and_then(Option::as_ref)
-                    .filter(|_| !self.is_data(source));
-                if self.is_call {
-                    if found.is_some_and(|text| text == NO_STRING) {
-                        return Err(NOT_A_STRING);
-                    }
-                    let text = found.map(|text| spelling.apply(text.clone()));
-                    return text
-                        .map(|text| IdempotencyKey::from_value(&text, &rule.key))
-                        .transpose();
-                }
-                let json = found.filter(|json| !(may_be_blank && is_blank(json)));
-                json.map(|json| body_value(json, source, rule, spelling))
-                    .transpose()
             });
             let value = join(values, spelling);
-            if value == Ok(None) || complete.is_some_and(|earlier| is_fallback(source, earlier)) {
+
+            if value == Ok(None)
+                || first_complete.is_some_and(|earlier| is_fallback(source, earlier))
+            {
                 continue;
             }
-            complete = complete.or(Some(source));
+            first_complete = first_complete.or(Some(source));
+
             match value {
                 Ok(None) => {}
                 Ok(Some(found)) => {
@@ -174,10 +175,44 @@ impl HeadValues {
                     key = Some(found);
                 }
                 Err(error) if is_ambiguous(&error) => return Err(error),
-                Err(error) => invalid = invalid.or(Some(error)),
+                Err(error) => first_error = first_error.or(Some(error)),
             }
         }
-        invalid.filter(|_| key.is_none()).map_or(Ok(key), Err)
+
+        match (key, first_error) {
+            (None, Some(error)) => Err(error),
+            (key, _) => Ok(key),
+        }
+    }
+
+    /// Converts what was `found` in the body for one of the source's parts. With `may_be_blank`, blank JSON counts as absent.
+    fn body_part(
+        &self,
+        found: Option<&[u8]>,
+        source: &KeySource,
+        rule: &Rule,
+        spelling: Spelling,
+        may_be_blank: bool,
+    ) -> Value {
+        let Some(found) = found else {
+            return Ok(None);
+        };
+        if self.is_data(source) {
+            return Ok(None);
+        }
+
+        if self.is_call {
+            if found == NO_STRING {
+                return Err(NOT_A_STRING);
+            }
+            let text = spelling.apply(found.to_vec());
+            return IdempotencyKey::from_value(&text, &rule.key).map(Some);
+        }
+
+        if may_be_blank && is_blank(found) {
+            return Ok(None);
+        }
+        body_value(found, source, rule, spelling).map(Some)
     }
 
     /// Like [`Self::key`], for a body that may have been unreadable.
@@ -187,20 +222,11 @@ impl HeadValues {
         found: &Found,
     ) -> Result<Option<IdempotencyKey>, KeyError> {
         let key = match found {
-            // Each field may hold a key, so no fallback stands in for it: another attempt may be readable.
-            Err(why) if self.is_call => {
-                let fields = vec![Some(NO_STRING.to_vec()); key_fields(rule).len()];
-                let unreadable = KeyError::UnreadableBody { why: why.as_str() };
-                self.key(rule, &fields).map_err(|error| {
-                    if error == NOT_A_STRING {
-                        unreadable
-                    } else {
-                        error
-                    }
-                })
-            }
-            Ok(_) | Err(_) => self.key(rule, found.as_deref().unwrap_or_default()),
+            Ok(values) => self.key(rule, values),
+            Err(why) if self.is_call => self.key_of_unreadable_call(rule, *why),
+            Err(_) => self.key(rule, &[]),
         };
+
         match (key, found) {
             // The service reads the last of the fields, which may contradict any other key.
             (_, Err(why @ CanonicalizeError::RepeatedField)) => {
@@ -216,27 +242,43 @@ impl HeadValues {
         }
     }
 
+    /// Assembles the key of a call whose message can't be read.
+    fn key_of_unreadable_call(&self, rule: &Rule, why: CanonicalizeError) -> Value {
+        // Each field may hold a key, so no fallback stands in for it: another attempt may be readable.
+        let fields = vec![Some(NO_STRING.to_vec()); key_fields(rule).len()];
+        match self.key(rule, &fields) {
+            Err(error) if error == NOT_A_STRING => {
+                Err(KeyError::UnreadableBody { why: why.as_str() })
+            }
+            key => key,
+        }
+    }
+
     /// Searches the body if what the parser has `found` leaves the request without a key.
     ///
     /// The search comes last because store keys never change: it must neither replace nor contradict another key.
     pub(crate) fn search(&self, rule: &Rule, declared: &Declared, body: &[u8], found: &mut Found) {
-        if (found.is_ok() && !may_be_misread(declared, body))
-            || matches!(
-                self.key(rule, found.as_deref().unwrap_or_default()),
-                Ok(Some(_))
-            )
-        {
+        if found.is_ok() && !may_be_misread(declared, body) {
             return;
         }
-        match search(declared, body, &rule.key_pointers) {
-            Some(hits)
-                if self.key(rule, &hits.values) != Ok(None) || (hits.is_all && found.is_err()) =>
-            {
-                let fault = hits.fault.filter(|_| self.key(rule, &hits.values).is_err());
-                *found = fault.map_or(Ok(hits.values), Err);
-            }
-            Some(_) | None => {}
+        let parsed = found.as_deref().unwrap_or_default();
+        if matches!(self.key(rule, parsed), Ok(Some(_))) {
+            return;
         }
+
+        let Some(hits) = search(declared, body, &rule.key_pointers) else {
+            return;
+        };
+        let key = self.key(rule, &hits.values);
+        // Without a key, the search only helps if it proves that an unreadable body has none.
+        if key == Ok(None) && !(hits.is_exhaustive && found.is_err()) {
+            return;
+        }
+
+        *found = match hits.error {
+            Some(error) if key.is_err() => Err(error),
+            Some(_) | None => Ok(hits.values),
+        };
     }
 
     /// Whether the source would look into an event's data, whose `id` is not the event's.
@@ -267,10 +309,20 @@ const fn is_in_body(part: &KeyPart, is_call: bool) -> bool {
     }
 }
 
+/// Returns the value of a part outside the body. With `may_be_blank`, an empty one counts as absent.
+fn head_part(value: Option<Value>, may_be_blank: bool) -> Value {
+    match value {
+        Some(Err(KeyError::Empty)) if may_be_blank => Ok(None),
+        Some(value) => value,
+        None => Ok(None),
+    }
+}
+
 /// Joins the values of one source. A source that lacks one doesn't apply, whatever the others are.
 fn join(values: impl ExactSizeIterator<Item = Value>, spelling: Spelling) -> Value {
     let mut parts = Vec::with_capacity(values.len());
-    let (mut is_complete, mut invalid) = (true, None);
+    let mut is_complete = true;
+    let mut invalid = None;
     for value in values {
         match value {
             Ok(Some(part)) => parts.push(part),
@@ -279,17 +331,27 @@ fn join(values: impl ExactSizeIterator<Item = Value>, spelling: Spelling) -> Val
             Err(_) => {}
         }
     }
-    parts.extend(spelling.mark());
-    if is_complete {
-        invalid.map_or_else(|| Ok(IdempotencyKey::join(parts)), Err)
-    } else {
-        Ok(None)
+
+    if !is_complete {
+        return Ok(None);
     }
+    if let Some(error) = invalid {
+        return Err(error);
+    }
+
+    parts.extend(spelling.mark());
+    Ok(IdempotencyKey::join(parts))
 }
 
 /// Whether `source` consists of some of the parts of `earlier`, and so stands in where the others are missing.
 fn is_fallback(source: &KeySource, earlier: &KeySource) -> bool {
     source.0.len() < earlier.0.len() && source.0.iter().all(|part| earlier.0.contains(part))
+}
+
+fn has_or_is_fallback(source: &KeySource, rule: &Rule) -> bool {
+    rule.key_from
+        .iter()
+        .any(|sibling| is_fallback(sibling, source) || is_fallback(source, sibling))
 }
 
 /// Whether the source has the header with the ID of a message of Amazon SNS, whose body may be the publisher's own.
@@ -308,32 +370,40 @@ const fn is_ambiguous(error: &KeyError) -> bool {
 /// Describes the key's sources for messages.
 #[must_use]
 pub fn places(rule: &Rule) -> String {
-    let mut text = String::new();
     if rule.key_from.is_empty() {
-        text = format!("the header {}", rule.header);
+        return format!("the header {}", rule.header);
     }
+
+    let mut text = String::new();
     for source in &rule.key_from {
-        text += if text.is_empty() { "" } else { ", or " };
-        for (at, part) in source.0.iter().enumerate() {
-            text += if at > 0 { " and " } else { "" };
-            let digits;
-            let (kind, name) = match part {
-                KeyPart::Header(name) => ("the header ", name.as_str()),
-                KeyPart::Query(name) => ("the query parameter ", name.as_str()),
-                KeyPart::Body(pointer) => ("in the body ", pointer.as_str()),
-                KeyPart::Protobuf(number) => {
-                    digits = number.to_string();
-                    ("the protobuf field ", digits.as_str())
-                }
-                KeyPart::Property(path) => {
-                    ("the attribute ", path.last().map_or("", String::as_str))
-                }
-            };
-            text += kind;
-            text += name;
+        if !text.is_empty() {
+            text += ", or ";
+        }
+        for (index, part) in source.0.iter().enumerate() {
+            if index > 0 {
+                text += " and ";
+            }
+            describe_part(part, &mut text);
         }
     }
     text
+}
+
+fn describe_part(part: &KeyPart, text: &mut String) {
+    let digits;
+    let (kind, name) = match part {
+        KeyPart::Header(name) => ("the header ", name.as_str()),
+        KeyPart::Query(name) => ("the query parameter ", name.as_str()),
+        KeyPart::Body(pointer) => ("in the body ", pointer.as_str()),
+        KeyPart::Protobuf(number) => {
+            digits = number.to_string();
+            ("the protobuf field ", digits.as_str())
+        }
+        KeyPart::Property(path) => ("the attribute ", path.last().map_or("", String::as_str)),
+    };
+
+    text.push_str(kind);
+    text.push_str(name);
 }
 
 #[cfg(test)]

@@ -2,9 +2,9 @@
 //!
 //! A value is whole or absent: a part of a key or a caller would name another request.
 
-use super::grpc::MessageFormat;
+use super::grpc::{MessageFormat, OpenMessage};
 use super::key::IdempotencyKey;
-use super::key_parts::{as_text, query_value};
+use super::key_parts::{as_text, property_value, query_value};
 use super::payload::{Declared, search};
 use super::scope::part_value;
 use crate::config::json::Json;
@@ -39,73 +39,50 @@ impl LabelReader {
     #[must_use]
     pub fn start(rule: &Rule, head: &RequestHead<'_>, is_call: bool) -> Self {
         let labels = &rule.labels;
-        let path = head
-            .path_and_query()
-            .split(|byte| *byte == b'?')
-            .next()
-            .unwrap_or_default();
-        let format = || match is_call {
-            true => BodyFormat::Call(MessageFormat::of(head.headers)),
-            false => BodyFormat::Declared(Declared::of(head.headers)),
-        };
-        Self {
+        let mut reader = Self {
             caller: caller(rule, head),
             values: labels
                 .values
                 .iter()
                 .map(|value| head_value(&value.from, head))
                 .collect(),
-            method: labels
-                .has(LabelWord::Method)
-                .then(|| string(head.method(), MAX_VALUE_BYTES))
-                .flatten(),
-            path: labels
-                .has(LabelWord::Path)
-                .then(|| string(path, MAX_VALUE_BYTES))
-                .flatten(),
-            body: labels.reads_body().then(format),
+            method: None,
+            path: None,
+            body: None,
+        };
+
+        if labels.has(LabelWord::Method) {
+            reader.method = json_string(head.method(), MAX_VALUE_BYTES);
         }
+        if labels.has(LabelWord::Path) {
+            let target = head.path_and_query();
+            let path = target
+                .split(|byte| *byte == b'?')
+                .next()
+                .unwrap_or_default();
+            reader.path = json_string(path, MAX_VALUE_BYTES);
+        }
+        if labels.reads_body() {
+            reader.body = Some(if is_call {
+                BodyFormat::Call(MessageFormat::of(head.headers))
+            } else {
+                BodyFormat::Declared(Declared::of(head.headers))
+            });
+        }
+        reader
     }
 
     /// Reads the values in the whole body. Returns how many bytes of a message were inflated.
     pub fn read_body(&mut self, rule: &Rule, body: &[u8]) -> usize {
-        let places = rule
-            .labels
-            .values
-            .iter()
-            .map(|value| &value.from)
-            .zip(&mut self.values);
         let mut inflated = 0;
         match &self.body {
             None => {}
             Some(BodyFormat::Declared(declared)) => {
-                let (pointers, slots): (Vec<_>, Vec<_>) = places
-                    .filter_map(|(part, slot)| {
-                        if let KeyPart::Body(pointer) = part {
-                            Some((pointer.clone(), slot))
-                        } else {
-                            None
-                        }
-                    })
-                    .unzip();
-                let found = search(declared, body, &pointers)
-                    .map(|hits| hits.values)
-                    .unwrap_or_default();
-                slots
-                    .into_iter()
-                    .zip(found)
-                    .for_each(|(slot, json)| *slot = json.as_deref().and_then(scalar));
+                read_pointers(rule, declared, body, &mut self.values)
             }
             Some(BodyFormat::Call(format)) => {
-                let message = format.open(body, rule, &mut inflated);
-                for (part, slot) in places {
-                    if let (KeyPart::Protobuf(number), Ok(message)) = (part, &message) {
-                        let text = message
-                            .strings(&[*number])
-                            .ok()
-                            .and_then(|mut found| found.pop()?);
-                        *slot = text.and_then(|text| string(&text, MAX_VALUE_BYTES));
-                    }
+                if let Ok(message) = format.open(body, rule, &mut inflated) {
+                    read_protobuf_fields(rule, &message, &mut self.values);
                 }
             }
         }
@@ -115,31 +92,27 @@ impl LabelReader {
     /// Returns the JSON object; `None` if it would be empty. What identifies the request gets the room first.
     #[must_use]
     pub fn finish(self, rule: &Rule, key: &IdempotencyKey) -> Option<String> {
-        let key = rule
-            .labels
-            .has(LabelWord::Key)
-            .then(|| string(key.as_bytes(), usize::MAX))
-            .flatten();
-        let values = rule
-            .labels
-            .values
-            .iter()
-            .map(|value| value.name.as_str())
-            .zip(self.values);
+        let key = if rule.labels.has(LabelWord::Key) {
+            json_string(key.as_bytes(), usize::MAX)
+        } else {
+            None
+        };
+        let names = rule.labels.values.iter().map(|value| value.name.as_str());
         let members = [("key", key), ("caller", self.caller)]
             .into_iter()
-            .chain(values);
+            .chain(names.zip(self.values))
+            .chain([("method", self.method), ("path", self.path)]);
+
         let mut object = String::new();
-        for (name, json) in members.chain([("method", self.method), ("path", self.path)]) {
+        for (name, json) in members {
             let Some(json) = json else { continue };
-            let member = format!(
-                "{}\"{name}\":{json}",
-                if object.is_empty() { '{' } else { ',' }
-            );
+            let separator = if object.is_empty() { '{' } else { ',' };
+            let member = format!("{separator}\"{name}\":{json}");
             if object.len() + member.len() < MAX_LABELS_BYTES {
                 object += &member;
             }
         }
+
         (!object.is_empty()).then(|| object + "}")
     }
 }
@@ -160,10 +133,43 @@ pub fn error_label(body: &[u8]) -> Option<String> {
         Err(error) if error.error_len().is_none() => start.utf8_chunks().next()?.valid(),
         Err(_) => return None,
     };
-    string(
-        text.replace(char::is_control, " ").trim().as_bytes(),
-        MAX_ERROR_BYTES,
-    )
+
+    let line = text.replace(char::is_control, " ");
+    json_string(line.trim().as_bytes(), MAX_ERROR_BYTES)
+}
+
+/// Fills those of the rule's `values` that are at a JSON pointer in the body.
+fn read_pointers(rule: &Rule, declared: &Declared, body: &[u8], values: &mut [Option<String>]) {
+    let mut pointers = Vec::new();
+    let mut slots = Vec::new();
+    for (label, slot) in rule.labels.values.iter().zip(values) {
+        if let KeyPart::Body(pointer) = &label.from {
+            pointers.push(pointer.clone());
+            slots.push(slot);
+        }
+    }
+
+    let Some(hits) = search(declared, body, &pointers) else {
+        return;
+    };
+    for (slot, json) in slots.into_iter().zip(hits.values) {
+        *slot = json.as_deref().and_then(scalar);
+    }
+}
+
+/// Fills those of the rule's `values` that are in a field of a call's message.
+fn read_protobuf_fields(rule: &Rule, message: &OpenMessage<'_>, values: &mut [Option<String>]) {
+    for (label, slot) in rule.labels.values.iter().zip(values) {
+        let KeyPart::Protobuf(number) = &label.from else {
+            continue;
+        };
+
+        let text = match message.strings(&[*number]) {
+            Ok(mut found) => found.pop().flatten(),
+            Err(_) => None,
+        };
+        *slot = text.and_then(|text| json_string(&text, MAX_VALUE_BYTES));
+    }
 }
 
 /// A string for one value of the scope, a list for several, and `null` beside a key that all callers share.
@@ -175,6 +181,7 @@ fn caller(rule: &Rule, head: &RequestHead<'_>) -> Option<String> {
             .filter(|part| !matches!(part, ScopePart::Constant(_)))
             .collect(),
     };
+
     let is_wanted = rule.labels.has(LabelWord::Caller);
     if parts.is_empty() {
         return (is_wanted || rule.labels.has(LabelWord::Key)).then(|| "null".to_owned());
@@ -182,59 +189,65 @@ fn caller(rule: &Rule, head: &RequestHead<'_>) -> Option<String> {
     if !is_wanted || parts.iter().any(|part| part.is_credential()) {
         return None;
     }
-    let value = |part: &ScopePart| {
-        let value = part_value(part, rule.max_scope_length, head)?;
-        string(
-            &if matches!(part, ScopePart::Header(_)) {
-                value
-            } else {
-                as_text(value)
-            },
-            MAX_VALUE_BYTES,
-        )
-    };
-    let values = parts.into_iter().map(value).collect::<Option<Vec<_>>>()?;
-    Some(if values.len() == 1 {
-        values.concat()
+
+    let values = parts
+        .into_iter()
+        .map(|part| scope_value(part, rule, head))
+        .collect::<Option<Vec<_>>>()?;
+    if values.len() == 1 {
+        Some(values.concat())
     } else {
-        format!("[{}]", values.join(","))
-    })
+        Some(format!("[{}]", values.join(",")))
+    }
+}
+
+fn scope_value(part: &ScopePart, rule: &Rule, head: &RequestHead<'_>) -> Option<String> {
+    let mut value = part_value(part, rule.max_scope_length, head)?;
+    if !matches!(part, ScopePart::Header(_)) {
+        value = as_text(value);
+    }
+    json_string(&value, MAX_VALUE_BYTES)
 }
 
 fn head_value(part: &KeyPart, head: &RequestHead<'_>) -> Option<String> {
     let value = match part {
         KeyPart::Header(name) => {
             let mut lines = head.headers.lines(name);
-            trim_ows(lines.next().filter(|_| lines.next().is_none())?)
-                .1
-                .to_vec()
+            let line = lines.next()?;
+            if lines.next().is_some() {
+                return None;
+            }
+            let (_, value) = trim_ows(line);
+            value.to_vec()
         }
         KeyPart::Query(name) => query_value(head.path_and_query(), name).ok()??,
-        KeyPart::Property(path) => as_text(
-            head.attributes
-                .attribute(&path.iter().map(String::as_str).collect::<Vec<_>>())?,
-        ),
+        KeyPart::Property(path) => property_value(head, path)?,
         KeyPart::Body(_) | KeyPart::Protobuf(_) => return None,
     };
-    string(&value, MAX_VALUE_BYTES)
+
+    json_string(&value, MAX_VALUE_BYTES)
 }
 
 /// A string, a number or a Boolean of a body, as a string.
 fn scalar(json: &[u8]) -> Option<String> {
     // No escape is longer than six bytes.
-    match Json::parse(Some(json).filter(|json| json.len() <= 6 * MAX_VALUE_BYTES + 2)?).ok()? {
-        Json::Text(text) => string(text.as_bytes(), MAX_VALUE_BYTES),
-        Json::Integer(_) | Json::Float(_) | Json::Bool(_) => string(json, MAX_VALUE_BYTES),
+    if json.len() > 6 * MAX_VALUE_BYTES + 2 {
+        return None;
+    }
+
+    match Json::parse(json).ok()? {
+        Json::Text(text) => json_string(text.as_bytes(), MAX_VALUE_BYTES),
+        Json::Integer(_) | Json::Float(_) | Json::Bool(_) => json_string(json, MAX_VALUE_BYTES),
         Json::Null | Json::List(_) | Json::Object(_) => None,
     }
 }
 
-/// Returns the JSON string of a value that is text, and has 1 to `most` bytes.
-fn string(value: &[u8], most: usize) -> Option<String> {
-    let text = std::str::from_utf8(value)
-        .ok()
-        .filter(|text| (1..=most).contains(&text.len()))?;
-    serde_json::to_string(text)
-        .ok()
-        .filter(|_| !text.contains(char::is_control))
+/// Returns the JSON string of a value that is text, and has 1 to `max_bytes` bytes.
+fn json_string(value: &[u8], max_bytes: usize) -> Option<String> {
+    let text = std::str::from_utf8(value).ok()?;
+    if !(1..=max_bytes).contains(&text.len()) || text.contains(char::is_control) {
+        return None;
+    }
+
+    serde_json::to_string(text).ok()
 }

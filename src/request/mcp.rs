@@ -7,7 +7,7 @@ use crate::http::headers::HeaderBlock;
 
 pub(crate) const SESSION_ID: &str = "mcp-session-id";
 /// An id outlives the reservation for its body, and a refusal may repeat it.
-const MAX_ID: usize = 1024;
+const MAX_ID_BYTES: usize = 1024;
 
 /// A request under a rule with `mcp`.
 #[derive(Debug)]
@@ -34,23 +34,25 @@ impl McpCall {
     /// # Errors
     /// Says why no answer could have this id.
     pub fn read_id(&self, body: &[u8]) -> Result<(), String> {
-        let Some([Some(place)]) = find_members(body, ["id"]) else {
+        let Some([Some(span)]) = find_members(body, ["id"]) else {
             return Ok(());
         };
+
         let id = body
-            .get(place)
+            .get(span)
             .and_then(|id| str::from_utf8(id).ok())
             .filter(|id| is_id(id));
         let id = id.ok_or_else(|| {
-            format!("The JSON-RPC id must be a string or a number of at most {MAX_ID} bytes")
+            format!("The JSON-RPC id must be a string or a number of at most {MAX_ID_BYTES} bytes")
         })?;
+
         self.id.get_or_init(|| id.into());
         Ok(())
     }
 }
 
 fn is_id(json: &str) -> bool {
-    json.len() <= MAX_ID
+    json.len() <= MAX_ID_BYTES
         && (serde_json::from_slice::<String>(json.as_bytes()).is_ok()
             || serde_json::from_slice::<serde_json::Number>(json.as_bytes()).is_ok())
 }

@@ -18,7 +18,7 @@ pub const CLAIMS_FORMAT: &str = "%DYNAMIC_METADATA(envoy.filters.http.jwt_authn)
 /// # Errors
 /// Returns a message for the operator.
 pub fn check_attributes(config: &Config) -> Result<(), String> {
-    const HOW: &str =
+    const HINT: &str =
         "have Envoy's filter set_filter_state write it, as docs/reference/native.md shows";
     if !config.execute_if.is_empty() {
         return Err(
@@ -26,16 +26,17 @@ pub fn check_attributes(config: &Config) -> Result<(), String> {
                 .to_owned(),
         );
     }
+
     for rule in &config.rules {
         let name = &rule.name;
         if let Some((setting, path)) = unreadable(rule) {
             return Err(format!(
-                "rule {name}, {setting}: the native module can't read {path}: {HOW}"
+                "rule {name}, {setting}: the native module can't read {path}: {HINT}"
             ));
         }
         if needs_claims(rule) {
             log::info!(
-                "rule {name} refuses requests without the filter state {CLAIMS_STATE}: {HOW}"
+                "rule {name} refuses requests without the filter state {CLAIMS_STATE}: {HINT}"
             );
         }
     }
@@ -48,18 +49,20 @@ pub fn unreadable(rule: &Rule) -> Option<(&'static str, String)> {
     if let Some(path) = scope_paths(rule).find(|path| !is_readable(path) && !is_claim(path)) {
         return Some(("scope", path.join(".")));
     }
+
     // JWT claims are not allowed: without their filter state a request would seem to have no key, and might run
     // unprotected.
-    rule.key_from
-        .iter()
-        .flat_map(|source| &source.0)
-        .find_map(|part| {
-            let KeyPart::Property(path) = part else {
-                return None;
-            };
-            let path: Vec<_> = path.iter().map(String::as_str).collect();
-            (!is_readable(&path)).then(|| ("key.from", path.join(".")))
-        })
+    for part in rule.key_from.iter().flat_map(|source| &source.0) {
+        let KeyPart::Property(path) = part else {
+            continue;
+        };
+        let path: Vec<_> = path.iter().map(String::as_str).collect();
+        if !is_readable(&path) {
+            return Some(("key.from", path.join(".")));
+        }
+    }
+
+    None
 }
 
 /// Whether the rule needs [`CLAIMS_STATE`].
@@ -73,22 +76,27 @@ pub fn needs_claims(rule: &Rule) -> bool {
 pub fn metadata_attribute(claims: &[u8], path: &[&str]) -> Option<Vec<u8>> {
     // Without a token Envoy writes a hyphen, which is not JSON.
     let claims: Value = serde_json::from_slice(claims).ok()?;
+
     match path {
         ["metadata"] => Some(map_entry(JWT_AUTHN, &protobuf_struct(claims.as_object()?))),
         ["metadata", "filter_metadata", JWT_AUTHN, below @ ..] => {
-            match below
+            let claim = below
                 .iter()
-                .try_fold(&claims, |value, name| value.get(name))?
-            {
-                Value::Null => None,
-                Value::String(text) => Some(text.clone().into_bytes()),
-                Value::Bool(is_true) => Some(vec![u8::from(*is_true)]),
-                Value::Number(number) => Some(number.as_f64()?.to_le_bytes().to_vec()),
-                // Encode it as empty, since a scope rejects this type anyway.
-                Value::Array(_) | Value::Object(_) => Some(vec![0; 4]),
-            }
+                .try_fold(&claims, |value, name| value.get(name))?;
+            serialize_claim(claim)
         }
         _ => None,
+    }
+}
+
+fn serialize_claim(claim: &Value) -> Option<Vec<u8>> {
+    match claim {
+        Value::Null => None,
+        Value::String(text) => Some(text.clone().into_bytes()),
+        Value::Bool(is_true) => Some(vec![u8::from(*is_true)]),
+        Value::Number(number) => Some(number.as_f64()?.to_le_bytes().to_vec()),
+        // Encode it as empty, since a scope rejects this type anyway.
+        Value::Array(_) | Value::Object(_) => Some(vec![0; 4]),
     }
 }
 
@@ -124,19 +132,29 @@ fn is_readable(path: &[&str]) -> bool {
 
 /// A `google.protobuf.Struct`, without lists and nulls. serde_json bounds the depth.
 fn protobuf_struct(members: &Map<String, Value>) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    for (name, value) in members {
+        if let Some(value) = protobuf_value(value) {
+            bytes.extend(map_entry(name, &value));
+        }
+    }
+    bytes
+}
+
+/// A `google.protobuf.Value`; `None` for a list or null.
+fn protobuf_value(value: &Value) -> Option<Vec<u8>> {
     const NUMBER_TAG: u8 = 0x11;
     const BOOL_TAG: u8 = 0x20;
-    let entries = members.iter().filter_map(|(name, value)| {
-        let value = match value {
-            Value::Number(number) => [&[NUMBER_TAG][..], &number.as_f64()?.to_le_bytes()].concat(),
-            Value::String(text) => field(3, text.as_bytes()),
-            Value::Bool(is_true) => vec![BOOL_TAG, u8::from(*is_true)],
-            Value::Object(members) => field(5, &protobuf_struct(members)),
-            Value::Null | Value::Array(_) => return None,
-        };
-        Some(map_entry(name, &value))
-    });
-    entries.flatten().collect()
+
+    match value {
+        Value::Number(number) => {
+            Some([&[NUMBER_TAG][..], &number.as_f64()?.to_le_bytes()].concat())
+        }
+        Value::String(text) => Some(field(3, text.as_bytes())),
+        Value::Bool(is_true) => Some(vec![BOOL_TAG, u8::from(*is_true)]),
+        Value::Object(members) => Some(field(5, &protobuf_struct(members))),
+        Value::Null | Value::Array(_) => None,
+    }
 }
 
 /// Encodes an entry of the map in field 1.
@@ -146,7 +164,8 @@ fn map_entry(name: &str, value: &[u8]) -> Vec<u8> {
 
 /// Encodes a length-delimited field.
 fn field(number: u8, content: &[u8]) -> Vec<u8> {
-    let (mut bytes, mut length) = (vec![number << 3 | 2], content.len());
+    let mut bytes = vec![number << 3 | 2];
+    let mut length = content.len();
     loop {
         let [low, ..] = length.to_le_bytes();
         length >>= 7;

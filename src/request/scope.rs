@@ -20,7 +20,7 @@ pub const MAX_AUTHORIZATION_LENGTH: usize = 16 * 1024;
 const FIRST_INEXACT: f64 = 9_007_199_254_740_992.0;
 
 /// The initial buffer capacity, in bytes.
-const USUAL_LENGTH: usize = 128;
+const INITIAL_CAPACITY_BYTES: usize = 128;
 
 pub(crate) const JWT_AUTHN: &str = "envoy.filters.http.jwt_authn";
 
@@ -84,14 +84,14 @@ impl fmt::Debug for ScopeValues {
 pub struct ScopeError {
     /// The part's source and name, such as `header x-account-id`.
     pub part: String,
-    /// The rule it broke.
+    /// The rule that the part broke.
     pub fault: ScopeFault,
 }
 
 /// Which rule a part of the scope broke. Indexes count bytes of the value from 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ScopeFault {
-    /// The request doesn't have it. The host doesn't tell an absent attribute from an empty one.
+    /// The request doesn't have the part. The host doesn't tell an absent attribute from an empty one.
     #[error("missing")]
     Missing,
     /// The value is empty.
@@ -156,13 +156,15 @@ pub fn resolve_scope(rule: &Rule, head: &RequestHead<'_>) -> Result<ScopeValues,
         }
         Scope::Parts(parts) => parts,
     };
+
     let mut values = ScopeValues {
-        framed: Vec::with_capacity(USUAL_LENGTH),
+        framed: Vec::with_capacity(INITIAL_CAPACITY_BYTES),
         caller: 0,
         reach: Reach::Caller,
     };
     values.framed.push(1);
     values.framed.extend_from_slice(&frame_length(parts.len()));
+
     let mut caller = Sha256::new();
     for part in parts {
         let start = values.framed.len();
@@ -170,6 +172,7 @@ pub fn resolve_scope(rule: &Rule, head: &RequestHead<'_>) -> Result<ScopeValues,
             part: label(part),
             fault,
         })?;
+
         // A client chooses the path, the host, and the case, spaces and padding of its token. None of them may give it a new share.
         if let Some(token) = credential(part, head) {
             let mut token = token.to_ascii_lowercase();
@@ -179,6 +182,7 @@ pub fn resolve_scope(rule: &Rule, head: &RequestHead<'_>) -> Result<ScopeValues,
             caller.update(values.framed.get(start..).unwrap_or_default());
         }
     }
+
     values.caller = caller
         .finalize()
         .first_chunk()
@@ -208,6 +212,7 @@ pub(crate) fn have_one_caller(rules: &[Rc<Rule>]) -> bool {
     let Some(first) = scopes.next() else {
         return true;
     };
+
     let names_no_caller = match first {
         Scope::Shared => true,
         Scope::Parts(parts) => parts
@@ -275,11 +280,8 @@ fn push_part(
             values.push_piece(&attribute_value(head, part, max_length)?);
         }
         ScopePart::Property(path) => {
-            push_source(
-                values,
-                5,
-                &path.iter().map(String::as_str).collect::<Vec<_>>(),
-            );
+            let names: Vec<_> = path.iter().map(String::as_str).collect();
+            push_source(values, 5, &names);
             values.push_piece(&attribute_value(head, part, max_length)?);
         }
         ScopePart::Constant(value) => {
@@ -325,7 +327,7 @@ fn header_value<'a>(
     name: &str,
     max_length: usize,
 ) -> Result<&'a [u8], ScopeFault> {
-    let value = check_length(the_one_line(head, name)?, max_length)?;
+    let value = check_length(single_line(head, name)?, max_length)?;
     for (index, byte) in value.iter().enumerate() {
         match byte {
             b' ' => return Err(ScopeFault::Space { index }),
@@ -339,42 +341,46 @@ fn header_value<'a>(
 }
 
 fn authorization_value<'a>(head: &RequestHead<'a>) -> Result<&'a [u8], ScopeFault> {
-    let value = check_length(
-        the_one_line(head, "authorization")?,
-        MAX_AUTHORIZATION_LENGTH,
-    )?;
-    let find = |wanted: fn(&u8) -> bool| value.iter().position(wanted);
-    if let Some(index) = find(u8::is_ascii_control) {
+    let line = single_line(head, "authorization")?;
+    let value = check_length(line, MAX_AUTHORIZATION_LENGTH)?;
+    if let Some(index) = value.iter().position(u8::is_ascii_control) {
         return Err(ScopeFault::ControlCharacter { index });
     }
+
     // Envoy joins repeated Authorization lines with a comma. Credentials of one token can't hold one
     // (RFC 6750 section 2.1, RFC 7617 section 2); those with parameters, such as Digest, do.
     let scheme = value.split(|byte| *byte == b' ').next().unwrap_or_default();
-    if [&b"bearer"[..], b"basic"]
-        .iter()
-        .any(|one| scheme.eq_ignore_ascii_case(one))
-        && let Some(index) = find(|byte| *byte == b',')
-    {
+    let is_one_token =
+        scheme.eq_ignore_ascii_case(b"bearer") || scheme.eq_ignore_ascii_case(b"basic");
+    if is_one_token && let Some(index) = value.iter().position(|byte| *byte == b',') {
         return Err(ScopeFault::List { index });
     }
+
     Ok(value)
 }
 
 /// RFC 6265 section 4.2.1. Over HTTP/2, each cookie may have a line of its own (RFC 9113 section 8.2.3).
 pub(crate) fn cookie_value<'a>(head: &RequestHead<'a>, name: &str) -> Result<&'a [u8], ScopeFault> {
-    let pairs = head
+    let mut values = head
         .headers
         .lines("cookie")
-        .flat_map(|line| line.split(|byte| *byte == b';'));
-    let mut values = pairs.filter_map(|pair| {
-        let after_name = trim_ows(pair).1.strip_prefix(name.as_bytes())?;
-        Some(trim_ows(trim_ows(after_name).1.strip_prefix(b"=")?).1)
-    });
+        .flat_map(|line| line.split(|byte| *byte == b';'))
+        .filter_map(|pair| value_of_pair(pair, name));
+
     let value = values.next().ok_or(ScopeFault::Missing)?;
     if values.next().is_some() {
         return Err(ScopeFault::Repeated);
     }
+
     check_length(unquoted(value), MAX_AUTHORIZATION_LENGTH)
+}
+
+/// Returns the value of a cookie `pair` if it has this name.
+fn value_of_pair<'a>(pair: &'a [u8], name: &str) -> Option<&'a [u8]> {
+    let (_, pair) = trim_ows(pair);
+    let (_, after_name) = trim_ows(pair.strip_prefix(name.as_bytes())?);
+    let (_, value) = trim_ows(after_name.strip_prefix(b"=")?);
+    Some(value)
 }
 
 /// Services take the quotes off a cookie, so `""` is no session.
@@ -399,12 +405,13 @@ pub(crate) fn token_failure(head: &RequestHead<'_>) -> Option<String> {
         .filter(|why| !why.is_empty())
 }
 
-fn the_one_line<'a>(head: &RequestHead<'a>, name: &str) -> Result<&'a [u8], ScopeFault> {
+fn single_line<'a>(head: &RequestHead<'a>, name: &str) -> Result<&'a [u8], ScopeFault> {
     let mut lines = head.headers.lines(name);
     let line = lines.next().ok_or(ScopeFault::Missing)?;
     if lines.next().is_some() {
         return Err(ScopeFault::SeveralLines);
     }
+
     let (_, value) = trim_ows(line);
     Ok(value)
 }
@@ -420,10 +427,12 @@ fn attribute_value(
         .attributes
         .attribute(&path)
         .ok_or(ScopeFault::Missing)?;
+
     let has_one_type = matches!(part, ScopePart::PeerCertificate(_)) || value.is_empty();
     if !has_one_type && !is_scalar(&value, &path, head) {
         return Err(ScopeFault::NotAScalar);
     }
+
     check_length(&value, max_length)?;
     Ok(value)
 }
@@ -436,6 +445,7 @@ fn is_scalar(value: &[u8], path: &[&str], head: &RequestHead<'_>) -> bool {
     if is_visible && value.len() != 8 {
         return true;
     }
+
     // Only the full metadata reveals a value's type. Other attributes have fixed types.
     let mut split = path.splitn(2, |name| *name == "filter_metadata");
     let (Some(root), Some(below)) = (split.next(), split.next()) else {
@@ -444,6 +454,7 @@ fn is_scalar(value: &[u8], path: &[&str], head: &RequestHead<'_>) -> bool {
     let Some(metadata) = head.attributes.attribute(root) else {
         return is_visible;
     };
+
     match metadata_value(&metadata, below) {
         Some(Json::Text(_) | Json::Bool(_)) => true,
         Some(Json::Float(number)) => number.fract() == 0.0 && number.abs() < FIRST_INEXACT,

@@ -28,18 +28,19 @@ pub(super) struct Hashing {
 const NO_BODY: u8 = 0;
 const BYTES: u8 = 1;
 /// Tags a fallback to bytes, so that it never equals a parsed value.
-const UNFIT: u8 = 2;
+const UNPARSED: u8 = 2;
 /// Precedes the tag of a gRPC call, which must not get the response of a plain request, nor give it its own. [`Kind::tag`] has 3 to 6.
 const CALL: u8 = 7;
 const MESSAGE: u8 = 8;
 
 /// The headers that a gRPC client changes with each attempt.
-const PER_ATTEMPT: [&str; 2] = ["grpc-timeout", "grpc-previous-rpc-attempts"];
+const PER_ATTEMPT_HEADERS: [&str; 2] = ["grpc-timeout", "grpc-previous-rpc-attempts"];
 
 impl Hashing {
     pub fn start(recipe: &FingerprintSpec, head: &RequestHead<'_>, is_call: bool) -> Self {
         let mut hasher = Sha256::new();
         hasher.update([FINGERPRINT_VERSION]);
+
         update_framed(&mut hasher, head.method());
         match recipe.authority {
             AuthorityPart::Ignored => hasher.update([0]),
@@ -54,6 +55,7 @@ impl Hashing {
         }
         update_target(&mut hasher, head.path_and_query());
         update_headers(&mut hasher, &recipe.headers, head, is_call);
+
         if is_call {
             hasher.update([CALL]);
         }
@@ -62,6 +64,7 @@ impl Hashing {
             BodyPart::Bytes => hasher.update([BYTES]),
             BodyPart::Value(_) => {}
         }
+
         Self { hasher, length: 0 }
     }
 
@@ -81,18 +84,19 @@ impl Hashing {
             }
             BodyPart::Value(selection) => selection,
         };
-        let read = kind.read(chunk, selection, sought);
+
+        let parsed = kind.read(chunk, selection, sought);
         // Two bodies must not compare equal merely because both lack all selected values.
-        if let Ok(value) = &read
+        if let Ok(value) = &parsed
             && !value.is_empty()
         {
             self.hasher.update([kind.tag()]);
             value.write(&mut |piece| self.update(piece));
         } else {
-            self.hasher.update([UNFIT]);
+            self.hasher.update([UNPARSED]);
             self.update(chunk);
         }
-        Some(read)
+        Some(parsed)
     }
 
     /// Hashes a call's whole body. `canonical` is its message, if that could be opened.
@@ -102,8 +106,12 @@ impl Hashing {
             BodyPart::Bytes => self.update(body),
             // Pointers name nothing in a message, so all of it counts.
             BodyPart::Value(_) => {
-                self.hasher
-                    .update([if canonical.is_some() { MESSAGE } else { UNFIT }]);
+                let tag = if canonical.is_some() {
+                    MESSAGE
+                } else {
+                    UNPARSED
+                };
+                self.hasher.update([tag]);
                 self.update(canonical.unwrap_or(body));
             }
         }
@@ -116,13 +124,14 @@ impl Hashing {
 
     pub fn finish(mut self, recipe: &FingerprintSpec, has_body: bool) -> Plain {
         if matches!(recipe.body, BodyPart::Value(_)) && !has_body {
-            self.hasher.update([UNFIT]);
+            self.hasher.update([UNPARSED]);
         }
         if recipe.body != BodyPart::Ignored {
             // The length comes last because it is only known now. Everything before the body is
             // self-delimiting.
             self.hasher.update(self.length.to_le_bytes());
         }
+
         Plain {
             hash: self.hasher.finalize().into(),
             mark: mark_of(recipe),
@@ -142,9 +151,9 @@ fn mark_of(recipe: &FingerprintSpec) -> Option<[u8; 8]> {
             };
             hasher.update([kind]);
             hasher.update(frame_length(pointers.len()));
-            pointers
-                .iter()
-                .for_each(|pointer| update_framed(&mut hasher, pointer.as_str().as_bytes()));
+            for pointer in pointers {
+                update_framed(&mut hasher, pointer.as_str().as_bytes());
+            }
         }
         (BodyPart::Bytes, AuthorityPart::Host) => hasher.update([BYTES]),
         (BodyPart::Ignored, AuthorityPart::Host) => hasher.update([NO_BODY]),
@@ -152,11 +161,12 @@ fn mark_of(recipe: &FingerprintSpec) -> Option<[u8; 8]> {
             return None;
         }
     }
+
     hasher.update([recipe.authority as u8]);
-    recipe
-        .headers
-        .iter()
-        .for_each(|name| update_framed(&mut hasher, name.as_bytes()));
+    for name in &recipe.headers {
+        update_framed(&mut hasher, name.as_bytes());
+    }
+
     hasher.finalize().first_chunk().copied()
 }
 
@@ -179,6 +189,7 @@ fn update_target(hasher: &mut Sha256, target: &[u8]) {
 fn update_query(hasher: &mut Sha256, query: &[u8]) {
     let mut pairs: Vec<_> = query.split(|byte| *byte == b'&').map(split_pair).collect();
     pairs.sort_by_key(|(name, _)| *name);
+
     hasher.update(frame_length(pairs.len()));
     for (name, value) in pairs {
         update_framed(hasher, name);
@@ -202,7 +213,8 @@ fn split_pair(pair: &[u8]) -> (&[u8], Option<&[u8]>) {
 fn update_headers(hasher: &mut Sha256, names: &[String], head: &RequestHead<'_>, is_call: bool) {
     let names = names
         .iter()
-        .filter(|name| !(is_call && PER_ATTEMPT.contains(&name.as_str())));
+        .filter(|name| !(is_call && PER_ATTEMPT_HEADERS.contains(&name.as_str())));
+
     hasher.update(frame_length(names.clone().count()));
     for name in names {
         update_framed(hasher, name.as_bytes());

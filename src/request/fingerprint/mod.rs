@@ -31,10 +31,17 @@ pub struct FingerprintHasher {
     unfit: Option<CanonicalizeError>,
     found: Found,
     /// Set if the key may be in the body.
-    search: Option<(Rc<HeadValues>, Declared)>,
+    search: Option<KeySearch>,
     /// Set for a gRPC call, which needs neither `kind` nor `search`.
     call: Option<MessageFormat>,
     inflated_bytes: usize,
+}
+
+/// What a search for the key in the body needs from the request's head.
+#[derive(Clone)]
+struct KeySearch {
+    head: Rc<HeadValues>,
+    declared: Declared,
 }
 
 /// The result of hashing a request.
@@ -65,9 +72,11 @@ impl FingerprintHasher {
     #[must_use]
     pub fn start(rule: &Rc<Rule>, head: &RequestHead<'_>) -> FingerprintHasher {
         let is_call = is_call(rule, head.headers);
-        let values = (!rule.key_pointers.is_empty())
-            .then(|| HeadValues::read(rule, head, is_call).ok())
-            .flatten();
+        let values = if rule.key_pointers.is_empty() {
+            None
+        } else {
+            HeadValues::read(rule, head, is_call).ok()
+        };
         Self::start_with(rule, head, is_call, values.map(Rc::new))
     }
 
@@ -95,10 +104,11 @@ impl FingerprintHasher {
             call: is_call.then(|| MessageFormat::of(head.headers)),
             inflated_bytes: 0,
         };
+
         if !is_call && hasher.takes_whole_body() {
             let declared = Declared::of(head.headers);
             hasher.kind = declared.kind();
-            hasher.search = values.map(|values| (values, declared));
+            hasher.search = values.map(|head| KeySearch { head, declared });
         }
         hasher
     }
@@ -126,71 +136,77 @@ impl FingerprintHasher {
         }
         self.has_body = true;
         if let Some(format) = self.call {
-            return self.update_call(format, chunk);
+            self.update_call(format, chunk);
+            return;
         }
-        let Self {
-            rule,
-            kind,
-            current,
-            older,
-            unfit,
-            found,
-            search,
-            ..
-        } = self;
+
         // The same pass finds the values of the key.
-        match current.update_body(&rule.fingerprint.body, kind, chunk, &rule.key_pointers) {
+        let rule = &*self.rule;
+        let sought = &rule.key_pointers;
+        match self
+            .current
+            .update_body(&rule.fingerprint.body, &self.kind, chunk, sought)
+        {
             Some(Ok(value)) => {
-                *unfit = value
+                self.unfit = value
                     .is_empty()
                     .then_some(CanonicalizeError::NothingSelected);
-                *found = Ok(value.found);
+                self.found = Ok(value.found);
             }
-            Some(Err(why)) => (*unfit, *found) = (Some(why), Err(why)),
-            None if rule.key_pointers.is_empty() => {}
+            Some(Err(why)) => {
+                self.unfit = Some(why);
+                self.found = Err(why);
+            }
+            None if sought.is_empty() => {}
             None => {
-                let read = kind.read(chunk, &Selection::Only(Vec::new()), &rule.key_pointers);
-                *found = read.map(|value| value.found);
+                let parsed = self.kind.read(chunk, &Selection::Only(Vec::new()), sought);
+                self.found = parsed.map(|value| value.found);
             }
         }
-        if let Some((head, declared)) = search {
-            head.search(rule, declared, chunk, found);
+
+        if let Some(KeySearch { head, declared }) = &self.search {
+            head.search(rule, declared, chunk, &mut self.found);
         }
-        for (recipe, hashing) in rule.older_recipes.iter().zip(older) {
-            hashing.update_body(&recipe.body, kind, chunk, &[]);
+
+        for (recipe, hashing) in rule.older_recipes.iter().zip(&mut self.older) {
+            hashing.update_body(&recipe.body, &self.kind, chunk, &[]);
         }
     }
 
     /// Opens the message only if the key or a recipe needs it, and then once.
     fn update_call(&mut self, format: MessageFormat, body: &[u8]) {
-        let Self {
-            rule,
-            current,
-            older,
-            unfit,
-            found,
-            inflated_bytes,
-            ..
-        } = self;
-        let (fields, compares_values) = (key_fields(rule), recipes(rule).any(is_by_value));
-        let message = (compares_values || !fields.is_empty())
-            .then(|| format.open(body, rule, inflated_bytes));
-        if let Some(message) = message.as_ref().filter(|_| !fields.is_empty()) {
-            *found = message
-                .as_ref()
-                .map_err(|why| *why)
-                .and_then(|message| message.strings(&fields));
+        let rule = &*self.rule;
+        let fields = key_fields(rule);
+        let compares_values = recipes(rule).any(is_by_value);
+
+        let mut canonical = None;
+        let mut unfit = None;
+        if compares_values || !fields.is_empty() {
+            let message = format.open(body, rule, &mut self.inflated_bytes);
+            if !fields.is_empty() {
+                self.found = match &message {
+                    Ok(message) => message.strings(&fields),
+                    Err(why) => Err(*why),
+                };
+            }
+            if compares_values {
+                match message.map(OpenMessage::into_canonical) {
+                    Ok((bytes, why)) => {
+                        canonical = Some(bytes);
+                        unfit = why;
+                    }
+                    Err(why) => unfit = Some(why),
+                }
+            }
         }
-        let (canonical, why) = match message
-            .filter(|_| compares_values)
-            .map(|it| it.map(OpenMessage::into_canonical))
-        {
-            Some(Ok((canonical, why))) => (Some(canonical), why),
-            Some(Err(why)) => (None, Some(why)),
-            None => (None, None),
+        self.unfit = if is_by_value(&rule.fingerprint) {
+            unfit
+        } else {
+            None
         };
-        *unfit = why.filter(|_| is_by_value(&rule.fingerprint));
-        for (recipe, hashing) in recipes(rule).zip(std::iter::once(current).chain(older)) {
+
+        let hashings = std::iter::once(&mut self.current).chain(&mut self.older);
+        for (recipe, hashing) in recipes(rule).zip(hashings) {
             hashing.update_call(&recipe.body, body, canonical.as_deref());
         }
     }
@@ -203,23 +219,20 @@ impl FingerprintHasher {
     /// Returns the hashes. An absent body equals an empty one.
     #[must_use]
     pub fn finish(self) -> RequestDigests {
-        let Self {
-            rule,
-            has_body,
+        let current = self.current.finish(&self.rule.fingerprint, self.has_body);
+        let older = self
+            .rule
+            .older_recipes
+            .iter()
+            .zip(self.older)
+            .map(|(recipe, hashing)| hashing.finish(recipe, self.has_body))
+            .collect();
+
+        RequestDigests {
             current,
             older,
-            unfit,
-            found,
-            ..
-        } = self;
-        let older = rule.older_recipes.iter().zip(older);
-        RequestDigests {
-            current: current.finish(&rule.fingerprint, has_body),
-            older: older
-                .map(|(recipe, hashing)| hashing.finish(recipe, has_body))
-                .collect(),
-            unfit,
-            found,
+            unfit: self.unfit,
+            found: self.found,
         }
     }
 }

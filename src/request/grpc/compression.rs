@@ -12,7 +12,7 @@ use crate::http::headers::{HeaderBlock, trim_ows};
 use crate::request::payload::CanonicalizeError;
 
 /// The first size of the output buffer, in bytes.
-const FIRST_BUFFER: usize = 4096;
+const INITIAL_BUFFER_BYTES: usize = 4096;
 /// Each deflate block builds its Huffman tables, even an empty one of 10 bits. Further blocks need output.
 const FREE_BLOCKS: usize = 16;
 const BYTES_PER_BLOCK: usize = 1024;
@@ -57,9 +57,11 @@ impl Compression {
         };
         let flags =
             format | TINFL_FLAG_USING_NON_WRAPPING_OUTPUT_BUF | TINFL_FLAG_STOP_ON_BLOCK_BOUNDARY;
-        let (most, excess) = most_output(compressed.len(), limit);
+        let (max_bytes, too_long) = output_limit(compressed.len(), limit);
+
         let mut state = Box::<DecompressorOxide>::default();
-        let (mut message, mut blocks) = (vec![0; FIRST_BUFFER], 0);
+        let mut message = vec![0; INITIAL_BUFFER_BYTES];
+        let mut blocks = 0;
         *written = 0;
         loop {
             let (status, consumed, added) =
@@ -67,19 +69,25 @@ impl Compression {
             rest = rest.get(consumed..).unwrap_or_default();
             *written += added;
             blocks += usize::from(status == TINFLStatus::BlockBoundary);
-            if *written > most {
-                return Err(excess);
+
+            if *written > max_bytes {
+                return Err(too_long);
             }
             if blocks > FREE_BLOCKS + *written / BYTES_PER_BLOCK {
                 return Err(CanonicalizeError::CostlyCompression);
             }
+
             // Some services append a second member to the message, and others ignore it.
             if status == TINFLStatus::Done && rest.len() == trailer_bytes {
                 message.truncate(*written);
                 return Ok(message);
             }
+
             if status == TINFLStatus::HasMoreOutput && *written == message.len() {
-                message.resize(written.saturating_mul(2).min(most.saturating_add(1)), 0);
+                message.resize(
+                    written.saturating_mul(2).min(max_bytes.saturating_add(1)),
+                    0,
+                );
             } else if status != TINFLStatus::BlockBoundary {
                 return Err(CanonicalizeError::Compression);
             }
@@ -88,7 +96,7 @@ impl Compression {
 }
 
 /// Returns the size to which a message may inflate, and the error for a longer one.
-fn most_output(compressed: usize, limit: u64) -> (usize, CanonicalizeError) {
+fn output_limit(compressed: usize, limit: u64) -> (usize, CanonicalizeError) {
     let in_proportion = compressed.saturating_mul(MAX_GROWTH).max(FREE_BYTES);
     match usize::try_from(limit) {
         Ok(limit) if limit <= in_proportion => (limit, CanonicalizeError::InflatedTooLarge),
@@ -96,25 +104,31 @@ fn most_output(compressed: usize, limit: u64) -> (usize, CanonicalizeError) {
     }
 }
 
-/// RFC 1952 section 2.3.
+/// Skips the header of a gzip member (RFC 1952 section 2.3).
 fn after_gzip_header(member: &[u8]) -> Option<&[u8]> {
     const HEADER_CRC: u8 = 2;
     const EXTRA: u8 = 4;
     const NAME: u8 = 8;
     const COMMENT: u8 = 16;
+
     let mut reader = Reader(member);
     let [0x1f, 0x8b, 8, flags @ ..32, ..] = *reader.array::<10>()? else {
         return None;
     };
+
     if flags & EXTRA != 0 {
         let length = u16::from_le_bytes(*reader.array()?);
         reader.take(length.into())?;
     }
-    for _ in [NAME, COMMENT].into_iter().filter(|text| flags & text != 0) {
-        reader.take(reader.0.iter().position(|byte| *byte == 0)? + 1)?;
+    for text_flag in [NAME, COMMENT] {
+        if flags & text_flag != 0 {
+            let nul_at = reader.0.iter().position(|byte| *byte == 0)?;
+            reader.take(nul_at + 1)?;
+        }
     }
     if flags & HEADER_CRC != 0 {
         reader.take(2)?;
     }
+
     Some(reader.0)
 }

@@ -61,6 +61,7 @@ impl Prefix {
         if *flag > 1 {
             return Err(CallError::Flag);
         }
+
         let body_bytes = u64::from(u32::from_be_bytes(*length)) + PREFIX_BYTES as u64;
         Ok(Some(Self {
             is_compressed: *flag == 1,
@@ -100,6 +101,7 @@ pub fn unary_message(body: &[u8]) -> Result<Message<'_>, CallError> {
     if !prefix.is_whole_at(body.len() as u64)? {
         return Err(CallError::Cut);
     }
+
     Ok(Message {
         is_compressed: prefix.is_compressed,
         bytes: body.get(PREFIX_BYTES..).unwrap_or_default(),

@@ -9,25 +9,35 @@ use std::ops::Range;
 use super::wire::{Field, Fields, Malformed, Value};
 
 /// How many levels of messages are sorted. Each level may copy the message once.
-const DEEPEST: usize = 32;
+const MAX_DEPTH: usize = 32;
 /// A longer map keeps its order, which bounds the memory for sorting it.
 const MAX_ENTRIES: usize = 100_000;
 
 /// Sorts the maps in place. A malformed message stays as it is.
 pub(super) fn sort_maps(message: &mut [u8]) -> Result<(), Malformed> {
-    sort_levels(message, DEEPEST)
+    sort_levels(message, MAX_DEPTH)
 }
 
 fn sort_levels(message: &mut [u8], levels: usize) -> Result<(), Malformed> {
-    Fields::of(message).try_for_each(|field| field.map(drop))?;
-    // Adjacent fields of one number.
-    let (mut run, mut number, mut count) = (0..0, 0, 0);
+    // Nothing is moved unless the whole level is well-formed.
+    for field in Fields::of(message) {
+        field?;
+    }
+
+    // A run consists of adjacent fields of one number.
+    let mut run = 0..0;
+    let mut run_number = 0;
+    let mut run_fields = 0;
     while let Some(Ok(field)) = Fields::from(message, run.end).next() {
-        if field.number != number {
-            sort_run(message, run, count);
-            (run, number, count) = (field.span.clone(), field.number, 0);
+        if field.number != run_number {
+            sort_run(message, run, run_fields);
+            run = field.span.clone();
+            run_number = field.number;
+            run_fields = 0;
         }
-        (run.end, count) = (field.span.end, count + 1);
+        run.end = field.span.end;
+        run_fields += 1;
+
         // Inner maps come first, so that their order has no effect on the outer one. What is no message is a string or bytes.
         if let Value::Delimited(inner) = field.value
             && levels > 1
@@ -35,7 +45,8 @@ fn sort_levels(message: &mut [u8], levels: usize) -> Result<(), Malformed> {
             let _ = sort_levels(message.get_mut(inner).unwrap_or_default(), levels - 1);
         }
     }
-    sort_run(message, run, count);
+
+    sort_run(message, run, run_fields);
     Ok(())
 }
 
@@ -44,27 +55,30 @@ fn sort_run(message: &mut [u8], run: Range<usize>, count: usize) {
         && let Some(run) = message.get_mut(run)
         && let Some(sorted) = sorted_entries(run)
     {
-        run.iter_mut()
-            .zip(sorted)
-            .for_each(|(place, byte)| *place = byte);
+        for (slot, byte) in run.iter_mut().zip(sorted) {
+            *slot = byte;
+        }
     }
 }
 
 /// Returns `None` unless the fields have the form of a map.
 fn sorted_entries(run: &[u8]) -> Option<Vec<u8>> {
-    let entry = |field: Field| Some((entry_key(run, field.value)?, run.get(field.span)?));
-    let mut entries: Vec<_> = Fields::of(run)
-        .map(|field| entry(field.ok()?))
-        .collect::<Option<_>>()?;
+    let mut entries = Vec::new();
+    for field in Fields::of(run) {
+        let Field { value, span, .. } = field.ok()?;
+        entries.push((entry_key(run, value)?, run.get(span)?));
+    }
+
     entries.sort_unstable_by_key(|(key, _)| *key);
     // Of two entries with one key the last counts, so their order has a meaning.
-    if !entries.is_sorted_by(|(one, _), (next, _)| one < next) {
+    if !entries.is_sorted_by(|(key, _), (next, _)| key < next) {
         return None;
     }
+
     let mut sorted = Vec::with_capacity(run.len());
-    entries
-        .iter()
-        .for_each(|(_, entry)| sorted.extend_from_slice(entry));
+    for (_, entry) in &entries {
+        sorted.extend_from_slice(entry);
+    }
     Some(sorted)
 }
 
@@ -80,11 +94,14 @@ fn entry_key(run: &[u8], entry: Value) -> Option<Key<'_>> {
         return None;
     };
     let entry = run.get(entry)?;
+
     let mut fields = Fields::of(entry);
-    let (key, value) = (fields.next()?.ok()?, fields.next()?.ok()?);
-    if (key.number, value.number) != (1, 2) || value.span.end != entry.len() {
+    let key = fields.next()?.ok()?;
+    let value = fields.next()?.ok()?;
+    if key.number != 1 || value.number != 2 || value.span.end != entry.len() {
         return None;
     }
+
     match key.value {
         Value::Number(number) => Some(Key::Number(number)),
         Value::Delimited(text) => entry.get(text).map(Key::Text),

@@ -31,12 +31,10 @@ pub(crate) struct OpenMessage<'a> {
 impl MessageFormat {
     pub fn of(headers: &HeaderBlock) -> Self {
         let content_type = headers.first("content-type").unwrap_or_default();
-        let is_protobuf = |media_type: &[u8]| {
-            matches!(media_type, b"application/grpc" | b"application/grpc+proto")
-        };
         // Clients rarely send anything that needs to be parsed.
         let is_protobuf =
-            is_protobuf(content_type) || is_protobuf(&split_parameters(content_type).0);
+            is_protobuf_type(content_type) || is_protobuf_type(&split_parameters(content_type).0);
+
         Self {
             compression: Compression::of(headers),
             is_protobuf,
@@ -57,6 +55,7 @@ impl MessageFormat {
         } else {
             Cow::Borrowed(message.bytes)
         };
+
         Ok(OpenMessage {
             bytes,
             is_protobuf: self.is_protobuf,
@@ -69,32 +68,39 @@ impl OpenMessage<'_> {
     ///
     /// Another codec's name changes nothing, since many services ignore it.
     pub fn strings(&self, numbers: &[u32]) -> Found {
-        let mut found = vec![None; numbers.len()];
+        let mut values: Vec<Option<Value>> = vec![None; numbers.len()];
         for field in Fields::of(&self.bytes) {
             let field = field.map_err(|Malformed| CanonicalizeError::Protobuf)?;
-            for (_, place) in numbers
-                .iter()
-                .zip(&mut found)
-                .filter(|(number, _)| **number == field.number)
-            {
-                let is_string = |value: &Value| matches!(value, Value::Delimited(_));
+            for (number, slot) in numbers.iter().zip(&mut values) {
+                if *number != field.number {
+                    continue;
+                }
+
                 // Parsers skip a field of another type, and read the string beside it.
-                if place
-                    .replace(field.value.clone())
-                    .is_some_and(|earlier| is_string(&earlier) || is_string(&field.value))
+                if let Some(earlier) = slot
+                    && (is_string(earlier) || is_string(&field.value))
                 {
                     return Err(CanonicalizeError::RepeatedField);
                 }
+                *slot = Some(field.value.clone());
             }
         }
-        let text = |value: Option<Value>| match value? {
-            Value::Delimited(text) => self.bytes.get(text).filter(|text| !text.is_empty()),
-            Value::Number(_) | Value::Group => Some(NO_STRING),
-        };
-        Ok(found
+
+        Ok(values
             .into_iter()
-            .map(|value| text(value).map(<[u8]>::to_vec))
+            .map(|value| self.string(value?))
             .collect())
+    }
+
+    /// Copies a field's string. Returns `None` for an empty one, and [`NO_STRING`] for another type.
+    fn string(&self, value: Value) -> Option<Vec<u8>> {
+        match value {
+            Value::Delimited(span) => {
+                let text = self.bytes.get(span)?;
+                (!text.is_empty()).then(|| text.to_vec())
+            }
+            Value::Number(_) | Value::Group => Some(NO_STRING.to_vec()),
+        }
     }
 
     /// Returns the message with its maps sorted, and the reason if it had to stay as it is.
@@ -103,4 +109,12 @@ impl OpenMessage<'_> {
         let is_sorted = self.is_protobuf && sort_maps(&mut bytes).is_ok();
         (bytes, (!is_sorted).then_some(CanonicalizeError::Protobuf))
     }
+}
+
+fn is_protobuf_type(media_type: &[u8]) -> bool {
+    matches!(media_type, b"application/grpc" | b"application/grpc+proto")
+}
+
+const fn is_string(value: &Value) -> bool {
+    matches!(value, Value::Delimited(_))
 }

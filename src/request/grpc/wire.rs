@@ -5,8 +5,8 @@ use std::ops::Range;
 use crate::encoding::framing::Reader;
 
 /// How deep groups may be nested: the limit of protobuf's own parsers.
-const DEEPEST_GROUP: usize = 100;
-const MAX_VARINT: usize = 10;
+const MAX_GROUP_DEPTH: usize = 100;
+const MAX_VARINT_BYTES: usize = 10;
 
 /// The bytes are no protobuf message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -65,9 +65,13 @@ impl<'a> Fields<'a> {
         let (number, token) = self.token()?;
         let value = match token {
             Token::Value(value) => value,
-            Token::GroupStart => self.skip_group(number).map(|()| Value::Group)?,
+            Token::GroupStart => {
+                self.skip_group(number)?;
+                Value::Group
+            }
             Token::GroupEnd => return None,
         };
+
         Some(Field {
             number,
             value,
@@ -80,7 +84,7 @@ impl<'a> Fields<'a> {
         while !open.is_empty() {
             match self.token()? {
                 (_, Token::Value(_)) => {}
-                (number, Token::GroupStart) if open.len() < DEEPEST_GROUP => open.push(number),
+                (number, Token::GroupStart) if open.len() < MAX_GROUP_DEPTH => open.push(number),
                 (number, Token::GroupEnd) if open.last() == Some(&number) => {
                     open.truncate(open.len() - 1)
                 }
@@ -91,10 +95,14 @@ impl<'a> Fields<'a> {
     }
 
     fn token(&mut self) -> Option<(u32, Token)> {
-        let tag = u32::try_from(self.varint()?)
-            .ok()
-            .filter(|tag| tag >> 3 != 0)?;
-        let token = match tag & 7 {
+        let tag = u32::try_from(self.varint()?).ok()?;
+        let number = tag >> 3;
+        let wire_type = tag & 7;
+        if number == 0 {
+            return None;
+        }
+
+        let token = match wire_type {
             0 => Token::Value(Value::Number(self.varint()?)),
             1 => Token::Value(Value::Number(u64::from_le_bytes(*self.rest.array()?))),
             2 => {
@@ -110,17 +118,17 @@ impl<'a> Fields<'a> {
             )),
             _ => return None,
         };
-        Some((tag >> 3, token))
+        Some((number, token))
     }
 
     fn varint(&mut self) -> Option<u64> {
         let mut value = 0;
-        for at in 0..MAX_VARINT {
+        for at in 0..MAX_VARINT_BYTES {
             let [byte] = *self.rest.array()?;
             value |= u64::from(byte & 0x7f) << (7 * at);
             if byte < 0x80 {
                 // The last byte has room for one bit.
-                return (at + 1 < MAX_VARINT || byte <= 1).then_some(value);
+                return (at + 1 < MAX_VARINT_BYTES || byte <= 1).then_some(value);
             }
         }
         None
@@ -134,6 +142,7 @@ impl Iterator for Fields<'_> {
         if self.rest.0.is_empty() {
             return None;
         }
+
         let field = self.field();
         if field.is_none() {
             self.rest = Reader(&[]);

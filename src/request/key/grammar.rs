@@ -49,15 +49,14 @@ impl IdempotencyKey {
         if values.len() < 2 {
             return values.pop();
         }
-        let framed = |value: &Self| {
-            [
-                itoa::Buffer::new().format(value.0.len()).as_bytes(),
-                b":",
-                &value.0,
-            ]
-            .concat()
-        };
-        Some(Self(values.iter().map(framed).collect::<Vec<_>>().concat()))
+
+        let framed: Vec<_> = values.iter().map(Self::with_length_prefix).collect();
+        Some(Self(framed.concat()))
+    }
+
+    fn with_length_prefix(&self) -> Vec<u8> {
+        let mut digits = itoa::Buffer::new();
+        [digits.format(self.0.len()).as_bytes(), b":", &self.0].concat()
     }
 
     /// Returns an empty placeholder, which no client can send.
@@ -95,29 +94,32 @@ pub fn parse_key<'a>(
     if lines.next().is_some() {
         return Err(KeyError::SeveralLines);
     }
+
     IdempotencyKey::checked(parse_line(line, policy)?, policy).map(Some)
 }
 
 fn parse_line(line: &[u8], policy: &KeyPolicy) -> Result<Vec<u8>, KeyError> {
     let mut cursor = Cursor::new(line);
     let index = cursor.at();
-    Ok(match (cursor.peek(), policy.syntax) {
-        (None, _) => return Err(KeyError::Empty),
+
+    match (cursor.peek(), policy.syntax) {
+        (None, _) => Err(KeyError::Empty),
         (Some(b'"'), _) => {
             let key = parse_string(&mut cursor, policy.max_length)?;
             skip_parameters(&mut cursor)?;
-            key
+            Ok(key)
         }
-        (Some(_), KeySyntax::Strict) => return Err(KeyError::NotAString { index }),
-        (Some(b'?' | b':'), KeySyntax::Lenient) => return Err(KeyError::OtherType { index }),
-        (Some(_), KeySyntax::Lenient) => parse_bare(&mut cursor, policy.max_length)?,
-    })
+        (Some(_), KeySyntax::Strict) => Err(KeyError::NotAString { index }),
+        (Some(b'?' | b':'), KeySyntax::Lenient) => Err(KeyError::OtherType { index }),
+        (Some(_), KeySyntax::Lenient) => parse_bare(&mut cursor, policy.max_length),
+    }
 }
 
 /// Parses a String (RFC 9651 section 4.2.5) as a key.
 fn parse_string(cursor: &mut Cursor<'_>, max_length: usize) -> Result<Vec<u8>, KeyError> {
     let begin = cursor.at();
     cursor.bump();
+
     let mut key = Vec::with_capacity(cursor.rest.len().min(max_length));
     loop {
         let index = cursor.at();
@@ -172,6 +174,7 @@ fn push(key: &mut Vec<u8>, byte: u8, max_length: usize) -> Result<(), KeyError> 
 fn skip_parameters(cursor: &mut Cursor<'_>) -> Result<(), KeyError> {
     while cursor.eat(b';') {
         cursor.skip(|byte| byte == b' ');
+
         let index = cursor.at();
         let begins_name = |byte: u8| byte.is_ascii_lowercase() || byte == b'*';
         if !cursor.bump().is_some_and(begins_name) {
@@ -180,10 +183,12 @@ fn skip_parameters(cursor: &mut Cursor<'_>) -> Result<(), KeyError> {
         cursor.skip(|byte| {
             begins_name(byte) || byte.is_ascii_digit() || matches!(byte, b'_' | b'-' | b'.')
         });
+
         if cursor.eat(b'=') {
             skip_bare_item(cursor).ok_or(KeyError::InvalidParameter { index: cursor.at() })?;
         }
     }
+
     let index = cursor.at();
     cursor.skip(|byte| matches!(byte, b' ' | b'\t'));
     match cursor.peek() {
@@ -230,6 +235,7 @@ enum Number {
 fn skip_number(cursor: &mut Cursor<'_>) -> Option<Number> {
     cursor.eat(b'-');
     let whole = cursor.skip(|byte| byte.is_ascii_digit());
+
     if cursor.peek() == Some(b'.') {
         if !(1..=12).contains(&whole) {
             return None;
@@ -238,6 +244,7 @@ fn skip_number(cursor: &mut Cursor<'_>) -> Option<Number> {
         let fraction = cursor.skip(|byte| byte.is_ascii_digit());
         return (1..=3).contains(&fraction).then_some(Number::Decimal);
     }
+
     (1..=15).contains(&whole).then_some(Number::Integer)
 }
 
@@ -247,7 +254,11 @@ fn skip_string(cursor: &mut Cursor<'_>) -> Option<()> {
     loop {
         match cursor.bump()? {
             b'"' => return Some(()),
-            b'\\' => matches!(cursor.bump()?, b'"' | b'\\').then_some(())?,
+            b'\\' => {
+                if !matches!(cursor.bump()?, b'"' | b'\\') {
+                    return None;
+                }
+            }
             0x20..=0x7e => {}
             _ => return None,
         }
@@ -257,14 +268,18 @@ fn skip_string(cursor: &mut Cursor<'_>) -> Option<()> {
 /// RFC 9651 section 4.2.10: percent-encoded UTF-8 in quotes.
 fn skip_display_string(cursor: &mut Cursor<'_>) -> Option<()> {
     cursor.bump();
-    cursor.eat(b'"').then_some(())?;
+    if !cursor.eat(b'"') {
+        return None;
+    }
+
     let mut text = Vec::new();
     loop {
         match cursor.bump()? {
             b'"' => return std::str::from_utf8(&text).ok().map(|_| ()),
             b'%' => {
-                let mut digit = || cursor.bump().filter(is_lower_hex_digit);
-                text.push(decode_byte([digit()?, digit()?])?);
+                let high = cursor.bump().filter(is_lower_hex_digit)?;
+                let low = cursor.bump().filter(is_lower_hex_digit)?;
+                text.push(decode_byte([high, low])?);
             }
             byte @ 0x20..=0x7e => text.push(byte),
             _ => return None,

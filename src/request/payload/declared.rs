@@ -49,25 +49,26 @@ impl Declared {
                 .find(|(found, _)| found == name)
                 .map(|(_, value)| value)
         };
+
         let format = match (media_type.as_slice(), parameter(b"boundary")) {
             (b"application/x-www-form-urlencoded", _) => Kind::Form,
             (b"multipart/form-data", Some(boundary)) => Kind::Multipart(boundary.clone()),
             (json, _) if json == b"application/json" || json.ends_with(b"+json") => Kind::Json,
             _ => Kind::Other,
         };
-        let charset =
-            parameter(b"charset").map_or(Encoding::Utf8, |name| Encoding::of_charset(name));
-        let sequences = ["ndjson", "jsonl", "jsonlines", "json-seq"];
+        let encoding = if is_encoded {
+            Encoding::Opaque
+        } else {
+            parameter(b"charset").map_or(Encoding::Utf8, |name| Encoding::of_charset(name))
+        };
+        let is_sequence = ["ndjson", "jsonl", "jsonlines", "json-seq"]
+            .iter()
+            .any(|suffix| media_type.ends_with(suffix.as_bytes()));
+
         Self {
             format,
-            encoding: if is_encoded {
-                Encoding::Opaque
-            } else {
-                charset
-            },
-            is_sequence: sequences
-                .iter()
-                .any(|end| media_type.ends_with(end.as_bytes())),
+            encoding,
+            is_sequence,
         }
     }
 
@@ -92,6 +93,7 @@ impl Encoding {
             "windows-125",
             "cp125",
         ];
+
         if matches!(&*name, b"utf-8" | b"utf8") {
             Self::Utf8
         } else if families

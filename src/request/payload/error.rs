@@ -3,15 +3,15 @@
 /// Why a body can't be parsed as a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CanonicalizeError {
-    /// Its headers name another format.
+    /// The request's headers name another format.
     Kind,
-    /// It is compressed, names another character set, or begins with a byte order mark.
+    /// The body is compressed, names another character set, or begins with a byte order mark.
     Encoding,
-    /// It is not UTF-8.
+    /// The body is not UTF-8.
     NotUtf8,
-    /// It doesn't match its content type.
+    /// The body doesn't match its content type.
     Syntax,
-    /// It is a form that services read in different ways, or one with too many fields.
+    /// The body is a form that services read in different ways, or one with too many fields.
     Form,
     /// An object has two members of one name.
     RepeatedName,

@@ -7,7 +7,7 @@ use crate::encoding::json_text::{bytes_equal, first_special, push_byte, push_par
 /// How many fields a form may have.
 const MAX_FIELDS: usize = 100_000;
 /// Decoded fields may always take this many bytes.
-const ALWAYS_FITS: usize = 1 << 20;
+const ALWAYS_ALLOWED_BYTES: usize = 1 << 20;
 
 /// The fields of a form in their order.
 pub(super) struct Fields {
@@ -15,7 +15,7 @@ pub(super) struct Fields {
     pub text: Vec<u8>,
     fields: Vec<Field>,
     /// The maximum length of `text`.
-    longest: usize,
+    max_text_bytes: usize,
 }
 
 #[derive(Clone, Copy)]
@@ -38,14 +38,18 @@ pub(super) fn fields(body: &[u8]) -> Option<Fields> {
             rest = after;
             continue;
         }
+
         let start = fields.text.len();
         rest = fields.push_until(rest, b'=')?;
         let name_end = fields.text.len();
+
         fields.text.push(b'"');
         rest = fields.push_until(rest.strip_prefix(b"=").unwrap_or(rest), b'&')?;
         fields.text.push(b'"');
+
         fields.add(start, name_end)?;
     }
+
     // Quotes separate the strings, so no UTF-8 sequence can span two.
     std::str::from_utf8(&fields.text).ok()?;
     Some(fields)
@@ -73,11 +77,11 @@ fn take_byte(text: &mut &[u8]) -> Option<u8> {
 
 impl Fields {
     pub fn of(body: &[u8]) -> Self {
-        let longest = body.len().saturating_mul(2).max(ALWAYS_FITS);
+        let max_text_bytes = body.len().saturating_mul(2).max(ALWAYS_ALLOWED_BYTES);
         Self {
             text: Vec::with_capacity(body.len()),
             fields: Vec::new(),
-            longest,
+            max_text_bytes,
         }
     }
 
@@ -91,15 +95,18 @@ impl Fields {
                     | bytes_equal(word, b'&')
                     | bytes_equal(word, end);
                 let plain = stops.trailing_zeros() as usize / 8;
+
                 let length = self.text.len() + plain;
                 let spaces = (bytes_equal(word, b'+') >> 7) * u64::from(b'+' ^ b' ');
                 self.text.extend_from_slice(&(word ^ spaces).to_le_bytes());
                 self.text.truncate(length);
+
                 rest = rest.get(plain..)?;
                 if stops != 0 {
                     break;
                 }
             }
+
             if rest
                 .first()
                 .is_none_or(|byte| *byte == b'&' || *byte == end)
@@ -107,7 +114,7 @@ impl Fields {
                 return Some(rest);
             }
             push_byte(take_byte(&mut rest)?, &mut self.text);
-            if self.text.len() > self.longest {
+            if self.text.len() > self.max_text_bytes {
                 return None;
             }
         }
@@ -123,8 +130,9 @@ impl Fields {
             end: self.text.len(),
             position: 0,
         });
+
         // Limit expansion: a two-byte field needs far more memory, and a control character needs six bytes.
-        (self.fields.len() <= MAX_FIELDS && self.text.len() <= self.longest).then_some(())
+        (self.fields.len() <= MAX_FIELDS && self.text.len() <= self.max_text_bytes).then_some(())
     }
 
     /// Returns a canonical JSON object that maps each name to its ordered values.
@@ -133,41 +141,51 @@ impl Fields {
             text, mut fields, ..
         } = self;
         let name = |field: &Field| text.get(field.start..field.name_end).unwrap_or_default();
+
         // Many services group `item[][sku]=a&item[][quantity]=1` into one item. Field order then matters, so positions are
         // appended to the values.
-        if fields
+        let order_matters = fields
             .iter()
-            .any(|field| name(field).windows(2).any(|pair| pair == b"[]"))
-        {
-            fields
-                .iter_mut()
-                .zip(1..)
-                .for_each(|(field, position)| field.position = position);
+            .any(|field| name(field).windows(2).any(|pair| pair == b"[]"));
+        if order_matters {
+            for (field, position) in fields.iter_mut().zip(1..) {
+                field.position = position;
+            }
         }
+
+        // Sort by name. Fields of one name keep their order.
         fields.sort_unstable_by_key(|field| field.prefix);
-        for alike in fields.chunk_by_mut(|a, b| a.prefix == b.prefix) {
-            alike.sort_unstable_by_key(|field| (name(field), field.start));
+        for same_prefix in fields.chunk_by_mut(|a, b| a.prefix == b.prefix) {
+            same_prefix.sort_unstable_by_key(|field| (name(field), field.start));
         }
+
         let mut json = Vec::with_capacity(text.len() + 7 * fields.len() + 2);
         json.push(b'{');
-        for values in fields.chunk_by(|a, b| a.prefix == b.prefix && name(a) == name(b)) {
-            for (at, field) in values.iter().enumerate() {
-                if json.len() > 1 {
-                    json.push(b',');
-                }
-                if at == 0 {
-                    json.push(b'"');
-                    push_part(&text, field.start, field.name_end, &mut json);
-                    json.extend_from_slice(b"\":[");
-                }
-                push_part(&text, field.name_end, field.end, &mut json);
-            }
-            for field in values.iter().filter(|field| field.position > 0) {
-                json.extend_from_slice(format!(",[{}]", field.position).as_bytes());
-            }
-            json.push(b']');
+        for same_name in fields.chunk_by(|a, b| a.prefix == b.prefix && name(a) == name(b)) {
+            push_member(&text, same_name, &mut json);
         }
         json.push(b'}');
         json
     }
+}
+
+/// Appends the `fields` of one name to an open JSON object, as `"name":[values…]`.
+#[inline(always)]
+fn push_member(text: &[u8], fields: &[Field], json: &mut Vec<u8>) {
+    for (index, field) in fields.iter().enumerate() {
+        if json.len() > 1 {
+            json.push(b',');
+        }
+        if index == 0 {
+            json.push(b'"');
+            push_part(text, field.start, field.name_end, json);
+            json.extend_from_slice(b"\":[");
+        }
+        push_part(text, field.name_end, field.end, json);
+    }
+
+    for field in fields.iter().filter(|field| field.position > 0) {
+        json.extend_from_slice(format!(",[{}]", field.position).as_bytes());
+    }
+    json.push(b']');
 }

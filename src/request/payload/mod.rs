@@ -62,6 +62,7 @@ impl Kind {
             Self::Multipart(boundary) => multipart::fields(body, boundary),
             Self::Other => return Err(CanonicalizeError::Kind),
         };
+
         let object = fields.ok_or(CanonicalizeError::Form)?.into_object();
         if *selection == Selection::All && sought.is_empty() {
             return Ok(Canonical::of(object));

@@ -10,7 +10,7 @@ use crate::http::parameters::split_parameters;
 
 const LINE_END: &[u8] = b"\r\n";
 /// The header that names a part.
-const BEGIN: &[u8] = b"content-disposition:";
+const DISPOSITION: &[u8] = b"content-disposition:";
 
 /// Returns the fields in order, or `None` for a truncated or malformed body.
 ///
@@ -31,12 +31,14 @@ pub(super) fn each_part<'a>(
 ) -> Option<()> {
     let delimiter = [b"\r\n--", boundary].concat();
     let mut rest = body.strip_prefix(delimiter.get(LINE_END.len()..)?)?;
+
     // Reject a preamble or epilogue, because some services would read it.
     while !matches!(rest, b"--" | b"--\r\n") {
         let (padding, part) = split_at(rest, LINE_END)?;
         if !trim_ows(padding).1.is_empty() {
             return None;
         }
+
         let (part, after) = split_at(part, &delimiter)?;
         let (head, content) = split_at(part, b"\r\n\r\n")?;
         visit(head, content)?;
@@ -70,9 +72,11 @@ fn add_part(head: &[u8], content: &[u8], fields: &mut Fields) -> Option<()> {
         push_string(value, &mut fields.text);
         return fields.add(start, name_end);
     }
+
     let name = only_name(head)?;
     push_text(std::str::from_utf8(&name).ok()?, &mut fields.text);
     let name_end = fields.text.len();
+
     fields.text.extend_from_slice(b"{\"head\":");
     push_string(std::str::from_utf8(head).ok()?, &mut fields.text);
     fields.text.extend_from_slice(b",\"sha256\":\"");
@@ -84,31 +88,34 @@ fn add_part(head: &[u8], content: &[u8], fields: &mut Fields) -> Option<()> {
 /// Returns the part's name if it has exactly one.
 pub(super) fn only_name(head: &[u8]) -> Option<Vec<u8>> {
     // Services disagree on which of several names applies, including `name*`.
-    let disposition = |line: &&[u8]| {
-        line.get(..BEGIN.len())
-            .is_some_and(|begin| begin.eq_ignore_ascii_case(BEGIN))
-    };
-    let lines = head.split(|byte| *byte == b'\n').filter(disposition);
-    let mut names = lines
+    let mut names = head
+        .split(|byte| *byte == b'\n')
+        .filter(|line| is_disposition(line))
         .flat_map(|line| split_parameters(line).1)
         .filter(|(parameter, _)| parameter.starts_with(b"name"));
-    let (_, name) = names
-        .next()
-        .filter(|(parameter, _)| parameter == b"name" && names.next().is_none())?;
-    Some(name)
+
+    let (parameter, name) = names.next()?;
+    (parameter == b"name" && names.next().is_none()).then_some(name)
+}
+
+fn is_disposition(line: &[u8]) -> bool {
+    line.get(..DISPOSITION.len())
+        .is_some_and(|start| start.eq_ignore_ascii_case(DISPOSITION))
 }
 
 /// Returns the part's name if its headers contain only an unambiguous name.
 pub(super) fn plain_name(head: &[u8]) -> Option<&[u8]> {
     const PLAIN: &[u8] = b"content-disposition: form-data; name=\"";
-    let (begin, rest) = head.split_at_checked(PLAIN.len())?;
-    let name = rest
-        .strip_suffix(b"\"")
-        .filter(|_| begin.eq_ignore_ascii_case(PLAIN))?;
-    (!name
+    let (start, rest) = head.split_at_checked(PLAIN.len())?;
+    let name = rest.strip_suffix(b"\"")?;
+    if !start.eq_ignore_ascii_case(PLAIN) {
+        return None;
+    }
+
+    let is_ambiguous = name
         .iter()
-        .any(|byte| matches!(byte, b'"' | b'\\' | b'\r' | b'\n')))
-    .then_some(name)
+        .any(|byte| matches!(byte, b'"' | b'\\' | b'\r' | b'\n'));
+    (!is_ambiguous).then_some(name)
 }
 
 #[cfg(test)]

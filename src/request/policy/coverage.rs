@@ -93,59 +93,69 @@ pub fn decide_coverage<'c>(
     if method == b"CONNECT" {
         return Coverage::Bypass(Bypass::Upgrade);
     }
+
     let rule = match route_override {
         RouteOverride::Off => return Coverage::Bypass(Bypass::RouteOff),
-        RouteOverride::Rule(name) => {
-            match rules
-                .iter()
-                .find(|rule| rule.name.as_bytes() == name.as_slice())
-            {
-                Some(rule) => rule,
-                None => return Coverage::Misconfigured,
-            }
-        }
-        RouteOverride::None => {
-            let mut found = None;
-            // A service may read the path in any of these ways, and none may avoid a stricter rule. Of equally strict rules, the first
-            // one applies.
-            for path in readings(path_and_query) {
-                for (at, rule) in rules
-                    .iter()
-                    .enumerate()
-                    .filter(|(_, rule)| covers(rule, method, authority, &path))
-                {
-                    let rank = (leniency(rule), at);
-                    if found.is_none_or(|(best, _)| rank < best) {
-                        found = Some((rank, rule));
-                    }
-                    // An unclear host may be that of any rule. An absent one is that of the first rule that takes all hosts.
-                    if !authority.is_ambiguous
-                        && (!authority.may_be_any() || rule.matcher.hosts.is_empty())
-                    {
-                        break;
-                    }
-                }
-            }
-            match found {
-                Some((_, rule)) => rule,
-                None => return Coverage::Bypass(Bypass::NotCovered),
-            }
-        }
+        RouteOverride::Rule(name) => match rules
+            .iter()
+            .find(|rule| rule.name.as_bytes() == name.as_slice())
+        {
+            Some(rule) => rule,
+            None => return Coverage::Misconfigured,
+        },
+        RouteOverride::None => match strictest_match(rules, method, authority, path_and_query) {
+            Some(rule) => rule,
+            None => return Coverage::Bypass(Bypass::NotCovered),
+        },
     };
+
     match rule.mode {
         Mode::Enforce | Mode::Shadow => Coverage::Covered(rule),
         Mode::Off => Coverage::Bypass(Bypass::RuleOff),
     }
 }
 
+/// Finds the strictest rule that applies under any reading of the path.
+///
+/// A service may read the path in any of these ways, and none may avoid a stricter rule. Of equally strict rules, the first
+/// one applies.
+fn strictest_match<'c>(
+    rules: &'c [Rc<Rule>],
+    method: &[u8],
+    authority: &Authority<'_>,
+    path_and_query: &[u8],
+) -> Option<&'c Rc<Rule>> {
+    let mut found = None;
+
+    for path in readings(path_and_query) {
+        for (position, rule) in rules.iter().enumerate() {
+            if !covers(rule, method, authority, &path) {
+                continue;
+            }
+
+            let rank = (leniency(rule), position);
+            if found.is_none_or(|(best, _)| rank < best) {
+                found = Some((rank, rule));
+            }
+
+            // An unclear host may be that of any rule. An absent one is that of the first rule that takes all hosts.
+            if !authority.is_ambiguous && (!authority.may_be_any() || rule.matcher.hosts.is_empty())
+            {
+                break;
+            }
+        }
+    }
+
+    found.map(|(_, rule)| rule)
+}
+
 /// Orders rules by how many requests they let pass without a claim.
 fn leniency(rule: &Rule) -> (Mode, bool, bool, bool) {
-    let [grpc, upgrade] = [rule.grpc, rule.upgrade].map(|policy| policy == Unprotectable::Pass);
     (
         rule.mode,
         rule.missing_key == MissingKey::Pass,
-        grpc,
-        upgrade,
+        rule.grpc == Unprotectable::Pass,
+        rule.upgrade == Unprotectable::Pass,
     )
 }
 
@@ -153,15 +163,12 @@ fn leniency(rule: &Rule) -> (Mode, bool, bool, bool) {
 #[must_use]
 pub fn is_between_rules(rules: &[Rc<Rule>], head: &RequestHead<'_>) -> bool {
     let path = head.path_and_query();
-    let is_separator = |byte: &u8| matches!(byte, b'/' | b'\\' | b';');
-    if plain_path(path).is_some()
-        || !unescape(path_of(path), false)
-            .split(is_separator)
-            .any(|segment| segment == b"..")
-    {
+    if plain_path(path).is_some() || !has_parent_segment(path) {
         return false;
     }
-    let (method, authority) = (head.method(), head.authority());
+
+    let method = head.method();
+    let authority = head.authority();
     let mut enforced = readings(path)
         .filter_map(|path| {
             rules
@@ -169,9 +176,17 @@ pub fn is_between_rules(rules: &[Rc<Rule>], head: &RequestHead<'_>) -> bool {
                 .find(|rule| covers(rule, method, &authority, &path))
         })
         .filter(|rule| rule.mode == Mode::Enforce);
-    enforced
-        .next()
-        .is_some_and(|first| enforced.any(|other| !Rc::ptr_eq(first, other)))
+
+    let Some(first) = enforced.next() else {
+        return false;
+    };
+    enforced.any(|rule| !Rc::ptr_eq(first, rule))
+}
+
+fn has_parent_segment(path_and_query: &[u8]) -> bool {
+    unescape(path_of(path_and_query), false)
+        .split(|byte| matches!(byte, b'/' | b'\\' | b';'))
+        .any(|segment| segment == b"..")
 }
 
 /// Whether the path leads to the rule only by a dot segment or an escaped slash, as `/static/../payments` does. Envoy may give
@@ -181,6 +196,7 @@ pub(crate) fn takes_detour(rule: &Rule, head: &RequestHead<'_>) -> bool {
     if plain_path(path).is_some() {
         return false;
     }
+
     let authority = head.authority();
     let is_covered = |path: Cow<'_, [u8]>| covers_place(rule, &authority, &path);
     !readings_in_place(path).into_iter().any(is_covered) && readings(path).any(is_covered)
@@ -210,7 +226,7 @@ pub fn misspelt_method<'r>(rule: &'r Rule, method: &[u8]) -> Option<&'r str> {
         .matcher
         .methods
         .iter()
-        .find(|one| one.as_bytes().eq_ignore_ascii_case(method))?;
+        .find(|covered| covered.as_bytes().eq_ignore_ascii_case(method))?;
     (meant.as_bytes() != method).then_some(meant)
 }
 

@@ -42,16 +42,32 @@ impl RuleIndex {
         path_and_query: &[u8],
         route_override: &RouteOverride,
     ) -> Option<&'c [Rc<Rule>]> {
-        let is_by_path = matches!(route_override, RouteOverride::None) && method != b"CONNECT";
-        let Some(path) = plain_path(path_and_query).filter(|_| is_by_path) else {
+        if !matches!(route_override, RouteOverride::None) || method == b"CONNECT" {
+            return Some(rules);
+        }
+        let Some(path) = plain_path(path_and_query) else {
             return Some(rules);
         };
-        let (mut hash, mut hashed) = (0, 0);
-        let found = self.lengths.iter().map_while(|length| {
-            (hash, hashed) = (extend_hash(hash, path.get(hashed..*length)?), *length);
-            Some(self.first.get(&hash))
-        });
-        rules.get(*found.flatten().min()? as usize..)
+
+        // Look up the path's beginning of each length, and extend one hash from each to the next.
+        let mut hash = 0;
+        let mut hashed_bytes = 0;
+        let mut earliest = None;
+        for &length in &self.lengths {
+            let Some(bytes) = path.get(hashed_bytes..length) else {
+                break;
+            };
+            hash = extend_hash(hash, bytes);
+            hashed_bytes = length;
+
+            if let Some(&position) = self.first.get(&hash)
+                && earliest.is_none_or(|earliest| position < earliest)
+            {
+                earliest = Some(position);
+            }
+        }
+
+        rules.get(earliest? as usize..)
     }
 }
 

@@ -9,7 +9,7 @@ pub(super) fn covers(rule: &Rule, method: &[u8], authority: &Authority<'_>, path
             .matcher
             .methods
             .iter()
-            .any(|one| one.as_bytes().eq_ignore_ascii_case(method))
+            .any(|covered| covered.as_bytes().eq_ignore_ascii_case(method))
 }
 
 pub(super) fn covers_place(rule: &Rule, authority: &Authority<'_>, path: &[u8]) -> bool {
@@ -27,44 +27,51 @@ fn host_matches(pattern: &HostPattern, authority: &Authority<'_>) -> bool {
     if authority.may_be_any() {
         return true;
     }
+
     let (expected, port) = split_port(text.as_bytes());
     let host = authority.host;
-    let matches = match host
-        .len()
-        .checked_sub(expected.len())
-        .and_then(|begin| host.split_at_checked(begin))
-    {
-        Some((label, end)) => {
-            label.is_empty() != matches!(pattern, HostPattern::Suffix(_))
-                && end.eq_ignore_ascii_case(expected)
-        }
-        None => false,
+    let Some(label_length) = host.len().checked_sub(expected.len()) else {
+        return false;
     };
+    let Some((label, end)) = host.split_at_checked(label_length) else {
+        return false;
+    };
+
+    // A suffix needs a label in front of it, and an exact name must have none.
+    let needs_label = matches!(pattern, HostPattern::Suffix(_));
+    let has_label = !label.is_empty();
+    let matches = has_label == needs_label && end.eq_ignore_ascii_case(expected);
+
     // A pattern without a port covers every port.
     matches && port.is_none_or(|port| port == authority.port)
 }
 
-/// `is_wide` ignores case and a trailing slash. Rules that are off are exemptions, so they match only as written.
-fn path_matches(matcher: &PathMatcher, path: &[u8], is_wide: bool) -> bool {
+/// `is_lenient` ignores case and a trailing slash. Rules that are off are exemptions, so they match only as written.
+fn path_matches(matcher: &PathMatcher, path: &[u8], is_lenient: bool) -> bool {
     let beginning = matcher.beginning().as_bytes();
-    let Some((begin, rest)) = path.split_at_checked(beginning.len()) else {
+    let Some((start, rest)) = path.split_at_checked(beginning.len()) else {
         return false;
     };
+
     // The paths of one API begin alike, so the comparison starts at the end.
-    let is_same =
-        |(one, other): (&u8, &u8)| one == other || is_wide && one.eq_ignore_ascii_case(other);
-    begin.iter().zip(beginning).rev().all(is_same)
-        && match matcher {
-            PathMatcher::Any => true,
-            PathMatcher::Exact(exact) => {
-                let end: &[u8] = if exact.ends_with('/') { b"/" } else { b"" };
-                rest == end || is_wide && matches!(rest, b"" | b"/")
-            }
-            PathMatcher::Prefix(prefix) => {
-                !prefix.ends_with('/') || rest.starts_with(b"/") || is_wide && rest.is_empty()
-            }
-            // The expression is anchored when it is loaded. Bytes that aren't UTF-8 are replaced rather than left
-            // uncovered: `/pay/.*` has to see `/pay/\xff`.
-            PathMatcher::Regex(regex) => regex.is_match(&String::from_utf8_lossy(path)),
+    let has_beginning = start.iter().zip(beginning).rev().all(|(actual, expected)| {
+        actual == expected || (is_lenient && actual.eq_ignore_ascii_case(expected))
+    });
+    if !has_beginning {
+        return false;
+    }
+
+    match matcher {
+        PathMatcher::Any => true,
+        PathMatcher::Exact(exact) => {
+            let end: &[u8] = if exact.ends_with('/') { b"/" } else { b"" };
+            rest == end || (is_lenient && matches!(rest, b"" | b"/"))
         }
+        PathMatcher::Prefix(prefix) => {
+            !prefix.ends_with('/') || rest.starts_with(b"/") || (is_lenient && rest.is_empty())
+        }
+        // The expression is anchored when it is loaded. Bytes that aren't UTF-8 are replaced rather than left
+        // uncovered: `/pay/.*` has to see `/pay/\xff`.
+        PathMatcher::Regex(regex) => regex.is_match(&String::from_utf8_lossy(path)),
+    }
 }

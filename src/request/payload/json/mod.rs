@@ -17,23 +17,23 @@ use crate::encoding::json_pointer::{MAX_POINTERS, Pointer, Selection};
 use crate::encoding::json_text::{SHORT_PART, plain_end, push_byte, push_part};
 
 /// How deep containers may be nested.
-const DEEPEST: usize = 127;
+const MAX_DEPTH: usize = 127;
 /// How many members all objects may have together.
 const MAX_MEMBERS: usize = 100_000;
 /// The maximum digits on either side of the point before an exponent is used.
-const PLAIN_DIGITS: usize = 20;
+const MAX_PLAIN_DIGITS: usize = 20;
 /// An exponent of this many digits can't overflow when the length of a text is added.
 const MAX_EXPONENT_DIGITS: usize = 18;
 
 /// Objects up to this size in bytes are reordered immediately, which is cheap.
-const SHORT: usize = 512;
+const MAX_SHORT_OBJECT_BYTES: usize = 512;
 /// Up to this many members are sorted in place.
-const FEW: usize = 16;
+const MAX_INSERTION_SORT_MEMBERS: usize = 16;
 /// The sort key bits that hold the member index. The rest hold its name prefix.
-const WHICH: u64 = MAX_MEMBERS.next_power_of_two() as u64 - 1;
+const INDEX_MASK: u64 = MAX_MEMBERS.next_power_of_two() as u64 - 1;
 
 /// The output chunk size, in bytes.
-const PIECE: usize = 4096;
+const CHUNK_BYTES: usize = 4096;
 
 /// A parsed JSON text.
 #[derive(Debug)]
@@ -73,7 +73,7 @@ impl Canonical {
         }
     }
 
-    /// Whether nothing of it was selected.
+    /// Whether nothing of the text was selected.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.text.is_empty()
@@ -82,43 +82,41 @@ impl Canonical {
     /// Writes the canonical form, piece by piece.
     pub fn write(&self, out: &mut dyn FnMut(&[u8])) {
         // Batch small parts, which is faster than hashing each one.
-        let mut piece = Vec::with_capacity(PIECE);
-        let mut open = vec![(0..self.text.len(), false)];
-        while let Some((part, follows_another)) = open.pop() {
-            if follows_another {
+        let mut piece = Vec::with_capacity(CHUNK_BYTES);
+        // The ranges of the text that are still to be written, the next one last.
+        let mut stack = vec![(0..self.text.len(), false)];
+
+        while let Some((part, needs_comma)) = stack.pop() {
+            if needs_comma {
                 piece.push(b',');
             }
+
+            // Stop at the first unsorted object. Its members come next, and then the rest of this part.
             let mut end = part.end;
             let next = self
                 .objects
                 .partition_point(|object| object.start <= part.start);
-            if let Some(object) = self
-                .objects
-                .get(next)
-                .filter(|object| object.start < part.end)
+            if let Some(object) = self.objects.get(next)
+                && object.start < part.end
             {
                 end = object.start;
-                open.push((object.end..part.end, false));
-                open.extend(
-                    object
-                        .members
-                        .iter()
-                        .enumerate()
-                        .rev()
-                        .map(|(at, member)| (member.clone(), at > 0)),
-                );
+                stack.push((object.end..part.end, false));
+                let members = object.members.iter().enumerate().rev();
+                stack.extend(members.map(|(index, member)| (member.clone(), index > 0)));
             }
+
             let text = self.text.get(part.start..end).unwrap_or_default();
-            if piece.len() + text.len() > PIECE {
+            if piece.len() + text.len() > CHUNK_BYTES {
                 out(&piece);
                 piece.clear();
             }
-            if text.len() > PIECE {
+            if text.len() > CHUNK_BYTES {
                 out(text);
             } else {
                 piece.extend_from_slice(text);
             }
         }
+
         out(&piece);
     }
 }
@@ -133,6 +131,7 @@ pub fn read(
     sought: &[Pointer],
 ) -> Result<Canonical, CanonicalizeError> {
     std::str::from_utf8(text).map_err(|_| CanonicalizeError::NotUtf8)?;
+
     let (selected, is_wanted) = match selection {
         Selection::All => (&[][..], true),
         Selection::AllBut(pointers) => (pointers.as_slice(), true),
@@ -140,6 +139,7 @@ pub fn read(
     };
     let bits = |pointers: &[Pointer]| (1_u64 << pointers.len().min(MAX_POINTERS)) - 1;
     let paths = bits(selected) | bits(sought) << MAX_POINTERS;
+
     let mut reader = Reader {
         text,
         at: 0,
@@ -154,7 +154,7 @@ pub fn read(
             is_wanted,
             start: 0,
         },
-        around: Container {
+        container: Container {
             selects: paths != 0 || !is_wanted,
             closes: 0,
             position: 0,
@@ -169,16 +169,11 @@ pub fn read(
         count: 0,
     };
     reader.read()?;
-    let Reader {
-        out: text,
-        objects,
-        found,
-        ..
-    } = reader;
+
     Ok(Canonical {
-        text,
-        objects,
-        found,
+        text: reader.out,
+        objects: reader.objects,
+        found: reader.found,
     })
 }
 
@@ -197,7 +192,7 @@ struct Reader<'a> {
     /// The current value, if pointers lead into its container.
     value: Place,
     /// The innermost container.
-    around: Container,
+    container: Container,
     /// The enclosing containers.
     outer: Vec<Container>,
     /// The places of open containers whose parent has `selects` set.
@@ -231,21 +226,24 @@ const WHOLE: Place = Place {
 
 #[derive(Clone, Copy)]
 struct Container {
-    /// Pointers lead into it.
+    /// Pointers lead into the container.
     selects: bool,
     /// The closing bracket; 0 at top level.
     closes: u8,
     /// Where its members begin in [`Reader::pending`], or which item comes next.
     position: usize,
-    /// It contains a selected value.
+    /// The container has a selected value.
     has_kept: bool,
 }
 
 impl<'a> Reader<'a> {
     fn read(&mut self) -> Result<(), CanonicalizeError> {
         // Hot functions pass the text and offset by value to keep them in registers. The others use `self`.
-        let (text, mut at) = (self.text, 0);
+        let text = self.text;
+        let mut at = 0;
+
         loop {
+            // Read a scalar or an empty container, or descend to a container's first value.
             at = self.skip_space(text, at);
             match byte_at(text, at) {
                 b'"' => at = self.string(text, at)?,
@@ -267,27 +265,30 @@ impl<'a> Reader<'a> {
                 }
                 _ => at = self.word(at)?,
             }
+
+            // A value has ended. Close containers until a comma announces the next one, or the text ends.
             loop {
-                if self.around.selects {
+                if self.container.selects {
                     self.at = at;
                     self.end_value();
                 }
+
                 at = self.skip_space(text, at);
                 match byte_at(text, at) {
-                    b',' if self.around.closes == b'}' => {
+                    b',' if self.container.closes == b'}' => {
                         at = self.skip_space(text, at + 1);
                         at = self.name(text, at)?;
                         break;
                     }
-                    b',' if self.around.closes == b']' => {
+                    b',' if self.container.closes == b']' => {
                         at = self.item(at + 1);
                         break;
                     }
-                    0 if self.around.closes == 0 && at == self.text.len() => {
+                    0 if self.container.closes == 0 && at == self.text.len() => {
                         self.copy(at);
                         return Ok(());
                     }
-                    byte if byte == self.around.closes => at = self.close(at)?,
+                    byte if byte == self.container.closes => at = self.close(at)?,
                     _ => return Err(CanonicalizeError::Syntax),
                 }
             }
@@ -342,20 +343,23 @@ impl<'a> Reader<'a> {
     }
 
     fn open(&mut self, closes: u8) -> Result<(), CanonicalizeError> {
-        if self.outer.len() >= DEEPEST {
+        if self.outer.len() >= MAX_DEPTH {
             return Err(CanonicalizeError::TooDeep);
         }
-        if self.around.selects {
+
+        if self.container.selects {
             self.places.push(self.value);
         }
+
         let position = if closes == b'}' {
             self.pending.len()
         } else {
             0
         };
-        let selects = self.around.selects && self.value.paths != 0;
-        self.outer.push(self.around);
-        self.around = Container {
+        let selects = self.container.selects && self.value.paths != 0;
+
+        self.outer.push(self.container);
+        self.container = Container {
             selects,
             closes,
             position,
@@ -370,13 +374,16 @@ impl<'a> Reader<'a> {
         if byte_at(text, at) != b'"' {
             return Err(CanonicalizeError::Syntax);
         }
+
         let start = self.length(at);
         let after = self.string(text, at)?;
         let name_end = self.length(after) - 1;
+
         let at = self.skip_space(text, after);
         if byte_at(text, at) != b':' {
             return Err(CanonicalizeError::Syntax);
         }
+
         self.count += 1;
         if self.count > MAX_MEMBERS {
             return Err(CanonicalizeError::TooMany);
@@ -386,7 +393,8 @@ impl<'a> Reader<'a> {
             name_end,
             is_kept: true,
         });
-        if self.around.selects {
+
+        if self.container.selects {
             self.copy(at + 1);
             let name = self.out.get(start + 1..name_end).unwrap_or_default();
             self.value = self.place(&|pointer, depth| pointer.has_name(depth, name));
@@ -396,10 +404,10 @@ impl<'a> Reader<'a> {
 
     #[inline(always)]
     fn item(&mut self, at: usize) -> usize {
-        if self.around.selects {
+        if self.container.selects {
             self.copy(at);
-            let index = self.around.position;
-            self.around.position += 1;
+            let index = self.container.position;
+            self.container.position += 1;
             self.value = self.place(&|pointer, depth| pointer.has_item(depth, index));
         }
         at
@@ -412,10 +420,13 @@ impl<'a> Reader<'a> {
             ..*self.places.last().unwrap_or(&WHOLE)
         };
         let depth = self.outer.len();
+
         let mut rest = place.paths;
         while rest != 0 {
+            // Take the lowest bit that is set.
             let bit = rest & rest.wrapping_neg();
             rest ^= bit;
+
             let at = bit.trailing_zeros() as usize;
             let sought = at
                 .checked_sub(MAX_POINTERS)
@@ -423,6 +434,7 @@ impl<'a> Reader<'a> {
             let Some(pointer) = sought.or_else(|| self.selected.get(at)) else {
                 continue;
             };
+
             if !leads(pointer, depth - 1) {
                 place.paths ^= bit;
             } else if pointer.depth() == depth && sought.is_none() {
@@ -440,9 +452,11 @@ impl<'a> Reader<'a> {
             is_wanted,
             paths,
         } = self.value;
+
         let text = self.out.get(start..).unwrap_or_default();
         for (at, (pointer, found)) in self.sought.iter().zip(&mut self.found).enumerate() {
-            if paths >> MAX_POINTERS >> at & 1 == 1 && pointer.depth() == self.outer.len() {
+            let is_on_path = (paths >> MAX_POINTERS >> at) & 1 == 1;
+            if is_on_path && pointer.depth() == self.outer.len() {
                 let is_container = matches!(text.first(), Some(b'{' | b'['));
                 *found = Some(if is_container {
                     Vec::new()
@@ -451,10 +465,13 @@ impl<'a> Reader<'a> {
                 });
             }
         }
+
         if is_wanted {
-            self.around.has_kept = true;
+            self.container.has_kept = true;
             return;
         }
+
+        // Take the value back.
         self.out.truncate(start);
         while self
             .objects
@@ -463,7 +480,7 @@ impl<'a> Reader<'a> {
         {
             self.objects.pop();
         }
-        if self.around.closes == b']' {
+        if self.container.closes == b']' {
             // A placeholder preserves later indexes.
             self.out.push(b'_');
         } else if let Some(member) = self.pending.last_mut() {
@@ -478,13 +495,14 @@ impl<'a> Reader<'a> {
             position,
             has_kept,
             ..
-        } = self.around;
+        } = self.container;
         if closes == b'}' {
             self.put_in_order(position, at)?;
             self.pending.truncate(position);
         }
-        self.around = self.outer.pop().ok_or(CanonicalizeError::Syntax)?;
-        if self.around.selects {
+
+        self.container = self.outer.pop().ok_or(CanonicalizeError::Syntax)?;
+        if self.container.selects {
             self.value = self.places.pop().unwrap_or(WHOLE);
             self.value.is_wanted |= has_kept;
         }
@@ -498,9 +516,11 @@ impl<'a> Reader<'a> {
             return Ok(());
         };
         let end = self.length(at);
+
         // Read an unmodified object directly from the source.
         let is_in_source = start >= self.out.len();
         self.copy(if is_in_source { at - (end - start) } else { at });
+
         let Self {
             text,
             copied,
@@ -509,7 +529,7 @@ impl<'a> Reader<'a> {
             objects,
             order,
             short,
-            around,
+            container,
             ..
         } = self;
         let members = pending.get(first..).unwrap_or_default();
@@ -519,21 +539,24 @@ impl<'a> Reader<'a> {
         } else {
             out.get(start..).unwrap_or_default()
         };
+
         let was_in_order = sort(members, object, start, order)?;
-        if was_in_order && !around.selects {
+        if was_in_order && !container.selects {
             return Ok(());
         }
+
         let kept = order.iter().filter_map(|key| {
-            let (member, later) = members.get((key & WHICH) as usize..)?.split_first()?;
+            let (member, later) = members.get((key & INDEX_MASK) as usize..)?.split_first()?;
             // Exclude the separating comma.
             member
                 .is_kept
                 .then(|| member.start..later.first().map_or(end, |next| next.start - 1))
         });
-        if end - start > SHORT {
-            let place = objects.partition_point(|object| object.start < start);
+
+        if end - start > MAX_SHORT_OBJECT_BYTES {
+            let index = objects.partition_point(|object| object.start < start);
             objects.insert(
-                place,
+                index,
                 Object {
                     start,
                     end,
@@ -542,6 +565,7 @@ impl<'a> Reader<'a> {
             );
             return Ok(());
         }
+
         if !is_in_source {
             short.clear();
             short.extend_from_slice(object);
@@ -550,6 +574,7 @@ impl<'a> Reader<'a> {
             out.truncate(start);
             source = short;
         }
+
         for member in kept {
             push_part(source, member.start - start, member.end - start, out);
             out.push(b',');
@@ -563,8 +588,9 @@ impl<'a> Reader<'a> {
         let rest = self.text.get(at..).unwrap_or_default();
         let word = [&b"true"[..], b"false", b"null"]
             .into_iter()
-            .find(|word| rest.starts_with(word));
-        Ok(at + word.ok_or(CanonicalizeError::Syntax)?.len())
+            .find(|word| rest.starts_with(word))
+            .ok_or(CanonicalizeError::Syntax)?;
+        Ok(at + word.len())
     }
 
     #[inline(always)]
@@ -573,6 +599,7 @@ impl<'a> Reader<'a> {
         if byte_at(text, at) == b'"' {
             return Ok(at + 1);
         }
+
         self.at = at;
         self.escapes()?;
         Ok(self.at)
@@ -585,12 +612,14 @@ impl<'a> Reader<'a> {
             if !self.skip(b'\\') {
                 return Err(CanonicalizeError::Syntax);
             }
+
             for byte in self.escaped()?.encode_utf8(&mut [0; 4]).bytes() {
                 push_byte(byte, &mut self.out);
             }
             self.copied = self.at;
             self.at = plain_end(self.text, self.at);
         }
+
         // Keep the string contiguous in the output.
         self.copy(self.at);
         Ok(())
@@ -598,26 +627,32 @@ impl<'a> Reader<'a> {
 
     /// Decodes the escape after a backslash.
     fn escaped(&mut self) -> Result<char, CanonicalizeError> {
-        Ok(match self.take(1)? {
-            b"b" => '\x08',
-            b"f" => '\x0c',
-            b"n" => '\n',
-            b"r" => '\r',
-            b"t" => '\t',
-            b"u" => {
-                let mut code = self.code_unit()?;
-                if (0xd800..0xdc00).contains(&code) && self.skip(b'\\') && self.skip(b'u') {
-                    let low = self.code_unit()?.wrapping_sub(0xdc00);
-                    if low >= 0x400 {
-                        return Err(CanonicalizeError::LoneSurrogate);
-                    }
-                    code = 0x10000 + ((code - 0xd800) << 10) + low;
-                }
-                char::from_u32(code).ok_or(CanonicalizeError::LoneSurrogate)?
+        match self.take(1)? {
+            b"b" => Ok('\x08'),
+            b"f" => Ok('\x0c'),
+            b"n" => Ok('\n'),
+            b"r" => Ok('\r'),
+            b"t" => Ok('\t'),
+            b"u" => self.unicode_escape(),
+            [byte @ (b'"' | b'\\' | b'/')] => Ok(char::from(*byte)),
+            _ => Err(CanonicalizeError::Syntax),
+        }
+    }
+
+    /// Decodes the digits after `\u`, and the second escape of a surrogate pair.
+    fn unicode_escape(&mut self) -> Result<char, CanonicalizeError> {
+        let mut code = self.code_unit()?;
+
+        let is_high_surrogate = (0xd800..0xdc00).contains(&code);
+        if is_high_surrogate && self.skip(b'\\') && self.skip(b'u') {
+            let low = self.code_unit()?.wrapping_sub(0xdc00);
+            if low >= 0x400 {
+                return Err(CanonicalizeError::LoneSurrogate);
             }
-            [byte @ (b'"' | b'\\' | b'/')] => char::from(*byte),
-            _ => return Err(CanonicalizeError::Syntax),
-        })
+            code = 0x10000 + ((code - 0xd800) << 10) + low;
+        }
+
+        char::from_u32(code).ok_or(CanonicalizeError::LoneSurrogate)
     }
 
     /// Reads four hex digits.
@@ -633,8 +668,10 @@ impl<'a> Reader<'a> {
         while byte_at(text, at).is_ascii_digit() {
             at += 1;
         }
+
+        // Fast path: a short positive integer is canonical as it stands.
         if matches!(first, b'1'..=b'9')
-            && at - start <= PLAIN_DIGITS
+            && at - start <= MAX_PLAIN_DIGITS
             && !matches!(byte_at(text, at), b'.' | b'e' | b'E')
         {
             return Ok(at);
@@ -653,9 +690,11 @@ impl<'a> Reader<'a> {
         }
         let fraction = if self.skip(b'.') { self.digits()? } else { &[] };
         let has_exponent = self.skip(b'e') || self.skip(b'E');
-        let is_long = whole.len() > PLAIN_DIGITS || fraction.len() > PLAIN_DIGITS;
+
+        let is_long = whole.len() > MAX_PLAIN_DIGITS || fraction.len() > MAX_PLAIN_DIGITS;
         let may_be_zero = is_negative && whole == b"0";
         if !(is_long || has_exponent || may_be_zero) {
+            // Such a number is canonical but for the zeros that end its fraction.
             let zeros = count_zeros(fraction.iter().rev());
             if zeros > 0 {
                 // Drop the point too if the fraction is all zeros.
@@ -664,13 +703,12 @@ impl<'a> Reader<'a> {
             }
             return Ok(());
         }
-        let mut exponent = Some(0);
-        if has_exponent {
-            let is_negative = self.skip(b'-');
-            let _ = is_negative || self.skip(b'+');
-            exponent =
-                small_number(self.digits()?).map(|value| if is_negative { -value } else { value });
-        }
+
+        let exponent = if has_exponent {
+            self.exponent()?
+        } else {
+            Some(0)
+        };
         self.copy(start);
         self.copied = self.at;
         write_number(
@@ -680,6 +718,17 @@ impl<'a> Reader<'a> {
             exponent,
             &mut self.out,
         )
+    }
+
+    /// Reads the sign and the digits after an `e`. Returns `None` if there are too many digits.
+    fn exponent(&mut self) -> Result<Option<i64>, CanonicalizeError> {
+        let is_negative = self.skip(b'-');
+        if !is_negative {
+            self.skip(b'+');
+        }
+
+        let magnitude = small_number(self.digits()?);
+        Ok(magnitude.map(|value| if is_negative { -value } else { value }))
     }
 
     /// Reads one or more digits.
@@ -728,43 +777,50 @@ fn sort(
     order: &mut Vec<u64>,
 ) -> Result<bool, CanonicalizeError> {
     let name = |key: u64| {
-        let member = members.get((key & WHICH) as usize)?;
+        let member = members.get((key & INDEX_MASK) as usize)?;
         object.get(member.start - start..member.name_end - start)
     };
-    let compare = |one: u64, other: u64| {
-        if one ^ other > WHICH {
-            one.cmp(&other)
+    // Names are only compared if their prefixes are equal.
+    let compare = |left: u64, right: u64| {
+        if (left ^ right) > INDEX_MASK {
+            left.cmp(&right)
         } else {
-            name(one).cmp(&name(other))
+            name(left).cmp(&name(right))
         }
     };
+
     order.clear();
-    order.extend(members.iter().enumerate().map(|(which, member)| {
+    order.extend(members.iter().enumerate().map(|(index, member)| {
         let name = object.get(member.start + 1 - start..).unwrap_or_default();
-        prefix(name, member.name_end - member.start - 1) & !WHICH | which as u64
+        let name_prefix = prefix(name, member.name_end - member.start - 1);
+        (name_prefix & !INDEX_MASK) | index as u64
     }));
-    let mut was_in_order = members.len() <= FEW;
+
+    let mut was_in_order = members.len() <= MAX_INSERTION_SORT_MEMBERS;
     if !was_in_order {
-        order.sort_unstable_by(|one, other| compare(*one, *other));
+        order.sort_unstable_by(|left, right| compare(*left, *right));
     }
+
     // An insertion sort. It takes one step for each member that is in order, and meets every repeated name.
     let order = order.as_mut_slice();
     for mut at in 1..order.len() {
-        while let Some([one, other]) = order.get_mut(at.wrapping_sub(1)..at + 1) {
-            if *one ^ *other <= WHICH {
-                match compare(*one, *other) {
+        while let Some([left, right]) = order.get_mut(at.wrapping_sub(1)..at + 1) {
+            if (*left ^ *right) <= INDEX_MASK {
+                match compare(*left, *right) {
                     Ordering::Less => break,
                     Ordering::Equal => return Err(CanonicalizeError::RepeatedName),
                     Ordering::Greater => {}
                 }
-            } else if one < other {
+            } else if left < right {
                 break;
             }
-            std::mem::swap(one, other);
+
+            std::mem::swap(left, right);
             was_in_order = false;
             at -= 1;
         }
     }
+
     Ok(was_in_order)
 }
 
@@ -784,31 +840,31 @@ fn write_number(
         out.push(b'0');
         return Ok(());
     }
+
     // No text is long enough to make this overflow.
     let exponent = exponent.ok_or(CanonicalizeError::Exponent)? + zeros as i64 - fraction as i64;
     if exponent.unsigned_abs() >= 10_u64.pow(MAX_EXPONENT_DIGITS as u32) {
         return Err(CanonicalizeError::Exponent);
     }
+
     let whole = digits.len() as i64 + exponent;
-    let most = PLAIN_DIGITS as i64;
-    out.extend_from_slice(if is_negative { b"-" } else { b"" });
-    if whole > most || exponent < -most {
+    let max_digits = MAX_PLAIN_DIGITS as i64;
+    if is_negative {
+        out.push(b'-');
+    }
+    if whole > max_digits || exponent < -max_digits {
         out.extend_from_slice(digits);
         out.extend_from_slice(format!("e{exponent}").as_bytes());
         return Ok(());
     }
+
     // Write the integer part and any significant fractional digits.
     for at in (whole - 1).min(0)..whole.max(digits.len() as i64) {
         if at == whole {
             out.push(b'.');
         }
-        out.push(
-            usize::try_from(at)
-                .ok()
-                .and_then(|at| digits.get(at))
-                .copied()
-                .unwrap_or(b'0'),
-        );
+        let digit = usize::try_from(at).ok().and_then(|at| digits.get(at));
+        out.push(digit.copied().unwrap_or(b'0'));
     }
     Ok(())
 }
@@ -817,11 +873,18 @@ fn count_zeros<'a>(digits: impl Iterator<Item = &'a u8>) -> usize {
     digits.take_while(|digit| **digit == b'0').count()
 }
 
-/// `None` if it has too many digits.
+/// Parses an exponent's digits; `None` if there are too many.
 fn small_number(digits: &[u8]) -> Option<i64> {
     let digits = digits.get(count_zeros(digits.iter())..)?;
-    let add = |number: i64, digit: &u8| number * 10 + i64::from(digit.wrapping_sub(b'0'));
-    (digits.len() <= MAX_EXPONENT_DIGITS).then(|| digits.iter().fold(0, add))
+    if digits.len() > MAX_EXPONENT_DIGITS {
+        return None;
+    }
+
+    let mut number = 0;
+    for digit in digits {
+        number = number * 10 + i64::from(digit.wrapping_sub(b'0'));
+    }
+    Some(number)
 }
 
 #[cfg(test)]

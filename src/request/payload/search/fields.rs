@@ -10,28 +10,25 @@ use crate::request::payload::multipart::{each_part, only_name, plain_name};
 /// Searches `application/x-www-form-urlencoded`.
 pub(super) fn in_form(body: &[u8], sought: &[Pointer]) -> Hits {
     let mut search = Search::new(sought);
-    for pair in body
+    let pairs = body
         .split(|byte| *byte == b'&')
-        .filter(|pair| !pair.is_empty())
-    {
+        .filter(|pair| !pair.is_empty());
+
+    for pair in pairs {
         let mut halves = pair.splitn(2, |byte| *byte == b'=');
-        let (name, value) = (
-            halves.next().unwrap_or_default(),
-            halves.next().unwrap_or_default(),
-        );
-        let decoded = name
-            .iter()
-            .any(|byte| matches!(byte, b'%' | b'+'))
-            .then(|| decode_form(name))
-            .flatten();
-        let value = || decode_form(value).map(|value| quoted(&value));
-        if search
-            .field(decoded.as_deref().unwrap_or(name), value)
-            .is_none()
-        {
+        let name = halves.next().unwrap_or_default();
+        let value = halves.next().unwrap_or_default();
+
+        let has_escapes = name.iter().any(|byte| matches!(byte, b'%' | b'+'));
+        let decoded = if has_escapes { decode_form(name) } else { None };
+        let name = decoded.as_deref().unwrap_or(name);
+
+        let json_value = || decode_form(value).map(|value| quoted(&value));
+        if search.field(name, json_value).is_none() {
             break;
         }
     }
+
     search.hits
 }
 
@@ -42,7 +39,7 @@ pub(super) fn in_multipart(body: &[u8], boundary: &[u8], sought: &[Pointer]) -> 
         Some(name) => search.field(name, || Some(quoted(content))),
         None => search.field(&only_name(head)?, || Some(Vec::new())),
     });
-    (end.is_some() || !search.hits.is_all).then_some(search.hits)
+    (end.is_some() || !search.hits.is_exhaustive).then_some(search.hits)
 }
 
 struct Search<'a> {
@@ -59,8 +56,8 @@ impl<'a> Search<'a> {
     fn new(sought: &'a [Pointer]) -> Self {
         let hits = Hits {
             values: vec![None; sought.len()],
-            is_all: true,
-            fault: None,
+            is_exhaustive: true,
+            error: None,
         };
         Self {
             sought,
@@ -75,27 +72,27 @@ impl<'a> Search<'a> {
     fn field(&mut self, name: &[u8], value: impl Fn() -> Option<Vec<u8>>) -> Option<()> {
         self.compared += 1;
         if self.compared > MAX_COMPARED {
-            self.hits.is_all = false;
+            self.hits.is_exhaustive = false;
             return None;
         }
+
         self.name.clear();
-        name.iter()
-            .for_each(|byte| push_byte(*byte, &mut self.name));
-        for ((pointer, count), hit) in self
-            .sought
-            .iter()
-            .zip(&mut self.counts)
-            .zip(&mut self.hits.values)
-        {
+        for byte in name {
+            push_byte(*byte, &mut self.name);
+        }
+
+        let pointers = self.sought.iter().zip(&mut self.counts);
+        for ((pointer, count), hit) in pointers.zip(&mut self.hits.values) {
             if !pointer.has_name(0, &self.name) {
                 continue;
             }
+
             match pointer.depth() {
                 1 => *hit = Some(Vec::new()),
                 2 if pointer.has_item(1, *count) => {
                     let value = value();
                     if value.is_none() {
-                        self.hits.fault = Some(CanonicalizeError::Form);
+                        self.hits.error = Some(CanonicalizeError::Form);
                     }
                     *hit = Some(value.unwrap_or_default());
                 }
@@ -109,7 +106,9 @@ impl<'a> Search<'a> {
 
 fn quoted(value: &[u8]) -> Vec<u8> {
     let mut json = vec![b'"'];
-    value.iter().for_each(|byte| push_byte(*byte, &mut json));
+    for byte in value {
+        push_byte(*byte, &mut json);
+    }
     json.push(b'"');
     json
 }

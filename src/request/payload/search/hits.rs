@@ -11,7 +11,7 @@ pub(crate) struct Hits {
     /// For each pointer: canonical JSON, which is empty for what is neither a string, a number nor a word.
     pub values: Vec<Option<Vec<u8>>>,
     /// A value that is missing here is certainly not in the body.
-    pub is_all: bool,
+    pub is_exhaustive: bool,
     /// Why one of the values is empty, if it is ambiguous.
-    pub fault: Option<CanonicalizeError>,
+    pub error: Option<CanonicalizeError>,
 }

@@ -18,8 +18,11 @@ pub(super) fn search(mut text: &[u8], sought: &[Pointer]) -> Option<Hits> {
     let mut open: Vec<Container> = Vec::new();
     let all = (1 << sought.len().min(MAX_POINTERS)) - 1;
     let mut name: &[u8] = &[];
-    let (mut compared, mut fault) = (0, None);
+    let mut compared = 0;
+    let mut error = None;
+
     while let Some(token) = next_token(&mut text) {
+        // Find the pointers that lead to this token, if it begins a value.
         let depth = open.len();
         let paths = match (token, open.last_mut()) {
             (b"}" | b"]", _) => {
@@ -43,30 +46,34 @@ pub(super) fn search(mut text: &[u8], sought: &[Pointer]) -> Option<Hits> {
                 name = token;
                 continue;
             }
-            (_, Some(container)) => canonical_name(std::mem::take(&mut name)).map_or(0, |name| {
-                matching(sought, container.paths, |pointer| {
+            (_, Some(container)) => match canonical_name(std::mem::take(&mut name)) {
+                Some(name) => matching(sought, container.paths, |pointer| {
                     pointer.has_name(depth - 1, &name)
-                })
-            }),
+                }),
+                None => 0,
+            },
         };
+
         if compared > MAX_COMPARED {
             break;
         }
         compared += 1;
+
+        // The token is the value of the pointers that end here.
         let ending = matching(sought, paths, |pointer| pointer.depth() == depth);
-        for (_, earlier) in found
-            .iter_mut()
-            .enumerate()
-            .filter(|(at, _)| has(ending, *at))
-        {
-            if earlier
-                .replace(token)
-                .is_some_and(|earlier| earlier != token)
-            {
-                *earlier = Some(&[]);
-                fault = Some(CanonicalizeError::RepeatedName);
+        for (at, slot) in found.iter_mut().enumerate() {
+            if !has(ending, at) {
+                continue;
+            }
+            if slot.is_some_and(|earlier| earlier != token) {
+                *slot = Some(&[]);
+                error = Some(CanonicalizeError::RepeatedName);
+            } else {
+                *slot = Some(token);
             }
         }
+
+        // Enter a container only if another pointer goes on into it.
         if matches!(token, b"{" | b"[") {
             if paths != ending {
                 open.push(Container {
@@ -79,14 +86,15 @@ pub(super) fn search(mut text: &[u8], sought: &[Pointer]) -> Option<Hits> {
             }
         }
     }
+
     let values = found
         .into_iter()
         .map(|token| token.map(canonical_value))
         .collect();
     Some(Hits {
         values,
-        is_all: open.is_empty(),
-        fault,
+        is_exhaustive: open.is_empty(),
+        error,
     })
 }
 
@@ -94,7 +102,7 @@ struct Container {
     is_object: bool,
     /// Which item comes next.
     index: usize,
-    /// A bit for each pointer that leads into it.
+    /// A bit for each pointer that leads into the container.
     paths: u64,
 }
 
@@ -102,13 +110,15 @@ const fn has(paths: u64, at: usize) -> bool {
     at < MAX_POINTERS && paths >> at & 1 == 1
 }
 
-/// Returns those of `paths` whose pointer passes `test`.
+/// Returns the bits of `paths` whose pointer passes `test`.
 fn matching(sought: &[Pointer], paths: u64, test: impl Fn(&Pointer) -> bool) -> u64 {
-    let passed = sought
-        .iter()
-        .enumerate()
-        .filter(|(at, pointer)| has(paths, *at) && test(pointer));
-    passed.fold(0, |paths, (at, _)| paths | 1 << at)
+    let mut passed = 0;
+    for (at, pointer) in sought.iter().enumerate() {
+        if has(paths, at) && test(pointer) {
+            passed |= 1 << at;
+        }
+    }
+    passed
 }
 
 fn canonical_value(token: &[u8]) -> Vec<u8> {

@@ -21,20 +21,24 @@ pub(crate) fn may_be_misread(declared: &Declared, body: &[u8]) -> bool {
 /// Searches a body for the values at `sought`. `None` if it is neither JSON nor a form.
 pub(crate) fn search(declared: &Declared, body: &[u8], sought: &[Pointer]) -> Option<Hits> {
     let text = as_utf8(body);
-    let json = (!declared.is_sequence && members::is_json(&text))
-        .then(|| members::search(&text, sought))
-        .flatten();
-    let has_hit = |hits: &Hits| hits.values.iter().any(Option::is_some);
-    let hits = match &declared.format {
-        _ if json.as_ref().is_some_and(has_hit) => json?,
+    let json = if !declared.is_sequence && members::is_json(&text) {
+        members::search(&text, sought)
+    } else {
+        None
+    };
+
+    let has_json_hit = json
+        .as_ref()
+        .is_some_and(|hits| hits.values.iter().any(Option::is_some));
+    let mut hits = match &declared.format {
+        _ if has_json_hit => json?,
         Kind::Form => fields::in_form(&text, sought),
         Kind::Multipart(boundary) => fields::in_multipart(body, boundary, sought)?,
         Kind::Json | Kind::Encoded | Kind::Other => json?,
     };
-    Some(Hits {
-        is_all: hits.is_all && declared.encoding != Encoding::Opaque,
-        ..hits
-    })
+
+    hits.is_exhaustive &= declared.encoding != Encoding::Opaque;
+    Some(hits)
 }
 
 /// Removes a byte order mark, and converts UTF-16 and UTF-32, which many JSON parsers detect by the first character.
@@ -43,10 +47,11 @@ fn as_utf8(body: &[u8]) -> Cow<'_, [u8]> {
         .or_else(|| convert(body, u32::from_be_bytes, utf32))
         .or_else(|| convert(body, u16::from_le_bytes, utf16))
         .or_else(|| convert(body, u16::from_be_bytes, utf16));
-    converted.map_or(
-        Cow::Borrowed(body.strip_prefix(BYTE_ORDER_MARK).unwrap_or(body)),
-        |text| text.into_bytes().into(),
-    )
+
+    match converted {
+        Some(text) => Cow::Owned(text.into_bytes()),
+        None => Cow::Borrowed(body.strip_prefix(BYTE_ORDER_MARK).unwrap_or(body)),
+    }
 }
 
 /// Decodes the body if its first code unit is a byte order mark or can begin JSON.
@@ -56,11 +61,13 @@ fn convert<const N: usize, Unit: Into<u32>>(
     decode: fn(&mut dyn Iterator<Item = Unit>) -> String,
 ) -> Option<String> {
     let (units, _) = body.as_chunks();
-    let marks = match char::from_u32(unit(*units.first()?).into())? {
+    let first = char::from_u32(unit(*units.first()?).into())?;
+    let marks = match first {
         '\u{feff}' => 1,
         '{' | '[' | ' ' | '\t' | '\r' | '\n' => 0,
         _ => return None,
     };
+
     Some(decode(&mut units.iter().skip(marks).copied().map(unit)))
 }
 
