@@ -12,9 +12,9 @@ use crate::http::protocol::is_grpc;
 type Field<'a> = (&'a [u8], &'a [u8]);
 
 /// The fields that describe a body, and must not reach the head of a response without it.
-const OF_THE_BODY: [&[u8]; 3] = [b"content-type", b"content-length", b"content-encoding"];
+const BODY_FIELDS: [&[u8]; 3] = [b"content-type", b"content-length", b"content-encoding"];
 /// The fields that end a gRPC response.
-const OF_THE_STATUS: [&[u8]; 3] = [GRPC_STATUS, GRPC_MESSAGE, GRPC_DETAILS];
+const STATUS_FIELDS: [&[u8]; 3] = [GRPC_STATUS, GRPC_MESSAGE, GRPC_DETAILS];
 
 /// Adapts `reply` to the request, which is gRPC if there is a `call`. `end` is how the response's claim ends.
 ///
@@ -30,22 +30,22 @@ pub fn adapt(
     if call.is_none() && reply.trailers.is_empty() {
         return Ok((reply, None));
     }
+
     let status = reply.status;
-    let parsed = HeaderBlock::parse(reply.headers.clone()).and_then(|headers| {
-        HeaderBlock::parse(reply.trailers.clone()).map(|trailers| Response { headers, trailers })
-    });
-    let Ok(response) = parsed else {
+    let Some(response) = Response::parse(&reply) else {
         return Err(Problem::ResponseNotKept {
             status,
             headers: Vec::new(),
             end,
         });
     };
+
     let adapted = match call {
         None => response.for_http(reply),
         Some(call) if status == 200 && is_grpc(&response.headers) => response.for_grpc(reply, call),
         Some(call) => response.as_grpc_error(&reply, call),
     };
+
     let not_kept = || Problem::ResponseNotKept {
         status,
         headers: response.pointers(),
@@ -62,6 +62,13 @@ struct Response {
 }
 
 impl Response {
+    fn parse(reply: &LocalReply) -> Option<Self> {
+        Some(Self {
+            headers: HeaderBlock::parse(reply.headers.clone()).ok()?,
+            trailers: HeaderBlock::parse(reply.trailers.clone()).ok()?,
+        })
+    }
+
     fn grpc_status(&self) -> Option<&[u8]> {
         response_status(&self.headers, Some(&self.trailers))
     }
@@ -76,23 +83,24 @@ impl Response {
         if reply.body().is_empty() && reply.code_details == REPLAYED {
             return None;
         }
-        assemble(
-            reply,
-            self.headers.iter().collect(),
-            &self.trailers.iter().collect::<Vec<_>>(),
-        )
+
+        let headers = self.headers.iter().collect();
+        let trailers: Vec<_> = self.trailers.iter().collect();
+        assemble(reply, headers, &trailers)
     }
 
     fn for_grpc(&self, reply: LocalReply, call: &GrpcCall) -> Option<LocalReply> {
         self.grpc_status()?;
+
         let (status, mut headers): (Vec<_>, Vec<_>) = self
             .headers
             .iter()
-            .partition(|(name, _)| OF_THE_STATUS.contains(name));
+            .partition(|(name, _)| STATUS_FIELDS.contains(name));
         let mut trailers: Vec<_> = self.trailers.iter().collect();
         if self.trailers.first(STATUS).is_none() {
             trailers.extend(status);
         }
+
         // The service chose the encoding of a first response for this very client.
         if reply.code_details == REPLAYED
             && !self
@@ -106,15 +114,14 @@ impl Response {
             // Some clients fail on the header alone.
             headers.retain(|(name, _)| *name != b"grpc-encoding");
         }
+
         // Without a message, the response is trailers-only.
         if reply.body().is_empty() {
             headers.retain(|(name, _)| *name != b"trailer");
-            headers.extend(
-                trailers
-                    .drain(..)
-                    .filter(|(name, _)| !OF_THE_BODY.contains(name)),
-            );
+            trailers.retain(|(name, _)| !BODY_FIELDS.contains(name));
+            headers.append(&mut trailers);
         }
+
         assemble(reply, headers, &trailers)
     }
 
@@ -122,23 +129,27 @@ impl Response {
     fn as_grpc_error(&self, reply: &LocalReply, call: &GrpcCall) -> Option<LocalReply> {
         let fields = self.headers.iter().chain(self.trailers.iter());
         let mut head: Vec<Field<'_>> = fields
-            .filter(|(name, _)| !OF_THE_BODY.contains(name))
+            .filter(|(name, _)| !BODY_FIELDS.contains(name))
             .collect();
         head.push((b"content-type", call.content_type()));
+
         let code = code_of_http(reply.status).number().to_string();
         let message = format!("The service answered with HTTP status {}", reply.status);
         if self.grpc_status().is_none_or(|status| status == b"0") {
             if reply.status < 300 {
                 return None;
             }
-            head.retain(|(name, _)| !OF_THE_STATUS.contains(name));
+            head.retain(|(name, _)| !STATUS_FIELDS.contains(name));
             head.extend([
                 (GRPC_STATUS, code.as_bytes()),
                 (GRPC_MESSAGE, message.as_bytes()),
             ]);
         }
-        fit_a_reply(head.iter().copied())
-            .then(|| LocalReply::new(200, &head, Vec::new(), reply.code_details))
+
+        if !fit_a_reply(head.iter().copied()) {
+            return None;
+        }
+        Some(LocalReply::new(200, &head, Vec::new(), reply.code_details))
     }
 }
 
@@ -150,13 +161,12 @@ fn assemble<'a>(
 ) -> Option<LocalReply> {
     // HTTP/1.1 has trailers only in a chunked response.
     headers.retain(|(name, _)| *name != b"content-length");
-    (fit_a_reply(headers.iter().copied()) && fit_a_reply(trailers.iter().copied())).then(|| {
-        LocalReply {
-            headers: serialize_pairs(&headers),
-            ..reply
-        }
-        .with_trailers(trailers)
-    })
+    if !fit_a_reply(headers.iter().copied()) || !fit_a_reply(trailers.iter().copied()) {
+        return None;
+    }
+
+    let headers = serialize_pairs(&headers);
+    Some(LocalReply { headers, ..reply }.with_trailers(trailers))
 }
 
 fn has_compressed_message(mut body: &[u8]) -> bool {

@@ -27,7 +27,7 @@ pub(crate) struct Capture {
     verdict: Verdict,
     refusal: Option<Vec<u8>>,
     /// The beginning of the body, or of a `grpc-message`, if that has to identify the sender.
-    telltale: Option<Vec<u8>>,
+    error_prefix: Option<Vec<u8>>,
     /// No body has arrived yet, and the headers may come from an upstream Envoy.
     is_head_undecided: bool,
     /// An upstream Envoy's error may stand anywhere in the body.
@@ -36,10 +36,11 @@ pub(crate) struct Capture {
     /// Set until the status of a gRPC response has come.
     grpc_head: Option<GrpcHead>,
     grpc_status: Option<u32>,
-    /// Set if the response is complete only with that event.
+    /// The search for the event without which the response is incomplete.
     last_event: Option<LastEvent>,
-    /// It is such a response, even if the event can't be searched for.
+    /// The response is complete only with a last event, even if that can't be searched for.
     needs_last_event: bool,
+    /// The body's length according to `content-length`.
     announced: Option<u64>,
     /// The head says that trailers follow the body.
     expects_trailers: bool,
@@ -57,10 +58,36 @@ pub(crate) struct ResponseHead<'a> {
     pub headers: Option<&'a HeaderBlock>,
     /// Neither a body nor trailers follow.
     pub end: bool,
-    /// Envoy reports it as an upstream's response, and not as a reply of its own.
+    /// Envoy reports the response as an upstream's, and not as a reply of its own.
     pub is_from_upstream: bool,
-    /// It has passed the execution listener.
+    /// The response has passed the execution listener.
     pub is_from_listener: bool,
+}
+
+impl<'a> ResponseHead<'a> {
+    fn header(&self, name: &str) -> Option<&'a [u8]> {
+        self.headers?.first(name)
+    }
+
+    /// The length of the body that follows, if the head states it.
+    fn announced_length(&self) -> Option<u64> {
+        // A response without a body may still announce the length that another one would have (304, RFC 9110
+        // section 8.6).
+        if self.end {
+            return None;
+        }
+        self.headers?.number("content-length")
+    }
+
+    /// Returns another hop's refusal mark for this key, or [`UNREADABLE`].
+    fn refusal(&self, client_key: &IdempotencyKey) -> Option<&'a [u8]> {
+        let headers = self.headers?;
+        if self.end {
+            lone_head_refusal_mark(headers, self.status, client_key)
+        } else {
+            refusal_mark(headers, self.status, client_key)
+        }
+    }
 }
 
 impl Capture {
@@ -77,76 +104,71 @@ impl Capture {
             is_from_upstream,
             is_from_listener,
         } = head;
-        let first = |name| headers.and_then(|headers| headers.first(name));
-        // A response without a body may still announce the length that another one would have (304, RFC 9110
-        // section 8.6).
-        let announced = headers
-            .filter(|_| !end)
-            .and_then(|headers| headers.number("content-length"));
-        let mark_of = if end {
-            lone_head_refusal_mark
-        } else {
-            refusal_mark
-        };
-        let refusal = headers.and_then(|headers| mark_of(headers, status, client_key));
+        let announced = head.announced_length();
+        let refusal = head.refusal(client_key);
         // The refusal of another instance of this filter is not the service's word.
-        let is_services = is_from_upstream && refusal.is_none_or(|mark| mark == UNREADABLE);
+        let is_from_service = is_from_upstream && refusal.is_none_or(|mark| mark == UNREADABLE);
+
         let is_grpc = headers.is_some_and(|headers| is_protected_grpc(rule, headers));
-        let grpc_head = headers
-            .filter(|_| is_grpc && status == 200)
-            .map(|headers| GrpcHead::new(headers, rule, is_services, refusal.is_some()))
-            .map(|head| {
-                if is_from_listener {
-                    head.through_listener()
+        let grpc_head = match headers {
+            Some(headers) if is_grpc && status == 200 => {
+                let grpc_head = GrpcHead::new(headers, rule, is_from_service, refusal.is_some());
+                Some(if is_from_listener {
+                    grpc_head.through_listener()
                 } else {
-                    head
-                }
-            });
-        let verdict = match headers.filter(|_| is_services) {
-            // Any status may follow, so the response is captured.
-            _ if grpc_head.is_some() => {
-                Verdict::of_grpc(StatusMeaning::Replay, Reason::Truncated, true)
+                    grpc_head
+                })
             }
-            Some(headers) => Verdict::of_service(rule, status, headers),
-            None => Verdict::of_status(rule, status),
+            Some(_) | None => None,
         };
+
+        let verdict = if grpc_head.is_some() {
+            // Any status may follow, so the response is captured.
+            Verdict::of_grpc(StatusMeaning::Replay, Reason::Truncated, true)
+        } else if is_from_service && let Some(headers) = headers {
+            Verdict::of_service(rule, status, headers)
+        } else {
+            Verdict::of_status(rule, status)
+        };
+
         let is_stream =
             headers.is_some_and(is_event_stream) && verdict.meaning == StatusMeaning::Replay;
-        let last_event = rule
-            .event_streams
-            .as_ref()
-            .filter(|_| is_stream)
-            .and_then(|it| it.last_event.as_deref());
+        let last_event = match &rule.event_streams {
+            Some(streams) if is_stream => streams.last_event.as_deref(),
+            Some(_) | None => None,
+        };
         let is_unsearchable = last_event.is_some() && headers.is_some_and(is_compressed);
+
         let is_omitted = verdict.omits_response
             || is_unsearchable
             || (is_stream && rule.event_streams.is_none());
         let kept = match headers {
             _ if verdict.meaning != StatusMeaning::Replay => Kept::Nothing,
-            Some(headers) if is_omitted => Kept::tombstone(status, headers, rule),
             None => Kept::Tombstone(ResponseEncoder::tombstone(status, []).unwrap_or_default()),
-            Some(headers) => Kept::begin(
-                status,
-                headers,
-                announced,
-                grpc_head.is_some() && !end,
-                rule,
-                purpose,
-            )
-            .unwrap_or_else(|| Kept::tombstone(status, headers, rule)),
+            Some(headers) if is_omitted => Kept::tombstone(status, headers, rule),
+            Some(headers) => {
+                let awaits_status = grpc_head.is_some() && !end;
+                Kept::begin(status, headers, announced, awaits_status, rule, purpose)
+                    .unwrap_or_else(|| Kept::tombstone(status, headers, rule))
+            }
         };
+
         let mut capture = Self {
             verdict,
             refusal: refusal.map(<[u8]>::to_vec),
-            telltale: verdict.may_be_proxy_error.then(Vec::new),
+            error_prefix: verdict.may_be_proxy_error.then(Vec::new),
             is_head_undecided: !end
                 && announced != Some(0)
-                && may_be_intermediary(first("server"), first("content-type")),
-            may_report_loss: announced != Some(0) && may_report_loss(status, first("server")),
+                && may_be_intermediary(head.header("server"), head.header("content-type")),
+            may_report_loss: announced != Some(0) && may_report_loss(status, head.header("server")),
             is_grpc,
             grpc_head,
             grpc_status: None,
-            last_event: last_event.filter(|_| !is_unsearchable).map(LastEvent::new),
+            last_event: if is_unsearchable {
+                None
+            } else {
+                last_event.map(LastEvent::new)
+            },
             needs_last_event: last_event.is_some(),
             announced,
             expects_trailers: headers.is_some_and(announces_trailers),
@@ -154,8 +176,9 @@ impl Capture {
             kept,
             mcp: rule.mcp.then(|| Box::new(Progress::new(is_stream))),
         };
-        if let Some(headers) = headers.filter(|_| end) {
-            capture.judge_grpc(Ending::TrailersOnly(headers), rule);
+
+        if end && let Some(headers) = headers {
+            capture.classify_grpc(Ending::TrailersOnly(headers), rule);
         }
         capture
     }
@@ -167,18 +190,19 @@ impl Capture {
 
     /// Returns the label `error` of a failure.
     pub fn error_label(&self) -> Option<String> {
-        let begun = self
-            .telltale
-            .as_deref()
-            .filter(|_| self.verdict.meaning != StatusMeaning::Replay)?;
-        error_label(&readable(begun, MAX_ERROR_BYTES))
+        if self.verdict.meaning == StatusMeaning::Replay {
+            return None;
+        }
+
+        let prefix = self.error_prefix.as_deref()?;
+        error_label(&readable(prefix, MAX_ERROR_BYTES))
     }
 
-    /// Whether it reads the body's bytes, and not only their number.
+    /// Whether the capture reads the body's bytes, and not only their number.
     pub const fn reads_body(&self) -> bool {
         matches!(self.kept, Kept::Whole { .. })
             || self.last_event.is_some()
-            || matches!(&self.telltale, Some(bytes) if bytes.len() < TELLTALE_BYTES)
+            || matches!(&self.error_prefix, Some(bytes) if bytes.len() < TELLTALE_BYTES)
     }
 
     /// Whether the client takes the response for complete, because the body has reached its announced length.
@@ -209,10 +233,11 @@ impl Capture {
         // No event can be recognised after a gap.
         let has_gap = skipped > 0
             && (self.last_event.take().is_some() || matches!(self.kept, Kept::Whole { .. }));
-        let chunk = self
-            .last_event
-            .as_mut()
-            .map_or(chunk, |last_event| last_event.read(chunk));
+        let chunk = match &mut self.last_event {
+            Some(last_event) => last_event.read(chunk),
+            None => chunk,
+        };
+
         self.received = self
             .received
             .saturating_add(chunk.len().saturating_add(skipped) as u64);
@@ -222,10 +247,12 @@ impl Capture {
         if self.received > rule.max_response_body_bytes || has_gap {
             self.kept.drop_body();
         }
-        if let Some(bytes) = &mut self.telltale {
+
+        if let Some(bytes) = &mut self.error_prefix {
             let room = TELLTALE_BYTES.saturating_sub(bytes.len());
             bytes.extend(chunk.iter().take(room));
         }
+
         self.kept.push(chunk);
         if let (Some(mcp), Some(body)) = (&mut self.mcp, self.kept.body()) {
             mcp.on_body(body);
@@ -235,22 +262,22 @@ impl Capture {
     /// Takes the trailers; `None` if the host could not return them.
     pub fn on_trailers(&mut self, trailers: Option<&HeaderBlock>, rule: &Rule) {
         let Some(trailers) = trailers else {
-            return self.kept.drop_body();
+            self.kept.drop_body();
+            return;
         };
-        self.judge_grpc(
-            Ending::Trailers {
-                trailers,
-                after_messages: self.received > 0,
-            },
-            rule,
-        );
+
+        let ending = Ending::Trailers {
+            trailers,
+            after_messages: self.received > 0,
+        };
+        self.classify_grpc(ending, rule);
         self.kept
             .add_trailers(trailers, self.received, self.is_grpc, rule);
     }
 
     /// Notes that nothing more follows.
     pub fn end(&mut self, rule: &Rule) {
-        self.judge_grpc(Ending::Missing(Reason::Truncated), rule);
+        self.classify_grpc(Ending::Missing(Reason::Truncated), rule);
         if let Some(last_event) = &mut self.last_event {
             last_event.end();
         }
@@ -268,16 +295,19 @@ impl Capture {
     }
 
     /// Decides the verdict of a gRPC response, if that is still open.
-    fn judge_grpc(&mut self, ending: Ending<'_>, rule: &Rule) {
+    fn classify_grpc(&mut self, ending: Ending<'_>, rule: &Rule) {
         let Some(head) = self.grpc_head.take() else {
             return;
         };
+
         self.grpc_status = ending.lines().and_then(code_of);
-        self.verdict = head.judge(ending, rule);
-        self.telltale = ending
-            .lines()
-            .filter(|_| self.verdict.may_be_proxy_error)
-            .map(message_of);
+        self.verdict = head.classify(ending, rule);
+        self.error_prefix = if self.verdict.may_be_proxy_error {
+            ending.lines().map(message_of)
+        } else {
+            None
+        };
+
         if self.verdict.meaning != StatusMeaning::Replay {
             self.kept = Kept::Nothing;
         } else if self.verdict.omits_response || self.grpc_status.is_none() {
@@ -292,18 +322,20 @@ impl Capture {
         {
             return Outcome::NotProcessed;
         }
+
         self.verdict.outcome(
             self.refusal.as_deref(),
-            self.telltale.as_deref().unwrap_or_default(),
+            self.error_prefix.as_deref().unwrap_or_default(),
         )
     }
 
     /// Returns the outcome of a response whose body could not be read, and so may be the error of a proxy that lost the request.
     pub fn outcome_without_body(&self) -> Outcome {
         let outcome = self.outcome();
-        let is_in_doubt =
-            outcome == Outcome::NotProcessed && self.telltale.is_some() && self.refusal.is_none();
-        if is_in_doubt {
+        let is_uncertain = outcome == Outcome::NotProcessed
+            && self.error_prefix.is_some()
+            && self.refusal.is_none();
+        if is_uncertain {
             Outcome::Failed(Reason::Intermediary)
         } else {
             outcome
@@ -314,15 +346,17 @@ impl Capture {
     pub fn on_closed(&mut self, facts: &ClosingFacts<'_>, rule: &Rule) -> Option<Outcome> {
         let reason = closed_reason(facts, true);
         if self.grpc_head.is_some() {
-            self.judge_grpc(Ending::Missing(reason), rule);
+            self.classify_grpc(Ending::Missing(reason), rule);
             return self.verdict.terms.stated.is_none().then(|| self.outcome());
         }
+
         // To close the stream of an MCP call is to cancel it.
         if self.verdict.terms.stated.is_none()
             && self.mcp.as_deref().is_some_and(Progress::lacks_last_event)
         {
             return Some(Outcome::Failed(reason));
         }
+
         if self.has_announced_length() && self.received > 0 {
             // The body was complete, so the close doesn't affect the outcome.
             if self.expects_trailers {
@@ -330,15 +364,18 @@ impl Capture {
             }
             return None;
         }
+
         if self.is_undecided() {
             return Some(Outcome::Failed(Reason::Intermediary));
         }
+
         let is_stated = self.verdict.terms.stated.is_some();
         if let Some(last_event) = &mut self.last_event {
             last_event.end();
         }
         // The head of such a stream says only that the work has begun.
         let is_unfinished = self.needs_last_event && !self.has_last_event();
+
         match self.verdict.meaning {
             StatusMeaning::Failure if !is_stated => Some(Outcome::Failed(reason)),
             // The head decides the outcome.
@@ -368,17 +405,18 @@ impl Capture {
         if let (Kept::Tombstone(encoded), Some(code)) = (&mut self.kept, self.grpc_status) {
             *encoded = with_grpc_status(encoded, code).unwrap_or_default();
         }
+
         self.kept.finish(self.verdict.status, self.is_grpc)
     }
 
     /// Whether the response may still turn out to be another Envoy's error for a lost request.
     fn is_undecided(&self) -> bool {
-        let Some(begun) = &self.telltale else {
+        let Some(prefix) = &self.error_prefix else {
             return false;
         };
         self.is_head_undecided
-            || (self.may_report_loss && begun.len() < TELLTALE_BYTES)
-            || (!begun.is_empty() && may_become_intermediary(begun))
+            || (self.may_report_loss && prefix.len() < TELLTALE_BYTES)
+            || (!prefix.is_empty() && may_become_intermediary(prefix))
     }
 }
 

@@ -32,19 +32,7 @@ impl Directives {
     /// # Errors
     /// [`Malformed`]: no member counts.
     pub fn parse<'a>(lines: impl IntoIterator<Item = &'a [u8]>) -> Result<Self, Malformed> {
-        let mut value = Vec::new();
-        for (index, line) in lines.into_iter().enumerate() {
-            let comma: &[u8] = if index == 0 { b"" } else { b"," };
-            if value
-                .len()
-                .saturating_add(comma.len())
-                .saturating_add(line.len())
-                > MAX_CONTROL_BYTES
-            {
-                return Err(Malformed);
-            }
-            value.extend(comma.iter().chain(trim_ows(line).1));
-        }
+        let value = join_lines(lines)?;
         let Members {
             outcome,
             response,
@@ -52,6 +40,7 @@ impl Directives {
         } = Parser::new(&value)
             .parse_dictionary_with_visitor(Members::default())
             .map_err(|_| Malformed)?;
+
         let outcome = outcome.read(|value| match value.as_token()?.as_str() {
             "complete" => Some(StatusMeaning::Replay),
             "fail" => Some(StatusMeaning::Failure),
@@ -60,12 +49,31 @@ impl Directives {
         })?;
         let omit = response.read(|value| (value.as_token()?.as_str() == "omit").then_some(()))?;
         let seconds = ttl.read(|value| u64::try_from(i64::from(value.as_integer()?)).ok())?;
+
         Ok(Self {
             outcome,
             omits_response: omit.is_some(),
             ttl: seconds.map(Duration::from_secs),
         })
     }
+}
+
+/// Joins a header's lines with commas, within [`MAX_CONTROL_BYTES`].
+fn join_lines<'a>(lines: impl IntoIterator<Item = &'a [u8]>) -> Result<Vec<u8>, Malformed> {
+    let mut value = Vec::new();
+    for (index, line) in lines.into_iter().enumerate() {
+        let comma: &[u8] = if index == 0 { b"" } else { b"," };
+        let length = value
+            .len()
+            .saturating_add(comma.len())
+            .saturating_add(line.len());
+        if length > MAX_CONTROL_BYTES {
+            return Err(Malformed);
+        }
+
+        value.extend(comma.iter().chain(trim_ows(line).1));
+    }
+    Ok(value)
 }
 
 /// The known members. They are checked after parsing, because a later member replaces an earlier one.

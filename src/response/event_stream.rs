@@ -3,7 +3,7 @@
 use crate::http::headers::HeaderBlock;
 
 /// A line that equals the wanted one has at most a colon and a space more, so one further byte shows that it differs.
-const LINE_SLACK: usize = 3;
+const LINE_SLACK_BYTES: usize = 3;
 
 pub(super) fn is_event_stream(headers: &HeaderBlock) -> bool {
     const EVENT_STREAM: &[u8] = b"text/event-stream";
@@ -57,19 +57,22 @@ impl LastEvent {
 
     /// Reads a part of the body, and returns what of it is not behind the last event.
     pub fn read<'a>(&mut self, chunk: &'a [u8]) -> &'a [u8] {
-        let longest = self.wanted.len().saturating_add(LINE_SLACK);
+        let max_line_bytes = self.wanted.len().saturating_add(LINE_SLACK_BYTES);
+
         for (at, &byte) in chunk.iter().enumerate() {
             let ends_crlf = self.is_after_cr && byte == b'\n';
             self.is_after_cr = byte == b'\r' && !self.is_reached;
+
             match byte {
                 _ if ends_crlf => {}
                 _ if self.is_reached => return chunk.get(..at).unwrap_or(chunk),
                 b'\r' | b'\n' if self.line.is_empty() => {
-                    self.is_reached =
-                        std::mem::replace(&mut self.field, Field::Absent) == Field::Wanted;
+                    // An empty line ends the event.
+                    self.is_reached = self.field == Field::Wanted;
+                    self.field = Field::Absent;
                 }
                 b'\r' | b'\n' => self.end_line(),
-                _ if self.line.len() < longest => self.line.push(byte),
+                _ if self.line.len() < max_line_bytes => self.line.push(byte),
                 _ => {}
             }
         }
@@ -85,15 +88,17 @@ impl LastEvent {
     }
 
     fn end_line(&mut self) {
-        let ((name, value), wanted) = (split(&self.line), split(&self.wanted));
-        if name == wanted.0 {
-            let is_wanted = self.field == Field::Absent && value == wanted.1;
+        let (name, value) = split(&self.line);
+        let (wanted_name, wanted_value) = split(&self.wanted);
+        if name == wanted_name {
+            let is_wanted = self.field == Field::Absent && value == wanted_value;
             self.field = if is_wanted {
                 Field::Wanted
             } else {
                 Field::Other
             };
         }
+
         self.line.clear();
     }
 }
@@ -101,10 +106,8 @@ impl LastEvent {
 /// Splits a line into the name and the value of its field.
 pub(super) fn split(line: &[u8]) -> (&[u8], &[u8]) {
     let mut parts = line.splitn(2, |byte| *byte == b':');
-    let (name, value) = (
-        parts.next().unwrap_or_default(),
-        parts.next().unwrap_or_default(),
-    );
+    let name = parts.next().unwrap_or_default();
+    let value = parts.next().unwrap_or_default();
     (name, value.strip_prefix(b" ").unwrap_or(value))
 }
 

@@ -9,7 +9,7 @@ pub const GRPC_MESSAGE: &[u8] = b"grpc-message";
 pub const GRPC_DETAILS: &[u8] = b"grpc-status-details-bin";
 
 /// The bytes of `grpc-accept-encoding` that are retained. Clients send a few short names.
-const MAX_ENCODINGS: usize = 256;
+const MAX_ENCODINGS_BYTES: usize = 256;
 
 #[derive(Debug)]
 pub struct GrpcCall {
@@ -24,13 +24,15 @@ impl GrpcCall {
         if !is_grpc(headers) {
             return None;
         }
+
         let mut encodings = Vec::new();
         for name in headers.lines("grpc-accept-encoding").flat_map(names_in) {
-            if encodings.len() + name.len() < MAX_ENCODINGS {
+            if encodings.len() + name.len() < MAX_ENCODINGS_BYTES {
                 encodings.extend_from_slice(name);
                 encodings.push(b',');
             }
         }
+
         Some(Self {
             is_web: is_grpc_web(headers),
             encodings,

@@ -77,15 +77,15 @@ impl Problem {
             ("original_status", self.original_code().map(Code::name)),
         ];
         let status = rpc_status(code, &message, &error_info(self.kind(), &metadata));
+
         let mut headers = vec![
             (GRPC_STATUS, code.number().to_string()),
             (GRPC_MESSAGE, encode_message(&message)),
             (GRPC_DETAILS, STANDARD_NO_PAD.encode(status)),
         ];
-        headers.extend(
-            self.pushback_ms()
-                .map(|ms| (&b"grpc-retry-pushback-ms"[..], ms.to_string())),
-        );
+        if let Some(millis) = self.pushback_ms() {
+            headers.push((b"grpc-retry-pushback-ms", millis.to_string()));
+        }
         headers
     }
 }
@@ -104,13 +104,12 @@ fn error_info(reason: &str, metadata: &[(&str, Option<&str>)]) -> Vec<u8> {
 /// Encodes a `google.rpc.Status` with one detail.
 fn rpc_status(code: Code, message: &str, error_info: &[u8]) -> Vec<u8> {
     const CODE_TAG: u8 = 1 << 3;
+    let detail = [field(1, ERROR_INFO), field(2, error_info)].concat();
+
     let mut status = vec![CODE_TAG];
     push_varint(&mut status, code.number() as usize);
     status.extend(field(2, message));
-    status.extend(field(
-        3,
-        [field(1, ERROR_INFO), field(2, error_info)].concat(),
-    ));
+    status.extend(field(3, detail));
     status
 }
 
@@ -128,7 +127,8 @@ fn push_varint(bytes: &mut Vec<u8>, mut number: usize) {
         let [low, ..] = number.to_le_bytes();
         number >>= 7;
         if number == 0 {
-            return bytes.push(low);
+            bytes.push(low);
+            return;
         }
         bytes.push(low | 0x80);
     }

@@ -1,4 +1,4 @@
-//! Judges a gRPC response by its status, which comes last: in the trailers, or in a head that is the whole response.
+//! Classifies a gRPC response by its status, which comes last: in the trailers, or in a head that is the whole response.
 
 use percent_encoding::percent_decode;
 
@@ -20,7 +20,7 @@ const PUSHBACK: &str = "grpc-retry-pushback-ms";
 pub(super) struct GrpcHead {
     /// The lines in which the service speaks about its record. `None` if the response is not the service's, or the rule reads none.
     directives: Option<HeaderBlock>,
-    /// It is another hop's refusal of this request's key.
+    /// The response is another hop's refusal of this request's key.
     is_refusal_of_key: bool,
     /// The header that names the server of the upstream.
     server_header: &'static str,
@@ -35,7 +35,7 @@ pub(super) enum Ending<'a> {
         trailers: &'a HeaderBlock,
         after_messages: bool,
     },
-    /// It has no trailers, for this reason.
+    /// The response has no trailers, for this reason.
     Missing(Reason),
 }
 
@@ -46,7 +46,7 @@ pub(super) fn is_protected_grpc(rule: &Rule, headers: &HeaderBlock) -> bool {
 
 /// Returns the status, unless it is missing, repeated or no number.
 pub(super) fn code_of(lines: &HeaderBlock) -> Option<u32> {
-    parse_decimal(only(lines, STATUS)?)?.try_into().ok()
+    parse_decimal(single_line(lines, STATUS)?)?.try_into().ok()
 }
 
 /// Returns the beginning of the decoded `grpc-message`, where Envoy puts the text of its own errors.
@@ -57,8 +57,10 @@ pub(super) fn message_of(lines: &HeaderBlock) -> Vec<u8> {
     texts.skip(1).take(TELLTALE_BYTES).collect()
 }
 
-fn only<'a>(lines: &'a HeaderBlock, name: &str) -> Option<&'a [u8]> {
-    lines.first(name).filter(|_| lines.lines(name).count() == 1)
+/// Returns the value of a header that occurs exactly once.
+fn single_line<'a>(lines: &'a HeaderBlock, name: &str) -> Option<&'a [u8]> {
+    let value = lines.first(name)?;
+    (lines.lines(name).count() == 1).then_some(value)
 }
 
 impl<'a> Ending<'a> {
@@ -77,12 +79,14 @@ impl GrpcHead {
     pub fn new(
         headers: &HeaderBlock,
         rule: &Rule,
-        is_services: bool,
+        is_from_service: bool,
         is_refusal_of_key: bool,
     ) -> Self {
-        let is_heard = is_services && (rule.control.is_some() || rule.not_processed.is_some());
+        let reads_directives =
+            is_from_service && (rule.control.is_some() || rule.not_processed.is_some());
         Self {
-            directives: is_heard.then(|| HeaderBlock::from_pairs(directives(headers, rule))),
+            directives: reads_directives
+                .then(|| HeaderBlock::from_pairs(directives(headers, rule))),
             is_refusal_of_key,
             server_header: "server",
         }
@@ -96,11 +100,12 @@ impl GrpcHead {
         }
     }
 
-    pub fn judge(&self, ending: Ending<'_>, rule: &Rule) -> Verdict {
+    pub fn classify(&self, ending: Ending<'_>, rule: &Rule) -> Verdict {
         let code = ending.lines().and_then(code_of);
-        let meaning = code.map_or(StatusMeaning::Failure, |code| {
-            self.meaning(code, ending, rule)
-        });
+        let meaning = match code {
+            Some(code) => self.meaning(code, ending, rule),
+            None => StatusMeaning::Failure,
+        };
         let failure = match (code, ending) {
             (None, Ending::Missing(reason)) => reason,
             (None, Ending::TrailersOnly(_) | Ending::Trailers { .. }) => Reason::Truncated,
@@ -109,17 +114,20 @@ impl GrpcHead {
             (Some(code), _) if code == Code::DeadlineExceeded.number() => Reason::Timeout,
             (Some(_), _) => Reason::Status(0),
         };
+
         // A status that never came may have been OK.
         let may_be_success = code.is_none_or(|code| code == Code::Ok.number());
         let mut verdict = Verdict::of_grpc(meaning, failure, may_be_success);
+
         if let Some(of_head) = &self.directives {
             let of_trailers = match ending {
                 Ending::Trailers { trailers, .. } => Some(directives(trailers, rule)),
                 Ending::TrailersOnly(_) | Ending::Missing(_) => None,
             };
             let lines = of_head.iter().chain(of_trailers.into_iter().flatten());
-            verdict.hear_service(rule, &HeaderBlock::from_pairs(lines));
+            verdict.apply_service_headers(rule, &HeaderBlock::from_pairs(lines));
         }
+
         verdict.may_be_proxy_error = !may_be_success
             && (meaning != StatusMeaning::Replay || verdict.meaning != StatusMeaning::Replay);
         verdict
@@ -137,6 +145,7 @@ impl GrpcHead {
                 ..
             }
         );
+
         match listed {
             StatusMeaning::Replay => StatusMeaning::Replay,
             // A handler that has sent a message was called, whatever error follows.
@@ -151,22 +160,30 @@ impl GrpcHead {
         }
     }
 
-    /// Servers send these two statuses also during and after a handler, so they release a claim only with a proof.
+    /// Servers send `UNAVAILABLE` and `RESOURCE_EXHAUSTED` also during and after a handler, so they release a claim only with a proof.
     fn proves_no_processing(&self, code: u32, ending: Ending<'_>) -> bool {
-        let needs_proof = [Code::Unavailable, Code::ResourceExhausted]
-            .map(Code::number)
-            .contains(&code);
+        if code != Code::Unavailable.number() && code != Code::ResourceExhausted.number() {
+            return false;
+        }
         // Envoy's own errors are always trailers-only, and a head before the status comes from a handler.
-        let (Ending::TrailersOnly(lines), true) = (ending, needs_proof) else {
+        let Ending::TrailersOnly(lines) = ending else {
             return false;
         };
+
         let is_unsent = is_envoy(lines.first(self.server_header))
             && !is_passed_on_by_envoy(lines)
-            && only(lines, MESSAGE).is_some()
+            && single_line(lines, MESSAGE).is_some()
             && is_never_processed(&message_of(lines));
+        if is_unsent {
+            return true;
+        }
+
         // A service may pass on the refusal of a call of its own, whose pushback says nothing about this one.
         let is_passed_on = !self.is_refusal_of_key && lines.first(REFUSAL_HEADER).is_some();
-        is_unsent || (!is_passed_on && only(lines, PUSHBACK).and_then(parse_decimal).is_some())
+        !is_passed_on
+            && single_line(lines, PUSHBACK)
+                .and_then(parse_decimal)
+                .is_some()
     }
 }
 
@@ -178,6 +195,7 @@ fn directives<'a>(
     let control = rule.control.as_ref().map(|control| control.header.as_str());
     let mark = rule.not_processed.as_ref().map(|mark| mark.header.as_str());
     let names = [control, mark, mark.and(Some(REFUSAL_HEADER))];
+
     lines.iter().filter(move |(name, _)| {
         names
             .iter()

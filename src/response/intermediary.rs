@@ -42,20 +42,19 @@ const ENVOY_NEVER_PROCESSED: [&[u8]; 6] = [
 
 /// Whether a body holds an upstream Envoy's error for a request which may have run.
 pub(super) fn is_intermediary_failure(body: &[u8]) -> bool {
-    reports_loss(&readable(
-        body.get(..TELLTALE_BYTES).unwrap_or(body),
-        TELLTALE_BYTES,
-    ))
+    let prefix = body.get(..TELLTALE_BYTES).unwrap_or(body);
+    reports_loss(&readable(prefix, TELLTALE_BYTES))
 }
 
-/// Returns the beginning of a body as it is, or its first `most` bytes if it is gzip.
-pub(super) fn readable(body: &[u8], most: usize) -> Cow<'_, [u8]> {
+/// Returns the beginning of a body as it is, or its first `max_bytes` if it is gzip.
+pub(super) fn readable(body: &[u8], max_bytes: usize) -> Cow<'_, [u8]> {
     if !body.starts_with(GZIP_MAGIC) {
         return body.into();
     }
+
     let deflated = body.get(GZIP_HEADER_BYTES..).unwrap_or_default();
     // A stream that is cut off or too long still yields its beginning.
-    decompress_to_vec_with_limit(deflated, most)
+    decompress_to_vec_with_limit(deflated, max_bytes)
         .unwrap_or_else(|error| error.output)
         .into()
 }
@@ -67,27 +66,34 @@ pub(super) fn readable(body: &[u8], most: usize) -> Cow<'_, [u8]> {
 fn reports_loss(text: &[u8]) -> bool {
     (0..text.len())
         .filter_map(|at| text.split_at_checked(at))
-        .any(|(before, rest)| {
-            if let Some(rest) = rest.strip_prefix(ENVOY_RESET_HALVES.0) {
-                let rest = SLASHES.iter().find_map(|slash| {
-                    rest.strip_prefix(*slash)?
-                        .strip_prefix(ENVOY_RESET_HALVES.1)
-                });
-                // "retried and the latest reset reason: …" says nothing about the attempts before.
-                return !rest.is_some_and(proves_no_processing);
-            }
-            if let Some(reason) = rest.strip_prefix(EARLY_RESET) {
-                return !NEVER_PROCESSED
-                    .iter()
-                    .any(|known| starts_with_word(reason, known));
-            }
-            // A service's own "upstream timeout" is not Envoy's "stream timeout".
-            !ends_within_word(before)
-                && (ENVOY_TIMEOUT_TEXTS
-                    .iter()
-                    .any(|known| rest.starts_with(known))
-                    || TIMEOUTS.iter().any(|known| starts_with_word(rest, known)))
-        })
+        .any(|(before, rest)| starts_loss_report(before, rest))
+}
+
+/// Whether a report of a lost request begins at `rest`, which follows the text `before`.
+fn starts_loss_report(before: &[u8], rest: &[u8]) -> bool {
+    let (before_slash, after_slash) = ENVOY_RESET_HALVES;
+    if let Some(rest) = rest.strip_prefix(before_slash) {
+        let rest = SLASHES
+            .iter()
+            .find_map(|slash| rest.strip_prefix(*slash)?.strip_prefix(after_slash));
+        // "retried and the latest reset reason: …" says nothing about the attempts before.
+        return !rest.is_some_and(proves_no_processing);
+    }
+
+    if let Some(reason) = rest.strip_prefix(EARLY_RESET) {
+        return !NEVER_PROCESSED
+            .iter()
+            .any(|known| starts_with_word(reason, known));
+    }
+
+    // A service's own "upstream timeout" is not Envoy's "stream timeout".
+    if ends_within_word(before) {
+        return false;
+    }
+    ENVOY_TIMEOUT_TEXTS
+        .iter()
+        .any(|known| rest.starts_with(known))
+        || TIMEOUTS.iter().any(|known| starts_with_word(rest, known))
 }
 
 const fn is_word_byte(byte: &u8) -> bool {

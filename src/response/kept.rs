@@ -14,7 +14,7 @@ use crate::record::Provenance;
 use crate::record::codec::ResponseEncoder;
 
 /// A body of unknown length grows by at least its size divided by this, which keeps the copies linear and the unused room small.
-const GROWTH: usize = 10;
+const GROWTH_DIVISOR: usize = 10;
 
 #[derive(Debug)]
 pub(super) enum Kept {
@@ -34,7 +34,7 @@ pub(super) enum Kept {
 
 /// What a capture does with a response that can be replayed.
 pub(crate) enum Purpose<'a> {
-    /// It encodes it, within `room`. Without `room`, the exchange has reserved the memory elsewhere.
+    /// Encode the response, within `room`. Without `room`, the exchange has reserved the memory elsewhere.
     Keep {
         request_origin: Option<&'a [u8]>,
         provenance: &'a Provenance,
@@ -42,7 +42,7 @@ pub(crate) enum Purpose<'a> {
         logged_time: Option<u64>,
         room: Option<Reservation>,
     },
-    /// It only finds out whether it could be kept.
+    /// Only find out whether the response could be kept.
     Measure,
 }
 
@@ -73,6 +73,7 @@ impl Kept {
         {
             return None;
         }
+
         let Purpose::Keep {
             request_origin,
             provenance,
@@ -82,14 +83,21 @@ impl Kept {
         else {
             return Some(Self::Measured);
         };
+
         let time = logged_time.map(|time| time.to_string());
         if let Some(time) = &time {
             let trace = provenance.trace.as_bytes();
-            lines.extend((!trace.is_empty()).then_some((FIRST_TRACE, trace)));
+            if !trace.is_empty() {
+                lines.push((FIRST_TRACE, trace));
+            }
             lines.push((FIRST_TIME, time.as_bytes()));
         }
-        let mut encoder =
-            ResponseEncoder::begin(status, lines, request_origin.filter(|_| has_cors(headers)))?;
+
+        let origin = match request_origin {
+            Some(origin) if has_cors(headers) => Some(origin),
+            Some(_) | None => None,
+        };
+        let mut encoder = ResponseEncoder::begin(status, lines, origin)?;
         let body_bytes = usize::try_from(announced.unwrap_or(0)).ok()?;
         grow(&mut encoder, &mut room, body_bytes).then_some(Self::Whole {
             encoder,
@@ -99,9 +107,12 @@ impl Kept {
     }
 
     pub fn tombstone(status: u16, headers: &HeaderBlock, rule: &Rule) -> Self {
-        let fit = fit_a_reply(tombstone_headers(headers, rule));
-        let lines = tombstone_headers(headers, rule).filter(|_| fit);
-        Self::Tombstone(ResponseEncoder::tombstone(status, lines).unwrap_or_default())
+        let encoded = if fit_a_reply(tombstone_headers(headers, rule)) {
+            ResponseEncoder::tombstone(status, tombstone_headers(headers, rule))
+        } else {
+            ResponseEncoder::tombstone(status, [])
+        };
+        Self::Tombstone(encoded.unwrap_or_default())
     }
 
     /// The body so far, unless a part of it is lost.
@@ -114,24 +125,33 @@ impl Kept {
     }
 
     pub fn push(&mut self, chunk: &[u8]) {
-        if let Self::Whole { encoder, room, .. } = self {
-            let spare = encoder.body().len() / GROWTH;
-            let has_room =
-                encoder.spare_bytes() >= chunk.len() || grow(encoder, room, chunk.len().max(spare));
-            if has_room {
-                encoder.push(chunk)
-            } else {
-                self.drop_body()
-            }
+        let Self::Whole { encoder, room, .. } = self else {
+            return;
+        };
+
+        let min_growth = encoder.body().len() / GROWTH_DIVISOR;
+        let has_room = encoder.spare_bytes() >= chunk.len()
+            || grow(encoder, room, chunk.len().max(min_growth));
+        if has_room {
+            encoder.push(chunk);
+        } else {
+            self.drop_body();
         }
     }
 
     /// Adds the trailers that follow `body_bytes`.
-    pub fn add_trailers(&mut self, all: &HeaderBlock, body_bytes: u64, is_grpc: bool, rule: &Rule) {
-        let lines: Vec<_> = kept_fields(all, is_grpc, rule).collect();
-        if lines.is_empty() || are_annotations(all) {
+    pub fn add_trailers(
+        &mut self,
+        fields: &HeaderBlock,
+        body_bytes: u64,
+        is_grpc: bool,
+        rule: &Rule,
+    ) {
+        let lines: Vec<_> = kept_fields(fields, is_grpc, rule).collect();
+        if lines.is_empty() || are_annotations(fields) {
             return;
         }
+
         let size: u64 = lines
             .iter()
             .map(|(name, value)| name.len() as u64 + value.len() as u64)
@@ -141,8 +161,10 @@ impl Kept {
             || body_bytes.saturating_add(size) > rule.max_response_body_bytes
             || !fit_a_reply(lines.iter().copied())
         {
-            return self.drop_body();
+            self.drop_body();
+            return;
         }
+
         if let Self::Whole {
             encoder,
             room,
@@ -202,14 +224,14 @@ impl Kept {
 
 /// Gives the encoder space for `bytes` more, if its `room` can cover all that it then holds.
 fn grow(encoder: &mut ResponseEncoder, room: &mut Option<Reservation>, bytes: usize) -> bool {
-    let wanted = encoder
-        .held_bytes()
-        .saturating_add(bytes.saturating_sub(encoder.spare_bytes())) as u64;
-    let has_room = room
-        .as_mut()
-        .is_none_or(|room| room.grow(wanted.saturating_sub(room.bytes())).is_ok());
-    if has_room {
-        encoder.reserve(bytes);
+    let missing = bytes.saturating_sub(encoder.spare_bytes());
+    let wanted = encoder.held_bytes().saturating_add(missing) as u64;
+    if let Some(room) = room
+        && room.grow(wanted.saturating_sub(room.bytes())).is_err()
+    {
+        return false;
     }
-    has_room
+
+    encoder.reserve(bytes);
+    true
 }

@@ -67,7 +67,7 @@ pub fn upstream_outcome(rule: &Rule, status: u16, refusal: Option<&[u8]>, body: 
 pub fn grpc_outcome(rule: &Rule, code: Code) -> Outcome {
     let head = HeaderBlock::from_pairs([(STATUS, code.number().to_string())]);
     GrpcHead::new(&head, rule, true, false)
-        .judge(Ending::TrailersOnly(&head), rule)
+        .classify(Ending::TrailersOnly(&head), rule)
         .outcome(None, &[])
 }
 
@@ -89,6 +89,7 @@ impl Verdict {
             Some(b"failed" | b"abandoned") => return Outcome::Failed(Reason::Intermediary),
             Some(_) | None => {}
         }
+
         if self.is_sent_elsewhere {
             return Outcome::SentElsewhere;
         }
@@ -96,6 +97,7 @@ impl Verdict {
         {
             return Outcome::Failed(Reason::Intermediary);
         }
+
         match self.meaning {
             StatusMeaning::Replay => Outcome::Completed,
             StatusMeaning::Release => Outcome::NotProcessed,

@@ -25,8 +25,10 @@ pub fn refusal_mark<'a>(
     if is_unreadable_text(headers, status) {
         return Some(UNREADABLE);
     }
+
+    let mark = mark_for_key(headers, key)?;
     // Only this refusal can have the status of a success.
-    mark_for_key(headers, key).filter(|mark| status >= 400 || *mark == b"response-not-kept")
+    (status >= 400 || mark == b"response-not-kept").then_some(mark)
 }
 
 /// Like [`refusal_mark`], for a head that is the whole response. Only that can be the refusal of a gRPC call.
@@ -68,7 +70,7 @@ pub enum Problem {
         /// What is wrong, without any byte of the scope.
         why: String,
     },
-    /// The same under `require_caller`.
+    /// The caller could not be identified, under `require_caller`.
     Unauthenticated { why: String },
     /// The method, host or path is ambiguous.
     InvalidRequest { why: String },
@@ -102,7 +104,7 @@ pub enum Problem {
     ResponseNotKept {
         /// The original status.
         status: u16,
-        /// Its `Location`, `ETag` and `grpc-status`.
+        /// The response's `Location`, `ETag` and `grpc-status`.
         headers: Vec<(Vec<u8>, Vec<u8>)>,
         /// Other than complete only for the client of a detached execution whose response can't be delivered.
         end: ClaimEnd,

@@ -70,11 +70,16 @@ impl RefusalContext {
     /// `origin` reads the request's `Origin`, and is called only if the rule needs it.
     #[must_use]
     pub fn new<O: AsRef<[u8]>>(rule: &Rc<Rule>, origin: impl FnOnce() -> Option<O>) -> Self {
-        let origin = rule.refusals.cors.as_ref().and_then(|_| origin());
+        let origin = if rule.refusals.cors.is_some() {
+            origin()
+        } else {
+            None
+        };
         let origin = origin
             .as_ref()
             .map(O::as_ref)
             .filter(|origin| (1..=MAX_ORIGIN).contains(&origin.len()));
+
         Self {
             rule: Some(Rc::clone(rule)),
             origin: origin.map(Box::from),
@@ -86,12 +91,13 @@ impl RefusalContext {
     /// The context of a request whose head is readable.
     #[must_use]
     pub fn of_request(rule: &Rc<Rule>, headers: &HeaderBlock) -> Self {
-        let call = rule
-            .grpc_calls
-            .as_ref()
-            .and_then(|_| GrpcCall::of(headers))
-            .map(Box::new);
+        let call = if rule.grpc_calls.is_some() {
+            GrpcCall::of(headers).map(Box::new)
+        } else {
+            None
+        };
         let mcp = (rule.mcp && call.is_none()).then(|| Box::new(McpCall::of(headers)));
+
         Self {
             call,
             mcp,
@@ -141,31 +147,30 @@ impl RefusalContext {
         let (Some(rule), Some(origin)) = (&self.rule, &self.origin) else {
             return;
         };
-        let (Some(cors), Ok(own)) = (
-            &rule.refusals.cors,
-            HeaderBlock::parse(reply.headers.clone()),
-        ) else {
+        let Some(cors) = &rule.refusals.cors else {
             return;
         };
-        if own.first("access-control-allow-origin").is_none() && cors.allows(origin) {
-            let usual = if self.is_grpc() {
-                EXPOSED_OF_GRPC
-            } else {
-                EXPOSED
-            };
-            let exposed = [
-                rule.replay_header.to_ascii_lowercase().as_bytes(),
-                b", ",
-                usual,
-            ]
-            .concat();
-            let mut pairs = own
-                .iter()
-                .filter(|(name, _)| *name != ALLOW_CREDENTIALS)
-                .collect();
-            add_cors(&mut pairs, cors, origin, &exposed);
-            reply.headers = serialize_pairs(&pairs);
+        let Ok(headers) = HeaderBlock::parse(reply.headers.clone()) else {
+            return;
+        };
+        if headers.first("access-control-allow-origin").is_some() || !cors.allows(origin) {
+            return;
         }
+
+        let usual = if self.is_grpc() {
+            EXPOSED_OF_GRPC
+        } else {
+            EXPOSED
+        };
+        let replay_header = rule.replay_header.to_ascii_lowercase();
+        let exposed = [replay_header.as_bytes(), b", ", usual].concat();
+
+        let mut pairs = headers
+            .iter()
+            .filter(|(name, _)| *name != ALLOW_CREDENTIALS)
+            .collect();
+        add_cors(&mut pairs, cors, origin, &exposed);
+        reply.headers = serialize_pairs(&pairs);
     }
 
     /// Builds the local reply.
@@ -194,6 +199,7 @@ impl RefusalContext {
         let rule = self.rule.as_deref();
         let refusals = rule.map_or(&config.refusals, |rule| &rule.refusals);
         let should_retry = problem.should_retry(rule);
+
         let instance = key.map(|(_, record)| {
             format!(
                 "urn:envoy-idempotency:records/{}",
@@ -201,6 +207,7 @@ impl RefusalContext {
             )
         });
         let type_uri = format!("{}{}", config.problem_type_base, problem.kind());
+
         let form = match &self.call {
             Some(call) => Form {
                 status: 200,
@@ -247,6 +254,7 @@ impl RefusalContext {
                 .iter()
                 .map(|(name, value)| (*name, value.as_bytes())),
         );
+
         if let Problem::ResponseNotKept { headers, .. } = problem {
             let pointers = headers.iter().filter(|(name, _)| name != GRPC_STATUS);
             pairs.extend(pointers.map(|(name, value)| (name.as_slice(), value.as_slice())));
@@ -254,6 +262,7 @@ impl RefusalContext {
         if let (Some(cors), Some(origin)) = (&refusals.cors, &self.origin) {
             add_cors(&mut pairs, cors, origin, form.exposed);
         }
+
         LocalReply::new(form.status, &pairs, form.content, problem.code_details())
     }
 }
@@ -286,6 +295,7 @@ impl<'a> Form<'a> {
             retry_after: problem.retry_after(),
             instance,
         };
+
         let (content_type, content) = match refusals.format(values.refusal) {
             Some(format) => (
                 format.content_type.as_str(),
@@ -296,16 +306,20 @@ impl<'a> Form<'a> {
                 problem_details(problem, type_uri, request_id, &values),
             ),
         };
-        let retry_after = values
-            .retry_after
-            .map(|seconds| (&b"retry-after"[..], seconds.to_string()));
+
+        let mut headers: Vec<(&[u8], String)> = Vec::new();
+        if let Some(seconds) = values.retry_after {
+            headers.push((b"retry-after", seconds.to_string()));
+        }
         // RFC 9110 section 15.5.2
-        let is_challenge = matches!(problem, Problem::Unauthenticated { .. });
-        let challenge = is_challenge.then(|| (&b"www-authenticate"[..], "Bearer".to_owned()));
+        if matches!(problem, Problem::Unauthenticated { .. }) {
+            headers.push((b"www-authenticate", "Bearer".to_owned()));
+        }
+
         Self {
             status: values.status,
             content_type: content_type.as_bytes(),
-            headers: retry_after.into_iter().chain(challenge).collect(),
+            headers,
             content,
             exposed: EXPOSED,
         }
@@ -327,6 +341,7 @@ fn problem_details(
         instance,
         ..
     } = *values;
+
     let error = (status >= 400).then(|| SdkError {
         r#type: problem.error_type(),
         code: refusal,
@@ -344,6 +359,7 @@ fn problem_details(
         original_status,
         error,
     };
+
     // Strings and numbers always serialize; an empty body would still carry the status and the type header.
     serde_json::to_vec(&details).unwrap_or_default()
 }
@@ -358,6 +374,7 @@ fn add_cors<'a>(
     if !cors.allows(origin) {
         return;
     }
+
     pairs.push((b"access-control-allow-origin", origin));
     if cors.credentials {
         pairs.push((ALLOW_CREDENTIALS, b"true"));

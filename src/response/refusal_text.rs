@@ -73,20 +73,10 @@ impl Problem {
                                from the request this key was first used for. Use a new key for a new request; \
                                nothing was executed."
                 .to_owned(),
-            Self::Failed { reason } | Self::NoAnswer { reason } => format!(
-                "Its outcome is {}. {}",
-                match reason {
-                    Reason::Status(_) => "an error response of the service",
-                    Reason::Timeout => "unknown: the service did not answer in time",
-                    Reason::Reset => "unknown: the connection to the service was reset",
-                    Reason::Truncated => "unknown: the service's response was truncated",
-                    Reason::ClientGone => "unknown: the client disconnected before the service had answered",
-                    Reason::Intermediary => "unknown: a proxy in front of the service lost it",
-                    Reason::Replaced => "unknown: the service's response was replaced on its way",
-                    Reason::Redirected => "unknown: it was redirected inside the proxy",
-                },
-                if should_retry { RELEASED } else { RETAINED }
-            ),
+            Self::Failed { reason } | Self::NoAnswer { reason } => {
+                let advice = if should_retry { RELEASED } else { RETAINED };
+                format!("Its outcome is {}. {advice}", describe_outcome(*reason))
+            }
             Self::Abandoned => format!("The proxy that executed it stopped before the outcome was known. {RETAINED}"),
             Self::ResponseNotKept { status, end, .. } => {
                 not_kept(&format!("The service answered {status}"), *end, should_retry)
@@ -118,6 +108,7 @@ impl Problem {
         else {
             return self.detail(should_retry);
         };
+
         let code = self
             .original_code()
             .map(|code| format!(" {code}"))
@@ -152,6 +143,19 @@ impl Problem {
             | Self::NoAnswer { .. }
             | Self::Misconfigured => "api_error",
         }
+    }
+}
+
+const fn describe_outcome(reason: Reason) -> &'static str {
+    match reason {
+        Reason::Status(_) => "an error response of the service",
+        Reason::Timeout => "unknown: the service did not answer in time",
+        Reason::Reset => "unknown: the connection to the service was reset",
+        Reason::Truncated => "unknown: the service's response was truncated",
+        Reason::ClientGone => "unknown: the client disconnected before the service had answered",
+        Reason::Intermediary => "unknown: a proxy in front of the service lost it",
+        Reason::Replaced => "unknown: the service's response was replaced on its way",
+        Reason::Redirected => "unknown: it was redirected inside the proxy",
     }
 }
 

@@ -78,20 +78,21 @@ pub fn tombstone_fields<'a>(
     stored: &StoredResponse<'a>,
 ) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
     let headers = stored.headers.iter().copied();
-    // Releases 0.1.0 and 0.2.0 send every header of a tombstone to the client, so that of an HTTP response has no such status.
-    let is_of_call = || {
-        let content_type = stored
-            .headers
-            .iter()
-            .copied()
-            .find(|(name, _)| *name == b"content-type");
-        stored.body.is_none() || is_grpc(&HeaderBlock::from_pairs(content_type))
-    };
     let mut fields = stored.trailers.iter().copied().chain(headers.clone());
-    let grpc_status = fields
-        .find(|(name, _)| *name == GRPC_STATUS)
-        .filter(|_| is_of_call());
-    result_pointers(headers, grpc_status.map(|(_, status)| status))
+
+    // Releases 0.1.0 and 0.2.0 send every header of a tombstone to the client, so that of an HTTP response has no such status.
+    let grpc_status = match fields.find(|(name, _)| *name == GRPC_STATUS) {
+        Some((_, status)) if stored.body.is_none() || has_grpc_content_type(stored) => Some(status),
+        Some(_) | None => None,
+    };
+
+    result_pointers(headers, grpc_status)
+}
+
+fn has_grpc_content_type(stored: &StoredResponse<'_>) -> bool {
+    let mut headers = stored.headers.iter().copied();
+    let content_type = headers.find(|(name, _)| *name == b"content-type");
+    is_grpc(&HeaderBlock::from_pairs(content_type))
 }
 
 /// Selects what tells a client of a response that it can't have: `Location`, `ETag` and `grpc-status`.
@@ -116,16 +117,16 @@ pub(crate) fn copy_result_pointers(
 /// Adds the `grpc-status` of its response to a tombstone; `None` if that is unreadable.
 #[must_use]
 pub fn with_grpc_status(tombstone: &[u8], code: u32) -> Option<Vec<u8>> {
-    let (stored, code) = (StoredResponse::decode(tombstone).ok()?, code.to_string());
-    let others = stored
+    let stored = StoredResponse::decode(tombstone).ok()?;
+    let code = code.to_string();
+
+    let headers = stored
         .headers
         .iter()
         .copied()
-        .filter(|(name, _)| *name != GRPC_STATUS);
-    ResponseEncoder::tombstone(
-        stored.status,
-        others.chain([(GRPC_STATUS, code.as_bytes())]),
-    )
+        .filter(|(name, _)| *name != GRPC_STATUS)
+        .chain([(GRPC_STATUS, code.as_bytes())]);
+    ResponseEncoder::tombstone(stored.status, headers)
 }
 
 /// Reduces an encoded response to its status; `None` if it is unreadable.
@@ -189,6 +190,7 @@ fn is_kept(name: &[u8], hop_by_hop: &HopByHop<'_>, rule: &Rule) -> bool {
     if name.starts_with(b":") || is_execution_report(name) || is_control(name, rule) {
         return false;
     }
+
     let listed = |list: &[String]| list.iter().any(|entry| entry.as_bytes() == name);
     if listed(&rule.keep_response_headers) {
         return true;
@@ -202,6 +204,7 @@ fn is_kept(name: &[u8], hop_by_hop: &HopByHop<'_>, rule: &Rule) -> bool {
     {
         return false;
     }
+
     !hop_by_hop.has(name)
 }
 
@@ -226,10 +229,12 @@ pub fn replay(
         }
         pairs.push((name, value));
     }
+
     pairs.push((b"cache-control", b"no-store"));
     let marker = rule.replay_header.to_ascii_lowercase();
     pairs.push((marker.as_bytes(), b"true"));
     let head = LocalReply::new(stored.status, &pairs, Vec::new(), REPLAYED);
+
     let trailers = stored
         .trailers
         .iter()

@@ -61,35 +61,41 @@ impl LocalReply {
     }
 }
 
-/// Restores the filter's `own` headers in the head that Envoy `made`. Returns `None` if nothing needs to change.
+/// Restores the headers that the filter `sent` in the head that Envoy `made`. Returns `None` if nothing needs to change.
 ///
 /// Envoy adds `text/plain` to a local reply with a body and no content-type, and removes the content-type of one without a
 /// body (`source/common/http/utility.cc`, `prepareLocalReply`). Routes, virtual hosts and later filters add headers to every
 /// response, which duplicates them in a replay. The filter's values win for the names it sends; other headers stay. The
 /// answer to a gRPC request is left as Envoy makes it: a head with `grpc-status`.
 #[must_use]
-pub fn put_right(own: &HeaderBlock, made: &HeaderBlock) -> Option<Vec<u8>> {
-    if is_made_grpc(own, made) {
+pub fn put_right(sent: &HeaderBlock, made: &HeaderBlock) -> Option<Vec<u8>> {
+    if is_made_grpc(sent, made) {
         return None;
     }
-    let names = NameSet::new(own.iter().map(|(name, _)| name).collect());
+
+    let names = NameSet::new(sent.iter().map(|(name, _)| name).collect());
     // Envoy turns the body that `local_reply_config` gives a gRPC status into its message.
-    let has_status = own.first(STATUS).is_some();
-    let is_own = |name: &[u8]| {
+    let has_status = sent.first(STATUS).is_some();
+    let is_ours = |name: &[u8]| {
         name == b"content-type" || (has_status && name == b"grpc-message") || names.has(name)
     };
-    if made.iter().filter(|(name, _)| is_own(name)).eq(own.iter()) {
+
+    let is_unchanged = made
+        .iter()
+        .filter(|(name, _)| is_ours(name))
+        .eq(sent.iter());
+    if is_unchanged {
         return None;
     }
-    let others = made.iter().filter(|(name, _)| !is_own(name));
-    Some(serialize_pairs(
-        &others.chain(own.iter()).collect::<Vec<_>>(),
-    ))
+
+    let added = made.iter().filter(|(name, _)| !is_ours(name));
+    let pairs: Vec<_> = added.chain(sent.iter()).collect();
+    Some(serialize_pairs(&pairs))
 }
 
-/// Whether Envoy has turned a plain reply with the headers `own` into a gRPC status.
-pub(crate) fn is_made_grpc(own: &HeaderBlock, made: &HeaderBlock) -> bool {
-    made.first(STATUS).is_some() && own.first(STATUS).is_none()
+/// Whether Envoy has turned a plain reply with the headers `sent` into a gRPC status.
+pub(crate) fn is_made_grpc(sent: &HeaderBlock, made: &HeaderBlock) -> bool {
+    made.first(STATUS).is_some() && sent.first(STATUS).is_none()
 }
 
 /// Whether these headers fit one reply. The host takes at most 1024 of them and 1 MiB serialized, and drops *all*
@@ -100,15 +106,18 @@ pub fn fit_a_reply<'a>(lines: impl IntoIterator<Item = (&'a [u8], &'a [u8])>) ->
     const MAX_LINES: usize = 1000;
     const MAX_BYTES: usize = (1024 - 16) * 1024;
     /// Two sizes and two NULs.
-    const FRAMING: usize = 10;
-    let (mut count, mut bytes) = (0_usize, 0_usize);
+    const FRAMING_BYTES: usize = 10;
+
+    let mut count: usize = 0;
+    let mut bytes: usize = 0;
     for (name, value) in lines {
         count = count.saturating_add(1);
         bytes = bytes
             .saturating_add(name.len())
             .saturating_add(value.len())
-            .saturating_add(FRAMING);
+            .saturating_add(FRAMING_BYTES);
     }
+
     count <= MAX_LINES && bytes <= MAX_BYTES
 }
 

@@ -72,8 +72,10 @@ pub fn response_source(facts: &ResponseFacts<'_>, trust_route_retries: bool) -> 
     if details == VIA_UPSTREAM {
         return ResponseSource::Upstream;
     }
+
     let attempts = facts.attempts.unwrap_or(0);
     let earlier_attempts_excluded = attempts <= 1 || trust_route_retries;
+
     if let Some(reason) = braced(details, EARLY_RESET) {
         // Without an attempt count, a reset proves nothing.
         let proven = facts.attempts.is_some()
@@ -85,6 +87,7 @@ pub fn response_source(facts: &ResponseFacts<'_>, trust_route_retries: bool) -> 
             ResponseSource::Failed(Reason::Reset)
         };
     }
+
     if NEVER_ROUTED.contains(&details) {
         return if earlier_attempts_excluded {
             ResponseSource::NotSent
@@ -92,6 +95,7 @@ pub fn response_source(facts: &ResponseFacts<'_>, trust_route_retries: bool) -> 
             ResponseSource::Failed(Reason::Reset)
         };
     }
+
     if details.starts_with(LATE_RESET) {
         return ResponseSource::Failed(Reason::Truncated);
     }
@@ -116,20 +120,9 @@ pub fn response_source(facts: &ResponseFacts<'_>, trust_route_retries: bool) -> 
 #[must_use]
 pub fn execution_source(facts: &ExecutionFacts<'_>, trust_route_retries: bool) -> ResponseSource {
     let Some(code_details) = facts.code_details else {
-        return match facts.status {
-            503 if is_never_processed(facts.body) => ResponseSource::NotSent,
-            503 if facts.body.starts_with(ENVOY_RESET_TEXT) => {
-                ResponseSource::Failed(Reason::Reset)
-            }
-            504 if ENVOY_TIMEOUT_TEXTS
-                .iter()
-                .any(|text| facts.body.starts_with(text)) =>
-            {
-                ResponseSource::Failed(Reason::Timeout)
-            }
-            _ => ResponseSource::Failed(Reason::Replaced),
-        };
+        return callout_source(facts.status, facts.body);
     };
+
     if let Some(kind) = code_details.strip_prefix(OWN_DETAILS) {
         // An instance of this filter in the execution listener refused the request or reported its outcome.
         return if NOTHING_RAN.contains(&kind) {
@@ -138,6 +131,7 @@ pub fn execution_source(facts: &ExecutionFacts<'_>, trust_route_retries: bool) -
             ResponseSource::Upstream
         };
     }
+
     let facts = ResponseFacts {
         code_details,
         attempts: facts.attempts,
@@ -153,25 +147,12 @@ pub fn execution_source(facts: &ExecutionFacts<'_>, trust_route_retries: bool) -
 pub fn grpc_callout_source(head: &HeaderBlock) -> ResponseSource {
     let text = message_of(head);
     let status = match code_of(head).and_then(Code::from_number) {
-        Some(Code::Unavailable)
-            if !ENVOY_TIMEOUT_TEXTS
-                .iter()
-                .any(|known| text.starts_with(known)) =>
-        {
-            503
-        }
+        Some(Code::Unavailable) if !is_timeout_text(&text) => 503,
         Some(Code::Unavailable | Code::DeadlineExceeded) => 504,
         Some(_) | None => 200,
     };
-    execution_source(
-        &ExecutionFacts {
-            code_details: None,
-            attempts: None,
-            status,
-            body: &text,
-        },
-        false,
-    )
+
+    callout_source(status, &text)
 }
 
 /// Determines why a forwarded request's stream closed before the end of a response was seen.
@@ -187,6 +168,7 @@ pub fn closed_reason(facts: &ClosingFacts<'_>, response_started: bool) -> Reason
     {
         return Reason::ClientGone;
     }
+
     if response_started {
         return Reason::Truncated;
     }
@@ -197,6 +179,22 @@ pub fn closed_reason(facts: &ClosingFacts<'_>, response_started: bool) -> Reason
         return Reason::Reset;
     }
     Reason::Replaced
+}
+
+/// Determines the origin of a response without the execution listener's report, by its status and text.
+fn callout_source(status: u16, text: &[u8]) -> ResponseSource {
+    match status {
+        503 if is_never_processed(text) => ResponseSource::NotSent,
+        503 if text.starts_with(ENVOY_RESET_TEXT) => ResponseSource::Failed(Reason::Reset),
+        504 if is_timeout_text(text) => ResponseSource::Failed(Reason::Timeout),
+        _ => ResponseSource::Failed(Reason::Replaced),
+    }
+}
+
+fn is_timeout_text(text: &[u8]) -> bool {
+    ENVOY_TIMEOUT_TEXTS
+        .iter()
+        .any(|known| text.starts_with(known))
 }
 
 /// The word between the prefix's brace and the next `|` or `}`.

@@ -42,14 +42,14 @@ pub struct RecordTerms {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Objection {
     Malformed,
-    /// It releases a success without `release_success`.
+    /// The header releases a success without `release_success`.
     ReleaseOfSuccess,
     TtlTooLong,
     TtlTooShort,
 }
 
 impl Verdict {
-    /// Judges a response by its status alone.
+    /// Classifies a response by its status alone.
     #[must_use]
     pub fn of_status(rule: &Rule, status: u16) -> Self {
         let meaning = rule.statuses.meaning(status);
@@ -67,14 +67,15 @@ impl Verdict {
         }
     }
 
-    /// Judges a response that, as far as its head shows, is the service's own.
+    /// Classifies a response that, as far as its head shows, is the service's own.
     #[must_use]
     pub fn of_service(rule: &Rule, status: u16, headers: &HeaderBlock) -> Self {
         let mut verdict = Self::of_status(rule, status);
         if status < 200 {
             return verdict;
         }
-        verdict.hear_service(rule, headers);
+
+        verdict.apply_service_headers(rule, headers);
         // A proxy's route can add any header to the proxy's own errors.
         verdict.may_be_proxy_error |= status >= 400 && verdict.meaning != StatusMeaning::Replay;
         verdict
@@ -96,15 +97,14 @@ impl Verdict {
     }
 
     /// Applies what the service says with `not_processed` and `control`.
-    pub(super) fn hear_service(&mut self, rule: &Rule, headers: &HeaderBlock) {
+    pub(super) fn apply_service_headers(&mut self, rule: &Rule, headers: &HeaderBlock) {
         if !self.is_success
-            && rule
-                .not_processed
-                .as_ref()
-                .is_some_and(|mark| has_mark(headers, mark))
+            && let Some(mark) = &rule.not_processed
+            && has_mark(headers, mark)
         {
-            self.state(StatusMeaning::Release);
+            self.set_stated_outcome(StatusMeaning::Release);
         }
+
         if let Some(control) = &rule.control {
             match Directives::parse(headers.lines(&control.header)) {
                 Ok(directives) => self.obey(directives, control, rule),
@@ -129,6 +129,7 @@ impl Verdict {
                 verdict.is_success && verdict.meaning == StatusMeaning::Replay
             }
         };
+
         is_kept && rule.control.is_none() && !rule.mcp
     }
 
@@ -140,32 +141,44 @@ impl Verdict {
             Some(StatusMeaning::Release) if !may_release => {
                 self.objection = Some(Objection::ReleaseOfSuccess)
             }
-            Some(outcome) => self.state(outcome),
+            Some(outcome) => self.set_stated_outcome(outcome),
             None => {}
         }
+
         self.omits_response = directives.omits_response;
-        let Some(asked) = directives.ttl else { return };
+        if let Some(asked) = directives.ttl {
+            self.set_ttl(asked, control, rule);
+        }
+    }
+
+    /// Sets the record's TTL to what the service has `asked` for, within the rule's limits.
+    fn set_ttl(&mut self, asked: Duration, control: &Control, rule: &Rule) {
         let (ttl, usual) = match self.meaning {
             StatusMeaning::Replay => (&mut self.terms.record_ttl, rule.record_ttl),
             StatusMeaning::Failure => (&mut self.terms.failed_ttl, rule.failed_ttl),
             StatusMeaning::Release => return,
         };
+
         // The least that a rule may set. A shorter life would be a release without consent.
-        let shortest = rule.lock_ttl.saturating_mul(2);
-        let longest = usual.max(control.max_ttl.unwrap_or_default());
-        *ttl = Some(asked.max(shortest).min(longest));
+        let min_ttl = rule.lock_ttl.saturating_mul(2);
+        let max_ttl = usual.max(control.max_ttl.unwrap_or_default());
+        *ttl = Some(asked.max(min_ttl).min(max_ttl));
+
         self.objection = self
             .objection
-            .or((asked > longest).then_some(Objection::TtlTooLong))
-            .or((asked < shortest).then_some(Objection::TtlTooShort));
+            .or((asked > max_ttl).then_some(Objection::TtlTooLong))
+            .or((asked < min_ttl).then_some(Objection::TtlTooShort));
     }
 
-    fn state(&mut self, outcome: StatusMeaning) {
+    fn set_stated_outcome(&mut self, outcome: StatusMeaning) {
         // Such a redirect is a release already, and is also kept for the retries.
         if self.is_sent_elsewhere && outcome == StatusMeaning::Release {
             return;
         }
-        (self.meaning, self.terms.stated, self.is_sent_elsewhere) = (outcome, Some(outcome), false);
+
+        self.meaning = outcome;
+        self.terms.stated = Some(outcome);
+        self.is_sent_elsewhere = false;
         // A failure that the service states is not an unknown outcome.
         if !matches!(self.failure, Reason::Status(_)) {
             self.failure = Reason::Status(0);
@@ -183,9 +196,10 @@ impl RecordTerms {
     /// The life of a failed record. The service has a say in its own failure, but not in an unknown outcome.
     #[must_use]
     pub fn failed_ttl(&self, rule: &Rule, reason: Reason) -> Duration {
-        self.failed_ttl
-            .filter(|_| matches!(reason, Reason::Status(_)))
-            .unwrap_or(rule.failed_ttl)
+        match self.failed_ttl {
+            Some(asked) if matches!(reason, Reason::Status(_)) => asked,
+            Some(_) | None => rule.failed_ttl,
+        }
     }
 }
 

@@ -6,7 +6,9 @@ use crate::response::event_stream::split;
 /// A place in a stream that may still grow. Each event is searched once, however the stream is cut into frames.
 #[derive(Debug, Default)]
 pub(super) struct Events {
+    /// Where the current event begins.
     start: usize,
+    /// How many bytes have been read.
     read: usize,
     is_in_line: bool,
 }
@@ -21,12 +23,19 @@ impl Events {
 
     fn next_event<'a>(&mut self, stream: &'a [u8]) -> Option<&'a [u8]> {
         loop {
-            let (read, byte) = (stream.get(..self.read)?, stream.get(self.read)?);
+            let before = stream.get(..self.read)?;
+            let byte = stream.get(self.read)?;
             self.read += 1;
+
             match byte {
-                b'\n' if read.ends_with(b"\r") => {}
+                b'\n' if before.ends_with(b"\r") => {}
                 b'\r' | b'\n' if self.is_in_line => self.is_in_line = false,
-                b'\r' | b'\n' => return read.get(std::mem::replace(&mut self.start, self.read)..),
+                // An empty line ends the event.
+                b'\r' | b'\n' => {
+                    let event = before.get(self.start..);
+                    self.start = self.read;
+                    return event;
+                }
                 _ => self.is_in_line = true,
             }
         }
@@ -35,7 +44,8 @@ impl Events {
 
 /// Returns the event's data, unless clients ignore its type.
 fn message_in(event: &[u8]) -> Option<Vec<u8>> {
-    let (mut data, mut is_message) = (Vec::new(), true);
+    let mut data = Vec::new();
+    let mut is_message = true;
     for line in event.split(|byte| matches!(byte, b'\r' | b'\n')) {
         match split(line) {
             (b"data", value) => data.extend(value.iter().chain(b"\n")),
@@ -43,6 +53,7 @@ fn message_in(event: &[u8]) -> Option<Vec<u8>> {
             _ => {}
         }
     }
+
     data.pop();
     is_message.then_some(data)
 }

@@ -19,13 +19,18 @@ impl<'a> Response<'a> {
     /// `None` for any other text, such as a notification or a request of the server.
     pub fn of(text: &'a [u8]) -> Option<Self> {
         let [id, result, error] = find_members(text, ["id", "result", "error"])?;
-        let [result, error] = [result, error].map(|place| text.get(place?));
-        result.or(error).and(Some(Self {
+        let result = result.and_then(|span| text.get(span));
+        let error = error.and_then(|span| text.get(span));
+        if result.is_none() && error.is_none() {
+            return None;
+        }
+
+        Some(Self {
             text,
             id: id?,
             result,
             error,
-        }))
+        })
     }
 
     /// Whether the call is unfinished, and goes on with another request.
@@ -39,17 +44,14 @@ impl<'a> Response<'a> {
     }
 
     pub fn with_id(&self, id: &str) -> Vec<u8> {
-        let [before, after] = [self.text.get(..self.id.start), self.text.get(self.id.end..)];
-        [
-            before.unwrap_or_default(),
-            id.as_bytes(),
-            after.unwrap_or_default(),
-        ]
-        .concat()
+        let before = self.text.get(..self.id.start).unwrap_or_default();
+        let after = self.text.get(self.id.end..).unwrap_or_default();
+        [before, id.as_bytes(), after].concat()
     }
 }
 
 fn member<'a>(object: Option<&'a [u8]>, name: &str) -> Option<&'a [u8]> {
-    let [place] = find_members(object?, [name])?;
-    object?.get(place?)
+    let object = object?;
+    let [span] = find_members(object, [name])?;
+    object.get(span?)
 }

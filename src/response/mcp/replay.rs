@@ -8,7 +8,7 @@ use crate::response::event_stream::is_event_stream;
 use crate::response::reply::LocalReply;
 
 /// The headers that are true only of the stored body.
-const OF_THE_BYTES: [&[u8]; 5] = [
+const BODY_VALIDATORS: [&[u8]; 5] = [
     b"etag",
     b"content-digest",
     b"repr-digest",
@@ -23,38 +23,38 @@ pub(crate) fn replay_to(call: &McpCall, mut reply: LocalReply) -> Option<LocalRe
     };
     let headers = HeaderBlock::parse(std::mem::take(&mut reply.headers)).ok()?;
     let is_stream = is_event_stream(&headers);
-    let event = is_stream.then(|| {
-        Events::default()
+
+    let event;
+    let message = if is_stream {
+        event = Events::default()
             .next_response(reply.body())
-            .unwrap_or_default()
-    });
-    let changed = match Response::of(event.as_deref().unwrap_or(reply.body())) {
-        None if reply.status < 300 => return None,
-        response => response
-            .filter(|response| !response.has_id(id))
-            .map(|response| response.with_id(id)),
+            .unwrap_or_default();
+        event.as_slice()
+    } else {
+        reply.body()
     };
+    let rewritten = match Response::of(message) {
+        None if reply.status < 300 => return None,
+        Some(response) if !response.has_id(id) => Some(response.with_id(id)),
+        Some(_) | None => None,
+    };
+
     // Some clients would return to the session of the first call.
     let is_stale = |name: &[u8]| {
-        (changed.is_some() && OF_THE_BYTES.contains(&name))
+        (rewritten.is_some() && BODY_VALIDATORS.contains(&name))
             || (call.has_session && name == SESSION_ID.as_bytes())
     };
-    reply.headers = serialize_pairs(
-        &headers
-            .iter()
-            .filter(|(name, _)| !is_stale(name))
-            .collect::<Vec<_>>(),
-    );
-    if let Some(message) = changed {
+    let pairs: Vec<_> = headers.iter().filter(|(name, _)| !is_stale(name)).collect();
+    reply.headers = serialize_pairs(&pairs);
+
+    if let Some(message) = rewritten {
         // The other events belong to the first request: its progress token, and questions that have been answered.
-        (reply.content, reply.body_at) = (
-            if is_stream {
-                stream_of(&message)
-            } else {
-                message
-            },
-            0,
-        );
+        reply.content = if is_stream {
+            stream_of(&message)
+        } else {
+            message
+        };
+        reply.body_at = 0;
     }
     Some(reply)
 }
