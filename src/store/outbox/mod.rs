@@ -38,9 +38,9 @@ pub const MAX_AT_ONCE: usize = 256;
 const MIN_RENEWAL: Duration = Duration::from_millis(1);
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
 const MAX_PAUSE: Duration = Duration::from_secs(1);
-/// A write counts as too large after this many successful renewals in a row, each preceded by `FAILURES_OF_A_ROUND` failures.
-const FAILED_ROUNDS: u8 = 3;
-const FAILURES_OF_A_ROUND: u8 = 3;
+/// A write counts as too large after this many successful renewals in a row, each preceded by `FAILURES_PER_ROUND` failures.
+const MAX_FAILED_ROUNDS: u8 = 3;
+const FAILURES_PER_ROUND: u8 = 3;
 
 /// Identifies an outbox entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -62,8 +62,8 @@ struct Entry {
     failures: u8,
     /// Consecutive renewals preceded by repeated failures.
     rounds: u8,
-    out: Out,
-    /// Its latest operation has failed.
+    in_flight: InFlight,
+    /// Whether the entry's latest operation has failed.
     is_retry: bool,
 }
 
@@ -75,8 +75,9 @@ struct Terms {
     give_up: Timestamp,
 }
 
+/// The operation of an entry that awaits the store's answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Out {
+enum InFlight {
     Nothing,
     Write,
     Renewal,
@@ -103,27 +104,39 @@ impl Schedule {
     }
 
     fn clear(&mut self) {
-        (self.first_attempts, self.retries) = Default::default();
+        self.first_attempts = Due::new();
+        self.retries = Due::new();
     }
 
     fn next_due(&mut self, entries: &BTreeMap<EntryId, Entry>, now: Timestamp) -> Option<EntryId> {
-        let pop = |due: &mut Due| loop {
-            let Reverse((due_at, id)) =
-                *due.peek().filter(|Reverse((due_at, _))| *due_at <= now)?;
-            due.pop();
-            if entries
-                .get(&id)
-                .is_some_and(|entry| entry.out == Out::Nothing && entry.due_at() == due_at)
-            {
-                return Some(id);
-            }
-        };
-        pop(&mut self.first_attempts).or_else(|| {
-            self.pace
-                .has_token(now)
-                .then(|| pop(&mut self.retries))?
-                .inspect(|_| self.pace.take(now))
-        })
+        if let Some(id) = pop_due(&mut self.first_attempts, entries, now) {
+            return Some(id);
+        }
+        if !self.pace.has_token(now) {
+            return None;
+        }
+
+        let id = pop_due(&mut self.retries, entries, now)?;
+        self.pace.take(now);
+        Some(id)
+    }
+}
+
+/// Takes the earliest entry that is due, and discards the outdated times before it.
+fn pop_due(due: &mut Due, entries: &BTreeMap<EntryId, Entry>, now: Timestamp) -> Option<EntryId> {
+    loop {
+        let Reverse((due_at, id)) = *due.peek()?;
+        if due_at > now {
+            return None;
+        }
+        due.pop();
+
+        if let Some(entry) = entries.get(&id)
+            && entry.in_flight == InFlight::Nothing
+            && entry.due_at() == due_at
+        {
+            return Some(id);
+        }
     }
 }
 
@@ -212,18 +225,14 @@ impl Outbox {
             // No budget counts it, and the outcome matters more.
             *error = None;
         }
-        let (lock_ttl, mut record_ttl) = (rule.lock_ttl, in_flight_ttl(rule));
-        if let Write::Complete {
-            record_ttl: ttl, ..
-        }
-        | Write::Fail {
-            failed_ttl: ttl, ..
-        } = write
-        {
-            record_ttl = record_ttl.max(ttl);
-        }
+
+        let record_ttl = match write {
+            Write::Complete { record_ttl, .. } => in_flight_ttl(rule).max(record_ttl),
+            Write::Fail { failed_ttl, .. } => in_flight_ttl(rule).max(failed_ttl),
+            Write::Renew { .. } | Write::Release => in_flight_ttl(rule),
+        };
         let terms = Terms {
-            lock_ttl,
+            lock_ttl: rule.lock_ttl,
             record_ttl,
             first_try: now,
             give_up: now.after(record_ttl),
@@ -242,28 +251,28 @@ impl Outbox {
         if self.len() >= MAX_WRITES {
             return count(Counter::OutboxDropped);
         }
+
+        let caller = claim.key.caller();
         let inflated = inflated_bytes(&write);
         let is_costly = inflated > 0 && self.inflated_bytes >= MAX_INFLATED_BYTES;
         let (smaller, room) = if write == Write::Release {
-            let Ok(place) = self.releases.reserve(claim.key.caller(), 1) else {
+            let Ok(place) = self.releases.reserve(caller, 1) else {
                 return count(Counter::OutboxDropped);
             };
             (None, place)
         } else {
-            fit(
-                &write,
-                claim.key.caller(),
-                &self.bytes,
-                if is_costly { status_of } else { tombstone_of },
-            )
+            let reduce = if is_costly { status_of } else { tombstone_of };
+            fit(&write, caller, &self.bytes, reduce)
         };
+
         if smaller.is_some() {
             count(Counter::Tombstones);
-            self.inflated_bytes =
-                self.inflated_bytes
-                    .saturating_add(if is_costly { 0 } else { inflated });
+            if !is_costly {
+                self.inflated_bytes = self.inflated_bytes.saturating_add(inflated);
+            }
         }
         let write = smaller.unwrap_or(write);
+
         count(Counter::OutboxQueued);
         let entry = Entry {
             claim,
@@ -277,38 +286,36 @@ impl Outbox {
             give_up: terms.give_up,
             failures: 0,
             rounds: 0,
-            out: Out::Nothing,
+            in_flight: InFlight::Nothing,
             is_retry: false,
         };
+
         let id = EntryId(self.next_id);
         self.entries.insert(id, entry);
-        self.wait(id);
+        self.schedule(id);
         self.next_id = self.next_id.wrapping_add(1);
     }
 
     /// Returns the next due operation, which is in flight until [`Self::settle`].
     pub fn take_due(&mut self, now: Timestamp) -> Option<(EntryId, ClaimRef, Write)> {
-        let Self {
-            entries,
-            writes_due,
-            releases_due,
-            ..
-        } = self;
-        let id = writes_due
-            .next_due(entries, now)
-            .or_else(|| releases_due.next_due(entries, now))?;
-        let entry = entries.get_mut(&id)?;
+        let id = self
+            .writes_due
+            .next_due(&self.entries, now)
+            .or_else(|| self.releases_due.next_due(&self.entries, now))?;
+        let entry = self.entries.get_mut(&id)?;
+
         // A write that fails every time must not starve its lease.
         let write = if entry.needs_renewal(now) {
-            entry.out = Out::Renewal;
+            entry.in_flight = InFlight::Renewal;
             Write::Renew {
                 lock_ttl: entry.lock_ttl,
                 record_ttl: entry.record_ttl,
             }
         } else {
-            entry.out = Out::Write;
+            entry.in_flight = InFlight::Write;
             entry.write.clone()
         };
+
         Some((id, entry.claim, write))
     }
 
@@ -327,10 +334,11 @@ impl Outbox {
     }
 
     /// Schedules an entry's next operation.
-    fn wait(&mut self, id: EntryId) {
+    fn schedule(&mut self, id: EntryId) {
         let Some(entry) = self.entries.get(&id) else {
             return;
         };
+
         let schedule = if entry.is_release() {
             &mut self.releases_due
         } else {
@@ -355,9 +363,13 @@ impl Outbox {
         let Some(entry) = self.entries.get_mut(&id) else {
             return;
         };
-        let renewal = entry.out == Out::Renewal;
-        entry.out = Out::Nothing;
-        if std::mem::replace(&mut entry.is_retry, answer.is_err()) && answer.is_ok() {
+
+        let was_renewal = entry.in_flight == InFlight::Renewal;
+        let was_retry = entry.is_retry;
+        entry.in_flight = InFlight::Nothing;
+        entry.is_retry = answer.is_err();
+
+        if was_retry && answer.is_ok() {
             let schedule = if entry.is_release() {
                 &mut self.releases_due
             } else {
@@ -365,27 +377,23 @@ impl Outbox {
             };
             schedule.pace.give_back();
         }
+
         match answer {
             // The write itself may have been applied, and its reply lost. Only another attempt tells that from a takeover.
-            Ok(WriteReply::Stale) if renewal => {
-                (entry.next_try, entry.renew_at) = (now, now.after(entry.lock_ttl))
+            Ok(WriteReply::Stale) if was_renewal => {
+                entry.next_try = now;
+                entry.renew_at = now.after(entry.lock_ttl);
             }
             Ok(WriteReply::Stale) => {
                 count_stale(&entry.write, count);
                 return self.forget(id);
             }
-            Ok(WriteReply::Applied | WriteReply::AppliedAsTombstone) if renewal => {
-                entry.renew_at = now.after((entry.lock_ttl / 3).max(MIN_RENEWAL));
-                let has_failed = entry.failures >= FAILURES_OF_A_ROUND;
-                entry.rounds = if has_failed {
-                    entry.rounds.saturating_add(1)
-                } else {
-                    0
-                };
-                entry.failures = 0;
+            Ok(WriteReply::Applied | WriteReply::AppliedAsTombstone) if was_renewal => {
+                entry.on_renewed(now);
+
                 // Redis is up but this write keeps timing out, so drop its body.
                 let length = held_bytes(&entry.write);
-                if entry.rounds >= FAILED_ROUNDS
+                if entry.rounds >= MAX_FAILED_ROUNDS
                     && let Some(smaller) =
                         degraded(&entry.write, length.saturating_sub(1), tombstone_of)
                 {
@@ -394,7 +402,8 @@ impl Outbox {
                         .inflated_bytes
                         .saturating_add(inflated_bytes(&entry.write));
                     entry.room.shrink_to(held_bytes(&smaller));
-                    (entry.write, entry.rounds) = (smaller, 0);
+                    entry.write = smaller;
+                    entry.rounds = 0;
                 }
             }
             Ok(WriteReply::Applied) => return self.forget(id),
@@ -410,11 +419,11 @@ impl Outbox {
                 count(Counter::OutboxDropped);
                 return self.forget(id);
             }
-            Err(_) if renewal => {
+            Err(_) if was_renewal => {
                 count(Counter::StoreErrors);
                 entry.renew_at = now.after(entry.pause);
                 // A small write fails too, so the failures say nothing about the response's size.
-                (entry.failures, entry.rounds) = (0, 0);
+                entry.reset_failures();
             }
             Err(_) => {
                 count(Counter::StoreErrors);
@@ -423,35 +432,36 @@ impl Outbox {
                 entry.pause = entry.pause.saturating_mul(2).min(MAX_PAUSE);
             }
         }
-        self.wait(id);
+
+        self.schedule(id);
     }
 
     /// Keeps the response of a write that has failed for another reason than its size.
     pub fn excuse(&mut self, id: EntryId) {
         if let Some(entry) = self.entries.get_mut(&id) {
-            (entry.failures, entry.rounds) = (0, 0);
+            entry.reset_failures();
         }
     }
 
     /// Makes every write due now, and every release at `releases_at`, because the worker is shutting down.
     pub fn hurry(&mut self, now: Timestamp, releases_at: Timestamp) {
         for entry in self.entries.values_mut() {
-            entry.next_try = if entry.write == Write::Release {
-                releases_at
-            } else {
-                now
-            };
+            entry.next_try = if entry.is_release() { releases_at } else { now };
             entry.renew_at = now.after(entry.lock_ttl);
             entry.is_retry = false;
         }
-        let waiting = self
+
+        let waiting: Vec<EntryId> = self
             .entries
             .iter()
-            .filter(|(_, entry)| entry.out == Out::Nothing);
-        let waiting: Vec<EntryId> = waiting.map(|(id, _)| *id).collect();
+            .filter(|(_, entry)| entry.in_flight == InFlight::Nothing)
+            .map(|(id, _)| *id)
+            .collect();
         self.writes_due.clear();
         self.releases_due.clear();
-        waiting.into_iter().for_each(|id| self.wait(id));
+        for id in waiting {
+            self.schedule(id);
+        }
     }
 
     /// Tries up to [`MAX_AT_ONCE`] due writes on a synchronous store. Returns whether more may be due.
@@ -468,6 +478,7 @@ impl Outbox {
             let answer = store.write(&claim, &write, now);
             self.settle(id, answer, now, count);
         }
+
         true
     }
 
@@ -489,6 +500,7 @@ fn fit(
     if let Ok(room) = budget.reserve(caller, held_bytes(write)) {
         return (None, room);
     }
+
     // A tombstone may exceed the share, so that the client still learns the status.
     let smaller = degraded(write, budget.free(), reduce);
     match budget.reserve_beyond_share(caller, smaller.as_ref().map_or(0, held_bytes)) {
@@ -506,22 +518,26 @@ fn degraded(write: &Write, room: u64, reduce: Reduce) -> Option<Write> {
     else {
         return None;
     };
-    let fits = |kept: &Vec<u8>| kept.len() as u64 <= room;
-    let tombstone = Some(reduce(response).unwrap_or_default()).filter(fits);
-    // A tombstone can be longer than its compressed response.
-    let kept = tombstone
-        .or_else(|| status_of(response).filter(|status| !is_tombstone(response) && fits(status)));
-    Some(if let Some(kept) = kept {
-        Write::Complete {
+    let fits = |kept: &[u8]| kept.len() as u64 <= room;
+
+    let tombstone = reduce(response).unwrap_or_default();
+    let kept = if fits(&tombstone) {
+        Some(tombstone)
+    } else {
+        // A tombstone can be longer than its compressed response.
+        status_of(response).filter(|status| !is_tombstone(response) && fits(status))
+    };
+
+    Some(match kept {
+        Some(kept) => Write::Complete {
             response: Rc::from(kept),
             record_ttl: *record_ttl,
-        }
-    } else {
-        Write::Fail {
+        },
+        None => Write::Fail {
             reason: Reason::Truncated,
             failed_ttl: *record_ttl,
             error: None,
-        }
+        },
     })
 }
 
@@ -541,6 +557,23 @@ impl Entry {
 
     fn needs_renewal(&self, now: Timestamp) -> bool {
         self.renew_at <= now && !self.is_release()
+    }
+
+    /// Sets the time of the next renewal, and ends the round of attempts before this one.
+    fn on_renewed(&mut self, now: Timestamp) {
+        self.renew_at = now.after((self.lock_ttl / 3).max(MIN_RENEWAL));
+
+        if self.failures >= FAILURES_PER_ROUND {
+            self.rounds = self.rounds.saturating_add(1);
+        } else {
+            self.rounds = 0;
+        }
+        self.failures = 0;
+    }
+
+    fn reset_failures(&mut self) {
+        self.failures = 0;
+        self.rounds = 0;
     }
 }
 

@@ -29,13 +29,13 @@ const COMPLETE: u8 = 1;
 const FAIL: u8 = 2;
 const RELEASE: u8 = 3;
 /// The bytes of an entry before its response.
-const FIXED: usize = 118;
+const FIXED_BYTES: usize = 118;
 /// The bytes of an entry's caller, and of the lengths of both.
-const FRAMING: usize = 16;
+const FRAMING_BYTES: usize = 16;
 /// The longest timeout of any store operation.
 const MAX_WAIT: Duration = Duration::from_secs(30);
 /// A spill is one callback. After this many tombstones, it keeps only the status of a response that it would have to inflate.
-const MAX_INFLATED: u64 = 64;
+const MAX_INFLATED_RESPONSES: u64 = 64;
 /// An adopted write counts once more for each part of this size that is inflated for its tombstone.
 const INFLATED_BYTES_PER_WRITE: usize = 16 << 10;
 
@@ -55,9 +55,16 @@ impl Spill {
     pub fn keep_in_gauge(&mut self, writes: usize) {
         if writes > 0 {
             let count = u32::try_from(writes).unwrap_or(u32::MAX);
-            self.bytes
-                .extend_from_slice([4, count].map(u32::to_le_bytes).as_flattened());
+            self.push_entry(&count.to_le_bytes());
         }
+    }
+
+    /// Appends an entry after its length.
+    fn push_entry(&mut self, entry: &[u8]) {
+        // A response is far shorter than 4 GiB.
+        let length = u32::try_from(entry.len()).unwrap_or(0);
+        self.bytes.extend_from_slice(&length.to_le_bytes());
+        self.bytes.extend_from_slice(entry);
     }
 }
 
@@ -67,37 +74,43 @@ impl Outbox {
     #[must_use]
     pub fn spill(&self, earlier: &[u8], room: u64, now: Timestamp) -> Spill {
         // A VM's memory never shrinks, so a buffer that grows by doubling would take three times its size for good.
-        let responses: u64 = self.entries.values().map(|entry| entry.room.bytes()).sum();
-        let mut bytes = Vec::with_capacity(
-            1 + earlier.len()
-                + (self.len() + 1) * (FRAMING + FIXED + 2)
-                + responses.min(room) as usize,
-        );
-        bytes.extend_from_slice(if earlier.is_empty() {
-            &[VERSION]
-        } else {
-            earlier
-        });
+        let response_bytes: u64 = self.entries.values().map(|entry| entry.room.bytes()).sum();
+        let entry_bytes = (self.len() + 1) * (FRAMING_BYTES + FIXED_BYTES + 2);
+        let capacity = 1 + earlier.len() + entry_bytes + response_bytes.min(room) as usize;
         let mut spill = Spill {
-            bytes,
+            bytes: Vec::with_capacity(capacity),
             writes: 0,
             tombstones: 0,
         };
-        let (budget, mut reserved) = (Budget::new(room), Vec::new());
-        for (caller, entry) in encoded_entries(earlier) {
-            let size = budget.free().min(entry.len().saturating_sub(FIXED) as u64);
-            reserved.extend(budget.reserve_beyond_share(caller, size));
+        if earlier.is_empty() {
+            spill.bytes.push(VERSION);
+        } else {
+            spill.bytes.extend_from_slice(earlier);
         }
+
+        // The earlier spill's responses count against the same room.
+        let budget = Budget::new(room);
+        let mut reservations = Vec::new();
+        for (caller, entry) in encoded_entries(earlier) {
+            let size = budget
+                .free()
+                .min(entry.len().saturating_sub(FIXED_BYTES) as u64);
+            if let Ok(reservation) = budget.reserve_beyond_share(caller, size) {
+                reservations.push(reservation);
+            }
+        }
+
         for entry in self.entries.values() {
             let caller = entry.claim.key.caller();
-            let is_costly = spill.tombstones >= MAX_INFLATED
+            let is_costly = spill.tombstones >= MAX_INFLATED_RESPONSES
                 && matches!(&entry.write, Write::Complete { response, .. } if is_compressed(response));
             let reduce = if is_costly { status_of } else { tombstone_of };
-            let (degraded, room) = super::fit(&entry.write, caller, &budget, reduce);
-            reserved.push(room);
-            spill.tombstones = spill
-                .tombstones
-                .saturating_add(u64::from(degraded.is_some()));
+            let (degraded, reservation) = super::fit(&entry.write, caller, &budget, reduce);
+            reservations.push(reservation);
+            if degraded.is_some() {
+                spill.tombstones = spill.tombstones.saturating_add(1);
+            }
+
             let write = degraded.as_ref().unwrap_or(&entry.write);
             let remaining = entry.give_up.since(now);
             let wait = entry.next_try.since(now);
@@ -109,15 +122,12 @@ impl Outbox {
                 remaining,
                 wait,
             );
-            for part in [&caller.number().to_le_bytes(), encoded.as_slice()] {
-                // A response is far shorter than 4 GiB.
-                spill
-                    .bytes
-                    .extend_from_slice(&u32::try_from(part.len()).unwrap_or(0).to_le_bytes());
-                spill.bytes.extend_from_slice(part);
-            }
+
+            spill.push_entry(&caller.number().to_le_bytes());
+            spill.push_entry(&encoded);
             spill.writes = spill.writes.saturating_add(1);
         }
+
         spill
     }
 
@@ -137,30 +147,33 @@ impl Outbox {
     ) -> Option<usize> {
         let body = body_of(bytes);
         let mut reader = Reader(body.get(offset..)?);
-        let (mut writes, inflated_before) = (0, self.inflated_bytes);
-        while writes + (self.inflated_bytes - inflated_before).div_ceil(INFLATED_BYTES_PER_WRITE)
-            < limit
-        {
+        let inflated_before = self.inflated_bytes;
+        let mut writes = 0;
+
+        loop {
+            let inflated = self.inflated_bytes - inflated_before;
+            if writes + inflated.div_ceil(INFLATED_BYTES_PER_WRITE) >= limit {
+                return Some(body.len() - reader.0.len());
+            }
             writes += 1;
+
             let (caller, encoded) = next_entry(&mut reader)?;
-            if let Ok(count) = encoded.try_into() {
-                let count = (u32::from_le_bytes(count) as usize).min(super::MAX_WRITES);
-                self.adopted_in_gauge = self.adopted_in_gauge.saturating_add(count);
+            if let Ok(in_gauge) = <[u8; 4]>::try_from(encoded) {
+                let in_gauge = (u32::from_le_bytes(in_gauge) as usize).min(super::MAX_WRITES);
+                self.adopted_in_gauge = self.adopted_in_gauge.saturating_add(in_gauge);
             }
             let Some(entry) = decode(caller, encoded) else {
                 continue;
             };
-            let give_up = now.after(entry.remaining.min(entry.record_ttl));
-            let first_try = now.after(entry.wait);
+
             let terms = Terms {
                 lock_ttl: entry.lock_ttl,
                 record_ttl: entry.record_ttl,
-                first_try,
-                give_up,
+                first_try: now.after(entry.wait),
+                give_up: now.after(entry.remaining.min(entry.record_ttl)),
             };
             self.insert(entry.claim, entry.write, &terms, now, count);
         }
-        Some(body.len() - reader.0.len())
     }
 }
 
@@ -168,30 +181,30 @@ impl Outbox {
 /// its writes matter.
 #[must_use]
 pub fn spilled_claims(bytes: &[u8]) -> (Vec<ClaimRef>, Duration) {
-    let (mut executed, mut released, mut longest) = (Vec::new(), Vec::new(), Duration::ZERO);
-    // The owner of a redirect is the same in every store.
-    for Spilled {
-        claim,
-        write,
-        remaining,
-        ..
-    } in entries(bytes).filter(|entry| !entry.claim.is_of_redirect())
-    {
-        longest = longest.max(remaining);
-        if write == Write::Release {
-            released.push(claim)
+    let mut executed = Vec::new();
+    let mut released = Vec::new();
+    let mut max_remaining = Duration::ZERO;
+
+    for entry in entries(bytes) {
+        // The owner of a redirect is the same in every store.
+        if entry.claim.is_of_redirect() {
+            continue;
+        }
+
+        max_remaining = max_remaining.max(entry.remaining);
+        if entry.write == Write::Release {
+            released.push(entry.claim);
         } else {
-            executed.push(claim)
+            executed.push(entry.claim);
         }
     }
-    (
-        if executed.is_empty() {
-            released
-        } else {
-            executed
-        },
-        longest,
-    )
+
+    let claims = if executed.is_empty() {
+        released
+    } else {
+        executed
+    };
+    (claims, max_remaining)
 }
 
 fn entries(bytes: &[u8]) -> impl Iterator<Item = Spilled> {
@@ -207,18 +220,21 @@ fn body_of(spill: &[u8]) -> &[u8] {
     spill.strip_prefix(&[VERSION]).unwrap_or_default()
 }
 
+/// Reads the next entry that names no caller, with the caller that was named before it.
 fn next_entry<'a>(reader: &mut Reader<'a>) -> Option<(Caller, &'a [u8])> {
     let mut caller = Caller::UNKNOWN;
     loop {
         let length = u32::from_le_bytes(*reader.array()?);
         let entry = reader.take(length as usize)?;
-        let Ok(number) = entry.try_into() else {
+
+        let Ok(number) = <[u8; 8]>::try_from(entry) else {
             return Some((caller, entry));
         };
         caller = Caller::from_number(u64::from_le_bytes(number));
     }
 }
 
+/// A decoded entry.
 struct Spilled {
     claim: ClaimRef,
     write: Write,
@@ -251,7 +267,8 @@ fn encode(
         }
         Write::Release | Write::Renew { .. } => (RELEASE, 0, wait, nothing),
     };
-    let mut bytes = Vec::with_capacity(FIXED + response.len());
+
+    let mut bytes = Vec::with_capacity(FIXED_BYTES + response.len());
     bytes.extend_from_slice(claim.key.bytes());
     bytes.extend_from_slice(claim.owner.bytes());
     bytes.extend_from_slice(claim.fingerprint.bytes());
@@ -276,6 +293,7 @@ fn decode(caller: Caller, bytes: &[u8]) -> Option<Spilled> {
     let remaining = duration(&mut reader)?;
     let [kind, reason] = *reader.array::<2>()?;
     let ttl = duration(&mut reader)?;
+
     let write = match kind {
         COMPLETE => Write::Complete {
             response: Rc::from(reader.0),
@@ -300,6 +318,7 @@ fn decode(caller: Caller, bytes: &[u8]) -> Option<Spilled> {
     } else {
         Duration::ZERO
     };
+
     let claim = ClaimRef {
         key,
         owner,
