@@ -8,7 +8,7 @@
 use crate::record::Owner;
 
 /// Bytes of the mark.
-pub(super) const MARK: usize = 56;
+pub(super) const MARK_BYTES: usize = 56;
 
 const MAGIC: [u8; 4] = *b"IDB1";
 
@@ -25,7 +25,7 @@ pub(super) struct BodyMark {
 impl BodyMark {
     /// The mark at the end of a slot's value, if there is one that fits the length.
     pub(super) fn read(value: &[u8]) -> Option<Self> {
-        let (response, mark) = value.split_last_chunk::<MARK>()?;
+        let (response, mark) = value.split_last_chunk::<MARK_BYTES>()?;
         let mark = mark.strip_prefix(&MAGIC)?;
         let (length, mark) = mark.split_first_chunk()?;
         let (generation, mark) = mark.split_first_chunk()?;
@@ -34,6 +34,7 @@ impl BodyMark {
         let (owner, []) = mark.split_first_chunk()? else {
             return None;
         };
+
         let length = u32::from_le_bytes(*length);
         (response.len() as u64 == u64::from(length)).then_some(Self {
             tag: *tag,
@@ -56,8 +57,9 @@ impl BodyDraft {
     /// Returns `None` if the response is too long to encode.
     pub(super) fn of(tag: [u8; 16], owner: Owner, response: &[u8]) -> Option<Self> {
         let length = u32::try_from(response.len()).ok()?;
-        let mut value = Vec::with_capacity(response.len().saturating_add(MARK));
+        let mut value = Vec::with_capacity(response.len().saturating_add(MARK_BYTES));
         value.extend_from_slice(response);
+
         Some(Self {
             mark: BodyMark {
                 tag,
@@ -72,7 +74,7 @@ impl BodyDraft {
 
     /// Bytes of the value.
     pub(super) fn size(&self) -> u32 {
-        self.mark.length.saturating_add(MARK as u32)
+        self.mark.length.saturating_add(MARK_BYTES as u32)
     }
 
     /// The value for this generation, and its mark.
@@ -81,6 +83,7 @@ impl BodyDraft {
             generation,
             ..self.mark
         };
+
         self.value.truncate(mark.length as usize);
         self.value.extend_from_slice(&MAGIC);
         self.value.extend_from_slice(&mark.length.to_le_bytes());
@@ -88,6 +91,7 @@ impl BodyDraft {
         self.value.extend_from_slice(&mark.checksum.to_le_bytes());
         self.value.extend_from_slice(&mark.tag);
         self.value.extend_from_slice(mark.owner.bytes());
+
         (&self.value, mark)
     }
 }
@@ -97,6 +101,7 @@ pub(super) fn take_response(mut value: Vec<u8>, expected: &BodyMark) -> Option<V
     if BodyMark::read(&value) != Some(*expected) {
         return None;
     }
+
     value.truncate(expected.length as usize);
     (checksum(&value) == expected.checksum).then_some(value)
 }
@@ -104,9 +109,13 @@ pub(super) fn take_response(mut value: Vec<u8>, expected: &BodyMark) -> Option<V
 /// Guards against torn or foreign bytes, not against forged ones: everything that can write to the host's map is trusted.
 pub(super) fn checksum(bytes: &[u8]) -> u64 {
     const ODD: u64 = 0x9e37_79b9_7f4a_7c15;
+
     let (words, rest) = bytes.as_chunks::<8>();
     let mut last = [0; 8];
-    last.iter_mut().zip(rest).for_each(|(to, from)| *to = *from);
+    for (padded, byte) in last.iter_mut().zip(rest) {
+        *padded = *byte;
+    }
+
     let mut sum = ODD ^ bytes.len() as u64;
     for word in words.iter().chain([&last]) {
         sum = (sum ^ u64::from_le_bytes(*word)).wrapping_mul(ODD);
@@ -132,7 +141,7 @@ mod tests {
         #[test]
         fn what_was_stamped_is_what_is_taken(response in proptest::collection::vec(any::<u8>(), 0..200)) {
             let (value, mark) = value(&response, 7);
-            prop_assert_eq!(value.len(), response.len() + MARK);
+            prop_assert_eq!(value.len(), response.len() + MARK_BYTES);
             prop_assert_eq!(take_response(value, &mark), Some(response));
         }
 

@@ -8,8 +8,8 @@
 
 use std::collections::BTreeMap;
 
-pub(super) use super::entry::ENTRY;
-use super::entry::{self, Entry};
+pub(super) use super::entry::ENTRY_BYTES;
+use super::entry::{self, Entry, Fields};
 use super::grant_table::Account;
 use crate::clock::Timestamp;
 use crate::request::caller::Caller;
@@ -18,7 +18,7 @@ use crate::store::StoreError;
 /// The format this build writes.
 pub(super) const FORMAT_VERSION: u8 = 2;
 /// Bytes of the header.
-pub(super) const HEADER: usize = 20;
+pub(super) const HEADER_BYTES: usize = 20;
 
 const MAGIC: [u8; 3] = *b"IDM";
 
@@ -36,7 +36,7 @@ impl Bucket {
     /// A bucket that was never written.
     pub(super) fn unwritten(granted: u32) -> Self {
         Self {
-            bytes: vec![0; HEADER],
+            bytes: vec![0; HEADER_BYTES],
             version: 0,
             granted,
         }
@@ -51,33 +51,38 @@ impl Bucket {
     }
 
     fn read_v2(bytes: Vec<u8>, ways: u8) -> Option<Self> {
-        let (header, entries) = bytes.split_first_chunk::<HEADER>()?;
-        let (_, sizes) = header.split_first_chunk::<4>()?;
-        let (size, sizes) = sizes.split_first_chunk()?;
-        let (count, version) = sizes.split_first_chunk()?;
-        let (version, granted) = version.split_first_chunk()?;
-        let (version, granted) = (
-            u64::from_le_bytes(*version),
-            u32::from_le_bytes(*granted.first_chunk()?),
-        );
-        let (entries, rest) = entries.as_chunks::<ENTRY>();
+        let (header, entries) = bytes.split_first_chunk::<HEADER_BYTES>()?;
+        let (_magic_and_format, header) = header.split_first_chunk::<4>()?;
+        let (entry_size, header) = header.split_first_chunk()?;
+        let (count, header) = header.split_first_chunk()?;
+        let (version, header) = header.split_first_chunk()?;
+        let granted = header.first_chunk()?;
+
+        let entry_size = usize::from(u16::from_le_bytes(*entry_size));
         let count = usize::from(u16::from_le_bytes(*count));
-        if usize::from(u16::from_le_bytes(*size)) != ENTRY
+        let version = u64::from_le_bytes(*version);
+        let granted = u32::from_le_bytes(*granted);
+
+        let (entries, rest) = entries.as_chunks::<ENTRY_BYTES>();
+        if entry_size != ENTRY_BYTES
             || !rest.is_empty()
             || entries.len() != count
             || count > usize::from(ways)
         {
             return None;
         }
-        let mut taken: u64 = 0;
-        for bytes in entries {
-            let slot = Entry::decode(bytes)?.slot;
-            let bit = 1u64.checked_shl(u32::from(slot)).filter(|_| slot < ways)?;
-            if taken & bit != 0 {
+
+        // Each entry must have a slot of its own.
+        let mut taken_slots: u64 = 0;
+        for entry in entries {
+            let slot = Entry::decode(entry)?.slot;
+            let bit = 1u64.checked_shl(u32::from(slot))?;
+            if slot >= ways || taken_slots & bit != 0 {
                 return None;
             }
-            taken |= bit;
+            taken_slots |= bit;
         }
+
         Some(Self {
             bytes,
             version,
@@ -117,10 +122,11 @@ impl Bucket {
     /// The first expired entry at or after index `from`.
     pub(super) fn next_expired(&self, from: usize, now: Timestamp) -> Option<(usize, Entry)> {
         let rest = self.raw_entries().get(from..)?;
-        let at = from
-            + rest
-                .iter()
-                .position(|bytes| entry::is_expired(bytes, now))?;
+        let offset = rest
+            .iter()
+            .position(|bytes| entry::is_expired(bytes, now))?;
+
+        let at = from + offset;
         Some((at, self.get(at)?))
     }
 
@@ -158,6 +164,7 @@ impl Bucket {
             .into_iter()
             .max_by_key(|(_, held)| *held)
             .unwrap_or_default();
+
         Account {
             granted: self.granted,
             // The low half is enough to tell which of two versions is newer: they lie close together.
@@ -178,21 +185,22 @@ impl Bucket {
 
     /// Finds an unused slot, starting at `start`.
     pub(super) fn free_slot(&self, ways: u8, start: u8) -> Option<u8> {
-        let taken = self
+        let taken_slots = self
             .raw_entries()
             .iter()
-            .filter_map(|bytes| 1u64.checked_shl(u32::from(entry::slot_of(bytes))));
-        let taken = taken.fold(0, |all, bit| all | bit);
+            .filter_map(|bytes| 1u64.checked_shl(u32::from(entry::slot_of(bytes))))
+            .fold(0, |bits, bit| bits | bit);
+
         let start = start.checked_rem(ways)?;
         (start..ways)
             .chain(0..start)
-            .find(|slot| taken & (1u64 << (slot & 63)) == 0)
+            .find(|slot| taken_slots & (1u64 << (slot & 63)) == 0)
     }
 
     /// Replaces the entry at `at`, or appends it.
     pub(super) fn put(&mut self, at: usize, entry: &Entry) {
-        let from = HEADER + at * ENTRY;
-        match self.bytes.get_mut(from..from + ENTRY) {
+        let from = HEADER_BYTES + at * ENTRY_BYTES;
+        match self.bytes.get_mut(from..from + ENTRY_BYTES) {
             Some(place) => place.copy_from_slice(&entry.encode()),
             None => self.bytes.extend_from_slice(&entry.encode()),
         }
@@ -201,10 +209,10 @@ impl Bucket {
     /// Takes an entry out; the last one moves to its place.
     pub(super) fn remove(&mut self, at: usize) {
         let last = self.len().saturating_sub(1);
-        let from = HEADER + last * ENTRY;
+        let from = HEADER_BYTES + last * ENTRY_BYTES;
         if at < last {
             self.bytes
-                .copy_within(from..from + ENTRY, HEADER + at * ENTRY);
+                .copy_within(from..from + ENTRY_BYTES, HEADER_BYTES + at * ENTRY_BYTES);
         }
         if at <= last {
             self.bytes.truncate(from);
@@ -213,43 +221,27 @@ impl Bucket {
 
     /// Writes the next version's header and returns the value.
     pub(super) fn seal(&mut self) -> &[u8] {
-        let [size_low, size_high] = (ENTRY as u16).to_le_bytes();
-        let [count_low, count_high] = u16::try_from(self.len()).unwrap_or(u16::MAX).to_le_bytes();
-        let [m0, m1, m2] = MAGIC;
-        let [v0, v1, v2, v3, v4, v5, v6, v7] = self.next_version().to_le_bytes();
-        let [g0, g1, g2, g3] = self.granted.to_le_bytes();
-        if let Some(header) = self.bytes.first_chunk_mut::<HEADER>() {
-            *header = [
-                m0,
-                m1,
-                m2,
-                FORMAT_VERSION,
-                size_low,
-                size_high,
-                count_low,
-                count_high,
-                v0,
-                v1,
-                v2,
-                v3,
-                v4,
-                v5,
-                v6,
-                v7,
-                g0,
-                g1,
-                g2,
-                g3,
-            ];
+        let count = u16::try_from(self.len()).unwrap_or(u16::MAX);
+        let version = self.next_version();
+
+        if let Some(header) = self.bytes.first_chunk_mut::<HEADER_BYTES>() {
+            let mut fields = Fields(header);
+            fields.put(MAGIC);
+            fields.put([FORMAT_VERSION]);
+            fields.put((ENTRY_BYTES as u16).to_le_bytes());
+            fields.put(count.to_le_bytes());
+            fields.put(version.to_le_bytes());
+            fields.put(self.granted.to_le_bytes());
         }
+
         &self.bytes
     }
 
-    fn raw_entries(&self) -> &[[u8; ENTRY]] {
+    fn raw_entries(&self) -> &[[u8; ENTRY_BYTES]] {
         self.bytes
-            .get(HEADER..)
+            .get(HEADER_BYTES..)
             .unwrap_or_default()
-            .as_chunks::<ENTRY>()
+            .as_chunks::<ENTRY_BYTES>()
             .0
     }
 }
@@ -309,7 +301,7 @@ mod tests {
         fn a_damaged_entry_is_read_or_unreadable((mut bucket, entries) in any_bucket(), at in any::<usize>(), to: u8) {
             prop_assume!(!entries.is_empty());
             let mut bytes = bucket.seal().to_vec();
-            let at = HEADER + at % (bytes.len() - HEADER);
+            let at = HEADER_BYTES + at % (bytes.len() - HEADER_BYTES);
             bytes[at] = to;
             if let Ok(read) = Bucket::read(bytes, WAYS) {
                 prop_assert_eq!(read.entries().count(), entries.len());

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use super::body::{BodyDraft, BodyMark};
 use super::entry::{Entry, Kept};
-use super::table::{Loaded, Place, Seat, clear_if, find, load, swap};
-use super::{SharedDataStore, TRIES};
+use super::table::{Loaded, Place, Seat, find, load, swap};
+use super::{MAX_TRIES, SharedDataStore};
 use crate::cas::{Cas, Seen};
 use crate::clock::Timestamp;
 use crate::config::WhenFull;
@@ -18,9 +18,9 @@ use crate::store::transition::completed;
 use crate::store::{ClaimRef, StoreError, WriteReply};
 
 /// The maximum encoded size of a tombstone.
-const MAX_TOMBSTONE: usize = 2_048;
+const MAX_TOMBSTONE_BYTES: usize = 2_048;
 /// How long an entry is reserved for recreating a record, which takes microseconds.
-const SEAT_KEPT: Duration = Duration::from_secs(10);
+const SEAT_TTL: Duration = Duration::from_secs(10);
 
 /// The arguments of a completion.
 struct Completion<'a> {
@@ -37,9 +37,15 @@ struct Saving {
     /// The slot value; `None` stores only the status.
     draft: Option<BodyDraft>,
     /// A written but unpublished slot.
-    written: Option<(u8, BodyMark)>,
-    /// The last measure taken to make it fit.
+    written: Option<WrittenBody>,
+    /// The last measure taken to make the response fit.
     tried: Tried,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct WrittenBody {
+    slot: u8,
+    mark: BodyMark,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -47,7 +53,7 @@ enum Tried {
     Nothing,
     Sweep,
     Eviction,
-    /// It is kept without its body.
+    /// The response is kept without its body.
     Tombstone,
     /// Only its status is kept.
     Status,
@@ -64,6 +70,7 @@ impl<C: Cas> SharedDataStore<C> {
         let response: &[u8] = &inflated(response).map_err(|_| StoreError::Unreadable)?;
         let decoded = StoredResponse::decode(response).map_err(|_| StoreError::Unreadable)?;
         let place = self.place_of(&claim.key);
+
         let is_bare =
             decoded.body.is_none() && decoded.headers.is_empty() && decoded.origin.is_none();
         let draft = if is_bare {
@@ -75,6 +82,7 @@ impl<C: Cas> SharedDataStore<C> {
             // This is a decaying maximum, because reserving too much is cheaper than another write.
             self.usual_size = draft.size().max(self.usual_size - self.usual_size / 64);
         }
+
         let mut saving = Saving {
             draft,
             written: None,
@@ -88,11 +96,10 @@ impl<C: Cas> SharedDataStore<C> {
             now,
         };
         let outcome = self.try_complete(&completion, &mut saving);
+
         // Whatever is still here was not published.
-        if let Some((slot, mark)) = saving.written {
-            clear_if(&self.cas, self.names.slot(place.bucket, slot), |found| {
-                *found == mark
-            });
+        if let Some(WrittenBody { slot, mark }) = saving.written {
+            self.clear_slot(place.bucket, slot, mark);
         }
         outcome
     }
@@ -110,13 +117,15 @@ impl<C: Cas> SharedDataStore<C> {
             now,
             ..
         } = completion;
-        for _ in 0..TRIES {
+
+        for _ in 0..MAX_TRIES {
             // Read the slot before checking ownership in the bucket: see the parent module.
             let slot = self.remembered_slot(&claim.owner);
             let seen = match &saving.draft {
                 Some(_) => load(&self.cas, self.names.slot(place.bucket, slot))?.seen(),
                 None => Seen::Absent,
             };
+
             let mut loaded = self.load_bucket(place.bucket)?;
             let found = find(&loaded.bucket, place, *now)?;
             let record = found.as_ref().map(|entry| &entry.record);
@@ -125,13 +134,15 @@ impl<C: Cas> SharedDataStore<C> {
                 WriteDecision::AlreadyApplied => {
                     // Don't clear the published body.
                     let published = found.as_ref().and_then(Entry::body_mark);
-                    saving.written.take_if(|(_, mark)| Some(*mark) == published);
+                    saving.written.take_if(|body| Some(body.mark) == published);
                     return Ok(WriteReply::Applied);
                 }
                 WriteDecision::Stale => return Ok(WriteReply::Stale),
             }
+
             self.drop_expired(place.bucket, &mut loaded, *now);
             let seat = self.seat(place, &mut loaded.bucket, &claim.owner)?;
+
             let status = completion.decoded.status;
             let kept = if let Some(draft) = &mut saving.draft {
                 if seat.room < draft.size() {
@@ -142,56 +153,46 @@ impl<C: Cas> SharedDataStore<C> {
                     self.remember_slot(&claim.owner, seat.slot);
                     continue;
                 }
+
                 let generation = loaded.bucket.next_version();
                 let (value, mark) = draft.stamp(generation);
-                if !swap(
-                    &self.cas,
-                    self.names.slot(place.bucket, slot),
-                    seen,
-                    value,
-                    &mut self.events,
-                )? {
+                let name = self.names.slot(place.bucket, slot);
+                if !swap(&self.cas, name, seen, value, &mut self.events)? {
                     continue;
                 }
-                if let Some((other, mark)) = saving
-                    .written
-                    .replace((slot, mark))
-                    .filter(|(other, _)| *other != slot)
+
+                if let Some(earlier) = saving.written.replace(WrittenBody { slot, mark })
+                    && earlier.slot != slot
                 {
-                    clear_if(&self.cas, self.names.slot(place.bucket, other), |found| {
-                        *found == mark
-                    });
+                    self.clear_slot(place.bucket, earlier.slot, earlier.mark);
                 }
-                let BodyMark {
-                    length, checksum, ..
-                } = mark;
+
                 Kept::Body {
                     status,
                     generation,
-                    length,
-                    checksum,
+                    length: mark.length,
+                    checksum: mark.checksum,
                 }
             } else {
                 // An earlier attempt may have left bytes there.
                 loaded.leftovers.push(seat.slot);
                 Kept::Status(status)
             };
-            let record = completed(
-                found.map(|entry| entry.record),
-                claim,
-                kept,
-                *record_ttl,
-                *now,
-            );
-            if self.publish(place, loaded, &seat, record, *now)? {
-                saving.written = None;
-                if saving.tried < Tried::Tombstone {
-                    return Ok(WriteReply::Applied);
-                }
-                self.events.tombstones = self.events.tombstones.saturating_add(1);
-                return Ok(WriteReply::AppliedAsTombstone);
+
+            let record = found.map(|entry| entry.record);
+            let record = completed(record, claim, kept, *record_ttl, *now);
+            if !self.publish(place, loaded, &seat, record, *now)? {
+                continue;
             }
+
+            saving.written = None;
+            if saving.tried < Tried::Tombstone {
+                return Ok(WriteReply::Applied);
+            }
+            self.events.tombstones = self.events.tombstones.saturating_add(1);
+            return Ok(WriteReply::AppliedAsTombstone);
         }
+
         Err(StoreError::Unavailable)
     }
 
@@ -208,6 +209,7 @@ impl<C: Cas> SharedDataStore<C> {
             place, claim, now, ..
         } = completion;
         let room = saving.draft.as_ref().map_or(0, BodyDraft::size);
+
         // For a lost record, reserve an entry tagged with its owner, which claims can't find.
         let entry = loaded.bucket.get(seat.at).unwrap_or_else(|| Entry {
             tag: *claim.owner.bytes(),
@@ -220,24 +222,22 @@ impl<C: Cas> SharedDataStore<C> {
                 owner: claim.owner,
                 attempt: claim.attempt,
                 created: *now,
-                expires: now.after(SEAT_KEPT),
+                expires: now.after(SEAT_TTL),
                 state: RecordState::InFlight { lease_until: *now },
             },
         });
         loaded.bucket.put(seat.at, &Entry { room, ..entry });
+
         let granted = if loaded.bucket.held_bytes() <= u64::from(loaded.bucket.granted) {
             Ok(())
         } else {
             self.grant(place, &mut loaded.bucket)
         };
-        let missing = match granted {
-            Ok(()) => {
-                return self
-                    .swap_for_seat(place.bucket, &mut loaded, seat)
-                    .map(|_| ());
-            }
-            Err(missing) => missing,
+        let Err(missing) = granted else {
+            self.swap_for_seat(place.bucket, &mut loaded, seat)?;
+            return Ok(());
         };
+
         let may_fit = u64::from(room) <= self.group_budget;
         if may_fit && saving.tried < Tried::Sweep && self.sweep_is_due(place.bucket, *now) {
             saving.tried = Tried::Sweep;
@@ -251,22 +251,25 @@ impl<C: Cas> SharedDataStore<C> {
         } else {
             saving.shorten(completion);
         }
+
         Ok(())
     }
 }
 
 impl Saving {
+    /// Replaces the draft with a shorter tombstone, or else with none, which keeps only the status.
     fn shorten(&mut self, completion: &Completion<'_>) {
         let length = self.draft.take().map_or(0, |draft| draft.size() as usize);
         if self.tried >= Tried::Tombstone {
             self.tried = Tried::Status;
             return;
         }
+
         self.tried = Tried::Tombstone;
-        let pointers: Vec<_> = tombstone_fields(&completion.decoded).collect();
-        if !pointers.is_empty()
-            && let Some(bytes) = ResponseEncoder::tombstone(completion.decoded.status, pointers)
-            && bytes.len() <= MAX_TOMBSTONE
+        let fields: Vec<_> = tombstone_fields(&completion.decoded).collect();
+        if !fields.is_empty()
+            && let Some(bytes) = ResponseEncoder::tombstone(completion.decoded.status, fields)
+            && bytes.len() <= MAX_TOMBSTONE_BYTES
         {
             let draft = BodyDraft::of(completion.place.tag, completion.claim.owner, &bytes);
             self.draft = draft.filter(|draft| (draft.size() as usize) < length);

@@ -9,14 +9,14 @@
 //! Numbers are little-endian, moments in milliseconds. Unused fields are zero. While a record is in flight, the body length is the
 //! room that is set aside for it.
 
-use super::body::{BodyMark, MARK};
+use super::body::{BodyMark, MARK_BYTES};
 use crate::clock::Timestamp;
 use crate::record::{Owner, Reason, Record, RecordState};
 use crate::request::caller::Caller;
 use crate::request::fingerprint::Fingerprint;
 
 /// Bytes of an entry.
-pub(super) const ENTRY: usize = 120;
+pub(super) const ENTRY_BYTES: usize = 120;
 
 const IN_FLIGHT: u8 = 1;
 const COMPLETED_BODY: u8 = 2;
@@ -88,29 +88,42 @@ impl Entry {
         }
     }
 
-    pub(super) fn encode(&self) -> [u8; ENTRY] {
+    pub(super) fn encode(&self) -> [u8; ENTRY_BYTES] {
         let record = &self.record;
-        let (state, reason, status, length, word, checksum) = match record.state {
+
+        let mut reason_code = 0;
+        let mut status = 0;
+        let mut length = 0;
+        let mut lease_or_generation = 0;
+        let mut checksum = 0;
+        let state = match record.state {
             RecordState::InFlight { lease_until } => {
-                (IN_FLIGHT, 0, 0, self.room, lease_until.as_millis(), 0)
+                length = self.room;
+                lease_or_generation = lease_until.as_millis();
+                IN_FLIGHT
             }
-            RecordState::Completed {
-                response:
-                    Kept::Body {
-                        status,
-                        generation,
-                        length,
-                        checksum,
-                    },
-            } => (COMPLETED_BODY, 0, status, length, generation, checksum),
-            RecordState::Completed {
-                response: Kept::Status(status),
-            } => (COMPLETED_STATUS, 0, status, 0, 0, 0),
-            RecordState::Failed { reason } => (FAILED, reason.code(), reason.status(), 0, 0, 0),
+            RecordState::Completed { response } => {
+                status = response.status();
+                match self.body_mark() {
+                    Some(mark) => {
+                        length = mark.length;
+                        lease_or_generation = mark.generation;
+                        checksum = mark.checksum;
+                        COMPLETED_BODY
+                    }
+                    None => COMPLETED_STATUS,
+                }
+            }
+            RecordState::Failed { reason } => {
+                reason_code = reason.code();
+                status = reason.status();
+                FAILED
+            }
         };
-        let mut bytes = [0; ENTRY];
+
+        let mut bytes = [0; ENTRY_BYTES];
         let mut fields = Fields(&mut bytes);
-        fields.put([state, reason, self.slot, self.fingerprint_version]);
+        fields.put([state, reason_code, self.slot, self.fingerprint_version]);
         fields.put(status.to_le_bytes());
         fields.put([0; 2]);
         fields.put(record.attempt.to_le_bytes());
@@ -120,31 +133,34 @@ impl Entry {
         fields.put(*record.fingerprint.bytes());
         fields.put(record.created.as_millis().to_le_bytes());
         fields.put(record.expires.as_millis().to_le_bytes());
-        fields.put(word.to_le_bytes());
+        fields.put(lease_or_generation.to_le_bytes());
         fields.put(checksum.to_le_bytes());
         fields.put(self.caller.number().to_le_bytes());
         bytes
     }
 
     /// `None` for anything that [`encode`](Self::encode) did not write.
-    pub(super) fn decode(bytes: &[u8; ENTRY]) -> Option<Self> {
+    pub(super) fn decode(bytes: &[u8; ENTRY_BYTES]) -> Option<Self> {
         let [state, reason, slot, fingerprint_version] = array(bytes, 0);
         let status = u16::from_le_bytes(array(bytes, 4));
         let length = u32::from_le_bytes(array(bytes, 12));
-        let word = u64::from_le_bytes(array(bytes, 96));
+        let lease_or_generation = u64::from_le_bytes(array(bytes, 96));
         let checksum = u64::from_le_bytes(array(bytes, 104));
-        if array(bytes, 6) != [0; 2] || (state == FAILED) == (reason == 0) {
+
+        let has_reason = reason != 0;
+        if array(bytes, 6) != [0; 2] || has_reason != (state == FAILED) {
             return None;
         }
+
         let room = if state == IN_FLIGHT { length } else { 0 };
         let state = match state {
             IN_FLIGHT => RecordState::InFlight {
-                lease_until: Timestamp::from_millis(word),
+                lease_until: Timestamp::from_millis(lease_or_generation),
             },
             COMPLETED_BODY => RecordState::Completed {
                 response: Kept::Body {
                     status,
-                    generation: word,
+                    generation: lease_or_generation,
                     length,
                     checksum,
                 },
@@ -157,6 +173,7 @@ impl Entry {
             },
             _ => return None,
         };
+
         Some(Self {
             tag: array(bytes, TAG_AT),
             slot,
@@ -181,35 +198,35 @@ const CALLER_AT: usize = 112;
 
 // These accessors scan a bucket without decoding whole entries.
 
-pub(super) fn tag_of(bytes: &[u8; ENTRY]) -> [u8; 16] {
+pub(super) fn tag_of(bytes: &[u8; ENTRY_BYTES]) -> [u8; 16] {
     array(bytes, TAG_AT)
 }
 
-pub(super) fn slot_of(bytes: &[u8; ENTRY]) -> u8 {
+pub(super) fn slot_of(bytes: &[u8; ENTRY_BYTES]) -> u8 {
     let [slot] = array(bytes, 2);
     slot
 }
 
-pub(super) fn caller_of(bytes: &[u8; ENTRY]) -> Caller {
+pub(super) fn caller_of(bytes: &[u8; ENTRY_BYTES]) -> Caller {
     Caller::from_number(u64::from_le_bytes(array(bytes, CALLER_AT)))
 }
 
-pub(super) fn is_expired(bytes: &[u8; ENTRY], now: Timestamp) -> bool {
+pub(super) fn is_expired(bytes: &[u8; ENTRY_BYTES], now: Timestamp) -> bool {
     now >= Timestamp::from_millis(u64::from_le_bytes(array(bytes, EXPIRES_AT)))
 }
 
 /// Returns the slot bytes used or reserved, including marks.
-pub(super) fn held_bytes(bytes: &[u8; ENTRY]) -> u64 {
+pub(super) fn held_bytes(bytes: &[u8; ENTRY_BYTES]) -> u64 {
     let length = u64::from(u32::from_le_bytes(array(bytes, 12)));
     match array(bytes, 0) {
-        [COMPLETED_BODY] => length + MARK as u64,
+        [COMPLETED_BODY] => length + MARK_BYTES as u64,
         [IN_FLIGHT] => length,
         [_] => 0,
     }
 }
 
 /// Reads `N` bytes at `at`. All offsets used are in bounds.
-fn array<const N: usize>(bytes: &[u8; ENTRY], at: usize) -> [u8; N] {
+fn array<const N: usize>(bytes: &[u8; ENTRY_BYTES], at: usize) -> [u8; N] {
     bytes
         .get(at..)
         .and_then(|rest| rest.first_chunk())
@@ -217,10 +234,11 @@ fn array<const N: usize>(bytes: &[u8; ENTRY], at: usize) -> [u8; N] {
         .unwrap_or([0; N])
 }
 
-struct Fields<'a>(&'a mut [u8]);
+/// Writes fields one after the other, and holds the bytes that are still to be written.
+pub(super) struct Fields<'a>(pub(super) &'a mut [u8]);
 
 impl Fields<'_> {
-    fn put<const N: usize>(&mut self, field: [u8; N]) {
+    pub(super) fn put<const N: usize>(&mut self, field: [u8; N]) {
         if let Some((head, rest)) = std::mem::take(&mut self.0).split_first_chunk_mut() {
             *head = field;
             self.0 = rest;
@@ -304,7 +322,7 @@ pub(super) mod tests {
             prop_assert_eq!(tag_of(&bytes), entry.tag);
             prop_assert_eq!(slot_of(&bytes), entry.slot);
             prop_assert_eq!(is_expired(&bytes, now), now >= entry.record.expires);
-            let held = entry.body_mark().map_or(u64::from(entry.room), |mark| u64::from(mark.length) + MARK as u64);
+            let held = entry.body_mark().map_or(u64::from(entry.room), |mark| u64::from(mark.length) + MARK_BYTES as u64);
             prop_assert_eq!(held_bytes(&bytes), held);
             let last = Entry { caller: Caller::from_number(u64::MAX), ..Entry::decode(&bytes).unwrap() }.encode();
             prop_assert!(last.ends_with(&[0xff; 8]), "the last field ends the entry");
@@ -312,7 +330,7 @@ pub(super) mod tests {
         }
 
         #[test]
-        fn any_bytes_decode_or_are_refused(bytes in proptest::collection::vec(any::<u8>(), ENTRY)) {
+        fn any_bytes_decode_or_are_refused(bytes in proptest::collection::vec(any::<u8>(), ENTRY_BYTES)) {
             let _ = Entry::decode(bytes.first_chunk().unwrap());
         }
     }

@@ -16,8 +16,9 @@ use super::{bucket, grant_table};
 const WAYS: u8 = 64;
 /// The chance, at most, that a record is refused while there are no more than `max_records`.
 const REFUSAL_CHANCE: f64 = 0.001;
-/// Records that share one ledger, roughly; and the most ledgers there are.
+/// Records that share one ledger, roughly.
 const RECORDS_PER_GROUP: u32 = 8_192;
+/// The most ledgers of a table.
 const MAX_GROUPS: u32 = 64;
 
 /// The random per-table hash seed, shared by all workers.
@@ -43,6 +44,7 @@ impl Geometry {
         } else {
             smallest_buckets(max_records)
         };
+
         Self {
             buckets,
             ways: u8::try_from(max_records).unwrap_or(WAYS).min(WAYS),
@@ -74,9 +76,9 @@ impl Geometry {
     pub fn index_bytes(&self) -> u64 {
         let buckets = u64::from(self.buckets);
         NAMESPACE_BYTES as u64
-            + buckets * (bucket::HEADER + usize::from(self.ways) * bucket::ENTRY) as u64
-            + u64::from(self.groups) * grant_table::HEADER as u64
-            + buckets * grant_table::ACCOUNT as u64
+            + buckets * (bucket::HEADER_BYTES + usize::from(self.ways) * bucket::ENTRY_BYTES) as u64
+            + u64::from(self.groups) * grant_table::HEADER_BYTES as u64
+            + buckets * grant_table::ACCOUNT_BYTES as u64
     }
 
     /// Counts the keys the table can write: the geometry, each bucket, each bucket's body slots, each ledger.
@@ -146,22 +148,26 @@ fn smallest_buckets(max_records: u32) -> u32 {
     // At one record per way half the buckets overflow; at eight per bucket practically none do.
     let mut too_few = max_records / u32::from(WAYS);
     let mut enough = max_records / 8 + 1;
+
     while enough.saturating_sub(too_few) > 1 {
         let middle = too_few + (enough - too_few) / 2;
-        if f64::from(middle) * overflow_chance(f64::from(max_records) / f64::from(middle))
-            <= REFUSAL_CHANCE
-        {
+        let mean_load = f64::from(max_records) / f64::from(middle);
+        if f64::from(middle) * overflow_chance(mean_load) <= REFUSAL_CHANCE {
             enough = middle;
         } else {
             too_few = middle;
         }
     }
+
     enough
 }
 
 /// `P(Poisson(mean) > WAYS)`, for a mean of no more than about `WAYS`.
 fn overflow_chance(mean: f64) -> f64 {
-    let (mut term, mut below, mut above) = (1.0, 0.0, 0.0);
+    let mut term = 1.0;
+    let mut below = 0.0;
+    let mut above = 0.0;
+
     // Terms beyond four times the ways are too small to count, for any mean that is asked for.
     for count in 0..4 * u32::from(WAYS) {
         if count <= u32::from(WAYS) {
@@ -171,6 +177,7 @@ fn overflow_chance(mean: f64) -> f64 {
         }
         term *= mean / f64::from(count + 1);
     }
+
     above / (above + below)
 }
 

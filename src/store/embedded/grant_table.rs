@@ -13,12 +13,13 @@
 //! `holder` is the bucket's largest caller and `held` its bytes, as of the last change. Summing these finds a caller that fills the group,
 //! without per-caller accounts.
 
+use super::entry::Fields;
 use crate::request::caller::Caller;
 
 /// Bytes of the header.
-pub(super) const HEADER: usize = 12;
+pub(super) const HEADER_BYTES: usize = 12;
 /// Bytes of one bucket's account.
-pub(super) const ACCOUNT: usize = 20;
+pub(super) const ACCOUNT_BYTES: usize = 20;
 /// Each grant adds `1 / SPARE` of the bucket's share of the free space.
 const SPARE: u64 = 4;
 
@@ -29,7 +30,7 @@ const MAGIC: [u8; 4] = *b"IDL\x04";
 pub(super) struct Shortfall {
     pub(super) bytes: u64,
     /// The over-share caller whose bodies must be evicted.
-    pub(super) of: Option<Caller>,
+    pub(super) over_share: Option<Caller>,
 }
 
 /// One bucket's account.
@@ -59,16 +60,20 @@ impl GrantTable {
             ..Account::default()
         }
         .encode();
-        let mut bytes = Vec::with_capacity(HEADER + buckets as usize * ACCOUNT);
+
+        let mut bytes = Vec::with_capacity(HEADER_BYTES + buckets as usize * ACCOUNT_BYTES);
         bytes.extend_from_slice(&MAGIC);
         bytes.extend_from_slice(&total.to_le_bytes());
-        (0..buckets).for_each(|_| bytes.extend_from_slice(&account));
+        for _ in 0..buckets {
+            bytes.extend_from_slice(&account);
+        }
         Self(bytes)
     }
 
     /// Parses a ledger with `buckets` accounts.
     pub(super) fn read(bytes: Vec<u8>, buckets: u32) -> Option<Self> {
-        (bytes.starts_with(&MAGIC) && bytes.len() == HEADER + buckets as usize * ACCOUNT)
+        (bytes.starts_with(&MAGIC)
+            && bytes.len() == HEADER_BYTES + buckets as usize * ACCOUNT_BYTES)
             .then_some(Self(bytes))
     }
 
@@ -86,27 +91,33 @@ impl GrantTable {
     pub(super) fn missing(&self, bytes: u64, budget: u64, caller: Caller) -> Shortfall {
         let total = self.total();
         let free = budget.saturating_sub(total);
+
         // No caller exceeds the total, so most requests can skip the scan.
-        let excess = match caller.excess(total, free) {
-            0 => 0,
-            _ => {
-                let accounts = self
-                    .0
-                    .get(HEADER..)
-                    .unwrap_or_default()
-                    .as_chunks::<ACCOUNT>()
-                    .0;
-                let held = accounts
-                    .iter()
-                    .map(Account::decode)
-                    .filter(|account| account.holder == caller);
-                caller.excess(held.map(|account| u64::from(account.held)).sum(), free)
-            }
+        let excess = if caller.excess(total, free) == 0 {
+            0
+        } else {
+            caller.excess(self.held_by(caller), free)
         };
+
         Shortfall {
             bytes: bytes.saturating_sub(free).max(excess),
-            of: (excess > 0).then_some(caller),
+            over_share: (excess > 0).then_some(caller),
         }
+    }
+
+    /// Sums the caller's bytes in the buckets whose largest holder it is.
+    fn held_by(&self, caller: Caller) -> u64 {
+        let (accounts, _) = self
+            .0
+            .get(HEADER_BYTES..)
+            .unwrap_or_default()
+            .as_chunks::<ACCOUNT_BYTES>();
+        accounts
+            .iter()
+            .map(Account::decode)
+            .filter(|account| account.holder == caller)
+            .map(|account| u64::from(account.held))
+            .sum()
     }
 
     /// Grants at least `wanted` for the bucket's next version. Returns the grant or the shortfall.
@@ -119,19 +130,20 @@ impl GrantTable {
     ) -> Result<u32, Shortfall> {
         let known = self.account(position);
         let more = u64::from(wanted.granted.saturating_sub(known.granted));
+
         let mut granted = known.granted;
         if more > 0 {
             let missing = self.missing(more, budget, caller);
             if missing.bytes > 0 {
                 return Err(missing);
             }
+
             let free = budget.saturating_sub(self.total()).saturating_sub(more);
-            let buckets = self.0.len() / ACCOUNT;
-            granted = wanted.granted.saturating_add(first_grant(
-                free,
-                u32::try_from(buckets).unwrap_or(u32::MAX),
-            ));
+            let buckets = u32::try_from(self.0.len() / ACCOUNT_BYTES).unwrap_or(u32::MAX);
+            let spare = first_grant(free, buckets);
+            granted = wanted.granted.saturating_add(spare);
         }
+
         // Written even if nothing changes: a sweep that takes grants back must see that the bucket relies on this one.
         self.settle(position, Account { granted, ..wanted });
         Ok(granted)
@@ -140,71 +152,64 @@ impl GrantTable {
     /// Updates a bucket's account, unless the stored one is newer.
     pub(super) fn settle(&mut self, position: usize, account: Account) {
         let known = self.account(position);
+        let is_older = account.version.wrapping_sub(known.version) > u32::MAX / 2;
+        if is_older {
+            return;
+        }
+
         let total = self
             .total()
             .saturating_sub(known.granted.into())
             .saturating_add(account.granted.into());
-        let is_older = account.version.wrapping_sub(known.version) > u32::MAX / 2;
-        let rest = self
-            .0
-            .get_mut(HEADER + position * ACCOUNT..)
-            .unwrap_or_default();
-        if is_older {
+
+        let offset = HEADER_BYTES + position * ACCOUNT_BYTES;
+        let Some(stored_account) = self.0.get_mut(offset..).and_then(<[u8]>::first_chunk_mut)
+        else {
             return;
-        }
-        if let Some(place) = rest.first_chunk_mut::<ACCOUNT>() {
-            *place = account.encode();
-            if let Some(place) = self
-                .0
-                .get_mut(MAGIC.len()..)
-                .and_then(<[u8]>::first_chunk_mut)
-            {
-                *place = total.to_le_bytes();
-            }
+        };
+        *stored_account = account.encode();
+
+        if let Some(stored_total) = self
+            .0
+            .get_mut(MAGIC.len()..)
+            .and_then(<[u8]>::first_chunk_mut)
+        {
+            *stored_total = total.to_le_bytes();
         }
     }
 
     pub(super) fn account(&self, position: usize) -> Account {
         let rest = self
             .0
-            .get(HEADER + position * ACCOUNT..)
+            .get(HEADER_BYTES + position * ACCOUNT_BYTES..)
             .unwrap_or_default();
         rest.first_chunk().map(Account::decode).unwrap_or_default()
     }
 }
 
 impl Account {
-    fn decode(bytes: &[u8; ACCOUNT]) -> Self {
-        let field = |at: usize| {
-            let field = bytes.as_chunks::<4>().0.get(at);
-            u32::from_le_bytes(field.copied().unwrap_or_default())
-        };
+    fn decode(bytes: &[u8; ACCOUNT_BYTES]) -> Self {
+        let (words, _) = bytes.as_chunks::<4>();
+        let word = |index: usize| u32::from_le_bytes(words.get(index).copied().unwrap_or_default());
+        let holder = bytes
+            .last_chunk()
+            .map_or(0, |bytes| u64::from_le_bytes(*bytes));
+
         Self {
-            granted: field(0),
-            version: field(1),
-            held: field(2),
-            holder: Caller::from_number(
-                bytes
-                    .last_chunk()
-                    .map_or(0, |bytes| u64::from_le_bytes(*bytes)),
-            ),
+            granted: word(0),
+            version: word(1),
+            held: word(2),
+            holder: Caller::from_number(holder),
         }
     }
 
-    fn encode(self) -> [u8; ACCOUNT] {
-        let mut bytes = [0; ACCOUNT];
-        for (place, field) in
-            bytes
-                .as_chunks_mut::<4>()
-                .0
-                .iter_mut()
-                .zip([self.granted, self.version, self.held])
-        {
-            *place = field.to_le_bytes();
-        }
-        if let Some(place) = bytes.last_chunk_mut() {
-            *place = self.holder.number().to_le_bytes();
-        }
+    fn encode(self) -> [u8; ACCOUNT_BYTES] {
+        let mut bytes = [0; ACCOUNT_BYTES];
+        let mut fields = Fields(&mut bytes);
+        fields.put(self.granted.to_le_bytes());
+        fields.put(self.version.to_le_bytes());
+        fields.put(self.held.to_le_bytes());
+        fields.put(self.holder.number().to_le_bytes());
         bytes
     }
 }
@@ -233,7 +238,7 @@ mod tests {
         assert_eq!(ledger.total(), 1_250);
         let missing = Shortfall {
             bytes: 450,
-            of: None,
+            over_share: None,
         };
         assert_eq!(
             ledger.grant(1, says(1_000, 1), 1_600, Caller::UNKNOWN),
@@ -268,7 +273,10 @@ mod tests {
             GrantTable::read(GrantTable::unwritten(3, 1).bytes().to_vec(), 4),
             None
         );
-        assert_eq!(GrantTable::read(vec![0; HEADER + 3 * ACCOUNT], 3), None);
+        assert_eq!(
+            GrantTable::read(vec![0; HEADER_BYTES + 3 * ACCOUNT_BYTES], 3),
+            None
+        );
         assert_eq!(GrantTable::read(Vec::new(), 0), None);
     }
 

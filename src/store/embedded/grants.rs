@@ -6,7 +6,7 @@ use super::bucket::Bucket;
 use super::entry::Kept;
 use super::grant_table::{Account, GrantTable, Shortfall};
 use super::table::{Loaded, Place, load, swap};
-use super::{SharedDataStore, TRIES};
+use super::{MAX_TRIES, SharedDataStore};
 use crate::cas::{Cas, Seen, Slot};
 use crate::clock::Timestamp;
 use crate::record::RecordState;
@@ -15,7 +15,7 @@ use crate::store::StoreError;
 /// Buckets visited per sweep.
 const SWEEP_BUCKETS: u32 = 64;
 /// Attempts per bucket before a sweep skips it.
-const SWEEP_TRIES: u32 = 8;
+const MAX_SWEEP_TRIES: u32 = 8;
 /// Time between two sweeps of a group for expired records, or a full table would sweep at each response.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -29,42 +29,35 @@ pub(super) struct GroupSweep {
 impl<C: Cas> SharedDataStore<C> {
     /// Requests a grant for the bucket's contents. A ledger error denies it, which safely yields a tombstone.
     pub(super) fn grant(&mut self, place: &Place, bucket: &mut Bucket) -> Result<(), Shortfall> {
-        let none = Shortfall {
+        const DENIED: Shortfall = Shortfall {
             bytes: u64::MAX,
-            of: None,
+            over_share: None,
         };
-        let (group, position) = (
-            self.geometry.group_of(place.bucket),
-            self.geometry.position_of(place.bucket),
-        );
-        let granted = u32::try_from(bucket.held_bytes()).map_err(|_| none)?;
+
+        let group = self.geometry.group_of(place.bucket);
+        let position = self.geometry.position_of(place.bucket);
         let wanted = Account {
-            granted,
+            granted: u32::try_from(bucket.held_bytes()).map_err(|_| DENIED)?,
             ..bucket.account()
         };
-        for _ in 0..TRIES {
-            let (mut ledger, seen) = self.load_ledger(group).map_err(|_| none)?;
+
+        for _ in 0..MAX_TRIES {
+            let (mut ledger, seen) = self.load_ledger(group).map_err(|_| DENIED)?;
             let granted = ledger.grant(position, wanted, self.group_budget, place.caller)?;
-            if swap(
-                &self.cas,
-                self.names.ledger(group),
-                seen,
-                ledger.bytes(),
-                &mut self.events,
-            )
-            .map_err(|_| none)?
-            {
+            if self.swap_ledger(group, seen, &ledger).map_err(|_| DENIED)? {
                 bucket.granted = granted;
                 return Ok(());
             }
         }
-        Err(none)
+
+        Err(DENIED)
     }
 
     fn load_ledger(&mut self, group: u32) -> Result<(GrantTable, Seen), StoreError> {
         let slot = load(&self.cas, self.names.ledger(group))?;
         let seen = slot.seen();
         let buckets = self.geometry.buckets_in(group);
+
         let ledger = match slot {
             Slot::Absent => GrantTable::unwritten(buckets, self.first_grant),
             Slot::Emptied { .. } => return Err(StoreError::Unreadable),
@@ -75,11 +68,24 @@ impl<C: Cas> SharedDataStore<C> {
         Ok((ledger, seen))
     }
 
+    /// Swaps a ledger; `false` on a swap conflict.
+    fn swap_ledger(
+        &mut self,
+        group: u32,
+        seen: Seen,
+        ledger: &GrantTable,
+    ) -> Result<bool, StoreError> {
+        let name = self.names.ledger(group);
+        swap(&self.cas, name, seen, ledger.bytes(), &mut self.events)
+    }
+
+    /// Whether the bucket's group may be swept now. If so, the next interval begins.
     pub(super) fn sweep_is_due(&mut self, bucket: u32, now: Timestamp) -> bool {
         let group = self.geometry.group_of(bucket);
         let Some(sweep) = self.sweeps.get_mut(group as usize) else {
             return false;
         };
+
         let due = sweep
             .last
             .is_none_or(|last| now.since(last) >= SWEEP_INTERVAL);
@@ -97,7 +103,9 @@ impl<C: Cas> SharedDataStore<C> {
             return;
         };
         let buckets = self.geometry.buckets_in(group);
-        let (mut settled, mut freed) = (Vec::new(), 0_u64);
+
+        let mut settled = Vec::new();
+        let mut freed = 0_u64;
         for step in 0..=buckets.min(SWEEP_BUCKETS) {
             let missing = wanted.map(|wanted| Shortfall {
                 bytes: wanted.bytes.saturating_sub(freed),
@@ -106,6 +114,7 @@ impl<C: Cas> SharedDataStore<C> {
             if missing.is_some_and(|missing| missing.bytes == 0) {
                 break;
             }
+
             let bucket = if step == 0 {
                 first
             } else {
@@ -119,19 +128,23 @@ impl<C: Cas> SharedDataStore<C> {
                 settled.push((position, account));
             }
         }
-        for _ in 0..TRIES {
+
+        self.settle_accounts(group, &settled);
+    }
+
+    /// Writes accounts to their positions in the group's ledger. After an error, a later sweep reclaims their grants.
+    fn settle_accounts(&mut self, group: u32, accounts: &[(usize, Account)]) {
+        for _ in 0..MAX_TRIES {
             let Ok((mut ledger, seen)) = self.load_ledger(group) else {
                 return;
             };
-            settled
-                .iter()
-                .for_each(|(position, account)| ledger.settle(*position, *account));
-            let name = self.names.ledger(group);
-            if !matches!(
-                swap(&self.cas, name, seen, ledger.bytes(), &mut self.events),
-                Ok(false)
-            ) {
-                return;
+            for (position, account) in accounts {
+                ledger.settle(*position, *account);
+            }
+
+            match self.swap_ledger(group, seen, &ledger) {
+                Ok(false) => continue,
+                Ok(true) | Err(_) => return,
             }
         }
     }
@@ -140,6 +153,7 @@ impl<C: Cas> SharedDataStore<C> {
         let Some(sweep) = self.sweeps.get_mut(group as usize) else {
             return group;
         };
+
         let position = sweep.next.checked_rem(buckets).unwrap_or(0);
         sweep.next = position.wrapping_add(1);
         self.geometry.bucket_at(group, position)
@@ -153,18 +167,21 @@ impl<C: Cas> SharedDataStore<C> {
         granted: u32,
         missing: Option<Shortfall>,
     ) -> Result<Option<Account>, StoreError> {
-        for _ in 0..SWEEP_TRIES {
+        for _ in 0..MAX_SWEEP_TRIES {
             let mut loaded = self.load_bucket(index)?;
             self.drop_expired(index, &mut loaded, now);
             // A worker that completes its record requests the room again. A crashed one does not.
             loaded.bucket.take_rooms(&mut loaded.leftovers);
-            let evicted = missing.map_or(0, |missing| {
-                self.evict_bodies(index, &mut loaded, granted, missing)
-            });
+            let evicted = match missing {
+                Some(missing) => self.evict_bodies(index, &mut loaded, granted, missing),
+                None => 0,
+            };
+
             let used = u32::try_from(loaded.bucket.held_bytes()).unwrap_or(u32::MAX);
             if used >= granted && used >= loaded.bucket.granted {
                 return Ok(None);
             }
+
             loaded.bucket.granted = used;
             let account = loaded.bucket.account();
             if self.swap_bucket(index, &mut loaded)? {
@@ -172,6 +189,7 @@ impl<C: Cas> SharedDataStore<C> {
                 return Ok(Some(account));
             }
         }
+
         Ok(None)
     }
 
@@ -189,11 +207,14 @@ impl<C: Cas> SharedDataStore<C> {
         while u64::from(granted).saturating_sub(loaded.bucket.held_bytes()) < missing.bytes {
             let bodies = loaded.bucket.entries().filter(|(_, entry)| {
                 entry.body_mark().is_some()
-                    && missing.of.is_none_or(|caller| entry.caller == caller)
+                    && missing
+                        .over_share
+                        .is_none_or(|caller| entry.caller == caller)
             });
             let Some((at, mut entry)) = bodies.min_by_key(|(_, entry)| entry.record.created) else {
                 break;
             };
+
             self.clear_body(index, &entry);
             if let RecordState::Completed { response } = &mut entry.record.state {
                 *response = Kept::Status(response.status());
@@ -201,6 +222,7 @@ impl<C: Cas> SharedDataStore<C> {
             loaded.bucket.put(at, &entry);
             evicted += 1;
         }
+
         evicted
     }
 }

@@ -49,7 +49,7 @@ use self::geometry::Seed;
 use self::grant_table::first_grant;
 use self::grants::GroupSweep;
 use self::names::Names;
-use self::namespace::hold_namespace;
+use self::namespace::{Descriptor, open_namespace};
 use self::table::{find, status_only};
 use super::transition::changed;
 use super::{Claim, ClaimRef, ClaimReply, Store, StoreError, Write, WriteReply};
@@ -60,8 +60,8 @@ use crate::record::{ClaimDecision, Owner, WriteDecision, decide_claim, decide_wr
 
 /// The compare-and-swap retry limit. Each conflict means another worker succeeded, so only a broken host
 /// reaches it.
-const TRIES: u32 = 256;
-/// This usually exceeds the number of one worker's running requests.
+const MAX_TRIES: u32 = 256;
+/// The size of the cache of slots, which usually exceeds the number of one worker's running requests.
 const REMEMBERED_SLOTS: usize = 1024;
 
 /// Table events since the last report.
@@ -119,16 +119,18 @@ impl<C: Cas> SharedDataStore<C> {
                 index_bytes: geometry.index_bytes(),
             });
         };
+
         let group_budget = budget / u64::from(geometry.groups().max(1));
-        let first_grant = first_grant(group_budget, geometry.buckets_in(0));
-        let (seed, first_grant) = hold_namespace(
-            &cas,
-            namespace,
+        let wanted = Descriptor {
             geometry,
-            config.max_records,
-            first_grant,
+            max_records: config.max_records,
+            first_grant: first_grant(group_budget, geometry.buckets_in(0)),
             seed,
-        )?;
+        };
+        let Descriptor {
+            seed, first_grant, ..
+        } = open_namespace(&cas, namespace, wanted)?;
+
         Ok(Self {
             cas,
             names: Names::of(namespace, &geometry),
@@ -149,20 +151,20 @@ impl<C: Cas> SharedDataStore<C> {
     }
 
     fn remember_slot(&mut self, owner: &Owner, slot: u8) {
-        if let Some(place) = self.slots.get_mut(place_of_slot(owner)) {
+        if let Some(place) = self.slots.get_mut(slot_cache_index(owner)) {
             *place = slot;
         }
     }
 
     fn remembered_slot(&self, owner: &Owner) -> u8 {
         self.slots
-            .get(place_of_slot(owner))
+            .get(slot_cache_index(owner))
             .copied()
             .unwrap_or_default()
     }
 }
 
-fn place_of_slot(owner: &Owner) -> usize {
+fn slot_cache_index(owner: &Owner) -> usize {
     let [_, high, low, ..] = *owner.bytes();
     usize::from(u16::from_le_bytes([high, low])) % REMEMBERED_SLOTS
 }
@@ -171,14 +173,15 @@ impl<C: Cas> Store for SharedDataStore<C> {
     fn claim(&mut self, claim: &Claim, now: Timestamp) -> Result<ClaimReply, StoreError> {
         let place = self.place_of(&claim.key);
         let terms = &claim.terms;
-        let mut doubted = None;
-        for _ in 0..TRIES {
+        // The completed entry whose body was missing at the last reading.
+        let mut without_body = None;
+
+        for _ in 0..MAX_TRIES {
             let loaded = self.load_bucket(place.bucket)?;
             let found = find(&loaded.bucket, &place, now)?;
-            match (
-                decide_claim(found.as_ref().map(|entry| &entry.record), terms, now),
-                found,
-            ) {
+            let decision = decide_claim(found.as_ref().map(|entry| &entry.record), terms, now);
+
+            match (decision, found) {
                 (ClaimDecision::Take { attempt }, _) => {
                     if self.put(&place, loaded, in_flight(terms, attempt, now), now)? {
                         return Ok(ClaimReply::Claimed { attempt });
@@ -209,8 +212,8 @@ impl<C: Cas> Store for SharedDataStore<C> {
                     let response = match self.read_response(&place, &entry)? {
                         Some(response) => response,
                         // Another worker may have emptied the slot before it changes the entry.
-                        None if doubted.as_ref() != Some(&entry) => {
-                            doubted = Some(entry);
+                        None if without_body.as_ref() != Some(&entry) => {
+                            without_body = Some(entry);
                             continue;
                         }
                         None => status_only(&entry)?,
@@ -230,6 +233,7 @@ impl<C: Cas> Store for SharedDataStore<C> {
                 ) => return Err(StoreError::Unreadable),
             }
         }
+
         Err(StoreError::Unavailable)
     }
 
@@ -264,31 +268,33 @@ impl<C: Cas> SharedDataStore<C> {
         now: Timestamp,
     ) -> Result<WriteReply, StoreError> {
         let place = self.place_of(&claim.key);
-        for _ in 0..TRIES {
+
+        for _ in 0..MAX_TRIES {
             let mut loaded = self.load_bucket(place.bucket)?;
             let found = find(&loaded.bucket, &place, now)?;
-            match decide_write(
-                found.as_ref().map(|entry| &entry.record),
-                &claim.owner,
-                write.kind(),
-                now,
-            ) {
+            let record = found.as_ref().map(|entry| &entry.record);
+            match decide_write(record, &claim.owner, write.kind(), now) {
                 WriteDecision::Apply => {}
                 WriteDecision::AlreadyApplied => return Ok(WriteReply::Applied),
                 WriteDecision::Stale => return Ok(WriteReply::Stale),
             }
-            if let (Write::Fail { .. }, Some(entry)) = (write, &found) {
+
+            if matches!(write, Write::Fail { .. })
+                && let Some(entry) = &found
+            {
                 // An attempt to complete may have left bytes there.
                 loaded.leftovers.push(entry.slot);
             }
+
             let swapped = match changed(found.map(|entry| entry.record), claim, write, now) {
                 Some(record) => self.put(&place, loaded, record, now)?,
-                None => self.take_out(&place, loaded, now)?,
+                None => self.remove(&place, loaded, now)?,
             };
             if swapped {
                 return Ok(WriteReply::Applied);
             }
         }
+
         Err(StoreError::Unavailable)
     }
 }

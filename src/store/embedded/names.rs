@@ -7,13 +7,14 @@ use sha2::{Digest as _, Sha256};
 
 use super::geometry::Geometry;
 
-/// Longest namespace that is spelt out in a name.
-const MAX_SPELT: usize = 64;
+/// The longest escaped namespace that appears in a name. A longer one is hashed.
+const MAX_NAMESPACE_BYTES: usize = 64;
 
 /// Formats names in a reused buffer.
 #[derive(Debug)]
 pub(super) struct Names {
     buffer: String,
+    /// The length of the prefix that all names share.
     prefix: usize,
 }
 
@@ -24,22 +25,23 @@ impl Names {
         let _ = write!(
             buffer,
             "idem:{}:{}x{}:",
-            spelt(namespace),
+            escaped(namespace),
             geometry.buckets(),
             geometry.ways()
         );
+
         let prefix = buffer.len();
         Self { buffer, prefix }
     }
 
     /// Returns the key of the table descriptor.
     pub(super) fn geometry(namespace: &str) -> String {
-        format!("idem:{}:geometry", spelt(namespace))
+        format!("idem:{}:geometry", escaped(namespace))
     }
 
     /// Returns the key of the rules' hash.
     pub(super) fn rules(namespace: &str) -> String {
-        format!("idem:{}:rules", spelt(namespace))
+        format!("idem:{}:rules", escaped(namespace))
     }
 
     pub(super) fn bucket(&mut self, bucket: u32) -> &str {
@@ -66,13 +68,14 @@ impl Names {
 
 /// Injective: letters, digits, `_`, `.` and `-` stand for themselves, other bytes are escaped as `%XX`; a long
 /// namespace becomes `~` and its SHA-256, and `~` itself is always escaped.
-fn spelt(namespace: &str) -> String {
+fn escaped(namespace: &str) -> String {
     const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'_').remove(b'.').remove(b'-');
-    let spelt = utf8_percent_encode(namespace, ESCAPED).to_string();
-    if spelt.len() > MAX_SPELT {
+
+    let escaped = utf8_percent_encode(namespace, ESCAPED).to_string();
+    if escaped.len() > MAX_NAMESPACE_BYTES {
         format!("~{}", hex::encode(Sha256::digest(namespace)))
     } else {
-        spelt
+        escaped
     }
 }
 
@@ -86,7 +89,7 @@ mod tests {
     fn namespaces_never_share_a_name() {
         let long = "n".repeat(100);
         let longer = "n".repeat(101);
-        let hashed = spelt(&long);
+        let hashed = escaped(&long);
         let namespaces = [
             "",
             "a",

@@ -9,7 +9,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::geometry::{Geometry, NAMESPACE_BYTES, Seed};
 use super::names::Names;
-use super::{TRIES, bucket};
+use super::{MAX_TRIES, bucket};
 use crate::cas::{Cas, CasError, Seen, Slot};
 use crate::encoding::framing::update_framed;
 
@@ -53,47 +53,62 @@ pub enum OpenError {
 
 const MAGIC: [u8; 4] = *b"IDMG";
 
-/// Creates the table descriptor, or checks the existing geometry. Returns the table's seed and initial grant.
-pub(super) fn hold_namespace<C: Cas>(
+/// What a namespace stores about its table.
+#[derive(Clone, Copy)]
+pub(super) struct Descriptor {
+    pub(super) geometry: Geometry,
+    pub(super) max_records: u32,
+    /// Each bucket's initial byte budget.
+    pub(super) first_grant: u32,
+    pub(super) seed: Seed,
+}
+
+/// Stores `wanted` in a new namespace, or checks the geometry of an existing one. Returns the namespace's descriptor.
+pub(super) fn open_namespace<C: Cas>(
     cas: &C,
     namespace: &str,
-    wanted: Geometry,
-    max_records: u32,
-    first_grant: u32,
-    seed: Seed,
-) -> Result<(Seed, u32), OpenError> {
+    wanted: Descriptor,
+) -> Result<Descriptor, OpenError> {
     let name = Names::geometry(namespace);
     let unreadable = || OpenError::Unreadable {
         namespace: namespace.to_owned(),
     };
-    for _ in 0..TRIES {
-        match cas.load(&name).map_err(|_| OpenError::Host)? {
+
+    for _ in 0..MAX_TRIES {
+        let bytes = match cas.load(&name).map_err(|_| OpenError::Host)? {
+            Slot::Present { bytes, .. } => bytes,
+            Slot::Emptied { .. } => return Err(unreadable()),
             Slot::Absent => {
-                match cas.swap(
-                    &name,
-                    Seen::Absent,
-                    &encode(&wanted, max_records, first_grant, seed),
-                ) {
-                    Ok(()) => return Ok((seed, first_grant)),
-                    Err(CasError::Lost) => {}
+                let bytes = encode(
+                    &wanted.geometry,
+                    wanted.max_records,
+                    wanted.first_grant,
+                    wanted.seed,
+                );
+                match cas.swap(&name, Seen::Absent, &bytes) {
+                    Ok(()) => return Ok(wanted),
+                    Err(CasError::Lost) => continue,
                     Err(CasError::Host) => return Err(OpenError::Host),
                 }
             }
-            Slot::Emptied { .. } => return Err(unreadable()),
-            Slot::Present { bytes, .. } => {
-                let (held, first_grant, seed) = decode(&bytes).ok_or_else(unreadable)?;
-                if held.0 == wanted {
-                    return Ok((seed, first_grant));
-                }
-                let namespace = namespace.to_owned();
-                return Err(OpenError::OtherGeometry {
-                    namespace,
-                    held,
-                    wanted: (wanted, max_records),
-                });
-            }
+        };
+
+        let ((geometry, max_records), first_grant, seed) = decode(&bytes).ok_or_else(unreadable)?;
+        if geometry != wanted.geometry {
+            return Err(OpenError::OtherGeometry {
+                namespace: namespace.to_owned(),
+                held: (geometry, max_records),
+                wanted: (wanted.geometry, wanted.max_records),
+            });
         }
+        return Ok(Descriptor {
+            geometry,
+            max_records,
+            first_grant,
+            seed,
+        });
     }
+
     Err(OpenError::Host)
 }
 
@@ -127,14 +142,18 @@ pub fn has_other_rules<'a>(
     let Ok(slot) = cas.load(&name) else {
         return false;
     };
+
     let mut hasher = Sha256::new();
-    rules.for_each(|rule| update_framed(&mut hasher, rule.as_bytes()));
-    let rules = hasher.finalize();
-    if slot.bytes() == &*rules {
+    for rule in rules {
+        update_framed(&mut hasher, rule.as_bytes());
+    }
+    let digest = hasher.finalize();
+    if slot.bytes() == &*digest {
         return false;
     }
+
     // A worker that wins the race writes the same value.
-    cas.swap(&name, slot.seen(), &rules).is_ok() && slot != Slot::Absent
+    cas.swap(&name, slot.seen(), &digest).is_ok() && slot != Slot::Absent
 }
 
 fn encode(geometry: &Geometry, max_records: u32, first_grant: u32, seed: Seed) -> Vec<u8> {
@@ -163,10 +182,12 @@ fn decode(bytes: &[u8]) -> Option<((Geometry, u32), u32, Seed)> {
     let &[format, buckets, ways, groups, max_records, first_grant] = numbers else {
         return None;
     };
+
     let number = u32::from_le_bytes;
     if number(format) != u32::from(bucket::FORMAT_VERSION) {
         return None;
     }
+
     let geometry = Geometry::from_parts(number(buckets), number(ways), number(groups))?;
     Some(((geometry, number(max_records)), number(first_grant), *seed))
 }

@@ -38,6 +38,7 @@ impl Place {
         let hash = hash
             .first_chunk()
             .map_or(0, |bytes| u64::from_le_bytes(*bytes));
+
         Self {
             bucket: geometry.bucket_of(hash),
             tag: key.tag(),
@@ -58,6 +59,7 @@ pub(super) struct Loaded {
 /// A record's position in a bucket.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Seat {
+    /// The index of the record's entry.
     pub(super) at: usize,
     pub(super) slot: u8,
     /// The bytes reserved in the slot.
@@ -85,7 +87,7 @@ impl<C: Cas> SharedDataStore<C> {
     }
 
     /// Removes a record; `false` on a swap conflict.
-    pub(super) fn take_out(
+    pub(super) fn remove(
         &mut self,
         place: &Place,
         mut loaded: Loaded,
@@ -96,6 +98,7 @@ impl<C: Cas> SharedDataStore<C> {
             loaded.leftovers.push(entry.slot);
             loaded.bucket.remove(at);
         }
+
         self.swap_bucket(place.bucket, &mut loaded)
     }
 
@@ -107,12 +110,12 @@ impl<C: Cas> SharedDataStore<C> {
         owner: &Owner,
     ) -> Result<Seat, StoreError> {
         // A lost record may have a reserved seat: see `set_aside`.
-        let kept = || {
+        let reserved = || {
             bucket
                 .find(owner.bytes())
                 .filter(|(_, entry)| entry.record.owner == *owner)
         };
-        if let Some((at, entry)) = bucket.find(&place.tag).or_else(kept) {
+        if let Some((at, entry)) = bucket.find(&place.tag).or_else(reserved) {
             return Ok(Seat {
                 at,
                 slot: entry.slot,
@@ -120,28 +123,9 @@ impl<C: Cas> SharedDataStore<C> {
                 evicted: 0,
             });
         }
-        // Seeded hashing makes each bucket a random sample, so it reflects a caller's share of the table.
-        let ways = u64::from(self.geometry.ways());
-        let free = ways.saturating_sub(bucket.len() as u64);
-        let held = bucket.held_by(place.caller);
-        let is_over_share = free > 0 && place.caller.excess(held, free) > 0;
-        let mut evicted = 0;
-        if free == 0 || is_over_share {
-            let of = is_over_share.then_some(place.caller);
-            let oldest = match self.when_full {
-                WhenFull::EvictCompleted => oldest_completed(bucket, of),
-                WhenFull::Reject => None,
-            };
-            let is_to_blame = is_over_share && is_heavy(held, ways);
-            let (at, entry) = oldest.ok_or(if is_to_blame {
-                StoreError::OverShare
-            } else {
-                StoreError::Full
-            })?;
-            self.clear_body(place.bucket, &entry);
-            bucket.remove(at);
-            evicted = 1;
-        }
+
+        let evicted = self.make_room(place, bucket)?;
+
         // Start at random, so that workers recreating a lost record rarely pick the same slot.
         let [start, ..] = *owner.bytes();
         let slot = bucket
@@ -153,6 +137,35 @@ impl<C: Cas> SharedDataStore<C> {
             room: 0,
             evicted,
         })
+    }
+
+    /// Evicts a record if the bucket is full or the caller is over its share. Returns the number of evicted records.
+    fn make_room(&mut self, place: &Place, bucket: &mut Bucket) -> Result<u64, StoreError> {
+        // Seeded hashing makes each bucket a random sample, so it reflects a caller's share of the table.
+        let ways = u64::from(self.geometry.ways());
+        let free = ways.saturating_sub(bucket.len() as u64);
+        let held = bucket.held_by(place.caller);
+        let is_over_share = free > 0 && place.caller.excess(held, free) > 0;
+        if free > 0 && !is_over_share {
+            return Ok(0);
+        }
+
+        let only_of = is_over_share.then_some(place.caller);
+        let oldest = match self.when_full {
+            WhenFull::EvictCompleted => oldest_completed(bucket, only_of),
+            WhenFull::Reject => None,
+        };
+        let Some((at, entry)) = oldest else {
+            return Err(if is_over_share && is_heavy(held, ways) {
+                StoreError::OverShare
+            } else {
+                StoreError::Full
+            });
+        };
+
+        self.clear_body(place.bucket, &entry);
+        bucket.remove(at);
+        Ok(1)
     }
 
     /// Publishes a record in its seat; `false` on a swap conflict.
@@ -167,6 +180,7 @@ impl<C: Cas> SharedDataStore<C> {
         let mut room = 0;
         if let RecordState::InFlight { lease_until } = record.state {
             self.remember_slot(&record.owner, seat.slot);
+
             // Reserve space for a typical response if possible, which saves a write on completion.
             let more = if now < lease_until {
                 self.usual_size.saturating_sub(seat.room)
@@ -174,10 +188,13 @@ impl<C: Cas> SharedDataStore<C> {
                 0
             };
             let free = u64::from(loaded.bucket.granted).saturating_sub(loaded.bucket.held_bytes());
-            room = seat
-                .room
-                .saturating_add(if u64::from(more) <= free { more } else { 0 });
+            room = if u64::from(more) <= free {
+                seat.room.saturating_add(more)
+            } else {
+                seat.room
+            };
         }
+
         let entry = Entry {
             tag: place.tag,
             slot: seat.slot,
@@ -222,9 +239,20 @@ impl<C: Cas> SharedDataStore<C> {
     /// Clears an entry's body from its slot.
     pub(super) fn clear_body(&mut self, bucket: u32, entry: &Entry) {
         if let Some(mark) = entry.body_mark() {
-            clear_if(&self.cas, self.names.slot(bucket, entry.slot), |found| {
-                *found == mark
-            });
+            self.clear_slot(bucket, entry.slot, mark);
+        }
+    }
+
+    /// Clears a slot if its body has this mark. On failure, entry removal or a sweep retries.
+    pub(super) fn clear_slot(&mut self, bucket: u32, slot: u8, mark: BodyMark) {
+        let name = self.names.slot(bucket, slot);
+        if let Ok(Slot::Present {
+            bytes,
+            cas: version,
+        }) = self.cas.load(name)
+            && BodyMark::read(&bytes) == Some(mark)
+        {
+            let _ = self.cas.swap(name, Seen::Version(version), &[]);
         }
     }
 
@@ -232,21 +260,24 @@ impl<C: Cas> SharedDataStore<C> {
     ///
     /// No worker can publish it any more. An empty slot is rewritten too, so that a concurrent swap fails.
     fn clear_leftovers(&mut self, index: u32, slot: u8, bucket: &Bucket, version: u64) {
-        let mut entries = bucket.entries().filter(|(_, entry)| entry.slot == slot);
-        let published = entries.find_map(|(_, entry)| entry.body_mark());
-        let is_leftover =
-            |found: &BodyMark| found.generation <= version && Some(*found) != published;
+        let published = bucket
+            .entries()
+            .filter(|(_, entry)| entry.slot == slot)
+            .find_map(|(_, entry)| entry.body_mark());
+
         let name = self.names.slot(index, slot);
-        if let Ok(found) = self.cas.load(name)
-            && (found.bytes().is_empty()
-                || BodyMark::read(found.bytes())
-                    .as_ref()
-                    .is_some_and(is_leftover))
-        {
+        let Ok(found) = self.cas.load(name) else {
+            return;
+        };
+
+        let is_leftover = BodyMark::read(found.bytes())
+            .is_some_and(|mark| mark.generation <= version && Some(mark) != published);
+        if found.bytes().is_empty() || is_leftover {
             let _ = self.cas.swap(name, found.seen(), &[]);
         }
     }
 
+    /// Returns `None` if the entry's slot doesn't hold its body.
     pub(super) fn read_response(
         &mut self,
         place: &Place,
@@ -255,6 +286,7 @@ impl<C: Cas> SharedDataStore<C> {
         let Some(mark) = entry.body_mark() else {
             return status_only(entry).map(Some);
         };
+
         match load(&self.cas, self.names.slot(place.bucket, entry.slot))? {
             Slot::Present { bytes, .. } => Ok(body::take_response(bytes, &mark)),
             Slot::Absent | Slot::Emptied { .. } => Ok(None),
@@ -270,6 +302,7 @@ impl<C: Cas> SharedDataStore<C> {
             Slot::Emptied { .. } => return Err(StoreError::Unreadable),
             Slot::Present { bytes, .. } => Bucket::read(bytes, self.geometry.ways())?,
         };
+
         Ok(Loaded {
             bucket,
             seen,
@@ -285,15 +318,11 @@ impl<C: Cas> SharedDataStore<C> {
     ) -> Result<bool, StoreError> {
         let version = loaded.bucket.next_version();
         let name = self.names.bucket(index);
-        if !swap(
-            &self.cas,
-            name,
-            loaded.seen,
-            loaded.bucket.seal(),
-            &mut self.events,
-        )? {
+        let value = loaded.bucket.seal();
+        if !swap(&self.cas, name, loaded.seen, value, &mut self.events)? {
             return Ok(false);
         }
+
         for slot in std::mem::take(&mut loaded.leftovers) {
             self.clear_leftovers(index, slot, &loaded.bucket, version);
         }
@@ -307,34 +336,33 @@ pub(super) fn find(
     place: &Place,
     now: Timestamp,
 ) -> Result<Option<Entry>, StoreError> {
-    match bucket.find(&place.tag) {
-        Some((_, entry))
-            if now < entry.record.expires && entry.fingerprint_version != FINGERPRINT_VERSION =>
-        {
-            Err(StoreError::Unreadable)
-        }
-        Some((_, entry)) => Ok(Some(entry)),
-        None => Ok(None),
+    let Some((_, entry)) = bucket.find(&place.tag) else {
+        return Ok(None);
+    };
+
+    if now < entry.record.expires && entry.fingerprint_version != FINGERPRINT_VERSION {
+        return Err(StoreError::Unreadable);
     }
+    Ok(Some(entry))
 }
 
 /// The oldest completed record of this caller, or of the one that holds the most records of the bucket.
-fn oldest_completed(bucket: &Bucket, of: Option<Caller>) -> Option<(usize, Entry)> {
+fn oldest_completed(bucket: &Bucket, only_of: Option<Caller>) -> Option<(usize, Entry)> {
     let completed = bucket
         .entries()
         .filter(|(_, entry)| match entry.record.state {
-            RecordState::Completed { .. } => of.is_none_or(|caller| entry.caller == caller),
+            RecordState::Completed { .. } => only_of.is_none_or(|caller| entry.caller == caller),
             RecordState::InFlight { .. } | RecordState::Failed { .. } => false,
         });
+
     let holders = bucket.holders();
     completed.min_by_key(|(_, entry)| {
-        (
-            Reverse(holders.get(&entry.caller.number())),
-            entry.record.created,
-        )
+        let records_of_caller = holders.get(&entry.caller.number());
+        (Reverse(records_of_caller), entry.record.created)
     })
 }
 
+/// Encodes a tombstone with the status of a completed entry.
 pub(super) fn status_only(entry: &Entry) -> Result<Vec<u8>, StoreError> {
     let status = match &entry.record.state {
         RecordState::Completed { response } => response.status(),
@@ -343,18 +371,6 @@ pub(super) fn status_only(entry: &Entry) -> Result<Vec<u8>, StoreError> {
         }
     };
     ResponseEncoder::tombstone(status, []).ok_or(StoreError::Unreadable)
-}
-
-/// Clears a slot if `meant` accepts its mark. On failure, entry removal or a sweep retries.
-pub(super) fn clear_if<C: Cas>(cas: &C, name: &str, meant: impl Fn(&BodyMark) -> bool) {
-    if let Ok(Slot::Present {
-        bytes,
-        cas: version,
-    }) = cas.load(name)
-        && BodyMark::read(&bytes).as_ref().is_some_and(meant)
-    {
-        let _ = cas.swap(name, Seen::Version(version), &[]);
-    }
 }
 
 pub(super) fn load<C: Cas>(cas: &C, name: &str) -> Result<Slot, StoreError> {
