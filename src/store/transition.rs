@@ -16,26 +16,27 @@ pub fn changed<R>(
     now: Timestamp,
 ) -> Option<Record<R>> {
     let live = found.filter(|record| now < record.expires);
+
     match write {
         Write::Renew {
             lock_ttl,
             record_ttl,
         } => {
-            let renewed = re_created(claim, *lock_ttl, *record_ttl, now);
-            Some(match live {
-                Some(record) => Record {
-                    expires: renewed.expires,
-                    state: renewed.state,
-                    ..record
-                },
-                None => renewed,
+            let renewed = recreated(claim, *lock_ttl, *record_ttl, now);
+            let Some(record) = live else {
+                return Some(renewed);
+            };
+
+            Some(Record {
+                expires: renewed.expires,
+                state: renewed.state,
+                ..record
             })
         }
         Write::Fail {
             reason, failed_ttl, ..
         } => {
-            let record =
-                live.unwrap_or_else(|| re_created(claim, Duration::ZERO, *failed_ttl, now));
+            let record = live.unwrap_or_else(|| recreated(claim, Duration::ZERO, *failed_ttl, now));
             let state = RecordState::Failed { reason: *reason };
             Some(Record {
                 state,
@@ -65,7 +66,8 @@ pub fn completed<R>(
     now: Timestamp,
 ) -> Record<R> {
     let live = found.filter(|record| now < record.expires);
-    let record = live.unwrap_or_else(|| re_created(claim, Duration::ZERO, record_ttl, now));
+    let record = live.unwrap_or_else(|| recreated(claim, Duration::ZERO, record_ttl, now));
+
     Record {
         state: RecordState::Completed { response },
         expires: now.after(record_ttl),
@@ -74,7 +76,7 @@ pub fn completed<R>(
 }
 
 /// Recreates the claim's record if the store has lost it.
-fn re_created<R>(
+fn recreated<R>(
     claim: &ClaimRef,
     lock_ttl: Duration,
     record_ttl: Duration,

@@ -32,9 +32,10 @@ impl RedisClock {
     }
 
     /// Records the time that Redis just reported.
-    pub fn learn(&mut self, range: usize, theirs: u64, now: Timestamp) {
-        let difference = i128::from(theirs) - i128::from(now.as_millis());
+    pub fn learn(&mut self, range: usize, redis_millis: u64, now: Timestamp) {
+        let difference = i128::from(redis_millis) - i128::from(now.as_millis());
         let ahead = i64::try_from(difference).ok();
+
         if let Some(known) = self.ahead.get_mut(range) {
             *known = ahead;
         }

@@ -9,7 +9,7 @@
 //! | one with another nonce | is not this operation's reply: nothing on this stream can be trusted any more |
 //! | none in time, or the stream ended | may have been executed: once more while time remains, else unavailable |
 //!
-//! Each step has the store's timeout. A job that waits for its turn while Redis answers others has not timed out, until its patience ends.
+//! Each step has the store's timeout. A job that waits for its turn while Redis answers others has not timed out, until its queue deadline.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -27,14 +27,15 @@ use super::window::Class;
 use crate::clock::Timestamp;
 use crate::record::compression::inflated_length;
 use crate::request::caller::Caller;
+use crate::request::fingerprint::Fingerprint;
 use crate::store::{ClaimReply, StoreError, Write, WriteReply};
 
 /// A `late` reply contains the time, so a second one means that the clock is unstable.
-const MAX_LATE: u8 = 3;
+const MAX_LATE_REPLIES: u8 = 3;
 /// A job waits for its turn for this many timeouts.
-const TIMEOUTS_OF_PATIENCE: u32 = 8;
+const MAX_QUEUED_TIMEOUTS: u32 = 8;
 /// A download takes at most this many timeouts: by default twice what the largest response needs at 10 Mbit/s.
-const TIMEOUTS_OF_A_DOWNLOAD: u32 = 120;
+const MAX_DOWNLOAD_TIMEOUTS: u32 = 120;
 /// The usual size of a command without a response.
 const COMMAND_BYTES: usize = 400;
 /// Stands for an argument that a claim doesn't have. Webdis drops an empty one at the end.
@@ -63,7 +64,7 @@ pub enum Command {
     Eviction(usize),
 }
 
-/// An errand in progress.
+/// A job: a command in progress, through all its steps and attempts.
 #[derive(Debug)]
 pub struct PendingCommand {
     command: Command,
@@ -75,18 +76,18 @@ pub struct PendingCommand {
     /// Redis may have been unreachable lately, so an expired lease doesn't show that its owner has crashed.
     suspects_outage: bool,
     call: Call,
-    /// It has left it to another job to send the script's text. That one may have gone to another shard, so it does so only once.
-    has_left_text: bool,
+    /// The job has relied on another one to send the script's text. That one may have gone to another shard, so this happens only once.
+    has_relied_on_other_job: bool,
     slot: u16,
     asked_at: Timestamp,
     /// What a claim has seen of a response that is on its way to the record.
     arrival: Option<Arrival>,
     /// No step begins after this time.
-    patience: Timestamp,
+    queue_deadline: Timestamp,
     /// The deadline of the current step.
     deadline: Timestamp,
     /// The deadline of the current attempt, after which Redis ignores it.
-    until: Timestamp,
+    attempt_deadline: Timestamp,
     /// The time after which no earlier attempt can take effect.
     quiet_at: Timestamp,
     may_have_run: bool,
@@ -94,7 +95,7 @@ pub struct PendingCommand {
     cause: Option<Cause>,
     nonce: u64,
     failures: u8,
-    lates: u8,
+    late_replies: u8,
 }
 
 /// The result of a reply.
@@ -119,6 +120,7 @@ impl PendingCommand {
             Command::Eviction(range) => eviction::key(&context.key_prefix, *range),
         };
         let deadline = now.after(context.timeout);
+
         Self {
             command,
             step: Step::Whole,
@@ -126,19 +128,19 @@ impl PendingCommand {
             room: MAX_RESPONSE_BYTES,
             suspects_outage: false,
             call: Call::Name,
-            has_left_text: false,
+            has_relied_on_other_job: false,
             slot: slot_of(key.as_bytes()),
             asked_at: now,
             arrival: None,
-            patience: now.after(context.timeout.saturating_mul(TIMEOUTS_OF_PATIENCE)),
+            queue_deadline: now.after(context.timeout.saturating_mul(MAX_QUEUED_TIMEOUTS)),
             deadline,
-            until: deadline,
+            attempt_deadline: deadline,
             quiet_at: Timestamp::default(),
             may_have_run: false,
             cause: None,
             nonce: 0,
             failures: 0,
-            lates: 0,
+            late_replies: 0,
         }
     }
 
@@ -149,10 +151,10 @@ impl PendingCommand {
 
     /// Lets the job wait for its turns at least until this time.
     pub fn wait_until(&mut self, time: Timestamp) {
-        self.patience = self.patience.max(time);
+        self.queue_deadline = self.queue_deadline.max(time);
     }
 
-    /// The slot that its key is in.
+    /// The slot that the job's key is in.
     #[must_use]
     pub const fn slot(&self) -> u16 {
         self.slot
@@ -191,6 +193,7 @@ impl PendingCommand {
         else {
             return None;
         };
+
         Some(Upload {
             claim,
             response,
@@ -198,7 +201,7 @@ impl PendingCommand {
         })
     }
 
-    /// Whether it is a download that has no memory yet.
+    /// Whether the job is a download that has no memory yet.
     pub(super) fn needs_memory(&self) -> bool {
         matches!(&self.step, Step::Download(download) if download.reservation.is_none())
     }
@@ -217,22 +220,27 @@ impl PendingCommand {
     pub(super) fn fit(&mut self, room: usize, context: &Context) -> (usize, usize) {
         self.room = room;
         self.store_outcome_first_above(room);
-        let (carried, offered) = match (&self.step, self.upload()) {
-            (Step::Whole, Some(upload)) => (upload.response.len(), 0),
-            (Step::Upload(offset), Some(upload)) => (upload.part(*offset, room).len(), 0),
-            (Step::Download(download), _) => (download.missing().min(room), 0),
-            (Step::Whole, None) if matches!(self.operation(), Some(Operation::Claim(_))) => {
-                (0, room)
-            }
-            (Step::Whole | Step::Outcome | Step::Upload(_), _) => (0, 0),
+
+        let carried = match (&self.step, self.upload()) {
+            (Step::Whole, Some(upload)) => upload.response.len(),
+            (Step::Upload(offset), Some(upload)) => upload.part(*offset, room).len(),
+            (Step::Download(download), _) => download.missing().min(room),
+            (Step::Whole | Step::Outcome | Step::Upload(_), _) => 0,
         };
-        let script = self
+        let script_bytes = self
             .script(&context.scripts)
             .map_or(0, |script| script.called(self.call).1.len());
-        (
-            COMMAND_BYTES + script + carried + self.operation().map_or(0, Operation::label_bytes),
-            offered,
-        )
+        let label_bytes = self.operation().map_or(0, Operation::label_bytes);
+        let bytes = COMMAND_BYTES + script_bytes + carried + label_bytes;
+
+        // Only the reply to a claim may bring a response whose size is unknown.
+        let is_claim = matches!(
+            (&self.step, self.operation()),
+            (Step::Whole, Some(Operation::Claim(_)))
+        );
+        let offered = if is_claim { room } else { 0 };
+
+        (bytes, offered)
     }
 
     /// Splits a completion whose response is longer than `bytes`, and returns whether it did.
@@ -242,7 +250,8 @@ impl PendingCommand {
                 .upload()
                 .is_some_and(|upload| upload.response.len() > bytes);
         if is_split {
-            (self.step, self.call) = (Step::Outcome, Call::Name);
+            self.step = Step::Outcome;
+            self.call = Call::Name;
         }
         is_split
     }
@@ -263,7 +272,7 @@ impl PendingCommand {
         now: Timestamp,
     ) -> bool {
         now >= self.deadline_after(replied_at, context)
-            || (self.failures == 0 && now >= self.patience)
+            || (self.failures == 0 && now >= self.queue_deadline)
     }
 
     /// Takes the time that the job has waited for its turn off its timeout.
@@ -296,7 +305,7 @@ impl PendingCommand {
     /// Whether the current attempt has timed out.
     #[must_use]
     pub fn is_overdue(&self, now: Timestamp) -> bool {
-        now >= self.until
+        now >= self.attempt_deadline
     }
 
     /// Appends the command for a new attempt.
@@ -307,20 +316,22 @@ impl PendingCommand {
     /// Starts an attempt and returns its command.
     pub fn argv(&mut self, context: &mut Context, now: Timestamp) -> Vec<Cow<'_, [u8]>> {
         self.nonce = context.next_nonce();
-        self.until = now.after(context.attempt_timeout()).min(self.deadline);
+        self.attempt_deadline = now.after(context.attempt_timeout()).min(self.deadline);
+        let time_left = self.attempt_deadline.since(now);
         let not_after = context
             .clock
-            .after(range_of_slot(self.slot), now, self.until.since(now));
+            .after(range_of_slot(self.slot), now, time_left);
+
         if let (Step::Outcome, Some(upload)) = (&self.step, self.upload()) {
             context.inflatable_bytes = context
                 .inflatable_bytes
                 .saturating_sub(inflated_length(upload.response));
         }
+
         let Context {
             key_prefix,
             scripts,
             grace,
-            sends_identity,
             ..
         } = &*context;
         let operation = match &self.command {
@@ -328,50 +339,56 @@ impl PendingCommand {
             Command::Eviction(range) => return eviction::argv(key_prefix, *range, self.nonce),
         };
         let script = self.script(scripts).unwrap_or(operation.script(scripts));
+
         let mut argv = operation.begin_argv(key_prefix, script, self.call, self.nonce, not_after);
         match (&self.step, self.upload()) {
             (Step::Outcome, Some(upload)) => {
-                upload.push_outcome(&mut argv, self.patience.since(now).saturating_add(*grace));
+                let wait = self.queue_deadline.since(now).saturating_add(*grace);
+                upload.push_outcome(&mut argv, wait);
             }
             (Step::Upload(offset), Some(upload)) => upload.push_part(&mut argv, *offset, self.room),
             (Step::Download(download), _) => download.push_arguments(&mut argv, self.room),
             (Step::Whole | Step::Outcome | Step::Upload(_), _) => {
-                operation.push_arguments(&mut argv);
-                let identity = sends_identity
-                    .then(|| operation.identity())
-                    .flatten()
-                    .map(Cow::Owned);
-                if let Operation::Claim(claim) = operation {
-                    let outage = text(if self.suspects_outage { "1" } else { "0" });
-                    argv.extend([decimal(self.room as u64), millis(*grace), outage]);
-                    let labels =
-                        Some(claim.provenance.labels.as_str()).filter(|labels| !labels.is_empty());
-                    argv.extend([
-                        identity.unwrap_or(text(ABSENT)),
-                        labels.unwrap_or(ABSENT).as_bytes().into(),
-                    ]);
-                } else {
-                    argv.extend(identity);
-                }
+                self.push_whole(&mut argv, operation, context)
             }
         }
         argv
     }
 
+    /// Appends the arguments of an operation that is sent in one piece.
+    fn push_whole<'a>(
+        &self,
+        argv: &mut Vec<Cow<'a, [u8]>>,
+        operation: &'a Operation,
+        context: &Context,
+    ) {
+        operation.push_arguments(argv);
+
+        let identity = if context.sends_identity {
+            operation.identity().map(Cow::Owned)
+        } else {
+            None
+        };
+        let Operation::Claim(claim) = operation else {
+            argv.extend(identity);
+            return;
+        };
+
+        let outage = text(if self.suspects_outage { "1" } else { "0" });
+        argv.extend([decimal(self.room as u64), millis(context.grace), outage]);
+
+        let labels = match claim.provenance.labels.as_str() {
+            "" => ABSENT,
+            labels => labels,
+        };
+        argv.extend([identity.unwrap_or(text(ABSENT)), labels.as_bytes().into()]);
+    }
+
     /// Interprets a reply.
     #[must_use]
     pub fn settle(mut self, reply: &Value<'_>, context: &mut Context, now: Timestamp) -> Settled {
-        let words = match reply {
-            Value::Array(values) => match values.as_slice() {
-                [nonce, time, words @ ..] if nonce.number() == Some(self.nonce) => {
-                    if let Some(time) = time.number() {
-                        context.clock.learn(range_of_slot(self.slot), time, now);
-                    }
-                    context.replied_at = Some(now);
-                    words
-                }
-                _ => return Settled::Strayed(self),
-            },
+        let values = match reply {
+            Value::Array(values) => values.as_slice(),
             Value::Error(error) if *error == NOT_WRITTEN.as_bytes() => {
                 return self.fail_unsent(Cause::NoReplicas, context, now);
             }
@@ -380,14 +397,28 @@ impl PendingCommand {
                 return Settled::Strayed(self);
             }
         };
+
+        let [nonce, time, words @ ..] = values else {
+            return Settled::Strayed(self);
+        };
+        if nonce.number() != Some(self.nonce) {
+            return Settled::Strayed(self);
+        }
+
+        if let Some(time) = time.number() {
+            context.clock.learn(range_of_slot(self.slot), time, now);
+        }
+        context.replied_at = Some(now);
+
         if let [Value::Bulk(b"late")] = words {
-            self.lates = self.lates.saturating_add(1);
-            if self.lates <= MAX_LATE && !self.has_expired(now, context, now) {
+            self.late_replies = self.late_replies.saturating_add(1);
+            if self.late_replies <= MAX_LATE_REPLIES && !self.has_expired(now, context, now) {
                 return Settled::Again(self);
             }
             context.note(Cause::TimedOut);
             return self.give_up();
         }
+
         let Command::Operation { ticket, .. } = self.command else {
             return Settled::Eviction(eviction::read(words));
         };
@@ -401,59 +432,74 @@ impl PendingCommand {
     /// Returns the operation's result, or moves to its next step.
     fn read(&mut self, words: &[Value<'_>]) -> Result<Option<Answer>, Fault> {
         if let Step::Download(download) = &mut self.step {
-            return Ok(download
-                .on_reply(words)?
-                .map(|reply| Answer::Claim(Ok(reply))));
+            let reply = download.on_reply(words)?;
+            return Ok(reply.map(|reply| Answer::Claim(Ok(reply))));
         }
-        self.step = if let Some(Operation::Claim(claim)) = self.operation() {
-            let asked = claim.terms.fingerprint;
-            match Download::begin(words)? {
-                Some(download) => Step::Download(Box::new(download)),
-                None => {
-                    let reply = read_claim(words)?;
-                    let is_same = reply.fingerprint() == Some(asked);
-                    self.arrival =
-                        Arrival::follow(self.arrival.take(), &reply, words).filter(|_| is_same);
-                    if self.arrival.is_none() {
-                        return Ok(Some(Answer::Claim(Ok(reply))));
-                    }
-                    Step::Whole
-                }
-            }
-        } else {
-            match self.upload().and_then(|upload| upload.next_step(words)) {
-                Some(step) => step,
-                None => return Ok(Some(Answer::Write(Ok(read_write(words)?)))),
-            }
-        };
+
+        if let Some(Operation::Claim(claim)) = self.operation() {
+            let reply = self.read_claim_reply(claim.terms.fingerprint, words)?;
+            return Ok(reply.map(|reply| Answer::Claim(Ok(reply))));
+        }
+
+        if let Some(step) = self.upload().and_then(|upload| upload.next_step(words)) {
+            self.step = step;
+            return Ok(None);
+        }
+
+        Ok(Some(Answer::Write(Ok(read_write(words)?))))
+    }
+
+    /// Returns the result of a claim with this fingerprint, or moves on to a download or to another claim.
+    fn read_claim_reply(
+        &mut self,
+        fingerprint: Fingerprint,
+        words: &[Value<'_>],
+    ) -> Result<Option<ClaimReply>, Fault> {
+        if let Some(download) = Download::begin(words)? {
+            self.step = Step::Download(Box::new(download));
+            return Ok(None);
+        }
+
+        let reply = read_claim(words)?;
+        let arrival = Arrival::follow(self.arrival.take(), &reply, words);
+        if arrival.is_none() || reply.fingerprint() != Some(fingerprint) {
+            return Ok(Some(reply));
+        }
+
+        self.arrival = arrival;
+        self.step = Step::Whole;
         Ok(None)
     }
 
     fn begin_step(mut self, context: &Context, now: Timestamp) -> Settled {
-        (self.call, self.failures, self.lates, self.may_have_run) = (Call::Name, 0, 0, true);
-        (self.cause, self.deadline) = (None, now.after(context.timeout));
+        self.call = Call::Name;
+        self.failures = 0;
+        self.late_replies = 0;
+        self.may_have_run = true;
+        self.cause = None;
+        self.deadline = now.after(context.timeout);
+
         // The outbox continues an upload, but a download that ends is lost.
         if let Step::Download(_) = self.step {
-            let end = self
-                .asked_at
-                .after(context.timeout.saturating_mul(TIMEOUTS_OF_A_DOWNLOAD));
-            self.patience = now
-                .after(context.timeout.saturating_mul(TIMEOUTS_OF_PATIENCE))
-                .min(end);
+            let max_download_time = context.timeout.saturating_mul(MAX_DOWNLOAD_TIMEOUTS);
+            let max_queued_time = context.timeout.saturating_mul(MAX_QUEUED_TIMEOUTS);
+            let download_deadline = self.asked_at.after(max_download_time);
+            self.queue_deadline = now.after(max_queued_time).min(download_deadline);
         }
+
         Settled::Again(self)
     }
 
     fn refused(mut self, fault: Fault, context: &mut Context, now: Timestamp) -> Settled {
         match fault {
             Fault::NoScript if self.call == Call::Name => {
-                let script = self.script(&context.scripts).map(|script| script.sha1);
-                if self.has_left_text
-                    || script.is_none_or(|script| context.is_first_to_miss(script, self.nonce))
-                {
+                let sha1 = self.script(&context.scripts).map(|script| script.sha1);
+                let must_send_text = self.has_relied_on_other_job
+                    || sha1.is_none_or(|sha1| context.is_first_to_miss(sha1, self.nonce));
+                if must_send_text {
                     self.call = Call::Text;
                 } else {
-                    self.has_left_text = true;
+                    self.has_relied_on_other_job = true;
                 }
                 Settled::Again(self)
             }
@@ -470,7 +516,7 @@ impl PendingCommand {
     #[must_use]
     pub fn fail(mut self, cause: Cause, context: &mut Context, now: Timestamp) -> Settled {
         self.may_have_run = true;
-        self.quiet_at = self.quiet_at.max(self.until);
+        self.quiet_at = self.quiet_at.max(self.attempt_deadline);
         self.fail_unsent(cause, context, now)
     }
 
@@ -484,11 +530,13 @@ impl PendingCommand {
         context.note(cause);
         self.cause = Some(cause);
         self.failures = self.failures.saturating_add(1);
+
         // The response's size may be the cause.
         let is_smaller = self.store_outcome_first_above(MAX_OUTCOME_BYTES);
         if self.failures == 1 && (cause.is_transient() || is_smaller) && now < self.deadline {
             return Settled::Again(self);
         }
+
         self.give_up()
     }
 
@@ -514,11 +562,13 @@ impl PendingCommand {
         let Command::Operation { ticket, operation } = self.command else {
             return Settled::Eviction(None);
         };
+
         let answer = match (self.step, operation) {
             (Step::Download(_), _) => Answer::Claim(Err(StoreError::Interrupted)),
-            (_, Operation::Claim(_)) => {
-                Answer::Claim(self.arrival.map(|arrival| arrival.reply).ok_or(error))
-            }
+            (_, Operation::Claim(_)) => match self.arrival {
+                Some(arrival) => Answer::Claim(Ok(arrival.reply)),
+                None => Answer::Claim(Err(error)),
+            },
             (_, Operation::Write(..) | Operation::Probe(..)) => Answer::Write(Err(error)),
         };
         Settled::Answered(ticket, answer, self.quiet_at)

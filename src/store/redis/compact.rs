@@ -47,12 +47,17 @@ pub fn fields(value: &[u8]) -> Option<Fields> {
         rest,
     } = Head::read(value)?;
     let (response, parts) = rest.split_at_checked(response_bytes)?;
+
     if !parts.is_empty() {
-        (state == b'u').then(|| fields.push(("part:bytes", text(parts.len()))))?;
+        if state != b'u' {
+            return None;
+        }
+        fields.push(("part:bytes", text(parts.len())));
     }
     if matches!(state, b'c' | b'u') {
         fields.push(("response", response.to_vec()));
     }
+
     Some(fields)
 }
 
@@ -67,6 +72,7 @@ pub fn head_fields(prefix: &[u8]) -> Option<Fields> {
     (may_be_whole && has_no_excess).then_some(head.fields)
 }
 
+/// A record up to its response. `rest` is what follows.
 struct Head<'a> {
     fields: Fields,
     state: u8,
@@ -84,6 +90,7 @@ impl<'a> Head<'a> {
             b'f' => "failed",
             _ => return None,
         };
+
         let mut fields = vec![
             ("v", text(2)),
             ("state", text(word)),
@@ -93,36 +100,17 @@ impl<'a> Head<'a> {
             ("attempt", text(u32::from_be_bytes(take(rest)?))),
             ("created", text(f64::from_be_bytes(take(rest)?))),
         ];
+
         let response_bytes = usize::try_from(u32::from_be_bytes(take(rest)?)).ok()?;
         let text_bytes = usize::from(u16::from_be_bytes(take(rest)?));
-        let texts = rest
-            .split_off(..text_bytes)?
-            .split_inclusive(|byte| *byte == 0);
-        let mut is_resolved = false;
-        for (name, ended) in TEXTS.into_iter().zip(texts) {
-            let content = ended.strip_suffix(&[0])?;
-            is_resolved |= name == "resolved_at" && !content.is_empty();
-            // Any other empty text only keeps the place for a later one.
-            let may_be_empty = matches!(name, "rule" | "trace" | "request")
-                || is_resolved && name.starts_with("resolved_");
-            if !content.is_empty() || may_be_empty {
-                fields.push((name, content.to_vec()));
-            }
+        push_texts(&mut fields, rest.split_off(..text_bytes)?)?;
+
+        match state {
+            b'i' => push_progress(&mut fields, "lease_until", rest)?,
+            b'u' => push_progress(&mut fields, "response_until", rest)?,
+            _ => {}
         }
-        if matches!(state, b'i' | b'u') {
-            let deadline = if state == b'i' {
-                "lease_until"
-            } else {
-                "response_until"
-            };
-            fields.push((deadline, text(f64::from_be_bytes(take(rest)?))));
-            let optional = [
-                ("grace_lease", text(f64::from_be_bytes(take(rest)?))),
-                ("grace_until", text(f64::from_be_bytes(take(rest)?))),
-                ("part:total", text(u32::from_be_bytes(take(rest)?))),
-            ];
-            fields.extend(optional.into_iter().filter(|(_, number)| number != b"0"));
-        }
+
         let fits = value.len().saturating_sub(rest.len()) <= HEAD_BYTES;
         fits.then_some(Self {
             fields,
@@ -131,6 +119,40 @@ impl<'a> Head<'a> {
             rest,
         })
     }
+}
+
+/// Appends the [`TEXTS`] that a record has. Returns `None` if one is not terminated.
+fn push_texts(fields: &mut Fields, texts: &[u8]) -> Option<()> {
+    let texts = texts.split_inclusive(|byte| *byte == 0);
+    let mut is_resolved = false;
+
+    for (name, terminated) in TEXTS.into_iter().zip(texts) {
+        let content = terminated.strip_suffix(&[0])?;
+        is_resolved |= name == "resolved_at" && !content.is_empty();
+
+        // Any other empty text only keeps the place for a later one.
+        let may_be_empty = matches!(name, "rule" | "trace" | "request")
+            || (is_resolved && name.starts_with("resolved_"));
+        if !content.is_empty() || may_be_empty {
+            fields.push((name, content.to_vec()));
+        }
+    }
+
+    Some(())
+}
+
+/// Appends the fields of a record whose request or upload is still in progress.
+fn push_progress(fields: &mut Fields, deadline_name: &'static str, rest: &mut &[u8]) -> Option<()> {
+    fields.push((deadline_name, text(f64::from_be_bytes(take(rest)?))));
+
+    let optional = [
+        ("grace_lease", text(f64::from_be_bytes(take(rest)?))),
+        ("grace_until", text(f64::from_be_bytes(take(rest)?))),
+        ("part:total", text(u32::from_be_bytes(take(rest)?))),
+    ];
+    fields.extend(optional.into_iter().filter(|(_, number)| number != b"0"));
+
+    Some(())
 }
 
 fn take<const N: usize>(rest: &mut &[u8]) -> Option<[u8; N]> {

@@ -93,6 +93,7 @@ impl Context {
             .missed
             .get(sha1)
             .is_none_or(|missed| age(nonce) < age(*missed));
+
         if is_first {
             self.missed.insert(sha1, self.last_nonce);
         }

@@ -27,7 +27,7 @@ const KEY: &str = "eviction-check";
 const MAX_NAMES: u32 = 4096;
 /// The delay before retrying an unanswered check.
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
-const MAX_POLICY: usize = 32;
+const MAX_POLICY_BYTES: usize = 32;
 
 /// What to tell the operator of a server with `appendonly no`.
 pub const WITHOUT_AOF: &str = "it has appendonly off, so a crash loses the records since its last snapshot, and their keys run \
@@ -36,14 +36,14 @@ pub const WITHOUT_AOF: &str = "it has appendonly off, so a crash loses the recor
 /// What Redis does when its memory is full.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Eviction {
-    /// It drops keys.
+    /// Redis drops keys.
     Drops {
         /// `maxmemory-policy`.
         policy: String,
         /// `maxmemory`, which is not 0.
         maxmemory: u64,
     },
-    /// It drops nothing: the policy is `noeviction`, or memory has no bound.
+    /// Redis drops nothing: the policy is `noeviction`, or memory has no bound.
     Keeps,
     /// Redis doesn't report its policy.
     Unknown,
@@ -53,19 +53,27 @@ impl Eviction {
     /// Reads `maxmemory` and `maxmemory_policy` of `INFO`.
     #[must_use]
     pub fn of(maxmemory: &[u8], policy: &[u8]) -> Self {
-        let number = |text: &[u8]| std::str::from_utf8(text).ok()?.parse::<u64>().ok();
-        let is_word = |byte: &u8| byte.is_ascii_lowercase() || *byte == b'-';
-        match (number(maxmemory), policy) {
-            (Some(0), _) | (Some(_), b"noeviction") => Self::Keeps,
-            (Some(maxmemory), policy)
-                if (1..=MAX_POLICY).contains(&policy.len()) && policy.iter().all(is_word) =>
-            {
-                Self::Drops {
-                    policy: String::from_utf8_lossy(policy).into_owned(),
-                    maxmemory,
-                }
-            }
-            (_, _) => Self::Unknown,
+        let maxmemory = std::str::from_utf8(maxmemory)
+            .ok()
+            .and_then(|text| text.parse::<u64>().ok());
+        let Some(maxmemory) = maxmemory else {
+            return Self::Unknown;
+        };
+        if maxmemory == 0 || policy == b"noeviction" {
+            return Self::Keeps;
+        }
+
+        let is_policy_name = (1..=MAX_POLICY_BYTES).contains(&policy.len())
+            && policy
+                .iter()
+                .all(|byte| byte.is_ascii_lowercase() || *byte == b'-');
+        if !is_policy_name {
+            return Self::Unknown;
+        }
+
+        Self::Drops {
+            policy: String::from_utf8_lossy(policy).into_owned(),
+            maxmemory,
         }
     }
 }
@@ -92,9 +100,9 @@ impl fmt::Display for Eviction {
 pub struct Report {
     pub eviction: Eviction,
     pub is_cluster: bool,
-    /// Its scripts write without the replicas that `min-replicas-to-write` demands.
+    /// The server's scripts write without the replicas that `min-replicas-to-write` demands.
     pub ignores_min_replicas: bool,
-    /// It says that it has no append-only file.
+    /// The server says that it has no append-only file.
     pub is_without_aof: bool,
 }
 
@@ -136,7 +144,8 @@ impl EvictionWatch {
     pub fn begin_now(&mut self, now: Timestamp) -> bool {
         let is_idle = self.asking.is_none();
         if is_idle {
-            (self.next, self.asking) = (now.after(self.pause), Some(0));
+            self.next = now.after(self.pause);
+            self.asking = Some(0);
         }
         is_idle
     }
@@ -150,21 +159,41 @@ impl EvictionWatch {
     /// Records a server's report, and returns the worst result of all servers if it changed. An initial `Keeps` is not a change.
     pub fn on_answer(&mut self, report: Option<Report>, now: Timestamp) -> Option<Eviction> {
         let range = self.asking?;
+
         match report {
             Some(report) => {
                 self.is_cluster = report.is_cluster;
-                self.by_range.retain(|_, _| report.is_cluster);
+                if !report.is_cluster {
+                    self.by_range.clear();
+                }
                 self.by_range.insert(range, report);
             }
             None => self.next = now.after(self.pause.min(RETRY_PAUSE)),
         }
-        self.asking = Some(range + 1).filter(|next| self.is_cluster && *next < RANGES);
+
+        let next_range = range + 1;
+        self.asking = (self.is_cluster && next_range < RANGES).then_some(next_range);
         self.is_without_aof = self.by_range.values().any(|report| report.is_without_aof);
-        let found = || self.by_range.values().map(|report| &report.eviction);
-        let drops = found().find(|found| matches!(found, Eviction::Drops { .. }));
-        let unknown = || found().find(|found| **found == Eviction::Unknown);
-        let worst = drops.or_else(unknown).unwrap_or(&Eviction::Keeps);
-        (std::mem::replace(&mut self.worst, worst.clone()) != *worst).then(|| worst.clone())
+
+        let worst = self.worst_reported();
+        if *worst == self.worst {
+            return None;
+        }
+        self.worst = worst.clone();
+        Some(self.worst.clone())
+    }
+
+    /// The first policy that drops keys, or else `Unknown` if a server doesn't report its own.
+    fn worst_reported(&self) -> &Eviction {
+        let mut worst = &Eviction::Keeps;
+        for report in self.by_range.values() {
+            match report.eviction {
+                Eviction::Drops { .. } => return &report.eviction,
+                Eviction::Unknown => worst = &report.eviction,
+                Eviction::Keeps => {}
+            }
+        }
+        worst
     }
 
     /// Whether a server is known to evict.
@@ -173,7 +202,7 @@ impl EvictionWatch {
         matches!(self.worst, Eviction::Drops { .. })
     }
 
-    /// Whether none is, but a server doesn't tell.
+    /// Whether no server is known to evict, but one doesn't report its policy.
     #[must_use]
     pub const fn is_eviction_unknown(&self) -> bool {
         matches!(self.worst, Eviction::Unknown)
@@ -227,6 +256,7 @@ pub fn read(words: &[Value<'_>]) -> Option<Report> {
         [Value::Bulk(b"memory" | b"unknown"), ..] => (Eviction::Unknown, [].as_slice()),
         _ => return None,
     };
+
     let is_too_old = |version| std::str::from_utf8(version).is_ok_and(ignores_min_replicas);
     Some(Report {
         eviction,

@@ -18,24 +18,25 @@ impl Fault {
     #[must_use]
     pub fn of_error(error: &[u8]) -> Self {
         // Redis 6 prefixes the error of a command in a script with its own text.
-        let says = |word: &[u8]| error.windows(word.len()).any(|window| window == word);
+        let contains = |word: &[u8]| error.windows(word.len()).any(|window| window == word);
+
         if error.starts_with(b"NOSCRIPT") {
             Self::NoScript
         } else if error.starts_with(UNKNOWN_SCRIPT.as_bytes()) {
             Self::Unavailable(Cause::UnknownScript)
         } else if error.starts_with(WRONG_PREFIX.as_bytes()) {
             Self::Unavailable(Cause::WrongPrefix)
-        } else if says(b"WRONGTYPE") {
+        } else if contains(b"WRONGTYPE") {
             Self::Unreadable
         } else {
-            let known = WORDS.iter().find(|(word, _)| says(word));
+            let known = KNOWN_ERRORS.iter().find(|(word, _)| contains(word));
             Self::Unavailable(known.map_or(Cause::OtherError, |(_, cause)| *cause))
         }
     }
 }
 
 /// Substrings that identify errors of Redis and Envoy's `redis_proxy`.
-const WORDS: &[(&[u8], Cause)] = &[
+const KNOWN_ERRORS: &[(&[u8], Cause)] = &[
     (b"OOM ", Cause::OutOfMemory),
     (b"READONLY", Cause::ReadOnly),
     (b"MISCONF", Cause::Misconfigured),

@@ -37,42 +37,10 @@ pub const fn reads(dialect: Dialect, status: u16) -> bool {
 /// Encodes a command as a callout.
 #[must_use]
 pub fn encode(dialect: Dialect, argv: &[Cow<'_, [u8]>]) -> Encoded {
-    let mut body = Vec::new();
-    let mut path = "/".to_owned();
-    let headers: &[_] = match dialect {
-        Dialect::Webdis => {
-            let mut line = String::new();
-            argv.iter().for_each(|word| push_segment(&mut line, word));
-            body.extend_from_slice(line.trim_start_matches('/').as_bytes());
-            body.extend_from_slice(b".raw");
-            &[]
-        }
-        Dialect::UpstashResp2 | Dialect::UpstashBase64 => {
-            match argv.split_last() {
-                // JSON can't carry binary data.
-                Some((last, words)) if std::str::from_utf8(last).is_err() => {
-                    path.clear();
-                    words.iter().for_each(|word| push_segment(&mut path, word));
-                    body.extend_from_slice(last);
-                }
-                Some(_) | None => {
-                    path.push_str("pipeline");
-                    push_json(&mut body, argv);
-                }
-            }
-            // Without `content-type`, serverless-redis-http refuses every claim. With it, it would take claims but no response, which
-            // needs a command in the path, and each request would run again after its lease.
-            if matches!(dialect, Dialect::UpstashResp2) {
-                &[("upstash-response-format", "resp2")]
-            } else {
-                &[("upstash-encoding", "base64")]
-            }
-        }
-    };
-    Encoded {
-        path,
-        headers,
-        body,
+    match dialect {
+        Dialect::Webdis => encode_for_webdis(argv),
+        Dialect::UpstashResp2 => encode_for_upstash(argv, &[("upstash-response-format", "resp2")]),
+        Dialect::UpstashBase64 => encode_for_upstash(argv, &[("upstash-encoding", "base64")]),
     }
 }
 
@@ -84,9 +52,55 @@ pub fn answer(dialect: Dialect, answer: &[u8]) -> Option<Cow<'_, [u8]>> {
         Dialect::Webdis => Cow::Borrowed(answer),
         Dialect::UpstashResp2 => Cow::Borrowed(without_frame(answer).unwrap_or(answer)),
     };
-    decode(&value)
-        .is_ok_and(|(_, rest)| rest.is_empty())
-        .then_some(value)
+
+    let is_one_value = decode(&value).is_ok_and(|(_, rest)| rest.is_empty());
+    is_one_value.then_some(value)
+}
+
+fn encode_for_webdis(argv: &[Cow<'_, [u8]>]) -> Encoded {
+    let mut line = String::new();
+    for word in argv {
+        push_segment(&mut line, word);
+    }
+
+    let mut body = Vec::new();
+    body.extend_from_slice(line.trim_start_matches('/').as_bytes());
+    body.extend_from_slice(b".raw");
+
+    Encoded {
+        path: "/".to_owned(),
+        headers: &[],
+        body,
+    }
+}
+
+/// The `headers` have no `content-type`, so serverless-redis-http refuses every claim. With it, it would take claims but no response,
+/// which needs a command in the path, and each request would run again after its lease.
+fn encode_for_upstash(
+    argv: &[Cow<'_, [u8]>],
+    headers: &'static [(&'static str, &'static str)],
+) -> Encoded {
+    let mut path = String::new();
+    let mut body = Vec::new();
+
+    // JSON can't carry binary data.
+    if let Some((last, words)) = argv.split_last()
+        && std::str::from_utf8(last).is_err()
+    {
+        for word in words {
+            push_segment(&mut path, word);
+        }
+        body.extend_from_slice(last);
+    } else {
+        path.push_str("/pipeline");
+        push_json(&mut body, argv);
+    }
+
+    Encoded {
+        path,
+        headers,
+        body,
+    }
 }
 
 fn push_segment(path: &mut String, word: &[u8]) {
@@ -112,19 +126,18 @@ fn without_frame(answer: &[u8]) -> Option<&[u8]> {
 
 /// Converts a JSON result or error to RESP.
 fn from_json(answer: &[u8]) -> Option<Vec<u8>> {
+    let json = Json::parse(answer).ok()?;
+    let result = if let Json::List(items) = &json {
+        let [item] = items.as_slice() else {
+            return None;
+        };
+        item
+    } else {
+        &json
+    };
+
     let mut out = Vec::new();
-    match Json::parse(answer).ok()? {
-        Json::List(items) => match items.as_slice() {
-            [item] => push_result(&mut out, item)?,
-            _ => return None,
-        },
-        one @ (Json::Null
-        | Json::Bool(_)
-        | Json::Integer(_)
-        | Json::Float(_)
-        | Json::Text(_)
-        | Json::Object(_)) => push_result(&mut out, &one)?,
-    }
+    push_result(&mut out, result)?;
     Some(out)
 }
 
@@ -135,6 +148,7 @@ fn push_result(out: &mut Vec<u8>, item: &Json) -> Option<()> {
     let [(name, value)] = members.as_slice() else {
         return None;
     };
+
     match (name.as_str(), value) {
         ("error", Json::Text(text)) => {
             out.push(b'-');

@@ -23,7 +23,7 @@ pub enum Operation {
 }
 
 /// The longest TTL that is sent to Redis. One that overflows its clock would leave the record without an expiry.
-const LONGEST: Duration = Duration::from_secs(100 * 366 * 24 * 3_600);
+const MAX_TTL: Duration = Duration::from_secs(100 * 366 * 24 * 3_600);
 
 impl Operation {
     /// Builds the single-key command. Its reply starts with `nonce`. It has no effect after `not_after` (milliseconds on Redis's
@@ -52,6 +52,7 @@ impl Operation {
         not_after: u64,
     ) -> Vec<Cow<'a, [u8]>> {
         let (command, script) = script.called(call);
+
         let mut argv = Vec::with_capacity(20);
         argv.extend([
             text(command),
@@ -145,6 +146,7 @@ fn push_claim<'a>(argv: &mut Vec<Cow<'a, [u8]>>, claim: &'a Claim) {
         millis(terms.record_ttl.max(terms.lock_ttl)),
         text(on_abandoned),
     ]);
+
     let Provenance {
         rule,
         trace,
@@ -181,11 +183,9 @@ fn push_write<'a>(argv: &mut Vec<Cow<'a, [u8]>>, claim: &ClaimRef, write: &'a Wr
                 text(reason.as_str()),
                 decimal(reason.status()),
             ]);
-            argv.extend(
-                error
-                    .as_deref()
-                    .map(|error| Cow::Borrowed(error.as_bytes())),
-            );
+            if let Some(error) = error {
+                argv.push(Cow::Borrowed(error.as_bytes()));
+            }
         }
         Write::Release => argv.push(owned(hex(claim.owner.bytes()))),
     }
@@ -209,7 +209,7 @@ fn owned(text: String) -> Cow<'static, [u8]> {
 }
 
 pub(super) fn millis(duration: Duration) -> Cow<'static, [u8]> {
-    decimal(duration.min(LONGEST).as_millis() as u64)
+    decimal(duration.min(MAX_TTL).as_millis() as u64)
 }
 
 pub(super) fn decimal(number: impl Into<u64>) -> Cow<'static, [u8]> {
@@ -225,11 +225,8 @@ pub fn read_claim(words: &[Value<'_>]) -> Result<ClaimReply, Fault> {
     let [Value::Bulk(word), rest @ ..] = words else {
         return Err(unexpected());
     };
-    let request = |value: Option<&Value<'_>>| match value {
-        Some(Value::Bulk(id)) => identifier(Some(id)),
-        Some(_) | None => String::new(),
-    };
     let duration = |value: &Value<'_>| value.number().map(Duration::from_millis);
+
     Ok(match (*word, rest) {
         (b"claimed", [attempt]) => {
             let attempt = attempt
@@ -250,7 +247,7 @@ pub fn read_claim(words: &[Value<'_>]) -> Result<ClaimReply, Fault> {
         (b"abandoned", [Value::Bulk(hex), optional @ ..]) if optional.len() <= 1 => {
             ClaimReply::Abandoned {
                 fingerprint: fingerprint(hex)?,
-                request: request(optional.first()),
+                request: request_id(optional.first()),
             }
         }
         (b"completed", [Value::Bulk(hex), Value::Bulk(response)]) => ClaimReply::Completed {
@@ -258,21 +255,35 @@ pub fn read_claim(words: &[Value<'_>]) -> Result<ClaimReply, Fault> {
             response: response.to_vec(),
         },
         (b"failed", [Value::Bulk(hex), Value::Bulk(word), optional @ ..]) => {
-            let status = optional
-                .first()
-                .and_then(|status| u16::try_from(status.number()?).ok());
-            let mut reasons = status.map(Reason::Status).into_iter().chain(Reason::ALL);
-            let reason = reasons.find(|reason| reason.as_str().as_bytes() == *word);
             ClaimReply::Failed {
                 fingerprint: fingerprint(hex)?,
                 // A newer version may have written this reason.
-                reason: reason.ok_or(Fault::Unreadable)?,
-                request: request(optional.get(1)),
+                reason: reason_of(word, optional.first()).ok_or(Fault::Unreadable)?,
+                request: request_id(optional.get(1)),
             }
         }
         (b"unreadable", []) => return Err(Fault::Unreadable),
         _ => return Err(unexpected()),
     })
+}
+
+/// Returns the id of the request that ran, or an empty text if the record has none.
+fn request_id(value: Option<&Value<'_>>) -> String {
+    match value {
+        Some(Value::Bulk(id)) => identifier(Some(id)),
+        Some(_) | None => String::new(),
+    }
+}
+
+/// Finds the reason that a failed record's word and status stand for.
+fn reason_of(word: &[u8], status: Option<&Value<'_>>) -> Option<Reason> {
+    let is_named = |reason: &Reason| reason.as_str().as_bytes() == word;
+
+    let status = status.and_then(|status| u16::try_from(status.number()?).ok());
+    status
+        .map(Reason::Status)
+        .filter(is_named)
+        .or_else(|| Reason::ALL.into_iter().find(is_named))
 }
 
 /// Reads the reply to a fenced operation, as [`read_claim`] does.

@@ -14,14 +14,14 @@ use super::transfer::MAX_RESPONSE_BYTES;
 use crate::clock::Timestamp;
 
 /// The size of a typical command.
-const USUAL_MESSAGE: usize = 1024;
+const USUAL_COMMAND_BYTES: usize = 1024;
 
 /// The operations on one stream.
 #[derive(Debug, Default)]
 pub struct Pipeline {
     waiting: Scheduler,
-    /// In send order.
-    out: VecDeque<Attempt>,
+    /// The attempts that await their replies, in the order in which they were sent.
+    sent: VecDeque<Attempt>,
     /// An incomplete reply.
     partial: Vec<u8>,
     /// At the last tick a reply was overdue.
@@ -41,22 +41,22 @@ impl Pipeline {
     /// Whether a command that was sent has no reply yet.
     #[must_use]
     pub fn awaits_reply(&self) -> bool {
-        !self.out.is_empty()
+        !self.sent.is_empty()
     }
 
     /// Whether no operation is pending.
     #[must_use]
     pub fn is_idle(&self) -> bool {
-        self.waiting.is_empty() && self.out.is_empty()
+        self.waiting.is_empty() && self.sent.is_empty()
     }
 
     /// Encodes the sendable jobs as one message, which may be empty.
     pub fn next_message(&mut self, context: &mut Context, now: Timestamp) -> Vec<u8> {
         let mut message = Vec::new();
         while let Some(mut attempt) = self.waiting.pop(context, now) {
-            message.reserve(USUAL_MESSAGE);
+            message.reserve(USUAL_COMMAND_BYTES);
             attempt.job.encode(&mut message, context, now);
-            self.out.push_back(attempt);
+            self.sent.push_back(attempt);
         }
         message
     }
@@ -78,6 +78,7 @@ impl Pipeline {
             whole.extend_from_slice(&data);
             whole
         };
+
         let mut rest = data.as_slice();
         while !rest.is_empty() {
             let (reply, after) = match decode(rest) {
@@ -85,21 +86,24 @@ impl Pipeline {
                 Err(DecodeError::Incomplete) => break,
                 Err(DecodeError::Malformed) => return false,
             };
-            let Some(attempt) = self.out.pop_front() else {
+
+            let Some(attempt) = self.sent.pop_front() else {
                 return false;
             };
             match self.waiting.on_reply(attempt, &reply, context, now) {
                 Ok(done) => settled.extend(done),
                 Err(attempt) => {
-                    self.out.push_front(attempt);
+                    self.sent.push_front(attempt);
                     return false;
                 }
             }
             rest = after;
         }
-        if !rest.is_empty() && (self.out.is_empty() || rest.len() > MAX_RESPONSE_BYTES) {
+
+        if !rest.is_empty() && (self.sent.is_empty() || rest.len() > MAX_RESPONSE_BYTES) {
             return false;
         }
+
         let read = data.len().saturating_sub(rest.len());
         self.partial = data;
         self.partial.drain(..read);
@@ -116,7 +120,8 @@ impl Pipeline {
     ) {
         self.partial.clear();
         self.was_overdue = false;
-        for attempt in std::mem::take(&mut self.out) {
+
+        for attempt in std::mem::take(&mut self.sent) {
             settled.extend(self.waiting.on_lost(attempt, cause, context, now));
         }
     }
@@ -130,8 +135,9 @@ impl Pipeline {
         settled: &mut Vec<Settled>,
     ) -> bool {
         self.waiting.expire(context, now, settled);
+
         // Wait one more tick: after a long iteration of the event loop, a tick may precede replies that have already arrived.
-        let is_overdue = self.out.iter().any(|attempt| attempt.job.is_overdue(now));
+        let is_overdue = self.sent.iter().any(|attempt| attempt.job.is_overdue(now));
         let was_overdue = std::mem::replace(&mut self.was_overdue, is_overdue);
         !(is_overdue && was_overdue)
     }

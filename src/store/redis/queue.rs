@@ -6,10 +6,24 @@ use std::ops::Bound::{Excluded, Unbounded};
 use super::command::PendingCommand;
 
 /// The most jobs that one call of [`FairQueue::sweep`] looks at.
-const MAX_SWEPT: usize = 1024;
+const MAX_SWEPT_JOBS: usize = 1024;
 
-/// A job's group, and its number.
-type Position = (u64, u64);
+/// Orders the jobs by their groups, and then by their numbers.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Position {
+    group: u64,
+    number: u64,
+}
+
+impl Position {
+    /// The position after all jobs of a group.
+    const fn end_of(group: u64) -> Self {
+        Self {
+            group,
+            number: u64::MAX,
+        }
+    }
+}
 
 #[derive(Debug, Default)]
 pub struct FairQueue {
@@ -23,25 +37,34 @@ pub struct FairQueue {
 impl FairQueue {
     /// A job keeps its number through all its steps, so a caller's oldest transfer ends first.
     pub fn push(&mut self, group: u64, job: PendingCommand) {
-        self.jobs.insert((group, job.number), job);
+        let position = Position {
+            group,
+            number: job.number,
+        };
+        self.jobs.insert(position, job);
     }
 
     /// Takes the oldest job of the next group.
     pub fn pop(&mut self) -> Option<PendingCommand> {
-        let mut later = self
-            .jobs
-            .range((Excluded((self.served, u64::MAX)), Unbounded));
-        let position = *later.next().or_else(|| self.jobs.first_key_value())?.0;
-        self.served = position.0;
+        let later_groups = (Excluded(Position::end_of(self.served)), Unbounded);
+        let next = self.jobs.range(later_groups).next();
+        let (&position, _) = next.or_else(|| self.jobs.first_key_value())?;
+
+        self.served = position.group;
         self.jobs.remove(&position)
     }
 
     /// Removes the jobs for which `has_expired` holds. In a long queue, the next call goes on where this one ends.
     pub fn sweep(&mut self, has_expired: impl Fn(&PendingCommand) -> bool) -> Vec<PendingCommand> {
-        let rest = self.jobs.range(self.swept..);
-        let end = rest.map(|(position, _)| *position).nth(MAX_SWEPT);
-        let start = std::mem::replace(&mut self.swept, end.unwrap_or_default());
-        let range = start..end.unwrap_or((u64::MAX, u64::MAX));
+        let start = self.swept;
+        let end = self
+            .jobs
+            .range(start..)
+            .map(|(position, _)| *position)
+            .nth(MAX_SWEPT_JOBS);
+        self.swept = end.unwrap_or_default();
+
+        let range = start..end.unwrap_or(Position::end_of(u64::MAX));
         self.jobs
             .extract_if(range, |_, job| has_expired(job))
             .map(|(_, job)| job)

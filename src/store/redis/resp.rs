@@ -102,6 +102,7 @@ struct Decoder<'a> {
 impl<'a> Decoder<'a> {
     fn value(&mut self, depth: u8) -> Result<Value<'a>, DecodeError> {
         self.values = self.values.checked_sub(1).ok_or(DecodeError::Malformed)?;
+
         let (kind, rest) = self.rest.split_first().ok_or(DecodeError::Incomplete)?;
         self.rest = rest;
         match kind {
@@ -118,6 +119,7 @@ impl<'a> Decoder<'a> {
         let Some(length) = self.length()? else {
             return Ok(Value::Null);
         };
+
         let (bulk, rest) = self
             .rest
             .split_at_checked(length)
@@ -134,11 +136,13 @@ impl<'a> Decoder<'a> {
         let Some(length) = self.length()? else {
             return Ok(Value::Null);
         };
+
         // Check the length before allocating.
         if length > self.values {
             return Err(DecodeError::Malformed);
         }
         let depth = depth.checked_sub(1).ok_or(DecodeError::Malformed)?;
+
         (0..length)
             .map(|_| self.value(depth))
             .collect::<Result<_, _>>()
@@ -156,16 +160,18 @@ impl<'a> Decoder<'a> {
     }
 
     fn number(&mut self) -> Result<i64, DecodeError> {
-        let near = self.rest.get(..MAX_DIGITS + 2).unwrap_or(self.rest);
-        let Some(end) = near.iter().position(|byte| *byte == b'\r') else {
-            let is_cut = near.len() == self.rest.len() && near.iter().all(is_of_number);
-            return Err(if is_cut {
+        let prefix = self.rest.get(..MAX_DIGITS + 2).unwrap_or(self.rest);
+        let Some(end) = prefix.iter().position(|byte| *byte == b'\r') else {
+            let is_truncated =
+                prefix.len() == self.rest.len() && prefix.iter().all(is_digit_or_sign);
+            return Err(if is_truncated {
                 DecodeError::Incomplete
             } else {
                 DecodeError::Malformed
             });
         };
-        let digits = near.get(..end).unwrap_or_default();
+
+        let digits = prefix.get(..end).unwrap_or_default();
         let number = match digits {
             [b'-', digits @ ..] => {
                 parse_decimal(digits).and_then(|number| 0_i64.checked_sub_unsigned(number))
@@ -173,6 +179,7 @@ impl<'a> Decoder<'a> {
             digits => parse_decimal(digits).and_then(|number| number.try_into().ok()),
         };
         let number = number.ok_or(DecodeError::Malformed)?;
+
         self.line()?;
         Ok(number)
     }
@@ -187,6 +194,7 @@ impl<'a> Decoder<'a> {
             .rest
             .split_at_checked(end)
             .ok_or(DecodeError::Incomplete)?;
+
         self.rest = match rest {
             [b'\r', b'\n', rest @ ..] => rest,
             [b'\r'] => return Err(DecodeError::Incomplete),
@@ -196,7 +204,7 @@ impl<'a> Decoder<'a> {
     }
 }
 
-const fn is_of_number(byte: &u8) -> bool {
+const fn is_digit_or_sign(byte: &u8) -> bool {
     byte.is_ascii_digit() || *byte == b'-'
 }
 

@@ -1,4 +1,4 @@
-//! Decides which job is sent next on one way to Redis, and how much of a response it carries.
+//! Decides which job is sent next on one path to Redis, and how much of a response it carries.
 
 use super::command::{PendingCommand, Settled};
 use super::context::Context;
@@ -10,7 +10,7 @@ use super::window::{ByClass, Charge, Class, Window};
 use crate::clock::Timestamp;
 
 /// A response of this size is written at once, however many writes wait. A second command would cost about as much.
-const SMALL_RESPONSE: usize = 1024;
+const SMALL_RESPONSE_BYTES: usize = 1024;
 /// The most expired jobs that wait for the next tick. Until then, no further job is taken from a queue.
 const MAX_EXPIRED: usize = 1024;
 /// The most jobs that one call finds to be for a failing range.
@@ -25,7 +25,7 @@ pub struct Attempt {
     charge: Charge,
 }
 
-/// The waiting jobs of one way, and its window.
+/// The waiting jobs of one path, and its window.
 #[derive(Debug, Default)]
 pub struct Scheduler {
     queues: ByClass<FairQueue>,
@@ -34,7 +34,7 @@ pub struct Scheduler {
     expired: Vec<PendingCommand>,
     window: Window,
     last_number: u64,
-    /// When Redis last answered on this way.
+    /// When Redis last answered on this path.
     replied_at: Timestamp,
     ticked_at: Option<Timestamp>,
     /// When the worker was last too busy to read replies in time. The silence before that is not that of Redis.
@@ -57,9 +57,9 @@ impl Ranges {
         self.0 >> range_of_slot(slot) & 1 == 1
     }
 
-    const fn set(&mut self, slot: u16, is_member: bool) {
+    const fn set(&mut self, slot: u16, is_included: bool) {
         let bit = 1 << range_of_slot(slot);
-        self.0 = if is_member {
+        self.0 = if is_included {
             self.0 | bit
         } else {
             self.0 & !bit
@@ -93,6 +93,7 @@ impl Scheduler {
             self.last_number += 1;
             job.number = self.last_number;
         }
+
         if job.needs_memory() {
             self.downloads.push(job.caller().number(), job);
         } else if self.failing_ranges.has(job.slot()) {
@@ -102,9 +103,8 @@ impl Scheduler {
             } else {
                 Class::Suspect
             };
-            self.queues
-                .get_mut(class)
-                .push(range_of_slot(job.slot()) as u64, job);
+            let range = range_of_slot(job.slot()) as u64;
+            self.queues.get_mut(class).push(range, job);
         } else {
             self.queues
                 .get_mut(job.class())
@@ -127,8 +127,10 @@ impl Scheduler {
         if context.inflatable_bytes == 0 {
             return None;
         }
+
         self.admit_downloads(context);
         self.window.age(now);
+
         let mut demoted = 0;
         for class in Class::ALL {
             while self.expired.len() < MAX_EXPIRED
@@ -145,31 +147,39 @@ impl Scheduler {
                     continue;
                 }
                 job.end_wait(replied_at, context);
+
                 if is_failing && !class.is_suspect() {
                     self.push(job);
                     demoted += 1;
                     continue;
                 }
+
                 // An attempt that is overdue early ends a connection that works, and with it the attempts of others.
                 if is_failing && self.is_connected {
                     job.allow_whole_attempt(context, now);
                 }
-                let room = match job.class() {
-                    // Under a backlog, every outcome goes before any large response.
-                    Class::Write | Class::SuspectWrite | Class::Suspect => (self.window.free()
-                        / (1 + self.queues.get(class).len()))
-                    .max(SMALL_RESPONSE),
-                    Class::Claim => self.window.offer(),
-                    Class::Download | Class::Upload => self.window.part(),
-                };
+
+                let room = self.room_for(&job, class);
                 let (bytes, offered) = job.fit(room, context);
-                return Some(Attempt {
-                    job,
-                    charge: self.window.charge(class, bytes, offered, now),
-                });
+                let charge = self.window.charge(class, bytes, offered, now);
+                return Some(Attempt { job, charge });
             }
         }
+
         None
+    }
+
+    /// The most bytes of a response that a job from the queue of `class` may carry.
+    fn room_for(&self, job: &PendingCommand, class: Class) -> usize {
+        match job.class() {
+            Class::Write | Class::SuspectWrite | Class::Suspect => {
+                // Under a backlog, every outcome goes before any large response.
+                let jobs = 1 + self.queues.get(class).len();
+                (self.window.free() / jobs).max(SMALL_RESPONSE_BYTES)
+            }
+            Class::Claim => self.window.offer(),
+            Class::Download | Class::Upload => self.window.part(),
+        }
     }
 
     const fn silence(&self, replied_at: Timestamp) -> Silence {
@@ -211,6 +221,7 @@ impl Scheduler {
             Settled::Strayed(job) => return Err(Attempt { job, charge }),
             settled @ (Settled::Answered(..) | Settled::Eviction(_) | Settled::Again(_)) => settled,
         };
+
         // `redis_proxy` makes errors of its own, so most errors don't even prove that Redis is there.
         self.is_failing = matches!(reply, Value::Error(error) if !error.starts_with(b"NOSCRIPT"));
         self.failing_ranges.set(slot, self.is_failing);
@@ -218,14 +229,15 @@ impl Scheduler {
         if !self.is_failing {
             self.replied_at = now;
         }
+
+        let timeout = context.attempt_timeout();
         if let Value::Error(_) = reply {
-            self.window
-                .on_error(&charge, context.attempt_timeout(), now);
+            self.window.on_error(&charge, timeout, now);
         } else {
-            self.window
-                .on_delivered(&charge, context.attempt_timeout(), now);
+            self.window.on_delivered(&charge, timeout, now);
         }
-        Ok(self.go_on(settled))
+
+        Ok(self.requeue_or_finish(settled))
     }
 
     /// Handles an attempt without a reply, which may have run. Returns `None` if the job goes on.
@@ -236,10 +248,12 @@ impl Scheduler {
         context: &mut Context,
         now: Timestamp,
     ) -> Option<Settled> {
-        (self.is_failing, self.is_connected) = (true, false);
+        self.is_failing = true;
+        self.is_connected = false;
         self.failing_ranges.set(attempt.job.slot(), true);
         self.window.on_lost(&attempt.charge);
-        self.go_on(attempt.job.fail(cause, context, now))
+
+        self.requeue_or_finish(attempt.job.fail(cause, context, now))
     }
 
     /// Handles an attempt that never left this process. Returns `None` if the job goes on.
@@ -249,9 +263,11 @@ impl Scheduler {
         context: &mut Context,
         now: Timestamp,
     ) -> Option<Settled> {
-        (self.is_failing, self.is_connected) = (true, false);
+        self.is_failing = true;
+        self.is_connected = false;
         self.window.refund(&attempt.charge);
-        self.go_on(attempt.job.fail_unsent(Cause::NoAnswer, context, now))
+
+        self.requeue_or_finish(attempt.job.fail_unsent(Cause::NoAnswer, context, now))
     }
 
     /// Ends a job whose attempt the host refused to send.
@@ -260,7 +276,7 @@ impl Scheduler {
         attempt.job.give_up()
     }
 
-    fn go_on(&mut self, settled: Settled) -> Option<Settled> {
+    fn requeue_or_finish(&mut self, settled: Settled) -> Option<Settled> {
         let Settled::Again(job) = settled else {
             return Some(settled);
         };
@@ -271,24 +287,28 @@ impl Scheduler {
     /// Ends the waiting jobs that have timed out.
     pub fn expire(&mut self, context: &Context, now: Timestamp, settled: &mut Vec<Settled>) {
         settled.extend(self.expired.drain(..).map(PendingCommand::give_up));
-        // After a long iteration of the event loop, a tick may precede replies that have already arrived.
-        let awaits_reply = !self.is_failing && self.window.bytes_in_flight() > 0;
-        if self
-            .ticked_at
-            .replace(now)
-            .is_some_and(|before| now.since(before) > context.attempt_timeout())
+
+        if let Some(previous_tick) = self.ticked_at
+            && now.since(previous_tick) > context.attempt_timeout()
         {
             self.busy_at = now;
         }
+        self.ticked_at = Some(now);
+
+        // After a long iteration of the event loop, a tick may precede replies that have already arrived.
+        let awaits_reply = !self.is_failing && self.window.bytes_in_flight() > 0;
         let silence = self.silence(if awaits_reply { now } else { self.replied_at });
-        let mut sweep = |queue: &mut FairQueue, is_suspect: bool| {
-            let expired = queue
-                .sweep(|job| job.has_expired(silence.since_for(job, is_suspect), context, now));
-            settled.extend(expired.into_iter().map(PendingCommand::give_up));
+        let has_expired = |job: &PendingCommand, is_suspect| {
+            job.has_expired(silence.since_for(job, is_suspect), context, now)
         };
-        Class::ALL
-            .into_iter()
-            .for_each(|class| sweep(self.queues.get_mut(class), class.is_suspect()));
-        sweep(&mut self.downloads, false);
+
+        for class in Class::ALL {
+            let queue = self.queues.get_mut(class);
+            let expired = queue.sweep(|job| has_expired(job, class.is_suspect()));
+            settled.extend(expired.into_iter().map(PendingCommand::give_up));
+        }
+
+        let expired = self.downloads.sweep(|job| has_expired(job, false));
+        settled.extend(expired.into_iter().map(PendingCommand::give_up));
     }
 }

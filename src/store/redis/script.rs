@@ -19,7 +19,7 @@ pub const RECORD_LUA: &str = concat!(
 /// A script's source and digest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Script {
-    /// Its text, for EVAL.
+    /// The script's text, for EVAL.
     pub source: &'static str,
     /// SHA-1 of the text in hexadecimal, for EVALSHA. A wrong one costs an EVAL each time, and nothing else.
     pub sha1: &'static str,

@@ -46,11 +46,11 @@ pub struct Upload<'a> {
 impl<'a> Upload<'a> {
     /// Appends the arguments that store the outcome. Retries wait for the response for at least `wait`.
     pub fn push_outcome(&self, argv: &mut Vec<Cow<'a, [u8]>>, wait: Duration) {
-        let tombstone =
-            tombstone_of(self.response).filter(|tombstone| tombstone.len() <= MAX_OUTCOME_BYTES);
-        let tombstone = tombstone
+        let tombstone = tombstone_of(self.response)
+            .filter(|tombstone| tombstone.len() <= MAX_OUTCOME_BYTES)
             .or_else(|| status_of(self.response))
             .unwrap_or_default();
+
         self.push_common(argv);
         argv.extend([text("outcome"), millis(wait), Cow::Owned(tombstone)]);
     }
@@ -96,8 +96,10 @@ impl<'a> Upload<'a> {
 pub struct Arrival {
     /// The result if the claim goes no further. A store error could let the request run unprotected.
     pub reply: ClaimReply,
+    /// The bytes of the response that Redis had at the last claim.
     received: u64,
     claims: u8,
+    /// The claims that found no new part.
     stalls: u8,
 }
 
@@ -111,13 +113,18 @@ impl Arrival {
             return None;
         };
         let received = received.number()?;
-        let (claims, stalls) = before.map_or((1, 0), |before| {
-            (
-                before.claims + 1,
-                before.stalls + u8::from(before.received == received),
-            )
-        });
-        (claims < Self::MAX_CLAIMS && stalls < Self::MAX_STALLS).then(|| Self {
+
+        let mut claims = 1;
+        let mut stalls = 0;
+        if let Some(before) = before {
+            claims = before.claims + 1;
+            stalls = before.stalls + u8::from(before.received == received);
+        }
+        if claims >= Self::MAX_CLAIMS || stalls >= Self::MAX_STALLS {
+            return None;
+        }
+
+        Some(Self {
             reply: reply.clone(),
             received,
             claims,
@@ -153,15 +160,16 @@ impl Download {
         else {
             return Ok(None);
         };
+
         let length = length
             .number()
-            .and_then(|length| usize::try_from(length).ok());
+            .and_then(|length| usize::try_from(length).ok())
+            .filter(|length| *length <= MAX_RESPONSE_BYTES);
+
         Ok(Some(Self {
             fingerprint: fingerprint(hex)?,
             owner: owner.to_vec(),
-            length: length
-                .filter(|length| *length <= MAX_RESPONSE_BYTES)
-                .ok_or(Fault::Unreadable)?,
+            length: length.ok_or(Fault::Unreadable)?,
             response: Vec::new(),
             reservation: None,
         }))
@@ -183,20 +191,25 @@ impl Download {
     /// # Errors
     /// Returns a [`Fault`] for an invalid reply, or a record that has changed.
     pub fn on_reply(&mut self, words: &[Value<'_>]) -> Result<Option<ClaimReply>, Fault> {
-        match words {
+        let part = match words {
             [Value::Bulk(b"part"), Value::Bulk(part)]
                 if (1..=self.missing()).contains(&part.len()) =>
             {
-                self.response.reserve_exact(self.missing());
-                self.response.extend_from_slice(part);
-                let fingerprint = self.fingerprint;
-                Ok((self.missing() == 0).then(|| ClaimReply::Completed {
-                    fingerprint,
-                    response: std::mem::take(&mut self.response),
-                }))
+                part
             }
-            [Value::Bulk(b"changed" | b"unreadable")] => Err(Fault::Unreadable),
-            _ => Err(Fault::Unavailable(Cause::UnexpectedReply)),
+            [Value::Bulk(b"changed" | b"unreadable")] => return Err(Fault::Unreadable),
+            _ => return Err(Fault::Unavailable(Cause::UnexpectedReply)),
+        };
+
+        self.response.reserve_exact(self.missing());
+        self.response.extend_from_slice(part);
+        if self.missing() > 0 {
+            return Ok(None);
         }
+
+        Ok(Some(ClaimReply::Completed {
+            fingerprint: self.fingerprint,
+            response: std::mem::take(&mut self.response),
+        }))
     }
 }

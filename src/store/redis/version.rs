@@ -9,20 +9,25 @@ pub const TOO_OLD: &str = "its scripts ignore min-replicas-to-write, so a former
 /// 6.0.17, 6.2.7 and 7.0. A version that can't be read proves nothing and gives `false`.
 #[must_use]
 pub fn ignores_min_replicas(version: &str) -> bool {
-    let mut numbers = version.trim().split('.').map(|part| {
-        // A vendor may append to the last number, as in "6.2.6-r1".
-        part.split(|character: char| !character.is_ascii_digit())
-            .next()?
-            .parse::<u32>()
-            .ok()
-    });
-    let mut next = || numbers.next().flatten();
-    match (next(), next(), next()) {
+    let mut numbers = version.trim().split('.');
+    let major = numbers.next().and_then(leading_number);
+    let minor = numbers.next().and_then(leading_number);
+    let patch = numbers.next().and_then(leading_number);
+
+    match (major, minor, patch) {
         (Some(..=5), Some(_), Some(_)) => true,
         (Some(6), Some(0), Some(patch)) => patch < 17,
         (Some(6), Some(minor), Some(patch)) => (minor, patch) < (2, 7),
         _ => false,
     }
+}
+
+/// A vendor may append to the last number, as in "6.2.6-r1".
+fn leading_number(part: &str) -> Option<u32> {
+    let digits = part
+        .split(|character: char| !character.is_ascii_digit())
+        .next()?;
+    digits.parse().ok()
 }
 
 #[cfg(test)]

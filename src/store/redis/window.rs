@@ -1,4 +1,4 @@
-//! Congestion control for one way to Redis.
+//! Congestion control for one path to Redis.
 //!
 //! All commands of a worker share one connection, also behind `redis_proxy`, so a small command waits for every byte that was sent before
 //! it. The window keeps those bytes to what the path carries in a few dozen milliseconds. It grows only by what the path has delivered,
@@ -9,17 +9,17 @@ use std::time::Duration;
 use crate::clock::Timestamp;
 
 /// What a path of 10 Mbit/s carries in 26 ms.
-const INITIAL: usize = 32 << 10;
+const INITIAL_BYTES: usize = 32 << 10;
 /// A busy worker also reads replies late, and must still get its claims through.
-const MIN_AFTER_DELAY: usize = 16 << 10;
-const MIN_AFTER_LOSS: usize = 4 << 10;
-const MAX: usize = 2 << 20;
+const MIN_BYTES_AFTER_DELAY: usize = 16 << 10;
+const MIN_BYTES_AFTER_LOSS: usize = 4 << 10;
+const MAX_BYTES: usize = 2 << 20;
 /// How long commands may queue on the path. The shipped `op_timeout` of `redis_proxy` is 100 ms.
 const MAX_QUEUEING: Duration = Duration::from_millis(40);
 /// How long a measurement of the path holds.
-const MEMORY: Duration = Duration::from_secs(1);
+const MEASUREMENT_TTL: Duration = Duration::from_secs(1);
 /// A response of this size costs no more than the command around it, so it always comes with the reply to a claim.
-const MIN_OFFER: usize = 512;
+const MIN_OFFER_BYTES: usize = 512;
 
 /// The kinds of commands, in the order in which they get the free part of the window. Each is sure of a quarter or more.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -123,7 +123,7 @@ pub struct Window {
 impl Default for Window {
     fn default() -> Self {
         Self {
-            size: INITIAL,
+            size: INITIAL_BYTES,
             in_flight: ByClass::default(),
             lost: 0,
             offered: 0,
@@ -139,26 +139,25 @@ impl Default for Window {
 impl Window {
     /// Forgets a measurement that is too old: other workers may use the path by now.
     pub fn age(&mut self, now: Timestamp) {
-        if now.since(self.confirmed_at) > MEMORY {
-            self.size = self.size.min(INITIAL);
-            (
-                self.shortest_round_trip,
-                self.confirmed_at,
-                self.explained_at,
-            ) = (Duration::MAX, now, now);
+        if now.since(self.confirmed_at) > MEASUREMENT_TTL {
+            self.size = self.size.min(INITIAL_BYTES);
+            self.shortest_round_trip = Duration::MAX;
+            self.confirmed_at = now;
+            self.explained_at = now;
         }
     }
 
     /// Whether a command of this class may be sent.
     pub fn is_open(&self, class: Class) -> bool {
-        let own = *self.in_flight.get(class);
+        let in_flight = *self.in_flight.get(class);
         let has_room = match class {
             // Each claim leads to a write, so writes must outrun claims.
-            Class::Write => own + self.lost < self.size,
+            Class::Write => in_flight + self.lost < self.size,
             Class::Claim | Class::Download | Class::Upload => self.free() > 0,
-            Class::SuspectWrite | Class::Suspect => self.free() > 0 && own < self.size / 3,
+            Class::SuspectWrite | Class::Suspect => self.free() > 0 && in_flight < self.size / 3,
         };
-        has_room || own < self.size / 4
+
+        has_room || in_flight < self.size / 4
     }
 
     pub fn free(&self) -> usize {
@@ -179,7 +178,7 @@ impl Window {
 
     /// The largest response that the next claim may bring.
     pub fn offer(&self) -> usize {
-        ((self.size / 2).saturating_sub(self.offered) / 4).max(MIN_OFFER)
+        ((self.size / 2).saturating_sub(self.offered) / 4).max(MIN_OFFER_BYTES)
     }
 
     /// Counts an attempt of `bytes`, whose reply may bring up to `offered` more.
@@ -189,20 +188,15 @@ impl Window {
         }
         *self.in_flight.get_mut(class) += bytes;
         self.offered += offered;
-        let Self {
-            size,
-            delivered,
-            counted_at,
-            ..
-        } = *self;
+
         Charge {
             class,
             bytes,
             offered,
             sent_at: now,
-            size,
-            delivered,
-            counted_at,
+            size: self.size,
+            delivered: self.delivered,
+            counted_at: self.counted_at,
         }
     }
 
@@ -216,8 +210,10 @@ impl Window {
     /// Ends an attempt that Redis answered. `timeout` is the time of one attempt.
     pub fn on_delivered(&mut self, charge: &Charge, timeout: Duration, now: Timestamp) {
         self.refund(charge);
-        (self.lost, self.counted_at) = (0, now);
+        self.lost = 0;
+        self.counted_at = now;
         self.delivered = self.delivered.wrapping_add(charge.bytes as u64);
+
         let round_trip = now.since(charge.sent_at);
         self.shortest_round_trip = self.shortest_round_trip.min(round_trip);
         let target = self.target(timeout);
@@ -225,24 +221,27 @@ impl Window {
             .delivered
             .wrapping_sub(charge.delivered)
             .min(charge.size as u64) as usize;
+
         if round_trip > target {
             // After a loss, the window returns to its floor reply by reply.
-            let floor = MIN_AFTER_DELAY.min(self.size + charge.bytes);
-            self.size = self
-                .size
-                .min(scaled(charge.size, target, round_trip))
-                .max(floor);
+            let floor = MIN_BYTES_AFTER_DELAY.min(self.size + charge.bytes);
+            let shrunk = scaled(charge.size, target, round_trip);
+            self.size = self.size.min(shrunk).max(floor);
         } else {
             // A short round trip may end right after a large part that took much longer.
             let time = now.since(charge.counted_at).max(target / 2);
-            self.size = self.size.max(scaled(carried, target, time).min(MAX));
+            let grown = scaled(carried, target, time).min(MAX_BYTES);
+            self.size = self.size.max(grown);
         }
-        if round_trip <= target || charge.size > MIN_AFTER_DELAY {
+
+        if round_trip <= target || charge.size > MIN_BYTES_AFTER_DELAY {
             self.explained_at = now;
-        } else if now.since(self.explained_at) > MEMORY {
+        } else if now.since(self.explained_at) > MEASUREMENT_TTL {
             // The path itself has become longer.
-            (self.shortest_round_trip, self.explained_at) = (round_trip, now);
+            self.shortest_round_trip = round_trip;
+            self.explained_at = now;
         }
+
         if carried >= charge.size / 4 {
             self.confirmed_at = now;
         }
@@ -260,24 +259,28 @@ impl Window {
     /// Ends an attempt without a reply.
     pub fn on_lost(&mut self, charge: &Charge) {
         self.refund(charge);
+
         // Others were answered since it was sent, so its shard is at fault and not the path.
         if charge.class.is_suspect() && self.delivered != charge.delivered {
             return;
         }
-        self.lost = (self.lost + charge.bytes).min(MAX);
-        self.size = self
-            .size
-            .min((charge.size / 2).clamp(MIN_AFTER_LOSS, MIN_AFTER_DELAY));
+
+        self.lost = (self.lost + charge.bytes).min(MAX_BYTES);
+        let halved = (charge.size / 2).clamp(MIN_BYTES_AFTER_LOSS, MIN_BYTES_AFTER_DELAY);
+        self.size = self.size.min(halved);
     }
 
     /// The round trip that a full window should take.
     fn target(&self, timeout: Duration) -> Duration {
-        let shortest = Some(self.shortest_round_trip)
-            .filter(|known| *known < timeout)
-            .unwrap_or_default();
-        // The queues of other workers look like a longer path, and each would raise the target of the next.
-        let shortest = shortest.min(timeout / 2);
-        shortest + ((timeout - shortest) / 3).min(MAX_QUEUEING)
+        let shortest = if self.shortest_round_trip < timeout {
+            // The queues of other workers look like a longer path, and each would raise the target of the next.
+            self.shortest_round_trip.min(timeout / 2)
+        } else {
+            Duration::ZERO
+        };
+
+        let queueing = ((timeout - shortest) / 3).min(MAX_QUEUEING);
+        shortest + queueing
     }
 }
 
@@ -314,9 +317,9 @@ mod tests {
     fn a_fast_path_gets_a_large_window_and_a_slow_one_a_short_queue() {
         let (mut window, mut now) = (Window::default(), Timestamp::from_millis(5_000));
         transfer(&mut window, &mut now, 125_000, 1);
-        assert_eq!(window.free(), MAX);
+        assert_eq!(window.free(), MAX_BYTES);
         for delay in [0, 40] {
-            now = now.after(2 * MEMORY);
+            now = now.after(2 * MEASUREMENT_TTL);
             let times = transfer(&mut window, &mut now, 1_250, delay);
             assert!(
                 times.iter().all(|time| (20..100).contains(time)),
@@ -352,10 +355,13 @@ mod tests {
         let (mut window, now) = (Window::default(), Timestamp::default());
         let charge = window.charge(Class::Upload, window.part(), 0, now);
         window.on_lost(&charge);
-        assert_eq!((window.free(), window.part()), (0, MIN_AFTER_DELAY / 4));
+        assert_eq!(
+            (window.free(), window.part()),
+            (0, MIN_BYTES_AFTER_DELAY / 4)
+        );
         assert!(Class::ALL.into_iter().all(|class| window.is_open(class)));
         let charge = window.charge(Class::Claim, 400, 0, now);
         window.on_delivered(&charge, TIMEOUT, now);
-        assert_eq!(window.free(), MIN_AFTER_DELAY);
+        assert_eq!(window.free(), MIN_BYTES_AFTER_DELAY);
     }
 }
