@@ -70,10 +70,27 @@ pub const REQUEST_TRAILERS: u32 = 1;
 pub const RESPONSE_HEADERS: u32 = 2;
 pub const RESPONSE_TRAILERS: u32 = 3;
 
-/// `envoy_dynamic_module_type_http_body_type` of the buffered and received body, and a callback that tests if they are the same.
-pub type Body = (u32, u32, unsafe extern "C" fn(Filter) -> bool);
-pub const REQUEST_BODY: Body = (1, 0, http_received_buffered_request_body);
-pub const RESPONSE_BODY: Body = (3, 2, http_received_buffered_response_body);
+/// How to ask Envoy for the body of one direction.
+#[derive(Clone, Copy)]
+pub struct Body {
+    /// The `envoy_dynamic_module_type_http_body_type` of the buffered part.
+    pub buffered: u32,
+    /// The `envoy_dynamic_module_type_http_body_type` of the part that was just received.
+    pub received: u32,
+    /// Tests whether both parts are the same.
+    pub are_same: unsafe extern "C" fn(Filter) -> bool,
+}
+
+pub const REQUEST_BODY: Body = Body {
+    buffered: 1,
+    received: 0,
+    are_same: http_received_buffered_request_body,
+};
+pub const RESPONSE_BODY: Body = Body {
+    buffered: 3,
+    received: 2,
+    are_same: http_received_buffered_response_body,
+};
 
 /// `envoy_dynamic_module_type_on_http_filter_…_status` for headers, bodies and trailers. Envoy buffers a stopped body.
 pub const CONTINUE: u32 = 0;
@@ -231,8 +248,12 @@ pub unsafe fn look_up<F>(name: &str) -> Option<F> {
     let name = format!("envoy_dynamic_module_callback_{name}\0");
     // SAFETY: the name ends with a NUL.
     let found = unsafe { crate::dlsym(libc::RTLD_DEFAULT, name.as_ptr().cast()) };
+    if found.is_null() {
+        return None;
+    }
+
     // SAFETY: the caller guarantees that the symbol is an `F`.
-    (!found.is_null()).then(|| unsafe { std::mem::transmute_copy(&found) })
+    Some(unsafe { std::mem::transmute_copy(&found) })
 }
 
 /// Posts events to an Envoy thread from any thread. Envoy drops them once the target is destroyed.

@@ -13,7 +13,7 @@ pub trait Inbox: Send + Sync {
 
 /// The result of a callout.
 pub enum Answer {
-    /// It was never sent.
+    /// The request was never sent.
     Unsent(CalloutError),
     /// No whole response arrived.
     Missing,
@@ -49,6 +49,7 @@ impl Response {
         if self.body_bytes().saturating_add(chunk.len()) > MAX_BODY_BYTES {
             return false;
         }
+
         if self.dropped_bytes == 0 {
             self.body.extend_from_slice(chunk);
         } else {

@@ -38,7 +38,7 @@ pub unsafe extern "C" fn envoy_dynamic_module_on_http_filter_config_http_stream_
     plugin.callouts.receive(config, id, |response| {
         // SAFETY: Envoy lends the chunks for this call.
         unsafe {
-            lent(chunks, count)
+            borrow_array(chunks, count)
                 .iter()
                 .all(|chunk| response.push(chunk.bytes()))
         }
@@ -83,22 +83,22 @@ pub extern "C" fn envoy_dynamic_module_on_http_filter_config_http_stream_reset(
 ///
 /// # Safety
 /// Envoy must have passed both to the current hook.
-const unsafe fn lent<'a, T>(first: *const T, count: usize) -> &'a [T] {
-    // SAFETY: the array is valid until the hook returns.
+const unsafe fn borrow_array<'a, T>(first: *const T, count: usize) -> &'a [T] {
     if count == 0 {
-        &[]
-    } else {
-        unsafe { slice::from_raw_parts(first, count) }
+        return &[];
     }
+
+    // SAFETY: the array is valid until the hook returns.
+    unsafe { slice::from_raw_parts(first, count) }
 }
 
 /// # Safety
-/// As for [`lent`].
+/// As for [`borrow_array`].
 unsafe fn copy_lines(lines: *const Line, count: usize) -> HeaderBlock {
     // SAFETY: names and values are valid for as long as their array.
     unsafe {
         HeaderBlock::from_pairs(
-            lent(lines, count)
+            borrow_array(lines, count)
                 .iter()
                 .map(|line| (line.name.bytes(), line.value.bytes())),
         )

@@ -29,8 +29,9 @@ impl Pace {
     pub fn set(&self, period: Duration) {
         let period = u64::try_from(period.as_millis()).unwrap_or(u64::MAX);
         self.period.store(period, Ordering::Relaxed);
-        self.next
-            .store(now().as_millis().saturating_add(period), Ordering::Relaxed);
+        let next = now().as_millis().saturating_add(period);
+        self.next.store(next, Ordering::Relaxed);
+
         if let Some(ticker) = &*lock(&TICKER) {
             ticker.unpark();
         }
@@ -38,14 +39,13 @@ impl Pace {
 
     /// Whether a tick is due at `now`. If so, the next one is a period later.
     pub fn take_tick(&self, now: u64) -> bool {
-        let is_due = self.next_tick() <= now;
-        if is_due {
-            self.next.store(
-                now.saturating_add(self.period.load(Ordering::Relaxed)),
-                Ordering::Relaxed,
-            );
+        if now < self.next_tick() {
+            return false;
         }
-        is_due
+
+        let next = now.saturating_add(self.period.load(Ordering::Relaxed));
+        self.next.store(next, Ordering::Relaxed);
+        true
     }
 
     pub fn next_tick(&self) -> u64 {

@@ -38,14 +38,19 @@ pub unsafe extern "C" fn envoy_dynamic_module_on_http_filter_config_new(
     name: Buffer,
     json: Buffer,
 ) -> *const c_void {
-    // SAFETY: Envoy lends both for this call.
-    let (name, json) = unsafe { (name.bytes(), json.bytes()) };
-    let open = || Plugin::open(config, &String::from_utf8_lossy(name), json);
-    let plugin = guard("config_new", || {
-        open().inspect_err(|error| log::error!("{error}")).ok()
-    })
-    .flatten();
-    plugin.map_or(ptr::null(), |plugin| Box::into_raw(Box::new(plugin)).cast())
+    // SAFETY: Envoy lends the name for this call.
+    let name = unsafe { name.bytes() };
+    // SAFETY: Envoy lends the configuration's text for this call.
+    let json = unsafe { json.bytes() };
+
+    let opened = guard("config_new", || {
+        Plugin::open(config, &String::from_utf8_lossy(name), json)
+            .inspect_err(|error| log::error!("{error}"))
+    });
+    match opened {
+        Some(Ok(plugin)) => Box::into_raw(Box::new(plugin)).cast(),
+        Some(Err(_)) | None => ptr::null(),
+    }
 }
 
 #[unsafe(no_mangle)]
@@ -69,6 +74,7 @@ pub unsafe extern "C" fn envoy_dynamic_module_on_http_filter_destroy(stream: *co
     // SAFETY: `…_filter_new` created this reference, and Envoy no longer uses it.
     let stream = unsafe { Arc::from_raw(stream) };
     stream.is_destroyed.set(true);
+
     // Only a stream that ended without `…_stream_complete` still has an exchange.
     if stream.exchange.get().is_some() {
         stream.enter("destroy", |worker| stream.forget(worker));
@@ -139,7 +145,7 @@ stream_hooks! {
     // A thread of this module has woken this one (see `worker_cell`). The stream only carries the wake-up.
     fn envoy_dynamic_module_on_http_filter_scheduled(stream, _event: u64) {
         stream.cell.enter(|worker| {
-            worker.host().is_called = false;
+            worker.host().is_scheduled = false;
             guard("scheduled", || run_tasks(worker))
         });
     }

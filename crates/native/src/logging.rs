@@ -8,9 +8,9 @@ struct EnvoyLog;
 
 /// `envoy_dynamic_module_type_log_level` counts up from trace, and the `log` crate counts down.
 /// The Redis client warns of every failed attempt, so the lines of other crates count as debug output.
-fn level(of: &Metadata<'_>) -> u32 {
-    let level = if of.target().starts_with("idempotency") {
-        of.level()
+fn level(metadata: &Metadata<'_>) -> u32 {
+    let level = if metadata.target().starts_with("idempotency") {
+        metadata.level()
     } else {
         Level::Debug
     };
@@ -24,10 +24,8 @@ impl Log for EnvoyLog {
 
     fn log(&self, record: &Record<'_>) {
         if self.enabled(record.metadata()) {
-            abi::log(
-                level(record.metadata()),
-                Buffer::of(&record.args().to_string()),
-            );
+            let message = record.args().to_string();
+            abi::log(level(record.metadata()), Buffer::of(&message));
         }
     }
 

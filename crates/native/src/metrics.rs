@@ -22,8 +22,12 @@ pub struct Metrics {
     outbox: Arc<AtomicI64>,
 }
 
-/// An id, and the function that adds to it.
-type Metric = (usize, Change);
+/// An id, and the function that changes its metric.
+#[derive(Debug, Clone, Copy)]
+pub struct Metric {
+    id: usize,
+    change: Change,
+}
 
 impl Metrics {
     /// Defines all metrics while the configuration loads. Returns `None` before Envoy 1.39.
@@ -31,13 +35,13 @@ impl Metrics {
         // SAFETY: the five functions that are named below have this signature.
         let look_up =
             |name| unsafe { abi::look_up::<Change>(&format!("http_filter_config_{name}")) };
-        let (count, increment) = (look_up("increment_counter")?, look_up("increment_gauge")?);
-        let (record, decrement) = (
-            look_up("record_histogram_value")?,
-            look_up("decrement_gauge")?,
-        );
+        let count = look_up("increment_counter")?;
+        let increment = look_up("increment_gauge")?;
+        let record = look_up("record_histogram_value")?;
+        let decrement = look_up("decrement_gauge")?;
+
         let define = |kind, name: &str| {
-            let (define, add): (Define, _) = match kind {
+            let (define, change): (Define, _) = match kind {
                 Kind::Counter => (abi::http_filter_config_define_counter, count),
                 Kind::Gauge => (abi::http_filter_config_define_gauge, increment),
                 Kind::Histogram => (abi::http_filter_config_define_histogram, record),
@@ -45,42 +49,53 @@ impl Metrics {
             let mut id = 0;
             // SAFETY: `id` is writable, and there are no labels.
             let status = unsafe { define(config, Buffer::of(name), ptr::null(), 0, &mut id) };
-            (status == 0).then_some((id, add))
+            (status == 0).then_some(Metric { id, change })
         };
         let panics = define(Kind::Counter, "idempotency.panics");
-        let is_only_one = Arc::strong_count(&OUTBOX) == 1;
-        let (ids, outbox) = (Ids::define(settings, define), Arc::clone(&OUTBOX));
+        let is_only_configuration = Arc::strong_count(&OUTBOX) == 1;
+        let ids = Ids::define(settings, define);
         let metrics = Self {
             config,
             ids,
             panics,
             decrement,
-            outbox,
+            outbox: Arc::clone(&OUTBOX),
         };
-        if let (true, Ok(left @ 1..)) = (is_only_one, u64::try_from(OUTBOX.load(Relaxed))) {
-            let id = metrics.ids.gauge(Gauge::Outbox).map(|(id, _)| id);
-            metrics.change(id.zip(look_up("set_gauge")), left);
+
+        // Envoy's gauge is new, so it lacks the writes that earlier configurations have spilled.
+        if is_only_configuration
+            && let Ok(spilled @ 1..) = u64::try_from(OUTBOX.load(Relaxed))
+            && let Some(set) = look_up("set_gauge")
+            && let Some(Metric { id, .. }) = metrics.ids.gauge(Gauge::Outbox)
+        {
+            metrics.change(Some(Metric { id, change: set }), spilled);
         }
+
         Some(metrics)
     }
 
     pub fn change(&self, metric: Option<Metric>, by: u64) {
-        if let Some((id, change)) = metric {
+        if let Some(Metric { id, change }) = metric {
             // SAFETY: the configuration outlives its workers, and there are no labels.
             unsafe { change(self.config, id, ptr::null(), 0, by) };
         }
     }
 
     pub fn shift(&self, gauge: Gauge, by: i64) {
-        let Some((id, increment)) = self.ids.gauge(gauge).filter(|_| by != 0) else {
+        if by == 0 {
+            return;
+        }
+        let Some(mut metric) = self.ids.gauge(gauge) else {
             return;
         };
+
         if gauge == Gauge::Outbox {
             self.outbox.fetch_add(by, Relaxed);
         }
-        self.change(
-            Some((id, if by < 0 { self.decrement } else { increment })),
-            by.unsigned_abs(),
-        );
+
+        if by < 0 {
+            metric.change = self.decrement;
+        }
+        self.change(Some(metric), by.unsigned_abs());
     }
 }

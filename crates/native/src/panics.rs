@@ -26,15 +26,17 @@ pub fn log_first() {
 pub fn guard<T>(_place: &str, run: impl FnOnce() -> T) -> Option<T> {
     let result = panic::catch_unwind(AssertUnwindSafe(|| {
         #[cfg(any(test, feature = "test-hooks"))]
-        PLANTED.with_borrow_mut(|at| {
-            assert!(
-                at.take_if(|at| at == _place.as_bytes()).is_none(),
-                "{_place}"
-            )
+        PLANTED.with_borrow_mut(|planted| {
+            let is_planted = planted
+                .take_if(|place| place == _place.as_bytes())
+                .is_some();
+            assert!(!is_planted, "{_place}");
         });
         run()
     }));
-    result
-        .map_err(|_| UNCOUNTED.fetch_add(1, Ordering::Relaxed))
-        .ok()
+
+    if result.is_err() {
+        UNCOUNTED.fetch_add(1, Ordering::Relaxed);
+    }
+    result.ok()
 }

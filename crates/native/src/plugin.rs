@@ -31,24 +31,26 @@ impl Plugin {
             Metrics::define(envoy, &config).ok_or("the native module needs Envoy 1.39 or newer")?;
         check_attributes(&config)?;
         config.log_remarks();
+
         let redis = match &config.store {
             StoreConfig::SharedData(_) => None,
             StoreConfig::Redis(store) => store.server.as_ref().map(Redis::open).transpose()?,
         };
-        let cells = (0..abi::get_concurrency())
-            .map(|number| {
-                let pace = Arc::new(Pace::default());
-                let host = Envoy::new(
-                    envoy,
-                    u64::from(number),
-                    metrics.clone(),
-                    Arc::clone(&pace),
-                    redis.clone(),
-                );
-                WorkerCell::open(host, pace, load()?, name)
-            })
-            .collect::<Result<Vec<_>, _>>()?;
+
+        let mut cells = Vec::new();
+        for number in 0..abi::get_concurrency() {
+            let pace = Arc::new(Pace::default());
+            let host = Envoy::new(
+                envoy,
+                u64::from(number),
+                metrics.clone(),
+                Arc::clone(&pace),
+                redis.clone(),
+            );
+            cells.push(WorkerCell::open(host, pace, load()?, name)?);
+        }
         ticker::start(&cells)?;
+
         Ok(Self {
             cells,
             callouts: RunningCallouts::default(),
@@ -58,9 +60,8 @@ impl Plugin {
     /// Returns the cell for a new filter, or `None` outside Envoy's worker threads.
     pub fn cell_of(&self, filter: abi::Filter) -> Option<Arc<WorkerCell>> {
         // SAFETY: Envoy has just passed the filter.
-        self.cells
-            .get(unsafe { abi::http_filter_get_worker_index(filter) } as usize)
-            .cloned()
+        let index = unsafe { abi::http_filter_get_worker_index(filter) };
+        self.cells.get(index as usize).cloned()
     }
 
     /// Sends callouts of the worker with this number, and continues its tasks. Only the main thread may call it.
@@ -71,19 +72,11 @@ impl Plugin {
         else {
             return;
         };
-        let callouts = cell.with(|worker| {
-            let host = worker.host();
-            let due: Vec<_> = host
-                .callouts
-                .drain(..host.callouts.len().min(MAX_PER_CALLBACK))
-                .collect();
-            host.is_main_called = false;
-            if !host.callouts.is_empty() {
-                host.call_main();
-            }
-            due
-        });
+
+        let callouts = cell.with(|worker| worker.host().take_callouts(MAX_PER_CALLBACK));
+        // Continue the pending tasks, without adding one.
         cell.send(|_| {});
+
         for callout in callouts.unwrap_or_default() {
             self.callouts.start(envoy, cell, &callout);
         }
@@ -92,6 +85,8 @@ impl Plugin {
 
 impl Drop for Plugin {
     fn drop(&mut self) {
-        self.cells.iter().for_each(|cell| cell.end());
+        for cell in &self.cells {
+            cell.end();
+        }
     }
 }

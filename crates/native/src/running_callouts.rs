@@ -26,14 +26,18 @@ struct Running {
 }
 
 impl Running {
+    /// Returns whether `add` has succeeded. Drops a body for which the worker has no room.
     fn receive(&mut self, add: impl FnOnce(&mut Response) -> bool) -> bool {
         let is_added = guard("callout_response", || add(&mut self.response)) == Some(true);
+
         let bytes = self.response.body.len();
-        if bytes > UNCHECKED_BYTES
-            && self.cell.with(|worker| worker.make_room(self.id, bytes)) != Some(true)
-        {
-            self.response.drop_body();
+        if bytes > UNCHECKED_BYTES {
+            let has_room = self.cell.with(|worker| worker.make_room(self.id, bytes)) == Some(true);
+            if !has_room {
+                self.response.drop_body();
+            }
         }
+
         is_added
     }
 }
@@ -50,7 +54,7 @@ impl RunningCallouts {
                 };
                 lock(&self.0).insert(id, running);
             }
-            Some(Err(why)) => cell.deliver(callout.id, Answer::Unsent(why)),
+            Some(Err(error)) => cell.deliver(callout.id, Answer::Unsent(error)),
             // The request may have been sent.
             None => cell.deliver(callout.id, Answer::Missing),
         }

@@ -9,7 +9,6 @@ use idempotency::worker::{MAX_BYTES, Worker};
 use crate::answer::{Answer, Response};
 use crate::host::Envoy;
 use crate::panics::{UNCOUNTED, guard};
-use crate::task_queue::PendingTasks;
 
 /// The most answers that one callback delivers, and the most callouts that it sends. Another callback continues.
 pub const MAX_PER_CALLBACK: usize = 64;
@@ -18,18 +17,15 @@ pub const MAX_PER_CALLBACK: usize = 64;
 pub fn run_without_stream(worker: &mut Worker<Envoy>) {
     run_tasks(worker);
     if worker.host().tasks.are_pending() {
-        worker.host().call_main();
+        worker.host().schedule_on_main();
     }
 }
 
 /// Runs a bounded part of the pending tasks. A panic loses one task, not the others.
 pub fn run_tasks(worker: &mut Worker<Envoy>) {
-    let PendingTasks {
-        is_woken,
-        is_tick_due,
-        ..
-    } = &mut worker.host().tasks;
-    let (is_woken, is_tick_due) = (std::mem::take(is_woken), std::mem::take(is_tick_due));
+    let is_woken = std::mem::take(&mut worker.host().tasks.is_woken);
+    let is_tick_due = std::mem::take(&mut worker.host().tasks.is_tick_due);
+
     let bytes_before = worker.worked_bytes();
     for _ in 0..MAX_PER_CALLBACK {
         // One answer can release many waiting requests, and inflate many records.
@@ -37,14 +33,16 @@ pub fn run_tasks(worker: &mut Worker<Envoy>) {
         if worker.host().actions.len() >= MAX_PER_CALLBACK || bytes >= MAX_BYTES {
             break;
         }
+
         let Some((id, answer)) = worker.host().tasks.answers.pop_front() else {
             break;
         };
-        if guard("answer", || tell(worker, id, answer)).is_none() {
+        if guard("answer", || deliver_answer(worker, id, answer)).is_none() {
             // If the worker still waits for this answer, no other will come.
-            guard("answer", || tell(worker, id, Answer::Missing));
+            guard("answer", || deliver_answer(worker, id, Answer::Missing));
         }
     }
+
     if is_woken {
         guard("wake", || worker.on_wake());
     }
@@ -55,9 +53,9 @@ pub fn run_tasks(worker: &mut Worker<Envoy>) {
     }
 }
 
-fn tell(worker: &mut Worker<Envoy>, id: CalloutId, answer: Answer) {
+fn deliver_answer(worker: &mut Worker<Envoy>, id: CalloutId, answer: Answer) {
     let (lines, response) = match answer {
-        Answer::Unsent(why) => return worker.on_unsent(id, why),
+        Answer::Unsent(error) => return worker.on_unsent(id, error),
         Answer::Missing => (0, Response::default()),
         // A Redis reply has no headers, but a count of zero means a failed callout.
         Answer::Given(response) => (response.head.as_ref().map_or(1, HeaderBlock::len), response),
@@ -68,6 +66,7 @@ fn tell(worker: &mut Worker<Envoy>, id: CalloutId, answer: Answer) {
         body: response.body_bytes(),
         trailers,
     };
+
     worker.host().answer.replace(response);
     worker.on_callout(id, size);
     // The worker leaves a body for which it has no room.

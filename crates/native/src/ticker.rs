@@ -1,7 +1,7 @@
 //! The thread that sends every worker its ticks.
 
 use std::sync::{Arc, Mutex, Weak};
-use std::thread::{self, Thread};
+use std::thread;
 use std::time::Duration;
 
 use idempotency_native_store::lock;
@@ -14,36 +14,50 @@ static CELLS: Mutex<Vec<Weak<WorkerCell>>> = Mutex::new(Vec::new());
 /// Registers the workers with the ticker thread.
 pub fn start(cells: &[Arc<WorkerCell>]) -> Result<(), String> {
     lock(&CELLS).extend(cells.iter().map(Arc::downgrade));
+
     let mut ticker = lock(&TICKER);
     if ticker.is_none() {
-        let thread = thread::Builder::new()
+        let handle = thread::Builder::new()
             .name("idempotency".to_owned())
-            .spawn(run);
-        *ticker = Some(
-            thread
-                .map_err(|error| format!("no thread can be started: {error}"))?
-                .thread()
-                .clone(),
-        );
+            .spawn(run)
+            .map_err(|error| format!("no thread can be started: {error}"))?;
+        *ticker = Some(handle.thread().clone());
     }
-    ticker.iter().for_each(Thread::unpark);
+    if let Some(ticker) = &*ticker {
+        ticker.unpark();
+    }
+
     Ok(())
 }
 
 fn run() {
     loop {
-        let mut cells = Vec::new();
-        lock(&CELLS).retain(|cell| cell.upgrade().map(|cell| cells.push(cell)).is_some());
+        let cells = live_cells();
         let now = now().as_millis();
-        let mut first = u64::MAX;
+
+        let mut next_tick = u64::MAX;
         for cell in &cells {
             if cell.pace.take_tick(now) {
                 cell.send(|tasks| tasks.is_tick_due = true);
             }
-            first = first.min(cell.pace.next_tick());
+            next_tick = next_tick.min(cell.pace.next_tick());
         }
         drop(cells);
+
         // A changed pace or a new worker ends the wait.
-        thread::park_timeout(Duration::from_millis(first.saturating_sub(now)));
+        thread::park_timeout(Duration::from_millis(next_tick.saturating_sub(now)));
     }
+}
+
+/// Returns the cells that still exist, and forgets the others.
+fn live_cells() -> Vec<Arc<WorkerCell>> {
+    let mut cells = Vec::new();
+    lock(&CELLS).retain(|cell| match cell.upgrade() {
+        Some(cell) => {
+            cells.push(cell);
+            true
+        }
+        None => false,
+    });
+    cells
 }

@@ -38,6 +38,7 @@ impl WorkerCell {
             worker: Mutex::new(Some(Confined(worker))),
             pace,
         });
+
         let inbox = Arc::downgrade(&cell);
         cell.with(|worker| worker.host().inbox = Some(inbox));
         Ok(cell)
@@ -45,34 +46,38 @@ impl WorkerCell {
 
     /// Returns `None` if the configuration was destroyed or `act` panics.
     pub fn with<T>(&self, act: impl FnOnce(&mut Worker<Envoy>) -> T) -> Option<T> {
-        lock(&self.worker)
-            .as_mut()
-            .and_then(|Confined(worker)| guard("worker_cell", || act(worker)))
+        let mut locked = lock(&self.worker);
+        let Confined(worker) = locked.as_mut()?;
+        guard("worker_cell", || act(worker))
     }
 
     /// Runs a hook, which must catch its own panics, then applies the queued stream actions.
     pub fn enter<T>(&self, hook: impl FnOnce(&mut Worker<Envoy>) -> Option<T>) -> Option<T> {
         let (result, actions) = self.with(|worker| {
-            worker.host().is_elsewhere = false;
+            worker.host().is_outside_envoy = false;
             let result = hook(worker);
-            worker.host().keep_way();
-            if worker.host().tasks.are_pending() && !worker.host().call() {
+
+            worker.host().keep_scheduler();
+            if worker.host().tasks.are_pending() && !worker.host().schedule() {
                 run_without_stream(worker);
             }
+
             (result, std::mem::take(&mut worker.host().actions))
         })?;
+
         for (stream, action) in actions {
             guard("stream_action", || stream.carry_out(action));
         }
+
         result
     }
 
     /// Submits tasks to the worker from another thread.
-    pub fn send(&self, note: impl FnOnce(&mut PendingTasks)) {
+    pub fn send(&self, add_task: impl FnOnce(&mut PendingTasks)) {
         self.with(|worker| {
-            note(&mut worker.host().tasks);
-            if worker.host().tasks.are_pending() && !worker.host().call() {
-                worker.host().is_elsewhere = true;
+            add_task(&mut worker.host().tasks);
+            if worker.host().tasks.are_pending() && !worker.host().schedule() {
+                worker.host().is_outside_envoy = true;
                 run_without_stream(worker);
             }
         });
@@ -83,7 +88,8 @@ impl WorkerCell {
         let Some(Confined(mut worker)) = lock(&self.worker).take() else {
             return;
         };
-        worker.host().is_elsewhere = true;
+
+        worker.host().is_outside_envoy = true;
         guard("config_destroy", move || worker.on_end());
     }
 }

@@ -5,9 +5,9 @@ use idempotency::request::native_attributes::{CLAIMS_STATE, metadata_attribute};
 use idempotency::worker::host::{HeaderMap, Host as _, HostError, StreamId};
 
 use super::{Envoy, value_of};
-use crate::abi::{self, Buffer};
+use crate::abi::{self, Buffer, Filter};
 
-const ROUTE_METADATA: &[u8] = b"idempotency";
+const ROUTE_NAMESPACE: &str = "idempotency";
 
 impl Envoy {
     pub(super) fn read_attribute(
@@ -16,40 +16,15 @@ impl Envoy {
         path: &[&str],
     ) -> Result<Option<Vec<u8>>, HostError> {
         let filter = self.stream(id)?.filter;
-        let number = |attribute| {
-            let mut number = 0;
-            // SAFETY: the stream is open, and `number` is writable.
-            let is_there =
-                unsafe { abi::http_filter_get_attribute_int(filter, attribute, &mut number) };
-            is_there.then(|| number.to_le_bytes().to_vec())
-        };
-        let (source, namespace) = (abi::ROUTE_METADATA, Buffer::of(ROUTE_METADATA));
+
         Ok(match path {
-            ["upstream", "request_attempt_count"] => number(abi::UPSTREAM_REQUEST_ATTEMPT_COUNT),
-            ["response", "flags"] => number(abi::RESPONSE_FLAGS),
-            ["filter_state", key] => {
-                // SAFETY: the stream is open, and `value` is writable.
-                value_of(|value| unsafe {
-                    abi::http_get_filter_state_bytes(filter, Buffer::of(key), value)
-                })
+            ["upstream", "request_attempt_count"] => {
+                integer_attribute(filter, abi::UPSTREAM_REQUEST_ATTEMPT_COUNT)
             }
-            [
-                "metadata",
-                "filter_metadata",
-                namespace @ retry_guard::NAMESPACE,
-                key,
-            ] => {
-                let namespace = Buffer::of(namespace);
-                // SAFETY: the stream is open, and `value` is writable.
-                value_of(|value| unsafe {
-                    abi::http_get_metadata_string(
-                        filter,
-                        abi::DYNAMIC_METADATA,
-                        namespace,
-                        Buffer::of(key),
-                        value,
-                    )
-                })
+            ["response", "flags"] => integer_attribute(filter, abi::RESPONSE_FLAGS),
+            ["filter_state", key] => filter_state(filter, key),
+            ["metadata", "filter_metadata", retry_guard::NAMESPACE, key] => {
+                metadata_string(filter, abi::DYNAMIC_METADATA, retry_guard::NAMESPACE, key)
             }
             ["metadata", ..] => {
                 let claims = self.attribute(id, &["filter_state", CLAIMS_STATE])?;
@@ -60,47 +35,76 @@ impl Envoy {
                 let lines: Vec<_> = headers.lines(name).collect();
                 (!lines.is_empty()).then(|| lines.join(&b","[..]))
             }
-            // SAFETY: the stream is open, and `name` is writable.
-            ["xds", "cluster_name"] => {
-                value_of(|name| unsafe { abi::http_get_cluster_name(filter, name) })
-            }
+            ["xds", "cluster_name"] => cluster_name(filter),
             // The worker requests the whole value only to see whether it exists.
             ["xds", "route_metadata", "filter_metadata", _] => {
-                // Metadata is that of the route that Envoy chose last. If a filter has discarded that one, asking for the cluster
-                // makes Envoy choose again.
-                let mut cluster = Buffer::NONE;
-                // SAFETY: the stream is open, and `cluster` is writable.
-                unsafe { abi::http_get_cluster_name(filter, &mut cluster) };
-                // SAFETY: the stream is open.
-                let keys = unsafe { abi::http_get_metadata_keys_count(filter, source, namespace) };
-                (keys > 0).then(Vec::new)
+                has_route_metadata(filter).then(Vec::new)
             }
-            [
-                "xds",
-                "route_metadata",
-                "filter_metadata",
-                _,
-                key @ ("off" | "false"),
-            ] => {
-                let (key, mut is_off) = (Buffer::of(key), false);
-                // SAFETY: the stream is open, and `is_off` is writable.
-                let is_there = unsafe {
-                    abi::http_get_metadata_bool(filter, source, namespace, key, &mut is_off)
-                };
-                is_there.then(|| vec![u8::from(is_off)])
-            }
-            // SAFETY: the stream is open, and `value` is writable.
-            ["xds", "route_metadata", "filter_metadata", _, key] => value_of(|value| unsafe {
-                abi::http_get_metadata_string(filter, source, namespace, Buffer::of(key), value)
-            }),
-            _ => attribute_id(path).and_then(|attribute| {
-                // SAFETY: the stream is open, and `value` is writable.
-                value_of(|value| unsafe {
-                    abi::http_filter_get_attribute_string(filter, attribute, value)
-                })
-            }),
+            ["xds", "route_metadata", "filter_metadata", _, key] => match *key {
+                "off" | "false" => route_metadata_bool(filter, key),
+                _ => metadata_string(filter, abi::ROUTE_METADATA, ROUTE_NAMESPACE, key),
+            },
+            _ => attribute_id(path).and_then(|attribute| string_attribute(filter, attribute)),
         })
     }
+}
+
+// Each of these getters needs the filter of an open stream.
+
+fn integer_attribute(filter: Filter, attribute: u32) -> Option<Vec<u8>> {
+    let mut number = 0;
+    // SAFETY: the stream is open, and `number` is writable.
+    let is_there = unsafe { abi::http_filter_get_attribute_int(filter, attribute, &mut number) };
+    is_there.then(|| number.to_le_bytes().to_vec())
+}
+
+fn string_attribute(filter: Filter, attribute: u32) -> Option<Vec<u8>> {
+    // SAFETY: the stream is open, and `value` is writable.
+    value_of(|value| unsafe { abi::http_filter_get_attribute_string(filter, attribute, value) })
+}
+
+fn filter_state(filter: Filter, key: &str) -> Option<Vec<u8>> {
+    let key = Buffer::of(key);
+    // SAFETY: the stream is open, and `value` is writable.
+    value_of(|value| unsafe { abi::http_get_filter_state_bytes(filter, key, value) })
+}
+
+fn cluster_name(filter: Filter) -> Option<Vec<u8>> {
+    // SAFETY: the stream is open, and `name` is writable.
+    value_of(|name| unsafe { abi::http_get_cluster_name(filter, name) })
+}
+
+fn metadata_string(filter: Filter, source: u32, namespace: &str, key: &str) -> Option<Vec<u8>> {
+    let namespace = Buffer::of(namespace);
+    let key = Buffer::of(key);
+    // SAFETY: the stream is open, and `value` is writable.
+    value_of(|value| unsafe {
+        abi::http_get_metadata_string(filter, source, namespace, key, value)
+    })
+}
+
+fn route_metadata_bool(filter: Filter, key: &str) -> Option<Vec<u8>> {
+    let namespace = Buffer::of(ROUTE_NAMESPACE);
+    let key = Buffer::of(key);
+    let mut value = false;
+    // SAFETY: the stream is open, and `value` is writable.
+    let is_there = unsafe {
+        abi::http_get_metadata_bool(filter, abi::ROUTE_METADATA, namespace, key, &mut value)
+    };
+    is_there.then(|| vec![u8::from(value)])
+}
+
+fn has_route_metadata(filter: Filter) -> bool {
+    // Metadata is that of the route that Envoy chose last. If a filter has discarded that one, asking for the cluster
+    // makes Envoy choose again.
+    let mut cluster = Buffer::NONE;
+    // SAFETY: the stream is open, and `cluster` is writable.
+    unsafe { abi::http_get_cluster_name(filter, &mut cluster) };
+
+    let namespace = Buffer::of(ROUTE_NAMESPACE);
+    // SAFETY: the stream is open.
+    let keys = unsafe { abi::http_get_metadata_keys_count(filter, abi::ROUTE_METADATA, namespace) };
+    keys > 0
 }
 
 /// Returns the id of a string attribute.

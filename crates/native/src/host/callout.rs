@@ -27,12 +27,14 @@ impl Callout {
         if !self.body.is_empty() && self.lines.first("content-length").is_none() {
             lines.push(Line::of((b"content-length", length.as_bytes())));
         }
+
         let millis = u64::try_from(self.timeout.as_millis()).unwrap_or(u64::MAX);
-        let (cluster, body) = (Buffer::of(&self.cluster), Buffer::of(&self.body));
-        let (mut id, start) = (0, abi::http_filter_config_start_http_stream);
+        let cluster = Buffer::of(&self.cluster);
+        let body = Buffer::of(&self.body);
+        let mut id = 0;
         // SAFETY: `id` is writable, and the buffers outlive the call.
         let status = unsafe {
-            start(
+            abi::http_filter_config_start_http_stream(
                 config,
                 &mut id,
                 cluster,
@@ -43,6 +45,7 @@ impl Callout {
                 millis,
             )
         };
+
         match status {
             abi::CALLOUT_IS_SENT => Ok(id),
             abi::CLUSTER_IS_UNKNOWN => Err(CalloutError::UnknownCluster),

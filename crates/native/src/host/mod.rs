@@ -42,14 +42,14 @@ pub struct Envoy {
     /// The open streams that have or may get an exchange. Ids are never reused.
     streams: FxHashMap<u64, Arc<Stream>>,
     last_stream: u64,
-    /// Wakes this worker's thread. It belongs to one of the streams, and ends with that stream.
-    way: Option<(StreamId, Scheduler)>,
+    /// Wakes this worker's thread. The scheduler belongs to one of the streams, and ends with that stream.
+    scheduler: Option<(StreamId, Scheduler)>,
     /// A wake-up of the thread is pending.
-    pub is_called: bool,
+    pub is_scheduled: bool,
     pub actions: Vec<(Arc<Stream>, StreamAction)>,
     pub tasks: PendingTasks,
     /// Whether the worker is running on a non-Envoy thread.
-    pub is_elsewhere: bool,
+    pub is_outside_envoy: bool,
     /// The per-configuration name of the filter state that carries a claim across an internal redirect.
     handover_state: String,
     set_state: Option<SetState>,
@@ -58,10 +58,10 @@ pub struct Envoy {
     pub inbox: Option<Weak<dyn Inbox>>,
     last_callout: u32,
     /// The callouts for the main thread, and its scheduler with this worker's number.
-    pub callouts: VecDeque<Callout>,
+    callouts: VecDeque<Callout>,
     main_thread: Scheduler,
     /// A wake-up of the main thread is pending.
-    pub is_main_called: bool,
+    is_main_scheduled: bool,
     number: u64,
     /// The answer that is being delivered.
     pub answer: RefCell<Response>,
@@ -80,7 +80,7 @@ impl Envoy {
             inbox: None,
             last_callout: 0,
             callouts: VecDeque::new(),
-            is_main_called: false,
+            is_main_scheduled: false,
             main_thread: Scheduler::of_main(config),
             number,
             answer: RefCell::default(),
@@ -91,11 +91,11 @@ impl Envoy {
             pace,
             streams: FxHashMap::default(),
             last_stream: 0,
-            way: None,
-            is_called: false,
+            scheduler: None,
+            is_scheduled: false,
             actions: Vec::new(),
             tasks: PendingTasks::default(),
-            is_elsewhere: false,
+            is_outside_envoy: false,
         }
     }
 
@@ -109,7 +109,8 @@ impl Envoy {
     pub fn close(&mut self, closed: &Stream) {
         closed.exchange.set(None);
         self.streams.remove(&closed.id.get().0);
-        self.way.take_if(|(through, _)| *through == closed.id.get());
+        self.scheduler
+            .take_if(|(stream, _)| *stream == closed.id.get());
     }
 
     /// Looks up an open stream. After a panic, the worker may pass stale ids.
@@ -118,35 +119,49 @@ impl Envoy {
     }
 
     /// Keeps a scheduler as long as any stream is open. Each hook ends with this. The newest stream is likely to stay longest.
-    pub fn keep_way(&mut self) {
+    pub fn keep_scheduler(&mut self) {
+        if self.scheduler.is_some() {
+            return;
+        }
+
         // `values().next()` takes time in proportion to the capacity of the map, so it is the last resort.
-        if self.way.is_none()
-            && let Some(stream) = self
-                .streams
-                .get(&self.last_stream)
-                .or_else(|| self.streams.values().next())
-        {
-            self.way = Some((stream.id.get(), Scheduler::of(stream.filter)));
-            self.is_called = false;
+        let newest = self.streams.get(&self.last_stream);
+        if let Some(stream) = newest.or_else(|| self.streams.values().next()) {
+            self.scheduler = Some((stream.id.get(), Scheduler::of(stream.filter)));
+            self.is_scheduled = false;
         }
     }
 
     /// Schedules the tasks on the worker's thread. Returns `false` if no stream is open, in which case any thread may run them.
-    pub fn call(&mut self) -> bool {
-        let Some((_, scheduler)) = &self.way else {
+    pub fn schedule(&mut self) -> bool {
+        let Some((_, scheduler)) = &self.scheduler else {
             return false;
         };
-        if !std::mem::replace(&mut self.is_called, true) {
+
+        if !std::mem::replace(&mut self.is_scheduled, true) {
             scheduler.call(0);
         }
         true
     }
 
     /// Schedules [`crate::plugin::Plugin::on_main_thread`].
-    pub fn call_main(&mut self) {
-        if !std::mem::replace(&mut self.is_main_called, true) {
+    pub fn schedule_on_main(&mut self) {
+        if !std::mem::replace(&mut self.is_main_scheduled, true) {
             self.main_thread.call(self.number);
         }
+    }
+
+    /// Hands up to `limit` callouts to the main thread, which has woken up. Schedules it again for the rest.
+    pub fn take_callouts(&mut self, limit: usize) -> Vec<Callout> {
+        let count = self.callouts.len().min(limit);
+        let due = self.callouts.drain(..count).collect();
+
+        self.is_main_scheduled = false;
+        if !self.callouts.is_empty() {
+            self.schedule_on_main();
+        }
+
+        due
     }
 
     const fn next_callout(&mut self) -> CalloutId {
@@ -202,19 +217,16 @@ impl Host for Envoy {
         body: &[u8],
         timeout: Duration,
     ) -> Result<CalloutId, CalloutError> {
-        let (id, cluster, lines) = (
-            self.next_callout(),
-            cluster.to_owned(),
-            HeaderBlock::from_pairs(lines.iter().copied()),
-        );
+        let id = self.next_callout();
         self.callouts.push_back(Callout {
             id,
-            cluster,
-            lines,
+            cluster: cluster.to_owned(),
+            lines: HeaderBlock::from_pairs(lines.iter().copied()),
             body: body.to_vec(),
             timeout,
         });
-        self.call_main();
+
+        self.schedule_on_main();
         Ok(id)
     }
 
@@ -238,21 +250,16 @@ impl Host for Envoy {
         timeout: Duration,
     ) -> Result<CalloutId, CalloutError> {
         let id = self.next_callout();
-        let (redis, inbox) = (
-            self.redis.as_ref().ok_or(CalloutError::Unreachable)?,
-            self.inbox.clone(),
-        );
-        let answer = move |outcome| {
-            let answer = match outcome {
-                Outcome::Reply(body) => Answer::Given(Response::from_redis(body)),
-                Outcome::Missing => Answer::Missing,
-                Outcome::Unsent => Answer::Unsent(CalloutError::Unreachable),
-            };
+        let redis = self.redis.as_ref().ok_or(CalloutError::Unreachable)?;
+
+        let inbox = self.inbox.clone();
+        let on_outcome = move |outcome| {
             if let Some(inbox) = inbox.and_then(|inbox| inbox.upgrade()) {
-                inbox.deliver(id, answer);
+                inbox.deliver(id, answer_of(outcome));
             }
         };
-        redis.send(words, timeout, Box::new(answer));
+        redis.send(words, timeout, Box::new(on_outcome));
+
         Ok(id)
     }
 
@@ -265,18 +272,19 @@ impl Host for Envoy {
     }
 
     fn headers(&self, id: StreamId, map: HeaderMap) -> Result<HeaderBlock, HostError> {
-        let (filter, kind) = (self.stream(id)?.filter, kind_of(map));
+        let filter = self.stream(id)?.filter;
+        let kind = kind_of(map);
+
         // SAFETY: the stream is open.
         let count = unsafe { abi::http_get_headers_size(filter, kind) };
-        let mut lines = vec![
-            Line {
-                name: Buffer::NONE,
-                value: Buffer::NONE
-            };
-            count
-        ];
+        let empty = Line {
+            name: Buffer::NONE,
+            value: Buffer::NONE,
+        };
+        let mut lines = vec![empty; count];
         // SAFETY: `lines` has one slot per header.
-        taken(unsafe { abi::http_get_headers(filter, kind, lines.as_mut_ptr()) })?;
+        check_call(unsafe { abi::http_get_headers(filter, kind, lines.as_mut_ptr()) })?;
+
         // SAFETY: Envoy filled them in just now.
         let pairs = lines
             .into_iter()
@@ -287,28 +295,35 @@ impl Host for Envoy {
     fn body(
         &self,
         id: StreamId,
-        of: Direction,
+        direction: Direction,
         start: usize,
         size: usize,
     ) -> Result<Vec<u8>, HostError> {
         let stream = self.stream(id)?;
-        let (mut skipped, mut body) = (start, Vec::with_capacity(size));
-        for kind in stream.body_parts(of) {
-            let filter = stream.filter;
+        let filter = stream.filter;
+        let mut to_skip = start;
+        let mut body = Vec::with_capacity(size);
+
+        for kind in stream.body_parts(direction) {
             // SAFETY: the stream is open.
             let count = unsafe { abi::http_get_body_chunks_size(filter, kind) };
             let mut chunks = vec![Buffer::NONE; count];
             // SAFETY: `chunks` has one slot per chunk.
             let is_there = unsafe { abi::http_get_body_chunks(filter, kind, chunks.as_mut_ptr()) };
-            for chunk in chunks.into_iter().filter(|_| is_there) {
+            if !is_there {
+                continue;
+            }
+
+            for chunk in chunks {
                 // SAFETY: Envoy filled it in just now.
                 let chunk = unsafe { chunk.bytes() };
-                let fresh = chunk.get(skipped..).unwrap_or_default();
-                skipped = skipped.saturating_sub(chunk.len());
-                let wanted = size.saturating_sub(body.len()).min(fresh.len());
-                body.extend_from_slice(fresh.get(..wanted).unwrap_or_default());
+                let rest = chunk.get(to_skip..).unwrap_or_default();
+                to_skip = to_skip.saturating_sub(chunk.len());
+                let wanted = size.saturating_sub(body.len()).min(rest.len());
+                body.extend_from_slice(rest.get(..wanted).unwrap_or_default());
             }
         }
+
         if body.len() == size {
             Ok(body)
         } else {
@@ -334,80 +349,84 @@ impl Host for Envoy {
         name: &str,
         value: &[u8],
     ) -> Result<(), HostError> {
-        let (name, value) = (Buffer::of(name), Buffer::of(value));
+        let filter = self.stream(id)?.filter;
+        let name = Buffer::of(name);
+        let value = Buffer::of(value);
+
         // SAFETY: the stream is open, and Envoy copies the header.
-        taken(unsafe { abi::http_set_header(self.stream(id)?.filter, kind_of(map), name, value) })
+        check_call(unsafe { abi::http_set_header(filter, kind_of(map), name, value) })
     }
 
     fn remove_header(&mut self, id: StreamId, map: HeaderMap, name: &str) -> Result<(), HostError> {
+        let filter = self.stream(id)?.filter;
+
         // Envoy fails if it has no header of that name, which is no error here.
         // SAFETY: the stream is open, and a null value means removal.
-        unsafe {
-            abi::http_set_header(
-                self.stream(id)?.filter,
-                kind_of(map),
-                Buffer::of(name),
-                Buffer::NONE,
-            )
-        };
+        unsafe { abi::http_set_header(filter, kind_of(map), Buffer::of(name), Buffer::NONE) };
         Ok(())
     }
 
     fn replace_response_head(&mut self, id: StreamId, lines: &[u8]) -> Result<(), HostError> {
-        let made = self.headers(id, HeaderMap::Response)?;
-        let lines = HeaderBlock::parse(lines.to_vec()).map_err(|_| REFUSED)?;
-        let (filter, kind) = (self.stream(id)?.filter, abi::RESPONSE_HEADERS);
-        for (name, _) in made.iter() {
+        let old_lines = self.headers(id, HeaderMap::Response)?;
+        let new_lines = HeaderBlock::parse(lines.to_vec()).map_err(|_| REFUSED)?;
+        let filter = self.stream(id)?.filter;
+        let kind = abi::RESPONSE_HEADERS;
+
+        for (name, _) in old_lines.iter() {
             // SAFETY: the stream is open, and the name is a copy of Envoy's.
             unsafe { abi::http_set_header(filter, kind, Buffer::of(name), Buffer::NONE) };
         }
-        // SAFETY: the stream is open, and Envoy copies the header.
-        let add = |line: Line| unsafe { abi::http_add_header(filter, kind, line.name, line.value) };
-        taken(lines.iter().map(Line::of).all(add))
+
+        for line in new_lines.iter().map(Line::of) {
+            // SAFETY: the stream is open, and Envoy copies the header.
+            check_call(unsafe { abi::http_add_header(filter, kind, line.name, line.value) })?;
+        }
+
+        Ok(())
     }
 
     fn publish(&mut self, id: StreamId, name: &str, value: &str) -> Result<(), HostError> {
+        let filter = self.stream(id)?.filter;
         // Envoy adds the same prefix to the Wasm module's filter state.
         let name = ["wasm.", name].concat();
-        let (key, value) = (Buffer::of(&name), Buffer::of(value));
+        let key = Buffer::of(&name);
+        let value = Buffer::of(value);
+
         // SAFETY: the stream is open, and Envoy copies both.
-        taken(unsafe { abi::http_set_filter_state_bytes(self.stream(id)?.filter, key, value) })
+        check_call(unsafe { abi::http_set_filter_state_bytes(filter, key, value) })
     }
 
     fn offer(&mut self, id: StreamId, owner: &Owner) -> Result<(), HostError> {
         let Some(set_state) = self.set_state else {
             return Ok(());
         };
-        let (key, value) = (Buffer::of(&self.handover_state), Buffer::of(owner.bytes()));
+
+        let filter = self.stream(id)?.filter;
+        let key = Buffer::of(&self.handover_state);
+        let value = Buffer::of(owner.bytes());
+
         // SAFETY: the stream is open, and Envoy copies both.
-        unsafe {
-            set_state(
-                self.stream(id)?.filter,
-                key,
-                value,
-                abi::WHOLE_REQUEST,
-                abi::NOT_SHARED,
-            )
-        };
+        unsafe { set_state(filter, key, value, abi::WHOLE_REQUEST, abi::NOT_SHARED) };
         Ok(())
     }
 
     const SENDS_WHOLE_REPLIES: bool = true;
 
     fn reply(&mut self, stream: StreamId, reply: LocalReply) -> Result<(), HostError> {
-        self.actions
-            .push((Arc::clone(self.stream(stream)?), StreamAction::Reply(reply)));
+        let stream = Arc::clone(self.stream(stream)?);
+        self.actions.push((stream, StreamAction::Reply(reply)));
         Ok(())
     }
 
     fn resume(&mut self, stream: StreamId, held: Direction) -> Result<(), HostError> {
-        self.actions
-            .push((Arc::clone(self.stream(stream)?), StreamAction::Resume(held)));
+        let stream = Arc::clone(self.stream(stream)?);
+        self.actions.push((stream, StreamAction::Resume(held)));
         Ok(())
     }
 
-    fn count(&mut self, counter: Counter, many: u64) {
-        self.metrics.change(self.metrics.ids.counter(counter), many);
+    fn count(&mut self, counter: Counter, amount: u64) {
+        self.metrics
+            .change(self.metrics.ids.counter(counter), amount);
     }
 
     fn count_by_rule(&mut self, index: usize) {
@@ -420,7 +439,7 @@ impl Host for Envoy {
 
     fn record(&mut self, histogram: Histogram, value: u64) {
         // Envoy stores samples per Envoy thread.
-        if !self.is_elsewhere {
+        if !self.is_outside_envoy {
             self.metrics
                 .change(self.metrics.ids.histogram(histogram), value);
         }
@@ -428,6 +447,14 @@ impl Host for Envoy {
 
     fn warn(&mut self, text: &str) {
         log::warn!("{text}");
+    }
+}
+
+fn answer_of(outcome: Outcome) -> Answer {
+    match outcome {
+        Outcome::Reply(body) => Answer::Given(Response::from_redis(body)),
+        Outcome::Missing => Answer::Missing,
+        Outcome::Unsent => Answer::Unsent(CalloutError::Unreachable),
     }
 }
 
@@ -443,10 +470,14 @@ const fn kind_of(map: HeaderMap) -> u32 {
 /// Copies an optional value from an Envoy getter.
 fn value_of(get: impl FnOnce(&mut Buffer) -> bool) -> Option<Vec<u8>> {
     let mut value = Buffer::NONE;
+    if !get(&mut value) || !value.is_some() {
+        return None;
+    }
+
     // SAFETY: Envoy filled it in just now.
-    (get(&mut value) && value.is_some()).then(|| unsafe { value.bytes() }.to_vec())
+    Some(unsafe { value.bytes() }.to_vec())
 }
 
-const fn taken(is_taken: bool) -> Result<(), HostError> {
-    if is_taken { Ok(()) } else { Err(REFUSED) }
+const fn check_call(has_succeeded: bool) -> Result<(), HostError> {
+    if has_succeeded { Ok(()) } else { Err(REFUSED) }
 }

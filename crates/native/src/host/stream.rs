@@ -23,8 +23,10 @@ pub struct Stream {
     /// Absent unless a rule covers the request, and once the stream has closed.
     pub exchange: Cell<Option<ExchangeId>>,
     pub is_destroyed: Cell<bool>,
-    /// Whether bytes of the request, and of the response, are held in Envoy's buffer.
-    holds: (Cell<bool>, Cell<bool>),
+    /// Whether bytes of the request are held in Envoy's buffer.
+    holds_request: Cell<bool>,
+    /// Whether bytes of the response are held in Envoy's buffer.
+    holds_response: Cell<bool>,
 }
 
 impl Stream {
@@ -33,13 +35,13 @@ impl Stream {
         reason = "another thread may drop the worker's share"
     )]
     pub fn new(filter: Filter) -> Arc<Self> {
-        let (id, exchange, is_destroyed, holds) = Default::default();
         Arc::new(Self {
             filter,
-            id,
-            exchange,
-            is_destroyed,
-            holds,
+            id: Cell::default(),
+            exchange: Cell::new(None),
+            is_destroyed: Cell::new(false),
+            holds_request: Cell::new(false),
+            holds_response: Cell::new(false),
         })
     }
 
@@ -74,16 +76,18 @@ impl Stream {
     fn send_local_reply(&self, status: u16, mut headers: Vec<Line>, body: Buffer, details: &str) {
         // Envoy would give a gRPC client the status OK, unless the reply has a status of its own.
         // SAFETY: the caller's headers are alive.
-        if headers
+        let has_grpc_status = headers
             .iter()
-            .all(|line| unsafe { line.name.bytes() } != STATUS.as_bytes())
-            && self
-                .header(abi::REQUEST_HEADERS, "content-type")
-                .is_some_and(|kind| is_grpc(&kind))
+            .any(|line| unsafe { line.name.bytes() } == STATUS.as_bytes());
+        if !has_grpc_status
+            && let Some(content_type) = self.header(abi::REQUEST_HEADERS, "content-type")
+            && is_grpc(&content_type)
         {
             headers.push(Line::of((STATUS.as_bytes(), grpc_status(status))));
         }
-        let (status, details) = (u32::from(status), Buffer::of(details));
+
+        let status = u32::from(status);
+        let details = Buffer::of(details);
         // SAFETY: the stream is open, and the buffers outlive the call.
         unsafe {
             abi::http_send_response(
@@ -107,41 +111,46 @@ impl Stream {
     }
 
     /// Handles a body chunk. `decide` receives the total of buffered and new bytes.
-    pub fn on_body(&self, of: Direction, decide: impl FnOnce(usize) -> Action) -> Action {
+    pub fn on_body(&self, direction: Direction, decide: impl FnOnce(usize) -> Action) -> Action {
         // SAFETY: this runs in a hook of the stream.
         let sizes = self
-            .body_parts(of)
+            .body_parts(direction)
             .map(|kind| unsafe { abi::http_get_body_size(self.filter, kind) });
+
         let action = decide(sizes.sum());
-        self.holds(of).set(action == Action::Pause);
+        self.holds(direction).set(action == Action::Pause);
         action
     }
 
-    fn holds(&self, of: Direction) -> &Cell<bool> {
-        if of == Direction::Request {
-            &self.holds.0
-        } else {
-            &self.holds.1
+    fn holds(&self, direction: Direction) -> &Cell<bool> {
+        match direction {
+            Direction::Request => &self.holds_request,
+            Direction::Response => &self.holds_response,
         }
     }
 
     /// Yields the buffered part of a body, then the new part.
-    pub(super) fn body_parts(&self, of: Direction) -> impl Iterator<Item = u32> {
-        let (buffered, received, are_same) = match of {
+    pub(super) fn body_parts(&self, direction: Direction) -> impl Iterator<Item = u32> {
+        let body = match direction {
             Direction::Request => abi::REQUEST_BODY,
             Direction::Response => abi::RESPONSE_BODY,
         };
+
         // Unless this filter holds something, the buffered data belongs to other filters.
         // SAFETY: both callers have an open stream.
-        let holds_more = self.holds(of).get() && !unsafe { are_same(self.filter) };
-        holds_more.then_some(buffered).into_iter().chain([received])
+        let holds_more = self.holds(direction).get() && !unsafe { (body.are_same)(self.filter) };
+        let buffered = holds_more.then_some(body.buffered);
+        buffered.into_iter().chain([body.received])
     }
 
     /// The caller must not hold the worker's lock.
     pub fn carry_out(&self, action: StreamAction) {
+        // A panic or the previous action has ended the exchange.
+        if self.exchange.get().is_none() {
+            return;
+        }
+
         match action {
-            // A panic or the previous action has ended the exchange.
-            _ if self.exchange.get().is_none() => {}
             StreamAction::Reply(reply) => self.send(reply),
             // SAFETY: a stream with an exchange is open.
             StreamAction::Resume(Direction::Request) => unsafe {
@@ -155,55 +164,64 @@ impl Stream {
     }
 
     fn send(&self, mut reply: LocalReply) {
-        let (filter, headers) = (
-            self.filter,
-            HeaderBlock::parse(std::mem::take(&mut reply.headers)),
-        );
-        let mut lines: Vec<_> = headers
-            .iter()
-            .flat_map(HeaderBlock::iter)
-            .map(Line::of)
-            .collect();
-        let (body, has_body) = (Buffer::of(reply.body()), !reply.body().is_empty());
+        let headers = HeaderBlock::parse(std::mem::take(&mut reply.headers)).ok();
+        let lines = lines_of(headers.as_ref());
+
         // `local_reply_config` would replace the message of a gRPC status, and no hook sees the module's own local reply.
         let is_grpc_status = headers
             .as_ref()
-            .is_ok_and(|headers| headers.first(STATUS).is_some());
-        if !is_grpc_status && ![REPLAYED, EXECUTED].contains(&reply.code_details) {
-            return self.send_local_reply(reply.status, lines, body, reply.code_details);
-        }
+            .is_some_and(|headers| headers.first(STATUS).is_some());
         // Envoy adds the route's response headers to a local reply, but an upstream response already has them.
-        let (status, length) = (reply.status.to_string(), reply.body().len().to_string());
+        let is_from_upstream = [REPLAYED, EXECUTED].contains(&reply.code_details);
+
+        if is_grpc_status || is_from_upstream {
+            self.send_response(reply, lines);
+        } else {
+            let body = Buffer::of(reply.body());
+            self.send_local_reply(reply.status, lines, body, reply.code_details);
+        }
+    }
+
+    /// Sends a reply part by part, as a response of the upstream arrives. The stream must be open, and each part may destroy it.
+    fn send_response(&self, reply: LocalReply, mut lines: Vec<Line>) {
+        let filter = self.filter;
+        let has_body = !reply.body().is_empty();
+        let has_trailers = !reply.trailers.is_empty();
+
+        let status = reply.status.to_string();
+        let length = reply.body().len().to_string();
         lines.insert(0, Line::of((b":status", status.as_bytes())));
         // HTTP/1.1 has trailers only in a chunked response.
-        let has_trailers = !reply.trailers.is_empty();
-        lines.extend(
-            (has_body && !has_trailers).then(|| Line::of((b"content-length", length.as_bytes()))),
-        );
+        if has_body && !has_trailers {
+            lines.push(Line::of((b"content-length", length.as_bytes())));
+        }
+
+        let is_end = !has_body && !has_trailers;
         // SAFETY: the stream is open, and the headers outlive the call.
-        unsafe {
-            abi::http_send_response_headers(
-                filter,
-                lines.as_ptr(),
-                lines.len(),
-                !has_body && !has_trailers,
-            )
-        };
+        unsafe { abi::http_send_response_headers(filter, lines.as_ptr(), lines.len(), is_end) };
+
         if has_body && !self.is_destroyed.get() {
+            let body = Buffer::of(reply.body());
             // SAFETY: the filter is still alive, and the body outlives the call.
             unsafe { abi::http_send_response_data(filter, body, !has_trailers) };
         }
+
         if has_trailers && !self.is_destroyed.get() {
-            let trailers = HeaderBlock::parse(reply.trailers);
-            let lines: Vec<_> = trailers
-                .iter()
-                .flat_map(HeaderBlock::iter)
-                .map(Line::of)
-                .collect();
+            let trailers = HeaderBlock::parse(reply.trailers).ok();
+            let lines = lines_of(trailers.as_ref());
             // SAFETY: the filter is still alive, and the trailers outlive the call.
             unsafe { abi::http_send_response_trailers(filter, lines.as_ptr(), lines.len()) };
         }
     }
+}
+
+/// Lends a block's lines to Envoy. The block must outlive their use.
+fn lines_of(block: Option<&HeaderBlock>) -> Vec<Line> {
+    block
+        .into_iter()
+        .flat_map(HeaderBlock::iter)
+        .map(Line::of)
+        .collect()
 }
 
 /// An action on a stream. Envoy re-enters the module during it, so it runs after the worker's lock is released.

@@ -210,7 +210,8 @@ impl Http {
 
     /// Delivers body chunks. Returns whether the module continues.
     fn receive(&self, kinds: abi::Body, pieces: &[&str], hook: impl Fn(bool) -> u32) -> bool {
-        let [buffered, received] = [kinds.0, kinds.1].map(|kind| &self.bodies[kind as usize]);
+        let [buffered, received] =
+            [kinds.buffered, kinds.received].map(|kind| &self.bodies[kind as usize]);
         let mut goes_on = false;
         for (at, piece) in pieces
             .iter()
