@@ -8,7 +8,7 @@ use redis::ConnectionInfo;
 use crate::tls::Certificates;
 use crate::url::RedisUrl;
 
-/// The way to one Redis.
+/// The addresses and the credentials of one Redis.
 #[derive(Debug, Clone)]
 pub struct Access {
     /// The addresses, each with the credentials.
@@ -24,7 +24,7 @@ pub struct Access {
 /// What the servers of an [`Access`] are.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Role {
-    /// One server. It may turn out to be a node of a cluster.
+    /// One server, which may turn out to be a node of a cluster.
     Server,
     ClusterNodes,
     /// The Sentinels of the primary with this name.
@@ -51,6 +51,7 @@ impl Access {
             .urls
             .iter()
             .map(|url| connection_info(url, password.as_deref()));
+
         Ok(Self {
             servers: servers.collect::<Result<_, _>>()?,
             role: Role::of(server.urls.len(), server.sentinel.clone()),
@@ -73,12 +74,14 @@ fn password(variable: &str) -> Result<String, String> {
 fn connection_info(url: &str, password: Option<&str>) -> Result<ConnectionInfo, String> {
     let info = RedisUrl::parse_with_scheme(url).and_then(|url| url.connection_info());
     let info = info.map_err(|error| format!("store.redis.url: {error}"))?;
+
     let settings = info.redis_settings().clone();
     if settings.password().is_some() {
         return Err(
             "store.redis.url: the password belongs in the variable that password_env names".into(),
         );
     }
+
     let Some(password) = password else {
         return Ok(info);
     };

@@ -11,7 +11,7 @@ use crate::node::Node;
 
 /// A write that leaves the record as it is: a compact one gets its first byte again. A full Redis allows `HSET` and `SETRANGE` only
 /// after another write of the same script, even one that failed.
-const WRITE: &str = "if type(redis.pcall('HDEL', KEYS[1], 'barrier')) == 'table' \
+const NO_OP_WRITE: &str = "if type(redis.pcall('HDEL', KEYS[1], 'barrier')) == 'table' \
         and redis.pcall('GETRANGE', KEYS[1], 0, 0) == '\\255' then \
         redis.call('SETRANGE', KEYS[1], 0, '\\255') return 1 \
     end \
@@ -47,15 +47,17 @@ async fn write_and_wait(
     key: &[u8],
     is_asking: bool,
 ) -> RedisResult<Verdict> {
-    let (min_replicas, mut commands) = (context.min_replicas, redis::pipe());
+    let min_replicas = context.min_replicas;
+    let mut commands = redis::pipe();
     if is_asking {
         commands.cmd("ASKING");
     }
-    commands.cmd("EVAL").arg(WRITE).arg(1).arg(key);
+    commands.cmd("EVAL").arg(NO_OP_WRITE).arg(1).arg(key);
     commands
         .cmd("WAIT")
         .arg(min_replicas)
         .arg(context.wait_limit.get().as_millis());
+
     let replies: Vec<Value> = commands
         .ignore_errors()
         .query_async(node.unchecked())

@@ -62,10 +62,11 @@ impl Client {
     fn wait_for<T>(&self, result: impl Future<Output = RedisResult<T>>) -> RedisResult<T> {
         let in_time = async { tokio::time::timeout(self.timeout, result).await };
         let result = self.runtime.block_on(in_time).map_err(io::Error::from)?;
-        result.map_err(|error| {
-            lock(&self.context.tls_refusal)
-                .take()
-                .map_or(error, RedisError::from)
+
+        // A refused certificate explains more than the broken pipe that follows it.
+        result.map_err(|error| match lock(&self.context.tls_refusal).take() {
+            Some(refusal) => RedisError::from(refusal),
+            None => error,
         })
     }
 }

@@ -47,26 +47,30 @@ impl Shards {
     }
 }
 
-/// After a failure, the next connection asks again.
+/// Asks for the slots and publishes them. After a failure, the next connection asks again.
 pub async fn learn(
     seeds: Vec<ConnectionInfo>,
-    mut from: Connection,
-    to: watch::Sender<Cluster>,
+    mut connection: Connection,
+    publisher: watch::Sender<Cluster>,
 ) -> Option<()> {
-    let reply = from.ask(redis::cmd("CLUSTER").arg("SLOTS")).await.ok()?;
-    let (mut primaries, mut shards) = (Vec::new(), BTreeMap::new());
+    let reply = connection
+        .ask(redis::cmd("CLUSTER").arg("SLOTS"))
+        .await
+        .ok()?;
+
+    let mut primaries = Vec::new();
+    let mut shard_by_first_slot = BTreeMap::new();
     for shard in parse_shards(&reply, seeds.first()?)? {
-        shards.extend(
-            shard
-                .slots
-                .iter()
-                .map(|slots| (*slots.start(), primaries.len())),
-        );
+        for slots in &shard.slots {
+            shard_by_first_slot.insert(*slots.start(), primaries.len());
+        }
         primaries.push(shard.primary);
     }
-    to.send_modify(|cluster| {
-        cluster.shards.set(&shards);
-        (cluster.seeds, cluster.primaries) = (seeds, primaries);
+
+    publisher.send_modify(|cluster| {
+        cluster.shards.set(&shard_by_first_slot);
+        cluster.seeds = seeds;
+        cluster.primaries = primaries;
     });
     Some(())
 }

@@ -6,8 +6,11 @@ use redis::cluster_async::ClusterConnection;
 use redis::{Cmd, RedisResult, Value};
 use tokio::time::timeout;
 
-use crate::PATIENCE;
+use crate::CONNECT_TIMEOUT;
 use crate::primary::Primary;
+
+/// How many scripts [`Connection::is_alive`] sends at once.
+const LIVENESS_PROBES: usize = 8;
 
 /// A connection that many commands share.
 #[derive(Clone)]
@@ -44,9 +47,9 @@ impl Connection {
                 .ask(redis::cmd("EVAL").arg("return 1").arg(0))
                 .await
         };
-        matches!(
-            timeout(PATIENCE / 2, select_ok((0..8).map(|_| Box::pin(probe())))).await,
-            Ok(Ok(_))
-        )
+        let probes = (0..LIVENESS_PROBES).map(|_| Box::pin(probe()));
+
+        let first_success = timeout(CONNECT_TIMEOUT / 2, select_ok(probes)).await;
+        matches!(first_success, Ok(Ok(_)))
     }
 }

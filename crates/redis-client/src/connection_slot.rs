@@ -11,9 +11,10 @@ use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 use crate::cluster::{Cluster, learn};
 use crate::connection::Connection;
 use crate::context::Context;
+use crate::lookup::Addresses;
 use crate::topology::Topology;
 use crate::warnings::Topic;
-use crate::{LOOK_AGAIN, PATIENCE, PAUSE};
+use crate::{CONNECT_TIMEOUT, POLL_INTERVAL, RETRY_INTERVAL};
 
 /// A connection that waits for its replacement is closed once commands of this total size have timed out on it. The cluster client
 /// keeps them in memory while it waits for the slots.
@@ -62,7 +63,7 @@ impl ConnectionSlot {
         Self { state, disconnects }
     }
 
-    /// Whether it has ever had a connection. Only for a handle that never calls [`Self::connection`].
+    /// Whether the slot has ever had a connection. Only for a handle that never calls [`Self::connection`].
     pub fn has_opened(&self) -> bool {
         self.state.has_changed().unwrap_or(false)
     }
@@ -90,57 +91,57 @@ async fn maintain(
     state: watch::Sender<State>,
     mut disconnects: UnboundedReceiver<(u64, DisconnectReason)>,
 ) {
-    let mut pace = interval(PAUSE);
+    let mut pace = interval(RETRY_INTERVAL);
     pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let (mut probe, mut timed_out) = (None::<JoinHandle<()>>, 0);
+    let mut probe: Option<JoinHandle<()>> = None;
+    let mut timed_out_bytes = 0;
+
     for number in 0.. {
         pace.tick().await;
+
         // The cluster client waits for a hung node at each of its steps.
-        let patience = if matches!(topology, Topology::Cluster(_)) {
-            4 * PATIENCE
+        let time_limit = if matches!(topology, Topology::Cluster(_)) {
+            4 * CONNECT_TIMEOUT
         } else {
-            PATIENCE
+            CONNECT_TIMEOUT
         };
         let primaries = cluster.borrow().primaries.clone();
-        let made = tokio::select! {
-            made = timeout(patience, topology.connect(&context, primaries)) => made,
-            () = limit_timed_out(&state, &mut disconnects, &mut timed_out) => return,
+        let connected = tokio::select! {
+            connected = timeout(time_limit, topology.connect(&context, primaries)) => connected,
+            () = limit_timed_out(&state, &mut disconnects, &mut timed_out_bytes) => return,
         };
-        let (connection, addresses) =
-            match made.unwrap_or_else(|late| Err(io::Error::from(late).into())) {
-                Ok(made) => made,
-                Err(error) => {
-                    context
-                        .warnings
-                        .warn(Topic::Connection, format_args!("no connection: {error}"));
-                    if probe.as_ref().is_none_or(JoinHandle::is_finished) {
-                        probe = Some(tokio::spawn(close_if_dead(state.clone())));
-                    }
-                    continue;
+        let connected = connected.unwrap_or_else(|elapsed| Err(io::Error::from(elapsed).into()));
+        let (connection, addresses) = match connected {
+            Ok(connected) => connected,
+            Err(error) => {
+                context
+                    .warnings
+                    .warn(Topic::Connection, format_args!("no connection: {error}"));
+                if probe.as_ref().is_none_or(JoinHandle::is_finished) {
+                    probe = Some(tokio::spawn(close_if_dead(state.clone())));
                 }
-            };
+                continue;
+            }
+        };
+
         if let Topology::Cluster(seeds) = &topology {
             tokio::spawn(learn(seeds.clone(), connection.clone(), cluster.clone()));
         }
         state.send_replace(Some((number, connection.clone())));
-        timed_out = 0;
-        let opened_at = Instant::now();
-        let reason = loop {
-            let report = tokio::select! {
-                report = disconnects.recv() => report,
-                () = connection.closed() => break DisconnectReason::Dead,
-                () = topology.moved_from(&context, &addresses) => break DisconnectReason::Dead,
-            };
-            match report {
-                // This state can last, and the nodes of a cluster redirect to a new primary.
-                Some((_, DisconnectReason::Refused))
-                    if opened_at.elapsed() < LOOK_AGAIN
-                        || matches!(topology, Topology::Cluster(_)) => {}
-                Some((lost, reason)) if lost == number => break reason,
-                Some(_) => {}
-                None => return,
-            }
+        timed_out_bytes = 0;
+
+        let disconnect = wait_for_disconnect(
+            &context,
+            &mut topology,
+            number,
+            &connection,
+            &addresses,
+            &mut disconnects,
+        );
+        let Some(reason) = disconnect.await else {
+            return;
         };
+
         match (&topology, reason) {
             (Topology::Server(info), DisconnectReason::Cluster) => {
                 topology = Topology::Cluster(vec![info.clone()])
@@ -151,6 +152,33 @@ async fn maintain(
             ) => close(&state, number),
             // The connections to the other nodes of a cluster remain usable.
             _ => {}
+        }
+    }
+}
+
+/// Waits until the connection with this `number` must be replaced. Returns `None` when the slot has no handle left.
+async fn wait_for_disconnect(
+    context: &Arc<Context>,
+    topology: &mut Topology,
+    number: u64,
+    connection: &Connection,
+    addresses: &Addresses,
+    disconnects: &mut UnboundedReceiver<(u64, DisconnectReason)>,
+) -> Option<DisconnectReason> {
+    let opened_at = Instant::now();
+
+    loop {
+        let (reported_number, reason) = tokio::select! {
+            report = disconnects.recv() => report?,
+            () = connection.closed() => return Some(DisconnectReason::Dead),
+            () = topology.moved_from(context, addresses) => return Some(DisconnectReason::Dead),
+        };
+
+        // A refusal can last, and the nodes of a cluster redirect to a new primary.
+        let is_ignored = reason == DisconnectReason::Refused
+            && (opened_at.elapsed() < POLL_INTERVAL || matches!(topology, Topology::Cluster(_)));
+        if reported_number == number && !is_ignored {
+            return Some(reason);
         }
     }
 }

@@ -39,6 +39,7 @@ impl Context {
             .iter()
             .filter_map(endpoint_of)
             .map(|(host, _)| host);
+
         Arc::new(Self {
             resolver: Resolver::default(),
             tls: Tls::new(hosts.collect(), access.certificates.clone()),

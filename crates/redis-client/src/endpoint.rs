@@ -51,11 +51,13 @@ pub fn parse_shards(reply: &Value, seed: &ConnectionInfo) -> Option<Vec<Shard>> 
     let Value::Array(ranges) = reply else {
         return None;
     };
+
     let mut ranges = ranges
         .iter()
         .map(|range| parse_range(range, seed))
         .collect::<Option<Vec<_>>>()?;
     ranges.sort_by_key(|range| range.slots.first().map(|slots| *slots.start()));
+
     let mut shards = Vec::<Shard>::new();
     for range in ranges {
         match shards

@@ -28,6 +28,7 @@ mod url;
 mod wait_limit;
 mod warnings;
 
+use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
@@ -50,11 +51,11 @@ use self::topology::Topology;
 pub use self::url::{RedisUrl, UrlError};
 
 /// The connect timeout, including server discovery.
-const PATIENCE: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The minimum interval between connection attempts.
-const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// The polling interval for DNS and Sentinels. A replaced primary may still accept writes, which are lost.
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The most connections to a cluster. Each serves one shard if possible, since a hung shard blocks the whole connection.
 const MAX_CLUSTER_CONNECTIONS: usize = 16;
 /// The positions of the script, the key and the nonce in a call.
@@ -83,18 +84,10 @@ impl Redis {
         let topology = Topology::of(&access).ok_or("Redis has no address")?;
         let (requests, inbox) = unbounded_channel();
         let shards = Shards::default();
-        let serve = serve(
-            Context::new(&access, min_replicas),
-            topology,
-            inbox,
-            shards.clone(),
-        );
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build();
-        let thread = thread::Builder::new().name("idempotency-redis".to_owned());
-        let thread = runtime.and_then(|runtime| thread.spawn(move || runtime.block_on(serve)));
-        thread.map_err(|error| format!("no thread for Redis: {error}"))?;
+        let context = Context::new(&access, min_replicas);
+        let serving = serve(context, topology, inbox, shards.clone());
+
+        spawn_thread(serving).map_err(|error| format!("no thread for Redis: {error}"))?;
         Ok(Self { requests, shards })
     }
 
@@ -110,12 +103,10 @@ impl Redis {
     /// Sends a command that is not a filter's. It can be awaited on any runtime.
     pub async fn probe(&self, words: &[impl AsRef<[u8]>], timeout: Duration) -> Outcome {
         let (sender, outcome) = oneshot::channel();
-        self.submit(
-            words,
-            Instant::now() + timeout,
-            None,
-            Box::new(|outcome| drop(sender.send(outcome))),
-        );
+        let deadline = Instant::now() + timeout;
+        let on_outcome = Box::new(|outcome| drop(sender.send(outcome)));
+        self.submit(words, deadline, None, on_outcome);
+
         outcome.await.unwrap_or(Outcome::Missing)
     }
 
@@ -131,8 +122,9 @@ impl Redis {
         for word in words {
             command.arg(word.as_ref());
         }
+
         let slot = words.get(KEY_WORD).map_or(0, |key| slot_of(key.as_ref()));
-        let (outcome, on_outcome) = (Outcome::Unsent, Some(on_outcome));
+
         // If the thread has exited, dropping the request runs its callback.
         let _ = self.requests.send(Request {
             command,
@@ -140,17 +132,31 @@ impl Redis {
             slot,
             timeout,
             deadline,
-            outcome,
-            on_outcome,
+            outcome: Outcome::Unsent,
+            on_outcome: Some(on_outcome),
         });
     }
 
     /// Whether Redis, or any node of a cluster, runs a script within `timeout`.
     pub async fn is_reachable(&self, timeout: Duration) -> bool {
-        matches!(self.probe(&["EVAL", "return 1", "0"], timeout).await, Outcome::Reply(reply) if reply == b":1\r\n")
+        let outcome = self.probe(&["EVAL", "return 1", "0"], timeout).await;
+        matches!(outcome, Outcome::Reply(reply) if reply == b":1\r\n")
     }
 }
 
+/// Runs a task on a new thread with a runtime of its own.
+fn spawn_thread(task: impl Future<Output = ()> + Send + 'static) -> io::Result<()> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+
+    thread::Builder::new()
+        .name("idempotency-redis".to_owned())
+        .spawn(move || runtime.block_on(task))?;
+    Ok(())
+}
+
+/// Passes each request to the connection of its shard, until the last [`Redis`] handle is dropped.
 async fn serve(
     context: Arc<Context>,
     topology: Topology,
@@ -164,6 +170,7 @@ async fn serve(
         shards,
     });
     let mut connection_slots = vec![ConnectionSlot::open(&context, topology, cluster.clone())];
+
     while let Some(request) = requests.recv().await {
         if context.min_replicas > 0
             && node::nonce_of(&request.command).is_some()
@@ -171,20 +178,23 @@ async fn serve(
         {
             context.wait_limit.note_timeout(timeout);
         }
+
         let Cluster {
             seeds,
             primaries,
             shards,
         } = &*known.borrow();
-        let missing = connection_slots.len()..MAX_CLUSTER_CONNECTIONS.min(primaries.len());
-        connection_slots.extend(missing.map(|_| {
-            ConnectionSlot::open(&context, Topology::Cluster(seeds.clone()), cluster.clone())
-        }));
+        while connection_slots.len() < MAX_CLUSTER_CONNECTIONS.min(primaries.len()) {
+            let topology = Topology::Cluster(seeds.clone());
+            connection_slots.push(ConnectionSlot::open(&context, topology, cluster.clone()));
+        }
+
         // The first connection stands in for one that is still opening, but not for one that failed: its shard may hang.
-        let own = connection_slots
-            .get(shards.of(request.slot) % MAX_CLUSTER_CONNECTIONS)
-            .filter(|own| own.has_opened());
-        if let Some(connection_slot) = own.or(connection_slots.first()) {
+        let index = shards.of(request.slot) % MAX_CLUSTER_CONNECTIONS;
+        let of_shard = connection_slots
+            .get(index)
+            .filter(|connection_slot| connection_slot.has_opened());
+        if let Some(connection_slot) = of_shard.or(connection_slots.first()) {
             tokio::spawn(carry(request, connection_slot.clone()));
         }
     }

@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use crate::endpoint::{Endpoint, endpoint_of};
-use crate::{PATIENCE, lock};
+use crate::{CONNECT_TIMEOUT, lock};
 
 pub type Addresses = BTreeSet<SocketAddr>;
 type Lookup = watch::Receiver<Option<Result<Addresses, String>>>;
@@ -26,38 +26,43 @@ impl Resolver {
         let Some(endpoint) = endpoint_of(info) else {
             return Ok(Addresses::new());
         };
+
         let mut lookup = lock(&self.0)
             .entry(endpoint)
-            .or_insert_with_key(|new| self.start(new.clone()))
+            .or_insert_with_key(|endpoint| self.start(endpoint.clone()))
             .clone();
         let found = lookup
             .wait_for(Option::is_some)
             .await
             .map_err(io::Error::other)?;
-        found
-            .clone()
-            .transpose()
-            .map(Option::unwrap_or_default)
-            .map_err(io::Error::other)
+
+        match found.clone() {
+            Some(result) => result.map_err(io::Error::other),
+            None => Ok(Addresses::new()),
+        }
     }
 
-    /// The result is kept for as long as the lookup took, at most [`PATIENCE`].
+    /// The result is kept for as long as the lookup took, at most [`CONNECT_TIMEOUT`].
     fn start(&self, endpoint: Endpoint) -> Lookup {
-        let (all, began, (result, lookup)) =
-            (Arc::clone(&self.0), Instant::now(), watch::channel(None));
+        let lookups = Arc::clone(&self.0);
+        let began = Instant::now();
+        let (result, lookup) = watch::channel(None);
+
         tokio::spawn(async move {
             let found = tokio::net::lookup_host(&endpoint)
                 .await
                 .map(Iterator::collect);
-            let life = if found.is_ok() {
-                began.elapsed().min(PATIENCE)
+            let ttl = if found.is_ok() {
+                began.elapsed().min(CONNECT_TIMEOUT)
             } else {
                 Duration::ZERO
             };
             result.send_replace(Some(found.map_err(|error| error.to_string())));
-            sleep(life).await;
-            lock(&all).remove(&endpoint);
+
+            sleep(ttl).await;
+            lock(&lookups).remove(&endpoint);
         });
+
         lookup
     }
 }

@@ -22,7 +22,7 @@ use crate::context::Context;
 use crate::lookup::Addresses;
 use crate::tls_socket::TlsSocket;
 use crate::warnings::Topic;
-use crate::{NONCE_WORD, PATIENCE, PAUSE};
+use crate::{CONNECT_TIMEOUT, NONCE_WORD, RETRY_INTERVAL};
 
 trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Socket for T {}
@@ -49,24 +49,15 @@ impl Drop for Driver {
 impl Node {
     /// Connects. The caller sets the timeouts, also those of the commands.
     pub async fn open(context: &Arc<Context>, info: &ConnectionInfo) -> RedisResult<Self> {
-        Self::open_with(
-            context,
-            info,
-            &AsyncConnectionConfig::new().set_response_timeout(None),
-        )
-        .await
+        let config = AsyncConnectionConfig::new().set_response_timeout(None);
+        Self::open_with(context, info, &config).await
     }
 
     /// Like [`Self::open`], with a single attempt.
     pub async fn open_once(context: &Arc<Context>, info: &ConnectionInfo) -> RedisResult<Self> {
         let config = AsyncConnectionConfig::new().set_response_timeout(None);
-        Self::attempt(
-            context,
-            info,
-            &context.resolver.resolve(info).await?,
-            &config,
-        )
-        .await
+        let addresses = context.resolver.resolve(info).await?;
+        Self::attempt(context, info, &addresses, &config).await
     }
 
     /// Connects for the cluster client, which sets no timeout for that.
@@ -75,11 +66,11 @@ impl Node {
         info: &ConnectionInfo,
         config: &AsyncConnectionConfig,
     ) -> RedisResult<Self> {
-        let opened = timeout(PATIENCE / 2, Self::open_with(context, info, config)).await;
-        fail_slowly(opened.unwrap_or_else(|late| Err(io::Error::from(late).into()))).await
+        let opened = timeout(CONNECT_TIMEOUT / 2, Self::open_with(context, info, config)).await;
+        fail_slowly(opened.unwrap_or_else(|elapsed| Err(io::Error::from(elapsed).into()))).await
     }
 
-    /// Starts an attempt every [`PAUSE`] until one ends. TCP resends a lost handshake only after a second or more, and cancelling
+    /// Starts an attempt every [`RETRY_INTERVAL`] until one ends. TCP resends a lost handshake only after a second or more, and cancelling
     /// an attempt early would never let a slow one succeed.
     async fn open_with(
         context: &Arc<Context>,
@@ -87,10 +78,11 @@ impl Node {
         config: &AsyncConnectionConfig,
     ) -> RedisResult<Self> {
         let addresses = context.resolver.resolve(info).await?;
+
         let mut attempts = FuturesUnordered::new();
         loop {
             attempts.push(Self::attempt(context, info, &addresses, config));
-            if let Ok(Some(result)) = timeout(PAUSE, attempts.next()).await {
+            if let Ok(Some(result)) = timeout(RETRY_INTERVAL, attempts.next()).await {
                 return result;
             }
         }
@@ -107,30 +99,32 @@ impl Node {
         } else if addresses.is_empty() {
             return Err(io::Error::other("the host has no address").into());
         } else {
-            select_ok(
-                addresses
-                    .iter()
-                    .map(|address| open_socket(context, info, *address).boxed()),
-            )
-            .await?
-            .0
+            let attempts = addresses
+                .iter()
+                .map(|address| open_socket(context, info, *address).boxed());
+            let (socket, _) = select_ok(attempts).await?;
+            socket
         };
+
         let settings = info.redis_settings().clone();
         let settings = match context.current_password() {
             Some(password) => settings.set_password(password),
             None => settings,
         };
+
         let opened =
             MultiplexedConnection::new_with_config(&settings, socket, config.clone()).await;
         let (connection, driver) = opened.inspect_err(|error| {
             if error.kind() == ErrorKind::AuthenticationFailed {
-                let (server, advice) = (info.addr(), context.login_advice);
+                let server = info.addr();
+                let advice = context.login_advice;
                 context.warnings.warn(
                     Topic::Authentication,
                     format_args!("no connection to {server}: authentication failed: {advice}"),
                 );
             }
         })?;
+
         let is_closed = watch::Sender::new(false);
         let closing = is_closed.clone();
         let task = tokio::spawn(driver.map(move |()| closing.send_replace(true))).abort_handle();
@@ -178,13 +172,11 @@ async fn open_socket(
     let server @ TcpTls { host, .. } = info.addr() else {
         return Ok(Box::new(open_tcp(address).await?));
     };
+
     let mut errors = Vec::new();
     for name in context.tls.accepted_names(host) {
-        match context
-            .tls
-            .handshake(open_tcp(address).await?, name, &context.warnings)
-            .await
-        {
+        let socket = open_tcp(address).await?;
+        match context.tls.handshake(socket, name, &context.warnings).await {
             Ok(stream) => {
                 return Ok(Box::new(TlsSocket {
                     stream,
@@ -195,6 +187,7 @@ async fn open_socket(
             Err(error) => errors.push(error.to_string()),
         }
     }
+
     errors.dedup();
     let error = format!("TLS failed: {}", errors.join("; "));
     context.warnings.warn(
@@ -222,11 +215,12 @@ pub fn word_of(command: &Cmd, index: usize) -> Option<&[u8]> {
 
 /// Returns `None` unless the command calls a script as the filter does.
 pub fn nonce_of(command: &Cmd) -> Option<u64> {
-    word_of(command, 0).filter(|name| name.starts_with(b"EVAL"))?;
-    str::from_utf8(word_of(command, NONCE_WORD)?)
-        .ok()?
-        .parse()
-        .ok()
+    if !word_of(command, 0)?.starts_with(b"EVAL") {
+        return None;
+    }
+
+    let nonce = word_of(command, NONCE_WORD)?;
+    str::from_utf8(nonce).ok()?.parse().ok()
 }
 
 /// Whether the command has a nonce, and the reply is neither an error nor an array that begins with that nonce.
@@ -234,16 +228,29 @@ fn is_stray(command: &Cmd, reply: &Value) -> bool {
     let Some(nonce) = nonce_of(command) else {
         return false;
     };
+    if matches!(reply, Value::ServerError(_)) {
+        return false;
+    }
+
     let first = reply.as_sequence().and_then(<[Value]>::first);
-    !matches!(reply, Value::ServerError(_))
-        && first.and_then(|first| redis::from_redis_value_ref(first).ok()) != Some(nonce)
+    let echoed: Option<u64> = first.and_then(|first| redis::from_redis_value_ref(first).ok());
+    echoed != Some(nonce)
+}
+
+/// Turns a reply to `CLUSTER SLOTS` without any slots into an error.
+fn require_slots(reply: RedisResult<Value>) -> RedisResult<Value> {
+    let ranges = reply?.extract_error()?;
+    if ranges == Value::Array(Vec::new()) {
+        return Err(io::Error::other("the cluster has no slots").into());
+    }
+    Ok(ranges)
 }
 
 /// Delays an error, because the cluster client retries without a pause. The delay is short, because that client sends no commands
 /// during it.
 async fn fail_slowly<T>(result: RedisResult<T>) -> RedisResult<T> {
     if result.is_err() {
-        sleep(PAUSE / 5).await;
+        sleep(RETRY_INTERVAL / 5).await;
     }
     result
 }
@@ -255,21 +262,16 @@ impl ConnectionLike for Node {
         if !matches!(command.args_iter().next(), Some(Arg::Simple(b"CLUSTER"))) {
             return Box::pin(reply);
         }
-        let check = |reply: RedisResult<Value>| {
-            let ranges =
-                Some(reply?.extract_error()?).filter(|ranges| *ranges != Value::Array(Vec::new()));
-            ranges.ok_or_else(|| io::Error::other("the cluster has no slots").into())
-        };
-        Box::pin(reply.map(check).then(fail_slowly))
+        Box::pin(reply.map(require_slots).then(fail_slowly))
     }
 
     fn req_packed_commands<'a>(
         &'a mut self,
-        all: &'a Pipeline,
+        commands: &'a Pipeline,
         skip: usize,
         count: usize,
     ) -> RedisFuture<'a, Vec<Value>> {
-        self.connection.req_packed_commands(all, skip, count)
+        self.connection.req_packed_commands(commands, skip, count)
     }
 
     fn get_db(&self) -> i64 {

@@ -21,12 +21,12 @@ use crate::barrier::{self, Verdict};
 use crate::context::Context;
 use crate::node::{Node, nonce_of, word_of};
 use crate::warnings::Topic;
-use crate::{KEY_WORD, PAUSE, SCRIPT_WORD, shortage};
+use crate::{KEY_WORD, RETRY_INTERVAL, SCRIPT_WORD, shortage};
 
 /// The replies that don't wait: with them nothing runs, and no owner takes a write for stored. An error in their place would hide the
 /// record, and `on_store_error: allow` would run its request again. An upload must go on too, so that the primary can replay
 /// its response; the last part waits for all.
-const READS: [&[u8]; 13] = [
+const UNAWAITED_REPLIES: [&[u8]; 13] = [
     b"in_flight",
     b"completed",
     b"large",
@@ -96,10 +96,13 @@ impl Replication {
             self.warn_of_shortage();
             return redis::parse_redis_value(format!("-{NOT_WRITTEN}\r\n").as_bytes());
         }
+
         let reply = node.req_packed_command(command).await?;
         if !must_wait(&reply) {
             return Ok(reply);
         }
+
+        // Any barrier that begins from now on covers this reply.
         let earlier = self.begun.load(Relaxed);
         let mut passed = self.passed.lock().await;
         if *passed > earlier {
@@ -108,12 +111,18 @@ impl Replication {
         if shortage::exists(&self.context, &self.server) {
             return self.too_few_replicas();
         }
+
         // The other replies of the same read from the socket join this barrier.
         tokio::task::yield_now().await;
         let number = self.begun.fetch_add(1, Relaxed) + 1;
-        let mut unanswered = Unanswered(Some((self, key)));
+        let mut pending = PendingBarrier {
+            replication: self,
+            key,
+            is_answered: false,
+        };
         let verdict = barrier::pass(&self.context, node, key).await?;
-        unanswered.0 = None;
+        pending.is_answered = true;
+
         match verdict {
             Verdict::Replicated => {
                 *passed = number;
@@ -130,6 +139,7 @@ impl Replication {
             }
             Verdict::TooFewReplicas => {}
         }
+
         shortage::begin(&self.context, &self.server, key, Duration::ZERO);
         self.too_few_replicas()
     }
@@ -140,7 +150,8 @@ impl Replication {
     }
 
     fn warn_of_shortage(&self) {
-        let (server, count) = (self.server.addr(), self.context.min_replicas);
+        let server = self.server.addr();
+        let count = self.context.min_replicas;
         self.context.warnings.warn(
             Topic::Replicas,
             format_args!(
@@ -151,28 +162,40 @@ impl Replication {
 }
 
 /// Begins a shortage if a barrier is given up, as when its command times out. The delay lets a stall of the primary pass.
-struct Unanswered<'a>(Option<(&'a Replication, &'a [u8])>);
+struct PendingBarrier<'a> {
+    replication: &'a Replication,
+    key: &'a [u8],
+    is_answered: bool,
+}
 
-impl Drop for Unanswered<'_> {
+impl Drop for PendingBarrier<'_> {
     fn drop(&mut self) {
-        if let Some((replication, key)) = self.0 {
-            shortage::begin(&replication.context, &replication.server, key, PAUSE);
+        if !self.is_answered {
+            let Replication {
+                context, server, ..
+            } = self.replication;
+            shortage::begin(context, server, self.key, RETRY_INTERVAL);
         }
     }
 }
 
 /// Knows only this version's scripts. Another version's claim is written, refused and released.
 fn is_claim(command: &Cmd) -> bool {
-    let names = [SCRIPTS.claim, COMPACT_SCRIPTS.claim]
-        .map(|script| [script.sha1, script.source].map(str::as_bytes));
-    word_of(command, SCRIPT_WORD).is_some_and(|script| names.as_flattened().contains(&script))
+    let Some(called) = word_of(command, SCRIPT_WORD) else {
+        return false;
+    };
+
+    [SCRIPTS.claim, COMPACT_SCRIPTS.claim]
+        .iter()
+        .any(|script| called == script.sha1.as_bytes() || called == script.source.as_bytes())
 }
 
 /// A script's reply has the nonce, the time and then its word. Any other reply is an error to the filter.
 fn must_wait(reply: &Value) -> bool {
     match reply.as_sequence() {
-        Some([_, _, Value::BulkString(word), ..]) => !READS.contains(&word.as_slice()),
-        other => other.is_some(),
+        Some([_, _, Value::BulkString(word), ..]) => !UNAWAITED_REPLIES.contains(&word.as_slice()),
+        Some(_) => true,
+        None => false,
     }
 }
 
@@ -193,11 +216,9 @@ impl Connect for Primary {
             let context = CLUSTER_CONTEXT.with_borrow(Clone::clone);
             let context = context
                 .ok_or_else(|| io::Error::other("the cluster client runs on a foreign thread"))?;
-            Ok(Self::new(
-                &context,
-                Node::open_in_cluster(&context, &server, &config).await?,
-                server,
-            ))
+
+            let node = Node::open_in_cluster(&context, &server, &config).await?;
+            Ok(Self::new(&context, node, server))
         })
     }
 }
@@ -215,11 +236,11 @@ impl ConnectionLike for Primary {
 
     fn req_packed_commands<'a>(
         &'a mut self,
-        all: &'a Pipeline,
+        commands: &'a Pipeline,
         skip: usize,
         count: usize,
     ) -> RedisFuture<'a, Vec<Value>> {
-        self.node.req_packed_commands(all, skip, count)
+        self.node.req_packed_commands(commands, skip, count)
     }
 
     fn get_db(&self) -> i64 {

@@ -34,9 +34,9 @@ fn encode_value(value: &Value, out: &mut Vec<u8>) -> Option<()> {
         Value::BulkString(bytes) => push_bulk(out, bytes),
         Value::Array(values) => {
             push_length(out, b'*', values.len());
-            values
-                .iter()
-                .try_for_each(|value| encode_value(value, out))?;
+            for value in values {
+                encode_value(value, out)?;
+            }
         }
         Value::SimpleString(text) => write!(out, "+{text}\r\n").ok()?,
         Value::Okay => out.extend_from_slice(b"+OK\r\n"),

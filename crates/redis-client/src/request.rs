@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use idempotency::store::redis::{Cause, Fault};
-use redis::{Cmd, RedisError};
+use redis::{Cmd, RedisError, RedisResult, Value};
 use tokio::time::{Instant, timeout_at};
 
 use crate::connection::Connection;
@@ -44,29 +44,13 @@ impl Drop for Request {
     }
 }
 
+/// Sends a request, sets its outcome, and reports a connection that must be replaced.
 pub async fn carry(mut request: Request, mut connection_slot: ConnectionSlot) {
-    let (deadline, mut used) = (request.deadline, None);
-    let reply = async {
-        loop {
-            let (number, mut connection) = connection_slot
-                .connection(used)
-                .await
-                .filter(|_| Instant::now() < deadline)?;
-            used = Some(number);
-            request.outcome = Outcome::Missing;
-            let reply = connection.ask(&request.command).await;
-            let is_elsewhere = reply
-                .as_ref()
-                .is_err_and(|error| error.redirect_node().is_some());
-            if !is_elsewhere || matches!(connection, Connection::Cluster(_)) {
-                return Some(reply);
-            }
-            // The server is a cluster node and did not run the command. Reconnect in cluster mode.
-            request.outcome = Outcome::Unsent;
-            connection_slot.report(number, DisconnectReason::Cluster);
-        }
-    };
-    let reply = timeout_at(deadline, reply).await;
+    let deadline = request.deadline;
+    let mut used = None;
+    let sending = send(&mut request, &mut connection_slot, &mut used);
+    let reply = timeout_at(deadline, sending).await;
+
     let reason = match &reply {
         Err(_) => Some(DisconnectReason::TimedOut(request.size)),
         Ok(Some(Err(error))) if error.is_timeout() => {
@@ -78,17 +62,54 @@ pub async fn carry(mut request: Request, mut connection_slot: ConnectionSlot) {
     if let (Some(number), Some(reason)) = (used, reason) {
         connection_slot.report(number, reason);
     }
-    if let Some(reply) = reply.ok().flatten().and_then(encode) {
-        request.outcome = Outcome::Reply(reply);
+
+    if let Ok(Some(reply)) = reply
+        && let Some(bytes) = encode(reply)
+    {
+        request.outcome = Outcome::Reply(bytes);
+    }
+}
+
+/// Returns `None` if there is no connection in time. `used` gets the number of the last connection that carried the command.
+async fn send(
+    request: &mut Request,
+    connection_slot: &mut ConnectionSlot,
+    used: &mut Option<u64>,
+) -> Option<RedisResult<Value>> {
+    loop {
+        let (number, mut connection) = connection_slot.connection(*used).await?;
+        if Instant::now() >= request.deadline {
+            return None;
+        }
+
+        *used = Some(number);
+        request.outcome = Outcome::Missing;
+        let reply = connection.ask(&request.command).await;
+
+        let is_redirect = reply
+            .as_ref()
+            .is_err_and(|error| error.redirect_node().is_some());
+        if !is_redirect || matches!(connection, Connection::Cluster(_)) {
+            return Some(reply);
+        }
+
+        // The server is a cluster node and did not run the command. Reconnect in cluster mode.
+        request.outcome = Outcome::Unsent;
+        connection_slot.report(number, DisconnectReason::Cluster);
     }
 }
 
 fn disconnect_reason(error: &RedisError) -> Option<DisconnectReason> {
-    match refusal_of(error) {
-        read_only @ Some(DisconnectReason::ReadOnly) => read_only,
-        _ if error.is_cluster_error() => Some(DisconnectReason::Cluster),
-        _ if error.is_unrecoverable_error() => Some(DisconnectReason::Dead),
-        refusal => refusal,
+    let refusal = refusal_of(error);
+
+    if refusal == Some(DisconnectReason::ReadOnly) {
+        refusal
+    } else if error.is_cluster_error() {
+        Some(DisconnectReason::Cluster)
+    } else if error.is_unrecoverable_error() {
+        Some(DisconnectReason::Dead)
+    } else {
+        refusal
     }
 }
 
@@ -98,6 +119,7 @@ fn refusal_of(error: &RedisError) -> Option<DisconnectReason> {
     let Fault::Unavailable(cause) = Fault::of_error(text.as_bytes()) else {
         return None;
     };
+
     let reason = if cause == Cause::ReadOnly {
         DisconnectReason::ReadOnly
     } else {

@@ -22,28 +22,34 @@ pub struct Sentinels {
     sentinels: Vec<Sentinel>,
     /// The latest known failover.
     epoch: Epoch,
-    /// How long each may take to answer.
-    patience: Duration,
+    /// How long each Sentinel may take to answer.
+    time_limit: Duration,
 }
 
 /// Which Sentinels to wait for. The slowest may be the only one that knows of a failover.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum WaitFor {
     All,
-    /// Leaves out those that hang, if another one knows the latest known failover.
+    /// Leaves out the Sentinels that hang, if another one knows the latest known failover.
     Responsive,
+}
+
+/// What one Sentinel knows about the primary.
+struct Report {
+    epoch: Epoch,
+    primary: ConnectionInfo,
 }
 
 struct Sentinel {
     /// The Sentinel's address, with the Redis settings.
     info: ConnectionInfo,
     connection: Option<Node>,
-    /// It timed out while another one answered. An outage of the network marks none, so all are heard after it.
+    /// This Sentinel timed out while another one answered. An outage of the network marks none, so all are heard after it.
     hangs: bool,
 }
 
 impl Sentinels {
-    pub fn new(name: String, infos: Vec<ConnectionInfo>, patience: Duration) -> Self {
+    pub fn new(name: String, infos: Vec<ConnectionInfo>, time_limit: Duration) -> Self {
         let sentinels = infos.into_iter().map(|info| Sentinel {
             info,
             connection: None,
@@ -53,7 +59,7 @@ impl Sentinels {
             name,
             sentinels: sentinels.collect(),
             epoch: None,
-            patience,
+            time_limit,
         }
     }
 
@@ -66,43 +72,51 @@ impl Sentinels {
         let Self {
             name,
             sentinels,
-            epoch: known,
-            patience,
+            epoch: known_epoch,
+            time_limit,
         } = self;
         let is_awaited = |sentinel: &Sentinel| wait_for == WaitFor::All || !sentinel.hangs;
-        let (count, mut awaited) = (
-            sentinels.len(),
-            sentinels.iter().filter(|one| is_awaited(one)).count(),
-        );
+        let count = sentinels.len();
+        let mut awaited = sentinels
+            .iter()
+            .filter(|sentinel| is_awaited(sentinel))
+            .count();
+
         let mut requests = FuturesUnordered::new();
         for sentinel in sentinels {
-            requests.push(sentinel.primary(context, name, *patience));
+            requests.push(sentinel.primary(context, name, *time_limit));
         }
-        let (mut replies, mut error) = (Vec::new(), io::Error::other("no Sentinel").into());
+
+        let mut reports = Vec::<Report>::new();
+        let mut last_error = io::Error::other("no Sentinel").into();
         while let Some((sentinel, reply)) = requests.next().await {
-            awaited -= usize::from(is_awaited(sentinel));
-            sentinel.hangs =
-                reply.as_ref().is_err_and(redis::RedisError::is_timeout) && !replies.is_empty();
-            match reply {
-                Ok(reply) => replies.push(reply),
-                Err(failure) => error = failure,
+            if is_awaited(sentinel) {
+                awaited -= 1;
             }
-            if awaited == 0 && replies.iter().any(|(epoch, _)| epoch >= known) {
+            let has_timed_out = reply.as_ref().is_err_and(redis::RedisError::is_timeout);
+            sentinel.hangs = has_timed_out && !reports.is_empty();
+
+            match reply {
+                Ok(report) => reports.push(report),
+                Err(error) => last_error = error,
+            }
+            if awaited == 0 && reports.iter().any(|report| report.epoch >= *known_epoch) {
                 break;
             }
         }
-        let have_all_answered = replies.len() == count;
-        let (epoch, primary) = replies
-            .into_iter()
-            .max_by_key(|(epoch, _)| *epoch)
-            .ok_or(error)?;
+
+        let have_all_answered = reports.len() == count;
+        let newest = reports.into_iter().max_by_key(|report| report.epoch);
+        let Report { epoch, primary } = newest.ok_or(last_error)?;
+
         // Recreated Sentinels restart at epoch zero, so accept a lower epoch if all of them answer.
-        if epoch < *known && !have_all_answered {
+        if epoch < *known_epoch && !have_all_answered {
             return Err(
                 io::Error::other("the Sentinels that answer have missed a failover").into(),
             );
         }
-        *known = epoch;
+
+        *known_epoch = epoch;
         Ok(primary)
     }
 }
@@ -113,20 +127,14 @@ impl Sentinel {
         &mut self,
         context: &Arc<Context>,
         name: &str,
-        patience: Duration,
-    ) -> (&mut Self, RedisResult<(Epoch, ConnectionInfo)>) {
-        let reply = timeout(patience, self.request(context, name)).await;
-        (
-            self,
-            reply.unwrap_or_else(|late| Err(io::Error::from(late).into())),
-        )
+        time_limit: Duration,
+    ) -> (&mut Self, RedisResult<Report>) {
+        let reply = timeout(time_limit, self.request(context, name)).await;
+        let reply = reply.unwrap_or_else(|elapsed| Err(io::Error::from(elapsed).into()));
+        (self, reply)
     }
 
-    async fn request(
-        &mut self,
-        context: &Arc<Context>,
-        name: &str,
-    ) -> RedisResult<(Epoch, ConnectionInfo)> {
+    async fn request(&mut self, context: &Arc<Context>, name: &str) -> RedisResult<Report> {
         // During a failover only the second reply has the new address.
         let mut commands = redis::pipe();
         commands.cmd("SENTINEL").arg("MASTER").arg(name);
@@ -134,14 +142,19 @@ impl Sentinel {
             .cmd("SENTINEL")
             .arg("GET-MASTER-ADDR-BY-NAME")
             .arg(name);
+
         let mut connection = self.take_connection(context).await?;
         let (state, primary): (HashMap<String, String>, Endpoint) =
             commands.query_async(&mut connection).await?;
         self.connection = Some(connection);
+
         let epoch = state
             .get("config-epoch")
             .and_then(|epoch| epoch.parse().ok());
-        Ok((epoch, moved_to(&self.info, primary)))
+        Ok(Report {
+            epoch,
+            primary: moved_to(&self.info, primary),
+        })
     }
 
     /// A Sentinel uses the Redis password or none, and has no databases.
@@ -149,13 +162,15 @@ impl Sentinel {
         if let Some(connection) = self.connection.take() {
             return Ok(connection);
         }
-        let with = |settings| self.info.clone().set_redis_settings(settings);
-        let mut open = Node::open(context, &with(Default::default())).await?;
-        match redis::cmd("PING").exec_async(&mut open).await {
-            Ok(()) => Ok(open),
-            Err(_) => {
-                Node::open(context, &with(self.info.redis_settings().clone().set_db(0))).await
-            }
+
+        let without_login = self.info.clone().set_redis_settings(Default::default());
+        let mut connection = Node::open(context, &without_login).await?;
+        if redis::cmd("PING").exec_async(&mut connection).await.is_ok() {
+            return Ok(connection);
         }
+
+        let settings = self.info.redis_settings().clone().set_db(0);
+        let with_login = self.info.clone().set_redis_settings(settings);
+        Node::open(context, &with_login).await
     }
 }

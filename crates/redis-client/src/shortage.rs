@@ -13,14 +13,16 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::barrier::{self, Verdict};
 use crate::context::Context;
 use crate::node::Node;
-use crate::{LOOK_AGAIN, PATIENCE, PAUSE, lock};
+use crate::{CONNECT_TIMEOUT, POLL_INTERVAL, RETRY_INTERVAL, lock};
 
 pub fn exists(context: &Context, server: &ConnectionInfo) -> bool {
-    let all = lock(&context.shortages);
-    !all.is_empty()
-        && all
-            .get(&server.addr().to_string())
-            .is_some_and(|begin| *begin <= Instant::now())
+    let shortages = lock(&context.shortages);
+    if shortages.is_empty() {
+        return false;
+    }
+
+    let begins_at = shortages.get(&server.addr().to_string());
+    begins_at.is_some_and(|begins_at| *begins_at <= Instant::now())
 }
 
 /// Begins a shortage after `delay`, unless the replicas answer before. `key` is any key of this server.
@@ -28,40 +30,46 @@ pub fn begin(context: &Arc<Context>, server: &ConnectionInfo, key: &[u8], delay:
     let Ok(runtime) = Handle::try_current() else {
         return;
     };
-    let (address, begin) = (server.addr().to_string(), Instant::now() + delay);
-    let mut all = lock(&context.shortages);
-    let is_watched = all.contains_key(&address);
-    all.entry(address.clone())
-        .and_modify(|known| *known = begin.min(*known))
-        .or_insert(begin);
-    drop(all);
-    if !is_watched {
-        let (context, server, key) = (Arc::clone(context), server.clone(), key.to_vec());
-        runtime.spawn(async move {
-            // After an error nothing is known, and the next write finds out.
-            let _ = watch(&context, &server, &key).await;
-            lock(&context.shortages).remove(&address);
-        });
+    let address = server.addr().to_string();
+    let begins_at = Instant::now() + delay;
+
+    let mut shortages = lock(&context.shortages);
+    if let Some(known) = shortages.get_mut(&address) {
+        // A task watches this server already.
+        *known = begins_at.min(*known);
+        return;
     }
+    shortages.insert(address.clone(), begins_at);
+    drop(shortages);
+
+    let context = Arc::clone(context);
+    let server = server.clone();
+    let key = key.to_vec();
+    runtime.spawn(async move {
+        // After an error nothing is known, and the next write finds out.
+        let _ = watch(&context, &server, &key).await;
+        lock(&context.shortages).remove(&address);
+    });
 }
 
 /// Returns when the shortage is over. It has a connection of its own, because `WAIT` would hold up the replays.
 async fn watch(context: &Arc<Context>, server: &ConnectionInfo, key: &[u8]) -> RedisResult<()> {
     loop {
         // After a failover the address leads to the new primary, while an open connection stays with the old one.
-        let mut node = timeout(PATIENCE, Node::open(context, server))
+        let mut node = timeout(CONNECT_TIMEOUT, Node::open(context, server))
             .await
             .map_err(std::io::Error::from)??;
         let opened_at = Instant::now();
-        while opened_at.elapsed() < LOOK_AGAIN {
+
+        while opened_at.elapsed() < POLL_INTERVAL {
             let asked_at = Instant::now();
-            let verdict = timeout(PATIENCE, barrier::pass(context, &mut node, key)).await;
+            let verdict = timeout(CONNECT_TIMEOUT, barrier::pass(context, &mut node, key)).await;
             match verdict.map_err(std::io::Error::from)?? {
                 // An idle Redis ends `WAIT` up to 100 ms late, and counts the replicas that have answered by then.
                 Verdict::Replicated if asked_at.elapsed() > context.wait_limit.get() => {}
                 Verdict::Replicated | Verdict::NoWrite(_) => return Ok(()),
                 Verdict::TooFewReplicas => {}
-                Verdict::NoWait(_) => sleep(PAUSE).await,
+                Verdict::NoWait(_) => sleep(RETRY_INTERVAL).await,
             }
         }
     }

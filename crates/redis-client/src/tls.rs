@@ -22,27 +22,28 @@ const CERTIFICATES_TTL: Duration = Duration::from_secs(1);
 /// The PEM files for TLS.
 #[derive(Debug, Clone, Default)]
 pub struct Certificates {
-    /// The only authorities to trust. `None` trusts those in `SSL_CERT_FILE` and `SSL_CERT_DIR`, or else the system's.
+    /// The only CAs to trust. `None` trusts those in `SSL_CERT_FILE` and `SSL_CERT_DIR`, or else the system's.
     pub authorities: Option<PathBuf>,
     /// The client's certificate and its private key.
     pub client: Option<(PathBuf, PathBuf)>,
 }
 
 impl Certificates {
-    /// Reads the files, so that a mistake shows before the first connection.
+    /// Reads the files, so that an error shows before the first connection.
     pub fn check(&self) -> io::Result<()> {
         self.load(&Warnings::default()).map(drop)
     }
 
     fn load(&self, warnings: &Warnings) -> io::Result<ClientConfig> {
-        let roots = self
-            .authorities
-            .as_deref()
-            .map_or_else(|| load_system_roots(warnings), load_roots)?;
+        let roots = match &self.authorities {
+            Some(file) => load_roots(file)?,
+            None => load_system_roots(warnings)?,
+        };
         let config = ClientConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
             .map_err(io::Error::other)?
             .with_root_certificates(roots);
+
         let Some((certificate, key)) = &self.client else {
             return Ok(config.with_no_client_auth());
         };
@@ -50,7 +51,7 @@ impl Certificates {
         let secret = read_private_key(key).map_err(io::Error::other)?;
         config
             .with_client_auth_cert(chain, secret)
-            .map_err(|error| wrong(key, error))
+            .map_err(|error| file_error(key, error))
     }
 }
 
@@ -91,12 +92,9 @@ impl Tls {
         name: String,
         warnings: &Warnings,
     ) -> io::Result<TlsStream<TcpStream>> {
-        self.connector(warnings)?
-            .connect(
-                ServerName::try_from(name).map_err(io::Error::other)?,
-                socket,
-            )
-            .await
+        let connector = self.connector(warnings)?;
+        let name = ServerName::try_from(name).map_err(io::Error::other)?;
+        connector.connect(name, socket).await
     }
 
     fn connector(&self, warnings: &Warnings) -> io::Result<TlsConnector> {
@@ -106,30 +104,32 @@ impl Tls {
         {
             return Ok(connector.clone());
         }
+
         let connector = TlsConnector::from(Arc::new(self.certificates.load(warnings)?));
         *loaded = Some((Instant::now(), connector.clone()));
         Ok(connector)
     }
 }
 
-fn wrong(file: &Path, why: impl std::fmt::Display) -> io::Error {
-    io::Error::other(format!("{}: {why}", file.display()))
+fn file_error(file: &Path, cause: impl std::fmt::Display) -> io::Error {
+    io::Error::other(format!("{}: {cause}", file.display()))
 }
 
 fn load_roots(file: &Path) -> io::Result<RootCertStore> {
     let mut roots = RootCertStore::empty();
     for certificate in read_certificates(file).map_err(io::Error::other)? {
-        roots.add(certificate).map_err(|error| wrong(file, error))?;
+        roots
+            .add(certificate)
+            .map_err(|error| file_error(file, error))?;
     }
     Ok(roots)
 }
 
 fn load_system_roots(warnings: &Warnings) -> io::Result<RootCertStore> {
-    let (found, mut roots) = (
-        rustls_native_certs::load_native_certs(),
-        RootCertStore::empty(),
-    );
+    let found = rustls_native_certs::load_native_certs();
+    let mut roots = RootCertStore::empty();
     let (_, invalid) = roots.add_parsable_certificates(found.certs);
+
     if roots.is_empty() {
         let cause = found
             .errors
@@ -139,6 +139,7 @@ fn load_system_roots(warnings: &Warnings) -> io::Result<RootCertStore> {
             "no root certificate{cause}: set SSL_CERT_FILE"
         )));
     }
+
     let skipped = invalid + found.errors.len();
     if skipped > 0 {
         warnings.warn(
@@ -146,5 +147,6 @@ fn load_system_roots(warnings: &Warnings) -> io::Result<RootCertStore> {
             format_args!("TLS: root certificates that can't be read are skipped: {skipped}"),
         );
     }
+
     Ok(roots)
 }

@@ -27,9 +27,10 @@ impl AsyncRead for TlsSocket {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut task::Context<'_>,
-        to: &mut ReadBuf<'_>,
+        buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let read = ready!(Pin::new(&mut self.stream).poll_read(cx, to));
+        let read = ready!(Pin::new(&mut self.stream).poll_read(cx, buffer));
+
         if let Err(error) = &read
             && let Some(rustls::Error::AlertReceived(_)) =
                 error.get_ref().and_then(|cause| cause.downcast_ref())
@@ -40,6 +41,7 @@ impl AsyncRead for TlsSocket {
             );
             *lock(&self.context.tls_refusal) = Some(io::Error::other(error.to_string()));
         }
+
         Poll::Ready(read)
     }
 }

@@ -13,7 +13,7 @@ use crate::lookup::Addresses;
 use crate::node::Node;
 use crate::primary::Primary;
 use crate::sentinel::{Sentinels, WaitFor};
-use crate::{LOOK_AGAIN, PATIENCE};
+use crate::{CONNECT_TIMEOUT, POLL_INTERVAL};
 
 /// The Redis topology.
 pub enum Topology {
@@ -33,7 +33,7 @@ impl Topology {
             Role::Sentinels(name) => Self::Primary(Sentinels::new(
                 name.clone(),
                 access.servers.clone(),
-                PATIENCE / 2,
+                CONNECT_TIMEOUT / 2,
             )),
         })
     }
@@ -62,31 +62,25 @@ impl Topology {
         if let Self::Cluster(nodes) = self {
             let builder = ClusterClientBuilder::new(nodes.iter().cloned().chain(primaries));
             let cluster = builder
-                .response_timeout(PATIENCE / 2)
+                .response_timeout(CONNECT_TIMEOUT / 2)
                 .build()?
                 .get_async_generic_connection()
                 .await?;
             return Ok((Connection::Cluster(cluster), Addresses::new()));
         }
+
         let (server, addresses) = self.find(context, WaitFor::Responsive).await?;
-        Ok((
-            Connection::Server(Primary::new(
-                context,
-                Node::open(context, &server).await?,
-                server,
-            )),
-            addresses,
-        ))
+        let node = Node::open(context, &server).await?;
+        let primary = Primary::new(context, node, server);
+        Ok((Connection::Server(primary), addresses))
     }
 
     /// Waits until the server loses one of these addresses. Failed lookups are ignored.
     pub async fn moved_from(&mut self, context: &Arc<Context>, addresses: &Addresses) {
         loop {
-            sleep(LOOK_AGAIN).await;
-            if self
-                .find(context, WaitFor::All)
-                .await
-                .is_ok_and(|(_, now)| !now.is_superset(addresses))
+            sleep(POLL_INTERVAL).await;
+            if let Ok((_, current)) = self.find(context, WaitFor::All).await
+                && !current.is_superset(addresses)
             {
                 return;
             }

@@ -10,7 +10,7 @@ const DEFAULT_PORT: u16 = 6379;
 
 /// `redis://USER:PASSWORD@HOST:PORT/DATABASE`, `rediss://` for TLS, `unix:///PATH`, or `HOST:PORT`.
 ///
-/// It has no `Debug`, and no error repeats the text, because of the password.
+/// The type has no `Debug`, and no error repeats the text, because of the password.
 #[derive(Clone)]
 pub struct RedisUrl(Url);
 
@@ -47,7 +47,11 @@ impl RedisUrl {
 
     /// `None` for a Unix socket. An IPv6 address has no brackets.
     pub fn host_and_port(&self) -> Option<(String, u16)> {
-        let host = match self.0.host().filter(|_| !self.is_unix_socket())? {
+        if self.is_unix_socket() {
+            return None;
+        }
+
+        let host = match self.0.host()? {
             Host::Ipv6(address) => address.to_string(),
             name @ (Host::Domain(_) | Host::Ipv4(_)) => name.to_string(),
         };
@@ -88,33 +92,36 @@ impl RedisUrl {
 
     /// What this crate's clients connect with.
     pub fn connection_info(&self) -> Result<ConnectionInfo, UrlError> {
-        let info = self.0.clone().into_connection_info();
-        info.map_err(|error| {
-            UrlError::Part(
-                error
-                    .detail()
-                    .map_or_else(|| error.to_string(), str::to_owned),
-            )
-        })
+        self.0
+            .clone()
+            .into_connection_info()
+            .map_err(|error| match error.detail() {
+                Some(detail) => UrlError::Part(detail.to_owned()),
+                None => UrlError::Part(error.to_string()),
+            })
     }
 }
 
 /// The URL for `HOST:PORT`; `None` for any other text.
 fn with_scheme(text: &str) -> Option<String> {
     let (host, port) = text.rsplit_once(':')?;
-    let (host, port) = (host.trim_matches(['[', ']']), port.parse::<u16>().ok()?);
+    let host = host.trim_matches(['[', ']']);
+    let port: u16 = port.parse().ok()?;
+
+    if let Ok(IpAddr::V6(_)) = host.parse() {
+        return Some(format!("redis://[{host}]:{port}"));
+    }
+
     let is_name = !host.is_empty()
         && host
             .chars()
-            .all(|one| one.is_alphanumeric() || "-._".contains(one));
-    match host.parse() {
-        Ok(IpAddr::V6(_)) => Some(format!("redis://[{host}]:{port}")),
-        _ => is_name.then(|| format!("redis://{host}:{port}")),
-    }
+            .all(|character| character.is_alphanumeric() || "-._".contains(character));
+    is_name.then(|| format!("redis://{host}:{port}"))
 }
 
 fn decode(text: &str) -> Option<String> {
-    Some(percent_decode_str(text).decode_utf8_lossy().into_owned()).filter(|text| !text.is_empty())
+    let decoded = percent_decode_str(text).decode_utf8_lossy();
+    (!decoded.is_empty()).then(|| decoded.into_owned())
 }
 
 /// Splits only at the commas before a scheme, because a password or a path may contain others.
@@ -123,22 +130,24 @@ fn split_list(list: &str) -> Vec<String> {
     if parts.clone().all(|part| with_scheme(part).is_some()) {
         return parts.map(str::to_owned).collect();
     }
-    let is_scheme = |word: &str| {
-        word.chars()
-            .all(|letter| letter.is_ascii_alphabetic() || letter == '+')
-    };
+
     let mut urls = Vec::<String>::new();
     for part in list.split(',') {
-        let begins_url = part
-            .trim_start()
-            .split_once("://")
-            .is_some_and(|(scheme, _)| is_scheme(scheme));
         match urls.last_mut() {
-            Some(url) if !begins_url => url.extend([",", part]),
+            Some(url) if !starts_with_scheme(part.trim_start()) => url.extend([",", part]),
             _ => urls.push(part.trim_start().to_owned()),
         }
     }
     urls
+}
+
+fn starts_with_scheme(text: &str) -> bool {
+    let Some((scheme, _)) = text.split_once("://") else {
+        return false;
+    };
+    scheme
+        .chars()
+        .all(|letter| letter.is_ascii_alphabetic() || letter == '+')
 }
 
 #[cfg(test)]

@@ -23,7 +23,8 @@ pub struct WaitLimit {
 
 impl WaitLimit {
     pub fn note_timeout(&self, timeout: Duration) {
-        let (now, mut known) = (Instant::now(), lock(&self.longest_timeout));
+        let now = Instant::now();
+        let mut known = lock(&self.longest_timeout);
         if known.is_none_or(|(longest, seen_at)| timeout >= longest || now - seen_at > RECENT) {
             *known = Some((timeout, now));
         }
@@ -31,8 +32,9 @@ impl WaitLimit {
 
     /// How long the replicas may take. `WAIT` blocks its connection, so it ends before the commands behind it time out.
     pub fn get(&self) -> Duration {
-        lock(&self.longest_timeout).map_or(MAX_WAIT, |(timeout, _)| {
-            (timeout * 3 / 4).clamp(MIN_WAIT, MAX_WAIT)
-        })
+        match *lock(&self.longest_timeout) {
+            Some((timeout, _)) => (timeout * 3 / 4).clamp(MIN_WAIT, MAX_WAIT),
+            None => MAX_WAIT,
+        }
     }
 }

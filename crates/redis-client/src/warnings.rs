@@ -12,7 +12,7 @@ use crate::lock;
 /// The minimum interval between warnings on one topic.
 const INTERVAL: Duration = Duration::from_secs(10);
 
-/// Each topic has its own interval, so that an outage doesn't hide a mistake in the configuration.
+/// Each topic has its own interval, so that an outage doesn't hide an error in the configuration.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Topic {
     Authentication,
@@ -33,16 +33,18 @@ pub struct Warnings(Mutex<HashMap<Topic, Instant>>);
 impl Warnings {
     pub fn warn(&self, topic: Topic, text: Arguments<'_>) {
         let mut logged_at = lock(&self.0);
-        if logged_at
-            .get(&topic)
-            .is_none_or(|time| time.elapsed() >= INTERVAL)
+        if let Some(time) = logged_at.get(&topic)
+            && time.elapsed() < INTERVAL
         {
-            log::warn!("Redis: {text}");
-            logged_at.insert(topic, Instant::now());
-            // The general warning would only repeat this one.
-            if matches!(topic, Topic::Authentication | Topic::Tls) {
-                logged_at.insert(Topic::Connection, Instant::now());
-            }
+            return;
+        }
+
+        log::warn!("Redis: {text}");
+        logged_at.insert(topic, Instant::now());
+
+        // The general warning would only repeat this one.
+        if matches!(topic, Topic::Authentication | Topic::Tls) {
+            logged_at.insert(Topic::Connection, Instant::now());
         }
     }
 }
