@@ -34,7 +34,7 @@ use crate::report::outcome::Outcome;
 use crate::report::print::{to_json, to_text};
 use crate::rules::change::against;
 use crate::rules::config::{module_path, presence, rules as config_rules};
-use crate::rules::envoy::{client_choices, matcher, native, order, reroute, routes, surroundings};
+use crate::rules::envoy::{client_choices, host_settings, matcher, native, order, reroute, routes};
 use crate::rules::execution::{direct, listener};
 use crate::rules::redis::{link, password, service};
 use crate::rules::{control_planes, envoy_gateway, grpc, istio, reader};
@@ -167,7 +167,7 @@ fn check(set: &Set, group: &Group, judgement: Option<&LoadedConfig>) -> Report {
     for filter in &manifest.filters {
         if let Some(config) = loader::load(filter, judgement, &mut report) {
             config_rules::check(manifest, filter, &config, &mut report);
-            surroundings::check(manifest, filter, &config, &mut report);
+            host_settings::check(manifest, filter, &config, &mut report);
             order::check(manifest, filter, &config, &mut report);
             matcher::check(filter, &config, &mut report);
             routes::check(manifest, filter, &config, &mut report);

@@ -1,6 +1,6 @@
 //! Has the resource that loads a filter checked by the rules of its control plane.
 //!
-//! `docs/dev/control-planes.md` has the behaviour of those, and its sources. A check is silent if the set lacks the neighbour that
+//! `docs/dev/control-planes.md` has the behaviour of the control planes, and its sources. A check is silent if the set lacks the neighbour that
 //! it needs, and `unread` names the fields that no check reads.
 
 use idempotency::config::Config;
@@ -15,12 +15,15 @@ use crate::report::Report;
 pub fn check(manifest: &Manifest, loaded: &[(&Filter, Config)], report: &mut Report) {
     let index = Index::new(manifest);
     istio::check_instances(&index, report);
+
     for (filter, config) in loaded.iter().filter(|(filter, _)| filter.chain.is_none()) {
-        let (own, loader) = ((*filter, config), index.loader(filter));
-        if let Some(extension) = loader.and_then(|it| Extension::from_loader(filter, it)) {
-            istio::check_filter(&index, extension, own, report);
-        } else if let Some(policy) = loader.filter(|_| filter.host == Host::EnvoyGateway) {
-            envoy_gateway::check_filter(&index, policy.into(), own, report);
+        let loader = index.loader(filter);
+        if let Some(extension) = loader.and_then(|loader| Extension::from_loader(filter, loader)) {
+            istio::check_filter(&index, extension, filter, config, report);
+        } else if filter.host == Host::EnvoyGateway
+            && let Some(policy) = loader
+        {
+            envoy_gateway::check_filter(&index, policy.into(), filter, config, report);
         } else {
             mesh::routes::check(&index, &Reach::Unknown, config, report);
         }

@@ -18,75 +18,98 @@ struct Instance<'a> {
     group: usize,
     manifest: &'a Manifest,
     filter: &'a Filter,
-    /// `None` if it is invalid.
+    /// `None` if the configuration is invalid.
     config: Option<Config>,
+}
+
+/// The indexes of an old filter and of the new one that replaces it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Pair {
+    old: usize,
+    new: usize,
+}
+
+/// The stores that an old and a new file name under `run`.
+#[derive(Default)]
+struct RunStores {
+    old: Option<Store>,
+    new: Option<Store>,
 }
 
 /// Reads the files of `--against`, if there are any.
 pub fn read(old: &[PathBuf], new: &[PathBuf], separately: bool) -> Result<Option<Set>, InputError> {
-    if [old, new]
-        .iter()
-        .all(|paths| paths.iter().any(|path| path.as_os_str() == "-"))
-    {
+    let has_stdin = |paths: &[PathBuf]| paths.iter().any(|path| path.as_os_str() == "-");
+    if has_stdin(old) && has_stdin(new) {
         let message = "standard input can be the new files or those of --against, not both";
         return Err(InputError(message.to_owned()));
     }
-    let set = (!old.is_empty())
-        .then(|| Set::read(old, separately))
-        .transpose()?;
-    match set.iter().flat_map(|set| &set.unreadable).next() {
-        Some((_, cause)) => Err(InputError(cause.clone())),
-        None => Ok(set),
+    if old.is_empty() {
+        return Ok(None);
     }
+
+    let set = Set::read(old, separately)?;
+    if let Some((_, cause)) = set.unreadable.first() {
+        return Err(InputError(cause.clone()));
+    }
+
+    Ok(Some(set))
 }
 
 /// `reports` has one for each group of `new`.
 pub fn check(new: &Set, old: &Set, is_store_given: bool, reports: &mut [Report]) {
-    let (new, old) = (instances(new), instances(old));
-    let pairs = pair(&old, &new);
-    for (old, new) in pairs
-        .iter()
-        .filter_map(|(one, other)| old.get(*one).zip(new.get(*other)))
-    {
-        if let Some(report) = reports.get_mut(new.group) {
+    let new = instances(new);
+    let old = instances(old);
+    let pairs = pair_filters(&old, &new);
+
+    for pair in &pairs {
+        if let Some(old) = old.get(pair.old)
+            && let Some(new) = new.get(pair.new)
+            && let Some(report) = reports.get_mut(new.group)
+        {
             let stores = if is_store_given {
-                (None, None)
+                RunStores::default()
             } else {
                 run_stores(old, new)
             };
             compare(old, new, stores, report);
         }
     }
-    let (replaced, replacing): (BTreeSet<usize>, BTreeSet<usize>) = pairs.into_iter().unzip();
-    for (_, it) in new
-        .iter()
-        .enumerate()
-        .filter(|(index, _)| !replacing.contains(index))
-    {
-        let Some(report) = reports.get_mut(it.group) else {
+
+    let replacing: BTreeSet<usize> = pairs.iter().map(|pair| pair.new).collect();
+    for (index, instance) in new.iter().enumerate() {
+        if replacing.contains(&index) {
+            continue;
+        }
+        let Some(report) = reports.get_mut(instance.group) else {
             continue;
         };
+
         report.warn(
             Code::NotCompared,
-            (&it.filter.path, it.filter.plugin.span_at("")),
-            format!("{} has no partner in the files of --against", it.title()),
+            (&instance.filter.path, instance.filter.plugin.span_at("")),
+            format!(
+                "{} has no partner in the files of --against",
+                instance.title()
+            ),
             "if it replaces a filter, give it that filter's name, or compare the two alone",
         );
     }
-    for (_, it) in old
-        .iter()
-        .enumerate()
-        .filter(|(index, _)| !replaced.contains(index))
-    {
+
+    let replaced: BTreeSet<usize> = pairs.iter().map(|pair| pair.old).collect();
+    for (index, instance) in old.iter().enumerate() {
+        if replaced.contains(&index) {
+            continue;
+        }
         let Some(report) = reports.first_mut() else {
             continue;
         };
+
         report.warn(
             Code::NotCompared,
             ("", Span::NONE),
             format!(
                 "{} has no partner: if it is removed, retries of its requests run again",
-                it.title()
+                instance.title()
             ),
             "add the file that has it now, or compare it alone with the filter that replaces it",
         );
@@ -94,18 +117,15 @@ pub fn check(new: &Set, old: &Set, is_store_given: bool, reports: &mut [Report])
 }
 
 fn instances(set: &Set) -> Vec<Instance<'_>> {
-    let mut all: Vec<Instance<'_>> = Vec::new();
-    for it in set.filters() {
-        let config = config::load(&it.filter.plugin.json).ok();
-        all.push(Instance {
-            file: it.file,
-            group: it.group,
-            manifest: it.manifest,
-            filter: it.filter,
-            config,
-        });
-    }
-    all
+    set.filters()
+        .map(|found| Instance {
+            file: found.file,
+            group: found.group,
+            manifest: found.manifest,
+            filter: found.filter,
+            config: config::load(&found.filter.plugin.json).ok(),
+        })
+        .collect()
 }
 
 impl Instance<'_> {
@@ -116,8 +136,8 @@ impl Instance<'_> {
         }
     }
 
-    /// Where it runs: its listener, or the namespace of its resource.
-    fn place(&self) -> &str {
+    /// Where the filter runs: its listener, or the namespace of its resource.
+    fn location(&self) -> &str {
         let chain = self
             .filter
             .chain
@@ -125,11 +145,12 @@ impl Instance<'_> {
         if let Some(listener) = chain.and_then(|chain| chain.listener.as_ref()) {
             return listener.name();
         }
+
         let resource = self
             .manifest
             .resources
             .iter()
-            .rfind(|it| self.filter.path.starts_with(&it.path));
+            .rfind(|resource| self.filter.path.starts_with(&resource.path));
         resource.map_or("", |resource| resource.identity().1)
     }
 
@@ -142,96 +163,124 @@ impl Instance<'_> {
     }
 
     fn rule_names(&self) -> Option<String> {
-        let names: BTreeSet<&str> = self
-            .config
-            .as_ref()?
-            .rules
-            .iter()
-            .map(|rule| &*rule.name)
-            .collect();
+        let rules = &self.config.as_ref()?.rules;
+        let names: BTreeSet<&str> = rules.iter().map(|rule| &*rule.name).collect();
         Some(Vec::from_iter(names).join(" "))
     }
 }
 
-/// Pairs the indexes of old and new filters: by the closest likeness in name, place and rules, and the last two with each other.
-fn pair(old: &[Instance<'_>], new: &[Instance<'_>]) -> BTreeSet<(usize, usize)> {
-    let marks: [fn(&Instance<'_>) -> Option<String>; 6] = [
-        |it| Some(format!("{} {} {}", it.name(), it.place(), it.rule_names()?)),
-        |it| Some(format!("{} {}", it.name(), it.place())),
-        |it| Some(format!("{} {}", it.name(), it.rule_names()?)),
-        |it| change::plugin_name(it.manifest, it.filter),
-        |it| Some(it.name().to_owned()),
-        |it| it.rule_names(),
-    ];
-    let [mut old_left, mut new_left] =
-        [old, new].map(|side| side.iter().enumerate().collect::<Vec<_>>());
+/// What an old and a new filter may have in common, from the closest match to the loosest.
+const PAIRING_KEYS: [fn(&Instance<'_>) -> Option<String>; 6] = [
+    |instance| {
+        Some(format!(
+            "{} {} {}",
+            instance.name(),
+            instance.location(),
+            instance.rule_names()?
+        ))
+    },
+    |instance| Some(format!("{} {}", instance.name(), instance.location())),
+    |instance| Some(format!("{} {}", instance.name(), instance.rule_names()?)),
+    |instance| change::plugin_name(instance.manifest, instance.filter),
+    |instance| Some(instance.name().to_owned()),
+    |instance| instance.rule_names(),
+];
+
+/// Pairs old and new filters: by the closest match in name, location and rules, and the last two with each other.
+fn pair_filters(old: &[Instance<'_>], new: &[Instance<'_>]) -> BTreeSet<Pair> {
+    let mut unpaired_old: BTreeMap<usize, _> = old.iter().enumerate().collect();
+    let mut unpaired_new: BTreeMap<usize, _> = new.iter().enumerate().collect();
     let mut pairs = BTreeSet::new();
-    for mark in marks {
-        let mut waiting: BTreeMap<String, VecDeque<usize>> = BTreeMap::new();
-        for (index, mark) in old_left
-            .iter()
-            .filter_map(|(index, it)| Some((*index, mark(it)?)))
-        {
-            waiting.entry(mark).or_default().push_back(index);
+
+    for key_of in PAIRING_KEYS {
+        for pair in pair_by_key(&unpaired_old, &unpaired_new, key_of) {
+            unpaired_old.remove(&pair.old);
+            unpaired_new.remove(&pair.new);
+            pairs.insert(pair);
         }
-        let mut taken = BTreeSet::new();
-        new_left.retain(|(index, it)| {
-            let Some(partner) = mark(it).and_then(|mark| waiting.get_mut(&mark)?.pop_front())
-            else {
-                return true;
-            };
-            pairs.insert((partner, *index));
-            taken.insert(partner);
-            false
-        });
-        old_left.retain(|(index, _)| !taken.contains(index));
     }
-    if let ([(one, _)], [(other, _)]) = (old_left.as_slice(), new_left.as_slice()) {
-        pairs.insert((*one, *other));
+
+    if unpaired_old.len() == 1
+        && unpaired_new.len() == 1
+        && let Some(&old) = unpaired_old.keys().next()
+        && let Some(&new) = unpaired_new.keys().next()
+    {
+        pairs.insert(Pair { old, new });
         return pairs;
     }
+
     // A mesh puts one resource into many chains, so a dump has copies of it. They have the partner of their original.
-    let json = |side: &[Instance<'_>], index: usize| {
-        side.get(index).map(|it| it.filter.plugin.json.clone())
-    };
-    let of_old: BTreeMap<_, _> = pairs
+    let partners_of_old: BTreeMap<_, _> = pairs
         .iter()
-        .map(|(one, other)| (json(old, *one), *other))
+        .filter_map(|pair| Some((&old.get(pair.old)?.filter.plugin.json, pair.new)))
         .collect();
-    let of_new: BTreeMap<_, _> = pairs
+    let partners_of_new: BTreeMap<_, _> = pairs
         .iter()
-        .map(|(one, other)| (json(new, *other), *one))
+        .filter_map(|pair| Some((&new.get(pair.new)?.filter.plugin.json, pair.old)))
         .collect();
-    let is_copy = |it: &Instance<'_>, other: Option<&Instance<'_>>| {
-        it.filter.host == Host::Envoy && other.is_some_and(|other| other.filter.host != Host::Envoy)
-    };
-    for (one, it) in old_left {
-        pairs.extend(
-            of_old
-                .get(&json(old, one))
-                .filter(|at| is_copy(it, new.get(**at)))
-                .map(|other| (one, *other)),
-        );
+
+    for (index, instance) in unpaired_old {
+        if let Some(&partner) = partners_of_old.get(&instance.filter.plugin.json)
+            && may_be_copy(instance, new.get(partner))
+        {
+            pairs.insert(Pair {
+                old: index,
+                new: partner,
+            });
+        }
     }
-    for (other, it) in new_left {
-        pairs.extend(
-            of_new
-                .get(&json(new, other))
-                .filter(|at| is_copy(it, old.get(**at)))
-                .map(|one| (*one, other)),
-        );
+    for (index, instance) in unpaired_new {
+        if let Some(&partner) = partners_of_new.get(&instance.filter.plugin.json)
+            && may_be_copy(instance, old.get(partner))
+        {
+            pairs.insert(Pair {
+                old: partner,
+                new: index,
+            });
+        }
     }
+
     pairs
 }
 
-fn compare(
-    old: &Instance<'_>,
-    new: &Instance<'_>,
-    (old_store, new_store): (Option<Store>, Option<Store>),
-    report: &mut Report,
-) {
+/// Gives each new filter the first old one that has the same key and no partner yet.
+fn pair_by_key(
+    old: &BTreeMap<usize, &Instance<'_>>,
+    new: &BTreeMap<usize, &Instance<'_>>,
+    key_of: fn(&Instance<'_>) -> Option<String>,
+) -> Vec<Pair> {
+    let mut waiting: BTreeMap<String, VecDeque<usize>> = BTreeMap::new();
+    for (&index, instance) in old {
+        if let Some(key) = key_of(instance) {
+            waiting.entry(key).or_default().push_back(index);
+        }
+    }
+
+    let mut pairs = Vec::new();
+    for (&index, instance) in new {
+        if let Some(key) = key_of(instance)
+            && let Some(partner) = waiting.get_mut(&key).and_then(VecDeque::pop_front)
+        {
+            pairs.push(Pair {
+                old: partner,
+                new: index,
+            });
+        }
+    }
+
+    pairs
+}
+
+/// Whether a filter is in Envoy's own configuration, and its partner is not.
+fn may_be_copy(instance: &Instance<'_>, partner: Option<&Instance<'_>>) -> bool {
+    instance.filter.host == Host::Envoy
+        && partner.is_some_and(|partner| partner.filter.host != Host::Envoy)
+}
+
+fn compare(old: &Instance<'_>, new: &Instance<'_>, stores: RunStores, report: &mut Report) {
     let Filter { path, plugin, .. } = new.filter;
-    // The mistakes of the new one are findings already.
+
+    // The errors of the new configuration are findings already.
     let Some(after) = &new.config else { return };
     let Some(before) = &old.config else {
         report.warn(
@@ -242,10 +291,11 @@ fn compare(
         );
         return;
     };
+
     let old_surroundings =
-        Surroundings::new(old.manifest, old.filter, before).with_run_store(old_store);
+        Surroundings::new(old.manifest, old.filter, before).with_run_store(stores.old);
     let new_surroundings =
-        Surroundings::new(new.manifest, new.filter, after).with_run_store(new_store);
+        Surroundings::new(new.manifest, new.filter, after).with_run_store(stores.new);
     let changes = change::compare(
         Version {
             config: before,
@@ -256,7 +306,15 @@ fn compare(
             surroundings: &new_surroundings,
         },
     );
-    for Change {
+
+    for change in changes {
+        report.push(to_finding(change, new.filter, after));
+    }
+}
+
+/// Locates a change in the new filter's configuration.
+fn to_finding(change: Change, filter: &Filter, config: &Config) -> Finding {
+    let Change {
         kind,
         is_certain,
         rule,
@@ -264,68 +322,70 @@ fn compare(
         message,
         advice,
         example,
-    } in changes
-    {
-        // Some changes of the store are outside the configuration.
-        let is_written = setting.starts_with("store") || setting.starts_with("run.");
-        let setting = if kind == Kind::Store && !is_written {
-            "store"
-        } else {
-            setting
-        };
-        let (place, span) = match rule {
-            Some(rule) => (
-                format!("rules[{rule}].{setting}"),
-                plugin.setting_span(rule, setting),
-            ),
-            None => (setting.to_owned(), plugin.span_at(setting)),
-        };
-        let place = if path.is_empty() {
-            place
-        } else {
-            format!("{path}: {place}")
-        };
-        let message = match example {
-            Some(example) => format!("{message} (such as {example})"),
-            None => message,
-        };
-        let severity = if is_certain {
-            Severity::Error
-        } else {
-            Severity::Warning
-        };
-        let rule = rule
-            .and_then(|index| after.rules.get(index))
-            .map(|rule| rule.name.clone());
-        report.push(Finding {
-            rule,
-            ..Finding::new(severity, code(kind), (&place, span), message, advice)
-        });
+    } = change;
+    let Filter { path, plugin, .. } = filter;
+
+    // Some changes of the store are outside the configuration.
+    let is_written = setting.starts_with("store") || setting.starts_with("run.");
+    let setting = if kind == Kind::Store && !is_written {
+        "store"
+    } else {
+        setting
+    };
+
+    let (location, span) = match rule {
+        Some(rule) => (
+            format!("rules[{rule}].{setting}"),
+            plugin.setting_span(rule, setting),
+        ),
+        None => (setting.to_owned(), plugin.span_at(setting)),
+    };
+    let location = if path.is_empty() {
+        location
+    } else {
+        format!("{path}: {location}")
+    };
+
+    let message = match example {
+        Some(example) => format!("{message} (such as {example})"),
+        None => message,
+    };
+
+    let severity = if is_certain {
+        Severity::Error
+    } else {
+        Severity::Warning
+    };
+
+    let rule = rule
+        .and_then(|index| config.rules.get(index))
+        .map(|rule| rule.name.clone());
+
+    Finding {
+        rule,
+        ..Finding::new(severity, code(kind), (&location, span), message, advice)
     }
 }
 
 /// The stores that the two name under `run`. The old file is often a copy in another folder, so its paths may also be meant
 /// for the folder of the new one.
-fn run_stores(old: &Instance<'_>, new: &Instance<'_>) -> (Option<Store>, Option<Store>) {
-    let store = |instance: &Instance<'_>, file: &str| {
-        RunSection::read(&instance.filter.plugin, file)
-            .ok()??
-            .store()
-            .ok()
-            .filter(Store::is_named)
+fn run_stores(old: &Instance<'_>, new: &Instance<'_>) -> RunStores {
+    let after = run_store(new, new.file);
+    let before = match (run_store(old, old.file), &after) {
+        (Some(before), Some(after)) if before.has_address_of(after) => Some(before),
+        _ => run_store(old, new.file),
     };
-    let after = store(new, new.file);
-    let is_kept = |before: &Store| {
-        after
-            .as_ref()
-            .is_some_and(|after| before.has_address_of(after))
-    };
-    (
-        store(old, old.file)
-            .filter(is_kept)
-            .or_else(|| store(old, new.file)),
-        after,
-    )
+
+    RunStores {
+        old: before,
+        new: after,
+    }
+}
+
+/// The store that a filter names under `run`, with paths relative to `file`.
+fn run_store(instance: &Instance<'_>, file: &str) -> Option<Store> {
+    let section = RunSection::read(&instance.filter.plugin, file).ok()??;
+    section.store().ok().filter(Store::is_named)
 }
 
 const fn code(kind: Kind) -> Code {

@@ -1,17 +1,17 @@
-//! Judges what a change of the configuration does to the retries of earlier requests, for `run` and `validate --against`.
+//! Finds what a change of the configuration does to the retries of earlier requests, for `run` and `validate --against`.
 
 pub mod against;
+mod deployment;
 mod protect;
 mod rule;
 mod store;
 mod succession;
-mod surroundings;
 
 use std::time::Duration;
 
 use idempotency::config::{Config, Rule, shown};
 
-pub use self::surroundings::{Surroundings, plugin_name};
+pub use self::deployment::{Surroundings, plugin_name};
 
 /// A configuration, before or after the change.
 #[derive(Clone, Copy)]
@@ -66,14 +66,13 @@ impl Change {
         message: impl Into<String>,
         advice: impl Into<String>,
     ) -> Self {
-        let (message, advice) = (message.into(), advice.into());
         Self {
             kind,
             is_certain: true,
             rule: None,
             setting,
-            message,
-            advice,
+            message: message.into(),
+            advice: advice.into(),
             example: None,
         }
     }
@@ -98,10 +97,12 @@ pub fn compare(old: Version<'_>, new: Version<'_>) -> Vec<Change> {
     let Some(longest) = enforced.max_by_key(|rule| record_life(rule).0) else {
         return Vec::new();
     };
-    let life = life(longest);
+
+    let life = describe_life(longest);
     let mut changes = store::compare(old, new, &life);
     changes.extend(protect::compare(old, new, &life));
     changes.extend(succession::compare(old, new));
+
     changes
 }
 
@@ -121,19 +122,20 @@ fn record_life(rule: &Rule) -> (Duration, &'static str) {
         .as_ref()
         .and_then(|control| control.max_ttl)
         .unwrap_or_default();
+
     (rule.record_ttl, "record_ttl")
         .max((rule.failed_ttl, "failed_ttl"))
         .max((extended, "control.max_ttl"))
 }
 
 /// [`record_life`] for messages: `24h (record_ttl)`.
-fn life(rule: &Rule) -> String {
+fn describe_life(rule: &Rule) -> String {
     let (time, setting) = record_life(rule);
     format!("{} ({setting})", shown(time))
 }
 
 /// The advice for a change that can't keep the records.
-fn pause(life: &str) -> String {
+fn pause_advice(life: &str) -> String {
     format!(
         "accept no new requests until their clients have stopped retrying, at most {life}, and change it then"
     )

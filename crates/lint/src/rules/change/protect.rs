@@ -1,11 +1,12 @@
 //! Compares the keys that protect records.
 
-use super::{Change, Kind, Version, pause};
+use super::{Change, Kind, Version, pause_advice};
 
 pub fn compare(old: Version<'_>, new: Version<'_>, life: &str) -> Vec<Change> {
     let Some(before) = &old.config.protect else {
         return Vec::new();
     };
+
     // Without `seal_with`, only records from before its removal are protected.
     let is_sealing = before.seal_with.is_some();
     let Some(after) = &new.config.protect else {
@@ -20,34 +21,20 @@ pub fn compare(old: Version<'_>, new: Version<'_>, life: &str) -> Vec<Change> {
             ..change
         }];
     };
-    // `None` if the key is the same, and otherwise whether it is certain to be another.
-    let other_key = |one: &str, other: &str| match (
-        old.surroundings.variable(one),
-        new.surroundings.variable(other),
-    ) {
-        (Some(one), Some(other)) => (one != other).then_some(true),
-        _ => (one != other).then_some(false),
-    };
-    let unless = |is_certain| {
-        if is_certain {
-            ""
-        } else {
-            ", unless the new variable has the same key"
-        }
-    };
+
     let mut changes = Vec::new();
-    if let Some(is_certain) = other_key(&before.hash_key_env, &after.hash_key_env) {
+    if let Some(is_certain) = key_change(old, new, &before.hash_key_env, &after.hash_key_env) {
         let change = Change::certain(
             Kind::HashKey,
             "protect.hash_key_env",
             format!(
                 "with another protect.hash_key_env, retries of earlier requests would get 422{}",
-                unless(is_certain)
+                unless_same_key(is_certain)
             ),
             format!(
                 "keep the key. To replace it, remove seal_with, which leaves new records unprotected, and change the key {life} \
                  later; or {}",
-                pause(life)
+                pause_advice(life)
             ),
         );
         changes.push(Change {
@@ -55,19 +42,22 @@ pub fn compare(old: Version<'_>, new: Version<'_>, life: &str) -> Vec<Change> {
             ..change
         });
     }
+
     for key in &before.keys {
         let kept = after.keys.iter().find(|kept| kept.id == key.id);
-        let Some(is_certain) = kept.map_or(Some(true), |kept| other_key(&key.env, &kept.env))
-        else {
-            continue;
+        let change = match kept {
+            Some(kept) => key_change(old, new, &key.env, &kept.env),
+            None => Some(true),
         };
+        let Some(is_certain) = change else { continue };
+
         let change = Change::certain(
             Kind::SealKey,
             "protect.keys",
             format!(
                 "protect: the key {} is gone, so the responses that it encrypted can't be replayed{}",
                 key.id,
-                unless(is_certain)
+                unless_same_key(is_certain)
             ),
             format!(
                 "give a new key a new id, and keep the old one in keys until {life} after seal_with last named it"
@@ -78,5 +68,30 @@ pub fn compare(old: Version<'_>, new: Version<'_>, life: &str) -> Vec<Change> {
             ..change
         });
     }
+
     changes
+}
+
+/// Compares the keys in two variables. `None` if they are the same, and otherwise whether they are certain to differ.
+fn key_change(
+    old: Version<'_>,
+    new: Version<'_>,
+    old_variable: &str,
+    new_variable: &str,
+) -> Option<bool> {
+    let old_key = old.surroundings.variable(old_variable);
+    let new_key = new.surroundings.variable(new_variable);
+
+    match (old_key, new_key) {
+        (Some(old_key), Some(new_key)) => (old_key != new_key).then_some(true),
+        _ => (old_variable != new_variable).then_some(false),
+    }
+}
+
+fn unless_same_key(is_certain: bool) -> &'static str {
+    if is_certain {
+        ""
+    } else {
+        ", unless the new variable has the same key"
+    }
 }

@@ -8,7 +8,7 @@ use idempotency::config::{
 };
 use idempotency::request::key_sources::places;
 
-use super::{Change, Kind, life, pause};
+use super::{Change, Kind, describe_life, pause_advice};
 
 const UUID_LENGTH: usize = 36;
 
@@ -24,10 +24,11 @@ pub fn compare(old: &Rule, new: Option<&Rule>) -> Vec<Change> {
             ),
             format!(
                 "keep an enforced rule for them. If they need no protection any more, {}",
-                pause(&life(old))
+                pause_advice(&describe_life(old))
             ),
         )];
     };
+
     let mut changes = store_key(old, new);
     // Without its record a retry is compared with nothing.
     if changes.is_empty() {
@@ -37,6 +38,7 @@ pub fn compare(old: &Rule, new: Option<&Rule>) -> Vec<Change> {
     changes.extend(added_source(old, new));
     changes.extend(grpc_calls(old, new));
     changes.extend(mcp_calls(old, new));
+
     if (old.on_abandoned, new.on_abandoned) == (OnAbandoned::Retain, OnAbandoned::Takeover) {
         changes.push(Change::possible(
             Kind::Policy,
@@ -48,30 +50,14 @@ pub fn compare(old: &Rule, new: Option<&Rule>) -> Vec<Change> {
             format!("set on_abandoned: retain in rule {}, or reconcile those records first", new.name),
         ));
     }
+
     changes
 }
 
 /// The changes by which the same request has another store key, or none.
 fn store_key(old: &Rule, new: &Rule) -> Vec<Change> {
-    let message = |what: &str, result: &str| {
-        let from = if new.name == old.name {
-            String::new()
-        } else {
-            format!(" from rule {}", new.name)
-        };
-        format!(
-            "requests of rule {} would get another {what}{from}, so retries of earlier ones would {result}",
-            old.name
-        )
-    };
-    let keep = |setting: &str| {
-        format!(
-            "keep the old {setting} for these requests, and use the new one on new paths or hosts only. No setting finds the old \
-             records otherwise: {}",
-            pause(&life(old))
-        )
-    };
     let mut changes = Vec::new();
+
     if old.scope != new.scope {
         let is_reordered =
             parts(old).iter().collect::<BTreeSet<_>>() == parts(new).iter().collect();
@@ -79,24 +65,26 @@ fn store_key(old: &Rule, new: &Rule) -> Vec<Change> {
             "list the parts in their old order: it is part of the store key, and has no other effect"
                 .to_owned()
         } else {
-            keep("scope")
+            keep_advice(old, "scope")
         };
         changes.push(Change::certain(
             Kind::Scope,
             "scope",
-            message("scope", "run again"),
+            store_key_message(old, new, "scope", "run again"),
             advice,
         ));
     }
+
     if old.namespace != new.namespace {
-        let message = message("namespace", "run again");
+        let message = store_key_message(old, new, "namespace", "run again");
         changes.push(Change::certain(
             Kind::Namespace,
             "namespace",
             message,
-            keep("namespace"),
+            keep_advice(old, "namespace"),
         ));
     }
+
     // Only the key's value is in the store key, not its source.
     if !sources(old).is_subset(&sources(new)) {
         let result = match new.missing_key {
@@ -106,17 +94,39 @@ fn store_key(old: &Rule, new: &Rule) -> Vec<Change> {
         changes.push(Change::certain(
             Kind::Key,
             if new.key_from.is_empty() { "header" } else { "key.from" },
-            message("key", result),
+            store_key_message(old, new, "key", result),
             format!(
                 "list the old sources ({}) beside the new ones in key.from, and remove them {} after their last use. A request \
                  with different keys in two of them gets 400; if clients send such requests, {}",
                 places(old),
-                life(old),
-                pause(&life(old))
+                describe_life(old),
+                pause_advice(&describe_life(old))
             ),
         ));
     }
+
     changes
+}
+
+fn store_key_message(old: &Rule, new: &Rule, what: &str, result: &str) -> String {
+    let from = if new.name == old.name {
+        String::new()
+    } else {
+        format!(" from rule {}", new.name)
+    };
+
+    format!(
+        "requests of rule {} would get another {what}{from}, so retries of earlier ones would {result}",
+        old.name
+    )
+}
+
+fn keep_advice(old: &Rule, setting: &str) -> String {
+    format!(
+        "keep the old {setting} for these requests, and use the new one on new paths or hosts only. No setting finds the old \
+         records otherwise: {}",
+        pause_advice(&describe_life(old))
+    )
 }
 
 fn fingerprint(old: &Rule, new: &Rule) -> Option<Change> {
@@ -134,41 +144,55 @@ fn fingerprint(old: &Rule, new: &Rule) -> Option<Change> {
                 "list the old one in fingerprint.previous of rule {} for {}. With several Envoys, first add the new one to \
                  previous on all of them",
                 new.name,
-                life(old)
+                describe_life(old)
             ),
         ));
     }
-    (!old.older_recipes.iter().all(is_known)).then(|| {
-        Change::possible(
-            Kind::Fingerprint,
-            "fingerprint",
-            format!(
-                "rule {}: an entry of fingerprint.previous is gone, so retries get 422 if their records were made with it",
-                old.name
-            ),
-            format!("keep it in rule {} until {} after it was last the fingerprint", new.name, life(old)),
-        )
-    })
+
+    if old.older_recipes.iter().all(is_known) {
+        return None;
+    }
+
+    Some(Change::possible(
+        Kind::Fingerprint,
+        "fingerprint",
+        format!(
+            "rule {}: an entry of fingerprint.previous is gone, so retries get 422 if their records were made with it",
+            old.name
+        ),
+        format!(
+            "keep it in rule {} until {} after it was last the fingerprint",
+            new.name,
+            describe_life(old)
+        ),
+    ))
 }
 
 fn added_source(old: &Rule, new: &Rule) -> Option<Change> {
-    let (before, after) = (sources(old), sources(new));
-    (before.is_subset(&after) && before != after).then(|| {
-        Change::possible(
-            Kind::Limit,
-            "key.from",
-            format!(
-                "rule {}: key.from has a new source, so retries of earlier requests with different keys in two sources get 400, \
+    let before = sources(old);
+    let after = sources(new);
+    if !before.is_subset(&after) || before == after {
+        return None;
+    }
+
+    Some(Change::possible(
+        Kind::Limit,
+        "key.from",
+        format!(
+            "rule {}: key.from has a new source, so retries of earlier requests with different keys in two sources get 400, \
                  and not their response",
-                old.name
-            ),
-            format!("if clients send such requests, change the clients first, and the setting {} later", life(old)),
-        )
-    })
+            old.name
+        ),
+        format!(
+            "if clients send such requests, change the clients first, and the setting {} later",
+            describe_life(old)
+        ),
+    ))
 }
 
 fn grpc_calls(old: &Rule, new: &Rule) -> Option<Change> {
     let before = old.grpc_calls.as_ref()?;
+
     let Some(after) = &new.grpc_calls else {
         let (kind, result) = match new.grpc {
             Unprotectable::Pass => (Kind::Coverage, "run again"),
@@ -184,97 +208,124 @@ fn grpc_calls(old: &Rule, new: &Rule) -> Option<Change> {
             format!(
                 "keep grpc: protect in rule {} until {} after the last call",
                 new.name,
-                life(old)
+                describe_life(old)
             ),
         ));
     };
-    (after.end_timeout < before.end_timeout).then(|| {
-        Change::possible(
-            Kind::Limit,
-            "grpc_end_timeout",
-            format!(
-                "rule {}: with the new grpc_end_timeout, retries of earlier calls that stay open longer get UNIMPLEMENTED, and not \
+
+    if after.end_timeout >= before.end_timeout {
+        return None;
+    }
+
+    Some(Change::possible(
+        Kind::Limit,
+        "grpc_end_timeout",
+        format!(
+            "rule {}: with the new grpc_end_timeout, retries of earlier calls that stay open longer get UNIMPLEMENTED, and not \
                  their response",
-                old.name
-            ),
-            format!("change the clients first, and the setting {} later", life(old)),
-        )
-    })
+            old.name
+        ),
+        format!(
+            "change the clients first, and the setting {} later",
+            describe_life(old)
+        ),
+    ))
 }
 
 fn mcp_calls(old: &Rule, new: &Rule) -> Option<Change> {
-    (old.mcp && !new.mcp).then(|| {
-        Change::possible(
-            Kind::Limit,
-            "mcp",
-            format!(
-                "rule {}: without mcp, a retry with a new JSON-RPC id gets no response under that id",
-                old.name
-            ),
-            format!("keep mcp: true in rule {} until {} after the last call", new.name, life(old)),
-        )
-    })
+    if !old.mcp || new.mcp {
+        return None;
+    }
+
+    Some(Change::possible(
+        Kind::Limit,
+        "mcp",
+        format!(
+            "rule {}: without mcp, a retry with a new JSON-RPC id gets no response under that id",
+            old.name
+        ),
+        format!(
+            "keep mcp: true in rule {} until {} after the last call",
+            new.name,
+            describe_life(old)
+        ),
+    ))
 }
 
 /// The limits that refuse a retry before its record is looked up.
-fn limits(old: &Rule, new: &Rule) -> impl Iterator<Item = Change> {
+fn limits(old: &Rule, new: &Rule) -> Vec<Change> {
     let is_uuid = old.key.format == KeyFormat::Uuid;
     let longest_key = if is_uuid {
         old.key.max_length.min(UUID_LENGTH)
     } else {
         old.key.max_length
     };
-    let has_header = || {
-        sources(old)
-            .iter()
-            .flat_map(|it| &it.0)
-            .any(|part| matches!(part, KeyPart::Header(_)))
-    };
+    let has_header = sources(old)
+        .iter()
+        .flat_map(|source| &source.0)
+        .any(|part| matches!(part, KeyPart::Header(_)));
     let is_limited = |part: &ScopePart| {
         !matches!(
             part,
             ScopePart::Authorization | ScopePart::Cookie(_) | ScopePart::Constant(_)
         )
     };
+
     let is_stricter = (old.key.syntax, new.key.syntax) == (KeySyntax::Lenient, KeySyntax::Strict);
-    let limits = [
-        (
+
+    let mut changes = Vec::new();
+    if is_stricter && has_header {
+        changes.push(narrower_limit(
+            old,
             "key.syntax",
-            is_stricter && has_header(),
             "a key without quotes get 400",
-        ),
-        (
+        ));
+    }
+    if !is_uuid && new.key.format == KeyFormat::Uuid {
+        changes.push(narrower_limit(
+            old,
             "key.format",
-            !is_uuid && new.key.format == KeyFormat::Uuid,
             "a key that is no UUID get 400",
-        ),
-        (
+        ));
+    }
+    if new.key.max_length < longest_key {
+        changes.push(narrower_limit(
+            old,
             "key.max_length",
-            new.key.max_length < longest_key,
             "a longer key get 400",
-        ),
-        (
+        ));
+    }
+    if new.max_scope_length < old.max_scope_length && parts(new).iter().any(is_limited) {
+        changes.push(narrower_limit(
+            old,
             "max_scope_length",
-            new.max_scope_length < old.max_scope_length && parts(new).iter().any(is_limited),
             "a longer scope get 400",
-        ),
-        (
+        ));
+    }
+    if new.max_request_body_bytes < old.max_request_body_bytes {
+        changes.push(narrower_limit(
+            old,
             "max_request_body_bytes",
-            new.max_request_body_bytes < old.max_request_body_bytes,
             "a longer body get 413",
+        ));
+    }
+
+    changes
+}
+
+fn narrower_limit(old: &Rule, setting: &'static str, result: &str) -> Change {
+    Change::possible(
+        Kind::Limit,
+        setting,
+        format!(
+            "rule {}: with the new {setting}, retries of earlier requests with {result}, and not their response",
+            old.name
         ),
-    ];
-    limits.into_iter().filter(|(_, is_narrower, _)| *is_narrower).map(|(setting, _, result)| {
-        Change::possible(
-            Kind::Limit,
-            setting,
-            format!(
-                "rule {}: with the new {setting}, retries of earlier requests with {result}, and not their response",
-                old.name
-            ),
-            format!("change the clients first, and the setting {} later", life(old)),
-        )
-    })
+        format!(
+            "change the clients first, and the setting {} later",
+            describe_life(old)
+        ),
+    )
 }
 
 fn parts(rule: &Rule) -> &[ScopePart] {
@@ -285,9 +336,9 @@ fn parts(rule: &Rule) -> &[ScopePart] {
 }
 
 fn sources(rule: &Rule) -> BTreeSet<KeySource> {
-    let header = rule
-        .key_from
-        .is_empty()
-        .then(|| KeySource(vec![KeyPart::Header(rule.header.clone())]));
-    rule.key_from.iter().cloned().chain(header).collect()
+    if rule.key_from.is_empty() {
+        return BTreeSet::from([KeySource(vec![KeyPart::Header(rule.header.clone())])]);
+    }
+
+    rule.key_from.iter().cloned().collect()
 }

@@ -5,14 +5,36 @@ use idempotency::config::{
 };
 use idempotency::store::embedded::Geometry;
 
-use super::surroundings::Server;
-use super::{Change, Kind, Version, pause};
+use super::deployment::{Plugin, Server};
+use super::{Change, Kind, Version, pause_advice};
 
-/// The setting by which the records are lost, and what would keep them after all, if anything.
-type Loss = (&'static str, Option<&'static str>);
+/// A change by which the records are lost.
+#[derive(Clone, Copy)]
+struct Loss {
+    setting: &'static str,
+    /// What would keep the records after all, if anything.
+    unless: Option<&'static str>,
+}
+
+impl Loss {
+    fn certain(setting: &'static str) -> Self {
+        Self {
+            setting,
+            unless: None,
+        }
+    }
+
+    fn unless_same_data(setting: &'static str) -> Self {
+        Self {
+            setting,
+            unless: Some("both lead to the same data"),
+        }
+    }
+}
 
 pub fn compare(old: Version<'_>, new: Version<'_>, life: &str) -> Vec<Change> {
     let mut changes = Vec::new();
+
     let losses = match (&old.config.store, &new.config.store) {
         (StoreConfig::SharedData(before), StoreConfig::SharedData(after)) => {
             if (before.when_full, after.when_full) == (WhenFull::Reject, WhenFull::EvictCompleted) {
@@ -23,8 +45,9 @@ pub fn compare(old: Version<'_>, new: Version<'_>, life: &str) -> Vec<Change> {
                     "keep when_full: reject, unless the service tolerates that",
                 ));
             }
-            let loss = table(old, new, before, after);
-            if loss.is_none_or(|(_, unless)| unless.is_some()) {
+
+            let loss = table_loss(old, new, before, after);
+            if loss.is_none_or(|loss| loss.unless.is_some()) {
                 changes.extend(table_size(new, before, after, life));
             }
             Vec::from_iter(loss)
@@ -38,22 +61,24 @@ pub fn compare(old: Version<'_>, new: Version<'_>, life: &str) -> Vec<Change> {
                     "first update every store service and filter, and give the Redis user the permissions for compact records",
                 ));
             }
-            let prefix =
-                (before.key_prefix != after.key_prefix).then_some(("store.redis.key_prefix", None));
-            prefix
-                .into_iter()
-                .chain(redis(old, new, before, after))
-                .collect()
+
+            let mut losses = Vec::new();
+            if before.key_prefix != after.key_prefix {
+                losses.push(Loss::certain("store.redis.key_prefix"));
+            }
+            losses.extend(redis_loss(old, new, before, after));
+            losses
         }
-        _ => vec![("store", None)],
+        _ => vec![Loss::certain("store")],
     };
-    for (setting, unless) in losses {
+
+    for Loss { setting, unless } in losses {
         let message = format!(
             "another {setting} would lose the records, and retries of earlier requests would run again"
         );
         let advice = format!(
             "keep it. The filter can't move records, so the only other way is to {}",
-            pause(life)
+            pause_advice(life)
         );
         changes.push(match unless {
             None => Change::certain(Kind::Store, setting, message, advice),
@@ -65,6 +90,7 @@ pub fn compare(old: Version<'_>, new: Version<'_>, life: &str) -> Vec<Change> {
             ),
         });
     }
+
     if (old.config.on_store_error, new.config.on_store_error)
         == (OnStoreError::Deny, OnStoreError::Allow)
     {
@@ -75,56 +101,71 @@ pub fn compare(old: Version<'_>, new: Version<'_>, life: &str) -> Vec<Change> {
             "keep on_store_error: deny, unless the service tolerates that",
         ));
     }
+
     changes
 }
 
-fn table(
+fn table_loss(
     old: Version<'_>,
     new: Version<'_>,
     before: &SharedDataConfig,
     after: &SharedDataConfig,
 ) -> Option<Loss> {
-    let plugins = (&old.surroundings.plugin, &new.surroundings.plugin);
-    if let (Some(one), Some(other)) = plugins
-        && one.is_native != other.is_native
+    let old_plugin = old.surroundings.plugin.as_ref();
+    let new_plugin = new.surroundings.plugin.as_ref();
+    if let (Some(old), Some(new)) = (old_plugin, new_plugin)
+        && old.is_native != new.is_native
     {
-        return Some(("kind of module (Wasm or native)", None));
+        return Some(Loss::certain("kind of module (Wasm or native)"));
     }
-    // The native module's default is a name that `namespace` can have too.
-    let [name, new_name] = [(before, plugins.0), (after, plugins.1)].map(|(settings, plugin)| {
-        settings
-            .namespace
-            .as_ref()
-            .or(plugin.as_ref().filter(|it| it.is_native).map(|it| &it.name))
-    });
-    if before.namespace != after.namespace && name != new_name {
-        return Some(("store.shared_data.namespace", None));
+
+    if before.namespace != after.namespace
+        && table_name(before, old_plugin) != table_name(after, new_plugin)
+    {
+        return Some(Loss::certain("store.shared_data.namespace"));
     }
-    let (one, other) = match plugins {
-        (Some(one), Some(other)) => (one, other),
-        (None, None) => return None,
-        _ => {
-            return Some((
-                "vm_id, name or root_id",
-                Some("they are the same: only one side shows them"),
-            ));
-        }
+
+    let has_default_namespace = before.namespace.is_none() && after.namespace.is_none();
+    match (old_plugin, new_plugin) {
+        (Some(old), Some(new)) => plugin_loss(old, new, has_default_namespace),
+        (None, None) => None,
+        _ => Some(Loss {
+            setting: "vm_id, name or root_id",
+            unless: Some("they are the same: only one side shows them"),
+        }),
+    }
+}
+
+/// The native module's default is a name that `namespace` can have too.
+fn table_name<'a>(
+    settings: &'a SharedDataConfig,
+    plugin: Option<&'a Plugin>,
+) -> Option<&'a String> {
+    let default = plugin
+        .filter(|plugin| plugin.is_native)
+        .map(|plugin| &plugin.name);
+    settings.namespace.as_ref().or(default)
+}
+
+/// Finds a change of the names by which Envoy finds the table.
+fn plugin_loss(old: &Plugin, new: &Plugin, has_default_namespace: bool) -> Option<Loss> {
+    let setting = if old.vm_id != new.vm_id {
+        "vm_id"
+    } else if !has_default_namespace {
+        return None;
+    } else if old.name != new.name {
+        "name of the plugin"
+    } else if old.host == new.host && old.is_wasm_plugin != new.is_wasm_plugin {
+        "kind of resource"
+    } else if old.root_id != new.root_id {
+        "root_id"
+    } else {
+        return None;
     };
-    let is_default = before.namespace.is_none() && after.namespace.is_none();
-    let settings = [
-        ("vm_id", one.vm_id != other.vm_id),
-        ("name of the plugin", is_default && one.name != other.name),
-        (
-            "kind of resource",
-            is_default && one.host == other.host && one.is_wasm_plugin != other.is_wasm_plugin,
-        ),
-        ("root_id", is_default && one.root_id != other.root_id),
-    ];
-    let (setting, _) = settings.into_iter().find(|(_, is_changed)| *is_changed)?;
-    Some((
-        setting,
-        (one.host != other.host).then_some("the mesh derives the same one from the resource"),
-    ))
+
+    let unless =
+        (old.host != new.host).then_some("the mesh derives the same one from the resource");
+    Some(Loss { setting, unless })
 }
 
 /// The Wasm module can't resize a table. The native one can, and `max_bytes` is only a limit in both.
@@ -139,65 +180,75 @@ fn table_size(
         .plugin
         .as_ref()
         .is_some_and(|plugin| plugin.is_native);
-    (!is_native && Geometry::for_records(before.max_records) != Geometry::for_records(after.max_records)).then(|| {
-        Change::certain(
-            Kind::Store,
-            "store.shared_data.max_records",
-            "another store.shared_data.max_records would lose the records, and retries of earlier requests would run again",
-            format!(
-                "keep it. The Wasm module rejects another size until Envoy restarts or the table has a new namespace, and both \
+    if is_native
+        || Geometry::for_records(before.max_records) == Geometry::for_records(after.max_records)
+    {
+        return None;
+    }
+
+    Some(Change::certain(
+        Kind::Store,
+        "store.shared_data.max_records",
+        "another store.shared_data.max_records would lose the records, and retries of earlier requests would run again",
+        format!(
+            "keep it. The Wasm module rejects another size until Envoy restarts or the table has a new namespace, and both \
                  begin empty: {}",
-                pause(life)
-            ),
-        )
-    })
+            pause_advice(life)
+        ),
+    ))
 }
 
-fn redis(
+fn redis_loss(
     old: Version<'_>,
     new: Version<'_>,
     before: &RedisConfig,
     after: &RedisConfig,
 ) -> Option<Loss> {
-    const SAME: Option<&str> = Some("both lead to the same data");
-    if let (Some(one), Some(other)) = (&old.surroundings.run_store, &new.surroundings.run_store) {
-        return other
-            .named_by()
-            .filter(|_| !one.has_address_of(other))
-            .map(|setting| (setting, SAME));
+    if let (Some(old_store), Some(new_store)) =
+        (&old.surroundings.run_store, &new.surroundings.run_store)
+    {
+        let setting = new_store.named_by()?;
+        return (!old_store.has_address_of(new_store)).then_some(Loss::unless_same_data(setting));
     }
-    let server = |version: Version<'_>, redis: &RedisConfig| match &redis.server {
+    if let (Some(old_server), Some(new_server)) =
+        (redis_server(old, before), redis_server(new, after))
+    {
+        if old_server.database != new_server.database {
+            return Some(Loss::certain("database of Redis"));
+        }
+
+        let has_moved = old_server.addresses.is_disjoint(&new_server.addresses)
+            || old_server.sentinel != new_server.sentinel;
+        return has_moved.then_some(Loss::unless_same_data("address of Redis"));
+    }
+
+    let old_gateway = before.gateway.as_ref().map(|gateway| &gateway.authority);
+    let new_gateway = after.gateway.as_ref().map(|gateway| &gateway.authority);
+    if old_gateway != new_gateway {
+        return Some(Loss::unless_same_data("store.redis.gateway"));
+    }
+
+    let old_endpoints = &old.surroundings.endpoints;
+    let new_endpoints = &new.surroundings.endpoints;
+    if !old_endpoints.is_empty() && !new_endpoints.is_empty() {
+        let has_moved = old_endpoints.is_disjoint(new_endpoints);
+        return has_moved.then_some(Loss::unless_same_data("address of the store's cluster"));
+    }
+
+    let has_moved = before.cluster != after.cluster
+        || before.service.is_some() != after.service.is_some()
+        || before.server.as_ref().map(|server| &server.urls)
+            != after.server.as_ref().map(|server| &server.urls);
+    has_moved.then_some(Loss::unless_same_data("store.redis.cluster"))
+}
+
+/// The Redis that a configuration names, or else the one that its files lead to.
+fn redis_server(version: Version<'_>, redis: &RedisConfig) -> Option<Server> {
+    match &redis.server {
         Some(server) => Server::from_urls(
             server.urls.iter().map(String::as_str),
             server.sentinel.as_deref(),
         ),
         None => version.surroundings.redis.clone(),
-    };
-    if let (Some(one), Some(other)) = (server(old, before), server(new, after)) {
-        if one.database != other.database {
-            return Some(("database of Redis", None));
-        }
-        let is_other =
-            one.addresses.is_disjoint(&other.addresses) || one.sentinel != other.sentinel;
-        return is_other.then_some(("address of Redis", SAME));
     }
-    let host = |redis: &RedisConfig| {
-        redis
-            .gateway
-            .as_ref()
-            .map(|gateway| gateway.authority.clone())
-    };
-    if host(before) != host(after) {
-        return Some(("store.redis.gateway", SAME));
-    }
-    let (one, other) = (&old.surroundings.endpoints, &new.surroundings.endpoints);
-    if !one.is_empty() && !other.is_empty() {
-        return one
-            .is_disjoint(other)
-            .then_some(("address of the store's cluster", SAME));
-    }
-    let is_other = before.cluster != after.cluster
-        || before.service.is_some() != after.service.is_some()
-        || before.server.as_ref().map(|it| &it.urls) != after.server.as_ref().map(|it| &it.urls);
-    is_other.then_some(("store.redis.cluster", SAME))
 }

@@ -1,6 +1,6 @@
 //! Finds the new rules that get the requests of each old one. A record doesn't depend on the name of its rule.
 //!
-//! It makes up a request for each combination of rules that match together, and asks the filter which rule takes it.
+//! The search makes up a request for each combination of rules that match together, and asks the filter which rule takes it.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -14,7 +14,7 @@ use super::{Change, Kind, Version, rule};
 use crate::paths::automaton::TooComplex;
 use crate::paths::combinations::{self, Budget, Pattern};
 
-/// The most steps of one comparison. 10,000 rules with a path or a host each take a small part of them.
+/// The limit on the steps of one comparison. 10,000 rules with a path or a host each take a small part of them.
 const MAX_STEPS: usize = 100_000_000;
 /// What it costs to match a request against a rule, in steps.
 const MATCH_STEPS: usize = 8;
@@ -30,53 +30,77 @@ struct Entry<'a> {
     rule: &'a Rc<Rule>,
 }
 
+/// A rule, and the port that one of its hosts asks for.
+#[derive(Clone, Copy)]
+struct HostEntry<'a> {
+    entry: Entry<'a>,
+    port: Option<&'a [u8]>,
+}
+
+/// The rules by a host, by a suffix with its dot, or by "" for every host.
+type EntriesByHost<'a> = BTreeMap<&'a [u8], Vec<HostEntry<'a>>>;
+
+/// Some rules of one configuration, in their order.
+struct Candidates {
+    rules: Vec<Rc<Rule>>,
+    /// The index of each rule in its configuration.
+    indexes: Vec<usize>,
+}
+
 pub fn compare(old: Version<'_>, new: Version<'_>) -> Vec<Change> {
-    let (before, after) = (&old.config.rules, &new.config.rules);
+    let before = &old.config.rules;
+    let after = &new.config.rules;
     let by_name: HashMap<&str, usize> = after
         .iter()
         .enumerate()
         .map(|(at, rule)| (&*rule.name, at))
         .collect();
-    let namesake = |rule: &Rule| by_name.get(&*rule.name).copied();
-    let kept = kept_rules(before, after, namesake);
+    let same_name = |rule: &Rule| by_name.get(&*rule.name).copied();
+    let kept = kept_rules(before, after, same_name);
+
     let mut successions = Successions::new();
     let is_complete = search(before, after, &kept, &mut successions).is_ok();
 
     let mut changes = Vec::new();
     let matched: BTreeSet<usize> = successions.keys().map(|(index, _)| *index).collect();
     let named = old.surroundings.named_rules(old.config);
-    for (index, rule) in before
-        .iter()
-        .enumerate()
-        .filter(|(_, rule)| rule.mode == Mode::Enforce)
-    {
-        let Some(heir) = namesake(rule) else { continue };
+    for (index, rule) in before.iter().enumerate() {
+        if rule.mode != Mode::Enforce {
+            continue;
+        }
+        let Some(successor) = same_name(rule) else {
+            continue;
+        };
+
         let is_matched = matched.contains(&index);
-        if named
+        let is_named_by_route = named
             .as_ref()
-            .is_some_and(|named| named.contains(&*rule.name))
-            || !(is_complete || is_matched)
-        {
-            successions.entry((index, Some(heir))).or_default();
+            .is_some_and(|named| named.contains(&*rule.name));
+        if is_named_by_route || !(is_complete || is_matched) {
+            successions.entry((index, Some(successor))).or_default();
         } else if named.is_none() && !is_matched && !kept.contains(&(false, index)) {
             // Its `match` gives it no request, so it is there for routes that name it.
-            changes.extend(differences(rule, after, Some(heir)).map(|change| Change {
-                is_certain: false,
-                message: format!("if a route names the rule: {}", change.message),
-                ..change
-            }));
+            changes.extend(
+                differences(rule, after, Some(successor)).map(|change| Change {
+                    is_certain: false,
+                    message: format!("if a route names the rule: {}", change.message),
+                    ..change
+                }),
+            );
         }
     }
-    for ((index, heir), example) in successions {
-        let found = before
-            .get(index)
-            .into_iter()
-            .flat_map(|rule| differences(rule, after, heir));
+
+    for ((index, successor), example) in successions {
+        let Some(rule) = before.get(index) else {
+            continue;
+        };
+        let found = differences(rule, after, successor);
         changes.extend(found.map(|change| Change {
             example: example.clone(),
             ..change
         }));
     }
+
     changes.extend(old.surroundings.route_change(old.config, new));
     if !is_complete {
         changes.push(Change::possible(
@@ -86,19 +110,22 @@ pub fn compare(old: Version<'_>, new: Version<'_>) -> Vec<Change> {
             "compare the store keys that `idempotency explain` prints for typical requests",
         ));
     }
+
     changes
 }
 
 fn differences(
     old: &Rule,
     rules: &[Rc<Rule>],
-    heir: Option<usize>,
+    successor: Option<usize>,
 ) -> impl Iterator<Item = Change> + use<> {
-    let new = heir.and_then(|index| rules.get(index)).map(|rule| &**rule);
+    let new = successor
+        .and_then(|index| rules.get(index))
+        .map(|rule| &**rule);
     rule::compare(old, new)
         .into_iter()
         .map(move |change| Change {
-            rule: heir,
+            rule: successor,
             ..change
         })
 }
@@ -108,22 +135,29 @@ fn differences(
 fn kept_rules(
     before: &[Rc<Rule>],
     after: &[Rc<Rule>],
-    namesake: impl Fn(&Rule) -> Option<usize>,
+    same_name: impl Fn(&Rule) -> Option<usize>,
 ) -> BTreeSet<(bool, usize)> {
-    let (mut kept, mut last) = (BTreeSet::new(), None);
+    let mut kept = BTreeSet::new();
+    let mut last_kept = None;
+
     for (index, old) in before.iter().enumerate() {
-        let Some((at, new)) = namesake(old).and_then(|at| Some((at, after.get(at)?))) else {
+        let Some(new_index) = same_name(old) else {
             continue;
         };
+        let Some(new) = after.get(new_index) else {
+            continue;
+        };
+
         let matches_alike = old.matcher.methods == new.matcher.methods
             && old.matcher.hosts == new.matcher.hosts
             && path_text(old) == path_text(new);
         let is_harmless = || old.mode != Mode::Enforce || rule::compare(old, Some(new)).is_empty();
-        if last < Some(at) && matches_alike && old.mode == new.mode && is_harmless() {
-            kept.extend([(false, index), (true, at)]);
-            last = Some(at);
+        if last_kept < Some(new_index) && matches_alike && old.mode == new.mode && is_harmless() {
+            kept.extend([(false, index), (true, new_index)]);
+            last_kept = Some(new_index);
         }
     }
+
     kept
 }
 
@@ -158,10 +192,12 @@ fn search(
             });
         }
     }
+
     let (patterns, entries): (Vec<_>, Vec<_>) = groups.into_values().unzip();
     if !patterns.iter().any(|pattern| pattern.is_wanted) {
         return Ok(());
     }
+
     let mut is_complete = true;
     combinations::each_combination(
         &patterns,
@@ -178,6 +214,7 @@ fn search(
             try_hosts(entries.copied(), path, budget, successions)
         },
     )?;
+
     if is_complete { Ok(()) } else { Err(TooComplex) }
 }
 
@@ -188,55 +225,26 @@ fn try_hosts<'a>(
     budget: &mut Budget,
     successions: &mut Successions,
 ) -> Result<(), TooComplex> {
-    // By a host, by a suffix with its dot, or by "" for every host: the rules, each with the port that it asks for.
-    let mut by_host: BTreeMap<&[u8], Vec<_>> = BTreeMap::new();
-    for entry in entries {
-        let hosts = &entry.rule.matcher.hosts;
-        for host in hosts
-            .iter()
-            .chain(hosts.is_empty().then_some(&HostPattern::Any))
-        {
-            let (name, port) = match host {
-                HostPattern::Any => (&b""[..], None),
-                HostPattern::Exact(text) | HostPattern::Suffix(text) => split_port(text.as_bytes()),
-            };
-            by_host.entry(name).or_default().push((entry, port));
-        }
-    }
+    let by_host = group_by_host(entries);
+
     for name in by_host.keys() {
-        let mut host = name.to_vec();
-        if name.first().is_none_or(|first| *first == b'.') {
-            let label = |number: usize| {
-                if number == 0 {
-                    "any".to_owned()
-                } else {
-                    format!("any{number}")
-                }
-            };
-            let mut hosts =
-                (0..=by_host.len()).map(|number| [label(number).as_bytes(), name].concat());
-            host = hosts
-                .find(|host| !by_host.contains_key(host.as_slice()))
-                .unwrap_or_default();
-        }
-        let suffixes = (0..=host.len()).filter_map(|at| {
-            host.get(at..)
-                .filter(|rest| at == 0 || rest.first().is_none_or(|first| *first == b'.'))
-        });
-        let candidates: Vec<_> = suffixes
-            .filter_map(|suffix| by_host.get(suffix))
-            .flatten()
+        let host = sample_host(name, &by_host);
+        let candidates = entries_for_host(&host, &by_host);
+        let entries: Vec<Entry<'_>> = candidates.iter().map(|candidate| candidate.entry).collect();
+
+        let named_ports: BTreeSet<&[u8]> = candidates
+            .iter()
+            .filter_map(|candidate| candidate.port)
             .collect();
-        let ports: BTreeSet<&[u8]> = candidates.iter().filter_map(|(_, port)| *port).collect();
-        let other = (80..=u16::MAX)
+        let unnamed_port = (80..=u16::MAX)
             .map(|port| port.to_string())
-            .find(|port| !ports.contains(port.as_bytes()));
-        let entries: Vec<Entry<'_>> = candidates.iter().map(|(entry, _)| *entry).collect();
-        for port in other
+            .find(|port| !named_ports.contains(port.as_bytes()));
+        let ports = unnamed_port
             .iter()
             .map(String::as_bytes)
-            .chain(ports.iter().copied())
-        {
+            .chain(named_ports.iter().copied());
+
+        for port in ports {
             let authority = if port == b"80" {
                 host.clone()
             } else {
@@ -244,66 +252,151 @@ fn try_hosts<'a>(
             };
             try_methods(
                 &entries,
-                (&authority, !name.is_empty()),
+                &authority,
+                !name.is_empty(),
                 path,
                 budget,
                 successions,
             )?;
         }
     }
+
     Ok(())
+}
+
+fn group_by_host<'a>(entries: impl Iterator<Item = Entry<'a>>) -> EntriesByHost<'a> {
+    let mut by_host = EntriesByHost::new();
+
+    for entry in entries {
+        let hosts = &entry.rule.matcher.hosts;
+        let default = hosts.is_empty().then_some(&HostPattern::Any);
+        for host in hosts.iter().chain(default) {
+            let (name, port) = match host {
+                HostPattern::Any => (&b""[..], None),
+                HostPattern::Exact(text) | HostPattern::Suffix(text) => split_port(text.as_bytes()),
+            };
+            by_host
+                .entry(name)
+                .or_default()
+                .push(HostEntry { entry, port });
+        }
+    }
+
+    by_host
+}
+
+/// The host itself, or for a wildcard a host that matches it and that no rule names.
+fn sample_host(name: &[u8], by_host: &EntriesByHost<'_>) -> Vec<u8> {
+    if !is_wildcard(name) {
+        return name.to_vec();
+    }
+
+    for number in 0..=by_host.len() {
+        let label = if number == 0 {
+            "any".to_owned()
+        } else {
+            format!("any{number}")
+        };
+        let host = [label.as_bytes(), name].concat();
+        if !by_host.contains_key(host.as_slice()) {
+            return host;
+        }
+    }
+
+    Vec::new()
+}
+
+/// The rules that name a host, or a wildcard that matches it.
+fn entries_for_host<'a>(host: &[u8], by_host: &EntriesByHost<'a>) -> Vec<HostEntry<'a>> {
+    let mut found = Vec::new();
+
+    for start in 0..=host.len() {
+        if let Some(suffix) = host.get(start..)
+            && (start == 0 || is_wildcard(suffix))
+            && let Some(entries) = by_host.get(suffix)
+        {
+            found.extend_from_slice(entries);
+        }
+    }
+
+    found
+}
+
+/// Whether a key of [`EntriesByHost`] stands for many hosts.
+fn is_wildcard(name: &[u8]) -> bool {
+    name.first().is_none_or(|first| *first == b'.')
 }
 
 fn try_methods(
     entries: &[Entry<'_>],
-    (host, is_named): (&[u8], bool),
+    host: &[u8],
+    is_host_named: bool,
     path: &[u8],
     budget: &mut Budget,
     successions: &mut Successions,
 ) -> Result<(), TooComplex> {
-    let [before, after] = [false, true].map(|is_new| {
-        let side = entries.iter().filter(|entry| entry.is_new == is_new);
-        let ordered: BTreeMap<usize, Rc<Rule>> = side
-            .map(|entry| (entry.index, Rc::clone(entry.rule)))
-            .collect();
-        ordered.into_iter().unzip::<_, _, Vec<_>, Vec<_>>()
-    });
+    let before = Candidates::new(entries.iter().filter(|entry| !entry.is_new));
+    let after = Candidates::new(entries.iter().filter(|entry| entry.is_new));
     let authority = Authority::parse(host, b"http");
-    // In reverse, so that examples have POST rather than PATCH.
     let methods: BTreeSet<&String> = before
-        .1
+        .rules
         .iter()
         .flat_map(|rule| &rule.matcher.methods)
         .collect();
     budget.spend(MATCH_STEPS * entries.len() * (methods.len() + 1))?;
+
+    // In reverse, so that examples have POST rather than PATCH.
     for method in methods.into_iter().rev() {
-        let taker = |(indexes, rules): &(Vec<usize>, Vec<Rc<Rule>>)| {
-            let coverage = decide_coverage(
-                rules,
-                method.as_bytes(),
-                &authority,
-                path,
-                &RouteOverride::None,
-            );
-            let Coverage::Covered(rule) = coverage else {
-                return None;
-            };
-            Some((
-                *indexes.get(rules.iter().position(|one| Rc::ptr_eq(one, rule))?)?,
-                rule.mode,
-            ))
+        let Some((index, Mode::Enforce)) = before.covering_rule(method, &authority, path) else {
+            continue;
         };
-        if let Some((index, Mode::Enforce)) = taker(&before) {
-            successions
-                .entry((index, taker(&after).map(|(heir, _)| heir)))
-                .or_insert_with(|| {
-                    let host = if is_named { host } else { b"" };
-                    Some(format!(
-                        "{method} {}",
-                        String::from_utf8_lossy(&[host, path].concat())
-                    ))
-                });
-        }
+        let successor = after
+            .covering_rule(method, &authority, path)
+            .map(|(index, _)| index);
+
+        successions.entry((index, successor)).or_insert_with(|| {
+            let host = if is_host_named { host } else { b"" };
+            Some(format!(
+                "{method} {}",
+                String::from_utf8_lossy(&[host, path].concat())
+            ))
+        });
     }
+
     Ok(())
+}
+
+impl Candidates {
+    fn new<'a>(entries: impl Iterator<Item = &'a Entry<'a>>) -> Self {
+        let ordered: BTreeMap<usize, Rc<Rule>> = entries
+            .map(|entry| (entry.index, Rc::clone(entry.rule)))
+            .collect();
+        let (indexes, rules) = ordered.into_iter().unzip();
+        Self { rules, indexes }
+    }
+
+    /// The index and the mode of the rule that takes a request.
+    fn covering_rule(
+        &self,
+        method: &str,
+        authority: &Authority,
+        path: &[u8],
+    ) -> Option<(usize, Mode)> {
+        let coverage = decide_coverage(
+            &self.rules,
+            method.as_bytes(),
+            authority,
+            path,
+            &RouteOverride::None,
+        );
+        let Coverage::Covered(rule) = coverage else {
+            return None;
+        };
+
+        let position = self
+            .rules
+            .iter()
+            .position(|candidate| Rc::ptr_eq(candidate, rule))?;
+        Some((*self.indexes.get(position)?, rule.mode))
+    }
 }

@@ -13,27 +13,22 @@ const SEARCH_PATH: &str = "ENVOY_DYNAMIC_MODULES_SEARCH_PATH";
 
 /// A missing module is only a note unless `is_required`, because the path is often that of a container.
 pub fn check(set: &Set, group: &Group, is_required: bool, report: &mut Report) {
-    for instance in group
-        .manifest
-        .instances()
-        .filter(|instance| !instance.settings.is_null())
-    {
+    for instance in group.manifest.instances() {
+        if instance.settings.is_null() {
+            continue;
+        }
         let Some((module, span)) = local_path(&group.manifest, instance) else {
             report.unchecked("remote or inline code");
             continue;
         };
-        if set
-            .files
-            .get(group.holder(&instance.path, span))
-            .and_then(|file| file.beside(&module))
-            .is_some()
-        {
+
+        let file = set.files.get(group.holder(&instance.path, span));
+        if file.and_then(|file| file.beside(&module)).is_some() {
             continue;
         }
-        let (at, message) = (
-            (instance.path.as_str(), span),
-            format!("the module {module} does not exist here"),
-        );
+
+        let at = (instance.path.as_str(), span);
+        let message = format!("the module {module} does not exist here");
         if is_required {
             report.error(
                 Code::ModulePath,

@@ -17,11 +17,13 @@ const KINDS: &str = "WasmPlugin TrafficExtension EnvoyFilter VirtualService Envo
 pub fn check_filter(group: &Group, is_elsewhere: bool, is_separate: bool, report: &mut Report) {
     const ADVICE: &str = "a filter is found by its configuration (store and rules), or by \"idempotency\" in its name, \
                           root_id or module; give a file of routes together with the file that loads the filter";
+
     let manifest = &group.manifest;
     let is_link_plugin = manifest
         .link_filters
         .iter()
         .any(|filter| filter.host == Host::None);
+
     // The filter of a reader can be in another file, unless this one shows all that a request passes, or the set has no filter.
     let is_beside_filter = |reader: &Filter| {
         let is_in_whole_set = reader.host != Host::None && !is_elsewhere && !is_separate;
@@ -33,6 +35,7 @@ pub fn check_filter(group: &Group, is_elsewhere: bool, is_separate: bool, report
     {
         return;
     }
+
     for file in &group.files {
         let path = group.path_prefix(*file);
         if is_elsewhere {
@@ -59,24 +62,27 @@ pub fn check_kinds(manifest: &Manifest, report: &mut Report) {
             strsim::damerau_levenshtein(&kind.to_ascii_lowercase(), &known.to_ascii_lowercase())
                 <= 1
         };
+
         // The Gateway API puts an X in front of its experimental kinds.
         let meant = KINDS
             .split(' ')
             .find(is_meant)
             .filter(|known| *known != kind.trim_start_matches('X'));
+
         let is_of_mesh = Resource::new(resource).api_version().is_none_or(|api| {
             ["istio.io/", "envoyproxy.io/", "gateway.networking."]
                 .iter()
                 .any(|group| api.contains(group))
         });
         let is_malformed = !kind.bytes().all(|byte| byte.is_ascii_alphanumeric());
+
         if is_of_mesh && (meant.is_some() || is_malformed) {
             report.error(
                 Code::UnknownKind,
                 Resource::new(resource).kind_location(),
                 format!("there is no kind {kind}: Kubernetes refuses the resource, and it is not checked"),
                 meant
-                    .map_or_else(|| "write it in ASCII letters".to_owned(), |it| format!("write kind: {it}")),
+                    .map_or_else(|| "write it in ASCII letters".to_owned(), |known| format!("write kind: {known}")),
             );
         }
     }
@@ -85,15 +91,15 @@ pub fn check_kinds(manifest: &Manifest, report: &mut Report) {
 /// Notes each resource that an earlier one has the name of.
 pub fn check_duplicates(set: &Set, reports: &mut [Report]) {
     let mut first = HashMap::new();
+
     for (index, (group, report)) in set.groups.iter().zip(reports).enumerate() {
         for resource in &group.manifest.resources {
-            let (name, file) = (
-                resource.identity().0,
-                group.holder(&resource.path, Span::NONE),
-            );
+            let (name, _) = resource.identity();
+            let file = group.holder(&resource.path, Span::NONE);
             if name.is_empty() || !set.is_home(index, file) {
                 continue;
             }
+
             // Istio and the Gateway API both have a Gateway.
             let api = Resource::new(resource)
                 .api_version()
@@ -104,12 +110,14 @@ pub fn check_duplicates(set: &Set, reports: &mut [Report]) {
                 namespace(resource),
                 name,
             );
-            let Some((other_group, other_file)) = first.get(&identity).copied() else {
+
+            let Some((earlier_group, earlier_file)) = first.get(&identity).copied() else {
                 first.insert(identity, (index, file));
                 continue;
             };
-            let other = set.file_name(other_file);
-            let how = if other_group == index {
+
+            let earlier = set.file_name(earlier_file);
+            let how = if earlier_group == index {
                 "both are checked"
             } else {
                 "each is checked with its own filter"
@@ -118,7 +126,7 @@ pub fn check_duplicates(set: &Set, reports: &mut [Report]) {
                 Code::Duplicate,
                 Resource::new(resource).name_location(),
                 format!(
-                    "the {} {name} is also in {other}, and a cluster keeps only one: {how}",
+                    "the {} {name} is also in {earlier}, and a cluster keeps only one: {how}",
                     resource.kind()
                 ),
                 "for an exact result, give only the files that are applied together",
@@ -132,6 +140,7 @@ pub fn note_gaps(manifest: &Manifest, filter: &Filter, report: &mut Report) {
     if filter.host == Host::None {
         return report.unchecked("the Envoy around a bare plugin configuration");
     }
+
     let manager = ConnectionManager::containing(manifest, filter);
     let has_routes = manager.map_or(!manifest.routes.is_empty(), |(manager, _)| {
         manager.routes(manifest).is_some()
@@ -139,6 +148,7 @@ pub fn note_gaps(manifest: &Manifest, filter: &Filter, report: &mut Report) {
     if !has_routes {
         report.unchecked("retries, for lack of routes");
     }
+
     if manager.is_none() {
         report.unchecked("the filter chain that the control plane builds");
     } else if !manifest.is_closed {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use idempotency::config::{Config, HostPattern, Matcher, PathMatcher};
+use idempotency::config::{Config, HostPattern, Matcher, PathMatcher, Rule};
 use idempotency_manifest::{Filter, Manifest};
 
 use crate::codes::Code;
@@ -19,76 +19,46 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
         .iter()
         .map(|rule| PathSet::from_rule(&rule.matcher.path))
         .collect();
+
     let table = ConnectionManager::containing(manifest, filter)
         .and_then(|(manager, _)| manager.routes(manifest));
     let destinations = table
         .as_ref()
         .and_then(|table| Destinations::new((&table.node).into(), config));
-    let (mut reachable, mut has_given_up) = (Trie::default(), false);
-    for (index, (rule, own)) in config.rules.iter().zip(&paths).enumerate() {
-        let place = |member: &str| format!("rules[{index}]{member}");
-        let mut warn = |code, member: &str, message: String, advice: &str| {
-            let (path, span) = (place(member), filter.plugin.span_at(&place(member)));
-            let path = if filter.path.is_empty() {
-                path
-            } else {
-                format!("{}: {path}", filter.path)
-            };
-            report.warn(code, (&path, span), message, advice);
+    let mut reachable = Trie::default();
+    let mut has_given_up = false;
+
+    for (index, (rule, rule_paths)) in config.rules.iter().zip(&paths).enumerate() {
+        let mut warnings = RuleWarnings {
+            filter,
+            index,
+            report,
         };
-        for (at, method) in rule
-            .matcher
-            .methods
-            .iter()
-            .enumerate()
-            .filter(|(_, method)| is_mistyped(method))
-        {
-            warn(
-                Code::RuleMethod,
-                &format!(".match.methods[{at}]"),
-                format!("{method} covers only requests with exactly this method"),
-                "list each method by its name, such as [\"POST\", \"PATCH\"]",
-            );
-        }
-        if let PathMatcher::Exact(path) | PathMatcher::Prefix(path) = &rule.matcher.path
-            && let Some(pattern) = pattern_in(path)
-        {
-            warn(
-                Code::RulePath,
-                ".match.path",
-                format!(
-                    "{pattern} is not a wildcard: exact and prefix are compared as text, so {path} covers hardly any request"
-                ),
-                "write a prefix up to there, or a regex such as \"/payments/[^/]+/refund\"",
-            );
+        check_methods(rule, &mut warnings);
+        if !check_path(rule, rule_paths, &mut warnings) {
             continue;
         }
-        if own.is_empty() {
-            warn(
-                Code::RulePath,
-                ".match.path",
-                "no path matches the regex: it has to match the whole path, which begins with \"/\" and has no query".to_owned(),
-                "begin it with \"/\", and end it with .* if more may follow",
-            );
-            continue;
-        }
+
+        // Find the first of the earlier rules that takes all requests of this one.
         let hosts = Hosts::from_rule(&rule.matcher.hosts);
         let mut first: Option<usize> = None;
-        let search = reachable.find(&hosts.sample(), &own.sample_outlines(), |at| {
-            let covers = config
-                .rules
-                .get(at)
-                .zip(paths.get(at))
-                .is_some_and(|(earlier, paths)| {
-                    covers_methods_and_hosts(&earlier.matcher, &rule.matcher) && paths.includes(own)
-                });
-            if covers && first.is_none_or(|first| at < first) {
-                first = Some(at);
-            }
-            false
-        });
-        if let Some(earlier) = first.and_then(|at| config.rules.get(at)) {
-            warn(
+        let search = reachable.find(
+            &hosts.sample(),
+            &rule_paths.sample_outlines(),
+            |candidate| {
+                if let Some(earlier) = config.rules.get(candidate)
+                    && let Some(earlier_paths) = paths.get(candidate)
+                    && covers_methods_and_hosts(&earlier.matcher, &rule.matcher)
+                    && earlier_paths.includes(rule_paths)
+                    && first.is_none_or(|first| candidate < first)
+                {
+                    first = Some(candidate);
+                }
+                false
+            },
+        );
+        if let Some(earlier) = first.and_then(|first| config.rules.get(first)) {
+            warnings.add(
                 Code::RuleUnreachable,
                 ".name",
                 format!(
@@ -99,25 +69,23 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
             );
             continue;
         }
-        reachable.insert(&hosts, &own.outlines, index);
-        let is_routed = destinations
-            .as_ref()
-            .map_or(Ok(true), |routes| routes.take(rule, &hosts, own));
-        if matches!(search.and(is_routed), Err(TooComplex))
-            && !std::mem::replace(&mut has_given_up, true)
-        {
-            warn(
-                Code::RuleUnchecked,
-                ".match",
-                format!(
-                    "too many rules or routes are alike to tell whether requests reach rule {} and those after it",
-                    rule.name
-                ),
-                "begin each regex with the text that sets it apart",
+        reachable.insert(&hosts, &rule_paths.outlines, index);
+
+        let is_routed = match &destinations {
+            Some(routes) => routes.take(rule, &hosts, rule_paths),
+            None => Ok(true),
+        };
+        if matches!(search.and(is_routed), Err(TooComplex)) && !has_given_up {
+            has_given_up = true;
+            let message = format!(
+                "too many rules or routes are alike to tell whether requests reach rule {} and those after it",
+                rule.name
             );
+            let advice = "begin each regex with the text that sets it apart";
+            warnings.add(Code::RuleUnchecked, ".match", message, advice);
         }
         if matches!(is_routed, Ok(false)) {
-            warn(
+            warnings.add(
                 Code::RuleUnrouted,
                 ".match",
                 format!(
@@ -130,6 +98,63 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     }
 }
 
+/// Reports warnings at the fields of one rule.
+struct RuleWarnings<'a> {
+    filter: &'a Filter,
+    index: usize,
+    report: &'a mut Report,
+}
+
+impl RuleWarnings<'_> {
+    fn add(&mut self, code: Code, field: &str, message: String, advice: &str) {
+        let setting = format!("rules[{}]{field}", self.index);
+        let span = self.filter.plugin.span_at(&setting);
+        let path = if self.filter.path.is_empty() {
+            setting
+        } else {
+            format!("{}: {setting}", self.filter.path)
+        };
+
+        self.report.warn(code, (&path, span), message, advice);
+    }
+}
+
+fn check_methods(rule: &Rule, warnings: &mut RuleWarnings<'_>) {
+    for (index, method) in rule.matcher.methods.iter().enumerate() {
+        if is_mistyped(method) {
+            warnings.add(
+                Code::RuleMethod,
+                &format!(".match.methods[{index}]"),
+                format!("{method} covers only requests with exactly this method"),
+                "list each method by its name, such as [\"POST\", \"PATCH\"]",
+            );
+        }
+    }
+}
+
+/// Returns `false` if the rule's path matches hardly any request.
+fn check_path(rule: &Rule, paths: &PathSet, warnings: &mut RuleWarnings<'_>) -> bool {
+    if let PathMatcher::Exact(path) | PathMatcher::Prefix(path) = &rule.matcher.path
+        && let Some(pattern) = pattern_in(path)
+    {
+        let message = format!(
+            "{pattern} is not a wildcard: exact and prefix are compared as text, so {path} covers hardly any request"
+        );
+        let advice = "write a prefix up to there, or a regex such as \"/payments/[^/]+/refund\"";
+        warnings.add(Code::RulePath, ".match.path", message, advice);
+        return false;
+    }
+
+    if paths.is_empty() {
+        let message = "no path matches the regex: it has to match the whole path, which begins with \"/\" and has no query";
+        let advice = "begin it with \"/\", and end it with .* if more may follow";
+        warnings.add(Code::RulePath, ".match.path", message.to_owned(), advice);
+        return false;
+    }
+
+    true
+}
+
 /// Any token is a method, so the filter accepts `PSOT`, `*` and `POST|PUT`.
 fn is_mistyped(method: &str) -> bool {
     let is_near = |known: &&str| strsim::damerau_levenshtein(method, known) == 1;
@@ -138,7 +163,7 @@ fn is_mistyped(method: &str) -> bool {
 
 /// Finds an apparent placeholder in a literal path.
 fn pattern_in(path: &str) -> Option<&str> {
-    let end = path
+    let braces = path
         .find('{')
         .and_then(|begin| path.get(begin..))
         .and_then(|rest| rest.get(..=rest.find('}')?));
@@ -146,21 +171,30 @@ fn pattern_in(path: &str) -> Option<&str> {
     let named = path
         .split('/')
         .find(|part| part.len() > 1 && part.starts_with(':'));
-    star.or(end).or(named)
+
+    star.or(braces).or(named)
 }
 
 pub fn covers_methods_and_hosts(wide: &Matcher, narrow: &Matcher) -> bool {
     let methods: BTreeSet<&String> = wide.methods.iter().collect();
-    let covers = |pattern: &HostPattern| {
-        wide.hosts.iter().any(|wide| match (wide, pattern) {
-            (HostPattern::Any, _) => true,
-            (HostPattern::Suffix(wide), HostPattern::Exact(host) | HostPattern::Suffix(host)) => {
-                host.len() > wide.len() && host.ends_with(wide.as_str()) || wide == host
-            }
-            (HostPattern::Exact(wide), HostPattern::Exact(host)) => wide == host,
-            (HostPattern::Suffix(_) | HostPattern::Exact(_), _) => false,
-        })
-    };
-    narrow.methods.iter().all(|method| methods.contains(method))
-        && (wide.hosts.is_empty() || (!narrow.hosts.is_empty() && narrow.hosts.iter().all(covers)))
+    if !narrow.methods.iter().all(|method| methods.contains(method)) {
+        return false;
+    }
+    if wide.hosts.is_empty() {
+        return true;
+    }
+
+    let is_covered = |host| wide.hosts.iter().any(|wide| covers_host(wide, host));
+    !narrow.hosts.is_empty() && narrow.hosts.iter().all(is_covered)
+}
+
+fn covers_host(wide: &HostPattern, narrow: &HostPattern) -> bool {
+    match (wide, narrow) {
+        (HostPattern::Any, _) => true,
+        (HostPattern::Suffix(wide), HostPattern::Exact(host) | HostPattern::Suffix(host)) => {
+            host.len() > wide.len() && host.ends_with(wide.as_str()) || wide == host
+        }
+        (HostPattern::Exact(wide), HostPattern::Exact(host)) => wide == host,
+        (HostPattern::Suffix(_) | HostPattern::Exact(_), _) => false,
+    }
 }

@@ -4,7 +4,7 @@ use idempotency::config::{Config, Rule};
 use idempotency_manifest::{Filter, Host, Manifest, Node, Placed, Span};
 
 use crate::codes::Code;
-use crate::model::envoy::{BUFFER, ConnectionManager, RouteLevel, RouteTable, WINDOW};
+use crate::model::envoy::{BUFFER, ConnectionManager, Field, RouteLevel, RouteTable, WINDOW};
 use crate::model::gateway::{ClientTrafficPolicy, EnvoyPatchPolicy};
 use crate::model::istio::{ConfigPatch, EnvoyFilter, PatchContent, Selection};
 use crate::model::kubernetes::{Kind as _, Resource};
@@ -17,104 +17,138 @@ const GATEWAYS_BUFFER: u64 = 32 * 1024;
 /// Envoy Gateway's default for the window of an HTTP/2 stream.
 const GATEWAYS_WINDOW: u64 = 64 * 1024;
 
+/// A limit that a resource of a mesh sets.
+struct MeshLimit<'m> {
+    name: &'m str,
+    value: &'m Node,
+    /// The path of the resource.
+    path: &'m str,
+}
+
+/// A limit that a patch of an `EnvoyFilter` sets.
+struct PatchedLimit<'m> {
+    limit: MeshLimit<'m>,
+    resource: &'m Placed,
+    patch: PatchContent<'m>,
+}
+
 /// The buffer limit is that of the route or virtual host. Without one, it is the listener's over HTTP/1, and the
 /// stream's window over HTTP/2.
 pub fn check_chain(
     manifest: &Manifest,
     manager: ConnectionManager<'_>,
-    (filter, config): (&Filter, &Config),
+    filter: &Filter,
+    config: &Config,
     report: &mut Report,
 ) {
-    let largest = config
-        .active_rules()
-        .map(Rule::held_bytes)
-        .max()
-        .unwrap_or(0);
-    let table = manager.routes(manifest);
-    // Whether covered requests get the limit of the listener.
-    let mut overlap = if manager.uses_rds() && table.is_none() {
-        Overlap::Maybe(format!(
+    let largest = largest_request(config);
+    let overlap = check_routes(manifest, manager, filter, config, report);
+
+    let mut check_limit = |path: &str, limit: Field<u64>| {
+        if limit.value < largest {
+            report_too_small(
+                limit.name,
+                limit.value,
+                largest,
+                (path, limit.span),
+                &overlap,
+                report,
+            );
+        }
+    };
+    if let Some(listener) = manager.listener() {
+        check_limit(listener.path(), listener.buffer_limit());
+    }
+    if let Some(window) = manager.stream_window().present() {
+        check_limit(manager.path(), window);
+    }
+}
+
+/// Checks the limits of routes and virtual hosts. Returns whether covered requests get the limit of the listener.
+fn check_routes(
+    manifest: &Manifest,
+    manager: ConnectionManager<'_>,
+    filter: &Filter,
+    config: &Config,
+    report: &mut Report,
+) -> Overlap {
+    let Some(table) = manager.routes(manifest) else {
+        if !manager.uses_rds() {
+            return Overlap::Yes;
+        }
+        return Overlap::Maybe(format!(
             "the routes are elsewhere, and may set {}",
             RouteLevel::BUFFER_LIMIT
-        ))
-    } else {
-        Overlap::Yes
+        ));
     };
-    let table = table.as_ref().map(|table| RouteTable::from(&table.node));
-    if let Some(table) = table.filter(|table| table.has_buffer_limits()) {
-        let (rules, entry) = (
-            RuleSet::new(config),
-            ConnectionManager::entry(manifest, filter),
-        );
-        overlap = Overlap::No;
-        route_table::walk(table, config, |visited| {
-            match visited
-                .settings()
-                .into_iter()
-                .find_map(RouteLevel::buffer_limit)
-            {
-                _ if !visited.runs(entry) => {}
-                None => overlap = overlap.clone().max(visited.overlap(&rules)),
-                Some(limit) => {
-                    let Some(room) = limit.value.filter(|room| *room < largest) else {
-                        return;
-                    };
-                    let (overlap, rule) = visited.find(&rules, |rule| rule.held_bytes() > room);
-                    let largest = rule.map_or(largest, Rule::held_bytes);
-                    too_small(
-                        limit.name,
-                        (room, largest),
-                        (manager.path(), limit.span),
-                        &overlap,
-                        report,
-                    );
-                }
-            }
-        });
+    let table = RouteTable::from(&table.node);
+    if !table.has_buffer_limits() {
+        return Overlap::Yes;
     }
-    let buffer = manager
-        .listener()
-        .map(|listener| (listener.path(), listener.buffer_limit()));
-    let window = manager
-        .stream_window()
-        .present()
-        .map(|window| (manager.path(), window));
-    for (path, limit) in buffer
-        .into_iter()
-        .chain(window)
-        .filter(|(_, limit)| limit.value < largest)
-    {
-        too_small(
-            limit.name,
-            (limit.value, largest),
-            (path, limit.span),
-            &overlap,
-            report,
-        );
-    }
+
+    let largest = largest_request(config);
+    let rules = RuleSet::new(config);
+    let entry = ConnectionManager::entry(manifest, filter);
+    let mut without_limit = Overlap::No;
+
+    route_table::walk(table, config, |visited| {
+        if !visited.runs(entry) {
+            return;
+        }
+        let Some(limit) = visited
+            .settings()
+            .into_iter()
+            .find_map(RouteLevel::buffer_limit)
+        else {
+            without_limit = without_limit.clone().max(visited.overlap(&rules));
+            return;
+        };
+
+        if let Some(room) = limit.value
+            && room < largest
+        {
+            let (overlap, rule) = visited.find(&rules, |rule| rule.held_bytes() > room);
+            let largest = rule.map_or(largest, Rule::held_bytes);
+            report_too_small(
+                limit.name,
+                room,
+                largest,
+                (manager.path(), limit.span),
+                &overlap,
+                report,
+            );
+        }
+    });
+
+    without_limit
 }
 
 /// The limits that patches and policies set for the listeners of a mesh.
 pub fn check_mesh(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
-    let largest = config
-        .active_rules()
-        .map(Rule::held_bytes)
-        .max()
-        .unwrap_or(0);
-    let mut limits: Vec<(&str, &Node, &str)> = manifest.resources.iter().flat_map(limits).collect();
+    let largest = largest_request(config);
+    let mut limits: Vec<_> = manifest.resources.iter().flat_map(gateway_limits).collect();
     limits.extend(patched_limits(manifest, filter));
-    for (name, value, path) in &limits {
-        let room = quantity(value).unwrap_or(u64::MAX);
+
+    for limit in &limits {
+        let room = quantity(limit.value).unwrap_or(u64::MAX);
         if room < largest {
-            too_small(
-                name,
-                (room, largest),
-                (path, value.span()),
-                &Overlap::Yes,
-                report,
-            );
+            let at = (limit.path, limit.value.span());
+            report_too_small(limit.name, room, largest, at, &Overlap::Yes, report);
         }
     }
+
+    if filter.host == Host::EnvoyGateway {
+        check_gateway_defaults(filter, &limits, largest, report);
+    }
+}
+
+/// Reports the first default of Envoy Gateway that is too low, and that none of `limits` replaces.
+fn check_gateway_defaults(
+    filter: &Filter,
+    limits: &[MeshLimit<'_>],
+    largest: u64,
+    report: &mut Report,
+) {
     let defaults = [
         (
             "the listener's buffer",
@@ -128,9 +162,10 @@ pub fn check_mesh(manifest: &Manifest, filter: &Filter, config: &Config, report:
         ),
     ];
     let too_low = defaults.into_iter().find(|(_, names, room)| {
-        largest > *room && !limits.iter().any(|(name, ..)| names.contains(name))
+        largest > *room && !limits.iter().any(|limit| names.contains(&limit.name))
     });
-    if let (Host::EnvoyGateway, Some((what, _, room))) = (filter.host, too_low) {
+
+    if let Some((what, _, room)) = too_low {
         report.warn(
             Code::BufferLimit,
             (&filter.path, filter.settings.span()),
@@ -143,72 +178,83 @@ pub fn check_mesh(manifest: &Manifest, filter: &Filter, config: &Config, report:
     }
 }
 
-/// Like [`limits`], for the `EnvoyFilter`s that may reach the filter. A later patch of the same listeners replaces an earlier one.
-fn patched_limits<'m>(
-    manifest: &'m Manifest,
-    filter: &Filter,
-) -> Vec<(&'m str, &'m Node, &'m str)> {
-    let own = manifest.owning_resource(filter).map(Selection::new);
-    let is_apart = |resource| {
-        own.as_ref()
-            .is_some_and(|own| own.is_apart(&Selection::new(resource)))
-    };
-    let mut resources: Vec<&Placed> = manifest
-        .resources_by_kind(EnvoyFilter::KIND)
-        .filter(|it| !is_apart(it))
-        .collect();
+fn largest_request(config: &Config) -> u64 {
+    config
+        .active_rules()
+        .map(Rule::held_bytes)
+        .max()
+        .unwrap_or(0)
+}
+
+/// The limits of the `EnvoyFilter`s that may reach the filter. A later patch of the same listeners replaces an earlier one.
+fn patched_limits<'m>(manifest: &'m Manifest, filter: &Filter) -> Vec<MeshLimit<'m>> {
+    let filter_selection = manifest.owning_resource(filter).map(Selection::new);
+
+    let mut resources: Vec<&Placed> = manifest.resources_by_kind(EnvoyFilter::KIND).collect();
+    if let Some(filter_selection) = &filter_selection {
+        resources.retain(|resource| !filter_selection.is_apart(&Selection::new(resource)));
+    }
     resources.sort_by_key(|resource| resource.priority().unwrap_or(0));
-    let mut found: Vec<(&str, &Node, &Placed, PatchContent<'_>)> = Vec::new();
+
+    let mut found: Vec<PatchedLimit<'m>> = Vec::new();
     for resource in resources {
         let selection = Selection::new(resource);
-        let replaces = |earlier| {
-            selection.lacks(&Selection::new(earlier)).is_none()
-                || own
-                    .as_ref()
-                    .is_some_and(|own| selection.lacks(own).is_none())
-        };
-        for patch in EnvoyFilter::from(Resource::new(resource))
-            .patches()
-            .map(ConfigPatch::content)
-        {
-            for (name, limit) in patch.buffer_limits() {
-                found.retain(|&(earlier_name, _, earlier, earlier_patch)| {
-                    !(earlier_name == name
-                        && replaces(earlier)
-                        && earlier_patch.has_same_match(patch))
+        let covers_filter = filter_selection
+            .as_ref()
+            .is_some_and(|selected| selection.lacks(selected).is_none());
+        let replaces =
+            |earlier| covers_filter || selection.lacks(&Selection::new(earlier)).is_none();
+
+        let patches = EnvoyFilter::from(Resource::new(resource)).patches();
+        for patch in patches.map(ConfigPatch::content) {
+            for (name, value) in patch.buffer_limits() {
+                found.retain(|earlier| {
+                    !(earlier.limit.name == name
+                        && replaces(earlier.resource)
+                        && earlier.patch.has_same_match(patch))
                 });
-                found.push((name, limit, resource, patch));
+
+                let limit = MeshLimit {
+                    name,
+                    value,
+                    path: &resource.path,
+                };
+                found.push(PatchedLimit {
+                    limit,
+                    resource,
+                    patch,
+                });
             }
         }
     }
-    found
-        .into_iter()
-        .map(|(name, limit, resource, _)| (name, limit, resource.path.as_str()))
-        .collect()
+
+    found.into_iter().map(|patched| patched.limit).collect()
 }
 
-/// Returns the name, value and resource path of each limit in a resource of Envoy Gateway.
-fn limits(resource: &Placed) -> Vec<(&str, &Node, &str)> {
+/// The limits in a resource of Envoy Gateway.
+fn gateway_limits(resource: &Placed) -> Vec<MeshLimit<'_>> {
     let resource = Resource::new(resource);
-    let patched = resource
-        .cast::<EnvoyPatchPolicy>()
-        .into_iter()
-        .flat_map(EnvoyPatchPolicy::operations)
-        .filter_map(|operation| {
-            let name = operation
-                .path()
-                .strip_prefix('/')
-                .filter(|name| [BUFFER, WINDOW].contains(name))?;
-            Some((name, operation.value()?))
-        });
-    let for_clients = resource
-        .cast::<ClientTrafficPolicy>()
-        .into_iter()
-        .flat_map(ClientTrafficPolicy::buffer_limits);
-    patched
-        .chain(for_clients)
-        .map(|(name, limit)| (name, limit, resource.path()))
-        .collect()
+    let path = resource.path();
+    let mut limits = Vec::new();
+
+    if let Some(policy) = resource.cast::<EnvoyPatchPolicy>() {
+        for operation in policy.operations() {
+            if let Some(name) = operation.path().strip_prefix('/')
+                && [BUFFER, WINDOW].contains(&name)
+                && let Some(value) = operation.value()
+            {
+                limits.push(MeshLimit { name, value, path });
+            }
+        }
+    }
+
+    if let Some(policy) = resource.cast::<ClientTrafficPolicy>() {
+        for (name, value) in policy.buffer_limits() {
+            limits.push(MeshLimit { name, value, path });
+        }
+    }
+
+    limits
 }
 
 /// A number, or a quantity of Kubernetes such as `64Ki`.
@@ -216,6 +262,7 @@ fn quantity(node: &Node) -> Option<u64> {
     let Some(text) = node.text() else {
         return node.integer();
     };
+
     let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
     let unit = match text.get(digits.len()..)? {
         "" => 1,
@@ -227,13 +274,15 @@ fn quantity(node: &Node) -> Option<u64> {
         "Gi" => 1 << 30,
         _ => return None,
     };
+
     digits.parse::<u64>().ok()?.checked_mul(unit)
 }
 
 /// Envoy answers before the filter has seen the whole request.
-fn too_small(
+fn report_too_small(
     name: &str,
-    (room, largest): (u64, u64),
+    room: u64,
+    largest: u64,
     at: (&str, Span),
     overlap: &Overlap,
     report: &mut Report,

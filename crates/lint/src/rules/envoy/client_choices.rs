@@ -8,14 +8,14 @@ use crate::model::envoy::{ConnectionManager, RouteTable};
 use crate::report::Report;
 
 pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
-    let Some((own, _)) = ConnectionManager::containing(manifest, filter) else {
+    let Some((manager, _)) = ConnectionManager::containing(manifest, filter) else {
         return;
     };
+
     check_clusters(manifest, filter, config, report);
-    if let Some(prefix) = manifest
-        .header_prefix
-        .as_ref()
-        .filter(|_| own.has_internal_callers())
+
+    if let Some(prefix) = &manifest.header_prefix
+        && manager.has_internal_callers()
     {
         report.warn(
             Code::RouteRetries,
@@ -35,17 +35,25 @@ fn check_clusters(manifest: &Manifest, filter: &Filter, config: &Config, report:
     let Some(cluster) = link.or(config.execute_cluster.as_ref()) else {
         return;
     };
+
     let managers = (0..manifest.chains.len())
         .filter_map(|index| ConnectionManager::from_index(manifest, index));
-    let is_executions =
-        |manager: &ConnectionManager<'_>| manager.listener().is_some_and(|it| it.is_internal());
-    for manager in managers.filter(|manager| !is_executions(manager)) {
+    for manager in managers {
+        // An internal listener gets executions, and no requests of clients.
+        if manager
+            .listener()
+            .is_some_and(|listener| listener.is_internal())
+        {
+            continue;
+        }
+
         for table in manager.possible_tables(manifest) {
             let routes = RouteTable::from(&table.node);
             for (header, span) in routes.cluster_headers() {
                 if routes.is_internal_only(header) || manager.may_set_header(header) {
                     continue;
                 }
+
                 let message = format!(
                     "with the header {header}, a client can send its request to the filter's cluster {cluster}"
                 );

@@ -25,8 +25,10 @@ pub fn check(filter: &Filter, config: &Config, report: &mut Report) {
     let Some(matcher) = filter.matcher.as_ref().and_then(Matcher::from_extension) else {
         return;
     };
+
     let at = (filter.path.as_str(), matcher.span());
     let mut search = Search::new(matcher);
+
     for rule in config.active_rules() {
         let name = &rule.name;
         let message = match search.skipped_request(rule) {
@@ -57,22 +59,22 @@ pub fn skips_rule<'c>(
 ) -> Option<(Span, Result<&'c str, TooComplex>)> {
     let matcher = Matcher::from_extension(instance.matcher.as_ref()?)?;
     let mut search = Search::new(matcher);
-    let rule = config.active_rules().find_map(|rule| {
-        Some(
-            search
-                .skipped_request(rule)
-                .transpose()?
-                .map(|_| rule.name.as_str()),
-        )
-    })?;
-    Some((matcher.span(), rule))
+
+    for rule in config.active_rules() {
+        match search.skipped_request(rule) {
+            Ok(None) => {}
+            Ok(Some(_)) => return Some((matcher.span(), Ok(rule.name.as_str()))),
+            Err(TooComplex) => return Some((matcher.span(), Err(TooComplex))),
+        }
+    }
+
+    None
 }
 
 /// Whether a matcher may skip a POST on the paths of a rule.
 pub fn may_skip_post(matcher: Matcher<'_>, rule: &Rule) -> Result<bool, TooComplex> {
-    Ok(Search::new(matcher)
-        .skipped(&rule_pattern(&rule.matcher.path), "POST")?
-        .is_some())
+    let skipped = Search::new(matcher).skipped(&rule_pattern(&rule.matcher.path), "POST")?;
+    Ok(skipped.is_some())
 }
 
 /// A request that may skip the filter although a rule covers it.
@@ -84,12 +86,21 @@ enum Skipped {
 struct Search<'m> {
     matcher: Matcher<'m>,
     conditions: Vec<(ConditionId<'m>, String)>,
-    /// Those of the conditions; `None` if one is too large or of an unknown kind.
+    /// One for each condition; `None` if one is too large or of an unknown kind.
     automata: Option<Vec<Automaton>>,
     /// The results by pattern and method.
     known: HashMap<(String, String), Option<String>>,
     /// The states of all searches. Those with many conditions count several times.
     steps: usize,
+}
+
+/// Where the automata are after the beginning of a path.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct State {
+    /// The state of the automaton for the wanted paths.
+    wanted: StateID,
+    conditions: Vec<StateID>,
+    in_query: bool,
 }
 
 impl<'m> Search<'m> {
@@ -100,6 +111,7 @@ impl<'m> Search<'m> {
             .iter()
             .map(|(_, pattern)| Automaton::from_pattern(pattern));
         let automata = if is_read { automata.collect() } else { None };
+
         Self {
             matcher,
             conditions,
@@ -112,12 +124,13 @@ impl<'m> Search<'m> {
     /// A request of the rule that may be skipped, and its method.
     fn skipped_request(&mut self, rule: &Rule) -> Result<Option<(Skipped, String)>, TooComplex> {
         // The filter refuses case variants of a method, which a service may treat as equal.
-        for method in rule
+        let methods = rule
             .matcher
             .methods
             .iter()
-            .flat_map(|method| [method.clone(), method.to_ascii_lowercase()])
-        {
+            .flat_map(|method| [method.clone(), method.to_ascii_lowercase()]);
+
+        for method in methods {
             if self.skipped(".*", &method)?.is_none() {
                 continue;
             }
@@ -128,6 +141,7 @@ impl<'m> Search<'m> {
                 return Ok(Some((Skipped::OtherSpelling(path), method)));
             }
         }
+
         Ok(None)
     }
 
@@ -137,66 +151,83 @@ impl<'m> Search<'m> {
         if let Some(known) = self.known.get(&key) {
             return Ok(known.clone());
         }
+
         let found = self.search(&Automaton::from_pattern(pattern).ok_or(TooComplex)?, method)?;
         self.known.insert(key, found.clone());
         Ok(found)
     }
 
+    /// Searches breadth-first for one of the `wanted` paths that may be skipped.
     fn search(&mut self, wanted: &Automaton, method: &str) -> Result<Option<String>, TooComplex> {
         let automata = self.automata.as_ref().ok_or(TooComplex)?;
-        let states: Option<Vec<StateID>> = automata.iter().map(Automaton::begin).collect();
-        let begin = (
-            wanted.begin().ok_or(TooComplex)?,
-            states.ok_or(TooComplex)?,
-            false,
-        );
+        let conditions: Option<Vec<StateID>> = automata.iter().map(Automaton::begin).collect();
+        let begin = State {
+            wanted: wanted.begin().ok_or(TooComplex)?,
+            conditions: conditions.ok_or(TooComplex)?,
+            in_query: false,
+        };
+
         let mut seen = BTreeSet::from([begin.clone()]);
         let mut open = VecDeque::from([(begin, "/".to_owned())]);
-        while let Some(((own, states, in_query), path)) = open.pop_front() {
+        while let Some((state, path)) = open.pop_front() {
             let ends: Vec<bool> = automata
                 .iter()
-                .zip(&states)
-                .map(|(paths, state)| paths.is_match(*state))
+                .zip(&state.conditions)
+                .map(|(automaton, id)| automaton.is_match(*id))
                 .collect();
             let request = Request {
                 method,
                 conditions: &self.conditions,
                 ends: &ends,
             };
-            if wanted.is_match(own) && request.evaluate(self.matcher).may_skip {
+            if wanted.is_match(state.wanted) && request.evaluate(self.matcher).may_skip {
                 return Ok(Some(path));
             }
+
             self.steps += 1 + automata.len() / 4;
             if self.steps > MAX_STATES {
                 return Err(TooComplex);
             }
-            for byte in (b'a'..=b'~')
-                .chain(b'!'..b'a')
-                .chain(0x80..=0xff)
-                .filter(|byte| *byte != b'#')
-            {
-                // Rules don't see the query, and Envoy's matchers do.
-                let in_query = in_query || byte == b'?';
-                let own = if in_query {
-                    own
-                } else {
-                    wanted.next(own, byte)
-                };
-                if wanted.is_dead(own) || (in_query && !wanted.is_match(own)) {
-                    continue;
-                }
-                let states = automata
-                    .iter()
-                    .zip(&states)
-                    .map(|(paths, state)| paths.next(*state, byte));
-                let next = (own, states.collect::<Vec<_>>(), in_query);
-                if !seen.contains(&next) {
+
+            let bytes = (b'a'..=b'~').chain(b'!'..b'a').chain(0x80..=0xff);
+            for byte in bytes.filter(|byte| *byte != b'#') {
+                if let Some(next) = state.next(byte, wanted, automata)
+                    && !seen.contains(&next)
+                {
                     seen.insert(next.clone());
                     open.push_back((next, format!("{path}{}", char::from(byte))));
                 }
             }
         }
+
         Ok(None)
+    }
+}
+
+impl State {
+    /// The state after one more byte. `None` if no wanted path goes on that way.
+    fn next(&self, byte: u8, wanted: &Automaton, automata: &[Automaton]) -> Option<Self> {
+        // Rules don't see the query, and Envoy's matchers do.
+        let in_query = self.in_query || byte == b'?';
+        let next_wanted = if in_query {
+            self.wanted
+        } else {
+            wanted.next(self.wanted, byte)
+        };
+        if wanted.is_dead(next_wanted) || (in_query && !wanted.is_match(next_wanted)) {
+            return None;
+        }
+
+        let conditions = automata
+            .iter()
+            .zip(&self.conditions)
+            .map(|(automaton, id)| automaton.next(*id, byte))
+            .collect();
+        Some(Self {
+            wanted: next_wanted,
+            conditions,
+            in_query,
+        })
     }
 }
 
@@ -218,28 +249,33 @@ impl Request<'_> {
     /// Evaluates the matcher. A condition on anything but method and path may be true or false.
     fn evaluate(&self, matcher: Matcher<'_>) -> Verdict {
         let mut may_skip = false;
-        let mut take = |holds: Option<bool>, on_match: OnMatch<'_>| {
-            let verdict = if holds == Some(false) {
+
+        // Follows an entry unless its condition is false. Returns whether matching is certain to end there.
+        let mut ends_at = |holds: Option<bool>, on_match: OnMatch<'_>| {
+            if holds == Some(false) {
                 return false;
-            } else {
-                self.follow(on_match)
-            };
+            }
+
+            let verdict = self.follow(on_match);
             may_skip |= verdict.may_skip;
             holds == Some(true) && !verdict.may_match_nothing
         };
+
         for (predicate, on_match) in matcher.list() {
             let holds = predicate.and_then(|predicate| self.holds(predicate));
-            if on_match.is_some_and(|on_match| take(holds, on_match)) {
+            if on_match.is_some_and(|on_match| ends_at(holds, on_match)) {
                 return Verdict {
                     may_skip,
                     may_match_nothing: false,
                 };
             }
         }
+
         if let Some((input, mut entries)) = matcher.tree() {
             let value = input.and_then(|input| self.value(input));
             // The longest prefix wins.
             entries.sort_by_key(|entry| (entry.is_prefix, std::cmp::Reverse(entry.key.len())));
+
             for entry in entries {
                 let holds = value.map(|value| {
                     if entry.is_prefix {
@@ -248,7 +284,7 @@ impl Request<'_> {
                         value == entry.key
                     }
                 });
-                if take(holds.or_else(|| self.meets(entry.id())), entry.on_match) {
+                if ends_at(holds.or_else(|| self.meets(entry.id())), entry.on_match) {
                     return Verdict {
                         may_skip,
                         may_match_nothing: false,
@@ -256,6 +292,7 @@ impl Request<'_> {
                 }
             }
         }
+
         match matcher.on_no_match() {
             Some(otherwise) => {
                 let verdict = self.follow(otherwise);
@@ -295,6 +332,7 @@ impl Request<'_> {
             PredicateKind::Or(parts) => (parts, true),
             PredicateKind::And(parts) => (parts, false),
         };
+
         let known: Vec<Option<bool>> = parts.into_iter().map(|part| self.holds(part)).collect();
         if known.contains(&Some(decides)) {
             return Some(decides);

@@ -2,10 +2,10 @@
 
 pub mod buffers;
 pub mod client_choices;
+pub mod host_settings;
 pub mod matcher;
 pub mod native;
 pub mod order;
 pub mod reroute;
 mod retries;
 pub mod routes;
-pub mod surroundings;

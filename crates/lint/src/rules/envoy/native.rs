@@ -21,7 +21,9 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     if !filter.is_native {
         return;
     }
+
     check_source(manifest, filter, report);
+
     if let Some(redis) = config.redis()
         && redis.server.is_none()
     {
@@ -31,6 +33,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
         );
         report.error(Code::RedisUrl, at, NEEDS_URL, NEEDS_URL_ADVICE);
     }
+
     for (index, rule) in config.rules.iter().enumerate() {
         if let Some((setting, path)) = unreadable(rule) {
             report.error(
@@ -41,10 +44,12 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
             );
         }
     }
+
     check_claims(manifest, filter, config, report);
-    let detached = config.rules_through_listener().next().is_some();
-    let cluster = config.execute_cluster.as_deref().filter(|_| detached);
-    if let Some(cluster) = cluster.and_then(|name| Cluster::named(manifest, name))
+
+    if config.rules_through_listener().next().is_some()
+        && let Some(name) = &config.execute_cluster
+        && let Some(cluster) = Cluster::named(manifest, name)
         && let Some((_, span)) = cluster.internal_target()
     {
         report.error(
@@ -61,14 +66,16 @@ fn check_claims(manifest: &Manifest, filter: &Filter, config: &Config, report: &
     let Some(index) = config.rules.iter().position(|rule| needs_claims(rule)) else {
         return;
     };
-    let Some((manager, place)) = ConnectionManager::containing(manifest, filter) else {
+    let Some((manager, position)) = ConnectionManager::containing(manifest, filter) else {
         return;
     };
-    let before = manager.http_filters().into_iter().take(place).rev();
+
+    let before = manager.http_filters().into_iter().take(position).rev();
     let is_copied = before
-        .take_while(|other| !other.has_jwt_providers())
-        .flat_map(|other| other.filter_state_formats(CLAIMS_STATE))
+        .take_while(|entry| !entry.has_jwt_providers())
+        .flat_map(|entry| entry.filter_state_formats(CLAIMS_STATE))
         .any(|format| format == CLAIMS_FORMAT);
+
     if !is_copied {
         report.error(
             Code::NativeClaims,
@@ -82,10 +89,13 @@ fn check_claims(manifest: &Manifest, filter: &Filter, config: &Config, report: &
 /// Envoy skips a filter if its module fails to download.
 fn check_source(manifest: &Manifest, filter: &Filter, report: &mut Report) {
     let settings = ModuleSettings::new(filter);
-    let own = settings
+    let in_filter = settings
         .unguarded_download()
         .map(|span| (filter.path.as_str(), span));
-    for at in own.into_iter().chain(settings.gateway_downloads(manifest)) {
+    for at in in_filter
+        .into_iter()
+        .chain(settings.gateway_downloads(manifest))
+    {
         report.error(
             Code::RemoteModule,
             at,

@@ -11,7 +11,7 @@ use crate::paths::overlap::Overlap;
 use crate::report::Report;
 
 /// Authentication and authorization filters. They must come first, so that a revoked caller gets no replay.
-const GATES: [&str; 9] = [
+const AUTH_FILTERS: [&str; 9] = [
     "JwtAuthentication",
     "ExtAuthz",
     "ExtAuthzPerRoute",
@@ -25,16 +25,21 @@ const GATES: [&str; 9] = [
 
 pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
     check_insertion(filter, report);
-    let Some((manager, place)) = ConnectionManager::containing(manifest, filter) else {
+
+    let Some((manager, position)) = ConnectionManager::containing(manifest, filter) else {
         return;
     };
+
     let entries = manager.http_filters();
-    let (before, rest) = entries.split_at_checked(place).unwrap_or((&entries, &[]));
+    let (before, rest) = entries
+        .split_at_checked(position)
+        .unwrap_or((&entries, &[]));
     let after = rest.get(1..).unwrap_or_default();
     let at = (
         filter.path.as_str(),
-        rest.first().map_or(Span::NONE, |own| own.span()),
+        rest.first().map_or(Span::NONE, |entry| entry.span()),
     );
+
     if before.iter().any(|entry| entry.kind() == "Router") {
         report.error(
             Code::FilterOrder,
@@ -43,7 +48,8 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
             "put it before the router",
         );
     }
-    for (kind, span) in with_kinds(after, &GATES) {
+
+    for (kind, span) in with_kinds(after, &AUTH_FILTERS) {
         report.error(
             Code::FilterOrder,
             (manager.path(), span),
@@ -53,6 +59,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
             "put authentication and authorization before the idempotency filter",
         );
     }
+
     for (kind, span) in with_kinds(after, &["Compressor"]) {
         report.warn(
             Code::FilterOrder,
@@ -63,6 +70,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
             "put the compressor before the idempotency filter",
         );
     }
+
     for (kind, span) in with_kinds(after, &["Cors", "CorsPolicy"]) {
         report.warn(
             Code::FilterOrder,
@@ -71,18 +79,17 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
             "put CORS before the idempotency filter",
         );
     }
-    for (kind, span) in before
-        .iter()
-        .filter(|entry| entry.is_rate_limit())
-        .map(|entry| (entry.kind(), entry.span()))
-    {
+
+    for entry in before.iter().filter(|entry| entry.is_rate_limit()) {
+        let kind = entry.kind();
         report.warn(
             Code::FilterOrder,
-            (manager.path(), span),
+            (manager.path(), entry.span()),
             format!("{kind} is in front of the filter: it also counts replays, which don't reach the service"),
             "put the rate limit of the upstream behind the idempotency filter; a limit per caller may stay in front",
         );
     }
+
     check_scope_sources(&entries, before, filter, config, report);
 }
 
@@ -103,6 +110,7 @@ fn check_insertion(filter: &Filter, report: &mut Report) {
         .insertion
         .as_ref()
         .filter(|(operation, _)| operation == "INSERT_FIRST");
+
     if let Some(span) = phase.or(first.map(|(_, span)| *span))
         && filter.chain.is_none()
     {
@@ -127,6 +135,7 @@ fn check_scope_sources(
     if wanted.is_empty() {
         return;
     }
+
     let index = config
         .rules
         .iter()
@@ -144,6 +153,7 @@ fn check_scope_sources(
     } else {
         Overlap::Yes
     };
+
     if !before
         .iter()
         .any(|entry| entry.kind() == "JwtAuthentication")
@@ -157,6 +167,7 @@ fn check_scope_sources(
         );
         return;
     }
+
     let provided: BTreeSet<&str> = entries
         .iter()
         .flat_map(|entry| entry.jwt_payload_keys())
@@ -181,22 +192,24 @@ fn may_hide_jwt_authn(entry: &HttpFilter<'_>) -> bool {
 /// Two filters on one request must not find each other's claims.
 pub fn check_pairs(loaded: &[(&Filter, Config)], report: &mut Report) {
     for (index, (filter, config)) in loaded.iter().enumerate() {
-        for (other, other_config) in loaded.iter().take(index) {
-            let (StoreConfig::Redis(one), StoreConfig::Redis(two)) =
-                (&config.store, &other_config.store)
+        for (earlier, earlier_config) in loaded.iter().take(index) {
+            let (StoreConfig::Redis(redis), StoreConfig::Redis(earlier_redis)) =
+                (&config.store, &earlier_config.store)
             else {
                 continue;
             };
+
             let same_chain =
-                filter.chain.map(|(chain, _)| chain) == other.chain.map(|(chain, _)| chain);
-            if filter.chain.is_some() && same_chain && one.key_prefix == two.key_prefix {
+                filter.chain.map(|(chain, _)| chain) == earlier.chain.map(|(chain, _)| chain);
+            if filter.chain.is_some() && same_chain && redis.key_prefix == earlier_redis.key_prefix
+            {
                 report.error(
                     Code::SamePrefix,
                     (&filter.path, filter.plugin.span_at("store.redis.key_prefix")),
                     format!(
                         "two filters in one chain share the key prefix \"{}\": the second finds the claim of the first, and \
                          every request is refused with 409",
-                        one.key_prefix
+                        redis.key_prefix
                     ),
                     "give each its own store.redis.key_prefix",
                 );

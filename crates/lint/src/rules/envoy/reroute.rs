@@ -1,4 +1,4 @@
-//! Finds filters that change the route, so that a request takes another than the one that it was judged by.
+//! Finds filters that change the route, so that a request takes another than the one that the filter saw.
 
 use idempotency::config::Config;
 use idempotency_manifest::{Filter, Manifest, Placed};
@@ -17,7 +17,7 @@ pub struct Rerouting<'m> {
     /// The index of the chain in the manifest.
     chain: usize,
     /// The filter's position in `entries`.
-    place: usize,
+    position: usize,
     /// Envoy chooses the route anew only when a filter asks for it, and only the native module can ask. A matcher and
     /// `HeaderMutation` do too, to find their settings for the route.
     sees_first_route: bool,
@@ -25,14 +25,15 @@ pub struct Rerouting<'m> {
 
 impl<'m> Rerouting<'m> {
     pub fn new(manifest: &'m Manifest, filter: &Filter) -> Option<Self> {
-        let (chain, place) = filter.chain?;
+        let (chain, position) = filter.chain?;
         let entries = ConnectionManager::from_index(manifest, chain)?.http_filters();
         let sees_first_route = !filter.is_native && filter.matcher.is_none();
+
         Some(Self {
             manifest,
             entries,
             chain,
-            place,
+            position,
             sees_first_route,
         })
     }
@@ -42,12 +43,13 @@ impl<'m> Rerouting<'m> {
         if !self.sees_first_route {
             return Vec::new();
         }
+
         let refresh = self
             .mutations()
             .find(|(_, entry)| !entry.is_disabled_by_default().value);
         let earlier = self
-            .rerouters(refresh.map_or(0, |(at, _)| at + 1))
-            .filter(|(at, _)| *at < self.place);
+            .rerouters(refresh.map_or(0, |(index, _)| index + 1))
+            .filter(|(index, _)| *index < self.position);
         earlier.rev().map(|(_, entry)| entry).collect()
     }
 
@@ -61,22 +63,22 @@ impl<'m> Rerouting<'m> {
     /// The position from which a change of this route leaves a request unprotected. `None` if the route is protected.
     fn first_unprotected(&self, visited: &VisitedRoute<'_, '_>, config: &Config) -> Option<usize> {
         // Envoy picks the filters by the first route.
-        if !self.entries.get(self.place)?.is_enabled(&visited.levels) {
+        if !self.entries.get(self.position)?.is_enabled(&visited.levels) {
             return Some(0);
         }
+
         if !(config.route_metadata && visited.route().is_off()) {
             return None;
         }
+
         // A chain without any mutation is reported by `unnoticed`.
-        let last = self.mutations().next().filter(|_| self.sees_first_route);
-        if last.is_none_or(|(_, entry)| entry.is_enabled(&visited.levels)) {
-            return Some(self.place);
+        let is_refreshed = |(_, entry): &(usize, HttpFilter<'m>)| entry.is_enabled(&visited.levels);
+        if !self.sees_first_route || self.mutations().next().as_ref().is_none_or(is_refreshed) {
+            return Some(self.position);
         }
-        Some(
-            self.mutations()
-                .find(|(_, entry)| entry.is_enabled(&visited.levels))
-                .map_or(0, |(at, _)| at),
-        )
+
+        let nearest_enabled = self.mutations().find(is_refreshed);
+        Some(nearest_enabled.map_or(0, |(index, _)| index))
     }
 
     /// The header mutations in front of the filter, the nearest first.
@@ -86,7 +88,7 @@ impl<'m> Rerouting<'m> {
             .iter()
             .copied()
             .enumerate()
-            .take(self.place)
+            .take(self.position)
             .rev();
         earlier.filter(|(_, entry)| entry.is_header_mutation())
     }
@@ -98,9 +100,9 @@ impl<'m> Rerouting<'m> {
             .copied()
             .enumerate()
             .skip(first)
-            .filter(|(at, entry)| {
-                *at != self.place
-                    && !self.manifest.has_reader_at(self.chain, *at)
+            .filter(|(index, entry)| {
+                *index != self.position
+                    && !self.manifest.has_reader_at(self.chain, *index)
                     && entry.may_reroute()
             })
     }
@@ -114,20 +116,20 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     let Some(manager) = ConnectionManager::from_index(manifest, rerouting.chain) else {
         return;
     };
+
     let table = manager.routes(manifest);
     if let Some(table) = &table {
         check_exits(&rerouting, table, config, report);
     }
+
     let tables = table
         .as_ref()
         .map_or(manifest.routes.as_slice(), std::slice::from_ref);
-    if !config.route_metadata
-        || !tables
-            .iter()
-            .any(|table| RouteTable::from(&table.node).has_metadata())
-    {
+    let has_metadata = |table: &Placed| RouteTable::from(&table.node).has_metadata();
+    if !config.route_metadata || !tables.iter().any(has_metadata) {
         return;
     }
+
     for entry in rerouting.unnoticed() {
         let kind = entry.kind();
         report.error(

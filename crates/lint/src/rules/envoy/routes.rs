@@ -23,22 +23,26 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
 
     if let Some(table) = manager.and_then(|(manager, _)| manager.routes(manifest)) {
         check.table((&table.node).into(), &table.path, report);
-    } else {
-        for table in &manifest.routes {
-            match table.kind() {
-                // The rules of `mesh` check these.
-                "VirtualService" | "HTTPRoute" | "BackendTrafficPolicy" => {}
-                _ => {
-                    let is_anothers = |chain: &Chain| {
-                        table.path.starts_with(&chain.path)
-                            && manager.is_none_or(|(own, _)| own.path() != chain.path)
-                    };
-                    let is_another_chains = manifest.chains.iter().any(is_anothers);
-                    if !is_another_chains {
-                        check.separate(table, report);
-                    }
-                }
-            }
+        return;
+    }
+
+    let is_other_chain =
+        |chain: &Chain| manager.is_none_or(|(manager, _)| manager.path() != chain.path);
+    for table in &manifest.routes {
+        // The rules of `mesh` check these.
+        if matches!(
+            table.kind(),
+            "VirtualService" | "HTTPRoute" | "BackendTrafficPolicy"
+        ) {
+            continue;
+        }
+
+        let is_in_other_chain = manifest
+            .chains
+            .iter()
+            .any(|chain| table.path.starts_with(&chain.path) && is_other_chain(chain));
+        if !is_in_other_chain {
+            check.separate(table, report);
         }
     }
 }
@@ -46,7 +50,8 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
 /// Checks a table of the execution listener, which the requests of these `rules` take.
 pub fn check_execution_table(
     manifest: &Manifest,
-    (filter, config): (&Filter, &Config),
+    filter: &Filter,
+    config: &Config,
     rules: &RuleSet<'_>,
     execution: ConnectionManager<'_>,
     table: &Placed,
@@ -99,22 +104,26 @@ impl Check<'_> {
         let patch = PatchContent::new(&placed.node);
         let value = patch.value().unwrap_or(&placed.node);
         self.table(value.into(), &placed.path, report);
-        if !RouteTable::from(value).has_routes() {
-            let overlap = if patch.selects_routes_by_name() {
-                Overlap::Maybe(
-                    "the patch selects its routes by name, so it is unknown whether a rule covers them"
-                        .to_owned(),
-                )
-            } else {
-                Overlap::Yes
-            };
-            let route = Route::from(value);
-            let action = route
-                .action()
-                .map_or(route.level(), |action| action.level());
-            self.retries
-                .patch(&[action, route.level()], &placed.path, &overlap, report);
+
+        if RouteTable::from(value).has_routes() {
+            return;
         }
+
+        let overlap = if patch.selects_routes_by_name() {
+            Overlap::Maybe(
+                "the patch selects its routes by name, so it is unknown whether a rule covers them"
+                    .to_owned(),
+            )
+        } else {
+            Overlap::Yes
+        };
+
+        let route = Route::from(value);
+        let action = route
+            .action()
+            .map_or(route.level(), |action| action.level());
+        self.retries
+            .patch(&[action, route.level()], &placed.path, &overlap, report);
     }
 
     /// Checks a route configuration, virtual host or route.
@@ -128,7 +137,9 @@ impl Check<'_> {
         let Some(action) = visited.route().action() else {
             return;
         };
+
         self.metadata(visited.route(), path, report);
+
         if !visited.runs(self.entry) {
             return;
         }
@@ -138,6 +149,7 @@ impl Check<'_> {
         }
 
         self.retries.route(visited, path, self.rules, report);
+
         for cluster in action
             .clusters()
             .filter_map(|name| Cluster::named(self.manifest, name))
@@ -150,6 +162,7 @@ impl Check<'_> {
         let Some(metadata) = route.metadata() else {
             return;
         };
+
         if !self.config.route_metadata {
             report.error(
                 Code::RouteRule,
@@ -158,10 +171,11 @@ impl Check<'_> {
                 "remove route_metadata from the filter's configuration",
             );
         }
+
         let rule = metadata.rule();
-        if let Some(name) = rule
-            .value
-            .filter(|name| !metadata.is_off() && self.rules.named(name).is_none())
+        if let Some(name) = rule.value
+            && !metadata.is_off()
+            && self.rules.named(name).is_none()
         {
             report.error(
                 Code::RouteRule,

@@ -9,28 +9,47 @@ use crate::codes::Code;
 use crate::model::gateway::{Attachment, EnvoyProxy, Gate, Merging, ProxySettings};
 use crate::model::kubernetes::{Index, Location};
 use crate::report::Report;
-use crate::rules::mesh::verdict::judge;
+use crate::rules::mesh::severity::error_unless;
+
+/// Whether a `SecurityPolicy` uses an authentication or authorization filter on the filter's routes.
+#[derive(Clone, Copy)]
+struct GateUsage<'a> {
+    /// The type of that filter.
+    gate: &'a str,
+    is_used: bool,
+    /// Why the files don't prove that it is used.
+    doubt: Option<&'a str>,
+}
 
 pub fn check<'m>(
     index: &Index<'m>,
     attachment: &Attachment<'m>,
-    all: &[ProxySettings<'m>],
-    own: (&Filter, &Config),
+    all_settings: &[ProxySettings<'m>],
+    filter: &Filter,
+    config: &Config,
     report: &mut Report,
 ) {
     let policies = attachment.security_policies(index, Gate::AUTHORIZATION);
     let gates = Gate::ALL.map(|gate| {
-        let using = policies.iter().filter(|it| it.policy.has_gate(gate));
-        (gate.filter, using.map(|it| it.doubt).min())
+        let users = policies
+            .iter()
+            .filter(|neighbor| neighbor.policy.has_gate(gate));
+        let most_certain = users.map(|neighbor| neighbor.doubt).min();
+        GateUsage {
+            gate: gate.filter,
+            is_used: most_certain.is_some(),
+            doubt: most_certain.flatten(),
+        }
     });
+
     check_merging(index, attachment, report);
-    for settings in all {
+    for settings in all_settings {
         if settings.doubt.is_some() {
             report.unchecked("which EnvoyProxy the filter's Gateway takes");
         }
-        check_order(settings, &gates, own.0, report);
-        check_variables(settings, own, report);
-        check_cluster(index, settings, own, report);
+        check_order(settings, &gates, filter, report);
+        check_variables(settings, filter, config, report);
+        check_cluster(index, settings, filter, config, report);
     }
 }
 
@@ -38,10 +57,13 @@ fn check_merging<'m>(index: &Index<'m>, attachment: &Attachment<'m>, report: &mu
     let gateways = attachment.known_gateways(index);
     if gateways.is_empty()
         && let Some(merging) = Merging::guess(index)
-        && let Some(other) = index.all::<EnvoyProxy>().find(|it| !it.merges_gateways())
+        && let Some(ignored) = index
+            .all::<EnvoyProxy>()
+            .find(|proxy| !proxy.merges_gateways())
     {
-        report_ignored(merging, other.location(), report);
+        report_ignored(merging, ignored.location(), report);
     }
+
     for gateway in gateways {
         let Some(reference) = gateway.parameters() else {
             continue;
@@ -49,20 +71,23 @@ fn check_merging<'m>(index: &Index<'m>, attachment: &Attachment<'m>, report: &mu
         if gateway.class_proxy(index).is_none() {
             report.unchecked("whether the Gateway's class merges its Gateways");
         }
-        let own = EnvoyProxy::from_reference(index, reference, gateway.namespace());
-        let is_other = |it: &Merging<'m>| own.is_none_or(|own| !own.is_same(*it.proxy));
-        if let Some(merging) = Merging::from_gateway(index, gateway).filter(is_other) {
+
+        let gateway_proxy = EnvoyProxy::from_reference(index, reference, gateway.namespace());
+        if let Some(merging) = Merging::from_gateway(index, gateway)
+            && gateway_proxy.is_none_or(|proxy| !proxy.is_same(*merging.proxy))
+        {
             report_ignored(merging, (gateway.path(), reference.span()), report);
         }
     }
 }
 
-fn report_ignored(Merging { proxy, doubt }: Merging<'_>, place: Location<'_>, report: &mut Report) {
-    judge(
+fn report_ignored(merging: Merging<'_>, at: Location<'_>, report: &mut Report) {
+    let Merging { proxy, doubt } = merging;
+    error_unless(
         report,
         doubt,
         Code::PolicyConflict,
-        place,
+        at,
         format!(
             "{} has mergeGateways, so Envoy Gateway ignores the Gateway's own EnvoyProxy",
             proxy.title()
@@ -71,57 +96,70 @@ fn report_ignored(Merging { proxy, doubt }: Merging<'_>, place: Location<'_>, re
     );
 }
 
-/// `gates` has each type of filter, and if a policy may use it on the filter's routes, the doubt about that.
+/// Reports the filters that authenticate or authorize behind the filter.
 fn check_order(
     settings: &ProxySettings<'_>,
-    gates: &[(&str, Option<Option<&str>>)],
+    gates: &[GateUsage<'_>],
     filter: &Filter,
     report: &mut Report,
 ) {
-    let own = if filter.is_native {
+    let module = if filter.is_native {
         "dynamic_modules"
     } else {
         "wasm"
     };
     let order = settings.filter_order();
-    let here = order
+    let at = order
         .location
         .unwrap_or((&filter.path, filter.settings.span()));
-    let used = gates
+    let used: Vec<&str> = gates
         .iter()
-        .filter(|(_, usage)| usage.is_some())
-        .map(|(kind, _)| *kind);
-    for &(gate, usage) in gates {
-        let fewest: BTreeSet<&str> = used.clone().chain([own, gate, "router"]).collect();
-        let is_behind = |is_there: &dyn Fn(&str) -> bool| {
-            order
-                .sort(is_there)
-                .into_iter()
-                .find(|kind| [own, gate].contains(kind))
-                == Some(own)
+        .filter(|usage| usage.is_used)
+        .map(|usage| usage.gate)
+        .collect();
+
+    for usage in gates {
+        let gate = usage.gate;
+        let is_behind = |is_present: &dyn Fn(&str) -> bool| {
+            let mut sorted = order.sort(is_present).into_iter();
+            sorted.find(|kind| [module, gate].contains(kind)) == Some(module)
         };
-        let doubt = match (
-            usage,
-            is_behind(&|kind| fewest.contains(kind)),
-            is_behind(&|_| true),
-        ) {
-            (_, false, false) => continue,
-            // RBAC is behind by default, which is no fault where nothing uses it.
-            (None, ..) if gate == "rbac" => continue,
-            (None, ..) => Some("no SecurityPolicy of these files uses it on the filter's routes"),
-            (Some(doubt), true, true) => doubt.or(settings.doubt),
-            (Some(_), ..) => Some("the order depends on which other filters the listener has"),
+
+        // The order depends on the listener's filters, so try the fewest that it can have, and all.
+        let fewest: BTreeSet<&str> = used
+            .iter()
+            .copied()
+            .chain([module, gate, "router"])
+            .collect();
+        let is_behind_with_fewest = is_behind(&|kind| fewest.contains(kind));
+        let is_behind_with_all = is_behind(&|_| true);
+        if !is_behind_with_fewest && !is_behind_with_all {
+            continue;
+        }
+        // RBAC is behind by default, which is no fault where nothing uses it.
+        if !usage.is_used && gate == "rbac" {
+            continue;
+        }
+
+        let doubt = if !usage.is_used {
+            Some("no SecurityPolicy of these files uses it on the filter's routes")
+        } else if is_behind_with_fewest && is_behind_with_all {
+            usage.doubt.or(settings.doubt)
+        } else {
+            Some("the order depends on which other filters the listener has")
         };
+
         let advice = format!(
-            "in filterOrder of the Gateway's EnvoyProxy, put envoy.filters.http.{own} after envoy.filters.http.rbac, and before no \
+            "in filterOrder of the Gateway's EnvoyProxy, put envoy.filters.http.{module} after envoy.filters.http.rbac, and before no \
              filter that authenticates"
         );
         let message = format!(
             "{gate} is behind the filter: a client whose access was revoked still gets replays"
         );
-        judge(report, doubt, Code::FilterOrder, here, message, advice);
+        error_unless(report, doubt, Code::FilterOrder, at, message, advice);
+
         // One entry often puts the filter in front of several.
-        if usage.is_none() && used.clone().next().is_none() {
+        if used.is_empty() {
             break;
         }
     }
@@ -130,12 +168,17 @@ fn check_order(
 /// If the filter lacks a variable, Envoy may reject the new listener and keep the one without the filter.
 fn check_variables(
     settings: &ProxySettings<'_>,
-    (filter, config): (&Filter, &Config),
+    filter: &Filter,
+    config: &Config,
     report: &mut Report,
 ) {
-    let Some(proxy) = settings.proxies.first().filter(|_| !filter.is_native) else {
+    if filter.is_native {
+        return;
+    }
+    let Some(proxy) = settings.proxies.first() else {
         return;
     };
+
     for name in config.environment_variables() {
         if !settings
             .proxies
@@ -160,30 +203,33 @@ fn check_variables(
 fn check_cluster(
     index: &Index<'_>,
     settings: &ProxySettings<'_>,
-    (filter, config): (&Filter, &Config),
+    filter: &Filter,
+    config: &Config,
     report: &mut Report,
 ) {
     let Some(redis) = config.redis() else { return };
+
     let clusters: Vec<_> = index
         .manifest
         .clusters
         .iter()
-        .filter(|it| it.name() == redis.cluster)
+        .filter(|cluster| cluster.name() == redis.cluster)
         .collect();
-    let has_it = |proxy: &EnvoyProxy<'_>| {
+    let has_cluster = |proxy: &EnvoyProxy<'_>| {
         clusters
             .iter()
             .any(|cluster| cluster.path.starts_with(proxy.path()))
     };
+
     if settings.doubt.is_none()
-        && !settings.proxies.iter().any(has_it)
-        && let Some(proxy) = index.all::<EnvoyProxy>().find(has_it)
+        && !settings.proxies.iter().any(has_cluster)
+        && let Some(proxy) = index.all::<EnvoyProxy>().find(has_cluster)
     {
         report.error(
             Code::RedisCluster,
             (&filter.path, filter.plugin.span_at("store.redis.cluster")),
             format!("the cluster {} is in {}, which the filter's Gateway doesn't use: the store is never available", redis.cluster, proxy.title()),
-            if settings.proxies.iter().any(|it| it.merges_gateways()) {
+            if settings.proxies.iter().any(|proxy| proxy.merges_gateways()) {
                 "move the cluster into the EnvoyProxy that has mergeGateways"
             } else {
                 "name it in infrastructure.parametersRef of the Gateway"

@@ -7,31 +7,36 @@ use crate::model::gateway::{Attachment, Gate, Level, SecurityPolicy};
 use crate::model::kubernetes::Index;
 use crate::report::Report;
 use crate::rules::mesh::jwt::{CODE, REFUSED, keys};
-use crate::rules::mesh::verdict::judge;
+use crate::rules::mesh::severity::error_unless;
 
 /// Envoy Gateway puts the claims under the name of their provider.
 pub fn check<'m>(
     index: &Index<'m>,
     attachment: &Attachment<'m>,
-    own: (&Filter, &Config),
+    filter: &Filter,
+    config: &Config,
     report: &mut Report,
 ) {
-    let keys = keys(own);
+    let keys = keys(filter, config);
     if keys.is_empty() || !index.has_any::<SecurityPolicy>() {
         return;
     }
+
     let policies = attachment.security_policies(index, Gate::JWT);
-    for (key, at) in keys.into_iter().filter(|(key, _)| {
-        !policies
+    for (key, at) in keys {
+        let mut providers = policies
             .iter()
-            .flat_map(|it| it.policy.jwt_providers())
-            .any(|it| it == *key)
-    }) {
-        let with_provider = policies
+            .flat_map(|neighbor| neighbor.policy.jwt_providers());
+        if providers.any(|provider| provider == key) {
+            continue;
+        }
+
+        let closest = policies
             .iter()
-            .filter_map(|it| Some((it, it.policy.jwt_providers().next()?)));
-        match with_provider.min_by_key(|(it, _)| (it.doubt.is_some(), it.level != Level::Same)) {
-            Some((policy, name)) => judge(
+            .filter_map(|neighbor| Some((neighbor, neighbor.policy.jwt_providers().next()?)))
+            .min_by_key(|(neighbor, _)| (neighbor.doubt.is_some(), neighbor.level != Level::Same));
+        match closest {
+            Some((policy, name)) => error_unless(
                 report,
                 policy.doubt,
                 CODE,

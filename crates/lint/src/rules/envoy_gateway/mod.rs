@@ -32,27 +32,30 @@ const DRAIN: drain::Texts = drain::Texts {
 pub fn check_filter<'m>(
     index: &Index<'m>,
     policy: EnvoyExtensionPolicy<'m>,
-    own: (&Filter, &Config),
+    filter: &Filter,
+    config: &Config,
     report: &mut Report,
 ) {
     let attachment = Attachment::new(index, policy);
     let settings = ProxySettings::from_attachment(index, &attachment);
-    policies::check(index, &attachment, own, report);
+
+    policies::check(index, &attachment, filter, config, report);
     patches::check(index, &attachment, report);
     unread::check(index, policy, report);
-    hosts::check(own, false, report);
-    jwt::check(index, &attachment, own, report);
-    envoy_proxy::check(index, &attachment, &settings, own, report);
-    detached::check(index, &attachment, &settings, own.1, report);
+    hosts::check(filter, config, false, report);
+    jwt::check(index, &attachment, filter, config, report);
+    envoy_proxy::check(index, &attachment, &settings, filter, config, report);
+    detached::check(index, &attachment, &settings, config, report);
     for settings in &settings {
-        grpc::check_envoy_gateway(index.manifest, policy, settings, own, report);
+        grpc::check_envoy_gateway(index.manifest, policy, settings, filter, config, report);
     }
-    replicas::check(index, &attachment, &settings, own, report);
-    let longest = routes::check(index, &Reach::EnvoyGateway(&attachment), own.1, report);
+    replicas::check(index, &attachment, &settings, filter, config, report);
+
+    let longest = routes::check(index, &Reach::EnvoyGateway(&attachment), config, report);
     let drain = settings
         .iter()
         .map(ProxySettings::drain_timeout)
         .min()
         .flatten();
-    drain::check(drain, longest, &DRAIN, own, report);
+    drain::check(drain, longest, &DRAIN, filter, config, report);
 }

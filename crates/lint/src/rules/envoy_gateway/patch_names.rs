@@ -13,18 +13,25 @@ pub fn check(manifest: &Manifest, report: &mut Report) {
     let names = resources(manifest)
         .flat_map(EnvoyExtensionPolicy::filter_names)
         .collect();
-    resources(manifest).for_each(|policy| check_policy(&names, policy, report));
+
+    for policy in resources(manifest) {
+        check_policy(&names, policy, report);
+    }
 }
 
 fn check_policy(names: &BTreeSet<String>, policy: EnvoyPatchPolicy<'_>, report: &mut Report) {
     const MAX_NAMED: usize = 5;
-    let (gateway, namespace) = (policy.target_name().unwrap_or_default(), policy.namespace());
+    let gateway = policy.target_name().unwrap_or_default();
+    let namespace = policy.namespace();
+
     for patch in policy.patches() {
-        if let Some((named, span)) = patch.operation().and_then(|it| it.wasm_filter_name())
+        if let Some((named, span)) = patch
+            .operation()
+            .and_then(|operation| operation.wasm_filter_name())
             && !names.is_empty()
             && !names.contains(named)
         {
-            let some: Vec<&str> = names.iter().take(MAX_NAMED).map(String::as_str).collect();
+            let listed: Vec<&str> = names.iter().take(MAX_NAMED).map(String::as_str).collect();
             let more = if names.len() > MAX_NAMED {
                 " and others"
             } else {
@@ -35,11 +42,12 @@ fn check_policy(names: &BTreeSet<String>, policy: EnvoyPatchPolicy<'_>, report: 
                 (policy.path(), span),
                 format!(
                     "the patch changes nothing: there is no filter {named}, only {}{more}",
-                    some.join(", ")
+                    listed.join(", ")
                 ),
                 "the name has the namespace and the name of the EnvoyExtensionPolicy",
             );
         }
+
         // The patches of a GatewayClass name listeners of any of its Gateways.
         if let Some((name, span)) = patch.resource_name()
             && policy.targets().all(|(kind, _)| kind != GatewayClass::KIND)

@@ -9,7 +9,7 @@ use crate::model::gateway::{
 };
 use crate::model::kubernetes::{Index, Kind};
 use crate::report::Report;
-use crate::rules::mesh::verdict::judge;
+use crate::rules::mesh::severity::error_unless;
 
 const CODE: Code = Code::PatchTarget;
 
@@ -18,10 +18,12 @@ pub fn check<'m>(index: &Index<'m>, attachment: &Attachment<'m>, report: &mut Re
     if policies.is_empty() {
         return;
     }
+
     let listeners = listeners(index, attachment);
     if listeners.is_empty() {
         report.unchecked("the listeners that patches name");
     }
+
     let merging = Merging::from_attachment(index, attachment);
     for policy in &policies {
         check_target(*policy, merging, report);
@@ -29,29 +31,8 @@ pub fn check<'m>(index: &Index<'m>, attachment: &Attachment<'m>, report: &mut Re
     if merging.is_some() {
         return report.unchecked("the listeners of merged Gateways");
     }
-    let limits = if index.has_any::<ClientTrafficPolicy>() {
-        &[][..]
-    } else {
-        &[BUFFER, WINDOW]
-    };
-    // By what they change, the names of the patched listeners.
-    let mut patched = BTreeMap::<_, BTreeSet<&str>>::new();
-    for policy in &policies {
-        for patch in policy.patches() {
-            let Some((operation, (name, _))) = patch.operation().zip(patch.resource_name()) else {
-                continue;
-            };
-            let path = operation.path();
-            if operation.changes_filter_in(attachment.policy)
-                || limits.iter().any(|it| path.ends_with(it))
-            {
-                patched
-                    .entry((path, operation.json_path()))
-                    .or_default()
-                    .insert(name);
-            }
-        }
-    }
+
+    let patched = patched_listeners(index, attachment, &policies);
     for (listener, doubt) in listeners {
         let names = listener.envoy_names();
         let lacking = patched
@@ -60,9 +41,10 @@ pub fn check<'m>(index: &Index<'m>, attachment: &Attachment<'m>, report: &mut Re
         let lacking: BTreeSet<&str> = lacking
             .map(|((path, _), _)| path.trim_start_matches('/'))
             .collect();
+
         if !lacking.is_empty() {
             let [name, by_port] = names;
-            judge(
+            error_unless(
                 report,
                 doubt,
                 CODE,
@@ -79,21 +61,55 @@ pub fn check<'m>(index: &Index<'m>, attachment: &Attachment<'m>, report: &mut Re
     }
 }
 
+/// The names of the patched listeners, by the `path` and the `jsonPath` that the patches change.
+fn patched_listeners<'m>(
+    index: &Index<'m>,
+    attachment: &Attachment<'m>,
+    policies: &[EnvoyPatchPolicy<'m>],
+) -> BTreeMap<(&'m str, Option<&'m str>), BTreeSet<&'m str>> {
+    let limits = if index.has_any::<ClientTrafficPolicy>() {
+        &[][..]
+    } else {
+        &[BUFFER, WINDOW]
+    };
+
+    let mut patched = BTreeMap::<_, BTreeSet<&str>>::new();
+    for policy in policies {
+        for patch in policy.patches() {
+            let Some((operation, (name, _))) = patch.operation().zip(patch.resource_name()) else {
+                continue;
+            };
+
+            let path = operation.path();
+            if operation.changes_filter_in(attachment.policy)
+                || limits.iter().any(|limit| path.ends_with(limit))
+            {
+                patched
+                    .entry((path, operation.json_path()))
+                    .or_default()
+                    .insert(name);
+            }
+        }
+    }
+
+    patched
+}
+
 /// Envoy Gateway takes patches either for a Gateway or, if it merges those, for their class.
 fn check_target(policy: EnvoyPatchPolicy<'_>, merging: Option<Merging<'_>>, report: &mut Report) {
-    let here = policy.target_location();
+    let at = policy.target_location();
     match (policy.targets().next(), merging) {
-        (Some((Gateway::KIND, _)), Some(Merging { proxy, doubt })) => judge(
+        (Some((Gateway::KIND, _)), Some(Merging { proxy, doubt })) => error_unless(
             report,
             doubt,
             CODE,
-            here,
+            at,
             format!("the patches change nothing: {} has mergeGateways, and they target a Gateway", proxy.title()),
             "target the GatewayClass",
         ),
         (Some((GatewayClass::KIND, _)), None) => report.warn(
             CODE,
-            here,
+            at,
             "patches for a GatewayClass apply only with mergeGateways, which these files don't set for the filter's Gateway",
             "target the Gateway, or validate the EnvoyProxy of its class too",
         ),
@@ -101,7 +117,7 @@ fn check_target(policy: EnvoyPatchPolicy<'_>, merging: Option<Merging<'_>>, repo
     }
 }
 
-/// The listeners that have the filter, each with a doubt about that.
+/// The listeners that have the filter, each with the reason if that is uncertain.
 fn listeners<'m>(
     index: &Index<'m>,
     attachment: &Attachment<'m>,
@@ -115,33 +131,37 @@ fn listeners<'m>(
             ),
             Some(route) => (Listener::from_route(index, route.into()), target.doubt),
             None => {
-                let named = attachment
-                    .patch_policies(index)
-                    .into_iter()
-                    .flat_map(|policy| {
-                        policy.targets().filter_map(move |(kind, name)| {
-                            index.find((kind, name, policy.namespace()))
-                        })
-                    });
                 let doubt =
                     "the filter's route is not in these files, so it may have other listeners";
-                (
-                    named
-                        .map(Gateway::from)
-                        .flat_map(Listener::from_gateway)
-                        .collect(),
-                    Some(doubt),
-                )
+                (listeners_of_patch_targets(index, attachment), Some(doubt))
             }
         };
-        found.extend(listeners.into_iter().map(|it| {
-            (
-                it,
-                doubt.or(it
-                    .restricts_routes()
-                    .then_some("its allowedRoutes may leave out the filter's route")),
-            )
-        }));
+
+        for listener in listeners {
+            let restriction = listener
+                .restricts_routes()
+                .then_some("its allowedRoutes may leave out the filter's route");
+            found.push((listener, doubt.or(restriction)));
+        }
     }
+
     found
+}
+
+/// The listeners of the Gateways that the filter's patch policies target.
+fn listeners_of_patch_targets<'m>(
+    index: &Index<'m>,
+    attachment: &Attachment<'m>,
+) -> Vec<Listener<'m>> {
+    let mut listeners = Vec::new();
+
+    for policy in attachment.patch_policies(index) {
+        for (kind, name) in policy.targets() {
+            if let Some(target) = index.find((kind, name, policy.namespace())) {
+                listeners.extend(Listener::from_gateway(Gateway::from(target)));
+            }
+        }
+    }
+
+    listeners
 }

@@ -12,30 +12,32 @@ pub fn check<'m>(
     index: &Index<'m>,
     attachment: &Attachment<'m>,
     settings: &[ProxySettings<'m>],
-    own: (&Filter, &Config),
+    filter: &Filter,
+    config: &Config,
     report: &mut Report,
 ) {
     let workloads: Vec<_> = index
         .workloads
         .iter()
-        .filter(|it| attachment.has_workload(it))
+        .filter(|workload| attachment.has_workload(workload))
         .collect();
     let found = settings
         .iter()
         .filter_map(several_pods)
         .chain(SeveralPods::from_workloads(index, &workloads));
-    replicas::check(SeveralPods::most_certain(found), own, report);
+
+    replicas::check(SeveralPods::most_certain(found), filter, config, report);
 }
 
 fn several_pods(settings: &ProxySettings<'_>) -> Option<SeveralPods> {
-    let several = (settings
-        .find(EnvoyProxy::autoscaler)
-        .and_then(SeveralPods::from_autoscaler))
-    .or_else(|| {
-        Some(SeveralPods::on_each_node(
-            settings.find(EnvoyProxy::daemon_set)?.resource,
-        ))
-    })
-    .or_else(|| SeveralPods::from_replicas(settings.find(EnvoyProxy::deployment)?))?;
-    Some(several.or_doubt(settings.doubt))
+    let autoscaler = settings.find(EnvoyProxy::autoscaler);
+    let several = if let Some(several) = autoscaler.and_then(SeveralPods::from_autoscaler) {
+        several
+    } else if let Some(daemon_set) = settings.find(EnvoyProxy::daemon_set) {
+        SeveralPods::on_each_node(daemon_set.resource)
+    } else {
+        SeveralPods::from_replicas(settings.find(EnvoyProxy::deployment)?)?
+    };
+
+    Some(several.or_uncertain(settings.doubt))
 }

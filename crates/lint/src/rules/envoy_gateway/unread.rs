@@ -8,11 +8,15 @@ use crate::rules::mesh::unread::{note, note_all, note_api};
 
 const DOMAIN: &str = "gateway.envoyproxy.io";
 
-pub fn check(index: &Index<'_>, own: EnvoyExtensionPolicy<'_>, report: &mut Report) {
-    note_all(index, ENVOY_GATEWAY, (DOMAIN, EnvoyProxy::KIND), report);
-    note_api(**own, DOMAIN, report);
+pub fn check(index: &Index<'_>, loader: EnvoyExtensionPolicy<'_>, report: &mut Report) {
+    note_all(index, ENVOY_GATEWAY, DOMAIN, EnvoyProxy::KIND, report);
+    note_api(**loader, DOMAIN, report);
+
     for policy in index.all::<EnvoyPatchPolicy>() {
-        if !policy.operations().all(|it| it.adds_or_replaces()) {
+        if !policy
+            .operations()
+            .all(|operation| operation.adds_or_replaces())
+        {
             note(*policy, "operations other than add and replace", report);
         }
     }

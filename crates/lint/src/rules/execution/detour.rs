@@ -39,25 +39,28 @@ impl<'m> Detour<'m> {
     }
 
     pub fn earlier_filters(&self) -> Vec<HttpFilter<'m>> {
-        self.main
-            .into_iter()
-            .flat_map(|(main, place)| main.http_filters().into_iter().take(place))
-            .collect()
+        let Some((main, position)) = self.main else {
+            return Vec::new();
+        };
+
+        main.http_filters().into_iter().take(position).collect()
     }
 
-    /// With the router.
+    /// The filters behind the idempotency filter, including the router.
     pub fn later_filters(&self) -> Vec<HttpFilter<'m>> {
-        self.main
-            .into_iter()
-            .flat_map(|(main, place)| main.http_filters().into_iter().skip(place + 1))
-            .collect()
+        let Some((main, position)) = self.main else {
+            return Vec::new();
+        };
+
+        main.http_filters().into_iter().skip(position + 1).collect()
     }
 
-    /// Visits the routes that a detached request may take. A doubt counts, because the client chooses the spelling of its path.
+    /// Visits the routes that a detached request may take. An uncertain match counts, because the client chooses the spelling of its path.
     pub fn walk(&self, table: &Placed, mut visit: impl FnMut(&VisitedRoute<'_, '_>)) {
         let entry = self
             .main
-            .and_then(|(main, place)| main.http_filters().get(place).copied());
+            .and_then(|(main, position)| main.http_filters().get(position).copied());
+
         route_table::walk(&table.node, self.config, |visited| {
             if visited.runs(entry)
                 && !visited.route().reads_verdict()

@@ -1,7 +1,7 @@
 //! Checks what a direct execution skips, and what would let a client steer it or mislead the service.
 
 use idempotency::config::{Config, Mode};
-use idempotency_manifest::{Filter, Host, Manifest, Span};
+use idempotency_manifest::{Filter, Host, Manifest, Placed, Span};
 
 use crate::codes::Code;
 use crate::model::envoy::{
@@ -32,6 +32,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
         filter.path.as_str(),
         filter.plugin.setting_span(index, "execution"),
     );
+
     if filter.is_native {
         report.warn(
             Code::DirectCaller,
@@ -40,6 +41,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
             "let the service read the caller from x-envoy-external-address, or use the Wasm module",
         );
     }
+
     if let Some(prefix) = &manifest.header_prefix {
         report.error(
             Code::DirectPrefix,
@@ -48,10 +50,9 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
             "remove it, or use another execution",
         );
     }
-    let (rules, entry) = (
-        &RuleSet::filtered(config, |rule| rule.is_direct),
-        ConnectionManager::entry(manifest, filter),
-    );
+
+    let rules = &RuleSet::filtered(config, |rule| rule.is_direct);
+    let entry = ConnectionManager::entry(manifest, filter);
     let mut check = Check {
         manifest,
         config,
@@ -60,15 +61,18 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
         overlap: Overlap::Yes,
         report,
     };
+
     let manager = ConnectionManager::containing(manifest, filter);
-    if let Some((manager, place)) = manager {
-        check.later_filters(manager, place);
-        check.earlier_filters(filter, manager, place);
+    if let Some((manager, position)) = manager {
+        check.later_filters(manager, position);
+        check.earlier_filters(filter, manager, position);
     }
+
     if let Some(table) = manager.and_then(|(manager, _)| manager.routes(manifest)) {
         check.table((&table.node).into(), &table.path);
         return;
     }
+
     check.separate_routes();
     let what = if filter.host == Host::None {
         "this is a plugin configuration"
@@ -99,9 +103,9 @@ struct Check<'a> {
 }
 
 impl Check<'_> {
-    fn later_filters(&mut self, manager: ConnectionManager<'_>, place: usize) {
+    fn later_filters(&mut self, manager: ConnectionManager<'_>, position: usize) {
         let entries = manager.http_filters();
-        for later in entries.iter().skip(place + 1) {
+        for later in entries.iter().skip(position + 1) {
             if later.is_router() || later.is_of_retry_guard() {
                 continue;
             }
@@ -114,6 +118,7 @@ impl Check<'_> {
                 "put it before the idempotency filter, or use \"execution\": \"detached\" with it in the execution listener",
             );
         }
+
         if let Some(router) = entries.last()
             && !router.upstream_filters_of_user().is_empty()
         {
@@ -121,11 +126,17 @@ impl Check<'_> {
         }
     }
 
-    fn earlier_filters(&mut self, filter: &Filter, manager: ConnectionManager<'_>, place: usize) {
-        for earlier in Rerouting::new(self.manifest, filter)
-            .iter()
-            .flat_map(Rerouting::unnoticed)
-        {
+    fn earlier_filters(
+        &mut self,
+        filter: &Filter,
+        manager: ConnectionManager<'_>,
+        position: usize,
+    ) {
+        let rerouting = Rerouting::new(self.manifest, filter);
+        let unnoticed = rerouting
+            .map(|rerouting| rerouting.unnoticed())
+            .unwrap_or_default();
+        for earlier in unnoticed {
             let kind = earlier.kind();
             self.report.error(
                 Code::DirectRoute,
@@ -134,7 +145,8 @@ impl Check<'_> {
                 reroute::REMEDY,
             );
         }
-        for earlier in manager.http_filters().iter().take(place) {
+
+        for earlier in manager.http_filters().iter().take(position) {
             if earlier.contains_type(".StatefulSession") {
                 self.report.error(
                     Code::DirectSkips,
@@ -149,23 +161,25 @@ impl Check<'_> {
     /// Checks a route configuration, a virtual host or a route.
     fn table(&mut self, table: RouteTable<'_>, path: &str) {
         route_table::walk(table, self.config, |visited| {
-            let Some(action) = visited
-                .route()
-                .action()
-                .filter(|_| visited.runs(self.entry))
-            else {
+            let Some(action) = visited.route().action() else {
                 return;
             };
+            if !visited.runs(self.entry) {
+                return;
+            }
+
             self.overlap = visited.overlap(self.rules);
             if self.overlap == Overlap::No {
                 return;
             }
+
             self.route(visited.route(), action, &format!("{path}{}", visited.path));
             let [_, host, table] = visited.settings();
             let host_path = visited.path.rsplit_once('.').map_or("", |(host, _)| host);
             self.skipped(host.header_changes(), &format!("{path}{host_path}"));
             self.skipped(table.header_changes(), path);
         });
+
         self.overlap = Overlap::Yes;
         for (host_path, host) in table.hosts_with_paths() {
             if let Some(span) = host.matcher_span() {
@@ -183,6 +197,7 @@ impl Check<'_> {
         self.skipped(route.level().header_changes(), path);
         self.destination(action.destination(), path);
         self.chosen_cluster(action.weighted_choices(), path);
+
         for (index, cluster) in action.weighted_clusters().enumerate() {
             let path = format!("{path}.route.weighted_clusters.clusters[{index}]");
             self.skipped(cluster.level().header_changes(), &path);
@@ -193,12 +208,14 @@ impl Check<'_> {
     fn destination(&mut self, destination: Destination<'_>, path: &str) {
         self.skipped(destination.rewrites(), path);
         self.chosen_cluster(destination.cluster_choices(), path);
+
         let Some(Field {
             value: name, span, ..
         }) = destination.cluster().present()
         else {
             return;
         };
+
         let Some(cluster) = Cluster::named(self.manifest, name) else {
             self.report.warn(
                 Code::DirectUnchecked,
@@ -208,6 +225,11 @@ impl Check<'_> {
             );
             return;
         };
+
+        self.cluster(name, cluster);
+    }
+
+    fn cluster(&mut self, name: &str, cluster: Cluster<'_>) {
         if let Some((choice, span)) = cluster.host_choice() {
             self.overlap.report(
                 self.report,
@@ -217,7 +239,9 @@ impl Check<'_> {
                 "use another kind of cluster, or another execution",
             );
         }
+
         self.skipped(cluster.subsets(), cluster.path());
+
         if let Some(span) = cluster.proxy_protocol() {
             self.overlap.report(
                 self.report,
@@ -227,6 +251,7 @@ impl Check<'_> {
                 "use the execution \"inline\", or let the service read the caller from a header",
             );
         }
+
         if !removes_internal(cluster) {
             self.overlap.report(
                 self.report,
@@ -251,47 +276,49 @@ impl Check<'_> {
     }
 
     fn skipped(&mut self, settings: Vec<(&str, Span)>, path: &str) {
-        settings
-            .into_iter()
-            .for_each(|(name, span)| self.skip(name, (path, span)));
-    }
-
-    fn skip(&mut self, what: &str, at: (&str, Span)) {
-        self.overlap.report(
-            self.report,
-            Code::DirectSkips,
-            at,
-            format!("a direct execution skips {what}"),
-            USE_LISTENER,
-        );
+        for (name, span) in settings {
+            self.overlap.report(
+                self.report,
+                Code::DirectSkips,
+                (path, span),
+                format!("a direct execution skips {name}"),
+                USE_LISTENER,
+            );
+        }
     }
 
     /// Checks the routes that are not tied to a chain: those of a mesh, and patches.
     fn separate_routes(&mut self) {
         let manifest = self.manifest;
         for table in &manifest.routes {
-            let (node, path) = (&table.node, &table.path);
+            let is_in_chain = manifest
+                .chains
+                .iter()
+                .any(|chain| table.path.starts_with(&chain.path));
+
             match table.kind() {
                 VirtualService::KIND => self.virtual_service(Resource::new(table).into()),
                 HttpRoute::KIND => self.http_route(Resource::new(table).into()),
-                _ if manifest
-                    .chains
-                    .iter()
-                    .any(|chain| path.starts_with(&chain.path)) => {}
-                _ => match PatchContent::new(node).value() {
-                    Some(value) => {
-                        self.table(value.into(), path);
-                        let route = Route::from(value);
-                        if !route.has_condition() {
-                            self.skipped(route.level().header_changes(), path);
-                            route
-                                .action()
-                                .into_iter()
-                                .for_each(|action| self.route(route, action, path));
-                        }
-                    }
-                    None => self.table(node.into(), path),
-                },
+                _ if is_in_chain => {}
+                _ => self.table_or_patch(table),
+            }
+        }
+    }
+
+    fn table_or_patch(&mut self, placed: &Placed) {
+        let path = &placed.path;
+        let Some(value) = PatchContent::new(&placed.node).value() else {
+            self.table((&placed.node).into(), path);
+            return;
+        };
+
+        self.table(value.into(), path);
+
+        let route = Route::from(value);
+        if !route.has_condition() {
+            self.skipped(route.level().header_changes(), path);
+            if let Some(action) = route.action() {
+                self.route(route, action, path);
             }
         }
     }

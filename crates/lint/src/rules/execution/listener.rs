@@ -8,7 +8,7 @@ use idempotency::http::retry_guard;
 use idempotency_manifest::{Filter, Host, Manifest, Placed};
 
 use super::detour::Detour;
-use super::{choice, context, likeness};
+use super::{choice, context, routes_and_filters};
 use crate::codes::Code;
 use crate::model::envoy::{Address, Cluster, ConnectionManager, Field, HttpFilter, Listener};
 use crate::paths::route_table;
@@ -18,7 +18,7 @@ use crate::rules::redis::link;
 use crate::spelling::did_you_mean;
 
 const SEE: &str = "compare with envoy/detached.yaml, or print it with `idempotency envoy-snippet`";
-const REPORTED: [&str; 3] = [
+const REPORT_HEADERS: [&str; 3] = [
     "x-idempotency-execution-details",
     "x-idempotency-execution-attempts",
     "x-idempotency-execution-redirected",
@@ -28,27 +28,11 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     if filter.host == Host::None {
         return;
     }
-    let main = ConnectionManager::containing(manifest, filter).map(|(manager, _)| manager);
-    let waits = config
-        .active_rules()
-        .filter(|rule| rule.in_flight == InFlight::Wait)
-        .map(|rule| rule.wait_timeout);
-    if let Some((manager, longest)) = main.zip(waits.max()) {
-        check_idle(
-            manager,
-            ("wait_timeout", longest),
-            "the client gets 504 or 408 while it waits",
-            report,
-        );
+
+    if let Some((main, _)) = ConnectionManager::containing(manifest, filter) {
+        check_client_timeouts(main, config, report);
     }
-    if let Some((manager, (longest, setting))) = main.zip(client_limit(config)) {
-        check_idle(
-            manager,
-            (setting, longest),
-            "the client then gets 504 or 408 while its execution goes on",
-            report,
-        );
-    }
+
     let longest = config
         .rules_through_listener()
         .filter_map(Rule::execute_timeout)
@@ -56,7 +40,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     let (Some(longest), Some(name)) = (longest, &config.execute_cluster) else {
         return;
     };
-    let longest = ("execute_timeout", longest);
+
     let here = (
         filter.path.as_str(),
         filter.plugin.span_at("execute_cluster"),
@@ -69,32 +53,62 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
         return;
     };
     check_cluster(name, cluster, report);
+
     let Some(listener) = listener_behind(manifest, name, cluster, report) else {
         return;
     };
+
     let at = (listener.path(), listener.span());
     let Some(manager) = ConnectionManager::from_listener(manifest, listener) else {
         let message = format!("{} has no HTTP connection manager", listener.name());
         report.error(Code::ExecuteListener, at, message, SEE);
         return;
     };
-    check_chain(manifest, manager, report);
+    check_loop(manifest, manager, report);
+    check_report_headers(manager, report);
+
     let detour = Detour::new(manifest, filter, config, manager);
     for table in &detour.tables {
         choice::check(&detour, table, report);
         check_route_timeouts(table, &detour, report);
         routes::check_execution_table(
             manifest,
-            (filter, config),
+            filter,
+            config,
             &detour.rules,
             manager,
             table,
             report,
         );
     }
-    check_idle(manager, longest, "Envoy then cancels the execution", report);
-    likeness::check(&detour, report);
+
+    check_idle(
+        manager,
+        "execute_timeout",
+        longest,
+        "Envoy then cancels the execution",
+        report,
+    );
+    routes_and_filters::check(&detour, report);
     context::check(&detour, report);
+}
+
+/// The listener for clients must not give up on a stream while its client waits.
+fn check_client_timeouts(main: ConnectionManager<'_>, config: &Config, report: &mut Report) {
+    let longest_wait = config
+        .active_rules()
+        .filter(|rule| rule.in_flight == InFlight::Wait)
+        .map(|rule| rule.wait_timeout)
+        .max();
+    if let Some(longest) = longest_wait {
+        let effect = "the client gets 504 or 408 while it waits";
+        check_idle(main, "wait_timeout", longest, effect, report);
+    }
+
+    if let Some((longest, setting)) = client_limit(config) {
+        let effect = "the client then gets 504 or 408 while its execution goes on";
+        check_idle(main, setting, longest, effect, report);
+    }
 }
 
 /// Finds the cluster's target: an internal listener, or a socket listener for the native module.
@@ -104,39 +118,36 @@ fn listener_behind<'a>(
     cluster: Cluster<'_>,
     report: &mut Report,
 ) -> Option<Listener<'a>> {
-    let (at, found, what) = if let Some((target, span)) = cluster.internal_target() {
+    if let Some((target, span)) = cluster.internal_target() {
         let at = (cluster.path(), span);
         link::check_extension(manifest, at, report);
-        let meant = did_you_mean(target, Listener::all(manifest).map(Listener::name));
-        (
-            at,
-            Listener::named(manifest, target),
-            format!("the internal listener {target}, which does not exist{meant}"),
-        )
-    } else {
-        let found = cluster
-            .endpoints()
-            .find_map(Address::to_text)
-            .and_then(|address| {
-                Listener::all(manifest)
-                    .find(|it| it.address().and_then(Address::to_text).as_ref() == Some(&address))
-            });
-        (
-            (cluster.path(), cluster.span()),
-            found,
-            "no listener of this file".to_owned(),
-        )
-    };
-    if found.is_none() {
-        report.missing(
-            manifest,
-            Code::ExecuteListener,
-            at,
-            format!("{name} leads to {what}"),
-            SEE,
-        );
+
+        let listener = Listener::named(manifest, target);
+        if listener.is_none() {
+            let meant = did_you_mean(target, Listener::all(manifest).map(Listener::name));
+            let message = format!(
+                "{name} leads to the internal listener {target}, which does not exist{meant}"
+            );
+            report.missing(manifest, Code::ExecuteListener, at, message, SEE);
+        }
+        return listener;
     }
-    found
+
+    let listener = socket_listener(manifest, cluster);
+    if listener.is_none() {
+        let at = (cluster.path(), cluster.span());
+        let message = format!("{name} leads to no listener of this file");
+        report.missing(manifest, Code::ExecuteListener, at, message, SEE);
+    }
+    listener
+}
+
+/// The listener at the address of the cluster's first endpoint that has one.
+fn socket_listener<'a>(manifest: &'a Manifest, cluster: Cluster<'_>) -> Option<Listener<'a>> {
+    let address = cluster.endpoints().find_map(Address::to_text)?;
+
+    Listener::all(manifest)
+        .find(|listener| listener.address().and_then(Address::to_text).as_ref() == Some(&address))
 }
 
 /// The route must time out first, or the outcome of the execution is unknown.
@@ -147,10 +158,12 @@ fn check_route_timeouts(table: &Placed, detour: &Detour<'_>, report: &mut Report
         .rules_through_listener()
         .map(seconds)
         .fold(f64::INFINITY, f64::min);
+
     route_table::walk(&table.node, config, |visited| {
         let Some(action) = visited.route().action() else {
             return;
         };
+
         let Field {
             value: timeout,
             span,
@@ -163,6 +176,7 @@ fn check_route_timeouts(table: &Placed, detour: &Detour<'_>, report: &mut Report
         {
             return;
         }
+
         let (overlap, rule) = visited.find(rules, |rule| outlasts(seconds(rule)));
         let limit = rule.map_or_else(
             || format!("{shortest} s"),
@@ -191,6 +205,7 @@ fn check_cluster(name: &str, cluster: Cluster<'_>, report: &mut Report) {
             "remove it: retries belong in the routes of the execution listener",
         );
     }
+
     if !cluster.shares_no_connection() {
         let harm = if cluster.speaks_only_http1() {
             "a request that meets a closing connection has an unknown outcome"
@@ -204,6 +219,7 @@ fn check_cluster(name: &str, cluster: Cluster<'_>, report: &mut Report) {
             "generate the execution listener and its cluster again, or take both from envoy/detached.yaml",
         );
     }
+
     let has_breakers = cluster.has_circuit_breakers();
     if !has_breakers.value {
         report.warn(
@@ -215,16 +231,17 @@ fn check_cluster(name: &str, cluster: Cluster<'_>, report: &mut Report) {
     }
 }
 
-fn check_chain(manifest: &Manifest, manager: ConnectionManager<'_>, report: &mut Report) {
+fn check_loop(manifest: &Manifest, manager: ConnectionManager<'_>, report: &mut Report) {
     let filters = manager.http_filters();
     let index = manifest
         .chains
         .iter()
-        .position(|other| other.path == manager.path());
-    let own = manifest.filters.iter().filter_map(|filter| filter.chain);
-    let looping = own
+        .position(|chain| chain.path == manager.path());
+    let positions = manifest.filters.iter().filter_map(|filter| filter.chain);
+    let looping = positions
         .filter(|(chain, _)| Some(*chain) == index)
-        .find_map(|(_, place)| filters.get(place));
+        .find_map(|(_, position)| filters.get(position));
+
     if let Some(looping) = looping {
         report.error(
             Code::ExecuteLoop,
@@ -233,7 +250,11 @@ fn check_chain(manifest: &Manifest, manager: ConnectionManager<'_>, report: &mut
             "remove it there",
         );
     }
-    let first = filters.first().copied();
+}
+
+/// The first filter of the execution listener must tell how each execution ended.
+fn check_report_headers(manager: ConnectionManager<'_>, report: &mut Report) {
+    let first = manager.http_filters().first().copied();
     let mutation = first.filter(|entry| entry.is_header_mutation());
     let mut added: Vec<_> = mutation
         .into_iter()
@@ -241,34 +262,40 @@ fn check_chain(manifest: &Manifest, manager: ConnectionManager<'_>, report: &mut
         .collect();
     // The retry guard only corrects some values.
     added.retain(|header| !header.value().contains(retry_guard::NAMESPACE));
-    for name in REPORTED {
-        let header = added
-            .iter()
-            .find(|header| header.name().is_some_and(|(own, _)| own == name));
-        if !header.is_some_and(|header| header.overwrites()) {
-            let mut names = added.iter().filter_map(|header| header.name());
-            let similar = names.find(|(own, _)| !did_you_mean(own, [name]).is_empty());
-            let span = similar
-                .map(|(_, span)| span)
-                .or(first.map(HttpFilter::span))
-                .unwrap_or(manager.span());
-            report.error(
-                Code::ExecuteReport,
-                (manager.path(), span),
-                format!(
-                    "the first filter of the execution listener does not set {name}: the filter can't tell how an execution ended, and every \
-                     answer counts as unknown"
-                ),
-                format!("begin the chain with execution_report; {SEE}"),
-            );
+
+    for name in REPORT_HEADERS {
+        let header = added.iter().find(|header| {
+            header
+                .name()
+                .is_some_and(|(added_name, _)| added_name == name)
+        });
+        if header.is_some_and(|header| header.overwrites()) {
+            continue;
         }
+
+        let mut names = added.iter().filter_map(|header| header.name());
+        let similar = names.find(|(added_name, _)| !did_you_mean(added_name, [name]).is_empty());
+        let span = similar
+            .map(|(_, span)| span)
+            .or(first.map(HttpFilter::span))
+            .unwrap_or(manager.span());
+        report.error(
+            Code::ExecuteReport,
+            (manager.path(), span),
+            format!(
+                "the first filter of the execution listener does not set {name}: the filter can't tell how an execution ended, and every \
+                 answer counts as unknown"
+            ),
+            format!("begin the chain with execution_report; {SEE}"),
+        );
     }
 }
 
 fn check_idle(
     manager: ConnectionManager<'_>,
-    (name, longest): (&str, Duration),
-    what: &str,
+    name: &str,
+    longest: Duration,
+    effect: &str,
     report: &mut Report,
 ) {
     let Field {
@@ -279,7 +306,7 @@ fn check_idle(
             Code::StreamIdleTimeout,
             (manager.path(), span),
             format!(
-                "stream_idle_timeout of {idle} s is not above the {name} of {} s: {what}",
+                "stream_idle_timeout of {idle} s is not above the {name} of {} s: {effect}",
                 longest.as_secs_f64()
             ),
             format!("raise stream_idle_timeout above every {name}"),

@@ -1,8 +1,8 @@
-//! Checks the way of detached executions.
+//! Checks the path of detached executions.
 
 mod choice;
 mod context;
 mod detour;
 pub mod direct;
-mod likeness;
 pub mod listener;
+mod routes_and_filters;

@@ -9,19 +9,22 @@ use crate::paths::overlap::{Overlap, RuleSet};
 use crate::paths::route_table;
 use crate::rules::envoy::matcher;
 
-/// `own` is the filter's place in the chain.
+/// `position` is the filter's index in the chain.
 pub fn fault(
     manifest: &Manifest,
-    (manager, own): (ConnectionManager<'_>, usize),
+    manager: ConnectionManager<'_>,
+    position: usize,
     config: &Config,
     rules: Rules<'_>,
 ) -> Option<Fault> {
-    if takes_only_grpc_web(manager, own) {
+    if takes_only_grpc_web(manager, position) {
         return None;
     }
+
     let entries = manager.http_filters();
-    let (before, rest) = entries.split_at_checked(own)?;
+    let (before, rest) = entries.split_at_checked(position)?;
     let (filter, behind) = rest.split_first()?;
+
     let Some((distance, entry)) = behind
         .iter()
         .enumerate()
@@ -33,20 +36,22 @@ pub fn fault(
         };
         return Some(fault.unless(hiding_place(manifest, manager, behind)));
     };
+
     if distance > 0 {
         return Some(Fault::apart((manager.path(), entry.span())));
     }
-    disabled(manifest, manager, (*filter, *entry), config, rules)
+
+    disabled(manifest, manager, *filter, *entry, config, rules)
         .or_else(|| skipped(manager, *entry, config, rules))
 }
 
 /// gRPC needs HTTP/2 or a bridge, and Envoy's own answer to a call of gRPC-Web keeps its body.
-fn takes_only_grpc_web(manager: ConnectionManager<'_>, own: usize) -> bool {
+fn takes_only_grpc_web(manager: ConnectionManager<'_>, position: usize) -> bool {
     let entries = manager.http_filters();
     manager.accepts_only_http1()
         && entries
             .iter()
-            .take(own)
+            .take(position)
             .any(|entry| entry.kind() == "GrpcWeb")
         && !entries
             .iter()
@@ -60,6 +65,7 @@ fn hiding_place(
     behind: &[HttpFilter<'_>],
 ) -> Option<&'static str> {
     let has_lua = behind.iter().any(|entry| entry.contains_type(".Lua"));
+
     if manager.is_bare_list() {
         Some("this list of filters may be only a part of the chain")
     } else if behind.iter().any(|entry| entry.is_discovered()) {
@@ -80,23 +86,30 @@ fn hiding_place(
 fn disabled(
     manifest: &Manifest,
     manager: ConnectionManager<'_>,
-    (filter, entry): (HttpFilter<'_>, HttpFilter<'_>),
+    filter: HttpFilter<'_>,
+    entry: HttpFilter<'_>,
     config: &Config,
     rules: Rules<'_>,
 ) -> Option<Fault> {
     const CAUSE: &str = "the Lua filter for gRPC replays is disabled for covered calls";
+
     let Some(table) = manager.routes(manifest) else {
         let is_disabled = entry.is_disabled_by_default();
+        if !is_disabled.value {
+            return None;
+        }
+
         let fault = Fault::new((manager.path(), is_disabled.span), CAUSE);
-        return is_disabled
-            .value
-            .then(|| fault.unless(Some("routes that are not in the file may enable it")));
+        return Some(fault.unless(Some("routes that are not in the file may enable it")));
     };
-    let (rules, mut faults) = (RuleSet::filtered(config, rules), Vec::new());
+
+    let rules = RuleSet::filtered(config, rules);
+    let mut faults = Vec::new();
     route_table::walk_calls(&table.node, config, |visited| {
         if !visited.runs(Some(filter)) || entry.is_enabled(&visited.levels) {
             return;
         }
+
         let span = entry
             .route_setting(&visited.levels)
             .map_or(visited.route().span(), |setting| setting.span());
@@ -107,6 +120,7 @@ fn disabled(
             Overlap::Yes => faults.push(fault),
         }
     });
+
     faults.into_iter().min_by_key(|fault| fault.doubt.is_some())
 }
 
@@ -120,17 +134,20 @@ fn skipped(
     if lua::skips_only_unmarked(conditions) {
         return None;
     }
+
     let mut results = config
         .active_rules()
         .filter(|rule| rules(rule))
         .map(|rule| matcher::may_skip_post(conditions, rule));
     let is_read = results.find(|result| !matches!(result, Ok(false)))?.is_ok();
+
     let asks_more = conditions
         .inputs()
         .iter()
         .any(|input| !matches!(input.header(), Some(":method" | ":path")));
     let doubt = (!is_read || asks_more)
         .then_some("the matcher is too complex, or asks for more than method and path");
+
     let cause = "a matcher skips the Lua filter for gRPC replays for covered calls";
     Some(Fault::new((manager.path(), conditions.span()), cause).unless(doubt))
 }

@@ -16,59 +16,69 @@ const BRIDGES: [&str; 2] = ["grpc_http1_reverse_bridge", "grpc_json_reverse_tran
 
 pub fn check_routes(
     manifest: &Manifest,
-    (manager, own): (ConnectionManager<'_>, usize),
+    manager: ConnectionManager<'_>,
+    position: usize,
     config: &Config,
     report: &mut Report,
 ) {
-    let mut behind = manager.http_filters().into_iter().skip(own + 1);
+    let mut behind = manager.http_filters().into_iter().skip(position + 1);
     if behind.any(|entry| BRIDGES.iter().any(|bridge| entry.mentions(bridge))) {
         return;
     }
     let Some(table) = manager.routes(manifest) else {
         return;
     };
+
     let rules = RuleSet::filtered(config, |rule| rule.grpc_calls.is_some());
-    let (mut has_http2, mut doubtful) = (false, Vec::new());
+    let mut has_http2 = false;
+    let mut uncertain = Vec::new();
     route_table::walk_calls(&table.node, config, |visited| {
         let overlap = visited.overlap(&rules);
-        let Some(action) = visited.route().action().filter(|_| overlap != Overlap::No) else {
+        if overlap == Overlap::No {
+            return;
+        }
+        let Some(action) = visited.route().action() else {
             return;
         };
+
         for name in action.clusters() {
-            if let Some(cluster) =
-                Cluster::named(manifest, name).filter(|cluster| cluster.follows_client_protocol())
-            {
+            let Some(cluster) = Cluster::named(manifest, name) else {
+                has_http2 = true;
+                continue;
+            };
+
+            if cluster.follows_client_protocol() {
                 // A direct execution has no client's connection, and counts as HTTP/1.1.
-                warn_or_fail(
-                    cluster,
-                    &visited.find(&rules, |rule| rule.is_direct).0,
-                    report,
-                );
+                let (direct_overlap, _) = visited.find(&rules, |rule| rule.is_direct);
+                report_http1(cluster, &direct_overlap, report);
             }
-            match Cluster::named(manifest, name).filter(|cluster| cluster.speaks_only_http1()) {
-                None => has_http2 = true,
-                Some(cluster) if visited.route().condition().takes_only_grpc() => {
-                    warn_or_fail(cluster, &overlap, report)
-                }
-                Some(cluster) => doubtful.push(cluster),
+
+            if !cluster.speaks_only_http1() {
+                has_http2 = true;
+            } else if visited.route().condition().takes_only_grpc() {
+                report_http1(cluster, &overlap, report);
+            } else {
+                uncertain.push(cluster);
             }
         }
     });
+    if has_http2 {
+        return;
+    }
+
     // A rule may cover the routes of plain HTTP as well.
     let overlap = Overlap::Maybe(
         "its route may be meant for other requests, but no route of the rule has HTTP/2".to_owned(),
     );
-    for cluster in doubtful.into_iter().filter(|_| !has_http2) {
-        warn_or_fail(cluster, &overlap, report);
+    for cluster in uncertain {
+        report_http1(cluster, &overlap, report);
     }
 }
 
 pub fn check_execution(manifest: &Manifest, config: &Config, report: &mut Report) {
-    let cluster = config
-        .execute_cluster
-        .as_deref()
-        .and_then(|name| Cluster::named(manifest, name));
-    if let Some(cluster) = cluster.filter(|cluster| !cluster.keeps_trailers())
+    if let Some(name) = &config.execute_cluster
+        && let Some(cluster) = Cluster::named(manifest, name)
+        && !cluster.keeps_trailers()
         && config
             .rules_through_listener()
             .any(|rule| rule.grpc_calls.is_some())
@@ -85,7 +95,7 @@ pub fn check_execution(manifest: &Manifest, config: &Config, report: &mut Report
     }
 }
 
-fn warn_or_fail(cluster: Cluster<'_>, overlap: &Overlap, report: &mut Report) {
+fn report_http1(cluster: Cluster<'_>, overlap: &Overlap, report: &mut Report) {
     let message = format!(
         "{} speaks HTTP/1.1, so the gRPC calls that go there fail",
         cluster.name()

@@ -16,7 +16,7 @@ pub struct Fault {
     pub path: String,
     pub span: Span,
     pub cause: String,
-    /// Why the files don't prove it.
+    /// Why the files don't prove the fault.
     pub doubt: Option<String>,
     /// A harm beyond the lost replay, which makes it an error for any rule.
     danger: Option<&'static str>,
@@ -68,15 +68,16 @@ impl Fault {
 /// Whether a matcher is the generated one, which skips Lua for the responses that don't ask for a body.
 pub fn skips_only_unmarked(matcher: Matcher<'_>) -> bool {
     let entries: Vec<_> = matcher.list().collect();
-    let [(only, _)] = entries.as_slice() else {
+    let [(predicate, _)] = entries.as_slice() else {
         return false;
     };
-    let Some(PredicateKind::Not(test)) = only.and_then(Predicate::kind) else {
+    let Some(PredicateKind::Not(test)) = predicate.and_then(Predicate::kind) else {
         return false;
     };
     let Some(PredicateKind::Single(input, Some(value))) = test.kind() else {
         return false;
     };
+
     input.and_then(MatchInput::response_header) == Some(NEEDS_BODY)
         && value.exact() == Some("1")
         && matcher.on_no_match().is_none()
@@ -84,49 +85,47 @@ pub fn skips_only_unmarked(matcher: Matcher<'_>) -> bool {
 
 /// Reports the fault that `find` has for the detached rules, or else that for the inline ones.
 pub fn check(
-    (filter, config): (&Filter, &Config),
+    filter: &Filter,
+    config: &Config,
     report: &mut Report,
     find: impl Fn(Rules<'_>) -> Option<Fault>,
 ) {
     const CODE: Code = Code::GrpcLua;
     const ADVICE: &str = "put the Lua filter of envoy/grpc.yaml right behind the filter; the guides for Istio and Envoy Gateway \
                           say how in a mesh";
-    for (is_detached, effect) in [
-        (
-            true,
-            "a detached call runs, and neither it nor a retry gets the response",
-        ),
-        (
-            false,
-            "a call runs once, and its retry gets ALREADY_EXISTS in place of the response",
-        ),
-    ] {
-        let needs_it = |rule: &Rule| {
+
+    if filter.is_native {
+        return;
+    }
+
+    for is_detached in [true, false] {
+        let needs_lua = |rule: &Rule| {
             rule.grpc_calls.is_some()
                 && rule.mode == Mode::Enforce
                 && rule.execute_timeout().is_some() == is_detached
         };
-        if filter.is_native || !config.active_rules().any(needs_it) {
+        if !config.active_rules().any(needs_lua) {
             continue;
         }
-        let Some(Fault {
-            path,
-            span,
-            cause,
-            doubt,
-            danger,
-        }) = find(&needs_it)
-        else {
+        let Some(fault) = find(&needs_lua) else {
             continue;
         };
-        let (at, message) = (
-            (path.as_str(), span),
-            format!("{cause}: {}", danger.unwrap_or(effect)),
-        );
-        return match doubt {
-            Some(doubt) => report.warn(CODE, at, format!("{message}; can't tell: {doubt}"), ADVICE),
-            None if is_detached || danger.is_some() => report.error(CODE, at, message, ADVICE),
-            None => report.warn(CODE, at, message, ADVICE),
+
+        let effect = if is_detached {
+            "a detached call runs, and neither it nor a retry gets the response"
+        } else {
+            "a call runs once, and its retry gets ALREADY_EXISTS in place of the response"
         };
+        let at = (fault.path.as_str(), fault.span);
+        let message = format!("{}: {}", fault.cause, fault.danger.unwrap_or(effect));
+
+        match fault.doubt {
+            Some(doubt) => report.warn(CODE, at, format!("{message}; can't tell: {doubt}"), ADVICE),
+            None if is_detached || fault.danger.is_some() => {
+                report.error(CODE, at, message, ADVICE)
+            }
+            None => report.warn(CODE, at, message, ADVICE),
+        }
+        return;
     }
 }

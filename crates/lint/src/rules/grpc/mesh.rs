@@ -15,66 +15,82 @@ use crate::report::Report;
 const ELSEWHERE: &str = "it may be in a file that was not given";
 const UNKNOWN_PLACE: &str = "the Lua filter for gRPC replays may not be right behind the filter";
 
-/// Also for a filter whose chain is in none of the files.
+/// Finds why calls miss the Lua filter under Istio, or behind a filter whose chain is in none of the files.
+/// One Lua filter in the right position is enough.
 pub fn fault_in_istio(manifest: &Manifest, filter: &Filter) -> Option<Fault> {
     let mut faults = Vec::new();
-    if let Some(own) = Resource::from_instance(manifest, filter).map(Extension::from) {
-        let selection = own.selection();
-        let extensions = resources::<TrafficExtension>(manifest)
-            .filter(|it| !it.selection().is_apart(&selection));
-        for extension in extensions.filter(|it| contains_grpc_lua(&it.placed().node)) {
-            faults.push(extension_fault(extension, own, filter)?);
+    if let Some(loader) = Resource::from_instance(manifest, filter).map(Extension::from) {
+        let selection = loader.selection();
+
+        for extension in resources::<TrafficExtension>(manifest) {
+            if !extension.selection().is_apart(&selection)
+                && contains_grpc_lua(&extension.placed().node)
+            {
+                faults.push(extension_fault(extension, loader, filter)?);
+            }
         }
-        for resource in
-            resources::<EnvoyFilter>(manifest).filter(|it| !it.selection().is_apart(&selection))
-        {
-            for patch in resource.patches().filter(|it| contains_grpc_lua(it.node())) {
-                faults.push(patch_fault(patch, own, filter)?);
+
+        for resource in resources::<EnvoyFilter>(manifest) {
+            if resource.selection().is_apart(&selection) {
+                continue;
+            }
+            for patch in resource.patches() {
+                if contains_grpc_lua(patch.node()) {
+                    faults.push(patch_fault(patch, loader, filter)?);
+                }
             }
         }
     }
+
     let missing = || Fault::missing((&filter.path, filter.settings.span())).unless(Some(ELSEWHERE));
-    Some(
-        faults
-            .into_iter()
-            .max_by_key(|fault| fault.doubt.is_some())
-            .unwrap_or_else(missing),
-    )
+    let least_certain = faults.into_iter().max_by_key(|fault| fault.doubt.is_some());
+    Some(least_certain.unwrap_or_else(missing))
 }
 
-/// For the `filterOrder` of one Gateway.
+/// Checks the Lua filter under the `filterOrder` of one Gateway.
 pub fn check_envoy_gateway(
     manifest: &Manifest,
     policy: EnvoyExtensionPolicy<'_>,
     settings: &ProxySettings<'_>,
-    (filter, config): (&Filter, &Config),
+    filter: &Filter,
+    config: &Config,
     report: &mut Report,
 ) {
-    lua::check((filter, config), report, |_| {
-        let Some(entry) = policy
-            .entries(ExtensionList::Lua)
-            .find(|entry| contains_grpc_lua(entry.node()))
-        else {
-            let doubt = match manifest
-                .resources
-                .iter()
-                .any(|resource| contains_grpc_lua(&resource.node))
-            {
-                true => "another resource has its code",
-                false => ELSEWHERE,
-            };
-            return Some(
-                Fault::missing((&filter.path, filter.settings.span())).unless(Some(doubt)),
-            );
-        };
-        let is_behind = settings.filter_order().puts_lua_behind();
-        (!is_behind).then(|| Fault::in_front((policy.path(), entry.span())).unless(settings.doubt))
+    lua::check(filter, config, report, |_| {
+        fault_in_envoy_gateway(manifest, policy, settings, filter)
     });
+}
+
+fn fault_in_envoy_gateway(
+    manifest: &Manifest,
+    policy: EnvoyExtensionPolicy<'_>,
+    settings: &ProxySettings<'_>,
+    filter: &Filter,
+) -> Option<Fault> {
+    let mut entries = policy.entries(ExtensionList::Lua);
+    let Some(entry) = entries.find(|entry| contains_grpc_lua(entry.node())) else {
+        let is_in_other_resource = manifest
+            .resources
+            .iter()
+            .any(|resource| contains_grpc_lua(&resource.node));
+        let doubt = if is_in_other_resource {
+            "another resource has its code"
+        } else {
+            ELSEWHERE
+        };
+        return Some(Fault::missing((&filter.path, filter.settings.span())).unless(Some(doubt)));
+    };
+
+    if settings.filter_order().puts_lua_behind() {
+        return None;
+    }
+
+    Some(Fault::in_front((policy.path(), entry.span())).unless(settings.doubt))
 }
 
 fn extension_fault(
     extension: TrafficExtension<'_>,
-    own: Extension<'_>,
+    loader: Extension<'_>,
     filter: &Filter,
 ) -> Option<Fault> {
     let at = extension.priority_location();
@@ -82,25 +98,27 @@ fn extension_fault(
     if filter.host != Host::Istio {
         return unknown("the two are not loaded in the same way");
     }
-    match extension.position().cmp(&own.position()) {
+
+    match extension.position().cmp(&loader.position()) {
         Ordering::Less => Some(Fault::in_front(at)),
         Ordering::Equal => unknown("the two have the same phase and priority"),
         Ordering::Greater => {
-            let setting = extension.selection().lacks(&own.selection())?;
+            let setting = extension.selection().lacks(&loader.selection())?;
             unknown(&format!("the two differ in {setting}"))
         }
     }
 }
 
-fn patch_fault(patch: ConfigPatch<'_>, own: Extension<'_>, filter: &Filter) -> Option<Fault> {
+fn patch_fault(patch: ConfigPatch<'_>, loader: Extension<'_>, filter: &Filter) -> Option<Fault> {
     let at = patch.operation_location();
     let names_filter = patch.anchor().is_some_and(|anchor| {
         if filter.host == Host::Istio {
-            own.has_filter_name(anchor)
+            loader.has_filter_name(anchor)
         } else {
             anchor == filter.name
         }
     });
+
     match patch.operation() {
         Some(Operation::InsertAfter) if names_filter => None,
         Some(Operation::InsertBefore) if names_filter => Some(Fault::in_front(at)),

@@ -17,33 +17,41 @@ pub use self::mesh::check_envoy_gateway;
 
 pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
     let places: Vec<_> = (manifest.places(filter).into_iter())
-        .filter_map(|(index, place)| Some((ConnectionManager::from_index(manifest, index)?, place)))
+        .filter_map(|(index, position)| {
+            Some((ConnectionManager::from_index(manifest, index)?, position))
+        })
         .collect();
-    for (manager, place) in &places {
-        refused::check(*manager, *place, config, report);
+    for (manager, position) in &places {
+        refused::check(*manager, *position, config, report);
     }
+
     if filter.host == Host::None || !config.protects_grpc() {
         return;
     }
-    for (manager, place) in places {
-        check_translators(manager, place, report);
-        http2::check_routes(manifest, (manager, place), config, report);
-        lua::check((filter, config), report, |rules| {
-            chain::fault(manifest, (manager, place), config, rules)
+
+    for (manager, position) in places {
+        check_translators(manager, position, report);
+        http2::check_routes(manifest, manager, position, config, report);
+        lua::check(filter, config, report, |rules| {
+            chain::fault(manifest, manager, position, config, rules)
         });
     }
+
     if filter.chain.is_none() && filter.host != Host::EnvoyGateway {
-        lua::check((filter, config), report, |_| {
+        lua::check(filter, config, report, |_| {
             mesh::fault_in_istio(manifest, filter)
         });
     }
+
     http2::check_execution(manifest, config, report);
 }
 
-fn check_translators(manager: ConnectionManager<'_>, own: usize, report: &mut Report) {
-    for (place, entry) in manager.http_filters().into_iter().enumerate() {
-        let (kind, at) = (entry.kind(), (manager.path(), entry.span()));
-        if kind == "GrpcJsonTranscoder" && place < own {
+fn check_translators(manager: ConnectionManager<'_>, filter_position: usize, report: &mut Report) {
+    for (position, entry) in manager.http_filters().into_iter().enumerate() {
+        let kind = entry.kind();
+        let at = (manager.path(), entry.span());
+
+        if kind == "GrpcJsonTranscoder" && position < filter_position {
             report.warn(
                 Code::GrpcTranscoder,
                 at,
@@ -51,7 +59,7 @@ fn check_translators(manager: ConnectionManager<'_>, own: usize, report: &mut Re
                  API's own paths protects nothing",
                 "put the transcoder behind the idempotency filter",
             );
-        } else if kind == "GrpcWeb" && place > own {
+        } else if kind == "GrpcWeb" && position > filter_position {
             report.warn(
                 Code::GrpcWeb,
                 at,

@@ -41,30 +41,36 @@ fn rule_refusing_any_call(config: &Config) -> Option<&Rule> {
             .get(1)
             .is_some_and(u8::is_ascii_uppercase)
     };
+
     refusing_rule(&rules(config), &route(ANY_METHOD)).or_else(|| {
         let named = RuleSet::filtered(config, |rule| refuses(rule) && has_capital(rule));
         refusing_rule(&named, &route("/[A-Za-z0-9_]+/[A-Za-z0-9_]+"))
     })
 }
 
-/// One of those [`rules`] that gets calls of a route.
+/// The rule among [`rules`] that gets calls of a route.
 pub fn refusing_rule<'c>(refusing: &RuleSet<'c>, route: &RouteMatch<'_>) -> Option<&'c Rule> {
     let calls = RouteMatch {
         methods: vec!["POST"],
         ..route.clone()
     };
     let (overlap, rule) = refusing.overlap_with(&calls, |_| true);
-    rule.filter(|_| overlap == Overlap::Yes)
+    if overlap == Overlap::Yes { rule } else { None }
 }
 
-/// `own` is the filter's place in the chain.
-pub fn check(manager: ConnectionManager<'_>, own: usize, config: &Config, report: &mut Report) {
-    for (place, entry) in manager.http_filters().into_iter().enumerate() {
+/// `filter_position` is the filter's index in the chain.
+pub fn check(
+    manager: ConnectionManager<'_>,
+    filter_position: usize,
+    config: &Config,
+    report: &mut Report,
+) {
+    for (position, entry) in manager.http_filters().into_iter().enumerate() {
         // The filter knows gRPC-Web by its content-type, also before it is translated.
         if let Some((name, code)) = TRANSLATORS
             .into_iter()
             .find(|(name, _)| entry.is_extension(name))
-            && (place < own || name == "grpc_web")
+            && (position < filter_position || name == "grpc_web")
             && let Some(rule) = rule_refusing_any_call(config)
         {
             let message = format!(

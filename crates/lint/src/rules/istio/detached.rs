@@ -32,63 +32,79 @@ pub fn check<'m>(
     if config.rules_through_listener().next().is_none() || proxies.resource.is::<EnvoyFilter>() {
         return;
     }
-    let is_foreign = |other: &Extension<'m>| {
-        !other.is_same(*proxies.resource)
-            && !other.is_of_the_chart()
-            && !other.selection().is_apart(&proxies.selection)
-    };
-    let plugins = index
-        .all::<WasmPlugin>()
-        .map(|it| *it)
-        .chain(index.all::<TrafficExtension>().map(|it| *it));
-    for plugin in plugins
-        .filter(is_foreign)
-        .filter(|it| it.position() >= proxies.resource.position())
-    {
-        skipped(
-            plugin,
-            plugin.priority_location(),
-            "give it a higher priority than the body reader",
-            report,
-        );
-    }
+
+    check_plugins(index, proxies, report);
+
     let is_sidecar = proxies.is_only_in_server_sidecars() || proxies.kind == Proxy::Sidecar;
+    for filter in index.all::<EnvoyFilter>() {
+        if is_foreign(*filter, proxies) {
+            check_patches(*filter, is_sidecar, report);
+        }
+    }
+
+    if is_sidecar {
+        check_ports(index, proxies, report);
+        for sidecar in index.with_kind("Sidecar").map(Extension::from) {
+            if is_foreign(sidecar, proxies) {
+                check_inbound_protocol(*sidecar, report);
+            }
+        }
+    }
+}
+
+/// Whether a resource may apply to the filter's proxies, and belongs neither to the filter nor to its chart.
+fn is_foreign<'m>(extension: Extension<'m>, proxies: &Proxies<'_, 'm>) -> bool {
+    !extension.is_same(*proxies.resource)
+        && !extension.is_of_the_chart()
+        && !extension.selection().is_apart(&proxies.selection)
+}
+
+fn check_plugins<'m>(index: &Index<'m>, proxies: &Proxies<'_, 'm>, report: &mut Report) {
+    let wasm_plugins = index.all::<WasmPlugin>().map(|plugin| *plugin);
+    let extensions = index.all::<TrafficExtension>().map(|extension| *extension);
+
+    for plugin in wasm_plugins.chain(extensions) {
+        if is_foreign(plugin, proxies) && plugin.position() >= proxies.resource.position() {
+            report_skipped(
+                plugin,
+                plugin.priority_location(),
+                "give it a higher priority than the body reader",
+                report,
+            );
+        }
+    }
+}
+
+fn check_patches(filter: Extension<'_>, is_sidecar: bool, report: &mut Report) {
     let context = if is_sidecar {
         Context::SidecarInbound
     } else {
         Context::Gateway
     };
-    for filter in index.all::<EnvoyFilter>().map(|it| *it).filter(is_foreign) {
-        for patch in filter
-            .patches()
-            .filter(|patch| patch.context().is_none_or(|own| own == context))
-        {
-            if patch.applies_to_http_filter() && is_behind_plugins(patch) {
-                skipped(
-                    filter,
-                    patch.operation_location(),
-                    "insert it with INSERT_FIRST",
-                    report,
-                );
-            } else if is_sidecar && patch.changes_what_a_route_sends() {
-                report.error(
-                    Code::ExecuteRoutes,
-                    patch.operation_location(),
-                    format!(
-                        "{} changes an inbound route, and the execution listener has Istio's own",
-                        filter.title()
-                    ),
-                    format!("make that change in a filter in front, {INLINE}"),
-                );
-            }
+
+    for patch in filter.patches() {
+        if patch.context().is_some_and(|patched| patched != context) {
+            continue;
         }
-    }
-    if is_sidecar {
-        check_ports(index, proxies, report);
-        let sidecars = index.with_kind("Sidecar").map(Extension::from);
-        sidecars
-            .filter(is_foreign)
-            .for_each(|sidecar| check_inbound_protocol(*sidecar, report));
+
+        if patch.applies_to_http_filter() && is_behind_plugins(patch) {
+            report_skipped(
+                filter,
+                patch.operation_location(),
+                "insert it with INSERT_FIRST",
+                report,
+            );
+        } else if is_sidecar && patch.changes_what_a_route_sends() {
+            report.error(
+                Code::ExecuteRoutes,
+                patch.operation_location(),
+                format!(
+                    "{} changes an inbound route, and the execution listener has Istio's own",
+                    filter.title()
+                ),
+                format!("make that change in a filter in front, {INLINE}"),
+            );
+        }
     }
 }
 
@@ -103,7 +119,7 @@ fn is_behind_plugins(patch: ConfigPatch<'_>) -> bool {
     }
 }
 
-fn skipped(extension: Extension<'_>, at: Location<'_>, remedy: &str, report: &mut Report) {
+fn report_skipped(extension: Extension<'_>, at: Location<'_>, remedy: &str, report: &mut Report) {
     let message = format!(
         "{} is behind the filter, so a detached request skips it",
         extension.title()
@@ -126,20 +142,23 @@ fn check_inbound_protocol(resource: Resource<'_>, report: &mut Report) {
 fn check_ports<'m>(index: &Index<'m>, proxies: &Proxies<'_, 'm>, report: &mut Report) {
     let selects_proxies = |service: &Service<'m>| {
         let selector = service.pod_selector();
-        let has_own_labels = !selector.is_empty() && selector.is_subset(&proxies.selection.labels);
-        (has_own_labels && is_same_namespace(service.namespace(), proxies.selection.namespace))
+        let has_proxy_labels =
+            !selector.is_empty() && selector.is_subset(&proxies.selection.labels);
+        (has_proxy_labels && is_same_namespace(service.namespace(), proxies.selection.namespace))
             || proxies
                 .workloads
                 .iter()
                 .any(|workload| service.selects(workload))
     };
+
     for service in index.all::<Service>().filter(selects_proxies) {
         for rule in index
             .all::<DestinationRule>()
-            .filter(|it| it.may_apply_to(service.name(), service.namespace()))
+            .filter(|rule| rule.may_apply_to(service.name(), service.namespace()))
         {
             check_inbound_protocol(*rule, report);
         }
+
         if service.ports().any(|port| !port.declares_protocol()) {
             report.error(
                 Code::ExecuteContext,

@@ -11,16 +11,19 @@ use crate::rules::mesh::jwt::{CODE, REFUSED, keys};
 pub fn check(
     index: &Index<'_>,
     proxies: &Proxies<'_, '_>,
-    own: (&Filter, &Config),
+    filter: &Filter,
+    config: &Config,
     report: &mut Report,
 ) {
-    let keys = keys(own);
-    let mut policies = index
-        .all::<RequestAuthentication>()
-        .filter(|_| !keys.is_empty())
-        .peekable();
-    let is_unverified =
-        policies.peek().is_some() && policies.all(|it| it.selection().is_apart(&proxies.selection));
+    let keys = keys(filter, config);
+    if keys.is_empty() {
+        return;
+    }
+
+    let mut policies = index.all::<RequestAuthentication>().peekable();
+    let is_unverified = policies.peek().is_some()
+        && policies.all(|policy| policy.selection().is_apart(&proxies.selection));
+
     for (key, at) in keys {
         if key != "payload" {
             let message =

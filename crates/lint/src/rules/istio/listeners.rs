@@ -17,16 +17,22 @@ const CODE: Code = Code::NotInserted;
 /// Istio counts the listeners of a gateway as CLIENT, and those of a waypoint as SERVER.
 pub fn check(instance: &Filter, proxies: &Proxies<'_, '_>, report: &mut Report) {
     const ADVICE: &str = "remove match: only a sidecar needs mode: SERVER";
+
     if instance.host != Host::Istio {
         return check_context(proxies, report);
     }
+
     let path = instance.path.as_str();
     if let Some(span) = network_type_span(instance) {
         let message = "with type: NETWORK, the module is in no chain of HTTP filters";
         report.error(CODE, (path, span), message, "set type: HTTP");
     }
-    let (selection, resource) = (&proxies.selection, proxies.resource);
-    let (mode, ports) = ((path, resource.mode_span()), (path, resource.ports_span()));
+
+    let selection = &proxies.selection;
+    let resource = proxies.resource;
+    let mode = (path, resource.mode_span());
+    let ports = (path, resource.ports_span());
+
     match proxies.kind {
         Proxy::Gateway if selection.has_only(Mode::Server) => {
             report.error(CODE, mode, never_inserted("gateway", "CLIENT", "SERVER"), ADVICE);
@@ -56,7 +62,7 @@ fn never_inserted(proxy: &str, counted: &str, mode: &str) -> String {
 
 /// The `context` of an `EnvoyFilter`'s patches must be that of its proxies.
 fn check_context(proxies: &Proxies<'_, '_>, report: &mut Report) {
-    let (proxy, wanted, others): (_, _, &[Context]) = match proxies.kind {
+    let (proxy, wanted, wrong_contexts): (_, _, &[Context]) = match proxies.kind {
         Proxy::Gateway => (
             "gateway",
             "GATEWAY",
@@ -70,13 +76,19 @@ fn check_context(proxies: &Proxies<'_, '_>, report: &mut Report) {
         ),
         Proxy::GatewayOrWaypoint | Proxy::Unknown => return,
     };
+
     let mut insertions = proxies
         .resource
         .patches()
-        .filter(|it| it.applies_to_http_filter())
+        .filter(|patch| patch.applies_to_http_filter())
         .peekable();
+
     if let Some(first) = insertions.peek().copied()
-        && insertions.all(|patch| patch.context().is_some_and(|it| others.contains(&it)))
+        && insertions.all(|patch| {
+            patch
+                .context()
+                .is_some_and(|context| wrong_contexts.contains(&context))
+        })
     {
         let message = format!(
             "a {proxy} has no listener of this context: the filter is never inserted, and {UNPROTECTED}"
@@ -95,7 +107,7 @@ pub fn check_waypoint_context(manifest: &Manifest, report: &mut Report) {
     for resource in envoy_filters(manifest) {
         for patch in resource
             .patches()
-            .filter(|it| it.context() == Some(Context::Waypoint))
+            .filter(|patch| patch.context() == Some(Context::Waypoint))
         {
             report.error(
                 Code::PatchTarget,
@@ -111,9 +123,10 @@ pub fn check_waypoint_context(manifest: &Manifest, report: &mut Report) {
 fn envoy_filters(manifest: &Manifest) -> impl Iterator<Item = EnvoyFilter<'_>> {
     let instances = || manifest.filters.iter().chain(&manifest.readers);
     let paths: BTreeSet<&str> = instances()
-        .filter_map(|it| Some(manifest.owning_resource(it)?.path.as_str()))
+        .filter_map(|instance| Some(manifest.owning_resource(instance)?.path.as_str()))
         .collect();
-    let names: BTreeSet<&str> = instances().map(|it| it.name.as_str()).collect();
+    let names: BTreeSet<&str> = instances().map(|instance| instance.name.as_str()).collect();
+
     resources::<EnvoyFilter>(manifest).filter(move |resource| {
         let mut discovered = resource
             .patches()

@@ -33,9 +33,8 @@ const DRAIN: drain::Texts = drain::Texts {
 /// For each filter and reader, also one whose configuration has errors.
 pub fn check_instances(index: &Index<'_>, report: &mut Report) {
     for instance in index.manifest.filters.iter().chain(&index.manifest.readers) {
-        if let Some(resource) = index
-            .loader(instance)
-            .and_then(|it| Extension::from_loader(instance, it))
+        if let Some(loader) = index.loader(instance)
+            && let Some(resource) = Extension::from_loader(instance, loader)
         {
             listeners::check(instance, &Proxies::new(index, resource), report);
         }
@@ -45,7 +44,8 @@ pub fn check_instances(index: &Index<'_>, report: &mut Report) {
 pub fn check_filter<'m>(
     index: &Index<'m>,
     resource: Extension<'m>,
-    own: (&Filter, &Config),
+    filter: &Filter,
+    config: &Config,
     report: &mut Report,
 ) {
     let proxies = Proxies::new(index, resource);
@@ -55,12 +55,21 @@ pub fn check_filter<'m>(
     } else {
         targets::check(index, resource, report);
     }
+
     unread::check(index, &proxies, report);
-    waypoint::check(index, &proxies, own, report);
-    hosts::check(own, proxies.accepts_any_host(), report);
-    detached::check(index, &proxies, own.1, report);
-    jwt::check(index, &proxies, own, report);
-    replicas::check(index, &proxies, own, report);
-    let longest = routes::check(index, &Reach::Istio(&proxies), own.1, report);
-    drain::check(proxies.drain_time(index), longest, &DRAIN, own, report);
+    waypoint::check(index, &proxies, filter, config, report);
+    hosts::check(filter, config, proxies.accepts_any_host(), report);
+    detached::check(index, &proxies, config, report);
+    jwt::check(index, &proxies, filter, config, report);
+    replicas::check(index, &proxies, filter, config, report);
+
+    let longest = routes::check(index, &Reach::Istio(&proxies), config, report);
+    drain::check(
+        proxies.drain_time(index),
+        longest,
+        &DRAIN,
+        filter,
+        config,
+        report,
+    );
 }

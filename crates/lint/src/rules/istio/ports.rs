@@ -8,14 +8,15 @@ pub const NEVER: &str = "its requests never meet the filter";
 const OPAQUE: [&str; 3] = ["tcp", "tls", "https"];
 
 pub fn check(services: &[Service<'_>], report: &mut Report) {
+    let Some(service) = services.first() else {
+        return;
+    };
+
     let mut ports = services
         .iter()
         .flat_map(|service| service.port_protocols())
         .peekable();
-    if let Some(service) = services
-        .first()
-        .filter(|_| ports.peek().is_some() && ports.all(is_opaque))
-    {
+    if ports.peek().is_some() && ports.all(is_opaque) {
         report.error(
             Code::Bypassed,
             service.ports_location(),
@@ -29,5 +30,9 @@ pub fn check(services: &[Service<'_>], report: &mut Report) {
 }
 
 fn is_opaque(protocol: Option<&str>) -> bool {
-    protocol.is_some_and(|protocol| OPAQUE.iter().any(|it| it.eq_ignore_ascii_case(protocol)))
+    protocol.is_some_and(|protocol| {
+        OPAQUE
+            .iter()
+            .any(|name| name.eq_ignore_ascii_case(protocol))
+    })
 }

@@ -11,7 +11,8 @@ use crate::rules::mesh::replicas::{self, SeveralPods};
 pub fn check<'m>(
     index: &Index<'m>,
     proxies: &Proxies<'_, 'm>,
-    own: (&Filter, &Config),
+    filter: &Filter,
+    config: &Config,
     report: &mut Report,
 ) {
     let doubt = if proxies.selects_all_pods() {
@@ -25,6 +26,12 @@ pub fn check<'m>(
     } else {
         None
     };
+
     let several = SeveralPods::from_workloads(index, &proxies.workloads);
-    replicas::check(several.map(|it| it.or_doubt(doubt)), own, report);
+    replicas::check(
+        several.map(|several| several.or_uncertain(doubt)),
+        filter,
+        config,
+        report,
+    );
 }

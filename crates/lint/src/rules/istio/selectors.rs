@@ -5,16 +5,19 @@ use crate::model::gateway::Gateway;
 use crate::model::istio::{Proxies, Proxy, VirtualService, gateway_name, reaches};
 use crate::model::kubernetes::Index;
 use crate::report::Report;
+use crate::rules::mesh::severity::error_unless;
 use crate::rules::mesh::targets::{UNPROTECTED, report_namespace};
-use crate::rules::mesh::verdict::judge;
 
 const CODE: Code = Code::NotInserted;
 
 pub fn check<'m>(index: &Index<'m>, proxies: &Proxies<'_, 'm>, report: &mut Report) {
     const TARGETS: &str =
         "replace the selector with targetRefs that name the waypoint's Gateway or its Services";
-    let (resource, labels) = (proxies.resource, &proxies.selection.labels);
-    let here = resource.selector_location();
+
+    let resource = proxies.resource;
+    let labels = &proxies.selection.labels;
+    let at = resource.selector_location();
+
     let is_unknown_waypoint = |name: &'m str| {
         name.contains("waypoint")
             && index
@@ -24,36 +27,52 @@ pub fn check<'m>(index: &Index<'m>, proxies: &Proxies<'_, 'm>, report: &mut Repo
     let ignores =
         format!("a waypoint ignores selectors: Istio never inserts the module, and {UNPROTECTED}");
     if proxies.kind == Proxy::Waypoint {
-        return report.error(CODE, here, ignores, TARGETS);
+        return report.error(CODE, at, ignores, TARGETS);
     }
     if let Some(name) = gateway_name(labels).filter(|name| is_unknown_waypoint(name)) {
         let doubt = format!(
             "the Gateway {name} is not in these files, and only its name says that it is one"
         );
-        return judge(report, Some(&doubt), CODE, here, ignores, TARGETS);
+        return error_unless(report, Some(&doubt), CODE, at, ignores, TARGETS);
     }
+
     if labels.is_empty() || !proxies.workloads.is_empty() {
         return;
     }
     if let Some(elsewhere) = index
         .workloads
         .iter()
-        .find(|it| labels.is_subset(&it.labels))
+        .find(|workload| labels.is_subset(&workload.labels))
     {
         return report_namespace(*resource, elsewhere.resource, report);
     }
+
     check_gateways_namespace(index, proxies, report);
+    report_nearest_workload(index, proxies, report);
+}
+
+/// Names the workload whose labels come closest to the selector.
+fn report_nearest_workload<'m>(index: &Index<'m>, proxies: &Proxies<'_, 'm>, report: &mut Report) {
+    let at = proxies.resource.selector_location();
+    let labels = &proxies.selection.labels;
+
     let reached = index
         .workloads
         .iter()
-        .filter(|it| reaches(proxies.selection.namespace, it.namespace));
-    let similar = reached.filter(|it| labels.iter().any(|(name, _)| it.label(name).is_some()));
-    if let Some(nearest) = similar.max_by_key(|it| labels.intersection(&it.labels).count())
+        .filter(|workload| reaches(proxies.selection.namespace, workload.namespace));
+    let similar = reached.filter(|workload| {
+        labels
+            .iter()
+            .any(|(name, _)| workload.label(name).is_some())
+    });
+
+    if let Some(nearest) =
+        similar.max_by_key(|workload| labels.intersection(&workload.labels).count())
         && let Some((name, value)) = labels.difference(&nearest.labels).next()
     {
         report.warn(
             Code::NoTarget,
-            here,
+            at,
             format!(
                 "the selector matches no pod of these files ({} lacks {name}: {value}): unless its pods are elsewhere, {UNPROTECTED}",
                 nearest.resource.title()
@@ -65,23 +84,26 @@ pub fn check<'m>(index: &Index<'m>, proxies: &Proxies<'_, 'm>, report: &mut Repo
 
 /// Without the gateway's pods, the namespace of its `Gateway` stands for theirs.
 fn check_gateways_namespace(index: &Index<'_>, proxies: &Proxies<'_, '_>, report: &mut Report) {
-    let (resource, own) = (proxies.resource, proxies.selection.namespace);
+    let resource = proxies.resource;
+    let filter_namespace = proxies.selection.namespace;
+
     let named = index
         .all()
         .flat_map(VirtualService::gateways)
-        .filter(|it| *it != (None, "mesh"));
+        .filter(|gateway| *gateway != (None, "mesh"));
     let namespaces: Option<Vec<&str>> = named.map(|(namespace, _)| namespace).collect();
+
     if let Some(namespaces) = namespaces.as_deref()
         && proxies.kind == Proxy::Gateway
-        && !namespaces.iter().any(|it| reaches(own, it))
+        && !namespaces.iter().any(|namespace| reaches(filter_namespace, namespace))
         // A gateway with a filter of its own belongs to another installation.
-        && let Some(namespace) = namespaces.iter().find(|it| !index.has_module_in(it))
+        && let Some(namespace) = namespaces.iter().find(|namespace| !index.has_module_in(namespace))
     {
         report.error(
             Code::Namespace,
             resource.namespace_location(),
             format!(
-                "the {} is in {own}, and the gateway in {namespace}: it does not reach the gateway's pods",
+                "the {} is in {filter_namespace}, and the gateway in {namespace}: it does not reach the gateway's pods",
                 resource.kind()
             ),
             format!("set namespace: {namespace}"),

@@ -5,8 +5,8 @@ use crate::codes::Code;
 use crate::model::istio::{NoSidecar, Proxies, Proxy};
 use crate::model::kubernetes::{Index, Service};
 use crate::report::Report;
+use crate::rules::mesh::severity::error_unless;
 use crate::rules::mesh::targets::UNPROTECTED;
-use crate::rules::mesh::verdict::judge;
 
 const CODE: Code = Code::NotInserted;
 
@@ -14,18 +14,22 @@ const CODE: Code = Code::NotInserted;
 pub fn check<'m>(index: &Index<'m>, proxies: &Proxies<'_, 'm>, report: &mut Report) {
     const ADVICE: &str =
         "give the pods a sidecar, narrow the selector, or name a waypoint's Services in targetRefs";
+
     let candidates = proxies
         .workloads
         .iter()
-        .filter(|it| Proxy::from_workload(index, it) == Proxy::Sidecar);
-    let mut without = candidates.filter_map(|it| Some((it, explain(it.missing_sidecar(index)?))));
+        .filter(|workload| Proxy::from_workload(index, workload) == Proxy::Sidecar);
+    let mut without = candidates
+        .filter_map(|workload| Some((workload, explain(workload.missing_sidecar(index)?))));
     let Some((workload, (cause, doubt))) = without.next() else {
         return check_services(index, proxies, report);
     };
+
     // A resource without a selector may be meant for any pod that has a proxy.
     if proxies.selects_all_pods() && without.count() + 1 < proxies.workloads.len() {
         return;
     }
+
     let doubt = doubt.or(proxies
         .selects_all_pods()
         .then_some("the resource may be meant for pods that are not in these files"));
@@ -33,7 +37,7 @@ pub fn check<'m>(index: &Index<'m>, proxies: &Proxies<'_, 'm>, report: &mut Repo
         "{} has no sidecar, because {cause}: there, {UNPROTECTED}",
         workload.resource.title()
     );
-    judge(
+    error_unless(
         report,
         doubt,
         CODE,
@@ -43,7 +47,7 @@ pub fn check<'m>(index: &Index<'m>, proxies: &Proxies<'_, 'm>, report: &mut Repo
     );
 }
 
-/// The cause, and a doubt about it.
+/// The cause, and why it may be uncertain.
 fn explain(missing: NoSidecar) -> (&'static str, Option<&'static str>) {
     match missing {
         NoSidecar::NoContainer => ("it has no container istio-proxy", None),
@@ -63,18 +67,16 @@ fn explain(missing: NoSidecar) -> (&'static str, Option<&'static str>) {
 
 /// A sidecar takes the protocol of a port from the Services of its pod.
 fn check_services<'m>(index: &Index<'m>, proxies: &Proxies<'_, 'm>, report: &mut Report) {
-    let Some(workload) = proxies
-        .workloads
-        .first()
-        .filter(|_| proxies.kind == Proxy::Sidecar)
-    else {
+    if proxies.kind != Proxy::Sidecar {
+        return;
+    }
+    let Some(workload) = proxies.workloads.first() else {
         return;
     };
-    ports::check(
-        &index
-            .all::<Service>()
-            .filter(|it| it.selects(workload))
-            .collect::<Vec<_>>(),
-        report,
-    );
+
+    let services: Vec<_> = index
+        .all::<Service>()
+        .filter(|service| service.selects(workload))
+        .collect();
+    ports::check(&services, report);
 }

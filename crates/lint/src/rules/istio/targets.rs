@@ -10,13 +10,15 @@ use crate::rules::mesh::targets::{UNPROTECTED, check_target};
 const CODE: Code = Code::NotInserted;
 
 pub fn check<'m>(index: &Index<'m>, resource: Extension<'m>, report: &mut Report) {
-    let (namespace, here) = (resource.namespace(), resource.targets_location());
+    let namespace = resource.namespace();
+    let at = resource.targets_location();
+
     for (kind, name) in resource.targets() {
         if kind != Gateway::KIND && kind != GatewayClass::KIND && resource.is::<EnvoyFilter>() {
             let message = format!("an EnvoyFilter doesn't attach by a {kind}, so {UNPROTECTED}");
             report.error(
                 CODE,
-                here,
+                at,
                 message,
                 "name the waypoint's Gateway, or load the module with WasmPlugins",
             );
@@ -29,12 +31,12 @@ pub fn check<'m>(index: &Index<'m>, resource: Extension<'m>, report: &mut Report
             );
             report.error(
                 CODE,
-                here,
+                at,
                 message,
                 "replace targetRefs with a selector for the gateway's pods",
             );
         } else {
-            check_target(index, *resource, (kind, name), report);
+            check_target(index, *resource, kind, name, report);
         }
     }
 }

@@ -9,19 +9,20 @@ use crate::rules::mesh::unread::{note, note_all, note_api, note_fields};
 const DOMAIN: &str = "istio.io";
 
 pub fn check(index: &Index<'_>, proxies: &Proxies<'_, '_>, report: &mut Report) {
-    let own = proxies.resource;
-    note_all(index, NETWORKING, (DOMAIN, "no kind"), report);
-    note_fields(*own, LOADER, report);
-    note_api(*own, DOMAIN, report);
-    if own.has_revision() {
-        note(*own, "the label istio.io/rev", report);
+    let loader = proxies.resource;
+    note_all(index, NETWORKING, DOMAIN, "no kind", report);
+    note_fields(*loader, LOADER, report);
+    note_api(*loader, DOMAIN, report);
+    if loader.has_revision() {
+        note(*loader, "the label istio.io/rev", report);
     }
+
     for workload in &proxies.workloads {
-        for name in workload
-            .interception_annotations()
-            .chain(workload.has_host_network().then_some("hostNetwork"))
-        {
+        for name in workload.interception_annotations() {
             note(workload.resource, name, report);
+        }
+        if workload.has_host_network() {
+            note(workload.resource, "hostNetwork", report);
         }
     }
 }

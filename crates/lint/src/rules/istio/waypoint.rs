@@ -17,29 +17,32 @@ const CODE: Code = Code::Bypassed;
 pub fn check<'m>(
     index: &Index<'m>,
     proxies: &Proxies<'_, 'm>,
-    own: (&Filter, &Config),
+    filter: &Filter,
+    config: &Config,
     report: &mut Report,
 ) {
     let namespace = proxies.selection.namespace;
     if proxies.kind != Proxy::Waypoint || proxies.selection.targets.is_empty() {
         return;
     }
+
     let mut services = Vec::new();
-    for target in proxies
-        .resource
-        .targets()
-        .filter_map(|(kind, name)| index.find((kind, name, namespace)))
-    {
+    for (kind, name) in proxies.resource.targets() {
+        let Some(target) = index.find((kind, name, namespace)) else {
+            continue;
+        };
+
         if let Some(service) = target.cast() {
             services.push(service);
             if let Some(gateway) = check_service(index, service, report) {
-                check_cluster(index, gateway, own, report);
+                check_cluster(index, gateway, filter, config, report);
             }
         } else if let Some(gateway) = target.cast() {
             check_traffic(index, gateway, &["none"], report);
-            check_cluster(index, gateway, own, report);
+            check_cluster(index, gateway, filter, config, report);
         }
     }
+
     check_other_services(index, proxies, &services, report);
 }
 
@@ -58,7 +61,9 @@ fn check_service<'m>(
             "give it a cluster IP",
         );
     }
+
     ports::check(&[service], report);
+
     let Some((name, namespace)) = service.waypoint(index) else {
         if service.is_waypoint_known(index) {
             let message = format!("{} has no waypoint, so {NEVER}", service.title());
@@ -67,6 +72,7 @@ fn check_service<'m>(
         }
         return None;
     };
+
     let gateway = index.get(name, namespace);
     match gateway {
         Some(gateway) => check_traffic(index, gateway, &["none", "workload"], report),
@@ -81,13 +87,14 @@ fn check_service<'m>(
         ),
         None => {}
     }
+
     gateway
 }
 
 fn check_traffic<'m>(index: &Index<'m>, gateway: Gateway<'m>, wrong: &[&str], report: &mut Report) {
     if let Some(traffic) = gateway
         .waypoint_traffic(index)
-        .filter(|it| wrong.contains(it))
+        .filter(|traffic| wrong.contains(traffic))
     {
         report.error(
             CODE,
@@ -112,29 +119,34 @@ fn check_other_services(
     if services.is_empty() || targets.iter().any(|(kind, _)| *kind != Service::KIND) {
         return;
     }
+
     let selectors: Vec<_> = services
         .iter()
-        .map(|it| (it.pod_selector(), it))
-        .filter(|it| !it.0.is_empty())
+        .map(|service| (service.pod_selector(), service))
+        .filter(|(selector, _)| !selector.is_empty())
         .collect();
-    for other in index.all::<Service>() {
-        let (name, namespace, selector) = (other.name(), other.namespace(), other.pod_selector());
+
+    for candidate in index.all::<Service>() {
+        let name = candidate.name();
+        let namespace = candidate.namespace();
+        let selector = candidate.pod_selector();
         if selector.is_empty()
             || !is_same_namespace(namespace, proxies.selection.namespace)
             || targets.contains(&(Service::KIND, name))
         {
             continue;
         }
+
         if let Some((_, service)) = selectors
             .iter()
-            .find(|it| it.0.is_subset(&selector) || selector.is_subset(&it.0))
+            .find(|(targeted, _)| targeted.is_subset(&selector) || selector.is_subset(targeted))
         {
             report.warn(
                 CODE,
-                other.selector_location(),
+                candidate.selector_location(),
                 format!(
                     "{} selects pods of {} too, and is no target: if clients call it, {NEVER}",
-                    other.title(),
+                    candidate.title(),
                     service.title()
                 ),
                 "add it to targetRefs",
@@ -146,13 +158,15 @@ fn check_other_services(
 fn check_cluster(
     index: &Index<'_>,
     gateway: Gateway<'_>,
-    (filter, config): (&Filter, &Config),
+    filter: &Filter,
+    config: &Config,
     report: &mut Report,
 ) {
     let Some(redis) = config.redis() else { return };
     let Some((_, host)) = parse_outbound_cluster(&redis.cluster) else {
         return;
     };
+
     if !gateway.waypoint_may_have_cluster(index, host) {
         let name = gateway.name();
         report.warn(

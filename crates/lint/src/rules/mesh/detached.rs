@@ -17,9 +17,9 @@ pub fn check_virtual_route(
     report: &mut Report,
 ) {
     report_needs(*service, route.client_needs(), report);
-    route
-        .destinations()
-        .for_each(|host| check_backend(index, (host, service.namespace()), report));
+    for host in route.destinations() {
+        check_backend(index, host, service.namespace(), report);
+    }
 }
 
 pub fn check_rule<'m>(
@@ -31,7 +31,7 @@ pub fn check_rule<'m>(
     report_needs(*route, rule.client_needs(), report);
     for id @ (kind, name, namespace) in rule.references(route.namespace()) {
         if kind == "Service" {
-            check_backend(index, (name, namespace), report);
+            check_backend(index, name, namespace, report);
         } else if let Some(resource) = index.find(id) {
             check_resource(resource, report);
         }
@@ -42,12 +42,11 @@ pub fn check_resource(resource: Resource<'_>, report: &mut Report) {
     report_needs(resource, resource.client_needs(), report);
 }
 
-fn check_backend(index: &Index<'_>, (host, namespace): (&str, &str), report: &mut Report) {
-    for rule in index
-        .all::<DestinationRule>()
-        .filter(|rule| rule.may_apply_to(host, namespace))
-    {
-        check_resource(*rule, report);
+fn check_backend(index: &Index<'_>, host: &str, namespace: &str, report: &mut Report) {
+    for rule in index.all::<DestinationRule>() {
+        if rule.may_apply_to(host, namespace) {
+            check_resource(*rule, report);
+        }
     }
 }
 

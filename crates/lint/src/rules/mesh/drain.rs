@@ -22,8 +22,9 @@ pub struct Texts {
 pub fn check(
     drain: Option<Duration>,
     longest: Duration,
-    Texts { default, setting }: &Texts,
-    (filter, config): (&Filter, &Config),
+    texts: &Texts,
+    filter: &Filter,
+    config: &Config,
     report: &mut Report,
 ) {
     let mut rules = config.rules.iter().enumerate();
@@ -35,11 +36,14 @@ pub fn check(
     }) else {
         return;
     };
-    // Such an execution outlasts its client, and so every route.
+
+    // An execution with a `respond_timeout` outlasts its client, and so every route.
     let late = config
         .active_rules()
         .filter_map(|rule| rule.respond_timeout.and(rule.execute_timeout()));
     let longest = late.fold(longest, Duration::max);
+
+    let Texts { default, setting } = texts;
     let cause = match drain {
         Some(drain) if drain > ISTIOS_DRAIN && drain >= longest => return,
         Some(drain) => format!(
@@ -50,6 +54,7 @@ pub fn check(
             format!("these files set no drain time for the filter's pods, and by default {default}")
         }
     };
+
     let embedded = match config.store {
         StoreConfig::SharedData(_) => "; only records in Redis outlive their pod",
         StoreConfig::Redis(_) => "",

@@ -9,46 +9,55 @@ use crate::report::Report;
 
 pub const CODE: Code = Code::RuleHosts;
 
-pub fn check((filter, config): (&Filter, &Config), accepts_any_host: bool, report: &mut Report) {
+pub fn check(filter: &Filter, config: &Config, accepts_any_host: bool, report: &mut Report) {
     let for_all: Vec<&Rule> = config
         .active_rules()
         .filter(|rule| has_all_hosts(rule))
         .collect();
+
     for (index, rule) in config.rules.iter().enumerate() {
-        let hosts = &rule.matcher.hosts;
-        let with_port = hosts.iter().find_map(|host| {
-            let (text, rest) = without_port(host)?;
-            (!hosts.contains(&rest)).then_some(text)
-        });
         if rule.mode == Mode::Off
             || has_all_hosts(rule)
-            || !(accepts_any_host || with_port.is_some())
-            || for_all.iter().any(|other| covers_paths(other, rule))
+            || for_all.iter().any(|wide| covers_paths(wide, rule))
         {
             continue;
         }
+
+        let (cause, advice) = if accepts_any_host {
+            (
+                "a sidecar or a waypoint accepts any host".to_owned(),
+                "remove hosts",
+            )
+        } else if let Some(host) = host_only_with_port(&rule.matcher.hosts) {
+            (
+                format!("the mesh routes without regard to the port of {host}"),
+                "remove the port: a host without one covers all ports",
+            )
+        } else {
+            continue;
+        };
+
         let at = (
             filter.path.as_str(),
             filter
                 .plugin
                 .span_at(&format!("rules[{index}].match.hosts")),
         );
-        let (cause, advice) = match with_port.filter(|_| !accepts_any_host) {
-            Some(host) => (
-                format!("the mesh routes without regard to the port of {host}"),
-                "remove the port: a host without one covers all ports",
-            ),
-            None => (
-                "a sidecar or a waypoint accepts any host".to_owned(),
-                "remove hosts",
-            ),
-        };
+
         let message = format!(
             "{cause}: with another Host header, a request leaves rule {} and runs unprotected",
             rule.name
         );
         report.error(CODE, at, message, advice);
     }
+}
+
+/// The first host that is listed with a port, and not also without.
+fn host_only_with_port(hosts: &[HostPattern]) -> Option<&str> {
+    hosts.iter().find_map(|host| {
+        let (text, bare_host) = without_port(host)?;
+        (!hosts.contains(&bare_host)).then_some(text)
+    })
 }
 
 /// Whether a route takes requests of a rule, and also the same with a host of its wildcard that no rule has.
@@ -60,9 +69,10 @@ pub fn is_wider(
 ) -> bool {
     let covers = |host: &HostPattern| matches!(host, HostPattern::Suffix(end) if wildcard.ends_with(end.as_str()));
     let is_wide = |rule: &Rule| has_all_hosts(rule) || rule.matcher.hosts.iter().any(covers);
-    let wide: Vec<&Rule> = config.active_rules().filter(|rule| is_wide(rule)).collect();
+    let wide_rules: Vec<&Rule> = config.active_rules().filter(|rule| is_wide(rule)).collect();
+
     let can_be_left =
-        |rule: &Rule| !is_wide(rule) && !wide.iter().any(|other| covers_paths(other, rule));
+        |rule: &Rule| !is_wide(rule) && !wide_rules.iter().any(|wide| covers_paths(wide, rule));
     rules.overlap_with(route, can_be_left).0 == Overlap::Yes
 }
 
@@ -81,18 +91,19 @@ fn covers_paths(wide: &Rule, narrow: &Rule) -> bool {
         .methods
         .iter()
         .all(|method| wide.matcher.methods.contains(method));
+
     has_methods
         && match (&wide.matcher.path, &narrow.matcher.path) {
             (PathMatcher::Any, _) => true,
             (PathMatcher::Prefix(wide), PathMatcher::Prefix(path) | PathMatcher::Exact(path)) => {
                 path.starts_with(wide)
             }
-            (PathMatcher::Prefix(wide), other) => {
-                wide == "/" || other.beginning().starts_with(wide)
+            (PathMatcher::Prefix(wide), narrow) => {
+                wide == "/" || narrow.beginning().starts_with(wide)
             }
             (PathMatcher::Exact(wide), PathMatcher::Exact(path)) => wide == path,
-            (PathMatcher::Regex(wide), PathMatcher::Regex(other)) => {
-                wide.as_str() == other.as_str()
+            (PathMatcher::Regex(wide), PathMatcher::Regex(narrow)) => {
+                wide.as_str() == narrow.as_str()
             }
             (PathMatcher::Exact(_) | PathMatcher::Regex(_), _) => false,
         }
@@ -100,14 +111,15 @@ fn covers_paths(wide: &Rule, narrow: &Rule) -> bool {
 
 /// The text of a pattern that has a port, and the pattern without it.
 fn without_port(pattern: &HostPattern) -> Option<(&str, HostPattern)> {
-    let rest = |text: &str| {
+    let strip_port = |text: &str| {
         text.rsplit_once(':')
             .filter(|(_, port)| port.parse::<u32>().is_ok())
             .map(|(host, _)| host.to_owned())
     };
+
     match pattern {
         HostPattern::Any => None,
-        HostPattern::Exact(text) => Some((text, HostPattern::Exact(rest(text)?))),
-        HostPattern::Suffix(text) => Some((text, HostPattern::Suffix(rest(text)?))),
+        HostPattern::Exact(text) => Some((text, HostPattern::Exact(strip_port(text)?))),
+        HostPattern::Suffix(text) => Some((text, HostPattern::Suffix(strip_port(text)?))),
     }
 }

@@ -12,14 +12,13 @@ pub const CODE: Code = Code::ScopeJwt;
 pub const REFUSED: &str = "every covered request is refused with 400";
 
 /// Each `metadata_key` of the scopes, and its first place.
-pub fn keys<'c>((filter, config): (&'c Filter, &'c Config)) -> BTreeMap<&'c str, (&'c str, Span)> {
+pub fn keys<'c>(filter: &'c Filter, config: &'c Config) -> BTreeMap<&'c str, (&'c str, Span)> {
     let mut found = BTreeMap::new();
-    for (index, rule) in config
-        .rules
-        .iter()
-        .enumerate()
-        .filter(|(_, rule)| rule.mode != Mode::Off)
-    {
+
+    for (index, rule) in config.rules.iter().enumerate() {
+        if rule.mode == Mode::Off {
+            continue;
+        }
         for key in metadata_keys(rule) {
             found.entry(key).or_insert_with(|| {
                 (
@@ -29,5 +28,6 @@ pub fn keys<'c>((filter, config): (&'c Filter, &'c Config)) -> BTreeMap<&'c str,
             });
         }
     }
+
     found
 }

@@ -21,6 +21,7 @@ impl<'m> From<VirtualMatch<'m>> for RouteMatch<'m> {
         let path = (condition.exact_path().map(RoutePath::Exact))
             .or_else(|| condition.path_prefix().map(RoutePath::Prefix))
             .or_else(|| condition.path_regex().map(RoutePath::Regex));
+
         Self {
             path: path.unwrap_or_default(),
             ignores_case: condition.ignores_case(),
@@ -38,6 +39,7 @@ impl<'m> From<RuleMatch<'m>> for RouteMatch<'m> {
             PathType::Regex => RoutePath::Regex(condition.path()),
             PathType::Other(name) => RoutePath::Unknown(name),
         };
+
         Self {
             path,
             methods: Vec::from_iter(condition.method()),
@@ -46,7 +48,7 @@ impl<'m> From<RuleMatch<'m>> for RouteMatch<'m> {
     }
 }
 
-/// One for each condition. A route without conditions takes every request of its hosts.
+/// The requests of each condition. A route without conditions takes every request of its hosts.
 pub fn matches<'m>(
     conditions: impl Iterator<Item: Into<RouteMatch<'m>>>,
     hosts: &[&'m str],
@@ -55,10 +57,11 @@ pub fn matches<'m>(
     if all.is_empty() {
         all.push(RouteMatch::default());
     }
+
     all.into_iter()
-        .map(|it| RouteMatch {
+        .map(|route_match| RouteMatch {
             hosts: hosts.to_vec(),
-            ..it
+            ..route_match
         })
         .collect()
 }
@@ -66,7 +69,7 @@ pub fn matches<'m>(
 pub fn overlap(rules: &RuleSet<'_>, matches: &[RouteMatch<'_>]) -> Overlap {
     matches
         .iter()
-        .map(|it| rules.overlap(it))
+        .map(|route_match| rules.overlap(route_match))
         .max()
         .unwrap_or(Overlap::No)
 }
@@ -74,9 +77,10 @@ pub fn overlap(rules: &RuleSet<'_>, matches: &[RouteMatch<'_>]) -> Overlap {
 /// Whether the target of a policy of Envoy Gateway takes covered requests. One that isn't a known `HTTPRoute` may take any.
 pub fn target_overlap<'m>(index: &Index<'m>, rules: &RuleSet<'_>, target: Target<'m>) -> Overlap {
     let route = index.find(target.id).and_then(Resource::cast::<HttpRoute>);
-    let Some(route) = route.filter(|it| it.rules().next().is_some()) else {
+    let Some(route) = route.filter(|route| route.rules().next().is_some()) else {
         return Overlap::Yes;
     };
+
     let hosts = route.hostnames();
     let named = route
         .rules()
@@ -92,7 +96,7 @@ pub fn istio_route_may_take(rules: &RuleSet<'_>, route: VirtualRoute<'_>) -> boo
     overlap(rules, &matches(route.conditions(), &[])) != Overlap::No
 }
 
-/// The same for a rule of an `HTTPRoute`.
+/// Whether a rule of an `HTTPRoute` may take requests of the rules, on any host.
 pub fn http_rule_may_take(rules: &RuleSet<'_>, rule: RouteRule<'_>) -> bool {
     overlap(rules, &matches(rule.conditions(), &[])) != Overlap::No
 }

@@ -12,6 +12,6 @@ pub mod names;
 pub mod replicas;
 pub mod retries;
 pub mod routes;
+pub mod severity;
 pub mod targets;
 pub mod unread;
-pub mod verdict;

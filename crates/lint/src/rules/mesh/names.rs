@@ -24,11 +24,13 @@ pub fn check_cluster(
     if !is_istio {
         return check_backend(manifest, redis, at, report);
     }
+
     let named = &redis.cluster;
     if parse_outbound_cluster(named).is_some() {
         // An EnvoyFilter in another file can make a link of the cluster.
         return redis.service.is_some() || redis.gateway.is_some();
     }
+
     let is_meant = redis.service.is_some() || named.contains('|');
     if is_meant {
         report.error(
@@ -38,6 +40,7 @@ pub fn check_cluster(
             "write outbound|PORT||SERVICE.NAMESPACE.svc.cluster.local",
         );
     }
+
     is_meant
 }
 
@@ -48,13 +51,15 @@ fn check_backend(
     at: (&str, Span),
     report: &mut Report,
 ) -> bool {
-    let (backends, named) = (Backend::all(manifest), redis.cluster.as_str());
+    let backends = Backend::all(manifest);
+    let named = redis.cluster.as_str();
     let is_alias = backends
         .iter()
         .any(|backend| backend.alias() == Some(named));
     if backends.is_empty() || !(is_alias || named.starts_with("envoyextensionpolicy/")) {
         return false;
     }
+
     if redis.gateway.is_none() && redis.service.is_none() {
         let message = "a cluster of spec.backends carries HTTP, and Redis needs TCP";
         report.error(Code::RedisCluster, at, message, USE_SERVICE);
@@ -70,5 +75,6 @@ fn check_backend(
             "give the whole name: an alias can't be resolved between requests",
         );
     }
+
     true
 }

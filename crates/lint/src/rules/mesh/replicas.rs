@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use idempotency::config::{Config, StoreConfig};
 use idempotency_manifest::Filter;
 
-use super::verdict::judge;
+use super::severity::error_unless;
 use crate::codes::Code;
 use crate::model::kubernetes::{Autoscaler, ById, Index, Resource, Scaling, Workload};
 use crate::report::Report;
 
-/// Why a proxy has several pods, and a doubt about it.
+/// Why a proxy has several pods, and why that may be uncertain.
 pub struct SeveralPods {
     cause: String,
     doubt: Option<&'static str>,
@@ -20,26 +20,32 @@ impl SeveralPods {
     pub fn from_workloads<'m>(index: &Index<'m>, workloads: &[&Workload<'m>]) -> Option<Self> {
         let scalers: ById<'m, Autoscaler<'m>> = index
             .all::<Autoscaler>()
-            .filter_map(|it| Some((it.scale_target()?, it)))
+            .filter_map(|scaler| Some((scaler.scale_target()?, scaler)))
             .collect();
-        let (mut found, mut owners) = (Vec::new(), BTreeSet::new());
+
+        let mut found = Vec::new();
+        let mut owners = BTreeSet::new();
         for workload in workloads {
             let scalings = scalers
                 .get(workload.resource.id())
-                .filter_map(|it| Scaling::from_spec(**it));
+                .filter_map(|scaler| Scaling::from_spec(**scaler));
             found.extend(scalings.filter_map(Self::from_autoscaler));
-            found.extend(if workload.is_daemon_set() {
-                Some(Self::on_each_node(workload.resource))
+
+            if workload.is_daemon_set() {
+                found.push(Self::on_each_node(workload.resource));
             } else if let Some(owner) = workload.pod_owner() {
-                let is_second = !owners.insert((owner, workload.namespace));
-                is_second.then(|| Self {
-                    cause: format!("{owner} has several pods"),
-                    doubt: None,
-                })
+                let is_first_pod = owners.insert((owner, workload.namespace));
+                if !is_first_pod {
+                    found.push(Self {
+                        cause: format!("{owner} has several pods"),
+                        doubt: None,
+                    });
+                }
             } else {
-                Scaling::from_spec(workload.resource).and_then(Self::from_replicas)
-            });
+                found.extend(Scaling::from_spec(workload.resource).and_then(Self::from_replicas));
+            }
         }
+
         Self::most_certain(found)
     }
 
@@ -70,10 +76,12 @@ impl SeveralPods {
     }
 
     pub fn most_certain(found: impl IntoIterator<Item = Self>) -> Option<Self> {
-        found.into_iter().min_by_key(|it| it.doubt.is_some())
+        found
+            .into_iter()
+            .min_by_key(|several| several.doubt.is_some())
     }
 
-    pub fn or_doubt(self, doubt: Option<&'static str>) -> Self {
+    pub fn or_uncertain(self, doubt: Option<&'static str>) -> Self {
         Self {
             doubt: self.doubt.or(doubt),
             ..self
@@ -85,15 +93,12 @@ fn above_one(count: Option<u64>) -> Option<u64> {
     count.filter(|count| *count > 1)
 }
 
-pub fn check(
-    several: Option<SeveralPods>,
-    (filter, config): (&Filter, &Config),
-    report: &mut Report,
-) {
+pub fn check(several: Option<SeveralPods>, filter: &Filter, config: &Config, report: &mut Report) {
     let is_embedded = matches!(config.store, StoreConfig::SharedData(_))
         && config.active_rules().next().is_some();
-    if let Some(SeveralPods { cause, doubt }) = several.filter(|_| is_embedded) {
-        judge(
+
+    if is_embedded && let Some(SeveralPods { cause, doubt }) = several {
+        error_unless(
             report,
             doubt,
             Code::StorePerPod,

@@ -1,4 +1,4 @@
-//! Judges the retries and mirrors in the route resources of Istio and Envoy Gateway.
+//! Checks the retries and mirrors in the route resources of Istio and Envoy Gateway.
 
 use idempotency_manifest::Span;
 
@@ -50,63 +50,72 @@ impl Fault {
     }
 }
 
-/// Judges an entry of `http`.
+/// Checks an entry of `http`.
 pub fn virtual_route_faults(route: VirtualRoute<'_>, path: &str) -> Vec<Fault> {
-    const ADVICE: &str = "set retries: { attempts: 2, retryOn: \"connect-failure,refused-stream\" }, and trust_route_retries: true";
-    let at = (path, route.retry_on_span());
-    let retries = match route.retry_on() {
-        _ if !route.retries() => None,
-        Some(list)
-            if list
-                .split(',')
-                .all(|one| SAFE_RETRIES.contains(&one.trim())) =>
-        {
-            None
-        }
-        Some(list) => {
-            let message =
-                format!("retryOn: {list} sends a request again that may have been executed");
-            Some(Fault::error(at, message, ADVICE))
-        }
-        None => Some(Fault::warning(
-            at,
-            format!("Istio's default retries {ON_GRPC_STATUS}"),
-            ADVICE,
-        )),
-    };
-    retries
-        .into_iter()
-        .chain(route.mirror_spans().map(|span| Fault::mirror(path, span)))
-        .collect()
+    let mut faults = Vec::from_iter(virtual_route_retries(route, path));
+    faults.extend(route.mirror_spans().map(|span| Fault::mirror(path, span)));
+    faults
 }
 
-/// Judges a rule of an `HTTPRoute`.
+fn virtual_route_retries(route: VirtualRoute<'_>, path: &str) -> Option<Fault> {
+    const ADVICE: &str = "set retries: { attempts: 2, retryOn: \"connect-failure,refused-stream\" }, and trust_route_retries: true";
+
+    if !route.retries() {
+        return None;
+    }
+
+    let at = (path, route.retry_on_span());
+    let Some(list) = route.retry_on() else {
+        let message = format!("Istio's default retries {ON_GRPC_STATUS}");
+        return Some(Fault::warning(at, message, ADVICE));
+    };
+    if list
+        .split(',')
+        .all(|condition| SAFE_RETRIES.contains(&condition.trim()))
+    {
+        return None;
+    }
+
+    let message = format!("retryOn: {list} sends a request again that may have been executed");
+    Some(Fault::error(at, message, ADVICE))
+}
+
+/// Checks a rule of an `HTTPRoute`.
 pub fn http_rule_faults(rule: RouteRule<'_>, path: &str) -> Vec<Fault> {
     const ADVICE: &str = "remove retry, which can't be limited to connect-failure and refused-stream: a BackendTrafficPolicy or a VirtualService can";
-    let retry = rule
-        .retry_span()
-        .map(|span| Fault::error((&format!("{path}.retry"), span), MAY_HAVE_RUN, ADVICE));
-    rule.mirror_span()
-        .map(|span| Fault::mirror(path, span))
-        .into_iter()
-        .chain(retry)
-        .collect()
+
+    let mut faults = Vec::new();
+    if let Some(span) = rule.mirror_span() {
+        faults.push(Fault::mirror(path, span));
+    }
+    if let Some(span) = rule.retry_span() {
+        faults.push(Fault::error(
+            (&format!("{path}.retry"), span),
+            MAY_HAVE_RUN,
+            ADVICE,
+        ));
+    }
+
+    faults
 }
 
 pub fn traffic_policy_faults(policy: BackendTrafficPolicy<'_>) -> Vec<Fault> {
     let Some(retry) = policy.retry() else {
         return Vec::new();
     };
+
     let at = (retry.path.as_str(), retry.span);
     let Some(retry_on) = retry.retry_on else {
         let message = "without triggers in retryOn, Envoy Gateway also retries after a 503, which may come from an execution";
         return vec![Fault::error(at, message, TRIGGERS)];
     };
-    // Status codes count only with the trigger retriable-status-codes, which is among the default ones.
-    match retry_on
+
+    let are_triggers_safe = retry_on
         .triggers()
-        .map(|mut triggers| triggers.all(|one| SAFE_RETRIES.contains(&one)))
-    {
+        .map(|mut triggers| triggers.all(|trigger| SAFE_RETRIES.contains(&trigger)));
+
+    // Status codes count only with the trigger retriable-status-codes, which is among the default ones.
+    match are_triggers_safe {
         None if !retry_on.has_status_codes() => {
             vec![Fault::warning(
                 at,

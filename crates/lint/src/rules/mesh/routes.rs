@@ -7,7 +7,7 @@ use idempotency::config::{Config, PathMatcher};
 
 use super::matches::{matches, overlap, target_overlap};
 use super::retries::{self, Fault};
-use super::verdict::judge;
+use super::severity::error_unless;
 use super::{detached, hosts};
 use crate::codes::Code;
 use crate::model::gateway::{
@@ -28,7 +28,7 @@ struct Walk<'a, 'm> {
     reach: &'a Reach<'a, 'm>,
     config: &'a Config,
     rules: RuleSet<'a>,
-    /// Those whose requests take the routes in an execution listener of the mesh's proxies.
+    /// The rules whose requests take the routes in an execution listener of the mesh's proxies.
     detached: RuleSet<'a>,
     /// How the paths of all rules begin.
     beginning: &'a str,
@@ -67,7 +67,7 @@ impl<'m> HostList<'m> {
     }
 }
 
-/// Returns the longest timeout of those routes.
+/// Checks the routes that take covered requests, and returns their longest timeout.
 pub fn check<'m>(
     index: &Index<'m>,
     reach: &Reach<'_, 'm>,
@@ -75,19 +75,22 @@ pub fn check<'m>(
     report: &mut Report,
 ) -> Duration {
     const HOSTS: &str = "whether the routes have more hosts than the rules";
+
     let has_hosts =
         hosts::are_named(config) && !matches!(reach, Reach::Unknown) && reach.routes_by_host();
-    if !(index.has_any::<VirtualService>()
+    let has_routes = index.has_any::<VirtualService>()
         || index.has_any::<HttpRoute>()
         || index.has_any::<GrpcRoute>()
-        || index.has_any::<BackendTrafficPolicy>())
-    {
+        || index.has_any::<BackendTrafficPolicy>();
+    if !has_routes {
         if has_hosts {
             report.unchecked(HOSTS);
         }
         return Duration::ZERO;
     }
-    let (rules, beginning) = (RuleSet::new(config), beginning(config));
+
+    let rules = RuleSet::new(config);
+    let beginning = beginning(config);
     let ends_segment = ends_segment(config, beginning.len());
     let mut walk = Walk {
         index,
@@ -103,28 +106,17 @@ pub fn check<'m>(
         has_hosts,
         has_seen_hosts: false,
     };
-    let delegations = index
-        .all::<VirtualService>()
-        .flat_map(|root| root.delegates().map(move |id| (id, root)));
-    let roots: ById<'m, VirtualService<'m>> = delegations.collect();
-    for service in index.all::<VirtualService>() {
-        let roots: Vec<_> = roots.get(service.id()).copied().collect();
-        for root in if roots.is_empty() {
-            vec![service]
-        } else {
-            roots
-        } {
-            walk.virtual_service(service, root, report);
-        }
+
+    walk.virtual_services(report);
+    for route in index.all::<HttpRoute>() {
+        walk.http_route(*route, report);
     }
-    index
-        .all::<HttpRoute>()
-        .for_each(|route| walk.http_route(*route, report));
     let refusing = LazyCell::new(|| refused::rules(config));
-    index
-        .all::<GrpcRoute>()
-        .for_each(|route| walk.grpc_route(*route, &refusing, report));
+    for route in index.all::<GrpcRoute>() {
+        walk.grpc_route(*route, &refusing, report);
+    }
     walk.traffic_policies(report);
+
     if has_hosts && !walk.has_seen_hosts {
         report.unchecked(HOSTS);
     }
@@ -135,6 +127,25 @@ pub fn check<'m>(
 }
 
 impl<'m> Walk<'_, 'm> {
+    fn virtual_services(&mut self, report: &mut Report) {
+        let index = self.index;
+        let roots_by_delegate: ById<'m, VirtualService<'m>> = index
+            .all::<VirtualService>()
+            .flat_map(|root| root.delegates().map(move |id| (id, root)))
+            .collect();
+
+        for service in index.all::<VirtualService>() {
+            let mut roots: Vec<_> = roots_by_delegate.get(service.id()).copied().collect();
+            if roots.is_empty() {
+                roots.push(service);
+            }
+
+            for root in roots {
+                self.virtual_service(service, root, report);
+            }
+        }
+    }
+
     /// `root` has the hosts and gateways: the resource itself, or one that delegates to it. The first route that matches wins.
     fn virtual_service(
         &mut self,
@@ -146,17 +157,21 @@ impl<'m> Walk<'_, 'm> {
         if is_used == Overlap::No {
             return;
         }
+
         let hosts = if self.reach.routes_by_host() {
             root.hosts()
         } else {
             Vec::new()
         };
-        let (list, mut is_shadowed) = (HostList::from_virtual_service(root), false);
+        let list = HostList::from_virtual_service(root);
+        let mut is_shadowed = false;
+
         for (number, route) in service.routes().enumerate() {
             let matches = matches(route.conditions(), &hosts);
             if self.may_detach(&matches) {
                 detached::check_virtual_route(self.index, service, route, report);
             }
+
             let overlap = overlap(&self.rules, &matches).min(is_used.clone());
             if overlap != Overlap::No {
                 let path = service.route_path(number);
@@ -167,42 +182,45 @@ impl<'m> Walk<'_, 'm> {
                     report,
                 );
                 if !is_shadowed && route.forwards() {
-                    self.note(&list, &matches, route.timeout(), report);
+                    self.record_covered_route(&list, &matches, route.timeout(), report);
                 }
             }
-            is_shadowed |= self
-                .longest_cover(route.conditions().map(VirtualMatch::is_path_only), &matches)
-                .is_some();
+
+            let are_path_only = route.conditions().map(VirtualMatch::is_path_only);
+            is_shadowed |= self.longest_cover(are_path_only, &matches).is_some();
         }
     }
 
     /// The longest prefix wins.
     fn http_route(&mut self, route: Route<'m>, report: &mut Report) {
-        let (hosts, list) = (self.hostnames(route), HostList::from_route(route));
+        let hosts = self.hostnames(route);
+        let list = HostList::from_route(route);
         let rules: Vec<_> = route
             .rules()
             .map(|rule| (rule, matches(rule.conditions(), &hosts)))
             .collect();
-        let covers = rules.iter().filter_map(|(rule, it)| {
-            self.longest_cover(rule.conditions().map(RuleMatch::is_path_only), it)
+        let covers = rules.iter().filter_map(|(rule, matches)| {
+            self.longest_cover(rule.conditions().map(RuleMatch::is_path_only), matches)
         });
         let cover = covers.max();
+
         for (number, (rule, matches)) in rules.iter().enumerate() {
             let is_used = Overlap::from(self.reach.rule_usage(self.index, route, *rule));
-            let overlap = if is_used == Overlap::No {
+            if is_used == Overlap::No {
                 continue;
-            } else {
-                overlap(&self.rules, matches).min(is_used)
-            };
+            }
+            let overlap = overlap(&self.rules, matches).min(is_used);
             if overlap == Overlap::No {
                 continue;
             }
+
             if self.may_detach(matches) {
                 detached::check_rule(self.index, route, *rule, report);
             }
-            let is_shadowed = matches
-                .iter()
-                .all(|it| prefix(it).is_some_and(|own| Some(own.len()) < cover));
+
+            let is_shadowed = matches.iter().all(|route_match| {
+                prefix(route_match).is_some_and(|prefix| Some(prefix.len()) < cover)
+            });
             let path = route.rule_path(number);
             report_faults(
                 retries::http_rule_faults(*rule, &path),
@@ -211,17 +229,20 @@ impl<'m> Walk<'_, 'm> {
                 report,
             );
             if !is_shadowed && !rule.redirects() {
-                self.note(&list, matches, rule.timeout(), report);
+                self.record_covered_route(&list, matches, rule.timeout(), report);
             }
         }
     }
 
     fn grpc_route(&mut self, route: Route<'m>, refusing: &RuleSet<'_>, report: &mut Report) {
-        let (hosts, list) = (self.hostnames(route), HostList::from_route(route));
+        let hosts = self.hostnames(route);
+        let list = HostList::from_route(route);
+
         for rule in route.rules() {
             if self.reach.rule_usage(self.index, route, rule) != Usage::Yes {
                 continue;
             }
+
             let mut paths: Vec<_> = rule.conditions().map(RuleMatch::call_prefix).collect();
             if paths.is_empty() {
                 paths.push(None);
@@ -234,13 +255,15 @@ impl<'m> Walk<'_, 'm> {
                 ..RouteMatch::default()
             });
             let matches: Vec<_> = matches.collect();
+
             self.check_hosts(&list, &matches, report);
             if self.may_detach(&matches) {
                 detached::check_rule(self.index, route, rule, report);
             }
+
             if let Some(refusing) = matches
                 .iter()
-                .find_map(|it| refused::refusing_rule(refusing, it))
+                .find_map(|route_match| refused::refusing_rule(refusing, route_match))
             {
                 let message = format!(
                     "rule {} refuses the gRPC calls of {}",
@@ -261,31 +284,29 @@ impl<'m> Walk<'_, 'm> {
         if matches!(self.reach, Reach::Istio(_)) {
             return;
         }
-        let mut check = |policy, overlap: Overlap| {
-            report_faults(
-                retries::traffic_policy_faults(policy),
-                &overlap,
-                false,
-                report,
-            );
-        };
-        let all = self.index.all::<BackendTrafficPolicy>();
-        all.filter(|it| matches!(self.reach, Reach::Unknown) || it.lacks_target())
-            .for_each(|it| check(it, Overlap::Yes));
-        if let Reach::EnvoyGateway(attachment) = self.reach {
-            for other in attachment.retry_policies(self.index) {
-                let is_used = other
-                    .doubt
-                    .map_or(Overlap::Yes, |why| Overlap::Maybe(why.to_owned()));
-                check(
-                    other.policy,
-                    target_overlap(self.index, &self.rules, other.target).min(is_used),
-                );
+
+        for policy in self.index.all::<BackendTrafficPolicy>() {
+            if matches!(self.reach, Reach::Unknown) || policy.lacks_target() {
+                let faults = retries::traffic_policy_faults(policy);
+                report_faults(faults, &Overlap::Yes, false, report);
             }
+        }
+
+        let Reach::EnvoyGateway(attachment) = self.reach else {
+            return;
+        };
+        for neighbor in attachment.retry_policies(self.index) {
+            let is_used = match neighbor.doubt {
+                Some(why) => Overlap::Maybe(why.to_owned()),
+                None => Overlap::Yes,
+            };
+            let overlap = target_overlap(self.index, &self.rules, neighbor.target).min(is_used);
+            let faults = retries::traffic_policy_faults(neighbor.policy);
+            report_faults(faults, &overlap, false, report);
         }
     }
 
-    /// A doubt counts, because the client chooses the spelling of its path.
+    /// An uncertain match counts, because the client chooses the spelling of its path.
     fn may_detach(&self, matches: &[RouteMatch<'_>]) -> bool {
         overlap(&self.detached, matches) != Overlap::No
     }
@@ -308,23 +329,27 @@ impl<'m> Walk<'_, 'm> {
             .zip(matches)
             .filter(|(is_path_only, _)| *is_path_only);
         plain
-            .filter(|(_, it)| self.is_cover(it))
-            .filter_map(|(_, it)| prefix(it))
+            .filter(|(_, route_match)| self.is_cover(route_match))
+            .filter_map(|(_, route_match)| prefix(route_match))
             .map(str::len)
             .max()
     }
 
+    /// Whether a route's prefix has the paths of all rules.
     fn is_cover(&self, route: &RouteMatch<'_>) -> bool {
         let RoutePath::Segments(path) = route.path else {
-            return prefix(route).is_some_and(|it| self.beginning.starts_with(it));
+            return prefix(route).is_some_and(|prefix| self.beginning.starts_with(prefix));
         };
+        if path == "/" {
+            return true;
+        }
+
         let rest = self.beginning.strip_prefix(path.trim_end_matches('/'));
-        path == "/"
-            || rest.is_some_and(|it| it.starts_with('/') || (it.is_empty() && self.ends_segment))
+        rest.is_some_and(|rest| rest.starts_with('/') || (rest.is_empty() && self.ends_segment))
     }
 
     /// Notes the timeout and the hosts of a route that takes covered requests.
-    fn note(
+    fn record_covered_route(
         &mut self,
         list: &HostList<'_>,
         matches: &[RouteMatch<'_>],
@@ -342,24 +367,24 @@ impl<'m> Walk<'_, 'm> {
         matches: &[RouteMatch<'_>],
         report: &mut Report,
     ) {
-        for covered in matches
-            .iter()
-            .filter(|it| self.has_hosts && self.rules.overlap(it) == Overlap::Yes)
-        {
+        if !self.has_hosts {
+            return;
+        }
+
+        for covered in matches {
+            if self.rules.overlap(covered) != Overlap::Yes {
+                continue;
+            }
+
             self.has_seen_hosts |= !covered.hosts.is_empty();
-            let is_left_out = |host: &&&str| {
-                let alone = RouteMatch {
-                    hosts: vec![**host],
-                    methods: covered.methods.clone(),
-                    ..*covered
-                };
-                self.rules.overlap(&alone) == Overlap::No
-                    || (host.starts_with('*')
-                        && hosts::is_wider(self.config, &self.rules, &alone, host))
-            };
-            let Some(host) = covered.hosts.iter().find(is_left_out) else {
+            let Some(host) = covered
+                .hosts
+                .iter()
+                .find(|host| self.is_left_out(covered, host))
+            else {
                 continue;
             };
+
             let (cause, advice) = if list.is_empty {
                 (
                     "has no hostnames, so it also routes",
@@ -379,6 +404,18 @@ impl<'m> Walk<'_, 'm> {
             );
         }
     }
+
+    /// Whether a host of a route, or a part of its wildcard, is outside the rules.
+    fn is_left_out(&self, covered: &RouteMatch<'_>, host: &str) -> bool {
+        let alone = RouteMatch {
+            hosts: vec![host],
+            methods: covered.methods.clone(),
+            ..*covered
+        };
+
+        self.rules.overlap(&alone) == Overlap::No
+            || (host.starts_with('*') && hosts::is_wider(self.config, &self.rules, &alone, host))
+    }
 }
 
 fn report_faults(faults: Vec<Fault>, overlap: &Overlap, is_shadowed: bool, report: &mut Report) {
@@ -388,19 +425,13 @@ fn report_faults(faults: Vec<Fault>, overlap: &Overlap, is_shadowed: bool, repor
         Overlap::Maybe(why) => Some(why.as_str()),
         Overlap::Yes => None,
     };
-    for Fault {
-        is_error,
-        code,
-        path,
-        span,
-        message,
-        advice,
-    } in faults
-    {
-        if is_error {
-            judge(report, doubt, code, (&path, span), message, advice);
+
+    for fault in faults {
+        let at = (fault.path.as_str(), fault.span);
+        if fault.is_error {
+            error_unless(report, doubt, fault.code, at, fault.message, fault.advice);
         } else if !is_shadowed {
-            report.warn(code, (&path, span), message, advice);
+            report.warn(fault.code, at, fault.message, fault.advice);
         }
     }
 }
@@ -413,29 +444,33 @@ fn prefix<'m>(route: &RouteMatch<'m>) -> Option<&'m str> {
     }
 }
 
-fn ends_segment(config: &Config, at: usize) -> bool {
+/// Whether a segment ends at this offset in the paths of all rules.
+fn ends_segment(config: &Config, offset: usize) -> bool {
     config.active_rules().all(|rule| match &rule.matcher.path {
         PathMatcher::Exact(path) | PathMatcher::Prefix(path) => {
-            path.as_bytes().get(at).is_none_or(|it| *it == b'/')
+            path.as_bytes().get(offset).is_none_or(|byte| *byte == b'/')
         }
-        other @ (PathMatcher::Any | PathMatcher::Regex(_)) => {
-            other.beginning().as_bytes().get(at) == Some(&b'/')
+        matcher @ (PathMatcher::Any | PathMatcher::Regex(_)) => {
+            matcher.beginning().as_bytes().get(offset) == Some(&b'/')
         }
     })
 }
 
+/// The text with which the paths of all rules begin.
 fn beginning(config: &Config) -> &str {
     let beginnings = config.active_rules().map(|rule| match &rule.matcher.path {
         PathMatcher::Exact(path) | PathMatcher::Prefix(path) => path.as_str(),
-        other @ (PathMatcher::Any | PathMatcher::Regex(_)) => other.beginning(),
+        matcher @ (PathMatcher::Any | PathMatcher::Regex(_)) => matcher.beginning(),
     });
-    let common = beginnings.reduce(|one, other| {
-        let length = one
-            .bytes()
-            .zip(other.bytes())
-            .take_while(|(one, other)| one == other)
-            .count();
-        one.get(..length).unwrap_or_default()
-    });
-    common.unwrap_or_default()
+
+    beginnings.reduce(common_prefix).unwrap_or_default()
+}
+
+fn common_prefix<'a>(left: &'a str, right: &'a str) -> &'a str {
+    let length = left
+        .bytes()
+        .zip(right.bytes())
+        .take_while(|(left, right)| left == right)
+        .count();
+    left.get(..length).unwrap_or_default()
 }

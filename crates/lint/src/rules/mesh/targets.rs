@@ -11,17 +11,20 @@ pub const UNPROTECTED: &str = "requests run unprotected";
 pub fn check_target<'m>(
     index: &Index<'m>,
     resource: Resource<'m>,
-    (kind, name): (&'m str, &'m str),
+    kind: &'m str,
+    name: &'m str,
     report: &mut Report,
 ) {
-    let own = resource.namespace();
-    if index.find((kind, name, own)).is_some() {
+    if index.find((kind, name, resource.namespace())).is_some() {
         return;
     }
     if let Some(elsewhere) = index.find((kind, name, "")) {
         return report_namespace(resource, elsewhere, report);
     }
-    let others = index.with_kind(kind).filter(|it| !it.selects_store());
+
+    let others = index
+        .with_kind(kind)
+        .filter(|target| !target.selects_store());
     let mut names = others.map(Resource::name).peekable();
     if names.peek().is_some() {
         report.warn(
@@ -37,12 +40,14 @@ pub fn check_target<'m>(
 }
 
 pub fn report_namespace(resource: Resource<'_>, target: Resource<'_>, report: &mut Report) {
-    let (own, namespace) = (resource.namespace(), target.namespace());
+    let resource_namespace = resource.namespace();
+    let namespace = target.namespace();
+
     report.error(
         Code::Namespace,
         resource.namespace_location(),
         format!(
-            "the {} is in {own}, and {} in {namespace}: it is attached to nothing",
+            "the {} is in {resource_namespace}, and {} in {namespace}: it is attached to nothing",
             resource.kind(),
             target.title()
         ),

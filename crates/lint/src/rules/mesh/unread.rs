@@ -9,18 +9,19 @@ use crate::report::Report;
 pub fn note_all(
     index: &Index<'_>,
     known: &[KnownFields],
-    (domain, parameters): (&str, &str),
+    domain: &str,
+    parameters: &str,
     report: &mut Report,
 ) {
     for entry in GATEWAY_API.iter().chain(known) {
-        index
-            .with_kind(entry.0)
-            .for_each(|resource| note_fields(resource, &[*entry], report));
+        for resource in index.with_kind(entry.0) {
+            note_fields(resource, &[*entry], report);
+        }
     }
-    for resource in index
-        .with_kind(Gateway::KIND)
-        .chain(index.with_kind(GatewayClass::KIND))
-    {
+
+    let gateways = index.with_kind(Gateway::KIND);
+    let classes = index.with_kind(GatewayClass::KIND);
+    for resource in gateways.chain(classes) {
         if resource
             .controller_name()
             .is_some_and(|name| !name.starts_with(domain))
@@ -34,12 +35,11 @@ pub fn note_all(
             note(resource, "parametersRef", report);
         }
     }
-    for route in index
-        .all::<HttpRoute>()
-        .map(|it| *it)
-        .chain(index.all::<GrpcRoute>().map(|it| *it))
-    {
-        let mut kinds = route.parent_refs().map(|it| it.kind());
+
+    let http_routes = index.all::<HttpRoute>().map(|route| *route);
+    let grpc_routes = index.all::<GrpcRoute>().map(|route| *route);
+    for route in http_routes.chain(grpc_routes) {
+        let mut kinds = route.parent_refs().map(|parent| parent.kind());
         if let Some(kind) = kinds.find(|kind| ![Gateway::KIND, Service::KIND].contains(kind)) {
             note(*route, &format!("the parent {kind}"), report);
         }
@@ -47,10 +47,9 @@ pub fn note_all(
 }
 
 pub fn note_fields(resource: Resource<'_>, known: &[KnownFields], report: &mut Report) {
-    resource
-        .unknown_fields(known)
-        .iter()
-        .for_each(|field| note(resource, field, report));
+    for field in &resource.unknown_fields(known) {
+        note(resource, field, report);
+    }
 }
 
 /// Other projects have kinds of the same names.

@@ -18,10 +18,10 @@ pub struct Between {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Effect {
     ChangesBody,
-    /// It passes the head, and keeps the body for a while.
+    /// The filter passes the head, and keeps the body for a while.
     DelaysBody,
     Holds,
-    /// It runs the operator's code, or is of an unknown kind.
+    /// The filter runs the operator's code, or is of an unknown kind.
     Unknown,
     MayHold,
     None,
@@ -101,21 +101,24 @@ const ISTIO_FILTERS: [&str; 3] = ["istio.metadata_exchange", "istio.stats", "ist
 
 impl Between {
     pub fn from_entry(entry: HttpFilter<'_>, path: &str) -> Self {
-        let own = entry.without_matcher();
-        let (name, package) = (own.name().unwrap_or("a filter"), own.package());
+        let filter = entry.without_matcher();
+        let name = filter.name().unwrap_or("a filter");
+        let package = filter.package();
+
         let effect = match package {
             _ if ISTIO_FILTERS.contains(&name) => Effect::None,
-            Some("compressor") if own.compresses_requests() => Effect::ChangesBody,
-            Some("decompressor") if !own.decompresses_requests() => Effect::None,
-            Some("bandwidth_limit") if own.limits_request_bandwidth() => Effect::DelaysBody,
-            Some("ext_proc") if own.sends_request_body() => Effect::DelaysBody,
-            Some("jwt_authn") if own.has_remote_jwks() => Effect::MayHold,
+            Some("compressor") if filter.compresses_requests() => Effect::ChangesBody,
+            Some("decompressor") if !filter.decompresses_requests() => Effect::None,
+            Some("bandwidth_limit") if filter.limits_request_bandwidth() => Effect::DelaysBody,
+            Some("ext_proc") if filter.sends_request_body() => Effect::DelaysBody,
+            Some("jwt_authn") if filter.has_remote_jwks() => Effect::MayHold,
             Some(package) => EFFECTS
                 .iter()
                 .find(|(_, packages)| packages.contains(&package))
                 .map_or(Effect::Unknown, |(effect, _)| *effect),
             None => Effect::Unknown,
         };
+
         Self {
             kind: package.unwrap_or(name).to_owned(),
             effect,
@@ -139,6 +142,7 @@ impl Between {
         const ADVICE: &str = "put it in front of the reader";
         const OTHER_BODY: &str = "the filter would judge another body than the service gets";
         const TOO_LATE: &str = "the body passes the reader before the filter can ask for it, and the request is refused";
+
         let at = (self.path.as_str(), self.span);
         let says = |what: &str| {
             format!(
@@ -146,6 +150,7 @@ impl Between {
                 self.kind
             )
         };
+
         match self.effect {
             Effect::ChangesBody => {
                 report.error(CODE, at, says(&format!("changes the body: {OTHER_BODY}")), ADVICE)

@@ -14,30 +14,27 @@ use crate::rules::envoy::matcher;
 pub fn position(
     manifest: &Manifest,
     reader: &Filter,
-    (filter, config): (&Filter, &Config),
-    (index, place): (usize, usize),
+    filter: &Filter,
+    config: &Config,
+    chain_index: usize,
+    filter_position: usize,
 ) -> Option<ReaderPosition> {
-    let (_, readers_place) = manifest
+    let (_, reader_position) = manifest
         .places(reader)
         .into_iter()
-        .find(|(chain, _)| *chain == index)?;
-    let manager = ConnectionManager::from_index(manifest, index)?;
+        .find(|(chain, _)| *chain == chain_index)?;
+    let manager = ConnectionManager::from_index(manifest, chain_index)?;
     let entries = manager.http_filters();
-    let (readers, own) = (entries.get(readers_place)?, entries.get(place)?);
-    if readers_place > place {
+    let reader_entry = entries.get(reader_position)?;
+    let filter_entry = entries.get(filter_position)?;
+    if reader_position > filter_position {
         return Some(ReaderPosition::Behind(
-            readers.span(),
+            reader_entry.span(),
             "put the reader right before the filter",
         ));
     }
-    let conditions = |it: &Filter| {
-        Some(
-            Matcher::from_extension(it.matcher.as_ref()?)?
-                .node()
-                .to_json(),
-        )
-    };
-    let skipped = if conditions(reader) == conditions(filter) {
+
+    let skipped = if matcher_json(reader) == matcher_json(filter) {
         None
     } else {
         matcher::skips_rule(reader, config)
@@ -48,56 +45,63 @@ pub fn position(
             format!("its matcher may skip requests of rule {rule}"),
         ));
     }
+
     let table = manager.routes(manifest);
-    let routes = table.as_ref().map_or(vec![[&Node::NULL; 3]], |table| {
-        covered_routes(&table.node, config)
-    });
-    let routes: Vec<_> = routes
-        .into_iter()
-        .filter(|levels| own.is_enabled(levels))
-        .collect();
-    if let Some(levels) = routes.iter().find(|levels| !readers.is_enabled(levels)) {
-        let span = readers
+    let mut routes = match &table {
+        Some(table) => covered_routes(&table.node, config),
+        None => vec![[&Node::NULL; 3]],
+    };
+    routes.retain(|levels| filter_entry.is_enabled(levels));
+    if let Some(levels) = routes
+        .iter()
+        .find(|levels| !reader_entry.is_enabled(levels))
+    {
+        let span = reader_entry
             .route_setting(levels)
-            .map_or(readers.is_disabled_by_default().span, Node::span);
+            .map_or(reader_entry.is_disabled_by_default().span, Node::span);
         return Some(ReaderPosition::OtherTraffic(
             span,
             "it is disabled on a route that has the filter".to_owned(),
         ));
     }
-    let between = entries
+
+    let mut between = Vec::new();
+    for (position, entry) in entries
         .iter()
         .enumerate()
-        .take(place)
-        .skip(readers_place + 1)
-        .map(|(at, entry)| {
-            let between = Between::from_entry(*entry, manager.path());
-            let runs = routes.is_empty() || routes.iter().any(|levels| entry.is_enabled(levels));
-            if runs && !manifest.has_reader_at(index, at) {
-                between
-            } else {
-                Between {
-                    effect: Effect::None,
-                    ..between
-                }
-            }
-        });
+        .take(filter_position)
+        .skip(reader_position + 1)
+    {
+        let mut neighbor = Between::from_entry(*entry, manager.path());
+        let runs = routes.is_empty() || routes.iter().any(|levels| entry.is_enabled(levels));
+        if !runs || manifest.has_reader_at(chain_index, position) {
+            neighbor.effect = Effect::None;
+        }
+        between.push(neighbor);
+    }
+
     Some(match skipped {
-        Some((span, _)) => ReaderPosition::ComplexMatcher(span, between.collect()),
-        None => ReaderPosition::InFront(between.collect()),
+        Some((span, _)) => ReaderPosition::ComplexMatcher(span, between),
+        None => ReaderPosition::InFront(between),
     })
 }
 
+fn matcher_json(instance: &Filter) -> Option<serde_json::Value> {
+    let matcher = Matcher::from_extension(instance.matcher.as_ref()?)?;
+    Some(matcher.node().to_json())
+}
+
 /// Why a reader may be in front of the filter although the file shows none.
-pub fn doubt(manifest: &Manifest, (index, place): (usize, usize)) -> Option<String> {
-    let manager = ConnectionManager::from_index(manifest, index)?;
+pub fn doubt(manifest: &Manifest, chain_index: usize, filter_position: usize) -> Option<String> {
+    let manager = ConnectionManager::from_index(manifest, chain_index)?;
     if manager.is_bare_list() {
         return Some("this list of filters may be only a part of the chain".to_owned());
     }
+
     let name = manager
         .http_filters()
         .into_iter()
-        .take(place)
+        .take(filter_position)
         .find(|entry| entry.is_discovered())?
         .name()?;
     Some(format!(
@@ -106,7 +110,8 @@ pub fn doubt(manifest: &Manifest, (index, place): (usize, usize)) -> Option<Stri
 }
 
 fn covered_routes<'m>(table: &'m Node, config: &'m Config) -> Vec<Levels<'m>> {
-    let (rules, mut covered) = (RuleSet::new(config), Vec::new());
+    let rules = RuleSet::new(config);
+    let mut covered = Vec::new();
     route_table::walk(table, config, |route| {
         if route.overlap(&rules) != Overlap::No {
             covered.push(route.levels);

@@ -12,7 +12,7 @@ use idempotency::config::{BodyFrom, Config};
 use idempotency_manifest::{Filter, Host, Manifest};
 
 use self::position::ReaderPosition;
-use super::envoy::surroundings;
+use super::envoy::host_settings;
 use crate::codes::Code;
 use crate::model::kubernetes::Resource;
 use crate::report::Report;
@@ -23,43 +23,15 @@ const REFUSED: &str = "covered requests with a body are refused";
 struct Need<'m> {
     filter: &'m Filter,
     needs_body: bool,
+    /// The index of the chain, and the filter's position in it. `None` if the files don't show the chain.
     place: Option<(usize, usize)>,
     positions: Vec<(usize, ReaderPosition)>,
 }
 
 pub fn check(manifest: &Manifest, loaded: &[(&Filter, Config)], report: &mut Report) {
-    let readers = || {
-        manifest
-            .readers
-            .iter()
-            .enumerate()
-            .filter(|(_, reader)| reader.host != Host::None)
-    };
-    let mut needs = Vec::new();
-    for (filter, config) in loaded
-        .iter()
-        .filter(|(filter, config)| uses_reader(filter, config))
-    {
-        let places: Vec<_> = manifest.places(filter).into_iter().map(Some).collect();
-        for place in if places.is_empty() {
-            vec![None]
-        } else {
-            places
-        } {
-            let positions = readers().filter_map(|(index, reader)| {
-                Some((index, position(manifest, reader, (filter, config), place)?))
-            });
-            let needs_body = surroundings::rule_with_body(config).is_some();
-            needs.push(Need {
-                filter,
-                needs_body,
-                place,
-                positions: positions.collect(),
-            });
-        }
-    }
-    let all = needs.iter().flat_map(|need| &need.positions);
-    let serving: BTreeSet<usize> = all
+    let needs = find_needs(manifest, loaded);
+    let positions = needs.iter().flat_map(|need| &need.positions);
+    let serving: BTreeSet<usize> = positions
         .filter(|(_, position)| {
             matches!(
                 position,
@@ -68,38 +40,85 @@ pub fn check(manifest: &Manifest, loaded: &[(&Filter, Config)], report: &mut Rep
         })
         .map(|(index, _)| *index)
         .collect();
+
     let mut used = serving.clone();
     for need in &needs {
-        // The resource of another filter's reader is not a mistaken one for this filter.
-        let is_anothers = |(index, position): &&(usize, ReaderPosition)| {
-            need.place.is_none()
-                && serving.contains(index)
-                && matches!(position, ReaderPosition::OtherTraffic(..))
-        };
-        let best = need
-            .positions
-            .iter()
-            .filter(|it| !is_anothers(it))
-            .min_by_key(|(_, position)| position.rank());
-        match best
-            .and_then(|(index, position)| Some((*index, manifest.readers.get(*index)?, position)))
+        if let Some((index, position)) = need.intended_reader(&serving)
+            && let Some(reader) = manifest.readers.get(*index)
         {
-            Some((index, reader, position)) => {
-                used.insert(index);
-                report_position(reader, position, report);
-            }
-            None if need.needs_body => report_missing(manifest, need, report),
-            None => {}
+            used.insert(*index);
+            report_position(reader, position, report);
+        } else if need.needs_body {
+            report_missing(manifest, need, report);
         }
     }
-    // A filter whose configuration has a mistake may be the one that uses a reader.
+
+    // A filter whose configuration has an error may be the one that uses a reader.
     let are_all_loaded = loaded.len() == manifest.filters.len();
-    for (index, reader) in readers() {
-        surroundings::check_reader(manifest, reader, report);
+    for (index, reader) in hosted_readers(manifest) {
+        host_settings::check_reader(manifest, reader, report);
         if are_all_loaded && !used.contains(&index) {
             report_unused(reader, report);
         }
     }
+}
+
+impl Need<'_> {
+    /// The reader that is meant for the filter. `serving` has the readers that are in front of any filter.
+    fn intended_reader(&self, serving: &BTreeSet<usize>) -> Option<&(usize, ReaderPosition)> {
+        // The resource of another filter's reader is not a misconfigured one for this filter.
+        let serves_other_filter = |index: &usize, position: &ReaderPosition| {
+            self.place.is_none()
+                && serving.contains(index)
+                && matches!(position, ReaderPosition::OtherTraffic(..))
+        };
+
+        self.positions
+            .iter()
+            .filter(|(index, position)| !serves_other_filter(index, position))
+            .min_by_key(|(_, position)| position.rank())
+    }
+}
+
+fn find_needs<'m>(manifest: &Manifest, loaded: &[(&'m Filter, Config)]) -> Vec<Need<'m>> {
+    let mut needs = Vec::new();
+
+    for (filter, config) in loaded {
+        if !uses_reader(filter, config) {
+            continue;
+        }
+
+        let mut places: Vec<_> = manifest.places(filter).into_iter().map(Some).collect();
+        if places.is_empty() {
+            places.push(None);
+        }
+
+        let needs_body = host_settings::rule_with_body(config).is_some();
+        for place in places {
+            let positions = hosted_readers(manifest)
+                .filter_map(|(index, reader)| {
+                    Some((index, position(manifest, reader, filter, config, place)?))
+                })
+                .collect();
+            needs.push(Need {
+                filter,
+                needs_body,
+                place,
+                positions,
+            });
+        }
+    }
+
+    needs
+}
+
+/// The readers that Envoy loads, each with its index.
+fn hosted_readers(manifest: &Manifest) -> impl Iterator<Item = (usize, &Filter)> {
+    manifest
+        .readers
+        .iter()
+        .enumerate()
+        .filter(|(_, reader)| reader.host != Host::None)
 }
 
 /// Whether a filter that Envoy loads gets its bodies from a reader. The native module reads them itself.
@@ -111,23 +130,34 @@ fn uses_reader(filter: &Filter, config: &Config) -> bool {
 fn position(
     manifest: &Manifest,
     reader: &Filter,
-    (filter, config): (&Filter, &Config),
+    filter: &Filter,
+    config: &Config,
     place: Option<(usize, usize)>,
 ) -> Option<ReaderPosition> {
-    if let Some(place) = place {
-        return chain::position(manifest, reader, (filter, config), place);
+    if let Some((chain_index, filter_position)) = place {
+        return chain::position(
+            manifest,
+            reader,
+            filter,
+            config,
+            chain_index,
+            filter_position,
+        );
     }
+
     let loaders =
         Resource::from_instance(manifest, reader).zip(Resource::from_instance(manifest, filter));
     Some(match (reader.host, filter.host, loaders) {
-        (Host::Istio, Host::Istio, Some((readers, own))) => {
-            plugins::istio_position(manifest, readers.into(), own.into())
+        (Host::Istio, Host::Istio, Some((reader_loader, filter_loader))) => {
+            plugins::istio_position(manifest, reader_loader.into(), filter_loader.into())
         }
-        (Host::EnvoyGateway, Host::EnvoyGateway, Some((readers, own))) => {
+        (Host::EnvoyGateway, Host::EnvoyGateway, Some((reader_loader, filter_loader))) => {
             plugins::envoy_gateway_position(
                 manifest,
-                (reader, readers.into()),
-                (filter, own.into()),
+                reader,
+                reader_loader.into(),
+                filter,
+                filter_loader.into(),
             )
         }
         _ => patches::position(manifest, reader, filter),
@@ -137,7 +167,11 @@ fn position(
 fn report_position(reader: &Filter, position: &ReaderPosition, report: &mut Report) {
     let path = reader.path.as_str();
     match position {
-        ReaderPosition::InFront(between) => between.iter().for_each(|other| other.report(report)),
+        ReaderPosition::InFront(between) => {
+            for filter in between {
+                filter.report(report);
+            }
+        }
         ReaderPosition::ComplexMatcher(span, between) => {
             report.warn(
                 Code::ReaderSelection,
@@ -145,7 +179,9 @@ fn report_position(reader: &Filter, position: &ReaderPosition, report: &mut Repo
                 format!("the reader's matcher is too complex to check: if it skips requests of the filter, {REFUSED}"),
                 "give the reader the same matcher as the filter, or none",
             );
-            between.iter().for_each(|other| other.report(report));
+            for filter in between {
+                filter.report(report);
+            }
         }
         ReaderPosition::Unknown(reason) => report.warn(
             Code::ReaderOrder,
@@ -171,21 +207,25 @@ fn report_position(reader: &Filter, position: &ReaderPosition, report: &mut Repo
     }
 }
 
-fn report_missing(manifest: &Manifest, Need { filter, place, .. }: &Need<'_>, report: &mut Report) {
+fn report_missing(manifest: &Manifest, need: &Need<'_>, report: &mut Report) {
     const CODE: Code = Code::ReaderMissing;
     const ADVICE: &str = "load the module once more right in front of the filter, with the configuration {\"role\": \"body_reader\"}";
+
+    let Need { filter, place, .. } = need;
     let at = (filter.path.as_str(), filter.plugin.span_at("body_from"));
     let doubt = match (place, filter.host) {
-        (Some(place), _) => chain::doubt(manifest, *place),
+        (Some((chain_index, position)), _) => chain::doubt(manifest, *chain_index, *position),
         // A route gets the `wasm` list of one policy only.
         (None, Host::EnvoyGateway) => None,
         (None, _) => Some("it is a resource of its own, which may be in another file".to_owned()),
     };
+
     let chain = place.and_then(|(chain, _)| manifest.chains.get(chain));
     let listener = chain.and_then(|chain| chain.listener.as_ref());
     let within = listener
         .map(|listener| format!(" in the listener {}", listener.name()))
         .unwrap_or_default();
+
     match doubt {
         Some(doubt) => {
             let message = format!(
@@ -209,6 +249,7 @@ fn report_unused(reader: &Filter, report: &mut Report) {
     } else {
         "; the filter may be in another file"
     };
+
     report.warn(
         Code::ReaderUnused,
         (&reader.path, reader.plugin.span_at("role")),

@@ -5,7 +5,7 @@ use idempotency_manifest::{Filter, Manifest, Node};
 use super::between::{Between, Effect};
 use super::plugins::other_workloads;
 use super::position::ReaderPosition;
-use crate::model::istio::{ConfigPatch, EnvoyFilter, Extension, Operation};
+use crate::model::istio::{ConfigPatch, EnvoyFilter, Extension, Operation, Selection};
 use crate::model::kubernetes::resources;
 
 const ADVICE: &str = "insert both before the router in one EnvoyFilter, the reader first";
@@ -35,87 +35,97 @@ impl Patch<'_> {
 pub fn position(manifest: &Manifest, reader: &Filter, filter: &Filter) -> ReaderPosition {
     let patches = patches(manifest);
     let find = |instance| patches.iter().find(|patch| patch.inserts(instance));
-    let (Some(readers), Some(own)) = (find(reader), find(filter)) else {
+    let (Some(reader_patch), Some(filter_patch)) = (find(reader), find(filter)) else {
         return ReaderPosition::Unknown(
             "the two are not loaded in the same way, or the file doesn't show where they are inserted",
         );
     };
-    if let Some(position) = other_workloads(readers.resource, own.resource) {
+
+    if let Some(position) = other_workloads(reader_patch.resource, filter_patch.resource) {
         return position;
     }
-    if let Some((setting, span)) = readers.source.lacks(own.source) {
+    if let Some((setting, span)) = reader_patch.source.lacks(filter_patch.source) {
         return ReaderPosition::OtherTraffic(span, format!("their patches differ in {setting}"));
     }
-    let (_, span) = readers.source.operation_location();
-    if readers.resource.path() != own.resource.path()
-        && readers.resource.patch_priority() == own.resource.patch_priority()
+
+    let (_, span) = reader_patch.source.operation_location();
+    if reader_patch.resource.path() != filter_patch.resource.path()
+        && reader_patch.resource.patch_priority() == filter_patch.resource.patch_priority()
     {
         return ReaderPosition::Undefined(span, ADVICE);
     }
-    let first = if readers.anchor == own.name() {
-        own
-    } else if own.anchor == readers.name()
-        || (own.anchor, own.operation) == (readers.anchor, readers.operation)
+
+    let first = if reader_patch.anchor == filter_patch.name() {
+        filter_patch
+    } else if filter_patch.anchor == reader_patch.name()
+        || (filter_patch.anchor, filter_patch.operation)
+            == (reader_patch.anchor, reader_patch.operation)
     {
-        readers
+        reader_patch
     } else {
         return ReaderPosition::Unknown("the two are inserted beside different filters of Istio");
     };
-    let selection = own.resource.selection();
-    let meets = |other: &&Patch<'_>| {
-        (other.source.lacks(own.source).is_none() || own.source.lacks(other.source).is_none())
-            && !other.resource.selection().is_apart(&selection)
+
+    let selection = filter_patch.resource.selection();
+    let shares_chain = |patch: &&Patch<'_>| {
+        (patch.source.lacks(filter_patch.source).is_none()
+            || filter_patch.source.lacks(patch.source).is_none())
+            && !patch.resource.selection().is_apart(&selection)
     };
-    let chain = apply(patches.iter().filter(meets), first.anchor);
-    let place = |wanted: &Patch<'_>| chain.iter().position(|patch| patch.path == wanted.path);
-    match (place(readers), place(own)) {
-        (Some(first), Some(last)) if first < last => {
-            let between = chain.iter().take(last).skip(first + 1);
-            let between =
-                between.filter(|patch| !manifest.readers.iter().any(|it| patch.inserts(it)));
-            let judge = |patch: &&Patch<'_>| {
-                let between = Between::from_entry(patch.entry.into(), &patch.path);
-                if patch.resource.selection().is_nested(&selection) {
-                    between
-                } else {
-                    // It may select other pods.
-                    Between {
-                        effect: between.effect.max(Effect::Unknown),
-                        ..between
-                    }
-                }
-            };
-            ReaderPosition::InFront(between.map(judge).collect())
-        }
-        (Some(_), Some(_)) => ReaderPosition::Behind(span, ADVICE),
-        _ => ReaderPosition::OtherTraffic(
-            span,
-            "a patch names a filter that only a later patch inserts".to_owned(),
-        ),
+    let chain = apply(patches.iter().filter(shares_chain), first.anchor);
+    let position_of = |wanted: &Patch<'_>| chain.iter().position(|patch| patch.path == wanted.path);
+    let (Some(reader_position), Some(filter_position)) =
+        (position_of(reader_patch), position_of(filter_patch))
+    else {
+        let cause = "a patch names a filter that only a later patch inserts";
+        return ReaderPosition::OtherTraffic(span, cause.to_owned());
+    };
+    if reader_position >= filter_position {
+        return ReaderPosition::Behind(span, ADVICE);
     }
+
+    let between = chain
+        .iter()
+        .take(filter_position)
+        .skip(reader_position + 1)
+        .filter(|patch| !manifest.readers.iter().any(|reader| patch.inserts(reader)))
+        .map(|patch| classify(patch, &selection));
+    ReaderPosition::InFront(between.collect())
+}
+
+/// What the filter of a patch does to requests on the pods of `selection`.
+fn classify(patch: &Patch<'_>, selection: &Selection<'_>) -> Between {
+    let mut between = Between::from_entry(patch.entry.into(), &patch.path);
+
+    // The patch may select other pods.
+    if !patch.resource.selection().is_nested(selection) {
+        between.effect = between.effect.max(Effect::Unknown);
+    }
+
+    between
 }
 
 /// The patches in the order in which Istio applies them.
 fn patches(manifest: &Manifest) -> Vec<Patch<'_>> {
     let mut found = Vec::new();
     for resource in resources::<EnvoyFilter>(manifest) {
-        found.extend(
-            resource
-                .patches()
-                .filter(|it| it.applies_to_http_filter())
-                .filter_map(|source| {
-                    let (operation, entry) = source.operation().zip(source.value())?;
-                    Some(Patch {
-                        resource: *resource,
-                        path: source.path(),
-                        source,
-                        operation,
-                        entry,
-                        anchor: source.anchor(),
-                    })
-                }),
-        );
+        for source in resource.patches() {
+            if source.applies_to_http_filter()
+                && let Some(operation) = source.operation()
+                && let Some(entry) = source.value()
+            {
+                found.push(Patch {
+                    resource: *resource,
+                    path: source.path(),
+                    source,
+                    operation,
+                    entry,
+                    anchor: source.anchor(),
+                });
+            }
+        }
     }
+
     found.sort_by_key(|patch| patch.resource.patch_priority());
     found
 }
@@ -123,25 +133,28 @@ fn patches(manifest: &Manifest) -> Vec<Patch<'_>> {
 /// The order of the filters that the patches insert around one filter of Istio.
 fn apply<'p, 'm>(
     patches: impl Iterator<Item = &'p Patch<'m>>,
-    istios: Option<&str>,
+    istio_filter: Option<&str>,
 ) -> Vec<&'p Patch<'m>> {
     // `None` is Istio's filter.
     let mut chain: Vec<Option<&Patch<'m>>> = vec![None];
     for patch in patches {
         let is_anchor =
-            |entry: &Option<&Patch<'m>>| entry.map_or(istios, Patch::name) == patch.anchor;
-        let place = match (patch.operation, patch.anchor) {
+            |entry: &Option<&Patch<'m>>| entry.map_or(istio_filter, Patch::name) == patch.anchor;
+        let position = match (patch.operation, patch.anchor) {
             (Operation::InsertFirst, _) | (Operation::InsertBefore, None) => Some(0),
             (Operation::Add, _) | (Operation::InsertAfter, None) => Some(chain.len()),
             (Operation::InsertBefore, Some(_)) => chain.iter().position(is_anchor),
-            (Operation::InsertAfter, Some(_)) => {
-                chain.iter().position(is_anchor).map(|place| place + 1)
-            }
+            (Operation::InsertAfter, Some(_)) => chain
+                .iter()
+                .position(is_anchor)
+                .map(|position| position + 1),
             (Operation::Other(_), _) => None,
         };
-        if let Some(place) = place {
-            chain.insert(place, Some(patch));
+
+        if let Some(position) = position {
+            chain.insert(position, Some(patch));
         }
     }
+
     chain.into_iter().flatten().collect()
 }

@@ -18,40 +18,50 @@ pub fn istio_position(
     filter: Extension<'_>,
 ) -> ReaderPosition {
     const ADVICE: &str = "give both the same phase, and the reader the higher priority";
-    let selection = filter.selection();
+
     if let Some(position) = other_workloads(reader, filter) {
         return position;
     }
-    let (first, last) = (reader.position(), filter.position());
+
+    let first = reader.position();
+    let last = filter.position();
     let (_, span) = if first.0 == last.0 {
         reader.priority_location()
     } else {
         reader.phase_location()
     };
+
     match first.cmp(&last) {
         Ordering::Greater => ReaderPosition::Behind(span, ADVICE),
         Ordering::Equal => ReaderPosition::Undefined(span, ADVICE),
-        Ordering::Less => {
-            let readers: BTreeSet<&str> = manifest
-                .readers
-                .iter()
-                .filter_map(|it| Some(manifest.owning_resource(it)?.path.as_str()))
-                .collect();
-            let others = resources::<WasmPlugin>(manifest)
-                .map(|it| *it)
-                .chain(resources::<TrafficExtension>(manifest).map(|it| *it));
-            let between = others
-                .filter(|other| other.path() != filter.path() && !readers.contains(other.path()))
-                .filter(|other| {
-                    (first..=last).contains(&other.position())
-                        && !other.selection().is_apart(&selection)
-                })
-                .map(|other| {
-                    Between::plugin(other.name(), other.path(), other.priority_location().1)
-                });
-            ReaderPosition::InFront(between.collect())
-        }
+        Ordering::Less => ReaderPosition::InFront(plugins_between(manifest, reader, filter)),
     }
+}
+
+/// The other plugins that Istio may put between a reader and a filter.
+fn plugins_between(
+    manifest: &Manifest,
+    reader: Extension<'_>,
+    filter: Extension<'_>,
+) -> Vec<Between> {
+    let selection = filter.selection();
+    let positions = reader.position()..=filter.position();
+    let reader_paths: BTreeSet<&str> = manifest
+        .readers
+        .iter()
+        .filter_map(|reader| Some(manifest.owning_resource(reader)?.path.as_str()))
+        .collect();
+
+    let wasm_plugins = resources::<WasmPlugin>(manifest).map(|plugin| *plugin);
+    let extensions = resources::<TrafficExtension>(manifest).map(|extension| *extension);
+
+    wasm_plugins
+        .chain(extensions)
+        .filter(|plugin| plugin.path() != filter.path() && !reader_paths.contains(plugin.path()))
+        .filter(|plugin| positions.contains(&plugin.position()))
+        .filter(|plugin| !plugin.selection().is_apart(&selection))
+        .map(|plugin| Between::plugin(plugin.name(), plugin.path(), plugin.priority_location().1))
+        .collect()
 }
 
 /// Finds the setting by which the reader's resource misses workloads or listeners of the filter's.
@@ -67,8 +77,10 @@ pub fn other_workloads(reader: Extension<'_>, filter: Extension<'_>) -> Option<R
 /// Compares two `wasm` entries. A route gets the list of one `EnvoyExtensionPolicy` only.
 pub fn envoy_gateway_position(
     manifest: &Manifest,
-    (reader, readers_policy): (&Filter, EnvoyExtensionPolicy<'_>),
-    (filter, policy): (&Filter, EnvoyExtensionPolicy<'_>),
+    reader: &Filter,
+    readers_policy: EnvoyExtensionPolicy<'_>,
+    filter: &Filter,
+    policy: EnvoyExtensionPolicy<'_>,
 ) -> ReaderPosition {
     let span = reader.settings.span();
     if readers_policy.path() != policy.path() {
@@ -76,13 +88,13 @@ pub fn envoy_gateway_position(
             "it is in another EnvoyExtensionPolicy, and a route gets the wasm list of only one";
         return ReaderPosition::OtherTraffic(span, cause.to_owned());
     }
-    let (first, last) = (
-        reader.index_in_policy().unwrap_or(0),
-        filter.index_in_policy().unwrap_or(0),
-    );
+
+    let first = reader.index_in_policy().unwrap_or(0);
+    let last = filter.index_in_policy().unwrap_or(0);
     if first > last {
         return ReaderPosition::Behind(span, "put the reader's entry of wasm before the filter's");
     }
+
     let entries = policy
         .entries(ExtensionList::Wasm)
         .enumerate()
@@ -90,8 +102,9 @@ pub fn envoy_gateway_position(
         .skip(first + 1);
     let between = entries.filter_map(|(index, entry)| {
         let path = policy.entry_path(ExtensionList::Wasm, index);
-        let is_reader = manifest.readers.iter().any(|it| it.path == path);
+        let is_reader = manifest.readers.iter().any(|reader| reader.path == path);
         (!is_reader).then(|| Between::plugin(entry.name().unwrap_or("wasm"), &path, entry.span()))
     });
+
     ReaderPosition::InFront(between.collect())
 }

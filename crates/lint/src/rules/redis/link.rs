@@ -8,6 +8,7 @@ use crate::model::envoy::{
     Address, Cluster, ConnectionManager, HttpFilter, Listener, RedisProxy, RouteTable, VirtualHost,
 };
 use crate::report::Report;
+use crate::rules::mesh::names;
 use crate::spelling::did_you_mean;
 
 const SEE: &str =
@@ -17,33 +18,37 @@ pub fn check(manifest: &Manifest, filter: &Filter, redis: &RedisConfig, report: 
     if filter.host == Host::None || filter.is_native || redis.service.is_some() {
         return;
     }
-    let here = (
+
+    let at = (
         filter.path.as_str(),
         filter.plugin.span_at("store.redis.cluster"),
     );
+
     if redis.server.is_some() {
-        let here = (
+        let at = (
             filter.path.as_str(),
             filter.plugin.span_at("store.redis.url"),
         );
         report.error(
             Code::RedisUrl,
-            here,
+            at,
             "store.redis.url is for the native module: the Wasm module has no Redis client",
             format!("give store.redis.cluster, and a Redis listener; {SEE}"),
         );
         return;
     }
+
     let Some(cluster) = Cluster::named(manifest, &redis.cluster) else {
-        if !crate::rules::mesh::names::check_cluster(manifest, filter, redis, here, report) {
+        if !names::check_cluster(manifest, filter, redis, at, report) {
             let advice = match filter.host {
-                Host::Istio | Host::EnvoyGateway => crate::rules::mesh::names::USE_SERVICE,
+                Host::Istio | Host::EnvoyGateway => names::USE_SERVICE,
                 Host::None | Host::Envoy => SEE,
             };
-            no_cluster(manifest, redis, here, advice, report);
+            no_cluster(manifest, redis, at, advice, report);
         }
         return;
     };
+
     if redis.gateway.is_some() {
         if cluster.sends_tcp() {
             let message = format!(
@@ -52,13 +57,14 @@ pub fn check(manifest: &Manifest, filter: &Filter, redis: &RedisConfig, report: 
             );
             report.error(
                 Code::RedisCluster,
-                here,
+                at,
                 message,
                 "name the gateway's cluster, or remove store.redis.gateway",
             );
         }
         return;
     }
+
     let Some((target, target_span)) = cluster.internal_target() else {
         if cluster.sends_tcp() {
             // The stream goes directly to Redis.
@@ -67,7 +73,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, redis: &RedisConfig, report: 
         }
         report.error(
             Code::RedisCluster,
-            here,
+            at,
             format!(
                 "{} doesn't reach Redis: it takes HTTP, and leads to no internal listener",
                 redis.cluster
@@ -76,13 +82,28 @@ pub fn check(manifest: &Manifest, filter: &Filter, redis: &RedisConfig, report: 
         );
         return;
     };
+
+    check_internal_link(manifest, redis, cluster, target, target_span, report);
+}
+
+/// Follows the store's cluster to the internal listener `target`, and on to Redis.
+fn check_internal_link(
+    manifest: &Manifest,
+    redis: &RedisConfig,
+    cluster: Cluster<'_>,
+    target: &str,
+    target_span: Span,
+    report: &mut Report,
+) {
     let at = (cluster.path(), target_span);
     check_extension(manifest, at, report);
+
     let old_link =
         Listener::named(manifest, target).and_then(|listener| old_link_manager(manifest, listener));
     if old_link.is_none() {
         check_transport(cluster, report);
     }
+
     let Some(listener) = Listener::named(manifest, target) else {
         let meant = did_you_mean(target, Listener::all(manifest).map(Listener::name));
         let message = format!(
@@ -91,6 +112,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, redis: &RedisConfig, report: 
         report.missing(manifest, Code::RedisLinkListener, at, message, SEE);
         return;
     };
+
     if !listener.is_internal() {
         report.error(
             Code::RedisLinkListener,
@@ -99,11 +121,13 @@ pub fn check(manifest: &Manifest, filter: &Filter, redis: &RedisConfig, report: 
             "give it internal_listener: {} in place of an address",
         );
     }
+
     check_direction(listener, report);
     if let Some(manager) = old_link {
         check_old_link(manifest, manager, redis, report);
         return;
     }
+
     let Some(proxy) = listener.redis_proxy() else {
         let message = format!("{target} has no redis_proxy filter");
         report.error(
@@ -180,6 +204,7 @@ fn check_old_link(
             "the Redis listener of version 0.1.0 needs two filters with the role request_end_hold";
         report.error(Code::RedisLinkListener, at, message, SEE);
     }
+
     let hosts = manager
         .inline_routes()
         .into_iter()
@@ -187,21 +212,24 @@ fn check_old_link(
     let mut routes = hosts.flat_map(VirtualHost::routes);
     let cluster = routes
         .find_map(|route| Cluster::named(manifest, route.action()?.destination().cluster().value?));
-    let socket = cluster.and_then(|cluster| {
+
+    let mut socket = None;
+    if let Some(cluster) = cluster {
         check_sockets(cluster, report);
-        cluster.endpoints().next()
+        socket = cluster.endpoints().next();
+    }
+    let listener = Listener::all(manifest).find(|listener| match (socket, listener.address()) {
+        (Some(socket), Some(address)) => socket.has_same_path_or_port(address),
+        _ => false,
     });
-    let listener = Listener::all(manifest).find(|listener| {
-        socket
-            .zip(listener.address())
-            .is_some_and(|(own, other)| own.has_same_path_or_port(other))
-    });
-    match listener.and_then(|listener| Some((listener, listener.redis_proxy()?))) {
-        Some((listener, proxy)) => check_proxy(manifest, listener.path(), proxy, redis, report),
-        None => {
-            let message = "the route to Redis leads to no listener with redis_proxy";
-            report.missing(manifest, Code::RedisLinkListener, at, message, SEE);
-        }
+
+    if let Some(listener) = listener
+        && let Some(proxy) = listener.redis_proxy()
+    {
+        check_proxy(manifest, listener.path(), proxy, redis, report);
+    } else {
+        let message = "the route to Redis leads to no listener with redis_proxy";
+        report.missing(manifest, Code::RedisLinkListener, at, message, SEE);
     }
 }
 
@@ -216,6 +244,7 @@ fn check_transport(cluster: Cluster<'_>, report: &mut Report) {
             "take upstream_config from the cluster redis-link in envoy/redis.yaml",
         );
     }
+
     let filters = cluster.http_filters();
     let framing = envoy_config::framing();
     if !matches!(filters.as_slice(), [first, _codec] if first.inline_wasm().value == Some(&*framing))
@@ -251,6 +280,7 @@ fn check_direction(listener: Listener<'_>, report: &mut Report) {
     if !is_inbound.value {
         return;
     }
+
     report.warn(
         Code::LinkDrained,
         (listener.path(), is_inbound.span),
@@ -261,20 +291,21 @@ fn check_direction(listener: Listener<'_>, report: &mut Report) {
 
 /// An internal listener needs its bootstrap extension.
 pub fn check_extension(manifest: &Manifest, at: (&str, Span), report: &mut Report) {
-    if !manifest.has_internal_listener_extension {
-        let own = manifest
-            .extensions
-            .as_ref()
-            .map(|own| (own.path.as_str(), own.node.span()));
-        let at = own.unwrap_or(at);
-        report.missing(
-            manifest,
-            Code::InternalListener,
-            at,
-            "an internal listener needs the bootstrap extension envoy.bootstrap.internal_listener",
-            "add it to bootstrap_extensions (Envoy Gateway: EnvoyProxy spec.bootstrap; Istio: a BOOTSTRAP patch)",
-        );
+    if manifest.has_internal_listener_extension {
+        return;
     }
+
+    let at = match &manifest.extensions {
+        Some(extensions) => (extensions.path.as_str(), extensions.node.span()),
+        None => at,
+    };
+    report.missing(
+        manifest,
+        Code::InternalListener,
+        at,
+        "an internal listener needs the bootstrap extension envoy.bootstrap.internal_listener",
+        "add it to bootstrap_extensions (Envoy Gateway: EnvoyProxy spec.bootstrap; Istio: a BOOTSTRAP patch)",
+    );
 }
 
 fn check_proxy(
@@ -287,6 +318,7 @@ fn check_proxy(
     let op_timeout = proxy.op_timeout_seconds();
     let at = (path, op_timeout.span);
     let half = redis.timeout.as_secs_f64() / 2.0;
+
     match op_timeout.value {
         Some(op_timeout) if op_timeout < half => {}
         Some(op_timeout) => report.error(
@@ -300,6 +332,7 @@ fn check_proxy(
         ),
         None => report.error(Code::RedisOpTimeout, at, "redis_proxy has no op_timeout", "set settings.op_timeout below half of store.redis.timeout"),
     }
+
     let upstream = proxy.catch_all_cluster();
     let at = (path, upstream.span);
     let Some(name) = upstream.value else {
@@ -311,12 +344,14 @@ fn check_proxy(
         );
         return;
     };
+
     let Some(cluster) = Cluster::named(manifest, name) else {
         let meant = did_you_mean(name, Cluster::all(manifest).map(Cluster::name));
         let message =
             format!("redis_proxy leads to the cluster {name}, which does not exist{meant}");
         return report.missing(manifest, Code::RedisUpstream, at, message, SEE);
     };
+
     // The nodes of a Redis Cluster redirect to a new primary.
     if !cluster.is_redis_cluster() {
         check_failover(path, proxy, report);
@@ -325,8 +360,10 @@ fn check_proxy(
 
 /// The filter ends a connection with a short command, which the proxy must hold back beyond `op_timeout`, and scripts not at all.
 fn check_failover(path: &str, proxy: RedisProxy<'_>, report: &mut Report) {
-    let (size, time) = (proxy.flush_bytes(), proxy.flush_seconds());
+    let size = proxy.flush_bytes();
+    let time = proxy.flush_seconds();
     let fits = size.value.is_some_and(|bytes| (32..=128).contains(&bytes));
+
     if !fits || time.value <= proxy.op_timeout_seconds().value {
         report.warn(
             Code::RedisFailover,

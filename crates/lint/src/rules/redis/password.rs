@@ -11,11 +11,12 @@ pub fn check(set: &Set, group: &Group, report: &mut Report) {
         let Some(file) = set.files.get(group.holder(cluster.path(), Span::NONE)) else {
             continue;
         };
+
         for (name, source) in cluster.redis_credentials() {
             // Only a warning, because Envoy may run in another environment.
             if let Some(variable) = source.environment_variable()
                 && let Some(flaw) =
-                    std::env::var_os(variable).and_then(|it| find_flaw(it.as_encoded_bytes()))
+                    std::env::var_os(variable).and_then(|value| find_flaw(value.as_encoded_bytes()))
             {
                 report.warn(
                     Code::RedisPassword,
@@ -24,6 +25,7 @@ pub fn check(set: &Set, group: &Group, report: &mut Report) {
                     "set the variable without it",
                 );
             }
+
             let Some(flaw) = content(file, source).as_deref().and_then(find_flaw) else {
                 continue;
             };

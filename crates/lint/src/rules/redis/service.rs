@@ -22,18 +22,19 @@ pub fn check(manifest: &Manifest, filter: &Filter, redis: &RedisConfig, report: 
     if filter.host == Host::None || filter.is_native {
         return;
     }
+
     check_token(manifest, filter, service, report);
-    let (name, here) = (
-        &redis.cluster,
-        (
-            filter.path.as_str(),
-            filter.plugin.span_at("store.redis.cluster"),
-        ),
+
+    let name = &redis.cluster;
+    let at = (
+        filter.path.as_str(),
+        filter.plugin.span_at("store.redis.cluster"),
     );
+
     match Cluster::named(manifest, name) {
         Some(cluster) if cluster.sends_tcp() => {
             let message = format!("{name} leads to a Redis listener, but store.redis.service sends HTTP/2");
-            report.error(Code::RedisCluster, here, message, SEE);
+            report.error(Code::RedisCluster, at, message, SEE);
         }
         Some(cluster) if !cluster.can_speak_http2() => report.error(
             HTTP2,
@@ -44,10 +45,10 @@ pub fn check(manifest: &Manifest, filter: &Filter, redis: &RedisConfig, report: 
             "set explicit_http_config: { http2_protocol_options: {} } in its HttpProtocolOptions",
         ),
         Some(_) => {}
-        None if mesh::check_cluster(manifest, filter, redis, here, report) => {
+        None if mesh::check_cluster(manifest, filter, redis, at, report) => {
             check_port(manifest, name, report)
         }
-        None => link::no_cluster(manifest, redis, here, SEE, report),
+        None => link::no_cluster(manifest, redis, at, SEE, report),
     }
 }
 
@@ -58,13 +59,16 @@ fn check_port(manifest: &Manifest, cluster: &str, report: &mut Report) {
     let Some((name, number)) = in_istio.or_else(|| backend_service(manifest, cluster)) else {
         return;
     };
+
     let namespace = outbound.and_then(|(_, host)| host.split('.').nth(1));
-    let is_it = |service: &Service<'_>| {
-        let own = service.namespace();
+    let is_named = |service: &Service<'_>| {
+        let service_namespace = service.namespace();
         service.name() == name
-            && (own.is_empty() || namespace.is_none_or(|namespace| namespace == own))
+            && (service_namespace.is_empty()
+                || namespace.is_none_or(|namespace| namespace == service_namespace))
     };
-    for service in resources::<Service>(manifest).filter(is_it) {
+
+    for service in resources::<Service>(manifest).filter(is_named) {
         let Some(port) = service.ports().find(|port| port.number() == Some(number)) else {
             let at = service.ports_location();
             let message = format!(
@@ -78,17 +82,18 @@ fn check_port(manifest: &Manifest, cluster: &str, report: &mut Report) {
             );
             continue;
         };
-        let by_name = port.protocol_in_name().filter(|_| outbound.is_some());
-        let protocol = port
-            .app_protocol()
-            .or(by_name)
-            .unwrap_or_default()
-            .to_ascii_lowercase();
-        let is_http2 = match protocol.as_str() {
+
+        let protocol = match port.app_protocol() {
+            Some(protocol) => protocol,
+            None if outbound.is_some() => port.protocol_in_name().unwrap_or_default(),
+            None => "",
+        };
+        let is_http2 = match protocol.to_ascii_lowercase().as_str() {
             "kubernetes.io/h2c" | "grpc" => true,
             "http2" => outbound.is_some(),
             _ => outbound.is_some() && resources(manifest).any(DestinationRule::upgrades_to_http2),
         };
+
         if !is_http2 {
             report.error(
                 HTTP2,
@@ -105,13 +110,11 @@ fn check_token(manifest: &Manifest, filter: &Filter, service: &ServiceConfig, re
     let Some(name) = service.token_env.as_deref() else {
         return;
     };
+
     let is_in_resource = manifest
         .owning_resource(filter)
         .is_some_and(|resource| resource.kind() != "Secret");
-    if let Some(span) = ModuleSettings::new(filter)
-        .inline_variable_span(name)
-        .filter(|_| is_in_resource)
-    {
+    if is_in_resource && let Some(span) = ModuleSettings::new(filter).inline_variable_span(name) {
         report.error(
             Code::StoreServiceToken,
             (&filter.path, span),

@@ -5,7 +5,8 @@ use idempotency_manifest::Span;
 use crate::codes::Code;
 use crate::report::Report;
 
-pub fn judge(
+/// Reports an error, unless there is a reason why the files don't prove the fault.
+pub fn error_unless(
     report: &mut Report,
     doubt: Option<&str>,
     code: Code,

@@ -15,6 +15,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     if filter.host == Host::None {
         return;
     }
+
     if !filter.is_native {
         let has_reader = config.body_from == BodyFrom::Reader;
         if !has_reader {
@@ -26,30 +27,35 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
             config.execute_cluster.is_some() || config.active_rules().any(|rule| rule.is_direct);
         check_capabilities(filter, is_detached, report);
     }
+
     let Some((manager, _)) = ConnectionManager::containing(manifest, filter) else {
         buffers::check_mesh(manifest, filter, config, report);
         return;
     };
-    buffers::check_chain(manifest, manager, (filter, config), report);
+    buffers::check_chain(manifest, manager, filter, config, report);
     check_upgrades(manager, ConnectionManager::entry(manifest, filter), report);
+
     let matches_path = config
         .active_rules()
         .any(|rule| !matches!(rule.matcher.path, PathMatcher::Any));
-    if manager.is_bare_list() || !matches_path {
-        return;
+    if !manager.is_bare_list() && matches_path {
+        check_path_normalization(manager, report);
     }
-    for (
-        Field {
-            name: setting,
-            value: is_set,
-            span,
-        },
-        value,
-    ) in [
+}
+
+fn check_path_normalization(manager: ConnectionManager<'_>, report: &mut Report) {
+    let settings = [
         (manager.normalizes_path(), "true"),
         (manager.merges_slashes(), "true"),
         (manager.handles_escaped_slashes(), "UNESCAPE_AND_REDIRECT"),
-    ] {
+    ];
+
+    for (field, value) in settings {
+        let Field {
+            name: setting,
+            value: is_set,
+            span,
+        } = field;
         if !is_set {
             report.warn(
                 Code::PathNormalization,
@@ -70,12 +76,12 @@ pub fn check_reader(manifest: &Manifest, reader: &Filter, report: &mut Report) {
 /// The `filters` of an upgrade replace `http_filters` for each request that asks for it, whatever its method.
 fn check_upgrades(
     manager: ConnectionManager<'_>,
-    own: Option<HttpFilter<'_>>,
+    entry: Option<HttpFilter<'_>>,
     report: &mut Report,
 ) {
-    let name = own.and_then(HttpFilter::name);
+    let name = entry.and_then(HttpFilter::name);
     for filters in manager.upgrades().map(|upgrade| upgrade.filters()) {
-        if !filters.value.is_empty() && filters.value.iter().all(|other| other.name() != name) {
+        if !filters.value.is_empty() && filters.value.iter().all(|filter| filter.name() != name) {
             report.warn(
                 Code::UpgradeFilters,
                 (manager.path(), filters.span),
@@ -98,11 +104,13 @@ fn check_stop_iteration(filter: &Filter, config: &Config, report: &mut Report) {
     let Some(Rule { name, .. }) = rule_with_body(config) else {
         return;
     };
+
     let settings = ModuleSettings::new(filter);
     let allowed = settings.allows_stop_iteration();
     if allowed.value {
         return;
     }
+
     let misspelt = settings
         .written_fields()
         .find(|(name, _)| !did_you_mean(name, [allowed.name]).is_empty());
@@ -113,6 +121,7 @@ fn check_stop_iteration(filter: &Filter, config: &Config, report: &mut Report) {
         None => allowed.span,
     };
     let at = (filter.path.as_str(), span);
+
     match filter.host {
         Host::None => {}
         Host::Envoy => report.error(
@@ -149,6 +158,7 @@ fn check_failure_policy(manifest: &Manifest, filter: &Filter, is_pair: bool, rep
     // An EnvoyExtensionPolicy can't ask for a new VM, and the reader is for those who can't patch it.
     let can_reload =
         !(is_policy && is_pair) || resources::<EnvoyPatchPolicy>(manifest).next().is_some();
+
     if policy == Some("FAIL_OPEN") {
         let is_reader = manifest
             .readers
@@ -165,7 +175,7 @@ fn check_failure_policy(manifest: &Manifest, filter: &Filter, is_pair: bool, rep
             "set failure_policy: FAIL_RELOAD (Istio: failStrategy: FAIL_RELOAD; Envoy Gateway: failOpen: false)",
         );
     } else if policy != Some("FAIL_RELOAD") && can_reload {
-        let place = if is_policy {
+        let location = if is_policy {
             " in an EnvoyPatchPolicy"
         } else {
             ""
@@ -174,7 +184,7 @@ fn check_failure_policy(manifest: &Manifest, filter: &Filter, is_pair: bool, rep
             Code::FailurePolicy,
             at,
             "a worker whose VM crashed refuses every request until Envoy is restarted",
-            format!("set {name}: FAIL_RELOAD{place}, and the worker gets a new VM"),
+            format!("set {name}: FAIL_RELOAD{location}, and the worker gets a new VM"),
         );
     }
 }
@@ -185,6 +195,7 @@ fn check_environment(filter: &Filter, config: &Config, report: &mut Report) {
     let Field {
         value: known, span, ..
     } = settings.variable_names();
+
     for name in config.environment_variables() {
         if !known.contains(&name) {
             report.error(
@@ -204,12 +215,15 @@ fn check_environment(filter: &Filter, config: &Config, report: &mut Report) {
 fn check_capabilities(filter: &Filter, is_detached: bool, report: &mut Report) {
     /// The module works without these, and the list that version 0.2.0 shipped lacks them.
     const FOR_DETACHED: [&str; 1] = ["proxy_on_done"];
+
     let Some(allowed) = ModuleSettings::new(filter).allowed_capabilities() else {
         return;
     };
+
     let (optional, missing): (Vec<&str>, Vec<&str>) = envoy_config::capabilities()
         .filter(|name| !allowed.contains(name))
         .partition(|name| FOR_DETACHED.contains(name));
+
     if !optional.is_empty() && is_detached {
         report.warn(
             Code::Capabilities,
@@ -221,6 +235,7 @@ fn check_capabilities(filter: &Filter, is_detached: bool, report: &mut Report) {
             "add it to allowed_capabilities",
         );
     }
+
     if !missing.is_empty() {
         report.error(
             Code::Capabilities,

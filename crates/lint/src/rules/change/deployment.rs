@@ -11,13 +11,13 @@ use super::{Change, Kind, Version};
 use crate::model::envoy::{Cluster, ConnectionManager, Listener, ModuleSettings, RouteTable};
 use crate::model::kubernetes::Resource;
 
-/// What a file doesn't show is empty.
+/// How a filter is deployed. What the files don't show is empty.
 #[derive(Default)]
 pub struct Surroundings {
     pub(super) plugin: Option<Plugin>,
     /// The Redis behind the link or the store service.
     pub(super) redis: Option<Server>,
-    /// The store that the member `run` names.
+    /// The store that the field `run` names.
     pub(super) run_store: Option<Store>,
     /// The addresses of the store's cluster.
     pub(super) endpoints: BTreeSet<String>,
@@ -49,7 +49,7 @@ pub(super) struct Server {
 /// A route that chooses its rule, or switches the filter off.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Override {
-    /// Its `match`, as JSON.
+    /// The route's `match`, as JSON.
     requests: String,
     rule: Option<String>,
 }
@@ -62,6 +62,7 @@ impl Surroundings {
             routes: routes(manifest, filter),
             ..Self::default()
         };
+
         if let Some(redis) = config.redis() {
             surroundings.endpoints = endpoints(manifest, &redis.cluster);
             surroundings.redis = if redis.service.is_some() {
@@ -70,6 +71,7 @@ impl Surroundings {
                 behind_link(manifest, &redis.cluster)
             };
         }
+
         surroundings
     }
 
@@ -99,8 +101,9 @@ impl Surroundings {
 
     /// The rules that routes name; `None` if that is not known.
     pub(super) fn named_rules(&self, config: &Config) -> Option<BTreeSet<&str>> {
+        let overrides = self.overrides(config)?;
         Some(
-            self.overrides(config)?
+            overrides
                 .into_iter()
                 .filter_map(|route| route.rule.as_deref())
                 .collect(),
@@ -109,17 +112,19 @@ impl Surroundings {
 
     /// Whether routes choose other rules than before.
     pub(super) fn route_change(&self, config: &Config, new: Version<'_>) -> Option<Change> {
-        let what = match (self.overrides(config), new.surroundings.overrides(new.config)) {
+        let before = self.overrides(config);
+        let after = new.surroundings.overrides(new.config);
+
+        let what = match (before, after) {
             (Some(before), Some(after)) => {
-                format!(
-                    "the route {} chooses its rule differently",
-                    before.symmetric_difference(&after).next()?.requests
-                )
+                let route = before.symmetric_difference(&after).next()?;
+                format!("the route {} chooses its rule differently", route.requests)
             }
             _ if config.route_metadata == new.config.route_metadata => return None,
             _ => "with another route_metadata, routes that have metadata choose their rule differently"
                 .to_owned(),
         };
+
         Some(Change::possible(
             Kind::Route,
             "route_metadata",
@@ -140,17 +145,18 @@ impl Plugin {
     /// Meshes derive the names as Istio's `model/extensions.go` and Envoy Gateway's `translator/wasm.go` do.
     fn new(manifest: &Manifest, filter: &Filter) -> Option<Self> {
         let settings = ModuleSettings::new(filter);
-        let root_id = settings
-            .root_id()
-            .filter(|_| !filter.is_native)
-            .unwrap_or_default()
-            .to_owned();
+        let root_id = if filter.is_native {
+            ""
+        } else {
+            settings.root_id().unwrap_or_default()
+        };
         let resource = || {
             manifest
                 .resources
                 .iter()
                 .rfind(|resource| filter.path.starts_with(&resource.path))
         };
+
         let (vm_id, name) = match filter.host {
             Host::None => return None,
             _ if filter.is_native => (
@@ -174,6 +180,7 @@ impl Plugin {
                 )
             }
         };
+
         let is_wasm_plugin = filter.host == Host::Istio && resource()?.kind() == "WasmPlugin";
         Some(Self {
             host: filter.host,
@@ -181,7 +188,7 @@ impl Plugin {
             is_wasm_plugin,
             vm_id,
             name,
-            root_id,
+            root_id: root_id.to_owned(),
         })
     }
 }
@@ -200,6 +207,7 @@ impl Server {
                     .ok()
             })
             .collect();
+
         Some(Self {
             database: servers.first()?.redis_settings().db(),
             addresses: servers
@@ -218,11 +226,10 @@ fn endpoints(manifest: &Manifest, cluster: &str) -> BTreeSet<String> {
 }
 
 fn behind_link(manifest: &Manifest, cluster: &str) -> Option<Server> {
-    let listener = Listener::named(
-        manifest,
-        Cluster::named(manifest, cluster)?.any_internal_target()?,
-    )?;
+    let target = Cluster::named(manifest, cluster)?.any_internal_target()?;
+    let listener = Listener::named(manifest, target)?;
     let addresses = endpoints(manifest, listener.any_redis_cluster()?);
+
     (!addresses.is_empty()).then_some(Server {
         addresses,
         database: 0,
@@ -236,6 +243,7 @@ fn behind_service(manifest: &Manifest) -> Option<Server> {
     let words: Vec<&str> = resources
         .flat_map(|resource| resource.texts_in_containers_with("serve-store"))
         .collect();
+
     let sentinel = words
         .iter()
         .find_map(|word| word.strip_prefix("--sentinel="));
@@ -243,14 +251,15 @@ fn behind_service(manifest: &Manifest) -> Option<Server> {
         .iter()
         .map(|word| word.trim_start_matches("--redis="))
         .filter(|word| word.starts_with("redis"));
+
     Server::from_urls(urls, sentinel)
 }
 
 fn routes(manifest: &Manifest, filter: &Filter) -> Option<BTreeSet<Override>> {
-    let table = ConnectionManager::containing(manifest, filter)?
-        .0
-        .routes(manifest)?;
+    let (manager, _) = ConnectionManager::containing(manifest, filter)?;
+    let table = manager.routes(manifest)?;
     let routes = RouteTable::from(&table.node).routes_with_metadata();
+
     let overrides = routes.into_iter().filter_map(|(condition, metadata)| {
         let rule = if metadata.is_off() {
             None

@@ -43,49 +43,27 @@ const ADVICE: &str = "give each listener an execution listener with its own rout
 pub fn check(detour: &Detour<'_>, report: &mut Report) {
     let Some((main, _)) = detour.main else { return };
     check_filters(detour, main, report);
-    let (Some(own), Some(other)) = (
-        main.routes(detour.manifest),
-        detour.execution.routes(detour.manifest),
-    ) else {
-        if !main.is_bare_list() && !main.has_route_source_of(detour.execution) {
-            let overlap = if detour.manifest.is_closed {
-                Overlap::Yes
-            } else {
-                Overlap::Maybe("the files don't have both tables".to_owned())
-            };
-            overlap.report(
-                report,
-                Code::ExecuteRoutes,
-                (main.path(), main.route_source_span()),
-                "the execution listener has its routes from elsewhere, so a detached request may reach what this listener denies",
-                ADVICE,
-            );
-        }
+
+    let main_table = main.routes(detour.manifest);
+    let execution_table = detour.execution.routes(detour.manifest);
+    let (Some(main_table), Some(execution_table)) = (main_table, execution_table) else {
+        check_route_source(detour, main, report);
         return;
     };
-    let (own_ways, other_ways) = (ways(detour, &own), ways(detour, &other));
-    let unmatched = |one: &Ways, other: &Ways| {
-        one.iter().find_map(|(hosts, ways)| {
-            let is_same = |(index, way): &(usize, &Way)| {
-                other
-                    .get(hosts)
-                    .and_then(|ways| ways.get(*index))
-                    .is_some_and(|it| it.is_same(way))
-            };
-            ways.iter()
-                .enumerate()
-                .find(|way| !is_same(way))
-                .map(|(_, way)| way.span)
-        })
-    };
-    let in_own = unmatched(&own_ways, &other_ways).map(|span| (own.path.as_str(), span));
-    let in_other = || unmatched(&other_ways, &own_ways).map(|span| (other.path.as_str(), span));
-    let Some(at) = in_own.or_else(in_other) else {
+
+    let main_routes = routes_by_host(detour, &main_table);
+    let execution_routes = routes_by_host(detour, &execution_table);
+    let at = if let Some(span) = first_unmatched(&main_routes, &execution_routes) {
+        (main_table.path.as_str(), span)
+    } else if let Some(span) = first_unmatched(&execution_routes, &main_routes) {
+        (execution_table.path.as_str(), span)
+    } else {
         return;
     };
+
     let listener = main
         .listener()
-        .map(|it| it.name())
+        .map(|listener| listener.name())
         .filter(|name| !name.is_empty())
         .unwrap_or("for clients");
     report.error(
@@ -99,8 +77,41 @@ pub fn check(detour: &Detour<'_>, report: &mut Report) {
     );
 }
 
+/// Without both tables, only the sources of the routes can be compared.
+fn check_route_source(detour: &Detour<'_>, main: ConnectionManager<'_>, report: &mut Report) {
+    if main.is_bare_list() || main.has_route_source_of(detour.execution) {
+        return;
+    }
+
+    let overlap = if detour.manifest.is_closed {
+        Overlap::Yes
+    } else {
+        Overlap::Maybe("the files don't have both tables".to_owned())
+    };
+    let at = (main.path(), main.route_source_span());
+    let message = "the execution listener has its routes from elsewhere, so a detached request may reach what this listener denies";
+    overlap.report(report, Code::ExecuteRoutes, at, message, ADVICE);
+}
+
+/// The first of `routes` that `counterparts` lacks at the same position of the same host.
+fn first_unmatched(routes: &RoutesByHost, counterparts: &RoutesByHost) -> Option<Span> {
+    for (domains, host_routes) in routes {
+        for (index, route) in host_routes.iter().enumerate() {
+            let counterpart = counterparts
+                .get(domains)
+                .and_then(|routes| routes.get(index));
+            if !counterpart.is_some_and(|counterpart| counterpart.is_same(route)) {
+                return Some(route.span);
+            }
+        }
+    }
+
+    None
+}
+
 fn check_filters(detour: &Detour<'_>, main: ConnectionManager<'_>, report: &mut Report) {
-    let own = detour.execution.http_filters();
+    let execution_filters = detour.execution.http_filters();
+
     for later in detour.later_filters() {
         let is_plain_router = later.is_router() && later.upstream_filters_of_user().is_empty();
         // The Lua filter for gRPC, a body reader, the retry guard and the verdict of `run` serve the filter itself.
@@ -108,7 +119,13 @@ fn check_filters(detour: &Detour<'_>, main: ConnectionManager<'_>, report: &mut 
             || later.mentions("body_reader")
             || later.is_of_retry_guard()
             || later.writes_verdict();
-        if !is_plain_router && !is_ours && !own.iter().any(|filter| does_the_same(*filter, later)) {
+
+        if !is_plain_router
+            && !is_ours
+            && !execution_filters
+                .iter()
+                .any(|filter| does_the_same(*filter, later))
+        {
             report.error(
                 Code::ExecuteFilters,
                 (main.path(), later.span()),
@@ -123,48 +140,50 @@ fn check_filters(detour: &Detour<'_>, main: ConnectionManager<'_>, report: &mut 
 }
 
 /// Two routers may differ in the retry guard.
-fn does_the_same(one: HttpFilter<'_>, other: HttpFilter<'_>) -> bool {
-    if !(one.is_router() && other.is_router()) {
-        return one.has_config_of(other);
+fn does_the_same(left: HttpFilter<'_>, right: HttpFilter<'_>) -> bool {
+    if !(left.is_router() && right.is_router()) {
+        return left.has_config_of(right);
     }
 
-    let own_filters = one.upstream_filters_of_user();
-    let other_filters = other.upstream_filters_of_user();
+    let left_filters = left.upstream_filters_of_user();
+    let right_filters = right.upstream_filters_of_user();
 
-    own_filters.len() == other_filters.len()
-        && own_filters
+    left_filters.len() == right_filters.len()
+        && left_filters
             .iter()
-            .zip(other_filters)
-            .all(|(own, other)| own.has_config_of(other))
+            .zip(right_filters)
+            .all(|(left, right)| left.has_config_of(right))
 }
 
-/// The ways of each virtual host, by its domains.
-type Ways = BTreeMap<BTreeSet<String>, Vec<Way>>;
+/// The routes of each virtual host, by its domains.
+type RoutesByHost = BTreeMap<BTreeSet<String>, Vec<ComparedRoute>>;
 
 /// A route as far as it concerns detached requests.
-struct Way {
+struct ComparedRoute {
     condition: Value,
     effect: Value,
     takes_all: bool,
     span: Span,
 }
 
-impl Way {
+impl ComparedRoute {
     fn is_same(&self, other: &Self) -> bool {
         self.condition == other.condition && self.effect == other.effect
     }
 }
 
-fn ways(detour: &Detour<'_>, table: &Placed) -> Ways {
+fn routes_by_host(detour: &Detour<'_>, table: &Placed) -> RoutesByHost {
     let rules = || detour.config.rules_through_listener();
     let methods: BTreeSet<&str> = rules()
         .flat_map(|rule| &rule.matcher.methods)
         .map(String::as_str)
         .collect();
     let filters = detour.later_filters();
-    let mut all = Ways::new();
+
+    let mut by_host = RoutesByHost::new();
     detour.walk(table, |visited| {
-        let (route, condition) = (visited.route(), visited.route().condition());
+        let route = visited.route();
+        let condition = route.condition();
         let taken: Vec<&&str> = methods
             .iter()
             .filter(|method| visited.has_method(method))
@@ -172,53 +191,65 @@ fn ways(detour: &Detour<'_>, table: &Placed) -> Ways {
         let for_filters = filters
             .iter()
             .map(|filter| filter.route_setting(&visited.levels).map(Node::to_json));
-        let way = Way {
+
+        let compared_route = ComparedRoute {
             condition: json!([condition.without_methods(), taken]),
             effect: json!([
-                visited.levels.map(|level| compared(level.to_json())),
+                visited
+                    .levels
+                    .map(|level| comparable_settings(level.to_json())),
                 for_filters.collect::<Vec<_>>()
             ]),
             takes_all: condition.takes_every_path() && taken.len() == methods.len(),
             span: route.span(),
         };
-        let ways = all
+
+        let routes = by_host
             .entry(visited.host().domains().map(str::to_owned).collect())
             .or_default();
         // A route changes nothing if the one for all paths follows it, and does the same.
-        while way.takes_all && ways.last().is_some_and(|last| last.effect == way.effect) {
-            ways.pop();
+        while compared_route.takes_all
+            && routes
+                .last()
+                .is_some_and(|last| last.effect == compared_route.effect)
+        {
+            routes.pop();
         }
-        ways.push(way);
+        routes.push(compared_route);
     });
+
     // A host without such routes answers 404, where another host of the other table may not.
     for host in RouteTable::from(&table.node).virtual_hosts() {
         let hosts = Hosts::new(host.domains());
         if rules().any(|rule| Hosts::from_rule(&rule.matcher.hosts).overlap(&hosts)) {
-            let none = Way {
+            let placeholder = ComparedRoute {
                 condition: Value::Null,
                 effect: Value::Null,
                 takes_all: false,
                 span: host.span(),
             };
-            all.entry(host.domains().map(str::to_owned).collect())
-                .or_insert_with(|| vec![none]);
+            by_host
+                .entry(host.domains().map(str::to_owned).collect())
+                .or_insert_with(|| vec![placeholder]);
         }
     }
-    all
+
+    by_host
 }
 
 /// A route, its action, a virtual host or a table without what may differ.
-fn compared(level: Value) -> Value {
+fn comparable_settings(level: Value) -> Value {
     let Value::Object(members) = level else {
         return level;
     };
+
     let members = members
         .into_iter()
         .map(|(name, value)| (camel_case(&name), value));
     let kept = members.filter(|(name, _)| !UNCOMPARED.contains(&name.as_str()));
     kept.map(|(name, value)| {
         if name == "route" {
-            (name, compared(value))
+            (name, comparable_settings(value))
         } else {
             (name, value)
         }
