@@ -23,7 +23,7 @@ pub fn is_call(headers: &HeaderMap) -> bool {
     grpc::is_grpc(content_type(headers))
 }
 
-/// Adds what every gRPC client sends. It leaves other requests as they are.
+/// Adds to a call what every gRPC client sends. Other requests stay as they are.
 pub fn prepare(
     headers: &mut HeaderMap,
     body: &[u8],
@@ -41,6 +41,7 @@ pub fn prepare(
     if !is_call(headers) {
         return Ok(());
     }
+
     unary_message(body).map_err(|why| {
         format!("{why}: give one message behind its prefix (a zero byte, and its length in 4 bytes) with --data-binary @FILE")
     })?;
@@ -50,6 +51,7 @@ pub fn prepare(
     if headers.contains_key(HOST) {
         return Err("for gRPC, put the host into the URL and use --resolve".to_owned());
     }
+
     transfer.protocol = Protocol::Http2;
     headers.insert(TE, HeaderValue::from_static("trailers"));
     Ok(())
@@ -64,6 +66,7 @@ pub fn with_probe(headers: &HeaderMap, body: &[u8]) -> Option<Vec<u8>> {
     {
         return None;
     }
+
     let mut changed = message.bytes.to_vec();
     prost::encoding::string::encode(PROBE_FIELD, &PROBE.to_owned(), &mut changed);
     grpc::frame(&changed)

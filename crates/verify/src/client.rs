@@ -11,6 +11,7 @@ use crate::curl::{Protocol, Transfer};
 /// A client for the host of `url`.
 pub fn client(transfer: &Transfer, url: &Url, timeout: Duration) -> Result<Client, String> {
     tls::install_provider();
+
     let mut builder = Client::builder()
         .redirect(redirect::Policy::none())
         .retry(retry::never())
@@ -28,6 +29,7 @@ pub fn client(transfer: &Transfer, url: &Url, timeout: Duration) -> Result<Clien
         builder =
             builder.proxy(Proxy::all(proxy).map_err(|_| "-x: expected the URL of an HTTP proxy")?);
     }
+
     if let Some(file) = &transfer.ca_file {
         let roots = Certificate::from_pem_bundle(&read("--cacert", file)?)
             .ok()
@@ -38,27 +40,29 @@ pub fn client(transfer: &Transfer, url: &Url, timeout: Duration) -> Result<Clien
         // Otherwise a system without root certificates would be an error.
         builder = builder.tls_certs_only([]);
     }
+
     if let Some(file) = &transfer.certificate_file {
-        let key = transfer
-            .key_file
-            .as_ref()
-            .map(|file| read("--key", file))
-            .transpose()?;
-        let pem = [read("--cert", file)?, key.unwrap_or_default()].join(&b'\n');
+        let key = match &transfer.key_file {
+            Some(file) => read("--key", file)?,
+            None => Vec::new(),
+        };
+        let pem = [read("--cert", file)?, key].join(&b'\n');
         let wrong =
             "--cert and --key: expected a certificate and a key without a password, in PEM format";
         builder = builder.identity(Identity::from_pem(&pem).map_err(|_| wrong)?);
     }
-    let own_host = url.host_str().unwrap_or_default();
+
+    let url_host = url.host_str().unwrap_or_default();
     for entry in &transfer.resolve {
         let (host, port, addresses) =
-            resolution(entry).ok_or("--resolve: expected HOST:PORT:ADDRESS")?;
-        if (host == "*" || host.eq_ignore_ascii_case(own_host))
+            parse_resolve(entry).ok_or("--resolve: expected HOST:PORT:ADDRESS")?;
+        if (host == "*" || host.eq_ignore_ascii_case(url_host))
             && url.port_or_known_default() == Some(port)
         {
-            builder = builder.resolve_to_addrs(own_host, &addresses);
+            builder = builder.resolve_to_addrs(url_host, &addresses);
         }
     }
+
     builder.build().map_err(describe)
 }
 
@@ -67,21 +71,18 @@ fn read(option: &str, file: &str) -> Result<Vec<u8>, String> {
     idempotency_manifest::limits::read_as(option, file.as_ref()).map_err(|error| error.0)
 }
 
-fn resolution(entry: &str) -> Option<(&str, u16, Vec<SocketAddr>)> {
+fn parse_resolve(entry: &str) -> Option<(&str, u16, Vec<SocketAddr>)> {
     let (host, rest) = entry.trim_start_matches('+').split_once(':')?;
     let (port, addresses) = rest.split_once(':')?;
     let port = port.parse().ok()?;
-    let address = |text: &str| {
-        Some(SocketAddr::new(
-            text.trim_matches(['[', ']']).parse::<IpAddr>().ok()?,
-            port,
-        ))
-    };
-    Some((
-        host,
-        port,
-        addresses.split(',').map(address).collect::<Option<_>>()?,
-    ))
+
+    let mut sockets = Vec::new();
+    for address in addresses.split(',') {
+        let address: IpAddr = address.trim_matches(['[', ']']).parse().ok()?;
+        sockets.push(SocketAddr::new(address, port));
+    }
+
+    Some((host, port, sockets))
 }
 
 /// The innermost cause, without the URL.
@@ -98,6 +99,7 @@ pub fn plain_url(text: &str) -> Result<Url, String> {
         .ok()
         .filter(|url| matches!(url.scheme(), "http" | "https"));
     let url = url.ok_or("expected a URL that begins with http:// or https://")?;
+
     if !url.username().is_empty() || url.password().is_some() {
         return Err("expected a URL without a user or a password".to_owned());
     }

@@ -12,7 +12,7 @@ use crate::exchange::receive;
 use crate::options::Options;
 
 /// How many waits a number gets to arrive, and then to come to rest.
-const ROUNDS: u32 = 4;
+const MAX_ROUNDS: u32 = 4;
 const NOISY: &str = "it changes while no request is sent";
 
 pub struct Counter {
@@ -24,17 +24,16 @@ pub struct Counter {
 }
 
 impl Counter {
-    /// It takes from `transfer` whom to trust and how to get there, but not the client certificate.
+    /// The counter takes from `transfer` whom to trust and how to get there, but not the client certificate.
     pub fn new(url: &str, options: &Options, transfer: &Transfer) -> Result<Self, String> {
-        let (url, pointer) = (
-            plain_url(url)?,
-            options.count_pointer.clone().unwrap_or_default(),
-        );
+        let url = plain_url(url)?;
+        let pointer = options.count_pointer.clone().unwrap_or_default();
         let transfer = Transfer {
             certificate_file: None,
             protocol: Protocol::Negotiated,
             ..transfer.clone()
         };
+
         Ok(Self {
             client: client(&transfer, &url, options.timeout)?,
             url,
@@ -45,24 +44,15 @@ impl Counter {
     }
 
     async fn read(&self) -> Result<u64, String> {
-        let response = receive(
-            self.client
-                .get(self.url.clone())
-                .send()
-                .await
-                .map_err(describe)?,
-        )
-        .await?;
+        let request = self.client.get(self.url.clone());
+        let head = request.send().await.map_err(describe)?;
+        let response = receive(head).await?;
         if !response.status.is_success() {
             return Err(format!("it responds with {}", response.status));
         }
+
         let json: Value = serde_json::from_slice(&response.body).unwrap_or_default();
-        let number = json.pointer(&self.pointer).and_then(|value| {
-            let text = value
-                .as_str()
-                .map_or_else(|| value.to_string(), str::to_owned);
-            text.trim_end_matches(".0").parse().ok()
-        });
+        let number = json.pointer(&self.pointer).and_then(whole_number);
         number.ok_or_else(|| {
             "expected a whole number, or JSON with one at --count-pointer".to_owned()
         })
@@ -82,29 +72,35 @@ impl Counter {
         }
     }
 
+    /// Waits once, and returns by how much the number has risen since the last reading.
     async fn advance(&mut self) -> Result<u64, String> {
         sleep(self.wait).await;
         let now = self.read().await?;
-        now.checked_sub(std::mem::replace(&mut self.last, now))
+        let before = std::mem::replace(&mut self.last, now);
+        now.checked_sub(before)
             .ok_or_else(|| "it went down".to_owned())
     }
 
-    /// The executions since the last call. It waits longer for the `expected` ones, and keeps to that pace from then on.
+    /// The executions since the last call. The counter waits longer for the `expected` ones, and keeps to that pace from then on.
     pub async fn rise(&mut self, expected: u64) -> Result<u64, String> {
-        let (mut rise, mut rounds) = (self.advance().await?, 1);
+        let mut rise = self.advance().await?;
+        let mut rounds = 1;
         while rise < expected {
-            if rounds == ROUNDS {
+            if rounds == MAX_ROUNDS {
                 return Err("it did not count an execution in time (see --count-wait)".to_owned());
             }
             rise = rise.saturating_add(self.advance().await?);
             rounds += 1;
         }
+
         if rounds > 1 {
             self.wait *= rounds + 1;
         } else if rise == expected {
             return Ok(rise);
         }
-        for _ in 0..ROUNDS {
+
+        // The number was late or is too high, so wait until it comes to rest.
+        for _ in 0..MAX_ROUNDS {
             match self.advance().await? {
                 0 => return Ok(rise),
                 more => rise = rise.saturating_add(more),
@@ -112,4 +108,13 @@ impl Counter {
         }
         Err(NOISY.to_owned())
     }
+}
+
+/// A whole number, which may be written as a string or with `.0`.
+fn whole_number(value: &Value) -> Option<u64> {
+    let text = match value.as_str() {
+        Some(text) => text.to_owned(),
+        None => value.to_string(),
+    };
+    text.trim_end_matches(".0").parse().ok()
 }

@@ -27,6 +27,7 @@ impl Distinct {
         if text.starts_with('/') {
             return Ok(Self::Pointer(text.to_owned()));
         }
+
         text.parse()
             .map(Self::Header)
             .map_err(|_| "expected a JSON pointer such as /id, or a header's name".to_owned())
@@ -51,9 +52,9 @@ impl Distinct {
         }
     }
 
-    /// `None` if either response lacks it.
-    pub fn differs(&self, one: &Response, other: &Response) -> Option<bool> {
-        Some(self.value_in(one)? != self.value_in(other)?)
+    /// `None` if either response lacks the value.
+    pub fn differs(&self, earlier: &Response, later: &Response) -> Option<bool> {
+        Some(self.value_in(earlier)? != self.value_in(later)?)
     }
 }
 
@@ -66,10 +67,10 @@ pub struct Marker {
 
 impl Marker {
     pub fn names(given: Option<&HeaderName>) -> Vec<String> {
-        given.map_or_else(
-            || USUAL_MARKERS.map(str::to_owned).to_vec(),
-            |name| vec![name.to_string()],
-        )
+        match given {
+            Some(name) => vec![name.to_string()],
+            None => USUAL_MARKERS.map(str::to_owned).to_vec(),
+        }
     }
 
     pub fn find(names: &[String], first: &Response, retry: &Response) -> Option<Self> {
@@ -115,13 +116,14 @@ impl Evidence {
             .distinct
             .as_ref()
             .and_then(|distinct| distinct.differs(earlier, later));
-        let other = |sign: &str| Source::OtherExecution(sign.to_owned());
+        let rerun = |sign: &str| Source::OtherExecution(sign.to_owned());
+
         match (counted, differs, self.is_marked(later)) {
-            (Some(more @ 1..), _, _) => other(&format!("--count rose by {more}")),
-            (_, Some(true), _) => other("--distinct differs"),
+            (Some(more @ 1..), _, _) => rerun(&format!("--count rose by {more}")),
+            (_, Some(true), _) => rerun("--distinct differs"),
             (Some(0), _, _) | (_, Some(false), _) => Source::SameExecution,
             (None, None, Some(true)) if earlier.body == later.body => Source::SameExecution,
-            (None, None, Some(false)) => other("the response has no replay marker"),
+            (None, None, Some(false)) => rerun("the response has no replay marker"),
             // Another body belies the marker.
             (None, None, Some(true) | None) => Source::Unknown,
         }

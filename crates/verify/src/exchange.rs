@@ -27,7 +27,7 @@ const MAX_GATE_WAIT: Duration = Duration::from_secs(2);
 #[derive(Clone)]
 pub struct Step {
     pub label: &'static str,
-    /// How many executions it can cause.
+    /// How many executions the request can cause.
     pub times: usize,
     pub request: Request,
 }
@@ -64,7 +64,7 @@ impl Response {
             .ok()
     }
 
-    /// The fields that end it. A response without body and trailers has them in its head.
+    /// The fields that end the response. A response without body and trailers has them in its head.
     pub fn ending(&self) -> &HeaderMap {
         if self.body.is_empty() && self.trailers.is_empty() {
             &self.headers
@@ -74,7 +74,11 @@ impl Response {
     }
 
     pub fn grpc_status(&self) -> Option<Status> {
-        Status::read(|name| Some(self.ending().get(name)?.as_bytes())).filter(|_| self.is_call)
+        if !self.is_call {
+            return None;
+        }
+
+        Status::read(|name| Some(self.ending().get(name)?.as_bytes()))
     }
 
     /// A call that began like a success, and never said how it ended.
@@ -82,7 +86,7 @@ impl Response {
         self.is_call && self.status.is_success() && self.grpc_status().is_none()
     }
 
-    /// The status by which the checks judge it: for a call, the HTTP status that means the same as its `grpc-status`.
+    /// The status by which the checks classify the response: for a call, the HTTP status that means the same as its `grpc-status`.
     pub fn meaning(&self) -> StatusCode {
         if self.is_call && self.status.is_success() {
             call::as_http(self.grpc_status().as_ref())
@@ -135,10 +139,10 @@ impl Response {
     }
 
     pub fn is_in_flight(&self) -> bool {
-        self.refusal()
-            .map_or([409, 423, 425].contains(&self.meaning().as_u16()), |kind| {
-                kind == "in-flight"
-            })
+        match self.refusal() {
+            Some(kind) => kind == "in-flight",
+            None => [409, 423, 425].contains(&self.meaning().as_u16()),
+        }
     }
 }
 
@@ -198,6 +202,7 @@ pub async fn send(step: Step, timing: Timing) -> Exchange {
         Timing::Together(barrier) => (Some(barrier), None),
         Timing::HangUp(patience) => (None, Some(patience)),
     };
+
     let gate = Box::pin(async move {
         if let Some(barrier) = barrier {
             let _ = timeout(MAX_GATE_WAIT, barrier.wait()).await;
@@ -212,6 +217,7 @@ pub async fn send(step: Step, timing: Timing) -> Exchange {
         gate,
         tell_sent,
     }));
+
     let hang_up = async {
         let Some(patience) = patience else {
             return std::future::pending().await;
@@ -224,6 +230,7 @@ pub async fn send(step: Step, timing: Timing) -> Exchange {
         head = request.send() => head.map_err(describe),
         () = hang_up => Err(HUNG_UP.to_owned()),
     };
+
     let response = match head {
         Ok(head) => receive(head).await.map(|response| Response {
             is_call: step.request.is_call(),
@@ -231,6 +238,7 @@ pub async fn send(step: Step, timing: Timing) -> Exchange {
         }),
         Err(error) => Err(error),
     };
+
     let sent = *sent.borrow();
     Exchange {
         step,
@@ -241,9 +249,12 @@ pub async fn send(step: Step, timing: Timing) -> Exchange {
 
 /// Reads the body of a response, up to a limit, and its trailers.
 pub async fn receive(head: reqwest::Response) -> Result<Response, String> {
-    let (arrived, limit, mut body) = (Instant::now(), MAX_BODY_MIB << 20, Vec::new());
-    let ((head, mut frames), mut trailers) =
-        (hyper::Response::from(head).into_parts(), HeaderMap::new());
+    let arrived = Instant::now();
+    let limit = MAX_BODY_MIB << 20;
+    let (head, mut frames) = hyper::Response::from(head).into_parts();
+
+    let mut body = Vec::new();
+    let mut trailers = HeaderMap::new();
     while body.len() <= limit
         && let Some(frame) = poll_fn(|context| Pin::new(&mut frames).poll_frame(context)).await
     {
@@ -252,6 +263,7 @@ pub async fn receive(head: reqwest::Response) -> Result<Response, String> {
             Err(frame) => trailers = frame.into_trailers().unwrap_or_default(),
         }
     }
+
     let is_gzip = head
         .headers
         .get(CONTENT_ENCODING)
@@ -263,14 +275,15 @@ pub async fn receive(head: reqwest::Response) -> Result<Response, String> {
             .read_to_end(&mut body)
             .map_err(|error| format!("the response is not gzip: {error}"))?;
     }
+
     if body.len() > limit {
         return Err(format!("the response is larger than {MAX_BODY_MIB} MiB"));
     }
-    let (version, status, headers) = (head.version, head.status, head.headers);
+
     Ok(Response {
-        version,
-        status,
-        headers,
+        version: head.version,
+        status: head.status,
+        headers: head.headers,
         body: body.into(),
         trailers,
         is_call: false,

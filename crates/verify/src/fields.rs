@@ -18,7 +18,9 @@ pub struct Field {
 
 /// The fields of a query or a form.
 pub fn parse_form(form: &[u8]) -> Vec<Field> {
-    let (mut fields, mut start) = (Vec::new(), 0);
+    let mut fields = Vec::new();
+    let mut start = 0;
+
     for pair in form.split(|byte| *byte == b'&') {
         let name = pair.split(|byte| *byte == b'=').next().unwrap_or_default();
         if name.len() < pair.len() {
@@ -32,29 +34,45 @@ pub fn parse_form(form: &[u8]) -> Vec<Field> {
         }
         start += pair.len() + 1;
     }
+
     fields
+}
+
+/// An object or an array that the scan of JSON is inside of.
+enum Container {
+    /// With the name of its latest member, escaped for a JSON pointer.
+    Object(String),
+    /// With the index of its latest item.
+    Array(usize),
 }
 
 /// The members of valid JSON, at any depth.
 fn parse_json(json: &[u8]) -> Vec<Field> {
-    let (mut fields, mut at, mut previous, mut name) = (Vec::new(), 0, 0..0, None);
-    // For each open object the name of its last member, and for each open list the index of its last item.
-    let mut path: Vec<Result<String, usize>> = Vec::new();
+    let mut fields = Vec::new();
+    let mut path = Vec::new();
+    // The latest string or number, which is a member's name if a colon follows.
+    let mut previous = 0..0;
+    // The name of the member whose value comes next.
+    let mut name = None;
+
+    let mut at = 0;
     while let Some(&byte) = json.get(at) {
         let start = at;
         at += 1;
+
         match (byte, path.last_mut()) {
-            (b'{', _) => path.push(Ok(String::new())),
-            (b'[', _) => path.push(Err(0)),
+            (b'{', _) => path.push(Container::Object(String::new())),
+            (b'[', _) => path.push(Container::Array(0)),
             (b'}' | b']', _) => drop(path.pop()),
-            (b',', Some(Err(index))) => *index += 1,
-            (b':', Some(Ok(last))) => {
+            (b',', Some(Container::Array(index))) => *index += 1,
+            (b':', Some(Container::Object(last))) => {
                 *last = text_at(json, &previous)
                     .replace('~', "~0")
                     .replace('/', "~1")
             }
             _ => {}
         }
+
         let value = match byte {
             b'"' => {
                 while let Some(&inner) = json.get(at).filter(|inner| **inner != b'"') {
@@ -76,26 +94,37 @@ fn parse_json(json: &[u8]) -> Vec<Field> {
                 continue;
             }
             _ => {
-                name = name.filter(|_| byte.is_ascii_whitespace());
+                if !byte.is_ascii_whitespace() {
+                    name = None;
+                }
                 continue;
             }
         };
+
         previous = value.clone();
-        let pointer = || {
-            path.iter()
-                .map(|step| format!("/{}", step.clone().unwrap_or_else(|it| it.to_string())))
-        };
-        fields.extend(name.take().map(|name| Field {
-            name,
-            pointer: pointer().collect(),
-            value,
-        }));
+        if let Some(name) = name.take() {
+            fields.push(Field {
+                name,
+                pointer: json_pointer(&path),
+                value,
+            });
+        }
     }
+
     fields
 }
 
-pub fn text_at(bytes: &[u8], place: &Range<usize>) -> String {
-    String::from_utf8_lossy(bytes.get(place.clone()).unwrap_or_default()).into_owned()
+fn json_pointer(path: &[Container]) -> String {
+    path.iter()
+        .map(|container| match container {
+            Container::Object(name) => format!("/{name}"),
+            Container::Array(index) => format!("/{index}"),
+        })
+        .collect()
+}
+
+pub fn text_at(bytes: &[u8], range: &Range<usize>) -> String {
+    String::from_utf8_lossy(bytes.get(range.clone()).unwrap_or_default()).into_owned()
 }
 
 /// How a body is written.

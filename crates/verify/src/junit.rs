@@ -15,6 +15,7 @@ impl Report {
                 .map(|checked| self.test_case(checked)),
         );
         suite.set_system_out(xml_text(&self.findings.notes.join("\n")));
+
         let mut report = quick_junit::Report::unnamed();
         report
             .add_test_suite(suite)
@@ -29,10 +30,9 @@ impl Report {
             outcome,
             took,
         } = checked;
-        let mut status = match (
-            outcome.verdict,
-            Findings::counts_against(checked, self.is_strict),
-        ) {
+
+        let counts_against = Findings::counts_against(checked, self.is_strict);
+        let mut status = match (outcome.verdict, counts_against) {
             (Verdict::Pass, false) => TestCaseStatus::success(),
             (Verdict::Fail, _) => TestCaseStatus::non_success(NonSuccessKind::Failure),
             (Verdict::Pass | Verdict::NotTestable | Verdict::Skipped, true) => {
@@ -40,19 +40,21 @@ impl Report {
             }
             (Verdict::NotTestable | Verdict::Skipped, false) => TestCaseStatus::skipped(),
         };
-        let (detail, text) = (
-            xml_text(&outcome.detail),
-            xml_text(&self.explanation(outcome).join("\n")),
-        );
+
+        let detail = xml_text(&outcome.detail);
+        let text = xml_text(&self.explanation(outcome).join("\n"));
+
         // A success takes neither.
         status
             .set_message(format!("{}: {detail}", outcome.verdict.in_words()))
             .set_description(&text);
+
         let mut case = TestCase::new(check.name(), status);
         case.set_classname("idempotency.verify").set_time(*took);
         if matches!(case.status, TestCaseStatus::Success { .. }) {
             case.set_system_out(format!("{detail}\n{text}"));
         }
+
         case
     }
 }

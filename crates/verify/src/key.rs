@@ -16,23 +16,16 @@ pub struct Format {
 }
 
 impl Format {
-    /// The format of `own`; a UUID if that is empty. The random part is long enough never to meet a real key.
-    pub fn new(own: &str) -> Self {
-        let bare = own.trim_matches('"');
-        let quote = if bare.len() < own.len() { "\"" } else { "" };
-        let is_uuid = |text: &str| {
-            let fits = |(letter, form): (u8, u8)| {
-                if form == b'-' {
-                    letter == form
-                } else {
-                    letter.is_ascii_hexdigit()
-                }
-            };
-            text.bytes().zip(UUID.bytes()).all(fits)
+    /// The format of `user_key`; a UUID if that is empty. The random part is long enough never to meet a real key.
+    pub fn new(user_key: &str) -> Self {
+        let bare = user_key.trim_matches('"');
+        let quote = if bare.len() < user_key.len() {
+            "\""
+        } else {
+            ""
         };
-        let uuid = (0..bare.len())
-            .filter_map(|at| bare.get(at..at + UUID.len()))
-            .find(|text| is_uuid(text));
+
+        let uuid = find_uuid(bare);
         let (before, pattern, after) =
             if let Some((before, after)) = uuid.and_then(|uuid| bare.split_once(uuid)) {
                 (before, UUID.to_owned(), after)
@@ -41,15 +34,10 @@ impl Format {
             } else if bare.bytes().all(|byte| byte.is_ascii_digit()) {
                 ("", "n".repeat(bare.len().max(18)), "")
             } else {
-                let word = bare
-                    .split_inclusive(['-', '_', ':'])
-                    .next()
-                    .unwrap_or_default();
-                let is_prefix = word.len() < bare.len()
-                    && !word.contains(|letter: char| letter.is_ascii_digit());
-                let prefix = if is_prefix { word } else { "" };
+                let prefix = word_prefix(bare);
                 (prefix, "x".repeat((bare.len() - prefix.len()).max(20)), "")
             };
+
         Self {
             before: format!("{quote}{before}"),
             pattern,
@@ -58,19 +46,21 @@ impl Format {
     }
 
     /// Like [`Self::new`], for a rule that may take only some keys.
-    pub fn within(own: &str, policy: &KeyPolicy, is_in_header: bool) -> Self {
+    pub fn within(user_key: &str, policy: &KeyPolicy, is_in_header: bool) -> Self {
         let mut format = Self::new(if policy.format == KeyFormat::Uuid {
             ""
         } else {
-            own
+            user_key
         });
         if format.before.len() + format.pattern.len() + format.after.len() > policy.max_length {
             format = Self::new("x");
         }
+
         if is_in_header && policy.syntax == KeySyntax::Strict && !format.before.starts_with('"') {
             format.before.insert(0, '"');
             format.after.push('"');
         }
+
         format
     }
 
@@ -89,6 +79,7 @@ impl Format {
         source
             .fill(&mut random)
             .map_err(|_| "the system gives no random numbers")?;
+
         let digits = pattern.chars().zip(random).map(|(form, byte)| match form {
             'x' => format!("{:x}", byte % 16),
             // Without zeros, since a JSON number can't begin with one.
@@ -102,4 +93,31 @@ impl Format {
             self.after
         ))
     }
+}
+
+fn find_uuid(key: &str) -> Option<&str> {
+    (0..key.len())
+        .filter_map(|start| key.get(start..start + UUID.len()))
+        .find(|text| is_uuid(text))
+}
+
+fn is_uuid(text: &str) -> bool {
+    text.bytes().zip(UUID.bytes()).all(|(letter, form)| {
+        if form == b'-' {
+            letter == form
+        } else {
+            letter.is_ascii_hexdigit()
+        }
+    })
+}
+
+/// The first word of a key with its separator, such as `order-`. Empty if it has a digit, or is the whole key.
+fn word_prefix(key: &str) -> &str {
+    let word = key
+        .split_inclusive(['-', '_', ':'])
+        .next()
+        .unwrap_or_default();
+    let is_prefix =
+        word.len() < key.len() && !word.contains(|letter: char| letter.is_ascii_digit());
+    if is_prefix { word } else { "" }
 }

@@ -64,6 +64,7 @@ impl Verification {
     pub fn plan(options: &Options, config: Option<&Config>) -> Result<Self, String> {
         let template = Template::new(&options.curl, options, config)
             .map_err(|why| format!("--curl: {why}"))?;
+
         let distinct = options.distinct.as_deref().map(Distinct::parse).transpose();
         let counter = options
             .count
@@ -79,6 +80,7 @@ impl Verification {
             counter: counter.map_err(|why| format!("--count: {why}"))?,
             markers: Marker::names(options.replay_header.as_ref().or(rule_marker.as_ref())),
         };
+
         let plan = Plan::new(&template, options, config)?;
         Ok(Self {
             plan,
@@ -92,7 +94,7 @@ impl Verification {
         Preview::new(&self.plan)
     }
 
-    /// Sends the requests, and stops at the first double execution. It fails, and sends none, if the counter doesn't answer.
+    /// Sends the requests, and stops at the first double execution. The run fails, and sends none, if the counter doesn't answer.
     pub async fn run(self, progress: &mut dyn FnMut(Progress)) -> Result<Report, String> {
         let Self {
             plan,
@@ -100,15 +102,16 @@ impl Verification {
             timeout,
             is_strict,
         } = self;
+
         let requests = plan.steps().map(|step| &step.request);
         let redactor = Redactor::new(requests, &detectors.markers, detectors.distinct.as_ref());
         let findings = checks::run(&plan, detectors, timeout, progress).await?;
-        let (request, most_executions) = (preview::headline(&plan.first), plan.most_executions());
+
         Ok(Report {
             findings,
             redactor,
-            request,
-            most_executions,
+            request: preview::headline(&plan.first),
+            most_executions: plan.most_executions(),
             is_strict,
         })
     }

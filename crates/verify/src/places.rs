@@ -25,7 +25,7 @@ pub struct Places {
     /// The one of `headers` that the request lacks.
     added: Option<HeaderName>,
     /// A place with an ordinary name, which some APIs use as their key.
-    doubt: Option<String>,
+    possible_key: Option<String>,
 }
 
 fn is_related(name: &str) -> bool {
@@ -50,7 +50,7 @@ fn may_be_key(name: &str) -> bool {
 
 /// A place where the request may have a key. Most have none there, so it gets a warning and no refusal. An `id` inside a JSON body is
 /// that of something else.
-fn doubtful_place(request: &Request, only_headers: bool) -> Option<String> {
+fn find_possible_key(request: &Request, only_headers: bool) -> Option<String> {
     if let Some(name) = request
         .headers
         .keys()
@@ -58,57 +58,56 @@ fn doubtful_place(request: &Request, only_headers: bool) -> Option<String> {
     {
         return Some(format!("the header {name}"));
     }
+
+    if only_headers {
+        return None;
+    }
     let is_inner_id =
         |field: &Field| field.name == "id" && !["", "/id"].contains(&field.pointer.as_str());
     let mut fields = fields::parse_form(request.query())
         .into_iter()
         .chain(request.syntax().fields(&request.body));
-    let field = fields.find(|field| may_be_key(&field.name) && !is_inner_id(field));
+    if let Some(field) = fields.find(|field| may_be_key(&field.name) && !is_inner_id(field)) {
+        return Some(format!("the field {:?}", field.name));
+    }
+
     let is_in_text = matches!(request.syntax(), Syntax::Opaque)
         && is_related(&String::from_utf8_lossy(&request.body));
-    let in_text = is_in_text.then(|| "the body, which is neither JSON nor a form,".to_owned());
-    field
-        .map(|field| format!("the field {:?}", field.name))
-        .or(in_text)
-        .filter(|_| !only_headers)
+    is_in_text.then(|| "the body, which is neither JSON nor a form,".to_owned())
 }
 
 impl Places {
     /// The places that the rule reads. Of several that make a key together, only one is replaced.
     pub fn from_rule(request: &Request, rule: &Rule) -> Result<Self, String> {
-        let own = [KeySource(vec![KeyPart::Header(rule.header.clone())])];
+        let header_source = [KeySource(vec![KeyPart::Header(rule.header.clone())])];
         let sources = if rule.key_from.is_empty() {
-            &own[..]
+            &header_source[..]
         } else {
             &rule.key_from
         };
-        let (mut all, mut taken) = (Self::default(), Vec::<&KeyPart>::new());
+
+        let mut all = Self::default();
+        let mut taken = Vec::<&KeyPart>::new();
+
         for KeySource(parts) in sources {
-            let found: Option<Vec<_>> = parts
-                .iter()
-                .map(|part| Self::from_key_part(request, part))
-                .collect();
-            let Some(mut found) = found.filter(|_| !parts.iter().all(|part| taken.contains(&part)))
-            else {
+            if parts.iter().all(|part| taken.contains(&part)) {
+                continue;
+            }
+            let Some(chosen) = Self::from_key_parts(request, parts) else {
                 continue;
             };
+
             taken.extend(parts);
-            let chosen = found
-                .swap_remove(
-                    found
-                        .iter()
-                        .position(|(name, _)| may_be_key(name))
-                        .unwrap_or(0),
-                )
-                .1;
             all.headers.extend(chosen.headers);
             all.in_query.extend(chosen.in_query);
             all.in_body.extend(chosen.in_body);
         }
+
         for fields in [&mut all.in_query, &mut all.in_body] {
             fields.sort_by_key(|field| field.value.start);
             fields.dedup_by_key(|field| field.value.start);
         }
+
         if taken.is_empty() {
             let header = sources.iter().find_map(|source| match source.0.as_slice() {
                 [KeyPart::Header(name)] => HeaderName::try_from(name).ok(),
@@ -123,69 +122,67 @@ impl Places {
             })?);
             all.headers.extend(all.added.clone());
         }
+
         Ok(all)
+    }
+
+    /// The place to replace among the parts of one key, if the request has them all. A name like that of a key wins.
+    fn from_key_parts(request: &Request, parts: &[KeyPart]) -> Option<Self> {
+        let found: Vec<_> = parts
+            .iter()
+            .map(|part| Self::from_key_part(request, part))
+            .collect::<Option<_>>()?;
+
+        let index = found
+            .iter()
+            .position(|(name, _)| may_be_key(name))
+            .unwrap_or(0);
+        found.into_iter().nth(index).map(|(_, places)| places)
     }
 
     /// The name and the place of a part of a key, if the request has it.
     fn from_key_part(request: &Request, part: &KeyPart) -> Option<(String, Self)> {
-        match part {
+        let mut places = Self::default();
+
+        let name = match part {
             KeyPart::Header(name) => {
-                let header = request
-                    .headers
-                    .keys()
-                    .find(|it| it.as_str().eq_ignore_ascii_case(name))?;
-                Some((
-                    name.clone(),
-                    Self {
-                        headers: vec![header.clone()],
-                        ..Self::default()
-                    },
-                ))
+                let mut headers = request.headers.keys();
+                let header = headers.find(|header| header.as_str().eq_ignore_ascii_case(name))?;
+                places.headers.push(header.clone());
+                name.clone()
             }
             KeyPart::Query(name) => {
-                let field = fields::parse_form(request.query())
-                    .into_iter()
-                    .find(|it| it.name == *name)?;
-                Some((
-                    name.clone(),
-                    Self {
-                        in_query: vec![field],
-                        ..Self::default()
-                    },
-                ))
+                let mut fields = fields::parse_form(request.query()).into_iter();
+                places
+                    .in_query
+                    .push(fields.find(|field| field.name == *name)?);
+                name.clone()
             }
             KeyPart::Body(pointer) => {
-                let is_it = |it: &Field| {
-                    it.pointer == pointer.as_str() || Pointer::of_field(&it.name) == *pointer
-                };
-                let field = request
-                    .syntax()
-                    .fields(&request.body)
-                    .into_iter()
-                    .find(is_it)?;
-                Some((
-                    field.name.clone(),
-                    Self {
-                        in_body: vec![field],
-                        ..Self::default()
-                    },
-                ))
+                let mut fields = request.syntax().fields(&request.body).into_iter();
+                let field = fields.find(|field| {
+                    field.pointer == pointer.as_str() || Pointer::of_field(&field.name) == *pointer
+                })?;
+                let name = field.name.clone();
+                places.in_body.push(field);
+                name
             }
-            KeyPart::Property(_) | KeyPart::Protobuf(_) => None,
-        }
+            KeyPart::Property(_) | KeyPart::Protobuf(_) => return None,
+        };
+
+        Some((name, places))
     }
 
-    /// Fails where a guess could overwrite another value, or miss one whose name says that it is a key.
+    /// Finds the places by the options and by usual names. Fails where a guess could overwrite another value, or miss one whose name says that it is a key.
     pub fn find(request: &Request, options: &Options) -> Result<Self, String> {
         let headers = &request.headers;
-        let (mut in_query, mut in_body) = (
-            fields::parse_form(request.query()),
-            request.syntax().fields(&request.body),
-        );
+        let mut in_query = fields::parse_form(request.query());
+        let mut in_body = request.syntax().fields(&request.body);
         let is_named = |field: &Field| options.key_field.as_ref() == Some(&field.name);
         for fields in [&mut in_query, &mut in_body] {
             fields.retain(|field| is_named(field) || is_key(&field.name));
         }
+
         let (named, usual): (Vec<&Field>, Vec<&Field>) = in_query
             .iter()
             .chain(&in_body)
@@ -196,13 +193,15 @@ impl Places {
                     .to_owned(),
             );
         }
-        if let ([one, other, ..], _) | (_, [one, other, ..]) = (named.as_slice(), usual.as_slice())
+        if let ([first, second, ..], _) | (_, [first, second, ..]) =
+            (named.as_slice(), usual.as_slice())
         {
             return Err(format!(
                 "several fields could be the key, such as {:?} and {:?}; give a request with one",
-                one.name, other.name
+                first.name, second.name
             ));
         }
+
         if options.key_header.is_none()
             && options.key_field.is_none()
             && let Some(name) = headers
@@ -213,10 +212,16 @@ impl Places {
                 "the header {name} may be a key; name the key's place with --key-header or --key-field"
             ));
         }
-        let own = headers
+
+        let usual_headers = headers
             .keys()
             .filter(|name| is_key(name.as_str()) && options.key_header.as_ref() != Some(*name));
-        let mut names: Vec<_> = options.key_header.iter().chain(own).cloned().collect();
+        let mut names: Vec<_> = options
+            .key_header
+            .iter()
+            .chain(usual_headers)
+            .cloned()
+            .collect();
         if names.is_empty() && named.is_empty() && usual.is_empty() {
             names.push(HeaderName::from_static("idempotency-key"));
         }
@@ -224,13 +229,14 @@ impl Places {
             .iter()
             .find(|name| !headers.contains_key(*name))
             .cloned();
-        let doubt = doubtful_place(request, options.key_header.is_some());
+
+        let possible_key = find_possible_key(request, options.key_header.is_some());
         Ok(Self {
             headers: names,
             in_query,
             in_body,
             added,
-            doubt,
+            possible_key,
         })
     }
 
@@ -240,31 +246,30 @@ impl Places {
 
     /// What the user must know before anything is sent.
     pub fn in_words(&self) -> String {
-        let own = self
+        let headers = self
             .headers
             .iter()
-            .filter(|name| self.added.as_ref() != Some(*name));
-        let replaced: Vec<_> = own
-            .map(|name| format!("the header {name}"))
-            .chain(
-                self.in_query
-                    .iter()
-                    .map(|field| format!("the parameter {:?}", field.name)),
-            )
-            .chain(
-                self.in_body
-                    .iter()
-                    .map(|field| format!("the field {:?}", field.name)),
-            )
-            .collect();
+            .filter(|name| self.added.as_ref() != Some(*name))
+            .map(|name| format!("the header {name}"));
+        let parameters = self
+            .in_query
+            .iter()
+            .map(|field| format!("the parameter {:?}", field.name));
+        let fields = self
+            .in_body
+            .iter()
+            .map(|field| format!("the field {:?}", field.name));
+        let replaced: Vec<_> = headers.chain(parameters).chain(fields).collect();
+
         let added = self
             .added
             .as_ref()
             .map(|name| format!(" The header {name} is added."))
             .unwrap_or_default();
+
         if replaced.is_empty() {
             let such = self
-                .doubt
+                .possible_key
                 .as_ref()
                 .map(|place| format!(", such as {place},"))
                 .unwrap_or_default();

@@ -20,7 +20,7 @@ pub struct Plan {
     pub later: Vec<(Check, Task)>,
     /// Where the fresh keys go, in words.
     pub key_places: String,
-    /// The same for `--failing`.
+    /// Where the fresh keys of `--failing` go, in words.
     pub failing_key_places: String,
 }
 
@@ -51,15 +51,10 @@ pub enum Task {
 impl Task {
     pub fn steps(&self) -> Vec<&Step> {
         match self {
-            Self::Mismatch {
-                changed: one,
-                control: other,
-            }
-            | Self::HangUp {
-                abandoned: one,
-                retry: other,
-                ..
-            } => vec![one, other],
+            Self::Mismatch { changed, control } => vec![changed, control],
+            Self::HangUp {
+                abandoned, retry, ..
+            } => vec![abandoned, retry],
             Self::Replayed(step)
             | Self::MissingKey(step)
             | Self::MalformedKey(step)
@@ -76,6 +71,14 @@ fn once(label: &'static str, request: Request) -> Step {
     Step {
         label,
         times: 1,
+        request,
+    }
+}
+
+fn repeated(times: usize, label: &'static str, request: Request) -> Step {
+    Step {
+        label,
+        times,
         request,
     }
 }
@@ -97,34 +100,13 @@ impl Plan {
         if options.skip.contains(&Check::Retry) || options.skip.contains(&Check::NewKey) {
             return Err("--skip: the other checks need retry and new-key".to_owned());
         }
+
         let rule = template.rule.as_deref();
-        let fresh = || template.with_fresh_key();
-        let (first, abandoned) = (fresh()?, fresh()?);
-        let mismatch = |label, changed, control| Task::Mismatch {
-            changed: once(label, changed),
-            control: once("changed request with a new key", control),
-        };
-        let other_body = match first.with_other_body().zip(fresh()?.with_other_body()) {
-            Some((changed, _)) if rule.is_some_and(rule::ignores_probe) => {
-                Task::Replayed(once("request with a field added to its body", changed))
-            }
-            Some((changed, control)) => {
-                mismatch("request with a field added to its body", changed, control)
-            }
-            None if first.is_call() => {
-                not_testable("only an uncompressed protobuf message can be changed without harm")
-            }
-            None => not_testable("only a JSON object or a form can be changed without harm"),
-        };
-        let other_query = if first.is_call() {
-            skipped("a gRPC call has no query")
-        } else {
-            mismatch(
-                "request with a parameter added to its query",
-                first.with_other_query(),
-                fresh()?.with_other_query(),
-            )
-        };
+        let first = template.with_fresh_key()?;
+        let abandoned = template.with_fresh_key()?;
+
+        let other_body = other_body(template, &first)?;
+        let other_query = other_query(template, &first)?;
         let missing_key = match template.without_key() {
             Some(request) => Task::MissingKey(once("request without a key", request)),
             None => not_testable("the key is in a field, and only a header is left out"),
@@ -132,28 +114,24 @@ impl Plan {
         let malformed = template.with_key(template.key_format.malformed()?)?;
         let hang_up = Task::HangUp {
             abandoned: once("request whose client hangs up", abandoned.clone()),
-            retry: Step {
-                times: 3,
-                ..once("retry after the hang-up", abandoned)
-            },
+            retry: repeated(3, "retry after the hang-up", abandoned),
             is_detached: rule.map(|rule| rule.execute_timeout().is_some()),
         };
+
         let failing = options
             .failing
             .as_deref()
             .map(|command| Template::new(command, options, config))
             .transpose();
         let failing = failing.map_err(|why| format!("--failing: {why}"))?;
+
         let mut later = vec![
             (Check::OtherBody, other_body),
             (Check::OtherQuery, other_query),
             (Check::MissingKey, missing_key),
             (
                 Check::MalformedKey,
-                Task::MalformedKey(Step {
-                    times: 2,
-                    ..once("request with an overlong key", malformed)
-                }),
+                Task::MalformedKey(repeated(2, "request with an overlong key", malformed)),
             ),
             (
                 Check::OtherCaller,
@@ -166,25 +144,28 @@ impl Plan {
             (Check::HangUp, hang_up),
             (
                 Check::Race,
-                Task::Race(Step {
-                    times: options.concurrency.into(),
-                    ..once("request of the race", fresh()?)
-                }),
+                Task::Race(repeated(
+                    options.concurrency.into(),
+                    "request of the race",
+                    template.with_fresh_key()?,
+                )),
             ),
             (Check::ServerError, server_error(failing.as_ref())?),
         ];
+
         for (check, task) in &mut later {
-            let by_hand = options.skip.contains(check).then_some("left out by --skip");
-            if let Some(why) = by_hand.or_else(|| rule::lets_run(rule?, *check)) {
+            if options.skip.contains(check) {
+                *task = skipped("left out by --skip");
+            } else if let Some(rule) = rule
+                && let Some(why) = rule::lets_run(rule, *check)
+            {
                 *task = skipped(why);
             }
         }
-        let new_key = once("request with a new key", fresh()?);
+
+        let new_key = once("request with a new key", template.with_fresh_key()?);
         Ok(Self {
-            retry: Step {
-                times: 2,
-                ..once("retry", first.clone())
-            },
+            retry: repeated(2, "retry", first.clone()),
             first: once("first request", first),
             new_key,
             later,
@@ -222,29 +203,72 @@ impl Plan {
     }
 }
 
+fn mismatch(label: &'static str, changed: Request, control: Request) -> Task {
+    Task::Mismatch {
+        changed: once(label, changed),
+        control: once("changed request with a new key", control),
+    }
+}
+
+fn other_body(template: &Template, first: &Request) -> Result<Task, String> {
+    const LABEL: &str = "request with a field added to its body";
+
+    let changed = first.with_other_body();
+    let control = template.with_fresh_key()?.with_other_body();
+    let Some((changed, control)) = changed.zip(control) else {
+        let why = if first.is_call() {
+            "only an uncompressed protobuf message can be changed without harm"
+        } else {
+            "only a JSON object or a form can be changed without harm"
+        };
+        return Ok(not_testable(why));
+    };
+
+    if template.rule.as_deref().is_some_and(rule::ignores_probe) {
+        return Ok(Task::Replayed(once(LABEL, changed)));
+    }
+
+    Ok(mismatch(LABEL, changed, control))
+}
+
+fn other_query(template: &Template, first: &Request) -> Result<Task, String> {
+    if first.is_call() {
+        return Ok(skipped("a gRPC call has no query"));
+    }
+
+    Ok(mismatch(
+        "request with a parameter added to its query",
+        first.with_other_query(),
+        template.with_fresh_key()?.with_other_query(),
+    ))
+}
+
 fn other_caller(first: &Request, options: &Options) -> Result<Task, String> {
     if options.other_caller.is_empty() {
         return Ok(skipped("needs --other-caller"));
     }
+
     let mut given = ClientRequest::default();
     for value in &options.other_caller {
-        for line in String::from_utf8_lossy(&curl::content(value)?)
-            .lines()
-            .filter(|line| !line.trim().is_empty())
-        {
+        let content = curl::content(value)?;
+        let lines = String::from_utf8_lossy(&content);
+        for line in lines.lines().filter(|line| !line.trim().is_empty()) {
             given.header(line).ok_or("expected 'name: value'")?;
         }
     }
+
     let headers: HeaderMap = header_map(&given.headers)?;
-    if headers.iter().any(|(name, _)| {
-        first
+    let has_key = |name| {
+        let value = first
             .headers
             .get(name)
-            .and_then(|own| own.to_str().ok())
-            .is_some_and(|own| Some(own) == first.key.as_deref())
-    }) {
+            .and_then(|value| value.to_str().ok());
+        value.is_some() && value == first.key.as_deref()
+    };
+    if headers.keys().any(has_key) {
         return Err("the other caller must use the same key".to_owned());
     }
+
     let request = first.with_headers(headers);
     if request.headers == first.headers {
         return Err("this is the caller of --curl; expected another one".to_owned());
@@ -261,18 +285,14 @@ fn second_proxy(template: &Template, first: &Request, options: &Options) -> Resu
             "a gRPC call would reach the other proxy with another authority",
         ));
     }
-    let step = |address: &String| {
-        Ok(once(
-            "retry at another proxy",
-            template.through(first, address, options.timeout)?,
-        ))
-    };
-    options
-        .also
-        .iter()
-        .map(step)
-        .collect::<Result<_, _>>()
-        .map(Task::SecondProxy)
+
+    let mut steps = Vec::new();
+    for address in &options.also {
+        let request = template.through(first, address, options.timeout)?;
+        steps.push(once("retry at another proxy", request));
+    }
+
+    Ok(Task::SecondProxy(steps))
 }
 
 fn server_error(failing: Option<&Template>) -> Result<Task, String> {

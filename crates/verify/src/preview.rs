@@ -19,7 +19,7 @@ pub struct Preview {
 
 pub struct PlannedCheck {
     pub check: Check,
-    /// Why it sends nothing.
+    /// Why the check sends nothing.
     pub skipped: Option<String>,
     pub requests: Vec<PlannedRequest>,
 }
@@ -27,7 +27,7 @@ pub struct PlannedCheck {
 #[derive(Serialize)]
 pub struct PlannedRequest {
     pub label: &'static str,
-    /// How often it is sent at most.
+    /// How often the request is sent at most.
     pub times: usize,
     pub request: ShownRequest,
 }
@@ -42,6 +42,7 @@ impl Preview {
                 skipped: reason.map(|reason| reason.to_string()),
                 requests: steps.into_iter().map(PlannedRequest::new).collect(),
             });
+
         Self {
             request: headline(&plan.first),
             most_executions: plan.most_executions(),
@@ -51,21 +52,19 @@ impl Preview {
     }
 
     pub fn to_json(&self) -> Value {
-        let checks = self.checks.iter().map(
-            |PlannedCheck {
-                 check,
-                 skipped,
-                 requests,
-             }| {
-                json!({
-                    "name": check.name(),
-                    "most_executions": requests.iter().map(|request| request.times).sum::<usize>(),
-                    "skipped": skipped,
-                    "requests": requests,
-                })
-            },
-        );
+        let checks = self.checks.iter().map(PlannedCheck::to_json);
         json!({"dry_run": true, "most_executions": self.most_executions, "checks": checks.collect::<Vec<_>>()})
+    }
+}
+
+impl PlannedCheck {
+    fn to_json(&self) -> Value {
+        json!({
+            "name": self.check.name(),
+            "most_executions": self.requests.iter().map(|request| request.times).sum::<usize>(),
+            "skipped": self.skipped,
+            "requests": self.requests,
+        })
     }
 }
 
@@ -87,19 +86,20 @@ pub(crate) fn headline(step: &Step) -> String {
 
 fn remarks(plan: &Plan) -> Vec<String> {
     let mut lines = vec![plan.key_places.clone()];
+
     for (_, task) in &plan.later {
         if let Task::SecondProxy(steps) = task {
-            let origins = steps
-                .iter()
-                .map(|step| step.request.url.origin().ascii_serialization());
-            lines.extend(
-                origins
-                    .map(|origin| format!("{origin} gets the request too, with its credentials.")),
-            );
+            for step in steps {
+                let origin = step.request.url.origin().ascii_serialization();
+                lines.push(format!(
+                    "{origin} gets the request too, with its credentials."
+                ));
+            }
         } else if let Task::ServerError(step) = task {
             lines.push(format!("The failing request is {}", headline(step)));
             lines.push(plan.failing_key_places.clone());
         }
     }
+
     lines
 }

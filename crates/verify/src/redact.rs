@@ -45,8 +45,8 @@ const SENSITIVE: [&str; 9] = [
     "card",
 ];
 /// Shorter texts occur everywhere by chance.
-const MIN_SECRET: usize = 3;
-const MAX_SHOWN: usize = 240;
+const MIN_SECRET_BYTES: usize = 3;
+const MAX_SHOWN_CHARS: usize = 240;
 
 #[derive(Serialize)]
 pub struct ShownRequest {
@@ -105,10 +105,13 @@ impl Redactor {
         let has_opaque_body = requests
             .iter()
             .any(|request| body_values(request).is_none());
+
         let mut secrets: Vec<_> = requests.into_iter().flat_map(find_secrets).collect();
-        secrets.retain(|secret| secret.len() >= MIN_SECRET);
-        secrets.sort_by(|one, other| (Reverse(one.len()), one).cmp(&(Reverse(other.len()), other)));
+        secrets.retain(|secret| secret.len() >= MIN_SECRET_BYTES);
+        secrets
+            .sort_by(|left, right| (Reverse(left.len()), left).cmp(&(Reverse(right.len()), right)));
         secrets.dedup();
+
         Self {
             secrets,
             has_opaque_body,
@@ -119,11 +122,12 @@ impl Redactor {
 
     /// Text from a server: without secrets, without control characters, and short.
     fn clean(&self, text: &str) -> String {
-        let text = self
-            .secrets
-            .iter()
-            .fold(text.to_owned(), |text, secret| text.replace(secret, HIDDEN));
-        shorten(&text.replace(char::is_control, " "), MAX_SHOWN)
+        let mut text = text.to_owned();
+        for secret in &self.secrets {
+            text = text.replace(secret, HIDDEN);
+        }
+
+        shorten(&text.replace(char::is_control, " "), MAX_SHOWN_CHARS)
     }
 
     pub fn exchange(&self, exchange: &Exchange) -> ShownExchange {
@@ -144,27 +148,9 @@ impl Redactor {
     }
 
     fn response(&self, response: &Response) -> ShownResponse {
-        let headers = response
-            .headers
-            .iter()
-            .chain(&response.trailers)
-            .filter_map(|(name, value)| {
-                let (name, value) = (name.as_str(), text(value));
-                let shown = if name.ends_with("location") {
-                    value
-                        .split(['?', '#'])
-                        .next()
-                        .filter(|place| !place.contains('@'))
-                        .unwrap_or(HIDDEN)
-                } else if HARMLESS.contains(&name)
-                    || self.markers.iter().any(|marker| marker == name)
-                {
-                    &value
-                } else {
-                    return None;
-                };
-                Some((name.to_owned(), self.clean(shown)))
-            });
+        let fields = response.headers.iter().chain(&response.trailers);
+        let headers = fields.filter_map(|(name, value)| self.response_header(name.as_str(), value));
+
         // A result may hold new credentials, such as a client secret.
         let is_error = response.status.as_u16() >= 400 && !response.body.is_empty();
         let body = if is_error && !self.has_opaque_body {
@@ -172,27 +158,46 @@ impl Redactor {
         } else {
             digest(&response.body)
         };
-        let distinct = self.distinct.as_ref().and_then(|distinct| {
-            let value = distinct.value_in(response)?;
-            let is_hidden = is_sensitive(distinct.name()) || value.starts_with(['{', '[']);
-            Some(format!(
-                "{} = {}",
-                distinct.name(),
-                if is_hidden {
-                    digest(value.as_bytes())
-                } else {
-                    self.clean(&value)
-                }
-            ))
-        });
-        let (version, status) = (format!("{:?}", response.version), response.status.as_u16());
+
         ShownResponse {
-            version,
-            status,
+            version: format!("{:?}", response.version),
+            status: response.status.as_u16(),
             headers: headers.collect(),
             body,
-            distinct,
+            distinct: self.distinct_value(response),
         }
+    }
+
+    /// The name and the value of a header, if it may be shown.
+    fn response_header(&self, name: &str, value: &HeaderValue) -> Option<(String, String)> {
+        let value = text(value);
+
+        let shown = if name.ends_with("location") {
+            let without_query = value.split(['?', '#']).next();
+            without_query
+                .filter(|url| !url.contains('@'))
+                .unwrap_or(HIDDEN)
+        } else if HARMLESS.contains(&name) || self.markers.iter().any(|marker| marker == name) {
+            &value
+        } else {
+            return None;
+        };
+
+        Some((name.to_owned(), self.clean(shown)))
+    }
+
+    /// The name of `--distinct`, with its value or the digest of that.
+    fn distinct_value(&self, response: &Response) -> Option<String> {
+        let distinct = self.distinct.as_ref()?;
+        let value = distinct.value_in(response)?;
+
+        let is_hidden = is_sensitive(distinct.name()) || value.starts_with(['{', '[']);
+        let shown = if is_hidden {
+            digest(value.as_bytes())
+        } else {
+            self.clean(&value)
+        };
+        Some(format!("{} = {shown}", distinct.name()))
     }
 }
 
@@ -205,31 +210,29 @@ pub fn request(request: &Request) -> ShownRequest {
             HIDDEN.to_owned()
         }
     };
+
     let mut url = format!(
         "{}{}",
         request.url.origin().ascii_serialization(),
         request.url.path()
     );
-    for (at, pair) in request
-        .url
-        .query()
-        .into_iter()
-        .flat_map(|query| query.split('&'))
-        .enumerate()
-    {
-        url.push(if at == 0 { '?' } else { '&' });
-        url += &pair
-            .split_once('=')
-            .map_or(HIDDEN.to_owned(), |(name, value)| {
-                format!("{name}={}", shown(value, name == PROBE))
-            });
+    if let Some(query) = request.url.query() {
+        for (index, pair) in query.split('&').enumerate() {
+            url.push(if index == 0 { '?' } else { '&' });
+            match pair.split_once('=') {
+                Some((name, value)) => url += &format!("{name}={}", shown(value, name == PROBE)),
+                None => url += HIDDEN,
+            }
+        }
     }
+
     let headers = request.headers.iter().map(|(name, value)| {
         (
             name.to_string(),
             shown(&text(value), HARMLESS.contains(&name.as_str())),
         )
     });
+
     // No digest: one of a short body would give away a password in it.
     let body = format!("{} bytes", request.body.len());
     ShownRequest {
@@ -254,37 +257,46 @@ fn find_secrets(request: &Request) -> Vec<String> {
     }));
     values.extend(body_values(request).unwrap_or_default());
     values.retain(|value| Some(value) != request.key.as_ref());
-    let basic = values
+
+    let credentials: Vec<_> = values
         .iter()
-        .filter_map(|value| BASE64_STANDARD.decode(value.strip_prefix("Basic ")?).ok());
-    values.extend(
-        basic
-            .map(|user| String::from_utf8_lossy(&user).into_owned())
-            .collect::<Vec<_>>(),
-    );
+        .filter_map(|value| basic_credentials(value))
+        .collect();
+    values.extend(credentials);
+
     let parts = values.iter().flat_map(|value| {
         value
             .split([' ', ';', ',', '=', ':', '"', '+'])
             .chain([value.as_str()])
     });
-    let spellings = |part: &str| {
-        [
-            part.to_owned(),
-            percent_decode_str(part).decode_utf8_lossy().into_owned(),
-            part.replace('/', "\\/"),
-        ]
-    };
     parts.flat_map(spellings).collect()
+}
+
+/// The user and the password in the value of an `Authorization` header.
+fn basic_credentials(value: &str) -> Option<String> {
+    let bytes = BASE64_STANDARD.decode(value.strip_prefix("Basic ")?).ok()?;
+    Some(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+/// The ways in which a server may repeat a secret.
+fn spellings(secret: &str) -> [String; 3] {
+    [
+        secret.to_owned(),
+        percent_decode_str(secret).decode_utf8_lossy().into_owned(),
+        secret.replace('/', "\\/"),
+    ]
 }
 
 /// Every value of the body, as it is written and as it is meant. `None` if the body can't be taken apart.
 fn body_values(request: &Request) -> Option<Vec<String>> {
-    let (syntax, body) = (request.syntax(), &request.body);
+    let syntax = request.syntax();
+    let body = &request.body;
     let mut values: Vec<_> = syntax
         .fields(body)
         .iter()
         .map(|field| fields::text_at(body, &field.value))
         .collect();
+
     let mut open: Vec<Value> = match syntax {
         Syntax::Json => vec![serde_json::from_slice(body).ok()?],
         Syntax::Opaque if !body.is_empty() => return None,
@@ -299,6 +311,7 @@ fn body_values(request: &Request) -> Option<Vec<String>> {
             Value::Bool(_) | Value::Null => {}
         }
     }
+
     Some(values)
 }
 

@@ -3,7 +3,7 @@
 use serde_json::{Map, Value, json};
 
 use crate::outcome::{Checked, Findings, Outcome, Verdict};
-use crate::redact::Redactor;
+use crate::redact::{Redactor, ShownExchange};
 
 pub struct Report {
     pub findings: Findings,
@@ -22,59 +22,29 @@ impl Report {
     /// The exchanges, the cause and the note.
     pub fn explanation(&self, outcome: &Outcome) -> Vec<String> {
         let mut lines = Vec::new();
-        for exchange in outcome
-            .exchanges
-            .iter()
-            .map(|exchange| self.redactor.exchange(exchange))
-        {
-            let mut shown = exchange.request.lines();
-            if let Some(response) = exchange.response {
-                shown.push(format!("< {} {}", response.version, response.status));
-                shown.extend(
-                    response
-                        .headers
-                        .iter()
-                        .map(|(name, value)| format!("< {name}: {value}")),
-                );
-                shown.extend(
-                    [response.body]
-                        .into_iter()
-                        .chain(response.distinct)
-                        .map(|part| format!("< ({part})")),
-                );
-            }
-            shown.extend(exchange.error.map(|error| format!("! {error}")));
-            lines.push(format!("The {}:", exchange.label));
-            lines.extend(shown.iter().map(|line| format!("  {line}")));
+        for exchange in &outcome.exchanges {
+            let shown = self.redactor.exchange(exchange);
+            lines.push(format!("The {}:", shown.label));
+            lines.extend(
+                exchange_lines(&shown)
+                    .iter()
+                    .map(|line| format!("  {line}")),
+            );
         }
+
         lines.extend(outcome.cause.map(|cause| format!("Likely cause: {cause}.")));
         lines.extend(outcome.note.clone());
         lines
     }
 
     pub fn to_json(&self) -> Value {
-        let check = |Checked {
-                         check,
-                         outcome,
-                         took,
-                     }: &Checked| {
-            json!({
-                "name": check.name(),
-                "verdict": outcome.verdict.name(),
-                "detail": outcome.detail,
-                "cause": outcome.cause,
-                "note": outcome.note,
-                "double_execution": outcome.is_double_execution,
-                "seconds": took.as_secs_f64(),
-                "exchanges": outcome.exchanges.iter().map(|exchange| self.redactor.exchange(exchange)).collect::<Vec<_>>(),
-            })
-        };
         let summary = Verdict::ALL.map(|verdict| {
             (
                 verdict.name().to_owned(),
                 json!(self.findings.count(verdict)),
             )
         });
+
         json!({
             "ok": self.is_ok(),
             "request": self.request,
@@ -83,7 +53,46 @@ impl Report {
             "requests_sent": self.findings.requests_sent,
             "summary": Map::from_iter(summary),
             "notes": self.findings.notes,
-            "checks": self.findings.checks.iter().map(check).collect::<Vec<_>>(),
+            "checks": self.findings.checks.iter().map(|checked| self.check_to_json(checked)).collect::<Vec<_>>(),
         })
     }
+
+    fn check_to_json(&self, checked: &Checked) -> Value {
+        let Checked {
+            check,
+            outcome,
+            took,
+        } = checked;
+
+        json!({
+            "name": check.name(),
+            "verdict": outcome.verdict.name(),
+            "detail": outcome.detail,
+            "cause": outcome.cause,
+            "note": outcome.note,
+            "double_execution": outcome.is_double_execution,
+            "seconds": took.as_secs_f64(),
+            "exchanges": outcome.exchanges.iter().map(|exchange| self.redactor.exchange(exchange)).collect::<Vec<_>>(),
+        })
+    }
+}
+
+fn exchange_lines(exchange: &ShownExchange) -> Vec<String> {
+    let mut lines = exchange.request.lines();
+
+    if let Some(response) = &exchange.response {
+        lines.push(format!("< {} {}", response.version, response.status));
+        for (name, value) in &response.headers {
+            lines.push(format!("< {name}: {value}"));
+        }
+        lines.push(format!("< ({})", response.body));
+        if let Some(distinct) = &response.distinct {
+            lines.push(format!("< ({distinct})"));
+        }
+    }
+    if let Some(error) = &exchange.error {
+        lines.push(format!("! {error}"));
+    }
+
+    lines
 }

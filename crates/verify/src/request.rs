@@ -24,7 +24,7 @@ pub struct Request {
     pub url: Url,
     pub headers: HeaderMap,
     pub body: Bytes,
-    /// The key that was made for it.
+    /// The key that was made for the request.
     pub key: Option<String>,
 }
 
@@ -71,17 +71,21 @@ impl Request {
     }
 }
 
-/// Like curl, it sends no header that is given without a value.
+/// The headers to send. Like curl, this leaves out a header that is given without a value.
 pub fn header_map(lines: &[(String, String)]) -> Result<HeaderMap, String> {
-    let sent = lines
-        .iter()
-        .filter(|(name, value)| !value.is_empty() && !TRANSFER_HEADERS.contains(&name.as_str()));
-    sent.map(|(name, value)| {
+    let mut headers = HeaderMap::new();
+
+    for (name, value) in lines {
+        if value.is_empty() || TRANSFER_HEADERS.contains(&name.as_str()) {
+            continue;
+        }
+
         let name = HeaderName::try_from(name)
             .map_err(|_| "a header's name has a character that is not allowed")?;
         let value = HeaderValue::try_from(value)
             .map_err(|_| format!("the header {name} has a control character"))?;
-        Ok((name, value))
-    })
-    .collect()
+        headers.append(name, value);
+    }
+
+    Ok(headers)
 }

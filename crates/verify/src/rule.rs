@@ -13,7 +13,7 @@ use crate::check::Check;
 use crate::fields::PROBE;
 use crate::request::Request;
 
-/// Only Envoy knows them.
+/// Only Envoy knows a request's attributes.
 struct NoAttributes;
 
 impl Attributes for NoAttributes {
@@ -39,6 +39,7 @@ fn with_head<T>(request: &Request, read: impl FnOnce(&RequestHead<'_>) -> T) -> 
         .iter()
         .map(|(name, value)| (name.as_str(), value.as_bytes()));
     let headers = HeaderBlock::from_pairs(pseudo.into_iter().chain(lines));
+
     read(&RequestHead {
         headers: &headers,
         attributes: &NoAttributes,
@@ -61,6 +62,7 @@ pub fn covering(
             &route,
         )
     });
+
     match coverage {
         Coverage::Covered(rule) if rule.mode == Mode::Enforce => Ok(Rc::clone(rule)),
         Coverage::Misconfigured => Err("--config has no rule that --rule names".to_owned()),
@@ -73,8 +75,9 @@ pub fn covering(
 
 /// Whether the filter reads the same key from both requests.
 pub fn has_same_key(rule: &Rule, requests: [&Request; 2]) -> bool {
-    let [one, other] = requests.map(|it| with_head(it, |head| read_key(rule, head, &it.body)));
-    !rule.key_from.is_empty() && one.is_ok() && one == other
+    let [first, second] =
+        requests.map(|request| with_head(request, |head| read_key(rule, head, &request.body)));
+    !rule.key_from.is_empty() && first.is_ok() && first == second
 }
 
 /// Whether a body with [`PROBE`] is the same request to the rule.
@@ -83,7 +86,7 @@ pub fn ignores_probe(rule: &Rule) -> bool {
     match &rule.fingerprint.body {
         BodyPart::Ignored => true,
         BodyPart::Value(Selection::Only(pointers)) => {
-            !pointers.iter().any(|it| names_probe(it.as_str()))
+            !pointers.iter().any(|pointer| names_probe(pointer.as_str()))
         }
         BodyPart::Value(Selection::All | Selection::AllBut(_)) | BodyPart::Bytes => false,
     }
@@ -97,23 +100,14 @@ pub fn lets_run(rule: &Rule, check: Check) -> Option<&'static str> {
     };
     let has_query = |part: &ScopePart| matches!(part, ScopePart::Property(path) if *path == ["request", "path"] || *path == ["request", "query"]);
     let is_released = rule.on_unknown == OnFailure::Release && rule.execute_timeout().is_none();
-    [
-        (
-            Check::OtherQuery,
-            parts.iter().any(has_query),
-            "the rule's scope has the query, so another query runs apart",
-        ),
-        (
-            Check::MissingKey,
-            rule.missing_key == MissingKey::Pass,
-            "the rule lets a request without a key pass",
-        ),
-        (
-            Check::HangUp,
-            is_released,
-            "the rule lets a request run again if its client has left (on_unknown: release)",
-        ),
-    ]
-    .into_iter()
-    .find_map(|(own, applies, why)| (own == check && applies).then_some(why))
+
+    if check == Check::OtherQuery && parts.iter().any(has_query) {
+        Some("the rule's scope has the query, so another query runs apart")
+    } else if check == Check::MissingKey && rule.missing_key == MissingKey::Pass {
+        Some("the rule lets a request without a key pass")
+    } else if check == Check::HangUp && is_released {
+        Some("the rule lets a request run again if its client has left (on_unknown: release)")
+    } else {
+        None
+    }
 }

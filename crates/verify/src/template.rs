@@ -22,7 +22,7 @@ pub struct Template {
     request: Request,
     pub transfer: Transfer,
     pub key_format: Format,
-    /// The rule of `--config` that covers it.
+    /// The rule of `--config` that covers the request.
     pub rule: Option<Rc<Rule>>,
     places: Places,
 }
@@ -37,39 +37,22 @@ impl Template {
                     .to_owned(),
             );
         }
+
         let rule = config
             .map(|config| rule::covering(config, options.rule.as_deref(), &request))
             .transpose()?;
-        let places = match rule
-            .as_ref()
-            .filter(|_| options.key_header.is_none() && options.key_field.is_none())
-        {
-            Some(rule) => Places::from_rule(&request, rule)?,
-            None => Places::find(&request, options)?,
+        let is_key_named = options.key_header.is_some() || options.key_field.is_some();
+        let places = match &rule {
+            Some(rule) if !is_key_named => Places::from_rule(&request, rule)?,
+            _ => Places::find(&request, options)?,
         };
-        let in_header = places
-            .headers
-            .iter()
-            .find_map(|name| request.headers.get(name)?.to_str().ok());
-        let own = (places
-            .in_body
-            .first()
-            .map(|field| fields::text_at(&request.body, &field.value)))
-        .or_else(|| {
-            places
-                .in_query
-                .first()
-                .map(|field| fields::text_at(request.query(), &field.value))
-        })
-        .or(in_header.map(str::to_owned));
+
+        let user_key = user_key(&request, &places).unwrap_or_default();
         let key_format = match &rule {
-            Some(rule) => Format::within(
-                &own.unwrap_or_default(),
-                &rule.key,
-                places.is_only_headers(),
-            ),
-            None => Format::new(&own.unwrap_or_default()),
+            Some(rule) => Format::within(&user_key, &rule.key, places.is_only_headers()),
+            None => Format::new(&user_key),
         };
+
         let template = Self {
             request,
             transfer,
@@ -83,16 +66,17 @@ impl Template {
 
     /// Asks the filter's own code whether a fresh key replaces the user's.
     fn check_replaced(&self) -> Result<(), String> {
-        match &self.rule {
-            Some(rule) if rule::has_same_key(rule, [&self.request, &self.with_fresh_key()?]) => {
-                Err(format!(
-                    "rule {} would not get a fresh key: it reads {}",
-                    rule.name,
-                    places(rule)
-                ))
-            }
-            Some(_) | None => Ok(()),
+        if let Some(rule) = &self.rule
+            && rule::has_same_key(rule, [&self.request, &self.with_fresh_key()?])
+        {
+            return Err(format!(
+                "rule {} would not get a fresh key: it reads {}",
+                rule.name,
+                places(rule)
+            ));
         }
+
+        Ok(())
     }
 
     /// Where the fresh keys go, and which key would be sent as it is.
@@ -114,20 +98,15 @@ impl Template {
                 HeaderValue::from_str(&key).map_err(|_| "the key is no header value")?,
             );
         }
-        let replaced = |bytes: &[u8], fields: &[Field]| {
-            let mut bytes = bytes.to_vec();
-            for field in fields.iter().rev() {
-                bytes.splice(field.value.clone(), key.bytes());
-            }
-            bytes
-        };
-        request.body = replaced(&request.body, &self.places.in_body).into();
+
+        request.body = replace_values(&request.body, &self.places.in_body, &key).into();
         if !self.places.in_query.is_empty() {
-            let query = replaced(request.query(), &self.places.in_query);
+            let query = replace_values(request.query(), &self.places.in_query, &key);
             request
                 .url
                 .set_query(Some(&String::from_utf8_lossy(&query)));
         }
+
         Ok(Request {
             key: Some(key),
             ..request
@@ -143,7 +122,7 @@ impl Template {
         self.places.is_only_headers().then_some(request)
     }
 
-    /// `request` for the proxy at `address`. It keeps its host, which routes and fingerprints depend on.
+    /// `request` for the proxy at `address`. The request keeps its host, which routes and fingerprints depend on.
     pub fn through(
         &self,
         request: &Request,
@@ -159,12 +138,15 @@ impl Template {
         if url.origin() == request.url.origin() {
             return Err("this is the address of --curl; expected that of another proxy".to_owned());
         }
+
         url.set_path(request.url.path());
         url.set_query(request.url.query());
+
         let mut headers = request.headers.clone();
         let host =
             HeaderValue::from_str(request.url.authority()).map_err(|error| error.to_string())?;
         headers.entry(header::HOST).or_insert(host);
+
         let transfer = Transfer {
             protocol: Protocol::Http1,
             ..self.transfer.clone()
@@ -178,6 +160,29 @@ impl Template {
     }
 }
 
+/// The key that the user's request has: in its body, or else in its query, or else in a header.
+fn user_key(request: &Request, places: &Places) -> Option<String> {
+    if let Some(field) = places.in_body.first() {
+        return Some(fields::text_at(&request.body, &field.value));
+    }
+    if let Some(field) = places.in_query.first() {
+        return Some(fields::text_at(request.query(), &field.value));
+    }
+
+    let mut headers = places.headers.iter();
+    let value = headers.find_map(|name| request.headers.get(name)?.to_str().ok())?;
+    Some(value.to_owned())
+}
+
+/// Puts `key` into each field. The last comes first, so that the ranges of the others stay valid.
+fn replace_values(bytes: &[u8], fields: &[Field], key: &str) -> Vec<u8> {
+    let mut bytes = bytes.to_vec();
+    for field in fields.iter().rev() {
+        bytes.splice(field.value.clone(), key.bytes());
+    }
+    bytes
+}
+
 fn parse(command: &str, timeout: Duration) -> Result<(Request, Transfer), String> {
     let line = String::from_utf8(curl::content(command)?).map_err(|_| "the file is not UTF-8")?;
     let Curl {
@@ -189,14 +194,11 @@ fn parse(command: &str, timeout: Duration) -> Result<(Request, Transfer), String
     if let Some(option) = unread_transfer {
         return Err(curl::not_understood(&option));
     }
-    let url = Url::parse(&format!(
-        "{}://{}{}",
-        given.scheme, given.authority, given.path
-    ));
-    let url = plain_url(
-        url.map_err(|error| format!("the URL is wrong: {error}"))?
-            .as_str(),
-    )?;
+
+    let url = format!("{}://{}{}", given.scheme, given.authority, given.path);
+    let url = Url::parse(&url).map_err(|error| format!("the URL is wrong: {error}"))?;
+    let url = plain_url(url.as_str())?;
+
     let method =
         Method::from_bytes(given.method.as_bytes()).map_err(|_| "-X: expected a method")?;
     if method.is_safe() {
@@ -204,12 +206,14 @@ fn parse(command: &str, timeout: Duration) -> Result<(Request, Transfer), String
             "this is a {method}, which needs no key: give a body with -d, or a method with -X"
         ));
     }
+
     let mut headers = header_map(&given.headers)?;
     call::prepare(&mut headers, &given.body, &mut transfer)?;
     // Responses are compared decoded, and gzip is the coding that can be decoded here.
     if transfer.is_compressed || headers.contains_key(header::ACCEPT_ENCODING) {
         headers.insert(header::ACCEPT_ENCODING, HeaderValue::from_static("gzip"));
     }
+
     // Over HTTP/2, the client takes the authority from the URL alone.
     if headers.contains_key(header::HOST) {
         if transfer.protocol == Protocol::Http2 {
@@ -220,16 +224,14 @@ fn parse(command: &str, timeout: Duration) -> Result<(Request, Transfer), String
         }
         transfer.protocol = Protocol::Http1;
     }
-    let client = client(&transfer, &url, timeout)?;
-    Ok((
-        Request {
-            client,
-            method,
-            url,
-            headers,
-            body: given.body.into(),
-            key: None,
-        },
-        transfer,
-    ))
+
+    let request = Request {
+        client: client(&transfer, &url, timeout)?,
+        method,
+        url,
+        headers,
+        body: given.body.into(),
+        key: None,
+    };
+    Ok((request, transfer))
 }

@@ -20,7 +20,8 @@ const MIN_WORK: Duration = Duration::from_millis(10);
 pub async fn hang_up(
     session: &mut Session,
     baseline: &Baseline,
-    (abandoned, retry): (&Step, &Step),
+    abandoned: &Step,
+    retry: &Step,
     is_detached: Option<bool>,
 ) -> Outcome {
     if !baseline.takes_new_keys {
@@ -29,11 +30,13 @@ pub async fn hang_up(
     if baseline.work < MIN_WORK {
         return Outcome::not_testable("the service responds too fast to hang up on it");
     }
+
     let first = session
         .send(abandoned, Timing::HangUp(baseline.work / 2))
         .await;
     if !first.response.as_ref().is_err_and(|error| error == HUNG_UP) {
-        if let Some(runs @ 2..) = session.count(&first, first.result().is_some().into()).await {
+        let expected_runs = u64::from(first.result().is_some());
+        if let Some(runs @ 2..) = session.count(&first, expected_runs).await {
             return ran_repeatedly(runs, &first);
         }
         return Outcome::not_testable(format!(
@@ -41,24 +44,23 @@ pub async fn hang_up(
             first.answer()
         ));
     }
+
     // The server must notice the hang-up before the retry comes.
     sleep(baseline.work).await;
     let before = session.rise(0).await;
     if let Some(runs @ 2..) = before {
         return ran_repeatedly(runs, &first);
     }
+
+    let uncounted_runs = u64::from(before == Some(0));
     let (retry, after) = session
-        .retry(
-            retry,
-            retry.times,
-            (before == Some(0)).into(),
-            invites_retry,
-        )
+        .retry(retry, retry.times, uncounted_runs, invites_retry)
         .await;
     let counted = before
         .zip(after)
         .map(|(before, after)| before.saturating_add(after));
     let proof = [&first, &retry];
+
     if let Some(runs @ 2..) = counted {
         return Outcome::double(
             format!("the request and its retry ran {runs} times"),
@@ -66,6 +68,7 @@ pub async fn hang_up(
             &proof,
         );
     }
+
     let is_marked = retry
         .result()
         .and_then(|result| session.evidence.is_marked(result));
@@ -76,6 +79,7 @@ pub async fn hang_up(
         return Outcome::not_testable("the request was not seen to run before its retry")
             .showing(&proof);
     }
+
     if retry.result().is_some() {
         if counted == Some(1) || is_marked == Some(true) {
             return Outcome::pass("the retry got the result, and the request ran once");
@@ -83,15 +87,22 @@ pub async fn hang_up(
         let detail = "the retry got a result without a replay marker; only --count can tell whether the request had run before";
         return Outcome::not_testable(detail).showing(&proof);
     }
-    if retry.is(|response| {
+
+    without_result(&retry, is_detached, &proof)
+}
+
+/// Classifies a retry after a hang-up that got no result, and was not seen to run again.
+fn without_result(retry: &Exchange, is_detached: Option<bool>, proof: &[&Exchange]) -> Outcome {
+    let is_failed = |response: &Response| {
         response.status == StatusCode::FAILED_DEPENDENCY || response.refusal() == Some("failed")
-    }) {
+    };
+    if retry.is(is_failed) {
         let detail = format!(
             "the retry is refused with {}, so nothing runs twice",
             retry.answer()
         );
         return match is_detached {
-            Some(true) => Outcome::fail(format!("{detail}, but a detached rule promises the result"), causes::OTHER_RULE, &proof),
+            Some(true) => Outcome::fail(format!("{detail}, but a detached rule promises the result"), causes::OTHER_RULE, proof),
             Some(false) => Outcome::pass(detail),
             None => Outcome::weak_pass(detail).noting(
                 "That is safe, but the client gets no result: the outcome is unknown to the proxy. With detached execution, \
@@ -99,14 +110,16 @@ pub async fn hang_up(
             ),
         };
     }
+
     if retry.is(Response::is_refusal) {
         return Outcome::fail(
             format!("the retry got {}, not the result", retry.answer()),
             causes::NO_RESULT,
-            &proof,
+            proof,
         );
     }
-    Outcome::inconclusive(&retry)
+
+    Outcome::inconclusive(retry)
 }
 
 /// A client also tries again after a 5xx, and some servers have freed the key by then.
@@ -129,83 +142,91 @@ pub async fn race(session: &mut Session, baseline: &Baseline, step: &Step) -> Ou
         .map(|_| exchange::send(step.clone(), together.clone()))
         .collect();
     session.requests_sent += step.times;
-    let mut all = requests.join_all().await;
+    let mut exchanges = requests.join_all().await;
+
     // The execution comes first: the earliest result that is not marked as a replay.
-    all.sort_by_key(|exchange| {
-        exchange.result().map_or((true, None, None), |result| {
-            (
-                false,
-                session.evidence.is_marked(result),
-                Some(result.arrived),
-            )
-        })
+    exchanges.sort_by_key(|exchange| match exchange.result() {
+        Some(result) => (
+            false,
+            session.evidence.is_marked(result),
+            Some(result.arrived),
+        ),
+        None => (true, None, None),
     });
-    let Some((winner, others)) = all.split_first() else {
+
+    let Some((winner, duplicates)) = exchanges.split_first() else {
         return Outcome::not_testable("no request was sent");
     };
-    let counted = session
-        .count(winner, winner.result().is_some().into())
-        .await;
-    let extra = counted.map(|runs| runs.saturating_sub(1));
-    let source = |other: &Exchange, extra| {
+
+    let expected_runs = u64::from(winner.result().is_some());
+    let counted = session.count(winner, expected_runs).await;
+    let extra_runs = counted.map(|runs| runs.saturating_sub(1));
+    let source = |duplicate: &Exchange, extra_runs| {
         Some(
             session
                 .evidence
-                .source(winner.result()?, other.result()?, extra),
+                .source(winner.result()?, duplicate.result()?, extra_runs),
         )
     };
-    let is_rerun =
-        |other: &&Exchange, extra| matches!(source(other, extra), Some(Source::OtherExecution(_)));
-    let rerun = others
-        .iter()
-        .find(|other| is_rerun(other, extra.filter(|extra| *extra == 0)));
-    if rerun.is_some() || extra > Some(0) {
-        let runs = counted
-            .filter(|runs| *runs > 1)
-            .map_or("more than once".to_owned(), |runs| format!("{runs} times"));
-        let proof: Vec<_> = [winner]
-            .into_iter()
-            .chain(rerun.or(others.first()))
-            .collect();
+
+    // A count above zero doesn't tell which of the duplicates ran.
+    let runs_of_each = extra_runs.filter(|runs| *runs == 0);
+    let rerun = duplicates.iter().find(|duplicate| {
+        matches!(
+            source(duplicate, runs_of_each),
+            Some(Source::OtherExecution(_))
+        )
+    });
+    if rerun.is_some() || extra_runs > Some(0) {
+        let runs = match counted {
+            Some(runs @ 2..) => format!("{runs} times"),
+            _ => "more than once".to_owned(),
+        };
+        let mut proof = vec![winner];
+        proof.extend(rerun.or(duplicates.first()));
         return Outcome::double(
             format!("{} requests with one key ran {runs}", step.times),
             causes::NOT_ATOMIC,
             &proof,
         );
     }
+
     let Some(result) = winner.result() else {
         return Outcome::inconclusive(winner);
     };
+
     // A request that ended in an error may have run, unless the count says otherwise.
-    let is_settled = |other: &&Exchange| {
-        other.is(Response::is_in_flight)
-            || source(other, extra) == Some(Source::SameExecution)
-            || (extra.is_some() && other.response.is_ok())
+    let is_settled = |duplicate: &&Exchange| {
+        duplicate.is(Response::is_in_flight)
+            || source(duplicate, extra_runs) == Some(Source::SameExecution)
+            || (extra_runs.is_some() && duplicate.response.is_ok())
     };
-    if let Some(open) = others.iter().find(|other| !is_settled(other)) {
+    if let Some(open) = duplicates.iter().find(|duplicate| !is_settled(duplicate)) {
         return Outcome::without_evidence(open).showing(&[open]);
     }
+
     // Without a refusal to prove it, a duplicate must have left well within the time of an execution.
-    let has_waited = |other: &Exchange| {
-        let apart = other.sent.max(winner.sent) - other.sent.min(winner.sent);
-        other.result().is_some()
+    let has_waited = |duplicate: &Exchange| {
+        let apart = duplicate.sent.max(winner.sent) - duplicate.sent.min(winner.sent);
+        duplicate.result().is_some()
             && baseline.work >= MIN_WORK
             && apart < baseline.work / 2
-            && other.sent < result.arrived
+            && duplicate.sent < result.arrived
     };
-    match others
+    let overlapping = duplicates
         .iter()
-        .filter(|other| other.is(Response::is_in_flight) || has_waited(other))
-        .count()
-    {
-        0 => Outcome::not_testable(
+        .filter(|duplicate| duplicate.is(Response::is_in_flight) || has_waited(duplicate))
+        .count();
+    if overlapping == 0 {
+        return Outcome::not_testable(
             "the requests were not seen to overlap: the service responds too fast",
-        ),
-        overlapping => Outcome::pass(format!(
-            "{} requests at once ran once; {overlapping} overlapped with the execution",
-            step.times
-        )),
+        );
     }
+
+    Outcome::pass(format!(
+        "{} requests at once ran once; {overlapping} overlapped with the execution",
+        step.times
+    ))
 }
 
 /// A proxy's own retries are invisible to the client, which gets one response.
@@ -213,8 +234,11 @@ pub async fn server_error(session: &mut Session, step: &Step) -> Outcome {
     if session.counter.is_none() {
         return Outcome::not_testable("--count does not work");
     }
+
     let exchange = session.send(step, Timing::Plain).await;
-    let (counted, answer) = (session.count(&exchange, 1).await, exchange.answer());
+    let counted = session.count(&exchange, 1).await;
+    let answer = exchange.answer();
+
     match counted {
         Some(runs @ 2..) => Outcome::double(
             format!("one failing request ran {runs} times"),

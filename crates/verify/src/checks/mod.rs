@@ -48,6 +48,7 @@ pub async fn run(
         requests_sent: 0,
         repeated: None,
     };
+
     if let Some(counter) = &mut session.counter {
         counter
             .begin()
@@ -57,23 +58,19 @@ pub async fn run(
             session.distrust_counter(&why);
         }
     }
-    let (
-        Opening {
-            retry,
-            new_key,
-            baseline,
-        },
-        took,
-    ) = timed(
-        Check::Retry,
-        progress,
-        replay::open(&mut session, plan, &detectors.markers),
-    )
-    .await;
+
+    let opening = replay::open(&mut session, plan, &detectors.markers);
+    let (opening, took) = timed(Check::Retry, progress, opening).await;
+    let Opening {
+        retry,
+        new_key,
+        baseline,
+    } = opening;
     let is_unreachable = retry
         .exchanges
         .first()
         .is_some_and(|first| first.response.is_err());
+
     let mut checks = vec![Checked {
         check: Check::Retry,
         outcome: retry,
@@ -85,6 +82,7 @@ pub async fn run(
         outcome,
         took: Duration::ZERO,
     });
+
     for (check, task) in &plan.later {
         let (outcome, took) = match (&baseline, task) {
             (Some(baseline), _) if !has_double(&checks) => {
@@ -104,6 +102,11 @@ pub async fn run(
             took,
         });
     }
+
+    Ok(into_findings(session, checks, is_unreachable))
+}
+
+fn into_findings(session: Session, checks: Vec<Checked>, is_unreachable: bool) -> Findings {
     let Session {
         evidence,
         counter,
@@ -111,6 +114,7 @@ pub async fn run(
         requests_sent,
         ..
     } = session;
+
     let kinds = [
         ("distinct", evidence.distinct.is_some()),
         ("count", counter.is_some()),
@@ -123,13 +127,14 @@ pub async fn run(
     if evidence == ["marker"] {
         notes.push(ONLY_MARKER.to_owned());
     }
-    Ok(Findings {
+
+    Findings {
         checks,
         evidence,
         notes,
         requests_sent,
         is_unreachable,
-    })
+    }
 }
 
 fn has_double(checks: &[Checked]) -> bool {
@@ -170,16 +175,16 @@ async fn perform(session: &mut Session, baseline: &Baseline, check: Check, task:
             abandoned,
             retry,
             is_detached,
-        } => faults::hang_up(session, baseline, (abandoned, retry), *is_detached).await,
+        } => faults::hang_up(session, baseline, abandoned, retry, *is_detached).await,
         Task::Race(step) => faults::race(session, baseline, step).await,
         Task::ServerError(step) => faults::server_error(session, step).await,
         Task::Nothing(outcome) => outcome.clone(),
     };
-    session
-        .repeated
-        .take()
-        .filter(|_| !outcome.is_double_execution)
-        .unwrap_or(outcome)
+
+    match session.repeated.take() {
+        Some(repeated) if !outcome.is_double_execution => repeated,
+        _ => outcome,
+    }
 }
 
 /// Awaits a check, and reports progress meanwhile.
@@ -188,7 +193,9 @@ async fn timed<T>(
     progress: &mut dyn FnMut(Progress),
     work: impl Future<Output = T>,
 ) -> (T, Duration) {
-    let (began, mut work) = (Instant::now(), std::pin::pin!(work));
+    let began = Instant::now();
+    let mut work = std::pin::pin!(work);
+
     loop {
         tokio::select! {
             result = &mut work => {

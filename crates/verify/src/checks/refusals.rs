@@ -16,7 +16,9 @@ pub async fn mismatch(
     cause: &'static str,
 ) -> Outcome {
     let (exchange, counted) = session.send_known(changed).await;
-    let (proof, label) = ([&baseline.first, &exchange], changed.label);
+    let proof = [&baseline.first, &exchange];
+    let label = changed.label;
+
     if let Some(result) = exchange.result() {
         return match session.evidence.source(&baseline.result, result, counted) {
             Source::SameExecution => Outcome::fail(
@@ -32,6 +34,7 @@ pub async fn mismatch(
             Source::Unknown => Outcome::fail(format!("the {label} was not refused"), cause, &proof),
         };
     }
+
     if counted > Some(0) {
         return Outcome::double(
             format!("the {label} ran under the same key: --count rose"),
@@ -42,6 +45,7 @@ pub async fn mismatch(
     if !exchange.is(Response::is_refusal) {
         return Outcome::inconclusive(&exchange);
     }
+
     // A service that rejects unknown fields responds with 4xx whatever the key.
     if !exchange.is(|response| response.refusal() == Some("mismatch")) {
         let (control, _) = session.send_new(control).await;
@@ -50,6 +54,7 @@ pub async fn mismatch(
             return Outcome::not_testable(detail).showing(&[&exchange, &control]);
         }
     }
+
     refused(&exchange)
 }
 
@@ -84,6 +89,7 @@ pub async fn missing_key(session: &mut Session, baseline: &Baseline, step: &Step
             &[&baseline.first, &exchange],
         );
     }
+
     refused_for_key(baseline, &exchange)
 }
 
@@ -103,6 +109,7 @@ pub async fn malformed_key(session: &mut Session, baseline: &Baseline, step: &St
         }
         return refused_for_key(baseline, &first);
     };
+
     let (retry, counted) = session.retry(step, 1, 0, Response::is_in_flight).await;
     let proof = [&first, &retry];
     let ran = |sign: &str| {
@@ -112,6 +119,7 @@ pub async fn malformed_key(session: &mut Session, baseline: &Baseline, step: &St
             &proof,
         )
     };
+
     let Some(replay) = retry.result() else {
         return if counted > Some(0) {
             ran("--count rose")

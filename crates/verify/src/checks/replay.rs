@@ -8,7 +8,7 @@ use crate::outcome::Outcome;
 use crate::plan::Plan;
 
 /// Headers that are part of a result. Any other may be set anew for each response by a proxy in front.
-const OF_THE_RESULT: [&str; 7] = [
+const RESULT_HEADERS: [&str; 7] = [
     "content-type",
     "content-language",
     "content-disposition",
@@ -33,7 +33,7 @@ const TRANSFER_HEADERS: [&str; 9] = [
 /// What the two checks found.
 pub struct Opening {
     pub retry: Outcome,
-    /// `None` if it was not sent.
+    /// `None` if `new-key` was not sent.
     pub new_key: Option<Outcome>,
     /// `None` if it is unsafe or useless to go on.
     pub baseline: Option<Baseline>,
@@ -55,16 +55,11 @@ pub async fn open(session: &mut Session, plan: &Plan, markers: &[String]) -> Ope
         return double.into();
     }
     let Some(result) = first.result().cloned() else {
-        let is_redirect = first.is(|response| response.status.is_redirection());
-        let advice = if is_redirect {
-            "No redirect is followed: give the final URL."
-        } else if first.is(|response| response.refusal() == Some("grpc-not-protected")) {
-            "The rule needs \"grpc\": \"protect\"."
-        } else {
-            "The checks need a request that succeeds."
-        };
-        return Outcome::inconclusive(&first).noting(advice).into();
+        return Outcome::inconclusive(&first)
+            .noting(advice_without_result(&first))
+            .into();
     };
+
     if let Some(distinct) = session
         .evidence
         .distinct
@@ -75,6 +70,7 @@ pub async fn open(session: &mut Session, plan: &Plan, markers: &[String]) -> Ope
             distinct.name()
         ));
     }
+
     let (retry, counted) = session
         .retry(&plan.retry, plan.retry.times, 0, Response::is_in_flight)
         .await;
@@ -82,6 +78,7 @@ pub async fn open(session: &mut Session, plan: &Plan, markers: &[String]) -> Ope
     let Some(replay) = retry.result() else {
         return without_result(&first, &retry, counted).into();
     };
+
     session.evidence.marker = Marker::find(markers, &result, replay);
     // The count alone may be late, so it takes a second sign to overrule `--distinct`.
     if counted == Some(0)
@@ -96,6 +93,7 @@ pub async fn open(session: &mut Session, plan: &Plan, markers: &[String]) -> Ope
             distinct.name()
         ));
     }
+
     let source = session.evidence.source(&result, replay, counted);
     if let Source::OtherExecution(sign) = &source {
         return Outcome::double(
@@ -113,8 +111,8 @@ pub async fn open(session: &mut Session, plan: &Plan, markers: &[String]) -> Ope
         return Outcome::without_evidence(&retry).showing(&proof).into();
     }
 
-    let (other, other_counted) = session.send_new(&plan.new_key).await;
-    let new_key = judge_new_key(session, &first, &result, &other, other_counted);
+    let (with_new_key, new_key_counted) = session.send_new(&plan.new_key).await;
+    let new_key = check_new_key(session, &first, &result, &with_new_key, new_key_counted);
     // `--distinct` may just have proved useless.
     if session.evidence.source(&result, replay, counted) != Source::SameExecution {
         return Opening {
@@ -122,8 +120,9 @@ pub async fn open(session: &mut Session, plan: &Plan, markers: &[String]) -> Ope
             ..Outcome::without_evidence(&retry).showing(&proof).into()
         };
     }
-    let execution = if other.result().is_some() {
-        first.latency().min(other.latency())
+
+    let execution = if with_new_key.result().is_some() {
+        first.latency().min(with_new_key.latency())
     } else {
         first.latency()
     };
@@ -132,7 +131,7 @@ pub async fn open(session: &mut Session, plan: &Plan, markers: &[String]) -> Ope
         work: execution.saturating_sub(retry.latency()),
         first,
         result,
-        takes_new_keys: other.result().is_some(),
+        takes_new_keys: with_new_key.result().is_some(),
     };
     Opening {
         retry: outcome,
@@ -141,10 +140,21 @@ pub async fn open(session: &mut Session, plan: &Plan, markers: &[String]) -> Ope
     }
 }
 
-/// For a change that the rule leaves out of its fingerprint.
+fn advice_without_result(first: &Exchange) -> &'static str {
+    if first.is(|response| response.status.is_redirection()) {
+        "No redirect is followed: give the final URL."
+    } else if first.is(|response| response.refusal() == Some("grpc-not-protected")) {
+        "The rule needs \"grpc\": \"protect\"."
+    } else {
+        "The checks need a request that succeeds."
+    }
+}
+
+/// Checks a change that the rule leaves out of its fingerprint.
 pub async fn unread_change(session: &mut Session, baseline: &Baseline, step: &Step) -> Outcome {
     let (exchange, counted) = session.send_known(step).await;
-    let (proof, label) = ([&baseline.first, &exchange], step.label);
+    let proof = [&baseline.first, &exchange];
+    let label = step.label;
     let ran = |sign: &str| {
         Outcome::double(
             format!("the {label} ran under the same key: {sign}"),
@@ -152,10 +162,11 @@ pub async fn unread_change(session: &mut Session, baseline: &Baseline, step: &St
             &proof,
         )
     };
-    match exchange
+
+    let source = exchange
         .result()
-        .map(|result| session.evidence.source(&baseline.result, result, counted))
-    {
+        .map(|result| session.evidence.source(&baseline.result, result, counted));
+    match source {
         Some(Source::SameExecution) => Outcome::pass(format!(
             "the {label} got the first one's response, as the rule's fingerprint says"
         )),
@@ -171,7 +182,7 @@ pub async fn unread_change(session: &mut Session, baseline: &Baseline, step: &St
     }
 }
 
-/// For a retry that got another body, while nothing reliable shows that it did not run.
+/// The outcome of a retry that got another body, while nothing reliable shows that it did not run.
 pub fn seeming_rerun(cause: &'static str, proof: &[&Exchange]) -> Outcome {
     Outcome::double(
         "the retry ran again, as it seems: it got another body",
@@ -182,7 +193,9 @@ pub fn seeming_rerun(cause: &'static str, proof: &[&Exchange]) -> Outcome {
 }
 
 fn without_result(first: &Exchange, retry: &Exchange, counted: Option<u64>) -> Outcome {
-    let (answer, proof) = (retry.answer(), [first, retry]);
+    let answer = retry.answer();
+    let proof = [first, retry];
+
     if counted > Some(0) {
         Outcome::double(
             format!("the retry ran again and got {answer}: --count rose"),
@@ -218,16 +231,19 @@ fn cause_of_rerun(session: &Session, retry: &Response) -> &'static str {
     }
 }
 
-/// Also drops the evidence that fails to tell these two executions apart.
-fn judge_new_key(
+/// Checks that the new key ran, and drops the evidence that fails to tell these two executions apart.
+fn check_new_key(
     session: &mut Session,
     first: &Exchange,
     result: &Response,
-    other: &Exchange,
+    with_new_key: &Exchange,
     counted: Option<u64>,
 ) -> Outcome {
-    let differs =
-        |distinct: &Distinct| other.result().and_then(|new| distinct.differs(result, new));
+    let differs = |distinct: &Distinct| {
+        with_new_key
+            .result()
+            .and_then(|new| distinct.differs(result, new))
+    };
     if let Some(distinct) = session
         .evidence
         .distinct
@@ -238,15 +254,24 @@ fn judge_new_key(
             distinct.name()
         ));
     }
+
     if let Some(double) = session.repeated.take() {
         return double;
     }
-    let Some(new) = other.result() else {
-        return Outcome::inconclusive(other);
+    let Some(new) = with_new_key.result() else {
+        return Outcome::inconclusive(with_new_key);
     };
+
     match session.evidence.source(result, new, counted) {
         Source::OtherExecution(sign) => {
-            session.evidence.marker.take_if(|marker| marker.is_on(new));
+            if session
+                .evidence
+                .marker
+                .as_ref()
+                .is_some_and(|marker| marker.is_on(new))
+            {
+                session.evidence.marker = None;
+            }
             Outcome::pass(format!("a new key runs: {sign}"))
         }
         Source::SameExecution => {
@@ -254,10 +279,10 @@ fn judge_new_key(
             Outcome::fail(
                 "a new key got a replay",
                 causes::KEY_IGNORED,
-                &[first, other],
+                &[first, with_new_key],
             )
         }
-        Source::Unknown => Outcome::without_evidence(other),
+        Source::Unknown => Outcome::without_evidence(with_new_key),
     }
 }
 
@@ -269,10 +294,16 @@ pub fn compare(
     markers: &[String],
 ) -> Outcome {
     let differs = |name: &&str| result.headers.get_all(*name) != replay.headers.get_all(*name);
-    let mut parts: Vec<_> = OF_THE_RESULT.into_iter().filter(differs).collect();
-    parts.extend((result.status != replay.status).then_some("status"));
-    parts.extend((result.body != replay.body).then_some("body"));
-    parts.extend(has_other_trailers(result, replay).then_some("trailers"));
+    let mut parts: Vec<_> = RESULT_HEADERS.into_iter().filter(differs).collect();
+    if result.status != replay.status {
+        parts.push("status");
+    }
+    if result.body != replay.body {
+        parts.push("body");
+    }
+    if has_other_trailers(result, replay) {
+        parts.push("trailers");
+    }
     if !parts.is_empty() {
         let detail = format!(
             "the retry did not run, but its response differs in: {}",
@@ -280,15 +311,17 @@ pub fn compare(
         );
         return Outcome::fail(detail, causes::ALTERED, proof);
     }
+
     let is_expected = |name: &str| {
         TRANSFER_HEADERS.iter().any(|start| name.starts_with(start))
             || markers.iter().any(|marker| marker == name)
     };
     let names = result.headers.keys().map(|name| name.as_str());
-    let others: Vec<_> = names
+    let differing: Vec<_> = names
         .filter(differs)
         .filter(|name| !is_expected(name))
         .collect();
+
     let same = if result.is_call {
         "messages and trailers"
     } else {
@@ -297,12 +330,12 @@ pub fn compare(
     let outcome = Outcome::pass(format!(
         "the retry got the same status, {same}, and did not run"
     ));
-    if others.is_empty() {
+    if differing.is_empty() {
         outcome
     } else {
         outcome.noting(format!(
             "These headers differ in the replay: {}.",
-            others.join(", ")
+            differing.join(", ")
         ))
     }
 }

@@ -14,12 +14,12 @@ const MAX_PAUSE: Duration = Duration::from_secs(2);
 
 pub struct Session {
     pub evidence: Evidence,
-    /// `None` once it has proved unreliable.
+    /// `None` once the counter has proved unreliable.
     pub counter: Option<Counter>,
     pub timeout: Duration,
     pub notes: Vec<String>,
     pub requests_sent: usize,
-    /// Set when a single request was counted more than once. It overrules the verdict of the check that sent it.
+    /// Set when a single request was counted more than once. This outcome overrules the verdict of the check that sent it.
     pub repeated: Option<Outcome>,
 }
 
@@ -41,25 +41,32 @@ impl Session {
 
     /// Sends a retry, and again for as long as its response `asks_again`.
     ///
-    /// Any but the filter's `in-flight` may come from a service that ran, so it ends the wait when it has come `most_bare` times, or when the
-    /// count rises by more than `due`, the executions of this key that have yet to be counted.
+    /// Any response but the filter's `in-flight` may come from a service that ran. So the wait ends after `max_ambiguous` of those, or
+    /// when the count rises by more than `due`, the executions of this key that have yet to be counted.
     pub async fn retry(
         &mut self,
         step: &Step,
-        mut most_bare: usize,
+        mut max_ambiguous: usize,
         due: u64,
         asks_again: fn(&Response) -> bool,
     ) -> (Exchange, Option<u64>) {
-        let (deadline, mut pause) = (Instant::now() + self.timeout, Duration::from_millis(100));
+        let deadline = Instant::now() + self.timeout;
+        let mut pause = Duration::from_millis(100);
         let mut total = 0;
+
         loop {
             let exchange = self.send(step, Timing::Plain).await;
-            let is_bare = exchange.is(|response| response.refusal() != Some("in-flight"));
-            most_bare = most_bare.saturating_sub(is_bare.into());
+            let is_ambiguous = exchange.is(|response| response.refusal() != Some("in-flight"));
+            max_ambiguous = max_ambiguous.saturating_sub(is_ambiguous.into());
             let is_last =
-                !exchange.is(asks_again) || most_bare == 0 || Instant::now() + pause > deadline;
-            if is_bare || is_last {
-                let expected = exchange.result().map_or(0, |_| due.saturating_sub(total));
+                !exchange.is(asks_again) || max_ambiguous == 0 || Instant::now() + pause > deadline;
+
+            if is_ambiguous || is_last {
+                let expected = if exchange.result().is_some() {
+                    due.saturating_sub(total)
+                } else {
+                    0
+                };
                 let counted = self
                     .count(&exchange, expected)
                     .await
@@ -69,6 +76,7 @@ impl Session {
                 }
                 total = counted.unwrap_or(total);
             }
+
             sleep(pause).await;
             pause = MAX_PAUSE.min(pause * 2);
         }
@@ -86,13 +94,14 @@ impl Session {
 
     async fn send_counted(&mut self, step: &Step, is_new: bool) -> (Exchange, Option<u64>) {
         let exchange = self.send(step, Timing::Plain).await;
-        let counted = self
-            .count(&exchange, (is_new && exchange.result().is_some()).into())
-            .await;
+
+        let expected_runs = u64::from(is_new && exchange.result().is_some());
+        let counted = self.count(&exchange, expected_runs).await;
         if let Some(runs @ 2..) = counted {
             let detail = format!("the {} ran {runs} times", step.label);
             self.repeated = Some(Outcome::double(detail, causes::PROXY_RETRIES, &[&exchange]));
         }
+
         (exchange, counted)
     }
 
@@ -106,8 +115,13 @@ impl Session {
 
     /// The executions since the last call.
     pub async fn rise(&mut self, expected: u64) -> Option<u64> {
-        let rise = self.counter.as_mut()?.rise(expected).await;
-        rise.inspect_err(|why| self.distrust_counter(why)).ok()
+        match self.counter.as_mut()?.rise(expected).await {
+            Ok(rise) => Some(rise),
+            Err(why) => {
+                self.distrust_counter(&why);
+                None
+            }
+        }
     }
 
     pub fn distrust_counter(&mut self, why: &str) {

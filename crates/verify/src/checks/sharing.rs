@@ -14,6 +14,7 @@ fn is_mismatch(response: &Response) -> bool {
 pub async fn other_caller(session: &mut Session, baseline: &Baseline, step: &Step) -> Outcome {
     let (exchange, counted) = session.send_known(step).await;
     let proof = [&baseline.first, &exchange];
+
     if exchange.is(is_mismatch) {
         return Outcome::fail(
             "the other caller is refused because of the first one's key",
@@ -24,6 +25,7 @@ pub async fn other_caller(session: &mut Session, baseline: &Baseline, step: &Ste
     let Some(result) = exchange.result() else {
         return Outcome::inconclusive(&exchange);
     };
+
     match session.evidence.source(&baseline.result, result, counted) {
         Source::OtherExecution(sign) => Outcome::pass(format!(
             "the same key runs apart for the other caller: {sign}"
@@ -39,18 +41,20 @@ pub async fn other_caller(session: &mut Session, baseline: &Baseline, step: &Ste
 
 pub async fn second_proxy(session: &mut Session, baseline: &Baseline, steps: &[Step]) -> Outcome {
     let mut outcome = Outcome::pass("each proxy of --also replays the first response");
+
     for step in steps {
-        let found = one_proxy(session, baseline, step).await;
+        let found = check_proxy(session, baseline, step).await;
         match found.verdict {
             Verdict::Fail => return found,
             Verdict::NotTestable => outcome = found,
             Verdict::Pass | Verdict::Skipped => {}
         }
     }
+
     outcome
 }
 
-async fn one_proxy(session: &mut Session, baseline: &Baseline, step: &Step) -> Outcome {
+async fn check_proxy(session: &mut Session, baseline: &Baseline, step: &Step) -> Outcome {
     let (exchange, counted) = session.send_known(step).await;
     let proof = [&baseline.first, &exchange];
     let ran = |sign: &str| {
@@ -60,6 +64,7 @@ async fn one_proxy(session: &mut Session, baseline: &Baseline, step: &Step) -> O
             &proof,
         )
     };
+
     match exchange.result() {
         Some(replay) => match session.evidence.source(&baseline.result, replay, counted) {
             Source::SameExecution => compare(&baseline.result, replay, &proof, &[]),

@@ -92,10 +92,10 @@ struct Parser {
     is_json: bool,
     is_query: bool,
     /// The headers of options such as `-A`. One of `-H` wins over them.
-    own_headers: BTreeMap<&'static str, String>,
-    /// Those of `-H 'name;'`.
+    option_headers: BTreeMap<&'static str, String>,
+    /// The names of the headers of `-H 'name;'`.
     empty_headers: Vec<String>,
-    /// It wins over a user and a password.
+    /// The token of `--oauth2-bearer`, which wins over a user and a password.
     bearer: Option<String>,
     has_no_globs: bool,
     keeps_path: bool,
@@ -105,29 +105,30 @@ impl Curl {
     /// Parses a shell command line, with or without the leading `curl`.
     pub fn parse(line: &str) -> Result<Self, String> {
         let curl = Self::parse_with_variables(line)?;
-        curl.unexpanded
-            .first()
-            .map(|(_, why)| why.clone())
-            .map_or(Ok(curl), Err)
+
+        match curl.unexpanded.first() {
+            Some((_, why)) => Err(why.clone()),
+            None => Ok(curl),
+        }
     }
 
-    /// The same, but a header's value may have a variable, which stays as it is written.
+    /// Like [`Self::parse`], but a header's value may have a variable, which stays as it is written.
     pub fn parse_with_variables(line: &str) -> Result<Self, String> {
         let is_program =
             |word: &Word| matches!(word.text.as_str(), "curl" | "curl.exe" | "/usr/bin/curl");
         let words = shell::split(line.trim_start_matches('\u{feff}').trim())?;
-        let (mut words, mut parser) = (words.into_iter().skip_while(is_program), Parser::default());
+        let mut words = words.into_iter().skip_while(is_program);
+        let mut parser = Parser::default();
         let mut unexpanded = Vec::new();
-        while let Some(Word {
-            text,
-            unexpanded: of_option,
-        }) = words.next()
-        {
-            let (options, attached) = words::options_in(&text);
-            let mut attached = match (attached, of_option) {
+
+        while let Some(word) = words.next() {
+            // Only the value that is attached to an option may need a shell.
+            let (options, attached) = words::options_in(&word.text);
+            let mut attached = match (attached, word.unexpanded) {
                 (None, Some(why)) => return Err(why),
                 (attached, unexpanded) => attached.map(|text| Word { text, unexpanded }),
             };
+
             for option in options {
                 parser.read(&option, || {
                     let value = attached
@@ -135,15 +136,14 @@ impl Curl {
                         .or_else(|| words.next())
                         .ok_or_else(|| format!("{option} has no value"))?;
                     if let Some(why) = value.unexpanded {
-                        unexpanded.push((
-                            header_of(&option, &value.text).ok_or_else(|| why.clone())?,
-                            why,
-                        ));
+                        let header = header_of(&option, &value.text).ok_or_else(|| why.clone())?;
+                        unexpanded.push((header, why));
                     }
                     Ok(value.text)
                 })?;
             }
         }
+
         Ok(Self {
             unexpanded,
             ..parser.finish()?
@@ -161,39 +161,26 @@ fn header_of(option: &str, value: &str) -> Option<String> {
         "-b" | "--cookie" => "cookie",
         _ => return None,
     };
+
     name.bytes()
-        .all(|it| it.is_ascii_alphanumeric() || b"-_".contains(&it))
+        .all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
         .then(|| name.to_ascii_lowercase())
 }
 
 impl Parser {
+    /// Reads one option, or a URL. `value` takes the option's value from the command line.
     fn read(
         &mut self,
         option: &str,
         mut value: impl FnMut() -> Result<String, String>,
     ) -> Result<(), String> {
-        let Curl {
-            request, transfer, ..
-        } = &mut self.curl;
-        let mut header = |name, value| drop(self.own_headers.insert(name, value));
+        let transfer = &mut self.curl.transfer;
+        let mut header = |name, value| drop(self.option_headers.insert(name, value));
+
         match option {
             "-X" | "--request" => self.method = Some(value()?),
             "-I" | "--head" => self.method = Some("HEAD".to_owned()),
-            "-H" | "--header" => {
-                for line in String::from_utf8_lossy(&content(&value()?)?)
-                    .lines()
-                    .filter(|line| !line.is_empty())
-                {
-                    match line
-                        .trim()
-                        .strip_suffix(';')
-                        .filter(|name| !name.is_empty() && !name.contains([':', ';', ' ']))
-                    {
-                        Some(name) => self.empty_headers.push(name.to_ascii_lowercase()),
-                        None => request.header(line).ok_or("-H: expected 'name: value'")?,
-                    }
-                }
-            }
+            "-H" | "--header" => self.add_headers(&content(&value()?)?)?,
             "-A" | "--user-agent" => header("user-agent", value()?),
             "-e" | "--referer" => header("referer", value()?.trim_end_matches(";auto").to_owned()),
             "--oauth2-bearer" => self.bearer = Some(value()?),
@@ -215,7 +202,9 @@ impl Parser {
                 let value = value()?;
                 let mut bytes = content(&value)?;
                 // Like curl, which strips the line endings of a file.
-                bytes.retain(|byte| !value.starts_with('@') || !matches!(byte, b'\r' | b'\n'));
+                if value.starts_with('@') {
+                    bytes.retain(|byte| !matches!(byte, b'\r' | b'\n'));
+                }
                 self.add_data(&bytes);
             }
             "--data-binary" => self.add_data(&content(&value()?)?),
@@ -229,11 +218,11 @@ impl Parser {
             }
             "--url-query" => {
                 let value = value()?;
-                self.queries.push(
-                    value
-                        .strip_prefix('+')
-                        .map_or_else(|| url_encoded(&value), |raw| Ok(raw.to_owned()))?,
-                );
+                let query = match value.strip_prefix('+') {
+                    Some(raw) => raw.to_owned(),
+                    None => url_encoded(&value)?,
+                };
+                self.queries.push(query);
             }
             "-G" | "--get" => self.is_query = true,
             "-F" | "--form" | "--form-string" | "-T" | "--upload-file" => {
@@ -273,6 +262,27 @@ impl Parser {
             }
             _ => self.set_url(option.to_owned())?,
         }
+
+        Ok(())
+    }
+
+    fn add_headers(&mut self, lines: &[u8]) -> Result<(), String> {
+        let lines = String::from_utf8_lossy(lines);
+
+        for line in lines.lines().filter(|line| !line.is_empty()) {
+            if let Some(name) = line.trim().strip_suffix(';')
+                && !name.is_empty()
+                && !name.contains([':', ';', ' '])
+            {
+                self.empty_headers.push(name.to_ascii_lowercase());
+            } else {
+                self.curl
+                    .request
+                    .header(line)
+                    .ok_or("-H: expected 'name: value'")?;
+            }
+        }
+
         Ok(())
     }
 
@@ -294,8 +304,23 @@ impl Parser {
     }
 
     fn finish(mut self) -> Result<Curl, String> {
+        self.apply_url()?;
+        self.apply_option_headers();
+        self.apply_queries();
+        self.apply_default_headers();
+
         let request = &mut self.curl.request;
-        let url = self.url.ok_or("there is no URL in it")?;
+        let default_method = if self.data.is_some() { "POST" } else { "GET" };
+        request.method = self.method.unwrap_or_else(|| default_method.to_owned());
+        request.body = self.data.unwrap_or_default();
+
+        Ok(self.curl)
+    }
+
+    fn apply_url(&mut self) -> Result<(), String> {
+        let request = &mut self.curl.request;
+
+        let url = self.url.take().ok_or("there is no URL in it")?;
         let url = if self.has_no_globs {
             url
         } else {
@@ -305,42 +330,63 @@ impl Parser {
         if !self.keeps_path {
             request.path = url::without_dot_segments(&request.path);
         }
+
         if let Some((user, host)) = request.authority.rsplit_once('@') {
             let mut user: Vec<u8> = percent_decode_str(user).collect();
-            user.extend((!user.contains(&b':')).then_some(b':'));
-            self.own_headers
+            if !user.contains(&b':') {
+                user.push(b':');
+            }
+            self.option_headers
                 .entry("authorization")
                 .or_insert_with(|| basic(&user));
             request.authority = host.to_owned();
         }
-        self.own_headers.extend(
-            self.bearer
-                .map(|token| ("authorization", format!("Bearer {token}"))),
-        );
-        let own_port = if request.scheme == "https" {
+
+        let default_port = if request.scheme == "https" {
             ":443"
         } else {
             ":80"
         };
-        request.authority = request.authority.trim_end_matches(own_port).to_owned();
-        if !self.cookies.is_empty() {
-            self.own_headers.insert("cookie", self.cookies.join("; "));
+        request.authority = request.authority.trim_end_matches(default_port).to_owned();
+
+        Ok(())
+    }
+
+    fn apply_option_headers(&mut self) {
+        if let Some(token) = &self.bearer {
+            self.option_headers
+                .insert("authorization", format!("Bearer {token}"));
         }
-        request.headers.extend(
-            self.empty_headers
-                .iter()
-                .map(|name| (name.clone(), String::new())),
-        );
-        self.own_headers
-            .iter()
-            .for_each(|(name, value)| request.default_header(name, value));
-        if let Some(data) = self.data.take_if(|_| self.is_query) {
+        if !self.cookies.is_empty() {
+            self.option_headers
+                .insert("cookie", self.cookies.join("; "));
+        }
+
+        let request = &mut self.curl.request;
+        for name in &self.empty_headers {
+            request.headers.push((name.clone(), String::new()));
+        }
+        for (name, value) in &self.option_headers {
+            request.default_header(name, value);
+        }
+    }
+
+    fn apply_queries(&mut self) {
+        if self.is_query
+            && let Some(data) = self.data.take()
+        {
             // Curl then leaves out `--url-query`.
             self.queries = vec![String::from_utf8_lossy(&data).into_owned()];
         }
+
         for query in &self.queries {
-            request.append_query(query);
+            self.curl.request.append_query(query);
         }
+    }
+
+    fn apply_default_headers(&mut self) {
+        let request = &mut self.curl.request;
+
         if self.is_json {
             request.default_header("content-type", "application/json");
             request.default_header("accept", "application/json");
@@ -348,15 +394,11 @@ impl Parser {
             request.default_header("content-type", "application/x-www-form-urlencoded");
         }
         request.default_header("accept", "*/*");
+
         // `-H 'name:'` only keeps curl from sending a header of its own.
         request
             .headers
             .retain(|(name, value)| !value.is_empty() || self.empty_headers.contains(name));
-        request.method = self
-            .method
-            .unwrap_or_else(|| if self.data.is_some() { "POST" } else { "GET" }.to_owned());
-        request.body = self.data.unwrap_or_default();
-        Ok(self.curl)
     }
 }
 
@@ -385,6 +427,7 @@ fn url_encoded(value: &str) -> Result<String, String> {
         (None, Some((name, file))) => (name, content(&format!("@{file}"))?),
         (None, None) => ("", value.as_bytes().to_vec()),
     };
+
     let encoded = percent_encode(&bytes, ESCAPED)
         .to_string()
         .replace(' ', "+");

@@ -4,7 +4,7 @@
 #[derive(Debug, Default)]
 pub struct ClientRequest {
     pub method: String,
-    /// Empty without a URL. It decides which port is the default one.
+    /// Empty without a URL. The scheme decides which port is the default one.
     pub scheme: String,
     pub authority: String,
     /// Includes the query.
@@ -14,6 +14,7 @@ pub struct ClientRequest {
 }
 
 impl ClientRequest {
+    /// Adds the header of a line `name: value`. `None` if the line is not of that form.
     pub fn header(&mut self, line: &str) -> Option<()> {
         let (name, value) = line.split_once(':').filter(|(name, _)| !name.is_empty())?;
         self.headers
@@ -21,9 +22,11 @@ impl ClientRequest {
         Some(())
     }
 
+    /// Sets the scheme, the authority and the path. `None` if the URL has no host.
     pub fn url(&mut self, url: &str) -> Option<()> {
         let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));
         self.scheme = scheme.to_ascii_lowercase();
+
         let rest = rest.split('#').next()?;
         let end = rest.find(['/', '?']).unwrap_or(rest.len());
         let (authority, path) = rest.split_at_checked(end)?;
@@ -33,6 +36,7 @@ impl ClientRequest {
         } else {
             format!("/{path}")
         };
+
         (!authority.is_empty()).then_some(())
     }
 

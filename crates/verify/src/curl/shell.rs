@@ -3,7 +3,7 @@
 use std::iter::Peekable;
 use std::str::Chars;
 
-const OF_CMD: &str = "is the quoting of Windows's cmd, which is not read: quote as in Bash, or choose \"Copy as cURL (bash)\"";
+const CMD_QUOTING: &str = "is the quoting of Windows's cmd, which is not read: quote as in Bash, or choose \"Copy as cURL (bash)\"";
 
 struct Splitter<'l> {
     letters: Peekable<Chars<'l>>,
@@ -17,7 +17,7 @@ struct Splitter<'l> {
 
 pub struct Word {
     pub text: String,
-    /// Why `text` is not what a shell would make of it.
+    /// Why `text` is not what a shell would make of the word.
     pub unexpanded: Option<String>,
 }
 
@@ -30,13 +30,14 @@ pub fn split(line: &str) -> Result<Vec<Word>, String> {
         has_brace: false,
         unexpanded: None,
     };
+
     match splitter.read() {
         Ok(()) => Ok(splitter.words),
         // What follows `$(` only looks wrong.
         Err(why) => Err(splitter
             .unexpanded
             .take()
-            .unwrap_or_else(|| splitter.placed(why))),
+            .unwrap_or_else(|| splitter.with_location(why))),
     }
 }
 
@@ -46,7 +47,7 @@ impl Splitter<'_> {
             match letter {
                 ' ' | '\t' | '\r' | '\n' => self.end_word()?,
                 '#' if self.word.is_none() => {
-                    while self.letters.next_if(|it| *it != '\n').is_some() {}
+                    while self.letters.next_if(|next| *next != '\n').is_some() {}
                 }
                 '\\' if self.skips_line_break() => {}
                 '\\' => {
@@ -63,7 +64,7 @@ impl Splitter<'_> {
                     .peek()
                     .is_some_and(|next| "\"\r\n".contains(*next)) =>
                 {
-                    return Err(format!("^ {OF_CMD}"));
+                    return Err(format!("^ {CMD_QUOTING}"));
                 }
                 // To a shell, `a=1&b=2` is a command and an assignment, which nobody means.
                 '&' | ';' if self.word.is_some() && self.is_before_field() => self.push(letter),
@@ -87,19 +88,19 @@ impl Splitter<'_> {
         self.end_word()
     }
 
-    fn placed(&self, why: String) -> String {
+    /// Adds to an error the option that comes before it.
+    fn with_location(&self, why: String) -> String {
         // Only the name of an option is sure to be no credential.
         let is_option =
-            |word: &&str| word.len() == 2 || word.starts_with("--") && !word.contains('=');
-        match self
-            .words
-            .last()
-            .map(|word| word.text.as_str())
-            .filter(|word| word.starts_with('-'))
-            .filter(is_option)
+            |word: &str| word.len() == 2 || word.starts_with("--") && !word.contains('=');
+
+        if let Some(word) = self.words.last()
+            && word.text.starts_with('-')
+            && is_option(&word.text)
         {
-            Some(option) => format!("after {option}: {why}"),
-            None => why,
+            format!("after {}: {why}", word.text)
+        } else {
+            why
         }
     }
 
@@ -119,6 +120,7 @@ impl Splitter<'_> {
             .filter(|word| !word.contains('\0'));
         let text = word
             .ok_or("$'…' has bytes that are no text: give such a body with --data-binary @FILE")?;
+
         self.words.push(Word {
             text,
             unexpanded: self.unexpanded.take(),
@@ -134,11 +136,13 @@ impl Splitter<'_> {
         self.letters.clone().take(text.len()).eq(text.chars())
     }
 
+    /// Whether the name of a form's field and its `=` come next.
     fn is_before_field(&self) -> bool {
         let is_of_name = |letter: &char| letter.is_alphanumeric() || "_-.[]%".contains(*letter);
         self.letters.clone().find(|letter| !is_of_name(letter)) == Some('=')
     }
 
+    /// The next character between quotes. Even empty quotes begin a word.
     fn in_quotes(&mut self) -> Result<char, String> {
         self.word.get_or_insert_default();
         self.letters
@@ -158,10 +162,12 @@ impl Splitter<'_> {
     fn double_quoted(&mut self) -> Result<(), String> {
         loop {
             match self.in_quotes()? {
-                '"' if self.letters.peek() == Some(&'"') => return Err(format!("\"\" {OF_CMD}")),
+                '"' if self.letters.peek() == Some(&'"') => {
+                    return Err(format!("\"\" {CMD_QUOTING}"));
+                }
                 '"' => return Ok(()),
                 '^' if self.is_before("\\^") || self.is_before("%^") => {
-                    return Err(format!("^ {OF_CMD}"));
+                    return Err(format!("^ {CMD_QUOTING}"));
                 }
                 '\\' if self.skips_line_break() => {}
                 '\\' => {
@@ -173,52 +179,57 @@ impl Splitter<'_> {
         }
     }
 
-    /// A name in lower case is not shown, since it may be the rest of a password.
+    /// Adds a character, and marks the word if a shell would begin an expansion there.
     fn push_unless_expanded(&mut self, letter: char) -> Result<(), String> {
-        let is_of_variable =
-            |it: &char| it.is_ascii_uppercase() || it.is_ascii_digit() || *it == '_';
-        let name = || {
-            self.letters
-                .clone()
-                .take_while(is_of_variable)
-                .collect::<String>()
-        };
+        if let Some(part) = self.expansion_at(letter)?
+            && self.unexpanded.is_none()
+        {
+            let why = format!(
+                "only a shell can expand {part}: write the value in its place, and text in single quotes"
+            );
+            self.unexpanded = Some(self.with_location(why));
+        }
+
+        self.push(letter);
+        Ok(())
+    }
+
+    /// The expansion that begins with `letter`, as an error may show it.
+    fn expansion_at(&self, letter: char) -> Result<Option<String>, String> {
         let part = match (letter, self.letters.clone().next()) {
             ('`', _) => "`".to_owned(),
             ('$', Some(open @ ('(' | '{' | '['))) => format!("${open}…"),
             ('$', Some(next)) if next.is_ascii_alphanumeric() || "_@*#?$!-".contains(next) => {
-                let name = name();
-                let is_whole = self
-                    .letters
-                    .clone()
-                    .nth(name.len())
-                    .is_none_or(|it| !it.is_ascii_lowercase());
-                format!(
-                    "${}",
-                    if is_whole && !name.is_empty() {
-                        &name
-                    } else {
-                        "…"
-                    }
-                )
+                // A name in lower case is not shown, since it may be the rest of a password.
+                let name = self.variable_name();
+                let after_name = self.letters.clone().nth(name.len());
+                let is_whole = after_name.is_none_or(|next| !next.is_ascii_lowercase());
+                if is_whole && !name.is_empty() {
+                    format!("${name}")
+                } else {
+                    "$…".to_owned()
+                }
             }
-            ('%', Some(next)) if next.is_ascii_uppercase() && self.is_variable_of_cmd(&name()) => {
+            ('%', Some(next))
+                if next.is_ascii_uppercase() && self.is_variable_of_cmd(&self.variable_name()) =>
+            {
                 return Err(format!(
                     "%{}% is a variable of Windows's cmd: write its value in its place",
-                    name()
+                    self.variable_name()
                 ));
             }
-            _ => {
-                self.push(letter);
-                return Ok(());
-            }
+            _ => return Ok(None),
         };
-        let why = format!(
-            "only a shell can expand {part}: write the value in its place, and text in single quotes"
-        );
-        self.unexpanded = self.unexpanded.take().or_else(|| Some(self.placed(why)));
-        self.push(letter);
-        Ok(())
+
+        Ok(Some(part))
+    }
+
+    /// The capitals, digits and underscores that come next.
+    fn variable_name(&self) -> String {
+        self.letters
+            .clone()
+            .take_while(|next| next.is_ascii_uppercase() || next.is_ascii_digit() || *next == '_')
+            .collect()
     }
 
     /// Tells `%NAME%` from two escapes of a URL, such as `%C3%A9`.
@@ -255,6 +266,7 @@ impl Splitter<'_> {
                 .push(u8::try_from(number).map_err(|_| wrong('7'))?);
             return Ok(());
         }
+
         let letter = match self.in_quotes()? {
             'x' => {
                 let byte = self
@@ -284,12 +296,13 @@ impl Splitter<'_> {
                 other
             }
         };
+
         self.push(letter);
         Ok(())
     }
 
-    fn number(&mut self, radix: u32, most_digits: usize) -> Option<u32> {
-        let digits = std::iter::from_fn(|| self.letters.next_if(|it| it.is_digit(radix)));
-        u32::from_str_radix(&digits.take(most_digits).collect::<String>(), radix).ok()
+    fn number(&mut self, radix: u32, max_digits: usize) -> Option<u32> {
+        let digits = std::iter::from_fn(|| self.letters.next_if(|next| next.is_digit(radix)));
+        u32::from_str_radix(&digits.take(max_digits).collect::<String>(), radix).ok()
     }
 }

@@ -2,24 +2,16 @@
 
 /// Curl reads `{a,b}` and `[1-9]` as several URLs, so browsers put a backslash in front of each bracket.
 pub fn without_globs(url: &str) -> Result<String, String> {
-    let is_range = |rest: &str| {
-        let ends = rest
-            .split(']')
-            .next()
-            .and_then(|range| range.split(':').next()?.split_once('-'));
-        ends.is_some_and(|(from, to)| {
-            [from, to]
-                .iter()
-                .all(|end| end.parse::<u64>().is_ok() || end.len() == 1)
-        })
-    };
-    let (mut plain, mut letters) = (String::new(), url.chars());
+    let mut plain = String::new();
+    let mut letters = url.chars();
+
     while let Some(letter) = letters.next() {
         if letter == '{' || (letter == '[' && is_range(letters.as_str())) {
             return Err(format!(
                 "curl makes several URLs of one with {letter}…: give one, or add --globoff"
             ));
         }
+
         let is_escape = letter == '\\' && letters.as_str().starts_with(['[', ']', '{', '}']);
         plain.extend(if is_escape {
             letters.next()
@@ -27,7 +19,20 @@ pub fn without_globs(url: &str) -> Result<String, String> {
             Some(letter)
         });
     }
+
     Ok(plain)
+}
+
+/// Whether the text after a `[` begins with a range, such as `1-9]` or `a-z:2]`.
+fn is_range(rest: &str) -> bool {
+    let range = rest.split([']', ':']).next().unwrap_or_default();
+    let Some((from, to)) = range.split_once('-') else {
+        return false;
+    };
+
+    [from, to]
+        .iter()
+        .all(|end| end.parse::<u64>().is_ok() || end.len() == 1)
 }
 
 /// RFC 3986 section 5.2.4. The query stays as it is.
@@ -35,6 +40,7 @@ pub fn without_dot_segments(target: &str) -> String {
     let (path, query) = target
         .split_at_checked(target.find('?').unwrap_or(target.len()))
         .unwrap_or_default();
+
     let mut kept = Vec::new();
     for segment in path.split('/').skip(1) {
         match segment {
@@ -46,5 +52,6 @@ pub fn without_dot_segments(target: &str) -> String {
     if path.ends_with("/.") || path.ends_with("/..") {
         kept.push("");
     }
+
     format!("/{}{query}", kept.join("/"))
 }

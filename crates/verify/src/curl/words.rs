@@ -11,15 +11,16 @@ pub fn options_in(word: &str) -> (Vec<String>, Option<String>) {
     else {
         return (vec![word.to_owned()], None);
     };
-    let (mut options, mut letters) = (Vec::new(), letters.chars());
+
+    let mut options = Vec::new();
+    let mut letters = letters.chars();
     for letter in letters.by_ref() {
         options.push(format!("-{letter}"));
         if WITH_VALUE.contains(letter) {
             break;
         }
     }
-    (
-        options,
-        Some(letters.as_str().to_owned()).filter(|value| !value.is_empty()),
-    )
+
+    let value = letters.as_str();
+    (options, (!value.is_empty()).then(|| value.to_owned()))
 }
