@@ -1,7 +1,6 @@
 //! How many keys the embedded store sustains under a configuration, and the notes that say so at load.
 
 use super::checked::{Config, StoreConfig};
-use super::settings::Mode;
 
 /// Minimum bytes per record: an index entry, equal headroom so that buckets don't fill early, and some space for
 /// the response.
@@ -19,12 +18,13 @@ impl Config {
         for warning in &self.warnings {
             log::warn!("{warning}");
         }
-        if let (Some(rate), Some(note)) =
-            (self.sustained_keys_per_100_seconds(), self.capacity_note())
+
+        if let Some(rate) = self.sustained_keys_per_100_seconds()
+            && let Some(note) = self.capacity_note()
         {
-            let (whole, hundredths) = (rate / 100, rate % 100);
+            let rate = per_second(rate);
             log::info!(
-                "the embedded store sustains {whole}.{hundredths:02} new keys per second (max_records / record_ttl) {note}"
+                "the embedded store sustains {rate} new keys per second (max_records / record_ttl) {note}"
             );
             log::info!(
                 "records live in this Envoy process only: after a restart, or in another replica, a retry runs again"
@@ -40,8 +40,8 @@ impl Config {
         let StoreConfig::SharedData(store) = &self.store else {
             return None;
         };
-        let keeping = self.rules.iter().filter(|rule| rule.mode != Mode::Off);
-        let longest = keeping.map(|rule| rule.record_ttl).max()?;
+
+        let longest = self.active_rules().map(|rule| rule.record_ttl).max()?;
         (u128::from(store.max_records) * 100_000).checked_div(longest.as_millis())
     }
 
@@ -53,22 +53,20 @@ impl Config {
         let StoreConfig::SharedData(store) = &self.store else {
             return None;
         };
+
         let per_record = store.max_bytes.checked_div(store.max_records.into())?;
         // A tenth is left for the uneven load of the table's parts.
-        Some(
-            (per_record.saturating_sub(MIN_BYTES_PER_RECORD) / 10 * 9)
-                .saturating_sub(BYTES_PER_RESPONSE),
-        )
+        let usable = per_record.saturating_sub(MIN_BYTES_PER_RECORD) / 10 * 9;
+        Some(usable.saturating_sub(BYTES_PER_RESPONSE))
     }
 
     /// Says under which conditions [`Self::sustained_keys_per_100_seconds`] holds. `None` if there is no such rate.
     #[doc(hidden)]
     #[must_use]
     pub fn capacity_note(&self) -> Option<String> {
-        let (rate, bytes) = (
-            self.sustained_keys_per_100_seconds()?,
-            self.sustained_response_bytes()?,
-        );
+        let rate = self.sustained_keys_per_100_seconds()?;
+        let bytes = self.sustained_response_bytes()?;
+
         let mut note = format!("while responses average at most {bytes} bytes with their headers");
         if bytes < EXAMPLE_RESPONSE_BYTES {
             let stored = |bytes| u128::from(bytes + BYTES_PER_RESPONSE);
@@ -78,11 +76,16 @@ impl Config {
                 rate * stored(bytes) / stored(EXAMPLE_RESPONSE_BYTES)
             };
             note += &format!(
-                ", and {}.{:02} at {EXAMPLE_RESPONSE_BYTES} bytes",
-                rate / 100,
-                rate % 100
+                ", and {} at {EXAMPLE_RESPONSE_BYTES} bytes",
+                per_second(rate)
             );
         }
+
         Some(note + " (max_bytes); one of several callers gets three quarters of that")
     }
+}
+
+/// Formats a rate per 100 seconds as one per second, with two decimals.
+fn per_second(per_100_seconds: u128) -> String {
+    format!("{}.{:02}", per_100_seconds / 100, per_100_seconds % 100)
 }

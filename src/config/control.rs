@@ -7,7 +7,7 @@ use super::reader::json::Json;
 use super::reader::problem::Problems;
 use super::reader::table::{Group, read_group, refuse_absent};
 use super::reader::text::Text;
-use super::reader::value::{Kind, LONGEST, Members, Setting, Span, Value, description};
+use super::reader::value::{Kind, MAX_DURATION, Members, Setting, Span, Value, description};
 use crate::http::header_names::{HOP_BY_HOP, REMOVED};
 
 /// The control header, and what the service may say in it.
@@ -71,7 +71,7 @@ settings! {
         /// Whether the service may release the claim of a 2xx, so that a retry runs again.
         release_success: bool = false;
         /// The longest life that the service may give a record: at least 2 × `lock_ttl`. Without it, the service can only shorten it.
-        max_ttl: Duration [Span("1s", LONGEST, "72h")];
+        max_ttl: Duration [Span("1s", MAX_DURATION, "72h")];
     }
 }
 

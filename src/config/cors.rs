@@ -7,7 +7,7 @@ use super::reader::table::{Group, read_group, refuse_absent};
 use super::reader::value::{Items, Kind, Members, Setting, Value, description, list};
 
 /// The longest origin: a scheme, a name of 253 bytes and a port fit.
-const MAX_ALLOWED: usize = 300;
+const MAX_ORIGIN_BYTES: usize = 300;
 
 /// The origins that get CORS headers from the filter.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,9 +21,12 @@ impl Cors {
     /// Whether the value of a request's `Origin` header is listed. If so, it is short and in visible ASCII.
     #[must_use]
     pub fn allows(&self, origin: &[u8]) -> bool {
-        if !(1..=MAX_ALLOWED).contains(&origin.len()) || !origin.iter().all(u8::is_ascii_graphic) {
+        if !(1..=MAX_ORIGIN_BYTES).contains(&origin.len())
+            || !origin.iter().all(u8::is_ascii_graphic)
+        {
             return false;
         }
+
         let origin = String::from_utf8_lossy(origin).to_ascii_lowercase();
         self.origins.iter().any(|pattern| pattern.matches(&origin))
     }
@@ -81,29 +84,32 @@ impl OriginPattern {
         if text == "*" {
             return Some(Self::Any);
         }
+
         let text = text.to_ascii_lowercase();
         let (scheme, authority) = text.split_once("://")?;
-        let (host, port) = match authority
-            .rsplit_once(':')
-            .filter(|_| !authority.ends_with(']'))
-        {
+        let (host, port) = match authority.rsplit_once(':') {
             Some((host, port)) if is_made_of(port, |c| c.is_ascii_digit()) => {
                 (host, Some(port.parse::<u16>().ok()?))
             }
-            _ => (authority, None),
+            Some(_) | None => (authority, None),
         };
         // A browser leaves out the scheme's own port.
-        let port = port.filter(|port| !matches!((scheme, port), ("http", 80) | ("https", 443)));
-        let port = port.map(|port| format!(":{port}")).unwrap_or_default();
-        if text.len() > MAX_ALLOWED
-            || !is_made_of(scheme, |c| c.is_ascii_alphanumeric() || "+.-".contains(c))
-        {
+        let port = match (scheme, port) {
+            (_, None) | ("http", Some(80)) | ("https", Some(443)) => String::new(),
+            (_, Some(port)) => format!(":{port}"),
+        };
+
+        let is_valid_scheme =
+            is_made_of(scheme, |c| c.is_ascii_alphanumeric() || "+.-".contains(c));
+        if text.len() > MAX_ORIGIN_BYTES || !is_valid_scheme {
             return None;
         }
+
         if let Some(parent) = host.strip_prefix("*.") {
             return is_name(parent)
                 .then(|| Self::Subdomains(format!("{scheme}://"), format!(".{parent}{port}")));
         }
+
         let address = host
             .strip_prefix('[')
             .and_then(|rest| rest.strip_suffix(']'));

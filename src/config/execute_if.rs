@@ -10,8 +10,8 @@ use super::scope::ATTRIBUTE_PATH;
 
 pub(super) const CONDITIONS: Items<Condition> = Items {
     of: (),
-    least: 1,
-    most: 4,
+    min: 1,
+    max: 4,
     distinct: true,
     expected: "a list such as [{\"property\": [\"xds\", \"filter_chain_name\"], \"equals\": \"public\"}]",
 };

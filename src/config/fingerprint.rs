@@ -62,16 +62,16 @@ const FINGERPRINT_HEADER: Text = Text::Header(&[
 
 const PREVIOUS: Items<FingerprintSpec> = Items {
     of: (),
-    least: 0,
-    most: MAX_PREVIOUS,
+    min: 0,
+    max: MAX_PREVIOUS,
     distinct: true,
     expected: "a list of at most 2 earlier settings, such as [{\"body\": true}]",
 };
 
 const POINTERS: Items<Pointer> = Items {
     of: (),
-    least: 1,
-    most: MAX_POINTERS,
+    min: 1,
+    max: MAX_POINTERS,
     distinct: true,
     expected: "a list of 1 to 32 JSON pointers such as [\"/data/id\", \"/items/*/price\"]",
 };
@@ -171,6 +171,7 @@ impl Value for AuthorityPart {
         if json.text() == Some("host") {
             return Some(Self::Host);
         }
+
         problems.refuse(path, got(json, &Self::expected(&())));
         None
     }
@@ -196,24 +197,12 @@ impl Value for BodyPart {
         if let Json::Bool(counts) = json {
             return Some(if *counts { Self::Bytes } else { Self::Ignored });
         }
+
         let settings: BodySettings =
             read_group(json, Members::Any, &Self::expected(&()), path, problems)?;
-        for (one, at) in settings
-            .include
-            .given()
-            .into_iter()
-            .chain(settings.exclude.given())
-        {
-            for (index, pointer) in one.iter().enumerate() {
-                if let Some(other) = one.iter().take(index).find(|other| other.overlaps(pointer)) {
-                    let [pointer, other] = [pointer, other].map(Pointer::as_str);
-                    problems.refuse(
-                        at,
-                        format!("got \"{other}\" and \"{pointer}\", expected none within another"),
-                    );
-                }
-            }
-        }
+        refuse_overlaps(&settings.include, problems);
+        refuse_overlaps(&settings.exclude, problems);
+
         let form = settings.r#as.value()?;
         match (form, settings.include.value(), settings.exclude.value()) {
             (BodyForm::Value, None, None) => Some(Self::Value(Selection::All)),
@@ -256,18 +245,37 @@ fn sorted(mut pointers: Vec<Pointer>) -> Vec<Pointer> {
     pointers
 }
 
+/// Refuses each pointer that overlaps an earlier one of the list.
+fn refuse_overlaps(list: &Field<Vec<Pointer>>, problems: &mut Problems) {
+    let Some((pointers, at)) = list.given() else {
+        return;
+    };
+
+    for (index, pointer) in pointers.iter().enumerate() {
+        let mut before = pointers.iter().take(index);
+        if let Some(earlier) = before.find(|earlier| earlier.overlaps(pointer)) {
+            let earlier = earlier.as_str();
+            let pointer = pointer.as_str();
+            problems.refuse(
+                at,
+                format!("got \"{earlier}\" and \"{pointer}\", expected none within another"),
+            );
+        }
+    }
+}
+
 impl Value for Pointer {
     type Allowed = ();
 
     fn read(json: &Json, (): &(), path: &str, problems: &mut Problems) -> Option<Self> {
-        let expected = Self::expected(&());
-        let parsed = match json.text() {
-            Some(text) => Self::parse(text).map_err(|why| format!("{expected}: {why}")),
-            None => Err(expected),
+        let expected = match json.text().map(Self::parse) {
+            Some(Ok(pointer)) => return Some(pointer),
+            Some(Err(why)) => format!("{}: {why}", Self::expected(&())),
+            None => Self::expected(&()),
         };
-        parsed
-            .map_err(|expected| problems.refuse(path, got(json, &expected)))
-            .ok()
+
+        problems.refuse(path, got(json, &expected));
+        None
     }
 
     fn expected((): &()) -> String {

@@ -57,10 +57,12 @@ impl Value for Code {
     type Allowed = ();
 
     fn read(json: &Json, (): &(), path: &str, problems: &mut Problems) -> Option<Self> {
-        let by_number = || {
-            u32::read(json, &NUMBERS, path, &mut Problems::default()).and_then(Self::from_number)
+        let code = match json.text().and_then(Self::from_name) {
+            Some(code) => Some(code),
+            None => u32::read(json, &NUMBERS, path, &mut Problems::default())
+                .and_then(Self::from_number),
         };
-        let code = json.text().and_then(Self::from_name).or_else(by_number);
+
         if code.is_none() {
             problems.refuse(path, got(json, &Self::expected(&())));
         }
@@ -75,7 +77,7 @@ impl Value for Code {
     }
 
     fn kind((): &()) -> Kind {
-        let either = |one, other| Kind::Either(Box::new(one), Box::new(other));
+        let either = |first, second| Kind::Either(Box::new(first), Box::new(second));
         let names = Self::ALL
             .map(Self::name)
             .join("|")
@@ -86,6 +88,7 @@ impl Value for Code {
             refused: Vec::new(),
         };
         let words = Kind::Words(Self::ALL.map(|code| (code.name(), "")).to_vec());
+
         either(u32::kind(&NUMBERS), either(words, spelled))
     }
 }

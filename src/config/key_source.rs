@@ -44,17 +44,17 @@ pub(super) const KEY_HEADER: Text = Text::Header(&[
 ]);
 
 /// A protobuf field number has 29 bits.
-const LAST_FIELD_NUMBER: u64 = (1 << 29) - 1;
+const MAX_FIELD_NUMBER: u64 = (1 << 29) - 1;
 
 const PARTS: Items<KeyPart> = Items {
     of: (),
-    least: 2,
-    most: 4,
+    min: 2,
+    max: 4,
     distinct: true,
     expected: "a list of 2 to 4 sources such as [{\"body\": \"/type\"}, {\"body\": \"/id\"}]",
 };
 
-/// Defines the key source settings, plus any extra members.
+/// Defines the key source settings, plus any extra fields.
 macro_rules! key_settings {
     ($(#[doc = $about:literal])+ $name:ident: $expected:literal { $($more:tt)* }) => {
         settings! {
@@ -71,7 +71,7 @@ macro_rules! key_settings {
                 /// An Envoy attribute, such as filter state or dynamic metadata.
                 property: Vec<String> [ATTRIBUTE_PATH];
                 /// A top-level string field of a gRPC call's message, by its number. It needs `"grpc": "protect"`.
-                protobuf: u32 [1..=LAST_FIELD_NUMBER];
+                protobuf: u32 [1..=MAX_FIELD_NUMBER];
                 $($more)*
             }
         }
@@ -131,17 +131,20 @@ impl Value for KeySource {
 
     fn read(json: &Json, (): &(), path: &str, problems: &mut Problems) -> Option<Self> {
         let settings = KeySourceSettings::read(json, &(), path, problems)?;
-        let all = settings.all.value();
-        let parts = all.or_else(|| Some(vec![key_part!(settings)?]))?;
-        if parts
-            .iter()
-            .any(|part| matches!(part, KeyPart::Body(pointer) if pointer.names_several()))
-        {
+        let parts = match settings.all.value() {
+            Some(parts) => parts,
+            None => vec![key_part!(settings)?],
+        };
+
+        let has_wildcard =
+            |part: &KeyPart| matches!(part, KeyPart::Body(pointer) if pointer.names_several());
+        if parts.iter().any(has_wildcard) {
             problems.refuse(
                 path,
                 "a key is one value, and \"*\" names several: write a name or an index",
             );
         }
+
         Some(Self(parts))
     }
 

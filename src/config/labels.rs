@@ -17,8 +17,8 @@ const RESERVED: [&str; 8] = [
 
 pub(super) const LABELS: Items<Label> = Items {
     of: (),
-    least: 0,
-    most: 9,
+    min: 0,
+    max: 9,
     distinct: true,
     expected: "a list such as [\"method\", \"path\", \"key\", {\"name\": \"order\", \"from\": {\"body\": \"/order_id\"}}]",
 };
@@ -102,22 +102,17 @@ impl Labels {
 
     /// Refuses what only the whole list shows.
     pub(super) fn check(&self, at: &str, problems: &mut Problems) {
-        if self.values.len() > MAX_VALUES {
+        let count = self.values.len();
+        if count > MAX_VALUES {
             problems.refuse(
                 at,
-                format!(
-                    "got {} values, expected at most {MAX_VALUES}",
-                    self.values.len()
-                ),
+                format!("got {count} values, expected at most {MAX_VALUES}"),
             );
         }
+
         for (index, LabelValue { name, .. }) in self.values.iter().enumerate() {
-            if self
-                .values
-                .iter()
-                .take(index)
-                .any(|earlier| earlier.name == *name)
-            {
+            let mut before = self.values.iter().take(index);
+            if before.any(|earlier| earlier.name == *name) {
                 problems.refuse(
                     at,
                     format!("got two labels named {}, expected one", quoted(name)),
@@ -134,8 +129,11 @@ impl Value for Label {
         if json.text().is_some() {
             return LabelWord::read(json, &(), path, problems).map(Self::Word);
         }
+
         let settings = LabelSettings::read(json, &(), path, problems)?;
-        let ((name, name_at), (from, from_at)) = (settings.name.given()?, settings.from.given()?);
+        let (name, name_at) = settings.name.given()?;
+        let (from, from_at) = settings.from.given()?;
+
         if RESERVED.contains(&name.as_str()) {
             problems.refuse(
                 name_at,
@@ -157,6 +155,7 @@ impl Value for Label {
                 "got an attribute that holds credentials, which are never a label",
             );
         }
+
         Some(Self::Value(LabelValue {
             name: name.clone(),
             from: from.clone(),

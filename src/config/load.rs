@@ -16,7 +16,7 @@ const ROLE_MISPLACED: &str = "not a setting of the filter. The whole configurati
 ///
 /// # Errors
 ///
-/// Every mistake at once, each with its place, the value given and what is allowed.
+/// Every error at once, each with its place, the value given and what is allowed.
 pub fn load(bytes: &[u8]) -> Result<Config, ConfigErrors> {
     load_with_warnings(bytes).map(|(config, _)| config)
 }
@@ -25,14 +25,18 @@ pub fn load(bytes: &[u8]) -> Result<Config, ConfigErrors> {
 ///
 /// # Errors
 ///
-/// Those of [`load`].
+/// Fails as [`load`] does.
 pub fn load_with_warnings(bytes: &[u8]) -> Result<(Config, Vec<ConfigWarning>), ConfigErrors> {
     let mut problems = Problems::default();
-    let tree = parse(bytes)
-        .map_err(|message| problems.refuse("", message))
-        .ok();
-    let config = tree.and_then(|tree| read(&tree, &mut problems));
+    let config = match parse(bytes) {
+        Ok(tree) => read(&tree, &mut problems),
+        Err(message) => {
+            problems.refuse("", message);
+            None
+        }
+    };
     let warnings = problems.into_warnings()?;
+
     // Each failure should have reported its reason. This message is the fallback.
     let mut config =
         config.ok_or_else(|| single_error("configuration", "refused for an unknown reason"))?;
@@ -52,10 +56,9 @@ pub fn is_body_reader(bytes: &[u8]) -> bool {
 }
 
 fn single_error(path: &str, message: &str) -> ConfigErrors {
-    let (path, message) = (path.to_owned(), message.to_owned());
     ConfigErrors(vec![ConfigError {
-        path,
-        message,
+        path: path.to_owned(),
+        message: message.to_owned(),
         kind: ConfigErrorKind::Invalid,
     }])
 }
@@ -76,14 +79,17 @@ fn read(json: &Json, problems: &mut Problems) -> Option<Config> {
     let mut object = Object::begin(json, "", "an object with store and rules", problems)?;
     // Editors find the JSON Schema by it.
     object.ignore("$schema");
+
     if let Json::Object(members) = json
         && members.iter().any(|(name, _)| name == "role")
     {
         problems.refuse("role", ROLE_MISPLACED);
         return None;
     }
+
     let mut settings = PluginSettings::read_from(&mut object, problems);
     object.finish(problems);
     settings.refuse_missing("", problems);
+
     check(&mut settings, problems)
 }

@@ -45,14 +45,18 @@ impl PathMatcher {
         let Self::Regex(regex) = &self else {
             return self;
         };
-        let pattern = regex
+        let Some(pattern) = regex
             .as_str()
-            .strip_prefix(BEGIN)
-            .and_then(|rest| rest.strip_suffix(END));
-        let pattern = pattern.map(|pattern| pattern.strip_suffix(OPTIONAL).unwrap_or(pattern));
-        match pattern.map(|pattern| compile(&format!("^(?:{pattern})$"))) {
-            Some(Ok(regex)) => Self::Regex(regex),
-            _ => self,
+            .strip_prefix(PATTERN_START)
+            .and_then(|rest| rest.strip_suffix(PATTERN_END))
+        else {
+            return self;
+        };
+
+        let pattern = pattern.strip_suffix(OPTIONAL_SLASH).unwrap_or(pattern);
+        match compile(&format!("^(?:{pattern})$")) {
+            Ok(regex) => Self::Regex(regex),
+            Err(_) => self,
         }
     }
 
@@ -60,27 +64,17 @@ impl PathMatcher {
     #[doc(hidden)]
     #[must_use]
     pub fn beginning(&self) -> &str {
-        let pattern = match self {
-            Self::Any => return "",
-            Self::Exact(path) | Self::Prefix(path) => {
-                return path.strip_suffix('/').unwrap_or(path);
-            }
+        match self {
+            Self::Any => "",
+            Self::Exact(path) | Self::Prefix(path) => path.strip_suffix('/').unwrap_or(path),
             Self::Regex(regex) => {
                 let text = regex.as_str();
-                text.strip_prefix(BEGIN)
-                    .or(text.strip_prefix("^(?:"))
-                    .unwrap_or_default()
+                let pattern = text
+                    .strip_prefix(PATTERN_START)
+                    .or(text.strip_prefix("^(?:"));
+                literal_prefix(pattern.unwrap_or_default())
             }
-        };
-        let is_literal = |byte: &u8| byte.is_ascii_alphanumeric() || b"/_-".contains(byte);
-        let length = pattern.bytes().take_while(is_literal).count();
-        let length = match pattern.bytes().skip(length).find(|byte| *byte != b'+') {
-            _ if pattern.as_bytes().contains(&b'|') => 0,
-            // The last character may be missing, also in `a+*`.
-            Some(b'?' | b'*' | b'{') => length.saturating_sub(1),
-            Some(_) | None => length,
-        };
-        pattern.get(..length).unwrap_or_default()
+        }
     }
 }
 
@@ -92,18 +86,17 @@ impl Value for HostPattern {
         if host == "*" {
             return Some(Self::Any);
         }
-        let (wildcard, rest) = host
-            .strip_prefix("*.")
-            .map_or((false, host.as_str()), |rest| (true, rest));
-        if is_authority(rest) && !(wildcard && rest.starts_with('[')) {
-            return Some(if wildcard {
-                Self::Suffix(format!(".{rest}"))
-            } else {
-                Self::Exact(host)
-            });
+
+        match host.strip_prefix("*.") {
+            Some(parent) if is_authority(parent) && !parent.starts_with('[') => {
+                Some(Self::Suffix(format!(".{parent}")))
+            }
+            None if is_authority(&host) => Some(Self::Exact(host)),
+            Some(_) | None => {
+                problems.refuse(path, got(json, &Self::expected(&())));
+                None
+            }
         }
-        problems.refuse(path, got(json, &Self::expected(&())));
-        None
     }
 
     fn expected((): &()) -> String {
@@ -127,22 +120,24 @@ fn is_authority(text: &str) -> bool {
         let Some((address, port)) = rest.split_once(']') else {
             return false;
         };
-        let address = !address.is_empty()
+        let is_address = !address.is_empty()
             && address
                 .bytes()
                 .all(|byte| byte.is_ascii_hexdigit() || matches!(byte, b':' | b'.'));
-        return address && (port.is_empty() || port.strip_prefix(':').is_some_and(is_port));
+        return is_address && (port.is_empty() || port.strip_prefix(':').is_some_and(is_port));
     }
-    let (name, port) = text
-        .split_once(':')
-        .map_or((text, None), |(name, port)| (name, Some(port)));
-    let label = |label: &str| {
-        !label.is_empty()
-            && label
-                .bytes()
-                .all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'))
-    };
-    name.split('.').all(label) && port.is_none_or(is_port)
+
+    match text.split_once(':') {
+        Some((name, port)) => name.split('.').all(is_label) && is_port(port),
+        None => text.split('.').all(is_label),
+    }
+}
+
+fn is_label(label: &str) -> bool {
+    !label.is_empty()
+        && label
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'))
 }
 
 fn is_port(text: &str) -> bool {
@@ -150,20 +145,38 @@ fn is_port(text: &str) -> bool {
 }
 
 /// Longest pattern, in bytes.
-const MAX_PATTERN: usize = 4096;
+const MAX_PATTERN_BYTES: usize = 4096;
 /// Size limit of a compiled pattern, in bytes.
-const COMPILED_SIZE: usize = 1024 * 1024;
+const MAX_COMPILED_BYTES: usize = 1024 * 1024;
 
 /// Wraps a pattern to match whole paths, ignoring case and a trailing slash.
-const BEGIN: &str = "^(?i:";
-const END: &str = ")/?$";
+const PATTERN_START: &str = "^(?i:";
+const PATTERN_END: &str = ")/?$";
 /// Makes a pattern's trailing slash optional.
-const OPTIONAL: &str = "{0,1}?";
+const OPTIONAL_SLASH: &str = "{0,1}?";
 
 fn compile(pattern: &str) -> Result<Regex, regex_lite::Error> {
     regex_lite::RegexBuilder::new(pattern)
-        .size_limit(COMPILED_SIZE)
+        .size_limit(MAX_COMPILED_BYTES)
         .build()
+}
+
+/// The literal text with which every match of a pattern begins.
+fn literal_prefix(pattern: &str) -> &str {
+    if pattern.as_bytes().contains(&b'|') {
+        return "";
+    }
+
+    let is_literal = |byte: &u8| byte.is_ascii_alphanumeric() || b"/_-".contains(byte);
+    let mut length = pattern.bytes().take_while(is_literal).count();
+
+    // The last character may be missing, also in `a+*`.
+    let quantifier = pattern.bytes().skip(length).find(|byte| *byte != b'+');
+    if matches!(quantifier, Some(b'?' | b'*' | b'{')) {
+        length = length.saturating_sub(1);
+    }
+
+    pattern.get(..length).unwrap_or_default()
 }
 
 /// A pattern for whole paths.
@@ -173,31 +186,37 @@ impl Value for Regex {
     fn read(json: &Json, (): &(), path: &str, problems: &mut Problems) -> Option<Self> {
         let Some(pattern) = json
             .text()
-            .filter(|text| (1..=MAX_PATTERN).contains(&text.len()))
+            .filter(|text| (1..=MAX_PATTERN_BYTES).contains(&text.len()))
         else {
             problems.refuse(path, got(json, &Self::expected(&())));
             return None;
         };
-        let optional = if pattern.ends_with('/') { OPTIONAL } else { "" };
-        // Compile it alone first: `a)|(?:b` would be well-formed between the anchors, and escape them.
-        match compile(pattern).and_then(|_| compile(&format!("{BEGIN}{pattern}{optional}{END}"))) {
-            Ok(regex) => {
-                if pattern.starts_with(|c: char| c.is_alphanumeric() || c == '-')
-                    && !pattern.contains('|')
-                {
-                    problems.warn(path, "matches no path, since every path begins with \"/\"");
-                }
-                Some(regex)
-            }
+
+        let optional = if pattern.ends_with('/') {
+            OPTIONAL_SLASH
+        } else {
+            ""
+        };
+        let anchored = format!("{PATTERN_START}{pattern}{optional}{PATTERN_END}");
+
+        // Compile the pattern alone first: `a)|(?:b` would be well-formed between the anchors, and escape them.
+        let regex = match compile(pattern).and_then(|_| compile(&anchored)) {
+            Ok(regex) => regex,
             Err(error) => {
                 let error = error.to_string().replace(char::is_control, " ");
                 problems.refuse(
                     path,
                     format!("{}: {error}", got(json, &Self::expected(&()))),
                 );
-                None
+                return None;
             }
+        };
+
+        if pattern.starts_with(|c: char| c.is_alphanumeric() || c == '-') && !pattern.contains('|')
+        {
+            problems.warn(path, "matches no path, since every path begins with \"/\"");
         }
+        Some(regex)
     }
 
     fn expected((): &()) -> String {
@@ -205,7 +224,7 @@ impl Value for Regex {
     }
 
     fn kind((): &()) -> Kind {
-        let pattern = format!(r"^[\s\S]{{1,{MAX_PATTERN}}}$");
+        let pattern = format!(r"^[\s\S]{{1,{MAX_PATTERN_BYTES}}}$");
         Kind::Text {
             pattern,
             allowed: Self::expected(&()),

@@ -53,24 +53,21 @@ impl Config {
     #[must_use]
     pub fn environment_variables(&self) -> Vec<&str> {
         let mut names: Vec<&str> = Vec::new();
+
         if let Some(protect) = &self.protect {
             names.extend(protect.keys.iter().map(|key| key.env.as_str()));
             names.push(&protect.hash_key_env);
         }
+
         if let Some(redis) = self.redis() {
-            names.extend(
-                redis
-                    .gateway
-                    .iter()
-                    .filter_map(|gateway| gateway.token_env.as_deref()),
-            );
-            names.extend(
-                redis
-                    .service
-                    .iter()
-                    .filter_map(|service| service.token_env.as_deref()),
-            );
+            if let Some(gateway) = &redis.gateway {
+                names.extend(gateway.token_env.as_deref());
+            }
+            if let Some(service) = &redis.service {
+                names.extend(service.token_env.as_deref());
+            }
         }
+
         names
     }
 }

@@ -29,7 +29,7 @@ impl Refusals {
             .or_else(|| self.formats.get(DEFAULT))
     }
 
-    /// The same, but with problem details for every refusal.
+    /// A copy with problem details for every refusal.
     #[doc(hidden)]
     #[must_use]
     pub fn without_formats(&self) -> Self {
@@ -54,7 +54,7 @@ impl RefusalFormat {
         self.render_for(values, None)
     }
 
-    /// The same for a request with this JSON-RPC `id`, which must be valid JSON.
+    /// Like [`Self::render`], for a request with this JSON-RPC `id`, which must be valid JSON.
     pub(crate) fn render_for(
         &self,
         values: &RefusalValues<'_>,
@@ -121,7 +121,7 @@ settings! {
 
 const DEFAULT: &str = "default";
 
-/// The members of `refusals`: those of `statuses`, and two more.
+/// The fields of `refusals`: those of `statuses`, and two more.
 const NAMES: [&str; 19] = [
     DEFAULT,
     "missing_key",
@@ -163,19 +163,15 @@ impl Value for Formats {
 
     fn read(json: &Json, (): &(), path: &str, problems: &mut Problems) -> Option<Self> {
         let mut object = Object::begin(json, path, &Self::expected(&()), problems)?;
-        let formats = NAMES.into_iter().filter_map(|name| {
-            let mut field = Field::<FormatSettings>::default();
-            field.read(&mut object, name, &(), problems);
-            let mut settings = field.take()?;
-            settings.complete();
-            let format = RefusalFormat {
-                content_type: settings.content_type.take()?,
-                body: settings.body.take()?,
-            };
-            Some((name, Rc::new(format)))
-        });
-        let formats = formats.collect();
+
+        let mut formats = Vec::new();
+        for name in NAMES {
+            if let Some(format) = read_format(&mut object, name, problems) {
+                formats.push((name, Rc::new(format)));
+            }
+        }
         object.finish(problems);
+
         Some(Self(formats))
     }
 
@@ -204,4 +200,21 @@ impl Value for Formats {
             self.0.extend(fallback.0.iter().cloned());
         }
     }
+}
+
+/// Reads one field of `refusals`; `None` if it is absent or invalid.
+fn read_format(
+    object: &mut Object<'_>,
+    name: &'static str,
+    problems: &mut Problems,
+) -> Option<RefusalFormat> {
+    let mut field = Field::<FormatSettings>::default();
+    field.read(object, name, &(), problems);
+
+    let mut settings = field.take()?;
+    settings.complete();
+    Some(RefusalFormat {
+        content_type: settings.content_type.take()?,
+        body: settings.body.take()?,
+    })
 }

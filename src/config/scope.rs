@@ -62,13 +62,12 @@ fn is_credential_header(name: &str) -> bool {
 /// Whether the attribute is such a header of the request, or all of its headers.
 pub(super) fn is_credential_attribute(path: &[String]) -> bool {
     match path {
-        [request, rest @ ..] if request == "request" => match rest {
-            [] => true,
-            [headers, name @ ..] => {
-                headers == "headers" && name.first().is_none_or(|name| is_credential_header(name))
-            }
-        },
-        _ => false,
+        [request] => request == "request",
+        [request, headers] => request == "request" && headers == "headers",
+        [request, headers, name, ..] => {
+            request == "request" && headers == "headers" && is_credential_header(name)
+        }
+        [] => false,
     }
 }
 
@@ -101,8 +100,8 @@ const SCOPE_HEADER: Text = Text::Header(&[
 
 pub(super) const ATTRIBUTE_PATH: Items<String> = Items {
     of: Text::Printable(1, 256),
-    least: 1,
-    most: usize::MAX,
+    min: 1,
+    max: usize::MAX,
     distinct: false,
     expected: "the path of an Envoy attribute such as [\"connection\", \"requested_server_name\"]",
 };
@@ -174,8 +173,8 @@ const IDENTITY: &str =
 
 const PARTS: Items<ScopePart> = Items {
     of: (),
-    least: 0,
-    most: usize::MAX,
+    min: 0,
+    max: usize::MAX,
     distinct: true,
     expected: "\"shared\" or a list of sources such as [{\"header\": \"x-account-id\"}]",
 };
@@ -194,6 +193,7 @@ impl Value for Scope {
             problems.refuse(path, format!("{}: {reason}", got(json, PARTS.expected)));
             return None;
         }
+
         Vec::<ScopePart>::read(json, &PARTS, path, problems).map(Self::Parts)
     }
 
@@ -205,7 +205,7 @@ impl Value for Scope {
         let shared = Kind::Words(vec![("shared", "")]);
         Kind::Either(
             Box::new(shared),
-            Box::new(Vec::<ScopePart>::kind(&Items { least: 1, ..PARTS })),
+            Box::new(Vec::<ScopePart>::kind(&Items { min: 1, ..PARTS })),
         )
     }
 }
@@ -216,41 +216,21 @@ impl Value for ScopePart {
     fn read(json: &Json, (): &(), path: &str, problems: &mut Problems) -> Option<Self> {
         let mut object = Object::begin(json, path, &Self::expected(&()), problems)?;
         let source = SourceSettings::read_from(&mut object, problems);
-        let mut given = object.finish(problems);
-        given.retain(|name| *name != "metadata_key");
-        match given.as_slice() {
-            [] => problems.refuse(path, format!("got no source, expected {SOURCES}")),
-            [_] => {}
-            _ => problems.refuse(
-                path,
-                format!(
-                    "got {}, expected {SOURCES}: list them as separate parts",
-                    given.join(" and ")
-                ),
-            ),
-        }
-        match (
-            source.jwt_claim.is_absent(),
-            source.metadata_key.is_absent(),
-        ) {
-            (false, true) => problems.refuse_missing(
-                &format!("{path}.metadata_key"),
-                "missing, expected the name that payload_in_metadata of the jwt_authn filter gives",
-            ),
-            (true, false) => {
-                problems.refuse(&format!("{path}.metadata_key"), "only goes with jwt_claim")
-            }
-            (true, true) | (false, false) => {}
-        }
+        let given = object.finish(problems);
+
+        check_one_source(given, path, problems);
+        check_metadata_key(&source, path, problems);
         if let Some((names, at)) = source.property.given() {
             refuse_unstable(&names.join("."), at, problems);
         }
+
         let claim = || {
             Some(Self::JwtClaim {
                 claim: source.jwt_claim.value()?,
                 metadata_key: source.metadata_key.value()?,
             })
         };
+
         let header = source.header.value().map(Self::Header);
         header
             .or_else(|| source.authorization.get().map(|_| Self::Authorization))
@@ -273,32 +253,68 @@ impl Value for ScopePart {
     }
 }
 
+/// Refuses a part of the scope with no source, or with several. `given` has the names of its fields.
+fn check_one_source(mut given: Vec<&str>, path: &str, problems: &mut Problems) {
+    given.retain(|name| *name != "metadata_key");
+
+    match given.as_slice() {
+        [] => problems.refuse(path, format!("got no source, expected {SOURCES}")),
+        [_] => {}
+        several => {
+            let names = several.join(" and ");
+            problems.refuse(
+                path,
+                format!("got {names}, expected {SOURCES}: list them as separate parts"),
+            );
+        }
+    }
+}
+
+/// Refuses `jwt_claim` without `metadata_key`, and the reverse.
+fn check_metadata_key(source: &SourceSettings, path: &str, problems: &mut Problems) {
+    let has_claim = !source.jwt_claim.is_absent();
+    let has_key = !source.metadata_key.is_absent();
+
+    if has_claim && !has_key {
+        problems.refuse_missing(
+            &format!("{path}.metadata_key"),
+            "missing, expected the name that payload_in_metadata of the jwt_authn filter gives",
+        );
+    } else if has_key && !has_claim {
+        problems.refuse(&format!("{path}.metadata_key"), "only goes with jwt_claim");
+    }
+}
+
 fn refuse_unstable(attribute: &str, path: &str, problems: &mut Problems) {
-    let is_in = |listed: &&str| {
-        attribute
-            .strip_prefix(*listed)
-            .is_some_and(|below| below.is_empty() || below.starts_with('.'))
-    };
-    let header = attribute
-        .strip_prefix("request.headers.")
-        .unwrap_or_default();
-    let found = if NEW_EACH_ATTEMPT
-        .iter()
-        .any(|name| name.eq_ignore_ascii_case(header))
-    {
-        Some(("it is new with each request", IDENTITY))
-    } else {
-        UNSTABLE
-            .iter()
-            .find(|(listed, ..)| listed.iter().any(is_in))
-            .map(|(_, why, instead)| (*why, *instead))
-    };
-    if let Some((why, instead)) = found {
+    if let Some((why, instead)) = instability(attribute) {
         problems.refuse(
             path,
             format!("got {attribute}, expected {instead}: {why}, and a retry would run again"),
         );
     }
+}
+
+/// Why an attribute can differ between retries, and what to use in its place.
+fn instability(attribute: &str) -> Option<(&'static str, &'static str)> {
+    let header = attribute
+        .strip_prefix("request.headers.")
+        .unwrap_or_default();
+    if NEW_EACH_ATTEMPT
+        .iter()
+        .any(|name| name.eq_ignore_ascii_case(header))
+    {
+        return Some(("it is new with each request", IDENTITY));
+    }
+
+    let covers_attribute = |prefix: &&str| {
+        attribute
+            .strip_prefix(*prefix)
+            .is_some_and(|below| below.is_empty() || below.starts_with('.'))
+    };
+    let (_, why, instead) = UNSTABLE
+        .iter()
+        .find(|(prefixes, ..)| prefixes.iter().any(covers_attribute))?;
+    Some((why, instead))
 }
 
 /// `true`, and nothing else.

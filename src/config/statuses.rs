@@ -27,20 +27,11 @@ pub struct StatusRules {
 
 impl StatusRules {
     pub(super) fn new(replay: &[ListedStatus], release: &[ListedStatus]) -> Self {
-        let single = |listed: &ListedStatus| match listed {
-            ListedStatus::Class(_) => None,
-            ListedStatus::Single(status) => Some(*status),
-        };
-        let sorted = |listed: &[ListedStatus]| {
-            let mut singles: Vec<u16> = listed.iter().filter_map(single).collect();
-            singles.sort_unstable();
-            singles
-        };
         Self {
             replay_classes: [1, 2, 3, 4, 5]
                 .map(|class| replay.contains(&ListedStatus::Class(class))),
-            replay: sorted(replay),
-            release: sorted(release),
+            replay: sorted_singles(replay),
+            release: sorted_singles(release),
         }
     }
 
@@ -49,6 +40,7 @@ impl StatusRules {
         if self.release.binary_search(&status).is_ok() {
             return StatusMeaning::Release;
         }
+
         let class = usize::from(status / 100).wrapping_sub(1);
         let replayed = self.replay.binary_search(&status).is_ok()
             || self.replay_classes.get(class).copied().unwrap_or(false);
@@ -115,4 +107,17 @@ impl Value for ListedStatus {
             }
         }
     }
+}
+
+/// The single statuses of a list, without its classes.
+fn sorted_singles(list: &[ListedStatus]) -> Vec<u16> {
+    let mut singles = Vec::new();
+    for listed in list {
+        if let ListedStatus::Single(status) = listed {
+            singles.push(*status);
+        }
+    }
+
+    singles.sort_unstable();
+    singles
 }

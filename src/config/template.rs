@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use super::reader::field::{member_path, nearest};
 use super::reader::json::{Json, got, quoted};
 use super::reader::problem::Problems;
-use super::reader::value::{Kind, LAST_EXACT, Value};
+use super::reader::value::{Kind, MAX_EXACT_INTEGER, Value};
 
 /// These bound the work and the size of one refusal.
 const MAX_BYTES: usize = 4096;
@@ -85,6 +85,7 @@ impl Placeholder {
         if let Some((_, placeholder)) = PLACEHOLDERS.iter().find(|(known, _)| *known == name) {
             return Ok(*placeholder);
         }
+
         let names = PLACEHOLDERS.map(|(name, _)| name);
         let given = quoted(&format!("${{{name}}}"));
         Err(match nearest(name, &names) {
@@ -113,7 +114,7 @@ impl Placeholder {
         })
     }
 
-    /// Whether its text is a JSON value already.
+    /// Whether the placeholder's text is a JSON value already.
     fn is_json(self) -> bool {
         matches!(self, Self::Status | Self::RetryAfter | Self::JsonRpcId)
     }
@@ -134,15 +135,15 @@ impl Value for Template {
     fn read(json: &Json, (): &(), path: &str, problems: &mut Problems) -> Option<Self> {
         let mut parser = Parser::default();
         parser.value(json, path, 0);
-        if parser.bytes > MAX_BYTES {
+
+        let bytes = parser.bytes;
+        if bytes > MAX_BYTES {
             parser.refuse(
                 path,
-                format!(
-                    "got {} bytes of JSON, expected at most {MAX_BYTES}",
-                    parser.bytes
-                ),
+                format!("got {bytes} bytes of JSON, expected at most {MAX_BYTES}"),
             );
         }
+
         let placeholders = parser
             .pieces
             .iter()
@@ -154,10 +155,11 @@ impl Value for Template {
                 format!("got {placeholders} placeholders, expected at most {MAX_PLACEHOLDERS}"),
             );
         }
-        for (path, message) in &parser.mistakes {
+
+        for (path, message) in &parser.errors {
             problems.refuse(path, message);
         }
-        parser.mistakes.is_empty().then_some(Self(parser.pieces))
+        parser.errors.is_empty().then_some(Self(parser.pieces))
     }
 
     fn expected((): &()) -> String {
@@ -174,13 +176,13 @@ struct Parser {
     pieces: Vec<Piece>,
     /// The length of all literals.
     bytes: usize,
-    /// Each with its path.
-    mistakes: Vec<(String, String)>,
+    /// The path and the message of each error.
+    errors: Vec<(String, String)>,
 }
 
 impl Parser {
     fn refuse(&mut self, path: &str, message: String) {
-        self.mistakes.push((path.to_owned(), message));
+        self.errors.push((path.to_owned(), message));
     }
 
     fn literal(&mut self, text: &str) {
@@ -226,6 +228,7 @@ impl Parser {
 
     fn object(&mut self, members: &[(String, Json)], path: &str, level: usize) {
         let mut names = BTreeSet::new();
+
         self.literal("{");
         for (name, value) in members {
             let path = member_path(path, name);
@@ -233,6 +236,7 @@ impl Parser {
             if !names.insert(name) {
                 self.refuse(&path, "given twice, expected once".to_owned());
             }
+
             self.literal(&format!("{comma}\"{}\":", escaped(name)));
             self.value(value, &path, level + 1);
         }
@@ -247,40 +251,48 @@ impl Parser {
             self.pieces.push(Piece::Whole(Placeholder::named(name)?));
             return Ok(());
         }
+
         self.literal("\"");
         let mut rest = text;
         while let Some((before, after)) = rest.split_once("${") {
             self.literal(&escaped(before));
+
+            // `$${` stands for the characters `${`.
             if before.ends_with('$') {
                 self.literal("{");
                 rest = after;
                 continue;
             }
-            let (name, after) = after.split_once('}').ok_or_else(|| {
-                format!(
+
+            let Some((name, after)) = after.split_once('}') else {
+                return Err(format!(
                     "got {}, expected \"}}\" after \"${{\": write \"$${{\" for these characters",
                     quoted(text)
-                )
-            })?;
+                ));
+            };
             self.pieces.push(Piece::InString(Placeholder::named(name)?));
             rest = after;
         }
         self.literal(&escaped(rest));
         self.literal("\"");
+
         Ok(())
     }
 }
 
 /// Writes an integral value without a fraction: a `google.protobuf.Struct` has only doubles, and a typed client reads no `409.0`.
 fn number(value: f64) -> Option<String> {
-    if value.fract() == 0.0 && value.abs() <= LAST_EXACT {
+    if value.fract() == 0.0 && value.abs() <= MAX_EXACT_INTEGER {
         #[allow(
             clippy::cast_possible_truncation,
             reason = "it is integral and in range"
         )]
         return Some((value as i64).to_string());
     }
-    serde_json::to_string(&value)
-        .ok()
-        .filter(|_| value.is_finite())
+
+    if value.is_finite() {
+        serde_json::to_string(&value).ok()
+    } else {
+        None
+    }
 }

@@ -17,10 +17,10 @@ use crate::encoding::json_pointer::Selection;
 use crate::http::header_names::NEW_EACH_ATTEMPT;
 
 /// Envoy's default request buffer size, in bytes.
-const ENVOYS_BUFFER: u64 = 1024 * 1024;
+const ENVOY_BUFFER_BYTES: u64 = 1024 * 1024;
 
 /// Common field names for amounts and recipients.
-const MATTERS: [&[u8]; 6] = [
+const SIGNIFICANT_FIELDS: [&[u8]; 6] = [
     b"amount",
     b"currency",
     b"total",
@@ -56,6 +56,7 @@ pub(super) fn warn_about_redis(
     let Some(redis) = store.redis.get() else {
         return;
     };
+
     let name = store_name(redis.service.given().is_some());
     if let Some((timeout, at)) = redis.timeout.given()
         && *timeout > LONG_TIMEOUT
@@ -68,6 +69,7 @@ pub(super) fn warn_about_redis(
             ),
         );
     }
+
     if let Some((gateway, at)) = redis.gateway.given()
         && let Some(Dialect::Webdis) = gateway.dialect.get()
     {
@@ -77,6 +79,7 @@ pub(super) fn warn_about_redis(
              run 0.1.20 or newer",
         );
     }
+
     if let Some((OnStoreError::Allow, at)) = on_store_error.given() {
         problems.warn(
             at,
@@ -102,7 +105,26 @@ pub(super) fn warn_about_keys(
     let Some((sealing, _)) = protect.seal_with.given() else {
         return problems.warn(at, "new records are not protected without seal_with");
     };
-    let lives = rules.iter().flat_map(|RuleSettings { shared, .. }| {
+
+    let (longest, setting) = longest_ttl(rules);
+    for (index, key) in keys.iter().enumerate() {
+        if key.id == *sealing {
+            continue;
+        }
+
+        problems.warn(
+            &format!("{keys_at}[{index}]"),
+            format_args!(
+                "encrypts nothing. If it did before, keep it for {}, the longest {setting}, after the change",
+                shown(longest)
+            ),
+        );
+    }
+}
+
+/// The longest time that a record of these rules can live, and the setting that allows it.
+fn longest_ttl(rules: &[RuleSettings]) -> (Duration, &'static str) {
+    let ttls = rules.iter().flat_map(|RuleSettings { shared, .. }| {
         let extended = shared
             .control
             .get()
@@ -112,20 +134,9 @@ pub(super) fn warn_about_keys(
             (extended, "control.max_ttl"),
         ]
     });
-    let (longest, setting) = lives.max().unwrap_or((None, "record_ttl"));
-    for (index, _) in keys
-        .iter()
-        .enumerate()
-        .filter(|(_, key)| key.id != *sealing)
-    {
-        problems.warn(
-            &format!("{keys_at}[{index}]"),
-            format_args!(
-                "encrypts nothing. If it did before, keep it for {}, the longest {setting}, after the change",
-                shown(longest.unwrap_or_default())
-            ),
-        );
-    }
+
+    let (ttl, setting) = ttls.max().unwrap_or((None, "record_ttl"));
+    (ttl.unwrap_or_default(), setting)
 }
 
 /// A timeout for waiting has no effect where no rule waits.
@@ -133,8 +144,9 @@ pub(super) fn warn_about_waiting(rules: &[RuleSettings], problems: &mut Problems
     let waits =
         |rule: &RuleSettings| matches!(rule.shared.in_flight.known(), Some((InFlight::Wait, _)));
     let any_waits = rules.iter().any(waits);
+
     for rule in rules.iter().filter(|rule| !waits(rule)) {
-        if let Some((_, at)) = rule.shared.wait_timeout.given()
+        if let Some(at) = rule.shared.wait_timeout.given_at()
             && (in_rule(at) || !any_waits)
         {
             problems.warn(at, "has no effect without in_flight \"wait\"");
@@ -153,35 +165,28 @@ pub(super) fn warn_about_rule(rule: &SharedSettings, problems: &mut Problems) {
             ),
         );
     }
-    if let (Some((timeout, at)), Some((deadline, _))) =
-        (rule.body_timeout.given(), rule.body_deadline.known())
+
+    if let Some((timeout, at)) = rule.body_timeout.given()
+        && let Some(deadline) = rule.body_deadline.get()
         && timeout > deadline
     {
         problems.warn(at, "has no effect above body_deadline");
     }
-    if let (Some((key, _)), Some((MissingKey::Pass, _))) =
-        (rule.key.known(), rule.missing_key.known())
-        && let Some((sources, at)) = key.from.given()
-        && sources
-            .iter()
-            .flat_map(|source| &source.0)
-            .any(|part| matches!(part, KeyPart::Body(_) | KeyPart::Protobuf(_)))
-    {
-        problems.warn(
-            at,
-            "a key can be in the body, so each request is held until its body is complete, those without a key too",
-        );
-    }
+
+    warn_about_optional_body_key(rule, problems);
     warn_about_scope(rule, problems);
     warn_about_fingerprint(rule, problems);
+
     if let Some((SizeLimit::Bytes(bytes), at)) = rule.max_request_body_bytes.given()
-        && *bytes > ENVOYS_BUFFER
+        && *bytes > ENVOY_BUFFER_BYTES
     {
         problems.warn(at, buffer_warning(at).message);
     }
+
     warn_about_failed_ttl(rule, problems);
     warn_about_statuses(rule, problems);
     warn_about_last_event(rule, problems);
+
     for (field, name) in [
         (&rule.on_failure, "on_failure"),
         (&rule.on_unknown, "on_unknown"),
@@ -197,19 +202,40 @@ pub(super) fn warn_about_rule(rule: &SharedSettings, problems: &mut Problems) {
     }
 }
 
+/// Where a key is optional, the body must arrive before the filter knows that there is none.
+fn warn_about_optional_body_key(rule: &SharedSettings, problems: &mut Problems) {
+    if rule.missing_key.get() != Some(&MissingKey::Pass) {
+        return;
+    }
+    let Some((sources, at)) = rule.key.get().and_then(|key| key.from.given()) else {
+        return;
+    };
+
+    let mut parts = sources.iter().flat_map(|source| &source.0);
+    if parts.any(|part| matches!(part, KeyPart::Body(_) | KeyPart::Protobuf(_))) {
+        problems.warn(
+            at,
+            "a key can be in the body, so each request is held until its body is complete, those without a key too",
+        );
+    }
+}
+
 /// A client that may retry for `record_ttl` does so above all when it got no result.
 fn warn_about_failed_ttl(rule: &SharedSettings, problems: &mut Problems) {
     let keeps_failures = [&rule.on_failure, &rule.on_unknown]
         .iter()
-        .any(|it| it.get() == Some(&OnFailure::Retain));
-    if let (Some((record_ttl, at)), Some((failed_ttl, None))) =
-        (rule.record_ttl.given(), rule.failed_ttl.known())
+        .any(|field| field.get() == Some(&OnFailure::Retain));
+
+    if let Some((record_ttl, at)) = rule.record_ttl.given()
+        && let Some((failed_ttl, None)) = rule.failed_ttl.known()
         && record_ttl > failed_ttl
         && keeps_failures
     {
-        let (record_ttl, failed_ttl) = (shown(*record_ttl), shown(*failed_ttl));
+        let parent = at.rsplit_once('.').map_or(at, |(parent, _)| parent);
+        let record_ttl = shown(*record_ttl);
+        let failed_ttl = shown(*failed_ttl);
         problems.warn(
-            &format!("{}.failed_ttl", at.rsplit_once('.').map_or(at, |(parent, _)| parent)),
+            &format!("{parent}.failed_ttl"),
             format_args!(
                 "not set, so a request that has failed is forgotten after {failed_ttl}, and its retry then runs again: set it \
                  to the record_ttl of \"{record_ttl}\""
@@ -226,27 +252,21 @@ fn warn_about_scope(rule: &SharedSettings, problems: &mut Problems) {
         Scope::Shared => &[][..],
         Scope::Parts(parts) => parts.as_slice(),
     };
-    if parts
+
+    let is_shared = parts
         .iter()
-        .all(|part| matches!(part, ScopePart::Constant(_)))
-    {
+        .all(|part| matches!(part, ScopePart::Constant(_)));
+    if is_shared {
         problems.warn(
             at,
             "all callers share their keys: one caller can receive another's response",
         );
     }
-    let keeps_refusals = |status: &ListedStatus| match status {
-        ListedStatus::Class(class) => *class == 4,
-        ListedStatus::Single(status) => (400..500).contains(status),
-    };
-    if !parts.is_empty()
-        && parts
-            .iter()
-            .all(|part| matches!(part, ScopePart::Constant(_)))
-        && rule
-            .replay_statuses
-            .known()
-            .is_some_and(|(statuses, _)| statuses.iter().any(keeps_refusals))
+
+    if is_shared
+        && !parts.is_empty()
+        && let Some(statuses) = rule.replay_statuses.get()
+        && has_class(statuses, 4)
     {
         problems.warn(
             at,
@@ -254,6 +274,7 @@ fn warn_about_scope(rule: &SharedSettings, problems: &mut Problems) {
              Keep only 2xx in replay_statuses",
         );
     }
+
     for part in parts {
         match part {
             ScopePart::Authorization => problems.warn(
@@ -290,6 +311,7 @@ fn warn_about_fingerprint(rule: &SharedSettings, problems: &mut Problems) {
     let Some(fingerprint) = rule.fingerprint.get() else {
         return;
     };
+
     let headers = fingerprint.headers.given();
     if let Some((BodyPart::Ignored, at)) = fingerprint.body.given()
         && !rule.protects_calls()
@@ -301,10 +323,11 @@ fn warn_about_fingerprint(rule: &SharedSettings, problems: &mut Problems) {
              name content-digest and content-length in fingerprint.headers where clients send them",
         );
     }
+
     if let Some((BodyPart::Value(Selection::AllBut(pointers)), at)) = fingerprint.body.given() {
         for pointer in pointers
             .iter()
-            .filter(|pointer| MATTERS.contains(&pointer.last_name()))
+            .filter(|pointer| SIGNIFICANT_FIELDS.contains(&pointer.last_name()))
         {
             problems.warn(
                 at,
@@ -315,6 +338,7 @@ fn warn_about_fingerprint(rule: &SharedSettings, problems: &mut Problems) {
             );
         }
     }
+
     let Some((names, at)) = headers else { return };
     for name in names
         .iter()
@@ -330,18 +354,15 @@ fn warn_about_fingerprint(rule: &SharedSettings, problems: &mut Problems) {
 }
 
 fn warn_about_statuses(rule: &SharedSettings, problems: &mut Problems) {
-    if let Some((statuses, at)) = rule.replay_statuses.given() {
-        let success = |status: &ListedStatus| match status {
-            ListedStatus::Class(class) => *class == 2,
-            ListedStatus::Single(status) => (200..300).contains(status),
-        };
-        if !statuses.iter().any(success) {
-            problems.warn(
-                at,
-                "no status of 2xx is replayed: a retry after a success is refused, or runs again",
-            );
-        }
+    if let Some((statuses, at)) = rule.replay_statuses.given()
+        && !has_class(statuses, 2)
+    {
+        problems.warn(
+            at,
+            "no status of 2xx is replayed: a retry after a success is refused, or runs again",
+        );
     }
+
     if let Some((statuses, at)) = rule.release_statuses.given() {
         for listed in statuses {
             if let ListedStatus::Single(status @ ..400) = listed {
@@ -356,15 +377,25 @@ fn warn_about_statuses(rule: &SharedSettings, problems: &mut Problems) {
     }
 }
 
+/// Whether the list has a class of statuses, or one status of it. 2 stands for 2xx.
+fn has_class(statuses: &[ListedStatus], class: u8) -> bool {
+    statuses.iter().any(|listed| match listed {
+        ListedStatus::Class(listed) => *listed == class,
+        ListedStatus::Single(status) => status / 100 == u16::from(class),
+    })
+}
+
 fn warn_about_last_event(rule: &SharedSettings, problems: &mut Problems) {
-    if let Some((line, at)) = rule
+    let Some((line, at)) = rule
         .event_streams
         .get()
         .and_then(|streams| streams.last_event.given())
-        && !["data:", "event:", "id:", ":"]
-            .iter()
-            .any(|field| line.starts_with(field))
-    {
+    else {
+        return;
+    };
+
+    let fields = ["data:", "event:", "id:", ":"];
+    if !fields.iter().any(|field| line.starts_with(field)) {
         problems.warn(
             at,
             "no line of an event begins like this, so no stream would be kept: write the whole line, such as \"data: [DONE]\"",
@@ -378,31 +409,27 @@ pub(super) fn warn_about_limits(
     rules: &[RuleSettings],
     problems: &mut Problems,
 ) {
-    for rule in rules {
-        let shared = &rule.shared;
-        let request = match shared.max_request_body_bytes.known() {
-            Some((SizeLimit::Bytes(bytes), at)) => Some((bytes, at)),
-            Some((SizeLimit::Unlimited, _)) | None => None,
-        };
-        for (body, limit, [message, place]) in [
-            (
-                shared.max_response_body_bytes.known(),
-                &limits.captured_bytes,
-                ["response", "captured"],
-            ),
-            (request, &limits.held_bytes, ["request", "held"]),
-        ] {
-            let (Some((body, body_at)), Some((limit, limit_at))) = (body, limit.known()) else {
-                continue;
-            };
-            if let (true, Some(at)) = (body > limit, body_at.or(limit_at)) {
-                problems.warn(
-                    at,
-                    format_args!(
-                        "a {message} of max_{message}_body_bytes {body} has no room in limits.{place}_bytes {limit}"
-                    ),
-                );
-            }
+    for RuleSettings { shared, .. } in rules {
+        if let Some((body, body_at)) = shared.max_response_body_bytes.known()
+            && let Some((limit, limit_at)) = limits.captured_bytes.known()
+            && body > limit
+            && let Some(at) = body_at.or(limit_at)
+        {
+            problems.warn(
+            at,
+            format_args!("a response of max_response_body_bytes {body} has no room in limits.captured_bytes {limit}"),
+        );
+        }
+
+        if let Some((SizeLimit::Bytes(body), body_at)) = shared.max_request_body_bytes.known()
+            && let Some((limit, limit_at)) = limits.held_bytes.known()
+            && body > limit
+            && let Some(at) = body_at.or(limit_at)
+        {
+            problems.warn(
+            at,
+            format_args!("a request of max_request_body_bytes {body} has no room in limits.held_bytes {limit}"),
+        );
         }
     }
 }

@@ -42,52 +42,60 @@ fn compare_service_headers(rule: &SharedSettings, problems: &mut Problems) {
         .not_processed
         .get()
         .and_then(|setting| setting.header.known());
-    let kept = rule.keep_response_headers.known().into_iter();
-    let kept = kept.flat_map(|(names, at)| names.iter().map(move |name| Some((name, at))));
+    let replay = rule.replay_header.known();
+    let key = rule.header.known();
+
     let pairs = [
         (
             control,
             not_processed,
             "control.header and not_processed.header",
         ),
-        (
-            control,
-            rule.replay_header.known(),
-            "control.header and replay_header",
-        ),
-        (control, rule.header.known(), "control.header and header"),
+        (control, replay, "control.header and replay_header"),
+        (control, key, "control.header and header"),
         (
             not_processed,
-            rule.replay_header.known(),
+            replay,
             "not_processed.header and replay_header",
         ),
-        (
-            not_processed,
-            rule.header.known(),
-            "not_processed.header and header",
-        ),
+        (not_processed, key, "not_processed.header and header"),
     ];
-    let kept = kept.map(|kept| (control, kept, "control.header and keep_response_headers"));
-    for (one, other, settings) in pairs.into_iter().chain(kept) {
-        if let (Some((one, one_at)), Some((other, other_at))) = (one, other)
-            && one.eq_ignore_ascii_case(other)
-            && let Some(at) = most_specific(one_at, other_at)
-        {
-            problems.refuse(
-                at,
-                format!(
-                    "got {} in {settings}, expected it in one of them",
-                    quoted(one)
-                ),
-            );
+    for (first, second, settings) in pairs {
+        refuse_same_header(first, second, settings, problems);
+    }
+
+    if let Some((kept, at)) = rule.keep_response_headers.known() {
+        let settings = "control.header and keep_response_headers";
+        for name in kept {
+            refuse_same_header(control, Some((name, at)), settings, problems);
         }
+    }
+}
+
+/// Refuses two settings that name the same header. Each is a result of [`Field::known`].
+fn refuse_same_header(
+    first: Option<(&String, Option<&str>)>,
+    second: Option<(&String, Option<&str>)>,
+    settings: &str,
+    problems: &mut Problems,
+) {
+    if let Some((first, first_at)) = first
+        && let Some((second, second_at)) = second
+        && first.eq_ignore_ascii_case(second)
+        && let Some(at) = most_specific(first_at, second_at)
+    {
+        let name = quoted(first);
+        problems.refuse(
+            at,
+            format!("got {name} in {settings}, expected it in one of them"),
+        );
     }
 }
 
 fn compare_cors(rule: &SharedSettings, problems: &mut Problems) {
     if let Some(cors) = rule.cors.get()
-        && let (Some((origins, origins_at)), Some((true, credentials_at))) =
-            (cors.origins.known(), cors.credentials.known())
+        && let Some((origins, origins_at)) = cors.origins.known()
+        && let Some((true, credentials_at)) = cors.credentials.known()
         && origins.contains(&OriginPattern::Any)
         && let Some(at) = most_specific(origins_at, credentials_at)
     {
@@ -104,19 +112,26 @@ fn compare_ttls(
     lock_ttl: &Field<Duration>,
     problems: &mut Problems,
 ) {
-    let (Some((ttl, ttl_at)), Some((lock_ttl, lock_at))) = (ttl.known(), lock_ttl.known()) else {
+    let Some((ttl, ttl_at)) = ttl.known() else {
         return;
     };
-    let least = lock_ttl.saturating_mul(2);
-    if *ttl >= least {
+    let Some((lock_ttl, lock_at)) = lock_ttl.known() else {
+        return;
+    };
+
+    let min_ttl = lock_ttl.saturating_mul(2);
+    if *ttl >= min_ttl {
         return;
     }
-    let (ttl, lock_ttl, least) = (shown(*ttl), shown(*lock_ttl), shown(least));
+
+    let ttl = shown(*ttl);
+    let lock_ttl = shown(*lock_ttl);
+    let min_ttl = shown(min_ttl);
     match (ttl_at, lock_at) {
-        (Some(at), other) if in_rule(at) || !other.is_some_and(in_rule) => {
+        (Some(at), _) if in_rule(at) || !lock_at.is_some_and(in_rule) => {
             problems.refuse(
                 at,
-                format!("got \"{ttl}\", expected at least \"{least}\", twice the lock_ttl of \"{lock_ttl}\""),
+                format!("got \"{ttl}\", expected at least \"{min_ttl}\", twice the lock_ttl of \"{lock_ttl}\""),
             );
         }
         (_, Some(at)) => {
@@ -139,19 +154,21 @@ fn compare_statuses(rule: &SharedSettings, problems: &mut Problems) {
     let Some(at) = most_specific(replay_at, release_at) else {
         return;
     };
+
+    let origin = if release_at.is_none() {
+        "the default release_statuses"
+    } else {
+        "release_statuses"
+    };
     for listed in replay.iter().filter(|listed| release.contains(listed)) {
-        let ListedStatus::Single(status) = listed else {
-            continue;
-        };
-        let origin = if release_at.is_none() {
-            "the default release_statuses"
-        } else {
-            "release_statuses"
-        };
-        problems.refuse(
-            at,
-            format!("got {status} in replay_statuses and in {origin}, expected it in one of them"),
-        );
+        if let ListedStatus::Single(status) = listed {
+            problems.refuse(
+                at,
+                format!(
+                    "got {status} in replay_statuses and in {origin}, expected it in one of them"
+                ),
+            );
+        }
     }
 }
 
@@ -165,6 +182,7 @@ fn compare_response_headers(rule: &SharedSettings, problems: &mut Problems) {
     let Some(at) = most_specific(kept_at, dropped_at) else {
         return;
     };
+
     let dropped = NameSet::new(dropped.iter().map(String::as_bytes).collect());
     for name in kept.iter().filter(|name| dropped.has(name.as_bytes())) {
         problems.refuse(
@@ -179,14 +197,15 @@ fn compare_response_headers(rule: &SharedSettings, problems: &mut Problems) {
 
 /// Rejects `key.from` together with `header`.
 fn compare_key(rule: &SharedSettings, problems: &mut Problems) {
-    let Some((_, header)) = rule.header.given() else {
+    let Some(header_at) = rule.header.given_at() else {
         return;
     };
+
     if let Some(key) = rule.key.get()
-        && let Some((_, from)) = key.from.given()
-        && in_rule(header) == in_rule(from)
+        && let Some(from_at) = key.from.given_at()
+        && in_rule(header_at) == in_rule(from_at)
     {
-        problems.refuse(from, "given beside header, expected one of them");
+        problems.refuse(from_at, "given beside header, expected one of them");
     }
 }
 
@@ -200,6 +219,7 @@ fn compare_scope(rule: &SharedSettings, problems: &mut Problems) {
     let Some(at) = most_specific(scope_at, header_at) else {
         return;
     };
+
     if parts
         .iter()
         .any(|part| matches!(part, ScopePart::Header(name) if name == header))

@@ -41,87 +41,106 @@ pub(super) fn check_detached(
     rules: &[RuleSettings],
     problems: &mut Problems,
 ) {
-    let any_detached = rules.iter().any(|rule| is_detached(&rule.shared));
-    let has_listener = rules.iter().any(|rule| needs_listener(&rule.shared));
-    let given = [
-        cluster.given().map(|(_, at)| at),
-        conditions.given().map(|(_, at)| at),
-    ];
-    for at in given.into_iter().flatten().filter(|_| !has_listener) {
-        problems.warn(at, "has no effect without execution \"detached\"");
+    check_listener(cluster, conditions, rules, problems);
+    warn_about_unused_timeouts(rules, problems);
+
+    for rule in rules.iter().filter(|rule| is_detached(&rule.shared)) {
+        check_detached_rule(&rule.path, &rule.shared, problems);
+        check_room(&rule.shared, detached_bytes, problems);
     }
-    if has_listener && cluster.is_absent() {
+}
+
+/// Checks that the settings of the execution listener are given if, and only if, a rule needs that listener.
+fn check_listener(
+    cluster: &Field<String>,
+    conditions: &Field<Vec<Condition>>,
+    rules: &[RuleSettings],
+    problems: &mut Problems,
+) {
+    let has_listener = rules.iter().any(|rule| needs_listener(&rule.shared));
+
+    if !has_listener {
+        let given = [cluster.given_at(), conditions.given_at()];
+        for at in given.into_iter().flatten() {
+            problems.warn(at, "has no effect without execution \"detached\"");
+        }
+    } else if cluster.is_absent() {
         problems.refuse_missing(
             "execute_cluster",
             "missing, expected the Envoy cluster of the execution listener, since a rule's execution is \"detached\"",
         );
     }
-    for RuleSettings { shared, .. } in rules.iter().filter(|rule| !is_detached(&rule.shared)) {
-        let given = [&shared.execute_timeout, &shared.respond_timeout]
-            .into_iter()
-            .filter_map(Field::given);
-        for (_, at) in given.filter(|(_, at)| in_rule(at) || !any_detached) {
-            problems.warn(at, "has no effect without execution \"detached\"");
+}
+
+/// Warns about the timeouts of detached executions in inline rules. One in `defaults` may be meant for another rule.
+fn warn_about_unused_timeouts(rules: &[RuleSettings], problems: &mut Problems) {
+    let any_detached = rules.iter().any(|rule| is_detached(&rule.shared));
+
+    for rule in rules.iter().filter(|rule| !is_detached(&rule.shared)) {
+        for timeout in [&rule.shared.execute_timeout, &rule.shared.respond_timeout] {
+            if let Some(at) = timeout.given_at()
+                && (in_rule(at) || !any_detached)
+            {
+                problems.warn(at, "has no effect without execution \"detached\"");
+            }
         }
     }
-    for rule in rules.iter().filter(|rule| is_detached(&rule.shared)) {
-        if rule.shared.execute_timeout.is_absent() {
-            problems.refuse_missing(
-                &format!("{}.execute_timeout", rule.path),
-                "missing here and in defaults, expected how long a detached execution may take, such as \"60s\": \
-                 above the route's own timeout",
-            );
-        }
-        if let Some((respond, at)) = rule.shared.respond_timeout.given()
-            && rule
-                .shared
-                .execute_timeout
-                .get()
-                .is_some_and(|execute| respond >= execute)
-        {
-            problems.warn(at, "has no effect unless it is below execute_timeout");
-        }
-        if let Some(fingerprint) = rule.shared.fingerprint.get()
-            && let Some((BodyPart::Ignored, at)) = fingerprint.body.given()
-            && !has_key_in_body(&rule.shared)
-        {
-            problems.refuse(
-                at,
-                "got false, expected true where execution is \"detached\": the filter sends the body, so it has to \
-                 hold it",
-            );
-        }
-        if let Some((_, at)) = rule.shared.event_streams.given() {
-            problems.refuse(
-                at,
-                format!(
-                    "expected it in inline rules only: {} is detached, and its client would get no event before the last",
-                    rule.path
-                ),
-            );
-        }
-        check_room(&rule.shared, detached_bytes, problems);
+}
+
+fn check_detached_rule(path: &str, rule: &SharedSettings, problems: &mut Problems) {
+    if rule.execute_timeout.is_absent() {
+        problems.refuse_missing(
+            &format!("{path}.execute_timeout"),
+            "missing here and in defaults, expected how long a detached execution may take, such as \"60s\": \
+             above the route's own timeout",
+        );
+    }
+
+    if let Some((respond, at)) = rule.respond_timeout.given()
+        && let Some(execute) = rule.execute_timeout.get()
+        && respond >= execute
+    {
+        problems.warn(at, "has no effect unless it is below execute_timeout");
+    }
+
+    if let Some(fingerprint) = rule.fingerprint.get()
+        && let Some((BodyPart::Ignored, at)) = fingerprint.body.given()
+        && !has_key_in_body(rule)
+    {
+        problems.refuse(
+            at,
+            "got false, expected true where execution is \"detached\": the filter sends the body, so it has to \
+             hold it",
+        );
+    }
+
+    if let Some(at) = rule.event_streams.given_at() {
+        problems.refuse(
+            at,
+            format!(
+                "expected it in inline rules only: {path} is detached, and its client would get no event before the last"
+            ),
+        );
     }
 }
 
 /// Checks that the largest request fits on an otherwise idle worker.
 fn check_room(rule: &SharedSettings, detached_bytes: &Field<u64>, problems: &mut Problems) {
-    let (
-        Some((room, room_at)),
-        Some((SizeLimit::Bytes(request), request_at)),
-        Some((response, response_at)),
-    ) = (
-        detached_bytes.known(),
-        rule.max_request_body_bytes.known(),
-        rule.max_response_body_bytes.known(),
-    )
-    else {
+    let Some((room, room_at)) = detached_bytes.known() else {
         return;
     };
-    let least = request.saturating_add(*response).max(MIN_EXECUTION_BYTES);
-    if *room >= least {
+    let Some((SizeLimit::Bytes(request), request_at)) = rule.max_request_body_bytes.known() else {
+        return;
+    };
+    let Some((response, response_at)) = rule.max_response_body_bytes.known() else {
+        return;
+    };
+
+    let needed = request.saturating_add(*response).max(MIN_EXECUTION_BYTES);
+    if *room >= needed {
         return;
     }
+
     let at = room_at
         .or(most_specific(request_at, response_at))
         .unwrap_or("limits.detached_bytes");
@@ -129,7 +148,7 @@ fn check_room(rule: &SharedSettings, detached_bytes: &Field<u64>, problems: &mut
         at,
         format!(
             "a detached request of max_request_body_bytes {request} with max_response_body_bytes {response} has no \
-             room in limits.detached_bytes {room}, expected at least {least}"
+             room in limits.detached_bytes {room}, expected at least {needed}"
         ),
     );
 }
@@ -142,13 +161,15 @@ pub(super) fn check_any_size(path: &str, rule: &SharedSettings, problems: &mut P
     if let Some(Mode::Off) = rule.mode.get() {
         return;
     }
+
     let fingerprint = rule.fingerprint.get();
     let body = fingerprint.and_then(|fingerprint| fingerprint.body.get());
     let mut previous = fingerprint
         .and_then(|fingerprint| fingerprint.previous.get())
         .into_iter()
         .flatten();
-    let needs = [
+
+    let reasons_to_hold = [
         (is_detached(rule), "its execution is not \"inline\""),
         (rule.protects_calls(), "its grpc is \"protect\""),
         (
@@ -162,7 +183,8 @@ pub(super) fn check_any_size(path: &str, rule: &SharedSettings, problems: &mut P
         (rule.mcp.get() == Some(&true), "its mcp is true"),
         (has_key_in_body(rule), "its key can be in the body"),
     ];
-    if let Some((_, why)) = needs.iter().find(|(applies, _)| *applies) {
+
+    if let Some((_, why)) = reasons_to_hold.iter().find(|(applies, _)| *applies) {
         problems.refuse(
             at,
             format!(

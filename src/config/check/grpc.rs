@@ -4,7 +4,7 @@ use super::conflicts::most_specific;
 use super::rule::key_sources;
 use crate::config::fingerprint::BodyPart;
 use crate::config::grpc::GrpcPolicy;
-use crate::config::key_source::KeyPart;
+use crate::config::key_source::{KeyPart, KeySource};
 use crate::config::reader::problem::Problems;
 use crate::config::settings::{Mode, RuleSettings, SharedSettings, in_rule};
 use crate::encoding::json_pointer::Selection;
@@ -25,11 +25,13 @@ const GIVEN_UP: [Code; 2] = [Code::Cancelled, Code::DeadlineExceeded];
 
 pub(super) fn check_grpc(rules: &[RuleSettings], problems: &mut Problems) {
     let any_protects = rules.iter().any(|rule| rule.shared.protects_calls());
+
     for RuleSettings { path, shared, .. } in rules {
         compare_lists(shared, problems);
         if matches!(shared.mode.get(), Some(Mode::Off)) {
             continue;
         }
+
         match shared.grpc.get() {
             Some(GrpcPolicy::Protect) => {
                 check_statuses(shared, problems);
@@ -45,17 +47,17 @@ pub(super) fn check_grpc(rules: &[RuleSettings], problems: &mut Problems) {
 }
 
 fn compare_lists(rule: &SharedSettings, problems: &mut Problems) {
-    let (replay, release) = (
-        rule.grpc_replay_statuses.given(),
-        rule.grpc_release_statuses.given(),
-    );
-    if let Some((_, at)) = replay.filter(|(codes, _)| !codes.contains(&Code::Ok)) {
+    let replay = rule.grpc_replay_statuses.given();
+    if let Some((codes, at)) = replay
+        && !codes.contains(&Code::Ok)
+    {
         problems.warn(
             at,
             "OK is not replayed: a retry after a success is refused, or runs again",
         );
     }
-    let Some((release, release_at)) = release else {
+
+    let Some((release, release_at)) = rule.grpc_release_statuses.given() else {
         return;
     };
     if release.contains(&Code::Ok) {
@@ -64,6 +66,7 @@ fn compare_lists(rule: &SharedSettings, problems: &mut Problems) {
             "got OK, expected statuses that mean \"not processed\": every retry of a successful call would run again",
         );
     }
+
     let Some((replay, replay_at)) = replay else {
         return;
     };
@@ -92,6 +95,7 @@ fn check_statuses(rule: &SharedSettings, problems: &mut Problems) {
             ),
         );
     }
+
     if let Some((codes, at)) = rule.grpc_release_statuses.given()
         && let Some(names) = names_among(codes, &MAY_HAVE_RUN)
     {
@@ -114,11 +118,11 @@ fn names_among(codes: &[Code], risky: &[Code]) -> Option<String> {
 fn check_sources(path: &str, rule: &SharedSettings, problems: &mut Problems) {
     let sources = key_sources(rule);
     let no_call_has = |part: &KeyPart| matches!(part, KeyPart::Body(_) | KeyPart::Query(_));
+    let is_unusable = |source: &KeySource| source.0.iter().any(no_call_has);
+
     if !sources.is_empty()
-        && sources
-            .iter()
-            .all(|source| source.0.iter().any(no_call_has))
-        && let Some((_, at)) = rule.key.get().and_then(|key| key.from.given())
+        && sources.iter().all(is_unusable)
+        && let Some(at) = rule.key.get().and_then(|key| key.from.given_at())
     {
         problems.warn(
             at,
@@ -146,20 +150,19 @@ fn check_fingerprint(path: &str, rule: &SharedSettings, problems: &mut Problems)
 /// Checks a rule that doesn't protect calls. A setting in `defaults` may be meant for another rule.
 fn check_unused(path: &str, rule: &SharedSettings, any_protects: bool, problems: &mut Problems) {
     let written = [
-        rule.grpc_replay_statuses.given().map(|(_, at)| at),
-        rule.grpc_release_statuses.given().map(|(_, at)| at),
-        rule.grpc_end_timeout.given().map(|(_, at)| at),
+        rule.grpc_replay_statuses.given_at(),
+        rule.grpc_release_statuses.given_at(),
+        rule.grpc_end_timeout.given_at(),
     ];
-    for at in written
-        .into_iter()
-        .flatten()
-        .filter(|at| in_rule(at) || !any_protects)
-    {
-        problems.warn(at, "has no effect without grpc \"protect\"");
+    for at in written.into_iter().flatten() {
+        if in_rule(at) || !any_protects {
+            problems.warn(at, "has no effect without grpc \"protect\"");
+        }
     }
+
     let mut parts = key_sources(rule).iter().flat_map(|source| &source.0);
     if parts.any(|part| matches!(part, KeyPart::Protobuf(_)))
-        && let Some((_, at)) = rule.key.get().and_then(|key| key.from.given())
+        && let Some(at) = rule.key.get().and_then(|key| key.from.given_at())
     {
         problems.refuse(
             at,

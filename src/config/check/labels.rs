@@ -16,22 +16,27 @@ pub(super) fn check_labels(
     let Some((items, at)) = rule.labels.given() else {
         return;
     };
+
     let labels = Labels::of(items);
     labels.check(at, problems);
+
     if !labels.is_empty() && store.is_some_and(|store| store.redis.is_absent()) {
         problems.warn(
             at,
             "has no effect with the embedded store, whose records no command can read",
         );
     }
+
     if labels.has(LabelWord::Caller)
-        && matches!(rule.scope.get(), Some(Scope::Parts(parts)) if parts.iter().any(ScopePart::is_credential))
+        && let Some(Scope::Parts(parts)) = rule.scope.get()
+        && parts.iter().any(ScopePart::is_credential)
     {
         problems.warn(
             at,
             "\"caller\" is left out: the scope is a credential, which is never a label",
         );
     }
+
     let body = rule
         .fingerprint
         .get()

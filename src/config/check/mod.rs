@@ -20,7 +20,7 @@ use self::grpc::check_grpc;
 use self::labels::check_labels;
 use self::rule::check_rule;
 use self::store::{check_store, compare_store};
-use crate::config::checked::{Config, ProtectConfig};
+use crate::config::checked::{Config, ProtectConfig, Rule};
 use crate::config::key_source::KeyPart;
 use crate::config::reader::field::Field;
 use crate::config::reader::json::quoted;
@@ -43,36 +43,17 @@ pub(super) fn check(settings: &mut PluginSettings, problems: &mut Problems) -> O
         // Without built-in defaults: a rule may still set the other half of a pair.
         compare(defaults, problems);
     }
-    let mut defaults = settings.defaults.take().unwrap_or_default();
-    defaults.statuses.inherit(&settings.statuses);
-    defaults.refusals.inherit(&settings.refusals);
-    settings.complete();
-    defaults.complete();
-    let mut rules = settings.rules.take().unwrap_or_default();
-    for rule in &mut rules {
-        rule.own.complete();
-        rule.shared.merge(&defaults);
-        // An optional object that only the rule has got nothing from `defaults`.
-        rule.shared.complete();
-    }
-    check_names(&rules, problems);
+
+    let rules = apply_defaults(settings);
     let per_rule = settings.metrics.take().unwrap_or_default().per_rule;
-    if let Some((true, at)) = per_rule.given()
-        && rules.len() > MAX_COUNTED_RULES
-    {
-        problems.refuse(
-            at,
-            format!(
-                "got {} rules, expected at most {MAX_COUNTED_RULES}",
-                rules.len()
-            ),
-        );
-    }
+    let limits = settings.limits.take().unwrap_or_default();
+
+    check_names(&rules, problems);
+    check_rule_count(&per_rule, rules.len(), problems);
     if let Some(store) = settings.store.get() {
         compare_store(store, &rules, problems);
         warn_about_redis(store, &settings.on_store_error, problems);
     }
-    let limits = settings.limits.take().unwrap_or_default();
     warn_about_keys(&settings.protect, &rules, problems);
     let protect = check_protect(&settings.protect, problems);
     check_detached(
@@ -89,27 +70,14 @@ pub(super) fn check(settings: &mut PluginSettings, problems: &mut Problems) -> O
         compare_rule(rule, problems);
         check_labels(&rule.shared, settings.store.get(), problems);
     }
+
     let rules = rules
         .iter()
         .map(|rule| check_rule(rule).map(Rc::new))
         .collect::<Option<Vec<_>>>()?;
-    let mut key_headers = Vec::new();
-    for rule in &rules {
-        let parts = rule.key_from.iter().flat_map(|source| &source.0);
-        let listed = parts.filter_map(|part| {
-            if let KeyPart::Header(name) = part {
-                Some(name)
-            } else {
-                None
-            }
-        });
-        for header in listed.chain(rule.key_from.is_empty().then_some(&rule.header)) {
-            if !key_headers.contains(header) {
-                key_headers.push(header.clone());
-            }
-        }
-    }
+    let key_headers = key_headers(&rules);
     let statuses = settings.statuses.get()?.checked()?;
+
     Some(Config {
         store: check_store(settings.store.get()?)?,
         on_store_error: settings.on_store_error.value()?,
@@ -134,12 +102,63 @@ pub(super) fn check(settings: &mut PluginSettings, problems: &mut Problems) -> O
     })
 }
 
+/// Fills absent settings with their built-in defaults. Takes out the rules, and returns them merged with `defaults`.
+fn apply_defaults(settings: &mut PluginSettings) -> Vec<RuleSettings> {
+    let mut defaults = settings.defaults.take().unwrap_or_default();
+    defaults.statuses.inherit(&settings.statuses);
+    defaults.refusals.inherit(&settings.refusals);
+    settings.complete();
+    defaults.complete();
+
+    let mut rules = settings.rules.take().unwrap_or_default();
+    for rule in &mut rules {
+        rule.own.complete();
+        rule.shared.merge(&defaults);
+        // An optional object that only the rule has got nothing from `defaults`.
+        rule.shared.complete();
+    }
+    rules
+}
+
+/// Refuses `metrics.per_rule` for too many rules.
+fn check_rule_count(per_rule: &Field<bool>, count: usize, problems: &mut Problems) {
+    if let Some((true, at)) = per_rule.given()
+        && count > MAX_COUNTED_RULES
+    {
+        problems.refuse(
+            at,
+            format!("got {count} rules, expected at most {MAX_COUNTED_RULES}"),
+        );
+    }
+}
+
+/// The headers from which the rules read a key, each once.
+fn key_headers(rules: &[Rc<Rule>]) -> Vec<String> {
+    let mut headers = Vec::new();
+
+    for rule in rules {
+        if rule.key_from.is_empty() && !headers.contains(&rule.header) {
+            headers.push(rule.header.clone());
+        }
+        for part in rule.key_from.iter().flat_map(|source| &source.0) {
+            if let KeyPart::Header(name) = part
+                && !headers.contains(name)
+            {
+                headers.push(name.clone());
+            }
+        }
+    }
+
+    headers
+}
+
 fn check_protect(
     protect: &Field<ProtectSettings>,
     problems: &mut Problems,
 ) -> Option<ProtectConfig> {
     let protect = protect.get()?;
     let keys = protect.keys.value()?;
+
     if let Some((id, at)) = protect.seal_with.given()
         && !keys.iter().any(|key| key.id == *id)
     {
@@ -148,6 +167,7 @@ fn check_protect(
             format!("got {}, expected the id of one of the keys", quoted(id)),
         );
     }
+
     Some(ProtectConfig {
         keys,
         seal_with: protect.seal_with.value(),
@@ -159,22 +179,20 @@ fn check_names(rules: &[RuleSettings], problems: &mut Problems) {
     for rule in rules {
         rule.own.refuse_missing(&rule.path, problems);
     }
+
     let mut first_named = BTreeMap::new();
     for rule in rules {
         let Some((name, at)) = rule.own.name.given() else {
             continue;
         };
         match first_named.entry(name) {
-            Entry::Vacant(entry) => _ = entry.insert(&rule.path),
-            Entry::Occupied(other) => {
-                problems.refuse(
-                    at,
-                    format!(
-                        "got {}, which {} is named already",
-                        quoted(name),
-                        other.get()
-                    ),
-                );
+            Entry::Vacant(entry) => {
+                entry.insert(&rule.path);
+            }
+            Entry::Occupied(entry) => {
+                let name = quoted(name);
+                let first = entry.get();
+                problems.refuse(at, format!("got {name}, which {first} is named already"));
             }
         }
     }
@@ -188,6 +206,7 @@ fn compare_rule(RuleSettings { path, shared, .. }: &RuleSettings, problems: &mut
             format!("missing here and in defaults, expected {expected}"),
         );
     }
+
     compare(shared, problems);
     check_any_size(path, shared, problems);
     warn_about_rule(shared, problems);

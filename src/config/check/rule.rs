@@ -14,6 +14,7 @@ use crate::config::settings::{
     SharedSettings, Unprotectable, in_rule,
 };
 use crate::config::statuses::StatusRules;
+use crate::encoding::json_pointer::Pointer;
 use crate::http::grpc::Code;
 
 pub(super) fn check_rule(RuleSettings { own, shared, .. }: &RuleSettings) -> Option<Rule> {
@@ -29,25 +30,34 @@ pub(super) fn check_rule(RuleSettings { own, shared, .. }: &RuleSettings) -> Opt
         ((_, None), Execution::Detached { .. }) => OnAbandoned::Retain,
         ((on_abandoned, _), _) => *on_abandoned,
     };
-    let takes_any_size = shared.max_request_body_bytes.value()? == SizeLimit::Unlimited;
+    let respond_timeout = match execution {
+        Execution::Inline => None,
+        Execution::Detached { timeout } => shared
+            .respond_timeout
+            .value()
+            .filter(|respond| *respond < timeout),
+    };
+
+    let (max_request_body_bytes, upload_deadline) = match shared.max_request_body_bytes.value()? {
+        SizeLimit::Bytes(bytes) => (bytes, None),
+        SizeLimit::Unlimited => {
+            let deadline = shared.body_deadline.given().map(|(deadline, _)| *deadline);
+            (u64::MAX, deadline)
+        }
+    };
+
     let grpc = shared.grpc.value()?;
     let key = shared.key.get()?;
     let key_from = key_sources(shared).to_vec();
-    let parts = key_from.iter().flat_map(|source| &source.0);
-    let key_pointers = parts
-        .filter_map(|part| {
-            if let KeyPart::Body(pointer) = part {
-                Some(pointer.clone())
-            } else {
-                None
-            }
-        })
-        .collect();
+    let key_pointers = body_pointers(&key_from);
     let (fingerprint, older_recipes) = shared.fingerprint.get()?.checked()?;
-    let (mode, mut matcher) = (shared.mode.value()?, check_match(own.r#match.get()?)?);
+
+    let mode = shared.mode.value()?;
+    let mut matcher = check_match(own.r#match.get()?)?;
     if mode == Mode::Off {
         matcher.path = matcher.path.into_written();
     }
+
     Some(Rule {
         name: own.name.value()?,
         matcher,
@@ -72,8 +82,8 @@ pub(super) fn check_rule(RuleSettings { own, shared, .. }: &RuleSettings) -> Opt
         } else {
             None
         },
-        event_streams: shared.event_streams.get().map(|it| EventStreams {
-            last_event: it.last_event.value(),
+        event_streams: shared.event_streams.get().map(|streams| EventStreams {
+            last_event: streams.last_event.value(),
         }),
         mcp: shared.mcp.value()?,
         upgrade: shared.upgrade.value()?,
@@ -84,15 +94,8 @@ pub(super) fn check_rule(RuleSettings { own, shared, .. }: &RuleSettings) -> Opt
         older_recipes,
         body_timeout: shared.body_timeout.value()?,
         body_deadline: shared.body_deadline.value()?,
-        upload_deadline: shared
-            .body_deadline
-            .given()
-            .filter(|_| takes_any_size)
-            .map(|(deadline, _)| *deadline),
-        max_request_body_bytes: match shared.max_request_body_bytes.value()? {
-            SizeLimit::Bytes(bytes) => bytes,
-            SizeLimit::Unlimited => u64::MAX,
-        },
+        upload_deadline,
+        max_request_body_bytes,
         max_response_body_bytes: shared.max_response_body_bytes.value()?,
         lock_ttl: shared.lock_ttl.value()?,
         record_ttl: shared.record_ttl.value()?,
@@ -109,9 +112,7 @@ pub(super) fn check_rule(RuleSettings { own, shared, .. }: &RuleSettings) -> Opt
         trust_route_retries: shared.trust_route_retries.value()?,
         execution,
         is_direct: matches!(kind, ExecutionKind::DetachedDirect),
-        respond_timeout: shared.respond_timeout.value().filter(
-            |respond| matches!(execution, Execution::Detached { timeout } if *respond < timeout),
-        ),
+        respond_timeout,
         labels: Labels::of(shared.labels.get()?),
         commit: shared.commit.value()?,
         replay_header: shared.replay_header.value()?,
@@ -144,13 +145,24 @@ pub(super) fn key_sources(rule: &SharedSettings) -> &[KeySource] {
     let Some((sources, at)) = rule.key.get().and_then(|key| key.from.given()) else {
         return &[];
     };
+
     // The rule's own header wins over the `key.from` of `defaults`.
-    let has_own_header = rule.header.given().is_some_and(|(_, at)| in_rule(at));
+    let has_own_header = rule.header.given_at().is_some_and(in_rule);
     if has_own_header && !in_rule(at) {
         &[]
     } else {
         sources
     }
+}
+
+fn body_pointers(sources: &[KeySource]) -> Vec<Pointer> {
+    let mut pointers = Vec::new();
+    for part in sources.iter().flat_map(|source| &source.0) {
+        if let KeyPart::Body(pointer) = part {
+            pointers.push(pointer.clone());
+        }
+    }
+    pointers
 }
 
 fn grpc_calls(rule: &SharedSettings) -> Option<GrpcCalls> {
@@ -178,6 +190,7 @@ fn check_match(settings: &MatchSettings) -> Option<Matcher> {
         check_path(settings.path.get()?)?
     };
     let hosts = settings.hosts.value().unwrap_or_default();
+
     Some(Matcher {
         methods: settings.methods.value()?,
         hosts,

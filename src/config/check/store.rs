@@ -24,19 +24,23 @@ pub(super) fn check_store(store: &StoreSettings) -> Option<StoreConfig> {
             when_full: shared_data.when_full.value()?,
         }));
     }
-    let redis = store.redis.get()?;
+
+    check_redis(store.redis.get()?).map(StoreConfig::Redis)
+}
+
+fn check_redis(redis: &RedisSettings) -> Option<RedisConfig> {
     let urls = redis
         .urls
         .value()
-        .or_else(|| Some(vec![redis.url.value()?]));
-    let (sentinel, password_env) = (redis.sentinel.value(), redis.password_env.value());
+        .or_else(|| redis.url.value().map(|url| vec![url]));
     let min_replicas = redis.min_replicas.value()?;
     let server = urls.map(|urls| ServerConfig {
         urls,
-        sentinel,
-        password_env,
+        sentinel: redis.sentinel.value(),
+        password_env: redis.password_env.value(),
         min_replicas,
     });
+
     let service = if redis.service.is_absent() {
         None
     } else {
@@ -47,7 +51,8 @@ pub(super) fn check_store(store: &StoreSettings) -> Option<StoreConfig> {
     } else {
         Some(check_gateway(redis.gateway.get()?)?)
     };
-    Some(StoreConfig::Redis(RedisConfig {
+
+    Some(RedisConfig {
         cluster: if server.is_some() {
             String::new()
         } else {
@@ -62,7 +67,7 @@ pub(super) fn check_store(store: &StoreSettings) -> Option<StoreConfig> {
         streams: redis.streams.value()?,
         gateway,
         service,
-    }))
+    })
 }
 
 fn check_service(service: &ServiceSettings) -> Option<ServiceConfig> {
@@ -75,10 +80,16 @@ fn check_service(service: &ServiceSettings) -> Option<ServiceConfig> {
 fn check_gateway(gateway: &GatewaySettings) -> Option<GatewayConfig> {
     let dialect = gateway.dialect.value()?;
     let has_token = dialect != Dialect::Webdis || gateway.token_env.given().is_some();
+    let token_env = if has_token {
+        gateway.token_env.value()
+    } else {
+        None
+    };
+
     Some(GatewayConfig {
         dialect,
         authority: gateway.authority.value()?,
-        token_env: gateway.token_env.value().filter(|_| has_token),
+        token_env,
     })
 }
 
@@ -91,31 +102,44 @@ pub(super) fn compare_store(
     if let Some(shared_data) = store.shared_data.get() {
         compare_sizes(&shared_data.max_records, &shared_data.max_bytes, problems);
     }
-    let Some((redis, at)) = store.redis.known() else {
-        return;
-    };
-    if redis.url.is_absent() && redis.urls.is_absent() && redis.cluster.is_absent() {
+
+    if let Some((redis, at)) = store.redis.known() {
+        check_connection(redis, at.unwrap_or_default(), problems);
+        for rule in rules {
+            compare_with_redis(&rule.shared, redis, problems);
+        }
+    }
+}
+
+/// Checks that the settings name exactly one way to Redis.
+fn check_connection(redis: &RedisSettings, path: &str, problems: &mut Problems) {
+    let has_url = !redis.url.is_absent() || !redis.urls.is_absent();
+    let has_cluster = !redis.cluster.is_absent();
+    let has_gateway = !redis.gateway.is_absent();
+
+    if !has_url && !has_cluster {
         let expected = String::expected(&Text::Cluster);
-        let cluster = member_path(at.unwrap_or_default(), "cluster");
+        let cluster = member_path(path, "cluster");
         problems.refuse_missing(&cluster, format!("missing, expected {expected}"));
     }
-    let url = redis.url.given().map(|(_, at)| at);
-    let urls = redis.urls.given().map(|(_, at)| at);
-    let has_other = !(redis.cluster.is_absent() && redis.gateway.is_absent());
-    if let Some(at) = urls.or(url)
-        && (has_other || url.is_some() && urls.is_some())
+
+    let url_at = redis.url.given_at();
+    let urls_at = redis.urls.given_at();
+    if let Some(at) = urls_at.or(url_at)
+        && (has_cluster || has_gateway || (url_at.is_some() && urls_at.is_some()))
     {
         problems.refuse(
             at,
             "given beside cluster, gateway or url, expected one way to Redis",
         );
     }
-    let has_url = !(redis.url.is_absent() && redis.urls.is_absent());
-    if let Some((_, at)) = redis.service.given()
-        && (has_url || !redis.gateway.is_absent())
+
+    if let Some(at) = redis.service.given_at()
+        && (has_url || has_gateway)
     {
         problems.refuse(at, "given beside gateway or url, expected one way to Redis");
     }
+
     if let Some((1.., at)) = redis.min_replicas.given()
         && !has_url
     {
@@ -123,9 +147,6 @@ pub(super) fn compare_store(
             at,
             "given without url, expected the store service's --min-replicas in its place",
         );
-    }
-    for rule in rules {
-        compare_with_redis(&rule.shared, redis, problems);
     }
 }
 
@@ -137,20 +158,22 @@ fn compare_sizes(max_records: &Field<u32>, max_bytes: &Field<u64>, problems: &mu
     let Some((bytes, bytes_at)) = max_bytes.known() else {
         return;
     };
+
     let needed = u64::from(*records).saturating_mul(MIN_BYTES_PER_RECORD);
     if *bytes >= needed {
         return;
     }
-    let most = bytes / MIN_BYTES_PER_RECORD;
+
+    let fitting = bytes / MIN_BYTES_PER_RECORD;
     if let Some(at) = bytes_at {
         problems.refuse(
             at,
-            format!("got {bytes}, expected at least {needed} for max_records {records}, or max_records of at most {most}"),
+            format!("got {bytes}, expected at least {needed} for max_records {records}, or max_records of at most {fitting}"),
         );
     } else if let Some(at) = records_at {
         problems.refuse(
             at,
-            format!("got {records}, expected at most {most} for max_bytes {bytes}, or max_bytes of at least {needed}"),
+            format!("got {records}, expected at most {fitting} for max_bytes {bytes}, or max_bytes of at least {needed}"),
         );
     }
 }
@@ -162,13 +185,14 @@ const TIMEOUTS_IN_LEASE: u32 = 4;
 /// The longest `store.redis.timeout` that the rules allow.
 #[must_use]
 pub fn longest_store_timeout(config: &crate::config::checked::Config) -> Duration {
-    let limits = config.rules.iter().flat_map(|rule| {
-        [
-            Some(rule.lock_ttl / TIMEOUTS_IN_LEASE),
-            (rule.in_flight == InFlight::Wait).then_some(rule.wait_timeout),
-        ]
-    });
-    limits.flatten().min().unwrap_or(Duration::MAX)
+    let mut longest = Duration::MAX;
+    for rule in &config.rules {
+        longest = longest.min(rule.lock_ttl / TIMEOUTS_IN_LEASE);
+        if rule.in_flight == InFlight::Wait {
+            longest = longest.min(rule.wait_timeout);
+        }
+    }
+    longest
 }
 
 fn compare_with_redis(rule: &SharedSettings, redis: &RedisSettings, problems: &mut Problems) {
@@ -176,49 +200,58 @@ fn compare_with_redis(rule: &SharedSettings, redis: &RedisSettings, problems: &m
         &rule.lock_ttl,
         &redis.timeout,
         TIMEOUTS_IN_LEASE,
-        ["four times the", "a quarter of the lock_ttl"],
+        "four times the",
+        "a quarter of the lock_ttl",
         problems,
     );
+
     // Every poll is a claim; a wait that ends before the first one is answered has no effect.
     if let Some(InFlight::Wait) = rule.in_flight.get() {
         refuse_short(
             &rule.wait_timeout,
             &redis.timeout,
             1,
-            ["the", "the wait_timeout"],
+            "the",
+            "the wait_timeout",
             problems,
         );
     }
 }
 
-/// Rejects a duration below `times` the store timeout. `more` and `less` word the error.
+/// Rejects a duration below `times` the store timeout. In the error, `multiple` describes the shortest duration, and `fraction` the longest timeout.
 fn refuse_short(
     duration: &Field<Duration>,
     timeout: &Field<Duration>,
     times: u32,
-    [more, less]: [&str; 2],
+    multiple: &str,
+    fraction: &str,
     problems: &mut Problems,
 ) {
-    let (Some((duration, duration_at)), Some((timeout, timeout_at))) =
-        (duration.known(), timeout.known())
-    else {
+    let Some((duration, duration_at)) = duration.known() else {
         return;
     };
-    let least = timeout.saturating_mul(times);
-    if *duration >= least {
+    let Some((timeout, timeout_at)) = timeout.known() else {
+        return;
+    };
+
+    let min_duration = timeout.saturating_mul(times);
+    if *duration >= min_duration {
         return;
     }
-    let most = duration.checked_div(times).unwrap_or(*duration);
-    let [duration, timeout, least, most] = [*duration, *timeout, least, most].map(shown);
+
+    let max_timeout = shown(duration.checked_div(times).unwrap_or(*duration));
+    let min_duration = shown(min_duration);
+    let duration = shown(*duration);
+    let timeout = shown(*timeout);
     if let Some(at) = duration_at {
         problems.refuse(
             at,
-            format!("got \"{duration}\", expected at least \"{least}\", {more} store.redis.timeout of \"{timeout}\""),
+            format!("got \"{duration}\", expected at least \"{min_duration}\", {multiple} store.redis.timeout of \"{timeout}\""),
         );
     } else if let Some(at) = timeout_at {
         problems.refuse(
             at,
-            format!("got \"{timeout}\", expected at most \"{most}\", {less} of \"{duration}\""),
+            format!("got \"{timeout}\", expected at most \"{max_timeout}\", {fraction} of \"{duration}\""),
         );
     }
 }

@@ -63,10 +63,12 @@ impl<T: Value> Field<T> {
     /// Parses and uses `default` if the setting is absent.
     pub(crate) fn use_built_in(&mut self, default: Option<&str>, allowed: &T::Allowed) {
         if self.is_absent()
-            && let Some(Ok(json)) = default.map(|text| Json::parse(text.as_bytes()))
+            && let Some(default) = default
+            && let Ok(json) = Json::parse(default.as_bytes())
         {
             self.set(&json, allowed, &mut Problems::default());
         }
+
         if let Some(value) = &mut self.value {
             value.use_built_in();
         }
@@ -96,7 +98,12 @@ impl<T: Value> Field<T> {
 
     /// Returns the value and its path, unless it is a built-in default.
     pub(crate) fn given(&self) -> Option<(&T, &str)> {
-        self.known().and_then(|(value, path)| Some((value, path?)))
+        Some((self.get()?, self.path.as_deref()?))
+    }
+
+    /// Returns only the path of [`Self::given`].
+    pub(crate) fn given_at(&self) -> Option<&str> {
+        self.given().map(|(_, path)| path)
     }
 }
 
@@ -119,18 +126,18 @@ impl<'a> Object<'a> {
         expected: &str,
         problems: &mut Problems,
     ) -> Option<Self> {
-        if let Json::Object(members) = json {
-            let (allowed, handled, given) = (Vec::new(), Vec::new(), Vec::new());
-            return Some(Self {
-                path: path.to_owned(),
-                members,
-                allowed,
-                handled,
-                given,
-            });
-        }
-        problems.refuse(path, got(json, expected));
-        None
+        let Json::Object(members) = json else {
+            problems.refuse(path, got(json, expected));
+            return None;
+        };
+
+        Some(Self {
+            path: path.to_owned(),
+            members,
+            allowed: Vec::new(),
+            handled: Vec::new(),
+            given: Vec::new(),
+        })
     }
 
     /// Looks up a member in snake or camel case, and sets `path` if it is present.
@@ -141,30 +148,33 @@ impl<'a> Object<'a> {
         problems: &mut Problems,
     ) -> Option<&'a Json> {
         self.allowed.push(name);
-        let mut found = self.spelled(name);
+
+        let mut found = self.members_named(name);
         let (spelling, json) = found.next()?;
         self.given.push(name);
         let path = path.insert(member_path(&self.path, spelling));
-        if let Some((other, _)) = found.next() {
-            let message = if other == spelling {
+
+        if let Some((second, _)) = found.next() {
+            let message = if second == spelling {
                 "given twice, expected once".to_owned()
             } else {
                 format!(
                     "given twice, as {} and {}, expected once",
                     quoted(spelling),
-                    quoted(other)
+                    quoted(second)
                 )
             };
             problems.refuse(path, message);
             return None;
         }
+
         Some(json)
     }
 
     /// Refuses a known name for `reason`.
     pub(crate) fn refuse(&mut self, name: &'static str, reason: &str, problems: &mut Problems) {
         self.handled.push(name);
-        for (spelling, _) in self.spelled(name) {
+        for (spelling, _) in self.members_named(name) {
             problems.refuse(&member_path(&self.path, spelling), reason);
         }
     }
@@ -176,8 +186,10 @@ impl<'a> Object<'a> {
 
     /// Rejects unknown members and returns the known names that are present.
     pub(crate) fn finish(self, problems: &mut Problems) -> Vec<&'static str> {
-        let (obsolete, unknown): (Vec<_>, Vec<_>) =
-            self.others().partition(|name| self.is_obsolete(name));
+        let (obsolete, unknown): (Vec<_>, Vec<_>) = self
+            .unknown_names()
+            .partition(|name| self.is_obsolete(name));
+
         if let Some(first) = obsolete.first() {
             let names = obsolete.join(" and ");
             problems.warn(
@@ -185,6 +197,7 @@ impl<'a> Object<'a> {
                 format!("no effect since 0.2.0; leave out {names}"),
             );
         }
+
         for spelling in unknown {
             let message = match nearest(spelling, &self.allowed) {
                 Some(name) => format!("unknown field, did you mean \"{name}\"?"),
@@ -195,6 +208,7 @@ impl<'a> Object<'a> {
             };
             problems.refuse(&member_path(&self.path, spelling), message);
         }
+
         self.given
     }
 
@@ -205,14 +219,15 @@ impl<'a> Object<'a> {
                 .any(|name| *name == spelling || camel_case(name) == spelling)
     }
 
-    /// Returns the unknown members.
-    fn others(&self) -> impl Iterator<Item = &'a str> + use<'a> {
+    /// Returns the names that no setting has read.
+    fn unknown_names(&self) -> impl Iterator<Item = &'a str> + use<'a> {
         let known: Vec<_> = self
             .allowed
             .iter()
             .chain(&self.handled)
             .map(|name| (*name, camel_case(name)))
             .collect();
+
         self.members
             .iter()
             .map(|(spelling, _)| spelling.as_str())
@@ -223,7 +238,10 @@ impl<'a> Object<'a> {
             })
     }
 
-    fn spelled(&self, name: &'static str) -> impl Iterator<Item = (&'a str, &'a Json)> + use<'a> {
+    fn members_named(
+        &self,
+        name: &'static str,
+    ) -> impl Iterator<Item = (&'a str, &'a Json)> + use<'a> {
         let camel = camel_case(name);
         self.members
             .iter()
@@ -233,12 +251,12 @@ impl<'a> Object<'a> {
 }
 
 pub(crate) fn member_path(parent: &str, name: &str) -> String {
-    let plain = !name.is_empty()
+    let is_plain = !name.is_empty()
         && name.len() <= 64
         && name
             .bytes()
             .all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-'));
-    match (plain, parent.is_empty()) {
+    match (is_plain, parent.is_empty()) {
         (true, true) => name.to_owned(),
         (true, false) => format!("{parent}.{name}"),
         (false, _) => format!("{parent}[{}]", quoted(name)),
@@ -265,17 +283,18 @@ pub(crate) fn nearest(given: &str, allowed: &[&'static str]) -> Option<&'static 
     if given.len() > 64 {
         return None;
     }
-    let given = bare(given);
+
+    let given = normalized(given);
     allowed
         .iter()
-        .map(|name| (strsim::levenshtein(&given, &bare(name)), *name))
+        .map(|name| (strsim::levenshtein(&given, &normalized(name)), *name))
         .filter(|(distance, name)| *distance <= (name.len() / 3).min(3))
         .min_by_key(|(distance, _)| *distance)
         .map(|(_, name)| name)
 }
 
 /// Normalizes a name, so that its spellings compare equal.
-fn bare(name: &str) -> String {
+fn normalized(name: &str) -> String {
     name.chars()
         .filter(|c| !matches!(c, '_' | '-' | '.' | ' '))
         .map(|c| c.to_ascii_lowercase())

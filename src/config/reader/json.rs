@@ -5,7 +5,7 @@ use std::fmt::{self, Write as _};
 use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 
 /// Longest excerpt of a value in a message, in characters.
-const EXCERPT: usize = 64;
+const MAX_EXCERPT_CHARS: usize = 64;
 
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Json {
@@ -30,11 +30,13 @@ impl Json {
         ) {
             return Err("UTF-16, expected JSON in UTF-8".to_owned());
         }
+
         // RFC 8259 section 8.1 lets a parser ignore a byte order mark.
         let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
         if bytes.iter().all(u8::is_ascii_whitespace) {
             return Err("empty, expected a JSON object".to_owned());
         }
+
         let text = std::str::from_utf8(bytes).map_err(|error| {
             format!(
                 "not UTF-8 from byte {} on, expected JSON",
@@ -60,7 +62,7 @@ impl Json {
         }
     }
 
-    /// The value as JSON on one line, cut off after [`EXCERPT`] characters.
+    /// The value as JSON on one line, cut off after [`MAX_EXCERPT_CHARS`] characters.
     pub(crate) fn excerpt(&self) -> String {
         let mut excerpt = Excerpt::default();
         // Rendering fails only when the excerpt is full.
@@ -108,30 +110,32 @@ pub(crate) fn got(json: &Json, expected: &str) -> String {
 
 /// Writes a number with up to fifteen integer and six fractional digits.
 fn render_float(value: f64, out: &mut Excerpt) -> fmt::Result {
-    const EXACT: f64 = 1e15;
+    const MAX_PRINTED: f64 = 1e15;
     const MILLIONTHS: f64 = 1e6;
+
     if value.is_nan() {
         return out.write_str("NaN");
     }
     if value < 0.0 {
         out.write_char('-')?;
     }
+
     let value = value.abs();
-    if value >= EXACT {
+    if value >= MAX_PRINTED {
         return out.write_str("1e15 or more");
     }
-    let whole = value.trunc();
-    let millionths = ((value - whole) * MILLIONTHS).trunc();
-    // In bounds: checked above.
-    let (whole, millionths) = (whole as u64, millionths as u64);
-    if millionths % 100_000 == 0 {
+
+    // The casts are in bounds: checked above.
+    let whole = value.trunc() as u64;
+    let millionths = ((value - value.trunc()) * MILLIONTHS).trunc() as u64;
+    if millionths.is_multiple_of(100_000) {
         write!(out, "{whole}.{}", millionths / 100_000)
     } else {
         write!(out, "{whole}.{millionths:06}")
     }
 }
 
-/// `text` as a JSON string on one line, cut off after [`EXCERPT`] characters.
+/// `text` as a JSON string on one line, cut off after [`MAX_EXCERPT_CHARS`] characters.
 pub(crate) fn quoted(text: &str) -> String {
     let mut excerpt = Excerpt::default();
     let _ = render_text(text, &mut excerpt);
@@ -164,7 +168,7 @@ struct Excerpt {
 impl fmt::Write for Excerpt {
     fn write_str(&mut self, text: &str) -> fmt::Result {
         for c in text.chars() {
-            if self.length >= EXCERPT {
+            if self.length >= MAX_EXCERPT_CHARS {
                 self.text.push('…');
                 return Err(fmt::Error);
             }

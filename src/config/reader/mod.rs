@@ -1,4 +1,4 @@
-//! The machinery that reads settings from JSON or a protobuf `Struct`, and collects every mistake. The settings themselves are
+//! The machinery that reads settings from JSON or a protobuf `Struct`, and collects every error. The settings themselves are
 //! in the parent module.
 
 #[macro_use]

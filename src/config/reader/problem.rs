@@ -6,7 +6,7 @@ use std::fmt;
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 #[error("{path}: {message}")]
 pub struct ConfigError {
-    /// Where it is, as in `rules[0].lock_ttl`; `configuration` for the whole.
+    /// Where the error is, as in `rules[0].lock_ttl`; `configuration` for the whole.
     pub path: String,
     /// The value given and what is allowed.
     pub message: String,
@@ -23,7 +23,7 @@ pub enum ConfigErrorKind {
     Invalid,
 }
 
-/// Every mistake in a configuration; never empty. Displayed as one line each.
+/// Every error in a configuration; never empty. Displayed as one line each.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"))]
 pub struct ConfigErrors(pub Vec<ConfigError>);
@@ -31,7 +31,7 @@ pub struct ConfigErrors(pub Vec<ConfigError>);
 /// A setting that is valid, but risky or without effect.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ConfigWarning {
-    /// Where it is, as in `rules[0].on_failure`.
+    /// Where the setting is, as in `rules[0].on_failure`.
     pub path: String,
     pub message: String,
 }
@@ -83,15 +83,15 @@ impl Problems {
     /// The warnings, or the errors if there is any.
     pub(crate) fn into_warnings(self) -> Result<Vec<ConfigWarning>, ConfigErrors> {
         if self.errors.is_empty() {
-            Ok(once(self.warnings))
+            Ok(deduplicated(self.warnings))
         } else {
-            Err(ConfigErrors(once(self.errors)))
+            Err(ConfigErrors(deduplicated(self.errors)))
         }
     }
 }
 
 /// Keeps only the first occurrence of each message.
-fn once<T: Clone + Ord>(mut all: Vec<T>) -> Vec<T> {
+fn deduplicated<T: Clone + Ord>(mut all: Vec<T>) -> Vec<T> {
     let mut seen = BTreeSet::new();
     all.retain(|item| seen.insert(item.clone()));
     all

@@ -15,6 +15,7 @@ pub(crate) fn parse_struct(bytes: &[u8]) -> Option<Json> {
 pub(crate) fn metadata_value(metadata: &[u8], path: &[&str]) -> Option<Json> {
     let (filter, path) = path.split_first()?;
     let (name, parents) = path.split_last()?;
+
     let mut members = map_value(metadata, filter)?;
     for parent in parents {
         // `Value.struct_value`
@@ -27,10 +28,8 @@ pub(crate) fn metadata_value(metadata: &[u8], path: &[&str]) -> Option<Json> {
 fn map_value<'a>(message: &'a [u8], key: &str) -> Option<&'a [u8]> {
     let mut rest = message;
     while !rest.is_empty() {
-        if let Field {
-            number: 1,
-            value: Wire::Bytes(entry),
-        } = take_field(&mut rest)?
+        let field = take_field(&mut rest)?;
+        if let (1, Wire::Bytes(entry)) = (field.number, field.value)
             && bytes_field(entry, 1).unwrap_or_default() == key.as_bytes()
         {
             return bytes_field(entry, 2);
@@ -42,11 +41,9 @@ fn map_value<'a>(message: &'a [u8], key: &str) -> Option<&'a [u8]> {
 fn bytes_field(message: &[u8], wanted: u64) -> Option<&[u8]> {
     let mut rest = message;
     while !rest.is_empty() {
-        if let Field {
-            number,
-            value: Wire::Bytes(bytes),
-        } = take_field(&mut rest)?
-            && number == wanted
+        let field = take_field(&mut rest)?;
+        if field.number == wanted
+            && let Wire::Bytes(bytes) = field.value
         {
             return Some(bytes);
         }
@@ -56,93 +53,67 @@ fn bytes_field(message: &[u8], wanted: u64) -> Option<&[u8]> {
 
 fn read_struct(bytes: &[u8], depth: u32) -> Option<Json> {
     let depth = depth.checked_sub(1)?;
+
     let mut rest = bytes;
     let mut members = Vec::new();
     while !rest.is_empty() {
-        let Field {
-            number: 1,
-            value: Wire::Bytes(entry),
-        } = take_field(&mut rest)?
-        else {
-            return None;
-        };
-        let (name, value) = read_entry(entry, depth)?;
-        members.push((name, value));
+        let entry = take_item(&mut rest)?;
+        members.push(read_entry(entry, depth)?);
     }
+
     // A map has no order, and every Envoy is to write the same body for a refusal.
-    members.sort_by(|(one, _), (other, _)| one.cmp(other));
+    members.sort_by(|(a, _), (b, _)| a.cmp(b));
     Some(Json::Object(members))
 }
 
 fn read_entry(bytes: &[u8], depth: u32) -> Option<(String, Json)> {
     let mut rest = bytes;
     // Absent fields have their default: an empty name, and a value of no kind, which JSON writes as null.
-    let (mut name, mut value) = (String::new(), Json::Null);
+    let mut name = String::new();
+    let mut value = Json::Null;
+
     while !rest.is_empty() {
-        match take_field(&mut rest)? {
-            Field {
-                number: 1,
-                value: Wire::Bytes(text),
-            } => name = String::from_utf8(text.to_vec()).ok()?,
-            Field {
-                number: 2,
-                value: Wire::Bytes(inner),
-            } => value = read_value(inner, depth)?,
-            Field { .. } => return None,
+        let field = take_field(&mut rest)?;
+        match (field.number, field.value) {
+            (1, Wire::Bytes(text)) => name = String::from_utf8(text.to_vec()).ok()?,
+            (2, Wire::Bytes(inner)) => value = read_value(inner, depth)?,
+            _ => return None,
         }
     }
+
     Some((name, value))
 }
 
 fn read_value(bytes: &[u8], depth: u32) -> Option<Json> {
     let mut rest = bytes;
     let mut value = Json::Null;
+
     while !rest.is_empty() {
-        value = match take_field(&mut rest)? {
-            Field {
-                number: 1,
-                value: Wire::Varint(_),
-            } => Json::Null,
-            Field {
-                number: 2,
-                value: Wire::Fixed64(bits),
-            } => Json::Float(f64::from_bits(bits)),
-            Field {
-                number: 3,
-                value: Wire::Bytes(text),
-            } => Json::Text(String::from_utf8(text.to_vec()).ok()?),
-            Field {
-                number: 4,
-                value: Wire::Varint(truth),
-            } => Json::Bool(truth != 0),
-            Field {
-                number: 5,
-                value: Wire::Bytes(inner),
-            } => read_struct(inner, depth)?,
-            Field {
-                number: 6,
-                value: Wire::Bytes(inner),
-            } => read_list(inner, depth)?,
-            Field { .. } => return None,
+        let field = take_field(&mut rest)?;
+        value = match (field.number, field.value) {
+            (1, Wire::Varint(_)) => Json::Null,
+            (2, Wire::Fixed64(bits)) => Json::Float(f64::from_bits(bits)),
+            (3, Wire::Bytes(text)) => Json::Text(String::from_utf8(text.to_vec()).ok()?),
+            (4, Wire::Varint(flag)) => Json::Bool(flag != 0),
+            (5, Wire::Bytes(inner)) => read_struct(inner, depth)?,
+            (6, Wire::Bytes(inner)) => read_list(inner, depth)?,
+            _ => return None,
         };
     }
+
     Some(value)
 }
 
 fn read_list(bytes: &[u8], depth: u32) -> Option<Json> {
     let depth = depth.checked_sub(1)?;
+
     let mut rest = bytes;
     let mut items = Vec::new();
     while !rest.is_empty() {
-        let Field {
-            number: 1,
-            value: Wire::Bytes(item),
-        } = take_field(&mut rest)?
-        else {
-            return None;
-        };
+        let item = take_item(&mut rest)?;
         items.push(read_value(item, depth)?);
     }
+
     Some(Json::List(items))
 }
 
@@ -155,6 +126,15 @@ enum Wire<'a> {
     Varint(u64),
     Fixed64(u64),
     Bytes(&'a [u8]),
+}
+
+/// Takes an item of the repeated field 1, which is all that a `Struct` or a `ListValue` has.
+fn take_item<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let field = take_field(rest)?;
+    match (field.number, field.value) {
+        (1, Wire::Bytes(item)) => Some(item),
+        _ => None,
+    }
 }
 
 fn take_field<'a>(rest: &mut &'a [u8]) -> Option<Field<'a>> {
@@ -174,6 +154,7 @@ fn take_field<'a>(rest: &mut &'a [u8]) -> Option<Field<'a>> {
         }
         _ => return None,
     };
+
     Some(Field {
         number: tag >> 3,
         value,

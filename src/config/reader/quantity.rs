@@ -67,12 +67,14 @@ pub fn parse_duration(text: &str) -> Option<Duration> {
 pub(crate) fn duration(mut text: &str) -> Result<Duration, Unreadable> {
     let mut millis = 0_u64;
     loop {
-        let (number, unit, rest) = split(text)?;
+        let Term { number, unit, rest } = split(text)?;
         if unit == "M" {
             return Err(Unreadable::MinutesOrMonths);
         }
+
         let part = scaled(number, value_of(unit, TIME)?)?;
         millis = millis.checked_add(part).ok_or(Unreadable::Malformed)?;
+
         if rest.is_empty() {
             return Ok(Duration::from_millis(millis));
         }
@@ -93,19 +95,25 @@ pub fn parse_size(text: &str) -> Result<u64, &'static str> {
 
 /// Parses a size such as `"256KiB"` into bytes.
 pub(crate) fn size(text: &str) -> Result<u64, Unreadable> {
-    match split(text)? {
-        (_, "k" | "K" | "m" | "M" | "g" | "G", "") => Err(Unreadable::DecimalOrBinary),
-        (number, unit, "") => scaled(number, value_of(unit, SIZE)?),
-        _ => Err(Unreadable::Malformed),
+    let Term { number, unit, rest } = split(text)?;
+    if !rest.is_empty() {
+        return Err(Unreadable::Malformed);
     }
+    if matches!(unit, "k" | "K" | "m" | "M" | "g" | "G") {
+        return Err(Unreadable::DecimalOrBinary);
+    }
+
+    scaled(number, value_of(unit, SIZE)?)
 }
 
 /// Parses a whole number without a unit.
 pub(crate) fn count(text: &str) -> Result<u64, Unreadable> {
-    match split(text)? {
-        (number, "", "") if !number.contains('.') => scaled(number, 1),
-        _ => Err(Unreadable::Malformed),
+    let Term { number, unit, rest } = split(text)?;
+    if !unit.is_empty() || !rest.is_empty() || number.contains('.') {
+        return Err(Unreadable::Malformed);
     }
+
+    scaled(number, 1)
 }
 
 /// A regular expression for the text of a duration.
@@ -138,9 +146,16 @@ fn unit_pattern(units: &Units) -> String {
         .join("|")
 }
 
-/// Splits off a number and its unit, and returns them with the rest.
-fn split(text: &str) -> Result<(&str, &str, &str), Unreadable> {
-    let (number, rest) = take(text, |byte| {
+/// A number and its unit at the beginning of a text.
+struct Term<'a> {
+    number: &'a str,
+    /// Empty if there is none.
+    unit: &'a str,
+    rest: &'a str,
+}
+
+fn split(text: &str) -> Result<Term<'_>, Unreadable> {
+    let (number, after_number) = split_while(text, |byte| {
         byte.is_ascii_digit() || matches!(byte, b'.' | b',')
     });
     if !number.starts_with(|c: char| c.is_ascii_digit()) {
@@ -149,24 +164,33 @@ fn split(text: &str) -> Result<(&str, &str, &str), Unreadable> {
     if number.contains(',') {
         return Err(Unreadable::Comma);
     }
-    let mut groups = number.split('.');
-    let first = groups.next().unwrap_or_default();
-    if first != number
-        && first.len() <= 3
-        && !first.starts_with('0')
-        && groups.all(|group| group.len() == 3)
-    {
+    if looks_grouped(number) {
         return Err(Unreadable::Grouped);
     }
-    let (unit, after) = take(rest.strip_prefix(' ').unwrap_or(rest), |byte| {
-        byte.is_ascii_alphabetic()
-    });
-    Ok((number, unit, if unit.is_empty() { rest } else { after }))
+
+    let after_space = after_number.strip_prefix(' ').unwrap_or(after_number);
+    let (unit, after_unit) = split_while(after_space, |byte| byte.is_ascii_alphabetic());
+    let rest = if unit.is_empty() {
+        after_number
+    } else {
+        after_unit
+    };
+
+    Ok(Term { number, unit, rest })
 }
 
-fn take(text: &str, wanted: fn(u8) -> bool) -> (&str, &str) {
-    text.split_at_checked(text.bytes().take_while(|byte| wanted(*byte)).count())
-        .unwrap_or(("", text))
+/// Whether the points of a number may separate thousands.
+fn looks_grouped(number: &str) -> bool {
+    let Some((first, groups)) = number.split_once('.') else {
+        return false;
+    };
+
+    first.len() <= 3 && !first.starts_with('0') && groups.split('.').all(|group| group.len() == 3)
+}
+
+fn split_while(text: &str, wanted: fn(u8) -> bool) -> (&str, &str) {
+    let length = text.bytes().take_while(|byte| wanted(*byte)).count();
+    text.split_at_checked(length).unwrap_or(("", text))
 }
 
 fn value_of(unit: &str, units: &Units) -> Result<u64, Unreadable> {
@@ -179,22 +203,23 @@ fn value_of(unit: &str, units: &Units) -> Result<u64, Unreadable> {
 /// Multiplies a decimal number by a unit.
 fn scaled(number: &str, unit: u64) -> Result<u64, Unreadable> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, "0"));
-    let (Ok(whole), Ok(numerator), Ok(digits @ 1..=9)) = (
-        whole.parse::<u64>(),
-        fraction.parse::<u64>(),
-        u32::try_from(fraction.len()),
-    ) else {
+    let whole: u64 = whole.parse().map_err(|_| Unreadable::Malformed)?;
+    let numerator: u64 = fraction.parse().map_err(|_| Unreadable::Malformed)?;
+    let Ok(digits @ 1..=9) = u32::try_from(fraction.len()) else {
         return Err(Unreadable::Malformed);
     };
+
     // Nine digits times the largest unit fit into 60 bits.
-    let (numerator, denominator) = (numerator * unit, 10_u64.pow(digits));
+    let numerator = numerator * unit;
+    let denominator = 10_u64.pow(digits);
     if !numerator.is_multiple_of(denominator) {
         return Err(Unreadable::Inexact);
     }
-    let value = whole
+
+    whole
         .checked_mul(unit)
-        .and_then(|whole| whole.checked_add(numerator / denominator));
-    value.ok_or(Unreadable::Malformed)
+        .and_then(|whole| whole.checked_add(numerator / denominator))
+        .ok_or(Unreadable::Malformed)
 }
 
 #[cfg(test)]

@@ -36,11 +36,13 @@ pub(crate) fn read_group<G: Group>(
     let mut object = Object::begin(json, path, expected, problems)?;
     let group = G::read_from(&mut object, problems);
     let given = object.finish(problems);
+
     group.refuse_missing(path, problems);
     if members == Members::One && given.len() != 1 {
         problems.refuse(path, got(json, expected));
         return None;
     }
+
     Some(group)
 }
 

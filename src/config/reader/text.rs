@@ -49,17 +49,17 @@ impl Value for String {
     type Allowed = Text;
 
     fn read(json: &Json, text: &Text, path: &str, problems: &mut Problems) -> Option<Self> {
-        let parsed = match json.text() {
-            Some(value) => text.parse(value),
+        let expected = match json.text().map(|value| text.parse(value)) {
+            Some(Ok(value)) => return Some(value),
+            Some(Err(expected)) => expected,
             None if matches!(json, Json::Bool(_) | Json::Integer(_) | Json::Float(_)) => {
-                Err(text
-                    .because("put it in quotes, in YAML also a number or a word such as no or off"))
+                text.because("put it in quotes, in YAML also a number or a word such as no or off")
             }
-            None => Err(text.expected()),
+            None => text.expected(),
         };
-        parsed
-            .map_err(|expected| problems.refuse(path, got(json, &expected)))
-            .ok()
+
+        problems.refuse(path, got(json, &expected));
+        None
     }
 
     fn expected(text: &Text) -> String {
@@ -68,12 +68,9 @@ impl Value for String {
 
     fn kind(text: &Text) -> Kind {
         let refused = match text {
-            Text::Header(lists) | Text::HeaderAsWritten(lists) => lists
+            Text::Header(refused) | Text::HeaderAsWritten(refused) => refused
                 .iter()
-                .flat_map(|(lists, _)| *lists)
-                .copied()
-                .flatten()
-                .copied()
+                .flat_map(|(lists, _)| lists.concat())
                 .collect(),
             Text::Method => SAFE_METHODS.into_iter().chain(["CONNECT"]).collect(),
             Text::Name
@@ -87,6 +84,7 @@ impl Value for String {
             | Text::MediaType
             | Text::ProblemTypeBase => Vec::new(),
         };
+
         Kind::Text {
             pattern: text.pattern(),
             allowed: text.expected(),
@@ -102,8 +100,8 @@ impl Text {
             Self::Cluster => "the name of an Envoy cluster: 1 to 255 visible ASCII characters",
             Self::Authority => "1 to 255 visible ASCII characters",
             Self::KeyPrefix => "0 to 64 visible ASCII characters without \"{\" and \"}\"",
-            Self::Printable(least, most) => {
-                return format!("a string of {least} to {most} bytes without control characters");
+            Self::Printable(min, max) => {
+                return format!("a string of {min} to {max} bytes without control characters");
             }
             Self::Method => "an HTTP method such as \"POST\"",
             Self::Path => "a path such as \"/api/\"",
@@ -126,8 +124,8 @@ impl Text {
             Self::Name => "^[A-Za-z0-9_.-]{1,64}$",
             Self::Cluster | Self::Authority => "^[!-~]{1,255}$",
             Self::KeyPrefix => "^[!-z|~]{0,64}$",
-            Self::Printable(least, most) => {
-                return format!(r"^[^\u0000-\u001f\u007f-\u009f]{{{least},{most}}}$");
+            Self::Printable(min, max) => {
+                return format!(r"^[^\u0000-\u001f\u007f-\u009f]{{{min},{max}}}$");
             }
             Self::Method => "^[!#$%&'*+.^_`|~0-9A-Za-z-]{1,64}$",
             Self::Path => r#"^/[!"$->@-~]*$"#,
@@ -146,7 +144,9 @@ impl Text {
 
     /// Returns the normalized text, or a description of the expected format.
     fn parse(self, text: &str) -> Result<String, String> {
-        let (length, is_visible) = (text.len(), text.bytes().all(|byte| byte.is_ascii_graphic()));
+        let length = text.len();
+        let is_visible = is_visible(text);
+
         let is_valid = match self {
             Self::Name => {
                 let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte);
@@ -161,24 +161,11 @@ impl Text {
                 }
                 length <= 64 && is_visible
             }
-            Self::Printable(least, most) => {
-                (least..=most).contains(&length) && !text.chars().any(char::is_control)
+            Self::Printable(min, max) => {
+                (min..=max).contains(&length) && !text.chars().any(char::is_control)
             }
             Self::Method => return self.parse_method(text),
-            Self::Path => {
-                if !text.starts_with('/') {
-                    return Err(self.because("it must begin with \"/\""));
-                }
-                if text.contains(['?', '#']) {
-                    return Err(self.because("the query is no part of it"));
-                }
-                if !is_visible {
-                    return Err(self.because(
-                        "it is compared as sent, write other characters percent-encoded",
-                    ));
-                }
-                return Ok(String::from_utf8(unescape(text.as_bytes(), true)).unwrap_or_default());
-            }
+            Self::Path => return self.parse_path(text),
             Self::Header(refused) => {
                 return self
                     .parse_header(text, refused)
@@ -190,12 +177,13 @@ impl Text {
                 (1..=256).contains(&length)
                     && text
                         .bytes()
-                        .all(|it| it.is_ascii_graphic() && !b"\",;=".contains(&it))
+                        .all(|byte| byte.is_ascii_graphic() && !b"\",;=".contains(&byte))
             }
             Self::HeaderValue => is_header_value(text),
             Self::MediaType => is_header_value(text) && is_media_type(text),
             Self::ProblemTypeBase => is_problem_type_base(text),
         };
+
         if is_valid {
             Ok(text.to_owned())
         } else {
@@ -205,6 +193,22 @@ impl Text {
 
     fn because(self, reason: &str) -> String {
         format!("{}: {reason}", self.expected())
+    }
+
+    fn parse_path(self, text: &str) -> Result<String, String> {
+        if !text.starts_with('/') {
+            return Err(self.because("it must begin with \"/\""));
+        }
+        if text.contains(['?', '#']) {
+            return Err(self.because("the query is no part of it"));
+        }
+        if !is_visible(text) {
+            return Err(
+                self.because("it is compared as sent, write other characters percent-encoded")
+            );
+        }
+
+        Ok(String::from_utf8(unescape(text.as_bytes(), true)).unwrap_or_default())
     }
 
     fn parse_method(self, text: &str) -> Result<String, String> {
@@ -218,6 +222,7 @@ impl Text {
         if upper == "CONNECT" {
             return Err(self.because("a tunnel passes untouched and can't be covered"));
         }
+
         Ok(upper)
     }
 
@@ -232,18 +237,19 @@ impl Text {
         if !is_token(text) || text.len() > 256 {
             return Err(self.expected());
         }
+
         let name = text.to_ascii_lowercase();
-        let is_meant = |listed: &&str| match listed.strip_suffix('*') {
-            Some(begin) => name.starts_with(begin),
+        let matches_name = |listed: &&str| match listed.strip_suffix('*') {
+            Some(prefix) => name.starts_with(prefix),
             None => name == *listed,
         };
-        match refused
-            .iter()
-            .find(|(lists, _)| lists.iter().copied().flatten().any(is_meant))
-        {
-            Some((_, expected)) => Err((*expected).to_owned()),
-            None => Ok(text.to_owned()),
+        for (lists, expected) in refused {
+            if lists.iter().copied().flatten().any(matches_name) {
+                return Err((*expected).to_owned());
+            }
         }
+
+        Ok(text.to_owned())
     }
 }
 
@@ -258,6 +264,10 @@ pub fn in_any_case(name: &str) -> String {
         c => c.to_string(),
     };
     name.chars().map(pattern).collect()
+}
+
+fn is_visible(text: &str) -> bool {
+    text.bytes().all(|byte| byte.is_ascii_graphic())
 }
 
 fn is_header_value(text: &str) -> bool {
@@ -277,11 +287,12 @@ fn is_problem_type_base(text: &str) -> bool {
     let rest = text
         .strip_prefix("https://")
         .or_else(|| text.strip_prefix("http://"));
-    let is_address = rest.is_some_and(|rest| rest.len() > 1 && !rest.starts_with(['/', '?', '#']));
-    let is_name = text
+    let is_url = rest.is_some_and(|rest| rest.len() > 1 && !rest.starts_with(['/', '?', '#']));
+    let is_urn = text
         .strip_prefix("urn:")
         .is_some_and(|rest| rest.len() > 1 && !rest.starts_with(':'));
-    (is_address || is_name)
+
+    (is_url || is_urn)
         && text.ends_with(['/', '#'])
         && text.len() <= 512
         && !text.strip_suffix('#').unwrap_or(text).contains('#')

@@ -16,7 +16,7 @@ pub(crate) trait Value: Clone {
     /// The default description for settings of this type.
     const ABOUT: &'static str = "";
 
-    /// Reads a value, or reports every mistake in it.
+    /// Reads a value, or reports every error in it.
     fn read(
         json: &Json,
         allowed: &Self::Allowed,
@@ -50,8 +50,12 @@ pub struct Setting {
 }
 
 /// A setting's own description, or that of its type.
-pub(crate) const fn description(own: &'static str, about: &'static str) -> &'static str {
-    if own.is_empty() { about } else { own }
+pub(crate) const fn description(of_setting: &'static str, of_type: &'static str) -> &'static str {
+    if of_setting.is_empty() {
+        of_type
+    } else {
+        of_setting
+    }
 }
 
 /// The values a setting accepts.
@@ -96,7 +100,7 @@ impl Kind {
         match self {
             Self::Object(settings, _) => settings,
             Self::List { items, .. } => items.settings(),
-            Self::Either(_, other) => other.settings(),
+            Self::Either(_, second) => second.settings(),
             Self::Boolean
             | Self::True
             | Self::Json
@@ -119,7 +123,7 @@ pub enum Members {
 }
 
 /// Reports an error if `value` is `None`.
-fn whole<T: Value>(
+fn refuse_none<T: Value>(
     value: Option<T>,
     json: &Json,
     allowed: &T::Allowed,
@@ -132,26 +136,23 @@ fn whole<T: Value>(
     value
 }
 
-/// Like [`whole`], for a quantity whose text can be unreadable for a reason.
-fn explained<T: Value>(
+/// Like [`refuse_none`], for a quantity whose text can be unreadable for a reason.
+fn refuse_unreadable<T: Value>(
     value: Result<T, Unreadable>,
     json: &Json,
     allowed: &T::Allowed,
     path: &str,
     problems: &mut Problems,
 ) -> Option<T> {
-    if let Some(cause) = value
-        .as_ref()
-        .err()
-        .and_then(|unreadable| unreadable.cause())
+    if let Err(unreadable) = &value
+        && let Some(cause) = unreadable.cause()
     {
-        problems.refuse(
-            path,
-            got(json, &format!("{}: {cause}", T::expected(allowed))),
-        );
+        let expected = format!("{}: {cause}", T::expected(allowed));
+        problems.refuse(path, got(json, &expected));
         return None;
     }
-    whole(value.ok(), json, allowed, path, problems)
+
+    refuse_none(value.ok(), json, allowed, path, problems)
 }
 
 impl Value for bool {
@@ -163,7 +164,7 @@ impl Value for bool {
         } else {
             None
         };
-        whole(value, json, &(), path, problems)
+        refuse_none(value, json, &(), path, problems)
     }
 
     fn expected((): &()) -> String {
@@ -183,7 +184,7 @@ macro_rules! integers {
             fn read(json: &Json, range: &Self::Allowed, path: &str, problems: &mut Problems) -> Option<Self> {
                 let value = number(json, range, $parse);
                 let value = value.and_then(|value| value.try_into().map_err(|_| Unreadable::Malformed));
-                explained(value, json, range, path, problems)
+                refuse_unreadable(value, json, range, path, problems)
             }
 
             fn expected(range: &Self::Allowed) -> String {
@@ -215,14 +216,8 @@ impl Value for u16 {
         path: &str,
         problems: &mut Problems,
     ) -> Option<Self> {
-        let status = number(json, &(0..=u64::MAX), quantity::count).and_then(|number| {
-            let is_allowed = ranges.iter().any(|range| range.contains(&number));
-            Self::try_from(number)
-                .ok()
-                .filter(|_| is_allowed)
-                .ok_or(Unreadable::Malformed)
-        });
-        explained(status, json, ranges, path, problems)
+        let status = read_status(json, ranges);
+        refuse_unreadable(status, json, ranges, path, problems)
     }
 
     fn expected(ranges: &StatusRanges) -> String {
@@ -236,7 +231,7 @@ impl Value for u16 {
     fn kind(ranges: &StatusRanges) -> Kind {
         let kinds = ranges.iter().cloned().map(Kind::Integer);
         kinds
-            .reduce(|one, other| Kind::Either(Box::new(one), Box::new(other)))
+            .reduce(|first, second| Kind::Either(Box::new(first), Box::new(second)))
             .unwrap_or(Kind::Words(Vec::new()))
     }
 }
@@ -260,13 +255,9 @@ impl Value for SizeLimit {
         if json.text() == Some("unlimited") {
             return Some(Self::Unlimited);
         }
-        explained(
-            number(json, range, quantity::size).map(Self::Bytes),
-            json,
-            range,
-            path,
-            problems,
-        )
+
+        let bytes = number(json, range, quantity::size).map(Self::Bytes);
+        refuse_unreadable(bytes, json, range, path, problems)
     }
 
     fn expected(range: &Self::Allowed) -> String {
@@ -287,10 +278,20 @@ fn number(
     range: &RangeInclusive<u64>,
     parse: fn(&str) -> Result<u64, Unreadable>,
 ) -> Result<u64, Unreadable> {
-    let value = json
-        .text()
-        .map_or_else(|| whole_number(json).ok_or(Unreadable::Malformed), parse);
-    within(value?, range)
+    let value = match json.text() {
+        Some(text) => parse(text)?,
+        None => whole_number(json).ok_or(Unreadable::Malformed)?,
+    };
+    within(value, range)
+}
+
+fn read_status(json: &Json, ranges: StatusRanges) -> Result<u16, Unreadable> {
+    let status = number(json, &(0..=u64::MAX), quantity::count)?;
+    if !ranges.iter().any(|range| range.contains(&status)) {
+        return Err(Unreadable::Malformed);
+    }
+
+    u16::try_from(status).map_err(|_| Unreadable::Malformed)
 }
 
 fn within<T: PartialOrd>(value: T, range: &RangeInclusive<T>) -> Result<T, Unreadable> {
@@ -302,14 +303,14 @@ fn within<T: PartialOrd>(value: T, range: &RangeInclusive<T>) -> Result<T, Unrea
 }
 
 /// Beyond 2^53 a double no longer holds every integer.
-pub(crate) const LAST_EXACT: f64 = 9_007_199_254_740_992.0;
+pub(crate) const MAX_EXACT_INTEGER: f64 = 9_007_199_254_740_992.0;
 
 /// A float with an integral value is an integer: a `google.protobuf.Struct` has no other numbers.
 fn whole_number(json: &Json) -> Option<u64> {
     match json {
         Json::Integer(value) => u64::try_from(*value).ok(),
         #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)]
-        Json::Float(value) if value.fract() == 0.0 && (0.0..=LAST_EXACT).contains(value) => {
+        Json::Float(value) if value.fract() == 0.0 && (0.0..=MAX_EXACT_INTEGER).contains(value) => {
             Some(*value as u64)
         }
         Json::Float(_)
@@ -325,46 +326,47 @@ fn whole_number(json: &Json) -> Option<u64> {
 pub(crate) struct Span(pub &'static str, pub &'static str, pub &'static str);
 
 /// The maximum of any duration, which keeps sums from overflowing.
-pub(crate) const LONGEST: &str = "8760h";
+pub(crate) const MAX_DURATION: &str = "8760h";
 
 impl Value for Duration {
     type Allowed = Span;
 
     fn read(json: &Json, span: &Span, path: &str, problems: &mut Problems) -> Option<Self> {
-        let (least, most) = (parse_duration(span.0)?, parse_duration(span.1)?);
-        let parse = |text: &str| within(quantity::duration(text)?, &(least..=most));
+        let Span(min, max, example) = *span;
+        let range = parse_duration(min)?..=parse_duration(max)?;
+        let parse = |text: &str| within(quantity::duration(text)?, &range);
+
         let number = match json {
-            Json::Text(text) => return explained(parse(text), json, span, path, problems),
+            Json::Text(text) => return refuse_unreadable(parse(text), json, span, path, problems),
             Json::Integer(_) | Json::Float(_) => whole_number(json).unwrap_or_default(),
             Json::Null | Json::Bool(_) | Json::List(_) | Json::Object(_) => {
-                return whole(None, json, span, path, problems);
+                return refuse_none(None, json, span, path, problems);
             }
         };
+
         // Suggest a unit that puts the number in range.
-        let units = [format!("{number}s"), format!("{number}ms")];
-        let write = units
+        let candidates = [format!("{number}s"), format!("{number}ms")];
+        let suggestion = candidates
             .iter()
             .find(|text| parse(text).is_ok())
-            .map_or(span.2, String::as_str);
-        let unit = if write.ends_with("ms") {
+            .map_or(example, String::as_str);
+        let unit = if suggestion.ends_with("ms") {
             "milliseconds"
         } else {
             "seconds"
         };
-        let expected = Self::expected(span);
-        problems.refuse(
-            path,
-            got(
-                json,
-                &format!("{expected}: a number has no unit, write \"{write}\" for {unit}"),
-            ),
+
+        let expected = format!(
+            "{}: a number has no unit, write \"{suggestion}\" for {unit}",
+            Self::expected(span)
         );
+        problems.refuse(path, got(json, &expected));
         None
     }
 
-    fn expected(Span(least, most, example): &Span) -> String {
+    fn expected(Span(min, max, example): &Span) -> String {
         format!(
-            "a number and a unit (ms, s, m, h or d) from \"{least}\" to \"{most}\", such as \"{example}\""
+            "a number and a unit (ms, s, m, h or d) from \"{min}\" to \"{max}\", such as \"{example}\""
         )
     }
 
@@ -397,17 +399,16 @@ pub(crate) fn read_word(
     } else {
         json.text()
     };
-    let at = words.iter().position(|word| given == Some(word));
-    if at.is_none() {
-        let is_on = *json == Json::Bool(true) && words.contains(&"off");
-        let cause = if is_on {
-            ": YAML reads on and yes as true, which doesn't say which is meant"
-        } else {
-            ""
-        };
-        problems.refuse(path, got(json, &(one_of(words) + cause)));
+    if let Some(position) = words.iter().position(|word| given == Some(word)) {
+        return Some(position);
     }
-    at
+
+    let mut expected = one_of(words);
+    if *json == Json::Bool(true) && words.contains(&"off") {
+        expected += ": YAML reads on and yes as true, which doesn't say which is meant";
+    }
+    problems.refuse(path, got(json, &expected));
+    None
 }
 
 /// Formats alternatives for an error.
@@ -423,8 +424,8 @@ pub(crate) fn one_of(words: &[&str]) -> String {
 /// Constraints on a list.
 pub(crate) struct Items<T: Value> {
     pub(crate) of: T::Allowed,
-    pub(crate) least: usize,
-    pub(crate) most: usize,
+    pub(crate) min: usize,
+    pub(crate) max: usize,
     /// Whether the items must be unique.
     pub(crate) distinct: bool,
     /// Describes valid values in errors.
@@ -432,15 +433,11 @@ pub(crate) struct Items<T: Value> {
 }
 
 /// A list without duplicates.
-pub(crate) const fn list<T: Value>(
-    of: T::Allowed,
-    least: usize,
-    expected: &'static str,
-) -> Items<T> {
+pub(crate) const fn list<T: Value>(of: T::Allowed, min: usize, expected: &'static str) -> Items<T> {
     Items {
         of,
-        least,
-        most: usize::MAX,
+        min,
+        max: usize::MAX,
         distinct: true,
         expected,
     }
@@ -452,10 +449,11 @@ impl<T: Value + Ord> Value for Vec<T> {
     fn read(json: &Json, items: &Items<T>, path: &str, problems: &mut Problems) -> Option<Self> {
         let listed = json.items().unwrap_or_default();
         let mut is_valid =
-            json.items().is_some() && (items.least..=items.most).contains(&listed.len());
+            json.items().is_some() && (items.min..=items.max).contains(&listed.len());
         if !is_valid {
             problems.refuse(path, got(json, items.expected));
         }
+
         let mut read = Vec::new();
         for (index, item) in listed.iter().enumerate() {
             let path = format!("{path}[{index}]");
@@ -464,6 +462,7 @@ impl<T: Value + Ord> Value for Vec<T> {
                 None => is_valid = false,
             }
         }
+
         let mut seen = BTreeSet::new();
         for (value, item, path) in &read {
             if items.distinct && !seen.insert(value) {
@@ -471,6 +470,7 @@ impl<T: Value + Ord> Value for Vec<T> {
                 is_valid = false;
             }
         }
+
         is_valid.then(|| read.into_iter().map(|(value, ..)| value).collect())
     }
 
@@ -479,18 +479,11 @@ impl<T: Value + Ord> Value for Vec<T> {
     }
 
     fn kind(items: &Items<T>) -> Kind {
-        let Items {
-            of,
-            least,
-            most,
-            distinct,
-            ..
-        } = items;
         Kind::List {
-            items: Box::new(T::kind(of)),
-            least: *least,
-            most: *most,
-            distinct: *distinct,
+            items: Box::new(T::kind(&items.of)),
+            least: items.min,
+            most: items.max,
+            distinct: items.distinct,
         }
     }
 }
@@ -507,7 +500,10 @@ pub(crate) mod tests {
     }
 
     fn duration(text: &str) -> Result<Duration, String> {
-        read(Json::Text(text.to_owned()), &Span("1ms", LONGEST, "60s"))
+        read(
+            Json::Text(text.to_owned()),
+            &Span("1ms", MAX_DURATION, "60s"),
+        )
     }
 
     #[test]
@@ -546,7 +542,7 @@ pub(crate) mod tests {
 
     #[test]
     fn a_bare_number_is_refused_with_the_text_to_write() {
-        let long = Span("1ms", LONGEST, "60s");
+        let long = Span("1ms", MAX_DURATION, "60s");
         let short = Span("10ms", "30s", "250ms");
         for (json, span, hint) in [
             (Json::Integer(60), &long, "\"60s\" for seconds"),

@@ -23,7 +23,7 @@ use crate::config::reader::problem::Problems;
 use crate::config::reader::table::{Group, read_group, refuse_absent};
 use crate::config::reader::text::{Text, headers};
 use crate::config::reader::value::{
-    Items, Kind, LONGEST, Members, Setting, SizeLimit, Span, Value, description, list,
+    Items, Kind, MAX_DURATION, Members, Setting, SizeLimit, Span, Value, description, list,
 };
 use crate::config::refusals::{Formats, StatusSettings};
 use crate::config::scope::Scope;
@@ -63,8 +63,8 @@ const HOSTS: Items<HostPattern> = list(
 );
 const KEY_SOURCES: Items<KeySource> = Items {
     of: (),
-    least: 1,
-    most: 8,
+    min: 1,
+    max: 8,
     distinct: true,
     expected: "a list of 1 to 8 sources such as [{\"header\": \"webhook-id\"}, {\"body\": \"/id\"}]",
 };
@@ -129,7 +129,7 @@ settings! {
         /// write into one of the two lists leaves the default of the other. A status in neither is a failure.
         grpc_release_statuses: Vec<Code> [CODES] = ["UNIMPLEMENTED", "UNAUTHENTICATED"];
         /// How long a protected call may stay open after its first whole message. Then it is refused as a streaming call.
-        grpc_end_timeout: Duration [Span("1ms", LONGEST, "1s")] = "1s";
+        grpc_end_timeout: Duration [Span("1ms", MAX_DURATION, "1s")] = "1s";
         event_streams: EventStreamSettings;
         /// Whether requests are calls of the [Model Context Protocol](reference/recipes.md#model-context-protocol). A replay then has the retry's
         /// JSON-RPC `id`, and a response that asks for input releases the key.
@@ -150,20 +150,20 @@ settings! {
         max_scope_length: usize [1..=4096] = 255;
         fingerprint: FingerprintSettings = {};
         /// If no byte of the request's body arrives for this long, the request is refused with 408; nothing is claimed.
-        body_timeout: Duration [Span("1ms", LONGEST, "60s")] = "15s";
+        body_timeout: Duration [Span("1ms", MAX_DURATION, "60s")] = "15s";
         /// If the request's body is not complete after this time, the request is refused in the same way. Under `max_request_body_bytes: "unlimited"` it applies only if you set it, and the outcome is then unknown.
-        body_deadline: Duration [Span("1ms", LONGEST, "60s")] = "60s";
+        body_deadline: Duration [Span("1ms", MAX_DURATION, "60s")] = "60s";
         /// The longest request body, in bytes. A longer one is refused with 413 before any claim. `"unlimited"` lets any size
         /// pass without holding it. It needs an inline rule with `fingerprint.body` `false` and no key in the body.
         max_request_body_bytes: SizeLimit [BODY_BYTES] = 1048576;
         /// The longest response body that is kept, in bytes. Of a longer response, only status, `Location` and `ETag` are kept.
         max_response_body_bytes: u64 [BODY_BYTES] = 262144;
         /// The lease of a claim. It is renewed while the upstream works.
-        lock_ttl: Duration [Span("100ms", LONGEST, "60s")] = "60s";
+        lock_ttl: Duration [Span("100ms", MAX_DURATION, "60s")] = "60s";
         /// How long a completed record is kept and replayed: at least 2 × `lock_ttl`.
-        record_ttl: Duration [Span("1ms", LONGEST, "60s")] = "24h";
+        record_ttl: Duration [Span("1ms", MAX_DURATION, "60s")] = "24h";
         /// How long a failed record is kept: at least 2 × `lock_ttl`. Raise it with `record_ttl`, or a late retry runs again.
-        failed_ttl: Duration [Span("1ms", LONGEST, "60s")] = "24h";
+        failed_ttl: Duration [Span("1ms", MAX_DURATION, "60s")] = "24h";
         /// Responses that are kept and replayed.
         replay_statuses: Vec<ListedStatus> [REPLAYED] = ["2xx", "3xx", "4xx"];
         /// Responses that mean "not processed": nothing is kept, and a retry runs again. A status here wins over its
@@ -259,14 +259,19 @@ impl Value for Vec<RuleSettings> {
     type Allowed = ();
 
     fn read(json: &Json, (): &(), path: &str, problems: &mut Problems) -> Option<Self> {
-        if let Json::List(items) = json
-            && !items.is_empty()
-        {
-            let rule = |(index, item)| read_rule(item, format!("{path}[{index}]"), problems);
-            return Some(items.iter().enumerate().filter_map(rule).collect());
+        let items = json.items().unwrap_or_default();
+        if items.is_empty() {
+            problems.refuse(path, got(json, &Self::expected(&())));
+            return None;
         }
-        problems.refuse(path, got(json, &Self::expected(&())));
-        None
+
+        let mut rules = Vec::new();
+        for (index, item) in items.iter().enumerate() {
+            if let Some(rule) = read_rule(item, format!("{path}[{index}]"), problems) {
+                rules.push(rule);
+            }
+        }
+        Some(rules)
     }
 
     fn expected((): &()) -> String {
@@ -288,9 +293,11 @@ impl Value for Vec<RuleSettings> {
 fn read_rule(json: &Json, path: String, problems: &mut Problems) -> Option<RuleSettings> {
     let expected = "an object with a rule's settings";
     let mut object = Object::begin(json, &path, expected, problems)?;
+
     let own = OwnSettings::read_from(&mut object, problems);
     let shared = SharedSettings::read_from(&mut object, problems);
     object.finish(problems);
+
     Some(RuleSettings { path, own, shared })
 }
 
@@ -302,6 +309,7 @@ impl Value for SharedSettings {
         let mut object = Object::begin(json, path, &Self::expected(&()), problems)?;
         object.refuse("name", "belongs in each rule: names are unique", problems);
         object.refuse("match", "belongs in each rule", problems);
+
         let settings = Self::read_from(&mut object, problems);
         object.finish(problems);
         Some(settings)
