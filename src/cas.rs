@@ -94,10 +94,10 @@ impl Cas for MemoryCas {
         if slots.get(name).map_or(Seen::Absent, Slot::seen) != seen {
             return Err(CasError::Lost);
         }
-        let cas = if let Seen::Version(version) = seen {
-            version.wrapping_add(1)
-        } else {
-            1
+
+        let cas = match seen {
+            Seen::Version(version) => version.wrapping_add(1),
+            Seen::Absent => 1,
         };
         let bytes = value.to_vec();
         let slot = if bytes.is_empty() {
@@ -106,6 +106,7 @@ impl Cas for MemoryCas {
             Slot::Present { bytes, cas }
         };
         slots.insert(name.to_owned(), slot);
+
         Ok(())
     }
 }

@@ -238,14 +238,15 @@ const BY_RULE: [&str; 14] = [
 /// Returns the per-rule counter names without `idempotency.`, in the order of [`Counter::index_by_rule`].
 #[must_use]
 pub fn names_by_rule(config: &Config) -> Vec<String> {
+    if !config.counts_by_rule {
+        return Vec::new();
+    }
+
     let mut names = Vec::new();
-    for rule in config.rules.iter().filter(|_| config.counts_by_rule) {
+    for rule in &config.rules {
         for outcome in BY_RULE {
-            names.push(format!(
-                "by_rule.{}.{}",
-                outcome.trim_end_matches('.'),
-                rule.name
-            ));
+            let outcome = outcome.trim_end_matches('.');
+            names.push(format!("by_rule.{outcome}.{}", rule.name));
         }
     }
     names
@@ -271,10 +272,11 @@ impl<T: Copy> Ids<T> {
     /// Calls `define` with the full name of each metric.
     pub fn define(config: &Config, define: impl Fn(Kind, &str) -> Option<T>) -> Self {
         let define = |kind, name: &str| define(kind, &format!("idempotency.{name}"));
+
         Self {
             counters: Counter::ALL
                 .iter()
-                .map(|each| define(Kind::Counter, each.name()))
+                .map(|counter| define(Kind::Counter, counter.name()))
                 .collect(),
             by_rule: names_by_rule(config)
                 .iter()
@@ -282,11 +284,11 @@ impl<T: Copy> Ids<T> {
                 .collect(),
             gauges: Gauge::ALL
                 .iter()
-                .map(|each| define(Kind::Gauge, each.name()))
+                .map(|gauge| define(Kind::Gauge, gauge.name()))
                 .collect(),
             histograms: Histogram::ALL
                 .iter()
-                .map(|each| define(Kind::Histogram, each.name()))
+                .map(|histogram| define(Kind::Histogram, histogram.name()))
                 .collect(),
         }
     }

@@ -2,16 +2,16 @@
 
 /// Parses one or more decimal digits; `None` for other bytes and on overflow.
 pub fn parse_decimal(digits: &[u8]) -> Option<u64> {
-    let add = |number: u64, digit: &u8| {
-        number
-            .checked_mul(10)?
-            .checked_add(char::from(*digit).to_digit(10)?.into())
-    };
     if digits.is_empty() {
-        None
-    } else {
-        digits.iter().try_fold(0, add)
+        return None;
     }
+
+    let mut number = 0_u64;
+    for digit in digits {
+        let value = char::from(*digit).to_digit(10)?;
+        number = number.checked_mul(10)?.checked_add(value.into())?;
+    }
+    Some(number)
 }
 
 #[cfg(test)]

@@ -43,9 +43,8 @@ pub fn hex(bytes: &[u8]) -> String {
 /// Parses 32 bytes in the format of [`hex()`]. Upper-case digits are refused.
 #[must_use]
 pub fn parse_hex(digits: &[u8]) -> Option<[u8; 32]> {
-    FromHex::from_hex(digits)
-        .ok()
-        .filter(|_| digits.iter().all(is_lower_hex_digit))
+    let bytes = FromHex::from_hex(digits).ok()?;
+    digits.iter().all(is_lower_hex_digit).then_some(bytes)
 }
 
 pub(crate) fn is_lower_hex_digit(byte: &u8) -> bool {

@@ -4,8 +4,8 @@ use super::json_text::push_text;
 
 /// How many pointers a selection may have, and how many values may be sought.
 pub const MAX_POINTERS: usize = 32;
-const FIELD: &str = "the field ";
-const BEGIN: &str = "it must begin with \"/\"";
+const FORM_FIELD_PREFIX: &str = "the field ";
+const MISSING_SLASH: &str = "it must begin with \"/\"";
 
 /// The body values to fingerprint.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -40,6 +40,7 @@ impl Pointer {
     pub fn parse(text: &str) -> Result<Self, &'static str> {
         let mut names: Vec<String> = Vec::new();
         let mut chars = text.chars();
+
         while let Some(c) = chars.next() {
             let c = match c {
                 '/' => {
@@ -55,10 +56,11 @@ impl Pointer {
                 },
                 c => c,
             };
-            names.last_mut().ok_or(BEGIN)?.push(c);
+            names.last_mut().ok_or(MISSING_SLASH)?.push(c);
         }
+
         if names.is_empty() {
-            return Err(BEGIN);
+            return Err(MISSING_SLASH);
         }
         Ok(Self {
             text: text.to_owned(),
@@ -70,7 +72,7 @@ impl Pointer {
     #[must_use]
     pub fn of_field(name: &str) -> Self {
         Self {
-            text: format!("{FIELD}{name}"),
+            text: format!("{FORM_FIELD_PREFIX}{name}"),
             segments: vec![Segment::new(name), Segment::new("0")],
         }
     }
@@ -78,7 +80,7 @@ impl Pointer {
     /// The name that [`Self::of_field`] was given.
     #[must_use]
     pub fn form_field(&self) -> Option<&str> {
-        self.text.strip_prefix(FIELD)
+        self.text.strip_prefix(FORM_FIELD_PREFIX)
     }
 
     /// Returns the text for messages.
@@ -96,13 +98,13 @@ impl Pointer {
     #[must_use]
     pub fn overlaps(&self, other: &Self) -> bool {
         let mut pairs = self.segments.iter().zip(&other.segments);
-        pairs.all(|(a, b)| a.name == b.name || a.is_each() || b.is_each())
+        pairs.all(|(a, b)| a.name == b.name || a.is_wildcard() || b.is_wildcard())
     }
 
-    /// Whether it has a `*`.
+    /// Whether the pointer has a `*`.
     #[must_use]
     pub fn names_several(&self) -> bool {
-        self.segments.iter().any(Segment::is_each)
+        self.segments.iter().any(Segment::is_wildcard)
     }
 
     /// Returns the last segment that is neither an index nor `*`.
@@ -112,7 +114,7 @@ impl Pointer {
             .segments
             .iter()
             .rev()
-            .find(|segment| segment.index.is_none() && !segment.is_each());
+            .find(|segment| segment.index.is_none() && !segment.is_wildcard());
         name.map_or(&[], |segment| &segment.name)
     }
 
@@ -120,14 +122,14 @@ impl Pointer {
     pub(crate) fn has_name(&self, depth: usize, name: &[u8]) -> bool {
         self.segments
             .get(depth)
-            .is_some_and(|segment| segment.name == name || segment.is_each())
+            .is_some_and(|segment| segment.name == name || segment.is_wildcard())
     }
 
     /// Whether the segment at `depth` matches `index`.
     pub(crate) fn has_item(&self, depth: usize, index: usize) -> bool {
         self.segments
             .get(depth)
-            .is_some_and(|segment| segment.index == Some(index) || segment.is_each())
+            .is_some_and(|segment| segment.index == Some(index) || segment.is_wildcard())
     }
 }
 
@@ -135,16 +137,16 @@ impl Segment {
     fn new(text: &str) -> Self {
         let mut name = Vec::new();
         push_text(text, &mut name);
-        Self {
-            name,
-            index: text
-                .parse()
-                .ok()
-                .filter(|index: &usize| index.to_string() == text),
-        }
+
+        // Only the canonical spelling is an index: not `01` or `+1`.
+        let index = text
+            .parse()
+            .ok()
+            .filter(|index: &usize| index.to_string() == text);
+        Self { name, index }
     }
 
-    fn is_each(&self) -> bool {
+    fn is_wildcard(&self) -> bool {
         self.name == b"*"
     }
 }

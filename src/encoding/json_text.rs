@@ -6,22 +6,22 @@ use super::hex_text::push_hex;
 pub(crate) const SHORT_PART: usize = 32;
 
 /// A one in each byte of a word.
-const EACH: u64 = u64::MAX / 0xff;
+const ONES: u64 = u64::MAX / 0xff;
 
 /// Sets the high bit of each byte that equals `byte`.
 #[inline(always)]
 pub(crate) const fn bytes_equal(word: u64, byte: u8) -> u64 {
-    const LOW: u64 = EACH * 0x7f;
-    let other = word ^ (EACH * byte as u64);
-    !(((other & LOW) + LOW) | other | LOW)
+    const LOW: u64 = ONES * 0x7f;
+    let difference = word ^ (ONES * byte as u64);
+    !(((difference & LOW) + LOW) | difference | LOW)
 }
 
 /// The high bit of the first quote, backslash or control character of the word. Bits above it mean nothing.
 #[inline(always)]
 pub(crate) fn first_special(word: u64) -> u64 {
-    let below = |word: u64, limit: u64| word.wrapping_sub(EACH * limit) & !word;
-    let is = |byte: u8| below(word ^ (EACH * u64::from(byte)), 1);
-    (below(word, 0x20) | is(b'"') | is(b'\\')) & (EACH << 7)
+    let below = |word: u64, limit: u64| word.wrapping_sub(ONES * limit) & !word;
+    let equal = |byte: u8| below(word ^ (ONES * u64::from(byte)), 1);
+    (below(word, 0x20) | equal(b'"') | equal(b'\\')) & (ONES << 7)
 }
 
 /// Appends `text[start..end]`. V8 calls out of the module for variable-length copies, so short parts use a fixed-length copy and truncate.
@@ -31,9 +31,9 @@ pub(crate) fn push_part(text: &[u8], start: usize, end: usize, out: &mut Vec<u8>
         .get(start..)
         .and_then(<[u8]>::first_chunk::<SHORT_PART>)
     {
-        Some(more) if end.wrapping_sub(start) <= more.len() => {
+        Some(chunk) if end.wrapping_sub(start) <= chunk.len() => {
             let length = out.len() + (end - start);
-            out.extend_from_slice(more);
+            out.extend_from_slice(chunk);
             out.truncate(length);
         }
         Some(_) | None => out.extend_from_slice(text.get(start..end).unwrap_or_default()),
@@ -50,6 +50,8 @@ pub(crate) fn plain_end(text: &[u8], mut at: usize) -> usize {
         }
         at += 8;
     }
+
+    // Less than a word is left.
     while text
         .get(at)
         .is_some_and(|byte| !matches!(byte, b'"' | b'\\' | 0..=0x1f))
@@ -62,9 +64,9 @@ pub(crate) fn plain_end(text: &[u8], mut at: usize) -> usize {
 /// Writes a string's content.
 pub(crate) fn push_text(text: &str, out: &mut Vec<u8>) {
     let mut rest = text.as_bytes();
-    while let Some((plain, [stop, after @ ..])) = rest.split_at_checked(plain_end(rest, 0)) {
+    while let Some((plain, [special, after @ ..])) = rest.split_at_checked(plain_end(rest, 0)) {
         out.extend_from_slice(plain);
-        push_byte(*stop, out);
+        push_byte(*special, out);
         rest = after;
     }
     out.extend_from_slice(rest);
@@ -85,6 +87,7 @@ pub(crate) fn push_byte(byte: u8, out: &mut Vec<u8>) {
         push_hex(&[byte], out);
         return;
     }
+
     if matches!(byte, b'"' | b'\\') {
         out.push(b'\\');
     }

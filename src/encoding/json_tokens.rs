@@ -12,24 +12,27 @@ pub(crate) fn find_members<const N: usize>(
 ) -> Option<[Option<Range<usize>>; N]> {
     let mut found = [const { None }; N];
     let mut rest = text.trim_ascii_start().strip_prefix(b"{")?;
+
     loop {
         let name = canonical_name(next_token(&mut rest)?)?;
         rest = rest
             .trim_ascii_start()
             .strip_prefix(b":")?
             .trim_ascii_start();
+
         let start = text.len() - rest.len();
         if matches!(next_token(&mut rest)?, b"{" | b"[") {
             skip_container(&mut rest)?;
         }
-        if let Some((_, place)) = names
-            .iter()
-            .zip(&mut found)
-            .find(|(sought, _)| *sought.as_bytes() == *name)
-            && place.replace(start..text.len() - rest.len()).is_some()
-        {
-            return None;
+        let end = text.len() - rest.len();
+
+        if let Some(index) = names.iter().position(|sought| *sought.as_bytes() == *name) {
+            let earlier = found.get_mut(index)?.replace(start..end);
+            if earlier.is_some() {
+                return None;
+            }
         }
+
         match next_token(&mut rest)? {
             b"," => {}
             b"}" if rest.trim_ascii().is_empty() => return Some(found),
@@ -40,14 +43,15 @@ pub(crate) fn find_members<const N: usize>(
 
 /// Takes a punctuation mark, a string with its quotes, or a word. `None` at the end, and for a token that the end may have cut.
 pub(crate) fn next_token<'a>(text: &mut &'a [u8]) -> Option<&'a [u8]> {
-    let is_mark = |byte: &u8| matches!(byte, b'{' | b'}' | b'[' | b']' | b',' | b':');
+    let is_punctuation = |byte: &u8| matches!(byte, b'{' | b'}' | b'[' | b']' | b',' | b':');
+
     *text = text.trim_ascii_start();
     let length = match text.first()? {
         b'"' => string_length(text)?,
-        first if is_mark(first) => 1,
+        first if is_punctuation(first) => 1,
         _ => text
             .iter()
-            .position(|byte| is_mark(byte) || *byte == b'"' || byte.is_ascii_whitespace())?,
+            .position(|byte| is_punctuation(byte) || *byte == b'"' || byte.is_ascii_whitespace())?,
     };
     text.split_off(..length)
 }
@@ -83,6 +87,7 @@ pub(crate) fn canonical_name(token: &[u8]) -> Option<Cow<'_, [u8]>> {
     if !written.contains(&b'\\') {
         return Some(written.into());
     }
+
     let mut name = Vec::new();
     push_text(&serde_json::from_slice::<String>(token).ok()?, &mut name);
     Some(name.into())

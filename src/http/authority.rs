@@ -18,28 +18,27 @@ impl<'a> Authority<'a> {
     /// Parses `:authority`; `scheme` determines the default port.
     #[must_use]
     pub fn parse(authority: &'a [u8], scheme: &[u8]) -> Self {
-        let default_port: &[u8] = match scheme {
-            scheme if scheme.eq_ignore_ascii_case(b"https") => b"443",
-            scheme if scheme.eq_ignore_ascii_case(b"http") => b"80",
-            _ => b"",
+        let default_port: &[u8] = if scheme.eq_ignore_ascii_case(b"https") {
+            b"443"
+        } else if scheme.eq_ignore_ascii_case(b"http") {
+            b"80"
+        } else {
+            b""
         };
+
         let (host, port) = split_port(authority);
-        let is_literal = host.ends_with(b"]");
+        let is_ipv6_literal = host.ends_with(b"]");
         let is_ambiguous = host.iter().any(|byte| match byte {
-            b':' => !is_literal,
+            b':' => !is_ipv6_literal,
             byte => matches!(byte, b'@' | b',' | b'/' | b'\\' | b'?' | b'#' | b'%' | b' '),
         });
-        let after_user = || {
-            authority
-                .rsplit(|byte| *byte == b'@')
-                .next()
-                .unwrap_or_default()
-        };
         let (host, port) = if is_ambiguous {
-            split_port(after_user())
+            let after_userinfo = authority.rsplit(|byte| *byte == b'@').next();
+            split_port(after_userinfo.unwrap_or_default())
         } else {
             (host, port)
         };
+
         Self {
             is_ambiguous,
             host: host.strip_suffix(b".").unwrap_or(host),
@@ -82,6 +81,7 @@ pub fn split_port(authority: &[u8]) -> (&[u8], Option<&[u8]>) {
     let Some((rest, port)) = split else {
         return (authority, None);
     };
+
     match rest.strip_suffix(b":") {
         Some(host) if host.ends_with(b"]") || !host.contains(&b':') => {
             let zeros = port.iter().take_while(|byte| **byte == b'0').count();

@@ -94,9 +94,11 @@ impl Code {
     /// Finds a code by its name as any gRPC library writes it: `NOT_FOUND`, `NotFound`, `not-found`, or Go's `Canceled`.
     #[must_use]
     pub fn from_name(name: &str) -> Option<Self> {
-        let bare = |name: &str| name.replace(['_', '-'], "").to_ascii_uppercase();
-        let name = bare(name).replace("CANCELED", "CANCELLED");
-        Self::ALL.into_iter().find(|code| bare(code.name()) == name)
+        let normalize = |name: &str| name.replace(['_', '-'], "").to_ascii_uppercase();
+        let name = normalize(name).replace("CANCELED", "CANCELLED");
+        Self::ALL
+            .into_iter()
+            .find(|code| normalize(code.name()) == name)
     }
 }
 

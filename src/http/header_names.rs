@@ -30,7 +30,7 @@ pub const ORIGINAL_DST_HEADER: &str = "x-envoy-original-dst-host";
 /// How the filter treats a header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Trait {
-    /// It ends at the next hop: no record keeps it, and the execution listener doesn't get it.
+    /// The header ends at the next hop: no record keeps it, and the execution listener doesn't get it.
     HopByHop,
     /// No record keeps it, unless `keep_response_headers` names it.
     NotKept,
@@ -42,7 +42,7 @@ pub enum Trait {
     NewEachAttempt,
     /// Only this filter may set it: it is removed from every request with an unsafe method.
     Removed,
-    /// With it, a client makes Envoy send a request more than once. It is removed from requests that a rule covers, unless
+    /// With this header, a client makes Envoy send a request more than once. It is removed from requests that a rule covers, unless
     /// `trust_route_retries` is set.
     Copies,
 }
@@ -233,8 +233,8 @@ pub fn is_listed(list: &[&str], name: &[u8]) -> bool {
 }
 
 const fn has(mut traits: &[Trait], wanted: Trait) -> bool {
-    while let [one, rest @ ..] = traits {
-        if *one as u8 == wanted as u8 {
+    while let [first, rest @ ..] = traits {
+        if *first as u8 == wanted as u8 {
             return true;
         }
         traits = rest;
@@ -243,7 +243,8 @@ const fn has(mut traits: &[Trait], wanted: Trait) -> bool {
 }
 
 const fn count(wanted: Trait) -> usize {
-    let (mut rows, mut count) = (TABLE, 0);
+    let mut rows = TABLE;
+    let mut count = 0;
     while let [row, rest @ ..] = rows {
         if has(row.traits, wanted) {
             count += row.names.len();
@@ -258,7 +259,10 @@ const fn count(wanted: Trait) -> usize {
     reason = "it runs in the compiler, which refuses an index out of bounds"
 )]
 const fn names<const COUNT: usize>(wanted: Trait) -> [&'static str; COUNT] {
-    let (mut rows, mut list, mut at) = (TABLE, [""; COUNT], 0);
+    let mut rows = TABLE;
+    let mut list = [""; COUNT];
+    let mut at = 0;
+
     while let [row, rest @ ..] = rows {
         let mut names = if has(row.traits, wanted) {
             row.names

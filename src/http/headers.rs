@@ -9,7 +9,7 @@ use crate::encoding::digits::parse_decimal;
 use crate::http::authority::Authority;
 
 /// Bytes of one entry of the size table: name length and value length, `u32` each.
-const SIZES: usize = 8;
+const SIZE_ENTRY_BYTES: usize = 8;
 
 /// A header map as the host serializes it: `u32` count, then the count's pairs of `u32` sizes, then each name
 /// and value followed by a NUL; all integers little endian (proxy-wasm ABI 0.2.1, "Serialization").
@@ -41,15 +41,18 @@ impl HeaderBlock {
     /// exactly the rest, a missing NUL.
     pub fn parse(bytes: Vec<u8>) -> Result<HeaderBlock, MalformedHeaders> {
         let mut pairs = Pairs::of(&bytes).ok_or(MalformedHeaders)?;
-        let (len, mut names) = (pairs.sizes.len(), 0);
+        let len = pairs.sizes.len();
+
+        let mut names = 0;
         for _ in 0..len {
-            names |= bit_of(pairs.next().ok_or(MalformedHeaders)?.0);
+            let (name, _) = pairs.next().ok_or(MalformedHeaders)?;
+            names |= bloom_bit(name);
         }
-        if pairs.data.is_empty() {
-            Ok(HeaderBlock { bytes, len, names })
-        } else {
-            Err(MalformedHeaders)
+        if !pairs.data.is_empty() {
+            return Err(MalformedHeaders);
         }
+
+        Ok(HeaderBlock { bytes, len, names })
     }
 
     /// Builds a map, preserving order.
@@ -61,7 +64,7 @@ impl HeaderBlock {
         let pairs: Vec<(N, V)> = pairs.into_iter().collect();
         let names = pairs
             .iter()
-            .fold(0, |names, (name, _)| names | bit_of(name.as_ref()));
+            .fold(0, |names, (name, _)| names | bloom_bit(name.as_ref()));
         HeaderBlock {
             bytes: serialize_pairs(&pairs),
             len: pairs.len(),
@@ -83,7 +86,7 @@ impl HeaderBlock {
     /// Returns the header's first value.
     #[must_use]
     pub fn first(&self, name: &str) -> Option<&[u8]> {
-        if self.names & bit_of(name.as_bytes()) == 0 {
+        if self.names & bloom_bit(name.as_bytes()) == 0 {
             None
         } else {
             self.lines(name).next()
@@ -93,7 +96,8 @@ impl HeaderBlock {
     /// Returns the header's first value as a decimal number.
     #[must_use]
     pub fn number(&self, name: &str) -> Option<u64> {
-        parse_decimal(trim_ows(self.first(name)?).1)
+        let (_, value) = trim_ows(self.first(name)?);
+        parse_decimal(value)
     }
 
     /// Returns the names in `list` that are present.
@@ -135,16 +139,19 @@ impl fmt::Debug for HeaderBlock {
 #[doc(hidden)]
 #[must_use]
 pub fn serialize_pairs<N: AsRef<[u8]>, V: AsRef<[u8]>>(pairs: &[(N, V)]) -> Vec<u8> {
-    let data: usize = pairs
+    let data_len: usize = pairs
         .iter()
         .map(|(name, value)| name.as_ref().len() + value.as_ref().len() + 2)
         .sum();
-    let mut bytes = Vec::with_capacity(4 + SIZES * pairs.len() + data);
+    let mut bytes = Vec::with_capacity(4 + SIZE_ENTRY_BYTES * pairs.len() + data_len);
+
     bytes.extend_from_slice(&size(pairs.len()));
+
     for (name, value) in pairs {
         bytes.extend_from_slice(&size(name.as_ref().len()));
         bytes.extend_from_slice(&size(value.as_ref().len()));
     }
+
     for (name, value) in pairs {
         for text in [name.as_ref(), value.as_ref()] {
             bytes.extend_from_slice(text);
@@ -161,6 +168,7 @@ pub fn serialize_pairs<N: AsRef<[u8]>, V: AsRef<[u8]>>(pairs: &[(N, V)]) -> Vec<
 #[must_use]
 pub fn trim_ows(value: &[u8]) -> (usize, &[u8]) {
     let is_ows = |byte: &u8| matches!(byte, b' ' | b'\t');
+
     let begin = value.iter().take_while(|byte| is_ows(byte)).count();
     let rest = value.get(begin..).unwrap_or_default();
     let end = rest.len() - rest.iter().rev().take_while(|byte| is_ows(byte)).count();
@@ -221,7 +229,9 @@ impl<'a> Pairs<'a> {
         let Some((count, rest)) = bytes.split_first_chunk() else {
             return bytes.is_empty().then(Self::default);
         };
-        let (sizes, data) = rest.split_at_checked(read_size(*count).checked_mul(SIZES)?)?;
+
+        let table_len = read_size(*count).checked_mul(SIZE_ENTRY_BYTES)?;
+        let (sizes, data) = rest.split_at_checked(table_len)?;
         Some(Self {
             sizes: sizes.as_chunks().0.as_chunks().0,
             data,
@@ -234,6 +244,7 @@ impl<'a> Pairs<'a> {
             mut sizes,
             mut data,
         } = *self;
+
         loop {
             let [name_len, value_len] = sizes.split_off_first()?.map(read_size);
             let line = data.split_off(..name_len + value_len + 2)?;
@@ -256,13 +267,14 @@ impl<'a> Iterator for Pairs<'a> {
         let (value, [0, rest @ ..]) = rest.split_at_checked(value_len)? else {
             return None;
         };
+
         self.data = rest;
         Some((name, value))
     }
 }
 
 /// Returns a name's bit in the Bloom filter. Case doesn't change it.
-fn bit_of(name: &[u8]) -> u64 {
+fn bloom_bit(name: &[u8]) -> u64 {
     let last = name.last().map_or(0, |byte| usize::from(byte & 0x1f));
     1 << (name.len().wrapping_add(last * 2) % 64)
 }

@@ -1,11 +1,18 @@
 //! The parameters of headers such as `Content-Type` and `Content-Disposition`.
 
+/// A name and its value.
 type Parameter = (Vec<u8>, Vec<u8>);
 
 /// Splits a header into value and parameters (RFC 9110 section 5.6.6). Lower-cases the value and names, and strips spaces and quotes.
 pub(crate) fn split_parameters(line: &[u8]) -> (Vec<u8>, Vec<Parameter>) {
-    let (mut parts, mut part) = (Vec::new(), (Vec::new(), Vec::new()));
-    let (mut in_name, mut is_quoted, mut is_escaped) = (true, false, false);
+    // The header's value is read as a first parameter, of which only the name counts.
+    let mut parameters = Vec::new();
+    let mut name = Vec::new();
+    let mut value = Vec::new();
+    let mut in_name = true;
+    let mut is_quoted = false;
+    let mut is_escaped = false;
+
     for byte in line.iter().chain(b";") {
         match byte {
             b'=' if in_name => in_name = false,
@@ -13,23 +20,25 @@ pub(crate) fn split_parameters(line: &[u8]) -> (Vec<u8>, Vec<Parameter>) {
             b'\\' if is_quoted && !is_escaped => is_escaped = true,
             b' ' | b'\t' | b'\r' if !is_quoted => {}
             b';' if !is_quoted => {
-                parts.push(std::mem::take(&mut part));
+                parameters.push((std::mem::take(&mut name), std::mem::take(&mut value)));
                 in_name = true;
             }
             _ => {
                 is_escaped = false;
                 if in_name {
-                    part.0.push(byte.to_ascii_lowercase())
+                    name.push(byte.to_ascii_lowercase());
                 } else {
-                    part.1.push(*byte)
+                    value.push(*byte);
                 }
             }
         }
     }
-    let (value, _) = if parts.is_empty() {
-        part
-    } else {
-        parts.remove(0)
-    };
-    (value, parts)
+
+    // A quote that is never closed has swallowed the final semicolon.
+    if parameters.is_empty() {
+        return (name, parameters);
+    }
+
+    let (header_value, _) = parameters.remove(0);
+    (header_value, parameters)
 }

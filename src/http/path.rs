@@ -6,13 +6,16 @@ use crate::encoding::hex_text::{decode_byte, push_hex};
 
 /// Returns the interpretations a service might give a path.
 pub(crate) fn readings(path_and_query: &[u8]) -> impl Iterator<Item = Cow<'_, [u8]>> {
-    let (path, first) = plain_path(path_and_query)
-        .map_or_else(|| (path_of(path_and_query), 0), |path| (path, AS_SENT));
-    (first..AS_SENT + 1).map(move |way| {
-        if way == AS_SENT {
+    let (path, first) = match plain_path(path_and_query) {
+        Some(path) => (path, AS_SENT),
+        None => (path_of(path_and_query), 0),
+    };
+
+    (first..AS_SENT + 1).map(move |flags| {
+        if flags == AS_SENT {
             Cow::Borrowed(path)
         } else {
-            Cow::Owned(read_path(path, way))
+            Cow::Owned(read_path(path, flags))
         }
     })
 }
@@ -32,37 +35,43 @@ pub(crate) fn path_of(path_and_query: &[u8]) -> &[u8] {
 
 /// Returns the path without the query, if it has only one reading.
 pub(crate) fn plain_path(path_and_query: &[u8]) -> Option<&[u8]> {
-    let mut before = 0;
+    let mut previous = 0;
     for (at, byte) in path_and_query.iter().enumerate() {
-        match (before, *byte) {
+        match (previous, *byte) {
             (_, b'?') => return path_and_query.get(..at),
             (_, b'%' | b';' | b'\\' | 0x80..) | (b'/', b'/' | b'.') => return None,
-            (_, byte) => before = byte,
+            (_, byte) => previous = byte,
         }
     }
     Some(path_and_query)
 }
 
-/// Leaves the path as sent. Lower values are bit flags: 1 keeps escaped slashes, 2 keeps dot segments, and 4 lets `..` remove an
-/// empty segment (RFC 3986 section 5.2.4).
+// The flags of a reading.
+const KEEP_ESCAPED_SLASHES: u8 = 1;
+const KEEP_DOT_SEGMENTS: u8 = 2;
+/// Lets `..` remove an empty segment (RFC 3986 section 5.2.4).
+const COUNT_EMPTY_SEGMENTS: u8 = 4;
+
+/// Leaves the path as sent. Each lower value is a combination of the flags.
 const AS_SENT: u8 = 6;
-const IN_PLACE: u8 = 1 | 2;
+const IN_PLACE: u8 = KEEP_ESCAPED_SLASHES | KEEP_DOT_SEGMENTS;
 
 /// Normalizes escapes, and removes parameters (`;a=b`) and empty segments.
-fn read_path(path: &[u8], way: u8) -> Vec<u8> {
-    let [keeps_slashes, keeps_dots, counts_empty] = [1, 2, 4].map(|bit| way & bit != 0);
+fn read_path(path: &[u8], flags: u8) -> Vec<u8> {
+    let keeps_slashes = flags & KEEP_ESCAPED_SLASHES != 0;
+    let keeps_dots = flags & KEEP_DOT_SEGMENTS != 0;
+    let counts_empty = flags & COUNT_EMPTY_SEGMENTS != 0;
+
     let text = unescape(path, keeps_slashes);
     let mut plain = Vec::with_capacity(text.len() + 1);
     for segment in text.split(|byte| matches!(byte, b'/' | b'\\')) {
-        match segment
-            .split(|byte| *byte == b';')
-            .next()
-            .unwrap_or_default()
-        {
+        let without_parameters = segment.split(|byte| *byte == b';').next();
+        match without_parameters.unwrap_or_default() {
             b"" if !counts_empty => {}
             b"." if !keeps_dots => {}
             b".." if !keeps_dots => {
-                plain.truncate(plain.iter().rposition(|byte| *byte == b'/').unwrap_or(0));
+                let last_slash = plain.iter().rposition(|byte| *byte == b'/');
+                plain.truncate(last_slash.unwrap_or(0));
             }
             segment => {
                 plain.push(b'/');
@@ -70,10 +79,11 @@ fn read_path(path: &[u8], way: u8) -> Vec<u8> {
             }
         }
     }
+
     if text.ends_with(b"/") {
         plain.push(b'/');
     }
-    plain.dedup_by(|one, other| [*one, *other] == *b"//");
+    plain.dedup_by(|next, previous| [*next, *previous] == *b"//");
     plain
 }
 
@@ -87,6 +97,7 @@ pub(crate) fn unescape(path: &[u8], keeps_slashes: bool) -> Vec<u8> {
             text.push(b'%');
             push_hex(&[*byte], &mut text);
         }
+
         // The escape may be escaped itself.
         while let Some([b'%', high, low]) = text.last_chunk() {
             let Some(byte) = decode_byte([*high, *low]) else {
@@ -94,10 +105,11 @@ pub(crate) fn unescape(path: &[u8], keeps_slashes: bool) -> Vec<u8> {
             };
             if !byte.is_ascii_graphic()
                 || b"?#".contains(&byte)
-                || keeps_slashes && b"/\\".contains(&byte)
+                || (keeps_slashes && b"/\\".contains(&byte))
             {
                 break;
             }
+
             text.truncate(text.len() - 3);
             text.push(byte);
         }

@@ -26,6 +26,7 @@ pub(crate) fn is_upgrade(headers: &HeaderBlock) -> bool {
         line.split(|byte| *byte == b',')
             .any(|token| trim_ows(token).1.eq_ignore_ascii_case(b"upgrade"))
     };
+
     headers.first(":method") == Some(b"CONNECT")
         || headers.first(":protocol").is_some()
         || (headers.first("upgrade").is_some() && headers.lines("connection").any(names_upgrade))
@@ -47,8 +48,8 @@ pub(crate) fn is_grpc_web(headers: &HeaderBlock) -> bool {
 fn grpc_suffix(headers: &HeaderBlock) -> Option<&[u8]> {
     const GRPC: &[u8] = b"application/grpc";
     let (_, line) = trim_ows(headers.first("content-type")?);
-    let (begin, rest) = line.split_at_checked(GRPC.len())?;
-    begin.eq_ignore_ascii_case(GRPC).then_some(rest)
+    let (prefix, rest) = line.split_at_checked(GRPC.len())?;
+    prefix.eq_ignore_ascii_case(GRPC).then_some(rest)
 }
 
 fn is_web(suffix: &[u8]) -> bool {

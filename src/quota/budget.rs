@@ -120,6 +120,7 @@ impl Reservation {
         if bytes == 0 {
             return Ok(());
         }
+
         let callers = held.take();
         let of_caller = callers
             .get(&self.caller.number())
@@ -133,6 +134,7 @@ impl Reservation {
                 QuotaError::Full
             });
         }
+
         self.add(bytes);
         Ok(())
     }
@@ -149,27 +151,31 @@ impl Reservation {
         if bytes == 0 {
             return;
         }
+
         let Budget { taken, held, .. } = &*self.budget;
         let mut callers = held.take();
         let of_caller = callers.entry(self.caller.number()).or_default();
         *of_caller = of_caller.saturating_add(bytes);
         held.set(callers);
+
         taken.set(taken.get().saturating_add(bytes));
         self.bytes = self.bytes.saturating_add(bytes);
     }
 
     /// Releases all but `bytes`.
     pub fn shrink_to(&mut self, bytes: u64) {
-        let less = self.bytes.saturating_sub(bytes);
-        if less == 0 {
+        let released = self.bytes.saturating_sub(bytes);
+        if released == 0 {
             return;
         }
+
         self.bytes = bytes;
         let Budget { taken, held, .. } = &*self.budget;
-        taken.set(taken.get().saturating_sub(less));
+        taken.set(taken.get().saturating_sub(released));
+
         let mut callers = held.take();
         if let Some(of_caller) = callers.get_mut(&self.caller.number()) {
-            *of_caller = of_caller.saturating_sub(less);
+            *of_caller = of_caller.saturating_sub(released);
             if *of_caller == 0 {
                 callers.remove(&self.caller.number());
             }

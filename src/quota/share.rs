@@ -29,6 +29,7 @@ impl Caller {
             Reach::Shared => TIMES_FREE_IF_SHARED,
             Reach::Caller | Reach::Everyone => return 0,
         };
+
         held.saturating_sub(free.saturating_mul(times))
             .div_ceil(times + 1)
     }

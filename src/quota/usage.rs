@@ -23,7 +23,7 @@ use crate::record::ClaimRef;
 use crate::record::Owner;
 use crate::request::key::StoreKey;
 
-const CALLERS: usize = 64;
+const MAX_CALLERS_PER_PART: usize = 64;
 /// A record counts for at most a tenth longer than it lives.
 const PERIODS_PER_TTL: u64 = 20;
 /// One witness stands for at most the limit divided by this.
@@ -47,7 +47,7 @@ pub struct Usage {
     /// Changes that are not shared yet.
     batch: Vec<Change>,
     batch_amount: u64,
-    doubt: Doubt,
+    loss_evidence: LossEvidence,
     next_search: Timestamp,
     searches: usize,
 }
@@ -80,14 +80,19 @@ enum Change {
 struct Part {
     end: u64,
     total: u64,
-    /// The hash of each caller, and its amount.
-    callers: Vec<[u64; 2]>,
+    /// The heaviest callers.
+    callers: Vec<CallerUsage>,
     witness: Option<Witness>,
 }
 
-/// What has happened since the last search for witnesses.
+struct CallerUsage {
+    hash: u64,
+    amount: u64,
+}
+
+/// The strongest sign that Redis has lost records, since the last search for witnesses.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Doubt {
+enum LossEvidence {
     None,
     Refused,
     Lost,
@@ -148,7 +153,7 @@ impl Usage {
             parts: Vec::new(),
             batch: Vec::new(),
             batch_amount: 0,
-            doubt: Doubt::None,
+            loss_evidence: LossEvidence::None,
             next_search: Timestamp::default(),
             searches: 0,
         }
@@ -171,8 +176,12 @@ impl Usage {
             self.push(Change::Add(charge));
             return Ok(());
         }
-        self.synchronize(Some(charge), now)
-            .inspect_err(|_| self.doubt = self.doubt.max(Doubt::Refused))
+
+        let result = self.synchronize(Some(charge), now);
+        if result.is_err() {
+            self.loss_evidence = self.loss_evidence.max(LossEvidence::Refused);
+        }
+        result
     }
 
     /// Takes back a charge that has no witness.
@@ -202,35 +211,38 @@ impl Usage {
 
     /// Returns the witnesses to look for in Redis. A search begins at half the limit, so that a loss is known before it refuses anything.
     pub fn due_witnesses(&mut self, now: Timestamp) -> Vec<Witness> {
-        if self.doubt != Doubt::Lost && now < self.next_search {
+        if self.loss_evidence != LossEvidence::Lost && now < self.next_search {
             return Vec::new();
         }
+
         self.next_search = now.after(SEARCH_PAUSE);
-        let doubt = std::mem::replace(&mut self.doubt, Doubt::None);
-        if doubt == Doubt::None && self.total(now) < self.limit / 2 {
+        let evidence = std::mem::replace(&mut self.loss_evidence, LossEvidence::None);
+        if evidence == LossEvidence::None && self.total(now) < self.limit / 2 {
             return Vec::new();
         }
+
         let all: Vec<_> = self
             .live_parts(now)
             .filter_map(|part| part.witness)
             .collect();
-        if doubt == Doubt::Lost {
+        if evidence == LossEvidence::Lost {
             return all;
         }
+
         // A restart loses the oldest one. A single shard may have only others, so they take turns.
         self.searches = self.searches.wrapping_add(1);
-        let other = self
-            .searches
-            .checked_rem(all.len())
-            .filter(|at| *at > 0)
-            .and_then(|at| all.get(at));
-        all.first().into_iter().chain(other).copied().collect()
+        let oldest = all.first();
+        let in_turn = match self.searches.checked_rem(all.len()) {
+            Some(0) | None => None,
+            Some(index) => all.get(index),
+        };
+        oldest.into_iter().chain(in_turn).copied().collect()
     }
 
     /// Stops counting what the witness with this owner stands for, because Redis has lost it.
     pub fn lose(&mut self, owner: Owner) {
         if self.parts.iter().any(|part| part.is_witnessed_by(owner)) {
-            self.doubt = Doubt::Lost;
+            self.loss_evidence = LossEvidence::Lost;
             self.push(Change::Lose(owner));
         }
     }
@@ -256,41 +268,47 @@ impl Usage {
     }
 
     /// Whether a charge has room in this worker's view.
-    fn check(
-        &self,
-        &Charge { caller, amount, .. }: &Charge,
-        now: Timestamp,
-    ) -> Result<(), QuotaError> {
+    fn check(&self, charge: &Charge, now: Timestamp) -> Result<(), QuotaError> {
+        let Charge { caller, amount, .. } = *charge;
         let total = self.total(now);
-        let left = self
-            .limit
-            .saturating_sub(total)
-            .checked_sub(amount)
-            .ok_or(QuotaError::Full)?;
+        let free = self.limit.saturating_sub(total);
+        let left = free.checked_sub(amount).ok_or(QuotaError::Full)?;
+
         // The share decides about the last unit of the charge.
-        let is_within =
+        let is_within_share =
             |held: u64| caller.excess(held.saturating_add(amount.saturating_sub(1)), left + 1) == 0;
         // No caller exceeds the total, so most requests can skip the scan.
-        if is_within(total) {
+        if is_within_share(total) {
             return Ok(());
         }
-        let own = self.live_parts(now).filter_map(|part| {
-            part.callers
-                .iter()
-                .find(|[hash, _]| *hash == caller.number())
-        });
-        match own.fold(0_u64, |held, [_, amount]| held.saturating_add(*amount)) {
-            held if held == 0 || is_within(held) => Ok(()),
-            held if is_heavy(held, self.limit) => Err(QuotaError::OverShare),
-            _ => Err(QuotaError::Full),
+
+        let held = self.held_by(caller, now);
+        if held == 0 || is_within_share(held) {
+            Ok(())
+        } else if is_heavy(held, self.limit) {
+            Err(QuotaError::OverShare)
+        } else {
+            Err(QuotaError::Full)
         }
+    }
+
+    fn held_by(&self, caller: Caller, now: Timestamp) -> u64 {
+        self.live_parts(now)
+            .filter_map(|part| {
+                part.callers
+                    .iter()
+                    .find(|usage| usage.hash == caller.number())
+            })
+            .fold(0, |held, usage| held.saturating_add(usage.amount))
     }
 
     /// Adds a charge to this worker's view if it has room.
     fn count(&mut self, charge: Option<Charge>, now: Timestamp) -> Result<(), QuotaError> {
         let Some(charge) = charge else { return Ok(()) };
-        self.check(&charge, now)
-            .map(|()| self.apply(Change::Add(charge)))
+
+        self.check(&charge, now)?;
+        self.apply(Change::Add(charge));
+        Ok(())
     }
 
     /// Adds the batch and one more charge to the summary in one step, and returns whether that charge has room. If the host fails, the
@@ -298,57 +316,56 @@ impl Usage {
     fn synchronize(&mut self, charge: Option<Charge>, now: Timestamp) -> Result<(), QuotaError> {
         let batch = std::mem::take(&mut self.batch);
         self.batch_amount = 0;
+
         for _ in 0..MAX_TRIES {
             let Ok(slot) = self.shared.load(&self.name) else {
                 break;
             };
-            self.parts = match (&slot, &self.earlier_name) {
-                (Slot::Absent, Some(name)) => self
-                    .shared
-                    .load(name)
-                    .map(|earlier| decode(earlier.bytes(), false))
-                    .unwrap_or_default(),
-                _ => decode(slot.bytes(), true),
-            };
-            batch.iter().for_each(|change| self.apply(*change));
+            self.parts = self.stored_parts(&slot);
+            for change in &batch {
+                self.apply(*change);
+            }
             self.parts.retain(|part| part.end > now.as_millis());
+
             let counted = self.count(charge, now);
             let is_changed = counted.is_ok() || !batch.is_empty();
-            if !is_changed
-                || self
-                    .shared
-                    .swap(&self.name, slot.seen(), &encode(&self.parts))
-                    != Err(CasError::Lost)
-            {
+            if !is_changed {
+                return counted;
+            }
+
+            let swapped = self
+                .shared
+                .swap(&self.name, slot.seen(), &encode(&self.parts));
+            if swapped != Err(CasError::Lost) {
                 return counted;
             }
         }
+
         self.count(charge, now)
     }
 
+    /// Decodes the shared summary, or the earlier one if this one was never written.
+    fn stored_parts(&self, slot: &Slot) -> Vec<Part> {
+        match (slot, &self.earlier_name) {
+            (Slot::Absent, Some(name)) => match self.shared.load(name) {
+                Ok(earlier) => decode(earlier.bytes(), false),
+                Err(_) => Vec::new(),
+            },
+            _ => decode(slot.bytes(), true),
+        }
+    }
+
     fn apply(&mut self, change: Change) {
-        let max_total = self.limit / PARTS_PER_LIMIT;
-        let is_for = |part: &Part, charge: &Charge| {
-            part.end == charge.end && part.witness.is_some() == charge.witness.is_some()
-        };
         match change {
             Change::Add(charge) => {
-                let has_room = |part: &&mut Part| {
-                    charge.witness.is_none()
-                        || part.total.saturating_add(charge.amount) <= max_total
-                };
-                match self
-                    .parts
-                    .iter_mut()
-                    .rfind(|part| is_for(part, &charge))
-                    .filter(has_room)
-                {
-                    Some(part) => part.add(&charge),
-                    None => self.parts.push(Part::of(&charge)),
+                let max_total = self.limit / PARTS_PER_LIMIT;
+                match self.parts.iter_mut().rfind(|part| part.is_for(&charge)) {
+                    Some(part) if part.has_room(&charge, max_total) => part.add(&charge),
+                    Some(_) | None => self.parts.push(Part::of(&charge)),
                 }
             }
             Change::Remove(charge) => self.parts.retain_mut(|part| {
-                if is_for(part, &charge) {
+                if part.is_for(&charge) {
                     part.remove(&charge);
                 }
                 part.total > 0
@@ -359,83 +376,80 @@ impl Usage {
 }
 
 impl Part {
-    fn of(
-        &Charge {
-            end,
-            caller,
-            amount,
-            witness,
-        }: &Charge,
-    ) -> Self {
+    fn of(charge: &Charge) -> Self {
         Self {
-            end,
-            total: amount,
-            callers: vec![[caller.number(), amount]],
-            witness,
+            end: charge.end,
+            total: charge.amount,
+            callers: vec![CallerUsage {
+                hash: charge.caller.number(),
+                amount: charge.amount,
+            }],
+            witness: charge.witness,
         }
+    }
+
+    /// Whether the charge has this part's period, and both or neither have a witness.
+    fn is_for(&self, charge: &Charge) -> bool {
+        self.end == charge.end && self.witness.is_some() == charge.witness.is_some()
+    }
+
+    /// Only a part with a witness is limited to `max_total`.
+    fn has_room(&self, charge: &Charge, max_total: u64) -> bool {
+        charge.witness.is_none() || self.total.saturating_add(charge.amount) <= max_total
     }
 
     fn is_witnessed_by(&self, owner: Owner) -> bool {
         self.witness.is_some_and(|witness| witness.owner == owner)
     }
 
-    fn add(
-        &mut self,
-        &Charge {
-            caller,
-            amount,
-            witness,
-            ..
-        }: &Charge,
-    ) {
+    fn add(&mut self, charge: &Charge) {
+        let hash = charge.caller.number();
+        let amount = charge.amount;
         self.total = self.total.saturating_add(amount);
-        self.witness = witness;
-        match self
-            .callers
-            .iter_mut()
-            .find(|[hash, _]| *hash == caller.number())
-        {
-            Some([_, held]) => *held = held.saturating_add(amount),
-            None => self.callers.push([caller.number(), amount]),
+        self.witness = charge.witness;
+
+        match self.callers.iter_mut().find(|usage| usage.hash == hash) {
+            Some(usage) => usage.amount = usage.amount.saturating_add(amount),
+            None => self.callers.push(CallerUsage { hash, amount }),
         }
-        if self.callers.len() > CALLERS {
-            let least = self
-                .callers
-                .iter()
-                .map(|[_, held]| *held)
-                .min()
-                .unwrap_or_default();
-            self.callers.retain_mut(|[_, held]| {
-                *held -= least;
-                *held > 0
+
+        // Misra-Gries: taking the smallest amount from every caller makes room.
+        if self.callers.len() > MAX_CALLERS_PER_PART {
+            let amounts = self.callers.iter().map(|usage| usage.amount);
+            let smallest = amounts.min().unwrap_or_default();
+            self.callers.retain_mut(|usage| {
+                usage.amount -= smallest;
+                usage.amount > 0
             });
         }
     }
 
-    fn remove(&mut self, &Charge { caller, amount, .. }: &Charge) {
-        self.total = self.total.saturating_sub(amount);
-        self.callers.retain_mut(|[hash, held]| {
-            if *hash == caller.number() {
-                *held = held.saturating_sub(amount);
+    fn remove(&mut self, charge: &Charge) {
+        self.total = self.total.saturating_sub(charge.amount);
+        self.callers.retain_mut(|usage| {
+            if usage.hash == charge.caller.number() {
+                usage.amount = usage.amount.saturating_sub(charge.amount);
             }
-            *held > 0
+            usage.amount > 0
         });
     }
 
     fn read(rest: &mut Reader<'_>, has_witness: bool) -> Option<Self> {
-        let mut number = || rest.array().map(|bytes| u64::from_le_bytes(*bytes));
-        let (end, total, count) = (number()?, number()?, number()?);
-        let callers = (0..count)
-            .map_while(|_| Some([number()?, number()?]))
-            .collect();
+        let end = read_number(rest)?;
+        let total = read_number(rest)?;
+        let count = read_number(rest)?;
+        let callers = (0..count).map_while(|_| CallerUsage::read(rest)).collect();
+
         let mut witness = None;
         if has_witness {
-            let (key, owner) = (*rest.array()?, *rest.array()?);
+            let key = *rest.array()?;
+            let owner = *rest.array()?;
             witness = (key != [0; 32]).then(|| Witness {
                 key: StoreKey::from_bytes(key),
                 owner: Owner::from_bytes(owner),
             });
         }
+
         Some(Self {
             end,
             total,
@@ -445,24 +459,36 @@ impl Part {
     }
 }
 
+impl CallerUsage {
+    fn read(rest: &mut Reader<'_>) -> Option<Self> {
+        let hash = read_number(rest)?;
+        let amount = read_number(rest)?;
+        Some(Self { hash, amount })
+    }
+}
+
+fn read_number(rest: &mut Reader<'_>) -> Option<u64> {
+    rest.array().map(|bytes| u64::from_le_bytes(*bytes))
+}
+
 fn encode(parts: &[Part]) -> Vec<u8> {
     let mut bytes = Vec::new();
-    for Part {
-        end,
-        total,
-        callers,
-        witness,
-    } in parts
-    {
-        for number in [*end, *total, callers.len() as u64]
-            .iter()
-            .chain(callers.as_flattened())
-        {
+
+    for part in parts {
+        for number in [part.end, part.total, part.callers.len() as u64] {
             bytes.extend_from_slice(&number.to_le_bytes());
         }
-        bytes.extend(witness.map_or([0; 32], |witness| *witness.key.bytes()));
-        bytes.extend(witness.map_or([0; 16], |witness| *witness.owner.bytes()));
+        for usage in &part.callers {
+            bytes.extend_from_slice(&usage.hash.to_le_bytes());
+            bytes.extend_from_slice(&usage.amount.to_le_bytes());
+        }
+        bytes.extend(part.witness.map_or([0; 32], |witness| *witness.key.bytes()));
+        bytes.extend(
+            part.witness
+                .map_or([0; 16], |witness| *witness.owner.bytes()),
+        );
     }
+
     bytes
 }
 
