@@ -8,6 +8,7 @@ use std::collections::HashSet;
 use crate::filter::Host;
 use crate::find::Manifest;
 use crate::mesh::namespace;
+use crate::placed::Placed;
 
 /// What a file that loads the module takes for itself.
 #[derive(Debug, Default)]
@@ -29,11 +30,13 @@ impl Footprint {
     /// `None` if the file doesn't load the module.
     pub fn from_manifest(file: usize, manifest: &Manifest) -> Option<Self> {
         manifest.instances().next()?;
+
         let mut footprint = Self::default();
         for instance in manifest.instances() {
             let Some(resource) = manifest.owning_resource(instance) else {
                 continue;
             };
+
             let proxy = match (instance.host, resource.kind()) {
                 (Host::None, _) => None,
                 (Host::Istio, _) | (_, "EnvoyFilter") => Some(Proxy::Istio),
@@ -43,72 +46,87 @@ impl Footprint {
                 (Host::Envoy, _) => Some(Proxy::Envoy(file)),
             };
             footprint.proxy = footprint.proxy.or(proxy);
+
             // A WasmPlugin and a TrafficExtension of one name are two ways to do one thing.
             let kind = if proxy.is_some() { "" } else { resource.kind() };
-            footprint
-                .names
-                .insert([kind, namespace(resource), resource.identity().0].map(str::to_owned));
+            footprint.add_name(kind, resource);
         }
-        for patch in manifest
+
+        let patches = manifest
             .resources_by_kind("EnvoyFilter")
-            .chain(manifest.resources_by_kind("EnvoyPatchPolicy"))
-        {
-            footprint
-                .names
-                .insert([patch.kind(), namespace(patch), patch.identity().0].map(str::to_owned));
+            .chain(manifest.resources_by_kind("EnvoyPatchPolicy"));
+        for patch in patches {
+            footprint.add_name(patch.kind(), patch);
         }
+
         Some(footprint)
     }
 
-    /// Adds the other footprint, unless the two conflict.
+    /// Adds the other footprint, unless the two conflict. Returns whether it was added.
     fn join(&mut self, other: &Self) -> bool {
-        let fits = self
-            .proxy
-            .zip(other.proxy)
-            .is_none_or(|(own, other)| own == other)
-            && self.names.is_disjoint(&other.names);
-        if fits {
-            self.proxy = self.proxy.or(other.proxy);
-            self.names.extend(other.names.iter().cloned());
+        if let (Some(ours), Some(theirs)) = (self.proxy, other.proxy)
+            && ours != theirs
+        {
+            return false;
         }
-        fits
+        if !self.names.is_disjoint(&other.names) {
+            return false;
+        }
+
+        self.proxy = self.proxy.or(other.proxy);
+        self.names.extend(other.names.iter().cloned());
+        true
+    }
+
+    fn add_name(&mut self, kind: &str, resource: &Placed) {
+        let (name, _) = resource.identity();
+        self.names
+            .insert([kind, namespace(resource), name].map(str::to_owned));
     }
 }
 
 /// Groups of file indices. Each file is in at least one, and each group has all files that fit into it.
 pub fn groups(files: &[(usize, Option<Footprint>)]) -> Vec<Vec<usize>> {
-    let footprints = || {
-        files
-            .iter()
-            .filter_map(|(file, footprint)| Some((*file, footprint.as_ref()?)))
-    };
-    let (mut groups, mut placed) = (Vec::new(), HashSet::new());
-    for (first, _) in footprints() {
-        if placed.contains(&first) {
+    let mut with_module = Vec::new();
+    let mut without_module = Vec::new();
+    for (file, footprint) in files {
+        match footprint {
+            Some(footprint) => with_module.push((*file, footprint)),
+            None => without_module.push(*file),
+        }
+    }
+
+    let mut groups = Vec::new();
+    let mut grouped = HashSet::new();
+    for (first, _) in &with_module {
+        if grouped.contains(first) {
             continue;
         }
-        let (old, new): (Vec<_>, Vec<_>) =
-            footprints().partition(|(file, _)| placed.contains(file));
-        let mut whole = Footprint::default();
-        let fitting = new
-            .into_iter()
-            .chain(old)
-            .filter(|(_, footprint)| whole.join(footprint));
-        let group: Vec<usize> = fitting.map(|(file, _)| file).collect();
-        placed.extend(group.iter().copied());
+
+        // Files that have no group yet get the first chance to join.
+        let (old, new): (Vec<_>, Vec<_>) = with_module
+            .iter()
+            .copied()
+            .partition(|(file, _)| grouped.contains(file));
+        let mut combined = Footprint::default();
+        let mut group = Vec::new();
+        for (file, footprint) in new.into_iter().chain(old) {
+            if combined.join(footprint) {
+                group.push(file);
+            }
+        }
+
+        grouped.extend(group.iter().copied());
         groups.push(group);
     }
     if groups.is_empty() && !files.is_empty() {
         groups.push(Vec::new());
     }
-    // They come last, so that a look-up by name finds the copy beside the filter first.
+
+    // Files without the module come last, so that a look-up by name finds the copy beside the filter first.
     for group in &mut groups {
-        group.extend(
-            files
-                .iter()
-                .filter(|(_, footprint)| footprint.is_none())
-                .map(|(file, _)| *file),
-        );
+        group.extend_from_slice(&without_module);
     }
+
     groups
 }

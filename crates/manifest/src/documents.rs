@@ -11,7 +11,8 @@ use crate::placed::Placed;
 pub struct Documents {
     /// The beginning of each path, which names the file if it has neighbours.
     pub prefix: String,
-    pub own: Vec<Node>,
+    /// The documents of the file itself.
+    pub top_level: Vec<Node>,
     pub referred: Vec<XdsFile>,
     /// The names of files that can't be read.
     pub unread: Vec<Placed>,
@@ -26,37 +27,44 @@ pub struct XdsFile {
 }
 
 impl Documents {
-    /// Reads the files that `own` refers to, and those that they refer to.
+    /// Reads the files that `top_level` refers to, and those that they refer to.
     pub fn following(
-        own: Vec<Node>,
+        top_level: Vec<Node>,
         read: impl Fn(&str) -> Result<Option<(PathBuf, Vec<Node>)>, InputError>,
     ) -> Result<Self, InputError> {
-        let (mut referred, mut unread, mut known) = (Vec::new(), Vec::new(), HashSet::new());
-        let mut named = VecDeque::new();
-        own.iter()
-            .for_each(|document| xds_files(document, None, &mut named));
-        while let Some(node) = named.pop_front() {
-            let Some(name) = node.text().filter(|name| known.insert((*name).to_owned())) else {
+        let mut pending = VecDeque::new();
+        for document in &top_level {
+            collect_xds_paths(document, None, &mut pending);
+        }
+
+        let mut referred = Vec::new();
+        let mut unread = Vec::new();
+        let mut seen = HashSet::new();
+        while let Some(node) = pending.pop_front() {
+            let Some(name) = node.text().map(str::to_owned) else {
                 continue;
             };
-            let name = name.to_owned();
-            match read(&name)? {
-                Some((path, documents)) => {
-                    documents
-                        .iter()
-                        .for_each(|document| xds_files(document, Some(node.line), &mut named));
-                    referred.push(XdsFile {
-                        name,
-                        path,
-                        documents,
-                    });
-                }
-                None => unread.push(Placed { path: name, node }),
+            if !seen.insert(name.clone()) {
+                continue;
             }
+
+            let Some((path, documents)) = read(&name)? else {
+                unread.push(Placed { path: name, node });
+                continue;
+            };
+            for document in &documents {
+                collect_xds_paths(document, Some(node.line), &mut pending);
+            }
+            referred.push(XdsFile {
+                name,
+                path,
+                documents,
+            });
         }
+
         Ok(Self {
             prefix: String::new(),
-            own,
+            top_level,
             referred,
             unread,
         })
@@ -77,17 +85,16 @@ pub fn is_resource(document: &Node) -> bool {
             .any(|name| document.get(name).is_some())
 }
 
-/// The paths of the files from which Envoy reads a part of its configuration. `line` is that of the first file that leads here.
-fn xds_files(node: &Node, line: Option<usize>, found: &mut VecDeque<Node>) {
-    let path = node.at(&["path_config_source", "path"]);
-    found.extend(path.map(|path| Node {
-        line: line.unwrap_or(path.line),
-        ..path.clone()
-    }));
-    node.members()
-        .iter()
-        .for_each(|(_, member)| xds_files(member, line, found));
-    node.items()
-        .iter()
-        .for_each(|item| xds_files(item, line, found));
+/// Collects the paths of the files from which Envoy reads a part of its configuration. `line` is that of the first file that leads here.
+fn collect_xds_paths(node: &Node, line: Option<usize>, found: &mut VecDeque<Node>) {
+    if let Some(path) = node.at(&["path_config_source", "path"]) {
+        found.push_back(Node {
+            line: line.unwrap_or(path.line),
+            ..path.clone()
+        });
+    }
+
+    for child in node.children() {
+        collect_xds_paths(child, line, found);
+    }
 }

@@ -20,6 +20,10 @@ pub fn is_dump(document: &Node) -> bool {
 }
 
 pub fn keep_what_is_in_use(node: &mut Node) {
-    NOT_IN_USE.iter().for_each(|name| node.remove(name));
-    node.children_mut().for_each(keep_what_is_in_use);
+    for name in NOT_IN_USE {
+        node.remove(name);
+    }
+    for child in node.children_mut() {
+        keep_what_is_in_use(child);
+    }
 }

@@ -7,15 +7,15 @@ use idempotency::config;
 
 use crate::documents::{Documents, is_resource};
 use crate::error::InputError;
-use crate::filter::Host;
+use crate::filter::{Filter, Host};
 use crate::find::Manifest;
 use crate::node::Node;
 use crate::plugin::Plugin;
 use crate::syntax::{self, Error};
 use crate::{dump, limits, parse};
 
-/// The members by which a plugin configuration is recognised.
-pub const PLUGIN_MEMBERS: [&str; 4] = ["store", "rules", "defaults", "role"];
+/// The fields by which a plugin configuration is recognised.
+pub const PLUGIN_FIELDS: [&str; 4] = ["store", "rules", "defaults", "role"];
 
 /// An input file.
 #[derive(Debug)]
@@ -63,25 +63,26 @@ impl File {
     pub(crate) fn content(&self) -> Result<Content, InputError> {
         let bytes = self.text_bytes()?;
         let text = String::from_utf8_lossy(bytes);
-        let documents = match syntax::invalid_utf8_line(bytes) {
+        let is_json = self.is_meant_as_json(&text);
+
+        let as_deployed = match syntax::invalid_utf8_line(bytes) {
             Some(line) => Err(Error::syntax(
                 line,
                 "a byte that is not UTF-8: save the file as UTF-8",
             )),
             None => Node::parse_all(&text),
         };
-        let is_json = self.is_meant_as_json(&text);
-        let documents = match documents {
-            Ok(documents)
-                if !is_plugin(&documents, is_json && syntax::begins_as_json(&text, true)) =>
-            {
+        let is_json_object = is_json && syntax::begins_as_json(&text, true);
+        let as_written = match as_deployed {
+            Ok(documents) if !is_plugin(&documents, is_json_object) => {
                 return self.follow(documents).map(Content::Documents);
             }
-            documents => documents
-                .map(drop)
-                .and_then(|()| Node::parse_as_written(&text)),
+            // A plugin configuration has other rules for types, so it is parsed again.
+            Ok(_) => Node::parse_as_written(&text),
+            Err(error) => Err(error),
         };
-        match documents {
+
+        match as_written {
             Ok(documents) => {
                 let plugin = match documents.into_iter().find(|document| !document.is_null()) {
                     Some(document) if !is_json && !document.members().is_empty() => {
@@ -108,14 +109,14 @@ impl File {
             readers,
             ..
         } = self.manifest()?;
-        let names_reader = readers
-            .iter()
-            .any(|reader| filter.is_none_or(|name| name == reader.name));
-        filters.retain(|found| filter.is_none_or(|name| name == found.name));
+        let is_selected = |instance: &Filter| filter.is_none_or(|name| name == instance.name);
+
+        filters.retain(is_selected);
         // What a module is loaded with counts before a ConfigMap that only holds a configuration.
         if filters.iter().any(|found| found.host != Host::None) {
             filters.retain(|found| found.host != Host::None);
         }
+
         if filters.len() > 1 {
             let names: Vec<&str> = filters.iter().map(|filter| filter.name.as_str()).collect();
             let message = format!(
@@ -125,27 +126,35 @@ impl File {
             );
             return Err(InputError(message));
         }
-        let only = filters.pop().map(|found| found.plugin);
-        let absent = if names_reader {
+        if let Some(found) = filters.pop() {
+            return Ok(found.plugin);
+        }
+
+        let reason = if readers.iter().any(is_selected) {
             "this is a body reader, which has no rules: give the configuration of the filter behind it"
         } else {
             "there is no such filter in it"
         };
-        only.ok_or_else(|| InputError(format!("{}: {absent}", self.name)))
+        Err(InputError(format!("{}: {reason}", self.name)))
     }
 
     /// The loader's messages about a configuration in this file, each with its line.
     pub fn mistakes(&self, plugin: &Plugin, errors: &[config::ConfigError]) -> InputError {
-        let line = |error: &config::ConfigError| {
+        let mut messages = Vec::new();
+        for error in errors {
             let line = plugin.error_span(error).line;
             let advice = plugin.advice(error);
-            let between = if advice.is_empty() { "" } else { ": " };
-            format!("{}: line {line}: {error}{between}{advice}", self.name)
-        };
-        InputError(errors.iter().map(line).collect::<Vec<_>>().join("\n"))
+            let separator = if advice.is_empty() { "" } else { ": " };
+            messages.push(format!(
+                "{}: line {line}: {error}{separator}{advice}",
+                self.name
+            ));
+        }
+
+        InputError(messages.join("\n"))
     }
 
-    /// JSON with a comment or without quotes is still YAML, so the extension tells a mistake from a choice.
+    /// JSON with a comment or without quotes is still YAML, so the extension tells an error from a choice.
     fn is_meant_as_json(&self, text: &str) -> bool {
         match Path::new(&self.name).extension().and_then(OsStr::to_str) {
             Some("yaml" | "yml") => parse::is_json(text),
@@ -155,16 +164,17 @@ impl File {
     }
 
     /// Adds the xDS files that the documents refer to.
-    fn follow(&self, mut own: Vec<Node>) -> Result<Documents, InputError> {
+    fn follow(&self, mut top_level: Vec<Node>) -> Result<Documents, InputError> {
         // A dump has what Envoy read from other files.
-        if own.iter().any(dump::is_dump) {
-            own.iter_mut().for_each(dump::keep_what_is_in_use);
+        if top_level.iter().any(dump::is_dump) {
+            top_level.iter_mut().for_each(dump::keep_what_is_in_use);
             return Ok(Documents {
-                own,
+                top_level,
                 ..Documents::default()
             });
         }
-        Documents::following(own, |name| {
+
+        Documents::following(top_level, |name| {
             let Some(path) = self.beside(name) else {
                 return Ok(None);
             };
@@ -174,12 +184,12 @@ impl File {
 
     /// Envoy resolves paths from its working directory, which may be any folder above the file.
     pub fn beside(&self, path: &str) -> Option<PathBuf> {
-        let own = Path::new(&self.name)
+        let in_ancestors = Path::new(&self.name)
             .ancestors()
             .skip(1)
             .map(|folder| folder.join(path));
         std::iter::once(PathBuf::from(path))
-            .chain(own)
+            .chain(in_ancestors)
             .find(|path| path.is_file())
     }
 }
@@ -190,7 +200,7 @@ pub fn strip_bom(bytes: &[u8]) -> &[u8] {
 
 /// Whether a file is a standalone plugin configuration rather than an Envoy or Kubernetes manifest.
 fn is_plugin(documents: &[Node], is_json: bool) -> bool {
-    const MARKS: [&str; 11] = [
+    const MANIFEST_FIELDS: [&str; 11] = [
         "configs",
         "static_resources",
         "dynamic_resources",
@@ -203,6 +213,7 @@ fn is_plugin(documents: &[Node], is_json: bool) -> bool {
         "http_filters",
         "typed_config",
     ];
+
     let documents: Vec<&Node> = documents
         .iter()
         .filter(|document| !document.is_null())
@@ -210,12 +221,16 @@ fn is_plugin(documents: &[Node], is_json: bool) -> bool {
     let [document] = documents.as_slice() else {
         return documents.is_empty();
     };
+
     let has = |names: &[&str]| names.iter().any(|name| document.get(name).is_some());
     let is_container = !document.members().is_empty()
         || document
             .items()
             .iter()
             .any(|item| !item.members().is_empty());
+
     // A Role of Kubernetes has `rules` too.
-    !is_container || (has(&PLUGIN_MEMBERS) && !is_resource(document)) || (is_json && !has(&MARKS))
+    !is_container
+        || (has(&PLUGIN_FIELDS) && !is_resource(document))
+        || (is_json && !has(&MANIFEST_FIELDS))
 }

@@ -37,7 +37,7 @@ pub struct Filter {
     pub chain: Option<(usize, usize)>,
     /// The EnvoyFilter patch operation that inserts the filter, and its line.
     pub insertion: Option<(String, Span)>,
-    /// The `ExtensionWithMatcher` around it.
+    /// The `ExtensionWithMatcher` around the filter.
     pub matcher: Option<Node>,
 }
 
@@ -49,9 +49,9 @@ impl Filter {
 
     /// A filter whose place in a chain is not known.
     pub fn new(name: &str, host: Host, path: String, settings: Node, plugin: Plugin) -> Self {
-        let (name, is_native) = (name.to_owned(), path.contains(&format!("spec.{NATIVE}[")));
+        let is_native = path.contains(&format!("spec.{NATIVE}["));
         Self {
-            name,
+            name: name.to_owned(),
             host,
             is_native,
             path,
@@ -63,12 +63,12 @@ impl Filter {
         }
     }
 
-    /// The native module has no such role, so its loader gets to refuse it.
+    /// Whether the instance is a body reader. The native module has no such role, so its loader gets to refuse it.
     pub(super) fn is_reader(&self) -> bool {
         !self.is_native && is_body_reader(&self.plugin.json)
     }
 
-    /// Its index in the list of an `EnvoyExtensionPolicy`.
+    /// The filter's index in the list of an `EnvoyExtensionPolicy`.
     pub fn index_in_policy(&self) -> Option<usize> {
         self.path.rsplit(['[', ']']).nth(1)?.parse().ok()
     }
@@ -76,28 +76,21 @@ impl Filter {
 
 /// Whether any identifier of the module contains this filter's name.
 pub fn names_us(settings: &Node) -> bool {
-    let names = [
-        "name",
-        "root_id",
-        "rootID",
-        "pluginName",
-        "filter_name",
-        "url",
+    const IDENTIFIERS: [&[&str]; 10] = [
+        &["name"],
+        &["root_id"],
+        &["rootID"],
+        &["pluginName"],
+        &["filter_name"],
+        &["url"],
+        &["vm_config", "code", "local", "filename"],
+        &["vm_config", "code", "remote", "http_uri", "uri"],
+        &["code", "image", "url"],
+        &["code", "http", "url"],
     ];
-    let sources = [
-        settings
-            .at(&["vm_config", "code", "local", "filename"])
-            .and_then(Node::text),
-        settings
-            .at(&["vm_config", "code", "remote", "http_uri", "uri"])
-            .and_then(Node::text),
-        settings.at(&["code", "image", "url"]).and_then(Node::text),
-        settings.at(&["code", "http", "url"]).and_then(Node::text),
-    ];
-    let names = names.map(|name| settings.text_field(name));
-    names
+
+    IDENTIFIERS
         .iter()
-        .chain(&sources)
-        .flatten()
-        .any(|name| name.contains("idempotency"))
+        .filter_map(|path| settings.at(path)?.text())
+        .any(|identifier| identifier.contains("idempotency"))
 }

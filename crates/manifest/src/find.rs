@@ -72,32 +72,11 @@ impl Manifest {
             is_closed: true,
             ..Self::default()
         };
-        for Documents {
-            prefix,
-            own,
-            referred,
-            unread,
-        } in files
-        {
-            manifest.is_closed &=
-                unread.is_empty() && !own.is_empty() && own.iter().all(is_bootstrap);
-            manifest.unread.extend_from_slice(unread);
-            for (index, document) in own.iter().enumerate() {
-                let number = if own.len() > 1 {
-                    format!("document {}: ", index + 1)
-                } else {
-                    String::new()
-                };
-                manifest.document(document, &format!("{prefix}{number}"));
-            }
-            for file in referred {
-                let path = format!("{prefix}{}: ", file.name);
-                file.documents
-                    .iter()
-                    .for_each(|document| manifest.document(document, &path));
-            }
+        for documents in files {
+            manifest.add_file(documents);
         }
-        manifest.settle();
+
+        manifest.resolve_filters();
         manifest
     }
 
@@ -108,7 +87,7 @@ impl Manifest {
             filters: vec![filter],
             ..Self::default()
         };
-        manifest.settle();
+        manifest.resolve_filters();
         manifest
     }
 
@@ -138,13 +117,12 @@ impl Manifest {
 
     /// Returns the listener's filter chain.
     pub fn listener_chain(&self, listener: &Placed) -> Option<&Chain> {
-        let is_its = |chain: &&Chain| {
+        self.chains.iter().find(|chain| {
             chain
                 .listener
                 .as_ref()
-                .is_some_and(|own| own.path == listener.path)
-        };
-        self.chains.iter().find(is_its)
+                .is_some_and(|owner| owner.path == listener.path)
+        })
     }
 
     /// Returns the chain's route table, inline or referenced by name.
@@ -155,6 +133,7 @@ impl Manifest {
                 node: table.clone(),
             });
         }
+
         let name = chain
             .manager
             .at(&["rds", "route_config_name"])
@@ -165,21 +144,52 @@ impl Manifest {
             .cloned()
     }
 
-    fn document(&mut self, document: &Node, path: &str) {
+    fn add_file(&mut self, documents: &Documents) {
+        let Documents {
+            prefix,
+            top_level,
+            referred,
+            unread,
+        } = documents;
+        self.is_closed &=
+            unread.is_empty() && !top_level.is_empty() && top_level.iter().all(is_bootstrap);
+        self.unread.extend_from_slice(unread);
+
+        for (index, document) in top_level.iter().enumerate() {
+            let number = if top_level.len() > 1 {
+                format!("document {}: ", index + 1)
+            } else {
+                String::new()
+            };
+            self.add_document(document, &format!("{prefix}{number}"));
+        }
+
+        for file in referred {
+            let path = format!("{prefix}{}: ", file.name);
+            for document in &file.documents {
+                self.add_document(document, &path);
+            }
+        }
+    }
+
+    fn add_document(&mut self, document: &Node, path: &str) {
         let placed = || Placed {
             path: path.to_owned(),
             node: document.clone(),
         };
+
         let kind = document.text_field("kind");
         if let Some(item_kind) = kind.and_then(|kind| kind.strip_suffix("List"))
             && let Some(items) = document.get("items")
         {
-            return self.list(items, item_kind, path);
+            return self.add_list(items, item_kind, path);
         }
-        self.bootstrap(document, path);
+
+        self.add_bootstrap(document, path);
         if kind.is_some() {
             self.resources.push(placed());
         }
+
         match kind {
             Some("WasmPlugin" | "TrafficExtension" | "EnvoyExtensionPolicy") => {
                 self.filters.extend(mesh::filters(document, path));
@@ -190,33 +200,28 @@ impl Manifest {
                 return;
             }
             Some("ConfigMap") => {
-                for (name, text) in document.get("data").map_or(&[][..], Node::members) {
-                    let path = format!("{path}data[\"{name}\"]");
-                    match Plugin::from_config_map_entry(text) {
-                        Some(plugin) => self.filters.push(Filter::alone(name, path, plugin)),
-                        None => self.embedded(text, &format!("{path}: ")),
-                    }
-                }
+                self.add_config_map(document, path);
                 return;
             }
             Some("EnvoyProxy") => {
                 if let Some(bootstrap) = document.at(&["spec", "bootstrap", "value"]) {
-                    self.embedded(bootstrap, &format!("{path}spec.bootstrap.value: "));
+                    self.add_embedded(bootstrap, &format!("{path}spec.bootstrap.value: "));
                 }
             }
             // Istio's bootstrap includes this extension.
             Some("EnvoyFilter") => self.has_internal_listener_extension = true,
             Some(_) | None => {}
         }
+
         self.walk(document, path, &Ancestors::default());
     }
 
     /// What `kubectl get` prints for several resources. The API server may name their kind only in that of the list.
-    fn list(&mut self, items: &Node, kind: &str, path: &str) {
+    fn add_list(&mut self, items: &Node, kind: &str, path: &str) {
         for (index, item) in items.items().iter().enumerate() {
             let path = format!("{path}items[{index}]: ");
             if kind.is_empty() || item.get("kind").is_some() {
-                self.document(item, &path);
+                self.add_document(item, &path);
             } else {
                 let mut named = item.clone();
                 named.set(
@@ -228,19 +233,17 @@ impl Manifest {
                         ..Node::NULL
                     },
                 );
-                self.document(&named, &path);
+                self.add_document(&named, &path);
             }
         }
     }
 
     /// Notes the settings of a bootstrap that apply to the whole process.
-    fn bootstrap(&mut self, bootstrap: &Node, path: &str) {
-        let is_changed = |prefix: &&Node| {
-            prefix
-                .text()
-                .is_some_and(|text| !matches!(text, "" | "x-envoy"))
-        };
-        if let Some(prefix) = bootstrap.get("header_prefix").filter(is_changed) {
+    fn add_bootstrap(&mut self, bootstrap: &Node, path: &str) {
+        if let Some(prefix) = bootstrap.get("header_prefix")
+            && let Some(text) = prefix.text()
+            && !matches!(text, "" | "x-envoy")
+        {
             self.header_prefix = Some(Placed {
                 path: join(path, "header_prefix"),
                 node: prefix.clone(),
@@ -248,26 +251,41 @@ impl Manifest {
         }
     }
 
+    /// Searches the entries of a ConfigMap, each of which may be a plugin configuration or a whole file.
+    fn add_config_map(&mut self, config_map: &Node, path: &str) {
+        let Some(data) = config_map.get("data") else {
+            return;
+        };
+
+        for (name, text) in data.members() {
+            let path = format!("{path}data[\"{name}\"]");
+            match Plugin::from_config_map_entry(text) {
+                Some(plugin) => self.filters.push(Filter::alone(name, path, plugin)),
+                None => self.add_embedded(text, &format!("{path}: ")),
+            }
+        }
+    }
+
     /// Searches a string that contains a whole file.
-    fn embedded(&mut self, text: &Node, path: &str) {
+    fn add_embedded(&mut self, text: &Node, path: &str) {
         for document in text.parse_embedded().unwrap_or_default() {
-            self.document(&document, path);
+            self.add_document(&document, path);
         }
     }
 
     /// Places ECDS filters in the chains that refer to them, and applies patches.
-    fn settle(&mut self) {
-        for filter in self
-            .filters
-            .iter_mut()
-            .filter(|filter| filter.chain.is_none())
-        {
-            if let Some(place) = self.discoveries.get(&filter.name) {
-                filter.chain = place.chain;
-                filter.insertion.clone_from(&place.insertion);
+    fn resolve_filters(&mut self) {
+        for filter in &mut self.filters {
+            if filter.chain.is_none()
+                && let Some(discovery) = self.discoveries.get(&filter.name)
+            {
+                filter.chain = discovery.chain;
+                filter.insertion.clone_from(&discovery.insertion);
             }
         }
+
         mesh::apply_patches(&self.resources, &mut self.filters);
+
         self.link_filters = self
             .filters
             .extract_if(.., |filter| filter.plugin.is_of_link())

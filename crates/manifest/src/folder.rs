@@ -19,7 +19,7 @@ pub struct Skipped {
 #[derive(Debug)]
 pub struct Listed {
     pub path: PathBuf,
-    /// The user named it, so it is meant to be checked.
+    /// The user named the file, so it is meant to be checked.
     pub is_named: bool,
 }
 
@@ -41,18 +41,20 @@ impl Listing {
             seen,
             ..Self::default()
         };
+
         for path in paths {
             if !is_folder(path) {
                 listing.files.push(Listed {
                     path: path.clone(),
                     is_named: true,
                 });
-            } else if listing.is_new(path) {
+            } else if listing.mark_seen(path) {
                 listing
-                    .folder(path)
+                    .add_folder(path)
                     .map_err(|error| InputError(format!("{}: {error}", path.display())))?;
             }
         }
+
         Ok(listing)
     }
 
@@ -63,21 +65,21 @@ impl Listing {
         });
     }
 
-    fn is_new(&mut self, path: &Path) -> bool {
+    /// Returns whether the path was new.
+    fn mark_seen(&mut self, path: &Path) -> bool {
         self.seen
             .insert(path.canonicalize().unwrap_or_else(|_| path.to_owned()))
     }
 
-    fn folder(&mut self, folder: &Path) -> io::Result<()> {
+    fn add_folder(&mut self, folder: &Path) -> io::Result<()> {
         let entries = folder.read_dir()?.map(|entry| Ok(entry?.path()));
         let mut entries = entries.collect::<io::Result<Vec<_>>>()?;
         entries.sort();
+
         let is_chart = folder.join("Chart.yaml").is_file();
         for path in entries {
-            let (name, is_folder) = (
-                path.file_name().and_then(OsStr::to_str).unwrap_or_default(),
-                path.is_dir(),
-            );
+            let name = path.file_name().and_then(OsStr::to_str).unwrap_or_default();
+            let is_folder = path.is_dir();
             let extension = path
                 .extension()
                 .and_then(OsStr::to_str)
@@ -85,6 +87,7 @@ impl Listing {
             if !is_folder && !matches!(extension.as_deref(), Some("yaml" | "yml" | "json")) {
                 continue;
             }
+
             if name.starts_with('.') {
                 self.skip(&path, "hidden");
             } else if is_folder && name == "node_modules" {
@@ -96,11 +99,11 @@ impl Listing {
                 );
             } else if !is_folder && path.exists() && !path.is_file() {
                 self.skip(&path, "not a regular file");
-            } else if !self.is_new(&path) {
+            } else if !self.mark_seen(&path) {
                 if path.is_symlink() {
                     self.skip(&path, "a link to what is read under another name");
                 }
-            } else if !is_folder || self.folder(&path).is_err() {
+            } else if !is_folder || self.add_folder(&path).is_err() {
                 // A folder that can't be listed is reported like a file that can't be read.
                 self.files.push(Listed {
                     path,
@@ -108,6 +111,7 @@ impl Listing {
                 });
             }
         }
+
         Ok(())
     }
 }

@@ -6,28 +6,32 @@ use std::path::Path;
 use crate::error::InputError;
 
 const MIB: usize = 1024 * 1024;
-const BYTES: usize = 64 * MIB;
-const VALUES: usize = 1_000_000;
-const DEPTH: usize = 100;
-const SEPARATORS: usize = 1_000_000;
+const MAX_BYTES: usize = 64 * MIB;
+const MAX_VALUES: usize = 1_000_000;
+const MAX_DEPTH: usize = 100;
+const MAX_SEPARATORS: usize = 1_000_000;
 
 /// Reads a file that is within the limit of size; `-` is standard input.
 pub fn read(path: &Path) -> Result<Vec<u8>, InputError> {
     read_as(&path.display().to_string(), path)
 }
 
-/// The same, with this name in an error.
+/// Like [`read`], with this name in an error.
 pub fn read_as(name: &str, path: &Path) -> Result<Vec<u8>, InputError> {
-    let wrong = |why: &dyn std::fmt::Display| InputError(format!("{name}: {why}"));
-    let (mut bytes, enough) = (Vec::new(), BYTES as u64 + 1);
-    let read = if path.as_os_str() == "-" {
+    // One byte more than the limit shows that the file exceeds it.
+    let enough = MAX_BYTES as u64 + 1;
+    let mut bytes = Vec::new();
+    let result = if path.as_os_str() == "-" {
         std::io::stdin().take(enough).read_to_end(&mut bytes)
     } else {
         std::fs::File::open(path).and_then(|file| file.take(enough).read_to_end(&mut bytes))
     };
-    if read.map_err(|error| wrong(&error))? > BYTES {
-        return Err(wrong(&Limit::Size));
+
+    let length = result.map_err(|error| InputError(format!("{name}: {error}")))?;
+    if length > MAX_BYTES {
+        return Err(InputError(format!("{name}: {}", Limit::Size)));
     }
+
     Ok(bytes)
 }
 
@@ -45,18 +49,18 @@ impl std::fmt::Display for Limit {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         const COUNTED: &str = "counting what aliases repeat and what strings embed";
         match self {
-            Self::Size => write!(f, "larger than the limit of {} MiB", BYTES / MIB),
+            Self::Size => write!(f, "larger than the limit of {} MiB", MAX_BYTES / MIB),
             Self::Text => write!(
                 f,
                 "more text than the limit of {} MiB, {COUNTED}",
-                BYTES / MIB
+                MAX_BYTES / MIB
             ),
-            Self::Values => write!(f, "more than the limit of {VALUES} values, {COUNTED}"),
-            Self::Depth => write!(f, "nested deeper than the limit of {DEPTH} levels"),
+            Self::Values => write!(f, "more than the limit of {MAX_VALUES} values, {COUNTED}"),
+            Self::Depth => write!(f, "nested deeper than the limit of {MAX_DEPTH} levels"),
             Self::Separators => {
                 write!(
                     f,
-                    "more than the limit of {SEPARATORS} separators in one string or bracket of YAML"
+                    "more than the limit of {MAX_SEPARATORS} separators in one string or bracket of YAML"
                 )
             }
         }
@@ -75,16 +79,19 @@ impl Extent {
     pub fn grow(&mut self, more: Self) -> Result<(), Limit> {
         self.values += more.values;
         self.bytes += more.bytes;
-        match self {
-            Self { values, .. } if *values > VALUES => Err(Limit::Values),
-            Self { bytes, .. } if *bytes > BYTES => Err(Limit::Text),
-            _ => Ok(()),
+
+        if self.values > MAX_VALUES {
+            Err(Limit::Values)
+        } else if self.bytes > MAX_BYTES {
+            Err(Limit::Text)
+        } else {
+            Ok(())
         }
     }
 }
 
 pub fn check_depth(depth: usize) -> Result<(), Limit> {
-    if depth > DEPTH {
+    if depth > MAX_DEPTH {
         Err(Limit::Depth)
     } else {
         Ok(())
@@ -92,7 +99,7 @@ pub fn check_depth(depth: usize) -> Result<(), Limit> {
 }
 
 pub fn check_separators(count: usize) -> Result<(), Limit> {
-    if count > SEPARATORS {
+    if count > MAX_SEPARATORS {
         Err(Limit::Separators)
     } else {
         Ok(())

@@ -15,52 +15,72 @@ pub fn filters(document: &Node, path: &str) -> Vec<Filter> {
         .at(&["metadata", "name"])
         .and_then(Node::text)
         .unwrap_or("wasm");
+
     let mut found = Vec::new();
-    let mut take = |settings: Node, config: Option<&Node>, host: Host, path: String| {
-        let plugin = Plugin::tree(config, config.map_or(settings.span(), Node::span));
-        if is_ours(&plugin.json) || names_us(&settings) {
-            found.push(Filter::new(name, host, path, settings, plugin));
+    for module in modules(document, spec, path) {
+        let start = module.config.map_or(module.settings.span(), Node::span);
+        let plugin = Plugin::tree(module.config, start);
+        if is_ours(&plugin.json) || names_us(&module.settings) {
+            found.push(Filter::new(
+                name,
+                module.host,
+                module.path,
+                module.settings,
+                plugin,
+            ));
         }
-    };
+    }
+
+    found
+}
+
+/// A module that a resource loads, which may be another filter.
+struct Module<'n> {
+    settings: Node,
+    config: Option<&'n Node>,
+    host: Host,
+    path: String,
+}
+
+fn modules<'n>(document: &Node, spec: &'n Node, path: &str) -> Vec<Module<'n>> {
     match document.text_field("kind") {
-        Some("WasmPlugin") => {
-            take(
-                spec.clone(),
-                spec.get("pluginConfig"),
-                Host::Istio,
-                format!("{path}spec"),
-            );
-        }
+        Some("WasmPlugin") => vec![Module {
+            settings: spec.clone(),
+            config: spec.get("pluginConfig"),
+            host: Host::Istio,
+            path: format!("{path}spec"),
+        }],
         Some("TrafficExtension") => {
             let Some(wasm) = spec.get("wasm") else {
-                return found;
+                return Vec::new();
             };
+
             let mut settings = wasm.clone();
             if let Some(phase) = spec.get("phase") {
                 settings.set("phase", phase.clone());
             }
-            take(
+            vec![Module {
                 settings,
-                wasm.get("pluginConfig"),
-                Host::Istio,
-                format!("{path}spec.wasm"),
-            );
+                config: wasm.get("pluginConfig"),
+                host: Host::Istio,
+                path: format!("{path}spec.wasm"),
+            }]
         }
         _ => {
+            let mut modules = Vec::new();
             for list in ["wasm", NATIVE] {
                 for (index, module) in spec.list(list).iter().enumerate() {
-                    let path = format!("{path}spec.{list}[{index}]");
-                    take(
-                        module.clone(),
-                        module.get("config"),
-                        Host::EnvoyGateway,
-                        path,
-                    );
+                    modules.push(Module {
+                        settings: module.clone(),
+                        config: module.get("config"),
+                        host: Host::EnvoyGateway,
+                        path: format!("{path}spec.{list}[{index}]"),
+                    });
                 }
             }
+            modules
         }
     }
-    found
 }
 
 /// Returns Envoy Gateway's name for a policy's filter.
@@ -99,44 +119,42 @@ pub fn apply_patches(resources: &[Placed], filters: &mut [Filter]) {
     let policies = resources
         .iter()
         .filter(|resource| resource.kind() == "EnvoyExtensionPolicy");
+
     for policy in policies {
-        for filter in filters
-            .iter_mut()
-            .filter(|filter| filter.path.starts_with(&policy.path))
-        {
-            let Some(name) = filter
-                .index_in_policy()
-                .map(|index| filter_name(policy, index))
-            else {
-                continue;
-            };
-            if filter.host != Host::EnvoyGateway || filter.is_native {
-                continue;
-            }
-            for operation in resources
-                .iter()
-                .filter(|patch| patch.kind() == "EnvoyPatchPolicy")
-                .flat_map(operations)
+        for filter in filters.iter_mut() {
+            if filter.path.starts_with(&policy.path)
+                && filter.host == Host::EnvoyGateway
+                && !filter.is_native
+                && let Some(index) = filter.index_in_policy()
             {
-                let is_its = operation
-                    .text_field("jsonPath")
-                    .is_some_and(|path| path.contains(&name));
-                let member = operation
-                    .text_field("path")
-                    .and_then(|path| path.strip_prefix('/'));
-                if let (true, Some(member), Some(value)) = (is_its, member, operation.get("value"))
-                {
-                    let Span { file, line } = operation.span_at(&["path"]);
-                    filter.settings.set(
-                        member,
-                        Node {
-                            file,
-                            line,
-                            ..value.clone()
-                        },
-                    );
-                }
+                patch_settings(&mut filter.settings, &filter_name(policy, index), resources);
             }
+        }
+    }
+}
+
+/// Applies each operation whose `jsonPath` selects the filter of this name.
+fn patch_settings(settings: &mut Node, filter_name: &str, resources: &[Placed]) {
+    let patches = resources
+        .iter()
+        .filter(|resource| resource.kind() == "EnvoyPatchPolicy");
+
+    for operation in patches.flat_map(operations) {
+        if let Some(json_path) = operation.text_field("jsonPath")
+            && json_path.contains(filter_name)
+            && let Some(path) = operation.text_field("path")
+            && let Some(field) = path.strip_prefix('/')
+            && let Some(value) = operation.get("value")
+        {
+            let Span { file, line } = operation.span_at(&["path"]);
+            settings.set(
+                field,
+                Node {
+                    file,
+                    line,
+                    ..value.clone()
+                },
+            );
         }
     }
 }

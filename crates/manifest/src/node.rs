@@ -54,7 +54,9 @@ impl Node {
     /// Says which file this node and all below it are in.
     pub(crate) fn set_file(&mut self, file: Option<usize>) {
         self.file = file;
-        self.children_mut().for_each(|child| child.set_file(file));
+        for child in self.children_mut() {
+            child.set_file(file);
+        }
     }
 
     /// Makes the line numbers of a document that was parsed from this string refer to the outer file.
@@ -76,11 +78,18 @@ impl Node {
         for line in [&mut self.line, &mut self.value_line, &mut self.last_line] {
             *line = (*line + lines).min(last);
         }
-        self.children_mut()
-            .for_each(|child| child.shift(lines, last));
+        for child in self.children_mut() {
+            child.shift(lines, last);
+        }
     }
 
-    /// The items of a list, or the members of a map.
+    /// The items of a list, or the values of a map.
+    pub(crate) fn children(&self) -> impl Iterator<Item = &Self> {
+        let values = self.members().iter().map(|(_, value)| value);
+        self.items().iter().chain(values)
+    }
+
+    /// Like `children`, but mutable.
     pub fn children_mut(&mut self) -> impl Iterator<Item = &mut Self> {
         let (items, members): (&mut [Self], &mut [(String, Self)]) = match &mut self.value {
             Value::List(items) => (items, &mut []),
@@ -216,6 +225,7 @@ impl Node {
     pub fn integer(&self) -> Option<u64> {
         #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)]
         let whole = |number: f64| (number.fract() == 0.0 && number >= 0.0).then_some(number as u64);
+
         match &self.unwrapped().value {
             Value::Integer(number) => u64::try_from(*number).ok(),
             Value::Text(text) => text.parse().ok().or_else(|| whole(text.parse().ok()?)),
@@ -234,6 +244,7 @@ impl Node {
         fn short(url: &str) -> &str {
             url.rsplit('.').next().unwrap_or(url)
         }
+
         let kind = short(self.text_field("@type")?);
         if kind == "TypedStruct" {
             return Some((short(self.text_field("type_url")?), self.get("value")?));
@@ -251,13 +262,7 @@ impl Node {
 
     /// Whether this node, or one at any depth below it, passes the test.
     pub fn any(&self, test: &impl Fn(&Self) -> bool) -> bool {
-        let members = self.members().iter().map(|(_, member)| member);
-        test(self)
-            || self
-                .items()
-                .iter()
-                .chain(members)
-                .any(|child| child.any(test))
+        test(self) || self.children().any(|child| child.any(test))
     }
 
     pub fn to_json(&self) -> serde_json::Value {
@@ -282,16 +287,25 @@ pub(super) fn spells_field(spelled: &str, name: &str) -> bool {
     if spelled.len() > name.len() || spelled.as_bytes().first() != name.as_bytes().first() {
         return false;
     }
-    let mut is_upper = false;
-    let camel = name.bytes().filter_map(|byte| {
-        let was_upper = std::mem::replace(&mut is_upper, byte == b'_');
-        (byte != b'_').then(|| {
-            if was_upper {
+    if spelled == name {
+        return true;
+    }
+
+    // Compares with the name in camel case, without building that string.
+    let mut spelled = spelled.bytes();
+    let mut follows_underscore = false;
+    for byte in name.bytes() {
+        if byte != b'_' {
+            let expected = if follows_underscore {
                 byte.to_ascii_uppercase()
             } else {
                 byte
+            };
+            if spelled.next() != Some(expected) {
+                return false;
             }
-        })
-    });
-    spelled == name || camel.eq(spelled.bytes())
+        }
+        follows_underscore = byte == b'_';
+    }
+    spelled.next().is_none()
 }

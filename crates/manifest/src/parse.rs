@@ -15,24 +15,22 @@ impl Node {
     pub fn parse_all(text: &str) -> Result<Vec<Self>, Error> {
         let mut used = Extent::default();
         let documents = as_deployed(text, 0, &mut used)?;
-        documents
-            .iter()
-            .try_for_each(|document| check_embedded(document, 0, &mut used))?;
+        for document in &documents {
+            check_embedded(document, 0, &mut used)?;
+        }
         Ok(documents)
     }
 
     /// Parses a plugin configuration, with the types of YAML 1.2.
     pub fn parse_as_written(text: &str) -> Result<Vec<Self>, Error> {
         let (documents, is_json) = load(text, 0, &mut Extent::default())?;
+        let reading = Reading {
+            reader: Reader::Command,
+            is_json,
+        };
         documents
             .iter()
-            .map(|document| {
-                Reading {
-                    reader: Reader::Command,
-                    is_json,
-                }
-                .node(document)
-            })
+            .map(|document| reading.node(document))
             .collect()
     }
 
@@ -41,10 +39,11 @@ impl Node {
         let Some(text) = self.text() else {
             return Ok(Vec::new());
         };
+
         let mut documents = as_deployed(text, 0, &mut Extent::default())?;
-        documents
-            .iter_mut()
-            .for_each(|document| self.place(document));
+        for document in &mut documents {
+            self.place(document);
+        }
         Ok(documents)
     }
 }
@@ -57,6 +56,7 @@ pub fn referred(path: &Path) -> Result<Option<Vec<Node>>, InputError> {
     let Ok(text) = String::from_utf8(limits::read(path)?) else {
         return Ok(None);
     };
+
     match Node::parse_all(&text) {
         Err(error @ Error::Refused(..)) => Err(InputError(format!("{}: {error}", path.display()))),
         documents => Ok(documents.ok()),
@@ -70,13 +70,16 @@ pub fn is_json(text: &str) -> bool {
 
 fn as_deployed(text: &str, depth: usize, used: &mut Extent) -> Result<Vec<Node>, Error> {
     let (documents, is_json) = load(text, depth, used)?;
-    let read = |document: Written| {
+
+    let mut nodes = Vec::new();
+    for document in documents {
         let reader = Reader::for_document(&document);
         let mut node = Reading { reader, is_json }.node(&document)?;
         proto::normalize(&mut node, reader)?;
-        Ok(node)
-    };
-    documents.into_iter().map(read).collect()
+        nodes.push(node);
+    }
+
+    Ok(nodes)
 }
 
 /// The documents of a text, and whether it is JSON.
@@ -85,6 +88,7 @@ fn load(text: &str, depth: usize, used: &mut Extent) -> Result<(Vec<Written>, bo
     if is_json(text) {
         return Ok((written::parse_json(text, depth, used)?, true));
     }
+
     let before = *used;
     let documents = match written::parse_yaml(text, depth, used) {
         Err(Error::Unexplained(_, why))
@@ -101,33 +105,39 @@ fn load(text: &str, depth: usize, used: &mut Extent) -> Result<(Vec<Written>, bo
         }
         documents => documents,
     };
+
     Ok((documents?, false))
 }
 
 /// Counts the documents in strings against the limits of their file, so that whoever parses them later needs no limit.
 fn check_embedded(node: &Node, depth: usize, used: &mut Extent) -> Result<(), Error> {
-    let may_nest = |text: &&str| {
-        text.contains(['\n', '\r', '[', '{']) || text.contains("- ") || text.contains("? ")
+    let Some(text) = node.text().filter(|text| may_nest(text)) else {
+        for child in node.children() {
+            check_embedded(child, depth + 1, used)?;
+        }
+        return Ok(());
     };
-    if let Some(text) = node.text().filter(may_nest) {
-        let checked = as_deployed(text, depth, used).and_then(|documents| {
-            let mut nested = documents
-                .iter()
-                .filter(|document| document.text().is_none());
-            nested.try_for_each(|document| check_embedded(document, depth, used))
-        });
-        return match checked {
-            Err(Error::Refused(line, why)) => Err(Error::Refused(
-                (node.lines_before_text() + line).min(node.last_line),
-                why,
-            )),
-            // Most strings are no documents.
-            Ok(()) | Err(Error::Syntax(..) | Error::Unexplained(..)) => Ok(()),
-        };
+
+    match check_embedded_text(text, depth, used) {
+        Err(Error::Refused(line, why)) => {
+            let line_in_file = (node.lines_before_text() + line).min(node.last_line);
+            Err(Error::Refused(line_in_file, why))
+        }
+        // Most strings are no documents.
+        Ok(()) | Err(Error::Syntax(..) | Error::Unexplained(..)) => Ok(()),
     }
-    let mut children = node
-        .items()
-        .iter()
-        .chain(node.members().iter().map(|(_, member)| member));
-    children.try_for_each(|child| check_embedded(child, depth + 1, used))
+}
+
+fn check_embedded_text(text: &str, depth: usize, used: &mut Extent) -> Result<(), Error> {
+    for document in &as_deployed(text, depth, used)? {
+        if document.text().is_none() {
+            check_embedded(document, depth, used)?;
+        }
+    }
+    Ok(())
+}
+
+/// Whether a string could parse as a list or a map with nested values.
+fn may_nest(text: &str) -> bool {
+    text.contains(['\n', '\r', '[', '{']) || text.contains("- ") || text.contains("? ")
 }

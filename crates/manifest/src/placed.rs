@@ -31,16 +31,13 @@ impl Placed {
 
     /// The kind and the name of each target of a policy or plugin.
     pub fn targets(&self) -> impl Iterator<Item = (&str, &str)> {
-        let targets = self
-            .node
-            .list_at(&["spec", "targetRefs"])
-            .iter()
-            .chain(self.node.at(&["spec", "targetRef"]));
-        targets.map(|target| {
-            (
-                target.text_field("kind").unwrap_or_default(),
-                target.text_field("name").unwrap_or_default(),
-            )
+        let list = self.node.list_at(&["spec", "targetRefs"]);
+        let single = self.node.at(&["spec", "targetRef"]);
+
+        list.iter().chain(single).map(|target| {
+            let kind = target.text_field("kind").unwrap_or_default();
+            let name = target.text_field("name").unwrap_or_default();
+            (kind, name)
         })
     }
 

@@ -12,22 +12,26 @@ impl Manifest {
             entry.get("config_discovery").is_some()
                 && entry.text_field("name") == Some(&instance.name)
         };
-        let entry_at = |(chain, place): (usize, usize)| {
-            self.chains
-                .get(chain)
-                .and_then(|chain| chain.manager.list("http_filters").get(place))
+
+        let Some((chain, place)) = instance.chain else {
+            return Vec::new();
         };
-        if !instance.chain.and_then(entry_at).is_some_and(discovers) {
-            return Vec::from_iter(instance.chain);
-        }
-        let chains = self
+        let entry = self
             .chains
-            .iter()
-            .map(|chain| chain.manager.list("http_filters"))
-            .enumerate();
-        chains
-            .filter_map(|(index, entries)| Some((index, entries.iter().position(discovers)?)))
-            .collect()
+            .get(chain)
+            .and_then(|chain| chain.manager.list("http_filters").get(place));
+        if !entry.is_some_and(discovers) {
+            return vec![(chain, place)];
+        }
+
+        let mut places = Vec::new();
+        for (index, chain) in self.chains.iter().enumerate() {
+            let entries = chain.manager.list("http_filters");
+            if let Some(place) = entries.iter().position(discovers) {
+                places.push((index, place));
+            }
+        }
+        places
     }
 
     /// Whether a body reader stands at this position of a chain.

@@ -13,27 +13,27 @@ use crate::{syntax, yaml};
 #[derive(Debug)]
 pub struct Plugin {
     pub json: Vec<u8>,
-    /// Whether it is the whole file, and no part of a file of Envoy or Kubernetes.
+    /// Whether the configuration is the whole file, and no part of a file of Envoy or Kubernetes.
     pub is_bare: bool,
     /// The parsed configuration with line numbers; `None` if it can't be parsed.
     tree: Option<Node>,
     file: Option<usize>,
-    /// The number of lines before it in the file.
+    /// The number of lines before the configuration in the file.
     lines_before: usize,
-    /// The line of the file where it ends.
+    /// The line of the file where the configuration ends.
     last_line: usize,
-    /// The place of each name in the wide maps of `tree`, by the address of their members. Each can have a mistake.
+    /// The place of each name in the wide maps of `tree`, by the address of their members. Each name can have an error.
     wide_maps: OnceLock<HashMap<usize, HashMap<String, usize>>>,
 }
 
 const RUN: &str = "run";
 /// The path of an error about the configuration as a whole.
-const WHOLE: &str = "configuration";
+const ROOT_PATH: &str = "configuration";
 /// A map with more members is not searched from its beginning.
-const WIDE: usize = 64;
+const MAX_LINEAR_SEARCH_FIELDS: usize = 64;
 
 impl Plugin {
-    /// A file that is meant as JSON, though it may have mistakes.
+    /// A file that is meant as JSON, though it may have errors.
     pub fn from_json(bytes: &[u8], tree: Option<Node>) -> Self {
         Self::new(bytes.to_vec(), tree, None, 0, usize::MAX)
     }
@@ -62,7 +62,7 @@ impl Plugin {
         Self::tree(Some(&document), document.span())
     }
 
-    /// Marks it as a whole file, whose member `run` is not for the filter.
+    /// Marks the configuration as a whole file, whose field `run` is not for the filter.
     pub(super) fn into_bare(mut self) -> Self {
         self.is_bare = true;
         if self.run().is_some()
@@ -76,7 +76,10 @@ impl Plugin {
 
     /// The settings of `idempotency run`, as they are written.
     pub fn run(&self) -> Option<&Node> {
-        self.tree.as_ref().filter(|_| self.is_bare)?.get(RUN)
+        if !self.is_bare {
+            return None;
+        }
+        self.tree.as_ref()?.get(RUN)
     }
 
     /// The JSON for a string that has YAML, which the filter would not accept.
@@ -84,6 +87,7 @@ impl Plugin {
         if syntax::begins_as_json(&String::from_utf8_lossy(&self.json), false) {
             return None;
         }
+
         let tree = self
             .tree
             .as_ref()
@@ -101,13 +105,10 @@ impl Plugin {
     }
 
     fn nodes(&self) -> Vec<&Node> {
-        let (mut open, mut found) = (Vec::from_iter(&self.tree), Vec::new());
-        while let Some(node) = open.pop() {
-            open.extend(
-                node.items()
-                    .iter()
-                    .chain(node.members().iter().map(|(_, member)| member)),
-            );
+        let mut pending = Vec::from_iter(&self.tree);
+        let mut found = Vec::new();
+        while let Some(node) = pending.pop() {
+            pending.extend(node.children());
             found.push(node);
         }
         found
@@ -115,9 +116,10 @@ impl Plugin {
 
     /// What to change if the loader can't parse the configuration; empty if its message says it all.
     pub fn advice(&self, error: &ConfigError) -> &'static str {
-        if error.path != WHOLE {
+        if error.path != ROOT_PATH {
             return "";
         }
+
         let Ok(text) = str::from_utf8(&self.json) else {
             // The loader names UTF-16 itself.
             return if matches!(*self.json, [0xff, 0xfe, ..] | [0xfe, 0xff, ..]) {
@@ -126,17 +128,19 @@ impl Plugin {
                 "save the file as UTF-8"
             };
         };
-        let Some((json, place)) = self.json_error() else {
+
+        let Some((json, position)) = self.json_error() else {
             return "";
         };
         if !syntax::begins_as_json(text, true) && self.yaml_as_json().is_some() {
             return "this is YAML: write it as JSON. Only a .yaml file, a google.protobuf.Struct and the pluginConfig of a mesh may be YAML";
         }
-        syntax::json_cause(json, place).unwrap_or_default()
+
+        syntax::json_cause(json, position).unwrap_or_default()
     }
 
-    /// The text that the loader parses, and the place at which it stops being JSON.
-    fn json_error(&self) -> Option<(&str, (usize, usize))> {
+    /// The text that the loader parses, and the position at which it stops being JSON.
+    fn json_error(&self) -> Option<(&str, syntax::Position)> {
         let text = str::from_utf8(&self.json).ok()?;
         let text = text.strip_prefix('\u{feff}').unwrap_or(text);
         Some((text, syntax::json_error(text)?))
@@ -147,7 +151,10 @@ impl Plugin {
         let mut tree = Node::parse_as_written(text)
             .ok()
             .and_then(|documents| documents.into_iter().next());
-        tree.iter_mut().for_each(|tree| node.place(tree));
+        if let Some(tree) = &mut tree {
+            node.place(tree);
+        }
+
         Self::new(
             text.into(),
             tree,
@@ -159,20 +166,24 @@ impl Plugin {
 
     /// The configuration in an entry of a ConfigMap, if it is one.
     pub(super) fn from_config_map_entry(entry: &Node) -> Option<Self> {
-        let (plugin, text) = (Self::text(entry), entry.text()?);
+        let text = entry.text()?;
+        let plugin = Self::text(entry);
         let is_meant_as_json = syntax::begins_as_json(text, false);
         let Some(tree) = &plugin.tree else {
             return (is_meant_as_json && is_ours(&plugin.json)).then_some(plugin);
         };
-        let role = tree
-            .get("role")
-            .filter(|role| role.text() == Some("body_reader"));
-        tree.get("store").and(tree.get("rules")).or(role)?;
-        Some(if is_meant_as_json {
-            plugin
+
+        let is_filter = tree.get("store").is_some() && tree.get("rules").is_some();
+        let is_body_reader = tree.text_field("role") == Some("body_reader");
+        if !is_filter && !is_body_reader {
+            return None;
+        }
+
+        if is_meant_as_json {
+            Some(plugin)
         } else {
-            Self::from_yaml(tree.clone())
-        })
+            Some(Self::from_yaml(tree.clone()))
+        }
     }
 
     /// A configuration that is nested in a mesh resource or a `google.protobuf.Struct`.
@@ -191,15 +202,17 @@ impl Plugin {
 
     /// Returns the span that an error of the loader refers to.
     pub fn error_span(&self, error: &ConfigError) -> Span {
-        match self.json_error().filter(|_| error.path == WHOLE) {
-            Some((text, place)) => {
-                let line = syntax::trailing_comma(text, place).unwrap_or(place.0);
-                Span {
-                    file: self.file,
-                    line: self.lines_before.saturating_add(line).min(self.last_line),
-                }
-            }
-            None => self.span_at(&error.path),
+        if error.path != ROOT_PATH {
+            return self.span_at(&error.path);
+        }
+        let Some((text, position)) = self.json_error() else {
+            return self.span_at(&error.path);
+        };
+
+        let line = syntax::trailing_comma(text, position).unwrap_or(position.line);
+        Span {
+            file: self.file,
+            line: self.lines_before.saturating_add(line).min(self.last_line),
         }
     }
 
@@ -214,31 +227,30 @@ impl Plugin {
 
     fn member<'a>(&self, map: &'a Node, name: &str) -> Option<&'a Node> {
         let members = map.members();
-        if members.len() <= WIDE {
+        if members.len() <= MAX_LINEAR_SEARCH_FIELDS {
             return map.get(name);
         }
-        let wide_maps = self.wide_maps.get_or_init(|| {
-            let wide = self
-                .nodes()
-                .into_iter()
-                .map(Node::members)
-                .filter(|members| members.len() > WIDE);
-            let places = |members: &[(String, Node)]| {
-                members
-                    .iter()
-                    .map(|(name, _)| name.clone())
-                    .zip(0..)
-                    .collect()
-            };
-            wide.map(|members| (members.as_ptr().addr(), places(members)))
-                .collect()
-        });
+
+        let wide_maps = self.wide_maps.get_or_init(|| self.index_wide_maps());
         let places = wide_maps.get(&members.as_ptr().addr())?;
         let place = places.get(name).or_else(|| places.get(&camel_case(name)))?;
         members.get(*place).map(|(_, member)| member)
     }
 
-    /// Whether it gives the module its role in a link of version 0.1.0, and nothing else.
+    /// Computes `wide_maps`.
+    fn index_wide_maps(&self) -> HashMap<usize, HashMap<String, usize>> {
+        let mut wide_maps = HashMap::new();
+        for node in self.nodes() {
+            let members = node.members();
+            if members.len() > MAX_LINEAR_SEARCH_FIELDS {
+                let names = members.iter().map(|(name, _)| name.clone());
+                wide_maps.insert(members.as_ptr().addr(), names.zip(0..).collect());
+            }
+        }
+        wide_maps
+    }
+
+    /// Whether the configuration gives the module its role in a link of version 0.1.0, and nothing else.
     pub(super) fn is_of_link(&self) -> bool {
         let json = serde_json::from_slice::<serde_json::Value>(&self.json);
         json.is_ok_and(|json| json == serde_json::json!({ "role": "request_end_hold" }))
@@ -252,15 +264,14 @@ impl Plugin {
 
     /// Returns the span of a setting in the rule or in `defaults`, falling back to that of the rule.
     pub fn setting_span(&self, rule: usize, setting: &str) -> Span {
-        let (own, shared) = (
-            format!("rules[{rule}].{setting}"),
-            format!("defaults.{setting}"),
-        );
-        self.span_at(if !self.has(&own) && self.has(&shared) {
-            &shared
+        let in_rule = format!("rules[{rule}].{setting}");
+        let in_defaults = format!("defaults.{setting}");
+
+        if !self.has(&in_rule) && self.has(&in_defaults) {
+            self.span_at(&in_defaults)
         } else {
-            &own
-        })
+            self.span_at(&in_rule)
+        }
     }
 
     /// The span of a member, or of its closest ancestor that exists.

@@ -67,7 +67,7 @@ const ENVOY_ENUMS: Enums = &[
     ("traffic_direction", &["UNSPECIFIED", "INBOUND", "OUTBOUND"]),
 ];
 
-const OF_PLUGINS: Enums = &[
+const ISTIO_PLUGIN_ENUMS: Enums = &[
     ("fail_strategy", &["FAIL_CLOSE", "FAIL_OPEN", "FAIL_RELOAD"]),
     (
         "mode",
@@ -78,7 +78,7 @@ const OF_PLUGINS: Enums = &[
     ("value_from", &["INLINE", "HOST"]),
 ];
 
-const OF_PATCHES: Enums = &[
+const ENVOY_FILTER_ENUMS: Enums = &[
     (
         "apply_to",
         &[
@@ -179,35 +179,41 @@ const FREE_FORM: &[&str] = &[
 ];
 
 pub fn normalize(document: &mut Node, reader: Reader) -> Result<(), Error> {
-    let own = match document.text_field("kind") {
-        Some("WasmPlugin" | "TrafficExtension") => OF_PLUGINS,
-        Some("EnvoyFilter") => OF_PATCHES,
-        Some(kind) if kind.ends_with("List") => {
-            let Value::Map(members) = &mut document.value else {
-                return Ok(());
-            };
-            let lists = members.iter_mut().filter(|(name, _)| name == "items");
-            return lists
-                .flat_map(|(_, list)| list.children_mut())
-                .try_for_each(|item| normalize(item, reader));
-        }
+    let resource_enums = match document.text_field("kind") {
+        Some("WasmPlugin" | "TrafficExtension") => ISTIO_PLUGIN_ENUMS,
+        Some("EnvoyFilter") => ENVOY_FILTER_ENUMS,
+        Some(kind) if kind.ends_with("List") => return normalize_items(document, reader),
         None if reader != Reader::Envoy => return Ok(()),
         Some(_) | None => &[],
     };
-    let is_policy = document.text_field("kind") == Some("EnvoyExtensionPolicy");
-    Messages {
-        own,
-        is_policy,
+
+    let messages = Messages {
+        resource_enums,
+        is_policy: document.text_field("kind") == Some("EnvoyExtensionPolicy"),
         is_for_envoy: reader == Reader::Envoy,
+    };
+    messages.message("", document)
+}
+
+/// Normalizes each resource of a Kubernetes list.
+fn normalize_items(list: &mut Node, reader: Reader) -> Result<(), Error> {
+    let Value::Map(members) = &mut list.value else {
+        return Ok(());
+    };
+
+    for (_, items) in members.iter_mut().filter(|(name, _)| name == "items") {
+        for item in items.children_mut() {
+            normalize(item, reader)?;
+        }
     }
-    .message("", document)
+    Ok(())
 }
 
 /// How the messages of one document are read.
 struct Messages {
     /// The enums of the resource's kind.
-    own: Enums,
-    /// Its `config` is a plugin configuration.
+    resource_enums: Enums,
+    /// The resource is an `EnvoyExtensionPolicy`, whose `config` is a plugin configuration.
     is_policy: bool,
     is_for_envoy: bool,
 }
@@ -217,75 +223,65 @@ impl Messages {
         if node.has_type("protobuf.Struct") || node.has_type("protobuf.Value") {
             return Ok(());
         }
+
         // The value of a JSON patch belongs to the field that its path ends with.
-        let patched = node.text_field("path").filter(|_| field == "operation");
-        let patched = patched
-            .and_then(|path| path.rsplit('/').next())
-            .map(str::to_owned);
+        let patched_field = match node.text_field("path") {
+            Some(path) if field == "operation" => path.rsplit('/').next().map(str::to_owned),
+            Some(_) | None => None,
+        };
+
         let Value::Map(members) = &mut node.value else {
             return node
                 .children_mut()
                 .try_for_each(|item| self.message("", item));
         };
+
         members.retain(|(_, member)| !member.is_null());
         let has_fields = !is_among(field, &["map", "typed_per_filter_config"]);
         if self.is_for_envoy && has_fields {
             check_spellings(members)?;
         }
+
         for (name, member) in members {
             if self.is_for_envoy && name == MERGE {
                 let why = "Envoy has no merge keys (<<): it refuses a bootstrap with one, and ignores one in an xDS file. \
                            Write the members out, or use an alias for the whole value";
                 return Err(Error::Refused(member.line, why.to_owned()));
             }
+
             let is_free_form = is_among(name, FREE_FORM)
                 || (field == "node" && name == "metadata")
                 || (self.is_policy && name == "config");
             if is_free_form {
                 continue;
             }
+
             if has_fields {
-                self.respell(
-                    patched
-                        .as_deref()
-                        .filter(|_| name == "value")
-                        .unwrap_or(name),
-                    member,
-                );
+                let field_name = match &patched_field {
+                    Some(patched) if name == "value" => patched.as_str(),
+                    Some(_) | None => name.as_str(),
+                };
+                self.respell(field_name, member);
             }
             self.message(name, member)?;
         }
+
         Ok(())
     }
 
     fn respell(&self, name: &str, node: &mut Node) {
-        if let Some((_, values)) = ENVOY_ENUMS
-            .iter()
-            .chain(self.own)
-            .find(|(field, _)| spells_field(name, field))
-        {
-            let by_name = |text| values.iter().find(|value| value.eq_ignore_ascii_case(text));
-            let by_number = || values.get(usize::try_from(node.integer()?).ok()?);
-            if let Some(value) = node.text().and_then(by_name).or_else(by_number) {
-                node.value = Value::Text((*value).to_owned());
+        let mut enums = ENVOY_ENUMS.iter().chain(self.resource_enums);
+
+        if let Some((_, values)) = enums.find(|(field, _)| spells_field(name, field)) {
+            if let Some(value) = enum_value(node, values) {
+                node.value = Value::Text(value.to_owned());
             }
         } else if is_among(name, BOOLEANS) {
             if let Some(value) = boolean(node.unwrapped()) {
                 node.value = Value::Bool(value);
             }
         } else if self.is_for_envoy && is_among(name, LISTS) {
-            let (line, value_line, last_line) = (node.line, node.value_line, node.last_line);
-            let mut items = Vec::new();
-            flatten(std::mem::replace(node, Node::NULL), &mut items);
-            *node = Node {
-                file: node.file,
-                line,
-                value_line,
-                last_line,
-                value: Value::List(items),
-                unquoted: None,
-                has_foreign_tag: false,
-            };
+            *node = into_flat_list(std::mem::replace(node, Node::NULL));
         } else if self.is_for_envoy
             && let Some(seconds) = duration(name, node)
         {
@@ -300,24 +296,38 @@ fn check_spellings(members: &[(String, Node)]) -> Result<(), Error> {
     if !members.iter().any(|(name, _)| is_camel(name)) {
         return Ok(());
     }
+
     let in_camel_case: BTreeMap<String, &String> = members
         .iter()
         .filter(|(name, _)| name.contains('_'))
         .map(|(name, _)| (camel_case(name), name))
         .collect();
-    let twice = members
-        .iter()
-        .find_map(|(name, node)| Some((in_camel_case.get(name)?, name, node.line)));
-    twice.map_or(Ok(()), |(one, other, line)| {
-        Err(Error::Refused(
-            line,
-            format!("{one} and {other} are one field, and Envoy may take either: remove one"),
-        ))
-    })
+    for (name, node) in members {
+        if let Some(snake_case) = in_camel_case.get(name) {
+            let why = format!(
+                "{snake_case} and {name} are one field, and Envoy may take either: remove one"
+            );
+            return Err(Error::Refused(node.line, why));
+        }
+    }
+
+    Ok(())
 }
 
 fn is_among(name: &str, fields: &[&str]) -> bool {
     fields.iter().any(|field| spells_field(name, field))
+}
+
+/// The value of an enum, which may be written in any case, or as its number.
+fn enum_value(node: &Node, values: &[&'static str]) -> Option<&'static str> {
+    if let Some(text) = node.text()
+        && let Some(value) = values.iter().find(|value| value.eq_ignore_ascii_case(text))
+    {
+        return Some(value);
+    }
+
+    let number = usize::try_from(node.integer()?).ok()?;
+    values.get(number).copied()
 }
 
 fn boolean(node: &Node) -> Option<bool> {
@@ -328,6 +338,29 @@ fn boolean(node: &Node) -> Option<bool> {
         "true" | "t" | "yes" | "y" | "1" => Some(true),
         "false" | "f" | "no" | "n" | "0" => Some(false),
         _ => None,
+    }
+}
+
+fn into_flat_list(node: Node) -> Node {
+    let Node {
+        file,
+        line,
+        value_line,
+        last_line,
+        ..
+    } = node;
+
+    let mut items = Vec::new();
+    flatten(node, &mut items);
+
+    Node {
+        file,
+        line,
+        value_line,
+        last_line,
+        value: Value::List(items),
+        unquoted: None,
+        has_foreign_tag: false,
     }
 }
 
@@ -350,12 +383,15 @@ fn duration(name: &str, node: &Node) -> Option<f64> {
     if !name.ends_with("timeout") && !name.ends_with("Timeout") {
         return None;
     }
-    let part = |(unit, amount): &(String, Node)| match unit.as_str() {
-        "seconds" => Some(Duration::from_secs(amount.integer()?).as_secs_f64()),
-        "nanos" => Some(Duration::from_nanos(amount.integer()?).as_secs_f64()),
-        _ => None,
-    };
-    members
-        .iter()
-        .try_fold(0.0, |seconds, member| Some(seconds + part(member)?))
+
+    let mut seconds = 0.0;
+    for (unit, amount) in members {
+        let part = match unit.as_str() {
+            "seconds" => Duration::from_secs(amount.integer()?),
+            "nanos" => Duration::from_nanos(amount.integer()?),
+            _ => return None,
+        };
+        seconds += part.as_secs_f64();
+    }
+    Some(seconds)
 }

@@ -14,7 +14,7 @@ pub const MERGE: &str = "<<";
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reader {
     Envoy,
-    /// It shares its YAML library with the control planes.
+    /// kubectl shares its YAML library with the control planes.
     Kubectl,
     /// This command, which converts a plugin configuration to JSON.
     Command,
@@ -42,19 +42,24 @@ fn is_resource(document: &Written) -> bool {
 }
 
 fn is_for_envoy(value: &Written) -> bool {
-    const MARKS: [&str; 5] = [
+    const ENVOY_FIELDS: [&str; 5] = [
         "@type",
         "static_resources",
         "dynamic_resources",
         "http_filters",
         "virtual_hosts",
     ];
-    let is_mark = |name: &Scalar| MARKS.iter().any(|mark| spells_field(&name.text, mark));
+
+    let is_envoy_field = |name: &Scalar| {
+        ENVOY_FIELDS
+            .iter()
+            .any(|field| spells_field(&name.text, field))
+    };
     value.items().iter().any(is_for_envoy)
         || value
             .members()
             .iter()
-            .any(|[name, value]| name.scalar().is_some_and(is_mark) || is_for_envoy(value))
+            .any(|[name, value]| name.scalar().is_some_and(is_envoy_field) || is_for_envoy(value))
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -68,23 +73,24 @@ impl Reading {
         let Written {
             line, last_line, ..
         } = *written;
-        let (value, unquoted) = match &*written.content {
-            Content::Scalar(scalar) => (
-                self.value(scalar, line)?,
-                unquoted(scalar).map(str::to_owned),
-            ),
+
+        let value = match &*written.content {
+            Content::Scalar(scalar) => self.value(scalar, line)?,
             Content::List(items) => {
                 let mut list = Vec::with_capacity(items.len());
                 for item in items {
                     list.push(self.node(item)?);
                 }
-                (Value::List(list), None)
+                Value::List(list)
             }
-            Content::Map(_) => (Value::Map(self.members(written)?), None),
+            Content::Map(_) => Value::Map(self.members(written)?),
         };
+
+        let unquoted = written.scalar().and_then(unquoted).map(str::to_owned);
         let tag = written.scalar().and_then(|scalar| scalar.tag.as_deref());
         let has_foreign_tag =
             tag.is_some_and(|tag| !tag.is_yaml_core_schema() && !matches!(&*tag.suffix, "" | "!"));
+
         Ok(Node {
             file: None,
             line,
@@ -100,6 +106,7 @@ impl Reading {
         if unquoted(scalar).is_some_and(syntax::has_false_space) {
             return Err(Error::syntax(line, syntax::INVISIBLE));
         }
+
         let value = match self.reader {
             Reader::Envoy if !self.is_json => Some(yaml::for_envoy(scalar)),
             Reader::Kubectl if !self.is_json => yaml::for_kubectl(scalar),
@@ -115,6 +122,7 @@ impl Reading {
             places: BTreeMap::new(),
         };
         let mut defaults = Vec::new();
+
         for [name, value] in map.members() {
             let line = name.line;
             let name = name
@@ -124,34 +132,36 @@ impl Reading {
                 .tag
                 .as_ref()
                 .is_some_and(|tag| tag.handle == "!" && tag.suffix == "ignore");
+
             match (self.reader, unquoted(name)) {
                 (Reader::Envoy, _) if is_ignored => {}
                 (Reader::Kubectl, Some(MERGE)) => {
-                    self.merged(value)?
-                        .into_iter()
-                        .for_each(|(name, node)| drop(members.put(name, node)));
+                    for (name, node) in self.merged(value)? {
+                        members.put(name, node);
+                    }
                 }
                 (Reader::Command, Some(MERGE)) => defaults.extend(self.merged(value)?),
                 _ => {
-                    let earlier = members.put(
-                        self.name(name, line)?,
-                        Node {
-                            line,
-                            ..self.node(value)?
-                        },
-                    );
+                    let name = self.name(name, line)?;
+                    let node = Node {
+                        line,
+                        ..self.node(value)?
+                    };
+                    let earlier = members.put(name, node);
                     if earlier.is_some() && self.reader == Reader::Command {
                         return Err(Error::syntax(line, "duplicated key in mapping"));
                     }
                 }
             }
         }
+
         // By YAML's own rule, a map's members win wherever its merge key stands.
         for (name, node) in defaults.into_iter().rev() {
             if !members.places.contains_key(&name) {
                 members.put(name, node);
             }
         }
+
         Ok(members.list)
     }
 
@@ -162,6 +172,7 @@ impl Reading {
         } else {
             std::slice::from_ref(value)
         };
+
         let mut members = Vec::new();
         for map in maps.iter().rev() {
             if !matches!(*map.content, Content::Map(_)) {
@@ -172,6 +183,7 @@ impl Reading {
             }
             members.extend(self.members(map)?);
         }
+
         Ok(members)
     }
 
@@ -201,10 +213,10 @@ impl Members {
     /// Returns the member that this one replaces.
     fn put(&mut self, name: String, node: Node) -> Option<Node> {
         match self.places.entry(name) {
-            Entry::Occupied(place) => Some(std::mem::replace(
-                &mut self.list.get_mut(*place.get())?.1,
-                node,
-            )),
+            Entry::Occupied(place) => {
+                let (_, earlier) = self.list.get_mut(*place.get())?;
+                Some(std::mem::replace(earlier, node))
+            }
             Entry::Vacant(place) => {
                 self.list.push((place.key().clone(), node));
                 place.insert(self.list.len() - 1);

@@ -43,12 +43,12 @@ pub struct Referred {
     /// The beginning of its paths.
     prefix: String,
     pub path: PathBuf,
-    /// Its index, if it is a file of the set too.
+    /// The file's index, if it is a file of the set too.
     pub file: Option<usize>,
 }
 
 /// A filter of a set.
-pub struct Member<'s> {
+pub struct SetFilter<'s> {
     pub file: &'s str,
     pub group: usize,
     pub manifest: &'s Manifest,
@@ -67,70 +67,53 @@ impl Set {
     pub fn read(paths: &[PathBuf], separately: bool) -> Result<Self, InputError> {
         let mut set = Self::default();
         let contents = set.parse(paths)?;
-        let real = |(index, file): (usize, &File)| {
-            Some((Path::new(&file.name).canonicalize().ok()?, index))
+        let known = if separately {
+            HashMap::new()
+        } else {
+            set.indices_by_real_path()
         };
-        let known: HashMap<PathBuf, usize> = set
-            .files
+
+        let resource_files = contents
             .iter()
-            .enumerate()
-            .filter(|_| !separately)
-            .filter_map(real)
-            .collect();
-        let is_neighbour = |content: &Content| {
-            !separately
-                && matches!(content, Content::Documents(it) if it.own.iter().any(is_resource))
-        };
-        let has_neighbours = contents
-            .iter()
-            .filter(|(_, content)| is_neighbour(content))
-            .count()
-            > 1;
-        let has_own = !separately
+            .filter(|(_, content)| has_resources(content))
+            .count();
+        let joins_resources = !separately && resource_files > 1;
+        let ignores_foreign = !separately
             && !contents
                 .iter()
                 .all(|(_, content)| unrelated::is_foreign(content));
+
         let mut neighbours = HashMap::new();
         for (index, content) in contents {
-            let is_joined = has_neighbours && is_neighbour(&content);
+            if ignores_foreign && unrelated::is_foreign(&content) {
+                set.groups.push(Group::alone(index, Manifest::default()));
+                continue;
+            }
+
+            let is_joined = joins_resources && has_resources(&content);
             match content {
-                _ if has_own && unrelated::is_foreign(&content) => {
-                    set.groups.push(Group::alone(index, Manifest::default()));
+                Content::Plugin(plugin) => {
+                    let manifest = Manifest::from_plugin(plugin);
+                    set.groups.push(Group::alone(index, manifest));
                 }
-                Content::Plugin(plugin) => set
-                    .groups
-                    .push(Group::alone(index, Manifest::from_plugin(plugin))),
                 Content::Documents(mut documents) if is_joined => {
                     documents.mark(index, set.file_name(index));
                     neighbours.insert(index, documents);
                 }
                 Content::Documents(documents) => {
-                    set.groups.push(Group::new(&[(index, &documents)], &known))
+                    set.groups.push(Group::new(&[(index, &documents)], &known));
                 }
             }
         }
         set.drop_referred();
-        let footprint = |index| {
-            Some((
-                index,
-                Footprint::from_manifest(
-                    index,
-                    &Manifest::from_documents([neighbours.get(&index)?]),
-                ),
-            ))
-        };
-        let footprints: Vec<_> = (0..set.files.len()).filter_map(footprint).collect();
-        for files in alternatives::groups(&footprints) {
-            let files: Vec<_> = files
-                .iter()
-                .filter_map(|file| Some((*file, neighbours.get(file)?)))
-                .collect();
-            set.groups.push(Group::new(&files, &known));
+        set.group_neighbours(&neighbours, &known);
+
+        for (index, group) in set.groups.iter().enumerate() {
+            for file in &group.files {
+                set.homes.entry(*file).or_insert(index);
+            }
         }
-        for (index, group) in set.groups.iter().enumerate().rev() {
-            set.homes
-                .extend(group.files.iter().map(|file| (*file, index)));
-        }
+
         Ok(set)
     }
 
@@ -146,22 +129,32 @@ impl Set {
     }
 
     /// Each filter once, though its file may be in several groups.
-    pub fn filters(&self) -> impl Iterator<Item = Member<'_>> {
+    pub fn filters(&self) -> impl Iterator<Item = SetFilter<'_>> {
         self.groups
             .iter()
             .enumerate()
-            .flat_map(move |(index, group)| {
-                group.manifest.filters.iter().filter_map(move |filter| {
-                    let file = group.holder(&filter.path, Span::NONE);
-                    let member = Member {
-                        file: self.file_name(file),
-                        group: index,
-                        manifest: &group.manifest,
-                        filter,
-                    };
-                    self.is_home(index, file).then_some(member)
-                })
+            .flat_map(|(index, group)| self.filters_at_home(index, group))
+    }
+
+    /// The filters of a group whose files are in no earlier group.
+    fn filters_at_home<'s>(
+        &'s self,
+        index: usize,
+        group: &'s Group,
+    ) -> impl Iterator<Item = SetFilter<'s>> {
+        group.manifest.filters.iter().filter_map(move |filter| {
+            let file = group.holder(&filter.path, Span::NONE);
+            if !self.is_home(index, file) {
+                return None;
+            }
+
+            Some(SetFilter {
+                file: self.file_name(file),
+                group: index,
+                manifest: &group.manifest,
+                filter,
             })
+        })
     }
 
     pub fn file_name(&self, file: usize) -> &str {
@@ -185,6 +178,7 @@ impl Set {
     fn parse(&mut self, paths: &[PathBuf]) -> Result<Vec<(usize, Content)>, InputError> {
         let mut listing = Listing::from_paths(paths)?;
         let mut contents = Vec::new();
+
         for Listed { path, is_named } in std::mem::take(&mut listing.files) {
             let file = match File::read(&path) {
                 Ok(file) => file,
@@ -198,13 +192,15 @@ impl Set {
                     continue;
                 }
             };
+
             let content = file.content();
             if !is_named && let Some(reason) = unrelated::reason(&file, content.as_ref().ok()) {
                 listing.skip(&path, reason);
                 continue;
             }
+
             if is_named
-                && matches!(&content, Ok(Content::Documents(it)) if it.own.iter().any(is_bootstrap))
+                && matches!(&content, Ok(Content::Documents(documents)) if documents.top_level.iter().any(is_bootstrap))
             {
                 self.named_bootstraps.insert(self.files.len());
             }
@@ -212,23 +208,63 @@ impl Set {
             self.files.push(file);
         }
         self.skipped = listing.skipped;
+
         if contents.is_empty() {
-            let skipped = self
-                .skipped
-                .iter()
-                .map(|it| format!("\n  {}: {}", it.file, it.reason));
-            let unread = self
-                .unreadable
-                .iter()
-                .map(|(_, cause)| format!("\n  {cause}"));
-            let left_out: String = skipped.chain(unread).collect();
-            let folders: Vec<_> = paths.iter().map(|path| path.to_string_lossy()).collect();
-            let folders = folders.join(", ");
-            return Err(InputError(format!(
-                "{folders}: no YAML or JSON file to check{left_out}"
-            )));
+            return Err(self.nothing_to_check(paths));
         }
         Ok(contents)
+    }
+
+    /// The error for paths without a file to check, which lists what was left out.
+    fn nothing_to_check(&self, paths: &[PathBuf]) -> InputError {
+        let skipped = self
+            .skipped
+            .iter()
+            .map(|skipped| format!("\n  {}: {}", skipped.file, skipped.reason));
+        let unreadable = self
+            .unreadable
+            .iter()
+            .map(|(_, cause)| format!("\n  {cause}"));
+        let left_out: String = skipped.chain(unreadable).collect();
+
+        let folders: Vec<_> = paths.iter().map(|path| path.to_string_lossy()).collect();
+        let folders = folders.join(", ");
+        InputError(format!(
+            "{folders}: no YAML or JSON file to check{left_out}"
+        ))
+    }
+
+    fn indices_by_real_path(&self) -> HashMap<PathBuf, usize> {
+        let mut indices = HashMap::new();
+        for (index, file) in self.files.iter().enumerate() {
+            if let Ok(real_path) = Path::new(&file.name).canonicalize() {
+                indices.insert(real_path, index);
+            }
+        }
+        indices
+    }
+
+    /// Adds a group for each combination of these files of Kubernetes resources that can be applied together.
+    fn group_neighbours(
+        &mut self,
+        neighbours: &HashMap<usize, Documents>,
+        known: &HashMap<PathBuf, usize>,
+    ) {
+        let mut footprints = Vec::new();
+        for index in 0..self.files.len() {
+            if let Some(documents) = neighbours.get(&index) {
+                let manifest = Manifest::from_documents([documents]);
+                footprints.push((index, Footprint::from_manifest(index, &manifest)));
+            }
+        }
+
+        for files in alternatives::groups(&footprints) {
+            let files: Vec<_> = files
+                .iter()
+                .filter_map(|file| Some((*file, neighbours.get(file)?)))
+                .collect();
+            self.groups.push(Group::new(&files, known));
+        }
     }
 
     /// An xDS file is checked as a part of the files that refer to it. Of files that refer to each other, one stays.
@@ -241,6 +277,7 @@ impl Set {
             let referred = group.referred.iter().filter_map(|referred| referred.file);
             dropped.extend(referred.filter(|file| !group.files.contains(file)));
         }
+
         self.groups
             .retain(|group| !group.files.iter().any(|file| dropped.contains(file)));
     }
@@ -250,18 +287,16 @@ impl Group {
     fn new(files: &[(usize, &Documents)], known: &HashMap<PathBuf, usize>) -> Self {
         let mut referred = Vec::new();
         for (_, documents) in files {
-            referred.extend(documents.referred.iter().map(|xds| {
-                Referred {
+            for xds in &documents.referred {
+                let real_path = xds.path.canonicalize().ok();
+                referred.push(Referred {
                     prefix: format!("{}{}: ", documents.prefix, xds.name),
                     path: xds.path.clone(),
-                    file: xds
-                        .path
-                        .canonicalize()
-                        .ok()
-                        .and_then(|real| known.get(&real).copied()),
-                }
-            }));
+                    file: real_path.and_then(|path| known.get(&path).copied()),
+                });
+            }
         }
+
         Self {
             manifest: Manifest::from_documents(files.iter().map(|(_, documents)| *documents)),
             files: files.iter().map(|(file, _)| *file).collect(),
@@ -292,34 +327,30 @@ impl Group {
 
     /// Translates a path and a span of the manifest.
     pub fn origin<'p>(&self, path: &'p str, span: Span) -> Origin<'p> {
-        let in_referred =
-            |referred: &Referred| Some((referred.file?, path.strip_prefix(&referred.prefix)?));
-        let (file, path) = self
-            .referred
-            .iter()
-            .find_map(in_referred)
-            .unwrap_or_else(|| {
-                let file = self.holder(path, span);
-                // A patch in one file can change a filter in another, whose path then keeps the name of its file.
-                (
-                    file,
-                    self.split(path)
-                        .filter(|(path_file, _)| *path_file == file)
-                        .map_or(path, |(_, rest)| rest),
-                )
-            });
-        Origin {
-            file,
-            path,
-            line: span.line,
+        let line = span.line;
+
+        for referred in &self.referred {
+            if let Some(file) = referred.file
+                && let Some(path) = path.strip_prefix(&referred.prefix)
+            {
+                return Origin { file, path, line };
+            }
         }
+
+        // A patch in one file can change a filter in another, whose path then keeps the name of its file.
+        let file = self.holder(path, span);
+        let path = match self.split(path) {
+            Some((path_file, rest)) if path_file == file => rest,
+            Some(_) | None => path,
+        };
+        Origin { file, path, line }
     }
 
     /// The path that stands for a whole file.
     pub fn path_prefix(&self, file: usize) -> &str {
         self.prefixes
             .iter()
-            .find(|(_, own)| **own == file)
+            .find(|(_, index)| **index == file)
             .map_or("", |(prefix, _)| prefix)
     }
 
@@ -335,12 +366,15 @@ impl Documents {
     /// Makes the paths and spans differ from those of all other files.
     fn mark(&mut self, index: usize, name: &str) {
         self.prefix = format!("{name}: ");
+
         let referred = self.referred.iter_mut().flat_map(|xds| &mut xds.documents);
         let unread = self.unread.iter_mut().map(|unread| &mut unread.node);
-        self.own
-            .iter_mut()
-            .chain(referred)
-            .chain(unread)
-            .for_each(|node| node.set_file(Some(index)));
+        for node in self.top_level.iter_mut().chain(referred).chain(unread) {
+            node.set_file(Some(index));
+        }
     }
+}
+
+fn has_resources(content: &Content) -> bool {
+    matches!(content, Content::Documents(documents) if documents.top_level.iter().any(is_resource))
 }

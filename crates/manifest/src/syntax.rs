@@ -10,11 +10,11 @@ pub const INVISIBLE: &str =
 /// Why a text can't be read, and at which line.
 #[derive(Debug)]
 pub enum Error {
-    /// It is neither JSON nor YAML, for this cause.
+    /// The text is neither JSON nor YAML, for this cause.
     Syntax(usize, String),
-    /// The same, with only the parser's own message.
+    /// Like `Syntax`, with only the parser's own message.
     Unexplained(usize, String),
-    /// It exceeds a limit, or its reader would not take it as it is meant.
+    /// The text exceeds a limit, or its reader would not take it as it is meant.
     Refused(usize, String),
 }
 
@@ -39,10 +39,17 @@ impl std::fmt::Display for Error {
     }
 }
 
+/// A line and a column, as `serde_json` counts them.
+#[derive(Debug, Clone, Copy)]
+pub struct Position {
+    pub line: usize,
+    pub column: usize,
+}
+
 /// Explains an error of the YAML parser in `text`.
 pub fn explain_yaml_error(text: &str, error: &ScanError) -> Error {
     let line = error.marker().line();
-    // It reads ahead in brackets, and so meets its own limit before the command's lower one.
+    // The parser reads ahead in brackets, and so meets its own limit before the command's lower one.
     if error.info() == "recursion limit exceeded" {
         return Error::above(Limit::Depth, line);
     }
@@ -88,25 +95,32 @@ pub fn begins_as_json(text: &str, hash_comments: bool) -> bool {
     loop {
         rest = rest.trim_start_matches(|c: char| c.is_whitespace() || is_invisible(c));
         let is_line_comment = rest.starts_with("//") || (hash_comments && rest.starts_with('#'));
-        let end = match () {
-            () if is_line_comment => "\n",
-            () if rest.starts_with("/*") => "*/",
-            () => return rest.is_empty() || rest.starts_with('{'),
+        let comment_end = if is_line_comment {
+            "\n"
+        } else if rest.starts_with("/*") {
+            "*/"
+        } else {
+            return rest.is_empty() || rest.starts_with('{');
         };
-        rest = rest.split_once(end).map_or("", |(_, after)| after);
+        rest = rest.split_once(comment_end).map_or("", |(_, after)| after);
     }
 }
 
 /// The line and the column at which the text stops being JSON.
-pub fn json_error(text: &str) -> Option<(usize, usize)> {
-    let error = serde_json::from_str::<serde_json::Value>(text)
-        .err()
-        .filter(|_| !text.trim_ascii().is_empty())?;
-    Some((error.line(), error.column()))
+pub fn json_error(text: &str) -> Option<Position> {
+    if text.trim_ascii().is_empty() {
+        return None;
+    }
+
+    let error = serde_json::from_str::<serde_json::Value>(text).err()?;
+    Some(Position {
+        line: error.line(),
+        column: error.column(),
+    })
 }
 
-/// The text up to this place of [`json_error`], and from there on.
-fn split_at_error(text: &str, (line, column): (usize, usize)) -> Option<(&str, &str)> {
+/// The text up to this position of [`json_error`], and from there on.
+fn split_at_error(text: &str, Position { line, column }: Position) -> Option<(&str, &str)> {
     let start: usize = text
         .split_inclusive('\n')
         .take(line.checked_sub(1)?)
@@ -115,25 +129,28 @@ fn split_at_error(text: &str, (line, column): (usize, usize)) -> Option<(&str, &
     text.split_at_checked(start + column.checked_sub(1)?)
 }
 
-/// The line of the comma, if that is the mistake. The parser reports it at the next token, often lines later.
-pub fn trailing_comma(text: &str, place: (usize, usize)) -> Option<usize> {
-    let (before, here) = split_at_error(text, place)?;
+/// The line of the comma, if that is the error. The parser reports it at the next token, often lines later.
+pub fn trailing_comma(text: &str, position: Position) -> Option<usize> {
+    let (before, here) = split_at_error(text, position)?;
     let before = before.trim_ascii_end();
     (before.ends_with(',') && here.starts_with(['}', ']'])).then(|| before.lines().count())
 }
 
-/// The cause of the [`json_error`] at this place.
-pub fn json_cause(text: &str, place: (usize, usize)) -> Option<&'static str> {
+/// The cause of the [`json_error`] at this position.
+pub fn json_cause(text: &str, position: Position) -> Option<&'static str> {
     const WORDS: [&str; 6] = ["True", "False", "None", "TRUE", "FALSE", "NULL"];
-    let (before, here) = split_at_error(text, place)?;
+    let (before, here) = split_at_error(text, position)?;
     // A name belongs here if the text can go on with one.
     let expects_name = || {
         serde_json::from_str::<serde_json::Value>(&format!("{before}\"\":"))
             .is_err_and(|error| error.is_eof())
     };
+
     Some(match here.chars().next()? {
         '/' | '#' => "JSON has no comments: remove it, or write the configuration as YAML",
-        _ if trailing_comma(text, place).is_some() => "remove the comma before the closing bracket",
+        _ if trailing_comma(text, position).is_some() => {
+            "remove the comma before the closing bracket"
+        }
         '\'' => "JSON has double quotes only",
         '“' | '”' | '„' | '‘' | '’' => {
             "a typographic quote: JSON has straight double quotes only"
@@ -154,26 +171,38 @@ pub fn json_cause(text: &str, place: (usize, usize)) -> Option<&'static str> {
 
 /// The line and the cause of an error in YAML, if a line up to the parser's position shows it.
 fn yaml_cause(text: &str, error: &ScanError) -> Option<Error> {
-    // The parser can report a plain value where it begins, one line before the mistake.
-    text.lines()
-        .take(error.marker().line() + 1)
-        .zip(1..)
-        .find_map(|(line, number)| {
-            let content = line.trim_start_matches([' ', '\t']);
-            let is_near = number >= error.marker().line();
-            let cause = match () {
-                () if content.is_empty() || content.starts_with('#') => return None,
-                () if is_near && line.trim_start_matches(' ').starts_with('\t') => {
-                    "a tab in the indentation: YAML is indented with spaces"
-                }
-                () if number + 1 < error.marker().line() && !content.starts_with("//") => {
-                    return None;
-                }
-                () if content.starts_with("```") => "a code fence of Markdown: remove it",
-                () if content.starts_with("//") => "a comment in YAML begins with #, not with //",
-                () if content.split(" #").next()?.contains(is_invisible) => INVISIBLE,
-                () => return None,
-            };
-            Some(Error::syntax(number, cause))
-        })
+    let error_line = error.marker().line();
+
+    // The parser can report a plain value where it begins, one line before the error.
+    for (line, number) in text.lines().take(error_line + 1).zip(1..) {
+        if let Some(cause) = cause_in_line(line, number, error_line) {
+            return Some(Error::syntax(number, cause));
+        }
+    }
+    None
+}
+
+/// What is wrong with the line of this number, if that explains an error at `error_line`.
+fn cause_in_line(line: &str, number: usize, error_line: usize) -> Option<&'static str> {
+    let content = line.trim_start_matches([' ', '\t']);
+    if content.is_empty() || content.starts_with('#') {
+        return None;
+    }
+
+    if number >= error_line && line.trim_start_matches(' ').starts_with('\t') {
+        return Some("a tab in the indentation: YAML is indented with spaces");
+    }
+    if content.starts_with("//") {
+        return Some("a comment in YAML begins with #, not with //");
+    }
+
+    // The other causes count only next to the error.
+    if number + 1 < error_line {
+        return None;
+    }
+    if content.starts_with("```") {
+        return Some("a code fence of Markdown: remove it");
+    }
+    let before_comment = content.split(" #").next()?;
+    before_comment.contains(is_invisible).then_some(INVISIBLE)
 }

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use crate::documents::is_bootstrap;
-use crate::file::{Content, File, PLUGIN_MEMBERS, strip_bom};
+use crate::documents::{Documents, is_bootstrap};
+use crate::file::{Content, File, PLUGIN_FIELDS, strip_bom};
 use crate::find::Manifest;
 use crate::node::Node;
 use crate::plugin::{Plugin, is_ours};
@@ -18,50 +18,31 @@ pub fn reason(file: &File, content: Option<&Content>) -> Option<&'static str> {
         .unwrap_or_default()
         .to_string_lossy();
     let is_values = name.split(['.', '-', '_']).any(|word| word == "values");
-    let is_template = text.lines().any(|line| {
-        line.split_once("{{")
-            .is_some_and(|(before, _)| !before.contains(['"', '\'', '#']))
-    });
+
     match content {
         Some(Content::Documents(documents)) => {
-            let is_kustomization =
-                |document: &Node| document.text_field("kind") == Some("Kustomization");
-            if name == "kustomization" && documents.own.iter().all(is_kustomization) {
+            if name == "kustomization" && documents.top_level.iter().all(is_kustomization) {
                 return Some(
                     "its patches are not applied: check the output of `kubectl kustomize`",
                 );
             }
-            let manifest = Manifest::from_documents([documents]);
-            let instances = manifest.instances().count();
-            let parts = [
-                &manifest.resources,
-                &manifest.listeners,
-                &manifest.clusters,
-                &manifest.routes,
-            ];
-            let is_envoys = documents.own.iter().any(is_bootstrap);
-            if is_envoys || instances > 0 || parts.iter().any(|part| !part.is_empty()) {
+            if has_relevant_parts(documents) {
                 return None;
             }
         }
         Some(Content::Plugin(plugin)) if !is_values && is_meant_for_filter(plugin) => return None,
         Some(Content::Plugin(_)) => {}
-        None if is_template => return Some("a template: check what is made of it"),
+        None if is_template(&text) => return Some("a template: check what is made of it"),
         // What Envoy or kubectl would refuse must not pass as unrelated.
-        None if !is_values
-            && ["kind:", "_resources", "typed_config", "rules:"]
-                .iter()
-                .any(|it| text.contains(it)) =>
-        {
-            return None;
-        }
+        None if !is_values && resembles_configuration(&text) => return None,
         None => return Some("neither JSON nor YAML"),
     }
-    Some(if is_values {
-        "the values of a Helm chart: check the output of `helm template`"
+
+    if is_values {
+        Some("the values of a Helm chart: check the output of `helm template`")
     } else {
-        UNRELATED
-    })
+        Some(UNRELATED)
+    }
 }
 
 /// Whether a file is JSON with members, of which none resembles the filter's. Alone, it counts as a wrong configuration.
@@ -70,36 +51,78 @@ pub fn is_foreign(content: &Content) -> bool {
         return false;
     };
     let text = strip_bom(&plugin.json);
-    let is_ours = |(name, value): (&String, &serde_json::Value)| {
-        let name = name.to_ascii_lowercase();
-        PLUGIN_MEMBERS
-            .iter()
-            .any(|own| strsim::damerau_levenshtein(own, &name) <= 1)
-            || ["store", "rules"]
-                .iter()
-                .all(|own| value.get(*own).is_some())
+    let Ok(members) = serde_json::from_slice::<serde_json::Map<String, serde_json::Value>>(text)
+    else {
+        return false;
     };
-    serde_json::from_slice::<serde_json::Map<String, serde_json::Value>>(text)
-        .is_ok_and(|members| !members.is_empty() && !members.iter().any(is_ours))
+
+    !members.is_empty()
+        && !members
+            .iter()
+            .any(|(name, value)| resembles_plugin_field(name, value))
 }
 
-/// Other tools have settings called `rules` or `store` too. One mistake must not make a configuration unrelated.
+/// Whether the name is at most one typo away from a field of the filter, or the value is a whole configuration.
+fn resembles_plugin_field(name: &str, value: &serde_json::Value) -> bool {
+    let name = name.to_ascii_lowercase();
+    let is_similar = PLUGIN_FIELDS
+        .iter()
+        .any(|field| strsim::damerau_levenshtein(field, &name) <= 1);
+
+    is_similar || (value.get("store").is_some() && value.get("rules").is_some())
+}
+
+fn is_kustomization(document: &Node) -> bool {
+    document.text_field("kind") == Some("Kustomization")
+}
+
+/// Whether the documents have a Kubernetes resource, or a part of a configuration of Envoy.
+fn has_relevant_parts(documents: &Documents) -> bool {
+    let manifest = Manifest::from_documents([documents]);
+    let parts = [
+        &manifest.resources,
+        &manifest.listeners,
+        &manifest.clusters,
+        &manifest.routes,
+    ];
+
+    documents.top_level.iter().any(is_bootstrap)
+        || manifest.instances().next().is_some()
+        || parts.iter().any(|part| !part.is_empty())
+}
+
+/// Whether a line has `{{` outside a string or a comment.
+fn is_template(text: &str) -> bool {
+    text.lines()
+        .filter_map(|line| line.split_once("{{"))
+        .any(|(before, _)| !before.contains(['"', '\'', '#']))
+}
+
+fn resembles_configuration(text: &str) -> bool {
+    ["kind:", "_resources", "typed_config", "rules:"]
+        .iter()
+        .any(|word| text.contains(word))
+}
+
+/// Other tools have settings called `rules` or `store` too. One typo must not make a configuration unrelated.
 fn is_meant_for_filter(plugin: &Plugin) -> bool {
     let text = strip_bom(&plugin.json);
     let Ok(json) = serde_json::from_slice::<serde_json::Value>(text) else {
         return is_ours(text);
     };
+
     let has = |pointer: &&str| json.pointer(pointer).is_some();
     let is_chart_values = has(&"/target");
-    let marks = [
+    let distinctive = [
         "/store/shared_data",
         "/store/sharedData",
         "/store/redis",
         "/defaults/scope",
         "/rules/0/scope",
     ];
+
     !is_chart_values
-        && (marks.iter().any(has)
+        && (distinctive.iter().any(has)
             || ["/store", "/rules/0"].iter().all(has)
             || (has(&"/role") && is_ours(text)))
 }

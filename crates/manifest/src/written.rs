@@ -64,23 +64,26 @@ impl Written {
 /// Parses a YAML stream that stands `depth` levels deep in a file, of which `used` is read already.
 pub fn parse_yaml(text: &str, depth: usize, used: &mut Extent) -> Result<Vec<Written>, Error> {
     // The parser keeps every token of a bracket until it is closed, so the limit on values comes too late for it.
-    let ahead = Cell::new(0);
+    let separators_ahead = Cell::new(0);
     let characters = text.chars().take_while(|c| {
         let separates = matches!(
             c,
             ',' | ':' | '[' | '{' | '&' | '*' | '!' | '?' | '\n' | '\r'
         );
-        ahead.set(ahead.get() + usize::from(separates));
-        limits::check_separators(ahead.get()).is_ok()
+        separators_ahead.set(separators_ahead.get() + usize::from(separates));
+        limits::check_separators(separators_ahead.get()).is_ok()
     });
+
     let mut tree = Tree::new(depth, used);
     let mut line = 1;
     for event in Parser::new_from_iter(characters) {
-        limits::check_separators(ahead.replace(0)).map_err(|limit| Error::above(limit, line))?;
+        limits::check_separators(separators_ahead.replace(0))
+            .map_err(|limit| Error::above(limit, line))?;
         let (event, span) = event.map_err(|error| syntax::explain_yaml_error(text, &error))?;
         line = span.start.line();
         tree.take(event, line, span.end.line().max(line))?;
     }
+
     Ok(tree.documents)
 }
 
@@ -88,17 +91,21 @@ pub fn parse_yaml(text: &str, depth: usize, used: &mut Extent) -> Result<Vec<Wri
 /// brackets indented, if it has any.
 pub fn indent_brackets(text: &str) -> Option<String> {
     const MAX_BRACKETS: usize = 64;
+
     let mut lines: Vec<String> = text.split_inclusive('\n').map(str::to_owned).collect();
     for indented in 0..MAX_BRACKETS {
         let text = lines.concat();
         let Err(Error::Unexplained(line, _)) = parse_yaml(&text, 0, &mut Extent::default()) else {
             return (indented > 0).then_some(text);
         };
-        lines
-            .get_mut(line.checked_sub(1)?)
-            .filter(|it| it.trim_start().starts_with([']', '}']))?
-            .insert(0, ' ');
+
+        let line = lines.get_mut(line.checked_sub(1)?)?;
+        if !line.trim_start().starts_with([']', '}']) {
+            return None;
+        }
+        line.insert(0, ' ');
     }
+
     None
 }
 
@@ -114,7 +121,9 @@ pub fn json_events(
     text: &str,
     mut take: impl FnMut(Event<'_>, usize, Range<usize>) -> Result<(), Error>,
 ) -> Result<(), Error> {
-    let (mut rest, mut line) = (text, 1);
+    let mut rest = text;
+    let mut line = 1;
+
     while let Some(first) = rest.bytes().next() {
         let (event, length) = match first {
             b'{' => (Event::MappingStart(0, None), 1),
@@ -147,10 +156,12 @@ pub fn json_events(
                 )
             }
         };
+
         let start = text.len() - rest.len();
         take(event, line, start..start + length)?;
         rest = rest.get(length..).unwrap_or_default();
     }
+
     Ok(())
 }
 
@@ -176,7 +187,7 @@ struct Open {
 #[derive(Clone)]
 struct Measured {
     written: Written,
-    /// The levels of lists and maps in it.
+    /// The levels of lists and maps in the value.
     height: usize,
     extent: Extent,
 }
@@ -193,72 +204,18 @@ impl<'a> Tree<'a> {
     }
 
     fn take(&mut self, event: Event<'_>, line: usize, last_line: usize) -> Result<(), Error> {
-        let above = |limit| Error::above(limit, line);
         match event {
             Event::Scalar(text, style, anchor, tag) => {
-                let is_name = self
-                    .open
-                    .last()
-                    .is_some_and(|open| open.is_map && open.parts.len() % 2 == 0);
-                let extent = Extent {
-                    values: usize::from(!is_name),
-                    bytes: text.len(),
-                };
-                self.admit(extent, 0).map_err(above)?;
-                let tag = tag.map(Cow::into_owned).map(Box::new);
                 let scalar = Scalar {
                     text: Box::from(&*text),
                     is_plain: style == ScalarStyle::Plain,
-                    tag,
+                    tag: tag.map(Cow::into_owned).map(Box::new),
                 };
-                let written = Written {
-                    line,
-                    last_line,
-                    content: Rc::new(Content::Scalar(scalar)),
-                };
-                self.add(
-                    Measured {
-                        written,
-                        height: 0,
-                        extent: Extent {
-                            values: 1,
-                            ..extent
-                        },
-                    },
-                    anchor,
-                );
+                self.add_scalar(scalar, anchor, line, last_line)?;
             }
-            Event::Alias(anchor) => {
-                let known = self.anchors.get(&anchor).cloned();
-                let mut alias =
-                    known.ok_or_else(|| Error::syntax(line, "an alias of an unknown anchor"))?;
-                self.admit(alias.extent, alias.height).map_err(above)?;
-                alias.written = Written {
-                    line,
-                    last_line,
-                    ..alias.written
-                };
-                self.add(alias, 0);
-            }
-            Event::SequenceStart(anchor, _) | Event::MappingStart(anchor, _) => {
-                let (is_map, used_before) = (matches!(event, Event::MappingStart(..)), *self.used);
-                self.admit(
-                    Extent {
-                        values: 1,
-                        bytes: 0,
-                    },
-                    1,
-                )
-                .map_err(above)?;
-                self.open.push(Open {
-                    line,
-                    anchor,
-                    is_map,
-                    parts: Vec::new(),
-                    height: 1,
-                    used_before,
-                });
-            }
+            Event::Alias(anchor) => self.add_alias(anchor, line, last_line)?,
+            Event::SequenceStart(anchor, _) => self.begin(false, anchor, line)?,
+            Event::MappingStart(anchor, _) => self.begin(true, anchor, line)?,
             Event::SequenceEnd | Event::MappingEnd => self.close(line),
             Event::DocumentEnd => self.anchors.clear(),
             Event::Nothing | Event::StreamStart | Event::StreamEnd | Event::DocumentStart(_) => {}
@@ -266,9 +223,72 @@ impl<'a> Tree<'a> {
         Ok(())
     }
 
-    fn admit(&mut self, extent: Extent, height: usize) -> Result<(), Limit> {
-        limits::check_depth(self.depth + self.open.len() + height)?;
-        self.used.grow(extent)
+    fn add_scalar(
+        &mut self,
+        scalar: Scalar,
+        anchor: usize,
+        line: usize,
+        last_line: usize,
+    ) -> Result<(), Error> {
+        let is_name = self
+            .open
+            .last()
+            .is_some_and(|open| open.is_map && open.parts.len() % 2 == 0);
+        let bytes = scalar.text.len();
+        let values = usize::from(!is_name);
+        self.admit(Extent { values, bytes }, 0, line)?;
+
+        let content = Rc::new(Content::Scalar(scalar));
+        let measured = Measured {
+            written: Written {
+                line,
+                last_line,
+                content,
+            },
+            height: 0,
+            extent: Extent { values: 1, bytes },
+        };
+        self.add(measured, anchor);
+        Ok(())
+    }
+
+    fn add_alias(&mut self, anchor: usize, line: usize, last_line: usize) -> Result<(), Error> {
+        let Some(mut alias) = self.anchors.get(&anchor).cloned() else {
+            return Err(Error::syntax(line, "an alias of an unknown anchor"));
+        };
+        self.admit(alias.extent, alias.height, line)?;
+
+        alias.written.line = line;
+        alias.written.last_line = last_line;
+        self.add(alias, 0);
+        Ok(())
+    }
+
+    /// Opens a list or a map.
+    fn begin(&mut self, is_map: bool, anchor: usize, line: usize) -> Result<(), Error> {
+        let used_before = *self.used;
+        let extent = Extent {
+            values: 1,
+            bytes: 0,
+        };
+        self.admit(extent, 1, line)?;
+
+        self.open.push(Open {
+            line,
+            anchor,
+            is_map,
+            parts: Vec::new(),
+            height: 1,
+            used_before,
+        });
+        Ok(())
+    }
+
+    /// Counts a value against the limits.
+    fn admit(&mut self, extent: Extent, height: usize, line: usize) -> Result<(), Error> {
+        let exceeded = |limit: Limit| Error::above(limit, line);
+        limits::check_depth(self.depth + self.open.len() + height).map_err(exceeded)?;
+        self.used.grow(extent).map_err(exceeded)
     }
 
     fn close(&mut self, last_line: usize) {
@@ -283,6 +303,7 @@ impl<'a> Tree<'a> {
         else {
             return;
         };
+
         parts.shrink_to_fit();
         let content = Rc::new(if is_map {
             Content::Map(parts)
@@ -298,6 +319,7 @@ impl<'a> Tree<'a> {
             last_line: last_line.max(line),
             content,
         };
+
         self.add(
             Measured {
                 written,
@@ -313,6 +335,7 @@ impl<'a> Tree<'a> {
         if anchor > 0 {
             self.anchors.insert(anchor, value.clone());
         }
+
         match self.open.last_mut() {
             Some(open) => {
                 open.height = open.height.max(value.height + 1);

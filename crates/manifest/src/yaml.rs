@@ -23,6 +23,7 @@ pub fn for_envoy(scalar: &Scalar) -> Value {
     if is_text {
         return Value::Text(text.to_owned());
     }
+
     match (boolean(text), integer(text, &[("0x", 16), ("0X", 16)])) {
         (Some(value), _) => Value::Bool(value),
         (None, Some(number)) if i32::try_from(number).is_ok() => Value::Integer(number),
@@ -41,6 +42,7 @@ pub fn for_kubectl(scalar: &Scalar) -> Option<Value> {
             ""
         }
     });
+
     match tag {
         None if scalar.is_plain => Some(by_yaml_1_1(text)),
         Some("null") => is_null(text).then_some(Value::Null),
@@ -59,6 +61,18 @@ pub fn for_kubectl(scalar: &Scalar) -> Option<Value> {
 }
 
 fn by_yaml_1_1(text: &str) -> Value {
+    if is_null(text) {
+        Value::Null
+    } else if let Some(value) = boolean(text) {
+        Value::Bool(value)
+    } else if let Some(number) = number_by_yaml_1_1(text) {
+        number
+    } else {
+        Value::Text(text.to_owned())
+    }
+}
+
+fn number_by_yaml_1_1(text: &str) -> Option<Value> {
     const PREFIXES: [(&str, u32); 6] = [
         ("0x", 16),
         ("0X", 16),
@@ -67,31 +81,25 @@ fn by_yaml_1_1(text: &str) -> Value {
         ("0b", 2),
         ("0B", 2),
     ];
-    let number = || {
-        let digits = text
-            .starts_with(|c| matches!(c, '0'..='9' | '+' | '-' | '.'))
-            .then(|| text.replace('_', ""))?;
-        integer(&digits, &PREFIXES).map(Value::Integer).or_else(|| {
-            let number = digits
-                .parse::<f64>()
-                .ok()
-                .filter(|number| number.is_finite())?;
-            // JSON has one kind of number, so a whole one is sent without its point.
-            Some(
-                number
-                    .to_string()
-                    .parse()
-                    .map_or(Value::Float(number), Value::Integer),
-            )
-        })
-    };
-    if is_null(text) {
-        return Value::Null;
+
+    if !text.starts_with(|c| matches!(c, '0'..='9' | '+' | '-' | '.')) {
+        return None;
     }
-    boolean(text)
-        .map(Value::Bool)
-        .or_else(number)
-        .unwrap_or_else(|| Value::Text(text.to_owned()))
+
+    let digits = text.replace('_', "");
+    if let Some(number) = integer(&digits, &PREFIXES) {
+        return Some(Value::Integer(number));
+    }
+
+    let number = digits
+        .parse::<f64>()
+        .ok()
+        .filter(|number| number.is_finite())?;
+    // JSON has one kind of number, so a whole one is sent without its point.
+    match number.to_string().parse() {
+        Ok(whole) => Some(Value::Integer(whole)),
+        Err(_) => Some(Value::Float(number)),
+    }
 }
 
 /// The types of YAML 1.2, which include those of JSON. `None` if the value contradicts its tag.
@@ -102,19 +110,19 @@ pub fn by_core_schema(scalar: &Scalar) -> Option<Value> {
         ScalarStyle::DoubleQuoted
     };
     let tag = scalar.tag.as_deref().map(Cow::Borrowed);
-    Some(
-        match saphyr::Scalar::parse_from_cow_and_metadata(
-            Cow::Borrowed(&scalar.text),
-            style,
-            tag.as_ref(),
-        )? {
-            saphyr::Scalar::Null => Value::Null,
-            saphyr::Scalar::Boolean(value) => Value::Bool(value),
-            saphyr::Scalar::Integer(number) => Value::Integer(number),
-            saphyr::Scalar::FloatingPoint(number) => Value::Float(number.into_inner()),
-            saphyr::Scalar::String(text) => Value::Text(text.into_owned()),
-        },
-    )
+    let parsed = saphyr::Scalar::parse_from_cow_and_metadata(
+        Cow::Borrowed(&scalar.text),
+        style,
+        tag.as_ref(),
+    )?;
+
+    Some(match parsed {
+        saphyr::Scalar::Null => Value::Null,
+        saphyr::Scalar::Boolean(value) => Value::Bool(value),
+        saphyr::Scalar::Integer(number) => Value::Integer(number),
+        saphyr::Scalar::FloatingPoint(number) => Value::Float(number.into_inner()),
+        saphyr::Scalar::String(text) => Value::Text(text.into_owned()),
+    })
 }
 
 /// An integer with a sign, and one of these prefixes for its radix. A leading zero alone makes it octal.
@@ -123,11 +131,16 @@ fn integer(text: &str, prefixes: &[(&str, u32)]) -> Option<i64> {
     let prefixed = prefixes
         .iter()
         .find_map(|(prefix, radix)| Some((unsigned.strip_prefix(prefix)?, *radix)));
-    let (digits, radix) =
-        prefixed.unwrap_or((unsigned, if unsigned.starts_with('0') { 8 } else { 10 }));
-    let number = i64::from_str_radix(digits, radix)
-        .ok()
-        .filter(|_| !digits.starts_with(['+', '-']))?;
+    let (digits, radix) = match prefixed {
+        Some(prefixed) => prefixed,
+        None if unsigned.starts_with('0') => (unsigned, 8),
+        None => (unsigned, 10),
+    };
+    if digits.starts_with(['+', '-']) {
+        return None;
+    }
+
+    let number = i64::from_str_radix(digits, radix).ok()?;
     Some(if text.starts_with('-') {
         -number
     } else {
@@ -147,20 +160,22 @@ pub fn as_settings(configuration: &mut Node) {
 fn conform(node: &mut Node, kind: &Kind) {
     let spelling = node.unquoted.as_deref();
     match (kind, &mut node.value) {
-        (Kind::Either(one, other), _) => {
-            conform(node, one);
-            conform(node, other);
+        (Kind::Either(first, second), _) => {
+            conform(node, first);
+            conform(node, second);
         }
         (Kind::Object(settings, _), Value::Map(members)) => {
             for (name, member) in members {
-                let is_its = |setting: &&Setting| spells_field(name, setting.name);
-                if let Some(setting) = settings.iter().find(is_its) {
+                let has_name = |setting: &&Setting| spells_field(name, setting.name);
+                if let Some(setting) = settings.iter().find(has_name) {
                     conform(member, &setting.kind);
                 }
             }
         }
         (Kind::List { items: kind, .. }, Value::List(items)) => {
-            items.iter_mut().for_each(|item| conform(item, kind));
+            for item in items {
+                conform(item, kind);
+            }
         }
         // A name with nothing below it, or only comments.
         (Kind::Object(..), value @ Value::Null) => *value = Value::Map(Vec::new()),
@@ -174,7 +189,7 @@ fn conform(node: &mut Node, kind: &Kind) {
         }
         // The loader explains why `1.000` is ambiguous, but only a text shows it the zeros.
         (Kind::Integer(_) | Kind::Size(_), value @ Value::Float(_))
-            if let Some(spelling) = spelling.filter(|it| looks_grouped(it)) =>
+            if let Some(spelling) = spelling.filter(|text| looks_grouped(text)) =>
         {
             *value = Value::Text(spelling.to_owned());
         }

@@ -22,7 +22,7 @@ pub enum EditError {
     Syntax(String),
     #[error("it has several documents, and Envoy reads only the first: remove the others")]
     Documents,
-    /// The result would not be the tree. It has the closest line of the source.
+    /// The result would not be the tree. The number is the closest line of the source.
     #[error(
         "line {0}: text can't be inserted here without changing its surroundings: write this part in a plainer way"
     )]
@@ -57,12 +57,14 @@ impl Document {
             .unwrap_or(text)
             .replace("\r\n", "\n")
             .replace('\r', "\n");
+
         let is_json = is_json(&text);
         let text = if is_json {
             text
         } else {
             indent_brackets(&text).unwrap_or(text)
         };
+
         Ok(Self {
             root: read::tree(&text, is_json)?,
             text,
@@ -73,11 +75,13 @@ impl Document {
 
     pub fn print(&self) -> Result<Printed, EditError> {
         let (text, written_out) = Splicer::apply(&self.text, &self.root, self.is_json);
+
         let result = read::tree(&text, self.is_json).map_err(|_| EditError::Unfit(1))?;
         let mut source_lines = BTreeMap::new();
         self.root
             .compare(&result, &mut source_lines)
             .map_err(|line| EditError::Unfit(line.unwrap_or(1)))?;
+
         let text = if self.has_carriage_returns {
             text.replace('\n', "\r\n")
         } else {
@@ -90,10 +94,10 @@ impl Document {
         })
     }
 
-    /// This document as a part for another one, with its comments. What it has from there keeps its lines.
+    /// This document as a part for another one, with its comments. Parts that were copied from that document keep their lines.
     pub fn into_part(mut self) -> Result<Part, EditError> {
         let text = self.print()?.text;
-        self.root.forget_own_lines();
+        self.root.forget_source_lines();
         Ok(self.root.with_text(text.trim_end()))
     }
 }

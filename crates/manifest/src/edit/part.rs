@@ -33,7 +33,7 @@ pub(super) struct Spelling {
 pub(super) struct Name {
     pub text: String,
     pub is_plain: bool,
-    /// It has the tag `!ignore`, under which a file defines anchors.
+    /// The name has the tag `!ignore`, under which a file defines anchors.
     pub is_ignored: bool,
 }
 
@@ -41,9 +41,9 @@ pub(super) struct Name {
 #[derive(Debug, Clone)]
 pub(super) enum Origin {
     Source(Place),
-    /// It is rendered, below these lines of comment.
+    /// The part is rendered, below these lines of comment.
     New(String),
-    /// It has a text of its own, for a place where YAML allows comments.
+    /// The part has a text of its own, for a place where YAML allows comments.
     Text(String),
 }
 
@@ -73,12 +73,14 @@ pub(super) enum Form {
 impl Spelling {
     /// Envoy reads a fraction or a large number in YAML as a string, and takes that for the number.
     fn is_read_as(&self, other: &Self) -> bool {
-        let is_number =
-            |it: &Self| it.json.parse::<f64>().is_ok() && it.json.parse::<i32>().is_err();
-        let quotes = |text: &Self, number: &Self| {
-            is_number(number) && text.json == format!("\"{}\"", number.json)
-        };
-        self.json == other.json || quotes(self, other) || quotes(other, self)
+        self.json == other.json || self.is_quoted_form_of(other) || other.is_quoted_form_of(self)
+    }
+
+    /// Whether `number` is a number other than a 32-bit integer, and this is the same in quotes.
+    fn is_quoted_form_of(&self, number: &Self) -> bool {
+        number.json.parse::<f64>().is_ok()
+            && number.json.parse::<i32>().is_err()
+            && self.json == format!("\"{}\"", number.json)
     }
 }
 
@@ -92,9 +94,10 @@ impl Part {
         Document::parse(yaml)?.into_part()
     }
 
-    /// The same for each item of a list whose dashes are in column 0. A comment there belongs to the next item.
+    /// Like [`Self::parse`], for each item of a list whose dashes are in column 0. A comment there belongs to the next item.
     pub fn parse_items(yaml: &str) -> Result<Vec<Self>, EditError> {
-        let (mut items, mut comment) = (Vec::<String>::new(), String::new());
+        let mut items = Vec::<String>::new();
+        let mut comment = String::new();
         for line in yaml.split_inclusive('\n') {
             match (line.strip_prefix("- "), items.last_mut()) {
                 (Some(first), _) => items.push(std::mem::take(&mut comment) + first),
@@ -104,6 +107,7 @@ impl Part {
                 (None, _) => comment.push_str(line),
             }
         }
+
         items.iter().map(|item| Self::parse(item)).collect()
     }
 
@@ -122,7 +126,7 @@ impl Part {
         }
     }
 
-    /// The same value for another place. It has no anchors, and none of the source's comments.
+    /// Copies the value for another place. The copy has no anchors, and none of the source's comments.
     #[must_use]
     pub fn copy(&self) -> Self {
         let content = match &self.content {
@@ -136,11 +140,13 @@ impl Part {
                 )
             }
         };
+
         let origin = if let Origin::New(_) = self.origin {
             self.origin.clone()
         } else {
             Origin::NEW
         };
+
         Self {
             content,
             origin,
@@ -164,14 +170,14 @@ impl Part {
         }
     }
 
-    pub(super) fn forget_own_lines(&mut self) {
+    pub(super) fn forget_source_lines(&mut self) {
         if let Origin::Source(place) = &self.origin
             && !place.is_replaced
         {
             self.line = None;
-            self.children_mut()
-                .into_iter()
-                .for_each(Self::forget_own_lines);
+            for child in self.children_mut() {
+                child.forget_source_lines();
+            }
         }
     }
 
@@ -180,11 +186,13 @@ impl Part {
         let Content::Map(members) = &self.content else {
             return None;
         };
-        Some(&members.get(self.position(name)?)?.1).filter(|member| !member.is_null())
+
+        let (_, member) = members.get(self.position(name)?)?;
+        (!member.is_null()).then_some(member)
     }
 
     pub fn get_mut(&mut self, name: &str) -> Option<&mut Self> {
-        self.slot(name).filter(|member| !member.is_null())
+        self.member_mut(name).filter(|member| !member.is_null())
     }
 
     /// The nested member at a path.
@@ -194,14 +202,17 @@ impl Part {
 
     /// The part at a path of the manifest, such as `listeners[0].filter_chains[1]`.
     pub fn find_mut(&mut self, path: &str) -> Option<&mut Self> {
-        path.split(['.', '['])
-            .try_fold(self, |part, step| match step.strip_suffix(']') {
-                Some(index) => part.items_mut().into_iter().nth(index.parse().ok()?),
-                None => part.get_mut(step),
-            })
+        let mut part = self;
+        for step in path.split(['.', '[']) {
+            part = match step.strip_suffix(']') {
+                Some(index) => part.items_mut().into_iter().nth(index.parse().ok()?)?,
+                None => part.get_mut(step)?,
+            };
+        }
+        Some(part)
     }
 
-    /// Its value, if that is a string.
+    /// The part's value, if that is a string.
     pub fn text(&self) -> Option<String> {
         let Content::Scalar(spelling) = &self.content else {
             return None;
@@ -209,19 +220,19 @@ impl Part {
         serde_json::from_str(&spelling.json).ok()
     }
 
-    /// Visits it, and each part below it.
+    /// Visits this part, and each part below it.
     pub fn walk_mut(&mut self, visit: &mut impl FnMut(&mut Self)) {
         visit(self);
-        self.children_mut()
-            .into_iter()
-            .for_each(|child| child.walk_mut(visit));
+        for child in self.children_mut() {
+            child.walk_mut(visit);
+        }
     }
 
     pub const fn line(&self) -> Option<usize> {
         self.line
     }
 
-    fn slot(&mut self, name: &str) -> Option<&mut Self> {
+    fn member_mut(&mut self, name: &str) -> Option<&mut Self> {
         let position = self.position(name)?;
         let Content::Map(members) = &mut self.content else {
             return None;
@@ -261,11 +272,12 @@ impl Part {
         self.set_before("", name, value);
     }
 
-    /// The same, but a new member goes in front of `next` if there is one.
+    /// Like [`Self::set`], but a new member goes in front of `next` if there is one.
     pub fn set_before(&mut self, next: &str, name: &str, value: Self) {
-        if let Some(member) = self.slot(name) {
+        if let Some(member) = self.member_mut(name) {
             return member.replace(value);
         }
+
         let position = self.position(next);
         if let Content::Map(members) = &mut self.content {
             let name = Name {
@@ -305,7 +317,7 @@ impl Part {
         self.insert(name, usize::MAX, item);
     }
 
-    /// The same, in front of the item with this index in [`Self::list_mut`].
+    /// Like [`Self::push`], but inserts in front of the item with this index in [`Self::list_mut`].
     pub fn insert(&mut self, name: &str, index: usize, item: Self) {
         if self.get(name).is_none() {
             self.set(name, Self::new(Content::List(Vec::new())));
@@ -313,9 +325,11 @@ impl Part {
         let Some(list) = self.get_mut(name) else {
             return;
         };
+
         if !matches!(list.content, Content::List(_)) {
             list.replace(Self::new(Content::List(vec![list.copy()])));
         }
+
         list.insert_item(index, item);
     }
 
@@ -323,14 +337,22 @@ impl Part {
         let Content::List(items) = &mut self.content else {
             return;
         };
+
         let mut position = 0;
         for earlier in items.iter_mut() {
-            match earlier.items_mut().len() {
-                _ if index == 0 => break,
-                count if index < count => return earlier.insert_item(index, item),
-                count => (index, position) = (index - count, position + 1),
+            if index == 0 {
+                break;
             }
+
+            // An item that is a list itself counts as its items.
+            let count = earlier.items_mut().len();
+            if index < count {
+                return earlier.insert_item(index, item);
+            }
+            index -= count;
+            position += 1;
         }
+
         items.insert(position, item);
     }
 
@@ -365,33 +387,37 @@ impl Part {
         }
     }
 
-    /// Fails with the line of the first difference. It notes which of its own lines each line of `other` has.
+    /// Fails with the line of the first difference. Maps each line of `other` to that of `self` in `lines`.
     pub(super) fn compare(
         &self,
         other: &Self,
         lines: &mut BTreeMap<usize, usize>,
     ) -> Result<(), Option<usize>> {
-        if let (Some(theirs), Some(own)) = (other.line, self.line) {
-            lines.insert(theirs, own);
+        if let (Some(their_line), Some(our_line)) = (other.line, self.line) {
+            lines.insert(their_line, our_line);
         }
+
         let is_alike = match (&self.content, &other.content) {
-            (Content::Scalar(own), Content::Scalar(theirs)) => own.is_read_as(theirs),
+            (Content::Scalar(ours), Content::Scalar(theirs)) => ours.is_read_as(theirs),
             (Content::List(_), Content::List(_)) | (Content::Map(_), Content::Map(_)) => true,
             (Content::Scalar(_) | Content::List(_) | Content::Map(_), _) => false,
         };
-        let (own, theirs) = (self.children(), other.children());
-        if !is_alike || own.len() != theirs.len() {
+        let our_children = self.children();
+        let their_children = other.children();
+        if !is_alike || our_children.len() != their_children.len() {
             return Err(self.line);
         }
-        own.into_iter()
-            .zip(theirs)
-            .try_for_each(|((own_name, own), (their_name, theirs))| {
-                if own_name.map(|name| &name.text) != their_name.map(|name| &name.text) {
-                    return Err(self.line);
-                }
-                own.compare(theirs, lines)
-                    .map_err(|line| line.or(self.line))
-            })
+
+        for ((our_name, ours), (their_name, theirs)) in our_children.into_iter().zip(their_children)
+        {
+            if our_name.map(|name| &name.text) != their_name.map(|name| &name.text) {
+                return Err(self.line);
+            }
+            ours.compare(theirs, lines)
+                .map_err(|line| line.or(self.line))?;
+        }
+
+        Ok(())
     }
 }
 

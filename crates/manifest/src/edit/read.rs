@@ -22,10 +22,11 @@ pub fn tree(text: &str, is_json: bool) -> Result<Part, EditError> {
         documents => documents,
     };
     let mut documents = documents.map_err(|error| EditError::Syntax(error.to_string()))?;
-    documents
-        .pop()
-        .filter(|_| documents.is_empty())
-        .ok_or(EditError::Documents)
+
+    match documents.pop() {
+        Some(root) if documents.is_empty() => Ok(root),
+        Some(_) | None => Err(EditError::Documents),
+    }
 }
 
 fn documents(text: &str, is_json: bool) -> Result<Vec<Part>, Error> {
@@ -37,10 +38,12 @@ fn documents(text: &str, is_json: bool) -> Result<Vec<Part>, Error> {
         anchors: BTreeMap::new(),
         documents: Vec::new(),
     };
+
     if is_json {
         written::json_events(text, |event, line, range| reader.take(event, line, range))?;
         return Ok(reader.documents);
     }
+
     // The parser counts characters.
     let offsets: Vec<usize> = text.char_indices().map(|(offset, _)| offset).collect();
     let offset = |index: usize| offsets.get(index).copied().unwrap_or(text.len());
@@ -52,6 +55,7 @@ fn documents(text: &str, is_json: bool) -> Result<Vec<Part>, Error> {
             offset(span.start.index())..offset(span.end.index()),
         )?;
     }
+
     Ok(reader.documents)
 }
 
@@ -70,20 +74,20 @@ struct Open {
     content: Content,
     place: Place,
     line: usize,
-    /// A name that waits for its value, with its offset and its line.
-    name: Option<(Name, usize, usize)>,
+    name: Option<PendingName>,
+}
+
+/// A name that waits for its value.
+struct PendingName {
+    name: Name,
+    offset: usize,
+    line: usize,
 }
 
 impl Reader<'_> {
     fn take(&mut self, event: Event<'_>, line: usize, span: Range<usize>) -> Result<(), Error> {
-        let is_name = matches!(
-            self.open.last(),
-            Some(Open {
-                content: Content::Map(_),
-                name: None,
-                ..
-            })
-        );
+        let is_name = self.expects_name();
+
         match event {
             Event::Alias(_) | Event::SequenceStart(..) | Event::MappingStart(..) if is_name => {
                 return Err(Error::Refused(
@@ -93,7 +97,7 @@ impl Reader<'_> {
             }
             Event::Scalar(text, style, anchor, tag) => {
                 let place = self.begin(span.start, Form::Scalar, anchor);
-                self.scalar(&text, style, tag.map(Cow::into_owned), (place, line), span);
+                self.scalar(&text, style, tag.map(Cow::into_owned), place, line, span);
             }
             Event::Alias(anchor) => {
                 let place = self.begin(span.start, Form::Alias(anchor), 0);
@@ -102,86 +106,92 @@ impl Reader<'_> {
                     self.add(content, place, line);
                 }
             }
-            Event::SequenceStart(anchor, _) | Event::MappingStart(anchor, _) => {
-                let mut place = self.begin(span.start, Form::Block, anchor);
-                let bracket = find(self.text, span.start, |_| true);
-                if bracket < span.end && self.rest(bracket).starts_with(['[', '{']) {
-                    self.cursor = bracket + 1;
-                    place.form = Form::Flow(self.cursor);
-                }
-                let is_map = matches!(event, Event::MappingStart(..));
-                let content = if is_map {
-                    Content::Map(Vec::new())
-                } else {
-                    Content::List(Vec::new())
-                };
-                self.open.push(Open {
-                    content,
-                    place,
-                    line,
-                    name: None,
-                });
+            Event::SequenceStart(anchor, _) => {
+                self.open_collection(Content::List(Vec::new()), anchor, line, span);
             }
-            Event::SequenceEnd | Event::MappingEnd => {
-                let Some(Open {
-                    content,
-                    place,
-                    line,
-                    ..
-                }) = self.open.pop()
-                else {
-                    return Ok(());
-                };
-                if place.form != Form::Block {
-                    self.cursor = find(self.text, self.cursor, |c| matches!(c, ']' | '}')) + 1;
-                }
-                self.add(content, place, line);
+            Event::MappingStart(anchor, _) => {
+                self.open_collection(Content::Map(Vec::new()), anchor, line, span);
             }
+            Event::SequenceEnd | Event::MappingEnd => self.close_collection(),
             Event::Nothing
             | Event::StreamStart
             | Event::StreamEnd
             | Event::DocumentStart(_)
             | Event::DocumentEnd => {}
         }
+
         Ok(())
+    }
+
+    fn expects_name(&self) -> bool {
+        self.open
+            .last()
+            .is_some_and(|open| matches!(open.content, Content::Map(_)) && open.name.is_none())
+    }
+
+    fn open_collection(
+        &mut self,
+        content: Content,
+        anchor: usize,
+        line: usize,
+        span: Range<usize>,
+    ) {
+        let mut place = self.begin(span.start, Form::Block, anchor);
+
+        let bracket = next_token(self.text, span.start);
+        if bracket < span.end && self.rest(bracket).starts_with(['[', '{']) {
+            self.cursor = bracket + 1;
+            place.form = Form::Flow(self.cursor);
+        }
+
+        self.open.push(Open {
+            content,
+            place,
+            line,
+            name: None,
+        });
+    }
+
+    fn close_collection(&mut self) {
+        let Some(open) = self.open.pop() else {
+            return;
+        };
+
+        if open.place.form != Form::Block {
+            self.cursor = find(self.text, self.cursor, |c| matches!(c, ']' | '}')) + 1;
+        }
+        self.add(open.content, open.place, open.line);
     }
 
     /// The place of a value that the parser has at `start`. It ends where the cursor is when it is added.
     fn begin(&mut self, start: usize, form: Form, anchor: usize) -> Place {
-        let (entry, is_behind_mark) = match self.open.last() {
-            Some(Open {
-                name: Some((_, entry, _)),
-                ..
-            }) => (*entry, true),
-            Some(Open {
-                content: Content::List(_),
-                place: Place {
-                    form: Form::Block, ..
-                },
-                ..
-            }) => {
-                self.cursor = find(self.text, self.cursor, |c| c == '-') + 1;
-                (self.cursor - 1, true)
+        let mut entry = start;
+        // Whether a colon or a dash stands before the value.
+        let mut follows_indicator = false;
+        if let Some(open) = self.open.last() {
+            match (&open.name, &open.content) {
+                (Some(name), _) => {
+                    entry = name.offset;
+                    follows_indicator = true;
+                }
+                (None, Content::List(_)) if open.place.form == Form::Block => {
+                    entry = find(self.text, self.cursor, |c| c == '-');
+                    self.cursor = entry + 1;
+                    follows_indicator = true;
+                }
+                (None, Content::Map(_)) => {
+                    let token = find(self.text, self.cursor, |c| c != ',');
+                    if self.rest(token).starts_with('?') {
+                        entry = token.min(start);
+                    }
+                }
+                (None, Content::List(_) | Content::Scalar(_)) => {}
             }
-            Some(Open {
-                content: Content::Map(_),
-                ..
-            }) => {
-                let mark = find(self.text, self.cursor, |c| c != ',');
-                (
-                    if self.rest(mark).starts_with('?') {
-                        mark.min(start)
-                    } else {
-                        start
-                    },
-                    false,
-                )
-            }
-            Some(_) | None => (start, false),
-        };
+        }
+
         // The parser begins a list that isn't indented behind its first dash.
-        let start = if is_behind_mark {
-            start.min(find(self.text, self.cursor, |_| true))
+        let start = if follows_indicator {
+            start.min(next_token(self.text, self.cursor))
         } else {
             start
         };
@@ -199,13 +209,14 @@ impl Reader<'_> {
         text: &str,
         style: ScalarStyle,
         tag: Option<Tag>,
-        (mut place, line): (Place, usize),
+        mut place: Place,
+        line: usize,
         span: Range<usize>,
     ) {
         let is_plain = style == ScalarStyle::Plain;
         match style {
             ScalarStyle::SingleQuoted | ScalarStyle::DoubleQuoted => {
-                let quote = find(self.text, span.start, |_| true);
+                let quote = next_token(self.text, span.start);
                 self.cursor = quote + quoted_length(self.rest(quote));
             }
             // The parser has an absent value at the next token.
@@ -221,29 +232,22 @@ impl Reader<'_> {
                     .len();
             }
         }
+
         let is_word = is_plain && tag.is_none() && is_word(text);
-        if let Some(Open {
-            content: Content::Map(_),
-            name: name @ None,
-            ..
-        }) = self.open.last_mut()
-        {
-            let is_ignored = tag.is_some_and(|tag| tag.handle == "!" && tag.suffix == "ignore");
-            *name = Some((
-                Name {
-                    text: text.to_owned(),
-                    is_plain: is_word,
-                    is_ignored,
-                },
-                place.entry,
+        if self.expects_name() {
+            let name = Name {
+                text: text.to_owned(),
+                is_plain: is_word,
+                is_ignored: tag.is_some_and(|tag| tag.handle == "!" && tag.suffix == "ignore"),
+            };
+            self.add_name(PendingName {
+                name,
+                offset: place.entry,
                 line,
-            ));
-            let colon = find(self.text, self.cursor, |_| true);
-            if self.rest(colon).starts_with(':') {
-                self.cursor = colon + 1;
-            }
+            });
             return;
         }
+
         let json = if self.is_json && is_plain {
             text.to_owned()
         } else {
@@ -252,21 +256,26 @@ impl Reader<'_> {
                 is_plain,
                 tag: tag.map(Box::new),
             });
-            Node {
+            let node = Node {
                 value,
                 ..Node::NULL
-            }
-            .to_json()
-            .to_string()
+            };
+            node.to_json().to_string()
         };
-        self.add(
-            Content::Scalar(Spelling {
-                json,
-                plain: is_word.then(|| text.to_owned()),
-            }),
-            place,
-            line,
-        );
+        let plain = is_word.then(|| text.to_owned());
+        self.add(Content::Scalar(Spelling { json, plain }), place, line);
+    }
+
+    /// Keeps the name for the next value, and moves the cursor behind its colon.
+    fn add_name(&mut self, name: PendingName) {
+        if let Some(open) = self.open.last_mut() {
+            open.name = Some(name);
+        }
+
+        let colon = next_token(self.text, self.cursor);
+        if self.rest(colon).starts_with(':') {
+            self.cursor = colon + 1;
+        }
     }
 
     fn add(&mut self, content: Content, mut place: Place, line: usize) {
@@ -280,22 +289,20 @@ impl Reader<'_> {
         if anchor > 0 {
             self.anchors.insert(anchor, part.copy());
         }
-        match self.open.last_mut() {
-            Some(Open {
-                content: Content::Map(members),
-                name,
-                ..
-            }) => {
-                if let Some((name, _, line)) = name.take() {
-                    part.line = Some(line);
-                    members.push((name, part));
+
+        let Some(open) = self.open.last_mut() else {
+            self.documents.push(part);
+            return;
+        };
+        match &mut open.content {
+            Content::Map(members) => {
+                if let Some(pending) = open.name.take() {
+                    part.line = Some(pending.line);
+                    members.push((pending.name, part));
                 }
             }
-            Some(Open {
-                content: Content::List(items),
-                ..
-            }) => items.push(part),
-            Some(_) | None => self.documents.push(part),
+            Content::List(items) => items.push(part),
+            Content::Scalar(_) => self.documents.push(part),
         }
     }
 
@@ -306,9 +313,8 @@ impl Reader<'_> {
 
 /// The first character from an offset on that passes the test, and is no space, comment, anchor or tag.
 fn find(text: &str, mut offset: usize, test: impl Fn(char) -> bool) -> usize {
-    while let Some((rest, first)) = text
-        .get(offset..)
-        .and_then(|rest| Some((rest, rest.chars().next()?)))
+    while let Some(rest) = text.get(offset..)
+        && let Some(first) = rest.chars().next()
     {
         offset += match first {
             '#' => rest.find('\n').unwrap_or(rest.len()),
@@ -320,10 +326,16 @@ fn find(text: &str, mut offset: usize, test: impl Fn(char) -> bool) -> usize {
     offset
 }
 
+/// The first character from an offset on that is no space, comment, anchor or tag.
+fn next_token(text: &str, offset: usize) -> usize {
+    find(text, offset, |_| true)
+}
+
 /// The parser's own end of a quoted scalar is behind the comment that follows it.
 fn quoted_length(text: &str) -> usize {
     let mut characters = text.char_indices().peekable();
     let quote = characters.next().map(|(_, quote)| quote);
+
     while let Some((offset, character)) = characters.next() {
         let is_escape = match quote {
             Some('"') => character == '\\',
@@ -335,6 +347,7 @@ fn quoted_length(text: &str) -> usize {
             return offset + 1;
         }
     }
+
     text.len()
 }
 

@@ -3,7 +3,7 @@
 use super::part::{Content, Name, Origin, Part};
 
 /// A list or a map that fits into so many characters takes one line.
-const SHORT: usize = 72;
+const MAX_ONE_LINE_CHARS: usize = 72;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Style {
@@ -18,11 +18,9 @@ impl Style {
     pub fn entry(self, name: Option<&Name>, part: &Part) -> String {
         let text = self.value(part);
         if self != Self::Block {
-            return name
-                .map(|name| format!("{}: ", self.name(name)))
-                .unwrap_or_default()
-                + &text;
+            return self.name_prefix(name) + &text;
         }
+
         // The comment goes above the name or the dash, unless it is that of a first item.
         let is_list = matches!(part.content, Content::List(_));
         let length = text
@@ -31,6 +29,7 @@ impl Style {
             .map(str::len)
             .sum();
         let (comment, text) = text.split_at_checked(length).unwrap_or(("", &text));
+
         match name.map(|name| self.name(name)) {
             None => format!("{comment}- {}", indent(text, 2)),
             Some(name) if is_inline(text, part) => format!("{comment}{name}: {text}"),
@@ -45,12 +44,14 @@ impl Style {
             Origin::New(comment) if self == Self::Block => comment,
             Origin::Source(_) | Origin::New(_) | Origin::Text(_) => "",
         };
-        let (line, children) = (self.one_line(part), part.children());
-        let has_own_lines =
-            |(_, child): &(_, &Part)| matches!(&child.origin, Origin::New(it) if !it.is_empty());
-        if children.is_empty() || (line.len() <= SHORT && !children.iter().any(has_own_lines)) {
+
+        let line = self.one_line(part);
+        let children = part.children();
+        let has_comments = children.iter().any(|(_, child)| has_comment(child));
+        if children.is_empty() || (line.len() <= MAX_ONE_LINE_CHARS && !has_comments) {
             return format!("{comment}{line}");
         }
+
         let entries: Vec<String> = children
             .into_iter()
             .map(|(name, child)| self.entry(name, child))
@@ -66,30 +67,36 @@ impl Style {
 
     /// In brackets, without comments.
     pub fn one_line(self, part: &Part) -> String {
-        let entries = || {
-            let entries = part
-                .children()
-                .into_iter()
-                .map(|(name, child)| self.entry_in_one_line(name, child));
-            entries.collect::<Vec<_>>().join(", ")
-        };
         match &part.content {
-            Content::Scalar(it) => it
-                .plain
-                .as_ref()
-                .filter(|_| self != Self::Json)
-                .unwrap_or(&it.json)
-                .clone(),
-            Content::List(_) => format!("[{}]", entries()),
+            Content::Scalar(spelling) => match &spelling.plain {
+                Some(plain) if self != Self::Json => plain.clone(),
+                Some(_) | None => spelling.json.clone(),
+            },
+            Content::List(_) => format!("[{}]", self.entries_in_one_line(part)),
             Content::Map(members) if members.is_empty() => "{}".to_owned(),
-            Content::Map(_) => format!("{{ {} }}", entries()),
+            Content::Map(_) => format!("{{ {} }}", self.entries_in_one_line(part)),
         }
     }
 
     pub fn entry_in_one_line(self, name: Option<&Name>, part: &Part) -> String {
-        name.map(|name| format!("{}: ", self.name(name)))
-            .unwrap_or_default()
-            + &self.one_line(part)
+        self.name_prefix(name) + &self.one_line(part)
+    }
+
+    fn entries_in_one_line(self, part: &Part) -> String {
+        let entries: Vec<String> = part
+            .children()
+            .into_iter()
+            .map(|(name, child)| self.entry_in_one_line(name, child))
+            .collect();
+        entries.join(", ")
+    }
+
+    /// The name and its colon; empty for an item of a list.
+    fn name_prefix(self, name: Option<&Name>) -> String {
+        match name {
+            Some(name) => format!("{}: ", self.name(name)),
+            None => String::new(),
+        }
     }
 
     fn name(self, name: &Name) -> String {
@@ -110,8 +117,17 @@ pub fn is_inline(text: &str, part: &Part) -> bool {
 /// Indents each line but the first, unless it is empty.
 pub fn indent(text: &str, columns: usize) -> String {
     let mut lines = text.split('\n');
-    let first = lines.next().unwrap_or_default().to_owned();
-    lines.fold(first, |all, line| {
-        all + "\n" + &" ".repeat(if line.is_empty() { 0 } else { columns }) + line
-    })
+    let mut indented = lines.next().unwrap_or_default().to_owned();
+    for line in lines {
+        indented.push('\n');
+        if !line.is_empty() {
+            indented.push_str(&" ".repeat(columns));
+        }
+        indented.push_str(line);
+    }
+    indented
+}
+
+fn has_comment(part: &Part) -> bool {
+    matches!(&part.origin, Origin::New(comment) if !comment.is_empty())
 }

@@ -28,19 +28,20 @@ impl<'d> Splicer<'d> {
             anchors: BTreeMap::new(),
             written_out: Vec::new(),
         };
-        root.place()
-            .into_iter()
-            .for_each(|place| splicer.visit(root, place, false));
-        let (mut result, mut done) = (String::new(), 0);
+        if let Some(place) = root.place() {
+            splicer.visit(root, place, false);
+        }
+
+        let mut result = String::new();
+        let mut done = 0;
         for (range, replacement) in splicer.splices {
             result.push_str(text.get(done..range.start).unwrap_or_default());
             result.push_str(&replacement);
             done = done.max(range.end);
         }
-        (
-            result + text.get(done..).unwrap_or_default(),
-            splicer.written_out,
-        )
+        result.push_str(text.get(done..).unwrap_or_default());
+
+        (result, splicer.written_out)
     }
 
     fn visit(&mut self, part: &'d Part, place: &Place, is_in_brackets: bool) {
@@ -64,51 +65,58 @@ impl<'d> Splicer<'d> {
         };
         let column = self.column(first.entry);
         let margin = " ".repeat(column);
+
         let mut new = Vec::new();
         for (name, child) in children {
             let Some(next) = child.place() else {
                 new.push(indent(&Style::Block.entry(name, child), column));
                 continue;
             };
+
             let at = self.above_comments(next.entry);
-            new.drain(..)
-                .for_each(|entry| self.insert(at, format!("{entry}\n{margin}")));
+            for entry in new.drain(..) {
+                self.insert(at, format!("{entry}\n{margin}"));
+            }
             self.visit(child, next, false);
         }
+
+        // The remaining new entries go behind the block's last line.
         let end = place.value.end;
         let at = self
             .rest(end)
             .find('\n')
             .map_or(self.text.len(), |length| end + length);
-        new.into_iter()
-            .for_each(|entry| self.insert(at, format!("\n{margin}{entry}")));
+        for entry in new {
+            self.insert(at, format!("\n{margin}{entry}"));
+        }
     }
 
     fn flow(&mut self, part: &'d Part, inside: usize) {
-        let (mut new, mut last) = (Vec::new(), None);
+        let mut new = Vec::new();
+        let mut last = None;
         for (name, child) in part.children() {
             let Some(next) = child.place() else {
                 new.push((name, child));
                 continue;
             };
-            for entry in new.drain(..) {
-                let (entry, space) = self.beside(Some(next), entry);
+
+            for (name, child) in new.drain(..) {
+                let (entry, space) = self.beside(Some(next), name, child);
                 self.insert(next.entry, format!("{entry},{space}"));
             }
             self.visit(child, next, true);
             last = Some(next);
         }
-        for (index, entry) in new.into_iter().enumerate() {
-            let (entry, space) = self.beside(last, entry);
-            let separator = if last.is_none() && index == 0 {
-                String::new()
+
+        // The remaining new entries go behind the last one of the source, or else behind the opening bracket.
+        let at = last.map_or(inside, |last| last.value.end);
+        for (index, (name, child)) in new.into_iter().enumerate() {
+            let (entry, space) = self.beside(last, name, child);
+            if last.is_none() && index == 0 {
+                self.insert(at, entry);
             } else {
-                format!(",{space}")
-            };
-            self.insert(
-                last.map_or(inside, |last| last.value.end),
-                separator + &entry,
-            );
+                self.insert(at, format!(",{space}{entry}"));
+            }
         }
     }
 
@@ -116,28 +124,31 @@ impl<'d> Splicer<'d> {
     fn beside(
         &self,
         neighbour: Option<&Place>,
-        (name, part): (Option<&Name>, &Part),
+        name: Option<&Name>,
+        part: &Part,
     ) -> (String, String) {
-        match neighbour
-            .map(|it| self.line_before(it.entry))
-            .filter(|margin| margin.trim().is_empty())
-        {
-            Some(margin) => (
-                self.flow
-                    .entry(name, part)
-                    .replace('\n', &format!("\n{margin}")),
-                format!("\n{margin}"),
-            ),
-            None => (self.flow.entry_in_one_line(name, part), " ".to_owned()),
+        let margin = neighbour.map(|place| self.line_before(place.entry));
+        match margin {
+            Some(margin) if margin.trim().is_empty() => {
+                let line_break = format!("\n{margin}");
+                let entry = self.flow.entry(name, part).replace('\n', &line_break);
+                (entry, line_break)
+            }
+            Some(_) | None => (self.flow.entry_in_one_line(name, part), " ".to_owned()),
         }
     }
 
     fn replace(&mut self, part: &Part, place: &Place, is_in_brackets: bool) {
-        let (start, column) = (place.value.start, self.column(place.entry) + 2);
-        let mut words = self.rest(start).split_whitespace();
-        let anchor = words
-            .find(|word| word.starts_with('&'))
-            .filter(|_| place.anchor > 0);
+        let start = place.value.start;
+        let column = self.column(place.entry) + 2;
+        let anchor = if place.anchor > 0 {
+            self.rest(start)
+                .split_whitespace()
+                .find(|word| word.starts_with('&'))
+        } else {
+            None
+        };
+
         let text = if is_in_brackets {
             self.flow.one_line(part)
         } else {
@@ -146,16 +157,18 @@ impl<'d> Splicer<'d> {
         let is_on_this_line = is_in_brackets
             || is_inline(&text, part)
             || (anchor.is_none() && self.rest(place.entry).starts_with('-'));
+
         // From the colon or the dash on, unless a comment is in between.
         let before = self.text.get(..start).unwrap_or_default().trim_end();
-        let is_marked = place.entry < start
+        let follows_indicator = place.entry < start
             && before.ends_with([':', '-'])
             && !self.line_before(before.len()).contains('#');
-        let (start, space) = if is_marked {
+        let (start, space) = if follows_indicator {
             (before.len(), " ")
         } else {
             (start, "")
         };
+
         let replacement = match (anchor, is_on_this_line) {
             (Some(anchor), true) => format!("{space}{anchor} {text}"),
             (None, true) => format!("{space}{text}"),
@@ -174,19 +187,16 @@ impl<'d> Splicer<'d> {
     fn above_comments(&self, mut entry: usize) -> usize {
         loop {
             let margin = self.line_before(entry);
-            let Some(end) = entry
-                .checked_sub(margin.len() + 1)
-                .filter(|_| margin.trim().is_empty())
-            else {
+            if !margin.trim().is_empty() {
+                return entry;
+            }
+            let Some(end) = entry.checked_sub(margin.len() + 1) else {
                 return entry;
             };
-            match self
-                .line_before(end)
-                .strip_prefix(margin)
-                .filter(|line| line.starts_with('#'))
-            {
-                Some(comment) => entry = end - comment.len(),
-                None => return entry,
+
+            match self.line_before(end).strip_prefix(margin) {
+                Some(comment) if comment.starts_with('#') => entry = end - comment.len(),
+                Some(_) | None => return entry,
             }
         }
     }

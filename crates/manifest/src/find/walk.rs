@@ -12,100 +12,124 @@ use crate::span::Span;
 impl Manifest {
     pub(super) fn walk<'n>(&mut self, node: &'n Node, path: &str, ancestors: &Ancestors<'n>) {
         let mut ancestors = ancestors.clone();
-        let placed = || Placed {
-            path: path.to_owned(),
-            node: node.clone(),
-        };
+
         match &node.value {
             Value::Map(members) => {
-                if is_listener(node) {
-                    self.listeners.push(placed());
-                    ancestors.listener = Some(Rc::new(placed()));
-                } else if is_cluster(node) {
-                    let name = node.text_field("name").unwrap_or_default().to_owned();
-                    self.cluster_names
-                        .entry(name)
-                        .or_insert(self.clusters.len());
-                    self.clusters.push(placed());
-                }
-                if let Some(operation) = node.at(&["patch", "operation"]) {
-                    ancestors.insertion =
-                        Some((operation.text().unwrap_or_default(), operation.span()));
-                }
-                if node.get("virtual_hosts").is_some()
-                    || node.text_field("applyTo").is_some_and(is_route_patch)
-                {
-                    self.routes.push(placed());
-                }
-                // A /config_dump has the bootstrap as a member, and an EnvoyFilter as a patch.
-                if let Some(bootstrap) = node.get("bootstrap") {
-                    self.bootstrap(bootstrap, &join(path, "bootstrap"));
-                }
-                if node.text_field("applyTo") == Some("BOOTSTRAP")
-                    && let Some(patch) = node.at(&["patch", "value"])
-                {
-                    self.bootstrap(patch, &join(&join(path, "patch"), "value"));
-                }
-                if let Some(extensions) = node.get("bootstrap_extensions") {
-                    self.extensions = Some(Placed {
-                        path: join(path, "bootstrap_extensions"),
-                        node: extensions.clone(),
-                    });
-                }
-                if node.get("http_filters").is_some() {
-                    ancestors.chain = Some(self.chains.len());
-                    self.chains.push(Chain {
-                        path: path.to_owned(),
-                        manager: node.clone(),
-                        listener: ancestors.listener.clone(),
-                    });
-                }
-                if let (Some(name), Some(_)) =
-                    (node.text_field("name"), node.get("config_discovery"))
-                {
-                    self.discoveries
-                        .entry(name.to_owned())
-                        .or_insert(Discovery {
-                            chain: ancestors.chain.zip(ancestors.place),
-                            insertion: ancestors.insertion(),
-                        });
-                }
-                if node.get("config_source").is_some_and(is_remote) || is_remote(node) {
-                    self.is_closed = false;
-                }
-                if let Some((kind, typed)) = node.get("typed_config").and_then(Node::typed) {
-                    match kind {
-                        "Wasm" => {
-                            self.filters
-                                .extend(filter(node, typed.get("config"), path, &ancestors))
-                        }
-                        "DynamicModuleFilter" => {
-                            self.filters
-                                .extend(filter(node, Some(typed), path, &ancestors))
-                        }
-                        "InternalListener" => self.has_internal_listener_extension = true,
-                        "ExtensionWithMatcher" => ancestors.matcher = Some(typed),
-                        _ => {}
-                    }
-                }
+                self.collect_resources(node, path, &mut ancestors);
+                self.collect_bootstrap(node, path);
+                self.collect_chain(node, path, &mut ancestors);
+                self.collect_extension(node, path, &mut ancestors);
+
                 for (name, member) in members.iter().filter(|(_, member)| is_container(member)) {
-                    let path = join(path, name);
-                    self.walk(member, &path, &ancestors);
+                    self.walk(member, &join(path, name), &ancestors);
                 }
             }
             Value::List(items) => {
                 let in_chain = path.ends_with("http_filters") || path.ends_with("httpFilters");
                 for (index, item) in items.iter().enumerate() {
-                    ancestors.place = if in_chain {
-                        Some(index)
-                    } else {
-                        ancestors.place
-                    };
+                    if in_chain {
+                        ancestors.place = Some(index);
+                    }
                     self.walk(item, &format!("{path}[{index}]"), &ancestors);
                 }
             }
             Value::Null | Value::Bool(_) | Value::Integer(_) | Value::Float(_) | Value::Text(_) => {
             }
+        }
+    }
+
+    /// Records the node if it is a listener, a cluster, a route table or a source of such resources.
+    fn collect_resources(&mut self, node: &Node, path: &str, ancestors: &mut Ancestors<'_>) {
+        let placed = || Placed {
+            path: path.to_owned(),
+            node: node.clone(),
+        };
+
+        if is_listener(node) {
+            self.listeners.push(placed());
+            ancestors.listener = Some(Rc::new(placed()));
+        } else if is_cluster(node) {
+            let name = node.text_field("name").unwrap_or_default().to_owned();
+            self.cluster_names
+                .entry(name)
+                .or_insert(self.clusters.len());
+            self.clusters.push(placed());
+        }
+
+        if node.get("virtual_hosts").is_some()
+            || node.text_field("applyTo").is_some_and(is_route_patch)
+        {
+            self.routes.push(placed());
+        }
+
+        if node.get("config_source").is_some_and(is_remote) || is_remote(node) {
+            self.is_closed = false;
+        }
+    }
+
+    /// Records the settings of a bootstrap in the node.
+    fn collect_bootstrap(&mut self, node: &Node, path: &str) {
+        // A /config_dump has the bootstrap as a field, and an EnvoyFilter as a patch.
+        if let Some(bootstrap) = node.get("bootstrap") {
+            self.add_bootstrap(bootstrap, &join(path, "bootstrap"));
+        }
+        if node.text_field("applyTo") == Some("BOOTSTRAP")
+            && let Some(patch) = node.at(&["patch", "value"])
+        {
+            self.add_bootstrap(patch, &join(&join(path, "patch"), "value"));
+        }
+
+        if let Some(extensions) = node.get("bootstrap_extensions") {
+            self.extensions = Some(Placed {
+                path: join(path, "bootstrap_extensions"),
+                node: extensions.clone(),
+            });
+        }
+    }
+
+    /// Records the node if it is a chain of HTTP filters, a patch for one, or an entry that loads a filter by ECDS.
+    fn collect_chain<'n>(&mut self, node: &'n Node, path: &str, ancestors: &mut Ancestors<'n>) {
+        if let Some(operation) = node.at(&["patch", "operation"]) {
+            ancestors.insertion = Some((operation.text().unwrap_or_default(), operation.span()));
+        }
+
+        if node.get("http_filters").is_some() {
+            ancestors.chain = Some(self.chains.len());
+            self.chains.push(Chain {
+                path: path.to_owned(),
+                manager: node.clone(),
+                listener: ancestors.listener.clone(),
+            });
+        }
+
+        if let Some(name) = node.text_field("name")
+            && node.get("config_discovery").is_some()
+        {
+            let discovery = Discovery {
+                chain: ancestors.chain.zip(ancestors.place),
+                insertion: ancestors.insertion(),
+            };
+            self.discoveries.entry(name.to_owned()).or_insert(discovery);
+        }
+    }
+
+    /// Records the node's `typed_config` if it loads the module, or affects it.
+    fn collect_extension<'n>(&mut self, node: &'n Node, path: &str, ancestors: &mut Ancestors<'n>) {
+        let Some((kind, typed)) = node.get("typed_config").and_then(Node::typed) else {
+            return;
+        };
+
+        match kind {
+            "Wasm" => self
+                .filters
+                .extend(filter(node, typed.get("config"), path, ancestors)),
+            "DynamicModuleFilter" => {
+                self.filters
+                    .extend(filter(node, Some(typed), path, ancestors))
+            }
+            "InternalListener" => self.has_internal_listener_extension = true,
+            "ExtensionWithMatcher" => ancestors.matcher = Some(typed),
+            _ => {}
         }
     }
 }
@@ -143,13 +167,13 @@ fn is_listener(node: &Node) -> bool {
 
 fn is_cluster(node: &Node) -> bool {
     let has = |name| node.get(name).is_some();
-    let marks = [
+    let cluster_fields = [
         "load_assignment",
         "cluster_type",
         "eds_cluster_config",
         "connect_timeout",
     ];
-    has("name") && marks.into_iter().any(has)
+    has("name") && cluster_fields.into_iter().any(has)
 }
 
 fn is_route_patch(apply_to: &str) -> bool {
@@ -167,14 +191,16 @@ fn filter(
     ancestors: &Ancestors<'_>,
 ) -> Option<Filter> {
     let settings = settings?;
-    let native = settings.get("filter_config");
-    let plugin = native
-        .or_else(|| settings.get("configuration"))
-        .and_then(plugin_in);
-    let plugin = plugin.unwrap_or_else(|| Plugin::tree(None, settings.span()));
+    let configuration = settings
+        .get("filter_config")
+        .or_else(|| settings.get("configuration"));
+    let plugin = configuration
+        .and_then(plugin_in)
+        .unwrap_or_else(|| Plugin::tree(None, settings.span()));
     if !is_ours(&plugin.json) && !names_us(settings) {
         return None;
     }
+
     Some(Filter {
         name: filter
             .text_field("name")
@@ -211,10 +237,10 @@ pub(super) fn join(path: &str, name: &str) -> String {
     } else {
         name.to_owned()
     };
-    match path {
-        "" => name,
-        whole if whole.ends_with(": ") => format!("{whole}{name}"),
-        rest if name.starts_with('[') => format!("{rest}{name}"),
-        rest => format!("{rest}.{name}"),
+
+    if path.is_empty() || path.ends_with(": ") || name.starts_with('[') {
+        format!("{path}{name}")
+    } else {
+        format!("{path}.{name}")
     }
 }
