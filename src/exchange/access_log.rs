@@ -52,30 +52,27 @@ impl<'a> LogEntry<'a> {
             .and_then(|key| key.bytes().first_chunk::<4>())
             .map(hex::encode);
         let record = record.as_deref().unwrap_or("-");
-        publish(
-            LOG_LINE,
-            [
-                group,
-                word,
-                " rule=",
-                rule,
-                " attempt=",
-                attempt,
-                " key=",
-                record,
-            ]
-            .concat(),
-        );
+
+        let line = [
+            group,
+            word,
+            " rule=",
+            rule,
+            " attempt=",
+            attempt,
+            " key=",
+            record,
+        ];
+        publish(LOG_LINE, line.concat());
+
         if with_fields {
             publish("idempotency.outcome", [group, word].concat());
             publish("idempotency.rule", rule.to_owned());
             publish("idempotency.attempt", attempt.to_owned());
             publish("idempotency.record", record.to_owned());
             if let Some(key) = self.key {
-                publish(
-                    "idempotency.caller",
-                    format!("{:08x}", key.caller().number() >> 32),
-                );
+                let caller = format!("{:08x}", key.caller().number() >> 32);
+                publish("idempotency.caller", caller);
             }
         }
     }

@@ -1,11 +1,10 @@
 //! Watches a gRPC call until its end. Its head doesn't say whether it is unary.
 
 use super::identify::{not_unary, too_large};
+use super::replying::Rejection;
 use crate::clock::Timestamp;
 use crate::config::Rule;
-use crate::metrics::Counter;
 use crate::request::grpc::{CallError, PREFIX_BYTES, Prefix, unary_message};
-use crate::response::refusal::Problem;
 
 /// A call whose end has not arrived.
 #[derive(Debug, Default)]
@@ -35,18 +34,20 @@ impl OpenCall {
         arrived: usize,
         rule: &Rule,
         now: Timestamp,
-    ) -> Result<(), (Problem, Counter)> {
+    ) -> Result<(), Rejection> {
         if self.size == self.start.len() as u64 {
             self.start
                 .extend(chunk.iter().take(PREFIX_BYTES - self.start.len()));
         }
         self.size = self.size.saturating_add(arrived as u64);
-        let Some(prefix) = announced(&self.start, rule)? else {
+
+        let Some(prefix) = checked_prefix(&self.start, rule)? else {
             return Ok(());
         };
         if prefix.is_whole_at(self.size).map_err(not_unary)? {
             self.whole_at.get_or_insert(now);
         }
+
         Ok(())
     }
 
@@ -55,9 +56,9 @@ impl OpenCall {
         self.whole_at.is_some()
     }
 
-    pub fn on_ticked(&self, rule: &Rule, now: Timestamp) -> Result<(), (Problem, Counter)> {
+    pub fn on_ticked(&self, rule: &Rule, now: Timestamp) -> Result<(), Rejection> {
         match (self.whole_at, &rule.grpc_calls) {
-            (Some(at), Some(calls)) if now.since(at) >= calls.end_timeout => {
+            (Some(whole_at), Some(calls)) if now.since(whole_at) >= calls.end_timeout => {
                 Err(not_unary(CallError::StaysOpen))
             }
             _ => Ok(()),
@@ -66,15 +67,15 @@ impl OpenCall {
 }
 
 /// Checks the whole body of a call that has ended.
-pub(super) fn check_ended(body: &[u8], rule: &Rule) -> Result<(), (Problem, Counter)> {
-    announced(body, rule)?;
+pub(super) fn check_ended(body: &[u8], rule: &Rule) -> Result<(), Rejection> {
+    checked_prefix(body, rule)?;
     unary_message(body).map(drop).map_err(not_unary)
 }
 
-fn announced(start: &[u8], rule: &Rule) -> Result<Option<Prefix>, (Problem, Counter)> {
+fn checked_prefix(start: &[u8], rule: &Rule) -> Result<Option<Prefix>, Rejection> {
     let prefix = Prefix::of(start).map_err(not_unary)?;
     if prefix.is_some_and(|prefix| prefix.body_bytes > rule.max_request_body_bytes) {
-        return Err((too_large(rule), Counter::RejectedTooLarge));
+        return Err(too_large(rule));
     }
     Ok(prefix)
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::replying::Rejection;
 use super::request::Request;
 use super::{Effect, State, StepContext, StoreOp, Warning, lease};
 use crate::clock::Timestamp;
@@ -24,7 +25,7 @@ const WAITING_UPLOAD_BYTES: u64 = 32 << 20;
 #[derive(Debug)]
 pub(super) struct Claiming {
     pub request: Request,
-    taken: RequestDigests,
+    digests: RequestDigests,
     /// The fingerprint in its stored form.
     fingerprint: Fingerprint,
     /// The lease is assumed to start no later.
@@ -42,7 +43,7 @@ pub(super) struct Claiming {
 #[derive(Debug)]
 pub(super) struct Waiting {
     pub request: Request,
-    taken: RequestDigests,
+    digests: RequestDigests,
     wait: Wait,
     poll_at: Timestamp,
 }
@@ -51,48 +52,44 @@ pub(super) struct Waiting {
 pub(super) struct Wait {
     until: Timestamp,
     pause: Duration,
-    _place: Reservation,
+    _slot: Reservation,
 }
 
 /// Requests the claim.
 pub(super) fn ask(
     request: Request,
-    taken: RequestDigests,
+    digests: RequestDigests,
     wait: Option<Wait>,
     cx: &mut StepContext<'_>,
 ) -> State {
-    let fingerprint = cx.env.protection.fingerprint(taken.current);
-    State::Claiming(ask_as(request, taken, fingerprint, wait, cx))
+    let fingerprint = cx.env.protection.fingerprint(digests.current);
+    State::Claiming(ask_as(request, digests, fingerprint, wait, cx))
 }
 
 /// After a mismatch, looks for a stored redirect to replay: see [`Lease::end`](lease::Lease::end). The lookup uses a release, which
 /// never changes another owner's record.
 fn look_for_redirect(
     request: Request,
-    taken: RequestDigests,
+    digests: RequestDigests,
     fingerprint: Fingerprint,
     cx: &mut StepContext<'_>,
 ) -> State {
-    let key = request.key.of_redirect(fingerprint.bytes());
     let claim = ClaimRef {
-        key,
+        key: request.key.of_redirect(fingerprint.bytes()),
         owner: request.owner,
         fingerprint,
         attempt: 1,
     };
     cx.push(Effect::Store(StoreOp::End(claim, Write::Release)));
-    State::Claiming(Box::new(Claiming::new(
-        request,
-        taken,
-        fingerprint,
-        None,
-        cx,
-    )))
+
+    let claiming = Claiming::new(request, digests, fingerprint, None, cx);
+    State::Claiming(Box::new(claiming))
 }
 
+/// Requests the claim under this stored form of the fingerprint.
 fn ask_as(
     request: Request,
-    taken: RequestDigests,
+    digests: RequestDigests,
     fingerprint: Fingerprint,
     wait: Option<Wait>,
     cx: &mut StepContext<'_>,
@@ -105,12 +102,14 @@ fn ask_as(
         record_ttl: in_flight_ttl(rule),
         on_abandoned: rule.on_abandoned,
     };
-    cx.push(Effect::Store(StoreOp::Claim(Claim {
+    let claim = Claim {
         key: request.key,
         terms,
         provenance: request.provenance.clone(),
-    })));
-    Box::new(Claiming::new(request, taken, fingerprint, wait, cx))
+    };
+    cx.push(Effect::Store(StoreOp::Claim(claim)));
+
+    Box::new(Claiming::new(request, digests, fingerprint, wait, cx))
 }
 
 impl Waiting {
@@ -118,34 +117,28 @@ impl Waiting {
         if cx.now < self.poll_at {
             return State::Waiting(self);
         }
-        let Self {
-            request,
-            taken,
-            wait,
-            ..
-        } = *self;
-        ask(request, taken, Some(wait), cx)
+
+        ask(self.request, self.digests, Some(self.wait), cx)
     }
 }
 
 impl Claiming {
     const fn new(
         request: Request,
-        taken: RequestDigests,
+        digests: RequestDigests,
         fingerprint: Fingerprint,
         wait: Option<Wait>,
         cx: &StepContext<'_>,
     ) -> Self {
-        let (asked_at, is_closed, redirect_of) = (cx.now, false, None);
         let has_seen_record = wait.is_some();
         Self {
             request,
-            taken,
+            digests,
             fingerprint,
-            asked_at,
-            is_closed,
+            asked_at: cx.now,
+            is_closed: false,
             wait,
-            redirect_of,
+            redirect_of: None,
             has_seen_record,
         }
     }
@@ -158,7 +151,7 @@ impl Claiming {
     ) -> State {
         let Self {
             mut request,
-            taken,
+            digests,
             fingerprint,
             is_closed,
             ..
@@ -166,12 +159,14 @@ impl Claiming {
         if is_closed {
             return State::Done;
         }
+
         let key = request.key;
         if answer != Ok(WriteReply::Stale) {
             return request.refuse_mismatch(&key, answer.err(), cx);
         }
+
         request.key = key.of_redirect(fingerprint.bytes());
-        let mut claiming = ask_as(request, taken, fingerprint, None, cx);
+        let mut claiming = ask_as(request, digests, fingerprint, None, cx);
         claiming.redirect_of = Some(key);
         State::Claiming(claiming)
     }
@@ -184,211 +179,212 @@ impl Claiming {
         if self.is_closed {
             return self.give_back(&answer, cx);
         }
-        let Self {
-            mut request,
-            taken,
-            fingerprint: asked_as,
-            asked_at,
-            wait,
-            redirect_of,
-            has_seen_record,
-            ..
-        } = self;
-        // A claim that was granted too late may have been taken over.
-        let is_known = has_seen_record || answer.is_ok();
+
+        let is_store_reached = self.has_seen_record || answer.is_ok();
         let answer = match answer {
-            // Another request may have taken over by now.
-            Ok(ClaimReply::Claimed { .. }) if cx.now >= lease::end(asked_at, &request.rule) => {
+            // A claim that was granted too late may have been taken over.
+            Ok(ClaimReply::Claimed { .. })
+                if cx.now >= lease::end(self.asked_at, &self.request.rule) =>
+            {
                 Err(StoreError::Unavailable)
             }
             answer => answer,
         };
-        let found = answer.as_ref().ok().and_then(ClaimReply::fingerprint);
-        let is_same = |found: &Fingerprint| {
-            taken
-                .all()
-                .any(|plain| cx.env.protection.is_of(*found, plain))
-        };
-        let fingerprint = found.filter(is_same).unwrap_or(asked_as);
-        if let Ok(ClaimReply::Abandoned { .. }) = answer
-            && redirect_of.is_none()
-            && fingerprint != asked_as
-            && request.rule.on_abandoned == OnAbandoned::Takeover
-        {
-            // It was claimed under other settings. The store lets only the same fingerprint take it over.
-            let mut claiming = ask_as(request, taken, fingerprint, wait, cx);
-            claiming.has_seen_record = true;
-            return State::Claiming(claiming);
+        let fingerprint = self
+            .matching_fingerprint(&answer, cx)
+            .unwrap_or(self.fingerprint);
+
+        if let Some(key) = &self.redirect_of {
+            return self.request.answer_redirect(key, fingerprint, answer, cx);
         }
-        let claim = |attempt| ClaimRef {
-            key: request.key,
-            owner: request.owner,
-            fingerprint,
-            attempt,
-        };
-        if let Some(key) = redirect_of {
-            if let Ok(ClaimReply::Completed { response, .. }) = answer {
-                return request.answer_completed(&fingerprint, response, cx);
-            }
-            // The redirect has just expired, or can't be read yet.
-            cx.push(Effect::Outbox {
-                claim: claim(1),
-                write: Write::Release,
-                rule: request.rule.clone(),
-            });
-            let is_pending = matches!(answer, Ok(ClaimReply::InFlight { .. }));
-            return request.refuse_mismatch(
-                &key,
-                answer
-                    .err()
-                    .or(is_pending.then_some(StoreError::Unavailable)),
-                cx,
-            );
-        }
-        let mut executed_as = String::new();
-        let (outcome, problem, counter) = match answer {
-            Ok(ClaimReply::Claimed { attempt }) => {
-                let claim = claim(attempt);
-                let labels = request.provenance.labels.len();
-                let counted = if attempt == 1 {
-                    cx.env.records.add(&claim, &request.rule, labels, cx.now)
-                } else {
-                    Ok(())
-                };
-                let Err(why) = counted else {
-                    return request.execute(claim, true, asked_at, cx);
-                };
-                cx.push(Effect::Outbox {
-                    claim,
-                    write: Write::Release,
-                    rule: request.rule.clone(),
-                });
-                cx.count(Counter::ReleasedNotSent);
-                match why {
-                    QuotaError::Full => ("store_full", Problem::StoreFull, Counter::StoreFull),
-                    QuotaError::OverShare => ("over_share", Problem::OverShare, Counter::OverShare),
-                }
-            }
+
+        match answer {
+            Ok(reply) => self.on_reply(reply, fingerprint, cx),
             Err(StoreError::Unavailable)
-                if cx.env.config.on_store_error == OnStoreError::Allow && !is_known =>
+                if cx.env.config.on_store_error == OnStoreError::Allow && !is_store_reached =>
             {
                 cx.count(Counter::StoreErrors);
                 cx.count(Counter::Unprotected);
-                let claim = claim(1);
-                return request.execute(claim, false, asked_at, cx);
+                let claim = self.request.claim_ref(fingerprint, 1);
+                self.request.execute(claim, false, self.asked_at, cx)
             }
-            Ok(
-                ClaimReply::InFlight {
-                    fingerprint: found, ..
-                }
-                | ClaimReply::Abandoned {
-                    fingerprint: found, ..
-                }
-                | ClaimReply::Completed {
-                    fingerprint: found, ..
-                }
-                | ClaimReply::Failed {
-                    fingerprint: found, ..
-                },
-            ) if found != fingerprint => {
-                if taken.all().all(|plain| plain.is_by_another_recipe(&found)) {
+            Err(error) => self.on_store_error(error, fingerprint, cx),
+        }
+    }
+
+    /// Returns the fingerprint of the record in `answer`, if it is a form of this request's.
+    fn matching_fingerprint(
+        &self,
+        answer: &Result<ClaimReply, StoreError>,
+        cx: &StepContext<'_>,
+    ) -> Option<Fingerprint> {
+        let found = answer.as_ref().ok()?.fingerprint()?;
+        let is_same_request = self
+            .digests
+            .all()
+            .any(|plain| cx.env.protection.is_of(found, plain));
+        is_same_request.then_some(found)
+    }
+
+    /// Acts on the store's reply. `fingerprint` is the request's, in the record's form if the two match.
+    fn on_reply(
+        self,
+        reply: ClaimReply,
+        fingerprint: Fingerprint,
+        cx: &mut StepContext<'_>,
+    ) -> State {
+        if matches!(reply, ClaimReply::Abandoned { .. })
+            && fingerprint != self.fingerprint
+            && self.request.rule.on_abandoned == OnAbandoned::Takeover
+        {
+            // It was claimed under other settings. The store lets only the same fingerprint take it over.
+            let mut claiming = ask_as(self.request, self.digests, fingerprint, self.wait, cx);
+            claiming.has_seen_record = true;
+            return State::Claiming(claiming);
+        }
+
+        match reply {
+            ClaimReply::Claimed { attempt } => {
+                let claim = self.request.claim_ref(fingerprint, attempt);
+                self.on_granted(claim, cx)
+            }
+            ClaimReply::InFlight {
+                fingerprint: found, ..
+            }
+            | ClaimReply::Abandoned {
+                fingerprint: found, ..
+            }
+            | ClaimReply::Completed {
+                fingerprint: found, ..
+            }
+            | ClaimReply::Failed {
+                fingerprint: found, ..
+            } if found != fingerprint => {
+                if self
+                    .digests
+                    .all()
+                    .all(|plain| plain.is_by_another_recipe(&found))
+                {
                     cx.count(Counter::MismatchesRecipe);
                 }
-                return look_for_redirect(request, taken, asked_as, cx);
+                look_for_redirect(self.request, self.digests, self.fingerprint, cx)
             }
-            Ok(ClaimReply::InFlight {
+            ClaimReply::InFlight {
                 elapsed, remaining, ..
-            }) => {
-                let has_waited = wait.is_some();
-                if let Some(wait) = wait_on(&request.rule, request.key.caller(), wait, cx)
-                    && request.hold_upload(WAITING_UPLOAD_BYTES, cx).is_ok()
-                {
-                    if !has_waited {
-                        cx.count(Counter::Waited);
-                    }
-                    let poll_at = cx.now.after(wait.pause).min(wait.until);
-                    return State::Waiting(Box::new(Waiting {
-                        request,
-                        taken,
-                        wait,
-                        poll_at,
-                    }));
-                }
-                if has_waited {
-                    cx.count(Counter::WaitTimeouts);
-                }
-                let retry_after =
-                    retry_after_seconds(cx.env.usual_time(&request.rule), elapsed, remaining);
-                (
-                    "in_flight",
-                    Problem::InFlight { retry_after },
-                    Counter::Conflicts,
-                )
+            } => self.on_in_flight(elapsed, remaining, cx),
+            ClaimReply::Abandoned {
+                request: executed_as,
+                ..
+            } => {
+                let rejection = Rejection::new(Problem::Abandoned, Counter::FailedReplies);
+                self.request
+                    .refuse_claim("abandoned", rejection, &executed_as, cx)
             }
-            Ok(ClaimReply::Abandoned { request, .. }) => {
-                executed_as = request;
-                ("abandoned", Problem::Abandoned, Counter::FailedReplies)
+            ClaimReply::Failed {
+                reason,
+                request: executed_as,
+                ..
+            } => {
+                let rejection = Rejection::new(Problem::Failed { reason }, Counter::FailedReplies);
+                self.request
+                    .refuse_claim("failed", rejection, &executed_as, cx)
             }
-            Ok(ClaimReply::Failed {
-                reason, request, ..
-            }) => {
-                executed_as = request;
-                ("failed", Problem::Failed { reason }, Counter::FailedReplies)
+            ClaimReply::Completed { response, .. } => {
+                self.request.answer_completed(&fingerprint, response, cx)
             }
-            Ok(ClaimReply::Completed { response, .. }) => {
-                return request.answer_completed(&fingerprint, response, cx);
+        }
+    }
+
+    /// Executes the request, unless its record exceeds a quota.
+    fn on_granted(self, claim: ClaimRef, cx: &mut StepContext<'_>) -> State {
+        let request = self.request;
+        let label_bytes = request.provenance.labels.len();
+
+        if claim.attempt == 1
+            && let Err(why) = cx
+                .env
+                .records
+                .add(&claim, &request.rule, label_bytes, cx.now)
+        {
+            request.release(claim, cx);
+            cx.count(Counter::ReleasedNotSent);
+            return request.refuse_over_quota(why, cx);
+        }
+
+        request.execute(claim, true, self.asked_at, cx)
+    }
+
+    /// Lets a duplicate wait for the execution that is in flight, or refuses it.
+    fn on_in_flight(
+        self,
+        elapsed: Duration,
+        remaining: Duration,
+        cx: &mut StepContext<'_>,
+    ) -> State {
+        let mut request = self.request;
+        let has_waited = self.wait.is_some();
+
+        if let Some(wait) = wait_on(&request.rule, request.key.caller(), self.wait, cx)
+            && request.hold_upload(WAITING_UPLOAD_BYTES, cx).is_ok()
+        {
+            if !has_waited {
+                cx.count(Counter::Waited);
             }
-            Err(StoreError::Full) => ("store_full", Problem::StoreFull, Counter::StoreFull),
-            Err(StoreError::OverShare) => ("over_share", Problem::OverShare, Counter::OverShare),
-            Err(StoreError::Interrupted) => (
-                "store_unavailable",
-                Problem::StoreUnavailable,
-                Counter::StoreErrors,
-            ),
-            Err(StoreError::Unreadable) => {
+            let poll_at = cx.now.after(wait.pause).min(wait.until);
+            return State::Waiting(Box::new(Waiting {
+                request,
+                digests: self.digests,
+                wait,
+                poll_at,
+            }));
+        }
+
+        if has_waited {
+            cx.count(Counter::WaitTimeouts);
+        }
+        let retry_after = retry_after_seconds(cx.env.usual_time(&request.rule), elapsed, remaining);
+        let rejection = Rejection::new(Problem::InFlight { retry_after }, Counter::Conflicts);
+        request.refuse_claim("in_flight", rejection, "", cx)
+    }
+
+    /// Refuses a request whose claim has failed.
+    fn on_store_error(
+        &self,
+        error: StoreError,
+        fingerprint: Fingerprint,
+        cx: &mut StepContext<'_>,
+    ) -> State {
+        let request = &self.request;
+        let unavailable = Rejection::new(Problem::StoreUnavailable, Counter::StoreErrors);
+
+        match error {
+            StoreError::Full => request.refuse_over_quota(QuotaError::Full, cx),
+            StoreError::OverShare => request.refuse_over_quota(QuotaError::OverShare, cx),
+            StoreError::Interrupted => {
+                request.refuse_claim("store_unavailable", unavailable, "", cx)
+            }
+            StoreError::Unreadable => {
                 cx.push(Effect::Warn(Warning::UnreadableRecord));
-                (
-                    "store_unreadable",
-                    Problem::StoreUnavailable,
-                    Counter::StoreErrors,
-                )
+                request.refuse_claim("store_unreadable", unavailable, "", cx)
             }
-            Err(StoreError::Unavailable) => {
+            StoreError::Unavailable => {
                 // The store may have made the claim.
-                cx.push(Effect::Outbox {
-                    claim: claim(1),
-                    write: Write::Release,
-                    rule: request.rule.clone(),
-                });
-                if has_seen_record && cx.env.config.on_store_error == OnStoreError::Allow {
+                request.release(request.claim_ref(fingerprint, 1), cx);
+
+                if self.has_seen_record && cx.env.config.on_store_error == OnStoreError::Allow {
                     cx.count(Counter::StoreErrors);
-                    (
-                        "in_flight",
-                        Problem::InFlight { retry_after: 1 },
-                        Counter::Conflicts,
-                    )
+                    let conflict =
+                        Rejection::new(Problem::InFlight { retry_after: 1 }, Counter::Conflicts);
+                    request.refuse_claim("in_flight", conflict, "", cx)
                 } else {
-                    (
-                        "store_unavailable",
-                        Problem::StoreUnavailable,
-                        Counter::StoreErrors,
-                    )
+                    request.refuse_claim("store_unavailable", unavailable, "", cx)
                 }
             }
-        };
-        cx.count(counter);
-        cx.publish(outcome, &request.rule, 0, &request.key);
-        let reply = cx.problem_about(&executed_as, problem, (&request.client_key, &request.key));
-        cx.send(reply)
+        }
     }
 
     /// Releases the claim, since nothing was forwarded.
     fn give_back(self, answer: &Result<ClaimReply, StoreError>, cx: &mut StepContext<'_>) -> State {
-        let Self {
-            request,
-            fingerprint,
-            ..
-        } = self;
         let attempt = match answer {
             Ok(ClaimReply::Claimed { attempt }) => *attempt,
             Err(StoreError::Unavailable) => 1,
@@ -405,18 +401,10 @@ impl Claiming {
                 | StoreError::Interrupted,
             ) => return State::Done,
         };
+
         cx.count(Counter::ReleasedNotSent);
-        let claim = ClaimRef {
-            key: request.key,
-            owner: request.owner,
-            fingerprint,
-            attempt,
-        };
-        cx.push(Effect::Outbox {
-            claim,
-            write: Write::Release,
-            rule: request.rule,
-        });
+        let claim = self.request.claim_ref(self.fingerprint, attempt);
+        self.request.release(claim, cx);
         State::Done
     }
 }
@@ -427,7 +415,7 @@ fn wait_on(rule: &Rule, caller: Caller, wait: Option<Wait>, cx: &StepContext<'_>
         None if rule.in_flight == InFlight::Wait => Some(Wait {
             until: cx.now.after(rule.wait_timeout),
             pause: FIRST_POLL,
-            _place: cx.env.waiters.reserve(caller, 1).ok()?,
+            _slot: cx.env.waiters.reserve(caller, 1).ok()?,
         }),
         None => None,
         Some(wait) if cx.now >= wait.until => None,
@@ -439,6 +427,79 @@ fn wait_on(rule: &Rule, caller: Caller, wait: Option<Wait>, cx: &StepContext<'_>
 }
 
 impl Request {
+    const fn claim_ref(&self, fingerprint: Fingerprint, attempt: u32) -> ClaimRef {
+        ClaimRef {
+            key: self.key,
+            owner: self.owner,
+            fingerprint,
+            attempt,
+        }
+    }
+
+    /// Leaves the release of `claim` to the outbox.
+    pub fn release(&self, claim: ClaimRef, cx: &mut StepContext<'_>) {
+        cx.push(Effect::Outbox {
+            claim,
+            write: Write::Release,
+            rule: self.rule.clone(),
+        });
+    }
+
+    /// Replays the stored redirect that `answer` holds, or else refuses the request. `key` is the request's own.
+    fn answer_redirect(
+        &self,
+        key: &StoreKey,
+        fingerprint: Fingerprint,
+        answer: Result<ClaimReply, StoreError>,
+        cx: &mut StepContext<'_>,
+    ) -> State {
+        // Unless it is completed, the redirect has just expired, or can't be read yet.
+        let error = match answer {
+            Ok(ClaimReply::Completed { response, .. }) => {
+                return self.answer_completed(&fingerprint, response, cx);
+            }
+            Ok(ClaimReply::InFlight { .. }) => Some(StoreError::Unavailable),
+            Ok(_) => None,
+            Err(error) => Some(error),
+        };
+
+        self.release(self.claim_ref(fingerprint, 1), cx);
+        self.refuse_mismatch(key, error, cx)
+    }
+
+    /// Refuses a request that got no claim. `outcome` is for the access log. `executed_as` is the id of the request that
+    /// ran under this key, or empty.
+    fn refuse_claim(
+        &self,
+        outcome: &str,
+        rejection: Rejection,
+        executed_as: &str,
+        cx: &mut StepContext<'_>,
+    ) -> State {
+        cx.count(rejection.counter);
+        cx.publish(outcome, &self.rule, 0, &self.key);
+
+        let reply = cx.problem_about(
+            executed_as,
+            rejection.problem,
+            (&self.client_key, &self.key),
+        );
+        cx.send(reply)
+    }
+
+    fn refuse_over_quota(&self, why: QuotaError, cx: &mut StepContext<'_>) -> State {
+        match why {
+            QuotaError::Full => {
+                let rejection = Rejection::new(Problem::StoreFull, Counter::StoreFull);
+                self.refuse_claim("store_full", rejection, "", cx)
+            }
+            QuotaError::OverShare => {
+                let rejection = Rejection::new(Problem::OverShare, Counter::OverShare);
+                self.refuse_claim("over_share", rejection, "", cx)
+            }
+        }
+    }
+
     /// `error` comes from the redirect lookup. If that failed, a 422 could make the client pay again under a new key.
     fn refuse_mismatch(
         &self,
@@ -446,20 +507,14 @@ impl Request {
         error: Option<StoreError>,
         cx: &mut StepContext<'_>,
     ) -> State {
-        let (outcome, problem, counter) = if matches!(
-            error,
-            Some(StoreError::Unavailable | StoreError::Interrupted)
-        ) {
-            (
-                "store_unavailable",
-                Problem::StoreUnavailable,
-                Counter::StoreErrors,
-            )
-        } else {
-            ("mismatch", Problem::Mismatch, Counter::Mismatches)
-        };
-        cx.count(counter);
-        cx.publish(outcome, &self.rule, 0, key);
-        cx.refuse_key(problem, &self.client_key, key)
+        if let Some(StoreError::Unavailable | StoreError::Interrupted) = error {
+            cx.count(Counter::StoreErrors);
+            cx.publish("store_unavailable", &self.rule, 0, key);
+            return cx.refuse_key(Problem::StoreUnavailable, &self.client_key, key);
+        }
+
+        cx.count(Counter::Mismatches);
+        cx.publish("mismatch", &self.rule, 0, key);
+        cx.refuse_key(Problem::Mismatch, &self.client_key, key)
     }
 }

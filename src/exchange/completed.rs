@@ -28,6 +28,7 @@ impl Request {
             }
             Err(OpenError::Unreadable(_)) => Vec::new(),
         };
+
         // What could not be opened or inflated is empty, and fails here.
         let Ok(stored) = StoredResponse::decode(&encoded) else {
             cx.push(Effect::Warn(Warning::UnreadableRecord));
@@ -38,21 +39,25 @@ impl Request {
         if stored.body.is_none() {
             return self.answer_not_kept(not_kept(stored.status, &stored.headers), cx);
         }
+
         if cx.env.config.log_fields {
             publish_first_execution(&stored, cx);
         }
+
         let body = stored.body_range(&encoded);
         let mut reply = replay(&stored, body.start, &self.rule, self.origin.as_deref());
         reply.content = encoded;
         reply.content.truncate(body.end);
+
         if let Some(call) = cx.refusal_context.mcp() {
             cx.env.add_work(reply.body().len());
             let status = reply.status;
-            let Some(own) = replay_to(call, reply) else {
+            let Some(mcp_reply) = replay_to(call, reply) else {
                 return self.answer_not_kept(not_kept(status, &[]), cx);
             };
-            reply = own;
+            reply = mcp_reply;
         }
+
         match cx.answer(reply, ClaimEnd::Complete, (&self.client_key, &self.key)) {
             Ok(reply) => self.send_replay(reply, cx),
             Err(problem) => self.answer_not_kept(problem, cx),
@@ -81,11 +86,11 @@ fn not_kept(status: u16, headers: &[(&[u8], &[u8])]) -> Problem {
 fn publish_first_execution(stored: &StoredResponse<'_>, cx: &mut StepContext<'_>) {
     for (name, value) in &stored.headers {
         if *name == FIRST_TRACE {
-            cx.push(Effect::Publish(
-                "idempotency.trace",
-                String::from_utf8_lossy(value).into_owned(),
-            ));
-        } else if let (FIRST_TIME, Some(time)) = (*name, parse_decimal(value)) {
+            let trace = String::from_utf8_lossy(value).into_owned();
+            cx.push(Effect::Publish("idempotency.trace", trace));
+        } else if *name == FIRST_TIME
+            && let Some(time) = parse_decimal(value)
+        {
             let age = cx.env.unix_seconds.saturating_sub(time);
             cx.push(Effect::Publish("idempotency.age", age.to_string()));
         }

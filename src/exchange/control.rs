@@ -40,18 +40,20 @@ impl ControlGuard {
             self.header = Some(control.header.clone());
             self.is_in_trailers = rule.grpc_calls.is_some();
         }
+
         if let Event::RequestHead { rule, head, .. } = event {
             // A service that echoes request headers would let the client speak for it.
-            let mark = rule.not_processed.as_ref().map(|mark| &mark.header);
-            for name in self
-                .header
-                .iter()
-                .chain(mark)
-                .filter(|name| head.headers.first(name).is_some())
-            {
-                cx.push(Effect::RemoveRequestHeader(name.clone().into()));
+            let not_processed = rule
+                .not_processed
+                .as_ref()
+                .map(|not_processed| &not_processed.header);
+            for name in self.header.iter().chain(not_processed) {
+                if head.headers.first(name).is_some() {
+                    cx.push(Effect::RemoveRequestHeader(name.clone().into()));
+                }
             }
         }
+
         // Even if the lines don't show it: Envoy returns an empty map in place of one that is too large.
         if let Event::ResponseHead { end, .. } = event {
             self.has_seen_head = true;
@@ -62,9 +64,12 @@ impl ControlGuard {
             };
             return header.map(Effect::RemoveResponseHeader);
         }
-        self.header
-            .take_if(|_| matches!(event, Event::ResponseTrailers { .. }))
-            .map(Effect::RemoveResponseTrailer)
+
+        if let Event::ResponseTrailers { .. } = event {
+            return self.header.take().map(Effect::RemoveResponseTrailer);
+        }
+
+        None
     }
 }
 
@@ -73,12 +78,14 @@ pub(super) fn report_objection(verdict: &Verdict, rule: &Rule, cx: &mut StepCont
     let Some(objection) = verdict.objection else {
         return;
     };
+
     let (counter, warning) = match objection {
         Objection::Malformed => (Counter::ControlMalformed, Warning::ControlMalformed),
         Objection::ReleaseOfSuccess => (Counter::ControlOverruled, Warning::ControlReleasesSuccess),
         Objection::TtlTooLong => (Counter::ControlOverruled, Warning::ControlTtlTooLong),
         Objection::TtlTooShort => (Counter::ControlOverruled, Warning::ControlTtlTooShort),
     };
+
     cx.count(counter);
     cx.push(Effect::WarnOfRule(warning, format!("rule {}", rule.name)));
 }

@@ -40,7 +40,7 @@ pub struct ExchangeEnv {
     pub(super) reserve: Rc<Budget>,
     /// Bytes of request bodies that are held back until their claim is answered.
     pub(super) held: Rc<Budget>,
-    /// The same for rules in shadow mode.
+    /// Bytes of request bodies that rules in shadow mode are hashing.
     pub(super) shadow_held: Rc<Budget>,
     /// Duplicates that wait for the first execution.
     pub(super) waiters: Rc<Budget>,
@@ -59,9 +59,9 @@ pub struct ExchangeEnv {
 
 /// The default of `limits.held_bytes`, and a quarter of what V8 gives one VM.
 const MAX_COPIED_BYTES: u64 = 256 << 20;
-/// They wait for one turn of the proxy's event loop, so only a burst of large replays reaches this.
+/// Staged replays wait for one turn of the proxy's event loop, so only a burst of large replays reaches this.
 const MAX_STAGED_BYTES: u64 = 64 << 20;
-const MAX_SAMPLE: Duration = Duration::from_secs(30);
+const MAX_TIME_SAMPLE: Duration = Duration::from_secs(30);
 const FIRST_USUAL_MILLIS: u64 = 1000;
 
 impl ExchangeEnv {
@@ -98,18 +98,22 @@ impl ExchangeEnv {
         }
     }
 
-    /// The embedded store keeps none.
+    /// Whether the records of `rule` have labels. The embedded store keeps none.
     pub(super) const fn stores_labels(&self, rule: &Rule) -> bool {
         !rule.labels.is_empty() && matches!(self.config.store, StoreConfig::Redis(_))
     }
 
     /// Compresses a response for the store, if the record format asks for it, and notes the work.
     pub(super) fn compress(&mut self, claim: &ClaimRef, encoded: Vec<u8>) -> Vec<u8> {
-        let is_compact = matches!(&self.config.store, StoreConfig::Redis(redis) if redis.format == RecordFormat::Compact);
+        let is_compact = self
+            .config
+            .redis()
+            .is_some_and(|redis| redis.format == RecordFormat::Compact);
         // A takeover may have found a hash, which earlier versions must be able to replay.
         if !is_compact || claim.attempt != 1 {
             return encoded;
         }
+
         self.add_work(encoded.len().min(MAX_INFLATED_BYTES));
         compress(encoded)
     }
@@ -119,6 +123,7 @@ impl ExchangeEnv {
         if !is_compressed(&encoded) {
             return Ok(encoded);
         }
+
         let inflated = inflate(encoded);
         self.add_work(inflated.as_ref().map_or(MAX_INFLATED_BYTES, Vec::len));
         inflated
@@ -160,7 +165,7 @@ impl ExchangeEnv {
             .and_then(|index| self.usual_millis.get_mut(index));
         if let Some(usual) = usual {
             // Cap the sample so that one long stream doesn't skew the mean.
-            let sample = u64::try_from(elapsed.min(MAX_SAMPLE).as_millis()).unwrap_or(0);
+            let sample = u64::try_from(elapsed.min(MAX_TIME_SAMPLE).as_millis()).unwrap_or(0);
             *usual = usual.saturating_mul(7).saturating_add(sample) / 8;
         }
     }
@@ -178,7 +183,7 @@ impl ExchangeEnv {
     }
 }
 
-/// The limit of the held bodies. Those that a reader copies for detached executions are in the VM, where they have to fit.
+/// The limit of the held bodies. The copies that a reader makes for detached executions are in the VM, where they have to fit.
 fn held_bytes(config: &Config) -> u64 {
     let keeps_copies = config.body_from == BodyFrom::Reader
         && config

@@ -2,6 +2,7 @@
 
 use super::lease::{Handover, Lease};
 use super::reading::hold;
+use super::replying::Rejection;
 use super::request::Request;
 use super::saving::Delivery;
 use super::{ATTEMPT_HEADER, Effect, State, StepContext, Warning};
@@ -37,11 +38,12 @@ impl Request {
         asked_at: Timestamp,
         cx: &mut StepContext<'_>,
     ) -> State {
-        self.marks.remove(cx);
+        self.to_strip.remove(cx);
         cx.announce(&claim);
         // Later filters can tell by it that the request is covered.
         cx.publish_unfinished(&self.rule, &claim, protected);
         cx.arm_retry_guard();
+
         if claim.attempt > 1 {
             cx.push(Effect::SetRequestHeader(
                 ATTEMPT_HEADER,
@@ -54,11 +56,13 @@ impl Request {
                 "none".to_owned(),
             ));
         }
+
+        let upload_until = match (self.upload, self.rule.upload_deadline) {
+            (Some(_), Some(deadline)) => Some(cx.now.after(deadline)),
+            _ => None,
+        };
         State::Forwarded(Box::new(Forwarded {
-            upload_until: self
-                .upload
-                .and(self.rule.upload_deadline)
-                .map(|deadline| cx.now.after(deadline)),
+            upload_until,
             held_back: self.is_body_open.then_some(self.held),
             lease: Lease::new(self.client_key, claim, self.rule, self.provenance, asked_at),
             request_origin: self.origin,
@@ -75,22 +79,26 @@ impl Forwarded {
         end: bool,
         cx: &mut StepContext<'_>,
     ) -> State {
-        self.upload_until.take_if(|_| end);
+        if end {
+            self.upload_until = None;
+        }
+
         let Some(held) = &mut self.held_back else {
             return State::Forwarded(self);
         };
-        if let Err((problem, counter)) = hold(held, &self.lease.rule, arrived) {
+        if let Err(Rejection { problem, counter }) = hold(held, &self.lease.rule, arrived) {
             return self.give_back(problem, counter, cx);
         }
-        if self.held_back.take_if(|_| end).is_some() {
-            self.go_on(cx)
-        } else {
-            State::Forwarded(self)
+        if !end {
+            return State::Forwarded(self);
         }
+
+        self.held_back = None;
+        self.resume(cx)
     }
 
     /// Resumes the request, unless another Envoy may have taken over by now.
-    pub fn go_on(self: Box<Self>, cx: &mut StepContext<'_>) -> State {
+    pub fn resume(self: Box<Self>, cx: &mut StepContext<'_>) -> State {
         if self.protected && !self.lease.holds(cx.now) {
             return self.give_back(Problem::StoreUnavailable, Counter::StoreErrors, cx);
         }
@@ -104,22 +112,30 @@ impl Forwarded {
         if self.upload_until.is_some_and(|until| cx.now >= until) {
             return self.abort(Reason::Timeout, cx);
         }
+
         self.lease.renew_if_due(cx);
         State::Forwarded(self)
     }
 
     /// Refuses a request of which no part was forwarded.
     fn give_back(self, problem: Problem, counter: Counter, cx: &mut StepContext<'_>) -> State {
-        let word = format!("refused.{}", problem.kind());
+        let log_outcome = format!("refused.{}", problem.kind());
         let reply = cx.problem(
             problem,
             Some((&self.lease.client_key, &self.lease.claim.key)),
         );
         cx.count(counter);
+
         let mut saving = self
             .lease
             .end(Outcome::NotSent, None, Delivery::NoClient, cx);
-        cx.publish(&word, &saving.rule, saving.claim.attempt, &saving.claim.key);
+        cx.publish(
+            &log_outcome,
+            &saving.rule,
+            saving.claim.attempt,
+            &saving.claim.key,
+        );
+
         saving.delivery = Delivery::Before(cx.deliver(reply));
         State::Saving(Box::new(saving))
     }
@@ -153,6 +169,7 @@ impl Forwarded {
         if held_back.is_some() {
             return lease.end_stream(Outcome::NotSent, None, false, cx);
         }
+
         let reason = closed_reason(facts, false);
         if reason == Reason::Redirected {
             cx.push(Effect::HandOver(Handover {
@@ -163,6 +180,7 @@ impl Forwarded {
             }));
             return State::Done;
         }
+
         lease.end_stream(Outcome::Failed(reason), None, false, cx)
     }
 }

@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 
+use super::replying::Rejection;
 use super::{Effect, StepContext, Warning};
 use crate::config::{HostPattern, MissingKey, Rule, Unprotectable};
 use crate::http::headers::RequestHead;
@@ -22,7 +23,13 @@ const NO_KEYS: &str = "Jwks remote fetch is failed";
 pub(super) enum Unclaimed {
     /// The rule lets it pass.
     Passed(Bypass),
-    Refused(Problem, Counter),
+    Refused(Rejection),
+}
+
+impl Unclaimed {
+    const fn refused(problem: Problem, counter: Counter) -> Self {
+        Self::Refused(Rejection::new(problem, counter))
+    }
 }
 
 /// A request's idempotency key and store key.
@@ -44,11 +51,9 @@ impl Unread {
     pub fn identify(&self, rule: &Rule, found: &Found) -> Result<Identity, Unclaimed> {
         let key = self.head.key_with(rule, found);
         if key.is_err() && *found == Err(CanonicalizeError::InflatedTooLarge) {
-            return Err(Unclaimed::Refused(
-                too_large(rule),
-                Counter::RejectedTooLarge,
-            ));
+            return Err(Unclaimed::Refused(too_large(rule)));
         }
+
         let client_key = require(rule, key)?;
         Ok(Identity {
             key: StoreKey::under(rule, &self.scope, &client_key),
@@ -64,12 +69,8 @@ pub(super) fn start_hasher(
     is_call: bool,
     unread: Option<&Unread>,
 ) -> FingerprintHasher {
-    FingerprintHasher::start_with(
-        rule,
-        head,
-        is_call,
-        unread.map(|unread| Rc::clone(&unread.head)),
-    )
+    let head_values = unread.map(|unread| Rc::clone(&unread.head));
+    FingerprintHasher::start_with(rule, head, is_call, head_values)
 }
 
 /// Identifies caller and key. A key that may be in the body is a placeholder until the body is read.
@@ -79,38 +80,42 @@ pub(super) fn identify(
     is_call: bool,
     cx: &mut StepContext<'_>,
 ) -> Result<(Identity, Option<Unread>), Unclaimed> {
-    let required = rule
-        .require_caller
-        .then(|| caller(rule, head, cx))
-        .transpose()?;
+    // A rule that requires a caller checks that first.
+    let required_scope = if rule.require_caller {
+        Some(caller(rule, head, cx)?)
+    } else {
+        None
+    };
     check_protocol(rule, head, is_call, cx)?;
-    let mut values = None;
+
+    let mut head_values = None;
     let client_key = if rule.key_from.is_empty() {
         require(rule, parse_key(head.headers.lines(&rule.header), &rule.key))?
     } else {
-        let read = HeadValues::read(rule, head, is_call).map_err(|error| invalid(rule, error))?;
-        if read.needs_body(rule) {
-            values = Some(Rc::new(read));
+        let values = HeadValues::read(rule, head, is_call).map_err(|error| invalid(rule, error))?;
+        if values.needs_body(rule) {
+            head_values = Some(Rc::new(values));
             IdempotencyKey::unread()
         } else {
-            require(rule, read.key(rule, &[]))?
+            require(rule, values.key(rule, &[]))?
         }
     };
-    let mut scope = required.map_or_else(|| caller(rule, head, cx), Ok)?;
+
+    let mut scope = match required_scope {
+        Some(scope) => scope,
+        None => caller(rule, head, cx)?,
+    };
     if cx.env.has_one_caller {
         scope.mark_as_only_one();
     }
+
     if head.headers.number("content-length").unwrap_or(0) > rule.max_request_body_bytes {
-        return Err(Unclaimed::Refused(
-            too_large(rule),
-            Counter::RejectedTooLarge,
-        ));
+        return Err(Unclaimed::Refused(too_large(rule)));
     }
+
     let key = StoreKey::under(rule, &scope, &client_key);
-    Ok((
-        Identity { client_key, key },
-        values.map(|head| Unread { scope, head }),
-    ))
+    let unread = head_values.map(|head| Unread { scope, head });
+    Ok((Identity { client_key, key }, unread))
 }
 
 /// Returns the request's scope.
@@ -119,37 +124,48 @@ fn caller(
     head: &RequestHead<'_>,
     cx: &mut StepContext<'_>,
 ) -> Result<ScopeValues, Unclaimed> {
-    resolve_scope(rule, head).map_err(|error| {
-        let of_token = rule.require_caller.then(|| token_failure(head)).flatten();
-        // The token may be valid, and a client takes 401 for the end of its session.
-        if of_token.as_deref() == Some(NO_KEYS) {
-            cx.push(Effect::Warn(Warning::TokenKeysMissing));
-            return Unclaimed::Refused(
-                Problem::ExecutionUnavailable,
-                Counter::ExecutionUnavailable,
-            );
-        }
-        // A client that isn't authenticated is no sign of a mistake in the configuration.
-        let is_missing = error.fault == ScopeFault::Missing && !rule.require_caller;
-        let is_no_scalar = error.fault == ScopeFault::NotAScalar;
-        let warning = is_missing.then_some(Warning::ScopeMissing);
-        if let Some(warning) = warning.or(is_no_scalar.then_some(Warning::ScopeNotAScalar)) {
-            cx.push(Effect::WarnOfRule(
-                warning,
-                format!("rule {}, {error}", rule.name),
-            ));
-        }
-        let why = of_token.map_or_else(
-            || error.to_string(),
-            |why| format!("the token was not accepted: {why}"),
-        );
-        let problem = if rule.require_caller {
-            Problem::Unauthenticated { why }
-        } else {
-            Problem::InvalidScope { why }
-        };
-        Unclaimed::Refused(problem, Counter::RejectedInvalidScope)
-    })
+    let error = match resolve_scope(rule, head) {
+        Ok(scope) => return Ok(scope),
+        Err(error) => error,
+    };
+
+    let token_error = if rule.require_caller {
+        token_failure(head)
+    } else {
+        None
+    };
+    // The token may be valid, and a client takes 401 for the end of its session.
+    if token_error.as_deref() == Some(NO_KEYS) {
+        cx.push(Effect::Warn(Warning::TokenKeysMissing));
+        return Err(Unclaimed::refused(
+            Problem::ExecutionUnavailable,
+            Counter::ExecutionUnavailable,
+        ));
+    }
+
+    // A client that isn't authenticated is no sign of an error in the configuration.
+    let warning = if error.fault == ScopeFault::Missing && !rule.require_caller {
+        Some(Warning::ScopeMissing)
+    } else if error.fault == ScopeFault::NotAScalar {
+        Some(Warning::ScopeNotAScalar)
+    } else {
+        None
+    };
+    if let Some(warning) = warning {
+        let place = format!("rule {}, {error}", rule.name);
+        cx.push(Effect::WarnOfRule(warning, place));
+    }
+
+    let why = match token_error {
+        Some(why) => format!("the token was not accepted: {why}"),
+        None => error.to_string(),
+    };
+    let problem = if rule.require_caller {
+        Problem::Unauthenticated { why }
+    } else {
+        Problem::InvalidScope { why }
+    };
+    Err(Unclaimed::refused(problem, Counter::RejectedInvalidScope))
 }
 
 /// Handles a request with a missing or invalid key.
@@ -164,7 +180,7 @@ fn require(
             let problem = Problem::MissingKey {
                 place: places(rule),
             };
-            Err(Unclaimed::Refused(problem, Counter::RejectedMissingKey))
+            Err(Unclaimed::refused(problem, Counter::RejectedMissingKey))
         }
         Err(error) => Err(invalid(rule, error)),
     }
@@ -176,12 +192,9 @@ fn invalid(rule: &Rule, error: KeyError) -> Unclaimed {
     } else {
         places(rule)
     };
-    Unclaimed::Refused(
-        Problem::InvalidKey {
-            why: format!("{place}: {error}"),
-        },
-        Counter::RejectedInvalidKey,
-    )
+
+    let why = format!("{place}: {error}");
+    Unclaimed::refused(Problem::InvalidKey { why }, Counter::RejectedInvalidKey)
 }
 
 /// Checks for gRPC, upgrades and ambiguous requests, which could evade the rule.
@@ -194,24 +207,9 @@ fn check_protocol(
     if let Some(bypass) = protocol_bypass(head.headers)
         && !(bypass == Bypass::Grpc && is_call)
     {
-        let (policy, (problem, counter)) = if bypass == Bypass::Upgrade {
-            (
-                rule.upgrade,
-                (Problem::UpgradeNotProtected, Counter::RejectedUpgrade),
-            )
-        } else if rule.grpc_calls.is_some() {
-            (rule.grpc, not_unary(CallError::Web))
-        } else {
-            (
-                rule.grpc,
-                (Problem::GrpcNotProtected, Counter::RejectedGrpc),
-            )
-        };
-        return Err(match policy {
-            Unprotectable::Reject => Unclaimed::Refused(problem, counter),
-            Unprotectable::Pass => Unclaimed::Passed(bypass),
-        });
+        return Err(unprotectable(rule, bypass));
     }
+
     let why = if let Some(method) = misspelt_method(rule, head.method()) {
         format!("Methods are case-sensitive: write {method}")
     } else if has_unclear_host(&cx.env.config.rules, head) {
@@ -221,10 +219,29 @@ fn check_protocol(
     } else {
         return Ok(());
     };
-    Err(Unclaimed::Refused(
+    Err(Unclaimed::refused(
         Problem::InvalidRequest { why },
         Counter::RejectedInvalidRequest,
     ))
+}
+
+/// Applies the rule's policy for an upgrade, or for a gRPC call that it can't protect.
+fn unprotectable(rule: &Rule, bypass: Bypass) -> Unclaimed {
+    let is_upgrade = bypass == Bypass::Upgrade;
+    let policy = if is_upgrade { rule.upgrade } else { rule.grpc };
+
+    match policy {
+        Unprotectable::Pass => Unclaimed::Passed(bypass),
+        Unprotectable::Reject if is_upgrade => {
+            Unclaimed::refused(Problem::UpgradeNotProtected, Counter::RejectedUpgrade)
+        }
+        Unprotectable::Reject if rule.grpc_calls.is_some() => {
+            Unclaimed::Refused(not_unary(CallError::Web))
+        }
+        Unprotectable::Reject => {
+            Unclaimed::refused(Problem::GrpcNotProtected, Counter::RejectedGrpc)
+        }
+    }
 }
 
 /// A request without a host is clear only if no rule depends on the host.
@@ -236,29 +253,27 @@ fn has_unclear_host(rules: &[Rc<Rule>], head: &RequestHead<'_>) -> bool {
             .iter()
             .any(|host| *host != HostPattern::Any)
     };
-    authority.is_ambiguous || authority.host.is_empty() && rules.iter().any(names_host)
+
+    authority.is_ambiguous || (authority.host.is_empty() && rules.iter().any(names_host))
 }
 
-pub(super) fn not_unary(error: CallError) -> (Problem, Counter) {
+pub(super) fn not_unary(error: CallError) -> Rejection {
     if error.is_malformed() {
-        (
-            Problem::InvalidRequest {
-                why: error.to_string(),
-            },
+        let why = error.to_string();
+        Rejection::new(
+            Problem::InvalidRequest { why },
             Counter::RejectedInvalidRequest,
         )
     } else {
-        (
-            Problem::GrpcNotUnary {
-                why: error.as_str(),
-            },
-            Counter::RejectedGrpc,
-        )
+        let why = error.as_str();
+        Rejection::new(Problem::GrpcNotUnary { why }, Counter::RejectedGrpc)
     }
 }
 
-pub(super) const fn too_large(rule: &Rule) -> Problem {
-    Problem::PayloadTooLarge {
-        limit: rule.max_request_body_bytes,
-    }
+pub(super) const fn too_large(rule: &Rule) -> Rejection {
+    let limit = rule.max_request_body_bytes;
+    Rejection::new(
+        Problem::PayloadTooLarge { limit },
+        Counter::RejectedTooLarge,
+    )
 }

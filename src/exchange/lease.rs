@@ -23,7 +23,7 @@ use crate::response::verdict::RecordTerms;
 use crate::store::{ClaimRef, StoreError, Write, WriteReply};
 
 /// The minimum delay before a failed renewal is retried is the lease divided by this, capped at [`MAX_PAUSE`].
-const MIN_PAUSE: u32 = 64;
+const MIN_PAUSE_DIVISOR: u32 = 64;
 const MAX_PAUSE: Duration = Duration::from_secs(1);
 
 /// Returns when a lease requested at `asked_at` expires, less an eighth as a margin for clock drift and processing time.
@@ -62,8 +62,6 @@ impl Lease {
         asked_at: Timestamp,
     ) -> Self {
         let renew_at = asked_at.after(rule.lock_ttl / 3);
-        let (renewal, is_lost, ran_before, terms, error) =
-            (None, false, None, RecordTerms::default(), None);
         Self {
             client_key,
             claim,
@@ -71,11 +69,11 @@ impl Lease {
             provenance,
             asked_at,
             renew_at,
-            renewal,
-            is_lost,
-            ran_before,
-            terms,
-            error,
+            renewal: None,
+            is_lost: false,
+            ran_before: None,
+            terms: RecordTerms::default(),
+            error: None,
         }
     }
 
@@ -95,15 +93,16 @@ impl Lease {
     pub fn note_response(&mut self, response: &Capture, cx: &mut StepContext<'_>) {
         self.terms = response.verdict().terms;
         report_objection(response.verdict(), &self.rule, cx);
+
         if self.rule.labels.has(LabelWord::Error) && cx.env.stores_labels(&self.rule) {
             let ClaimRef { key, owner, .. } = &self.claim;
-            let sealed = |json| {
-                cx.env
+            self.error = response.error_label().map(|json| {
+                let sealed = cx
+                    .env
                     .protection
-                    .seal_label(key, owner, LabelPart::Error, json)
-                    .into()
-            };
-            self.error = response.error_label().map(sealed);
+                    .seal_label(key, owner, LabelPart::Error, json);
+                sealed.into()
+            });
         }
     }
 
@@ -121,6 +120,7 @@ impl Lease {
         if self.renewal.is_some() || self.is_lost || cx.now < self.renew_at {
             return;
         }
+
         self.renewal = Some(cx.now);
         let write = Write::Renew {
             lock_ttl: self.rule.lock_ttl,
@@ -135,6 +135,7 @@ impl Lease {
         cx: &mut StepContext<'_>,
     ) {
         let asked_at = self.renewal.take().unwrap_or(self.asked_at);
+
         match answer {
             Ok(WriteReply::Applied | WriteReply::AppliedAsTombstone) => {
                 self.asked_at = asked_at;
@@ -148,11 +149,11 @@ impl Lease {
             }
             Err(_) => {
                 cx.count(Counter::StoreErrors);
+
                 // Wait a quarter of the remaining lease, so that several retries fit.
                 let left = self.asked_at.after(self.rule.lock_ttl).since(cx.now);
-                self.renew_at = cx
-                    .now
-                    .after((left / 4).max((self.rule.lock_ttl / MIN_PAUSE).min(MAX_PAUSE)));
+                let min_pause = (self.rule.lock_ttl / MIN_PAUSE_DIVISOR).min(MAX_PAUSE);
+                self.renew_at = cx.now.after((left / 4).max(min_pause));
             }
         }
     }
@@ -183,14 +184,14 @@ impl Handover {
     pub fn end_unadopted(&self) -> (Write, Counter) {
         let rule = self.rule();
         match claim_end(rule, Outcome::Failed(Reason::Redirected)) {
-            ClaimEnd::Fail(reason) => (
-                Write::Fail {
+            ClaimEnd::Fail(reason) => {
+                let write = Write::Fail {
                     reason,
                     failed_ttl: rule.failed_ttl,
                     error: None,
-                },
-                Counter::retained(reason),
-            ),
+                };
+                (write, Counter::retained(reason))
+            }
             ClaimEnd::Release(released) => (Write::Release, Counter::released(released)),
             ClaimEnd::Complete => (Write::Release, Counter::UnexpectedEvents),
         }
@@ -207,17 +208,19 @@ impl Handover {
         lease.ran_before = Some(Reason::Redirected);
         // The reply to a pending renewal goes to the pass that requested it.
         lease.renewal = None;
+
         cx.count(Counter::HandedOver);
         // The next pass is a new stream, without the filter state of the first.
         cx.arm_retry_guard();
-        Box::new(Forwarded {
+
+        let forwarded = Forwarded {
             lease,
             request_origin,
             started,
             protected,
             held_back: None,
             upload_until: None,
-        })
-        .go_on(cx)
+        };
+        Box::new(forwarded).resume(cx)
     }
 }

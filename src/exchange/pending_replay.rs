@@ -15,11 +15,11 @@ use crate::response::reply::LocalReply;
 pub struct PendingReplay {
     /// Covers a replay for as long as it waits in the worker.
     room: Option<Reservation>,
-    /// Does the same for the response of a detached execution.
+    /// Covers the response of a detached execution for as long as it waits.
     execution: Option<Rc<ExecutionMemory>>,
     /// To be applied if the client gets the replay.
     pub if_sent: Vec<Effect>,
-    /// To be applied if it gets the fallback.
+    /// To be applied if the client gets the fallback.
     pub if_refused: Vec<Effect>,
 }
 
@@ -33,7 +33,8 @@ impl PendingReplay {
 
     /// The proxy has taken the messages.
     pub fn release_room(&mut self) {
-        drop((self.room.take(), self.execution.take()));
+        self.room = None;
+        self.execution = None;
     }
 }
 
@@ -42,33 +43,37 @@ impl Request {
         if reply.fallback.is_none() {
             cx.count(Counter::Replayed);
         } else {
-            let Ok(room) = cx
-                .env
-                .staged
-                .reserve(self.key.caller(), reply.content.len() as u64)
-            else {
+            let bytes = reply.content.len() as u64;
+            let Ok(room) = cx.env.staged.reserve(self.key.caller(), bytes) else {
                 cx.count(Counter::ReplayNoRoom);
                 cx.publish("replay_no_room", &self.rule, 0, &self.key);
                 // The call has run. The usual refusals for a lack of room say that nothing did.
                 return cx.refuse_key(Problem::StoreUnavailable, &self.client_key, &self.key);
             };
+
             let pending = self.pending_replay(room, cx);
             cx.push(Effect::PendingReplay(Box::new(pending)));
         }
+
         cx.publish("replayed", &self.rule, 0, &self.key);
         cx.send(reply)
     }
 
+    /// Sets aside the effects for both cases: that the client gets the replay, and that it gets the fallback.
     fn pending_replay(&self, room: Reservation, cx: &mut StepContext<'_>) -> PendingReplay {
         let start = cx.effects.len();
+
         cx.count(Counter::Replayed);
         let if_sent = cx.effects.split_off(start);
+
         self.note_not_kept(cx);
+        let if_refused = cx.effects.split_off(start);
+
         PendingReplay {
             room: Some(room),
             execution: None,
             if_sent,
-            if_refused: cx.effects.split_off(start),
+            if_refused,
         }
     }
 

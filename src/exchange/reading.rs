@@ -7,6 +7,7 @@ use super::access_log::{LogEntry, LogOutcome};
 use super::call::{OpenCall, check_ended};
 use super::claiming::ask;
 use super::identify::{Identity, Unclaimed, Unread, identify, start_hasher, too_large};
+use super::replying::Rejection;
 use super::request::{HeadersToStrip, Request};
 use super::shadow::Shadow;
 use super::{Body, Effect, State, StepContext, Target, Warning};
@@ -25,7 +26,7 @@ use crate::response::refusal::Problem;
 use crate::response::refusal_reply::MAX_ORIGIN;
 
 /// Envoy Gateway's default, and the least that Envoy recommends.
-const MIN_BUFFER: u64 = 32 * 1024;
+const MIN_BUFFER_BYTES: u64 = 32 * 1024;
 /// What an upload counts while the store answers: Envoy's default buffer.
 const PENDING_UPLOAD_BYTES: u64 = 1 << 20;
 
@@ -55,57 +56,43 @@ pub(super) fn on_head(
 ) -> State {
     if rule.mode == Mode::Shadow {
         HeadersToStrip::own(head.headers).remove(cx);
-        return Shadow::begin(rule, head, end, owner, cx)
-            .map_or(State::Bypassed, |shadow| State::Shadow(Box::new(shadow)));
+        return match Shadow::begin(rule, head, end, owner, cx) {
+            Some(shadow) => State::Shadow(Box::new(shadow)),
+            None => State::Bypassed,
+        };
     }
+
     let is_call = is_call(&rule, head.headers);
-    let (Identity { client_key, key }, unread) = match identify(&rule, head, is_call, cx) {
-        Ok(identity) => identity,
+    let (identity, unread) = match identify(&rule, head, is_call, cx) {
+        Ok(identified) => identified,
         Err(why) => {
             let is_passed = matches!(why, Unclaimed::Passed(Bypass::Grpc | Bypass::Upgrade));
             if is_passed && head.headers.first(&rule.header).is_some() {
                 cx.count(Counter::BypassedKeyIgnored);
             }
-            return leave(why, &rule, HeadersToStrip::own(head.headers), cx);
+            return refuse_or_bypass(why, &rule, HeadersToStrip::own(head.headers), cx);
         }
     };
-    let call = is_call.then(OpenCall::default);
-    if call.is_some()
+    if is_call
         && end
-        && let Err((problem, counter)) = check_ended(&[], &rule)
+        && let Err(rejection) = check_ended(&[], &rule)
     {
-        return cx.refuse(problem, counter, Some(&rule));
+        return cx.reject(rejection, &rule);
     }
+
     let hasher = start_hasher(&rule, head, is_call, unread.as_ref());
     let labels = cx
         .env
         .stores_labels(&rule)
         .then(|| Box::new(LabelReader::start(&rule, head, is_call)));
-    let request = Request {
-        key,
-        client_key,
-        owner,
-        provenance: cx.env.provenance(&rule, head.headers),
-        origin: head
-            .headers
-            .first("origin")
-            .filter(|origin| origin.len() <= MAX_ORIGIN)
-            .map(<[u8]>::to_vec),
-        marks: HeadersToStrip::of_covered(&rule, head.headers),
-        held: cx.env.held.begin(key.caller()),
-        copy: None,
-        is_body_open: false,
-        upload: (rule.takes_any_size() && !end)
-            .then(|| head.headers.number("content-length").unwrap_or(u64::MAX)),
-        target: Target::of(&rule, &cx.env.config.execute_if, head),
-        rule,
-    };
+    let request = Request::new(rule, identity, owner, head, end, cx);
     if end || !hasher.takes_body() {
         return claim(request, unread, hasher, labels, cx);
     }
+
     let takes_whole_body =
-        hasher.takes_whole_body() || labels.is_some() && request.rule.labels.reads_body();
-    let body = if takes_whole_body && call.is_none() {
+        hasher.takes_whole_body() || (labels.is_some() && request.rule.labels.reads_body());
+    let body = if takes_whole_body && !is_call {
         Body::Whole
     } else {
         Body::Bytes
@@ -116,7 +103,7 @@ pub(super) fn on_head(
         request,
         unread,
         hasher,
-        call,
+        call: is_call.then(OpenCall::default),
         labels,
         progress_at: cx.now,
         until,
@@ -124,11 +111,16 @@ pub(super) fn on_head(
 }
 
 /// Refuses or bypasses an unclaimed request.
-fn leave(why: Unclaimed, rule: &Rule, marks: HeadersToStrip, cx: &mut StepContext<'_>) -> State {
+fn refuse_or_bypass(
+    why: Unclaimed,
+    rule: &Rule,
+    to_strip: HeadersToStrip,
+    cx: &mut StepContext<'_>,
+) -> State {
     match why {
-        Unclaimed::Refused(problem, counter) => cx.refuse(problem, counter, Some(rule)),
+        Unclaimed::Refused(rejection) => cx.reject(rejection, rule),
         Unclaimed::Passed(bypass) => {
-            marks.remove(cx);
+            to_strip.remove(cx);
             if let Some(counter) = Counter::bypassed(bypass) {
                 cx.count(counter);
             }
@@ -156,50 +148,88 @@ fn claim(
     labels: Option<Box<LabelReader>>,
     cx: &mut StepContext<'_>,
 ) -> State {
-    let taken = hasher.finish();
-    if taken.unfit.is_some() {
+    let digests = hasher.finish();
+    if digests.unfit.is_some() {
         cx.count(Counter::FingerprintFallback);
     }
-    match unread.map(|unread| unread.identify(&request.rule, &taken.found)) {
-        None => {}
-        Some(Ok(Identity { client_key, key })) => {
-            (request.client_key, request.key) = (client_key, key)
+
+    if let Some(unread) = unread {
+        match unread.identify(&request.rule, &digests.found) {
+            Ok(identity) => {
+                request.client_key = identity.client_key;
+                request.key = identity.key;
+            }
+            Err(why) => {
+                return refuse_or_bypass(why, &request.rule, request.to_strip.into_own(), cx);
+            }
         }
-        Some(Err(why)) => return leave(why, &request.rule, request.marks.into_own(), cx),
     }
+
     if let Err(why) = request.hold_upload(PENDING_UPLOAD_BYTES, cx) {
-        let (problem, counter) = StepContext::no_room(why);
-        return cx.refuse(problem, counter, Some(&request.rule));
+        return cx.reject(Rejection::no_room(why), &request.rule);
     }
-    if let Some(json) = labels.and_then(|labels| labels.finish(&request.rule, &request.client_key))
+
+    if let Some(labels) = labels
+        && let Some(json) = labels.finish(&request.rule, &request.client_key)
     {
-        Rc::make_mut(&mut request.provenance).labels =
+        let sealed =
             cx.env
                 .protection
                 .seal_label(&request.key, &request.owner, LabelPart::Request, json);
+        Rc::make_mut(&mut request.provenance).labels = sealed;
     }
-    ask(request, taken, None, cx)
+
+    ask(request, digests, None, cx)
 }
 
 /// Reserves memory for a buffered body chunk, or returns the refusal.
-pub(super) fn hold(
-    held: &mut Reservation,
-    rule: &Rule,
-    arrived: usize,
-) -> Result<(), (Problem, Counter)> {
+pub(super) fn hold(held: &mut Reservation, rule: &Rule, arrived: usize) -> Result<(), Rejection> {
     if held.bytes().saturating_add(arrived as u64) > rule.max_request_body_bytes {
-        return Err((too_large(rule), Counter::RejectedTooLarge));
+        return Err(too_large(rule));
     }
-    held.grow(arrived as u64).map_err(StepContext::no_room)
+    held.grow(arrived as u64).map_err(Rejection::no_room)
 }
 
 impl Request {
-    /// Reserves memory for the first `most` bytes of an upload, which Envoy buffers unseen. It fits an empty budget of any size.
-    pub fn hold_upload(&mut self, most: u64, cx: &StepContext<'_>) -> Result<(), QuotaError> {
+    fn new(
+        rule: Rc<Rule>,
+        identity: Identity,
+        owner: Owner,
+        head: &RequestHead<'_>,
+        end: bool,
+        cx: &StepContext<'_>,
+    ) -> Self {
+        let origin = head
+            .headers
+            .first("origin")
+            .filter(|origin| origin.len() <= MAX_ORIGIN);
+        let is_upload = rule.takes_any_size() && !end;
+
+        Self {
+            key: identity.key,
+            client_key: identity.client_key,
+            owner,
+            provenance: cx.env.provenance(&rule, head.headers),
+            origin: origin.map(<[u8]>::to_vec),
+            to_strip: HeadersToStrip::of_covered(&rule, head.headers),
+            held: cx.env.held.begin(identity.key.caller()),
+            copy: None,
+            is_body_open: false,
+            upload: is_upload.then(|| head.headers.number("content-length").unwrap_or(u64::MAX)),
+            target: Target::of(&rule, &cx.env.config.execute_if, head),
+            rule,
+        }
+    }
+
+    /// Reserves memory for the first `max_bytes` of an upload, which Envoy buffers unseen. That fits an empty budget of any size.
+    pub fn hold_upload(&mut self, max_bytes: u64, cx: &StepContext<'_>) -> Result<(), QuotaError> {
         let Some(length) = self.upload else {
             return Ok(());
         };
-        let bytes = length.min(most).min(cx.env.config.limits.held_bytes / 4);
+
+        let bytes = length
+            .min(max_bytes)
+            .min(cx.env.config.limits.held_bytes / 4);
         self.held.grow(bytes.saturating_sub(self.held.bytes()))
     }
 
@@ -211,10 +241,13 @@ impl Request {
         cx: &mut StepContext<'_>,
     ) -> Option<State> {
         self.is_body_open = !end;
+
         // Don't send 413 yet: it implies that nothing ran, but an earlier attempt may have been forwarded
         // unbuffered.
-        let (problem, counter) = StepContext::no_room(self.held.grow(arrived as u64).err()?);
-        Some(cx.refuse(problem, counter, Some(&self.rule)))
+        match self.held.grow(arrived as u64) {
+            Ok(()) => None,
+            Err(why) => Some(cx.reject(Rejection::no_room(why), &self.rule)),
+        }
     }
 }
 
@@ -235,17 +268,16 @@ impl Reading {
         cx: &mut StepContext<'_>,
     ) -> State {
         cx.env.has_seen_body = true;
-        if let Err((problem, counter)) = hold(&mut self.request.held, &self.request.rule, arrived) {
-            return cx.refuse(problem, counter, Some(&self.request.rule));
+        if let Err(rejection) = hold(&mut self.request.held, &self.request.rule, arrived) {
+            return cx.reject(rejection, &self.request.rule);
         }
         if end {
             return self.on_end(Cow::Borrowed(chunk), cx);
         }
+
         if let Some(call) = &mut self.call {
-            if let Err((problem, counter)) =
-                call.on_part(chunk, arrived, &self.request.rule, cx.now)
-            {
-                return cx.refuse(problem, counter, Some(&self.request.rule));
+            if let Err(rejection) = call.on_part(chunk, arrived, &self.request.rule, cx.now) {
+                return cx.reject(rejection, &self.request.rule);
             }
             if call.has_prefix() {
                 self.body = Body::Whole;
@@ -253,6 +285,7 @@ impl Reading {
         } else {
             self.hasher.update_body(chunk);
         }
+
         self.progress_at = cx.now;
         State::Reading(self)
     }
@@ -271,25 +304,29 @@ impl Reading {
             }
             Some(_) | None => &*last,
         };
+
         if self.call.is_some()
-            && let Err((problem, counter)) = check_ended(unhashed, &self.request.rule)
+            && let Err(rejection) = check_ended(unhashed, &self.request.rule)
         {
-            return cx.refuse(problem, counter, Some(&self.request.rule));
+            return cx.reject(rejection, &self.request.rule);
         }
-        if let Some(Err(why)) = cx.refusal_context.mcp().map(|call| call.read_id(unhashed)) {
-            let problem = Problem::InvalidRequest { why };
-            return cx.refuse(
-                problem,
+        if let Some(mcp_call) = cx.refusal_context.mcp()
+            && let Err(why) = mcp_call.read_id(unhashed)
+        {
+            let rejection = Rejection::new(
+                Problem::InvalidRequest { why },
                 Counter::RejectedInvalidRequest,
-                Some(&self.request.rule),
             );
+            return cx.reject(rejection, &self.request.rule);
         }
+
         self.hasher.update_body(unhashed);
         cx.env.add_work(self.hasher.inflated_bytes());
         if let Some(labels) = &mut self.labels {
             cx.env
                 .add_work(labels.read_body(&self.request.rule, unhashed));
         }
+
         if let Cow::Owned(copy) = last {
             self.request.copy = self.request.target.is_some().then_some(copy);
         }
@@ -303,9 +340,10 @@ impl Reading {
         has_trailers: bool,
         cx: &mut StepContext<'_>,
     ) -> State {
-        if let Err((problem, counter)) = hold(&mut self.request.held, &self.request.rule, arrived) {
-            return cx.refuse(problem, counter, Some(&self.request.rule));
+        if let Err(rejection) = hold(&mut self.request.held, &self.request.rule, arrived) {
+            return cx.reject(rejection, &self.request.rule);
         }
+
         self.body = Body::Whole;
         if has_trailers {
             self.on_trailers(&body, cx)
@@ -320,17 +358,19 @@ impl Reading {
 
     pub fn on_ticked(self: Box<Self>, cx: &mut StepContext<'_>) -> State {
         if let Some(call) = &self.call {
-            if let Err((problem, counter)) = call.on_ticked(&self.request.rule, cx.now) {
-                return cx.refuse(problem, counter, Some(&self.request.rule));
+            if let Err(rejection) = call.on_ticked(&self.request.rule, cx.now) {
+                return cx.reject(rejection, &self.request.rule);
             }
             if call.has_message() {
                 return State::Reading(self);
             }
         }
+
         let is_silent = cx.now.since(self.progress_at) >= self.request.rule.body_timeout;
         if !is_silent && cx.now < self.until {
             return State::Reading(self);
         }
+
         if !cx.env.has_seen_body && cx.env.config.body_from == BodyFrom::Envoy {
             cx.count(Counter::StopIterationMissing);
             cx.push(Effect::Warn(Warning::StopIterationMissing));
@@ -338,10 +378,11 @@ impl Reading {
         // A full buffer and a silent client look the same, so neither is refused earlier.
         if is_silent
             && cx.env.config.body_from == BodyFrom::Reader
-            && self.request.held.bytes() >= MIN_BUFFER
+            && self.request.held.bytes() >= MIN_BUFFER_BYTES
         {
             cx.push(Effect::Warn(Warning::BodyStalled));
         }
+
         cx.refuse(
             Problem::BodyTimeout,
             Counter::RejectedBodyTimeout,

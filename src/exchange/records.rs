@@ -35,8 +35,14 @@ pub struct Records {
 struct Open {
     mode: Mode,
     record: Charge,
-    /// With the number of bytes.
-    labels: Option<(Charge, u64)>,
+    labels: Option<LabelCharge>,
+}
+
+/// What the labels of an open record count.
+#[derive(Clone, Copy)]
+struct LabelCharge {
+    charge: Charge,
+    bytes: u64,
 }
 
 impl fmt::Debug for Records {
@@ -65,7 +71,10 @@ impl Records {
 
     /// Shares the counts with the other workers.
     pub fn flush(&mut self, now: Timestamp) {
-        self.counters().for_each(|usage| usage.flush(now));
+        for usage in self.counters() {
+            usage.flush(now);
+        }
+
         if now >= self.next_sweep {
             self.next_sweep = now.after(SWEEP_PAUSE);
             self.open.retain(|_, open| !open.record.has_expired(now));
@@ -76,7 +85,9 @@ impl Records {
     pub fn follow_store(&mut self, lost: &[Owner], now: Timestamp) -> Vec<Witness> {
         let mut due = Vec::new();
         for usage in self.counters() {
-            lost.iter().for_each(|owner| usage.lose(*owner));
+            for owner in lost {
+                usage.lose(*owner);
+            }
             usage.flush(now);
             due.extend(usage.due_witnesses(now));
         }
@@ -94,18 +105,20 @@ impl Records {
         let Some(usage) = &mut self.bytes else {
             return response;
         };
-        let mut fits = |kept: &Vec<u8>| {
-            usage
-                .admit(Charge::of_ended(claim, kept.len() as u64, ttl, now), now)
-                .is_ok()
+        let mut admits = |kept: &[u8]| {
+            let charge = Charge::of_ended(claim, kept.len() as u64, ttl, now);
+            usage.admit(charge, now).is_ok()
         };
-        if fits(&response) {
+
+        if admits(&response) {
             return response;
         }
-        tombstone_of(&response)
-            .filter(fits)
-            .or_else(|| status_of(&response))
-            .unwrap_or(response)
+        if let Some(tombstone) = tombstone_of(&response)
+            && admits(&tombstone)
+        {
+            return tombstone;
+        }
+        status_of(&response).unwrap_or(response)
     }
 
     /// Counts the record of a new claim.
@@ -122,54 +135,71 @@ impl Records {
         let Some(usage) = self.counter_of(rule.mode) else {
             return Ok(());
         };
-        let charge = |amount| Charge::new(claim.key.caller(), amount, rule.record_ttl, now);
-        usage.admit(charge(1), now)?;
-        let bytes = label_bytes as u64;
-        let admitted = match self.labels.as_mut().filter(|_| bytes > 0) {
-            Some(usage) => usage
-                .admit(charge(bytes), now)
-                .map(|()| Some((charge(bytes), bytes))),
-            None => Ok(None),
+        let record = Charge::new(claim.key.caller(), 1, rule.record_ttl, now);
+        usage.admit(record, now)?;
+
+        let admitted = self.admit_labels(claim, rule, label_bytes as u64, now);
+        let open = Open {
+            mode: rule.mode,
+            record,
+            labels: admitted.unwrap_or_default(),
         };
-        let labels = admitted.unwrap_or_default();
-        self.open.insert(
-            claim.owner,
-            Open {
-                mode: rule.mode,
-                record: charge(1),
-                labels,
-            },
-        );
-        admitted.map(drop).inspect_err(|_| self.remove(claim, now))
+        self.open.insert(claim.owner, open);
+
+        if let Err(why) = admitted {
+            self.remove(claim, now);
+            return Err(why);
+        }
+        Ok(())
+    }
+
+    /// Counts the labels of a new claim. Returns `None` if it has none, or labels are not counted.
+    fn admit_labels(
+        &mut self,
+        claim: &ClaimRef,
+        rule: &Rule,
+        bytes: u64,
+        now: Timestamp,
+    ) -> Result<Option<LabelCharge>, QuotaError> {
+        let Some(usage) = &mut self.labels else {
+            return Ok(None);
+        };
+        if bytes == 0 {
+            return Ok(None);
+        }
+
+        let charge = Charge::new(claim.key.caller(), bytes, rule.record_ttl, now);
+        usage.admit(charge, now)?;
+        Ok(Some(LabelCharge { charge, bytes }))
     }
 
     /// Counts a claim's record for as long as its final `write` keeps it.
     pub(super) fn end(&mut self, claim: &ClaimRef, write: &Write, rule: &Rule, now: Timestamp) {
         let ttl = match write {
-            Write::Complete {
-                record_ttl: ttl, ..
-            }
-            | Write::Fail {
-                failed_ttl: ttl, ..
-            } => *ttl,
+            Write::Complete { record_ttl, .. } => *record_ttl,
+            Write::Fail { failed_ttl, .. } => *failed_ttl,
             Write::Release => return self.remove(claim, now),
             Write::Renew { .. } => return,
         };
         let open = self.open.remove(&claim.owner);
+
         // The first attempt has counted the record of a takeover.
-        if let (Some(usage), 1) = (self.counter_of(rule.mode), claim.attempt) {
-            usage.replace(
-                open.as_ref().map(|open| open.record),
-                Charge::of_ended(claim, 1, ttl, now),
-            );
+        if claim.attempt == 1
+            && let Some(usage) = self.counter_of(rule.mode)
+        {
+            let open_charge = open.as_ref().map(|open| open.record);
+            usage.replace(open_charge, Charge::of_ended(claim, 1, ttl, now));
         }
-        let Some((usage, (charge, bytes))) =
-            self.labels.as_mut().zip(open.and_then(|open| open.labels))
-        else {
+
+        let Some(usage) = &mut self.labels else {
+            return;
+        };
+        let Some(LabelCharge { charge, bytes }) = open.and_then(|open| open.labels) else {
             return;
         };
         if let Write::Fail { error, .. } = write {
-            let bytes = bytes.saturating_add(error.as_ref().map_or(0, |error| error.len() as u64));
+            let error_bytes = error.as_ref().map_or(0, |error| error.len() as u64);
+            let bytes = bytes.saturating_add(error_bytes);
             usage.replace(Some(charge), Charge::of_ended(claim, bytes, ttl, now));
         } else {
             usage.give_back(charge, now);
@@ -178,19 +208,17 @@ impl Records {
 
     /// Stops counting the record of a claim that is released.
     pub(super) fn remove(&mut self, claim: &ClaimRef, now: Timestamp) {
-        let Some(Open {
-            mode,
-            record,
-            labels,
-        }) = self.open.remove(&claim.owner)
-        else {
+        let Some(open) = self.open.remove(&claim.owner) else {
             return;
         };
-        if let Some(usage) = self.counter_of(mode) {
-            usage.give_back(record, now);
+
+        if let Some(usage) = self.counter_of(open.mode) {
+            usage.give_back(open.record, now);
         }
-        if let Some((usage, (charge, _))) = self.labels.as_mut().zip(labels) {
-            usage.give_back(charge, now);
+        if let Some(usage) = &mut self.labels
+            && let Some(labels) = open.labels
+        {
+            usage.give_back(labels.charge, now);
         }
     }
 

@@ -10,8 +10,35 @@ use crate::response::outcome::ClaimEnd;
 use crate::response::refusal::Problem;
 use crate::response::reply::LocalReply;
 
+/// Why a request is refused, and the counter of such refusals.
+pub(super) struct Rejection {
+    pub problem: Problem,
+    pub counter: Counter,
+}
+
+impl Rejection {
+    pub const fn new(problem: Problem, counter: Counter) -> Self {
+        Self { problem, counter }
+    }
+
+    /// The rejection for a failed reservation of memory.
+    pub const fn no_room(why: QuotaError) -> Self {
+        match why {
+            QuotaError::Full => {
+                Self::new(Problem::ExecutionUnavailable, Counter::ExecutionUnavailable)
+            }
+            QuotaError::OverShare => Self::new(Problem::OverShare, Counter::OverShare),
+        }
+    }
+}
+
 impl StepContext<'_> {
-    /// Refuses a request that has no key yet.
+    /// Refuses a request of `rule` that has no key yet.
+    pub(super) fn reject(&mut self, rejection: Rejection, rule: &Rule) -> State {
+        self.refuse(rejection.problem, rejection.counter, Some(rule))
+    }
+
+    /// Refuses a request that has no key yet, and perhaps no rule.
     pub(super) fn refuse(
         &mut self,
         problem: Problem,
@@ -23,6 +50,7 @@ impl StepContext<'_> {
             LogOutcome::Refused(problem.kind()),
             rule.map(|rule| rule.name.as_str()),
         ));
+
         let reply = self.problem(problem, None);
         self.send(reply)
     }
@@ -36,14 +64,6 @@ impl StepContext<'_> {
     ) -> State {
         let reply = self.problem(problem, Some((key, record)));
         self.send(reply)
-    }
-
-    /// Maps a failed reservation to its problem and counter.
-    pub(super) const fn no_room(why: QuotaError) -> (Problem, Counter) {
-        match why {
-            QuotaError::Full => (Problem::ExecutionUnavailable, Counter::ExecutionUnavailable),
-            QuotaError::OverShare => (Problem::OverShare, Counter::OverShare),
-        }
     }
 
     pub(super) fn problem(
@@ -82,8 +102,8 @@ impl StepContext<'_> {
 
     /// Sends a reply and returns its headers.
     pub(super) fn deliver(&mut self, reply: LocalReply) -> Option<HeaderBlock> {
-        let own = HeaderBlock::parse(reply.headers.clone()).ok();
+        let headers = HeaderBlock::parse(reply.headers.clone()).ok();
         self.push(Effect::Reply(reply));
-        own
+        headers
     }
 }

@@ -19,7 +19,7 @@ pub(super) struct Request {
     pub owner: Owner,
     pub provenance: Rc<Provenance>,
     pub origin: Option<Vec<u8>>,
-    pub marks: HeadersToStrip,
+    pub to_strip: HeadersToStrip,
     /// The reservation for the buffered body.
     pub held: Reservation,
     /// The body from a reader, kept for a detached execution. `held` covers it.
@@ -44,11 +44,11 @@ impl HeadersToStrip {
 
     /// Also finds the headers that make Envoy retry or hedge a request.
     pub fn of_covered(rule: &Rule, headers: &HeaderBlock) -> Self {
-        let mut marks = Self::own(headers);
+        let mut to_strip = Self::own(headers);
         if !rule.trust_route_retries {
-            marks.0.extend(headers.found(&COPIES));
+            to_strip.0.extend(headers.found(&COPIES));
         }
-        marks
+        to_strip
     }
 
     /// Keeps only the filter's own headers.
@@ -59,8 +59,8 @@ impl HeadersToStrip {
 
     /// Removes only headers that are present, because any change makes Envoy recompute the route.
     pub fn remove(self, cx: &mut StepContext<'_>) {
-        self.0
-            .into_iter()
-            .for_each(|name| cx.push(Effect::RemoveRequestHeader(name.into())));
+        for name in self.0 {
+            cx.push(Effect::RemoveRequestHeader(name.into()));
+        }
     }
 }

@@ -12,7 +12,7 @@ use crate::request::caller::Caller;
 
 /// The part of a response that always counts towards `limits.detached_bytes`.
 const USUAL_RESPONSE_BYTES: u64 = 32 << 10;
-/// One caller's share of it covers more than 1,000 responses of 256 KiB.
+/// One caller's share of the reserve covers more than 1,000 responses of 256 KiB.
 const RESERVE_BYTES: u64 = 320 << 20;
 /// The default of `limits.detached_bytes`. A lower limit asks for a small worker, which gets no reserve.
 const RESERVE_FROM_BYTES: u64 = 64 << 20;
@@ -21,19 +21,20 @@ const RESERVE_FROM_BYTES: u64 = 64 << 20;
 #[derive(Debug)]
 pub(super) struct ExecutionMemory {
     request_bytes: u64,
-    /// Its part of `limits.detached_bytes`.
-    own: Reservation,
-    /// Its part of the reserve.
+    /// The execution's part of `limits.detached_bytes`.
+    detached: Reservation,
+    /// The execution's part of the reserve.
     reserved: Reservation,
 }
 
 /// Returns the reserve of a worker with this `limits.detached_bytes`.
 pub(super) fn reserve_for(detached_bytes: u64) -> Rc<Budget> {
-    Budget::new(if detached_bytes >= RESERVE_FROM_BYTES {
+    let bytes = if detached_bytes >= RESERVE_FROM_BYTES {
         RESERVE_BYTES
     } else {
         0
-    })
+    };
+    Budget::new(bytes)
 }
 
 impl ExecutionMemory {
@@ -45,40 +46,43 @@ impl ExecutionMemory {
         request_bytes: u64,
         response_bytes: u64,
     ) -> Result<Self, QuotaError> {
+        let unusual_bytes = response_bytes.saturating_sub(USUAL_RESPONSE_BYTES);
         let reserved = reserve
-            .reserve(caller, response_bytes.saturating_sub(USUAL_RESPONSE_BYTES))
+            .reserve(caller, unusual_bytes)
             .unwrap_or_else(|_| reserve.begin(caller));
+
         let bytes = request_bytes.saturating_add(response_bytes - reserved.bytes());
         Ok(Self {
             request_bytes,
-            own: detached.reserve(caller, bytes.max(MIN_EXECUTION_BYTES))?,
+            detached: detached.reserve(caller, bytes.max(MIN_EXECUTION_BYTES))?,
             reserved,
         })
     }
 
-    /// Whether it covers a response of this size.
+    /// Whether the memory covers a response of this size.
     pub fn fits(&self, response_bytes: u64) -> bool {
         self.missing_for(response_bytes) == 0
     }
 
     /// Grows to cover a response of this size; returns `false` on failure.
     pub fn grow_to(&mut self, response_bytes: u64) -> bool {
-        self.own.grow(self.missing_for(response_bytes)).is_ok()
+        self.detached.grow(self.missing_for(response_bytes)).is_ok()
     }
 
     /// Gives back the part of the reserve that a response of this size doesn't need.
     pub fn shrink_to(&mut self, response_bytes: u64) {
-        self.reserved.shrink_to(self.beyond_own(response_bytes));
+        self.reserved
+            .shrink_to(self.beyond_detached(response_bytes));
     }
 
     fn missing_for(&self, response_bytes: u64) -> u64 {
-        self.beyond_own(response_bytes)
+        self.beyond_detached(response_bytes)
             .saturating_sub(self.reserved.bytes())
     }
 
-    const fn beyond_own(&self, response_bytes: u64) -> u64 {
+    const fn beyond_detached(&self, response_bytes: u64) -> u64 {
         self.request_bytes
             .saturating_add(response_bytes)
-            .saturating_sub(self.own.bytes())
+            .saturating_sub(self.detached.bytes())
     }
 }

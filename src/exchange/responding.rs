@@ -16,7 +16,7 @@ use crate::response::replay::PROTECTION_HEADER;
 use crate::response::verdict::{Verdict, is_sent_elsewhere};
 
 /// How long the last frame is held for the end of the stream.
-const LAST_FRAME_HELD: Duration = Duration::from_secs(1);
+const MAX_LAST_FRAME_HOLD: Duration = Duration::from_secs(1);
 
 /// The upstream's response arrives.
 #[derive(Debug)]
@@ -54,6 +54,7 @@ impl Forwarded {
             protected,
             ..
         } = self;
+
         lease.note_attempts(facts.attempts);
         if !protected {
             cx.push(Effect::SetResponseHeader(
@@ -61,6 +62,7 @@ impl Forwarded {
                 b"none".to_vec(),
             ));
         }
+
         let source = response_source(facts, lease.rule.trust_route_retries);
         match source {
             ResponseSource::Upstream => {}
@@ -71,9 +73,11 @@ impl Forwarded {
                 return lease.end_stream(Outcome::Failed(reason), None, true, cx);
             }
         }
-        headers
-            .into_iter()
-            .for_each(|headers| cx.watch_scope(&lease.rule, headers));
+
+        if let Some(headers) = headers {
+            cx.watch_scope(&lease.rule, headers);
+        }
+
         let purpose = Purpose::Keep {
             request_origin: request_origin.as_deref(),
             provenance: &lease.provenance,
@@ -89,6 +93,7 @@ impl Forwarded {
             is_from_listener: false,
         };
         let capture = Capture::start(head, &lease.rule, &lease.client_key, purpose);
+
         let responding = Responding::new(lease, started, capture);
         if end {
             responding.finish(cx)
@@ -131,10 +136,12 @@ impl Responding {
         cx: &mut StepContext<'_>,
     ) -> State {
         self.capture.on_body(chunk, skipped, &self.lease.rule);
+
         // A client may leave at the last event, so that frame waits for the record.
         if end || self.capture.has_last_event() {
             return self.finish(cx);
         }
+
         // This frame completes the body. Hold it until the end of the stream shows whether trailers follow.
         if self.capture.has_announced_length()
             && self.lease.rule.commit == Commit::BeforeResponseEnd
@@ -142,6 +149,7 @@ impl Responding {
         {
             self.last_frame = LastFrame::Held(cx.now);
         }
+
         State::Responding(self)
     }
 
@@ -158,10 +166,11 @@ impl Responding {
 
     pub fn on_ticked(mut self: Box<Self>, cx: &mut StepContext<'_>) -> State {
         if let LastFrame::Held(since) = self.last_frame
-            && cx.now.since(since) >= LAST_FRAME_HELD
+            && cx.now.since(since) >= MAX_LAST_FRAME_HOLD
         {
             self.let_go();
         }
+
         self.lease.renew_if_due(cx);
         State::Responding(self)
     }
@@ -170,6 +179,7 @@ impl Responding {
         let Some(outcome) = self.capture.on_closed(facts, &self.lease.rule) else {
             return self.finish(cx);
         };
+
         self.lease.note_response(&self.capture, cx);
         self.lease.end_stream(outcome, None, false, cx)
     }
@@ -180,6 +190,7 @@ impl Responding {
         self.lease.note_response(&self.capture, cx);
         cx.env
             .learn_time(&self.lease.rule, cx.now.since(self.started));
+
         let outcome = self.capture.outcome();
         self.lease
             .end_stream(outcome, self.capture.finish(), true, cx)

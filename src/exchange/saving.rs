@@ -37,9 +37,9 @@ pub(super) struct Saving {
 /// How the client gets the answer whose record is being written.
 #[derive(Debug)]
 pub(super) enum Delivery {
-    /// Envoy streams it, optionally holding its end until the record is written.
+    /// Envoy streams the response, optionally holding its end until the record is written.
     Stream { holds_response: bool },
-    /// The filter sends it once the record is written. Its body may be left to the write.
+    /// The filter sends the reply once the record is written. Its body may be left to the write.
     After {
         reply: LocalReply,
         is_body_in_write: bool,
@@ -113,12 +113,8 @@ impl Lease {
         cx: &mut StepContext<'_>,
     ) -> State {
         let holds_response = has_response && self.rule.commit == Commit::BeforeResponseEnd;
-        State::Saving(Box::new(self.end(
-            outcome,
-            response,
-            Delivery::Stream { holds_response },
-            cx,
-        )))
+        let saving = self.end(outcome, response, Delivery::Stream { holds_response }, cx);
+        State::Saving(Box::new(saving))
     }
 
     /// Sends the claim's final write, based on outcome and rule.
@@ -137,34 +133,39 @@ impl Lease {
             error,
             ..
         } = self;
-        if let Some(redirect) = response.take_if(|_| outcome == Outcome::SentElsewhere) {
+
+        if outcome == Outcome::SentElsewhere
+            && let Some(redirect) = response.take()
+        {
             keep_redirect(&claim, redirect.encoded, &rule, cx);
         }
-        let (mut has_body, mut captured) = (false, None);
-        let (write, word) = match terms.claim_end(&rule, outcome) {
+
+        let mut has_body = false;
+        let mut captured = None;
+        let (write, log_outcome) = match terms.claim_end(&rule, outcome) {
             ClaimEnd::Complete => {
                 let Captured { encoded, room } = response.unwrap_or_default();
                 let ttl = terms.record_ttl(&rule);
                 let encoded = cx.env.compress(&claim, encoded);
                 let encoded = cx.env.records.fit(&claim, encoded, ttl, cx.now);
+
                 has_body = !is_tombstone(&encoded);
                 if !has_body {
                     cx.count(Counter::Tombstones);
                 }
+
                 let write = complete(&claim, encoded, ttl, cx);
                 captured = room.map(|room| room.holding(bytes_of(&write)));
                 (write, Cow::Borrowed("executed"))
             }
             ClaimEnd::Fail(reason) => {
                 cx.count(Counter::retained(reason));
-                (
-                    Write::Fail {
-                        reason,
-                        failed_ttl: terms.failed_ttl(&rule, reason),
-                        error,
-                    },
-                    format!("failed.{}", reason.as_str()).into(),
-                )
+                let write = Write::Fail {
+                    reason,
+                    failed_ttl: terms.failed_ttl(&rule, reason),
+                    error,
+                };
+                (write, format!("failed.{}", reason.as_str()).into())
             }
             ClaimEnd::Release(released) => {
                 let counter = Counter::released(released);
@@ -172,9 +173,11 @@ impl Lease {
                 (Write::Release, counter.name().into())
             }
         };
+
         cx.env.records.end(&claim, &write, &rule, cx.now);
-        cx.publish(&word, &rule, claim.attempt, &claim.key);
+        cx.publish(&log_outcome, &rule, claim.attempt, &claim.key);
         cx.push(Effect::Store(StoreOp::End(claim, write.clone())));
+
         Saving {
             claim,
             rule,
@@ -190,20 +193,23 @@ impl Lease {
 /// Stores a redirect in a record of its own for retries, because the redirected request will take the key.
 fn keep_redirect(claim: &ClaimRef, redirect: Vec<u8>, rule: &Rc<Rule>, cx: &mut StepContext<'_>) {
     let claim = claim.of_redirect();
-    if cx.env.records.add(&claim, rule, 0, cx.now).is_ok() {
-        let redirect = cx.env.compress(&claim, redirect);
-        let redirect = cx
-            .env
-            .records
-            .fit(&claim, redirect, rule.record_ttl, cx.now);
-        let write = complete(&claim, redirect, rule.record_ttl, cx);
-        cx.env.records.end(&claim, &write, rule, cx.now);
-        cx.push(Effect::Outbox {
-            claim,
-            write,
-            rule: Rc::clone(rule),
-        });
+    if cx.env.records.add(&claim, rule, 0, cx.now).is_err() {
+        return;
     }
+
+    let redirect = cx.env.compress(&claim, redirect);
+    let redirect = cx
+        .env
+        .records
+        .fit(&claim, redirect, rule.record_ttl, cx.now);
+    let write = complete(&claim, redirect, rule.record_ttl, cx);
+
+    cx.env.records.end(&claim, &write, rule, cx.now);
+    cx.push(Effect::Outbox {
+        claim,
+        write,
+        rule: Rc::clone(rule),
+    });
 }
 
 fn complete(
@@ -234,47 +240,65 @@ impl Saving {
         mut room: ExecutionMemory,
         cx: &mut StepContext<'_>,
     ) {
-        let mut held = bytes_of(&self.write);
-        self.delivery = match reply {
-            None => Delivery::NoClient,
-            Some(reply) if self.rule.commit != Commit::BeforeResponseEnd => {
-                let waiting = if reply.fallback.is_some() {
-                    reply.content.len() as u64
-                } else {
-                    0
-                };
-                room.shrink_to(held.saturating_add(waiting));
-                keep_room_for(&reply, Some(self.room.insert(Rc::new(room))), cx);
-                self.delivery = Delivery::Before(cx.deliver(reply));
-                return;
+        match reply {
+            None => {
+                self.delivery = Delivery::NoClient;
+                room.shrink_to(bytes_of(&self.write));
+                self.room = Some(Rc::new(room));
             }
-            Some(mut reply) => {
-                // The room covers a body once. A small one fits twice, which saves decrypting it again.
-                let fits_twice = room.fits(held.saturating_add(reply.content.len() as u64));
-                let is_body_in_write = self.has_body
-                    && reply.code_details == EXECUTED
-                    && !reply.content.is_empty()
-                    && !fits_twice;
-                if is_body_in_write {
-                    // A compressed write is smaller than the body that the client will get from it.
-                    held = held.max(reply.body().len() as u64);
-                    reply.content = Vec::new();
-                }
-                held = held.saturating_add(reply.content.len() as u64);
-                Delivery::After {
-                    reply,
-                    is_body_in_write,
-                }
+            Some(reply) if self.rule.commit == Commit::BeforeResponseEnd => {
+                self.reply_after_write(reply, room)
             }
+            Some(reply) => self.reply_at_once(reply, room, cx),
+        }
+    }
+
+    fn reply_at_once(
+        &mut self,
+        reply: LocalReply,
+        mut room: ExecutionMemory,
+        cx: &mut StepContext<'_>,
+    ) {
+        let waiting_bytes = if reply.fallback.is_some() {
+            reply.content.len() as u64
+        } else {
+            0
         };
-        room.shrink_to(held);
+        room.shrink_to(bytes_of(&self.write).saturating_add(waiting_bytes));
         self.room = Some(Rc::new(room));
+
+        keep_room_for(&reply, self.room.as_ref(), cx);
+        self.delivery = Delivery::Before(cx.deliver(reply));
+    }
+
+    /// Keeps `reply` until the record is written.
+    fn reply_after_write(&mut self, mut reply: LocalReply, mut room: ExecutionMemory) {
+        let mut held = bytes_of(&self.write);
+
+        // The room covers a body once. A small one fits twice, which saves decrypting it again.
+        let fits_twice = room.fits(held.saturating_add(reply.content.len() as u64));
+        let is_body_in_write = self.has_body
+            && reply.code_details == EXECUTED
+            && !reply.content.is_empty()
+            && !fits_twice;
+        if is_body_in_write {
+            // A compressed write is smaller than the body that the client will get from it.
+            held = held.max(reply.body().len() as u64);
+            reply.content = Vec::new();
+        }
+
+        room.shrink_to(held.saturating_add(reply.content.len() as u64));
+        self.room = Some(Rc::new(room));
+        self.delivery = Delivery::After {
+            reply,
+            is_body_in_write,
+        };
     }
 
     pub fn on_response_head(&mut self, headers: Option<&HeaderBlock>, cx: &mut StepContext<'_>) {
         match &mut self.delivery {
             Delivery::Stream { .. } => cx.count(Counter::UnexpectedEvents),
-            Delivery::Before(own) => replace_head(own.take(), headers, cx),
+            Delivery::Before(own_head) => replace_head(own_head.take(), headers, cx),
             // Envoy has already replied to the client.
             Delivery::After { .. } | Delivery::NoClient => self.delivery.lose_client(),
         }
@@ -293,6 +317,7 @@ impl Saving {
             room,
             ..
         } = self;
+
         match answer {
             Ok(WriteReply::Applied) => {}
             Ok(WriteReply::AppliedAsTombstone) => cx.count(Counter::Tombstones),
@@ -307,6 +332,7 @@ impl Saving {
             }
         }
         cx.push(Effect::ClaimEnded);
+
         match delivery {
             Delivery::Stream { .. } => State::Done,
             Delivery::After {
@@ -322,10 +348,11 @@ impl Saving {
                         reply = not_kept(reply, cx);
                     }
                 }
+
                 keep_room_for(&reply, room.as_ref(), cx);
                 cx.send(reply)
             }
-            Delivery::Before(own) => State::Replying(own),
+            Delivery::Before(own_head) => State::Replying(own_head),
             Delivery::NoClient => State::ClientGone,
         }
     }
@@ -333,39 +360,46 @@ impl Saving {
 
 /// gRPC messages wait in the worker until the proxy takes them, and stay in the `room` of their execution meanwhile.
 fn keep_room_for(reply: &LocalReply, room: Option<&Rc<ExecutionMemory>>, cx: &mut StepContext<'_>) {
-    if let Some(room) = room.filter(|_| reply.fallback.is_some()) {
-        cx.push(Effect::PendingReplay(Box::new(
-            PendingReplay::of_execution(room),
-        )));
+    if let Some(room) = room
+        && reply.fallback.is_some()
+    {
+        let pending = PendingReplay::of_execution(room);
+        cx.push(Effect::PendingReplay(Box::new(pending)));
     }
 }
 
 /// The refusal in place of a `reply` that has lost its body.
 fn not_kept(reply: LocalReply, cx: &StepContext<'_>) -> LocalReply {
+    if let Some(fallback) = reply.fallback {
+        return *fallback;
+    }
+
     let problem = Problem::ResponseNotKept {
         status: reply.status,
         headers: Vec::new(),
         end: ClaimEnd::Complete,
     };
-    reply
-        .fallback
-        .map_or_else(|| cx.problem(problem, None), |fallback| *fallback)
+    cx.problem(problem, None)
 }
 
 /// Gives `reply` the body of the stored response `encoded`, without copying it.
 fn take_body(reply: &mut LocalReply, mut encoded: Vec<u8>) {
     let body = StoredResponse::decode(&encoded).map_or(0..0, |stored| stored.body_range(&encoded));
     encoded.truncate(body.end);
-    (reply.content, reply.body_at) = (encoded, body.start);
+    reply.content = encoded;
+    reply.body_at = body.start;
 }
 
 /// Restores the filter's own headers in the response that Envoy built from them.
 pub(super) fn replace_head(
-    own: Option<HeaderBlock>,
-    made: Option<&HeaderBlock>,
+    own_head: Option<HeaderBlock>,
+    envoy_head: Option<&HeaderBlock>,
     cx: &mut StepContext<'_>,
 ) {
-    if let Some(head) = own.zip(made).and_then(|(own, made)| put_right(&own, made)) {
+    if let Some(own_head) = own_head
+        && let Some(envoy_head) = envoy_head
+        && let Some(head) = put_right(&own_head, envoy_head)
+    {
         cx.push(Effect::ReplaceResponseHead(head));
     }
 }

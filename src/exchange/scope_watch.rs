@@ -40,7 +40,7 @@ pub(super) struct ScopeWatch {
     /// The name and the value of each cookie.
     cookies: Vec<(String, Vec<u8>)>,
     /// Why the retry is likely to have another scope, whatever the response says.
-    doubt: Option<Warning>,
+    warning: Option<Warning>,
 }
 
 impl std::fmt::Debug for ScopeWatch {
@@ -55,100 +55,104 @@ impl ScopeWatch {
         let Scope::Parts(parts) = &rule.scope else {
             return watch;
         };
+
         for part in parts {
-            let doubt = match part {
-                ScopePart::Cookie(name) => {
-                    watch.cookies.extend(
-                        cookie_value(head, name).map(|value| (name.clone(), value.to_vec())),
-                    );
-                    None
-                }
-                ScopePart::Authorization => head
-                    .headers
-                    .first("authorization")
-                    .is_some_and(is_for_one_request)
-                    .then_some(Warning::CredentialsSigned),
-                ScopePart::Header(name) => ONE_TIME_HEADERS
-                    .contains(&name.as_str())
-                    .then_some(Warning::ScopeOfOneRequest),
-                ScopePart::JwtClaim { claim, .. } => ONE_TIME_CLAIMS
-                    .contains(&claim.as_str())
-                    .then_some(Warning::ScopeOfOneRequest),
-                ScopePart::Property(_) | ScopePart::PeerCertificate(_) | ScopePart::Constant(_) => {
-                    None
-                }
-            };
-            watch.doubt = watch.doubt.or(doubt);
+            if let ScopePart::Cookie(name) = part
+                && let Ok(value) = cookie_value(head, name)
+            {
+                watch.cookies.push((name.clone(), value.to_vec()));
+            }
+            watch.warning = watch.warning.or(one_time_warning(part, head));
         }
+
         watch
     }
 
     /// The scope's cookie to which the response gives another value. A retry without the cookie gets 400, and doesn't run.
     fn rewritten_cookie(&self, response: &HeaderBlock) -> Option<&str> {
-        let is_rewritten = |(name, sent): &&(String, Vec<u8>)| {
-            let last = response
+        for (name, sent) in &self.cookies {
+            let last_value = response
                 .lines("set-cookie")
                 .filter_map(|line| value_set(line, name))
                 .last();
-            last.is_some_and(|value| !value.is_empty() && value != sent)
-        };
-        self.cookies
-            .iter()
-            .find(is_rewritten)
-            .map(|(name, _)| name.as_str())
+            if last_value.is_some_and(|value| !value.is_empty() && value != sent) {
+                return Some(name);
+            }
+        }
+
+        None
     }
 }
 
 impl StepContext<'_> {
     /// Sees the head of the service's response to a covered request.
     pub(super) fn watch_scope(&mut self, rule: &Rule, response: &HeaderBlock) {
-        let (warning, place) = match (
-            self.scope_watch.rewritten_cookie(response),
-            self.scope_watch.doubt,
-        ) {
-            (Some(name), _) => (
-                Warning::CookieRewritten,
-                format!("rule {}, cookie {name}", rule.name),
-            ),
-            (None, Some(doubt)) => (doubt, format!("rule {}", rule.name)),
-            (None, None) => return,
+        let effect = if let Some(name) = self.scope_watch.rewritten_cookie(response) {
+            let place = format!("rule {}, cookie {name}", rule.name);
+            Effect::WarnOfRule(Warning::CookieRewritten, place)
+        } else if let Some(warning) = self.scope_watch.warning {
+            Effect::WarnOfRule(warning, format!("rule {}", rule.name))
+        } else {
+            return;
         };
+
         self.count(Counter::ScopeUnstable);
-        self.push(Effect::WarnOfRule(warning, place));
+        self.push(effect);
     }
 }
 
-/// RFC 6265 section 5.2. A cookie that the line deletes is empty.
+/// Returns the warning for a part of the scope that is new in each request.
+fn one_time_warning(part: &ScopePart, head: &RequestHead<'_>) -> Option<Warning> {
+    match part {
+        ScopePart::Authorization => {
+            let credentials = head.headers.first("authorization")?;
+            is_for_one_request(credentials).then_some(Warning::CredentialsSigned)
+        }
+        ScopePart::Header(name) => ONE_TIME_HEADERS
+            .contains(&name.as_str())
+            .then_some(Warning::ScopeOfOneRequest),
+        ScopePart::JwtClaim { claim, .. } => ONE_TIME_CLAIMS
+            .contains(&claim.as_str())
+            .then_some(Warning::ScopeOfOneRequest),
+        ScopePart::Cookie(_)
+        | ScopePart::Property(_)
+        | ScopePart::PeerCertificate(_)
+        | ScopePart::Constant(_) => None,
+    }
+}
+
+/// Returns the value that a `set-cookie` line gives the cookie `name` (RFC 6265 section 5.2). A cookie that the line deletes is empty.
 fn value_set<'a>(line: &'a [u8], name: &str) -> Option<&'a [u8]> {
     let pair = line.split(|byte| *byte == b';').next()?;
     let after_name = trim_ows(pair).1.strip_prefix(name.as_bytes())?;
-    let value = unquoted(trim_ows(trim_ows(after_name).1.strip_prefix(b"=")?).1);
-    Some(if has(line, b"max-age=0") || has(line, b"1970 00:00:0") {
-        b""
-    } else {
-        value
-    })
+    let after_equals = trim_ows(after_name).1.strip_prefix(b"=")?;
+    let value = unquoted(trim_ows(after_equals).1);
+
+    let is_deleted =
+        contains_ignore_case(line, b"max-age=0") || contains_ignore_case(line, b"1970 00:00:0");
+    Some(if is_deleted { b"" } else { value })
 }
 
 fn is_for_one_request(credentials: &[u8]) -> bool {
-    let begins = |word: &[u8]| {
-        credentials
-            .get(..word.len())
-            .is_some_and(|it| it.eq_ignore_ascii_case(word))
-    };
+    let begins_with = |scheme: &[u8]| starts_with_ignore_case(credentials, scheme);
+    let contains = |parameter: &[u8]| contains_ignore_case(credentials, parameter);
+
     // A bare API key has no scheme.
-    !begins(b"bearer ")
-        && !begins(b"basic ")
-        && credentials.contains(&b' ')
-        && (ONE_TIME_SCHEMES.into_iter().any(begins)
-            || ONE_TIME_PARAMETERS
-                .into_iter()
-                .any(|word| has(credentials, word)))
+    if begins_with(b"bearer ") || begins_with(b"basic ") || !credentials.contains(&b' ') {
+        return false;
+    }
+
+    ONE_TIME_SCHEMES.into_iter().any(begins_with) || ONE_TIME_PARAMETERS.into_iter().any(contains)
 }
 
-fn has(text: &[u8], word: &[u8]) -> bool {
+fn starts_with_ignore_case(text: &[u8], prefix: &[u8]) -> bool {
+    text.get(..prefix.len())
+        .is_some_and(|start| start.eq_ignore_ascii_case(prefix))
+}
+
+fn contains_ignore_case(text: &[u8], word: &[u8]) -> bool {
     text.windows(word.len())
-        .any(|it| it.eq_ignore_ascii_case(word))
+        .any(|window| window.eq_ignore_ascii_case(word))
 }
 
 #[cfg(test)]
@@ -159,7 +163,7 @@ mod tests {
     fn only_another_value_of_the_scopes_cookie_is_a_rewrite() {
         let watch = ScopeWatch {
             cookies: vec![("sid".to_owned(), b"a".to_vec())],
-            doubt: None,
+            warning: None,
         };
         for (lines, is_rewritten) in [
             (&["sid=b; Path=/"][..], true),

@@ -56,7 +56,7 @@ pub(super) struct Shadow {
     unread: Option<Unread>,
     phase: Phase,
     /// A hash of the raw body if the rule compares values; otherwise empty.
-    spelling: Vec<u8>,
+    body_hash: Vec<u8>,
     response: Option<Capture>,
     terms: RecordTerms,
 }
@@ -70,7 +70,7 @@ enum Phase {
         call: Option<OpenCall>,
     },
     Asking {
-        taken: RequestDigests,
+        digests: RequestDigests,
         ended: Option<(Outcome, Kept)>,
     },
     Holding(Lease),
@@ -99,14 +99,15 @@ impl Shadow {
         let (Identity { client_key, key }, unread) = match identify(&rule, head, is_call, cx) {
             Ok(identity) => identity,
             Err(Unclaimed::Passed(_)) => return None,
-            Err(Unclaimed::Refused(..)) => {
+            Err(Unclaimed::Refused(_)) => {
                 cx.count(Counter::ShadowRejected);
                 return None;
             }
         };
+
         let hasher = start_hasher(&rule, head, is_call, unread.as_ref());
         let call = is_call.then(OpenCall::default);
-        let whole = end || !hasher.takes_body();
+        let is_complete = end || !hasher.takes_body();
         let held = cx.env.shadow_held.begin(key.caller());
         let mut shadow = Self {
             key,
@@ -121,11 +122,12 @@ impl Shadow {
                 held,
                 call,
             },
-            spelling: Vec::new(),
+            body_hash: Vec::new(),
             response: None,
             terms: RecordTerms::default(),
         };
-        if whole {
+
+        if is_complete {
             shadow.ask(cx);
         }
         Some(shadow)
@@ -167,6 +169,7 @@ impl Shadow {
             Event::Ticked => self.on_ticked(cx),
             Event::StreamClosed(facts) => self.on_closed(&facts, cx),
         }
+
         if matches!(self.phase, Phase::Done) {
             State::Done
         } else {
@@ -176,22 +179,25 @@ impl Shadow {
 
     pub(super) const fn needs(&self) -> Needs {
         let is_open = matches!(self.phase, Phase::Asking { .. } | Phase::Holding(_));
+        let is_hashing = matches!(self.phase, Phase::Hashing { .. });
+        let awaits_head = is_open && self.response.is_none();
+
         Needs {
-            request: if matches!(self.phase, Phase::Hashing { .. }) {
+            request: if is_hashing {
                 Body::Bytes
             } else {
                 Body::Unseen
             },
-            response_head: if self.response.is_none() && is_open {
+            response_head: if awaits_head {
                 Head::Source
             } else {
                 Head::Unseen
             },
-            end: is_open,
             response: match &self.response {
                 Some(capture) => Body::for_capture(capture),
                 None => Body::Unseen,
             },
+            end: is_open,
             gate: Gate::Pass,
         }
     }
@@ -206,22 +212,27 @@ impl Shadow {
         else {
             return;
         };
+
         let has_room = held.grow(chunk.len() as u64).is_ok();
-        let is_no_unary_call = call.as_mut().is_some_and(|call| {
-            call.on_part(chunk, chunk.len(), &self.rule, cx.now)
-                .is_err()
-        });
+        let is_no_unary_call = match call {
+            Some(call) => call
+                .on_part(chunk, chunk.len(), &self.rule, cx.now)
+                .is_err(),
+            None => false,
+        };
         if !has_room || is_no_unary_call || held.bytes() > self.rule.max_request_body_bytes {
             cx.count(Counter::ShadowRejected);
             self.phase = Phase::Done;
             return;
         }
+
         if hasher.takes_whole_body() {
             // Envoy doesn't buffer the body in this mode, so copy it.
             body.extend_from_slice(chunk);
         } else {
             hasher.update_body(chunk);
         }
+
         if end {
             self.ask(cx);
         }
@@ -241,28 +252,29 @@ impl Shadow {
         if call.is_some() && check_ended(&body, &self.rule).is_err() {
             return cx.count(Counter::ShadowRejected);
         }
+
         hasher.update_body(&body);
         if !body.is_empty() {
             let plain = Plain::from_bytes(Sha256::digest(&body).into());
-            self.spelling = cx.env.protection.fingerprint(plain).bytes().to_vec();
+            self.body_hash = cx.env.protection.fingerprint(plain).bytes().to_vec();
         }
-        let taken = hasher.finish();
-        if taken.unfit.is_some() {
+        let digests = hasher.finish();
+        if digests.unfit.is_some() {
             cx.count(Counter::FingerprintFallback);
         }
-        match self
-            .unread
-            .take()
-            .map(|unread| unread.identify(&self.rule, &taken.found))
-        {
-            None => {}
-            Some(Ok(Identity { client_key, key })) => {
-                (self.client_key, self.key) = (client_key, key)
+
+        if let Some(unread) = self.unread.take() {
+            match unread.identify(&self.rule, &digests.found) {
+                Ok(identity) => {
+                    self.client_key = identity.client_key;
+                    self.key = identity.key;
+                }
+                Err(Unclaimed::Passed(_)) => return,
+                Err(Unclaimed::Refused(_)) => return cx.count(Counter::ShadowRejected),
             }
-            Some(Err(Unclaimed::Passed(_))) => return,
-            Some(Err(Unclaimed::Refused(..))) => return cx.count(Counter::ShadowRejected),
         }
-        let fingerprint = cx.env.protection.fingerprint(taken.current);
+
+        let fingerprint = cx.env.protection.fingerprint(digests.current);
         let terms = ClaimTerms {
             owner: self.owner,
             fingerprint,
@@ -270,18 +282,22 @@ impl Shadow {
             record_ttl: self.rule.record_ttl,
             on_abandoned: self.rule.on_abandoned,
         };
-        self.phase = Phase::Asking { taken, ended: None };
-        cx.push(Effect::Store(StoreOp::Claim(Claim {
+        let claim = Claim {
             key: self.key,
             terms,
             provenance: self.provenance.clone(),
-        })));
+        };
+        self.phase = Phase::Asking {
+            digests,
+            ended: None,
+        };
+        cx.push(Effect::Store(StoreOp::Claim(claim)));
     }
 
     fn on_store_answered(&mut self, answer: StoreAnswer, cx: &mut StepContext<'_>) {
         match (std::mem::replace(&mut self.phase, Phase::Done), answer) {
-            (Phase::Asking { taken, ended }, StoreAnswer::Claim(answer)) => {
-                self.on_claim_answered(&taken, ended, answer, cx);
+            (Phase::Asking { digests, ended }, StoreAnswer::Claim(answer)) => {
+                self.on_claim_answered(&digests, ended, answer, cx);
             }
             (Phase::Holding(mut lease), StoreAnswer::Renew(answer)) => {
                 lease.on_renewed(&answer, cx);
@@ -309,37 +325,21 @@ impl Shadow {
 
     fn on_claim_answered(
         &mut self,
-        taken: &RequestDigests,
+        digests: &RequestDigests,
         ended: Option<(Outcome, Kept)>,
         answer: Result<ClaimReply, StoreError>,
         cx: &mut StepContext<'_>,
     ) {
         let counter = match answer {
             Ok(ClaimReply::Claimed { attempt }) => {
-                let fingerprint = cx.env.protection.fingerprint(taken.current);
+                let fingerprint = cx.env.protection.fingerprint(digests.current);
                 let claim = ClaimRef {
                     key: self.key,
                     owner: self.owner,
                     fingerprint,
                     attempt,
                 };
-                if attempt == 1 && cx.env.records.add(&claim, &self.rule, 0, cx.now).is_err() {
-                    self.phase = Phase::Ending;
-                    cx.push(Effect::Store(StoreOp::End(claim, Write::Release)));
-                    return cx.count(Counter::ShadowRejected);
-                }
-                cx.count(Counter::ShadowExecuted);
-                self.phase = Phase::Holding(Lease::new(
-                    self.client_key.clone(),
-                    claim,
-                    Rc::clone(&self.rule),
-                    Rc::clone(&self.provenance),
-                    cx.now,
-                ));
-                if let Some((outcome, kept)) = ended {
-                    self.end(outcome, kept, cx);
-                }
-                return;
+                return self.on_granted(claim, ended, cx);
             }
             Ok(
                 ClaimReply::InFlight {
@@ -354,7 +354,7 @@ impl Shadow {
                 | ClaimReply::Failed {
                     fingerprint: found, ..
                 },
-            ) if !taken
+            ) if !digests
                 .all()
                 .any(|plain| cx.env.protection.is_of(found, plain)) =>
             {
@@ -365,30 +365,64 @@ impl Shadow {
                 Counter::ShadowFailedReplies
             }
             Ok(ClaimReply::Completed { response, .. }) => {
-                match StoredResponse::decode(&cx.env.inflate(response).unwrap_or_default()) {
-                    Ok(stored) => {
-                        if stored
-                            .headers
-                            .iter()
-                            .any(|(_, spelling)| *spelling != self.spelling)
-                        {
-                            cx.count(Counter::ShadowMismatchByBytesOnly);
-                        }
-                        if stored.body.is_some() {
-                            Counter::ShadowReplayed
-                        } else {
-                            Counter::ShadowNotKeptReplies
-                        }
-                    }
-                    Err(_) => Counter::StoreErrors,
-                }
+                return self.on_completed(response, cx);
             }
             Err(StoreError::Full | StoreError::OverShare) => Counter::ShadowRejected,
             Err(StoreError::Unavailable | StoreError::Unreadable | StoreError::Interrupted) => {
                 Counter::StoreErrors
             }
         };
+
         cx.count(counter);
+    }
+
+    /// Holds the claim, unless its record exceeds a quota. `ended` is set if the response has come first.
+    fn on_granted(
+        &mut self,
+        claim: ClaimRef,
+        ended: Option<(Outcome, Kept)>,
+        cx: &mut StepContext<'_>,
+    ) {
+        if claim.attempt == 1 && cx.env.records.add(&claim, &self.rule, 0, cx.now).is_err() {
+            self.phase = Phase::Ending;
+            cx.push(Effect::Store(StoreOp::End(claim, Write::Release)));
+            return cx.count(Counter::ShadowRejected);
+        }
+
+        cx.count(Counter::ShadowExecuted);
+        self.phase = Phase::Holding(Lease::new(
+            self.client_key.clone(),
+            claim,
+            Rc::clone(&self.rule),
+            Rc::clone(&self.provenance),
+            cx.now,
+        ));
+
+        if let Some((outcome, kept)) = ended {
+            self.end(outcome, kept, cx);
+        }
+    }
+
+    /// Counts what `enforce` would have made of a completed record with this `response`.
+    fn on_completed(&self, response: Vec<u8>, cx: &mut StepContext<'_>) {
+        let encoded = cx.env.inflate(response).unwrap_or_default();
+        let Ok(stored) = StoredResponse::decode(&encoded) else {
+            return cx.count(Counter::StoreErrors);
+        };
+
+        let has_other_bytes = stored
+            .headers
+            .iter()
+            .any(|(_, stored_hash)| *stored_hash != self.body_hash);
+        if has_other_bytes {
+            cx.count(Counter::ShadowMismatchByBytesOnly);
+        }
+
+        if stored.body.is_some() {
+            cx.count(Counter::ShadowReplayed);
+        } else {
+            cx.count(Counter::ShadowNotKeptReplies);
+        }
     }
 
     fn on_response_head(
@@ -405,6 +439,7 @@ impl Shadow {
                 return self.end(Outcome::Failed(reason), Kept::Nothing, cx);
             }
         }
+
         let head = ResponseHead {
             status: facts.status,
             headers,
@@ -414,6 +449,7 @@ impl Shadow {
         };
         let capture = Capture::start(head, &self.rule, &self.client_key, Purpose::Measure);
         self.response = Some(capture);
+
         if end {
             self.on_response_end(cx);
         }
@@ -429,6 +465,7 @@ impl Shadow {
         let Some(capture) = &mut self.response else {
             return;
         };
+
         capture.on_body(chunk, skipped, &self.rule);
         if end || capture.has_last_event() {
             self.on_response_end(cx);
@@ -439,14 +476,17 @@ impl Shadow {
         let Some(mut capture) = self.response.take() else {
             return;
         };
+
         capture.end(&self.rule);
         self.note_verdict(capture.verdict(), cx);
+
+        let status = capture.verdict().status;
         let kept = if capture.is_whole() {
-            Kept::Whole
+            Kept::Whole(status)
         } else {
-            Kept::Tombstone
+            Kept::Tombstone(status)
         };
-        self.end(capture.outcome(), kept(capture.verdict().status), cx);
+        self.end(capture.outcome(), kept, cx);
     }
 
     fn note_verdict(&mut self, verdict: &Verdict, cx: &mut StepContext<'_>) {
@@ -462,9 +502,11 @@ impl Shadow {
         let Some(outcome) = outcome else {
             return self.on_response_end(cx);
         };
+
         if let Some(capture) = self.response.take() {
             self.note_verdict(capture.verdict(), cx);
         }
+
         match &self.phase {
             Phase::Hashing { .. } => self.phase = Phase::Done,
             Phase::Asking { ended: None, .. } | Phase::Holding(_) => {
@@ -489,16 +531,16 @@ impl Shadow {
 
     fn end(&mut self, outcome: Outcome, kept: Kept, cx: &mut StepContext<'_>) {
         match std::mem::replace(&mut self.phase, Phase::Ending) {
-            Phase::Asking { taken, .. } => {
+            Phase::Asking { digests, .. } => {
                 self.phase = Phase::Asking {
-                    taken,
+                    digests,
                     ended: Some((outcome, kept)),
                 };
             }
             Phase::Holding(lease) => {
                 let write = match self.terms.claim_end(&self.rule, outcome) {
                     ClaimEnd::Complete => Write::Complete {
-                        response: encode(kept, &self.spelling),
+                        response: encode(kept, &self.body_hash),
                         record_ttl: self.terms.record_ttl(&self.rule),
                     },
                     ClaimEnd::Fail(reason) => Write::Fail {
@@ -508,6 +550,7 @@ impl Shadow {
                     },
                     ClaimEnd::Release(_) => Write::Release,
                 };
+
                 cx.env.records.end(&lease.claim, &write, &self.rule, cx.now);
                 cx.push(Effect::Store(StoreOp::End(lease.claim, write)));
             }
@@ -518,8 +561,8 @@ impl Shadow {
     }
 }
 
-fn encode(kept: Kept, spelling: &[u8]) -> Rc<[u8]> {
-    let headers = Some((&b"spelling"[..], spelling)).filter(|_| !spelling.is_empty());
+fn encode(kept: Kept, body_hash: &[u8]) -> Rc<[u8]> {
+    let headers = (!body_hash.is_empty()).then_some((&b"spelling"[..], body_hash));
     let bytes = match kept {
         Kept::Whole(status) => {
             ResponseEncoder::begin(status, headers, None).map(ResponseEncoder::finish)

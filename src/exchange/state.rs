@@ -74,10 +74,10 @@ impl Body {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Head {
     Unseen,
-    /// Only its arrival.
+    /// Only that the head has arrived.
     Arrival,
     Lines,
-    /// Its headers and their source.
+    /// The headers and their source.
     Source,
 }
 
@@ -87,7 +87,7 @@ pub struct Needs {
     pub request: Body,
     pub response_head: Head,
     pub response: Body,
-    /// Whether it needs the reason the stream closed.
+    /// Whether the exchange needs the reason the stream closed.
     pub end: bool,
     pub gate: Gate,
 }
@@ -113,9 +113,9 @@ impl State {
             Self::Executing(executing) if executing.own_head.is_some() => row(Unseen, Lines, Unseen, false, HoldRequest),
             Self::Executing(_)                    => row(Unseen, Arrival,         Unseen,           false, HoldRequest),
             Self::Saving(saving)                  => row(Unseen, saving.delivery.head(), Unseen,  false, saving.delivery.gate()),
-            Self::Replying(own)                   => row(Unseen, if own.is_some() { Lines } else { Head::Unseen }, Unseen, false, Pass),
+            Self::Replying(own_head)              => row(Unseen, if own_head.is_some() { Lines } else { Head::Unseen }, Unseen, false, Pass),
             Self::Shadow(shadow)                  => shadow.needs(),
-            Self::ClientGone                           => row(Unseen, Head::Unseen,    Unseen,           false, HoldRequest),
+            Self::ClientGone                      => row(Unseen, Head::Unseen,    Unseen,           false, HoldRequest),
         }
     }
 

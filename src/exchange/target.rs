@@ -36,6 +36,7 @@ impl Target {
         if !rule.is_direct {
             return Self::listener(conditions, head);
         }
+
         // Without a cluster, Envoy answers by itself: with a redirect, a direct response or an error.
         let name = head
             .attributes
@@ -54,13 +55,13 @@ impl Target {
         if !conditions.iter().all(|condition| holds(condition, head)) {
             return None;
         }
+
         let name = head
             .attributes
             .attribute(&["xds", "route_name"])
             .unwrap_or_default();
-        Some(Self::Listener {
-            route: Some(String::from_utf8(name).ok()?),
-        })
+        let route = String::from_utf8(name).ok()?;
+        Some(Self::Listener { route: Some(route) })
     }
 }
 
@@ -90,11 +91,13 @@ impl<'a> Report<'a> {
     pub fn of(rule: &Rule, headers: &'a HeaderBlock) -> Option<Self> {
         if rule.is_direct {
             // No listener has removed what the service sends under the names of the report, so those headers prove nothing.
-            return headers.first(SERVICE_TIME_HEADER).map(|_| Self {
+            headers.first(SERVICE_TIME_HEADER)?;
+            return Some(Self {
                 code_details: VIA_UPSTREAM,
                 attempts: Some(1),
             });
         }
+
         let attempts = reported(headers, ATTEMPTS_HEADER)
             .and_then(|value| std::str::from_utf8(value).ok()?.parse().ok());
         Some(Self {

@@ -60,7 +60,7 @@ impl ExecutionResponse<'_> {
         response_status(self.headers, self.trailers.as_ref())
     }
 
-    /// Whether it is a gRPC response that has lost its trailers, as over HTTP/1.1.
+    /// Whether this is a gRPC response that has lost its trailers, as over HTTP/1.1.
     pub(super) fn lacks_grpc_status(&self) -> bool {
         is_grpc(self.headers) && self.grpc_status().is_none()
     }

@@ -21,10 +21,12 @@ pub fn execution_lines<'a>(
     has_body: bool,
 ) -> Option<Vec<(&'a str, &'a str)>> {
     headers.first(":path")?;
-    let (hop_by_hop, is_grpc) = (HopByHop::of(headers), is_grpc(headers));
+
+    let hop_by_hop = HopByHop::of(headers);
+    let is_grpc = is_grpc(headers);
     let mut lines = Vec::with_capacity(headers.len());
     for (name, value) in headers.iter() {
-        let empty_length = name == b"content-length" && !has_body;
+        let is_empty_length = name == b"content-length" && !has_body;
         // The execution listener has the route, which may remove or set this header. A direct callout has none.
         let selects_host =
             matches!(target, Target::Cluster(_)) && name == ORIGINAL_DST_HEADER.as_bytes();
@@ -35,22 +37,26 @@ pub fn execution_lines<'a>(
         if ends_here
             || is_deadline
             || selects_host
-            || (is_listed(&NOT_EXECUTED, name) && !empty_length)
+            || (is_listed(&NOT_EXECUTED, name) && !is_empty_length)
         {
             continue;
         }
-        lines.push((
-            std::str::from_utf8(name).ok()?,
-            std::str::from_utf8(value).ok()?,
-        ));
+
+        let name = std::str::from_utf8(name).ok()?;
+        let value = std::str::from_utf8(value).ok()?;
+        lines.push((name, value));
     }
-    lines.extend(attempt.map(|attempt| (ATTEMPT_HEADER, attempt)));
+
+    if let Some(attempt) = attempt {
+        lines.push((ATTEMPT_HEADER, attempt));
+    }
     if let Target::Listener { route: Some(route) } = target {
         lines.push((ROUTE_HEADER, route));
     }
     if !protected {
         lines.push((PROTECTION_HEADER, "none"));
     }
+
     Some(lines)
 }
 

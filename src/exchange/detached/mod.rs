@@ -6,21 +6,22 @@
 //! without them was generated before the listener. A direct rule sends the request to its route's cluster instead.
 
 mod answer;
-mod judge;
+mod classify;
 mod lines;
 mod reply;
 
 use std::time::Duration;
 
 pub use self::answer::{ExecutionAnswer, ExecutionResponse, NotDispatched};
-use self::judge::judge;
+use self::classify::classify;
 pub use self::lines::execution_lines;
 use self::reply::reply_for;
 use super::lease::{self, Lease};
+use super::replying::Rejection;
 use super::request::Request;
 use super::reservation::ExecutionMemory;
 use super::saving::{Delivery, replace_head};
-use super::{Effect, ExchangeEnv, HeldBody, State, StepContext, Warning};
+use super::{Effect, HeldBody, State, StepContext, Warning};
 use crate::clock::Timestamp;
 use crate::config::Execution;
 pub use crate::http::header_names::{ATTEMPTS_HEADER, DETAILS_HEADER, REDIRECTED_HEADER};
@@ -30,7 +31,7 @@ use crate::quota::budget::QuotaError;
 use crate::record::Reason;
 use crate::response::outcome::Outcome;
 use crate::response::refusal::{Problem, retry_after_seconds};
-use crate::store::{ClaimRef, Write};
+use crate::store::ClaimRef;
 
 /// Tolerance for callout timeouts that fire early.
 const TIMER_SLACK: Duration = Duration::from_millis(50);
@@ -67,39 +68,24 @@ impl Request {
             cx.count(Counter::DetachedInline);
             return self.forward(claim, protected, asked_at, cx);
         };
+
         let body_bytes = self.held.bytes();
-        let ExchangeEnv {
-            detached, reserve, ..
-        } = &*cx.env;
         let response_bytes = self.rule.max_response_body_bytes;
         let room = match ExecutionMemory::take(
-            detached,
-            reserve,
+            &cx.env.detached,
+            &cx.env.reserve,
             self.key.caller(),
             body_bytes,
             response_bytes,
         ) {
             Ok(room) => room,
-            Err(why) => {
-                cx.env.records.remove(&claim, cx.now);
-                cx.push(Effect::Outbox {
-                    claim,
-                    write: Write::Release,
-                    rule: self.rule.clone(),
-                });
-                cx.count(Counter::ReleasedNotSent);
-                let (problem, counter) = StepContext::no_room(why);
-                cx.count(counter);
-                if why == QuotaError::Full {
-                    cx.push(Effect::Warn(Warning::NoRoomToExecute));
-                }
-                cx.publish(counter.name(), &self.rule, 0, &self.key);
-                return cx.refuse_key(problem, &self.client_key, &self.key);
-            }
+            Err(why) => return self.refuse_without_room(claim, why, cx),
         };
+
         cx.announce(&claim);
         cx.publish_unfinished(&self.rule, &claim, protected);
         cx.count(Counter::Detached);
+
         let before = if protected {
             lease::end(asked_at, &self.rule)
         } else {
@@ -116,6 +102,7 @@ impl Request {
             protected,
             body,
         });
+
         State::Executing(Box::new(Executing {
             request_origin: self.origin,
             lease: Lease::new(self.client_key, claim, self.rule, self.provenance, asked_at),
@@ -127,6 +114,26 @@ impl Request {
             room,
         }))
     }
+
+    /// Releases the claim of a request for whose execution there is no memory, and refuses it.
+    fn refuse_without_room(
+        &self,
+        claim: ClaimRef,
+        why: QuotaError,
+        cx: &mut StepContext<'_>,
+    ) -> State {
+        cx.env.records.remove(&claim, cx.now);
+        self.release(claim, cx);
+        cx.count(Counter::ReleasedNotSent);
+
+        let Rejection { problem, counter } = Rejection::no_room(why);
+        cx.count(counter);
+        if why == QuotaError::Full {
+            cx.push(Effect::Warn(Warning::NoRoomToExecute));
+        }
+        cx.publish(counter.name(), &self.rule, 0, &self.key);
+        cx.refuse_key(problem, &self.client_key, &self.key)
+    }
 }
 
 impl Executing {
@@ -136,19 +143,21 @@ impl Executing {
             return;
         }
         self.lease.renew_if_due(cx);
-        let (rule, elapsed) = (&self.lease.rule, cx.now.since(self.started));
+
+        let rule = &self.lease.rule;
+        let elapsed = cx.now.since(self.started);
+        let is_overdue = rule.respond_timeout.is_some_and(|limit| elapsed >= limit);
         // The retry of a request without a claim would run again.
-        if self.client_waits
-            && self.protected
-            && rule.respond_timeout.is_some_and(|limit| elapsed >= limit)
-        {
-            let retry_after =
-                retry_after_seconds(cx.env.usual_time(rule), elapsed, self.until.since(cx.now));
+        if self.client_waits && self.protected && is_overdue {
+            let remaining = self.until.since(cx.now);
+            let retry_after = retry_after_seconds(cx.env.usual_time(rule), elapsed, remaining);
             cx.count(Counter::RespondTimeouts);
+
             let reply = self
                 .lease
                 .refusal(Problem::StillRunning { retry_after }, cx);
-            (self.client_waits, self.own_head) = (false, cx.deliver(reply));
+            self.client_waits = false;
+            self.own_head = cx.deliver(reply);
         }
     }
 
@@ -177,18 +186,14 @@ impl Executing {
         if !client_waits {
             cx.count(Counter::FinishedWithoutClient);
         }
+
         let (outcome, response, reply) = match answer {
             ExecutionAnswer::NotDispatched(why) => {
                 cx.push(Effect::Warn(Warning::of(why, &lease.rule)));
                 cx.count(Counter::ExecutionUnavailable);
-                (
-                    Outcome::NotSent,
-                    None,
-                    cx.problem(
-                        Problem::ExecutionUnavailable,
-                        Some((&lease.client_key, &lease.claim.key)),
-                    ),
-                )
+                let key = (&lease.client_key, &lease.claim.key);
+                let reply = cx.problem(Problem::ExecutionUnavailable, Some(key));
+                (Outcome::NotSent, None, reply)
             }
             ExecutionAnswer::Unanswered => {
                 // Envoy's timers count from the start of an event loop iteration, so they may fire early.
@@ -197,26 +202,20 @@ impl Executing {
                 } else {
                     Reason::Timeout
                 };
-                (
-                    Outcome::Failed(reason),
-                    None,
-                    lease.refusal(Problem::NoAnswer { reason }, cx),
-                )
+                let reply = lease.refusal(Problem::NoAnswer { reason }, cx);
+                (Outcome::Failed(reason), None, reply)
             }
             ExecutionAnswer::Answered(answered) => {
                 cx.env.learn_time(&lease.rule, cx.now.since(started));
                 let (outcome, response) =
-                    judge(&mut lease, &answered, request_origin.as_deref(), cx);
-                let end = lease
-                    .terms
-                    .claim_end(&lease.rule, lease.overall(outcome, response.is_some()));
-                (
-                    outcome,
-                    response,
-                    reply_for(outcome, end, answered, protected, &lease, cx),
-                )
+                    classify(&mut lease, &answered, request_origin.as_deref(), cx);
+                let overall = lease.overall(outcome, response.is_some());
+                let end = lease.terms.claim_end(&lease.rule, overall);
+                let reply = reply_for(outcome, end, answered, protected, &lease, cx);
+                (outcome, response, reply)
             }
         };
+
         let mut saving = lease.end(outcome, response, Delivery::NoClient, cx);
         saving.hold_detached(client_waits.then_some(reply), room, cx);
         State::Saving(Box::new(saving))

@@ -26,6 +26,7 @@ pub(super) fn reply_for(
 ) -> LocalReply {
     let key = (&lease.client_key, &lease.claim.key);
     let report = Report::of(&lease.rule, response.headers);
+
     match outcome {
         Outcome::NotSent
             if report.is_none_or(Report::is_refusal_of_a_hop) || response.body.is_none() =>
@@ -43,9 +44,11 @@ pub(super) fn reply_for(
         | Outcome::NotSent
         | Outcome::Failed(_) => {
             let not_kept = not_kept(&response, end);
-            as_reply(response, protected, &lease.rule)
-                .map_or(Err(not_kept), |reply| cx.answer(reply, end, key))
-                .unwrap_or_else(|problem| cx.problem(problem, Some(key)))
+            let answer = match as_reply(response, protected, &lease.rule) {
+                Some(reply) => cx.answer(reply, end, key),
+                None => Err(not_kept),
+            };
+            answer.unwrap_or_else(|problem| cx.problem(problem, Some(key)))
         }
     }
 }
@@ -63,11 +66,14 @@ fn not_kept(response: &ExecutionResponse<'_>, end: ClaimEnd) -> Problem {
 /// Converts the response to a local reply; `None` if a part of it is missing or doesn't fit.
 fn as_reply(response: ExecutionResponse<'_>, protected: bool, rule: &Rule) -> Option<LocalReply> {
     let status = response.status();
-    let (headers, body, trailers) = (response.headers, response.body?, response.trailers?);
+    let headers = response.headers;
+    let body = response.body?;
+    let trailers = response.trailers?;
+
     let hop_by_hop = HopByHop::of(headers);
     let is_passed = |(name, _): &(&[u8], &[u8])| is_for_the_client(name, &hop_by_hop, rule);
     let mut lines: Vec<_> = headers.iter().filter(is_passed).collect();
-    // A replay lacks Envoy's remarks, too.
+    // A replay lacks Envoy's annotations, too.
     let trailers: Vec<_> = if are_annotations(&trailers) {
         Vec::new()
     } else {
@@ -77,8 +83,11 @@ fn as_reply(response: ExecutionResponse<'_>, protected: bool, rule: &Rule) -> Op
         lines.retain(|(name, _)| *name != PROTECTION_HEADER.as_bytes());
         lines.push((PROTECTION_HEADER.as_bytes(), b"none"));
     }
-    fit_a_reply(lines.iter().copied())
-        .then(|| LocalReply::new(status, &lines, body, EXECUTED).with_trailers(&trailers))
+
+    if !fit_a_reply(lines.iter().copied()) {
+        return None;
+    }
+    Some(LocalReply::new(status, &lines, body, EXECUTED).with_trailers(&trailers))
 }
 
 fn is_for_the_client(name: &[u8], hop_by_hop: &HopByHop<'_>, rule: &Rule) -> bool {

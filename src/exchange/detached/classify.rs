@@ -1,6 +1,7 @@
 //! Decides what a detached execution's response says about the execution, and what is kept of it.
 
 use super::answer::{ExecutionResponse, NotDispatched};
+use crate::config::Rule;
 use crate::exchange::lease::Lease;
 use crate::exchange::target::Report;
 use crate::exchange::{Effect, StepContext, Warning};
@@ -13,17 +14,15 @@ use crate::response::outcome::{
 use crate::response::verdict::is_sent_elsewhere;
 
 /// Returns a response's outcome and the encoding to store.
-pub(super) fn judge(
+pub(super) fn classify(
     lease: &mut Lease,
     response: &ExecutionResponse<'_>,
     request_origin: Option<&[u8]>,
     cx: &mut StepContext<'_>,
 ) -> (Outcome, Option<Captured>) {
-    let (headers, status, body) = (
-        response.headers,
-        response.status(),
-        response.body.as_deref(),
-    );
+    let headers = response.headers;
+    let status = response.status();
+    let body = response.body.as_deref();
     let report = Report::of(&lease.rule, headers);
     let facts = ExecutionFacts {
         code_details: report.map(|report| report.code_details),
@@ -32,10 +31,12 @@ pub(super) fn judge(
         status,
         body: body.unwrap_or_default(),
     };
+
     lease.note_attempts(facts.attempts);
     if Report::is_redirected(&lease.rule, headers) {
         lease.ran_before = Some(Reason::Redirected);
     }
+
     let source = if report.is_none() && has_service_time(headers) {
         // The callout's router didn't make it, so Envoy's words in it may be those of the service.
         ResponseSource::Failed(Reason::Replaced)
@@ -48,23 +49,10 @@ pub(super) fn judge(
     } else {
         execution_source(&facts, lease.rule.trust_route_retries)
     };
-    let warning = match (report, source) {
-        (Some(report), ResponseSource::NotSent) if report.is_refusal_of_a_hop() => {
-            Some(Warning::ExecutionLoops)
-        }
-        (None, ResponseSource::NotSent) => {
-            Some(Warning::of(NotDispatched::Unreachable, &lease.rule))
-        }
-        (None, ResponseSource::Failed(Reason::Replaced)) if lease.rule.is_direct => {
-            Some(Warning::ServiceTimeMissing)
-        }
-        (None, ResponseSource::Failed(Reason::Replaced))
-        | (Some(Report { attempts: None, .. }), _) => Some(Warning::ExecutionDetailsMissing),
-        (Some(_) | None, _) => None,
-    };
-    if let Some(warning) = warning {
+    if let Some(warning) = setup_warning(report, source, &lease.rule) {
         cx.push(Effect::Warn(warning));
     }
+
     match source {
         // The route itself redirected.
         ResponseSource::NotSent if is_sent_elsewhere(&lease.rule, status) => {}
@@ -72,10 +60,12 @@ pub(super) fn judge(
         ResponseSource::Failed(reason) => return (Outcome::Failed(reason), None),
         ResponseSource::Upstream => {}
     }
+
     if cx.refusal_context.is_grpc() && response.lacks_grpc_status() {
         cx.push(Effect::Warn(Warning::GrpcStatusMissing));
     }
     cx.watch_scope(&lease.rule, headers);
+
     let head = ResponseHead {
         status,
         headers: Some(headers),
@@ -92,10 +82,31 @@ pub(super) fn judge(
     let mut capture = Capture::start(head, &lease.rule, &lease.client_key, purpose);
     capture.on_rest(body, response.trailers.as_ref(), &lease.rule);
     lease.note_response(&capture, cx);
+
     let outcome = if body.is_some() {
         capture.outcome()
     } else {
         capture.outcome_without_body()
     };
     (outcome, capture.finish())
+}
+
+/// Returns the warning for a response which shows that the way to the service is misconfigured or down.
+fn setup_warning(
+    report: Option<Report<'_>>,
+    source: ResponseSource,
+    rule: &Rule,
+) -> Option<Warning> {
+    match (report, source) {
+        (Some(report), ResponseSource::NotSent) if report.is_refusal_of_a_hop() => {
+            Some(Warning::ExecutionLoops)
+        }
+        (None, ResponseSource::NotSent) => Some(Warning::of(NotDispatched::Unreachable, rule)),
+        (None, ResponseSource::Failed(Reason::Replaced)) if rule.is_direct => {
+            Some(Warning::ServiceTimeMissing)
+        }
+        (None, ResponseSource::Failed(Reason::Replaced))
+        | (Some(Report { attempts: None, .. }), _) => Some(Warning::ExecutionDetailsMissing),
+        (Some(_) | None, _) => None,
+    }
 }
