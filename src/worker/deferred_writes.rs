@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::host::Host;
 use super::spill_index::SpillIndex;
-use super::store::{Backend, write_answer};
+use super::store::{Backend, Remote, write_answer};
 use super::warnings::Warnings;
 use crate::cas::Cas;
 use crate::clock::Timestamp;
@@ -20,9 +20,9 @@ use crate::store::{ClaimRef, StoreError, Write, WriteReply};
 /// How long a claim waits for the pass that adopts it.
 const HANDOVER_WAIT: Duration = Duration::from_secs(2);
 /// The limit on spilled response bytes per store. Writes beyond it are degraded, never dropped.
-const MAX_SPILL: u64 = 32 << 20;
+const MAX_SPILL_BYTES: u64 = 32 << 20;
 /// Each conflict means that another worker has finished spilling.
-const SPILL_TRIES: u32 = 10_000;
+const MAX_SPILL_TRIES: u32 = 10_000;
 /// How often a worker polls for spills.
 const LOOK_PAUSE: Duration = Duration::from_millis(500);
 
@@ -83,19 +83,19 @@ impl DeferredWrites {
         host: &mut H,
         act: impl FnOnce(&mut Outbox, &mut dyn FnMut(Counter)) -> T,
     ) -> T {
-        let (before, releases) = (self.outbox.len(), self.outbox.releases());
+        let writes_before = self.outbox.len();
+        let releases_before = self.outbox.releases();
+
         let result = act(&mut self.outbox, &mut |counter| {
             report(host, &mut self.warnings, counter, 1)
         });
-        let shown = before.saturating_add(self.outbox.take_adopted_in_gauge());
-        host.shift(
-            Gauge::Outbox,
-            signed(self.outbox.len()).saturating_sub(signed(shown)),
-        );
-        host.shift(
-            Gauge::OutboxReleases,
-            signed(self.outbox.releases()).saturating_sub(signed(releases)),
-        );
+
+        let writes_shown = writes_before.saturating_add(self.outbox.take_adopted_in_gauge());
+        let writes_added = signed(self.outbox.len()).saturating_sub(signed(writes_shown));
+        let releases_added = signed(self.outbox.releases()).saturating_sub(signed(releases_before));
+        host.shift(Gauge::Outbox, writes_added);
+        host.shift(Gauge::OutboxReleases, releases_added);
+
         result
     }
 
@@ -117,13 +117,10 @@ impl DeferredWrites {
     pub fn hand_over(&mut self, handover: Handover, now: Timestamp) {
         // The lease is not renewed meanwhile.
         let wait = HANDOVER_WAIT.min(handover.rule().lock_ttl / 3);
-        self.handovers.insert(
-            *handover.claim().owner.bytes(),
-            Waiting {
-                handover,
-                until: now.after(wait),
-            },
-        );
+        let until = now.after(wait);
+
+        let owner = *handover.claim().owner.bytes();
+        self.handovers.insert(owner, Waiting { handover, until });
     }
 
     pub fn has_handovers(&self) -> bool {
@@ -132,19 +129,20 @@ impl DeferredWrites {
 
     /// The claim that an earlier pass left under this owner.
     pub fn adopt(&mut self, owner: &[u8]) -> Option<Handover> {
-        Some(
-            self.handovers
-                .remove(<&[u8; 16]>::try_from(owner).ok()?)?
-                .handover,
-        )
+        let owner: &[u8; 16] = owner.try_into().ok()?;
+        let waiting = self.handovers.remove(owner)?;
+        Some(waiting.handover)
     }
 
     /// Ends up to `limit` claims that no pass adopted in time.
     pub fn expire_handovers<H: Host>(&mut self, host: &mut H, limit: usize, now: Timestamp) {
-        let expired = self
+        let expired: Vec<_> = self
             .handovers
-            .extract_if(.., |_, waiting| waiting.until <= now);
-        for (_, Waiting { handover, .. }) in expired.take(limit).collect::<Vec<_>>() {
+            .extract_if(.., |_, waiting| waiting.until <= now)
+            .take(limit)
+            .collect();
+
+        for (_, Waiting { handover, .. }) in expired {
             let (write, counter) = handover.end_unadopted();
             host.count(counter, 1);
             host.shift(Gauge::InFlight, -1);
@@ -164,26 +162,13 @@ impl DeferredWrites {
         if self.outbox.is_empty() {
             return;
         }
+
         if is_reachable {
             self.outbox.on_store_reachable();
         }
         let is_more_due = self.change(host, |outbox, count| match store {
             Backend::Embedded(store) => outbox.flush(store, now, count),
-            Backend::Remote(remote) => {
-                for _ in 0..MAX_AT_ONCE {
-                    let Some((entry, claim, write)) = outbox.take_due(now) else {
-                        return false;
-                    };
-                    remote.retry(
-                        entry,
-                        claim,
-                        write,
-                        outbox.renewal_of(entry).unwrap_or(now),
-                        now,
-                    );
-                }
-                true
-            }
+            Backend::Remote(remote) => retry_due_writes(outbox, remote, now),
         });
         if is_more_due {
             host.wake();
@@ -195,6 +180,7 @@ impl DeferredWrites {
         let Some((spill, offset)) = self.adopted.pop() else {
             return;
         };
+
         let next = self.change(host, |outbox, count| {
             outbox.adopt_part(&spill, offset, limit, now, count)
         });
@@ -233,6 +219,7 @@ impl DeferredWrites {
             return;
         }
         self.next_look = now.after(LOOK_PAUSE);
+
         self.adopt_spill(host, &self.spill_name.clone(), now, &mut can_reach);
         if let (Some(spill_index), Backend::Remote(remote)) = (&mut self.spill_index, store) {
             spill_index.check(&host.shared_data(), &self.spill_name, remote, now, || {
@@ -249,10 +236,8 @@ impl DeferredWrites {
         answer: Result<WriteReply, StoreError>,
         now: Timestamp,
     ) {
-        if let Some(name) = self
-            .spill_index
-            .as_mut()
-            .and_then(|spill_index| spill_index.on_answer(index, answer))
+        if let Some(spill_index) = &mut self.spill_index
+            && let Some(name) = spill_index.on_answer(index, answer)
         {
             self.adopt_spill(host, &name, now, &mut |_| true);
         }
@@ -267,6 +252,7 @@ impl DeferredWrites {
     ) {
         let shared = host.shared_data();
         let Ok(slot) = shared.load(name) else { return };
+
         // Of two workers that see it, one empties it.
         if !slot.bytes().is_empty()
             && can_reach(host)
@@ -289,6 +275,7 @@ impl DeferredWrites {
         while !self.adopted.is_empty() {
             self.adopt_writes(host, usize::MAX, now);
         }
+
         // Delay releases: an in-flight claim that arrived after its release would block the key.
         let quiet_at = match store {
             Backend::Embedded(_) => now,
@@ -301,13 +288,10 @@ impl DeferredWrites {
         if self.outbox.is_empty() {
             return;
         }
+
         if !self.spill(host, now) {
-            report(
-                host,
-                &mut self.warnings,
-                Counter::OutboxDropped,
-                self.outbox.len() as u64,
-            );
+            let dropped = self.outbox.len() as u64;
+            report(host, &mut self.warnings, Counter::OutboxDropped, dropped);
         }
         self.change(host, |outbox, _| outbox.clear());
     }
@@ -315,15 +299,17 @@ impl DeferredWrites {
     /// Appends pending writes to the store's spill.
     fn spill<H: Host>(&mut self, host: &mut H, now: Timestamp) -> bool {
         let shared = host.shared_data();
-        for _ in 0..SPILL_TRIES {
+        for _ in 0..MAX_SPILL_TRIES {
             let Ok(slot) = shared.load(&self.spill_name) else {
                 return false;
             };
-            let mut spill = self.outbox.spill(slot.bytes(), MAX_SPILL, now);
+            let mut spill = self.outbox.spill(slot.bytes(), MAX_SPILL_BYTES, now);
+
             // A drain must wait for these outcomes, so the gauge has them before another worker can take them.
             let outcomes = self.outbox.outcomes();
             spill.keep_in_gauge(outcomes);
             host.shift(Gauge::Outbox, signed(outcomes));
+
             if shared
                 .swap(&self.spill_name, slot.seen(), &spill.bytes)
                 .is_ok()
@@ -338,10 +324,25 @@ impl DeferredWrites {
                 );
                 return true;
             }
+
             host.shift(Gauge::Outbox, -signed(outcomes));
         }
+
         false
     }
+}
+
+/// Submits as many due writes as one callback may. Returns whether more may be due.
+fn retry_due_writes(outbox: &mut Outbox, remote: &mut Remote, now: Timestamp) -> bool {
+    for _ in 0..MAX_AT_ONCE {
+        let Some((entry, claim, write)) = outbox.take_due(now) else {
+            return false;
+        };
+        let wait_until = outbox.renewal_of(entry).unwrap_or(now);
+        remote.retry(entry, claim, write, wait_until, now);
+    }
+
+    true
 }
 
 fn signed(count: usize) -> i64 {
@@ -349,21 +350,17 @@ fn signed(count: usize) -> i64 {
 }
 
 /// Counts an event, and logs dropped data.
-fn report<H: Host>(host: &mut H, warnings: &mut Warnings, counter: Counter, many: u64) {
-    const LOGGED: [(Counter, &str); 2] = [
-        (
-            Counter::Tombstones,
-            "outbox: a response has no room, so only its outcome is stored",
-        ),
-        (
-            Counter::OutboxDropped,
-            "outbox: a write was dropped, so its claim ends with its lease",
-        ),
-    ];
-    host.count(counter, many);
-    for (logged, text) in LOGGED {
-        if logged == counter && many > 0 && warnings.begin(text, host.now()) {
-            host.warn(text);
-        }
+fn report<H: Host>(host: &mut H, warnings: &mut Warnings, counter: Counter, count: u64) {
+    host.count(counter, count);
+
+    let text = if counter == Counter::Tombstones {
+        "outbox: a response has no room, so only its outcome is stored"
+    } else if counter == Counter::OutboxDropped {
+        "outbox: a write was dropped, so its claim ends with its lease"
+    } else {
+        return;
+    };
+    if count > 0 && warnings.begin(text, host.now()) {
+        host.warn(text);
     }
 }

@@ -12,7 +12,7 @@ use crate::clock::Timestamp;
 use crate::exchange::{Effect, Io, PendingReplay, StoreAnswer, StoreOp};
 use crate::metrics::{Counter, Gauge};
 use crate::response::reply::LocalReply;
-use crate::store::{Store as _, Write};
+use crate::store::{ClaimRef, Store as _, Write};
 
 /// The request headers that are removed only once the request has a claim. `None` if they are removed at once.
 pub type Withheld = Option<Vec<Cow<'static, str>>>;
@@ -57,23 +57,42 @@ impl<'a, H: Host> Effects<'a, H> {
 
     fn reply(&mut self, mut reply: LocalReply) {
         self.shared.effort.add_action(reply.body().len());
+
         let pending = self
             .pending
             .take()
             .map(|pending| *pending)
             .unwrap_or_default();
         if H::SENDS_WHOLE_REPLIES {
-            pending
-                .if_sent
-                .into_iter()
-                .for_each(|effect| self.apply(effect));
+            for effect in pending.if_sent {
+                self.apply(effect);
+            }
         } else if !reply.trailers.is_empty() {
             let (first, rest) = StagedReply::begin(reply, pending);
-            (reply, self.staged) = (first, Some(Box::new(rest)));
+            reply = first;
+            self.staged = Some(Box::new(rest));
         }
+
         self.on_stream(|host, stream| host.reply(stream, reply));
     }
 
+    /// Whether `write` releases a claim that never reached the store.
+    fn is_needless_release(&self, claim: &ClaimRef, write: &Write) -> bool {
+        let Backend::Remote(remote) = &self.shared.store else {
+            return false;
+        };
+        matches!(write, Write::Release) && remote.is_unclaimed(&claim.owner)
+    }
+
+    fn remove_header(&mut self, map: HeaderMap, name: &str) {
+        self.on_stream(|host, stream| host.remove_header(stream, map, name));
+    }
+
+    fn set_header(&mut self, map: HeaderMap, name: &str, value: &[u8]) {
+        self.on_stream(|host, stream| host.set_header(stream, map, name, value));
+    }
+
+    /// Makes a host call if the stream is still open, and counts its failure.
     fn on_stream(&mut self, act: impl FnOnce(&mut H, StreamId) -> Result<(), HostError>) {
         if let Some(stream) = self.stream {
             let result = act(&mut self.shared.host, stream);
@@ -96,21 +115,17 @@ impl<H: Host> Io for Effects<'_, H> {
                 body,
             } => {
                 let host = &self.shared.host;
-                let read =
-                    |stream| HeldRequest::read(host, stream, target, attempt, protected, body);
-                let request = self.stream.and_then(read);
+                let request = self.stream.and_then(|stream| {
+                    HeldRequest::read(host, stream, target, attempt, protected, body)
+                });
+
                 self.shared
                     .executions
                     .submit(self.id, request, timeout, before);
                 self.sent = self.sent.saturating_add(1);
                 self.shared.host.wake();
             }
-            Effect::Outbox {
-                claim,
-                write: Write::Release,
-                ..
-            } if matches!(&self.shared.store, Backend::Remote(remote) if remote.is_unclaimed(&claim.owner)) =>
-                {}
+            Effect::Outbox { claim, write, .. } if self.is_needless_release(&claim, &write) => {}
             Effect::Outbox { claim, write, rule } => {
                 let Services { deferred, host, .. } = &mut *self.shared;
                 deferred.add(host, claim, write, &rule, self.now);
@@ -135,27 +150,17 @@ impl<H: Host> Io for Effects<'_, H> {
             Effect::PendingReplay(pending) => self.pending = Some(pending),
             Effect::RemoveRequestHeader(name) => match &mut self.withheld {
                 Some(withheld) => withheld.push(name),
-                None => self.on_stream(|host, stream| {
-                    host.remove_header(stream, HeaderMap::Request, &name)
-                }),
+                None => self.remove_header(HeaderMap::Request, &name),
             },
-            Effect::RemoveResponseHeader(name) => {
-                self.on_stream(|host, stream| {
-                    host.remove_header(stream, HeaderMap::Response, &name)
-                });
-            }
+            Effect::RemoveResponseHeader(name) => self.remove_header(HeaderMap::Response, &name),
             Effect::RemoveResponseTrailer(name) => {
-                self.on_stream(|host, stream| {
-                    host.remove_header(stream, HeaderMap::ResponseTrailers, &name)
-                });
+                self.remove_header(HeaderMap::ResponseTrailers, &name)
             }
-            Effect::SetRequestHeader(name, value) => self.on_stream(|host, stream| {
-                host.set_header(stream, HeaderMap::Request, name, value.as_bytes())
-            }),
+            Effect::SetRequestHeader(name, value) => {
+                self.set_header(HeaderMap::Request, name, value.as_bytes())
+            }
             Effect::SetResponseHeader(name, value) => {
-                self.on_stream(|host, stream| {
-                    host.set_header(stream, HeaderMap::Response, name, &value)
-                });
+                self.set_header(HeaderMap::Response, name, &value)
             }
             Effect::ReplaceResponseHead(lines) => {
                 self.on_stream(|host, stream| host.replace_response_head(stream, &lines));
@@ -172,46 +177,35 @@ impl<H: Host> Io for Effects<'_, H> {
                 }
             }
             Effect::ClaimEnded => self.shared.host.shift(Gauge::InFlight, -1),
-            Effect::Warn(warning) => self
-                .shared
-                .warn(warning.as_str(), warning.as_str(), self.now),
-            Effect::WarnOfRule(warning, of) => {
-                self.shared.warn(
-                    warning.as_str(),
-                    &format!("{}: {of}", warning.as_str()),
-                    self.now,
-                );
+            Effect::Warn(warning) => {
+                let text = warning.as_str();
+                self.shared.warn(text, text, self.now);
+            }
+            Effect::WarnOfRule(warning, place) => {
+                let text = format!("{}: {place}", warning.as_str());
+                self.shared.warn(warning.as_str(), &text, self.now);
             }
         }
     }
 
     fn ask(&mut self, op: StoreOp) -> Option<StoreAnswer> {
-        let (id, now) = (self.id, self.now);
         let Services { host, store, .. } = &mut *self.shared;
         match store {
             Backend::Embedded(store) => {
-                let answer = match op {
-                    StoreOp::Claim(claim) => StoreAnswer::Claim(store.claim(&claim, now)),
-                    StoreOp::Renew(claim, write) => {
-                        StoreAnswer::Renew(store.write(&claim, &write, now))
-                    }
-                    StoreOp::End(claim, write) => {
-                        StoreAnswer::End(store.write(&claim, &write, now))
-                    }
-                };
+                let answer = op.apply_to(store, self.now);
+
                 let events = store.take_events();
-                for (counter, many) in [
-                    (Counter::Evictions, events.evictions),
-                    (Counter::Tombstones, events.evicted_bodies),
-                ] {
-                    if many > 0 {
-                        host.count(counter, many);
-                    }
+                if events.evictions > 0 {
+                    host.count(Counter::Evictions, events.evictions);
                 }
+                if events.evicted_bodies > 0 {
+                    host.count(Counter::Tombstones, events.evicted_bodies);
+                }
+
                 Some(answer)
             }
             Backend::Remote(remote) => {
-                remote.ask(op, id, now);
+                remote.ask(op, self.id, self.now);
                 self.sent = self.sent.saturating_add(1);
                 None
             }

@@ -15,14 +15,16 @@ pub struct Effort {
     actions: usize,
     bytes: usize,
     steps: usize,
-    /// The bytes of all callbacks so far. It wraps around.
+    /// The bytes of all callbacks so far, wrapping around.
     all_bytes: usize,
 }
 
 impl Effort {
     /// Begins the next callback.
     pub const fn renew(&mut self) {
-        (self.actions, self.bytes, self.steps) = (0, 0, 0);
+        self.actions = 0;
+        self.bytes = 0;
+        self.steps = 0;
     }
 
     pub const fn all_bytes(&self) -> usize {

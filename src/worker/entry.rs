@@ -25,8 +25,8 @@ pub struct Entry {
     pub stream: Option<StreamId>,
     /// The filter answered the stream: nothing may be sent or resumed any more.
     pub replied: bool,
-    /// The number of pending operations.
-    out: u32,
+    /// Store operations and executions whose answers are still to come.
+    pending_operations: u32,
     /// Bytes of the held body that the exchange has seen.
     pub request_seen: usize,
     pub response_seen: usize,
@@ -50,7 +50,7 @@ impl Entry {
             exchange,
             stream: Some(stream),
             replied: false,
-            out: 0,
+            pending_operations: 0,
             request_seen: 0,
             response_seen: 0,
             owes_source: false,
@@ -75,20 +75,17 @@ impl Entry {
     }
 
     pub fn settle<H: Host>(&mut self, step: Step, now: Timestamp, refs: &mut WorkerRefs<'_, H>) {
-        let Self {
-            id,
-            stream,
-            replied,
-            ..
-        } = *self;
-        let mut effects = Effects::new(refs.shared, id, stream, now, replied);
+        let mut effects = Effects::new(refs.shared, self.id, self.stream, now, self.replied);
         effects.withheld = self.withheld.take();
         exchange::settle(&mut self.exchange, step, now, refs.env, &mut effects);
-        (self.replied, self.withheld) = (effects.replied, effects.withheld);
+
+        self.replied = effects.replied;
+        self.withheld = effects.withheld;
         if effects.staged.is_some() {
             self.staged = effects.staged;
         }
-        self.out = self.out.saturating_add(effects.sent);
+        self.pending_operations = self.pending_operations.saturating_add(effects.sent);
+
         refs.shared.effort.add_bytes(refs.env.take_work());
         refs.shared
             .effort
@@ -105,6 +102,7 @@ impl Entry {
         refs.shared.effort.add_step();
         let before = self.exchange.needs().gate;
         self.feed(event, now, refs);
+
         let held = match before {
             Gate::HoldRequest => Direction::Request,
             Gate::HoldResponse => Direction::Response,
@@ -127,15 +125,14 @@ impl Entry {
         now: Timestamp,
         refs: &mut WorkerRefs<'_, H>,
     ) {
-        self.out = self.out.saturating_sub(1);
+        self.pending_operations = self.pending_operations.saturating_sub(1);
         self.feed_outside(event, now, refs);
     }
 
     /// The longest body that the exchange accepts from a reader; `None` unless it waits for one.
     pub fn awaits_reader<H: Host>(&self, refs: &WorkerRefs<'_, H>) -> Option<u64> {
-        self.exchange
-            .awaited_bytes()
-            .filter(|_| refs.env.config.body_from == BodyFrom::Reader)
+        let max_bytes = self.exchange.awaited_bytes()?;
+        (refs.env.config.body_from == BodyFrom::Reader).then_some(max_bytes)
     }
 
     /// Asks a reader for the body if the exchange needs one, and refuses the request if none can provide it.
@@ -145,19 +142,20 @@ impl Entry {
         now: Timestamp,
         refs: &mut WorkerRefs<'_, H>,
     ) {
-        if let Some(max_bytes) = self.awaits_reader(refs)
-            && let Some(queue) = refs.shared.host.report_queue()
-            && let Err(why) = ask_reader(
-                &mut refs.shared.host,
-                stream,
-                Ask {
-                    queue,
-                    exchange: self.id.into(),
-                    max_bytes,
-                    start_bytes: self.exchange.awaited_start_bytes(),
-                },
-            )
-        {
+        let Some(max_bytes) = self.awaits_reader(refs) else {
+            return;
+        };
+        let Some(queue) = refs.shared.host.report_queue() else {
+            return;
+        };
+
+        let ask = Ask {
+            queue,
+            exchange: self.id.into(),
+            max_bytes,
+            start_bytes: self.exchange.awaited_start_bytes(),
+        };
+        if let Err(why) = ask_reader(&mut refs.shared.host, stream, ask) {
             self.feed(Event::ReaderUnavailable(why), now, refs);
         }
     }
@@ -172,12 +170,12 @@ impl Entry {
         if self.stream.is_none() || self.awaits_reader(refs).is_none() {
             return;
         }
+
+        let size = usize::try_from(report.size).unwrap_or(usize::MAX);
+        let seen = std::mem::replace(&mut self.request_seen, size);
+        self.reported = Some(size);
+
         refs.shared.effort.add_bytes(report.body.len());
-        let seen = std::mem::replace(
-            &mut self.request_seen,
-            usize::try_from(report.size).unwrap_or(usize::MAX),
-        );
-        self.reported = Some(self.request_seen);
         self.feed_outside(report.take_event(seen), now, refs);
     }
 
@@ -185,10 +183,8 @@ impl Entry {
     /// between the reader and this one has taken or changed it.
     pub fn check_resumed_body<H: Host>(&mut self, refs: &mut WorkerRefs<'_, H>) {
         if self.request_action() == Action::Continue
-            && self
-                .reported
-                .take()
-                .is_some_and(|size| size != self.request_shown)
+            && let Some(reported) = self.reported.take()
+            && reported != self.request_shown
         {
             self.feed(Event::RequestAltered, refs.shared.host.now(), refs);
         }
@@ -200,31 +196,30 @@ impl Entry {
         end: bool,
         refs: &mut WorkerRefs<'_, H>,
     ) -> Option<Action> {
-        let (staged, stream) = self.staged.as_mut().zip(self.stream)?;
+        let staged = self.staged.as_mut()?;
+        let stream = self.stream?;
+
         let (action, effects) = staged.on_head(&mut refs.shared.host, stream, end);
         let now = refs.shared.host.now();
         self.settle(Step { effects }, now, refs);
+
         // Without the lines, the exchange leaves the head as it is, but for the control header.
         let facts = ResponseFacts {
             code_details: &[],
             attempts: None,
             status: 0,
         };
-        self.feed(
-            Event::ResponseHead {
-                facts,
-                headers: None,
-                end,
-            },
-            now,
-            refs,
-        );
-        let lingers = self.linger(Action::Continue, &refs.shared.host, stream) == Action::PauseAll;
-        Some(if lingers {
-            Action::PauseAll
-        } else {
-            self.resume_later(action, refs)
-        })
+        let event = Event::ResponseHead {
+            facts,
+            headers: None,
+            end,
+        };
+        self.feed(event, now, refs);
+
+        if self.linger(Action::Continue, &refs.shared.host, stream) == Action::PauseAll {
+            return Some(Action::PauseAll);
+        }
+        Some(self.resume_later(action, refs))
     }
 
     /// Handles the body of a staged reply; `None` if the response is no such reply.
@@ -234,28 +229,23 @@ impl Entry {
         end: bool,
         refs: &mut WorkerRefs<'_, H>,
     ) -> Option<Action> {
-        let action = self
-            .staged
-            .as_mut()?
-            .on_body(&mut refs.shared.host, self.stream?, size, end);
+        let staged = self.staged.as_mut()?;
+        let action = staged.on_body(&mut refs.shared.host, self.stream?, size, end);
         Some(self.resume_later(action, refs))
     }
 
     /// Handles the trailers of a staged reply; `None` if the response is no such reply.
     pub fn on_staged_trailers<H: Host>(&mut self, refs: &mut WorkerRefs<'_, H>) -> Option<Action> {
-        let action = self
-            .staged
-            .as_mut()?
-            .on_trailers(&mut refs.shared.host, self.stream?);
+        let staged = self.staged.as_mut()?;
+        let action = staged.on_trailers(&mut refs.shared.host, self.stream?);
         Some(self.resume_later(action, refs))
     }
 
+    /// Schedules the resume of a staged reply if `action` pauses it. Returns `action`.
     fn resume_later<H: Host>(&mut self, action: Action, refs: &mut WorkerRefs<'_, H>) -> Action {
         if action != Action::Continue
-            && self
-                .staged
-                .as_mut()
-                .is_some_and(|staged| staged.begin_pause())
+            && let Some(staged) = &mut self.staged
+            && staged.begin_pause()
         {
             refs.shared.paused_replies.push_back(self.id);
             refs.shared.host.wake();
@@ -266,9 +256,10 @@ impl Entry {
     /// Resumes the filter's own reply.
     pub fn resume_reply<H: Host>(&mut self, shared: &mut Services<H>) {
         let Some(stream) = self.stream else { return };
-        shared
-            .effort
-            .add_action(self.staged.as_ref().map_or(0, |staged| staged.bytes()));
+
+        let bytes = self.staged.as_ref().map_or(0, |staged| staged.bytes());
+        shared.effort.add_action(bytes);
+
         let resumed = match &mut self.staged {
             Some(staged) => staged.resume(&mut shared.host, stream),
             None => shared.host.resume(stream, Direction::Response),
@@ -278,13 +269,13 @@ impl Entry {
 
     /// Turns `action` for a response's head into a pause, if it is the filter's reply to an unfinished upload.
     pub fn linger<H: Host>(&mut self, action: Action, host: &H, stream: StreamId) -> Action {
-        let Some(size) = self
-            .upload
-            .take()
-            .filter(|_| self.replied && action == Action::Continue)
-        else {
+        let Some(size) = self.upload.take() else {
             return action;
         };
+        if !self.replied || action != Action::Continue {
+            return action;
+        }
+
         self.lingering =
             received(host, stream).and_then(|bytes| Lingering::begin(size, bytes, host.now()));
         if self.lingering.is_some() {
@@ -296,10 +287,14 @@ impl Entry {
 
     pub fn end_lingering_if_due<H: Host>(&mut self, now: Timestamp, refs: &mut WorkerRefs<'_, H>) {
         let Some(stream) = self.stream else { return };
-        let is_due = |lingering: &mut Lingering| {
-            received(&refs.shared.host, stream).is_none_or(|bytes| lingering.is_over(bytes, now))
+        let Some(lingering) = &mut self.lingering else {
+            return;
         };
-        if self.lingering.take_if(is_due).is_some() {
+
+        let is_due =
+            received(&refs.shared.host, stream).is_none_or(|bytes| lingering.is_over(bytes, now));
+        if is_due {
+            self.lingering = None;
             self.resume_reply(refs.shared);
         }
     }
@@ -316,12 +311,13 @@ impl Entry {
 
     /// The stream has closed.
     pub fn close(&mut self) {
-        (self.stream, self.staged) = (None, None);
+        self.stream = None;
+        self.staged = None;
     }
 
     /// Whether the stream is closed and no operation is pending.
     pub const fn is_over(&self) -> bool {
-        self.stream.is_none() && self.out == 0
+        self.stream.is_none() && self.pending_operations == 0
     }
 
     pub const fn request_action(&self) -> Action {
@@ -347,19 +343,19 @@ impl Entry {
         if size > MAX_HELD_BYTES {
             self.exchange.let_response_go();
         }
-        let action = match self.response_action() {
-            // After a pause that buffers and a resume, Envoy 1.36 keeps the next frame in its buffer for ever.
-            Action::Pause if !end && !self.exchange.holds_last_frame() => Action::PauseStreaming,
-            action @ (Action::Continue
-            | Action::Pause
-            | Action::PauseAll
-            | Action::PauseStreaming) => action,
-        };
+
+        let mut action = self.response_action();
+        // After a pause that buffers and a resume, Envoy 1.36 keeps the next frame in its buffer for ever.
+        if action == Action::Pause && !end && !self.exchange.holds_last_frame() {
+            action = Action::PauseStreaming;
+        }
+
         self.response_seen = if action == Action::Pause { size } else { 0 };
         action
     }
 }
 
 fn received<H: Host>(host: &H, stream: StreamId) -> Option<u64> {
-    number(&host.attribute(stream, &RECEIVED).ok()??)
+    let value = host.attribute(stream, &RECEIVED).ok().flatten()?;
+    number(&value)
 }

@@ -26,7 +26,7 @@ const SHARE_PAUSE: Duration = Duration::from_millis(500);
 /// The health of a store that is one server.
 #[derive(Debug)]
 pub struct Health {
-    answers: Answers,
+    answers: WritablePeriod,
     /// The key of the next probe, and when it is due; absent until the first reply.
     probe: Option<(StoreKey, Timestamp)>,
     /// [`GRACE`], extended for long store timeouts.
@@ -54,7 +54,7 @@ pub enum Sign {
 
 /// An unbroken period in which the store accepted writes.
 #[derive(Debug, Clone, Copy)]
-struct Answers {
+struct WritablePeriod {
     from: Timestamp,
     until: Timestamp,
 }
@@ -73,8 +73,9 @@ impl Health {
             .map(|rule| rule.lock_ttl);
         // An active lease would have been renewed by then.
         let silence = leases.min().unwrap_or(Duration::MAX) / 5 * 2;
+
         Self {
-            answers: Answers::NONE,
+            answers: WritablePeriod::NONE,
             probe: None,
             grace: grace_for(timeout),
             silence,
@@ -97,36 +98,37 @@ impl Health {
 
     /// Records an operation's result.
     pub fn on_answer(&mut self, key: &StoreKey, sign: Sign, now: Timestamp) {
-        let Self {
-            answers,
-            probe,
-            gap,
-            silence,
-            has_failed,
-            ..
-        } = self;
-        let is_current = answers.from <= now && now.since(answers.until) <= *gap;
+        let is_current = self.answers.from <= now && now.since(self.answers.until) <= self.gap;
+
         match sign {
             Sign::Wrote => {
-                *answers = Answers {
-                    from: if is_current { answers.from } else { now },
-                    until: now,
-                };
-                *probe = Some((*key, now.after(*silence)));
+                if !is_current {
+                    self.answers.from = now;
+                }
+                self.answers.until = now;
+                self.probe = Some((*key, now.after(self.silence)));
             }
             Sign::Read if is_current => {
-                *probe = probe.or(Some((*key, answers.until.after(*silence))))
+                let due = self.answers.until.after(self.silence);
+                self.probe.get_or_insert((*key, due));
             }
             // A retry may wait for its takeover, so the grace period has to begin soon.
-            Sign::Read => *probe = Some((*key, now)),
-            Sign::Failed => (*answers, *has_failed) = (Answers::NONE, true),
+            Sign::Read => self.probe = Some((*key, now)),
+            Sign::Failed => {
+                self.answers = WritablePeriod::NONE;
+                self.has_failed = true;
+            }
             Sign::Nothing => {}
         }
     }
 
     /// Returns the key for a probe if one is due.
     pub fn next_silent(&mut self, now: Timestamp) -> Option<StoreKey> {
-        let (key, due) = self.probe.as_mut().filter(|(_, due)| now >= *due)?;
+        let (key, due) = self.probe.as_mut()?;
+        if now < *due {
+            return None;
+        }
+
         *due = now.after(self.silence);
         Some(*key)
     }
@@ -137,45 +139,51 @@ impl Health {
             return;
         }
         self.next_share = now.after(SHARE_PAUSE);
+
         let Ok(slot) = shared.load(&self.name) else {
             return;
         };
-        let theirs = slot
-            .bytes()
-            .as_chunks::<8>()
-            .0
-            .first_chunk()
-            .map(|moments| Answers::decode(*moments));
-        let is_current = |theirs: &Answers| now.since(theirs.until) <= self.gap;
-        self.has_failed |= theirs
-            .is_some_and(|theirs| theirs.until != Answers::NONE.until && !is_current(&theirs));
-        let theirs = theirs.filter(is_current).unwrap_or(Answers::NONE);
+        let theirs = match WritablePeriod::decode(slot.bytes()) {
+            Some(theirs) if now.since(theirs.until) <= self.gap => theirs,
+            Some(outdated) => {
+                self.has_failed |= outdated.until != WritablePeriod::NONE.until;
+                WritablePeriod::NONE
+            }
+            None => WritablePeriod::NONE,
+        };
         if self.probe.is_none() {
             self.answers = theirs;
         }
-        let all = [
-            self.answers.from.min(theirs.from),
-            self.answers.until.max(theirs.until),
-        ];
-        let all = all.map(|moment| moment.as_millis().to_le_bytes());
-        if all.as_flattened() != slot.bytes() {
+
+        let merged = WritablePeriod {
+            from: self.answers.from.min(theirs.from),
+            until: self.answers.until.max(theirs.until),
+        };
+        let encoded = merged.encode();
+        if encoded.as_flattened() != slot.bytes() {
             // After a conflict, the next round shares it.
-            let _ = shared.swap(&self.name, slot.seen(), all.as_flattened());
+            let _ = shared.swap(&self.name, slot.seen(), encoded.as_flattened());
         }
     }
 }
 
-impl Answers {
+impl WritablePeriod {
     const NONE: Self = Self {
         from: Timestamp::from_millis(u64::MAX),
         until: Timestamp::from_millis(0),
     };
 
-    fn decode([from, until]: [[u8; 8]; 2]) -> Self {
-        let moment = |bytes| Timestamp::from_millis(u64::from_le_bytes(bytes));
-        Self {
-            from: moment(from),
-            until: moment(until),
-        }
+    fn encode(self) -> [[u8; 8]; 2] {
+        [self.from, self.until].map(|moment| moment.as_millis().to_le_bytes())
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        let (from, rest) = bytes.split_first_chunk()?;
+        let until = rest.first_chunk()?;
+
+        Some(Self {
+            from: Timestamp::from_millis(u64::from_le_bytes(*from)),
+            until: Timestamp::from_millis(u64::from_le_bytes(*until)),
+        })
     }
 }

@@ -12,7 +12,7 @@ use crate::http::headers::HeaderBlock;
 pub const RECEIVED: [&str; 2] = ["request", "total_size"];
 
 /// A client sends a body up to this size without waiting for Envoy to read it.
-const SENT_AT_ONCE: u64 = 32 * 1024;
+const SENT_AT_ONCE_BYTES: u64 = 32 * 1024;
 /// A client may wait for an answer first, and Envoy reads no more once its buffer has filled before the reply.
 const MAX_SILENCE: Duration = Duration::from_secs(1);
 /// Half the time for which GitHub waits for an answer.
@@ -24,9 +24,10 @@ pub fn size_of_upload(headers: &HeaderBlock) -> Option<u64> {
     if headers.first("expect").is_some() {
         return None;
     }
+
     let body = headers
         .number("content-length")
-        .filter(|length| *length > SENT_AT_ONCE)?;
+        .filter(|length| *length > SENT_AT_ONCE_BYTES)?;
     let head: usize = headers
         .iter()
         .map(|(name, value)| name.len() + value.len())
@@ -57,8 +58,10 @@ impl Lingering {
     /// Notes the progress, and returns whether the reply is due.
     pub fn is_over(&mut self, received: u64, now: Timestamp) -> bool {
         if received > self.received {
-            (self.received, self.progress_at) = (received, now);
+            self.received = received;
+            self.progress_at = now;
         }
+
         received >= self.size || now >= self.until || now.since(self.progress_at) >= MAX_SILENCE
     }
 }

@@ -21,7 +21,7 @@ pub const LOST: &str = "it has lost a record that it had accepted, and the keys 
 pub struct Sample {
     pub key: StoreKey,
     pub owner: Owner,
-    /// It certainly has not expired before this time.
+    /// The record certainly has not expired before this time.
     pub kept_until: Timestamp,
 }
 
@@ -46,11 +46,16 @@ impl LostRecords {
 
     /// Returns the record to look for, if a check is due.
     pub fn begin_check(&mut self, now: Timestamp) -> Option<Sample> {
-        self.due.take_if(|due| now >= *due && !self.is_asking)?;
-        self.watched = self
-            .watched
-            .filter(|sample| now < sample.kept_until)
-            .or_else(|| self.latest.take());
+        if now < self.due? || self.is_asking {
+            return None;
+        }
+        self.due = None;
+
+        let is_still_kept = self.watched.is_some_and(|sample| now < sample.kept_until);
+        if !is_still_kept {
+            self.watched = self.latest.take();
+        }
+
         self.is_asking = self.watched.is_some();
         self.watched
     }
@@ -58,18 +63,20 @@ impl LostRecords {
     /// Returns whether the answer to a check shows a loss.
     pub fn on_answer(&mut self, answer: Result<WriteReply, StoreError>, now: Timestamp) -> bool {
         self.is_asking = false;
+
         match answer {
             Ok(WriteReply::Stale) => {
                 // The latest one may be of the same loss.
                 self.latest = None;
-                return self
-                    .watched
+                self.watched
                     .take()
-                    .is_some_and(|sample| now < sample.kept_until);
+                    .is_some_and(|sample| now < sample.kept_until)
             }
-            Err(StoreError::Unavailable) => {}
-            Ok(_) | Err(_) => self.watched = self.latest.take().or(self.watched),
+            Err(StoreError::Unavailable) => false,
+            Ok(_) | Err(_) => {
+                self.watched = self.latest.take().or(self.watched);
+                false
+            }
         }
-        false
     }
 }

@@ -20,10 +20,12 @@ impl<H: Host> Worker<H> {
     pub(super) fn continue_pump(&mut self, now: Timestamp) {
         self.continue_sweep(now);
         self.deliver_answers(now);
+
         if std::mem::take(&mut self.shared.is_flush_due) {
             let is_reachable = self.link.as_ref().is_none_or(|link| link.is_reachable(now));
             self.shared.flush_owed(is_reachable, now);
         }
+
         loop {
             let Services {
                 executions,
@@ -32,18 +34,17 @@ impl<H: Host> Worker<H> {
                 ..
             } = &mut self.shared;
             if let Some((id, why)) = executions.dispatch(host, effort, now) {
-                self.answer(
-                    id,
-                    Event::Executed(ExecutionAnswer::NotDispatched(why)),
-                    now,
-                );
+                let answer = ExecutionAnswer::NotDispatched(why);
+                self.answer(id, Event::Executed(answer), now);
                 continue;
             }
+
             self.send(now, true);
             if !self.deliver_answers(now) {
                 break;
             }
         }
+
         if self.shared.effort.is_spent() {
             self.shared.host.wake();
         }
@@ -70,6 +71,7 @@ impl<H: Host> Worker<H> {
         let (Some(link), Backend::Remote(remote)) = (&mut self.link, &mut self.shared.store) else {
             return;
         };
+
         while let Some(request) = remote.next_request() {
             link.submit(&self.shared.host, request);
         }
@@ -93,6 +95,7 @@ impl<H: Host> Worker<H> {
         let Some(link) = &mut self.link else { return };
         let risks = link.risks();
         let store = self.shared.store_name;
+
         for finding in link.take_findings() {
             match finding {
                 Finding::Fault(fault) => self.shared.warn(fault, &format!("{store}: {fault}"), now),
@@ -102,21 +105,24 @@ impl<H: Host> Worker<H> {
                 Finding::Eviction(found @ Eviction::Keeps) => log::info!("{store}: {found}"),
             }
         }
+
         for cause in link.take_causes() {
             self.shared
                 .warn(cause, &format!("{store}: operations failed: {cause}"), now);
         }
+
         self.show_risks(risks);
     }
 
     pub(super) fn show_risks(&mut self, risks: [bool; 3]) {
         let shown = std::mem::replace(&mut self.risks_shown, risks);
-        if shown != risks {
-            for ((gauge, risk), shown) in RISK_GAUGES.into_iter().zip(risks).zip(shown) {
-                self.shared
-                    .host
-                    .shift(gauge, i64::from(risk) - i64::from(shown));
-            }
+        if shown == risks {
+            return;
+        }
+
+        for ((gauge, risk), shown) in RISK_GAUGES.into_iter().zip(risks).zip(shown) {
+            let change = i64::from(risk) - i64::from(shown);
+            self.shared.host.shift(gauge, change);
         }
     }
 
@@ -131,14 +137,10 @@ impl<H: Host> Worker<H> {
         let Some(entry) = self.exchanges.get_mut(&id) else {
             return;
         };
-        entry.answer(
-            event,
-            now,
-            &mut WorkerRefs {
-                env: &mut self.env,
-                shared: &mut self.shared,
-            },
-        );
+
+        let mut refs = WorkerRefs::new(&mut self.env, &mut self.shared);
+        entry.answer(event, now, &mut refs);
+
         if entry.is_over() {
             self.exchanges.remove(&id);
         }

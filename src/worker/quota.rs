@@ -26,9 +26,14 @@ pub fn count_records<H: Host>(host: &H, redis: &RedisConfig, store_name: &str) -
     let bytes = redis
         .max_bytes
         .map(|limit| Usage::new(shared(), store_name, limit));
-    let labels = redis.max_bytes.filter(|_| redis.service.is_some());
-    let labels =
-        labels.map(|limit| Usage::of("labels", shared(), store_name, limit / BYTES_PER_LABEL_BYTE));
+    let labels = match redis.max_bytes {
+        Some(limit) if redis.service.is_some() => {
+            let limit = limit / BYTES_PER_LABEL_BYTE;
+            Some(Usage::of("labels", shared(), store_name, limit))
+        }
+        Some(_) | None => None,
+    };
+
     Records::new(records("records"), records("shadow records"), bytes).with_labels(labels)
 }
 
@@ -37,10 +42,10 @@ pub fn follow_store<T>(records: &mut Records, store: &mut Backend<T>, now: Times
     let Backend::Remote(remote) = store else {
         return;
     };
+
     records.flush(now);
-    for Witness { key, owner } in
-        records.follow_store(&std::mem::take(&mut remote.lost_witnesses), now)
-    {
+    let lost = std::mem::take(&mut remote.lost_witnesses);
+    for Witness { key, owner } in records.follow_store(&lost, now) {
         remote.look_for_witness(key, owner, now);
     }
 }
@@ -57,14 +62,12 @@ pub fn open_shadow_table<H: Host>(
     if config.rules.iter().all(|rule| rule.mode != Mode::Shadow) {
         return Ok(None);
     }
-    let max_bytes = u64::from(settings.max_records) * BYTES_PER_SHADOW_RECORD;
+
     let name = format!("{} shadow records of {namespace}", settings.max_records);
-    let table = host.open_table(
-        &name,
-        &SharedDataConfig {
-            max_bytes,
-            ..settings.clone()
-        },
-    )?;
+    let shadow_settings = SharedDataConfig {
+        max_bytes: u64::from(settings.max_records) * BYTES_PER_SHADOW_RECORD,
+        ..settings.clone()
+    };
+    let table = host.open_table(&name, &shadow_settings)?;
     Ok(Some(ShadowTable(Box::new(table))))
 }

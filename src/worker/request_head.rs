@@ -9,7 +9,7 @@ use super::lingering::size_of_upload;
 use super::services::WorkerRefs;
 use super::{ExchangeId, Worker};
 use crate::clock::Timestamp;
-use crate::config::Mode;
+use crate::config::{Mode, Rule};
 use crate::exchange::{Event, Exchange, LogEntry, LogOutcome, ROUTE_MISCONFIGURED, Step};
 use crate::http::authority::Authority;
 use crate::http::header_names::REMOVED;
@@ -20,11 +20,14 @@ use crate::request::policy::{
 };
 use crate::response::refusal_reply::RefusalContext;
 
-struct StreamAttributes<'a, H>(&'a H, StreamId);
+struct StreamAttributes<'a, H> {
+    host: &'a H,
+    stream: StreamId,
+}
 
 impl<H: Host> Attributes for StreamAttributes<'_, H> {
     fn attribute(&self, path: &[&str]) -> Option<Vec<u8>> {
-        self.0.attribute(self.1, path).ok().flatten()
+        self.host.attribute(self.stream, path).ok().flatten()
     }
 }
 
@@ -32,31 +35,23 @@ impl<H: Host> Worker<H> {
     /// Handles request headers. If no exchange is returned, the host can skip the stream's other callbacks.
     pub fn on_request_head(&mut self, stream: StreamId, end: bool) -> (Action, Option<ExchangeId>) {
         if let Some(handover) = self.shared.adopt(stream) {
-            return self.begin_with(
-                stream,
-                Exchange::default(),
-                Event::Adopted(Box::new(handover)),
-            );
+            let event = Event::Adopted(Box::new(handover));
+            return self.begin_with(stream, Exchange::default(), event);
         }
+
+        // Envoy returns an empty map in place of one that is too large to serialize; single headers can still be read.
         let host = &self.shared.host;
-        let single = |name| {
-            host.header(stream, HeaderMap::Request, name)
-                .unwrap_or_default()
-        };
-        // Envoy returns an empty map in place of one that is too large to serialize; single headers can still be
-        // read.
         let headers = host
             .headers(stream, HeaderMap::Request)
             .ok()
-            .filter(|all| all.first(":method").is_some());
-        let line = |name| match &headers {
-            Some(headers) => Cow::Borrowed(headers.first(name).unwrap_or_default()),
-            None => Cow::Owned(single(name)),
-        };
-        let method = line(":method");
+            .filter(|headers| headers.first(":method").is_some());
+        let headers = headers.as_ref();
+
+        let method = request_header(host, stream, headers, ":method");
         if is_safe(&method) {
-            return self.bypass(stream, Bypass::SafeMethod, false, headers.as_ref(), false);
+            return self.bypass(stream, Bypass::SafeMethod, false, headers, false);
         }
+
         let route = if self.env.config.route_metadata {
             route_override(host, stream)
         } else {
@@ -67,108 +62,119 @@ impl<H: Host> Worker<H> {
         // perhaps a covered one, so it stays as it is unless it gets a claim.
         let keeps_route =
             H::REROUTES_ON_CHANGE && (route == RouteOverride::Off || self.do_routes_name_rules);
-        let (path, rules) = (line(":path"), &self.env.config.rules);
-        let has_key = || {
-            let keys = &self.env.config.key_headers;
-            headers
-                .as_ref()
-                .is_some_and(|lines| keys.iter().any(|key| lines.first(key).is_some()))
+
+        let path = request_header(host, stream, headers, ":path");
+        let Some(rules) = self
+            .index
+            .candidates(&self.env.config.rules, &method, &path, &route)
+        else {
+            let has_key = self.has_key(headers);
+            return self.bypass(stream, Bypass::NotCovered, has_key, headers, keeps_route);
         };
-        let Some(rules) = self.index.candidates(rules, &method, &path, &route) else {
-            return self.bypass(
-                stream,
-                Bypass::NotCovered,
-                has_key(),
-                headers.as_ref(),
-                keeps_route,
-            );
-        };
-        let (authority, scheme) = (line(":authority"), line(":scheme"));
+
+        let authority = request_header(host, stream, headers, ":authority");
+        let scheme = request_header(host, stream, headers, ":scheme");
         let authority = Authority::parse(&authority, &scheme);
         let rule = match decide_coverage(rules, &method, &authority, &path, &route) {
             Coverage::Covered(rule) => Rc::clone(rule),
-            Coverage::Bypass(Bypass::NotCovered) if has_key() => {
-                let why = why_not_covered(rules, &authority, &path);
-                return self.bypass(stream, why, true, headers.as_ref(), keeps_route);
+            Coverage::Bypass(mut bypass) => {
+                let has_key = self.has_key(headers);
+                if has_key && bypass == Bypass::NotCovered {
+                    bypass = why_not_covered(rules, &authority, &path);
+                }
+                return self.bypass(stream, bypass, has_key, headers, keeps_route);
             }
-            Coverage::Bypass(bypass) => {
-                return self.bypass(stream, bypass, has_key(), headers.as_ref(), keeps_route);
-            }
-            Coverage::Misconfigured => {
-                let route = self
-                    .shared
-                    .host
-                    .attribute(stream, &["xds", "route_name"])
-                    .ok()
-                    .flatten();
-                let route = route.map_or_else(String::new, |name| {
-                    String::from_utf8_lossy(&name).into_owned()
-                });
-                let now = self.shared.host.now();
-                self.shared.warn(
-                    ROUTE_MISCONFIGURED,
-                    &format!("{ROUTE_MISCONFIGURED}: route {route:?}"),
-                    now,
-                );
-                let protects_calls = self
-                    .env
-                    .config
-                    .rules
-                    .iter()
-                    .any(|rule| rule.grpc_calls.is_some());
-                return self.refuse(
-                    stream,
-                    Event::RouteMisconfigured,
-                    RefusalContext::default(),
-                    protects_calls,
-                );
-            }
+            Coverage::Misconfigured => return self.refuse_misconfigured(stream),
         };
-        let (Some(headers), Some(owner)) = (&headers, self.shared.random_owner()) else {
-            if rule.mode == Mode::Shadow {
-                return (Action::Continue, None);
-            }
-            // A covered request that can't be read can't be claimed: it is not forwarded.
-            self.shared.host.count(Counter::HostErrors, 1);
-            let origin = || {
-                self.shared
-                    .host
-                    .header(stream, HeaderMap::Request, "origin")
-            };
-            let context = RefusalContext::new(&rule, origin);
-            return self.refuse(
-                stream,
-                Event::RequestUnreadable,
-                context,
-                rule.grpc_calls.is_some(),
-            );
+
+        self.begin_covered(stream, rule, headers, end, keeps_route)
+    }
+
+    /// Whether the request has a header that some rule takes its key from.
+    fn has_key(&self, headers: Option<&HeaderBlock>) -> bool {
+        let names = &self.env.config.key_headers;
+        headers.is_some_and(|headers| names.iter().any(|name| headers.first(name).is_some()))
+    }
+
+    /// Begins the exchange of a request that `rule` covers.
+    fn begin_covered(
+        &mut self,
+        stream: StreamId,
+        rule: Rc<Rule>,
+        headers: Option<&HeaderBlock>,
+        end: bool,
+        keeps_route: bool,
+    ) -> (Action, Option<ExchangeId>) {
+        let (Some(headers), Some(owner)) = (headers, self.shared.random_owner()) else {
+            return self.on_unreadable(stream, &rule);
         };
         let now = self.shared.host.now();
-        let mut exchange = Exchange::default();
+        let takes_any_size = rule.takes_any_size();
+
         // The event reads the proxy's attributes, so its effects are carried out afterwards.
-        let attributes = StreamAttributes(&self.shared.host, stream);
+        let attributes = StreamAttributes {
+            host: &self.shared.host,
+            stream,
+        };
         let head = RequestHead {
             headers,
             attributes: &attributes,
         };
-        let takes_any_size = rule.takes_any_size();
         let event = Event::RequestHead {
             rule,
             head: &head,
             end,
             owner,
         };
+        let mut exchange = Exchange::default();
         let step = exchange.handle(event, now, &mut self.env);
-        match self.begin(stream, exchange, step, keeps_route, now) {
-            // The exchange then sees no part of the body before its claim, so it has none to hold back.
-            (Action::Pause, id) if takes_any_size => {
-                if let Some(entry) = id.and_then(|id| self.exchanges.get_mut(&id)) {
-                    entry.upload = size_of_upload(headers);
-                }
-                (Action::PauseAll, id)
-            }
-            begun => begun,
+
+        let (action, id) = self.begin(stream, exchange, step, keeps_route, now);
+        if action != Action::Pause || !takes_any_size {
+            return (action, id);
         }
+
+        // The exchange then sees no part of the body before its claim, so it has none to hold back.
+        if let Some(id) = id
+            && let Some(entry) = self.exchanges.get_mut(&id)
+        {
+            entry.upload = size_of_upload(headers);
+        }
+        (Action::PauseAll, id)
+    }
+
+    /// A covered request that can't be read can't be claimed: it is not forwarded, except in shadow mode.
+    fn on_unreadable(&mut self, stream: StreamId, rule: &Rc<Rule>) -> (Action, Option<ExchangeId>) {
+        if rule.mode == Mode::Shadow {
+            return (Action::Continue, None);
+        }
+
+        let host = &mut self.shared.host;
+        host.count(Counter::HostErrors, 1);
+
+        let context =
+            RefusalContext::new(rule, || host.header(stream, HeaderMap::Request, "origin"));
+        let protects_calls = rule.grpc_calls.is_some();
+        self.refuse(stream, Event::RequestUnreadable, context, protects_calls)
+    }
+
+    /// Refuses a request whose route names no rule of this configuration.
+    fn refuse_misconfigured(&mut self, stream: StreamId) -> (Action, Option<ExchangeId>) {
+        let host = &self.shared.host;
+        let route = host
+            .attribute(stream, &["xds", "route_name"])
+            .ok()
+            .flatten()
+            .unwrap_or_default();
+        let route = String::from_utf8_lossy(&route);
+        let text = format!("{ROUTE_MISCONFIGURED}: route {route:?}");
+        let now = host.now();
+        self.shared.warn(ROUTE_MISCONFIGURED, &text, now);
+
+        let rules = &self.env.config.rules;
+        let protects_calls = rules.iter().any(|rule| rule.grpc_calls.is_some());
+        let context = RefusalContext::default();
+        self.refuse(stream, Event::RouteMisconfigured, context, protects_calls)
     }
 
     /// Refuses a request whose head reaches no exchange.
@@ -179,14 +185,13 @@ impl<H: Host> Worker<H> {
         mut context: RefusalContext,
         protects_calls: bool,
     ) -> (Action, Option<ExchangeId>) {
+        let host = &self.shared.host;
         if protects_calls
-            && let Some(content_type) =
-                self.shared
-                    .host
-                    .header(stream, HeaderMap::Request, "content-type")
+            && let Some(content_type) = host.header(stream, HeaderMap::Request, "content-type")
         {
             context = context.with_content_type(&content_type);
         }
+
         self.begin_with(stream, Exchange::refusing_in(context), event)
     }
 
@@ -214,16 +219,16 @@ impl<H: Host> Worker<H> {
         let id = ExchangeId(self.last_id);
         let mut entry = Entry::new(id, exchange, stream);
         entry.withheld = keeps_route.then(Vec::new);
-        let refs = &mut WorkerRefs {
-            env: &mut self.env,
-            shared: &mut self.shared,
-        };
+
+        let refs = &mut WorkerRefs::new(&mut self.env, &mut self.shared);
         entry.settle(step, now, refs);
         entry.ask_for_body(stream, now, refs);
+
         let action = entry.request_action();
         if entry.exchange.is_inert() && !entry.replied {
             return (action, None);
         }
+
         self.exchanges.insert(id, entry);
         self.shared.speed_up();
         self.send_from_stream();
@@ -242,43 +247,64 @@ impl<H: Host> Worker<H> {
         if let Some(counter) = Counter::bypassed(bypass) {
             self.shared.host.count(counter, 1);
         }
-        let mut done = Ok(());
+
+        let mut result = Ok(());
         if has_key {
             self.shared.host.count(Counter::BypassedKeyIgnored, 1);
-            done = self.shared.log(
-                stream,
-                &LogEntry::without_key(LogOutcome::Bypassed(bypass), None),
-            );
+            let entry = LogEntry::without_key(LogOutcome::Bypassed(bypass), None);
+            result = self.shared.log(stream, &entry);
         }
-        // If the headers are unreadable, assume that all are present.
-        let is_present = |name| headers.is_none_or(|lines| lines.first(name).is_some());
-        for name in REMOVED
-            .into_iter()
-            .filter(|name| !keeps_route && is_present(name))
-        {
-            done = done.and(
-                self.shared
-                    .host
-                    .remove_header(stream, HeaderMap::Request, name),
-            );
+
+        if !keeps_route {
+            for name in REMOVED {
+                // If the headers are unreadable, assume that all are present.
+                if headers.is_none_or(|headers| headers.first(name).is_some()) {
+                    let host = &mut self.shared.host;
+                    result = result.and(host.remove_header(stream, HeaderMap::Request, name));
+                }
+            }
         }
-        self.shared.note(done);
+
+        self.shared.note(result);
         (Action::Continue, None)
+    }
+}
+
+/// Returns a request header from `headers`, or from the host if they are unreadable. A missing header is empty.
+fn request_header<'a, H: Host>(
+    host: &H,
+    stream: StreamId,
+    headers: Option<&'a HeaderBlock>,
+    name: &str,
+) -> Cow<'a, [u8]> {
+    match headers {
+        Some(headers) => Cow::Borrowed(headers.first(name).unwrap_or_default()),
+        None => Cow::Owned(
+            host.header(stream, HeaderMap::Request, name)
+                .unwrap_or_default(),
+        ),
     }
 }
 
 /// Reads the route's `filter_metadata["idempotency"]`.
 fn route_override<H: Host>(host: &H, stream: StreamId) -> RouteOverride {
     const PATH: [&str; 4] = ["xds", "route_metadata", "filter_metadata", "idempotency"];
-    let [a, b, c, d] = PATH;
     if host.attribute(stream, &PATH) == Ok(None) {
         return RouteOverride::None;
     }
-    // Envoy writes a boolean as one byte. Invalid metadata maps to an unknown rule, which refuses the request.
-    let attribute = |path: &[&str]| host.attribute(stream, path).ok().flatten();
+
+    let field = |name| {
+        let [xds, route, filters, filter] = PATH;
+        host.attribute(stream, &[xds, route, filters, filter, name])
+            .ok()
+            .flatten()
+    };
     // kubectl reads the name `off` without quotes as a boolean, and sends "false".
-    let off = attribute(&[a, b, c, d, "off"]).or_else(|| attribute(&[a, b, c, d, "false"]));
-    match (off.as_deref(), attribute(&[a, b, c, d, "rule"])) {
+    let off = field("off").or_else(|| field("false"));
+    let rule = field("rule");
+
+    // Envoy writes a boolean as one byte. Invalid metadata maps to an unknown rule, which refuses the request.
+    match (off.as_deref(), rule) {
         (Some([1]), None) => RouteOverride::Off,
         (None | Some([0]), Some(name)) => RouteOverride::Rule(name),
         (Some([0]), None) => RouteOverride::None,

@@ -9,7 +9,7 @@ use super::effort::Effort;
 use super::executions::Executions;
 use super::host::{Host, HostError, StreamId};
 use super::lost_records::LOST;
-use super::store::{Backend, By, Ticket, Waiting, exchange_answer, write_answer};
+use super::store::{Backend, Requester, Ticket, Waiting, exchange_answer, write_answer};
 use super::ticker::Ticker;
 use super::warnings::Warnings;
 use crate::clock::Timestamp;
@@ -21,12 +21,18 @@ use crate::record::Owner;
 use crate::store::redis::Answer;
 
 /// Random owner tokens fetched per host call. One call each would cost more than hashing a key.
-const OWNERS: usize = 16;
+const OWNERS_PER_CALL: usize = 16;
 
 /// The worker state that an exchange borrows for an event.
 pub struct WorkerRefs<'a, H: Host> {
     pub env: &'a mut ExchangeEnv,
     pub shared: &'a mut Services<H>,
+}
+
+impl<'a, H: Host> WorkerRefs<'a, H> {
+    pub const fn new(env: &'a mut ExchangeEnv, shared: &'a mut Services<H>) -> Self {
+        Self { env, shared }
+    }
 }
 
 /// The state that effects act on.
@@ -59,6 +65,11 @@ impl<H: Host> Services<H> {
         ticker: Ticker,
         deferred: DeferredWrites,
     ) -> Self {
+        let has_service = env
+            .config
+            .redis()
+            .is_some_and(|redis| redis.service.is_some());
+
         Self {
             host,
             store,
@@ -69,11 +80,7 @@ impl<H: Host> Services<H> {
             is_flush_due: false,
             paused_replies: VecDeque::new(),
             warnings: Warnings::default(),
-            store_name: store_name(
-                env.config
-                    .redis()
-                    .is_some_and(|redis| redis.service.is_some()),
-            ),
+            store_name: store_name(has_service),
             log_fields: env.config.log_fields,
             owners: Vec::new(),
             detached: Rc::clone(&env.detached),
@@ -87,21 +94,17 @@ impl<H: Host> Services<H> {
 
     /// Shares store health with other workers, and probes an idle remote store.
     pub fn watch_store(&mut self, now: Timestamp) {
-        let Self {
-            store: Backend::Remote(remote),
-            owners,
-            host,
-            ..
-        } = self
-        else {
+        let Backend::Remote(remote) = &mut self.store else {
             return;
         };
-        remote.health.share(&host.shared_data(), now);
-        remote.probe(now, || take_owner(owners, host));
+
+        remote.health.share(&self.host.shared_data(), now);
+        remote.probe(now, || take_owner(&mut self.owners, &self.host));
     }
 
-    pub fn warn(&mut self, what: &'static str, text: &str, now: Timestamp) {
-        if self.warnings.begin(what, now) {
+    /// Logs `text`, unless a warning of the same `kind` was logged recently.
+    pub fn warn(&mut self, kind: &'static str, text: &str, now: Timestamp) {
+        if self.warnings.begin(kind, now) {
             self.host.warn(text);
         }
     }
@@ -110,7 +113,9 @@ impl<H: Host> Services<H> {
     pub fn log(&mut self, stream: StreamId, entry: &LogEntry<'_>) -> Result<(), HostError> {
         let mut result = Ok(());
         entry.publish(self.log_fields, |name, value| {
-            result = result.and_then(|()| self.host.publish(stream, name, &value))
+            if result.is_ok() {
+                result = self.host.publish(stream, name, &value);
+            }
         });
         result
     }
@@ -138,10 +143,8 @@ impl<H: Host> Services<H> {
         let taken = self.detached.taken();
         let signed = |bytes| i64::try_from(bytes).unwrap_or(i64::MAX);
         let shown = std::mem::replace(&mut self.detached_shown, taken);
-        self.host.shift(
-            Gauge::DetachedBytes,
-            signed(taken).saturating_sub(signed(shown)),
-        );
+        let change = signed(taken).saturating_sub(signed(shown));
+        self.host.shift(Gauge::DetachedBytes, change);
     }
 
     /// The claim that an earlier pass of this stream's request left.
@@ -174,42 +177,44 @@ impl<H: Host> Services<H> {
         else {
             return None;
         };
-        let Waiting { since, by, .. } = remote.take(ticket, &answer, now)?;
-        host.record(
-            Histogram::StoreMillis,
-            u64::try_from(now.since(since).as_millis()).unwrap_or(u64::MAX),
-        );
-        match by {
-            By::Outbox(entry) => {
+        let Waiting {
+            since, requester, ..
+        } = remote.take(ticket, &answer, now)?;
+        let millis = u64::try_from(now.since(since).as_millis()).unwrap_or(u64::MAX);
+        host.record(Histogram::StoreMillis, millis);
+
+        match requester {
+            Requester::Outbox(entry) => {
                 deferred.settle(host, entry, answer, now);
                 self.effort.add_bytes(deferred.take_inflated_bytes());
                 self.is_flush_due = true;
                 None
             }
-            By::Alias(index) => {
+            Requester::Alias(index) => {
                 deferred.on_alias_checked(host, index, write_answer(answer), now);
                 None
             }
-            By::Sample => {
+            Requester::Sample => {
                 if remote.lost_records.on_answer(write_answer(answer), now) {
                     host.count(Counter::RedisLosses, 1);
                     self.warn(LOST, &format!("{}: {LOST}", self.store_name), now);
                 }
                 None
             }
-            By::Probe | By::Witness => None,
-            By::Exchange { id, asked } => Some((id, exchange_answer(asked, answer))),
+            Requester::Probe | Requester::Witness => None,
+            Requester::Exchange { id, asked } => Some((id, exchange_answer(asked, answer))),
         }
     }
 }
 
 fn take_owner<H: Host>(owners: &mut Vec<[u8; 16]>, host: &H) -> Option<Owner> {
     if owners.is_empty() {
-        let mut bytes = [0; OWNERS * 16];
+        let mut bytes = [0; OWNERS_PER_CALL * 16];
         if !host.random(&mut bytes) {
             return None;
         }
         owners.extend_from_slice(bytes.as_chunks::<16>().0);
     }
+
     owners.pop().map(Owner::from_bytes)
 }

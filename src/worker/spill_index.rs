@@ -50,22 +50,28 @@ impl SpillIndex {
     pub fn announce(&self, shared: &impl Cas, name: &str, now: Timestamp) {
         // The list is read first, so that an older state of the spill can't replace a newer one.
         while let (Ok(list), Ok(spill)) = (shared.load(&self.list_name), shared.load(name)) {
-            let (all, remaining) = spilled_claims(spill.bytes());
-            let (mut claims, mut bytes) = (Vec::new(), Vec::new());
+            let (spilled, remaining) = spilled_claims(spill.bytes());
+
             // Retries may have taken over the oldest claims, so the sample spans the whole spill.
-            for claim in all.iter().step_by(all.len() / MAX_CLAIMS + 1) {
+            let mut claims = Vec::new();
+            for claim in spilled.iter().step_by(spilled.len() / MAX_CLAIMS + 1) {
                 claims.extend_from_slice(claim.key.bytes());
                 claims.extend_from_slice(claim.owner.bytes());
             }
+
+            let mut bytes = Vec::new();
             if !claims.is_empty() {
-                Notice {
+                let notice = Notice {
                     end: now.after(remaining).as_millis(),
                     name: name.as_bytes(),
                     claims: &claims,
-                }
-                .write(&mut bytes);
+                };
+                notice.write(&mut bytes);
             }
-            other_notices(list.bytes(), name, now).for_each(|notice| notice.write(&mut bytes));
+            for notice in other_notices(list.bytes(), name, now) {
+                notice.write(&mut bytes);
+            }
+
             if shared.swap(&self.list_name, list.seen(), &bytes) != Err(CasError::Lost) {
                 return;
             }
@@ -81,36 +87,38 @@ impl SpillIndex {
         now: Timestamp,
         mut can_reach: impl FnMut() -> bool,
     ) {
-        let Some(list) = shared
-            .load(&self.list_name)
-            .ok()
-            .filter(|list| list.seen() != self.checked)
-        else {
+        let Ok(list) = shared.load(&self.list_name) else {
             return;
         };
+        if list.seen() == self.checked {
+            return;
+        }
+
         for Notice { name, claims, .. } in other_notices(list.bytes(), own_name, now) {
             if !can_reach() {
                 return;
             }
-            let index = self
-                .names
-                .iter()
-                .position(|known| known.as_bytes() == name)
-                .unwrap_or_else(|| {
-                    self.names.push(String::from_utf8_lossy(name).into_owned());
-                    self.names.len() - 1
-                });
+
+            let index = self.index_of(name);
             let mut claims = Reader(claims);
             while let (Some(&key), Some(&owner)) = (claims.array(), claims.array()) {
-                store.look_for(
-                    StoreKey::from_bytes(key),
-                    Owner::from_bytes(owner),
-                    index,
-                    now,
-                );
+                let key = StoreKey::from_bytes(key);
+                let owner = Owner::from_bytes(owner);
+                store.look_for(key, owner, index, now);
             }
         }
+
         self.checked = list.seen();
+    }
+
+    /// Returns the index of a spill's name, which is added if it is new.
+    fn index_of(&mut self, name: &[u8]) -> usize {
+        if let Some(index) = self.names.iter().position(|known| known.as_bytes() == name) {
+            return index;
+        }
+
+        self.names.push(String::from_utf8_lossy(name).into_owned());
+        self.names.len() - 1
     }
 
     /// Returns the name of the spill if the answer to a probe proves that it belongs to this store.
@@ -119,28 +127,38 @@ impl SpillIndex {
         index: usize,
         answer: Result<WriteReply, StoreError>,
     ) -> Option<String> {
-        if answer == Err(StoreError::Unavailable) {
-            self.checked = Seen::Absent;
+        match answer {
+            Ok(WriteReply::Applied) => self.names.get(index).cloned(),
+            Err(StoreError::Unavailable) => {
+                self.checked = Seen::Absent;
+                None
+            }
+            Ok(_) | Err(_) => None,
         }
-        self.names
-            .get(index)
-            .filter(|_| answer == Ok(WriteReply::Applied))
-            .cloned()
     }
 }
 
-impl Notice<'_> {
+impl<'a> Notice<'a> {
+    fn read(list: &mut Reader<'a>) -> Option<Self> {
+        let end = u64::from_le_bytes(*list.array()?);
+        let name_length = u32::from_le_bytes(*list.array()?) as usize;
+        let claims_length = u32::from_le_bytes(*list.array()?) as usize;
+
+        Some(Self {
+            end,
+            name: list.take(name_length)?,
+            claims: list.take(claims_length)?,
+        })
+    }
+
     fn write(&self, out: &mut Vec<u8>) {
         let length = |part: &[u8]| u32::try_from(part.len()).unwrap_or(u32::MAX).to_le_bytes();
-        for part in [
-            &self.end.to_le_bytes()[..],
-            &length(self.name),
-            &length(self.claims),
-            self.name,
-            self.claims,
-        ] {
-            out.extend_from_slice(part);
-        }
+
+        out.extend_from_slice(&self.end.to_le_bytes());
+        out.extend_from_slice(&length(self.name));
+        out.extend_from_slice(&length(self.claims));
+        out.extend_from_slice(self.name);
+        out.extend_from_slice(self.claims);
     }
 }
 
@@ -151,16 +169,6 @@ fn other_notices<'a>(
     now: Timestamp,
 ) -> impl Iterator<Item = Notice<'a>> {
     let mut list = Reader(list);
-    let next = move || {
-        let end = u64::from_le_bytes(*list.array()?);
-        let [name, claims] =
-            [*list.array()?, *list.array()?].map(|length| u32::from_le_bytes(length) as usize);
-        Some(Notice {
-            end,
-            name: list.take(name)?,
-            claims: list.take(claims)?,
-        })
-    };
-    std::iter::from_fn(next)
+    std::iter::from_fn(move || Notice::read(&mut list))
         .filter(move |notice| notice.end > now.as_millis() && notice.name != name.as_bytes())
 }

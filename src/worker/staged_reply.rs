@@ -23,7 +23,7 @@ use crate::metrics::Counter;
 use crate::response::reply::{LocalReply, is_made_grpc};
 
 /// What Envoy derives from the body of a local reply.
-const OF_THE_BODY: [&[u8]; 3] = [b"content-length", b"content-type", b"grpc-message"];
+const BODY_HEADERS: [&[u8]; 3] = [b"content-length", b"content-type", b"grpc-message"];
 
 /// Stands in for an empty body, because only a body callback can add trailers.
 const PLACEHOLDER: &[u8] = b"-";
@@ -66,40 +66,36 @@ enum Stage {
 impl StagedReply {
     /// Splits `reply` into the local reply to send now, and the rest.
     pub fn begin(mut reply: LocalReply, pending: PendingReplay) -> (LocalReply, Self) {
-        let (first, body) = match &reply.fallback {
-            Some(fallback) => (
-                marked(fallback, reply.code_details),
-                Body::ForMessages(None),
-            ),
-            None if reply.body().is_empty() => (
-                LocalReply {
-                    content: PLACEHOLDER.to_vec(),
-                    body_at: 0,
-                    ..reply.clone()
-                },
-                Body::Discarded,
-            ),
-            None => (
-                LocalReply {
-                    content: std::mem::take(&mut reply.content),
-                    ..reply.clone()
-                },
-                Body::Own {
-                    missing: 0,
-                    was_resumed: false,
-                },
-            ),
+        let (first, body) = if let Some(fallback) = &reply.fallback {
+            let first = marked(fallback, reply.code_details);
+            (first, Body::ForMessages(None))
+        } else if reply.body().is_empty() {
+            let first = LocalReply {
+                content: PLACEHOLDER.to_vec(),
+                body_at: 0,
+                ..reply.clone()
+            };
+            (first, Body::Discarded)
+        } else {
+            let first = LocalReply {
+                content: std::mem::take(&mut reply.content),
+                ..reply.clone()
+            };
+            let body = Body::Own {
+                missing: 0,
+                was_resumed: false,
+            };
+            (first, body)
         };
-        (
-            first,
-            Self {
-                reply,
-                pending,
-                stage: Stage::AwaitsHead,
-                body,
-                is_paused: false,
-            },
-        )
+
+        let rest = Self {
+            reply,
+            pending,
+            stage: Stage::AwaitsHead,
+            body,
+            is_paused: false,
+        };
+        (first, rest)
     }
 
     /// The bytes that Envoy will copy at the next resume.
@@ -123,24 +119,24 @@ impl StagedReply {
         stream: StreamId,
         end: bool,
     ) -> (Action, Vec<Effect>) {
-        let made = host
+        let envoy_head = host
             .headers(stream, HeaderMap::Response)
             .unwrap_or_default();
-        let replaced = self
-            .head(&made, end)
-            .map_or(Ok(()), |head| host.replace_response_head(stream, &head));
-        self.advance(
-            host,
-            replaced,
-            if end {
-                Stage::Complete
-            } else {
-                Stage::AwaitsEnd
-            },
-        );
+        let replaced = match self.head(&envoy_head, end) {
+            Some(head) => host.replace_response_head(stream, &head),
+            None => Ok(()),
+        };
+        let next = if end {
+            Stage::Complete
+        } else {
+            Stage::AwaitsEnd
+        };
+        self.advance(host, replaced, next);
+
         if let Body::Own { missing, .. } = &mut self.body {
-            *missing = made.number("content-length").unwrap_or(0);
+            *missing = envoy_head.number("content-length").unwrap_or(0);
         }
+
         let effects = if end && self.reply.fallback.is_some() {
             let mut effects = std::mem::take(&mut self.pending.if_refused);
             effects.extend([
@@ -151,44 +147,47 @@ impl StagedReply {
         } else {
             std::mem::take(&mut self.pending.if_sent)
         };
+
         let pauses = self.has_failed() || (!end && self.body == Body::ForMessages(None));
-        (
-            if pauses {
-                Action::PauseAll
-            } else {
-                Action::Continue
-            },
-            effects,
-        )
+        let action = if pauses {
+            Action::PauseAll
+        } else {
+            Action::Continue
+        };
+        (action, effects)
     }
 
     /// Keeps what routes and other filters have added to the head, unless the filter sends that name. `None` leaves the head as it is.
-    fn head(&self, made: &HeaderBlock, end: bool) -> Option<Vec<u8>> {
+    fn head(&self, envoy_head: &HeaderBlock, end: bool) -> Option<Vec<u8>> {
         let fallback = self.reply.fallback.as_deref();
-        let answer = fallback.filter(|_| end).unwrap_or(&self.reply);
-        let (own, sent) = (
-            lines(&answer.headers),
-            fallback.map(|fallback| lines(&fallback.headers)),
-        );
-        if end && fallback.is_none() && is_made_grpc(&own, made) {
+        let answer = match fallback {
+            Some(fallback) if end => fallback,
+            Some(_) | None => &self.reply,
+        };
+        let own_head = lines(&answer.headers);
+        let fallback_head = fallback.map(|fallback| lines(&fallback.headers));
+        if end && fallback.is_none() && is_made_grpc(&own_head, envoy_head) {
             return None;
         }
-        let replaced = own
+
+        let replaced_names = own_head
             .iter()
-            .chain(sent.iter().flat_map(HeaderBlock::iter))
-            .map(|(name, _)| name);
-        let replaced = NameSet::new(
-            replaced
-                .chain(OF_THE_BODY)
-                .chain([b":status", NEEDS_BODY.as_bytes()])
-                .collect(),
-        );
-        let status = answer.status.to_string();
+            .chain(fallback_head.iter().flat_map(HeaderBlock::iter))
+            .map(|(name, _)| name)
+            .chain(BODY_HEADERS)
+            .chain([b":status", NEEDS_BODY.as_bytes()]);
+        let replaced = NameSet::new(replaced_names.collect());
+
+        let own_status = answer.status.to_string();
         // `local_reply_config` may have mapped the status, which is the reply's own unless the fallback was sent.
-        let mapped = made.first(":status").filter(|_| fallback.is_none());
-        let mut head = vec![(b":status".as_slice(), mapped.unwrap_or(status.as_bytes()))];
-        head.extend(made.iter().filter(|(name, _)| !replaced.has(name)));
-        head.extend(own.iter());
+        let status = match envoy_head.first(":status") {
+            Some(mapped) if fallback.is_none() => mapped,
+            Some(_) | None => own_status.as_bytes(),
+        };
+
+        let mut head = vec![(b":status".as_slice(), status)];
+        head.extend(envoy_head.iter().filter(|(name, _)| !replaced.has(name)));
+        head.extend(own_head.iter());
         Some(serialize_pairs(&head))
     }
 
@@ -206,6 +205,7 @@ impl StagedReply {
         if end {
             self.add_trailers(host, stream);
         }
+
         let pauses = end || self.has_failed() || matches!(self.body, Body::ForMessages(_));
         if pauses {
             Action::PauseStreaming
@@ -248,6 +248,7 @@ impl StagedReply {
         if is_cut_short && !self.has_failed() {
             self.stage = Stage::Broken;
         }
+
         self.add_trailers(host, stream);
         if self.is_paused || self.has_failed() {
             Action::Pause
@@ -268,8 +269,10 @@ impl StagedReply {
     }
 
     fn advance(&mut self, host: &mut impl Host, call: Result<(), HostError>, next: Stage) {
-        self.stage = if call.is_ok() { next } else { Stage::Broken };
-        if call.is_err() {
+        if call.is_ok() {
+            self.stage = next;
+        } else {
+            self.stage = Stage::Broken;
             host.count(Counter::HostErrors, 1);
         }
     }
@@ -279,7 +282,9 @@ impl StagedReply {
             let set = host.replace_response_body(stream, size, self.reply.body());
             self.advance(host, set, self.stage);
         }
-        (self.reply.content, self.body) = (Vec::new(), Body::Discarded);
+
+        self.reply.content = Vec::new();
+        self.body = Body::Discarded;
         self.pending.release_room();
     }
 
@@ -291,6 +296,7 @@ impl StagedReply {
             &mut Body::ForMessages(Some(size)) => self.set_messages(host, stream, size),
             Body::ForMessages(None) | Body::Discarded => {}
         }
+
         match self.stage {
             Stage::AwaitsHead | Stage::AwaitsEnd | Stage::Complete => {
                 host.resume(stream, Direction::Response)
@@ -306,12 +312,12 @@ impl StagedReply {
 
 /// The fallback with the marker. Envoy turns its body into the `grpc-message` that it has anyway.
 fn marked(fallback: &LocalReply, code_details: &'static str) -> LocalReply {
-    let own = lines(&fallback.headers);
-    let headers: Vec<_> = own
+    let own_head = lines(&fallback.headers);
+    let headers: Vec<_> = own_head
         .iter()
         .chain([(NEEDS_BODY.as_bytes(), b"1".as_slice())])
         .collect();
-    let body = own.first("grpc-message").unwrap_or_default().to_vec();
+    let body = own_head.first("grpc-message").unwrap_or_default().to_vec();
     LocalReply::new(fallback.status, &headers, body, code_details)
 }
 

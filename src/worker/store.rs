@@ -41,16 +41,18 @@ pub struct Request {
     pub ticket: Ticket,
     pub operation: Operation,
     pub asked_at: Timestamp,
-    /// It may wait for its turn at least until then.
+    /// The operation may wait for its turn at least until then.
     pub(super) wait_until: Timestamp,
-    /// It is a claim that must not take an expired lease for a crash: see [`Health`].
+    /// The operation is a claim that must not take an expired lease for a crash: see [`Health`].
     pub(super) suspects_outage: bool,
 }
 
 impl Request {
     /// Adapts the request to a store that knows only the contract.
     pub(super) fn for_any_store(mut self) -> Self {
-        if let (Operation::Claim(claim), true) = (&mut self.operation, self.suspects_outage) {
+        if self.suspects_outage
+            && let Operation::Claim(claim) = &mut self.operation
+        {
             claim.terms.on_abandoned = OnAbandoned::Retain;
         }
         self
@@ -67,11 +69,11 @@ pub struct Waiting {
     /// For a completion, a time before which its record can't expire.
     kept_until: Option<Timestamp>,
     pub since: Timestamp,
-    pub by: By,
+    pub requester: Requester,
 }
 
 #[derive(Debug)]
-pub enum By {
+pub enum Requester {
     Exchange {
         id: ExchangeId,
         asked: Asked,
@@ -98,7 +100,7 @@ pub enum Asked {
 }
 
 /// The timeout of operations that the host transports.
-const MAX_OPERATION: Duration = Duration::from_millis(500);
+const HOST_OPERATION_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The pending operations on a remote store.
 #[derive(Debug)]
@@ -122,7 +124,7 @@ impl Remote {
     pub fn new(config: &Config, store_name: &str) -> Self {
         let timeout = match &config.store {
             StoreConfig::Redis(redis) => redis.timeout,
-            StoreConfig::SharedData(_) => MAX_OPERATION,
+            StoreConfig::SharedData(_) => HOST_OPERATION_TIMEOUT,
         };
         Self {
             health: Health::of(config, store_name),
@@ -149,19 +151,18 @@ impl Remote {
                     OnAbandoned::Takeover => !self.health.may_take_over(now),
                     OnAbandoned::Retain => self.health.is_recovering(now),
                 };
-                (
-                    Operation::Claim(claim),
-                    if is_patient {
-                        Asked::PatientClaim
-                    } else {
-                        Asked::Claim
-                    },
-                )
+                let asked = if is_patient {
+                    Asked::PatientClaim
+                } else {
+                    Asked::Claim
+                };
+                (Operation::Claim(claim), asked)
             }
             StoreOp::Renew(claim, write) => (Operation::Write(claim, write), Asked::Renewal),
             StoreOp::End(claim, write) => (Operation::Write(claim, write), Asked::End),
         };
-        self.submit(operation, By::Exchange { id, asked }, now, now);
+
+        self.submit(operation, Requester::Exchange { id, asked }, now, now);
     }
 
     /// Tries a write of the outbox. It may wait for its turn until `wait_until`.
@@ -173,12 +174,8 @@ impl Remote {
         wait_until: Timestamp,
         now: Timestamp,
     ) {
-        self.submit(
-            Operation::Write(claim, write),
-            By::Outbox(entry),
-            wait_until,
-            now,
-        );
+        let operation = Operation::Write(claim, write);
+        self.submit(operation, Requester::Outbox(entry), wait_until, now);
     }
 
     /// Probes the store if it has accepted no write for too long.
@@ -186,7 +183,7 @@ impl Remote {
         if let Some(key) = self.health.next_silent(now)
             && let Some(owner) = owner()
         {
-            self.submit(Operation::Probe(key, owner), By::Probe, now, now);
+            self.submit(Operation::Probe(key, owner), Requester::Probe, now, now);
         }
     }
 
@@ -197,48 +194,57 @@ impl Remote {
 
     /// Asks whether the store has a claim that a worker left under another name.
     pub fn look_for(&mut self, key: StoreKey, owner: Owner, alias: usize, now: Timestamp) {
-        self.submit(Operation::Probe(key, owner), By::Alias(alias), now, now);
+        self.submit(
+            Operation::Probe(key, owner),
+            Requester::Alias(alias),
+            now,
+            now,
+        );
     }
 
     /// Asks whether the store still has a record that a limit counts.
     pub fn look_for_witness(&mut self, key: StoreKey, owner: Owner, now: Timestamp) {
-        self.submit(Operation::Probe(key, owner), By::Witness, now, now);
+        self.submit(Operation::Probe(key, owner), Requester::Witness, now, now);
     }
 
     /// Asks whether the store still has a completed record, if that is due.
     pub fn look_for_losses(&mut self, now: Timestamp) {
         if let Some(Sample { key, owner, .. }) = self.lost_records.begin_check(now) {
-            self.submit(Operation::Probe(key, owner), By::Sample, now, now);
+            self.submit(Operation::Probe(key, owner), Requester::Sample, now, now);
         }
     }
 
-    fn submit(&mut self, operation: Operation, by: By, wait_until: Timestamp, now: Timestamp) {
+    fn submit(
+        &mut self,
+        operation: Operation,
+        requester: Requester,
+        wait_until: Timestamp,
+        now: Timestamp,
+    ) {
         self.last_ticket = self.last_ticket.wrapping_add(1);
         let ticket = Ticket(self.last_ticket);
-        let (key, owner) = (*operation.store_key(), *operation.owner());
-        let is_release = matches!(operation, Operation::Write(_, Write::Release));
+        let owner = *operation.owner();
+
+        // The outbox may repeat a completion long after it was applied.
+        let kept_until = if let Requester::Exchange { .. } = requester
+            && let Operation::Write(_, Write::Complete { record_ttl, .. }) = &operation
+        {
+            Some(now.after(*record_ttl / 2))
+        } else {
+            None
+        };
+        let waiting = Waiting {
+            key: *operation.store_key(),
+            owner,
+            is_release: matches!(operation, Operation::Write(_, Write::Release)),
+            kept_until,
+            since: now,
+            requester,
+        };
+        self.waiting.insert(ticket, waiting);
+
         let suspects_outage =
             matches!(operation, Operation::Claim(_)) && !self.health.may_take_over(now);
-        // The outbox may repeat a completion long after it was applied.
-        let kept_until =
-            if let (Operation::Write(_, Write::Complete { record_ttl, .. }), By::Exchange { .. }) =
-                (&operation, &by)
-            {
-                Some(now.after(*record_ttl / 2))
-            } else {
-                None
-            };
-        self.waiting.insert(
-            ticket,
-            Waiting {
-                key,
-                owner,
-                is_release,
-                kept_until,
-                since: now,
-                by,
-            },
-        );
         let request = Request {
             ticket,
             operation,
@@ -267,48 +273,37 @@ impl Remote {
     /// Finishes an operation, returns its requester and unblocks the owner's next one.
     pub fn take(&mut self, ticket: Ticket, answer: &Answer, now: Timestamp) -> Option<Waiting> {
         let waiting = self.waiting.remove(&ticket)?;
-        let is_claim = matches!(
-            waiting.by,
-            By::Exchange {
-                asked: Asked::Claim | Asked::PatientClaim,
-                ..
-            }
-        );
-        self.unclaimed = (is_claim && *answer == Answer::NotSent).then_some(waiting.owner);
-        if let (By::Witness, Answer::Write(Ok(WriteReply::Stale))) = (&waiting.by, answer) {
+
+        let is_unclaimed = waiting.is_claim() && *answer == Answer::NotSent;
+        self.unclaimed = is_unclaimed.then_some(waiting.owner);
+
+        if let (Requester::Witness, Answer::Write(Ok(WriteReply::Stale))) =
+            (&waiting.requester, answer)
+        {
             self.lost_witnesses.push(waiting.owner);
         }
-        if let By::Exchange { .. } = waiting.by {
-            let kept_until = waiting
-                .kept_until
-                .filter(|_| matches!(answer, Answer::Write(Ok(WriteReply::Applied))));
-            let sample = |kept_until| Sample {
-                key: waiting.key,
-                owner: waiting.owner,
-                kept_until,
-            };
-            self.lost_records.on_use(kept_until.map(sample), now);
+        if let Requester::Exchange { .. } = waiting.requester {
+            self.lost_records
+                .on_use(waiting.completed_record(answer), now);
         }
-        let sign = match answer {
-            Answer::NotSent
-            | Answer::UploadInterrupted
-            | Answer::Claim(Err(StoreError::Unavailable))
-            | Answer::Write(Err(StoreError::Unavailable)) => Sign::Failed,
-            Answer::Claim(Ok(ClaimReply::Claimed { .. })) => Sign::Wrote,
-            Answer::Write(Ok(_)) if matches!(waiting.by, By::Probe) => Sign::Wrote,
-            Answer::Write(Ok(WriteReply::Applied)) if !waiting.is_release => Sign::Wrote,
-            // A probe of such a record would not get as far as its write.
-            Answer::Claim(Err(_)) | Answer::Write(Err(_)) => Sign::Nothing,
-            Answer::Claim(Ok(_)) | Answer::Write(Ok(_)) => Sign::Read,
-        };
-        self.health.on_answer(&waiting.key, sign, now);
-        if let Some(queue) = self.queues.get_mut(&queue_of(&waiting.owner)) {
-            match queue.pop_front() {
-                Some(next) => self.requests.push_back(next),
-                None => drop(self.queues.remove(&queue_of(&waiting.owner))),
-            }
-        }
+        self.health
+            .on_answer(&waiting.key, waiting.health_sign(answer), now);
+
+        self.unblock_next(&waiting.owner);
         Some(waiting)
+    }
+
+    /// Lets the owner's next operation go, or removes its empty queue.
+    fn unblock_next(&mut self, owner: &Owner) {
+        let Some(queue) = self.queues.get_mut(&queue_of(owner)) else {
+            return;
+        };
+
+        if let Some(next) = queue.pop_front() {
+            self.requests.push_back(next);
+        } else {
+            self.queues.remove(&queue_of(owner));
+        }
     }
 
     pub fn is_idle(&self) -> bool {
@@ -319,9 +314,51 @@ impl Remote {
     pub fn abandon(&mut self) -> Vec<Ticket> {
         self.requests.clear();
         self.queues.clear();
+
         let mut tickets: Vec<_> = self.waiting.keys().copied().collect();
         tickets.sort_unstable();
         tickets
+    }
+}
+
+impl Waiting {
+    const fn is_claim(&self) -> bool {
+        matches!(
+            self.requester,
+            Requester::Exchange {
+                asked: Asked::Claim | Asked::PatientClaim,
+                ..
+            }
+        )
+    }
+
+    /// The record that this operation has completed, if `answer` confirms one.
+    fn completed_record(&self, answer: &Answer) -> Option<Sample> {
+        if !matches!(answer, Answer::Write(Ok(WriteReply::Applied))) {
+            return None;
+        }
+
+        Some(Sample {
+            key: self.key,
+            owner: self.owner,
+            kept_until: self.kept_until?,
+        })
+    }
+
+    /// What the `answer` to this operation shows about the store.
+    const fn health_sign(&self, answer: &Answer) -> Sign {
+        match answer {
+            Answer::NotSent
+            | Answer::UploadInterrupted
+            | Answer::Claim(Err(StoreError::Unavailable))
+            | Answer::Write(Err(StoreError::Unavailable)) => Sign::Failed,
+            Answer::Claim(Ok(ClaimReply::Claimed { .. })) => Sign::Wrote,
+            Answer::Write(Ok(_)) if matches!(self.requester, Requester::Probe) => Sign::Wrote,
+            Answer::Write(Ok(WriteReply::Applied)) if !self.is_release => Sign::Wrote,
+            // A probe of such a record would not get as far as its write.
+            Answer::Claim(Err(_)) | Answer::Write(Err(_)) => Sign::Nothing,
+            Answer::Claim(Ok(_)) | Answer::Write(Ok(_)) => Sign::Read,
+        }
     }
 }
 
@@ -336,23 +373,32 @@ fn queue_of(owner: &Owner) -> u64 {
 /// The answer to an exchange's operation. An answer of another kind is a store failure.
 pub fn exchange_answer(asked: Asked, answer: Answer) -> StoreAnswer {
     match asked {
-        Asked::Claim | Asked::PatientClaim => StoreAnswer::Claim(match answer {
-            Answer::Claim(Ok(ClaimReply::Abandoned { fingerprint, .. }))
-                if matches!(asked, Asked::PatientClaim) =>
-            {
-                Ok(ClaimReply::InFlight {
-                    fingerprint,
-                    elapsed: Duration::ZERO,
-                    remaining: GRACE,
-                })
-            }
-            Answer::Claim(result) => result,
-            Answer::Write(_) | Answer::NotSent | Answer::UploadInterrupted => {
-                Err(StoreError::Unavailable)
-            }
-        }),
+        Asked::Claim => StoreAnswer::Claim(claim_answer(answer)),
+        Asked::PatientClaim => StoreAnswer::Claim(claim_answer(answer).map(abandoned_as_in_flight)),
         Asked::Renewal => StoreAnswer::Renew(write_answer(answer)),
         Asked::End => StoreAnswer::End(write_answer(answer)),
+    }
+}
+
+fn claim_answer(answer: Answer) -> Result<ClaimReply, StoreError> {
+    match answer {
+        Answer::Claim(result) => result,
+        Answer::Write(_) | Answer::NotSent | Answer::UploadInterrupted => {
+            Err(StoreError::Unavailable)
+        }
+    }
+}
+
+/// After an outage, the owner of an expired lease may still write: see [`Health`].
+fn abandoned_as_in_flight(reply: ClaimReply) -> ClaimReply {
+    let ClaimReply::Abandoned { fingerprint, .. } = reply else {
+        return reply;
+    };
+
+    ClaimReply::InFlight {
+        fingerprint,
+        elapsed: Duration::ZERO,
+        remaining: GRACE,
     }
 }
 

@@ -18,6 +18,13 @@ use crate::response::replay::are_annotations;
 /// The `response.code_details` of Envoy's own 413.
 const BUFFER_EXCEEDED: &[u8] = b"request_payload_too_large";
 
+/// Where a response comes from, according to Envoy's attributes.
+#[derive(Default)]
+struct Source {
+    code_details: Vec<u8>,
+    attempts: Option<u64>,
+}
+
 impl<H: Host> Worker<H> {
     /// Runs a callback of an open stream: returns `otherwise` when its exchange is over.
     fn on_stream(
@@ -32,14 +39,9 @@ impl<H: Host> Worker<H> {
         let Some(stream) = entry.stream else {
             return otherwise;
         };
-        let action = act(
-            entry,
-            &mut WorkerRefs {
-                env: &mut self.env,
-                shared: &mut self.shared,
-            },
-            stream,
-        );
+
+        let mut refs = WorkerRefs::new(&mut self.env, &mut self.shared);
+        let action = act(entry, &mut refs, stream);
         self.send_from_stream();
         action
     }
@@ -47,226 +49,42 @@ impl<H: Host> Worker<H> {
     /// Handles a request body chunk. `size` counts all buffered bytes.
     pub fn on_request_body(&mut self, id: ExchangeId, size: usize, end: bool) -> Action {
         self.on_stream(id, Action::Pause, |entry, refs, stream| {
-            entry.request_shown = size;
-            entry.check_resumed_body(refs);
-            let needs = entry.exchange.needs().request;
-            // With `allow_on_headers_stop_iteration`, a body arrives here as well as in the reader's report.
-            if needs == Body::Unseen || entry.awaits_reader(refs).is_some() {
-                return entry.request_action();
-            }
-            let host = &mut refs.shared.host;
-            let now = host.now();
-            // The buffer still contains earlier chunks.
-            let fresh = size.saturating_sub(entry.request_seen);
-            let (start, wanted) = match needs {
-                Body::Bytes => (entry.request_seen, fresh),
-                Body::Whole if end => (0, size),
-                Body::Unseen | Body::Frames | Body::Whole => (0, 0),
-            };
-            let chunk = request_body(host, stream, start, wanted);
-            let event = match &chunk {
-                Some(chunk) => Event::RequestBody {
-                    chunk,
-                    arrived: fresh,
-                    end,
-                },
-                // A body that can't be read can't be compared: it is not forwarded.
-                None => {
-                    host.count(Counter::HostErrors, 1);
-                    Event::RequestUnreadable
-                }
-            };
-            entry.feed(event, now, refs);
-            let action = entry.request_action();
-            entry.request_seen = if action == Action::Pause { size } else { 0 };
-            action
+            entry.on_request_body(stream, size, end, refs)
         })
     }
 
     /// Handles request trailers, which end the request in place of a final body callback.
     pub fn on_request_trailers(&mut self, id: ExchangeId) -> Action {
         self.on_stream(id, Action::Pause, |entry, refs, stream| {
-            entry.check_resumed_body(refs);
-            let needs = entry.exchange.needs().request;
-            if needs != Body::Unseen && entry.awaits_reader(refs).is_none() {
-                let host = &refs.shared.host;
-                let now = host.now();
-                let body = if needs == Body::Whole {
-                    request_body(host, stream, 0, entry.request_seen)
-                } else {
-                    Some(Vec::new())
-                };
-                let event = match &body {
-                    Some(chunk)
-                        if has_only_annotations(host, stream, HeaderMap::RequestTrailers) =>
-                    {
-                        Event::RequestBody {
-                            chunk,
-                            arrived: 0,
-                            end: true,
-                        }
-                    }
-                    Some(chunk) => Event::RequestTrailers { body: chunk },
-                    None => Event::RequestUnreadable,
-                };
-                entry.feed(event, now, refs);
-            }
-            entry.request_action()
+            entry.on_request_trailers(stream, refs)
         })
     }
 
     /// Handles response headers from the service or Envoy.
     pub fn on_response_head(&mut self, id: ExchangeId, end: bool) -> Action {
         self.on_stream(id, Action::Continue, |entry, refs, stream| {
-            if let Some(action) = entry.on_staged_head(end, refs) {
-                return action;
-            }
-            let needs = entry.exchange.needs().response_head;
-            if needs == Head::Unseen {
-                return entry.linger(Action::Continue, &refs.shared.host, stream);
-            }
-            if entry.awaits_reader(refs).is_some()
-                && source(&refs.shared.host, stream).0 == BUFFER_EXCEEDED
-            {
-                let (text, now) = (Warning::BufferTooSmall.as_str(), refs.shared.host.now());
-                refs.shared.warn(text, text, now);
-            }
-            let host = &refs.shared.host;
-            let headers = if needs == Head::Arrival {
-                None
-            } else {
-                host.headers(stream, HeaderMap::Response).ok()
-            };
-            let status = if needs == Head::Source {
-                status(host, stream, headers.as_ref())
-            } else {
-                0
-            };
-            let (code_details, attempts) = if needs != Head::Source {
-                Default::default()
-            } else if let Some(headers) = &headers
-                && is_marked_by_router(headers)
-                && entry.exchange.keeps(status, headers, end)
-            {
-                entry.owes_source = is_grpc(headers);
-                (VIA_UPSTREAM.to_vec(), None)
-            } else {
-                source(host, stream)
-            };
-            let facts = ResponseFacts {
-                code_details: &code_details,
-                attempts,
-                status,
-            };
-            let now = host.now();
-            entry.feed(
-                Event::ResponseHead {
-                    facts,
-                    headers: headers.as_ref(),
-                    end,
-                },
-                now,
-                refs,
-            );
-            if headers.is_some_and(|lines| lines.first(NEEDS_BODY).is_some()) {
-                let removed =
-                    refs.shared
-                        .host
-                        .remove_header(stream, HeaderMap::Response, NEEDS_BODY);
-                refs.shared.note(removed);
-            }
-            entry.linger(entry.response_action(), &refs.shared.host, stream)
+            entry.on_response_head(stream, end, refs)
         })
     }
 
     /// Handles a response body chunk. `size` counts all buffered bytes.
     pub fn on_response_body(&mut self, id: ExchangeId, size: usize, end: bool) -> Action {
         self.on_stream(id, Action::Continue, |entry, refs, stream| {
-            if let Some(action) = entry.on_staged_body(size, end, refs) {
-                return action;
-            }
-            let needs = entry.exchange.needs().response;
-            if needs == Body::Unseen {
-                return entry.response_body_action(size, end);
-            }
-            let host = &refs.shared.host;
-            let fresh = size.saturating_sub(entry.response_seen);
-            let chunk = if fresh > 0 && needs == Body::Bytes {
-                host.body(stream, Direction::Response, entry.response_seen, fresh)
-                    .unwrap_or_default()
-            } else {
-                Vec::new()
-            };
-            let skipped = fresh.saturating_sub(chunk.len());
-            let now = host.now();
-            entry.feed(
-                Event::ResponseBody {
-                    chunk: &chunk,
-                    skipped,
-                    end,
-                },
-                now,
-                refs,
-            );
-            entry.response_body_action(size, end)
+            entry.on_response_body(stream, size, end, refs)
         })
     }
 
     /// Handles response trailers, which end the response.
     pub fn on_response_trailers(&mut self, id: ExchangeId) -> Action {
         self.on_stream(id, Action::Continue, |entry, refs, stream| {
-            if let Some(action) = entry.on_staged_trailers(refs) {
-                return action;
-            }
-            if entry.exchange.needs().response != Body::Unseen {
-                let host = &refs.shared.host;
-                let now = host.now();
-                let mut trailers = host.headers(stream, HeaderMap::ResponseTrailers).ok();
-                let mut attempts = None;
-                if entry.owes_source && !trailers.as_ref().is_some_and(is_ok) {
-                    let code_details;
-                    (code_details, attempts) = source(host, stream);
-                    // Only the service's status can release a claim.
-                    trailers = trailers.filter(|_| code_details == VIA_UPSTREAM);
-                }
-                entry.feed(
-                    Event::ResponseTrailers {
-                        trailers: trailers.as_ref(),
-                        attempts,
-                    },
-                    now,
-                    refs,
-                );
-            }
-            entry.response_action()
+            entry.on_response_trailers(stream, refs)
         })
     }
 
     /// Handles the stream's close, the last point at which its attributes are readable.
     pub fn on_close(&mut self, id: ExchangeId) {
         self.on_stream(id, Action::Continue, |entry, refs, stream| {
-            if !entry.exchange.is_inert() {
-                let host = &refs.shared.host;
-                let is_asked = entry.exchange.needs().end;
-                let attribute = |path| {
-                    if is_asked {
-                        host.attribute(stream, path).ok().flatten()
-                    } else {
-                        None
-                    }
-                };
-                let code_details = attribute(&["response", "code_details"]).unwrap_or_default();
-                let flags = attribute(&["response", "flags"])
-                    .as_deref()
-                    .and_then(number)
-                    .unwrap_or(0);
-                let facts = ClosingFacts {
-                    code_details: &code_details,
-                    flags,
-                };
-                let now = host.now();
-                entry.feed(Event::StreamClosed(facts), now, refs);
-            }
+            entry.on_close(stream, refs);
             Action::Continue
         });
         self.forget_stream(id);
@@ -280,6 +98,261 @@ impl<H: Host> Worker<H> {
                 self.exchanges.remove(&id);
             }
         }
+    }
+}
+
+impl Entry {
+    fn on_request_body<H: Host>(
+        &mut self,
+        stream: StreamId,
+        size: usize,
+        end: bool,
+        refs: &mut WorkerRefs<'_, H>,
+    ) -> Action {
+        self.request_shown = size;
+        self.check_resumed_body(refs);
+
+        let needs = self.exchange.needs().request;
+        // With `allow_on_headers_stop_iteration`, a body arrives here as well as in the reader's report.
+        if needs == Body::Unseen || self.awaits_reader(refs).is_some() {
+            return self.request_action();
+        }
+
+        let host = &mut refs.shared.host;
+        let now = host.now();
+        // The buffer still contains earlier chunks.
+        let arrived = size.saturating_sub(self.request_seen);
+        let chunk = match needs {
+            Body::Bytes => request_body(host, stream, self.request_seen, arrived),
+            Body::Whole if end => request_body(host, stream, 0, size),
+            Body::Unseen | Body::Frames | Body::Whole => Some(Vec::new()),
+        };
+
+        let event = match &chunk {
+            Some(chunk) => Event::RequestBody {
+                chunk,
+                arrived,
+                end,
+            },
+            // A body that can't be read can't be compared: it is not forwarded.
+            None => {
+                host.count(Counter::HostErrors, 1);
+                Event::RequestUnreadable
+            }
+        };
+        self.feed(event, now, refs);
+
+        let action = self.request_action();
+        self.request_seen = if action == Action::Pause { size } else { 0 };
+        action
+    }
+
+    fn on_request_trailers<H: Host>(
+        &mut self,
+        stream: StreamId,
+        refs: &mut WorkerRefs<'_, H>,
+    ) -> Action {
+        self.check_resumed_body(refs);
+
+        let needs = self.exchange.needs().request;
+        if needs == Body::Unseen || self.awaits_reader(refs).is_some() {
+            return self.request_action();
+        }
+
+        let host = &refs.shared.host;
+        let now = host.now();
+        let body = if needs == Body::Whole {
+            request_body(host, stream, 0, self.request_seen)
+        } else {
+            Some(Vec::new())
+        };
+
+        let event = match &body {
+            Some(chunk) if has_only_annotations(host, stream, HeaderMap::RequestTrailers) => {
+                Event::RequestBody {
+                    chunk,
+                    arrived: 0,
+                    end: true,
+                }
+            }
+            Some(body) => Event::RequestTrailers { body },
+            None => Event::RequestUnreadable,
+        };
+        self.feed(event, now, refs);
+
+        self.request_action()
+    }
+
+    fn on_response_head<H: Host>(
+        &mut self,
+        stream: StreamId,
+        end: bool,
+        refs: &mut WorkerRefs<'_, H>,
+    ) -> Action {
+        if let Some(action) = self.on_staged_head(end, refs) {
+            return action;
+        }
+        let needs = self.exchange.needs().response_head;
+        if needs == Head::Unseen {
+            return self.linger(Action::Continue, &refs.shared.host, stream);
+        }
+
+        if self.awaits_reader(refs).is_some()
+            && source(&refs.shared.host, stream).code_details == BUFFER_EXCEEDED
+        {
+            let text = Warning::BufferTooSmall.as_str();
+            let now = refs.shared.host.now();
+            refs.shared.warn(text, text, now);
+        }
+
+        let host = &refs.shared.host;
+        let headers = if needs == Head::Arrival {
+            None
+        } else {
+            host.headers(stream, HeaderMap::Response).ok()
+        };
+        let (status, source) = if needs == Head::Source {
+            let status = status(host, stream, headers.as_ref());
+            let source = self.head_source(host, stream, status, headers.as_ref(), end);
+            (status, source)
+        } else {
+            (0, Source::default())
+        };
+
+        let facts = ResponseFacts {
+            code_details: &source.code_details,
+            attempts: source.attempts,
+            status,
+        };
+        let event = Event::ResponseHead {
+            facts,
+            headers: headers.as_ref(),
+            end,
+        };
+        let now = host.now();
+        self.feed(event, now, refs);
+
+        if headers.is_some_and(|headers| headers.first(NEEDS_BODY).is_some()) {
+            let host = &mut refs.shared.host;
+            let removed = host.remove_header(stream, HeaderMap::Response, NEEDS_BODY);
+            refs.shared.note(removed);
+        }
+
+        self.linger(self.response_action(), &refs.shared.host, stream)
+    }
+
+    /// Returns the source of a response's head. Attributes are read only if they can change what the head means.
+    fn head_source<H: Host>(
+        &mut self,
+        host: &H,
+        stream: StreamId,
+        status: u16,
+        headers: Option<&HeaderBlock>,
+        end: bool,
+    ) -> Source {
+        if let Some(headers) = headers
+            && is_marked_by_router(headers)
+            && self.exchange.keeps(status, headers, end)
+        {
+            self.owes_source = is_grpc(headers);
+            return Source {
+                code_details: VIA_UPSTREAM.to_vec(),
+                attempts: None,
+            };
+        }
+
+        source(host, stream)
+    }
+
+    fn on_response_body<H: Host>(
+        &mut self,
+        stream: StreamId,
+        size: usize,
+        end: bool,
+        refs: &mut WorkerRefs<'_, H>,
+    ) -> Action {
+        if let Some(action) = self.on_staged_body(size, end, refs) {
+            return action;
+        }
+        let needs = self.exchange.needs().response;
+        if needs == Body::Unseen {
+            return self.response_body_action(size, end);
+        }
+
+        let host = &refs.shared.host;
+        let arrived = size.saturating_sub(self.response_seen);
+        let chunk = if arrived > 0 && needs == Body::Bytes {
+            host.body(stream, Direction::Response, self.response_seen, arrived)
+                .unwrap_or_default()
+        } else {
+            Vec::new()
+        };
+
+        let event = Event::ResponseBody {
+            chunk: &chunk,
+            skipped: arrived.saturating_sub(chunk.len()),
+            end,
+        };
+        let now = host.now();
+        self.feed(event, now, refs);
+
+        self.response_body_action(size, end)
+    }
+
+    fn on_response_trailers<H: Host>(
+        &mut self,
+        stream: StreamId,
+        refs: &mut WorkerRefs<'_, H>,
+    ) -> Action {
+        if let Some(action) = self.on_staged_trailers(refs) {
+            return action;
+        }
+        if self.exchange.needs().response == Body::Unseen {
+            return self.response_action();
+        }
+
+        let host = &refs.shared.host;
+        let now = host.now();
+        let mut trailers = host.headers(stream, HeaderMap::ResponseTrailers).ok();
+        let mut attempts = None;
+        if self.owes_source && !trailers.as_ref().is_some_and(is_ok) {
+            let source = source(host, stream);
+            attempts = source.attempts;
+            // Only the service's status can release a claim.
+            if source.code_details != VIA_UPSTREAM {
+                trailers = None;
+            }
+        }
+
+        let event = Event::ResponseTrailers {
+            trailers: trailers.as_ref(),
+            attempts,
+        };
+        self.feed(event, now, refs);
+
+        self.response_action()
+    }
+
+    fn on_close<H: Host>(&mut self, stream: StreamId, refs: &mut WorkerRefs<'_, H>) {
+        if self.exchange.is_inert() {
+            return;
+        }
+
+        let host = &refs.shared.host;
+        let mut code_details = Vec::new();
+        let mut flags = 0;
+        if self.exchange.needs().end {
+            let attribute = |name| host.attribute(stream, &["response", name]).ok().flatten();
+            code_details = attribute("code_details").unwrap_or_default();
+            flags = attribute("flags").as_deref().and_then(number).unwrap_or(0);
+        }
+
+        let facts = ClosingFacts {
+            code_details: &code_details,
+            flags,
+        };
+        let now = host.now();
+        self.feed(Event::StreamClosed(facts), now, refs);
     }
 }
 
@@ -303,31 +376,40 @@ fn is_marked_by_router(headers: &HeaderBlock) -> bool {
 }
 
 /// Reads the response's code details, and the number of attempts.
-fn source<H: Host>(host: &H, stream: StreamId) -> (Vec<u8>, Option<u64>) {
+fn source<H: Host>(host: &H, stream: StreamId) -> Source {
     // A missing attribute doesn't prove that nothing ran.
-    read_source(host, stream).unwrap_or_else(|_| (b"not_reported".to_vec(), Some(u64::MAX)))
+    read_source(host, stream).unwrap_or_else(|_| Source {
+        code_details: b"not_reported".to_vec(),
+        attempts: Some(u64::MAX),
+    })
 }
 
-fn read_source<H: Host>(host: &H, stream: StreamId) -> Result<(Vec<u8>, Option<u64>), HostError> {
-    let mut details = host
+fn read_source<H: Host>(host: &H, stream: StreamId) -> Result<Source, HostError> {
+    let mut code_details = host
         .attribute(stream, &["response", "code_details"])?
         .unwrap_or_default();
     let count = host.attribute(stream, &["upstream", "request_attempt_count"])?;
     let mut attempts = count.as_deref().and_then(number);
 
-    if details == VIA_UPSTREAM && attempts == Some(1) {
-        return Ok((details, attempts));
+    if code_details == VIA_UPSTREAM && attempts == Some(1) {
+        return Ok(Source {
+            code_details,
+            attempts,
+        });
     }
 
     // Envoy describes only the last attempt. The retry guard, if there is one, has seen all.
     if let Some(reported) = host.attribute(stream, &retry_guard::DETAILS)? {
-        details = reported;
+        code_details = reported;
     }
     if let Some(reported) = host.attribute(stream, &retry_guard::ATTEMPTS)? {
         attempts = Some(parse_decimal(&reported).unwrap_or(u64::MAX));
     }
 
-    Ok((details, attempts))
+    Ok(Source {
+        code_details,
+        attempts,
+    })
 }
 
 /// Reads exactly `size` bytes of the request body.

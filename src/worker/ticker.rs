@@ -6,12 +6,12 @@ use super::host::Host;
 use crate::config::{Config, InFlight, StoreConfig};
 
 /// The longest busy tick, which bounds the precision of renewals and deadlines.
-const LONGEST: Duration = Duration::from_millis(100);
-const SHORTEST: Duration = Duration::from_millis(5);
+const MAX_BUSY_PERIOD: Duration = Duration::from_millis(100);
+const MIN_BUSY_PERIOD: Duration = Duration::from_millis(5);
 /// Ten times the first poll interval of a waiting duplicate.
 const MIN_WAIT: Duration = Duration::from_millis(250);
 /// The idle tick. Even without traffic, a worker must adopt spilled writes before their leases expire.
-const IDLE: Duration = Duration::from_millis(500);
+const IDLE_PERIOD: Duration = Duration::from_millis(500);
 /// Ticks without work before the worker counts as idle.
 const QUIET_TICKS: u32 = 10;
 
@@ -42,13 +42,17 @@ impl Ticker {
             StoreConfig::SharedData(_) => None,
             StoreConfig::Redis(settings) => Some(settings.timeout),
         };
+
         let shortest = leases
             .chain(call_ends)
             .chain(responses)
             .chain(store_timeout)
             .chain(waits.then_some(MIN_WAIT))
             .min();
-        let period = shortest.map_or(LONGEST, |time| (time / 10).clamp(SHORTEST, LONGEST));
+        let period = shortest.map_or(MAX_BUSY_PERIOD, |time| {
+            (time / 10).clamp(MIN_BUSY_PERIOD, MAX_BUSY_PERIOD)
+        });
+
         Self {
             period,
             is_fast: false,
@@ -58,7 +62,7 @@ impl Ticker {
 
     /// Starts ticking at the idle rate.
     pub fn start<H: Host>(&mut self, host: &mut H) {
-        if !host.set_tick(IDLE) {
+        if !host.set_tick(IDLE_PERIOD) {
             host.warn("Envoy sends no ticks: writes of a replaced configuration wait for the next request");
         }
     }
@@ -78,7 +82,8 @@ impl Ticker {
         } else {
             self.quiet_ticks.saturating_add(1)
         };
-        if self.is_fast && self.quiet_ticks > QUIET_TICKS && host.set_tick(IDLE) {
+
+        if self.is_fast && self.quiet_ticks > QUIET_TICKS && host.set_tick(IDLE_PERIOD) {
             self.is_fast = false;
         }
     }

@@ -13,16 +13,17 @@ pub struct Warnings(Vec<(&'static str, Timestamp)>);
 
 impl Warnings {
     /// Returns whether the warning may be logged now, and if so records the time.
-    pub fn begin(&mut self, what: &'static str, now: Timestamp) -> bool {
-        if self
+    pub fn begin(&mut self, kind: &'static str, now: Timestamp) -> bool {
+        let is_recent = self
             .0
             .iter()
-            .any(|(warning, last)| *warning == what && now.since(*last) < PAUSE)
-        {
+            .any(|(warning, last)| *warning == kind && now.since(*last) < PAUSE);
+        if is_recent {
             return false;
         }
-        self.0.retain(|(warning, _)| *warning != what);
-        self.0.push((what, now));
+
+        self.0.retain(|(warning, _)| *warning != kind);
+        self.0.push((kind, now));
         true
     }
 }

@@ -9,16 +9,14 @@ use crate::worker::host::{Host, StreamId};
 /// # Errors
 /// Returns why no reader can provide it.
 pub fn ask_reader<H: Host>(host: &mut H, stream: StreamId, ask: Ask) -> Result<(), Warning> {
-    match host
-        .attribute(stream, &[STATE])
-        .ok()
-        .flatten()
-        .as_deref()
-        .and_then(State::decode)
-    {
-        Some(State::Offer { reader }) => host
-            .publish(stream, STATE, &State::Ask { reader, ask }.encode())
-            .map_err(|_| Warning::ReaderMissing),
+    let state = host.attribute(stream, &[STATE]).ok().flatten();
+
+    match state.as_deref().and_then(State::decode) {
+        Some(State::Offer { reader }) => {
+            let asking = State::Ask { reader, ask }.encode();
+            host.publish(stream, STATE, &asking)
+                .map_err(|_| Warning::ReaderMissing)
+        }
         Some(State::Ask { .. } | State::Passed) => Err(Warning::ReaderPassed),
         None => Err(Warning::ReaderMissing),
     }
@@ -30,6 +28,7 @@ impl Report {
         let arrived = usize::try_from(self.size)
             .unwrap_or(usize::MAX)
             .saturating_sub(seen);
+
         match self.progress {
             Progress::Partial => Event::RequestBody {
                 chunk: self.body.get(seen..).unwrap_or_default(),

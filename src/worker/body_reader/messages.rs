@@ -38,21 +38,18 @@ impl State {
     pub fn encode(self) -> String {
         match self {
             Self::Offer { reader } => format!("offer {VERSION} {reader}"),
-            Self::Ask {
-                reader,
-                ask:
-                    Ask {
-                        queue,
-                        exchange,
-                        max_bytes,
-                        start_bytes,
-                    },
-            } => {
-                let ask = format!("ask {VERSION} {reader} {queue} {exchange} {max_bytes}");
+            Self::Ask { reader, ask } => {
+                let Ask {
+                    queue,
+                    exchange,
+                    max_bytes,
+                    start_bytes,
+                } = ask;
+                let text = format!("ask {VERSION} {reader} {queue} {exchange} {max_bytes}");
                 if start_bytes == 0 {
-                    ask
+                    text
                 } else {
-                    format!("{ask} {start_bytes}")
+                    format!("{text} {start_bytes}")
                 }
             }
             Self::Passed => "passed".to_owned(),
@@ -63,7 +60,9 @@ impl State {
         let mut words = std::str::from_utf8(bytes).ok()?.split(' ');
         let kind = words.next()?;
         let mut number = || words.next()?.parse::<u64>().ok();
-        match (kind, number()) {
+        let version = number();
+
+        match (kind, version) {
             ("offer", Some(VERSION..)) => Some(Self::Offer { reader: number()? }),
             ("ask", Some(VERSION)) => Some(Self::Ask {
                 reader: number()?,
@@ -115,13 +114,17 @@ impl Report {
         let (progress, rest) = bytes.split_last()?;
         let (rest, size) = rest.split_last_chunk()?;
         let (body, exchange) = rest.split_last_chunk()?;
-        let all = [
+
+        let progress = [
             Progress::Partial,
             Progress::Ended,
             Progress::EndedWithTrailers,
-        ];
-        let progress = all.into_iter().find(|known| *known as u8 == *progress)?;
-        let (exchange, size) = (u64::from_le_bytes(*exchange), u64::from_le_bytes(*size));
+        ]
+        .into_iter()
+        .find(|known| *known as u8 == *progress)?;
+        let exchange = u64::from_le_bytes(*exchange);
+        let size = u64::from_le_bytes(*size);
+
         bytes.truncate(body.len());
         Some(Self {
             exchange,

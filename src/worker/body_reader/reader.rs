@@ -46,6 +46,7 @@ impl BodyReader {
         if end {
             return Self::default();
         }
+
         host.set_state(&State::Offer { reader: id }.encode());
         Self {
             phase: Phase::Offered { id },
@@ -55,6 +56,7 @@ impl BodyReader {
     /// `size` counts all buffered bytes.
     pub fn on_body(&mut self, host: &mut impl ReaderHost, size: usize, end: bool) -> Action {
         self.look_for_ask(host);
+
         match self.phase {
             Phase::Passing | Phase::Offered { .. } => Action::Continue,
             Phase::Holding { ask, .. } if size as u64 > ask.max_bytes => {
@@ -78,22 +80,19 @@ impl BodyReader {
 
     pub fn on_trailers(&mut self, host: &mut impl ReaderHost) -> Action {
         self.look_for_ask(host);
+
         match self.phase {
             Phase::Passing | Phase::Offered { .. } => Action::Continue,
             Phase::Holding { ask, size } => {
-                let are_envoys = host
+                let only_annotations = host
                     .trailers()
                     .is_some_and(|trailers| are_annotations(&trailers));
-                self.finish(
-                    host,
-                    ask,
-                    size,
-                    if are_envoys {
-                        Progress::Ended
-                    } else {
-                        Progress::EndedWithTrailers
-                    },
-                )
+                let progress = if only_annotations {
+                    Progress::Ended
+                } else {
+                    Progress::EndedWithTrailers
+                };
+                self.finish(host, ask, size, progress)
             }
             Phase::TooLarge => Action::Pause,
         }
@@ -104,6 +103,7 @@ impl BodyReader {
         let Phase::Offered { id } = self.phase else {
             return;
         };
+
         self.phase = Phase::Passing;
         match host.state().as_deref().and_then(State::decode) {
             Some(State::Ask { reader, ask }) if reader == id => {
@@ -141,14 +141,12 @@ fn report(host: &mut impl ReaderHost, ask: Ask, size: usize, progress: Progress)
     } else {
         Vec::new()
     };
-    host.enqueue(
-        ask.queue,
-        &Report {
-            exchange: ask.exchange,
-            size: size as u64,
-            progress,
-            body,
-        }
-        .encode(),
-    );
+
+    let report = Report {
+        exchange: ask.exchange,
+        size: size as u64,
+        progress,
+        body,
+    };
+    host.enqueue(ask.queue, &report.encode());
 }

@@ -24,22 +24,23 @@ pub(super) struct Gateway {
     /// The value of `authorization`.
     authorization: Option<String>,
     waiting: Scheduler,
-    out: FxHashMap<CalloutId, Attempt>,
+    in_flight: FxHashMap<CalloutId, Attempt>,
 }
 
 impl Gateway {
     pub fn open(cluster: &str, settings: &GatewayConfig) -> Result<Self, String> {
+        let authorization = match &settings.token_env {
+            Some(token_env) => Some(bearer("gateway", token_env)?),
+            None => None,
+        };
+
         Ok(Self {
             cluster: cluster.to_owned(),
             dialect: settings.dialect,
             authority: settings.authority.clone(),
-            authorization: settings
-                .token_env
-                .as_deref()
-                .map(|name| bearer("gateway", name))
-                .transpose()?,
+            authorization,
             waiting: Scheduler::default(),
-            out: FxHashMap::default(),
+            in_flight: FxHashMap::default(),
         })
     }
 
@@ -48,7 +49,7 @@ impl Gateway {
     }
 
     pub fn is_idle(&self) -> bool {
-        self.waiting.is_empty() && self.out.is_empty()
+        self.waiting.is_empty() && self.in_flight.is_empty()
     }
 
     /// Returns `false` if another callback is needed.
@@ -62,10 +63,12 @@ impl Gateway {
         if !may_open {
             return self.waiting.is_empty();
         }
-        for _ in self.out.len()..MAX_CALLOUTS {
+
+        for _ in self.in_flight.len()..MAX_CALLOUTS {
             let Some(mut attempt) = self.waiting.pop(&session.context, now) else {
                 break;
             };
+
             let request =
                 gateway::encode(self.dialect, &attempt.job.argv(&mut session.context, now));
             let mut lines = vec![
@@ -74,14 +77,15 @@ impl Gateway {
                 (":authority", &self.authority),
             ];
             lines.extend_from_slice(request.headers);
-            lines.extend(
-                self.authorization
-                    .as_deref()
-                    .map(|value| ("authorization", value)),
-            );
+            if let Some(authorization) = &self.authorization {
+                lines.push(("authorization", authorization));
+            }
+
             let timeout = attempt.job.time_for_try(&session.context, now);
             match host.callout(&self.cluster, &lines, &request.body, timeout) {
-                Ok(id) => drop(self.out.insert(id, attempt)),
+                Ok(id) => {
+                    self.in_flight.insert(id, attempt);
+                }
                 Err(error) => {
                     session.report(match error {
                         CalloutError::UnknownCluster => UNKNOWN_CLUSTER,
@@ -91,6 +95,7 @@ impl Gateway {
                 }
             }
         }
+
         true
     }
 
@@ -102,25 +107,26 @@ impl Gateway {
         size: AnswerSize,
         now: Timestamp,
     ) {
-        let Some(attempt) = self.out.remove(&id) else {
+        let Some(attempt) = self.in_flight.remove(&id) else {
             return;
         };
+
         // A failed callout has no response to read.
-        let head = if size.lines == 0 {
-            None
-        } else {
-            host.answer_head()
-        };
-        let status = head.and_then(|head| head.number(":status")?.try_into().ok());
-        let body = if size.lines == 0 {
-            None
-        } else {
-            host.answer_body(size.body)
+        let mut status = None;
+        let mut body = Vec::new();
+        if size.lines > 0 {
+            status = host
+                .answer_head()
+                .and_then(|head| head.number(":status")?.try_into().ok());
+            body = host.answer_body(size.body).unwrap_or_default();
         }
-        .unwrap_or_default();
-        let reply = status
-            .filter(|status| gateway::reads(self.dialect, *status))
-            .and_then(|_| gateway::answer(self.dialect, &body));
+
+        let reply = match status {
+            Some(status) if gateway::reads(self.dialect, status) => {
+                gateway::answer(self.dialect, &body)
+            }
+            Some(_) | None => None,
+        };
         let fault = if matches!(status, Some(401 | 403)) {
             GATEWAY_REFUSES
         } else {

@@ -16,42 +16,43 @@ const CLIENT_FAILS: &str = "no answer in time: is it up, and does store.redis.ur
 pub(super) struct Client {
     shards: Vec<Scheduler>,
     /// The commands in flight, with their shards.
-    out: FxHashMap<CalloutId, (usize, Attempt)>,
+    in_flight: FxHashMap<CalloutId, (usize, Attempt)>,
 }
 
 impl Client {
     pub fn submit<H: Host>(&mut self, host: &H, job: PendingCommand) {
         let shard = host.shard_of(job.slot()) % MAX_SHARDS;
-        self.shards
-            .resize_with(self.shards.len().max(shard + 1), Scheduler::default);
+        if shard >= self.shards.len() {
+            self.shards.resize_with(shard + 1, Scheduler::default);
+        }
+
         if let Some(waiting) = self.shards.get_mut(shard) {
             waiting.push(job);
         }
     }
 
     pub fn is_idle(&self) -> bool {
-        self.out.is_empty() && self.shards.iter().all(Scheduler::is_empty)
+        self.in_flight.is_empty() && self.shards.iter().all(Scheduler::is_empty)
     }
 
     /// Returns `true`: the client works in any callback.
     pub fn send<H: Host>(&mut self, host: &mut H, session: &mut Session, now: Timestamp) -> bool {
-        for (shard, waiting) in self
-            .shards
-            .iter_mut()
-            .enumerate()
-            .filter(|(_, waiting)| !waiting.is_empty())
-        {
+        for (shard, waiting) in self.shards.iter_mut().enumerate() {
+            if waiting.is_empty() {
+                continue;
+            }
+
             while let Some(mut attempt) = waiting.pop(&session.context, now) {
                 let timeout = attempt.job.time_for_try(&session.context, now);
-                match host.command(&attempt.job.argv(&mut session.context, now), timeout) {
-                    Ok(id) => drop(self.out.insert(id, (shard, attempt))),
-                    Err(_) => {
-                        session.settled.push(waiting.on_refused(attempt));
-                        break;
-                    }
-                }
+                let Ok(id) = host.command(&attempt.job.argv(&mut session.context, now), timeout)
+                else {
+                    session.settled.push(waiting.on_refused(attempt));
+                    break;
+                };
+                self.in_flight.insert(id, (shard, attempt));
             }
         }
+
         true
     }
 
@@ -66,6 +67,7 @@ impl Client {
         let Some((waiting, attempt)) = self.take(id) else {
             return;
         };
+
         let reply = if size.lines == 0 {
             None
         } else {
@@ -79,6 +81,7 @@ impl Client {
         let Some((waiting, attempt)) = self.take(id) else {
             return;
         };
+
         session.is_answered = false;
         session
             .settled
@@ -86,7 +89,7 @@ impl Client {
     }
 
     fn take(&mut self, id: CalloutId) -> Option<(&mut Scheduler, Attempt)> {
-        let (shard, attempt) = self.out.remove(&id)?;
+        let (shard, attempt) = self.in_flight.remove(&id)?;
         Some((self.shards.get_mut(shard)?, attempt))
     }
 

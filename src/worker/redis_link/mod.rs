@@ -97,6 +97,7 @@ impl Link {
             Scripts::writing(settings.format),
             settings.timeout,
         );
+
         let transport = match (&settings.server, &settings.gateway) {
             (Some(_), _) if H::HAS_REDIS_CLIENT => Transport::Client(Client::default()),
             (Some(_), _) => return Err(NO_CLIENT.to_owned()),
@@ -106,6 +107,7 @@ impl Link {
             }
             (None, None) => Transport::Streams(Streams::open(settings, &context)?),
         };
+
         if settings.format == RecordFormat::Compact && !matches!(transport, Transport::Gateway(_)) {
             context.send_identity();
         }
@@ -114,6 +116,7 @@ impl Link {
             // Stay within the integer range of every gateway.
             context.count_from(u64::from_le_bytes(nonce) >> 16);
         }
+
         Ok(Self {
             transport,
             session: Session {
@@ -141,11 +144,13 @@ impl Link {
             ticket: ticket.0,
             operation,
         };
+
         let mut job = PendingCommand::new(command, asked_at, &self.session.context);
         job.wait_until(wait_until);
         if suspects_outage {
             job.suspect_outage();
         }
+
         self.transport.submit(host, job);
     }
 
@@ -156,15 +161,18 @@ impl Link {
         if may_open && !self.transport.is_idle() && self.eviction.begin(now) {
             self.check_server(host, now);
         }
+
         let session = &mut self.session;
         session.context.inflatable_bytes = MAX_BYTES;
         // The nodes of a cluster redirect to a new primary.
         session.context.needs_new_connection &= !self.eviction.is_cluster();
+
         let is_done = match &mut self.transport {
             Transport::Streams(streams) => streams.send(host, session, now, may_open),
             Transport::Gateway(gateway) => gateway.send(host, session, now, may_open),
             Transport::Client(client) => client.send(host, session, now),
         };
+
         self.settle(host, now);
         is_done && self.session.context.inflatable_bytes > 0
     }
@@ -176,10 +184,8 @@ impl Link {
 
     fn check_server<H: Host>(&mut self, host: &H, now: Timestamp) {
         if let Some(range) = self.eviction.asking() {
-            self.transport.submit(
-                host,
-                PendingCommand::new(Command::Eviction(range), now, &self.session.context),
-            );
+            let job = PendingCommand::new(Command::Eviction(range), now, &self.session.context);
+            self.transport.submit(host, job);
         }
     }
 
@@ -242,44 +248,47 @@ impl Link {
         self.settle(host, now);
     }
 
+    /// Acts on the jobs that the transport has ended.
     fn settle<H: Host>(&mut self, host: &H, now: Timestamp) {
-        let mut settled = std::mem::take(&mut self.session.settled);
-        for settled in settled.drain(..) {
+        let mut ended = std::mem::take(&mut self.session.settled);
+
+        for settled in ended.drain(..) {
             match settled {
-                Settled::Answered(ticket, answer, from) if from > now => {
-                    self.held_back.insert((from, Ticket(ticket)), answer);
+                Settled::Answered(ticket, answer, deliver_at) if deliver_at > now => {
+                    self.held_back.insert((deliver_at, Ticket(ticket)), answer);
                 }
                 Settled::Answered(ticket, answer, _) => {
                     self.answers.push_back((Ticket(ticket), answer))
                 }
                 Settled::Eviction(report) => {
-                    if report
-                        .as_ref()
-                        .is_some_and(|report| report.ignores_min_replicas)
+                    if let Some(report) = &report
+                        && report.ignores_min_replicas
                     {
                         self.session.report(TOO_OLD);
                     }
-                    self.session
-                        .findings
-                        .extend(self.eviction.on_answer(report, now).map(Finding::Eviction));
+                    if let Some(eviction) = self.eviction.on_answer(report, now) {
+                        self.session.findings.push(Finding::Eviction(eviction));
+                    }
                     self.check_server(host, now);
                 }
                 Settled::Again(job) | Settled::Strayed(job) => self.transport.submit(host, job),
             }
         }
-        self.session.settled = settled;
+
+        // The list keeps its allocation.
+        self.session.settled = ended;
     }
 
     /// The next answer that may be delivered.
     pub fn next_answer(&mut self, now: Timestamp) -> Option<(Ticket, Answer)> {
-        match self
-            .held_back
-            .first_entry()
-            .filter(|first| first.key().0 <= now)
-        {
-            Some(first) => Some((first.key().1, first.remove())),
-            None => self.answers.pop_front(),
+        if let Some(first) = self.held_back.first_entry() {
+            let (deliver_at, ticket) = *first.key();
+            if deliver_at <= now {
+                return Some((ticket, first.remove()));
+            }
         }
+
+        self.answers.pop_front()
     }
 
     /// Whether no operation is pending.
@@ -369,12 +378,13 @@ impl Session {
     ) {
         let reply = reply.and_then(|reply| decode(reply).ok());
         self.is_answered = reply.is_some();
+
+        let context = &mut self.context;
         let settled = match reply {
-            Some((reply, _)) => scheduler
-                .on_reply(attempt, &reply, &mut self.context, now)
-                .unwrap_or_else(|attempt| {
-                    scheduler.on_lost(attempt, Cause::StrayReply, &mut self.context, now)
-                }),
+            Some((reply, _)) => match scheduler.on_reply(attempt, &reply, context, now) {
+                Ok(settled) => settled,
+                Err(attempt) => scheduler.on_lost(attempt, Cause::StrayReply, context, now),
+            },
             None => {
                 self.report(fault);
                 scheduler.on_lost(attempt, Cause::NoAnswer, &mut self.context, now)

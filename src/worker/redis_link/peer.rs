@@ -34,30 +34,26 @@ impl Peer {
     pub fn of(settings: &RedisConfig, attempt_millis: u128) -> Result<(Self, PipeTarget), String> {
         let cluster = settings.cluster.clone();
         let Some(service) = &settings.service else {
-            return Ok((
-                Self::Link,
-                PipeTarget {
-                    cluster,
-                    authority: None,
-                    headers: Vec::new(),
-                },
-            ));
+            let target = PipeTarget {
+                cluster,
+                authority: None,
+                headers: Vec::new(),
+            };
+            return Ok((Self::Link, target));
         };
+
         let mut headers = vec![(TIMEOUT_METADATA, attempt_millis.to_string())];
         if let Some(token_env) = &service.token_env {
             headers.push(("authorization", bearer("service", token_env)?));
         }
+
         let target = PipeTarget {
             cluster,
             authority: Some(service.authority.clone()),
             headers,
         };
-        Ok((
-            Self::Service {
-                has_token: service.token_env.is_some(),
-            },
-            target,
-        ))
+        let has_token = service.token_env.is_some();
+        Ok((Self::Service { has_token }, target))
     }
 
     pub const fn is_service(self) -> bool {
@@ -87,6 +83,7 @@ impl Peer {
         let Self::Service { has_token } = self else {
             return None;
         };
+
         Some(match status {
             status::UNAUTHENTICATED if has_token => TOKEN_IS_WRONG,
             status::UNAUTHENTICATED => TOKEN_IS_MISSING,

@@ -30,6 +30,7 @@ impl Reconnect {
             .saturating_mul(ATTEMPTS_PER_PERIOD)
             .as_millis();
         let period = u64::try_from(period).unwrap_or(u64::MAX);
+
         let due = now
             .as_millis()
             .saturating_add(1)

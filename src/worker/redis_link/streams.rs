@@ -57,11 +57,11 @@ struct Stream {
 /// Where an open stream stands. A stream to the link has no greeting.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 enum Phase {
-    /// It waits for the store service's greeting.
+    /// The stream waits for the store service's greeting.
     Opening { until: Timestamp, was_overdue: bool },
     #[default]
     Ready,
-    /// It takes no more commands, and is closed after its last reply.
+    /// The stream takes no more commands, and is closed after its last reply.
     Leaving,
 }
 
@@ -81,8 +81,8 @@ impl Streams {
     }
 
     pub fn submit(&mut self, job: PendingCommand) {
-        let at = part_of(range_of_slot(job.slot()), self.streams.len());
-        if let Some(stream) = self.streams.get_mut(at) {
+        let index = part_of(range_of_slot(job.slot()), self.streams.len());
+        if let Some(stream) = self.streams.get_mut(index) {
             stream.pipeline.submit(job);
         }
     }
@@ -105,6 +105,7 @@ impl Streams {
         if let Some(is_done) = self.continue_reconnect(host, &mut session.context, now) {
             return is_done;
         }
+
         let mut is_done = true;
         for stream in &mut self.streams {
             is_done &= stream.send(host, session, &self.route, now, may_open);
@@ -121,39 +122,50 @@ impl Streams {
     ) -> Option<bool> {
         let is_needed =
             std::mem::take(&mut context.needs_new_connection) && !self.route.peer.is_service();
+
         match self.reconnect {
             Reconnect::NotNeeded if is_needed => {
                 self.reconnect = Reconnect::after(now, context.attempt_timeout())
             }
-            Reconnect::DueAt(due) if now >= due => {
-                if self
-                    .streams
-                    .iter()
-                    .any(|stream| stream.pipeline.awaits_reply())
-                {
-                    return Some(true);
-                }
-                if self.streams.iter().any(|stream| stream.is_delivering) {
-                    return Some(false);
-                }
-                // Without a stream, the next command opens one first.
-                let pipe = self.streams.iter().find_map(|stream| stream.pipe)?;
-                host.write_pipe(pipe, SHORT_COMMAND);
-                self.reconnect = Reconnect::SilentUntil(now.after(context.attempt_timeout()));
-                return Some(true);
-            }
+            Reconnect::DueAt(due) if now >= due => return self.fall_silent(host, context, now),
             Reconnect::SilentUntil(end) if now < end => return Some(true),
             Reconnect::SilentUntil(_) => self.end_reconnect(),
             Reconnect::NotNeeded | Reconnect::DueAt(_) => {}
         }
+
         None
+    }
+
+    /// Sends the short command once no reply is outstanding. Returns what [`Self::continue_reconnect`] does.
+    fn fall_silent<H: Host>(
+        &mut self,
+        host: &mut H,
+        context: &Context,
+        now: Timestamp,
+    ) -> Option<bool> {
+        if self
+            .streams
+            .iter()
+            .any(|stream| stream.pipeline.awaits_reply())
+        {
+            return Some(true);
+        }
+        if self.streams.iter().any(|stream| stream.is_delivering) {
+            return Some(false);
+        }
+
+        // Without a stream, the next command opens one first.
+        let pipe = self.streams.iter().find_map(|stream| stream.pipe)?;
+        host.write_pipe(pipe, SHORT_COMMAND);
+        self.reconnect = Reconnect::SilentUntil(now.after(context.attempt_timeout()));
+        Some(true)
     }
 
     fn end_reconnect(&mut self) {
         self.reconnect = Reconnect::NotNeeded;
-        self.streams
-            .iter_mut()
-            .for_each(|stream| stream.phase = Phase::Leaving);
+        for stream in &mut self.streams {
+            stream.phase = Phase::Leaving;
+        }
     }
 
     pub fn on_data<H: Host>(
@@ -165,15 +177,12 @@ impl Streams {
         now: Timestamp,
     ) {
         let data = host.pipe_data(size).unwrap_or_default();
-        let Some(stream) = self
-            .streams
-            .iter_mut()
-            .find(|stream| stream.pipe == Some(pipe))
-        else {
+        let Some(stream) = find_by_pipe(&mut self.streams, pipe) else {
             return;
         };
         let peer = self.route.peer;
         stream.is_delivering = true;
+
         if let Reconnect::SilentUntil(_) = self.reconnect {
             return self.end_reconnect();
         }
@@ -181,13 +190,17 @@ impl Streams {
         if !peer.is_service() && stream.phase == Phase::Leaving {
             return;
         }
+
         if stream.receive(data, peer, session, now) {
-            (stream.has_answered, stream.silent_ends) = (true, 0);
+            stream.has_answered = true;
+            stream.silent_ends = 0;
             return;
         }
+
         session.report(peer.stray_reply());
         if peer.is_service() {
-            (stream.phase, stream.reopen_at) = (Phase::Leaving, now.after(self.route.reopen_pause));
+            stream.phase = Phase::Leaving;
+            stream.reopen_at = now.after(self.route.reopen_pause);
         } else {
             // If a new stream begins with a wrong reply, the connection of `redis_proxy` to Redis has lost one. Each command then
             // brings the reply of another, and only a silence of `op_timeout` makes the proxy reconnect.
@@ -205,9 +218,9 @@ impl Streams {
     }
 
     pub fn end_data(&mut self) {
-        self.streams
-            .iter_mut()
-            .for_each(|stream| stream.is_delivering = false);
+        for stream in &mut self.streams {
+            stream.is_delivering = false;
+        }
     }
 
     pub fn on_end<H: Host>(
@@ -218,13 +231,10 @@ impl Streams {
         status: u32,
         now: Timestamp,
     ) {
-        let Some(stream) = self
-            .streams
-            .iter_mut()
-            .find(|stream| stream.pipe == Some(pipe))
-        else {
+        let Some(stream) = find_by_pipe(&mut self.streams, pipe) else {
             return;
         };
+
         let peer = self.route.peer;
         let mut advice = peer.refusal(status);
         if !stream.has_answered {
@@ -234,6 +244,7 @@ impl Streams {
                 advice = advice.or(Some(peer.silence()));
             }
         }
+
         stream.give_up(host, session, advice, now);
     }
 
@@ -250,10 +261,14 @@ impl Streams {
     }
 
     pub fn close<H: Host>(&mut self, host: &mut H) {
-        self.streams
-            .iter_mut()
-            .for_each(|stream| stream.close(host));
+        for stream in &mut self.streams {
+            stream.close(host);
+        }
     }
+}
+
+fn find_by_pipe(streams: &mut [Stream], pipe: PipeId) -> Option<&mut Stream> {
+    streams.iter_mut().find(|stream| stream.pipe == Some(pipe))
 }
 
 impl Stream {
@@ -273,9 +288,11 @@ impl Stream {
             }
             self.close(host);
         }
+
         if !self.pipeline.has_waiting() {
             return true;
         }
+
         if self.pipe.is_none() && now >= self.reopen_at {
             if !may_open {
                 return false;
@@ -288,6 +305,7 @@ impl Stream {
         if self.is_delivering {
             return false;
         }
+
         let message = self.pipeline.next_message(&mut session.context, now);
         // A failed write shows up later as a stream close or a timeout.
         if !message.is_empty() {
@@ -305,7 +323,8 @@ impl Stream {
     ) {
         match host.open_pipe(&route.target) {
             Ok(pipe) => {
-                (self.pipe, self.has_answered) = (Some(pipe), false);
+                self.pipe = Some(pipe);
+                self.has_answered = false;
                 if route.peer.is_service() {
                     let until = now.after(session.context.attempt_timeout());
                     self.phase = Phase::Opening {
@@ -341,6 +360,7 @@ impl Stream {
             self.phase = Phase::Leaving;
             return true;
         }
+
         let is_expected =
             self.pipeline
                 .on_data(data, &mut session.context, now, &mut session.settled);
@@ -368,6 +388,7 @@ impl Stream {
             session.report(advice);
         }
         session.is_answered = false;
+
         // Close even an ended stream, or Envoy leaks its entry.
         self.close(host);
         self.pipeline.on_end(
