@@ -62,11 +62,15 @@ impl Envoy {
                 .map_err(|status| format!("the host gives no queue ({status:?})"))
         };
         let queue = register("")?;
-        let report_queue = (config.body_from == BodyFrom::Reader)
-            .then(|| register(":reports"))
-            .transpose()?;
+        let report_queue = if config.body_from == BodyFrom::Reader {
+            Some(register(":reports")?)
+        } else {
+            None
+        };
+
         let handover_state = format!("idempotency_handover_{name:032x}");
         declare_request_state(&handover_state);
+
         Ok(Self {
             root,
             current: Cell::new(root),
@@ -108,12 +112,14 @@ impl Envoy {
         }
     }
 
+    /// Replies to, resumes or resets a stream: at once, or in [`Self::run_postponed`].
     fn act(&mut self, stream: StreamId, action: StreamAction) -> Result<(), HostError> {
         if let Some(postponed) = &mut self.postponed {
             postponed.push((stream, action));
             return Ok(());
         }
-        self.on(stream)?;
+
+        self.switch_to_stream(stream)?;
         match action {
             StreamAction::Reply(reply) => {
                 let status = u32::from(reply.status);
@@ -134,12 +140,14 @@ impl Envoy {
         if queue != self.queue {
             return false;
         }
+
         while let Ok(Some(_)) = sdk::dequeue_shared_queue(queue) {}
         self.is_woken = false;
         true
     }
 
-    fn act_on(&self, context: u32) -> Result<(), HostError> {
+    /// Makes the following host calls act on `context`.
+    fn switch_to(&self, context: u32) -> Result<(), HostError> {
         if self.current.get() != context {
             sdk::set_effective_context(context).map_err(|status| HostError(status as u32))?;
             self.current.set(context);
@@ -147,8 +155,8 @@ impl Envoy {
         Ok(())
     }
 
-    fn on(&self, StreamId(stream): StreamId) -> Result<(), HostError> {
-        self.act_on(u32::try_from(stream).map_err(|_| MALFORMED)?)
+    fn switch_to_stream(&self, StreamId(stream): StreamId) -> Result<(), HostError> {
+        self.switch_to(u32::try_from(stream).map_err(|_| MALFORMED)?)
     }
 }
 
@@ -171,7 +179,7 @@ const fn map_of(map: HeaderMap) -> Map {
     }
 }
 
-fn block(map: Map) -> Result<HeaderBlock, HostError> {
+fn read_map(map: Map) -> Result<HeaderBlock, HostError> {
     #[cfg(feature = "test-hooks")]
     super::test_hooks::withhold(map)?;
     HeaderBlock::parse(hostcalls::header_pairs(map)?).map_err(|_| MALFORMED)
@@ -228,22 +236,19 @@ impl Host for Envoy {
         timeout: Duration,
     ) -> Result<CalloutId, CalloutError> {
         // A callout belongs to the context that host calls act on, and ends with it.
-        self.act_on(self.root)
+        self.switch_to(self.root)
             .map_err(|_| CalloutError::Unreachable)?;
+
         let body = (!body.is_empty()).then_some(body);
-        sdk::dispatch_http_call(cluster, lines.to_vec(), body, Vec::new(), timeout)
-            .map(CalloutId)
-            .map_err(|status| {
-                if status == Status::BadArgument {
-                    CalloutError::UnknownCluster
-                } else {
-                    CalloutError::Unreachable
-                }
-            })
+        match sdk::dispatch_http_call(cluster, lines.to_vec(), body, Vec::new(), timeout) {
+            Ok(token) => Ok(CalloutId(token)),
+            Err(Status::BadArgument) => Err(CalloutError::UnknownCluster),
+            Err(_) => Err(CalloutError::Unreachable),
+        }
     }
 
     fn answer_head(&self) -> Option<HeaderBlock> {
-        block(Map::CalloutResponse).ok()
+        read_map(Map::CalloutResponse).ok()
     }
 
     fn answer_body(&self, size: usize) -> Option<Vec<u8>> {
@@ -251,27 +256,24 @@ impl Host for Envoy {
     }
 
     fn answer_trailers(&self) -> Option<HeaderBlock> {
-        block(Map::CalloutResponseTrailers).ok()
+        read_map(Map::CalloutResponseTrailers).ok()
     }
 
     /// Opens a gRPC stream of raw bytes. The receiving listener strips the gRPC framing.
     fn open_pipe(&mut self, target: &PipeTarget) -> Result<PipeId, CalloutError> {
-        self.act_on(self.root)
+        self.switch_to(self.root)
             .map_err(|_| CalloutError::Unreachable)?;
-        grpc_service::open_stream(target)
-            .map(PipeId)
-            .map_err(|status| {
-                if status == Status::ParseFailure {
-                    CalloutError::UnknownCluster
-                } else {
-                    CalloutError::Unreachable
-                }
-            })
+
+        match grpc_service::open_stream(target) {
+            Ok(token) => Ok(PipeId(token)),
+            Err(Status::ParseFailure) => Err(CalloutError::UnknownCluster),
+            Err(_) => Err(CalloutError::Unreachable),
+        }
     }
 
     fn write_pipe(&mut self, PipeId(pipe): PipeId, bytes: &[u8]) {
         // The stream belongs to the root.
-        if self.act_on(self.root).is_ok() {
+        if self.switch_to(self.root).is_ok() {
             let _ = sdk::send_grpc_stream_message(pipe, Some(bytes), false);
         }
     }
@@ -281,19 +283,19 @@ impl Host for Envoy {
     }
 
     fn close_pipe(&mut self, PipeId(pipe): PipeId) {
-        if self.act_on(self.root).is_ok() {
+        if self.switch_to(self.root).is_ok() {
             let _ = sdk::cancel_grpc_stream(pipe);
         }
     }
 
     fn header(&self, stream: StreamId, map: HeaderMap, name: &str) -> Option<Vec<u8>> {
-        self.on(stream).ok()?;
+        self.switch_to_stream(stream).ok()?;
         hostcalls::header(map_of(map), name)
     }
 
     fn headers(&self, stream: StreamId, map: HeaderMap) -> Result<HeaderBlock, HostError> {
-        self.on(stream)?;
-        block(map_of(map))
+        self.switch_to_stream(stream)?;
+        read_map(map_of(map))
     }
 
     fn body(
@@ -303,7 +305,7 @@ impl Host for Envoy {
         start: usize,
         size: usize,
     ) -> Result<Vec<u8>, HostError> {
-        self.on(stream)?;
+        self.switch_to_stream(stream)?;
         let buffer = if of == Direction::Request {
             Buffer::RequestBody
         } else {
@@ -313,7 +315,8 @@ impl Host for Envoy {
     }
 
     fn attribute(&self, stream: StreamId, path: &[&str]) -> Result<Option<Vec<u8>>, HostError> {
-        self.on(stream)?;
+        self.switch_to_stream(stream)?;
+
         // Envoy looks into metadata by protobuf reflection. Asking for all of it is cheaper, but only if it is empty.
         if matches!(path, ["xds", "route_metadata", _, ..]) && !self.has_seen_route_metadata.get() {
             match hostcalls::property("xds\0route_metadata") {
@@ -321,6 +324,7 @@ impl Host for Envoy {
                 Ok(_) | Err(_) => self.has_seen_route_metadata.set(true),
             }
         }
+
         hostcalls::property(&path.join("\0"))
     }
 
@@ -335,7 +339,7 @@ impl Host for Envoy {
         name: &str,
         value: &[u8],
     ) -> Result<(), HostError> {
-        self.on(stream)?;
+        self.switch_to_stream(stream)?;
         hostcalls::set_header(map_of(map), name, value)
     }
 
@@ -345,22 +349,22 @@ impl Host for Envoy {
         map: HeaderMap,
         name: &str,
     ) -> Result<(), HostError> {
-        self.on(stream)?;
+        self.switch_to_stream(stream)?;
         hostcalls::remove_header(map_of(map), name)
     }
 
     fn replace_response_head(&mut self, stream: StreamId, lines: &[u8]) -> Result<(), HostError> {
-        self.on(stream)?;
+        self.switch_to_stream(stream)?;
         hostcalls::set_header_pairs(Map::Response, lines)
     }
 
     fn publish(&mut self, stream: StreamId, name: &str, value: &str) -> Result<(), HostError> {
-        self.on(stream)?;
+        self.switch_to_stream(stream)?;
         hostcalls::set_filter_state(name, value.as_bytes())
     }
 
     fn offer(&mut self, stream: StreamId, owner: &Owner) -> Result<(), HostError> {
-        self.on(stream)?;
+        self.switch_to_stream(stream)?;
         hostcalls::set_filter_state(&self.handover_state, owner.bytes())
     }
 
@@ -374,7 +378,7 @@ impl Host for Envoy {
         size: usize,
         body: &[u8],
     ) -> Result<(), HostError> {
-        self.on(stream)?;
+        self.switch_to_stream(stream)?;
         hostcalls::splice(Buffer::ResponseBody, size, body)
     }
 
@@ -383,7 +387,7 @@ impl Host for Envoy {
         stream: StreamId,
         trailers: &HeaderBlock,
     ) -> Result<(), HostError> {
-        self.on(stream)?;
+        self.switch_to_stream(stream)?;
         trailers
             .iter()
             .try_for_each(|(name, value)| hostcalls::add_header(Map::ResponseTrailers, name, value))
@@ -397,11 +401,9 @@ impl Host for Envoy {
         self.act(stream, StreamAction::Resume(held))
     }
 
-    fn count(&mut self, counter: Counter, many: u64) {
-        add(
-            self.metrics.counter(counter),
-            i64::try_from(many).unwrap_or(i64::MAX),
-        );
+    fn count(&mut self, counter: Counter, amount: u64) {
+        let amount = i64::try_from(amount).unwrap_or(i64::MAX);
+        add(self.metrics.counter(counter), amount);
     }
 
     fn count_by_rule(&mut self, index: usize) {
@@ -433,7 +435,9 @@ fn define_metric(kind: Kind, name: &str) -> Option<u32> {
 }
 
 fn add(metric: Option<u32>, by: i64) {
-    if let Some(id) = metric.filter(|_| by != 0) {
+    if let Some(id) = metric
+        && by != 0
+    {
         let _ = sdk::increment_metric(id, by);
     }
 }
@@ -444,6 +448,7 @@ fn declare_request_state(name: &str) {
     let mut arguments = vec![0x0a, u8::try_from(name.len()).unwrap_or(0)];
     arguments.extend_from_slice(name.as_bytes());
     arguments.extend_from_slice(&[0x28, 0x01]);
+
     if sdk::call_foreign_function("declare_property", Some(&arguments)).is_err() {
         log::warn!(
             "filter state can't be declared: a request that is redirected inside Envoy ends as failed"

@@ -11,17 +11,19 @@ pub fn open_stream(target: &PipeTarget) -> Result<u32, Status> {
         authority,
         headers,
     } = target;
+
     // Envoy reads the upstream as an `envoy.config.core.v3.GrpcService`, or else as a cluster's name.
     let upstream = match authority {
-        Some(authority) => field(
-            1,
-            &[field(1, cluster.as_bytes()), field(2, authority.as_bytes())].concat(),
-        ),
+        Some(authority) => {
+            let envoy_grpc = [field(1, cluster.as_bytes()), field(2, authority.as_bytes())];
+            field(1, &envoy_grpc.concat())
+        }
         None => cluster.clone().into_bytes(),
     };
     // SAFETY: a length from 128 on is not UTF-8, but the crate only passes the address and the length to the host. Its function can't
     // be avoided, because nothing else registers the stream for its callbacks.
     let upstream = unsafe { str::from_utf8_unchecked(&upstream) };
+
     let headers = headers
         .iter()
         .map(|(name, value)| (*name, value.as_bytes()))
@@ -31,12 +33,16 @@ pub fn open_stream(target: &PipeTarget) -> Result<u32, Status> {
 
 /// A length-delimited protobuf field with a number below 16.
 fn field(number: u8, value: &[u8]) -> Vec<u8> {
-    let (mut bytes, mut length) = (vec![number << 3 | 2], value.len());
+    let mut bytes = vec![number << 3 | 2];
+
+    // The length is a varint.
+    let mut length = value.len();
     while length >= 0x80 {
         bytes.push(length.to_le_bytes()[0] | 0x80);
         length >>= 7;
     }
     bytes.push(length.to_le_bytes()[0]);
+
     bytes.extend_from_slice(value);
     bytes
 }

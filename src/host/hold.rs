@@ -46,16 +46,10 @@ impl Hold {
     /// the body, and the next filter holds the trailer.
     pub fn on_request_body(&mut self, size: usize, end: bool) -> Action {
         if self.converts {
-            let messages = hostcalls::buffer(Buffer::RequestBody, 0, size);
-            check(messages.and_then(|bytes| {
-                hostcalls::splice(Buffer::RequestBody, size, &self.unframe(&bytes))
-            }));
+            check(self.unframe_request_body(size));
         } else if end {
-            check(hostcalls::add_header(
-                Map::RequestTrailers,
-                "x-end",
-                b"held",
-            ));
+            let added = hostcalls::add_header(Map::RequestTrailers, "x-end", b"held");
+            check(added);
         }
         Action::Continue
     }
@@ -69,9 +63,15 @@ impl Hold {
         Action::Continue
     }
 
+    fn unframe_request_body(&mut self, size: usize) -> Result<(), HostError> {
+        let messages = hostcalls::buffer(Buffer::RequestBody, 0, size)?;
+        hostcalls::splice(Buffer::RequestBody, size, &self.unframe(&messages))
+    }
+
     /// Returns the bytes without the prefixes of their messages.
     fn unframe(&mut self, mut bytes: &[u8]) -> Vec<u8> {
         let mut plain = Vec::with_capacity(bytes.len());
+
         while !bytes.is_empty() {
             let wanted = if self.missing > 0 {
                 self.missing
@@ -80,6 +80,7 @@ impl Hold {
             };
             let (taken, rest) = bytes.split_at_checked(wanted).unwrap_or((bytes, &[]));
             bytes = rest;
+
             if self.missing > 0 {
                 plain.extend_from_slice(taken);
                 self.missing = self.missing.saturating_sub(taken.len());
@@ -91,6 +92,7 @@ impl Hold {
                 }
             }
         }
+
         plain
     }
 }

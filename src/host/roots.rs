@@ -29,15 +29,15 @@ thread_local! {
 pub fn add(id: u32, name: &str, configuration: &[u8], worker: SharedWorker) {
     let mut key = DefaultHasher::new();
     (name, configuration).hash(&mut key);
+    let root = Root {
+        id,
+        key: key.finish(),
+        worker,
+        is_draining: false,
+    };
+
     end(id);
-    ROOTS.with_borrow_mut(|roots| {
-        roots.push(Root {
-            id,
-            key: key.finish(),
-            worker,
-            is_draining: false,
-        })
-    });
+    ROOTS.with_borrow_mut(|roots| roots.push(root));
 }
 
 /// Lets the worker of a replaced root finish its exchanges. Returns `false` if it has none, or must end at once.
@@ -46,21 +46,19 @@ pub fn drain(id: u32) -> bool {
         let Some(key) = roots.iter().find(|root| root.id == id).map(|root| root.key) else {
             return false;
         };
-        let is_vm_kept = roots
-            .iter()
-            .any(|other| other.id != id && !other.is_draining);
-        let is_key_free = !roots
-            .iter()
-            .any(|other| other.is_draining && other.key == key);
-        roots
-            .iter_mut()
-            .find(|root| root.id == id)
-            .is_some_and(|root| {
-                root.is_draining =
-                    is_vm_kept && is_key_free && root.worker.borrow().exchanges() > 0;
-                root.is_draining
-            })
+        let is_vm_kept = has_other_active_root(roots, id);
+        let is_key_free = !roots.iter().any(|root| root.is_draining && root.key == key);
+
+        let Some(root) = roots.iter_mut().find(|root| root.id == id) else {
+            return false;
+        };
+        root.is_draining = is_vm_kept && is_key_free && root.worker.borrow().exchanges() > 0;
+        root.is_draining
     })
+}
+
+fn has_other_active_root(roots: &[Root], id: u32) -> bool {
+    roots.iter().any(|root| root.id != id && !root.is_draining)
 }
 
 pub fn has_ended(id: u32) -> bool {
@@ -70,13 +68,12 @@ pub fn has_ended(id: u32) -> bool {
 /// Ends the worker of this root, in a callback of that root. If no active root remains, the draining ones end too.
 pub fn end(id: u32) {
     let ended: Vec<Root> = ROOTS.with_borrow_mut(|roots| {
-        let is_vm_kept = roots
-            .iter()
-            .any(|other| other.id != id && !other.is_draining);
+        let is_vm_kept = has_other_active_root(roots, id);
         roots
             .extract_if(.., |root| root.id == id || !is_vm_kept)
             .collect()
     });
+
     for root in ended {
         let worker = &mut *root.worker.borrow_mut();
         worker.host().enter_root();

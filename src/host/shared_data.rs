@@ -31,6 +31,7 @@ impl Cas for HostCas {
             Seen::Version(0) => return Err(CasError::Host),
             Seen::Version(cas) => cas,
         };
+
         match set_shared_data(name, Some(value), Some(cas)) {
             Ok(()) => Ok(()),
             Err(Status::CasMismatch) => Err(CasError::Lost),
