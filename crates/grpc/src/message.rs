@@ -42,12 +42,6 @@ pub fn messages(mut body: &[u8]) -> Option<Vec<Message<'_>>> {
 
 /// Puts the prefix of an uncompressed message in front. Returns `None` if the message is too long for it.
 pub fn frame(message: &[u8]) -> Option<Vec<u8>> {
-    Some(
-        [
-            &[0][..],
-            &u32::try_from(message.len()).ok()?.to_be_bytes(),
-            message,
-        ]
-        .concat(),
-    )
+    let length = u32::try_from(message.len()).ok()?.to_be_bytes();
+    Some([&[0][..], &length, message].concat())
 }

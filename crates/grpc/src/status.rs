@@ -12,7 +12,7 @@ pub struct Status {
     pub status: u32,
     /// `None` for a number that gRPC doesn't define.
     pub name: Option<&'static str>,
-    /// Decoded.
+    /// The value of `grpc-message`, percent-decoded.
     pub message: Option<String>,
 }
 
@@ -22,6 +22,7 @@ impl Status {
         let status = str::from_utf8(field(STATUS)?).ok()?.parse().ok()?;
         let message =
             field("grpc-message").map(|text| percent_decode(text).decode_utf8_lossy().into_owned());
+
         Some(Self {
             status,
             name: Code::from_number(status).map(Code::name),

@@ -20,16 +20,16 @@ use idempotency::store::embedded::StoreEvents;
 use idempotency::store::transition::{changed, completed};
 use idempotency::store::{Claim, ClaimRef, ClaimReply, Store, StoreError, Write, WriteReply};
 
-use self::shards::{Kept, Table, response_of, size};
-use self::usage::{Limits, Room, Shortfall};
+use self::shards::{StoredRecord, Table, response_of, size};
+use self::usage::{Limits, Resource, Shortfall};
 use crate::lock;
 
 /// The number of buckets that each granted claim checks for expired records.
-const SWEPT: usize = 8;
+const BUCKETS_PER_SWEEP: usize = 8;
 /// The maximum attempts to free space per operation.
-const TRIES: usize = 1_024;
+const MAX_TRIES: usize = 1_024;
 /// The maximum samples per eviction.
-const SAMPLES: usize = 64;
+const MAX_SAMPLES: usize = 64;
 
 static TABLES: Mutex<BTreeMap<String, Arc<Table>>> = Mutex::new(BTreeMap::new());
 
@@ -50,15 +50,16 @@ impl TableStore {
             log::warn!("a table begins empty, as after each restart and each new module file: {namespace}");
             Arc::new(Table::for_records(settings.max_records))
         }));
+
         let records = u64::from(settings.max_records);
         let bytes = settings
             .max_bytes
             .saturating_sub(records.saturating_mul(MIN_BYTES_PER_RECORD));
-        let (limits, when_full) = (Limits { records, bytes }, settings.when_full);
+
         Self {
             table,
-            limits,
-            when_full,
+            limits: Limits { records, bytes },
+            when_full: settings.when_full,
             next: 0,
             events: StoreEvents::default(),
         }
@@ -78,25 +79,28 @@ impl TableStore {
         if self.when_full == WhenFull::Reject {
             return Err(shortfall.error);
         }
-        for _ in 0..SAMPLES {
+
+        for _ in 0..MAX_SAMPLES {
             self.next = self.next.wrapping_add(1);
             let mut shard = lock(self.table.shard_at(self.next));
-            let Some(place) = shard.oldest(shortfall) else {
+            let Some(bucket) = shard.oldest(shortfall) else {
                 continue;
             };
-            let count = match shortfall.room {
-                Room::Place => {
-                    self.table.remove(&mut shard, place);
+
+            let count = match shortfall.resource {
+                Resource::Record => {
+                    self.table.remove(&mut shard, bucket);
                     &mut self.events.evictions
                 }
-                Room::Bytes => {
-                    self.table.drop_response(&mut shard, place);
+                Resource::Bytes => {
+                    self.table.drop_response(&mut shard, bucket);
                     &mut self.events.evicted_bodies
                 }
             };
             *count = count.saturating_add(1);
             return Ok(());
         }
+
         Err(shortfall.error)
     }
 
@@ -106,11 +110,13 @@ impl TableStore {
         claim_ref: &ClaimRef,
         write: &Write,
         now: Timestamp,
-        change: impl Fn(Option<Kept>) -> Option<Kept>,
+        change: impl Fn(Option<StoredRecord>) -> Option<StoredRecord>,
     ) -> Result<WriteReply, StoreError> {
-        let (table, key) = (Arc::clone(&self.table), claim_ref.key);
+        let table = Arc::clone(&self.table);
+        let key = claim_ref.key;
         let hash = table.hash(&key);
-        for _ in 0..TRIES {
+
+        for _ in 0..MAX_TRIES {
             let mut shard = table.shard(hash);
             let found = shard.find(hash, &key);
             match decide_write(found, &claim_ref.owner, write.kind(), now) {
@@ -118,18 +124,21 @@ impl TableStore {
                 WriteDecision::AlreadyApplied => return Ok(WriteReply::Applied),
                 WriteDecision::Stale => return Ok(WriteReply::Stale),
             }
+
             let Some(record) = change(found.cloned()) else {
-                if let Some(place) = shard.place_of(hash, &key) {
-                    table.remove(&mut shard, place);
+                if let Some(bucket) = shard.bucket_of(hash, &key) {
+                    table.remove(&mut shard, bucket);
                 }
                 return Ok(WriteReply::Applied);
             };
             let Err(shortfall) = table.put(&mut shard, hash, key, record, self.limits) else {
                 return Ok(WriteReply::Applied);
             };
+
             drop(shard);
             self.make_room(&shortfall, now)?;
         }
+
         Err(StoreError::Full)
     }
 
@@ -147,6 +156,7 @@ impl TableStore {
         if size(&response) > self.limits.bytes {
             return None;
         }
+
         let change = |found| {
             Some(completed(
                 found,
@@ -164,16 +174,19 @@ impl Store for TableStore {
     fn claim(&mut self, claim: &Claim, now: Timestamp) -> Result<ClaimReply, StoreError> {
         let table = Arc::clone(&self.table);
         let hash = table.hash(&claim.key);
-        for _ in 0..TRIES {
+
+        for _ in 0..MAX_TRIES {
             let mut shard = table.shard(hash);
             let found = shard.find(hash, &claim.key);
             let fingerprint = found.map_or(claim.terms.fingerprint, |record| record.fingerprint);
-            return Ok(match decide_claim(found, &claim.terms, now) {
+
+            let reply = match decide_claim(found, &claim.terms, now) {
                 ClaimDecision::Take { attempt } => {
                     // Each record that a sweep reads costs a cache miss.
-                    if shard.first_end <= now.as_millis().div_ceil(1_000) {
-                        table.sweep(&mut shard, SWEPT, now);
+                    if shard.first_expiry <= now.as_millis().div_ceil(1_000) {
+                        table.sweep(&mut shard, BUCKETS_PER_SWEEP, now);
                     }
+
                     let record = in_flight(&claim.terms, attempt, now);
                     if let Err(shortfall) =
                         table.put(&mut shard, hash, claim.key, record, self.limits)
@@ -209,8 +222,10 @@ impl Store for TableStore {
                         response,
                     }
                 }
-            });
+            };
+            return Ok(reply);
         }
+
         Err(StoreError::Full)
     }
 
@@ -229,9 +244,12 @@ impl Store for TableStore {
                 changed(found, claim_ref, write, now)
             });
         };
+
         if let Some(reply) = self.complete(claim_ref, write, Arc::from(&**response), now) {
             return Ok(reply);
         }
+
+        // The response doesn't fit: store its tombstone, or else only its status.
         let tombstone = tombstone_of(response).ok_or(StoreError::Unreadable)?;
         let written = match self.complete(claim_ref, write, Arc::from(tombstone), now) {
             Some(reply) => reply,
@@ -243,6 +261,7 @@ impl Store for TableStore {
         if written == WriteReply::Stale {
             return Ok(written);
         }
+
         self.events.tombstones = self.events.tombstones.saturating_add(1);
         Ok(WriteReply::AppliedAsTombstone)
     }

@@ -13,22 +13,22 @@ use idempotency::record::{Record, RecordState};
 use idempotency::request::key::StoreKey;
 use idempotency::response::replay::status_of;
 
-use super::usage::{Limits, Room, Shortfall, Sum};
+use super::usage::{Limits, Resource, Shortfall, Usage};
 use crate::lock;
 
 /// Chosen so that a full shard's hash table is not half empty.
 const RECORDS_PER_SHARD: u32 = 1_600;
 /// The buckets per eviction sample.
-const SAMPLE: usize = 64;
+const BUCKETS_PER_SAMPLE: usize = 64;
 
 /// A record whose response is encoded by [`idempotency::record::codec`].
-pub type Kept = Record<Arc<[u8]>>;
+pub type StoredRecord = Record<Arc<[u8]>>;
 
 struct Entry {
-    /// The parts of a [`StoreKey`] that must be kept. The whole would take 16 bytes more of the allocator.
+    /// The parts of a [`StoreKey`] that must be kept. All of it would take 16 bytes more of the allocator.
     key: [u8; 32],
     caller: u64,
-    record: Kept,
+    record: StoredRecord,
 }
 
 impl Entry {
@@ -37,22 +37,31 @@ impl Entry {
     }
 }
 
+/// A completed record that an eviction may take.
+struct Candidate {
+    caller: Caller,
+    /// How much of the missing resource the record holds.
+    amount: u64,
+    created: Timestamp,
+    bucket: usize,
+}
+
 pub struct Shard {
     entries: HashTable<Box<Entry>>,
     /// The position at which the next search for removable records begins.
     next: usize,
     /// The second before which no record expires.
-    pub first_end: u64,
+    pub first_expiry: u64,
 }
 
 pub struct Table {
     shards: Vec<Mutex<Shard>>,
     /// A secret seed prevents clients from searching for collisions.
     hasher: RandomState,
-    records: Sum,
-    bytes: Sum,
-    /// A lower bound of all shards' `first_end`.
-    first_end: AtomicU64,
+    records: Usage,
+    bytes: Usage,
+    /// A lower bound of all shards' `first_expiry`.
+    first_expiry: AtomicU64,
 }
 
 impl Table {
@@ -62,21 +71,22 @@ impl Table {
             Mutex::new(Shard {
                 entries: HashTable::new(),
                 next: 0,
-                first_end: u64::MAX,
+                first_expiry: u64::MAX,
             })
         };
+
         Self {
             shards: std::iter::repeat_with(shard).take(shards.max(1)).collect(),
             hasher: RandomState::new(),
-            records: Sum::default(),
-            bytes: Sum::default(),
-            first_end: AtomicU64::new(u64::MAX),
+            records: Usage::default(),
+            bytes: Usage::default(),
+            first_expiry: AtomicU64::new(u64::MAX),
         }
     }
 
     /// Returns the record count and the total response bytes.
     pub fn usage(&self) -> (u64, u64) {
-        (self.records.whole(), self.bytes.whole())
+        (self.records.total(), self.bytes.total())
     }
 
     pub fn hash(&self, key: &StoreKey) -> u64 {
@@ -97,15 +107,13 @@ impl Table {
     }
 
     /// Removes expired records from the next buckets. Returns whether it found any.
-    pub fn sweep(&self, shard: &mut Shard, places: usize, now: Timestamp) -> bool {
+    pub fn sweep(&self, shard: &mut Shard, max_buckets: usize, now: Timestamp) -> bool {
         let mut has_swept = false;
-        for place in shard.next_places(places) {
-            if shard
-                .entries
-                .get_bucket(place)
-                .is_some_and(|entry| entry.record.expires <= now)
+        for bucket in shard.next_buckets(max_buckets) {
+            if let Some(entry) = shard.entries.get_bucket(bucket)
+                && entry.record.expires <= now
             {
-                self.remove(shard, place);
+                self.remove(shard, bucket);
                 has_swept = true;
             }
         }
@@ -115,64 +123,73 @@ impl Table {
     /// Sweeps the shards until one yields expired records.
     pub fn sweep_all(&self, now: Timestamp) -> bool {
         let second = now.as_millis() / 1_000;
-        if self.first_end.load(Ordering::Relaxed) > second {
+        if self.first_expiry.load(Ordering::Relaxed) > second {
             return false;
         }
+
         // A worker that writes a record meanwhile lowers it again.
-        self.first_end.store(u64::MAX, Ordering::Relaxed);
-        self.shards.iter().any(|shard| {
+        self.first_expiry.store(u64::MAX, Ordering::Relaxed);
+
+        for shard in &self.shards {
             let mut shard = lock(shard);
-            let has_swept = shard.first_end <= second && self.sweep(&mut shard, usize::MAX, now);
-            if shard.first_end <= second {
-                shard.first_end = shard
-                    .entries
-                    .iter()
-                    .map(|entry| end_of(&entry.record))
-                    .min()
-                    .unwrap_or(u64::MAX);
+            let mut has_swept = false;
+            if shard.first_expiry <= second {
+                has_swept = self.sweep(&mut shard, usize::MAX, now);
+                let expiries = shard.entries.iter().map(|entry| expiry_of(&entry.record));
+                shard.first_expiry = expiries.min().unwrap_or(u64::MAX);
             }
-            self.first_end.fetch_min(
-                if has_swept { 0 } else { shard.first_end },
-                Ordering::Relaxed,
-            );
-            has_swept
-        })
+
+            if has_swept {
+                // The remaining shards are unchecked.
+                self.first_expiry.fetch_min(0, Ordering::Relaxed);
+                return true;
+            }
+            self.first_expiry
+                .fetch_min(shard.first_expiry, Ordering::Relaxed);
+        }
+
+        false
     }
 
+    /// Inserts or replaces a record, if the limits and its caller's share allow it.
     pub fn put(
         &self,
         shard: &mut Shard,
         hash: u64,
         key: StoreKey,
-        record: Kept,
+        record: StoredRecord,
         limits: Limits,
     ) -> Result<(), Shortfall> {
         let found = shard
             .entries
             .find_mut(hash, |entry| entry.key == *key.bytes());
-        let before = found.as_ref().map_or(0, |entry| size_of(&entry.record));
+        let bytes_before = found
+            .as_ref()
+            .map_or(0, |entry| response_bytes(&entry.record));
+        let bytes_after = response_bytes(&record);
         // Only the caller of an operation knows its share. That of an adopted write may be unknown.
-        let stored = found.as_ref().map(|entry| entry.caller());
-        let caller = stored
-            .filter(|stored| *stored != key.caller())
-            .unwrap_or(key.caller());
-        let after = size_of(&record);
-        let shortfall = |room| move |(of, error)| Shortfall { room, of, error };
+        let caller = match &found {
+            Some(entry) if entry.caller() != key.caller() => entry.caller(),
+            Some(_) | None => key.caller(),
+        };
+
         if found.is_none() {
             self.records
-                .take(caller, 1, limits.records)
-                .map_err(shortfall(Room::Place))?;
+                .take(Resource::Record, caller, 1, limits.records)?;
         }
-        if after > before
-            && let Err(why) = self.bytes.take(caller, after - before, limits.bytes)
-        {
-            if found.is_none() {
-                self.records.give_back(caller, 1);
+        if bytes_after > bytes_before {
+            let more = bytes_after - bytes_before;
+            if let Err(shortfall) = self.bytes.take(Resource::Bytes, caller, more, limits.bytes) {
+                if found.is_none() {
+                    self.records.give_back(caller, 1);
+                }
+                return Err(shortfall);
             }
-            return Err(shortfall(Room::Bytes)(why));
         }
-        self.bytes.give_back(caller, before.saturating_sub(after));
-        let end = end_of(&record);
+        self.bytes
+            .give_back(caller, bytes_before.saturating_sub(bytes_after));
+
+        let expiry = expiry_of(&record);
         match found {
             Some(entry) => entry.record = record,
             None => {
@@ -186,28 +203,32 @@ impl Table {
                 });
             }
         }
-        shard.first_end = shard.first_end.min(end);
-        if end < self.first_end.load(Ordering::Relaxed) {
-            self.first_end.fetch_min(end, Ordering::Relaxed);
+
+        shard.first_expiry = shard.first_expiry.min(expiry);
+        if expiry < self.first_expiry.load(Ordering::Relaxed) {
+            self.first_expiry.fetch_min(expiry, Ordering::Relaxed);
         }
         Ok(())
     }
 
-    pub fn remove(&self, shard: &mut Shard, place: usize) {
-        let Ok(found) = shard.entries.get_bucket_entry(place) else {
+    pub fn remove(&self, shard: &mut Shard, bucket: usize) {
+        let Ok(found) = shard.entries.get_bucket_entry(bucket) else {
             return;
         };
+
         let (entry, _) = found.remove();
         self.records.give_back(entry.caller(), 1);
-        self.bytes.give_back(entry.caller(), size_of(&entry.record));
+        self.bytes
+            .give_back(entry.caller(), response_bytes(&entry.record));
     }
 
     /// The record stays, so that its key is not run again.
-    pub fn drop_response(&self, shard: &mut Shard, place: usize) {
-        let Some(entry) = shard.entries.get_bucket_mut(place) else {
+    pub fn drop_response(&self, shard: &mut Shard, bucket: usize) {
+        let Some(entry) = shard.entries.get_bucket_mut(bucket) else {
             return;
         };
-        self.bytes.give_back(entry.caller(), size_of(&entry.record));
+        self.bytes
+            .give_back(entry.caller(), response_bytes(&entry.record));
         if let RecordState::Completed { response } = &mut entry.record.state {
             *response = status_of(response).unwrap_or_default().into();
         }
@@ -215,50 +236,71 @@ impl Table {
 }
 
 impl Shard {
-    pub fn place_of(&self, hash: u64, key: &StoreKey) -> Option<usize> {
+    pub fn bucket_of(&self, hash: u64, key: &StoreKey) -> Option<usize> {
         self.entries
             .find_bucket_index(hash, |entry| entry.key == *key.bytes())
     }
 
-    pub fn find(&self, hash: u64, key: &StoreKey) -> Option<&Kept> {
+    pub fn find(&self, hash: u64, key: &StoreKey) -> Option<&StoredRecord> {
         self.entries
             .find(hash, |entry| entry.key == *key.bytes())
             .map(|entry| &entry.record)
     }
 
-    /// Advances the cursor over at most `most` distinct buckets.
-    fn next_places(&mut self, most: usize) -> impl Iterator<Item = usize> + use<> {
-        let (first, places) = (self.next, self.entries.num_buckets());
-        self.next = first.wrapping_add(most);
-        (0..most.min(places)).filter_map(move |step| first.wrapping_add(step).checked_rem(places))
+    /// Advances the cursor over at most `max_buckets` distinct buckets.
+    fn next_buckets(&mut self, max_buckets: usize) -> impl Iterator<Item = usize> + use<> {
+        let first = self.next;
+        let buckets = self.entries.num_buckets();
+        self.next = first.wrapping_add(max_buckets);
+
+        (0..max_buckets.min(buckets))
+            .filter_map(move |step| first.wrapping_add(step).checked_rem(buckets))
     }
 
     /// Samples the oldest completed record of the caller in `shortfall`, or else of the largest caller.
     pub fn oldest(&mut self, shortfall: &Shortfall) -> Option<usize> {
-        let places = self.next_places(SAMPLE);
-        let looked_at = places.filter_map(|place| Some((place, self.entries.get_bucket(place)?)));
-        let takes = |entry: &Entry| match (shortfall.room, response_of(&entry.record)) {
-            (_, None) => 0,
-            (Room::Place, Some(_)) => 1,
-            (Room::Bytes, Some(response)) => size(response),
-        };
-        let mut found: Vec<_> = looked_at
-            .map(|(place, entry)| (entry.caller(), takes(entry), entry.record.created, place))
-            .filter(|(caller, takes, ..)| *takes > 0 && shortfall.of.is_none_or(|of| *caller == of))
+        let mut candidates: Vec<_> = self
+            .next_buckets(BUCKETS_PER_SAMPLE)
+            .filter_map(|bucket| self.candidate(bucket, shortfall))
             .collect();
-        found.sort_unstable_by_key(|(caller, _, created, _)| (caller.number(), *created));
-        let oldest_of_each = found
-            .chunk_by(|(one, ..), (other, ..)| one == other)
-            .filter_map(|own| {
-                let held: u64 = own.iter().map(|(_, takes, ..)| takes).sum();
-                own.first()
-                    .map(|(_, _, created, place)| (Reverse(held), *created, *place))
-            });
-        oldest_of_each.min().map(|(.., place)| place)
+        candidates.sort_unstable_by_key(|candidate| (candidate.caller.number(), candidate.created));
+
+        // The caller that holds the most comes first, then the oldest record.
+        let (_, _, bucket) = candidates
+            .chunk_by(|left, right| left.caller == right.caller)
+            .filter_map(|of_caller| {
+                let held: u64 = of_caller.iter().map(|candidate| candidate.amount).sum();
+                let oldest = of_caller.first()?;
+                Some((Reverse(held), oldest.created, oldest.bucket))
+            })
+            .min()?;
+        Some(bucket)
+    }
+
+    /// Returns the record in `bucket`, if evicting it would reduce the `shortfall`.
+    fn candidate(&self, bucket: usize, shortfall: &Shortfall) -> Option<Candidate> {
+        let entry = self.entries.get_bucket(bucket)?;
+        let response = response_of(&entry.record)?;
+        let amount = match shortfall.resource {
+            Resource::Record => 1,
+            Resource::Bytes => size(response),
+        };
+
+        let caller = entry.caller();
+        if amount == 0 || shortfall.evict_from.is_some_and(|wanted| wanted != caller) {
+            return None;
+        }
+
+        Some(Candidate {
+            caller,
+            amount,
+            created: entry.record.created,
+            bucket,
+        })
     }
 }
 
-pub const fn response_of(record: &Kept) -> Option<&Arc<[u8]>> {
+pub const fn response_of(record: &StoredRecord) -> Option<&Arc<[u8]>> {
     match &record.state {
         RecordState::Completed { response } => Some(response),
         RecordState::InFlight { .. } | RecordState::Failed { .. } => None,
@@ -270,11 +312,11 @@ pub const fn size(response: &[u8]) -> u64 {
     response.len().saturating_sub(EMPTY) as u64
 }
 
-fn size_of(record: &Kept) -> u64 {
+fn response_bytes(record: &StoredRecord) -> u64 {
     response_of(record).map_or(0, |response| size(response))
 }
 
 /// The expiry time in seconds, rounded up.
-const fn end_of(record: &Kept) -> u64 {
+const fn expiry_of(record: &StoredRecord) -> u64 {
     record.expires.as_millis().div_ceil(1_000)
 }

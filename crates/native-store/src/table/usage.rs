@@ -1,7 +1,7 @@
 //! Counts the records and bytes of a table, in all and by caller, and refuses what exceeds a limit or a share.
 
 use std::collections::HashMap;
-use std::collections::hash_map::Entry as Account;
+use std::collections::hash_map::Entry;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
 
@@ -19,66 +19,79 @@ pub struct Limits {
 
 /// The resource that a record needs.
 #[derive(Clone, Copy, PartialEq)]
-pub enum Room {
-    Place,
+pub enum Resource {
+    Record,
     Bytes,
 }
 
 /// Why a record is not written.
 pub struct Shortfall {
-    pub room: Room,
+    pub resource: Resource,
     /// The caller whose own records must be evicted.
-    pub of: Option<Caller>,
+    pub evict_from: Option<Caller>,
+    /// The error if eviction fails.
     pub error: StoreError,
 }
 
 /// The usage of a resource that all callers share.
 #[derive(Default)]
-pub struct Sum {
-    whole: AtomicU64,
+pub struct Usage {
+    total: AtomicU64,
     callers: [Mutex<HashMap<Caller, u64>>; 16],
 }
 
-impl Sum {
-    pub fn whole(&self) -> u64 {
-        self.whole.load(Ordering::Relaxed)
+impl Usage {
+    pub fn total(&self) -> u64 {
+        self.total.load(Ordering::Relaxed)
     }
 
     #[allow(
         clippy::indexing_slicing,
         reason = "the remainder is below their number"
     )]
-    fn of(&self, caller: Caller) -> MutexGuard<'_, HashMap<Caller, u64>> {
+    fn lock_callers(&self, caller: Caller) -> MutexGuard<'_, HashMap<Caller, u64>> {
         lock(&self.callers[caller.number() as usize % self.callers.len()])
     }
 
-    /// Reserves `more` for a caller. On failure, returns the caller to evict from and the error if eviction fails.
+    /// Reserves `more` of this `resource` for a caller.
     pub fn take(
         &self,
+        resource: Resource,
         caller: Caller,
         more: u64,
         limit: u64,
-    ) -> Result<(), (Option<Caller>, StoreError)> {
-        let mut callers = self.of(caller);
+    ) -> Result<(), Shortfall> {
+        let mut callers = self.lock_callers(caller);
         let held = callers.get(&caller).copied().unwrap_or_default();
-        let free = limit.saturating_sub(self.whole.load(Ordering::Relaxed));
-        let is_to_blame = is_heavy(held, limit);
-        if caller.excess(held, free) > 0 && (more <= free || is_to_blame) {
-            // If no caller exceeds its share, evict from the largest.
-            return Err(if is_to_blame {
-                (Some(caller), StoreError::OverShare)
-            } else {
-                (None, StoreError::Full)
-            });
+        let free = limit.saturating_sub(self.total.load(Ordering::Relaxed));
+
+        // If no caller exceeds its share, evict from the largest.
+        let full = Shortfall {
+            resource,
+            evict_from: None,
+            error: StoreError::Full,
+        };
+        if caller.excess(held, free) > 0 {
+            if is_heavy(held, limit) {
+                return Err(Shortfall {
+                    resource,
+                    evict_from: Some(caller),
+                    error: StoreError::OverShare,
+                });
+            }
+            if more <= free {
+                return Err(full);
+            }
         }
-        let add = |whole: u64| whole.checked_add(more).filter(|whole| *whole <= limit);
-        if self
-            .whole
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, add)
-            .is_err()
-        {
-            return Err((None, StoreError::Full));
+
+        let add = |total: u64| total.checked_add(more).filter(|total| *total <= limit);
+        let added = self
+            .total
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
+        if added.is_err() {
+            return Err(full);
         }
+
         if caller != Caller::UNKNOWN {
             callers.insert(caller, held.saturating_add(more));
         }
@@ -89,8 +102,9 @@ impl Sum {
         if less == 0 {
             return;
         }
-        self.whole.fetch_sub(less, Ordering::Relaxed);
-        if let Account::Occupied(mut held) = self.of(caller).entry(caller) {
+
+        self.total.fetch_sub(less, Ordering::Relaxed);
+        if let Entry::Occupied(mut held) = self.lock_callers(caller).entry(caller) {
             if *held.get() <= less {
                 held.remove();
             } else {
