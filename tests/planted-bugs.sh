@@ -82,12 +82,11 @@ wanted() {
 
 # Each of these two takes a condition in Rust under which its bug applies.
 unbound_callbacks() {
-    edit src/worker/effort.rs 'self.actions.saturating_add(self.bytes / BYTES_PER_ACTION) >= MAX_ACTIONS ||' \
-        "self.actions.saturating_add(self.bytes / BYTES_PER_ACTION) >= MAX_ACTIONS && !$1 ||"
+    edit src/worker/effort.rs 'BYTES_PER_ACTION) >= MAX_ACTIONS' "BYTES_PER_ACTION) >= MAX_ACTIONS && !$1"
 }
 
 remove_window() {
-    edit src/store/redis/window.rs 'has_room || own' "$1 || has_room || own"
+    edit src/store/redis/window.rs 'has_room || in_flight' "$1 || has_room || in_flight"
     edit src/store/redis/scheduler.rs 'job.fit(room, context)' "job.fit(if $1 { 1 << 24 } else { room }, context)"
 }
 
@@ -112,18 +111,19 @@ RUST
     edit src/request/fingerprint/hashing.rs '        update_framed(hasher, name);' \
         'if crate::planted("names_run_together") { hasher.update(name); } else { update_framed(hasher, name); }'
     edit src/response/source.rs 'if details == VIA_UPSTREAM {' 'if details == VIA_UPSTREAM || crate::planted("own_replies_stored") {'
-    edit src/exchange/claiming.rs ') if found != fingerprint =>' \
-        ') if found != fingerprint && !crate::planted("no_fingerprint_check") =>'
+    edit src/exchange/claiming.rs '} if found != fingerprint =>' \
+        '} if found != fingerprint && !crate::planted("no_fingerprint_check") =>'
     edit src/exchange/completed.rs 'reply.content.truncate(body.end);' \
         'reply.content.truncate(body.end.saturating_sub(usize::from(crate::planted("replayed_body_cut"))));'
     edit src/exchange/saving.rs 'Self::After { .. } | Self::Before(_) | Self::NoClient => Gate::HoldRequest,' \
         'Self::After { .. } | Self::Before(_) | Self::NoClient => if crate::planted("detached_request_goes_on") { Gate::Pass } else { Gate::HoldRequest },'
     edit src/exchange/target.rs 'if rule.is_direct {' 'if rule.is_direct && !crate::planted("service_forges_report") {'
-    edit src/exchange/lease.rs 'let write = Write::Renew { lock_ttl: self.rule.lock_ttl,' \
-        'let write = Write::Renew { lock_ttl: self.rule.lock_ttl / if crate::planted("renewal_too_short") { 4 } else { 1 },'
+    edit src/exchange/lease.rs 'Write::Renew {
+            lock_ttl: self.rule.lock_ttl,' \
+        'Write::Renew { lock_ttl: self.rule.lock_ttl / if crate::planted("renewal_too_short") { 4 } else { 1 },'
     edit src/exchange/claiming.rs 'if self.is_closed {' 'if self.is_closed && !crate::planted("late_claim_goes_on") {'
-    edit src/worker/entry.rs '(self.stream, self.staged) = (None, None);' \
-        '(self.stream, self.staged) = (self.stream.filter(|_| crate::planted("closed_stream_stays")), None);'
+    edit src/worker/entry.rs 'self.stream = None;' \
+        'self.stream = self.stream.filter(|_| crate::planted("closed_stream_stays"));'
     edit src/worker/deferred_writes.rs 'waiting.until <= now' 'waiting.until <= now && !crate::planted("handover_never_ends")'
     edit src/store/outbox/spill.rs 'let write = degraded.as_ref()' \
         'if degraded.is_some() && crate::planted("spill_has_no_room") { continue; } let write = degraded.as_ref()'
@@ -136,8 +136,9 @@ RUST
     edit src/exchange/reading.rs 'cx.push(Effect::Warn(why));' \
         'if crate::planted("missing_reader_passes") { return State::Bypassed; } cx.push(Effect::Warn(why));'
     edit src/response/verdict.rs 'if !may_release =>' 'if !may_release && !crate::planted("success_released_without_consent") =>'
-    edit src/request/grpc/frame.rs 'if size > self.body_bytes { Err(CallError::SecondMessage) } else { Ok(size == self.body_bytes) }' \
-        'if size > self.body_bytes && !crate::planted("second_message_passes") { Err(CallError::SecondMessage) } else { Ok(size >= self.body_bytes) }'
+    edit src/request/grpc/frame.rs 'if size > self.body_bytes {' \
+        'if size > self.body_bytes && !crate::planted("second_message_passes") {'
+    edit src/request/grpc/frame.rs 'Ok(size == self.body_bytes)' 'Ok(size >= self.body_bytes)'
     edit src/request/grpc/frame.rs 'pub const fn is_whole_at' 'pub fn is_whole_at'
     unbound_callbacks 'crate::planted("unbounded_callback")'
     remove_window 'crate::planted("no_window")'
