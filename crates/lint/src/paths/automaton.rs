@@ -6,7 +6,7 @@ use regex_automata::util::primitives::StateID;
 use regex_automata::util::{start, syntax};
 
 /// The memory limit of an automaton in bytes.
-pub const LARGEST: usize = 4 * 1024 * 1024;
+pub const MAX_AUTOMATON_BYTES: usize = 4 * 1024 * 1024;
 
 /// A search has reached its limit, and has no result.
 #[derive(Debug, Clone, Copy)]
@@ -24,6 +24,7 @@ impl Automaton {
             .determinize_size_limit(Some(limit));
         // Classes such as \d match only ASCII, as in regex-lite.
         let syntax = syntax::Config::new().unicode(false).utf8(false);
+
         dense::Builder::new()
             .configure(config)
             .syntax(syntax)
@@ -34,7 +35,11 @@ impl Automaton {
 
     /// Compiles a regular expression that must match the whole path.
     pub fn from_pattern(pattern: &str) -> Option<Self> {
-        Self::new(&format!("^(?:{pattern})$"), dense::Config::new(), LARGEST)
+        Self::new(
+            &format!("^(?:{pattern})$"),
+            dense::Config::new(),
+            MAX_AUTOMATON_BYTES,
+        )
     }
 
     pub fn memory_usage(&self) -> usize {
@@ -43,14 +48,15 @@ impl Automaton {
 
     /// The state after the first bytes of a text.
     pub fn after(&self, text: &[u8]) -> Option<StateID> {
-        let start = self
-            .0
-            .start_state(&start::Config::new().anchored(Anchored::Yes))
-            .ok()?;
-        Some(
-            text.iter()
-                .fold(start, |state, byte| self.next(state, *byte)),
-        )
+        let anchored = start::Config::new().anchored(Anchored::Yes);
+        let start = self.0.start_state(&anchored).ok()?;
+        Some(self.advance(start, text))
+    }
+
+    /// The state that `text` leads to from `state`.
+    pub fn advance(&self, state: StateID, text: &[u8]) -> StateID {
+        text.iter()
+            .fold(state, |state, byte| self.next(state, *byte))
     }
 
     /// The state after the leading "/".

@@ -10,10 +10,10 @@ use regex_automata::MatchKind;
 use regex_automata::dfa::dense;
 use regex_automata::util::primitives::StateID;
 
-use super::automaton::{Automaton, LARGEST, TooComplex};
+use super::automaton::{Automaton, MAX_AUTOMATON_BYTES, TooComplex};
 
 /// The memory limit of all automata together, in bytes. One that fails counts with its limit.
-pub const ROOM: usize = 32 * LARGEST;
+pub const ROOM: usize = 32 * MAX_AUTOMATON_BYTES;
 
 /// The bytes that are tried in a path. The first that fits appears in the example.
 const ALPHABET: &[u8] =
@@ -33,14 +33,14 @@ impl Budget {
 pub struct Pattern<'a> {
     matcher: &'a PathMatcher,
     beginning: &'a [u8],
-    /// It ignores case and a final slash, as in all rules that aren't off.
-    is_wide: bool,
+    /// Whether the pattern ignores case and a final slash, as in all rules that aren't off.
+    is_lenient: bool,
     /// Only paths of such patterns are looked for.
     pub is_wanted: bool,
     /// Built when a path gets beyond `beginning`. `None` if that fails, as for a very large expression.
     automaton: OnceCell<Option<Automaton>>,
     /// What is left of [`ROOM`].
-    room: &'a Cell<usize>,
+    bytes_left: &'a Cell<usize>,
 }
 
 /// How far a pattern has read.
@@ -56,15 +56,15 @@ enum Progress {
 }
 
 impl<'a> Pattern<'a> {
-    pub fn new(matcher: &'a PathMatcher, is_wide: bool, room: &'a Cell<usize>) -> Self {
+    pub fn new(matcher: &'a PathMatcher, is_lenient: bool, bytes_left: &'a Cell<usize>) -> Self {
         let beginning = matcher.beginning().as_bytes();
         Self {
             matcher,
             beginning,
-            is_wide,
+            is_lenient,
             is_wanted: false,
             automaton: OnceCell::new(),
-            room,
+            bytes_left,
         }
     }
 
@@ -76,20 +76,25 @@ impl<'a> Pattern<'a> {
         let PathMatcher::Regex(regex) = self.matcher else {
             return None;
         };
-        let build = || {
-            let limit = LARGEST.min(self.room.get());
-            let config = dense::Config::new()
-                .match_kind(MatchKind::All)
-                .accelerate(false);
-            let built = Automaton::new(regex.as_str(), config, limit);
-            self.room.set(
-                self.room
-                    .get()
-                    .saturating_sub(built.as_ref().map_or(limit, Automaton::memory_usage)),
-            );
-            built
-        };
-        self.automaton.get_or_init(build).as_ref()
+
+        self.automaton
+            .get_or_init(|| self.build_automaton(regex.as_str()))
+            .as_ref()
+    }
+
+    /// Compiles the regex within the memory that is left, and deducts what it took.
+    fn build_automaton(&self, regex: &str) -> Option<Automaton> {
+        let bytes_left = self.bytes_left.get();
+        let limit = MAX_AUTOMATON_BYTES.min(bytes_left);
+        let config = dense::Config::new()
+            .match_kind(MatchKind::All)
+            .accelerate(false);
+        let automaton = Automaton::new(regex, config, limit);
+
+        let used = automaton.as_ref().map_or(limit, Automaton::memory_usage);
+        self.bytes_left.set(bytes_left.saturating_sub(used));
+
+        automaton
     }
 
     /// The progress after `read` bytes of the beginning.
@@ -97,6 +102,7 @@ impl<'a> Pattern<'a> {
         if read < self.beginning.len() {
             return Progress::Beginning(read);
         }
+
         match self.matcher {
             PathMatcher::Any => Progress::Open,
             PathMatcher::Prefix(prefix) if !prefix.ends_with('/') => Progress::Open,
@@ -114,8 +120,11 @@ impl<'a> Pattern<'a> {
     fn next(&self, progress: Progress, byte: u8) -> Option<Progress> {
         match progress {
             Progress::Beginning(read) => match self.beginning.get(read) {
-                Some(own) => (*own == byte || self.is_wide && own.eq_ignore_ascii_case(&byte))
-                    .then(|| self.after(read + 1)),
+                Some(expected) => {
+                    let is_expected = *expected == byte
+                        || (self.is_lenient && expected.eq_ignore_ascii_case(&byte));
+                    is_expected.then(|| self.after(read + 1))
+                }
                 None if matches!(self.matcher, PathMatcher::Exact(_)) => {
                     (byte == b'/').then_some(Progress::Slash)
                 }
@@ -132,12 +141,16 @@ impl<'a> Pattern<'a> {
     }
 
     fn is_match(&self, progress: Progress) -> bool {
-        let has_slash = matches!(self.matcher, PathMatcher::Exact(path) | PathMatcher::Prefix(path) if path.ends_with('/'));
+        let has_slash = match self.matcher {
+            PathMatcher::Exact(path) | PathMatcher::Prefix(path) => path.ends_with('/'),
+            PathMatcher::Any | PathMatcher::Regex(_) => false,
+        };
+
         match progress {
             Progress::Beginning(read) => {
-                read == self.beginning.len() && (self.is_wide || !has_slash)
+                read == self.beginning.len() && (self.is_lenient || !has_slash)
             }
-            Progress::Slash => self.is_wide || has_slash,
+            Progress::Slash => self.is_lenient || has_slash,
             Progress::Open => true,
             Progress::Expression(state) => self
                 .automaton()
@@ -146,8 +159,13 @@ impl<'a> Pattern<'a> {
     }
 }
 
-/// The patterns that can still match, by their index.
-type Readers = Vec<(usize, Progress)>;
+/// A pattern that can still match.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+struct Reader {
+    /// The pattern's index.
+    index: usize,
+    progress: Progress,
+}
 
 /// Calls `visit` with the shortest path of each combination that has a wanted pattern, and with the patterns' indexes.
 pub fn each_combination(
@@ -155,96 +173,116 @@ pub fn each_combination(
     budget: &mut Budget,
     mut visit: impl FnMut(&[u8], &[usize], &mut Budget) -> Result<(), TooComplex>,
 ) -> Result<(), TooComplex> {
-    let is_wanted = |index: &usize| {
-        patterns
-            .get(*index)
-            .is_some_and(|pattern| pattern.is_wanted)
-    };
-    let step = |readers: &Readers, byte: u8| -> Readers {
-        readers
-            .iter()
-            .filter_map(|(index, at)| Some((*index, patterns.get(*index)?.next(*at, byte)?)))
-            .collect()
-    };
-    let all = patterns
+    let is_wanted = |index: usize| patterns.get(index).is_some_and(|pattern| pattern.is_wanted);
+
+    let start: Vec<Reader> = patterns
         .iter()
-        .map(|pattern| pattern.after(0))
         .enumerate()
+        .map(|(index, pattern)| Reader {
+            index,
+            progress: pattern.after(0),
+        })
         .collect();
-    let mut open = VecDeque::from([(b"/".to_vec(), step(&all, b'/'))]);
-    let (mut seen, mut visited) = (HashSet::new(), HashSet::new());
-    while let Some((path, readers)) = open.pop_front() {
-        let is_match = |(index, at): &&(usize, Progress)| {
-            patterns.get(*index).is_some_and(|it| it.is_match(*at))
-        };
-        let matching: Vec<usize> = readers
-            .iter()
-            .filter(is_match)
-            .map(|(index, _)| *index)
-            .collect();
-        if matching.iter().any(is_wanted) && visited.insert(matching.clone()) {
-            visit(&path, &matching, budget)?;
+    let mut queue = VecDeque::from([(b"/".to_vec(), advance(patterns, &start, b'/'))]);
+    let mut seen_states = HashSet::new();
+    let mut seen_combinations = HashSet::new();
+
+    while let Some((path, readers)) = queue.pop_front() {
+        let combination = matching_patterns(patterns, &readers);
+        if combination.iter().copied().any(is_wanted)
+            && seen_combinations.insert(combination.clone())
+        {
+            visit(&path, &combination, budget)?;
         }
+
         for byte in next_bytes(patterns, &readers, &path) {
             budget.spend(readers.len())?;
-            let next = step(&readers, byte);
+            let next = advance(patterns, &readers, byte);
+            if !next.iter().any(|reader| is_wanted(reader.index)) {
+                continue;
+            }
+
             // After a slash fewer bytes are tried, so that is another state.
-            if next.iter().any(|(index, _)| is_wanted(index))
-                && seen.insert((next.clone(), byte == b'/'))
-            {
+            if seen_states.insert((next.clone(), byte == b'/')) {
                 // States are kept, so they cost more than a step.
                 budget.spend(next.len() + path.len())?;
-                open.push_back(([path.as_slice(), &[byte]].concat(), next));
+                queue.push_back(([path.as_slice(), &[byte]].concat(), next));
             }
         }
     }
+
     Ok(())
 }
 
-/// Enough bytes to reach every state that can follow.
-fn next_bytes(patterns: &[Pattern<'_>], readers: &Readers, path: &[u8]) -> Vec<u8> {
-    let (mut bytes, mut has_expression, mut has_case) = (Vec::<u8>::new(), false, false);
-    for (pattern, at) in readers
+/// The readers that can still match after `byte`.
+fn advance(patterns: &[Pattern<'_>], readers: &[Reader], byte: u8) -> Vec<Reader> {
+    readers
         .iter()
-        .filter_map(|(index, at)| Some((patterns.get(*index)?, *at)))
-    {
-        has_expression |= matches!(at, Progress::Expression(_));
-        has_case |= !pattern.is_wide;
-        if let Progress::Beginning(read) = at {
-            bytes.extend(
-                pattern
-                    .beginning
-                    .get(read)
-                    .copied()
-                    .filter(|byte| !bytes.contains(byte)),
-            );
+        .filter_map(|&Reader { index, progress }| {
+            let progress = patterns.get(index)?.next(progress, byte)?;
+            Some(Reader { index, progress })
+        })
+        .collect()
+}
+
+/// The indexes of the patterns that match the path read so far.
+fn matching_patterns(patterns: &[Pattern<'_>], readers: &[Reader]) -> Vec<usize> {
+    readers
+        .iter()
+        .filter(|reader| {
+            patterns
+                .get(reader.index)
+                .is_some_and(|pattern| pattern.is_match(reader.progress))
+        })
+        .map(|reader| reader.index)
+        .collect()
+}
+
+/// Enough bytes to reach every state that can follow.
+fn next_bytes(patterns: &[Pattern<'_>], readers: &[Reader], path: &[u8]) -> Vec<u8> {
+    let mut bytes: Vec<u8> = Vec::new();
+    let mut has_expression = false;
+    let mut is_case_sensitive = false;
+
+    for reader in readers {
+        let Some(pattern) = patterns.get(reader.index) else {
+            continue;
+        };
+
+        has_expression |= matches!(reader.progress, Progress::Expression(_));
+        is_case_sensitive |= !pattern.is_lenient;
+        if let Progress::Beginning(read) = reader.progress
+            && let Some(expected) = pattern.beginning.get(read)
+            && !bytes.contains(expected)
+        {
+            bytes.push(*expected);
         }
     }
-    if has_case {
+
+    if is_case_sensitive {
         let cases: Vec<u8> = bytes
             .iter()
-            .flat_map(|it| [it.to_ascii_lowercase(), it.to_ascii_uppercase()])
+            .flat_map(|byte| [byte.to_ascii_lowercase(), byte.to_ascii_uppercase()])
             .collect();
         bytes.extend(cases);
     }
-    let is_new =
-        |byte: &u8| *byte != b'/' && !bytes.iter().any(|known| known.eq_ignore_ascii_case(byte));
-    let others = if has_expression {
+
+    // Without an expression, one byte that no pattern expects stands for all such bytes.
+    let mut unexpected = if has_expression {
         ALPHABET.to_vec()
     } else {
-        ALPHABET
-            .iter()
-            .copied()
-            .find(is_new)
-            .into_iter()
-            .chain([b'/'])
-            .collect()
+        let is_new = |byte: &u8| {
+            *byte != b'/' && !bytes.iter().any(|known| known.eq_ignore_ascii_case(byte))
+        };
+        let first_new = ALPHABET.iter().copied().find(is_new);
+        first_new.into_iter().chain([b'/']).collect()
     };
+
     // Services read `//` as `/`, so it leads to no other rule.
-    bytes.extend(
-        others
-            .into_iter()
-            .filter(|byte| *byte != b'/' || !path.ends_with(b"/")),
-    );
+    if path.ends_with(b"/") {
+        unexpected.retain(|byte| *byte != b'/');
+    }
+
+    bytes.extend(unexpected);
     bytes
 }

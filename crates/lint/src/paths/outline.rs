@@ -9,6 +9,7 @@ use super::search::path_bytes;
 pub const SEGMENT: u8 = 0;
 /// Stands for the rest of the path.
 pub const REST: u8 = 1;
+const MAX_SAMPLE_BYTES: usize = 4096;
 
 /// Text in lower case that ends with a slash or with [`REST`]. It describes every path of a set, and may describe more.
 #[derive(Debug, Clone, Default)]
@@ -17,7 +18,7 @@ pub struct Outline(pub Vec<u8>);
 impl Outline {
     pub fn from_text(text: &str, is_prefix: bool) -> Self {
         let mut outline = Self::default();
-        text.bytes().for_each(|byte| outline.push(byte));
+        outline.push_all(text.as_bytes());
         if is_prefix {
             outline.push(REST);
         }
@@ -45,21 +46,36 @@ impl Outline {
     fn extend(&mut self, regex: &Hir) {
         match regex.kind() {
             HirKind::Empty | HirKind::Look(_) => {}
-            HirKind::Literal(text) => text.0.iter().for_each(|byte| self.push(*byte)),
+            HirKind::Literal(text) => self.push_all(&text.0),
             HirKind::Capture(group) => self.extend(&group.sub),
-            HirKind::Concat(parts) => parts.iter().for_each(|part| self.extend(part)),
-            HirKind::Class(class) if cased_letter(class).is_some() => {
-                cased_letter(class).into_iter().for_each(|it| self.push(it))
+            HirKind::Concat(parts) => {
+                for part in parts {
+                    self.extend(part);
+                }
             }
-            HirKind::Class(_) | HirKind::Repetition(_) | HirKind::Alternation(_) => {
-                let may_vanish =
-                    self.0.last() == Some(&b'/') && regex.properties().minimum_len() == Some(0);
-                self.push(if may_vanish || has_slash(regex) {
-                    REST
-                } else {
-                    SEGMENT
-                });
-            }
+            HirKind::Class(class) => match cased_letter(class) {
+                Some(letter) => self.push(letter),
+                None => self.push_wildcard(regex),
+            },
+            HirKind::Repetition(_) | HirKind::Alternation(_) => self.push_wildcard(regex),
+        }
+    }
+
+    /// Appends the wildcard that stands for all that `regex` matches.
+    fn push_wildcard(&mut self, regex: &Hir) {
+        let may_vanish =
+            self.0.last() == Some(&b'/') && regex.properties().minimum_len() == Some(0);
+
+        if may_vanish || has_slash(regex) {
+            self.push(REST);
+        } else {
+            self.push(SEGMENT);
+        }
+    }
+
+    fn push_all(&mut self, text: &[u8]) {
+        for byte in text {
+            self.push(*byte);
         }
     }
 
@@ -77,7 +93,7 @@ impl Outline {
         }
     }
 
-    /// A rule covers a path with and without its last slash.
+    /// Adds the last slash, since a rule covers a path with and without it.
     fn finish(mut self) -> Self {
         if !matches!(self.0.last(), Some(&(REST | b'/'))) {
             self.0.push(b'/');
@@ -86,7 +102,7 @@ impl Outline {
     }
 }
 
-/// Classes match only ASCII, as in the automata.
+/// Parses a regex whose classes match only ASCII, as in the automata.
 pub fn parse(pattern: &str) -> Option<Hir> {
     ParserBuilder::new()
         .unicode(false)
@@ -104,6 +120,7 @@ fn cased_letter(class: &Class) -> Option<u8> {
     let [upper, lower] = class.ranges() else {
         return None;
     };
+
     let bounds = [upper.start(), upper.end(), lower.start(), lower.end()];
     bounds
         .iter()
@@ -137,44 +154,60 @@ fn has_slash(regex: &Hir) -> bool {
 
 /// A path that the expression matches, if its first choices make one.
 pub fn sample(regex: &Hir) -> Option<String> {
-    let (mut path, mut end) = (Vec::new(), None);
+    let mut path = Vec::new();
+    let mut end = None;
     append_sample(regex, &mut path, &mut end)?;
+
     let is_path = path.starts_with(b"/")
         && path
             .iter()
-            .all(|it| it.is_ascii_graphic() && !b"?#".contains(it));
-    String::from_utf8(path)
-        .ok()
-        .filter(|path| is_path && end.is_none_or(|end| end == path.len()))
+            .all(|byte| byte.is_ascii_graphic() && !b"?#".contains(byte));
+    let goes_past_end = end.is_some_and(|end| end != path.len());
+    if !is_path || goes_past_end {
+        return None;
+    }
+
+    String::from_utf8(path).ok()
 }
 
-/// `end` is where the first `$` stands.
+/// Appends the first choices of `regex` to `path`, or returns `None` if they make no path. `end` is where the first `$` stands.
 fn append_sample(regex: &Hir, path: &mut Vec<u8>, end: &mut Option<usize>) -> Option<()> {
-    const LONGEST: usize = 4096;
     match regex.kind() {
         HirKind::Empty => {}
         HirKind::Look(Look::Start) if path.is_empty() => {}
-        HirKind::Look(Look::End) => _ = end.get_or_insert(path.len()),
+        HirKind::Look(Look::End) => {
+            end.get_or_insert(path.len());
+        }
         HirKind::Look(_) => return None,
         HirKind::Literal(text) => path.extend_from_slice(&text.0),
         HirKind::Class(class) if path.is_empty() => {
-            path.push(has_byte(class, b'/').then_some(b'/')?)
+            if !has_byte(class, b'/') {
+                return None;
+            }
+            path.push(b'/');
         }
         HirKind::Class(class) => path.push(path_bytes().find(|byte| has_byte(class, *byte))?),
         HirKind::Capture(group) => append_sample(&group.sub, path, end)?,
-        HirKind::Concat(parts) => parts
-            .iter()
-            .try_for_each(|part| append_sample(part, path, end))?,
+        HirKind::Concat(parts) => {
+            for part in parts {
+                append_sample(part, path, end)?;
+            }
+        }
         HirKind::Alternation(parts) => append_sample(parts.first()?, path, end)?,
         HirKind::Repetition(repeated) => {
             for _ in 0..repeated.min {
-                let before = path.len();
+                let length_before = path.len();
                 append_sample(&repeated.sub, path, end)?;
-                if path.len() == before || path.len() > LONGEST {
-                    return (path.len() == before).then_some(());
+
+                if path.len() == length_before {
+                    break;
+                }
+                if path.len() > MAX_SAMPLE_BYTES {
+                    return None;
                 }
             }
         }
     }
+
     Some(())
 }

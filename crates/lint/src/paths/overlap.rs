@@ -34,13 +34,13 @@ pub struct RouteMatch<'a> {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Overlap {
     No,
-    /// Says why that is not certain.
+    /// The text says why the overlap is not certain.
     Maybe(String),
     Yes,
 }
 
 impl Overlap {
-    /// Reports a mistake that matters only for covered requests: as an error if they meet it, and as a warning if they may.
+    /// Reports a problem that matters only for covered requests: as an error if they meet it, and as a warning if they may.
     pub fn report(
         &self,
         report: &mut Report,
@@ -64,30 +64,39 @@ pub struct Requests<'a> {
     pub methods: Option<Vec<&'a str>>,
     /// A condition that isn't read, so that the route may take fewer requests.
     pub unread: Option<&'a str>,
-    /// Its conditions on the host: the host, if one asks for exactly that.
-    pub authorities: Vec<Option<String>>,
+    /// One entry for each condition on the host: the host, if the condition asks for exactly that.
+    pub host_conditions: Vec<Option<String>>,
 }
 
 impl Requests<'_> {
     /// The condition that leaves open whether the route takes requests of this rule.
-    fn doubt(&self, rule: &Rule) -> Option<&str> {
-        let hosts = &rule.matcher.hosts;
-        let is_rules = |host: &Option<String>| {
-            host.as_ref().is_some_and(|host| {
-                hosts.iter().any(
-                    |it| matches!(it, HostPattern::Exact(own) if own.eq_ignore_ascii_case(host)),
-                )
-            })
-        };
-        let is_met = hosts.is_empty() || self.authorities.iter().all(is_rules);
-        self.unread.or((!is_met).then_some("condition on the host"))
+    fn unchecked_condition(&self, rule: &Rule) -> Option<&str> {
+        if self.unread.is_some() {
+            return self.unread;
+        }
+
+        let is_met = rule.matcher.hosts.is_empty()
+            || self
+                .host_conditions
+                .iter()
+                .all(|host| host.as_deref().is_some_and(|host| names_host(rule, host)));
+        (!is_met).then_some("condition on the host")
     }
 
     pub fn has_method(&self, method: &str) -> bool {
-        self.methods
-            .as_ref()
-            .is_none_or(|methods| methods.iter().any(|it| it.eq_ignore_ascii_case(method)))
+        self.methods.as_ref().is_none_or(|methods| {
+            methods
+                .iter()
+                .any(|listed| listed.eq_ignore_ascii_case(method))
+        })
     }
+}
+
+/// Whether the rule lists exactly this host.
+fn names_host(rule: &Rule, host: &str) -> bool {
+    rule.matcher.hosts.iter().any(
+        |pattern| matches!(pattern, HostPattern::Exact(name) if name.eq_ignore_ascii_case(host)),
+    )
 }
 
 /// What takes requests away from a route before it is tried.
@@ -105,15 +114,17 @@ impl Precedence for () {}
 
 /// The rules of a configuration, of which some are looked for.
 pub struct RuleSet<'c> {
-    rules: Vec<Indexed<'c>>,
+    rules: Vec<IndexedRule<'c>>,
     wanted: Trie,
-    others: Trie,
+    unwanted: Trie,
     /// Whether each rule is wanted.
     by_name: HashMap<&'c str, (&'c Rule, bool)>,
     searches: Cell<usize>,
 }
 
-struct Indexed<'c> {
+struct IndexedRule<'c> {
+    /// The rule's position in the configuration.
+    position: usize,
     rule: &'c Rule,
     hosts: Hosts,
     paths: PathSet<'c>,
@@ -125,35 +136,41 @@ impl<'c> RuleSet<'c> {
         Self::filtered(config, |_| true)
     }
 
-    /// Looks for those of them that pass the test.
+    /// Looks for the rules that are not off and pass the test.
     pub fn filtered(config: &'c Config, is_wanted: impl Fn(&Rule) -> bool) -> Self {
         let mut set = Self {
             rules: Vec::new(),
             wanted: Trie::default(),
-            others: Trie::default(),
+            unwanted: Trie::default(),
             by_name: HashMap::new(),
             searches: Cell::new(0),
         };
+
         for (position, rule) in config.rules.iter().map(|rule| &**rule).enumerate() {
-            let (is_off, path) = (rule.mode == Mode::Off, &rule.matcher.path);
+            let is_off = rule.mode == Mode::Off;
+            let is_wanted = !is_off && is_wanted(rule);
+            let hosts = Hosts::from_rule(&rule.matcher.hosts);
             let paths = if is_off {
-                PathSet::from_exemption(path)
+                PathSet::from_exemption(&rule.matcher.path)
             } else {
-                PathSet::from_rule(path)
+                PathSet::from_rule(&rule.matcher.path)
             };
-            let (hosts, is_wanted) = (
-                Hosts::from_rule(&rule.matcher.hosts),
-                !is_off && is_wanted(rule),
-            );
+
             let trie = if is_wanted {
                 &mut set.wanted
             } else {
-                &mut set.others
+                &mut set.unwanted
             };
             trie.insert(&hosts, &paths.outlines, position);
             set.by_name.insert(&rule.name, (rule, is_wanted));
-            set.rules.push(Indexed { rule, hosts, paths });
+            set.rules.push(IndexedRule {
+                position,
+                rule,
+                hosts,
+                paths,
+            });
         }
+
         set
     }
 
@@ -167,7 +184,7 @@ impl<'c> RuleSet<'c> {
         self.overlap_with(route, |_| true).0
     }
 
-    /// The same for the rules that pass the test, and one of them.
+    /// Like [`Self::overlap`] for the rules that pass the test, and one of them.
     pub fn overlap_with(
         &self,
         route: &RouteMatch,
@@ -181,14 +198,11 @@ impl<'c> RuleSet<'c> {
             } else {
                 None
             },
-            authorities: Vec::new(),
+            host_conditions: Vec::new(),
         };
-        self.find(
-            &requests,
-            &Hosts::new(route.hosts.iter().copied()),
-            &(),
-            test,
-        )
+        let hosts = Hosts::new(route.hosts.iter().copied());
+
+        self.find(&requests, &hosts, &(), test)
     }
 
     /// The closest overlap with a rule that passes the test, and that rule.
@@ -199,120 +213,153 @@ impl<'c> RuleSet<'c> {
         before: &impl Precedence,
         test: impl Fn(&Rule) -> bool,
     ) -> (Overlap, Option<&'c Rule>) {
-        let mut closest = (Overlap::No, None);
+        let mut closest = Overlap::No;
+        let mut closest_rule = None;
+
         let search = self.wanted.find(hosts, &route.paths.outlines, |position| {
-            let Some(own) = self.rules.get(position).filter(|own| test(own.rule)) else {
+            let Some(candidate) = self.rules.get(position) else {
                 return false;
             };
-            let overlap = self.compare(route, hosts, before, (position, own));
-            if overlap > Overlap::No && (closest.0 == Overlap::No || overlap == Overlap::Yes) {
-                closest = (overlap, Some(own.rule));
+            if !test(candidate.rule) {
+                return false;
             }
-            closest.0 == Overlap::Yes || (closest.0 > Overlap::No && route.unread.is_some())
+
+            let overlap = self.compare(route, hosts, before, candidate);
+            let is_closer = match overlap {
+                Overlap::No => false,
+                Overlap::Maybe(_) => closest == Overlap::No,
+                Overlap::Yes => true,
+            };
+            if is_closer {
+                closest = overlap;
+                closest_rule = Some(candidate.rule);
+            }
+
+            // With an unread condition, no later rule can make the overlap certain.
+            closest == Overlap::Yes || (closest != Overlap::No && route.unread.is_some())
         });
-        if search.is_err() && closest.0 == Overlap::No {
-            closest.0 = Overlap::Maybe(
+
+        if search.is_err() && closest == Overlap::No {
+            closest = Overlap::Maybe(
                 "too many rules are alike to tell whether one covers this route".to_owned(),
             );
         }
-        closest
+
+        (closest, closest_rule)
     }
 
+    /// Whether the route takes requests of this one rule.
     fn compare(
         &self,
         route: &Requests,
         hosts: &Hosts,
         before: &impl Precedence,
-        (position, own): (usize, &Indexed),
+        candidate: &IndexedRule,
     ) -> Overlap {
-        let methods = own
-            .rule
+        let rule = candidate.rule;
+        let methods: Vec<&String> = rule
             .matcher
             .methods
             .iter()
-            .filter(|method| route.has_method(method));
-        let methods: Vec<_> = methods
-            .filter(|method| !self.is_preceded((position, own), route, hosts, method))
+            .filter(|method| route.has_method(method))
+            .filter(|method| !self.is_preceded(candidate, route, hosts, method))
             .collect();
-        if methods.is_empty() || !hosts.overlap(&own.hosts) {
+        if methods.is_empty() || !hosts.overlap(&candidate.hosts) {
             return Overlap::No;
         }
-        let name = &own.rule.name;
-        let is_left = |path: &str| {
+
+        let name = &rule.name;
+        let shared = route.paths.shared_with(&candidate.paths, &self.wanted);
+        let path = match (shared, route.unchecked_condition(rule)) {
+            (Ok(Shared::Nothing), _) => return Overlap::No,
+            (_, Some(condition)) => {
+                return Overlap::Maybe(format!(
+                    "the route may take requests of rule {name}: its {condition} is not checked"
+                ));
+            }
+            (Err(TooComplex), None) => {
+                return Overlap::Maybe(format!(
+                    "the route may take requests of rule {name}: the regexes are too many or too complex to check"
+                ));
+            }
+            (Ok(Shared::Spelling(path)), None) => {
+                return Overlap::Maybe(format!(
+                    "the route takes only other spellings of the paths of rule {name}, such as {path}"
+                ));
+            }
+            (Ok(Shared::Path(path)), None) => path,
+        };
+
+        if before.takes_hosts(&candidate.hosts) {
+            return Overlap::Maybe(format!(
+                "another virtual host has the hosts of rule {name}, but this one may get them with a port"
+            ));
+        }
+
+        let reaches_route = |path: &str| {
             methods
                 .iter()
                 .any(|method| !before.takes_request(method, path))
         };
+        if self.any_shared_path(route, candidate, &path, reaches_route) {
+            return Overlap::Yes;
+        }
+
+        Overlap::Maybe(format!(
+            "an earlier route takes {path}, but this one may get other paths of rule {name}, or other spellings of them"
+        ))
+    }
+
+    /// Whether a path that the route shares with the rule passes the test; `false` if that is not certain. `sample` is a shared path.
+    fn any_shared_path(
+        &self,
+        route: &Requests,
+        candidate: &IndexedRule,
+        sample: &str,
+        test: impl Fn(&str) -> bool,
+    ) -> bool {
+        if test(sample) {
+            return true;
+        }
+
         // An earlier route may have this path, and not those below it.
-        let has_longer = |path: &str| {
-            let is_shared = |it: &str| {
-                [&own.paths, &route.paths]
-                    .iter()
-                    .all(|paths| paths.contains(it) == Some(true))
-            };
-            ["~", "/~", "0", "z"]
-                .map(|end| format!("{path}{end}"))
-                .iter()
-                .any(|it| is_shared(it) && is_left(it))
-        };
-        let has_other = || {
-            self.searches.replace(self.searches.get() + 1) < MAX_SEARCHES
-                && route
-                    .paths
-                    .shares_written_path(&own.rule.matcher.path, is_left)
-        };
-        Overlap::Maybe(
-            match (
-                route.paths.shared_with(&own.paths, &self.wanted),
-                route.doubt(own.rule),
-            ) {
-                (Ok(Shared::Nothing), _) => return Overlap::No,
-                (_, Some(kind)) => {
-                    format!("the route may take requests of rule {name}: its {kind} is not checked")
-                }
-                (Err(TooComplex), _) => format!(
-                    "the route may take requests of rule {name}: the regexes are too many or too complex to check"
-                ),
-                (Ok(Shared::Spelling(path)), _) => {
-                    format!(
-                        "the route takes only other spellings of the paths of rule {name}, such as {path}"
-                    )
-                }
-                (Ok(Shared::Path(_)), _) if before.takes_hosts(&own.hosts) => {
-                    format!(
-                        "another virtual host has the hosts of rule {name}, but this one may get them with a port"
-                    )
-                }
-                (Ok(Shared::Path(path)), _)
-                    if is_left(&path) || has_longer(&path) || has_other() =>
-                {
-                    return Overlap::Yes;
-                }
-                (Ok(Shared::Path(path)), _) => format!(
-                    "an earlier route takes {path}, but this one may get other paths of rule {name}, or other spellings of them"
-                ),
-            },
-        )
+        for suffix in ["~", "/~", "0", "z"] {
+            let longer = format!("{sample}{suffix}");
+            let is_shared = candidate.paths.contains(&longer) == Some(true)
+                && route.paths.contains(&longer) == Some(true);
+            if is_shared && test(&longer) {
+                return true;
+            }
+        }
+
+        let earlier_searches = self.searches.get();
+        self.searches.set(earlier_searches + 1);
+        earlier_searches < MAX_SEARCHES
+            && route
+                .paths
+                .shares_written_path(&candidate.rule.matcher.path, test)
     }
 
     /// Whether an earlier rule that is not looked for gets all requests that the route and this rule share.
     fn is_preceded(
         &self,
-        (position, own): (usize, &Indexed),
+        candidate: &IndexedRule,
         route: &Requests,
         hosts: &Hosts,
         method: &String,
     ) -> bool {
-        let precedes = |at: usize| {
-            self.rules.get(at).is_some_and(|other| {
-                at < position
-                    && other.rule.matcher.methods.contains(method)
-                    && (other.hosts.include(hosts) || other.hosts.include(&own.hosts))
-                    && other.paths.includes(&route.paths)
-            })
+        let precedes = |unwanted: &IndexedRule| {
+            unwanted.position < candidate.position
+                && unwanted.rule.matcher.methods.contains(method)
+                && (unwanted.hosts.include(hosts) || unwanted.hosts.include(&candidate.hosts))
+                && unwanted.paths.includes(&route.paths)
         };
-        self.others
-            .find(hosts, &route.paths.sample_outlines(), precedes)
+
+        let outlines = route.paths.sample_outlines();
+        self.unwanted
+            .find(hosts, &outlines, |position| {
+                self.rules.get(position).is_some_and(precedes)
+            })
             .unwrap_or(false)
     }
 }

@@ -41,9 +41,8 @@ pub struct PathSet<'a> {
 }
 
 enum Form<'a> {
-    /// Each text is a prefix or a whole path.
     Texts {
-        texts: Vec<(String, bool)>,
+        texts: Vec<Text>,
         ignores_case: bool,
     },
     /// A rule's expression is compiled already.
@@ -53,23 +52,48 @@ enum Form<'a> {
     },
 }
 
+/// A prefix or a whole path.
+struct Text {
+    path: String,
+    is_prefix: bool,
+}
+
+impl Text {
+    fn exact(path: impl Into<String>) -> Self {
+        Self {
+            path: path.into(),
+            is_prefix: false,
+        }
+    }
+
+    fn prefix(path: impl Into<String>) -> Self {
+        Self {
+            path: path.into(),
+            is_prefix: true,
+        }
+    }
+
+    fn to_regex(&self) -> String {
+        let rest = if self.is_prefix { ".*" } else { "" };
+        escape(&self.path) + rest
+    }
+}
+
 impl<'a> PathSet<'a> {
     /// The paths in any case, with and without their last slash.
     pub fn from_rule(matcher: &'a PathMatcher) -> Self {
-        let toggled = |path: &str| {
-            path.strip_suffix('/')
-                .map_or_else(|| format!("{path}/"), str::to_owned)
-        };
-        match matcher {
+        let texts = match matcher {
             PathMatcher::Exact(path) => {
-                Self::from_texts(vec![(path.clone(), false), (toggled(path), false)], true)
+                vec![Text::exact(path), Text::exact(toggle_last_slash(path))]
             }
             PathMatcher::Prefix(path) if path.ends_with('/') => {
-                Self::from_texts(vec![(path.clone(), true), (toggled(path), false)], true)
+                vec![Text::prefix(path), Text::exact(toggle_last_slash(path))]
             }
-            PathMatcher::Prefix(path) => Self::from_texts(vec![(path.clone(), true)], true),
-            PathMatcher::Any | PathMatcher::Regex(_) => Self::from_exemption(matcher),
-        }
+            PathMatcher::Prefix(path) => vec![Text::prefix(path)],
+            PathMatcher::Any | PathMatcher::Regex(_) => return Self::from_exemption(matcher),
+        };
+
+        Self::from_texts(texts, true)
     }
 
     /// A rule that is off matches only as it is written.
@@ -88,29 +112,32 @@ impl<'a> PathSet<'a> {
     pub fn from_route(path: RoutePath, ignores_case: bool) -> Self {
         let texts = match path {
             RoutePath::Any | RoutePath::Unknown(_) | RoutePath::Prefix("") => {
-                vec![("/".to_owned(), true)]
+                vec![Text::prefix("/")]
             }
-            RoutePath::Exact(path) => vec![(path.to_owned(), false)],
-            RoutePath::Prefix(path) => vec![(path.to_owned(), true)],
+            RoutePath::Exact(path) => vec![Text::exact(path)],
+            RoutePath::Prefix(path) => vec![Text::prefix(path)],
             RoutePath::Segments(path) => {
                 let path = path.trim_end_matches('/');
-                vec![(path.to_owned(), false), (format!("{path}/"), true)]
+                vec![Text::exact(path), Text::prefix(format!("{path}/"))]
             }
             RoutePath::Regex(pattern) => return Self::from_regex(pattern, pattern, None),
         };
+
         Self::from_texts(texts, ignores_case)
     }
 
-    fn from_texts(mut texts: Vec<(String, bool)>, ignores_case: bool) -> Self {
-        texts.retain(|(text, _)| text.starts_with('/'));
+    fn from_texts(mut texts: Vec<Text>, ignores_case: bool) -> Self {
+        texts.retain(|text| text.path.starts_with('/'));
+
         // The outline of the other text differs at most in its last slash.
-        let widest = texts.iter().max_by_key(|(_, is_prefix)| *is_prefix);
+        let outlines = match texts.iter().max_by_key(|text| text.is_prefix) {
+            Some(widest) => vec![Outline::from_text(&widest.path, widest.is_prefix)],
+            None => Vec::new(),
+        };
+
         Self {
-            outlines: widest
-                .map(|(text, is_prefix)| Outline::from_text(text, *is_prefix))
-                .into_iter()
-                .collect(),
-            sample: texts.first().map(|(text, _)| text.clone()),
+            outlines,
+            sample: texts.first().map(|text| text.path.clone()),
             form: Form::Texts {
                 texts,
                 ignores_case,
@@ -121,10 +148,13 @@ impl<'a> PathSet<'a> {
 
     fn from_regex(pattern: &str, written: &str, compiled: Option<&'a PathMatcher>) -> Self {
         let parsed = outline::parse(written);
+        let outlines = match &parsed {
+            Some(regex) => Outline::from_regex(regex),
+            None => vec![Outline::from_text("/", true)],
+        };
+
         Self {
-            outlines: parsed
-                .as_ref()
-                .map_or_else(|| vec![Outline::from_text("/", true)], Outline::from_regex),
+            outlines,
             sample: parsed.as_ref().and_then(outline::sample),
             form: Form::Regex {
                 pattern: pattern.to_owned(),
@@ -136,35 +166,33 @@ impl<'a> PathSet<'a> {
 
     /// Outlines that meet those of every set which includes this one.
     pub fn sample_outlines(&self) -> Vec<Outline> {
-        self.sample.as_ref().map_or_else(
-            || self.outlines.clone(),
-            |path| vec![Outline::from_text(path, false)],
-        )
+        match &self.sample {
+            Some(path) => vec![Outline::from_text(path, false)],
+            None => self.outlines.clone(),
+        }
     }
 
     fn automaton(&self) -> Option<&Automaton> {
-        let build = || match &self.form {
+        self.automaton
+            .get_or_init(|| self.build_automaton().map(Box::new))
+            .as_deref()
+    }
+
+    fn build_automaton(&self) -> Option<Automaton> {
+        match &self.form {
             Form::Regex { pattern, .. } => Automaton::from_pattern(pattern),
             Form::Texts {
                 texts,
                 ignores_case,
             } => {
-                let each = texts
-                    .iter()
-                    .map(|(text, is_prefix)| escape(text) + if *is_prefix { ".*" } else { "" });
+                let alternatives: Vec<String> = texts.iter().map(Text::to_regex).collect();
                 let flag = if *ignores_case { "i" } else { "" };
-                Automaton::from_pattern(&format!(
-                    "(?{flag}:{})",
-                    each.collect::<Vec<_>>().join("|")
-                ))
+                Automaton::from_pattern(&format!("(?{flag}:{})", alternatives.join("|")))
             }
-        };
-        self.automaton
-            .get_or_init(|| build().map(Box::new))
-            .as_deref()
+        }
     }
 
-    /// `false` if that is not certain.
+    /// Whether the set has no path; `false` if that is not certain.
     pub fn is_empty(&self) -> bool {
         self.sample.is_none()
             && self
@@ -172,7 +200,7 @@ impl<'a> PathSet<'a> {
                 .is_some_and(|paths| !paths.has_path_without(None))
     }
 
-    /// `None` for an expression that is too large.
+    /// Whether the set has this path; `None` for an expression that is too large.
     pub fn contains(&self, path: &str) -> Option<bool> {
         match &self.form {
             Form::Texts { .. } => Some(self.has_text(path, false)),
@@ -194,52 +222,64 @@ impl<'a> PathSet<'a> {
         else {
             return false;
         };
-        texts.iter().any(|(text, takes_more)| {
-            let compared = if *takes_more {
-                path.get(..text.len())
+
+        let is_same = |left: &str, right: &str| {
+            left == right || (*ignores_case && left.eq_ignore_ascii_case(right))
+        };
+        texts.iter().any(|text| {
+            if text.is_prefix {
+                path.get(..text.path.len())
+                    .is_some_and(|start| is_same(start, &text.path))
             } else {
-                Some(path).filter(|_| !is_prefix)
-            };
-            compared.is_some_and(|it| it == text || *ignores_case && it.eq_ignore_ascii_case(text))
+                !is_prefix && is_same(path, &text.path)
+            }
         })
     }
 
-    /// Whether it has every path of `other`; `false` if that is not certain.
-    pub fn includes(&self, other: &Self) -> bool {
-        match (&self.form, &other.form) {
-            _ if self.has_text("/", true) => true,
+    /// Whether the set has every path of `subset`; `false` if that is not certain.
+    pub fn includes(&self, subset: &Self) -> bool {
+        if self.has_text("/", true) {
+            return true;
+        }
+
+        match (&self.form, &subset.form) {
             (
                 Form::Texts { ignores_case, .. },
                 Form::Texts {
                     texts,
-                    ignores_case: theirs,
+                    ignores_case: subset_ignores_case,
                 },
             ) => {
-                (*ignores_case || !theirs)
+                (*ignores_case || !subset_ignores_case)
                     && texts
                         .iter()
-                        .all(|(text, is_prefix)| self.has_text(text, *is_prefix))
+                        .all(|text| self.has_text(&text.path, text.is_prefix))
             }
             (
                 Form::Regex { pattern, .. },
                 Form::Regex {
-                    pattern: theirs, ..
+                    pattern: subset_pattern,
+                    ..
                 },
-            ) if pattern == theirs => true,
-            _ => {
-                other
-                    .sample
-                    .as_ref()
-                    .is_none_or(|path| self.contains(path) == Some(true))
-                    && self
-                        .automaton()
-                        .zip(other.automaton())
-                        .is_some_and(|(own, it)| !it.has_path_without(Some(own)))
-            }
+            ) if pattern == subset_pattern => true,
+            _ => self.includes_by_search(subset),
         }
     }
 
-    /// Whether it has a path of the rule, in the rule's own spelling, that passes the test; `false` if that is not certain.
+    fn includes_by_search(&self, subset: &Self) -> bool {
+        if let Some(path) = &subset.sample
+            && self.contains(path) != Some(true)
+        {
+            return false;
+        }
+
+        match (self.automaton(), subset.automaton()) {
+            (Some(automaton), Some(subset)) => !subset.has_path_without(Some(automaton)),
+            _ => false,
+        }
+    }
+
+    /// Whether the set has a path of the rule, in the rule's own spelling, that passes the test; `false` if that is not certain.
     pub fn shares_written_path(&self, rule: &PathMatcher, test: impl Fn(&str) -> bool) -> bool {
         let written = match rule {
             PathMatcher::Regex(regex) => {
@@ -249,43 +289,59 @@ impl<'a> PathSet<'a> {
                 PathSet::from_exemption(rule)
             }
         };
-        let both = self.automaton().zip(written.automaton());
-        both.is_some_and(|(own, theirs)| {
-            matches!(own.shared_path_where(theirs, false, test), Ok(Some(_)))
-        })
+
+        match (self.automaton(), written.automaton()) {
+            (Some(route), Some(rule)) => {
+                matches!(route.shared_path_where(rule, false, test), Ok(Some(_)))
+            }
+            _ => false,
+        }
     }
 
     /// Compares the paths of a route with those of a rule, within the limit of the index that has found one of them.
     pub fn shared_with(&self, rule: &Self, index: &Trie) -> Result<Shared, TooComplex> {
-        let is_shared =
-            |path: &String| rule.contains(path) == Some(true) && self.contains(path) == Some(true);
-        let (own, theirs) = (
-            self.sample.as_deref().unwrap_or("/"),
-            rule.sample.as_deref().unwrap_or("/"),
-        );
-        let stem = own.trim_end_matches('/');
-        let deeper: String = theirs
+        for path in self.likely_shared_paths(rule) {
+            if rule.contains(&path) == Some(true) && self.contains(&path) == Some(true) {
+                return Ok(Shared::Path(path));
+            }
+        }
+
+        index.spend_on_automata()?;
+        let (Some(route_automaton), Some(rule_automaton)) = (self.automaton(), rule.automaton())
+        else {
+            return Err(TooComplex);
+        };
+        if let Some(path) = route_automaton.shared_path(rule_automaton, false)? {
+            return Ok(Shared::Path(path));
+        }
+
+        let Some(spelling) = route_automaton.shared_path(rule_automaton, true)? else {
+            return Ok(Shared::Nothing);
+        };
+        Ok(match self.form {
+            // The route is written for this spelling.
+            Form::Texts { .. } => Shared::Path(spelling),
+            Form::Regex { .. } => Shared::Spelling(spelling),
+        })
+    }
+
+    /// The route's sample, the rule's sample, and the first continued by the deeper segments of the second.
+    fn likely_shared_paths(&self, rule: &Self) -> [String; 3] {
+        let route_sample = self.sample.as_deref().unwrap_or("/");
+        let rule_sample = rule.sample.as_deref().unwrap_or("/");
+
+        let stem = route_sample.trim_end_matches('/');
+        let deeper: String = rule_sample
             .split('/')
             .skip(stem.split('/').count())
-            .flat_map(|it| ["/", it])
+            .flat_map(|segment| ["/", segment])
             .collect();
-        if let Some(path) = [own.to_owned(), theirs.to_owned(), format!("{stem}{deeper}")]
-            .into_iter()
-            .find(is_shared)
-        {
-            return Ok(Shared::Path(path));
-        }
-        index.spend_on_automata()?;
-        let (own, theirs) = self.automaton().zip(rule.automaton()).ok_or(TooComplex)?;
-        if let Some(path) = own.shared_path(theirs, false)? {
-            return Ok(Shared::Path(path));
-        }
-        Ok(match (own.shared_path(theirs, true)?, &self.form) {
-            (None, _) => Shared::Nothing,
-            // The route is written for this spelling.
-            (Some(path), Form::Texts { .. }) => Shared::Path(path),
-            (Some(path), Form::Regex { .. }) => Shared::Spelling(path),
-        })
+
+        [
+            route_sample.to_owned(),
+            rule_sample.to_owned(),
+            format!("{stem}{deeper}"),
+        ]
     }
 }
 
@@ -295,4 +351,11 @@ fn as_written(pattern: &str) -> &str {
         .strip_prefix("^(?i:")
         .and_then(|rest| rest.strip_suffix(")/?$"))
         .unwrap_or(pattern)
+}
+
+fn toggle_last_slash(path: &str) -> String {
+    match path.strip_suffix('/') {
+        Some(without_slash) => without_slash.to_owned(),
+        None => format!("{path}/"),
+    }
 }

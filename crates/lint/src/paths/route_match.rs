@@ -13,7 +13,7 @@ use crate::model::envoy::{HeaderCondition, RouteCondition};
 pub struct MatchReader<'a> {
     /// The methods that a rule can cover.
     methods: BTreeSet<&'a str>,
-    /// Those that each expression takes; `None` if it is too large.
+    /// The methods that each expression takes; `None` if it is too large.
     by_pattern: HashMap<String, Option<Vec<&'a str>>>,
     /// Only gRPC calls count, so a route that asks for them leaves nothing to later routes.
     pub has_only_calls: bool,
@@ -36,46 +36,40 @@ impl<'a> MatchReader<'a> {
     /// The requests of a route, and whether it takes every one of them.
     pub fn read(&mut self, condition: RouteCondition<'_>) -> (Requests<'a>, bool) {
         let template = condition.path_template().map(template_pattern);
-        let path = (condition.exact_path().map(RoutePath::Exact))
-            .or_else(|| condition.prefix().map(RoutePath::Prefix))
-            .or_else(|| condition.segment_prefix().map(RoutePath::Segments))
-            .or_else(|| {
-                condition
-                    .regex()
-                    .or(template.as_deref())
-                    .map(RoutePath::Regex)
-            });
+        let path = route_path(condition, template.as_deref());
         let mut requests = Requests {
             paths: PathSet::from_route(path.unwrap_or_default(), condition.ignores_case()),
             methods: condition.takes_only_connect().then(Vec::new),
             unread: path.is_none().then_some("path"),
-            authorities: Vec::new(),
+            host_conditions: Vec::new(),
         };
         let mut takes_all = !condition.has_other_conditions()
             && (!condition.takes_only_grpc() || self.has_only_calls);
+
         for header in condition.headers() {
             match header.name() {
                 ":method" => match self.accepted_methods(header) {
-                    Some(methods) => {
-                        requests.methods = Some(
-                            methods
-                                .into_iter()
-                                .filter(|it| requests.has_method(it))
-                                .collect(),
-                        );
+                    Some(mut methods) => {
+                        methods.retain(|method| requests.has_method(method));
+                        requests.methods = Some(methods);
                     }
                     None => requests.unread = Some("condition on :method"),
                 },
                 ":path" => requests.unread = Some("condition on :path"),
                 ":authority" | "host" => {
-                    let exact = header.exact_value().filter(|_| !header.is_inverted());
-                    requests.authorities.push(exact.map(str::to_owned));
+                    let host = if header.is_inverted() {
+                        None
+                    } else {
+                        header.exact_value()
+                    };
+                    requests.host_conditions.push(host.map(str::to_owned));
                     takes_all = false;
                 }
                 _ => takes_all = false,
             }
         }
-        let takes_all = takes_all && requests.unread.is_none();
+
+        takes_all &= requests.unread.is_none();
         (requests, takes_all)
     }
 
@@ -86,69 +80,88 @@ impl<'a> MatchReader<'a> {
         requests: &mut Requests<'a>,
         taken: &mut HashMap<String, Vec<&'a str>>,
     ) {
-        let on_method: Vec<_> = condition
+        let method_conditions: Vec<_> = condition
             .headers()
             .filter(|header| header.name() == ":method")
             .collect();
-        if on_method.is_empty() && taken.is_empty() {
+        if method_conditions.is_empty() && taken.is_empty() {
             return;
         }
-        let others = condition.without_methods().to_string();
-        if let Some(earlier) = taken.get(&others) {
-            let left = self
+
+        let other_conditions = condition.without_methods().to_string();
+        if let Some(taken_methods) = taken.get(&other_conditions) {
+            let remaining = self
                 .methods
                 .iter()
-                .filter(|it| requests.has_method(it) && !earlier.contains(it));
-            requests.methods = Some(left.copied().collect());
+                .filter(|method| requests.has_method(method) && !taken_methods.contains(method));
+            requests.methods = Some(remaining.copied().collect());
         }
-        if !on_method.is_empty()
-            && on_method
+
+        let has_known_methods = !method_conditions.is_empty()
+            && method_conditions
                 .into_iter()
-                .all(|header| self.accepted_methods(header).is_some())
-        {
-            taken
-                .entry(others)
-                .or_default()
-                .extend(requests.methods.iter().flatten());
+                .all(|header| self.accepted_methods(header).is_some());
+        if has_known_methods {
+            let taken_methods = taken.entry(other_conditions).or_default();
+            taken_methods.extend(requests.methods.iter().flatten());
         }
     }
 
+    /// The methods that meet a condition on `:method`; `None` if it can't be read.
     fn accepted_methods(&mut self, header: HeaderCondition<'_>) -> Option<Vec<&'a str>> {
-        let pattern = header.to_regex()?;
-        let taken = self
+        let matching = self
             .by_pattern
-            .entry(pattern)
-            .or_insert_with_key(|pattern| {
-                let automaton = Automaton::from_pattern(pattern)?;
-                Some(
-                    self.methods
-                        .iter()
-                        .copied()
-                        .filter(|method| automaton.takes(method.as_bytes()))
-                        .collect(),
-                )
-            });
-        let (taken, is_inverted) = (taken.as_ref()?, header.is_inverted());
+            .entry(header.to_regex()?)
+            .or_insert_with_key(|pattern| matching_methods(&self.methods, pattern))
+            .as_ref()?;
+
+        let is_inverted = header.is_inverted();
+        let methods = self.methods.iter().copied();
         Some(
-            self.methods
-                .iter()
-                .copied()
-                .filter(|method| taken.contains(method) != is_inverted)
+            methods
+                .filter(|method| matching.contains(method) != is_inverted)
                 .collect(),
         )
     }
 }
 
+/// The methods that the regex matches; `None` if it is too large.
+fn matching_methods<'a>(methods: &BTreeSet<&'a str>, pattern: &str) -> Option<Vec<&'a str>> {
+    let automaton = Automaton::from_pattern(pattern)?;
+    let matching = methods
+        .iter()
+        .filter(|method| automaton.takes(method.as_bytes()));
+    Some(matching.copied().collect())
+}
+
+/// How the route matches the path, if that is a known kind. `template` is its URI template as a regex.
+fn route_path<'p>(
+    condition: RouteCondition<'p>,
+    template: Option<&'p str>,
+) -> Option<RoutePath<'p>> {
+    if let Some(path) = condition.exact_path() {
+        Some(RoutePath::Exact(path))
+    } else if let Some(prefix) = condition.prefix() {
+        Some(RoutePath::Prefix(prefix))
+    } else if let Some(prefix) = condition.segment_prefix() {
+        Some(RoutePath::Segments(prefix))
+    } else {
+        condition.regex().or(template).map(RoutePath::Regex)
+    }
+}
+
 /// A URI template such as `/orders/{id}/{file=**}` as a regular expression.
 fn template_pattern(template: &str) -> String {
-    let parts = template
-        .split(['{', '}'])
-        .enumerate()
-        .map(|(index, part)| match index % 2 {
-            0 => part,
-            _ => part.split_once('=').map_or("*", |(_, glob)| glob),
-        });
-    escape(&parts.collect::<String>())
-        .replace(r"\*\*", ".*")
-        .replace(r"\*", "[^/]+")
+    let mut glob = String::new();
+
+    for (index, part) in template.split(['{', '}']).enumerate() {
+        let is_variable = index % 2 == 1;
+        if is_variable {
+            glob.push_str(part.split_once('=').map_or("*", |(_name, value)| value));
+        } else {
+            glob.push_str(part);
+        }
+    }
+
+    escape(&glob).replace(r"\*\*", ".*").replace(r"\*", "[^/]+")
 }

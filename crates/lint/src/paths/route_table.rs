@@ -15,15 +15,24 @@ use crate::model::envoy::{HttpFilter, Levels, Route, RouteLevel, RouteTable, Vir
 /// A route in its table.
 pub struct VisitedRoute<'w, 'm> {
     pub levels: Levels<'m>,
-    /// Its place below the table, such as `.virtual_hosts[0].routes[1]`.
+    /// The route's place below the table, such as `.virtual_hosts[0].routes[1]`.
     pub path: String,
+    /// `None` unless the table lists the virtual host, and that lists the route.
+    pub position: Option<RoutePosition>,
     requests: &'w Requests<'m>,
     host: &'w VisitedHost<'w, 'm>,
 }
 
+/// The indexes in `virtual_hosts[host].routes[route]`.
+#[derive(Debug, Clone, Copy)]
+pub struct RoutePosition {
+    pub host: usize,
+    pub route: usize,
+}
+
 struct VisitedHost<'w, 'm> {
     hosts: Hosts,
-    /// Those of the whole table.
+    /// The domains of the whole table.
     domains: &'w HashSet<String>,
     /// The routes so far that take every request which they match.
     earlier: Vec<Requests<'m>>,
@@ -39,7 +48,7 @@ pub fn walk<'m>(
     walk_with(MatchReader::new(config), table.into(), visit);
 }
 
-/// The same for gRPC calls alone.
+/// Like [`walk`], for gRPC calls alone.
 pub fn walk_calls<'m>(
     table: impl Into<RouteTable<'m>>,
     config: &'m Config,
@@ -55,45 +64,52 @@ fn walk_with<'m>(
     table: RouteTable<'m>,
     mut visit: impl FnMut(&VisitedRoute<'_, 'm>),
 ) {
-    let domains = table.virtual_hosts().flat_map(VirtualHost::domains);
-    let domains: HashSet<String> = domains.map(str::to_ascii_lowercase).collect();
-    for (host_path, virtual_host) in table.hosts_with_paths() {
-        let hosts = Hosts::new(virtual_host.domains());
+    let domains: HashSet<String> = table
+        .virtual_hosts()
+        .flat_map(VirtualHost::domains)
+        .map(str::to_ascii_lowercase)
+        .collect();
+    let listed_hosts = table.virtual_hosts().count();
+
+    for (host_index, (host_path, virtual_host)) in table.hosts_with_paths().enumerate() {
+        let listed_routes = virtual_host.routes().count();
         let mut host = VisitedHost {
-            hosts,
+            hosts: Hosts::new(virtual_host.domains()),
             domains: &domains,
             earlier: Vec::new(),
             index: Trie::default(),
         };
-        let mut taken = HashMap::new();
-        for (path, route) in virtual_host.routes_with_paths() {
+        let mut taken_methods = HashMap::new();
+
+        for (route_index, (path, route)) in virtual_host.routes_with_paths().enumerate() {
             let (mut requests, takes_all) = reader.read(route.condition());
-            reader.leave_to_earlier(route.condition(), &mut requests, &mut taken);
-            let levels = [route.node(), virtual_host.node(), table.node()];
+            reader.leave_to_earlier(route.condition(), &mut requests, &mut taken_methods);
+
+            let is_listed = host_index < listed_hosts && route_index < listed_routes;
             visit(&VisitedRoute {
-                levels,
+                levels: [route.node(), virtual_host.node(), table.node()],
                 path: format!("{host_path}{path}"),
+                position: is_listed.then_some(RoutePosition {
+                    host: host_index,
+                    route: route_index,
+                }),
                 requests: &requests,
                 host: &host,
             });
+
             if takes_all {
-                host.index.insert(
-                    &Hosts::default(),
-                    &requests.paths.outlines,
-                    host.earlier.len(),
-                );
-                host.earlier.push(requests);
+                host.add_earlier(requests);
             }
         }
+
         for route in virtual_host.matcher_routes() {
-            let requests = Requests {
-                unread: Some("virtual host's matcher"),
-                ..reader.read(route.condition()).0
-            };
-            let levels = [route.node(), virtual_host.node(), table.node()];
+            let (mut requests, _) = reader.read(route.condition());
+            requests.unread = Some("virtual host's matcher");
+
             visit(&VisitedRoute {
-                levels,
+                levels: [route.node(), virtual_host.node(), table.node()],
                 path: format!("{host_path}.matcher"),
+                position: None,
                 requests: &requests,
                 host: &host,
             });
@@ -131,20 +147,23 @@ impl<'m> VisitedRoute<'_, 'm> {
         rules: &RuleSet<'c>,
         test: impl Fn(&Rule) -> bool,
     ) -> (Overlap, Option<&'c Rule>) {
-        let found = match self.route().named_rule().map(|name| rules.named(name)) {
-            _ if self.route().is_off()
-                || self.requests.methods.as_ref().is_some_and(Vec::is_empty) =>
-            {
-                None
-            }
-            Some(named) => named
-                .filter(|(rule, is_wanted)| *is_wanted && test(rule))
-                .map(|(rule, _)| (Overlap::Yes, Some(rule))),
-            None => Some(rules.find(self.requests, &self.host.hosts, self.host, test)),
+        let takes_no_method = self.requests.methods.as_ref().is_some_and(Vec::is_empty);
+        if self.route().is_off() || takes_no_method {
+            return (Overlap::No, None);
+        }
+
+        let (overlap, rule) = match self.route().named_rule() {
+            Some(name) => match rules.named(name) {
+                Some((rule, is_wanted)) if is_wanted && test(rule) => (Overlap::Yes, Some(rule)),
+                _ => (Overlap::No, None),
+            },
+            None => rules.find(self.requests, &self.host.hosts, self.host, test),
         };
-        found
-            .filter(|(overlap, _)| *overlap > Overlap::No && !self.is_shadowed())
-            .unwrap_or((Overlap::No, None))
+        if overlap == Overlap::No || self.is_shadowed() {
+            return (Overlap::No, None);
+        }
+
+        (overlap, rule)
     }
 
     /// Whether a path such as `/static/../payments` can lead from this route to a rule.
@@ -163,7 +182,7 @@ impl<'m> VisitedRoute<'_, 'm> {
         self.host.has_earlier(&paths.sample_outlines(), |earlier| {
             let has_methods = methods
                 .as_ref()
-                .is_some_and(|all| all.iter().all(|it| earlier.has_method(it)));
+                .is_some_and(|methods| methods.iter().all(|method| earlier.has_method(method)));
             (earlier.methods.is_none() || has_methods) && earlier.paths.includes(paths)
         })
     }
@@ -174,11 +193,19 @@ impl<'m> VisitedRoute<'_, 'm> {
     }
 }
 
-impl VisitedHost<'_, '_> {
+impl<'m> VisitedHost<'_, 'm> {
+    fn add_earlier(&mut self, requests: Requests<'m>) {
+        let position = self.earlier.len();
+        self.index
+            .insert(&Hosts::default(), &requests.paths.outlines, position);
+        self.earlier.push(requests);
+    }
+
+    /// Whether an earlier route whose paths meet these outlines passes the test.
     fn has_earlier(&self, outlines: &[Outline], test: impl Fn(&Requests) -> bool) -> bool {
         self.index
-            .find(&Hosts::default(), outlines, |at| {
-                self.earlier.get(at).is_some_and(&test)
+            .find(&Hosts::default(), outlines, |position| {
+                self.earlier.get(position).is_some_and(&test)
             })
             .unwrap_or(false)
     }
@@ -193,20 +220,26 @@ impl Precedence for VisitedHost<'_, '_> {
     }
 
     fn takes_hosts(&self, hosts: &Hosts) -> bool {
-        let is_anothers =
+        let belongs_elsewhere =
             |host: &String| self.domains.contains(host) && !self.hosts.patterns().contains(host);
         let is_narrower = self.hosts.include(hosts) && !hosts.patterns().is_empty();
-        is_narrower && hosts.patterns().iter().all(is_anothers)
+        is_narrower && hosts.patterns().iter().all(belongs_elsewhere)
     }
 }
 
 /// All routes of a table, to look up those of a rule.
 pub struct Destinations<'m> {
     hosts: Vec<Hosts>,
-    /// Each with the position of its hosts.
-    routes: Vec<(usize, Requests<'m>)>,
+    routes: Vec<IndexedRoute<'m>>,
     index: Trie,
+    /// The rules that the routes' metadata name.
     named: HashSet<&'m str>,
+}
+
+struct IndexedRoute<'m> {
+    /// The position of the route's virtual host.
+    host: usize,
+    requests: Requests<'m>,
 }
 
 impl<'m> Destinations<'m> {
@@ -215,6 +248,7 @@ impl<'m> Destinations<'m> {
         if !table.lists_all_routes() {
             return None;
         }
+
         let mut reader = MatchReader::new(config);
         let mut all = Self {
             hosts: Vec::new(),
@@ -222,6 +256,7 @@ impl<'m> Destinations<'m> {
             index: Trie::default(),
             named: HashSet::new(),
         };
+
         for host in table.virtual_hosts() {
             let hosts = Hosts::new(host.domains());
             for route in host.routes() {
@@ -229,29 +264,42 @@ impl<'m> Destinations<'m> {
                 all.named.extend(route.named_rule());
                 all.index
                     .insert(&hosts, &requests.paths.outlines, all.routes.len());
-                all.routes.push((all.hosts.len(), requests));
+                all.routes.push(IndexedRoute {
+                    host: all.hosts.len(),
+                    requests,
+                });
             }
             all.hosts.push(hosts);
         }
+
         Some(all)
     }
 
     /// Whether a route may take requests of the rule.
     pub fn take(&self, rule: &Rule, hosts: &Hosts, paths: &PathSet) -> Result<bool, TooComplex> {
-        let takes = |(host, route): &(usize, Requests)| {
-            rule.matcher
+        if self.named.contains(rule.name.as_str()) {
+            return Ok(true);
+        }
+
+        self.index.find(hosts, &paths.outlines, |position| {
+            let Some(IndexedRoute { host, requests }) = self.routes.get(position) else {
+                return false;
+            };
+
+            let shares_method = rule
+                .matcher
                 .methods
                 .iter()
-                .any(|method| route.has_method(method))
-                && self.hosts.get(*host).is_some_and(|own| own.overlap(hosts))
+                .any(|method| requests.has_method(method));
+            shares_method
+                && self
+                    .hosts
+                    .get(*host)
+                    .is_some_and(|domains| domains.overlap(hosts))
                 && !matches!(
-                    route.paths.shared_with(paths, &self.index),
+                    requests.paths.shared_with(paths, &self.index),
                     Ok(Shared::Nothing)
                 )
-        };
-        Ok(self.named.contains(rule.name.as_str())
-            || self.index.find(hosts, &paths.outlines, |at| {
-                self.routes.get(at).is_some_and(takes)
-            })?)
+        })
     }
 }

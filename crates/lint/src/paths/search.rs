@@ -4,6 +4,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use idempotency::config::PathMatcher;
 use percent_encoding::percent_encode_byte;
+use regex_automata::util::primitives::StateID;
 use regex_syntax::escape;
 
 use super::automaton::{Automaton, TooComplex};
@@ -13,7 +14,7 @@ pub const MAX_STATES: usize = 50_000;
 /// How many shared paths a search tests.
 const MAX_TESTS: usize = 1_000;
 
-/// The query is cut off, and a path has no spaces.
+/// The bytes that a path can have. The query is cut off, and a path has no spaces.
 pub fn path_bytes() -> impl Iterator<Item = u8> {
     (b'a'..=b'~')
         .chain(b'0'..b'a')
@@ -37,124 +38,164 @@ pub fn rule_pattern(matcher: &PathMatcher) -> String {
 }
 
 impl Automaton {
-    /// Whether some path matches `self` but not `other`. Returns `true` if the search hits its limit.
-    pub fn has_path_without(&self, other: Option<&Self>) -> bool {
-        let (Some(own), other_state) = (self.begin(), other.and_then(Self::begin)) else {
+    /// Whether some path matches `self` but not `excluded`. Returns `true` if the search hits its limit.
+    pub fn has_path_without(&self, excluded: Option<&Self>) -> bool {
+        let Some(start) = self.begin() else {
             return true;
         };
-        let (mut seen, mut open) = (
-            BTreeSet::from([(own, other_state)]),
-            vec![(own, other_state)],
-        );
-        while let Some((own, theirs)) = open.pop() {
-            let is_theirs = other
-                .zip(theirs)
-                .is_some_and(|(other, state)| other.is_match(state));
-            if self.is_match(own) && !is_theirs {
+        let start = (start, excluded.and_then(Self::begin));
+        let mut seen = BTreeSet::from([start]);
+        let mut stack = vec![start];
+
+        while let Some((state, excluded_state)) = stack.pop() {
+            let excluded = excluded.zip(excluded_state);
+            let is_excluded = excluded.is_some_and(|(automaton, state)| automaton.is_match(state));
+            if self.is_match(state) && !is_excluded {
                 return true;
             }
-            if self.is_dead(own) {
+            if self.is_dead(state) {
                 continue;
             }
             if seen.len() > MAX_STATES {
                 return true;
             }
+
             for byte in path_bytes() {
-                let next = (
-                    self.next(own, byte),
-                    other
-                        .zip(theirs)
-                        .map(|(other, state)| other.next(state, byte)),
-                );
+                let next_excluded = excluded.map(|(automaton, state)| automaton.next(state, byte));
+                let next = (self.next(state, byte), next_excluded);
                 if seen.insert(next) {
-                    open.push(next);
+                    stack.push(next);
                 }
             }
         }
+
         false
     }
 
-    /// A shortest path of `self` that is also one of `other`. With `is_decoded`, `other` gets it without escapes, parameters
+    /// A shortest path of `self` that is also one of `rule`. With `is_decoded`, `rule` gets it without escapes, parameters
     /// and empty segments.
-    pub fn shared_path(
-        &self,
-        other: &Self,
-        is_decoded: bool,
-    ) -> Result<Option<String>, TooComplex> {
-        self.shared_path_where(other, is_decoded, |_| true)
+    pub fn shared_path(&self, rule: &Self, is_decoded: bool) -> Result<Option<String>, TooComplex> {
+        self.shared_path_where(rule, is_decoded, |_| true)
     }
 
     /// Like [`Self::shared_path`], for a path that passes the test. It tries each last step into a match, not each path.
     pub fn shared_path_where(
         &self,
-        other: &Self,
+        rule: &Self,
         is_decoded: bool,
         test: impl Fn(&str) -> bool,
     ) -> Result<Option<String>, TooComplex> {
-        // The flags say that `other` has just read a slash, and that a parameter has begun.
-        let begin = (
-            self.begin().ok_or(TooComplex)?,
-            other.begin().ok_or(TooComplex)?,
-            true,
-            false,
-        );
-        let (mut seen, mut open) = (
-            BTreeSet::from([begin]),
-            VecDeque::from([(begin, "/".to_owned(), true)]),
-        );
-        let (is_shared, mut tests) = (
-            |own, theirs| self.is_match(own) && other.is_match(theirs),
-            0,
-        );
-        while let Some(((own, theirs, after_slash, in_parameter), path, is_new)) = open.pop_front()
-        {
-            if is_shared(own, theirs) {
-                if test(&path) {
-                    return Ok(Some(path));
+        let start = JointState {
+            route: self.begin().ok_or(TooComplex)?,
+            rule: rule.begin().ok_or(TooComplex)?,
+            after_slash: true,
+            in_parameter: false,
+        };
+        let mut search = SharedPathSearch {
+            route: self,
+            rule,
+            is_decoded,
+            seen: BTreeSet::from([start]),
+            queue: VecDeque::from([Candidate {
+                state: start,
+                path: "/".to_owned(),
+                is_new: true,
+            }]),
+        };
+        let mut failed_tests = 0;
+
+        while let Some(candidate) = search.queue.pop_front() {
+            if search.is_shared(candidate.state) {
+                if test(&candidate.path) {
+                    return Ok(Some(candidate.path));
                 }
-                tests += 1;
+                failed_tests += 1;
             }
-            if seen.len() > MAX_STATES || tests > MAX_TESTS {
+            if search.seen.len() > MAX_STATES || failed_tests > MAX_TESTS {
                 return Err(TooComplex);
             }
-            if !is_new {
-                continue;
-            }
-            let mut step = |sent: &[u8], read: Option<u8>, in_parameter: bool| {
-                let own = sent.iter().fold(own, |state, byte| self.next(state, *byte));
-                let theirs = read.map_or(theirs, |byte| other.next(theirs, byte));
-                let next = (
-                    own,
-                    theirs,
-                    read.map_or(after_slash, |byte| byte == b'/'),
-                    in_parameter,
-                );
-                if self.is_dead(own) || other.is_dead(theirs) {
-                    return;
-                }
-                let is_new = seen.insert(next);
-                if is_new || is_shared(own, theirs) {
-                    open.push_back((
-                        next,
-                        format!("{path}{}", String::from_utf8_lossy(sent)),
-                        is_new,
-                    ));
-                }
-            };
-            for byte in path_bytes() {
-                match byte {
-                    _ if !is_decoded => step(&[byte], Some(byte), false),
-                    b'/' => step(b"/", (!after_slash).then_some(byte), false),
-                    _ if in_parameter || byte == b';' => step(&[byte], None, true),
-                    _ => {
-                        step(&[byte], Some(byte), false);
-                        let escape = percent_encode_byte(byte).as_bytes();
-                        step(escape, Some(byte), false);
-                        step(&escape.to_ascii_lowercase(), Some(byte), false);
-                    }
-                }
+
+            if candidate.is_new {
+                search.expand(&candidate);
             }
         }
+
         Ok(None)
+    }
+}
+
+/// A breadth-first search that runs the automata of a route and of a rule in lockstep.
+struct SharedPathSearch<'a> {
+    route: &'a Automaton,
+    rule: &'a Automaton,
+    /// Whether the rule reads a path without escapes, parameters and empty segments.
+    is_decoded: bool,
+    seen: BTreeSet<JointState>,
+    queue: VecDeque<Candidate>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct JointState {
+    route: StateID,
+    rule: StateID,
+    /// Whether the rule has just read a slash.
+    after_slash: bool,
+    in_parameter: bool,
+}
+
+struct Candidate {
+    state: JointState,
+    path: String,
+    /// Whether this is the first path that leads to the state.
+    is_new: bool,
+}
+
+impl SharedPathSearch<'_> {
+    fn is_shared(&self, state: JointState) -> bool {
+        self.route.is_match(state.route) && self.rule.is_match(state.rule)
+    }
+
+    /// Continues a path with each byte, in each of its spellings.
+    fn expand(&mut self, from: &Candidate) {
+        for byte in path_bytes() {
+            if !self.is_decoded {
+                self.step(from, &[byte], Some(byte), false);
+            } else if byte == b'/' {
+                let read = (!from.state.after_slash).then_some(byte);
+                self.step(from, b"/", read, false);
+            } else if from.state.in_parameter || byte == b';' {
+                self.step(from, &[byte], None, true);
+            } else {
+                let escaped = percent_encode_byte(byte).as_bytes();
+                self.step(from, &[byte], Some(byte), false);
+                self.step(from, escaped, Some(byte), false);
+                self.step(from, &escaped.to_ascii_lowercase(), Some(byte), false);
+            }
+        }
+    }
+
+    /// Queues the path that goes on with `sent`. The route sees those bytes, and the rule sees `read` in their place.
+    fn step(&mut self, from: &Candidate, sent: &[u8], read: Option<u8>, in_parameter: bool) {
+        let mut state = from.state;
+        state.route = self.route.advance(state.route, sent);
+        state.in_parameter = in_parameter;
+        if let Some(byte) = read {
+            state.rule = self.rule.next(state.rule, byte);
+            state.after_slash = byte == b'/';
+        }
+
+        if self.route.is_dead(state.route) || self.rule.is_dead(state.rule) {
+            return;
+        }
+
+        let is_new = self.seen.insert(state);
+        if is_new || self.is_shared(state) {
+            let path = format!("{}{}", from.path, String::from_utf8_lossy(sent));
+            self.queue.push_back(Candidate {
+                state,
+                path,
+                is_new,
+            });
+        }
     }
 }

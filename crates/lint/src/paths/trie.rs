@@ -9,9 +9,9 @@ use super::automaton::TooComplex;
 use super::outline::{Outline, REST, SEGMENT};
 
 /// All searches together may take this many steps, and [`STEPS_PER_SEARCH`] more for each. That keeps their time linear.
-const STEPS: usize = 2_000_000;
+const BASE_STEPS: usize = 2_000_000;
 const STEPS_PER_SEARCH: usize = 1_000;
-/// What it counts to compare an entry.
+/// The cost of comparing an entry.
 const STEPS_PER_ENTRY: usize = 20;
 /// Every entry is also kept under this host, for searches that take any host.
 const ALL_HOSTS: u8 = 2;
@@ -25,27 +25,24 @@ pub struct Hosts(Vec<String>);
 impl Hosts {
     pub fn new<'a>(domains: impl IntoIterator<Item = &'a str>) -> Self {
         let domains: Vec<String> = domains.into_iter().map(str::to_ascii_lowercase).collect();
-        Self(if domains.iter().any(|domain| domain == "*") {
-            Vec::new()
-        } else {
-            domains
-        })
+        if domains.iter().any(|domain| domain == "*") {
+            return Self::default();
+        }
+
+        Self(domains)
     }
 
     pub fn from_rule(patterns: &[HostPattern]) -> Self {
-        let domain = |pattern: &HostPattern| match pattern {
-            HostPattern::Any => "*".to_owned(),
-            HostPattern::Exact(host) => host.clone(),
-            HostPattern::Suffix(end) => format!("*{end}"),
-        };
-        Self::new(
-            patterns
-                .iter()
-                .map(domain)
-                .collect::<Vec<_>>()
-                .iter()
-                .map(String::as_str),
-        )
+        let domains: Vec<String> = patterns
+            .iter()
+            .map(|pattern| match pattern {
+                HostPattern::Any => "*".to_owned(),
+                HostPattern::Exact(host) => host.clone(),
+                HostPattern::Suffix(end) => format!("*{end}"),
+            })
+            .collect();
+
+        Self::new(domains.iter().map(String::as_str))
     }
 
     pub fn patterns(&self) -> &[String] {
@@ -54,53 +51,73 @@ impl Hosts {
 
     /// One host of these, which a pattern must take to take them all.
     pub fn sample(&self) -> Self {
-        Self(vec![
-            self.0
-                .first()
-                .map_or("~".to_owned(), |host| host.replace('*', "~")),
-        ])
+        let pattern = self.0.first().map_or("*", String::as_str);
+        Self(vec![pattern.replace('*', "~")])
     }
 
+    /// Whether some host may match a pattern of each.
     pub fn overlap(&self, other: &Self) -> bool {
-        let meet = |one: &str, other: &str| {
-            let ((one, port), (other, other_port)) = (split_pattern(one), split_pattern(other));
-            let is_open = one.ends_with('*') && other.contains('*')
-                || other.ends_with('*') && one.contains('*');
-            port.zip(other_port).is_none_or(|(one, other)| one == other)
-                && (is_open || takes(one, other) || takes(other, one))
-        };
-        self.0.is_empty()
-            || other.0.is_empty()
-            || self.0.iter().any(|a| other.0.iter().any(|b| meet(a, b)))
-    }
-
-    pub fn include(&self, other: &Self) -> bool {
-        let has = |host: &String| {
-            self.0
-                .iter()
-                .any(|own| takes(own, host) || takes(own, split_pattern(host).0))
-        };
-        self.0.is_empty() || (!other.0.is_empty() && other.0.iter().all(has))
-    }
-
-    /// Each host backwards, so that its wildcard comes last.
-    fn keys(&self) -> Vec<Vec<u8>> {
-        let key = |host: &String| {
-            let mut key: Vec<u8> = split_pattern(host)
-                .0
-                .bytes()
-                .rev()
-                .take_while(|it| *it != b'*')
-                .collect();
-            key.extend(host.contains('*').then_some(SEGMENT));
-            key
-        };
-        if self.0.is_empty() {
-            vec![vec![SEGMENT]]
-        } else {
-            self.0.iter().map(key).collect()
+        if self.0.is_empty() || other.0.is_empty() {
+            return true;
         }
+
+        self.0
+            .iter()
+            .any(|left| other.0.iter().any(|right| patterns_overlap(left, right)))
     }
+
+    /// Whether these patterns take every host of `subset`.
+    pub fn include(&self, subset: &Self) -> bool {
+        if self.0.is_empty() {
+            return true;
+        }
+
+        !subset.0.is_empty() && subset.0.iter().all(|host| self.take(host))
+    }
+
+    /// Whether a pattern takes the host, with or without its port.
+    fn take(&self, host: &str) -> bool {
+        let (name, _port) = split_pattern(host);
+        self.0
+            .iter()
+            .any(|pattern| takes(pattern, host) || takes(pattern, name))
+    }
+
+    /// The keys of these hosts in a [`Trie`].
+    fn keys(&self) -> Vec<Vec<u8>> {
+        if self.0.is_empty() {
+            return vec![vec![SEGMENT]];
+        }
+
+        self.0.iter().map(|pattern| host_key(pattern)).collect()
+    }
+}
+
+/// The host's name backwards, so that its wildcard comes last.
+fn host_key(pattern: &str) -> Vec<u8> {
+    let (name, _port) = split_pattern(pattern);
+    let mut key: Vec<u8> = name
+        .bytes()
+        .rev()
+        .take_while(|byte| *byte != b'*')
+        .collect();
+
+    if pattern.contains('*') {
+        key.push(SEGMENT);
+    }
+    key
+}
+
+fn patterns_overlap(left: &str, right: &str) -> bool {
+    let (left, left_port) = split_pattern(left);
+    let (right, right_port) = split_pattern(right);
+    if left_port.is_some() && right_port.is_some() && left_port != right_port {
+        return false;
+    }
+
+    let wildcards_meet = (left.ends_with('*') && right.contains('*'))
+        || (right.ends_with('*') && left.contains('*'));
+    wildcards_meet || takes(left, right) || takes(right, left)
 }
 
 fn takes(pattern: &str, host: &str) -> bool {
@@ -118,6 +135,7 @@ fn split_pattern(pattern: &str) -> (&str, Option<&str>) {
     let (name, Some(_)) = split_port(pattern.trim_end_matches('*').as_bytes()) else {
         return (pattern, None);
     };
+
     let (name, port) = pattern
         .split_at_checked(name.len())
         .unwrap_or((pattern, ""));
@@ -144,20 +162,22 @@ impl Trie {
         if self.nodes.is_empty() {
             self.nodes.push(TrieNode::default());
         }
+
         for host in hosts.keys().into_iter().chain([vec![ALL_HOSTS]]) {
             for outline in outlines {
-                let end = key(&host, outline)
-                    .into_iter()
-                    .fold(0, |at, byte| self.child(at, byte));
-                self.nodes
-                    .get_mut(end)
-                    .into_iter()
-                    .for_each(|node| node.entries.push(entry));
+                let mut position = 0;
+                for byte in key(&host, outline) {
+                    position = self.child_or_insert(position, byte);
+                }
+
+                if let Some(node) = self.nodes.get_mut(position) {
+                    node.entries.push(entry);
+                }
             }
         }
     }
 
-    fn child(&mut self, parent: usize, byte: u8) -> usize {
+    fn child_or_insert(&mut self, parent: usize, byte: u8) -> usize {
         let new = self.nodes.len();
         let Some(TrieNode { children, .. }) = self.nodes.get_mut(parent) else {
             return parent;
@@ -165,13 +185,14 @@ impl Trie {
         if let Some((_, child)) = children.iter().find(|(known, _)| *known == byte) {
             return *child;
         }
+
         children.reserve_exact(1);
         children.push((byte, new));
         self.nodes.push(TrieNode::default());
         new
     }
 
-    /// Whether a candidate passes the test. It may be asked about one several times.
+    /// Whether a candidate passes the test, which may be asked about one candidate several times.
     pub fn find(
         &self,
         hosts: &Hosts,
@@ -182,51 +203,36 @@ impl Trie {
             return Ok(false);
         }
         self.searches.set(self.searches.get() + 1);
-        let hosts = if (1..=MAX_HOSTS).contains(&hosts.0.len()) {
-            hosts.keys()
-        } else {
-            vec![vec![ALL_HOSTS]]
-        };
-        let keys: Vec<_> = hosts
-            .iter()
-            .flat_map(|host| outlines.iter().map(|it| key(host, it)))
-            .collect();
-        let mut open: Vec<(usize, &[u8])> = keys.iter().map(|key| (0, key.as_slice())).collect();
-        while let Some((at, key)) = open.pop() {
-            let Some(node) = self.nodes.get(at) else {
+
+        let keys = search_keys(hosts, outlines);
+        let mut stack: Vec<(usize, &[u8])> = keys.iter().map(|key| (0, key.as_slice())).collect();
+
+        while let Some((position, key)) = stack.pop() {
+            let Some(node) = self.nodes.get(position) else {
                 continue;
             };
             self.spend(1)?;
-            for entry in node
-                .entries
-                .iter()
-                .take_while(|_| matches!(key, [] | [REST]))
-            {
-                self.spend(STEPS_PER_ENTRY)?;
-                if test(*entry) {
-                    return Ok(true);
+
+            if matches!(key, [] | [REST]) {
+                for entry in &node.entries {
+                    self.spend(STEPS_PER_ENTRY)?;
+                    if test(*entry) {
+                        return Ok(true);
+                    }
                 }
             }
+
             // A whole segment may be nothing but a parameter.
             if let [SEGMENT, rest @ ..] | [b'/', SEGMENT, rest @ ..] = key {
-                open.push((at, rest));
+                stack.push((position, rest));
             }
-            for &(byte, child) in node.children.iter().rev() {
-                let rest: &[u8] = match (byte, key) {
-                    (REST, _) => &[],
-                    (ALL_HOSTS, [ALL_HOSTS, rest @ ..]) => rest,
-                    (ALL_HOSTS, _) | (_, [] | [ALL_HOSTS, ..]) | (b'/', [SEGMENT, ..]) => continue,
-                    (_, [REST] | [SEGMENT, ..]) => key,
-                    (SEGMENT, _) => {
-                        let end = key.iter().position(|byte| matches!(*byte, b'/' | REST));
-                        end.and_then(|end| key.get(end..)).unwrap_or_default()
-                    }
-                    (_, [first, rest @ ..]) if *first == byte => rest,
-                    _ => continue,
-                };
-                open.push((child, rest));
+            for &(edge, child) in node.children.iter().rev() {
+                if let Some(rest) = follow_edge(edge, key) {
+                    stack.push((child, rest));
+                }
             }
         }
+
         Ok(false)
     }
 
@@ -237,13 +243,48 @@ impl Trie {
 
     fn spend(&self, steps: usize) -> Result<(), TooComplex> {
         let spent = self.steps.get() + steps;
-        (spent <= STEPS + self.searches.get() * STEPS_PER_SEARCH)
-            .then(|| self.steps.set(spent))
-            .ok_or(TooComplex)
+        if spent > BASE_STEPS + self.searches.get() * STEPS_PER_SEARCH {
+            return Err(TooComplex);
+        }
+
+        self.steps.set(spent);
+        Ok(())
     }
 }
 
-/// The slash ends the host even if the outline begins with a wildcard.
+/// What is left of a search key beyond an edge of the trie; `None` if the key can't take that edge.
+fn follow_edge(edge: u8, key: &[u8]) -> Option<&[u8]> {
+    match (edge, key) {
+        (REST, _) => Some(&[]),
+        (ALL_HOSTS, [ALL_HOSTS, rest @ ..]) => Some(rest),
+        (ALL_HOSTS, _) | (_, [] | [ALL_HOSTS, ..]) | (b'/', [SEGMENT, ..]) => None,
+        // A wildcard in the key takes the edge, and may take more.
+        (_, [REST] | [SEGMENT, ..]) => Some(key),
+        // A wildcard on the edge takes the rest of the key's segment.
+        (SEGMENT, _) => {
+            let end = key.iter().position(|byte| matches!(*byte, b'/' | REST));
+            Some(end.and_then(|end| key.get(end..)).unwrap_or_default())
+        }
+        (_, [first, rest @ ..]) if *first == edge => Some(rest),
+        _ => None,
+    }
+}
+
+/// One key for each host and outline of a search.
+fn search_keys(hosts: &Hosts, outlines: &[Outline]) -> Vec<Vec<u8>> {
+    let host_keys = if (1..=MAX_HOSTS).contains(&hosts.0.len()) {
+        hosts.keys()
+    } else {
+        vec![vec![ALL_HOSTS]]
+    };
+
+    host_keys
+        .iter()
+        .flat_map(|host| outlines.iter().map(|outline| key(host, outline)))
+        .collect()
+}
+
+/// Joins a host's key and an outline. The slash ends the host even if the outline begins with a wildcard.
 fn key(host: &[u8], outline: &Outline) -> Vec<u8> {
     [host, b"/", outline.0.strip_prefix(b"/").unwrap_or(&[REST])].concat()
 }
