@@ -1,11 +1,13 @@
 //! Says where the result gives less than the README's table, although `validate` accepts it.
 
-use idempotency::config::{Config, OnAbandoned, Rule, Scope, ScopePart};
+use idempotency::config::{Config, OnAbandoned, Rule, ScopePart};
 use idempotency_lint::envoy::{ConnectionManager, HttpFilter, RouteTable};
 use idempotency_manifest::Manifest;
 
+use crate::chain::scope_parts;
 use crate::diagnostic::Diagnostic;
 
+/// Warns of the store and of the rules under which a request can run again or be cancelled.
 pub fn on_rules(config: &Config, warnings: &mut Vec<Diagnostic>) {
     if let Some(rate) = config.sustained_keys_per_100_seconds() {
         warnings.push(Diagnostic::general(format!(
@@ -15,40 +17,55 @@ pub fn on_rules(config: &Config, warnings: &mut Vec<Diagnostic>) {
             rate % 100
         )));
     }
-    let mut warn = |test: fn(&Rule) -> bool, what: &str, remedy: &str| {
-        let names: Vec<&str> = config
-            .enforced_rules()
-            .filter(|rule| test(rule))
-            .map(|rule| &*rule.name)
-            .collect();
-        if !names.is_empty() {
-            warnings.push(Diagnostic::general(format!(
-                "rule {}: {what}\n  -> for payments, set {remedy}",
-                names.join(", ")
-            )));
-        }
-    };
-    warn(
+
+    warnings.extend(rule_warning(
+        config,
         |rule| rule.on_abandoned == OnAbandoned::Takeover,
         "a request that is running when Envoy crashes runs again",
         "on_abandoned: retain",
-    );
-    warn(
+    ));
+    warnings.extend(rule_warning(
+        config,
         |rule| rule.execute_timeout().is_none(),
         "a client that times out cancels its request, and its retry gets 424",
         "execution: detached",
-    );
+    ));
 }
 
-/// `place` is the filter's position among the manager's filters.
+/// One warning that names all enforced rules with this risk, if there are any.
+fn rule_warning(
+    config: &Config,
+    has_risk: fn(&Rule) -> bool,
+    risk: &str,
+    remedy: &str,
+) -> Option<Diagnostic> {
+    let names: Vec<&str> = config
+        .enforced_rules()
+        .filter(|rule| has_risk(rule))
+        .map(|rule| &*rule.name)
+        .collect();
+    if names.is_empty() {
+        return None;
+    }
+
+    Some(Diagnostic::general(format!(
+        "rule {}: {risk}\n  -> for payments, set {remedy}",
+        names.join(", ")
+    )))
+}
+
+/// Warns of routes that stay unchanged, and of scopes that a client can forge. `position` is that of the filter in the chain.
 pub fn on_listener(
     manifest: &Manifest,
-    (manager, place): (ConnectionManager<'_>, usize),
+    manager: ConnectionManager<'_>,
+    position: usize,
     config: &Config,
     warnings: &mut Vec<Diagnostic>,
 ) {
-    let table = manager.routes(manifest).filter(|_| !manager.uses_rds());
-    if !table.is_some_and(|it| RouteTable::from(&it.node).lists_all_routes()) {
+    let lists_all_routes = manager
+        .routes(manifest)
+        .is_some_and(|table| RouteTable::from(&table.node).lists_all_routes());
+    if manager.uses_rds() || !lists_all_routes {
         warnings.push(Diagnostic::at(
             manager.route_source_span().line,
             "routes from RDS, from scopes or from a matcher are not changed, and keep their timeouts\n  -> see that none hedges or \
@@ -56,19 +73,19 @@ pub fn on_listener(
              refused HTTP/2 streams must tell the guard so: docs/reference/execution.md#refused-http2-streams",
         ));
     }
-    let is_opaque =
+
+    let may_set_any_header =
         |filter: &HttpFilter<'_>| filter.package() == Some("ext_authz") || filter.may_reroute();
-    if manager.http_filters().iter().take(place).any(is_opaque) {
+    if manager
+        .http_filters()
+        .iter()
+        .take(position)
+        .any(may_set_any_header)
+    {
         return;
     }
-    let parts = config.enforced_rules().flat_map(|rule| {
-        if let Scope::Parts(parts) = &rule.scope {
-            &parts[..]
-        } else {
-            &[]
-        }
-    });
-    for part in parts {
+
+    for part in config.enforced_rules().flat_map(scope_parts) {
         if let ScopePart::Header(name) = part
             && !manager.may_set_header(name)
         {

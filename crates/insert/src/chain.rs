@@ -15,39 +15,49 @@ pub const FILTERS: &str = "http_filters";
 const PAYLOAD: &str = "payload_in_metadata";
 
 /// The filter's position: as late as it can be, since any filter may authenticate, and those in front keep the client's connection.
-pub fn place(manager: ConnectionManager<'_>, config: &Config) -> Result<usize, Diagnostic> {
+pub fn position(manager: ConnectionManager<'_>, config: &Config) -> Result<usize, Diagnostic> {
     let filters = manager.http_filters();
-    let Some((_, others)) = filters.split_last().filter(|(last, _)| last.is_router()) else {
-        return Err(Diagnostic::at(
-            manager.span().line,
-            "the last of these http_filters is not the router: add it",
-        ));
+    let before_router = match filters.split_last() {
+        Some((last, rest)) if last.is_router() => rest,
+        _ => {
+            let message = "the last of these http_filters is not the router: add it";
+            return Err(Diagnostic::at(manager.span().line, message));
+        }
     };
-    let is_transcoder = |filter: &&HttpFilter<'_>| filter.package() == Some("grpc_json_transcoder");
+
     // In an execution listener, a limit would count apart from that for the other requests.
     let is_inline = config.longest_execute_timeout().is_none();
-    let is_limit = |filter: &HttpFilter<'_>| {
-        filter.is_rate_limit() || filter.package() == Some("bandwidth_limit")
-    };
-    let behind = others
+    let filters_behind = before_router
         .iter()
         .rev()
-        .take_while(|filter| is_transcoder(filter) || (is_inline && is_limit(filter)));
-    let place = others.len() - behind.count();
-    match others.iter().take(place).find(is_transcoder) {
-        None => Ok(place),
-        Some(transcoder) => Err(Diagnostic::at(
+        .take_while(|filter| is_transcoder(filter) || (is_inline && is_limit(filter)))
+        .count();
+    let position = before_router.len() - filters_behind;
+
+    let mut filters_in_front = before_router.iter().take(position);
+    if let Some(transcoder) = filters_in_front.find(|filter| is_transcoder(filter)) {
+        return Err(Diagnostic::at(
             transcoder.span().line,
             "the idempotency filter must be in front of the transcoder, and behind the filters that follow it: move the \
              transcoder right before the router",
-        )),
+        ));
     }
+
+    Ok(position)
 }
 
-/// `cluster` leads to the execution listener of this manager.
+fn is_transcoder(filter: &HttpFilter<'_>) -> bool {
+    filter.package() == Some("grpc_json_transcoder")
+}
+
+fn is_limit(filter: &HttpFilter<'_>) -> bool {
+    filter.is_rate_limit() || filter.package() == Some("bandwidth_limit")
+}
+
+/// Inserts the filter's entries at `position`. `cluster` leads to the execution listener of this manager.
 pub fn insert(
     manager: &mut Part,
-    place: usize,
+    position: usize,
     filter: Entries<'_>,
     cluster: Option<&str>,
 ) -> Result<(), Error> {
@@ -57,17 +67,16 @@ pub fn insert(
         plugin.remove(&camel_case("execute_cluster"));
         plugin.insert("execute_cluster".to_owned(), cluster.into());
     }
+
     let json = format!("{:#}", Value::Object(plugin));
-    for entry in (Entries {
+    let entries = Entries {
         json: &json,
         ..filter
-    })
-    .filters()
-    .iter()
-    .rev()
-    {
-        manager.insert(FILTERS, place, Part::parse(&entry.to_string())?);
+    };
+    for entry in entries.filters().iter().rev() {
+        manager.insert(FILTERS, position, Part::parse(&entry.to_string())?);
     }
+
     Ok(())
 }
 
@@ -79,59 +88,69 @@ pub fn provide_claims(
     changes: &mut Vec<Diagnostic>,
 ) -> Result<(), Error> {
     let filters = manager.http_filters();
-    let providers: Vec<_> = (0..)
-        .zip(&filters)
-        .flat_map(|(index, filter)| filter.jwt_providers().map(move |it| (index, it)))
-        .collect();
-    let provided: BTreeSet<&str> = filters
+    let provided_keys: BTreeSet<&str> = filters
         .iter()
         .flat_map(|filter| filter.jwt_payload_keys())
         .collect();
-    let wanted: BTreeSet<&str> = config
+    let wanted_keys: BTreeSet<&str> = config
         .active_rules()
         .flat_map(claims)
-        .map(|(_, key)| key)
+        .map(|claim| claim.metadata_key)
         .collect();
-    let (Some(key), Some((_, (_, first)))) =
-        (wanted.difference(&provided).next(), providers.first())
-    else {
+    let Some(key) = wanted_keys.difference(&provided_keys).next() else {
         return Ok(());
     };
-    if let Some(own) = provided.first() {
+
+    let providers: Vec<_> = filters
+        .iter()
+        .flat_map(|filter| filter.jwt_providers())
+        .collect();
+    let Some((_, first_provider)) = providers.first() else {
+        return Ok(());
+    };
+
+    if let Some(provided) = provided_keys.first() {
         let message = format!(
-            "jwt_authn leaves the claims under {own}, and a scope reads {key}: set metadata_key: {own} in that scope"
+            "jwt_authn leaves the claims under {provided}, and a scope reads {key}: set metadata_key: {provided} in that scope"
         );
-        return Err(Diagnostic::at(first.span_at(&[PAYLOAD]).line, message).into());
+        return Err(Diagnostic::at(first_provider.span_at(&[PAYLOAD]).line, message).into());
     }
-    let names_issuer =
-        |rule| claims(rule).next().is_none() || claims(rule).any(|(claim, _)| claim == "iss");
-    if providers.len() > 1 && !config.active_rules().all(names_issuer) {
+
+    if providers.len() > 1 && config.active_rules().any(has_claims_without_issuer) {
         let message = format!(
             "jwt_authn has several providers, which may give two callers the same claim: add \
              {{ jwt_claim: iss, metadata_key: {key} }} to the scope"
         );
-        return Err(Diagnostic::at(first.line, message).into());
+        return Err(Diagnostic::at(first_provider.line, message).into());
     }
-    for (index, (name, provider)) in providers {
-        let config = part.find_mut(&format!("{FILTERS}[{index}].typed_config"));
-        let own = config.and_then(|config| config.at_mut(&["providers", name]));
-        found(own, provider.span())?.set(PAYLOAD, Part::from_text(key));
-        changes.push(Diagnostic::at(
-            provider.line,
-            format!("the provider {name} has {PAYLOAD}: {key}, for the scope"),
-        ));
+
+    for (index, filter) in filters.iter().enumerate() {
+        for (name, provider) in filter.jwt_providers() {
+            let provider_part = part
+                .find_mut(&format!("{FILTERS}[{index}].typed_config"))
+                .and_then(|typed_config| typed_config.at_mut(&["providers", name]));
+            found(provider_part, provider.span())?.set(PAYLOAD, Part::from_text(key));
+
+            let message = format!("the provider {name} has {PAYLOAD}: {key}, for the scope");
+            changes.push(Diagnostic::at(provider.line, message));
+        }
     }
+
     Ok(())
 }
 
-/// Each claim of a rule's scope, with its metadata key.
-fn claims(rule: &Rule) -> impl Iterator<Item = (&str, &str)> {
-    let parts = if let Scope::Parts(parts) = &rule.scope {
-        parts.as_slice()
-    } else {
-        &[]
-    };
-    parts.iter().filter_map(|part| {
+fn has_claims_without_issuer(rule: &Rule) -> bool {
+    claims(rule).next().is_some() && claims(rule).all(|claim| claim.name != "iss")
+}
+
+/// A JWT claim that a scope reads.
+struct Claim<'r> {
+    name: &'r str,
+    metadata_key: &'r str,
+}
+
+fn claims(rule: &Rule) -> impl Iterator<Item = Claim<'_>> {
+    scope_parts(rule).iter().filter_map(|part| {
         let ScopePart::JwtClaim {
             claim,
             metadata_key,
@@ -139,27 +158,37 @@ fn claims(rule: &Rule) -> impl Iterator<Item = (&str, &str)> {
         else {
             return None;
         };
-        Some((claim.as_str(), metadata_key.as_str()))
+        Some(Claim {
+            name: claim,
+            metadata_key,
+        })
     })
 }
 
-/// `local_reply_config` would wrap the service's response as if it were an error of Envoy.
+pub fn scope_parts(rule: &Rule) -> &[ScopePart] {
+    if let Scope::Parts(parts) = &rule.scope {
+        parts
+    } else {
+        &[]
+    }
+}
+
+/// Exempts the filter's responses from `local_reply_config`, which would wrap the service's response as if it were an error of Envoy.
 pub fn keep_own_replies(
     manager: ConnectionManager<'_>,
     part: &mut Part,
     changes: &mut Vec<Diagnostic>,
 ) -> Result<(), Error> {
-    if let Some(replies) = part.get_mut("local_reply_config") {
-        replies.insert(
-            "mappers",
-            0,
-            Part::parse(include_str!("../parts/own-replies.yaml"))?,
-        );
-        let line = replies.line().unwrap_or(manager.span().line);
-        changes.push(Diagnostic::at(
-            line,
-            "local_reply_config has a first mapper, which leaves the filter's responses as they are",
-        ));
-    }
+    let Some(replies) = part.get_mut("local_reply_config") else {
+        return Ok(());
+    };
+
+    let mapper = Part::parse(include_str!("../parts/own-replies.yaml"))?;
+    replies.insert("mappers", 0, mapper);
+
+    changes.push(Diagnostic::at(
+        replies.line().unwrap_or(manager.span().line),
+        "local_reply_config has a first mapper, which leaves the filter's responses as they are",
+    ));
     Ok(())
 }

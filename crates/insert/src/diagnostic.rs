@@ -17,7 +17,7 @@ pub struct Diagnostic {
 pub enum Error {
     /// The file can't be read, or the arguments don't fit it.
     Input(InputError),
-    /// The arguments must name a listener. It says which there are.
+    /// The arguments must name a listener. The message lists them.
     Choice(String),
     /// The result would be unsafe, or would change the meaning of the file.
     Refused(Vec<Diagnostic>),
@@ -41,9 +41,9 @@ impl Diagnostic {
 
 impl fmt::Display for Diagnostic {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.line
-            .iter()
-            .try_for_each(|line| write!(f, "line {line}: "))?;
+        if let Some(line) = self.line {
+            write!(f, "line {line}: ")?;
+        }
         f.write_str(&self.message)
     }
 }
@@ -72,7 +72,7 @@ pub fn found<T>(part: Option<T>, span: Span) -> Result<T, EditError> {
 }
 
 /// Sorts by line, and drops the repeats that aliases and copies cause.
-pub fn tidy(diagnostics: &mut Vec<Diagnostic>) {
+pub fn sort_and_dedup(diagnostics: &mut Vec<Diagnostic>) {
     diagnostics.sort();
     diagnostics.dedup();
 }

@@ -10,7 +10,7 @@ use crate::routes::{Routes, TABLE};
 use crate::{Inserted, guard};
 
 /// The settings of a manager that act on the way to the service, or on what comes back from there.
-const COPIED: [&str; 6] = [
+const COPIED_SETTINGS: [&str; 6] = [
     "scheme_header_transformation",
     "server_header_transformation",
     "local_reply_config",
@@ -20,7 +20,19 @@ const COPIED: [&str; 6] = [
 ];
 
 #[derive(Default)]
-pub struct Executions(Vec<(Execution, Copies)>);
+pub struct Executions(Vec<ExecutionListener>);
+
+struct ExecutionListener {
+    template: Execution,
+    copies: Copies,
+}
+
+/// What the bootstrap needs for the executions.
+#[derive(Default)]
+pub struct ExecutionParts {
+    pub listeners: Vec<Part>,
+    pub clusters: Vec<Part>,
+}
 
 /// What an execution listener has from a manager.
 #[derive(PartialEq)]
@@ -31,90 +43,102 @@ struct Copies {
 }
 
 impl Executions {
-    /// Returns the cluster for a manager that is still unchanged, if a rule needs one. The filter will be at `place`.
-    pub fn serve(
+    /// Returns the cluster for a manager that is still unchanged, if a rule needs one. The filter will be at `position`.
+    pub fn cluster_for(
         &mut self,
         manager: &mut Part,
-        place: usize,
+        position: usize,
         routes: &Routes,
         filter: Entries<'_>,
         result: &mut Inserted,
     ) -> Result<Option<String>, Error> {
-        let Some(execution) = filter.execution(blocks::Routes::Copied, self.0.len() + 1) else {
+        let Some(mut template) = filter.execution(blocks::Routes::Copied, self.0.len() + 1) else {
             return Ok(None);
         };
-        let mut settings: Vec<_> = COPIED
-            .iter()
-            .filter_map(|name| Some((*name, manager.get(name)?.copy())))
-            .collect();
-        for (_, table) in settings.iter_mut().filter(|(name, _)| *name == TABLE) {
-            routes.adapt_to_execution(table, result)?;
+
+        let copies = Copies::from_manager(manager, position, routes, result)?;
+        if let Some(shared) = self.0.iter().find(|listener| listener.copies == copies) {
+            return Ok(Some(shared.template.cluster_name.clone()));
         }
-        let filters = manager
-            .list_mut(FILTERS)
-            .into_iter()
-            .skip(place)
-            .map(|filter| filter.copy())
-            .collect();
-        let copies = Copies { settings, filters };
-        if let Some((known, _)) = self.0.iter().find(|(_, known)| *known == copies) {
-            return Ok(Some(known.cluster_name.clone()));
-        }
-        let cluster = execution.cluster_name.clone();
+
         // A line for each execution would not fit the user's own access log.
-        self.0.push((
-            Execution {
-                log_format: LogFormat::Off,
-                ..execution
-            },
-            copies,
-        ));
+        template.log_format = LogFormat::Off;
+
+        let cluster = template.cluster_name.clone();
+        self.0.push(ExecutionListener { template, copies });
         Ok(Some(cluster))
     }
 
-    /// Each listener with its cluster.
-    pub fn into_parts(self) -> Result<Vec<(Part, Part)>, EditError> {
-        let parts = |(execution, copies): (Execution, Copies)| {
-            Ok((
-                listener(&execution, copies)?,
-                Part::parse(&execution.cluster().to_string())?,
-            ))
-        };
-        self.0.into_iter().map(parts).collect()
+    pub fn into_parts(self) -> Result<ExecutionParts, EditError> {
+        let mut parts = ExecutionParts::default();
+
+        for ExecutionListener { template, copies } in self.0 {
+            parts.listeners.push(render_listener(&template, copies)?);
+            parts
+                .clusters
+                .push(Part::parse(&template.cluster().to_string())?);
+        }
+
+        Ok(parts)
     }
 }
 
-fn listener(
-    execution: &Execution,
-    Copies {
-        settings,
-        mut filters,
-    }: Copies,
-) -> Result<Part, EditError> {
-    let mut document = Document::parse(execution.to_string().trim_end())?;
+impl Copies {
+    fn from_manager(
+        manager: &mut Part,
+        position: usize,
+        routes: &Routes,
+        result: &mut Inserted,
+    ) -> Result<Self, Error> {
+        let mut settings = Vec::new();
+        for name in COPIED_SETTINGS {
+            let Some(setting) = manager.get(name) else {
+                continue;
+            };
+
+            let mut copy = setting.copy();
+            if name == TABLE {
+                routes.adapt_to_execution(&mut copy, result)?;
+            }
+            settings.push((name, copy));
+        }
+
+        let filters = manager
+            .list_mut(FILTERS)
+            .into_iter()
+            .skip(position)
+            .map(|filter| filter.copy())
+            .collect();
+
+        Ok(Self { settings, filters })
+    }
+}
+
+/// Renders the listener's template, and puts the copies into its connection manager.
+fn render_listener(template: &Execution, mut copies: Copies) -> Result<Part, EditError> {
+    let mut document = Document::parse(template.to_string().trim_end())?;
     let manager = document
         .root
         .find_mut("filter_chains[0].filters[0].typed_config")
         .ok_or(EditError::Unfit(1))?;
 
-    if let Some(mut router) = filters.pop() {
+    if let Some(mut router) = copies.filters.pop() {
         guard::add_to_router(&mut router)?;
 
         // An equal router of the template stays, because it has comments.
-        if let Some(own) = manager
-            .list_mut(FILTERS)
-            .pop()
-            .filter(|own| **own != router)
+        if let Some(template_router) = manager.list_mut(FILTERS).pop()
+            && *template_router != router
         {
-            own.replace(router);
+            template_router.replace(router);
         }
     }
 
-    (1..)
-        .zip(filters)
-        .for_each(|(index, filter)| manager.insert(FILTERS, index, filter));
-    settings
-        .into_iter()
-        .for_each(|(name, value)| manager.set(name, value));
+    for (index, filter) in (1..).zip(copies.filters) {
+        manager.insert(FILTERS, index, filter);
+    }
+    for (name, value) in copies.settings {
+        manager.set(name, value);
+    }
+
     document.into_part()
 }

@@ -18,10 +18,8 @@ pub fn add(manager: &mut Part) -> Result<(), EditError> {
     let router_position = filters.len();
     add_to_router(router)?;
 
-    for filter in Part::parse_items(&RetryGuard::report_filters().to_string())?
-        .into_iter()
-        .rev()
-    {
+    let report_filters = Part::parse_items(&RetryGuard::report_filters().to_string())?;
+    for filter in report_filters.into_iter().rev() {
         manager.insert(FILTERS, router_position, filter);
     }
 
@@ -47,10 +45,9 @@ pub fn add_to_router(router: &mut Part) -> Result<(), EditError> {
     if config.list_mut(UPSTREAM_FILTERS).is_empty() {
         config.push(UPSTREAM_FILTERS, Part::parse(RetryGuard::codec())?);
     }
-    for filter in Part::parse_items(&RetryGuard::upstream_filters().to_string())?
-        .into_iter()
-        .rev()
-    {
+
+    let guard_filters = Part::parse_items(&RetryGuard::upstream_filters().to_string())?;
+    for filter in guard_filters.into_iter().rev() {
         config.insert(UPSTREAM_FILTERS, 0, filter);
     }
 

@@ -8,7 +8,7 @@
 //!    covered requests a route without them.
 //! 3. `execution` makes an execution listener with a copy of those routes.
 //!
-//! `resources` then adds the listeners and clusters. Last, `verdict` validates the result: an error there is a refusal, with the
+//! `resources` then adds the listeners and clusters. Last, `validation` checks the result: an error there is a refusal, with the
 //! line of the user's file.
 
 #![forbid(unsafe_code)]
@@ -25,7 +25,7 @@ mod resources;
 mod route_plan;
 mod routes;
 mod source;
-mod verdict;
+mod validation;
 
 use envoy_config::blocks::Store;
 use envoy_config::snippet::Entries;
@@ -55,12 +55,15 @@ pub struct Inserted {
     pub warnings: Vec<Diagnostic>,
 }
 
+/// Returns the bootstrap in `file` with the filter added.
 pub fn insert(file: &File, insertion: &Insertion<'_>) -> Result<Inserted, Error> {
     let source = source::read(file)?;
     let manifest = source.manifest()?;
     let mut document = Document::parse(&String::from_utf8_lossy(&source.bytes))?;
     let managers = listeners::choose(&manifest, insertion.listeners)?;
-    let (mut result, mut executions) = (Inserted::default(), Executions::default());
+
+    let mut result = Inserted::default();
+    let mut executions = Executions::default();
     for manager in managers {
         protect(
             &manifest,
@@ -77,6 +80,7 @@ pub fn insert(file: &File, insertion: &Insertion<'_>) -> Result<Inserted, Error>
         executions,
         insertion.store.as_ref(),
     )?;
+
     let printed = document.print()?;
     for line in &printed.written_out {
         result.changes.push(Diagnostic::at(
@@ -84,18 +88,20 @@ pub fn insert(file: &File, insertion: &Insertion<'_>) -> Result<Inserted, Error>
             "the alias is written out, because only one of its places changes",
         ));
     }
+
     advice::on_rules(insertion.filter.config, &mut result.warnings);
-    result
-        .warnings
-        .extend(verdict::judge(&file.name, &printed)?);
-    diagnostic::tidy(&mut result.changes);
-    diagnostic::tidy(&mut result.warnings);
+    let validation_warnings = validation::check(&file.name, &printed)?;
+    result.warnings.extend(validation_warnings);
+
+    diagnostic::sort_and_dedup(&mut result.changes);
+    diagnostic::sort_and_dedup(&mut result.warnings);
     Ok(Inserted {
         text: printed.text,
         ..result
     })
 }
 
+/// Adds the filter to one connection manager, and adapts the manager to it.
 fn protect(
     manifest: &Manifest,
     manager: ConnectionManager<'_>,
@@ -105,13 +111,17 @@ fn protect(
     result: &mut Inserted,
 ) -> Result<(), Error> {
     let config = filter.config;
-    let place = chain::place(manager, config)?;
+    let position = chain::position(manager, config)?;
+
     limits::raise(manager, config, &mut document.root, &mut result.changes)?;
     let part = diagnostic::found(document.root.find_mut(manager.path()), manager.span())?;
     cors::allow_keys(config, part, &mut result.changes);
-    let routes = Routes::new(&Planner::new(manifest, manager, place, config), config);
-    let cluster = executions.serve(part, place, &routes, filter, result)?;
+
+    let planner = Planner::new(manifest, manager, position, config);
+    let routes = Routes::new(&planner, config);
+    let cluster = executions.cluster_for(part, position, &routes, filter, result)?;
     routes.change(part, result)?;
+
     guard::add(part)?;
     if let Some(router) = manager.http_filters().last() {
         let message =
@@ -120,9 +130,11 @@ fn protect(
             .changes
             .push(Diagnostic::at(router.span().line, message));
     }
+
     chain::provide_claims(manager, config, part, &mut result.changes)?;
     chain::keep_own_replies(manager, part, &mut result.changes)?;
-    chain::insert(part, place, filter, cluster.as_deref())?;
-    advice::on_listener(manifest, (manager, place), config, &mut result.warnings);
+    chain::insert(part, position, filter, cluster.as_deref())?;
+
+    advice::on_listener(manifest, manager, position, config, &mut result.warnings);
     Ok(())
 }

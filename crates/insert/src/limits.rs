@@ -14,42 +14,75 @@ pub fn raise(
     root: &mut Part,
     changes: &mut Vec<Diagnostic>,
 ) -> Result<(), Error> {
-    let mut set = |path: &str, (name, span), value: String, why: &str| -> Result<(), Error> {
-        let owner = found(root.find_mut(path), span)?;
-        let next = if owner.get("filter_chains").is_some() {
-            "filter_chains"
-        } else {
-            "http_filters"
-        };
-        owner.set_before(next, name, Part::parse(&value)?);
-        changes.push(Diagnostic::at(
-            span.line,
-            format!("{name} is {value}, {why}"),
-        ));
-        Ok(())
-    };
-    let buffer = manager
-        .listener()
-        .map(|listener| (listener.path().to_owned(), listener.buffer_limit()));
-    let window = manager
-        .stream_window()
-        .present()
-        .map(|it| (format!("{}.http2_protocol_options", manager.path()), it));
-    for (path, Field { name, value, span }) in buffer.into_iter().chain(window) {
-        if value <= largest_body(config) {
-            let why = format!("not {value}, since the filter holds a whole request body");
-            set(&path, (name, span), buffer_limit(config).to_string(), &why)?;
-        }
+    if let Some(listener) = manager.listener() {
+        let buffer = listener.buffer_limit();
+        changes.extend(raise_buffer(root, listener.path(), &buffer, config)?);
     }
-    let Field { name, value, span } = manager.stream_idle_seconds();
-    if value > 0.0 && value <= longest_silence(config).as_secs_f64() {
-        let why = format!("not {value}s, since a client waits in silence for its response");
-        set(
-            manager.path(),
-            (name, span),
-            idle_timeout(config).to_string(),
-            &why,
-        )?;
+
+    if let Some(window) = manager.stream_window().present() {
+        let path = format!("{}.http2_protocol_options", manager.path());
+        changes.extend(raise_buffer(root, &path, &window, config)?);
     }
+
+    changes.extend(raise_idle_timeout(root, manager, config)?);
     Ok(())
+}
+
+/// Raises a buffer of the part at `path`, unless it can hold the largest request body.
+fn raise_buffer(
+    root: &mut Part,
+    path: &str,
+    buffer: &Field<u64>,
+    config: &Config,
+) -> Result<Option<Diagnostic>, Error> {
+    if buffer.value > largest_body(config) {
+        return Ok(None);
+    }
+
+    let limit = buffer_limit(config).to_string();
+    let reason = format!(
+        "not {}, since the filter holds a whole request body",
+        buffer.value
+    );
+    set(root, path, buffer, &limit, &reason).map(Some)
+}
+
+/// Raises the idle timeout, if it is on and can end a request that is still running.
+fn raise_idle_timeout(
+    root: &mut Part,
+    manager: ConnectionManager<'_>,
+    config: &Config,
+) -> Result<Option<Diagnostic>, Error> {
+    let idle = manager.stream_idle_seconds();
+    let is_too_short = idle.value > 0.0 && idle.value <= longest_silence(config).as_secs_f64();
+    if !is_too_short {
+        return Ok(None);
+    }
+
+    let timeout = idle_timeout(config).to_string();
+    let reason = format!(
+        "not {}s, since a client waits in silence for its response",
+        idle.value
+    );
+    set(root, manager.path(), &idle, &timeout, &reason).map(Some)
+}
+
+/// Sets a field of the part at `path`, and describes the change. A new field goes above the part's filters.
+fn set<T>(
+    root: &mut Part,
+    path: &str,
+    field: &Field<T>,
+    value: &str,
+    reason: &str,
+) -> Result<Diagnostic, Error> {
+    let parent = found(root.find_mut(path), field.span)?;
+    let next_field = if parent.get("filter_chains").is_some() {
+        "filter_chains"
+    } else {
+        "http_filters"
+    };
+    parent.set_before(next_field, field.name, Part::parse(value)?);
+
+    let message = format!("{} is {value}, {reason}", field.name);
+    Ok(Diagnostic::at(field.span.line, message))
 }

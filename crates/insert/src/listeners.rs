@@ -5,68 +5,76 @@ use idempotency_manifest::{Host, Manifest};
 
 use crate::diagnostic::{Diagnostic, Error};
 
-/// Each filter chain of a listener has its own manager.
+/// The managers of the wanted listeners. Each filter chain of a listener has its own manager.
 pub fn choose<'m>(
     manifest: &'m Manifest,
     wanted: &[String],
 ) -> Result<Vec<ConnectionManager<'m>>, Error> {
-    if let Some(filter) = manifest
+    check_filter_is_absent(manifest)?;
+
+    let mut managers: Vec<_> = (0..manifest.chains.len())
+        .filter_map(|index| ConnectionManager::from_index(manifest, index))
+        .filter(|manager| is_in_bootstrap(manager.path()) && !manager.is_bare_list())
+        .collect();
+
+    let mut listeners: Vec<_> = managers
+        .iter()
+        .filter_map(|manager| manager.listener())
+        .collect();
+    listeners.dedup_by_key(|listener| listener.path());
+    check_choice(&listeners, wanted)?;
+
+    let is_chosen =
+        |listener| wanted.is_empty() || wanted.iter().any(|name| is_called(listener, name));
+    managers.retain(|manager| manager.listener().is_some_and(is_chosen));
+    Ok(managers)
+}
+
+fn check_filter_is_absent(manifest: &Manifest) -> Result<(), Diagnostic> {
+    let Some(filter) = manifest
         .instances()
         .find(|filter| filter.host != Host::None)
-    {
-        let message = "it has the idempotency filter already: give the file without it, which stays the source";
-        return Err(Diagnostic {
-            line: is_own(&filter.path).then_some(filter.settings.line),
-            message: message.into(),
-        }
-        .into());
-    }
-    let all = (0..manifest.chains.len())
-        .filter_map(|index| ConnectionManager::from_index(manifest, index));
-    let all = all.filter(|manager| is_own(manager.path()) && !manager.is_bare_list());
-    let all: Vec<_> = all
-        .filter_map(|manager| Some((manager.listener()?, manager)))
-        .collect();
-    let mut listeners: Vec<Listener<'_>> = all.iter().map(|(listener, _)| *listener).collect();
-    listeners.dedup_by_key(|listener| listener.path());
-    let described = || {
-        listeners
-            .iter()
-            .map(|listener| describe(*listener))
-            .collect::<Vec<_>>()
-            .join(", ")
+    else {
+        return Ok(());
     };
+
+    let message =
+        "it has the idempotency filter already: give the file without it, which stays the source";
+    Err(Diagnostic {
+        line: is_in_bootstrap(&filter.path).then_some(filter.settings.line),
+        message: message.into(),
+    })
+}
+
+/// Checks that each wanted listener exists, or that there is exactly one if none is named.
+fn check_choice(listeners: &[Listener<'_>], wanted: &[String]) -> Result<(), Error> {
     if listeners.is_empty() {
         let message = "it has no listener for HTTP under static_resources. For listeners from elsewhere, leave out \
                        --into, and add the printed parts there";
         return Err(Diagnostic::general(message).into());
     }
+
     if wanted.is_empty() && listeners.len() > 1 {
         return Err(Error::Choice(format!(
             "it has several listeners for HTTP: choose with --listener, among {}",
-            described()
+            describe_all(listeners)
         )));
     }
-    if let Some(name) = wanted
-        .iter()
-        .find(|name| !listeners.iter().any(|listener| is_called(*listener, name)))
-    {
-        return Err(Error::Choice(format!(
-            "--listener {name}: the listeners for HTTP are {}",
-            described()
-        )));
+
+    for name in wanted {
+        if !listeners.iter().any(|listener| is_called(*listener, name)) {
+            return Err(Error::Choice(format!(
+                "--listener {name}: the listeners for HTTP are {}",
+                describe_all(listeners)
+            )));
+        }
     }
-    let is_chosen =
-        |listener| wanted.is_empty() || wanted.iter().any(|name| is_called(listener, name));
-    Ok(all
-        .into_iter()
-        .filter(|(listener, _)| is_chosen(*listener))
-        .map(|(_, manager)| manager)
-        .collect())
+
+    Ok(())
 }
 
 /// Whether a path of the manifest is in the bootstrap itself, and not in a file that it refers to.
-pub fn is_own(path: &str) -> bool {
+pub fn is_in_bootstrap(path: &str) -> bool {
     ["static_resources.", "staticResources."]
         .iter()
         .any(|start| path.starts_with(start))
@@ -74,7 +82,13 @@ pub fn is_own(path: &str) -> bool {
 
 fn is_called(listener: Listener<'_>, name: &str) -> bool {
     listener.name() == name
-        || address(listener).is_some_and(|it| it == name || it.ends_with(&format!(":{name}")))
+        || address(listener)
+            .is_some_and(|address| address == name || address.ends_with(&format!(":{name}")))
+}
+
+fn describe_all(listeners: &[Listener<'_>]) -> String {
+    let descriptions: Vec<String> = listeners.iter().copied().map(describe).collect();
+    descriptions.join(", ")
 }
 
 fn describe(listener: Listener<'_>) -> String {

@@ -9,15 +9,12 @@ use idempotency_lint::envoy::{
     ConnectionManager, GuardGap, HttpFilter, RefusedStreams, RouteAction, RouteLevel, RouteRetries,
 };
 use idempotency_lint::overlap::{Overlap, RuleSet};
-use idempotency_lint::route_table::{self, VisitedRoute};
+use idempotency_lint::route_table::{self, RoutePosition, VisitedRoute};
 use idempotency_manifest::{Manifest, Span};
 
 /// The changes of one route.
 pub struct Plan {
-    /// The path of the virtual host in the table.
-    pub host: String,
-    /// The route's position in that host.
-    pub index: usize,
+    pub position: RoutePosition,
     pub span: Span,
     pub takes: Takes,
     /// What covered requests must not have. They get a copy of the route without it.
@@ -25,9 +22,9 @@ pub struct Plan {
     pub resets: Resets,
     /// The `execute_timeout` of each of the route's detached rules, with its name.
     pub execute_timeouts: BTreeSet<(Duration, String)>,
-    /// In seconds.
-    pub own_timeout: f64,
-    /// Whether it has a time limit for each try.
+    /// The route's own timeout. Zero turns it off.
+    pub timeout_seconds: f64,
+    /// Whether the route has a time limit for each try.
     pub limits_tries: bool,
     /// Whether a header tells the router how to retry.
     pub has_retry_headers: bool,
@@ -37,9 +34,9 @@ pub struct Plan {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Takes {
     Methods,
-    /// Its metadata names a rule, which then covers every method that isn't safe.
+    /// The route's metadata names a rule, which then covers every method that isn't safe.
     UnsafeMethods,
-    /// Only those like `/static/../payments`, which run inline.
+    /// Only requests like `/static/../payments`, which run inline.
     Detours,
 }
 
@@ -55,9 +52,9 @@ pub enum Fault {
 #[derive(Clone, PartialEq, Eq)]
 pub enum Resets {
     Unchanged,
-    /// It retries no reset that may follow an execution, which its metadata tells the guard.
+    /// The route retries no reset that may follow an execution, which its metadata tells the guard.
     Marked,
-    /// It does retry such resets, so covered requests get other retries: in the execution listener, and inline by a copy of the route
+    /// The route does retry such resets, so covered requests get other retries: in the execution listener, and inline by a copy of the route
     /// for each of these path prefixes.
     Narrowed {
         inline_prefixes: BTreeSet<String>,
@@ -100,11 +97,10 @@ impl<'m> Planner<'m> {
 
     /// Plans the routes in their order, for the rules in this mode. Routes from RDS stay as they are.
     pub fn plans(&self, mode: Mode) -> Vec<Plan> {
-        let Some(table) = self
-            .manager
-            .routes(self.manifest)
-            .filter(|_| !self.manager.uses_rds())
-        else {
+        if self.manager.uses_rds() {
+            return Vec::new();
+        }
+        let Some(table) = self.manager.routes(self.manifest) else {
             return Vec::new();
         };
 
@@ -119,11 +115,7 @@ impl<'m> Planner<'m> {
         let action = visited.route().action()?;
         let retries = RouteRetries::of(self.manifest, &visited.levels, &self.header_sources)?;
         let takes = self.takes(visited, mode)?;
-        let (host, index) = visited
-            .path
-            .strip_prefix('.')?
-            .strip_suffix(']')?
-            .rsplit_once(".routes[")?;
+        let position = visited.position?;
 
         let faults = self.faults(visited, action, &retries, takes);
         let loses_retries = faults
@@ -136,14 +128,13 @@ impl<'m> Planner<'m> {
         };
 
         Some(Plan {
-            host: host.to_owned(),
-            index: index.parse().ok()?,
+            position,
             span: visited.route().span(),
             takes,
             faults,
             resets,
             execute_timeouts: self.execute_timeouts(visited),
-            own_timeout: action.timeout_seconds().value,
+            timeout_seconds: action.timeout_seconds().value,
             limits_tries: retries.limits_tries(),
             has_retry_headers: !retries.headers.is_empty(),
         })
@@ -178,7 +169,7 @@ impl<'m> Planner<'m> {
             return Overlap::Yes;
         }
 
-        let (overlap, _) = visited.find(&self.rules, |other| other.name == rule.name);
+        let (overlap, _) = visited.find(&self.rules, |candidate| candidate.name == rule.name);
         overlap
     }
 
@@ -199,11 +190,8 @@ impl<'m> Planner<'m> {
             faults.push(Fault::Retries(gap));
         }
 
-        if levels
-            .iter()
-            .find_map(|level| level.hedge_policy())
-            .is_some_and(|policy| policy.sends_copies())
-        {
+        let hedge_policy = levels.iter().find_map(|level| level.hedge_policy());
+        if hedge_policy.is_some_and(|policy| policy.sends_copies()) {
             faults.push(Fault::Hedging);
         }
 

@@ -62,22 +62,19 @@ impl Routes {
     pub fn change(&self, manager: &mut Part, result: &mut Inserted) -> Result<(), Error> {
         for plan in &self.plans {
             let table = found(manager.get_mut(TABLE), plan.span)?;
-            self.apply(plan, found(table.find_mut(&plan.host), plan.span)?)?;
+            self.apply(plan, host_of(plan, table)?)?;
 
-            let changes = self
-                .describe_split(plan)
-                .into_iter()
-                .chain(self.describe_resets(plan));
-            result
-                .changes
-                .extend(changes.map(|message| Diagnostic::at(plan.span.line, message)));
+            let messages = [self.describe_split(plan), self.describe_resets(plan)];
+            for message in messages.into_iter().flatten() {
+                result.changes.push(Diagnostic::at(plan.span.line, message));
+            }
         }
 
-        for plan in self
-            .shadow_plans
-            .iter()
-            .filter(|plan| !plan.faults.is_empty())
-        {
+        for plan in &self.shadow_plans {
+            if plan.faults.is_empty() {
+                continue;
+            }
+
             let message = format!(
                 "a rule in shadow mode leaves this route as it is, but once it is enforced, its requests must lose their {}\n  -> \
                  generate the file again when you change the mode",
@@ -98,14 +95,14 @@ impl Routes {
 
         // These add no route, so they come first.
         for plan in &self.shadow_plans {
-            limit_execution(plan, found(table.find_mut(&plan.host), plan.span)?)?;
+            limit_execution(plan, host_of(plan, table)?)?;
         }
 
         for plan in &self.plans {
-            let host = found(table.find_mut(&plan.host), plan.span)?;
+            let host = host_of(plan, table)?;
 
             if let Some(limit) = limit_execution(plan, host)? {
-                plan.tell_timeout(limit, result);
+                plan.report_timeout(limit, result);
             }
             if let Resets::Narrowed { is_by_header, .. } = plan.resets {
                 let narrowed = narrowed_route(plan, host, is_by_header)?;
@@ -126,7 +123,7 @@ impl Routes {
 
         if !plan.faults.is_empty() {
             let copy = self.without_faults(plan, host)?;
-            host.insert("routes", plan.index, copy);
+            host.insert("routes", plan.position.route, copy);
         }
 
         if let Resets::Narrowed {
@@ -147,7 +144,7 @@ impl Routes {
 
                 let comment = "Added for the idempotency filter: the next route, with retries that suit a refused stream.";
                 let copy = with_conditions(plan, &narrowed, &conditions)?.with_comment(comment);
-                host.insert("routes", plan.index, copy);
+                host.insert("routes", plan.position.route, copy);
             }
         }
 
@@ -271,9 +268,12 @@ impl Routes {
 }
 
 impl Plan {
-    fn tell_timeout(&self, limit: Duration, result: &mut Inserted) {
-        let own = if self.own_timeout > 0.0 {
-            format!("{}s", self.own_timeout)
+    /// Tells the user that `limit` replaces the route's timeout, and warns where that shortens a request's time.
+    fn report_timeout(&self, limit: Duration, result: &mut Inserted) {
+        let line = self.span.line;
+        let new_timeout = shown(limit);
+        let old_timeout = if self.timeout_seconds > 0.0 {
+            format!("{}s", self.timeout_seconds)
         } else {
             "none".to_owned()
         };
@@ -282,23 +282,27 @@ impl Plan {
         } else {
             ""
         };
-        let (line, shown) = (self.span.line, shown(limit));
+
         let message = format!(
-            "a detached request has execute_timeout ({shown}) in place of the route's timeout ({own}){tries}"
+            "a detached request has execute_timeout ({new_timeout}) in place of the route's timeout ({old_timeout}){tries}"
         );
         result.changes.push(Diagnostic::at(line, message));
-        if self.own_timeout > limit.as_secs_f64() {
+
+        if self.timeout_seconds > limit.as_secs_f64() {
             let message = format!(
-                "a detached request now fails after {shown}, and its retry gets 424\n  -> raise execute_timeout above {own}"
+                "a detached request now fails after {new_timeout}, and its retry gets 424\n  -> raise execute_timeout above {old_timeout}"
             );
             result.warnings.push(Diagnostic::at(line, message));
         }
-        for (_, rule) in self.execute_timeouts.iter().filter(|(own, _)| *own > limit) {
-            let message = format!(
-                "the route ends requests of rule {rule} after {shown}, the shortest execute_timeout of its rules\n  -> give \
-                 the rules the same execute_timeout, or routes of their own"
-            );
-            result.warnings.push(Diagnostic::at(line, message));
+
+        for (execute_timeout, rule) in &self.execute_timeouts {
+            if *execute_timeout > limit {
+                let message = format!(
+                    "the route ends requests of rule {rule} after {new_timeout}, the shortest execute_timeout of its rules\n  -> give \
+                     the rules the same execute_timeout, or routes of their own"
+                );
+                result.warnings.push(Diagnostic::at(line, message));
+            }
         }
     }
 
@@ -323,11 +327,14 @@ impl Plan {
     }
 }
 
+fn host_of<'p>(plan: &Plan, table: &'p mut Part) -> Result<&'p mut Part, Error> {
+    let path = format!("virtual_hosts[{}]", plan.position.host);
+    Ok(found(table.find_mut(&path), plan.span)?)
+}
+
 fn route_of<'p>(plan: &Plan, host: &'p mut Part) -> Result<&'p mut Part, Error> {
-    Ok(found(
-        host.find_mut(&format!("routes[{}]", plan.index)),
-        plan.span,
-    )?)
+    let path = format!("routes[{}]", plan.position.route);
+    Ok(found(host.find_mut(&path), plan.span)?)
 }
 
 /// Gives a route of the execution listener the shortest `execute_timeout` of its rules, and returns that.
@@ -360,11 +367,8 @@ fn narrowed_route(plan: &Plan, host: &mut Part, is_by_header: bool) -> Result<Pa
         return Ok(route);
     }
 
-    let mut policy = found(
-        action.get(RETRY_POLICY).or_else(|| host.get(RETRY_POLICY)),
-        plan.span,
-    )?
-    .copy();
+    let current_policy = action.get(RETRY_POLICY).or_else(|| host.get(RETRY_POLICY));
+    let mut policy = found(current_policy, plan.span)?.copy();
     policy.set("retry_on", Part::from_text(&SAFE_RETRIES.join(",")));
     action.set(RETRY_POLICY, policy);
 
@@ -390,16 +394,16 @@ fn regex_matcher(header: &str, regex: &str, more_fields: &str) -> String {
     )
 }
 
-/// A method is a token, which may have characters such as `.` and `+`.
+/// Escapes a method for a regex. A method is a token, which may have characters such as `.` and `+`.
 fn escape(method: &str) -> String {
-    method
-        .chars()
-        .map(|c| {
-            if "$*+.^|".contains(c) {
-                format!("\\{c}")
-            } else {
-                c.to_string()
-            }
-        })
-        .collect()
+    let mut escaped = String::new();
+
+    for character in method.chars() {
+        if "$*+.^|".contains(character) {
+            escaped.push('\\');
+        }
+        escaped.push(character);
+    }
+
+    escaped
 }

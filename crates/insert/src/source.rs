@@ -3,7 +3,9 @@
 use idempotency_manifest::{File, InputError};
 
 pub fn read(file: &File) -> Result<File, InputError> {
-    let (name, bytes) = (file.name.clone(), file.text_bytes()?);
+    let name = file.name.clone();
+    let bytes = file.text_bytes()?;
+
     if bytes.trim_ascii().is_empty() {
         return Err(InputError(format!("{name}: the file is empty")));
     }
@@ -14,14 +16,15 @@ pub fn read(file: &File) -> Result<File, InputError> {
             "{name}: Envoy reads this file as JSON: {error}"
         )));
     }
-    let bytes = str::from_utf8(bytes)
-        .ok()
-        .and_then(without_last_marker)
-        .map_or_else(|| bytes.to_vec(), Into::into);
+
+    let bytes = match str::from_utf8(bytes).ok().and_then(without_last_marker) {
+        Some(text) => text.into_bytes(),
+        None => bytes.to_vec(),
+    };
     Ok(File { name, bytes })
 }
 
-/// A `---` at the end would begin a second, empty document.
+/// The text without a final `---`, if it has one. That marker would begin a second, empty document.
 fn without_last_marker(text: &str) -> Option<String> {
     let (document, rest) = text.rsplit_once("\n---")?;
     let is_empty = rest

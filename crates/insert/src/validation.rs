@@ -1,0 +1,81 @@
+//! Validates the result, and words the findings for the user's own file.
+
+use idempotency::config::buffer_warning;
+use idempotency_lint::{Code, Finding, Severity, findings};
+use idempotency_manifest::File;
+use idempotency_manifest::edit::Printed;
+
+use crate::diagnostic::{self, Diagnostic, Error};
+use crate::listeners::is_in_bootstrap;
+
+/// `validate` only warns of these, where it can't be sure or the user may have a reason. Each can run a request twice.
+const UNSAFE_CODES: [Code; 4] = [
+    Code::Hedging,
+    Code::Mirroring,
+    Code::RouteRetries,
+    Code::UpgradeFilters,
+];
+
+/// Returns the warnings about the printed result, or refuses it if it has an error or an unsafe warning.
+pub fn check(name: &str, printed: &Printed) -> Result<Vec<Diagnostic>, Error> {
+    let file = File {
+        name: name.to_owned(),
+        bytes: printed.text.clone().into_bytes(),
+    };
+    let mut errors = Vec::new();
+    let mut warnings = Vec::new();
+
+    for finding in findings(file)? {
+        // That buffer has been raised.
+        let is_about_buffer = finding.message == buffer_warning("").message;
+        if finding.severity == Severity::Note || is_about_buffer {
+            continue;
+        }
+
+        if finding.severity == Severity::Error || UNSAFE_CODES.contains(&finding.code) {
+            errors.push(to_diagnostic(&finding, printed));
+        } else {
+            warnings.push(to_diagnostic(&finding, printed));
+        }
+    }
+
+    if !errors.is_empty() {
+        diagnostic::sort_and_dedup(&mut errors);
+        return Err(Error::Refused(errors));
+    }
+
+    Ok(warnings)
+}
+
+/// Words a finding about the printed result for the user's file.
+fn to_diagnostic(finding: &Finding, printed: &Printed) -> Diagnostic {
+    let Finding {
+        code,
+        path,
+        span,
+        message,
+        advice,
+        ..
+    } = finding;
+
+    let (place, line) = match path.split_once(": ") {
+        Some((file, _)) if !is_in_bootstrap(path) => {
+            (format!("{file}, line {}: ", span.line), None)
+        }
+        Some((_, setting)) => (format!("{setting}: "), None),
+        None => (String::new(), printed.source_lines.get(&span.line).copied()),
+    };
+    let advice = if advice.is_empty() {
+        String::new()
+    } else {
+        format!("\n  -> {advice}")
+    };
+
+    // The copies of a route may or may not share a line.
+    let message = message.split(" (and ").next().unwrap_or(message);
+
+    Diagnostic {
+        line,
+        message: format!("{place}{message} [{code}]{advice}"),
+    }
+}
