@@ -25,31 +25,43 @@ impl Resource<'_> {
     }
 }
 
-/// Each as it is written.
+/// The needs at any depth of `part`, each with its name as it is written.
 pub(super) fn client_needs(part: &Node) -> Vec<(String, Span)> {
-    let in_node = |node: &Node| {
-        let settings = enabled_settings(node, &SETTINGS).into_iter();
-        let types = ["type", "kind"]
-            .into_iter()
-            .filter_map(|field| node.get(field));
-        let types = types
-            .filter_map(|it| Some((it.text().filter(|name| TYPES.contains(name))?, it.span())));
-        let names = node
-            .members()
-            .iter()
-            .map(|(name, value)| (name.as_str(), value.span()));
-        let names = names.chain(node.text_field("name").map(|name| (name, node.span())));
-        let claims = names.filter(|(name, _)| name.starts_with(CLAIMS));
-        let formats = node.text().map(|_| needs(node)).unwrap_or_default();
-        let found = settings
-            .chain(types)
-            .chain(claims)
-            .map(|(name, span)| (name.to_owned(), span));
-        Some(
-            found
-                .chain(formats.into_iter().map(|need| (need.name, need.span)))
-                .collect::<Vec<_>>(),
-        )
-    };
-    find_all([part], in_node).concat()
+    find_all([part], |node| Some(needs_of_node(node))).concat()
+}
+
+fn needs_of_node(node: &Node) -> Vec<(String, Span)> {
+    let mut found = Vec::new();
+
+    for (name, span) in enabled_settings(node, &SETTINGS) {
+        found.push((name.to_owned(), span));
+    }
+
+    for field in ["type", "kind"] {
+        if let Some(value) = node.get(field)
+            && let Some(name) = value.text()
+            && TYPES.contains(&name)
+        {
+            found.push((name.to_owned(), value.span()));
+        }
+    }
+
+    // A header's name is a key in Istio's resources, and the value of `name` in the Gateway API.
+    for (name, value) in node.members() {
+        if name.starts_with(CLAIMS) {
+            found.push((name.clone(), value.span()));
+        }
+    }
+    if let Some(name) = node.text_field("name")
+        && name.starts_with(CLAIMS)
+    {
+        found.push((name.to_owned(), node.span()));
+    }
+
+    // A text may be a format string.
+    if node.text().is_some() {
+        found.extend(needs(node).into_iter().map(|need| (need.name, need.span)));
+    }
+
+    found
 }

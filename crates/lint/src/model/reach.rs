@@ -2,15 +2,16 @@
 
 use super::gateway::{Attachment, Gateway, GatewayClass, Route, RouteRule, Target};
 use super::istio::{
-    IstioGateway, Proxies, Proxy, VirtualService, gateway_name, ingress_uses_waypoint, reaches,
+    IstioGateway, Proxies, Proxy, Selection, VirtualService, gateway_name, ingress_uses_waypoint,
+    reaches,
 };
-use super::kubernetes::{Index, Kind, Service, is_same_namespace};
+use super::kubernetes::{Index, Kind, Service, is_same_namespace, labels_conflict};
 
 /// Whether the proxies use a route.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub enum Usage {
     No,
-    /// Says why that is not certain.
+    /// The text says why the usage is not certain.
     Maybe(String),
     Yes,
 }
@@ -41,11 +42,14 @@ impl<'m> Reach<'_, 'm> {
             Self::Istio(_) | Self::EnvoyGateway(_) => return Usage::No,
             Self::Unknown => return Usage::Yes,
         };
-        let (hosts, namespace) = (service.hosts(), service.namespace());
-        // It is a delegate, and the set lacks the resource that says where it applies.
+
+        let hosts = service.hosts();
+        let namespace = service.namespace();
+        // The resource is a delegate, and the set lacks the resource that says where it applies.
         if hosts.is_empty() {
             return Usage::Yes;
         }
+
         let in_mesh = || {
             hosts
                 .iter()
@@ -53,10 +57,15 @@ impl<'m> Reach<'_, 'm> {
                 .max()
                 .unwrap_or(Usage::No)
         };
-        let usages = service.gateways().map(|(place, name)| match name {
-            "mesh" => in_mesh(),
-            _ => gateway_usage(proxies, index.get(name, place.unwrap_or(namespace))),
-        });
+        let usages = service
+            .gateways()
+            .map(|(gateway_namespace, name)| match name {
+                "mesh" => in_mesh(),
+                _ => gateway_usage(
+                    proxies,
+                    index.get(name, gateway_namespace.unwrap_or(namespace)),
+                ),
+            });
         usages.max().unwrap_or_else(in_mesh)
     }
 
@@ -86,14 +95,13 @@ fn host_usage<'m>(
     service_usage(index, proxies, name, parts.next().unwrap_or(namespace))
 }
 
-/// For the routes of a Service inside the mesh.
+/// Whether the proxies use the routes of a Service inside the mesh.
 fn service_usage<'m>(
     index: &Index<'m>,
     proxies: &Proxies<'_, 'm>,
     name: &'m str,
     namespace: &'m str,
 ) -> Usage {
-    let (selection, service) = (&proxies.selection, index.get::<Service>(name, namespace));
     match proxies.kind {
         Proxy::Sidecar | Proxy::Unknown => Usage::Yes,
         Proxy::Gateway if ingress_uses_waypoint(index, name, namespace) => Usage::Maybe(
@@ -101,65 +109,81 @@ fn service_usage<'m>(
         ),
         Proxy::Gateway => Usage::No,
         Proxy::Waypoint | Proxy::GatewayOrWaypoint => {
-            let is_near = is_same_namespace(namespace, selection.namespace) || namespace == "*";
-            let is_target = name == "*" || selection.targets.contains(&(Service::KIND, name));
-            if (is_near || name == "*") && is_target {
-                return Usage::Yes;
-            }
-            if selection
-                .targets
-                .iter()
-                .all(|(kind, _)| *kind == Service::KIND)
-            {
-                return Usage::No;
-            }
-            let targets_class = selection
-                .targets
-                .iter()
-                .any(|(kind, _)| *kind == GatewayClass::KIND);
-            match service.and_then(|service| service.waypoint(index)) {
-                Some((waypoint, place)) => Usage::from(
-                    targets_class
-                        || (selection.targets.contains(&(Gateway::KIND, waypoint))
-                            && is_same_namespace(place, selection.namespace)),
-                ),
-                None if service.and_then(|it| index.namespace(*it)).is_some() => Usage::No,
-                None if is_near || targets_class => {
-                    Usage::Maybe("these files don't show the waypoint of its Service".to_owned())
-                }
-                None => Usage::No,
-            }
+            waypoint_usage(index, &proxies.selection, name, namespace)
         }
     }
 }
 
-/// For the routes of one of Istio's own Gateways. One that the set lacks is taken to be the filter's.
+/// Whether the selected waypoints use the routes of a Service.
+fn waypoint_usage<'m>(
+    index: &Index<'m>,
+    selection: &Selection<'m>,
+    name: &'m str,
+    namespace: &'m str,
+) -> Usage {
+    let targets = &selection.targets;
+    let shares_namespace = is_same_namespace(namespace, selection.namespace) || namespace == "*";
+    if name == "*" || (shares_namespace && targets.contains(&(Service::KIND, name))) {
+        return Usage::Yes;
+    }
+    if targets.iter().all(|(kind, _)| *kind == Service::KIND) {
+        return Usage::No;
+    }
+
+    let targets_class = targets.iter().any(|(kind, _)| *kind == GatewayClass::KIND);
+    if let Some(service) = index.get::<Service>(name, namespace) {
+        if let Some((waypoint, waypoint_namespace)) = service.waypoint(index) {
+            let targets_waypoint = targets.contains(&(Gateway::KIND, waypoint))
+                && is_same_namespace(waypoint_namespace, selection.namespace);
+            return Usage::from(targets_class || targets_waypoint);
+        }
+
+        // The files show both places that could name a waypoint.
+        if index.namespace(*service).is_some() {
+            return Usage::No;
+        }
+    }
+
+    if shares_namespace || targets_class {
+        Usage::Maybe("these files don't show the waypoint of its Service".to_owned())
+    } else {
+        Usage::No
+    }
+}
+
+/// Whether the proxies use the routes of one of Istio's own Gateways. One that the set lacks is taken to be the filter's.
 fn gateway_usage(proxies: &Proxies<'_, '_>, gateway: Option<IstioGateway<'_>>) -> Usage {
     if matches!(proxies.kind, Proxy::Waypoint | Proxy::Sidecar) {
         return Usage::No;
     }
-    let Some(selector) = gateway.map(|it| it.pod_selector()) else {
+    let Some(gateway) = gateway else {
         return Usage::Yes;
     };
-    let labels = &proxies.selection.labels;
+    let selector = gateway.pod_selector();
+
+    // The pods decide, where the files show them.
     if proxies
         .workloads
         .iter()
-        .any(|it| selector.is_subset(&it.labels))
+        .any(|workload| selector.is_subset(&workload.labels))
     {
-        Usage::Yes
-    } else if !proxies.workloads.is_empty() && !proxies.selects_all_pods() {
+        return Usage::Yes;
+    }
+    if !proxies.workloads.is_empty() && !proxies.selects_all_pods() {
+        return Usage::No;
+    }
+
+    if let Some(name) = gateway_name(&selector)
+        && !proxies.gateways.is_empty()
+    {
+        return Usage::from(proxies.gateways.contains(&name));
+    }
+
+    let labels = &proxies.selection.labels;
+    let is_nested = selector.is_subset(labels) || labels.is_subset(&selector);
+    if labels_conflict(labels, &selector) {
         Usage::No
-    } else if let Some(name) = gateway_name(&selector).filter(|_| !proxies.gateways.is_empty()) {
-        Usage::from(proxies.gateways.contains(&name))
-    } else if labels
-        .iter()
-        .any(|own| selector.iter().any(|it| it.0 == own.0 && it.1 != own.1))
-    {
-        Usage::No
-    } else if proxies.selection.targets.is_empty()
-        && (selector.is_subset(labels) || labels.is_subset(&selector))
-    {
+    } else if proxies.selection.targets.is_empty() && is_nested {
         Usage::Yes
     } else {
         Usage::Maybe(
@@ -168,22 +192,32 @@ fn gateway_usage(proxies: &Proxies<'_, '_>, gateway: Option<IstioGateway<'_>>) -
     }
 }
 
+/// Whether the proxies use the routes that are attached to this parent.
 fn parent_usage<'m>(index: &Index<'m>, proxies: &Proxies<'_, 'm>, parent: Target<'m>) -> Usage {
-    let ((kind, name, namespace), selection) = (parent.id, &proxies.selection);
+    let (kind, name, namespace) = parent.id;
     if kind != Gateway::KIND {
         return service_usage(index, proxies, name, namespace);
     }
+
+    let selection = &proxies.selection;
+    let is_named = proxies.gateways.contains(&name);
+    if is_named && is_same_namespace(namespace, selection.namespace) {
+        return Usage::Yes;
+    }
+    if !selection.targets.is_empty() || proxies.kind == Proxy::Sidecar {
+        return Usage::No;
+    }
+
     let gateway = index.get::<Gateway>(name, namespace);
-    if proxies.gateways.contains(&name) && is_same_namespace(namespace, selection.namespace) {
-        Usage::Yes
-    } else if !selection.targets.is_empty() || proxies.kind == Proxy::Sidecar {
-        Usage::No
-    } else if proxies.selects_all_pods() {
-        let is_istios = gateway
+    let is_in_reach = reaches(selection.namespace, namespace);
+    if proxies.selects_all_pods() {
+        let may_be_istio = gateway
             .and_then(Gateway::class_name)
             .is_none_or(|class| class.contains("istio"));
-        Usage::from(is_istios && reaches(selection.namespace, namespace))
-    } else if proxies.gateways.contains(&name) && reaches(selection.namespace, namespace) {
+        return Usage::from(may_be_istio && is_in_reach);
+    }
+
+    if is_named && is_in_reach {
         Usage::Yes
     } else if gateway.is_some_and(Gateway::has_own_pods)
         || gateway_name(&selection.labels).is_some()

@@ -33,7 +33,7 @@ impl<'m> Address<'m> {
     /// Whether both have the same path or the same port, whatever their hosts are.
     pub fn has_same_path_or_port(self, other: Self) -> bool {
         self.path_or_port()
-            .is_some_and(|own| other.path_or_port() == Some(own))
+            .is_some_and(|path_or_port| other.path_or_port() == Some(path_or_port))
     }
 
     fn path_or_port(self) -> Option<serde_json::Value> {
@@ -53,11 +53,9 @@ impl<'m> Address<'m> {
 
 /// A `SocketAddress` as `HOST:PORT`.
 pub(super) fn host_and_port(socket: &Node) -> Option<String> {
-    Some(format!(
-        "{}:{}",
-        socket.text_field("address")?,
-        port(socket)?.integer()?
-    ))
+    let host = socket.text_field("address")?;
+    let port = port(socket)?.integer()?;
+    Some(format!("{host}:{port}"))
 }
 
 fn port(socket: &Node) -> Option<&Node> {

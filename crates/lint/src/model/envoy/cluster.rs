@@ -50,12 +50,10 @@ impl<'m> Cluster<'m> {
     }
 
     pub fn endpoints(self) -> impl Iterator<Item = Address<'m>> {
-        let localities = self
-            .load_assignment()
+        self.load_assignment()
             .into_iter()
-            .flat_map(|all| all.list("endpoints"));
-        let endpoints = localities.flat_map(|locality| locality.list("lb_endpoints"));
-        endpoints
+            .flat_map(|assignment| assignment.list("endpoints"))
+            .flat_map(|locality| locality.list("lb_endpoints"))
             .filter_map(|endpoint| endpoint.at(&["endpoint", "address"]))
             .map(Address::from)
     }
@@ -64,7 +62,7 @@ impl<'m> Cluster<'m> {
     pub fn socket_addresses(self) -> BTreeSet<String> {
         find_all(self.load_assignment(), host_and_port)
             .iter()
-            .map(|it| it.to_ascii_lowercase())
+            .map(|address| address.to_ascii_lowercase())
             .collect()
     }
 
@@ -88,16 +86,21 @@ impl<'m> Cluster<'m> {
 
     /// The extension by which the cluster takes its host from the request, and its line.
     pub fn host_choice(self) -> Option<(&'static str, Span)> {
-        ["type", "lb_policy", "cluster_type", "load_balancing_policy"]
-            .into_iter()
-            .find_map(|setting| {
-                let value = self.0.node.get(setting)?;
-                let text = value.to_json().to_string().to_ascii_lowercase();
-                HOST_CHOICES
-                    .into_iter()
-                    .find(|choice| text.contains(choice))
-                    .map(|choice| (choice, value.span()))
-            })
+        for setting in ["type", "lb_policy", "cluster_type", "load_balancing_policy"] {
+            let Some(value) = self.0.node.get(setting) else {
+                continue;
+            };
+
+            let text = value.to_json().to_string().to_ascii_lowercase();
+            if let Some(choice) = HOST_CHOICES
+                .into_iter()
+                .find(|choice| text.contains(choice))
+            {
+                return Some((choice, value.span()));
+            }
+        }
+
+        None
     }
 
     /// The settings that divide the endpoints into subsets.
@@ -116,7 +119,8 @@ impl<'m> Cluster<'m> {
 
     pub fn has_circuit_breakers(self) -> Field<bool> {
         let breakers = Field::new(&self.0.node, &["circuit_breakers"]);
-        breakers.map(|breakers| breakers.is_some_and(|it| it.get("thresholds").is_some()))
+        breakers
+            .map(|breakers| breakers.is_some_and(|breakers| breakers.get("thresholds").is_some()))
     }
 
     /// Whether the cluster forwards the body of a request as a TCP stream.
@@ -131,11 +135,12 @@ impl<'m> Cluster<'m> {
     }
 
     pub fn is_redis_cluster(self) -> bool {
-        self.0
-            .node
-            .at(&["cluster_type", "name"])
-            .and_then(Node::text)
-            == Some("envoy.clusters.redis")
+        self.custom_type() == Some("envoy.clusters.redis")
+    }
+
+    /// The name of the extension in `cluster_type`.
+    fn custom_type(self) -> Option<&'m str> {
+        self.0.node.at(&["cluster_type", "name"])?.text()
     }
 
     /// The user names and passwords that `redis_proxy` sends, each with the name of its field.
@@ -209,33 +214,25 @@ impl<'m> Cluster<'m> {
             .http_options()
             .and_then(|options| options.at(&[COMMON, LIMIT]));
 
-        in_options
-            .or_else(|| self.0.node.get(LIMIT))
-            .and_then(Node::integer)
-            == Some(1)
+        let limit = in_options.or_else(|| self.0.node.get(LIMIT));
+        limit.and_then(Node::integer) == Some(1)
     }
 
-    /// Whether it passes on the trailers of a response.
+    /// Whether the cluster passes on the trailers of a response.
     pub fn keeps_trailers(self) -> bool {
         const TRAILERS: [&str; 2] = ["http_protocol_options", "enable_trailers"];
         let explicit = self
             .http_options()
             .and_then(|options| options.get(EXPLICIT));
 
-        !self.speaks_only_http1()
-            || explicit
-                .unwrap_or(&self.0.node)
-                .at(&TRAILERS)
-                .is_some_and(Node::is_true)
+        let enable_trailers = explicit.unwrap_or(&self.0.node).at(&TRAILERS);
+        !self.speaks_only_http1() || enable_trailers.is_some_and(Node::is_true)
     }
 
-    /// Whether it sends over HTTP/1.1 or HTTP/2 by itself, where the retry guard is known to see the bytes.
+    /// Whether the cluster sends over HTTP/1.1 or HTTP/2 by itself, where the retry guard is known to see the bytes.
     pub fn counts_sent_bytes(self) -> bool {
         let cluster = &self.0.node;
-        let kind = cluster
-            .at(&["cluster_type", "name"])
-            .and_then(Node::text)
-            .unwrap_or_default();
+        let kind = self.custom_type().unwrap_or_default();
         let is_made_of_others = kind.contains("aggregate") || kind.contains("composite");
 
         !is_made_of_others
@@ -264,29 +261,33 @@ impl<'m> Cluster<'m> {
         RouteLevel::mirrors_span(&[self.http_options()?.into()])
     }
 
-    /// What it reads besides the request.
+    /// What the cluster reads besides the request.
     pub fn needs(self) -> Vec<Need> {
-        let (cluster, mut all) = (&self.0.node, needs(&self.0.node));
+        let cluster = &self.0.node;
+        let mut found = needs(cluster);
+
         let is_by_header = cluster
             .at(&["original_dst_lb_config", "use_http_header"])
             .is_some_and(Node::is_true);
+        if is_by_header {
+            return found;
+        }
+
         for (setting, value) in [
             ("type", "ORIGINAL_DST"),
             ("protocol_selection", "USE_DOWNSTREAM_PROTOCOL"),
         ] {
-            if cluster
-                .text_field(setting)
-                .is_some_and(|own| own.eq_ignore_ascii_case(value))
-                && !is_by_header
-            {
-                all.push(Need {
+            let written = cluster.text_field(setting);
+            if written.is_some_and(|written| written.eq_ignore_ascii_case(value)) {
+                found.push(Need {
                     name: value.to_owned(),
                     source: Source::Connection,
                     span: cluster.span_at(&[setting]),
                 });
             }
         }
-        all
+
+        found
     }
 
     /// Whether a retry policy stands on the cluster itself rather than in its `HttpProtocolOptions`.

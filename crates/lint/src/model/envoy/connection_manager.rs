@@ -80,34 +80,41 @@ impl<'m> ConnectionManager<'m> {
         manifest.route_table(self.0)
     }
 
-    /// That table. With scopes, their own tables, and those that no manager has inline.
+    /// The manager's route table. With scopes, their own tables, and those that no manager has inline.
     pub fn possible_tables(self, manifest: &Manifest) -> Vec<Placed> {
         if let Some(table) = self.routes(manifest) {
             return vec![table];
         }
-        let is_scoped = self.0.manager.get("scoped_routes").is_some();
-        let is_free = |table: &Placed| {
-            !manifest
+        if self.0.manager.get("scoped_routes").is_none() {
+            return Vec::new();
+        }
+
+        let is_inline = |table: &Placed| {
+            manifest
                 .chains
                 .iter()
                 .any(|chain| table.path.starts_with(&chain.path))
         };
-        let is_own =
-            |table: &&Placed| is_scoped && (table.path.starts_with(self.path()) || is_free(table));
-        manifest.routes.iter().filter(is_own).cloned().collect()
+        manifest
+            .routes
+            .iter()
+            .filter(|table| table.path.starts_with(self.path()) || !is_inline(table))
+            .cloned()
+            .collect()
     }
 
     /// Whether any of its filters or early mutations names this header.
     pub fn may_set_header(self, header: &str) -> bool {
-        let names = |node: &Node| {
-            node.text().is_some_and(|text| {
-                text.to_ascii_lowercase()
-                    .contains(&header.to_ascii_lowercase())
-            })
+        let header = header.to_ascii_lowercase();
+        let names_header = |node: &Node| {
+            node.text()
+                .is_some_and(|text| text.to_ascii_lowercase().contains(&header))
         };
-        let parts = ["http_filters", "early_header_mutation_extensions"]
-            .map(|name| self.0.manager.get(name));
-        parts.into_iter().flatten().any(|part| part.any(&names))
+
+        ["http_filters", "early_header_mutation_extensions"]
+            .into_iter()
+            .filter_map(|name| self.0.manager.get(name))
+            .any(|list| list.any(&names_header))
     }
 
     /// Envoy takes no caller for an internal one unless it is told to.
@@ -119,7 +126,7 @@ impl<'m> ConnectionManager<'m> {
         self.0.manager.get("route_config").map(RouteTable::from)
     }
 
-    /// The member that has its routes, or says where they are.
+    /// The field that has the manager's routes, or says where they are.
     fn route_source(self) -> Option<&'m Node> {
         ["route_config", "rds", "scoped_routes"]
             .into_iter()
@@ -159,7 +166,7 @@ impl<'m> ConnectionManager<'m> {
         Field::new(&self.0.manager, &["use_remote_address"]).flag()
     }
 
-    /// What it does with `x-forwarded-client-cert`.
+    /// What the manager does with `x-forwarded-client-cert`.
     pub fn client_certificate_details(self) -> Field<&'m str> {
         Field::new(&self.0.manager, &["forward_client_cert_details"])
             .read(Node::text)
@@ -188,7 +195,7 @@ impl<'m> ConnectionManager<'m> {
 }
 
 impl<'m> Upgrade<'m> {
-    /// Unless it is empty, this list replaces the manager's own.
+    /// The upgrade's filters. Unless this list is empty, it replaces the manager's own.
     pub fn filters(self) -> Field<Vec<HttpFilter<'m>>> {
         let filters = Field::new(self.0, &["filters"]);
         filters.map(|list| {

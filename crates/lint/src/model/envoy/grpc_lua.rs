@@ -3,7 +3,7 @@
 use idempotency::http::header_names::NEEDS_BODY;
 use idempotency_manifest::Node;
 
-/// What its code has, however it is laid out.
+/// What the filter's code has, however it is laid out.
 const MARKS: [&str; 3] = ["envoy_on_response", NEEDS_BODY, ":body(true)"];
 
 /// Whether the code is anywhere in this node.
@@ -15,18 +15,28 @@ pub fn contains_grpc_lua(node: &Node) -> bool {
     })
 }
 
-/// A comment begins with `--` and ends with its line, or it is in long brackets: `--[[ … ]]`, `--[=[ … ]=]`.
+/// Removes Lua's comments. One begins with `--` and ends with its line, or it is in long brackets: `--[[ … ]]`, `--[=[ … ]=]`.
 fn without_comments(mut rest: &str) -> String {
     let mut code = String::new();
+
     while let Some((before, comment)) = rest.split_once("--") {
         code.push_str(before);
-        let level = comment
-            .strip_prefix('[')
-            .and_then(|it| it.split_once('['))
-            .map(|(level, _)| level);
-        let level = level.filter(|level| level.bytes().all(|byte| byte == b'='));
-        let end = level.map_or_else(|| "\n".to_owned(), |level| format!("]{level}]"));
-        rest = comment.split_once(&end).map_or("", |(_, after)| after);
+        rest = comment
+            .split_once(&comment_end(comment))
+            .map_or("", |(_, after)| after);
     }
+
     code + rest
+}
+
+/// The text that ends a comment. `comment` begins after the `--`.
+fn comment_end(comment: &str) -> String {
+    if let Some(after_bracket) = comment.strip_prefix('[')
+        && let Some((level, _)) = after_bracket.split_once('[')
+        && level.bytes().all(|byte| byte == b'=')
+    {
+        return format!("]{level}]");
+    }
+
+    "\n".to_owned()
 }

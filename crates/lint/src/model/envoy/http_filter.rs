@@ -45,8 +45,8 @@ view! {
 }
 
 impl<'m> HttpFilter<'m> {
-    pub(super) fn list(owner: &'m Node) -> Vec<Self> {
-        owner.list("http_filters").iter().map(Self).collect()
+    pub(super) fn list(parent: &'m Node) -> Vec<Self> {
+        parent.list("http_filters").iter().map(Self).collect()
     }
 
     pub const fn node(self) -> &'m Node {
@@ -99,16 +99,21 @@ impl<'m> HttpFilter<'m> {
         config(self) == config(other)
     }
 
-    /// Whether it writes the metadata of this namespace, or the filter state of this key.
+    /// Whether the filter writes the metadata of this namespace, or the filter state of this key.
     pub fn writes_state(self, key: &str) -> bool {
         let package = self.package().unwrap_or_default();
-        let is_named = || self.0.any(&|node| node.text() == Some(key));
-        key.strip_prefix("envoy.filters.http.") == Some(package)
-            || (key == retry_guard::NAMESPACE && self.is_of_retry_guard())
-            || (STATE_WRITERS.contains(&package) && is_named())
-            || ['"', '\'']
-                .iter()
-                .any(|quote| self.mentions(&format!(":set({quote}{key}{quote}")))
+        if key.strip_prefix("envoy.filters.http.") == Some(package) {
+            return true;
+        }
+        if key == retry_guard::NAMESPACE && self.is_of_retry_guard() {
+            return true;
+        }
+        if STATE_WRITERS.contains(&package) && self.0.any(&|node| node.text() == Some(key)) {
+            return true;
+        }
+
+        // A Lua script may set it.
+        self.mentions(&format!(":set(\"{key}\"")) || self.mentions(&format!(":set('{key}'"))
     }
 
     /// Whether it is the filter by which `run` gives the verdict to its routes.
@@ -150,12 +155,16 @@ impl<'m> HttpFilter<'m> {
 
     /// All that one level tells this filter.
     pub fn settings_in(self, level: RouteLevel<'_>) -> Vec<&Node> {
-        let limits = level.rate_limits().filter(|_| self.is_rate_limit());
-        self.name()
-            .and_then(|name| level.filter_setting(name))
-            .into_iter()
-            .chain(limits)
-            .collect()
+        let mut settings = Vec::new();
+
+        if let Some(name) = self.name() {
+            settings.extend(level.filter_setting(name));
+        }
+        if self.is_rate_limit() {
+            settings.extend(level.rate_limits());
+        }
+
+        settings
     }
 
     /// Whether a route, or anything in it, has a setting for this filter.
@@ -165,12 +174,12 @@ impl<'m> HttpFilter<'m> {
         })
     }
 
-    /// Any setting of a route enables a filter that is disabled by default.
+    /// Whether the filter runs on a route. Any setting of a route enables a filter that is disabled by default.
     pub fn is_enabled(self, levels: &Levels<'_>) -> bool {
         !self.route_setting(levels).unwrap_or(self.0).flag(DISABLED)
     }
 
-    /// A filter that is discovered later may be of any kind.
+    /// Whether the filter may change a request's route. One that is discovered later may be of any kind.
     pub fn may_reroute(self) -> bool {
         // The router's own filters run after the route is final.
         if self.is_router() || self.is_of_retry_guard() {
@@ -284,7 +293,9 @@ impl<'m> HttpFilter<'m> {
     pub fn has_unreadable_lua(self) -> bool {
         self.0.any(&|node| {
             node.has_type(".Lua")
-                && node.any(&|it| it.get("filename").is_some() || it.get("inline_bytes").is_some())
+                && node.any(&|source| {
+                    source.get("filename").is_some() || source.get("inline_bytes").is_some()
+                })
         })
     }
 
@@ -293,18 +304,16 @@ impl<'m> HttpFilter<'m> {
         self.setting(&["extension_config"]).map_or(self, Self)
     }
 
-    /// Its package below `envoy.extensions.filters.http`, by its type or else its name.
+    /// The filter's package below `envoy.extensions.filters.http`, by its type or else its name.
     pub fn package(self) -> Option<&'m str> {
         let url = self.raw_config().and_then(|config| {
             config
                 .text_field("type_url")
                 .or_else(|| config.text_field("@type"))
         });
-        url.or(self.name())?
-            .split_once("filters.http.")?
-            .1
-            .split('.')
-            .next()
+
+        let (_, below) = url.or(self.name())?.split_once("filters.http.")?;
+        below.split('.').next()
     }
 
     /// For `compressor`.

@@ -7,7 +7,7 @@ use super::redis::{self, RedisProxy};
 use super::{BUFFER, Field, find_all, typed_config};
 
 /// How much of a request Envoy buffers by default.
-const DEFAULT_BUFFER: u64 = 1024 * 1024;
+const DEFAULT_BUFFER_BYTES: u64 = 1024 * 1024;
 
 #[derive(Debug, Clone, Copy)]
 pub struct Listener<'m>(&'m Placed);
@@ -60,7 +60,7 @@ impl<'m> Listener<'m> {
     pub fn buffer_limit(self) -> Field<u64> {
         Field::new(&self.0.node, &[BUFFER])
             .read(Node::integer)
-            .or(DEFAULT_BUFFER)
+            .or(DEFAULT_BUFFER_BYTES)
     }
 
     pub fn redis_proxy(self) -> Option<RedisProxy<'m>> {

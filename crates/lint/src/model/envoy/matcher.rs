@@ -100,14 +100,20 @@ impl<'m> Matcher<'m> {
 
     /// Each condition on the path at any depth, as a regular expression for the whole path.
     pub fn path_conditions(self) -> Vec<(ConditionId<'m>, String)> {
-        let tests = find_all([self.0], |node| {
+        let path_tests = find_all([self.0], |node| {
             (input(node)?.request_header()? == ":path").then_some(node)
         });
+
         let mut found = Vec::new();
-        for test in tests {
-            found.extend(value_match(test).and_then(|value| Some((value.id(), value.to_regex()?))));
+        for test in path_tests {
+            if let Some(value) = value_match(test)
+                && let Some(regex) = value.to_regex()
+            {
+                found.push((value.id(), regex));
+            }
             found.extend(tree_entries(test).map(|entry| (entry.id(), entry.to_regex())));
         }
+
         found
     }
 }
@@ -143,39 +149,39 @@ impl<'m> OnMatch<'m> {
 impl<'m> Predicate<'m> {
     pub fn kind(self) -> Option<PredicateKind<'m>> {
         if let Some(single) = self.0.get("single_predicate") {
-            return Some(PredicateKind::Single(input(single), value_match(single)));
+            Some(PredicateKind::Single(input(single), value_match(single)))
+        } else if let Some(negated) = self.0.get("not_matcher") {
+            Some(PredicateKind::Not(Self(negated)))
+        } else if let Some(operands) = self.operands("or_matcher") {
+            Some(PredicateKind::Or(operands))
+        } else {
+            self.operands("and_matcher").map(PredicateKind::And)
         }
-        (self
-            .0
-            .get("not_matcher")
-            .map(|not| PredicateKind::Not(Self(not))))
-        .or_else(|| self.parts("or_matcher").map(PredicateKind::Or))
-        .or_else(|| self.parts("and_matcher").map(PredicateKind::And))
     }
 
-    fn parts(self, operator: &str) -> Option<Vec<Self>> {
-        Some(
-            self.0
-                .get(operator)?
-                .list("predicate")
-                .iter()
-                .map(Self)
-                .collect(),
-        )
+    fn operands(self, operator: &str) -> Option<Vec<Self>> {
+        let predicates = self.0.get(operator)?.list("predicate");
+        Some(predicates.iter().map(Self).collect())
     }
 }
 
 impl<'m> MatchInput<'m> {
     pub fn request_header(self) -> Option<&'m str> {
         let (kind, config) = typed_config(self.0)?;
-        header_name(config).filter(|_| kind == "HttpRequestHeaderMatchInput")
+        if kind != "HttpRequestHeaderMatchInput" {
+            return None;
+        }
+
+        header_name(config)
     }
 
     pub fn response_header(self) -> Option<&'m str> {
-        header_name(
-            self.raw_config()
-                .filter(|config| config.has_type(".HttpResponseHeaderMatchInput"))?,
-        )
+        let config = self.raw_config()?;
+        if !config.has_type(".HttpResponseHeaderMatchInput") {
+            return None;
+        }
+
+        header_name(config)
     }
 
     /// The header that it reads, of a request or a response.
@@ -198,21 +204,23 @@ impl<'m> StringMatcher<'m> {
     }
 
     pub fn to_regex(self) -> Option<String> {
-        let pattern = (self.exact().map(escape))
-            .or_else(|| Some(self.escaped("prefix")? + ".*"))
-            .or_else(|| Some(format!(".*{}", self.escaped("suffix")?)))
-            .or_else(|| Some(format!(".*{}.*", self.escaped("contains")?)))
-            .or_else(|| {
-                self.0
-                    .at(&["safe_regex", "regex"])?
-                    .text()
-                    .map(str::to_owned)
-            })?;
-        Some(if self.0.flag("ignore_case") {
-            format!("(?i:{pattern})")
+        let pattern = if let Some(exact) = self.exact() {
+            escape(exact)
+        } else if let Some(prefix) = self.escaped("prefix") {
+            format!("{prefix}.*")
+        } else if let Some(suffix) = self.escaped("suffix") {
+            format!(".*{suffix}")
+        } else if let Some(part) = self.escaped("contains") {
+            format!(".*{part}.*")
         } else {
-            pattern
-        })
+            self.0.at(&["safe_regex", "regex"])?.text()?.to_owned()
+        };
+
+        if self.0.flag("ignore_case") {
+            Some(format!("(?i:{pattern})"))
+        } else {
+            Some(pattern)
+        }
     }
 
     fn escaped(self, name: &str) -> Option<String> {

@@ -95,7 +95,7 @@ const VERDICT: &str = "idempotency.verdict";
 pub struct Field<T> {
     pub name: &'static str,
     pub value: T,
-    /// Its line, or that of its closest ancestor if it is not set.
+    /// The field's line, or that of its closest ancestor if it is not set.
     pub span: Span,
 }
 
@@ -149,30 +149,39 @@ pub fn find_all<'m, T>(
     select: impl Fn(&'m Node) -> Option<T>,
 ) -> Vec<T> {
     let mut found = Vec::new();
-    nodes
-        .into_iter()
-        .for_each(|node| collect(node, &select, &mut found));
+    for node in nodes {
+        collect(node, &select, &mut found);
+    }
     found
 }
 
 fn collect<'m, T>(node: &'m Node, select: &impl Fn(&'m Node) -> Option<T>, found: &mut Vec<T>) {
     found.extend(select(node));
-    children(node).for_each(|child| collect(child, select, found));
+    for child in children(node) {
+        collect(child, select, found);
+    }
 }
 
 fn children(node: &Node) -> impl Iterator<Item = &Node> {
     node.members()
         .iter()
-        .map(|(_, member)| member)
+        .map(|(_, value)| value)
         .chain(node.items())
 }
 
-/// Those of the named settings that are switched on, with their lines.
+/// The settings among `names` that are switched on, with their lines.
 pub fn enabled_settings(node: &Node, names: &[&'static str]) -> Vec<(&'static str, Span)> {
-    names
-        .iter()
-        .filter_map(|name| Some((*name, node.get(name).filter(|it| is_on(it))?.span())))
-        .collect()
+    let mut enabled = Vec::new();
+
+    for name in names {
+        if let Some(setting) = node.get(name)
+            && is_on(setting)
+        {
+            enabled.push((*name, setting.span()));
+        }
+    }
+
+    enabled
 }
 
 fn is_on(setting: &Node) -> bool {

@@ -86,6 +86,7 @@ impl<'m> ModuleSettings<'m> {
         if fail_open.value {
             return fail_open.map(|_| Some("FAIL_OPEN"));
         }
+
         let name = if self.host == Host::Istio {
             "failStrategy"
         } else {
@@ -101,9 +102,10 @@ impl<'m> ModuleSettings<'m> {
             .node
             .at(&[VM, RESTRICTION])
             .or_else(|| self.node.get(RESTRICTION))?;
+
         restriction
             .get("allowed_capabilities")
-            .filter(|all| !all.members().is_empty())
+            .filter(|allowed| !allowed.members().is_empty())
             .map(Capabilities)
     }
 
@@ -118,39 +120,29 @@ impl<'m> ModuleSettings<'m> {
 
     /// The names of the VM's environment variables, wherever their values come from.
     pub fn variable_names(self) -> Field<Vec<&'m str>> {
-        Field::new(self.node, self.variables_path()).map(|listed| {
-            let listed = listed.unwrap_or(&Node::NULL);
-            let from_host = listed
-                .list("host_env_keys")
-                .iter()
-                .chain(listed.list("hostKeys"));
-            (from_host.filter_map(Node::text))
-                .chain(
-                    members(listed.get(VALUES))
-                        .iter()
-                        .map(|(name, _)| name.as_str()),
-                )
-                .chain(
-                    listed
-                        .items()
-                        .iter()
-                        .filter_map(|variable| variable.text_field("name")),
-                )
-                .collect()
-        })
+        Field::new(self.node, self.variables_path())
+            .map(|variables| variables.map(names_of_variables).unwrap_or_default())
     }
 
     /// The VM's environment, as far as the file has the values.
     pub fn variable_values(self) -> BTreeMap<String, String> {
-        let envoy = members(self.envoy_values()).iter();
-        let envoy = envoy.filter_map(|(name, value)| Some((name.as_str(), value.text()?)));
-        let istio = self.node.list_at(&ISTIO_VARIABLES).iter();
-        let istio =
-            istio.filter_map(|entry| Some((entry.text_field("name")?, entry.text_field("value")?)));
-        envoy
-            .chain(istio)
-            .map(|(name, value)| (name.to_owned(), value.to_owned()))
-            .collect()
+        let mut values = BTreeMap::new();
+
+        for (name, value) in members(self.envoy_values()) {
+            if let Some(value) = value.text() {
+                values.insert(name.clone(), value.to_owned());
+            }
+        }
+
+        for variable in self.node.list_at(&ISTIO_VARIABLES) {
+            if let Some(name) = variable.text_field("name")
+                && let Some(value) = variable.text_field("value")
+            {
+                values.insert(name.to_owned(), value.to_owned());
+            }
+        }
+
+        values
     }
 
     /// The line of a variable's value, if the file has it rather than Envoy's own environment.
@@ -159,39 +151,49 @@ impl<'m> ModuleSettings<'m> {
             variable.text_field("name") == Some(name)
                 && variable.text_field("valueFrom") != Some("HOST")
         });
-        Some(
-            istio
-                .or_else(|| self.envoy_values()?.get(name))?
-                .span_at(&["value"]),
-        )
+
+        let variable = istio.or_else(|| self.envoy_values()?.get(name))?;
+        Some(variable.span_at(&["value"]))
     }
 
     fn envoy_values(self) -> Option<&'m Node> {
         self.node.at(&ENVOY_VARIABLES)?.get(VALUES)
     }
 
-    /// `None` for code that is remote or inline.
+    /// Where the module is; `None` for code that is remote or inline.
     pub fn location(self, manifest: &'m Manifest) -> Option<(ModuleLocation<'m>, Span)> {
-        let file = (self.node.at(&[VM, "code", "local", "filename"]))
-            .or_else(|| self.native()?.at(&["module", "local", "filename"]))
-            .or_else(|| {
-                let (_, module) = self
-                    .gateway_modules(manifest)
-                    .next()
-                    .filter(|_| self.is_native)?;
-                module.at(&["source", "local", "path"])
-            });
-        if let Some(file) = file {
+        if let Some(file) = self.local_file(manifest) {
             return Some((ModuleLocation::File(file.text()?), file.span()));
         }
         if let Some((url, span)) = self.node.get("url").and_then(text_with_span) {
             return Some((ModuleLocation::File(url.strip_prefix("file://")?), span));
         }
-        let name = self
-            .native()
-            .filter(|native| native.get("module").is_none())?
-            .get("name")?;
+
+        let native = self.native()?;
+        if native.get("module").is_some() {
+            return None;
+        }
+
+        let name = native.get("name")?;
         Some((ModuleLocation::Library(name.text()?), name.span()))
+    }
+
+    /// The setting that has the path of the module's file.
+    fn local_file(self, manifest: &'m Manifest) -> Option<&'m Node> {
+        if let Some(file) = self.node.at(&[VM, "code", "local", "filename"]) {
+            return Some(file);
+        }
+        if let Some(native) = self.native()
+            && let Some(file) = native.at(&["module", "local", "filename"])
+        {
+            return Some(file);
+        }
+        if !self.is_native {
+            return None;
+        }
+
+        let (_, module) = self.gateway_modules(manifest).next()?;
+        module.at(&["source", "local", "path"])
     }
 
     /// The line of a native module's remote source, unless Envoy refuses the configuration while it lacks the module.
@@ -218,8 +220,8 @@ impl<'m> ModuleSettings<'m> {
             .flat_map(move |proxy| {
                 let modules = proxy.node.list_at(&["spec", "dynamicModules"]).iter();
                 modules
-                    .filter(move |it| it.text_field("name") == self.name())
-                    .map(|it| (proxy.path.as_str(), it))
+                    .filter(move |module| module.text_field("name") == self.name())
+                    .map(|module| (proxy.path.as_str(), module))
             })
     }
 
@@ -232,4 +234,21 @@ impl Capabilities<'_> {
     pub fn contains(self, function: &str) -> bool {
         self.0.get(function).is_some()
     }
+}
+
+/// The names in a setting with environment variables, in the form of Envoy, Envoy Gateway or Istio.
+fn names_of_variables(variables: &Node) -> Vec<&str> {
+    let mut names = Vec::new();
+
+    for list in ["host_env_keys", "hostKeys"] {
+        names.extend(variables.list(list).iter().filter_map(Node::text));
+    }
+    for (name, _) in members(variables.get(VALUES)) {
+        names.push(name.as_str());
+    }
+    for variable in variables.items() {
+        names.extend(variable.text_field("name"));
+    }
+
+    names
 }

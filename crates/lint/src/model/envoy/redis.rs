@@ -57,15 +57,12 @@ impl<'m> DataSource<'m> {
     }
 
     pub fn inline_content(self) -> Option<Vec<u8>> {
-        let text = self
-            .0
-            .text_field("inline_string")
-            .map(|text| text.as_bytes().to_vec());
-        text.or_else(|| {
-            BASE64_STANDARD
-                .decode(self.0.text_field("inline_bytes")?)
-                .ok()
-        })
+        if let Some(text) = self.0.text_field("inline_string") {
+            return Some(text.as_bytes().to_vec());
+        }
+
+        let encoded = self.0.text_field("inline_bytes")?;
+        BASE64_STANDARD.decode(encoded).ok()
     }
 }
 
@@ -73,7 +70,7 @@ pub(super) fn catch_all_cluster(prefix_routes: &Node) -> Field<Option<&str>> {
     Field::new(prefix_routes, &["catch_all_route", "cluster"]).read(Node::text)
 }
 
-/// Those of a cluster's `RedisProtocolOptions`: for all endpoints, and for single ones.
+/// The credentials in a cluster's `RedisProtocolOptions`: for all endpoints, and for single ones.
 pub(super) fn credentials(options: &Node) -> impl Iterator<Item = (&'static str, DataSource<'_>)> {
     std::iter::once(options)
         .chain(options.list("credentials"))

@@ -11,7 +11,7 @@ use super::route::Levels;
 /// One of the guard's filters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum GuardPart {
-    /// Only an execution listener has it. In any other, the idempotency filter sets that state.
+    /// Only an execution listener has this part. In any other, the idempotency filter sets that state.
     Claimed,
     ReportScript,
     Ending,
@@ -82,7 +82,7 @@ fn find_parts<'m>(chain: &[HttpFilter<'m>], parts: &[GuardPart]) -> Option<Vec<H
 }
 
 impl<'m> HttpFilter<'m> {
-    /// Such a filter changes nothing that the service or the client sees, so most checks skip it.
+    /// Whether this is one of the guard's filters. Such a filter changes nothing that the service or the client sees, so most checks skip it.
     pub fn is_of_retry_guard(self) -> bool {
         self.guard_part().is_some()
     }

@@ -128,7 +128,7 @@ impl<'m> RouteTable<'m> {
             .list("internal_only_headers")
             .iter()
             .filter_map(Node::text)
-            .any(|it| it.eq_ignore_ascii_case(header))
+            .any(|name| name.eq_ignore_ascii_case(header))
     }
 
     /// The header that chooses the virtual host in place of `:authority`.
@@ -139,10 +139,12 @@ impl<'m> RouteTable<'m> {
     /// The headers that name the cluster of a request, or of its mirror.
     pub fn cluster_headers(self) -> Vec<(&'m str, Span)> {
         find_all([self.0], |node| {
-            text_with_span(
-                node.get("cluster_header")
-                    .filter(|_| !mirrors_nothing(node))?,
-            )
+            let header = node.get("cluster_header")?;
+            if mirrors_nothing(node) {
+                return None;
+            }
+
+            text_with_span(header)
         })
     }
 
@@ -205,15 +207,19 @@ impl<'m> VirtualHost<'m> {
             .routes()
             .enumerate()
             .map(|(index, route)| (format!(".{ROUTES}[{index}]"), route));
-        let own = Some(Route(self.0)).filter(|route| route.has_condition());
-        listed.chain(own.map(|route| (String::new(), route)))
+        let as_route = Route(self.0);
+        listed.chain(
+            as_route
+                .has_condition()
+                .then_some((String::new(), as_route)),
+        )
     }
 
     /// The line that asks only external callers for TLS.
     pub fn tls_for_external_span(self) -> Option<Span> {
         self.0
             .get("require_tls")
-            .filter(|it| it.text() == Some("EXTERNAL_ONLY"))
+            .filter(|setting| setting.text() == Some("EXTERNAL_ONLY"))
             .map(Node::span)
     }
 
@@ -222,12 +228,12 @@ impl<'m> VirtualHost<'m> {
         self.matcher().map(Node::span)
     }
 
-    /// The forwarding routes of that matcher.
+    /// The forwarding routes of the host's matcher.
     pub fn matcher_routes(self) -> Vec<Route<'m>> {
         let mut found = Vec::new();
-        self.matcher()
-            .into_iter()
-            .for_each(|matcher| collect_routes(matcher, &mut found));
+        if let Some(matcher) = self.matcher() {
+            collect_routes(matcher, &mut found);
+        }
         found
     }
 
@@ -237,17 +243,20 @@ impl<'m> VirtualHost<'m> {
 }
 
 fn mirrors_nothing(mirror: &Node) -> bool {
-    mirror
-        .at(&["runtime_fraction", "default_value", "numerator"])
-        .and_then(Node::integer)
-        == Some(0)
-        && mirror.at(&["runtime_fraction", "runtime_key"]).is_none()
+    let numerator = mirror.at(&["runtime_fraction", "default_value", "numerator"]);
+    let runtime_key = mirror.at(&["runtime_fraction", "runtime_key"]);
+
+    numerator.and_then(Node::integer) == Some(0) && runtime_key.is_none()
 }
 
 fn collect_routes<'m>(node: &'m Node, found: &mut Vec<Route<'m>>) {
-    match Route(node).action() {
-        Some(_) => found.push(Route(node)),
-        None => children(node).for_each(|child| collect_routes(child, found)),
+    if Route(node).action().is_some() {
+        found.push(Route(node));
+        return;
+    }
+
+    for child in children(node) {
+        collect_routes(child, found);
     }
 }
 
@@ -260,7 +269,7 @@ impl<'m> Route<'m> {
         RouteLevel(self.0)
     }
 
-    /// Its `match`, or an empty one.
+    /// The route's `match`, or an empty one.
     pub fn condition(self) -> RouteCondition<'m> {
         self.written_condition().unwrap_or((&Node::NULL).into())
     }
@@ -304,17 +313,18 @@ impl<'m> Route<'m> {
             .any(|state| state.text_field("key") == Some(VERDICT))
     }
 
-    /// The line of each random choice that it has, with the parts among which that chooses.
+    /// The line of each random choice that the route has, with the parts among which that chooses.
     pub fn chances(self, host: VirtualHost<'m>) -> Vec<(Span, &'m [Node])> {
-        let of_routes = self
-            .0
-            .at(&["match", "runtime_fraction"])
-            .map(|it| (it.span(), host.0.list(ROUTES)));
-        let weighted = self.action().and_then(RouteAction::weighted);
-        of_routes
-            .into_iter()
-            .chain(weighted.map(|it| (it.span(), it.list("clusters"))))
-            .collect()
+        let mut choices = Vec::new();
+
+        if let Some(fraction) = self.0.at(&["match", "runtime_fraction"]) {
+            choices.push((fraction.span(), host.0.list(ROUTES)));
+        }
+        if let Some(weighted) = self.action().and_then(RouteAction::weighted) {
+            choices.push((weighted.span(), weighted.list("clusters")));
+        }
+
+        choices
     }
 
     /// The rule that its metadata names.
@@ -347,15 +357,12 @@ impl<'m> RouteAction<'m> {
     }
 
     pub fn internal_redirect_span(self) -> Option<Span> {
-        let legacy = || {
-            self.0
-                .get("internal_redirect_action")
-                .filter(|it| it.text() == Some("HANDLE_INTERNAL_REDIRECT"))
-        };
-        self.0
-            .get("internal_redirect_policy")
-            .or_else(legacy)
-            .map(Node::span)
+        if let Some(policy) = self.0.get("internal_redirect_policy") {
+            return Some(policy.span());
+        }
+
+        let legacy = self.0.get("internal_redirect_action")?;
+        (legacy.text() == Some("HANDLE_INTERNAL_REDIRECT")).then(|| legacy.span())
     }
 
     pub const fn destination(self) -> Destination<'m> {
@@ -387,7 +394,7 @@ impl<'m> RouteAction<'m> {
     pub fn clusters(self) -> impl Iterator<Item = &'m str> {
         std::iter::once(self.destination())
             .chain(self.weighted_clusters())
-            .filter_map(|it| it.cluster().value)
+            .filter_map(|destination| destination.cluster().value)
     }
 
     /// Whether no header or plugin can choose a cluster that [`Self::clusters`] lacks.
@@ -431,11 +438,8 @@ impl<'m> RouteLevel<'m> {
 
     /// In bytes. The value is `None` if it is no number.
     pub fn buffer_limit(self) -> Option<Field<Option<u64>>> {
-        Some(
-            Field::new(self.0, &[Self::BUFFER_LIMIT])
-                .present()?
-                .map(Node::integer),
-        )
+        let limit = Field::new(self.0, &[Self::BUFFER_LIMIT]).present()?;
+        Some(limit.map(Node::integer))
     }
 
     pub fn retry_policy(self) -> Option<RetryPolicy<'m>> {
@@ -448,13 +452,15 @@ impl<'m> RouteLevel<'m> {
 
     /// The line of the mirror policies that apply. The first level that has any decides, also by one that mirrors nothing.
     pub fn mirrors_span(levels: &[Self]) -> Option<Span> {
-        let lists = levels
+        let mirrors = levels
             .iter()
-            .filter_map(|level| level.0.get("request_mirror_policies"));
-        let mirrors = lists
-            .into_iter()
+            .filter_map(|level| level.0.get("request_mirror_policies"))
             .find(|mirrors| !mirrors.items().is_empty())?;
-        (!mirrors.items().iter().all(mirrors_nothing)).then(|| mirrors.span())
+        if mirrors.items().iter().all(mirrors_nothing) {
+            return None;
+        }
+
+        Some(mirrors.span())
     }
 
     pub(super) fn rate_limits(self) -> Option<&'m Node> {

@@ -1,7 +1,6 @@
 //! The `match` of a route.
 
 use idempotency::config::camel_case;
-use idempotency_manifest::Node;
 use regex_syntax::escape;
 
 use super::matcher::StringMatcher;
@@ -48,15 +47,14 @@ impl<'m> RouteCondition<'m> {
 
     /// A URI template such as `/orders/{id}/{file=**}`.
     pub fn path_template(self) -> Option<&'m str> {
-        typed_config(self.0.get("path_match_policy")?)?
-            .1
-            .text_field("path_template")
+        let (_, config) = typed_config(self.0.get("path_match_policy")?)?;
+        config.text_field("path_template")
     }
 
     pub fn ignores_case(self) -> bool {
         self.0
             .get("case_sensitive")
-            .is_some_and(|it| !it.is_true() && !it.is_null())
+            .is_some_and(|flag| !flag.is_true() && !flag.is_null())
     }
 
     pub fn takes_only_connect(self) -> bool {
@@ -88,22 +86,28 @@ impl<'m> RouteCondition<'m> {
             && self
                 .without_methods()
                 .as_object()
-                .is_some_and(|it| it.len() == 1)
+                .is_some_and(|fields| fields.len() == 1)
     }
 
     /// All but its conditions on the method, in a form that can be compared.
     pub fn without_methods(self) -> serde_json::Value {
-        let others = self.headers().filter(|header| header.name() != ":method");
-        let others: Vec<_> = others.map(|header| header.0.to_json()).collect();
-        let members = self
-            .0
-            .members()
-            .iter()
-            .filter(|(name, _)| name != "headers");
-        let members = members.map(|(name, member)| (camel_case(name), member.to_json()));
-        members
-            .chain((!others.is_empty()).then(|| ("headers".to_owned(), others.into())))
-            .collect()
+        let mut fields = serde_json::Map::new();
+        for (name, value) in self.0.members() {
+            if name != "headers" {
+                fields.insert(camel_case(name), value.to_json());
+            }
+        }
+
+        let other_headers: Vec<_> = self
+            .headers()
+            .filter(|header| header.name() != ":method")
+            .map(|header| header.0.to_json())
+            .collect();
+        if !other_headers.is_empty() {
+            fields.insert("headers".to_owned(), other_headers.into());
+        }
+
+        fields.into()
     }
 
     pub fn to_json(self) -> serde_json::Value {
@@ -126,16 +130,17 @@ impl<'m> HeaderCondition<'m> {
             .or_else(|| self.legacy_exact())
     }
 
-    /// The values that it takes unless it is inverted.
+    /// The values that the condition takes unless it is inverted.
     pub fn to_regex(self) -> Option<String> {
-        (self.string_match().and_then(StringMatcher::to_regex))
-            .or_else(|| self.legacy_exact().map(escape))
-            .or_else(|| {
-                self.0
-                    .at(&["safe_regex_match", "regex"])
-                    .and_then(Node::text)
-                    .map(str::to_owned)
-            })
+        if let Some(regex) = self.string_match().and_then(StringMatcher::to_regex) {
+            return Some(regex);
+        }
+        if let Some(exact) = self.legacy_exact() {
+            return Some(escape(exact));
+        }
+
+        let legacy_regex = self.0.at(&["safe_regex_match", "regex"])?;
+        legacy_regex.text().map(str::to_owned)
     }
 
     fn string_match(self) -> Option<StringMatcher<'m>> {

@@ -70,7 +70,7 @@ pub enum GuardGap {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RefusedStreams {
     NotRetried,
-    /// They are retried, and no reset that may follow an execution is. So the guard may let them pass.
+    /// Refused streams are retried, and no reset that may follow an execution is. So the guard may let them pass.
     RetriedAlone,
     RetriedWithUnsafeResets,
 }
@@ -89,10 +89,14 @@ impl<'m> RouteRetries<'m> {
         let mut header_levels = vec![route, host, table];
         header_levels.extend(action.weighted_clusters().map(|cluster| cluster.level()));
 
-        let clusters: Option<Vec<_>> = action
-            .clusters()
-            .map(|name| Cluster::named(manifest, name))
-            .collect();
+        let clusters = if action.names_all_clusters() {
+            action
+                .clusters()
+                .map(|name| Cluster::named(manifest, name))
+                .collect()
+        } else {
+            None
+        };
         let hedge_policy = policy_levels.iter().find_map(|level| level.hedge_policy());
 
         Some(Self {
@@ -101,7 +105,7 @@ impl<'m> RouteRetries<'m> {
             has_hedge_policy: hedge_policy.is_some_and(|policy| policy.sends_copies()),
             has_mirrors: RouteLevel::mirrors_span(&policy_levels).is_some(),
             has_header_prefix: manifest.header_prefix.is_some(),
-            clusters: clusters.filter(|_| action.names_all_clusters()),
+            clusters,
         })
     }
 

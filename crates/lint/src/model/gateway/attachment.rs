@@ -26,15 +26,36 @@ pub struct Neighbour<'m, P> {
     pub doubt: Option<&'static str>,
 }
 
+/// How a target of another policy stands to the filter's policy.
+struct Relation {
+    level: Level,
+    /// Why the files don't prove the relation.
+    doubt: Option<&'static str>,
+}
+
+impl Relation {
+    fn certain(level: Level) -> Self {
+        Self { level, doubt: None }
+    }
+
+    fn uncertain(level: Level, reason: &'static str) -> Self {
+        Self {
+            level,
+            doubt: Some(reason),
+        }
+    }
+}
+
+/// Where the policy that loads the filter applies.
 pub struct Attachment<'m> {
     pub policy: EnvoyExtensionPolicy<'m>,
     pub targets: Vec<Target<'m>>,
     /// The Gateways among the targets, and those of the routes among them.
     pub gateways: BTreeSet<Id<'m>>,
     /// The section of each target.
-    own: ById<'m, Option<&'m str>>,
+    target_sections: ById<'m, Option<&'m str>>,
     /// The section of each parent of a target.
-    parents: ById<'m, Option<&'m str>>,
+    parent_sections: ById<'m, Option<&'m str>>,
     /// The set doesn't show the Gateway of some target.
     lacks_route: bool,
 }
@@ -42,27 +63,40 @@ pub struct Attachment<'m> {
 impl<'m> Attachment<'m> {
     pub fn new(index: &Index<'m>, policy: EnvoyExtensionPolicy<'m>) -> Self {
         let targets = policy.resolve_targets(index);
-        let routes = targets
+
+        let mut parents: Vec<Target<'m>> = Vec::new();
+        let mut lacks_route = targets.is_empty();
+        for target in targets.iter().filter(|target| !target.is_gateway()) {
+            match index.find(target.id) {
+                Some(route) => parents.extend(Route::from(route).parents()),
+                None => lacks_route = true,
+            }
+        }
+
+        let gateways = targets
             .iter()
-            .filter(|it| !it.is_gateway())
-            .map(|it| index.find(it.id));
-        let parents: Vec<Target<'m>> = routes
-            .clone()
-            .flatten()
-            .flat_map(|it| Route::from(it).parents())
+            .chain(&parents)
+            .filter(|target| target.is_gateway())
+            .map(|gateway| gateway.id)
             .collect();
-        let all = targets.iter().chain(&parents).map(|it| it.id);
+
         Self {
             policy,
-            gateways: all.filter(|id| id.0 == Gateway::KIND).collect(),
-            own: targets.iter().map(|it| (it.id, it.section)).collect(),
-            parents: parents.iter().map(|it| (it.id, it.section)).collect(),
-            lacks_route: targets.is_empty() || routes.clone().any(|route| route.is_none()),
+            gateways,
+            target_sections: targets
+                .iter()
+                .map(|target| (target.id, target.section))
+                .collect(),
+            parent_sections: parents
+                .iter()
+                .map(|parent| (parent.id, parent.section))
+                .collect(),
+            lacks_route,
             targets,
         }
     }
 
-    /// Those of its Gateways that the set has.
+    /// The policy's Gateways that the set has.
     pub fn known_gateways(&self, index: &Index<'m>) -> Vec<Gateway<'m>> {
         self.gateways
             .iter()
@@ -71,29 +105,35 @@ impl<'m> Attachment<'m> {
             .collect()
     }
 
-    /// Whether the pods belong to one of its Gateways.
+    /// Whether the pods belong to one of the policy's Gateways.
     pub fn has_workload(&self, workload: &Workload<'_>) -> bool {
-        let name = workload.label("gateway.envoyproxy.io/owning-gateway-name");
-        name.zip(workload.label("gateway.envoyproxy.io/owning-gateway-namespace"))
-            .is_some_and(|(name, namespace)| {
-                self.gateways
-                    .iter()
-                    .any(|id| id.1 == name && is_same_namespace(id.2, namespace))
-            })
-    }
+        let Some(owner_name) = workload.label("gateway.envoyproxy.io/owning-gateway-name") else {
+            return false;
+        };
+        let Some(owner_namespace) =
+            workload.label("gateway.envoyproxy.io/owning-gateway-namespace")
+        else {
+            return false;
+        };
 
-    /// Those that patch a filter of the attached policy.
-    pub fn patch_policies(&self, index: &Index<'m>) -> Vec<EnvoyPatchPolicy<'m>> {
-        let all = index.all::<EnvoyPatchPolicy>();
-        all.filter(|policy| {
-            policy
-                .operations()
-                .any(|it| it.changes_filter_in(self.policy))
+        self.gateways.iter().any(|&(_, name, namespace)| {
+            name == owner_name && is_same_namespace(namespace, owner_namespace)
         })
-        .collect()
     }
 
-    /// Those that may decide on this gate for the filter's routes.
+    /// The patch policies that change a filter of the attached policy.
+    pub fn patch_policies(&self, index: &Index<'m>) -> Vec<EnvoyPatchPolicy<'m>> {
+        index
+            .all::<EnvoyPatchPolicy>()
+            .filter(|policy| {
+                policy
+                    .operations()
+                    .any(|operation| operation.changes_filter_in(self.policy))
+            })
+            .collect()
+    }
+
+    /// The policies that may decide on this gate for the filter's routes.
     pub fn security_policies(
         &self,
         index: &Index<'m>,
@@ -102,7 +142,7 @@ impl<'m> Attachment<'m> {
         self.in_effect(index, gate.field)
     }
 
-    /// Those that may decide on the retries of the filter's routes.
+    /// The policies that may decide on the retries of the filter's routes.
     pub fn retry_policies(
         &self,
         index: &Index<'m>,
@@ -116,25 +156,24 @@ impl<'m> Attachment<'m> {
         P: Kind<'m> + Deref<Target = Policy<'m>> + Copy,
     {
         let mut found = Vec::new();
-        for policy in index
-            .all::<P>()
-            .filter(|other| other.id() != self.policy.id())
-        {
-            found.extend(
-                policy
-                    .resolve_targets(index)
-                    .into_iter()
-                    .filter_map(|target| {
-                        let (level, doubt) = self.level(index, target)?;
-                        Some(Neighbour {
-                            policy,
-                            target,
-                            level,
-                            doubt: doubt.or(target.doubt),
-                        })
-                    }),
-            );
+
+        for policy in index.all::<P>() {
+            if policy.id() == self.policy.id() {
+                continue;
+            }
+
+            for target in policy.resolve_targets(index) {
+                if let Some(relation) = self.relation(index, target) {
+                    found.push(Neighbour {
+                        policy,
+                        target,
+                        level: relation.level,
+                        doubt: relation.doubt.or(target.doubt),
+                    });
+                }
+            }
         }
+
         found
     }
 
@@ -144,24 +183,28 @@ impl<'m> Attachment<'m> {
         P: Kind<'m> + Deref<Target = Policy<'m>> + Copy,
     {
         let mut found = self.neighbours::<P>(index);
-        let replacing = found.iter().filter(|it| {
-            it.level == Level::Same && it.doubt.is_none() && it.policy.replaces(field)
-        });
-        let replaced: ById<'m, ()> = replacing.map(|it| (it.target.id, ())).collect();
-        if !self.targets.is_empty()
+
+        let replaced: ById<'m, ()> = found
+            .iter()
+            .filter(|neighbour| neighbour.level == Level::Same && neighbour.doubt.is_none())
+            .filter(|neighbour| neighbour.policy.replaces(field))
+            .map(|neighbour| (neighbour.target.id, ()))
+            .collect();
+        let is_replaced_everywhere = !self.targets.is_empty()
             && self
                 .targets
                 .iter()
-                .all(|it| replaced.get(it.id).next().is_some())
-        {
-            found.retain(|it| it.level != Level::Wider);
+                .all(|target| replaced.contains(target.id));
+        if is_replaced_everywhere {
+            found.retain(|neighbour| neighbour.level != Level::Wider);
         }
+
         found
     }
 
     /// Whether the policy applies to a rule of a route.
     pub fn has_rule(&self, route: Route<'m>, rule: RouteRule<'_>) -> bool {
-        let mut sections = self.own.get(route.id());
+        let mut sections = self.target_sections.get(route.id());
         self.targets.is_empty()
             || sections.any(|section| section.is_none() || *section == rule.name())
             || self.targets_parent(route)
@@ -169,50 +212,65 @@ impl<'m> Attachment<'m> {
 
     fn targets_parent(&self, route: Route<'m>) -> bool {
         route.parents().any(|parent| {
-            self.own
+            self.target_sections
                 .get(parent.id)
-                .any(|own| may_share(*own, parent.section))
+                .any(|section| may_share(*section, parent.section))
         })
     }
 
-    fn level(&self, index: &Index<'m>, other: Target<'m>) -> Option<(Level, Option<&'static str>)> {
-        let section_level = |own: &Option<&str>| match (*own, other.section) {
-            (None, Some(_)) => Some(Level::Narrower),
-            (Some(_), None) => Some(Level::Wider),
-            (own, other) => (own == other).then_some(Level::Same),
-        };
-        if let Some(level) = self.own.get(other.id).filter_map(section_level).min() {
-            return Some((level, None));
+    /// How another policy's target stands to this policy; `None` if the two share no route.
+    fn relation(&self, index: &Index<'m>, target: Target<'m>) -> Option<Relation> {
+        let narrowest = self
+            .target_sections
+            .get(target.id)
+            .filter_map(|section| section_level(*section, target.section))
+            .min();
+        if let Some(level) = narrowest {
+            return Some(Relation::certain(level));
         }
-        if self
-            .parents
-            .get(other.id)
-            .any(|section| may_share(*section, other.section))
-        {
-            return Some((Level::Wider, None));
+
+        let is_parent = self
+            .parent_sections
+            .get(target.id)
+            .any(|section| may_share(*section, target.section));
+        if is_parent {
+            return Some(Relation::certain(Level::Wider));
         }
-        if other.is_gateway() {
-            let doubt =
+
+        if target.is_gateway() {
+            let reason =
                 "the filter's route is not in these files, so it may belong to another Gateway";
-            return self.lacks_route.then_some((Level::Wider, Some(doubt)));
+            return self
+                .lacks_route
+                .then_some(Relation::uncertain(Level::Wider, reason));
         }
-        match index.find(other.id) {
-            Some(route) => self
+
+        if let Some(route) = index.find(target.id) {
+            return self
                 .targets_parent(route.into())
-                .then_some((Level::Narrower, None)),
-            None => {
-                let doubt =
-                    "the policy's route is not in these files, so it may belong to another Gateway";
-                let has_gateway = self
-                    .gateways
-                    .iter()
-                    .any(|id| self.own.get(*id).next().is_some());
-                has_gateway.then_some((Level::Narrower, Some(doubt)))
-            }
+                .then_some(Relation::certain(Level::Narrower));
         }
+
+        let reason =
+            "the policy's route is not in these files, so it may belong to another Gateway";
+        let targets_gateway = self
+            .gateways
+            .iter()
+            .any(|id| self.target_sections.contains(*id));
+        targets_gateway.then_some(Relation::uncertain(Level::Narrower, reason))
     }
 }
 
-fn may_share(one: Option<&str>, other: Option<&str>) -> bool {
-    one.zip(other).is_none_or(|(one, other)| one == other)
+/// Compares two sections of one resource. `None` stands for the whole resource.
+fn section_level(of_filter: Option<&str>, of_neighbour: Option<&str>) -> Option<Level> {
+    match (of_filter, of_neighbour) {
+        (None, Some(_)) => Some(Level::Narrower),
+        (Some(_), None) => Some(Level::Wider),
+        _ => (of_filter == of_neighbour).then_some(Level::Same),
+    }
+}
+
+/// Whether two sections of one resource may have a route in common.
+fn may_share(left: Option<&str>, right: Option<&str>) -> bool {
+    left.is_none() || right.is_none() || left == right
 }

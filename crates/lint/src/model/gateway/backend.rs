@@ -18,33 +18,38 @@ pub struct Backend<'m> {
 }
 
 impl<'m> Backend<'m> {
-    /// Those of the policies that load a filter.
+    /// The backends of the policies that load a filter.
     pub fn all(manifest: &'m Manifest) -> Vec<Self> {
-        let patched = resources::<EnvoyPatchPolicy>(manifest).flat_map(|it| gateway_names(*it));
-        let tuned = resources::<ClientTrafficPolicy>(manifest).flat_map(|it| gateway_names(**it));
-        let others: BTreeSet<String> = patched.chain(tuned).collect();
-        let own = manifest
+        let mut gateways_of_other_policies = BTreeSet::new();
+        for policy in resources::<EnvoyPatchPolicy>(manifest) {
+            gateways_of_other_policies.extend(gateway_names(*policy));
+        }
+        for policy in resources::<ClientTrafficPolicy>(manifest) {
+            gateways_of_other_policies.extend(gateway_names(**policy));
+        }
+
+        let policies = manifest
             .filters
             .iter()
-            .filter_map(|filter| Resource::from_instance(manifest, filter));
-        let mut found = Vec::new();
-        for policy in own.filter(|resource| resource.is::<EnvoyExtensionPolicy>()) {
-            let gateways: BTreeSet<String> = others
-                .iter()
-                .cloned()
-                .chain(gateway_names(policy))
-                .collect();
+            .filter_map(|filter| Resource::from_instance(manifest, filter))
+            .filter(|resource| resource.is::<EnvoyExtensionPolicy>());
+
+        let mut backends = Vec::new();
+        for policy in policies {
+            let mut gateways = gateways_of_other_policies.clone();
+            gateways.extend(gateway_names(policy));
+
             for node in policy.spec_list("backends") {
-                let prefix =
-                    backend_prefix(policy.placed(), node.text_field("name").unwrap_or_default());
-                found.push(Self {
+                let name = node.text_field("name").unwrap_or_default();
+                backends.push(Self {
                     node,
-                    prefix,
+                    prefix: backend_prefix(policy.placed(), name),
                     gateways: gateways.clone(),
                 });
             }
         }
-        found
+
+        backends
     }
 
     pub fn alias(&self) -> Option<&'m str> {
@@ -52,12 +57,14 @@ impl<'m> Backend<'m> {
     }
 
     pub fn clusters(&self) -> Vec<String> {
-        let any = self.gateways.is_empty().then_some("NAMESPACE/GATEWAY");
+        let cluster = |gateway: &str| format!("{}{gateway}/0", self.prefix);
+        if self.gateways.is_empty() {
+            return vec![cluster("NAMESPACE/GATEWAY")];
+        }
+
         self.gateways
             .iter()
-            .map(String::as_str)
-            .chain(any)
-            .map(|gateway| format!("{}{gateway}/0", self.prefix))
+            .map(|gateway| cluster(gateway))
             .collect()
     }
 
@@ -81,9 +88,14 @@ pub fn backend_service<'m>(manifest: &'m Manifest, cluster: &str) -> Option<(&'m
     let backend = Backend::all(manifest)
         .into_iter()
         .find(|backend| backend.has_cluster(cluster))?;
-    let target = backend
-        .node
-        .get("backendRef")
-        .filter(|it| it.text_field("kind").is_none_or(|kind| kind == "Service"))?;
+
+    let target = backend.node.get("backendRef")?;
+    if target
+        .text_field("kind")
+        .is_some_and(|kind| kind != "Service")
+    {
+        return None;
+    }
+
     Some((target.text_field("name")?, target.get("port")?.integer()?))
 }

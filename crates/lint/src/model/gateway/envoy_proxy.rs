@@ -8,7 +8,7 @@ use super::gateways::ParametersRef;
 use crate::model::kubernetes::{Index, Kind, Location, Resource, Scaling, parse_duration, view};
 
 /// The types of filters in Envoy Gateway's own order.
-const ORDER: &str = "custom_response health_check fault cors csrf header_mutation ext_authz api_key_auth basic_auth oauth2 jwt_authn \
+const DEFAULT_ORDER: &str = "custom_response health_check fault cors csrf header_mutation ext_authz api_key_auth basic_auth oauth2 jwt_authn \
     stateful_session buffer lua ext_proc wasm dynamic_modules geoip rbac local_ratelimit ratelimit bandwidth_limit grpc_web \
     grpc_stats credential_injector compressor dynamic_forward_proxy router";
 
@@ -21,10 +21,14 @@ impl<'m> EnvoyProxy<'m> {
         reference: ParametersRef<'m>,
         namespace: &'m str,
     ) -> Option<Self> {
-        let name = reference
-            .name()
-            .filter(|_| reference.kind().is_none_or(|kind| kind == Self::KIND))?;
-        index.get(name, reference.namespace().unwrap_or(namespace))
+        if reference.kind().is_some_and(|kind| kind != Self::KIND) {
+            return None;
+        }
+
+        index.get(
+            reference.name()?,
+            reference.namespace().unwrap_or(namespace),
+        )
     }
 
     pub fn merges_gateways(self) -> bool {
@@ -34,7 +38,7 @@ impl<'m> EnvoyProxy<'m> {
     /// Whether a Gateway with this one also gets the settings of its class.
     pub fn inherits_from_class(self) -> bool {
         self.spec("mergeType")
-            .is_some_and(|it| it.text() != Some("Replace"))
+            .is_some_and(|merge_type| merge_type.text() != Some("Replace"))
     }
 
     /// Whether it names this variable, or has a source of variables that the files don't show.
@@ -76,10 +80,8 @@ impl<'m> EnvoyProxy<'m> {
     }
 
     fn scaling(self, field: &str) -> Option<Scaling<'m>> {
-        Some(Scaling::new(
-            *self,
-            self.spec("provider")?.at(&["kubernetes", field])?,
-        ))
+        let node = self.spec("provider")?.at(&["kubernetes", field])?;
+        Some(Scaling::new(*self, node))
     }
 }
 
@@ -92,34 +94,45 @@ pub struct FilterOrder<'m> {
 
 impl FilterOrder<'_> {
     /// The types of filters that a listener has, in their order. Each entry moves one, if the listener has the other type.
-    pub fn sort(self, is_there: &dyn Fn(&str) -> bool) -> Vec<&'static str> {
-        let mut chain: Vec<&str> = ORDER.split(' ').filter(|kind| is_there(kind)).collect();
+    pub fn sort(self, is_present: &dyn Fn(&str) -> bool) -> Vec<&'static str> {
+        let mut chain: Vec<&str> = DEFAULT_ORDER
+            .split(' ')
+            .filter(|kind| is_present(kind))
+            .collect();
+
         for entry in self.entries {
-            let place = |field| {
-                let kind = entry
-                    .text_field(field)?
-                    .strip_prefix("envoy.filters.http.")?;
-                chain.iter().position(|it| *it == kind)
+            let Some(from) = position_of(&chain, entry, "name") else {
+                continue;
             };
-            if let Some((from, to)) =
-                place("name").zip(place("before").or_else(|| Some(place("after")? + 1)))
-            {
-                let moved = chain.remove(from);
-                chain.insert(if from < to { to - 1 } else { to }, moved);
-            }
+            let before = position_of(&chain, entry, "before");
+            let after = position_of(&chain, entry, "after");
+            let Some(to) = before.or(after.map(|position| position + 1)) else {
+                continue;
+            };
+
+            let moved = chain.remove(from);
+            chain.insert(if from < to { to - 1 } else { to }, moved);
         }
+
         chain
     }
 
     /// Whether the Lua filters are behind the Wasm filters, whichever others the listener has.
     pub fn puts_lua_behind(self) -> bool {
-        let is_own = |kind: &str| ["lua", "wasm"].contains(&kind);
-        let chains = [
-            self.sort(&|kind| is_own(kind) || kind == "router"),
-            self.sort(&|_| true),
-        ];
-        chains
+        let is_lua_or_wasm = |kind: &str| ["lua", "wasm"].contains(&kind);
+        let shortest_chain = self.sort(&|kind| is_lua_or_wasm(kind) || kind == "router");
+        let longest_chain = self.sort(&|_| true);
+
+        [shortest_chain, longest_chain]
             .into_iter()
-            .all(|chain| chain.into_iter().find(|it| is_own(it)) == Some("wasm"))
+            .all(|chain| chain.into_iter().find(|kind| is_lua_or_wasm(kind)) == Some("wasm"))
     }
+}
+
+/// The position in `chain` of the filter that a field of a `filterOrder` entry names.
+fn position_of(chain: &[&str], entry: &Node, field: &str) -> Option<usize> {
+    let named = entry
+        .text_field(field)?
+        .strip_prefix("envoy.filters.http.")?;
+    chain.iter().position(|kind| *kind == named)
 }

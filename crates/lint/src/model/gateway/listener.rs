@@ -16,34 +16,45 @@ pub struct Listener<'m> {
 
 impl<'m> Listener<'m> {
     pub fn from_gateway(gateway: Gateway<'m>) -> impl Iterator<Item = Self> {
-        let all = gateway.spec_list("listeners").iter();
-        all.filter(|it| matches!(it.text_field("protocol"), Some("HTTP" | "HTTPS") | None))
+        gateway
+            .spec_list("listeners")
+            .iter()
+            .filter(|node| matches!(node.text_field("protocol"), Some("HTTP" | "HTTPS") | None))
             .map(move |node| Self { gateway, node })
     }
 
-    /// Those of a Gateway, or of its section.
+    /// The listeners of a Gateway, or of its section.
     pub fn from_target(
         index: &Index<'m>,
         target: Target<'m>,
     ) -> impl Iterator<Item = Self> + use<'m> {
-        let all = index
-            .find(target.id)
-            .map(Gateway::from)
+        let gateway = index.find(target.id).map(Gateway::from);
+
+        gateway
             .into_iter()
-            .flat_map(Self::from_gateway);
-        all.filter(move |it| target.section.is_none_or(|section| section == it.name()))
+            .flat_map(Self::from_gateway)
+            .filter(move |listener| {
+                target
+                    .section
+                    .is_none_or(|section| section == listener.name())
+            })
     }
 
-    /// Those of the set that take requests for a route.
+    /// The listeners of the set that take requests for a route.
     pub fn from_route(index: &Index<'m>, route: Route<'m>) -> Vec<Self> {
-        let (hosts, mut found) = (route.hostnames(), Vec::new());
+        let hosts = route.hostnames();
+        let mut found = Vec::new();
+
         for parent in route.parent_refs() {
-            let all = Self::from_target(index, parent.resolve(route.namespace()));
-            let on_port = all.filter(|it| parent.port().is_none() || parent.port() == it.port());
-            found.extend(
-                on_port.filter(|it| hosts.is_empty() || hosts.iter().any(|host| it.shares(host))),
-            );
+            for listener in Self::from_target(index, parent.resolve(route.namespace())) {
+                let has_port = parent.port().is_none() || parent.port() == listener.port();
+                let has_host = hosts.is_empty() || hosts.iter().any(|host| listener.shares(host));
+                if has_port && has_host {
+                    found.push(listener);
+                }
+            }
         }
+
         found
     }
 
@@ -65,7 +76,7 @@ impl<'m> Listener<'m> {
     /// Listeners on one port share one of Envoy, which has the name of the first, or that of the port.
     pub fn envoy_names(self) -> [String; 2] {
         let first = Self::from_gateway(self.gateway)
-            .find(|it| it.port() == self.port())
+            .find(|listener| listener.port() == self.port())
             .unwrap_or(self);
         [
             format!("{}/{}", self.gateway.qualified_name(), first.name()),
@@ -88,23 +99,27 @@ impl<'m> Listener<'m> {
 
 /// The hosts for which a route gets requests: its own, or else those of its listeners, or else any.
 pub fn effective_hostnames<'m>(index: &Index<'m>, route: Route<'m>) -> Vec<&'m str> {
-    let own = route.hostnames();
-    if !own.is_empty() {
-        return own;
+    let route_hosts = route.hostnames();
+    if !route_hosts.is_empty() {
+        return route_hosts;
     }
+
     let mut hosts: Vec<&str> = Listener::from_route(index, route)
         .into_iter()
         .map(Listener::hostname)
         .collect();
-    let mut gateways = route.parents().map(|parent| Target {
-        section: None,
-        ..parent
+
+    let has_unknown_parent = route.parents().any(|parent| {
+        let gateway = Target {
+            section: None,
+            ..parent
+        };
+        Listener::from_target(index, gateway).next().is_none()
     });
-    if hosts.is_empty()
-        || gateways.any(|gateway| Listener::from_target(index, gateway).next().is_none())
-    {
+    if hosts.is_empty() || has_unknown_parent {
         hosts.push("*");
     }
+
     hosts
 }
 

@@ -63,8 +63,9 @@ impl<'m> PatchOperation<'m> {
     /// The generated name of a Wasm filter in `jsonPath`.
     pub fn wasm_filter_name(self) -> Option<(&'m str, Span)> {
         let (path, span) = self.json_path_with_span()?;
-        let rest = path.get(path.find("envoy.filters.http.wasm/envoyextensionpolicy/")?..)?;
-        Some((rest.split(['\'', '"']).next()?, span))
+        let start = path.find("envoy.filters.http.wasm/envoyextensionpolicy/")?;
+        let name = path.get(start..)?.split(['\'', '"']).next()?;
+        Some((name, span))
     }
 
     pub fn changes_filter_in(self, policy: EnvoyExtensionPolicy<'_>) -> bool {
@@ -78,6 +79,6 @@ impl<'m> PatchOperation<'m> {
 }
 
 fn text_with_span<'m>(node: &'m Node, field: &str) -> Option<(&'m str, Span)> {
-    let member = node.get(field)?;
-    Some((member.text()?, member.span()))
+    let value = node.get(field)?;
+    Some((value.text()?, value.span()))
 }

@@ -34,7 +34,7 @@ pub struct Rejection<'m> {
 }
 
 impl<'m> Policy<'m> {
-    /// What it names, and the resources of the set that it selects.
+    /// The targets that the policy names, and the resources of the set that it selects.
     pub fn resolve_targets(self, index: &Index<'m>) -> Vec<Target<'m>> {
         let namespace = self.namespace();
         let named = self
@@ -64,10 +64,11 @@ impl<'m> Policy<'m> {
 
     /// Whether it is merged into a wider policy, which it would otherwise replace.
     pub fn merges(self) -> bool {
-        self.spec("mergeType").is_some_and(|it| !it.is_null())
+        self.spec("mergeType")
+            .is_some_and(|merge_type| !merge_type.is_null())
     }
 
-    /// Whether it replaces this field of a wider policy.
+    /// Whether the policy replaces this field of a wider policy.
     pub(super) fn replaces(self, field: &str) -> bool {
         self.spec(field).is_some() || self.spec("mergeType").is_none()
     }
@@ -79,16 +80,15 @@ impl<'m> Policy<'m> {
 
     /// Only a policy from `kubectl get` has a status.
     pub fn rejections(self) -> impl Iterator<Item = Rejection<'m>> {
-        let ancestors = self.node().list_at(&["status", "ancestors"]).iter();
-        ancestors
+        self.node()
+            .list_at(&["status", "ancestors"])
+            .iter()
             .flat_map(|ancestor| ancestor.list("conditions"))
-            .filter(|it| {
-                (it.text_field("type"), it.text_field("status"))
-                    == (Some("Accepted"), Some("False"))
-            })
-            .map(move |it| Rejection {
-                reason: it.text_field("reason"),
-                location: (self.path(), it.span()),
+            .filter(|condition| condition.text_field("type") == Some("Accepted"))
+            .filter(|condition| condition.text_field("status") == Some("False"))
+            .map(move |condition| Rejection {
+                reason: condition.text_field("reason"),
+                location: (self.path(), condition.span()),
             })
     }
 }
@@ -125,7 +125,8 @@ impl ExtensionList {
 
 impl<'m> EnvoyExtensionPolicy<'m> {
     pub fn has_list(self, list: ExtensionList) -> bool {
-        self.spec(list.field()).is_some_and(|it| !it.is_null())
+        self.spec(list.field())
+            .is_some_and(|entries| !entries.is_null())
     }
 
     pub fn entries(self, list: ExtensionList) -> impl Iterator<Item = ExtensionEntry<'m>> {
@@ -217,21 +218,25 @@ impl<'m> SecurityPolicy<'m> {
         self.spec(gate.field).is_some()
     }
 
-    /// The headers that it sets on a request whose route stays as it was chosen before.
+    /// The headers that the policy sets on a request whose route stays as it was chosen before.
     pub fn late_headers(self) -> impl Iterator<Item = (&'m str, Span)> {
-        let keeps_route = |setting: &&Node| !setting.flag("recomputeRoute");
-        let providers = self
-            .node()
-            .list_at(&["spec", "jwt", "providers"])
-            .iter()
-            .filter(keeps_route);
-        let of_claims = providers
-            .flat_map(|it| it.list("claimToHeaders"))
-            .filter_map(|it| it.get("header"));
-        let server = self.spec("extAuth").filter(keeps_route).into_iter();
-        let of_server = server.flat_map(|it| it.list_at(&["http", "headersToBackend"]));
-        of_claims
-            .chain(of_server)
+        let mut names: Vec<&'m Node> = Vec::new();
+
+        for provider in self.node().list_at(&["spec", "jwt", "providers"]) {
+            if !provider.flag("recomputeRoute") {
+                let mappings = provider.list("claimToHeaders");
+                names.extend(mappings.iter().filter_map(|mapping| mapping.get("header")));
+            }
+        }
+
+        if let Some(ext_auth) = self.spec("extAuth")
+            && !ext_auth.flag("recomputeRoute")
+        {
+            names.extend(ext_auth.list_at(&["http", "headersToBackend"]));
+        }
+
+        names
+            .into_iter()
             .filter_map(|name| Some((name.text()?, name.span())))
     }
 
@@ -239,7 +244,7 @@ impl<'m> SecurityPolicy<'m> {
         self.node()
             .list_at(&["spec", "jwt", "providers"])
             .iter()
-            .filter_map(|it| it.text_field("name"))
+            .filter_map(|provider| provider.text_field("name"))
     }
 }
 
@@ -270,26 +275,30 @@ impl<'m> BackendTrafficPolicy<'m> {
 
     /// `None` if the policy doesn't retry.
     pub fn retry(self) -> Option<Retry<'m>> {
-        let retry = self
-            .spec(Self::RETRY)
-            .filter(|it| it.get("numRetries").and_then(Node::integer) != Some(0))?;
-        let retry_on = retry.get("retryOn").and_then(RetryOn::parse);
+        let retry = self.spec(Self::RETRY)?;
+        if retry.get("numRetries").and_then(Node::integer) == Some(0) {
+            return None;
+        }
+
         Some(Retry {
             path: format!("{}spec.retry", self.path()),
             span: retry.span(),
-            retry_on,
+            retry_on: retry.get("retryOn").and_then(RetryOn::parse),
         })
     }
 }
 
 impl<'m> RetryOn<'m> {
     fn parse(node: &'m Node) -> Option<Self> {
-        let lists = ["triggers", "httpStatusCodes"]
-            .map(|name| node.get(name).filter(|list| !list.is_null()));
-        let [triggers, status_codes] = lists.map(|list| list.map_or(&[][..], Node::items));
-        lists.iter().any(Option::is_some).then_some(Self {
-            triggers,
-            status_codes,
+        let triggers = node.get("triggers").filter(|list| !list.is_null());
+        let status_codes = node.get("httpStatusCodes").filter(|list| !list.is_null());
+        if triggers.is_none() && status_codes.is_none() {
+            return None;
+        }
+
+        Some(Self {
+            triggers: triggers.map(Node::items).unwrap_or_default(),
+            status_codes: status_codes.map(Node::items).unwrap_or_default(),
         })
     }
 

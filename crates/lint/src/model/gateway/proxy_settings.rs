@@ -9,29 +9,32 @@ use crate::model::kubernetes::Index;
 
 /// The settings of the proxies of one Gateway.
 pub struct ProxySettings<'m> {
-    /// The one that wins first.
+    /// In the order of their precedence.
     pub proxies: Vec<EnvoyProxy<'m>>,
     /// Why others may apply.
     pub doubt: Option<&'static str>,
 }
 
 impl<'m> ProxySettings<'m> {
-    /// One for each Gateway.
+    /// The settings of each of the filter's Gateways.
     pub fn from_attachment(index: &Index<'m>, attachment: &Attachment<'m>) -> Vec<Self> {
-        let known = attachment
+        if attachment.gateways.is_empty() {
+            return vec![Self::guess(index)];
+        }
+
+        attachment
             .gateways
             .iter()
-            .map(|id| Self::from_gateway(index, index.find(*id)?.into()));
-        let found: Vec<Self> = known
-            .map(|it| it.unwrap_or_else(|| Self::guess(index)))
-            .collect();
-        if found.is_empty() {
-            vec![Self::guess(index)]
-        } else {
-            found
-        }
+            .map(|id| {
+                let known = index
+                    .find(*id)
+                    .and_then(|gateway| Self::from_gateway(index, gateway.into()));
+                known.unwrap_or_else(|| Self::guess(index))
+            })
+            .collect()
     }
 
+    /// The settings of a Gateway; `None` if the set doesn't show them.
     fn from_gateway(index: &Index<'m>, gateway: Gateway<'m>) -> Option<Self> {
         if let Some(Merging { proxy, doubt: None }) = Merging::from_gateway(index, gateway) {
             return Some(Self {
@@ -39,17 +42,19 @@ impl<'m> ProxySettings<'m> {
                 doubt: None,
             });
         }
-        let inherited = gateway.class_proxy(index);
-        let proxies = match gateway.parameters() {
-            Some(reference) => {
-                let own = EnvoyProxy::from_reference(index, reference, gateway.namespace())?;
-                [own]
-                    .into_iter()
-                    .chain(inherited.flatten().filter(|_| own.inherits_from_class()))
-                    .collect()
+
+        let class_proxy = gateway.class_proxy(index);
+        let mut proxies = Vec::new();
+        if let Some(reference) = gateway.parameters() {
+            let gateway_proxy = EnvoyProxy::from_reference(index, reference, gateway.namespace())?;
+            proxies.push(gateway_proxy);
+            if gateway_proxy.inherits_from_class() {
+                proxies.extend(class_proxy.flatten());
             }
-            None => Vec::from_iter(inherited?),
-        };
+        } else {
+            proxies.extend(class_proxy?);
+        }
+
         Some(Self {
             proxies,
             doubt: None,
@@ -58,13 +63,16 @@ impl<'m> ProxySettings<'m> {
 
     /// If the set doesn't show the way to an `EnvoyProxy`, its only one is taken to be meant.
     fn guess(index: &Index<'m>) -> Self {
-        let mut all = index.all::<EnvoyProxy>();
-        let only = all.next().filter(|_| all.next().is_none());
-        let doubt =
+        let mut proxies: Vec<_> = index.all::<EnvoyProxy>().collect();
+        if proxies.len() > 1 {
+            proxies.clear();
+        }
+
+        let reason =
             "these files don't show which EnvoyProxy the filter's Gateway or its class names";
         Self {
-            proxies: Vec::from_iter(only),
-            doubt: Some(doubt),
+            proxies,
+            doubt: Some(reason),
         }
     }
 
@@ -90,12 +98,13 @@ pub struct Merging<'m> {
 }
 
 impl<'m> Merging<'m> {
-    /// For any of the filter's Gateways.
+    /// The first that applies to any of the filter's Gateways.
     pub fn from_attachment(index: &Index<'m>, attachment: &Attachment<'m>) -> Option<Self> {
         let gateways = attachment.known_gateways(index);
         if gateways.is_empty() {
             return Self::guess(index);
         }
+
         gateways
             .into_iter()
             .find_map(|gateway| Self::from_gateway(index, gateway))
@@ -103,20 +112,22 @@ impl<'m> Merging<'m> {
 
     pub fn from_gateway(index: &Index<'m>, gateway: Gateway<'m>) -> Option<Self> {
         match gateway.class_proxy(index) {
-            Some(proxy) => proxy
-                .filter(|it| it.merges_gateways())
-                .map(|proxy| Self { proxy, doubt: None }),
+            Some(Some(proxy)) if proxy.merges_gateways() => Some(Self { proxy, doubt: None }),
+            Some(_) => None,
             None => Self::guess(index),
         }
     }
 
     pub fn guess(index: &Index<'m>) -> Option<Self> {
-        let doubt =
-            Some("these files don't show whether the Gateway's class names that EnvoyProxy");
-        index
+        let proxy = index
             .all::<EnvoyProxy>()
-            .find(|it| it.merges_gateways())
-            .map(|proxy| Self { proxy, doubt })
+            .find(|proxy| proxy.merges_gateways())?;
+
+        let reason = "these files don't show whether the Gateway's class names that EnvoyProxy";
+        Some(Self {
+            proxy,
+            doubt: Some(reason),
+        })
     }
 }
 

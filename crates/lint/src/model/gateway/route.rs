@@ -79,7 +79,7 @@ impl<'m> RouteRule<'m> {
         (retry.get("attempts").and_then(Node::integer) != Some(0)).then(|| retry.span())
     }
 
-    /// The types of the filters by which it or one of its backends changes a request or a response.
+    /// The types of the filters by which the rule or one of its backends changes a request or a response.
     pub fn changes(self) -> Vec<(&'m str, Span)> {
         const CHANGING: [&str; 4] = [
             "URLRewrite",
@@ -87,39 +87,32 @@ impl<'m> RouteRule<'m> {
             "ResponseHeaderModifier",
             "ExtensionRef",
         ];
-        let filters = self
-            .0
-            .list("backendRefs")
-            .iter()
+
+        let backends = self.0.list("backendRefs").iter();
+        backends
             .chain([self.0])
-            .flat_map(|node| node.list("filters"));
-        let typed = filters.filter_map(|filter| Some((filter.text_field("type")?, filter.span())));
-        typed.filter(|(kind, _)| CHANGING.contains(kind)).collect()
+            .flat_map(|node| node.list("filters"))
+            .filter_map(|filter| Some((filter.text_field("type")?, filter.span())))
+            .filter(|(kind, _)| CHANGING.contains(kind))
+            .collect()
     }
 
     pub fn client_needs(self) -> Vec<(String, Span)> {
         client_needs(self.0)
     }
 
-    /// Its backends, and the resources of its filters. `namespace` is the route's.
+    /// The rule's backends, and the resources of its filters. `namespace` is the route's.
     pub fn references(self, namespace: &'m str) -> impl Iterator<Item = Id<'m>> {
-        let filters = self
-            .0
-            .list("filters")
-            .iter()
-            .filter_map(|filter| filter.get("extensionRef"));
-        self.0
-            .list("backendRefs")
-            .iter()
-            .chain(filters)
-            .filter_map(move |it| {
-                let kind = it.text_field("kind").unwrap_or("Service");
-                Some((
-                    kind,
-                    it.text_field("name")?,
-                    it.text_field("namespace").unwrap_or(namespace),
-                ))
-            })
+        let backends = self.0.list("backendRefs").iter();
+        let filters = self.0.list("filters").iter();
+        let extensions = filters.filter_map(|filter| filter.get("extensionRef"));
+
+        backends.chain(extensions).filter_map(move |reference| {
+            let kind = reference.text_field("kind").unwrap_or("Service");
+            let name = reference.text_field("name")?;
+            let namespace = reference.text_field("namespace").unwrap_or(namespace);
+            Some((kind, name, namespace))
+        })
     }
 
     fn filter(self, kind: &str) -> Option<&'m Node> {
@@ -147,7 +140,7 @@ impl<'m> RuleMatch<'m> {
             Some("PathPrefix") | None => PathType::Prefix,
             Some("Exact") => PathType::Exact,
             Some("RegularExpression") => PathType::Regex,
-            Some(other) => PathType::Other(other),
+            Some(unknown) => PathType::Other(unknown),
         }
     }
 
@@ -163,12 +156,11 @@ impl<'m> RuleMatch<'m> {
     }
 
     pub fn reads_header(self, name: &str) -> bool {
-        let mut names = self
-            .0
+        self.0
             .list("headers")
             .iter()
-            .filter_map(|header| header.text_field("name"));
-        names.any(|own| own.eq_ignore_ascii_case(name))
+            .filter_map(|header| header.text_field("name"))
+            .any(|header| header.eq_ignore_ascii_case(name))
     }
 
     pub fn is_path_only(self) -> bool {
@@ -177,15 +169,14 @@ impl<'m> RuleMatch<'m> {
 
     /// How the paths of the gRPC calls begin; `None` for any service.
     pub fn call_prefix(self) -> Option<String> {
-        let call = self
-            .0
-            .get("method")
-            .filter(|it| it.text_field("type") != Some("RegularExpression"))?;
-        Some(format!(
-            "/{}/{}",
-            call.text_field("service")?,
-            call.text_field("method").unwrap_or_default()
-        ))
+        let call = self.0.get("method")?;
+        if call.text_field("type") == Some("RegularExpression") {
+            return None;
+        }
+
+        let service = call.text_field("service")?;
+        let method = call.text_field("method").unwrap_or_default();
+        Some(format!("/{service}/{method}"))
     }
 }
 

@@ -22,12 +22,14 @@ impl<'m> Target<'m> {
 
     /// The name of each listener or rule of the resource that this target names.
     pub fn sections_in(self, resource: Resource<'m>) -> Vec<Option<&'m str>> {
-        let sections = resource.spec_list(if self.is_gateway() {
+        let field = if self.is_gateway() {
             "listeners"
         } else {
             "rules"
-        });
-        sections
+        };
+
+        resource
+            .spec_list(field)
             .iter()
             .map(|section| section.text_field("name"))
             .collect()
@@ -50,13 +52,10 @@ impl<'m> TargetRef<'m> {
     /// `namespace` is that of the resource with the reference.
     pub fn resolve(self, namespace: &'m str) -> Target<'m> {
         let name = self.0.text_field("name").unwrap_or_default();
-        let id = (
-            self.kind(),
-            name,
-            self.0.text_field("namespace").unwrap_or(namespace),
-        );
+        let namespace = self.0.text_field("namespace").unwrap_or(namespace);
+
         Target {
-            id,
+            id: (self.kind(), name, namespace),
             section: self.0.text_field("sectionName"),
             doubt: None,
         }
@@ -74,45 +73,45 @@ impl<'m> TargetSelector<'m> {
 
     /// `namespace` is that of the policy.
     pub fn resolve(self, index: &Index<'m>, namespace: &str) -> Vec<Target<'m>> {
-        let from = self
-            .0
-            .at(&["namespaces", "from"])
-            .and_then(Node::text)
-            .unwrap_or("Same");
+        let from = self.0.at(&["namespaces", "from"]).and_then(Node::text);
+        let crosses_namespaces = from.is_some_and(|from| from != "Same");
         let labels = parse_labels(self.0.get("matchLabels"));
-        let mut found = Vec::new();
+        let expressions = self.0.list("matchExpressions");
+
+        let mut targets = Vec::new();
         for resource in index.labelled(self.kind().unwrap_or_default(), &labels) {
-            let is_near = is_same_namespace(namespace, resource.namespace());
-            if (is_near || from != "Same")
-                && self
-                    .0
-                    .list("matchExpressions")
-                    .iter()
-                    .all(|it| meets(resource, it))
+            let is_elsewhere = !is_same_namespace(namespace, resource.namespace());
+            if is_elsewhere && !crosses_namespaces {
+                continue;
+            }
+
+            if expressions
+                .iter()
+                .all(|expression| meets(resource, expression))
             {
-                let doubt =
-                    (!is_near).then_some("a policy in another namespace needs a ReferenceGrant");
-                found.push(Target {
+                targets.push(Target {
                     id: resource.id(),
                     section: None,
-                    doubt,
+                    doubt: is_elsewhere
+                        .then_some("a policy in another namespace needs a ReferenceGrant"),
                 });
             }
         }
-        found
+
+        targets
     }
 }
 
+/// Whether the resource's labels meet an entry of `matchExpressions`.
 fn meets(resource: Resource<'_>, expression: &Node) -> bool {
-    let value = label_value(
-        &resource.labels(),
-        expression.text_field("key").unwrap_or_default(),
-    );
+    let key = expression.text_field("key").unwrap_or_default();
+    let value = label_value(&resource.labels(), key);
     let is_listed = value.is_some()
         && expression
             .list("values")
             .iter()
-            .any(|it| it.text() == value);
+            .any(|listed| listed.text() == value);
+
     match expression.text_field("operator") {
         Some("In") => is_listed,
         Some("NotIn") => !is_listed,

@@ -45,7 +45,7 @@ impl<'m> Extension<'m> {
         self.placed().priority().unwrap_or(0)
     }
 
-    /// Those of an `EnvoyFilter`.
+    /// The patches of an `EnvoyFilter`.
     pub fn patches(self) -> impl Iterator<Item = ConfigPatch<'m>> {
         let nodes = self.spec_list("configPatches").iter().enumerate();
         nodes.map(move |(index, node)| ConfigPatch::new(self.0, index, node))
@@ -65,25 +65,24 @@ impl<'m> Extension<'m> {
     /// Whether it has a `match`, and each entry there names ports.
     pub fn matches_only_ports(self) -> bool {
         let entries = self.spec_list("match");
-        !entries.is_empty() && entries.iter().all(|it| !it.list("ports").is_empty())
+        !entries.is_empty() && entries.iter().all(|entry| !entry.list("ports").is_empty())
     }
 
     /// Whether Istio gives this plugin that name in a chain. That of a `WasmPlugin` has changed with Istio 1.30.
-    pub fn has_filter_name(self, name: &str) -> bool {
-        let current = name.strip_prefix("extensions.istio.io/trafficextension/");
-        let named = if self.is::<WasmPlugin>() {
+    pub fn has_filter_name(self, filter_name: &str) -> bool {
+        let as_extension = filter_name.strip_prefix("extensions.istio.io/trafficextension/");
+        let qualified_name = if self.is::<WasmPlugin>() {
             let translated =
-                current.and_then(|rest| rest.strip_suffix("~istio-translated-wasmplugin"));
-            translated.or_else(|| name.strip_prefix("extensions.istio.io/wasmplugin/"))
+                as_extension.and_then(|rest| rest.strip_suffix("~istio-translated-wasmplugin"));
+            translated.or_else(|| filter_name.strip_prefix("extensions.istio.io/wasmplugin/"))
         } else {
-            current
+            as_extension
         };
-        named
-            .and_then(|named| named.split_once('.'))
-            .is_some_and(|(namespace, name)| {
-                name == self.name()
-                    && (self.namespace().is_empty() || namespace == self.namespace())
-            })
+
+        let Some((namespace, name)) = qualified_name.and_then(|name| name.split_once('.')) else {
+            return false;
+        };
+        name == self.name() && (self.namespace().is_empty() || namespace == self.namespace())
     }
 
     pub fn mode_span(self) -> Span {
@@ -131,6 +130,6 @@ pub fn network_type_span(plugin: &Filter) -> Option<Span> {
     plugin
         .settings
         .get("type")
-        .filter(|it| it.text() == Some("NETWORK"))
+        .filter(|kind| kind.text() == Some("NETWORK"))
         .map(Node::span)
 }

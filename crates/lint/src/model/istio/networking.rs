@@ -25,20 +25,18 @@ impl DestinationRule<'_> {
             .any(&|node| node.get("consistentHash").is_some())
     }
 
-    /// `namespace` completes a short host. One that a file leaves open may be any.
+    /// Whether the rule may apply to a host. `namespace` completes a short host. One that a file leaves open may be any.
     pub fn may_apply_to(self, host: &str, namespace: &str) -> bool {
-        let own = self.spec("host").and_then(Node::text).unwrap_or_default();
-        let ((name, namespace), (own_name, own_namespace)) = (
-            split_host(host, namespace),
-            split_host(own, self.namespace()),
-        );
-        match own.strip_prefix('*') {
-            Some(end) => {
-                host.ends_with(end)
-                    || format!("{name}.{namespace}.svc.cluster.local").ends_with(end)
-            }
-            None => name == own_name && is_same_namespace(namespace, own_namespace),
+        let rule_host = self.spec("host").and_then(Node::text).unwrap_or_default();
+        let (name, namespace) = split_host(host, namespace);
+
+        if let Some(suffix) = rule_host.strip_prefix('*') {
+            let full_host = format!("{name}.{namespace}.svc.cluster.local");
+            return host.ends_with(suffix) || full_host.ends_with(suffix);
         }
+
+        let (rule_name, rule_namespace) = split_host(rule_host, self.namespace());
+        name == rule_name && is_same_namespace(namespace, rule_namespace)
     }
 
     pub fn upgrades_to_http2(self) -> bool {
@@ -47,12 +45,12 @@ impl DestinationRule<'_> {
     }
 }
 
+/// The name and the namespace of a Service's host. A short host is in `namespace`.
 fn split_host<'a>(host: &'a str, namespace: &'a str) -> (&'a str, &'a str) {
     let mut labels = host.split('.');
-    (
-        labels.next().unwrap_or_default(),
-        labels.next().unwrap_or(namespace),
-    )
+    let name = labels.next().unwrap_or_default();
+    let namespace = labels.next().unwrap_or(namespace);
+    (name, namespace)
 }
 
 impl<'m> VirtualService<'m> {
@@ -68,9 +66,9 @@ impl<'m> VirtualService<'m> {
     /// The namespace, if it is given, and the name of each. The name `mesh` stands for all sidecars and waypoints.
     pub fn gateways(self) -> impl Iterator<Item = (Option<&'m str>, &'m str)> {
         let names = self.spec_texts("gateways").into_iter();
-        names.map(|name| {
-            name.split_once('/')
-                .map_or((None, name), |(namespace, name)| (Some(namespace), name))
+        names.map(|name| match name.split_once('/') {
+            Some((namespace, name)) => (Some(namespace), name),
+            None => (None, name),
         })
     }
 
@@ -110,22 +108,30 @@ impl<'m> VirtualRoute<'m> {
         parse_duration(self.0.get("timeout")?)
     }
 
-    /// Istio retries by default.
+    /// Whether the route retries, as Istio does by default.
     pub fn retries(self) -> bool {
-        let policy = self.0.get("retries").filter(|policy| !policy.is_null());
-        self.forwards()
-            && policy.is_none_or(|it| it.get("attempts").and_then(Node::integer).unwrap_or(0) > 0)
+        if !self.forwards() {
+            return false;
+        }
+
+        match self.0.get("retries") {
+            Some(policy) if !policy.is_null() => {
+                policy.get("attempts").and_then(Node::integer).unwrap_or(0) > 0
+            }
+            _ => true,
+        }
     }
 
     /// The conditions, separated by commas; `None` for Istio's default.
     pub fn retry_on(self) -> Option<String> {
-        let list = self.0.at(&["retries", "retryOn"])?;
-        // A single status code is a number in YAML.
-        let list = list
-            .text()
-            .map(str::to_owned)
-            .or_else(|| Some(list.integer()?.to_string()));
-        list.filter(|list| !list.is_empty())
+        let conditions = self.0.at(&["retries", "retryOn"])?;
+
+        match conditions.text() {
+            Some("") => None,
+            Some(text) => Some(text.to_owned()),
+            // A single status code is a number in YAML.
+            None => conditions.integer().map(|status| status.to_string()),
+        }
     }
 
     pub fn retry_on_span(self) -> Span {
@@ -144,7 +150,7 @@ impl<'m> VirtualRoute<'m> {
         self.0
             .list("route")
             .iter()
-            .filter_map(|it| it.at(&["destination", "host"])?.text())
+            .filter_map(|entry| entry.at(&["destination", "host"])?.text())
     }
 
     pub fn client_needs(self) -> Vec<(String, Span)> {
@@ -195,7 +201,11 @@ pub fn parse_outbound_cluster(cluster: &str) -> Option<(u64, &str)> {
         return None;
     };
     let port = port.parse::<NonZeroU16>().ok()?;
-    host.rsplit_once('.')
-        .filter(|(_, last)| !["", "svc"].contains(last))
-        .map(|_| (port.get().into(), host))
+
+    let (_, last_label) = host.rsplit_once('.')?;
+    if last_label.is_empty() || last_label == "svc" {
+        return None;
+    }
+
+    Some((port.get().into(), host))
 }

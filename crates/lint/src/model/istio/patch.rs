@@ -63,25 +63,20 @@ impl<'m> ConfigPatch<'m> {
         self.node.text_field("applyTo") == Some("HTTP_FILTER")
     }
 
-    /// Whether it merges other headers, another path or another cluster into routes.
+    /// Whether the patch merges other headers, another path or another cluster into routes.
     pub fn changes_what_a_route_sends(self) -> bool {
-        let is_change = |(name, _): &(String, Node)| {
-            let name = name.replace('_', "").to_ascii_lowercase();
-            ["headerstoadd", "headerstoremove", "rewrite", "cluster"]
-                .iter()
-                .any(|part| name.contains(part))
-        };
-        matches!(
+        let applies_to_routes = matches!(
             self.node.text_field("applyTo"),
             Some("HTTP_ROUTE" | "VIRTUAL_HOST" | "ROUTE_CONFIGURATION")
-        ) && self.operation() == Some(Operation::Other("MERGE"))
-            && self.value().is_some_and(|value| {
-                let levels = [Some(value), value.get("route")];
-                levels
-                    .into_iter()
-                    .flatten()
-                    .any(|level| level.members().iter().any(is_change))
-            })
+        );
+        if !applies_to_routes || self.operation() != Some(Operation::Other("MERGE")) {
+            return false;
+        }
+
+        let Some(value) = self.value() else {
+            return false;
+        };
+        has_changing_field(value) || value.get("route").is_some_and(has_changing_field)
     }
 
     pub fn filter_class(self) -> Option<&'m str> {
@@ -109,7 +104,7 @@ impl<'m> ConfigPatch<'m> {
             "INSERT_FIRST" => Operation::InsertFirst,
             "INSERT_BEFORE" => Operation::InsertBefore,
             "INSERT_AFTER" => Operation::InsertAfter,
-            other => Operation::Other(other),
+            name => Operation::Other(name),
         })
     }
 
@@ -153,10 +148,27 @@ impl<'m> ConfigPatch<'m> {
 
     /// The setting by which this patch misses chains that `other` reaches.
     pub fn lacks(self, other: Self) -> Option<(&'static str, Span)> {
-        LIMITS.iter().find_map(|path| {
-            let own = self.node.at(path).filter(|own| own.text() != Some("ANY"))?;
-            (other.node.at(path).map(Node::to_json) != Some(own.to_json()))
-                .then_some((*path.last()?, own.span()))
-        })
+        for path in LIMITS {
+            let Some(limit) = self.node.at(path) else {
+                continue;
+            };
+
+            let is_shared = other.node.at(path).map(Node::to_json) == Some(limit.to_json());
+            if limit.text() != Some("ANY") && !is_shared {
+                return Some((*path.last()?, limit.span()));
+            }
+        }
+
+        None
     }
+}
+
+/// Whether a field of the node changes headers, the path or the cluster. Its name may be in snake case or camel case.
+fn has_changing_field(node: &Node) -> bool {
+    node.members().iter().any(|(name, _)| {
+        let name = name.replace('_', "").to_ascii_lowercase();
+        ["headerstoadd", "headerstoremove", "rewrite", "cluster"]
+            .iter()
+            .any(|part| name.contains(part))
+    })
 }

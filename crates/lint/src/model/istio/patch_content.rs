@@ -24,10 +24,10 @@ impl<'m> PatchContent<'m> {
 
     /// Whether it applies only to virtual hosts or routes of a certain name.
     pub fn selects_routes_by_name(self) -> bool {
-        let host = self
-            .selector()
-            .and_then(|selector| selector.at(&["route_configuration", "vhost"]));
-        let host = host.unwrap_or(&Node::NULL);
+        let Some(host) = self.0.at(&["match", "route_configuration", "vhost"]) else {
+            return false;
+        };
+
         let names = [
             host.get("name"),
             host.get("domain_name"),
@@ -46,6 +46,7 @@ impl<'m> PatchContent<'m> {
         let window = self
             .value()
             .and_then(|filter| stream_window(filter.get("typed_config")?).value);
+
         [(BUFFER, buffer), (WINDOW, window)]
             .into_iter()
             .filter_map(|(name, limit)| Some((name, limit?)))

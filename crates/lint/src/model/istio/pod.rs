@@ -27,7 +27,7 @@ pub enum NoSidecar {
 }
 
 impl<'m> Workload<'m> {
-    /// `None` if the pods have a sidecar, or the files don't show it.
+    /// Why the pods have no sidecar; `None` if they have one, or the files don't show it.
     pub fn missing_sidecar(&self, index: &Index<'m>) -> Option<NoSidecar> {
         if self
             .templates()
@@ -41,26 +41,30 @@ impl<'m> Workload<'m> {
                 .is_none()
                 .then_some(NoSidecar::NoContainer);
         }
-        let namespace = index.namespace(self.resource);
-        let injection = namespace.and_then(|it| it.label("istio-injection"));
-        let wish = self
+        if self.runs_as("sidecar") {
+            return None;
+        }
+
+        let pod_injection = self
             .label(INJECT)
             .or_else(|| self.annotation(INJECT)?.text());
+        if pod_injection == Some("false") {
+            return Some(NoSidecar::PodOptsOut);
+        }
+
+        let namespace = index.namespace(self.resource)?;
+        let namespace_injection = namespace.label("istio-injection");
+        if namespace_injection == Some("disabled") {
+            return Some(NoSidecar::NamespaceOptsOut);
+        }
+
         let is_requested = self.label(INJECT) == Some("true")
-            || injection == Some("enabled")
-            || self
-                .label(REVISION)
-                .or_else(|| namespace?.label(REVISION))
-                .is_some();
-        if self.runs_as("sidecar") {
+            || namespace_injection == Some("enabled")
+            || self.label(REVISION).is_some()
+            || namespace.label(REVISION).is_some();
+        if is_requested {
             None
-        } else if wish == Some("false") {
-            Some(NoSidecar::PodOptsOut)
-        } else if injection == Some("disabled") {
-            Some(NoSidecar::NamespaceOptsOut)
-        } else if is_requested {
-            None
-        } else if namespace?.label("istio.io/dataplane-mode") == Some("ambient") {
+        } else if namespace.label("istio.io/dataplane-mode") == Some("ambient") {
             Some(NoSidecar::Ambient)
         } else {
             Some(NoSidecar::NotRequested)
@@ -93,7 +97,11 @@ impl<'m> Workload<'m> {
 
     /// Whether Istio's agent is started with this argument.
     fn runs_as(&self, mode: &str) -> bool {
-        self.container(CONTAINER)
-            .is_some_and(|proxy| proxy.list("args").iter().any(|it| it.text() == Some(mode)))
+        self.container(CONTAINER).is_some_and(|proxy| {
+            proxy
+                .list("args")
+                .iter()
+                .any(|arg| arg.text() == Some(mode))
+        })
     }
 }

@@ -25,44 +25,30 @@ pub struct Proxies<'i, 'm> {
     pub kind: Proxy,
     /// The names of their Gateways of the Gateway API.
     pub gateways: Vec<&'m str>,
-    /// Those of the set that the resource's selector or targets name.
+    /// The workloads of the set that the resource's selector or targets name.
     pub workloads: Vec<&'i Workload<'m>>,
 }
 
 impl<'i, 'm> Proxies<'i, 'm> {
     pub fn new(index: &'i Index<'m>, resource: Extension<'m>) -> Self {
         let selection = resource.selection();
-        let Selection {
-            namespace,
-            labels,
-            targets,
-            ..
-        } = &selection;
-        let from_target = |&(kind, name): &(&'m str, &'m str)| match kind {
-            Gateway::KIND => Some((name, *namespace)),
-            Service::KIND => index.get::<Service>(name, namespace)?.waypoint(index),
-            _ => None,
-        };
-        let mut gateways: Vec<(&str, &str)> = targets.iter().filter_map(from_target).collect();
+        let targeted = targeted_gateways(index, &selection);
+        let workloads: Vec<_> = index
+            .workloads
+            .iter()
+            .filter(|workload| is_selected(workload, &selection, &targeted))
+            .collect();
+
+        let mut gateways: Vec<&str> = targeted.iter().map(|gateway| gateway.name).collect();
+        gateways.extend(gateway_name(&selection.labels));
+        gateways.extend(
+            workloads
+                .iter()
+                .filter_map(|workload| gateway_name(&workload.labels)),
+        );
         gateways.sort_unstable();
         gateways.dedup();
-        let is_selected = |workload: &&Workload<'m>| {
-            if targets.is_empty() {
-                return reaches(namespace, workload.namespace)
-                    && labels.is_subset(&workload.labels);
-            }
-            gateway_name(&workload.labels).is_some_and(|name| {
-                gateways
-                    .iter()
-                    .any(|it| it.0 == name && is_same_namespace(it.1, workload.namespace))
-            })
-        };
-        let workloads: Vec<_> = index.workloads.iter().filter(is_selected).collect();
-        let mut gateways: Vec<&str> = gateways.into_iter().map(|(name, _)| name).collect();
-        gateways.extend(gateway_name(labels));
-        gateways.extend(workloads.iter().filter_map(|it| gateway_name(&it.labels)));
-        gateways.sort_unstable();
-        gateways.dedup();
+
         Self {
             resource,
             kind: Proxy::from_selection(index, &selection, &workloads),
@@ -82,11 +68,12 @@ impl<'i, 'm> Proxies<'i, 'm> {
         let mut insertions = self
             .resource
             .patches()
-            .filter(|it| it.applies_to_http_filter())
+            .filter(|patch| patch.applies_to_http_filter())
             .peekable();
-        let is_server = self.selection.has_only(Mode::Server)
-            || (insertions.peek().is_some()
-                && insertions.all(|it| it.context() == Some(Context::SidecarInbound)));
+        let inserts_only_inbound = insertions.peek().is_some()
+            && insertions.all(|patch| patch.context() == Some(Context::SidecarInbound));
+
+        let is_server = self.selection.has_only(Mode::Server) || inserts_only_inbound;
         is_server && matches!(self.kind, Proxy::Sidecar | Proxy::Unknown)
     }
 
@@ -95,6 +82,60 @@ impl<'i, 'm> Proxies<'i, 'm> {
         let is_inbound_sidecar =
             self.kind == Proxy::Sidecar && !self.selection.has_only(Mode::Client);
         self.kind == Proxy::Waypoint || is_inbound_sidecar || self.is_only_in_server_sidecars()
+    }
+}
+
+struct TargetedGateway<'m> {
+    name: &'m str,
+    namespace: &'m str,
+}
+
+/// The Gateways that a selection targets, by their names or as the waypoints of Services.
+fn targeted_gateways<'m>(index: &Index<'m>, selection: &Selection<'m>) -> Vec<TargetedGateway<'m>> {
+    let namespace = selection.namespace;
+    let mut gateways = Vec::new();
+
+    for &(kind, name) in &selection.targets {
+        if kind == Gateway::KIND {
+            gateways.push(TargetedGateway { name, namespace });
+        } else if kind == Service::KIND
+            && let Some(service) = index.get::<Service>(name, namespace)
+            && let Some((name, namespace)) = service.waypoint(index)
+        {
+            gateways.push(TargetedGateway { name, namespace });
+        }
+    }
+
+    gateways
+}
+
+/// Whether a selection has these pods: by its targets if it has any, and otherwise by its labels.
+fn is_selected(
+    workload: &Workload<'_>,
+    selection: &Selection<'_>,
+    targeted: &[TargetedGateway<'_>],
+) -> bool {
+    if selection.targets.is_empty() {
+        return reaches(selection.namespace, workload.namespace)
+            && selection.labels.is_subset(&workload.labels);
+    }
+
+    let Some(name) = gateway_name(&workload.labels) else {
+        return false;
+    };
+    targeted.iter().any(|gateway| {
+        gateway.name == name && is_same_namespace(gateway.namespace, workload.namespace)
+    })
+}
+
+/// Whether a label is one of those that the pods of Istio's own gateways usually have.
+fn is_gateway_label(name: &str, value: &str) -> bool {
+    let names_gateway = value.contains("gateway") || value.contains("ingress");
+
+    match name {
+        "istio" => names_gateway,
+        "app" | "app.kubernetes.io/name" => value.starts_with("istio-") && names_gateway,
+        _ => false,
     }
 }
 
@@ -107,48 +148,41 @@ pub fn gateway_name<'m>(labels: &Labels<'m>) -> Option<&'m str> {
 impl Proxy {
     /// What labels say about the proxy of a pod that has them.
     fn from_labels<'m>(index: &Index<'m>, labels: &Labels<'m>, namespace: &'m str) -> Self {
-        let is_gateways = |&(name, value): &(&str, &str)| {
-            let is_named_so = value.contains("gateway") || value.contains("ingress");
-            match name {
-                "istio" => is_named_so,
-                "app" | "app.kubernetes.io/name" => value.starts_with("istio-") && is_named_so,
-                _ => false,
-            }
-        };
         if labels.contains(&("gateway.istio.io/managed", "istio.io-mesh-controller")) {
-            return Self::Waypoint;
-        }
-        match gateway_name(labels) {
-            Some(name) => Self::from_gateway(index, name, namespace),
-            None if labels.iter().any(is_gateways) => Self::Gateway,
-            None => Self::Unknown,
+            Self::Waypoint
+        } else if let Some(name) = gateway_name(labels) {
+            Self::from_gateway(index, name, namespace)
+        } else if labels
+            .iter()
+            .any(|(name, value)| is_gateway_label(name, value))
+        {
+            Self::Gateway
+        } else {
+            Self::Unknown
         }
     }
 
     pub fn from_workload<'m>(index: &Index<'m>, workload: &Workload<'m>) -> Self {
         if workload.runs_waypoint() {
-            Self::Waypoint
-        } else if workload.runs_gateway() {
-            Self::Gateway
+            return Self::Waypoint;
+        }
+        if workload.runs_gateway() {
+            return Self::Gateway;
+        }
+
+        let kind = Self::from_labels(index, &workload.labels, workload.namespace);
+        if kind == Self::Unknown {
+            Self::Sidecar
         } else {
-            match Self::from_labels(index, &workload.labels, workload.namespace) {
-                Self::Unknown => Self::Sidecar,
-                known @ (Self::Gateway
-                | Self::GatewayOrWaypoint
-                | Self::Waypoint
-                | Self::Sidecar) => known,
-            }
+            kind
         }
     }
 
     fn from_gateway<'m>(index: &Index<'m>, name: &'m str, namespace: &'m str) -> Self {
-        match index
-            .get::<Gateway>(name, namespace)
-            .filter(|it| it.class_name().is_some())
-        {
+        match index.get::<Gateway>(name, namespace) {
             Some(gateway) if gateway.is_waypoint() => Self::Waypoint,
-            Some(_) => Self::Gateway,
-            None => Self::GatewayOrWaypoint,
+            Some(gateway) if gateway.class_name().is_some() => Self::Gateway,
+            _ => Self::GatewayOrWaypoint,
         }
     }
 
@@ -163,35 +197,42 @@ impl Proxy {
             targets,
             ..
         } = selection;
-        let from_target = |&(kind, name): &(&'m str, &'m str)| {
-            if kind == Gateway::KIND {
-                Self::from_gateway(index, name, namespace)
-            } else {
-                Self::Waypoint
-            }
-        };
-        if let Some(kind) = targets.iter().map(from_target).min() {
+
+        let of_targets = targets.iter().map(|&(kind, name)| match kind {
+            Gateway::KIND => Self::from_gateway(index, name, namespace),
+            _ => Self::Waypoint,
+        });
+        if let Some(kind) = of_targets.min() {
             return kind;
         }
-        let is_its_gateway = |gateway: IstioGateway<'m>| {
+
+        let selects_istio_gateway = index.all::<IstioGateway>().any(|gateway| {
             let selector = gateway.pod_selector();
             !selector.is_empty() && selector.is_subset(labels)
-        };
-        let mut kinds = workloads
-            .iter()
-            .map(|workload| Self::from_workload(index, workload));
-        let common = kinds
-            .next()
-            .filter(|first| !labels.is_empty() && kinds.all(|other| other == *first));
-        if index.all::<IstioGateway>().any(is_its_gateway) {
+        });
+        if selects_istio_gateway {
             return Self::Gateway;
         }
-        let kind = common.unwrap_or_else(|| Self::from_labels(index, labels, namespace));
+
+        let kind = match Self::common_to(index, workloads) {
+            Some(kind) if !labels.is_empty() => kind,
+            _ => Self::from_labels(index, labels, namespace),
+        };
+
         // A waypoint ignores selectors, so one that works is for a gateway.
         if kind == Self::GatewayOrWaypoint {
             Self::Gateway
         } else {
             kind
         }
+    }
+
+    /// The kind of these workloads, if they all have the same.
+    fn common_to<'m>(index: &Index<'m>, workloads: &[&Workload<'m>]) -> Option<Self> {
+        let mut kinds = workloads
+            .iter()
+            .map(|workload| Self::from_workload(index, workload));
+        let first = kinds.next()?;
+        kinds.all(|kind| kind == first).then_some(first)
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use idempotency_manifest::{Node, Placed};
 
-use crate::model::kubernetes::{Labels, is_same_namespace, parse_labels};
+use crate::model::kubernetes::{Labels, is_same_namespace, labels_conflict, parse_labels};
 
 /// Resources in this namespace apply to all others.
 const ROOT_NAMESPACE: &str = "istio-system";
@@ -22,62 +22,62 @@ pub struct Selection<'m> {
     pub labels: Labels<'m>,
     /// The kind and the name of each target.
     pub targets: BTreeSet<(&'m str, &'m str)>,
-    /// The mode and the port of each kind of listener; `None` stands for all.
-    listeners: Vec<(Option<Mode>, Option<u64>)>,
+    listeners: Vec<ListenerMatch>,
+}
+
+/// The listeners with a mode and a port. `None` stands for all.
+#[derive(Clone, Copy, Default)]
+struct ListenerMatch {
+    mode: Option<Mode>,
+    port: Option<u64>,
+}
+
+impl ListenerMatch {
+    fn includes(self, other: Self) -> bool {
+        (self.mode.is_none() || self.mode == other.mode)
+            && (self.port.is_none() || self.port == other.port)
+    }
+
+    fn overlaps(self, other: Self) -> bool {
+        let shares_mode = self.mode.is_none() || other.mode.is_none() || self.mode == other.mode;
+        let shares_port = self.port.is_none() || other.port.is_none() || self.port == other.port;
+        shares_mode && shares_port
+    }
 }
 
 impl<'m> Selection<'m> {
     pub fn new(resource: &'m Placed) -> Self {
         let node = &resource.node;
-        let labels = node.at(&["spec", "selector", "matchLabels"]);
-        let labels = labels.or_else(|| node.at(&["spec", "workloadSelector", "labels"]));
-        let mut listeners = Vec::new();
-        for entry in node.list_at(&["spec", "match"]) {
-            let mode = match entry.text_field("mode") {
-                Some("CLIENT") => Some(Mode::Client),
-                Some("SERVER") => Some(Mode::Server),
-                Some(_) | None => None,
-            };
-            match entry.list("ports") {
-                [] => listeners.push((mode, None)),
-                ports => listeners.extend(
-                    ports
-                        .iter()
-                        .map(|port| (mode, port.get("number").and_then(Node::integer))),
-                ),
-            }
-        }
-        if listeners.is_empty() {
-            listeners.push((None, None));
-        }
+        let (_, namespace) = resource.identity();
+        let labels = node
+            .at(&["spec", "selector", "matchLabels"])
+            .or_else(|| node.at(&["spec", "workloadSelector", "labels"]));
+
         Self {
-            namespace: resource.identity().1,
+            namespace,
             labels: parse_labels(labels),
             targets: resource.targets().collect(),
-            listeners,
+            listeners: parse_listeners(node.list_at(&["spec", "match"])),
         }
     }
 
     /// The setting by which this selection lacks traffic that `other` has.
     pub fn lacks(&self, other: &Self) -> Option<&'static str> {
-        let has = |(mode, port): &(Option<Mode>, Option<u64>)| {
-            let takes = |own_mode: Option<Mode>, own_port: Option<u64>| {
-                (own_mode.is_none() || own_mode == *mode)
-                    && (own_port.is_none() || own_port == *port)
-            };
+        let has_targets = self.targets.is_empty() == other.targets.is_empty()
+            && self.targets.is_superset(&other.targets);
+        let has_listeners = other.listeners.iter().all(|wanted| {
             self.listeners
                 .iter()
-                .any(|(own_mode, own_port)| takes(*own_mode, *own_port))
-        };
+                .any(|listener| listener.includes(*wanted))
+        });
+
         if !self.reaches_namespace(other) {
             Some("namespace")
-        } else if self.targets.is_empty() != other.targets.is_empty()
-            || !self.targets.is_superset(&other.targets)
-        {
+        } else if !has_targets {
             Some("targetRefs")
         } else if !self.labels.is_subset(&other.labels) {
             Some("selector")
-        } else if !other.listeners.iter().all(has) {
+        } else if !has_listeners {
             Some("match")
         } else {
             None
@@ -91,31 +91,30 @@ impl<'m> Selection<'m> {
 
     /// Whether the file proves that the two share no traffic. Different labels may be those of one pod.
     pub fn is_apart(&self, other: &Self) -> bool {
-        let contradicts = |(name, value): &(&str, &str)| {
-            other
-                .labels
-                .iter()
-                .any(|it| it.0 == *name && it.1 != *value)
-        };
+        let shares_namespace = self.reaches_namespace(other) || other.reaches_namespace(self);
+        let shares_listener = self
+            .listeners
+            .iter()
+            .any(|left| other.listeners.iter().any(|right| left.overlaps(*right)));
+
+        !shares_namespace
+            || labels_conflict(&self.labels, &other.labels)
+            || self.has_other_targets(other)
+            || !shares_listener
+    }
+
+    /// Whether both have targets, all of one kind, and none in common.
+    fn has_other_targets(&self, other: &Self) -> bool {
+        if self.targets.is_empty() || other.targets.is_empty() {
+            return false;
+        }
+
         let kinds: BTreeSet<&str> = self
             .targets
             .union(&other.targets)
             .map(|(kind, _)| *kind)
             .collect();
-        let has_other_targets = !self.targets.is_empty()
-            && !other.targets.is_empty()
-            && kinds.len() == 1
-            && self.targets.is_disjoint(&other.targets);
-        let shares = |(mode, port): &(Option<Mode>, Option<u64>)| {
-            other.listeners.iter().any(|it| {
-                mode.zip(it.0).is_none_or(|(a, b)| a == b)
-                    && port.zip(it.1).is_none_or(|(a, b)| a == b)
-            })
-        };
-        !(self.reaches_namespace(other) || other.reaches_namespace(self))
-            || self.labels.iter().any(contradicts)
-            || has_other_targets
-            || !self.listeners.iter().any(shares)
+        kinds.len() == 1 && self.targets.is_disjoint(&other.targets)
     }
 
     fn reaches_namespace(&self, other: &Self) -> bool {
@@ -125,11 +124,40 @@ impl<'m> Selection<'m> {
     }
 
     pub fn has_only(&self, mode: Mode) -> bool {
-        self.listeners.iter().all(|(own, _)| *own == Some(mode))
+        self.listeners
+            .iter()
+            .all(|listener| listener.mode == Some(mode))
     }
 }
 
-/// Whether a selector in one namespace applies in the other.
-pub fn reaches(own: &str, other: &str) -> bool {
-    own == ROOT_NAMESPACE || is_same_namespace(own, other)
+/// Whether a selector in one namespace applies in another.
+pub fn reaches(selector_namespace: &str, namespace: &str) -> bool {
+    selector_namespace == ROOT_NAMESPACE || is_same_namespace(selector_namespace, namespace)
+}
+
+/// Reads the entries of `match`. Without any, a resource selects all listeners.
+fn parse_listeners(entries: &[Node]) -> Vec<ListenerMatch> {
+    if entries.is_empty() {
+        return vec![ListenerMatch::default()];
+    }
+
+    let mut listeners = Vec::new();
+    for entry in entries {
+        let mode = match entry.text_field("mode") {
+            Some("CLIENT") => Some(Mode::Client),
+            Some("SERVER") => Some(Mode::Server),
+            Some(_) | None => None,
+        };
+
+        let ports = entry.list("ports");
+        if ports.is_empty() {
+            listeners.push(ListenerMatch { mode, port: None });
+        }
+        for port in ports {
+            let port = port.get("number").and_then(Node::integer);
+            listeners.push(ListenerMatch { mode, port });
+        }
+    }
+
+    listeners
 }

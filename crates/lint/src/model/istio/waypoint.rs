@@ -17,10 +17,12 @@ impl<'m> Service<'m> {
     /// The name and the namespace of its waypoint. The Service's label wins over that of its namespace.
     pub fn waypoint(self, index: &Index<'m>) -> Option<(&'m str, &'m str)> {
         let mut holders = [*self].into_iter().chain(index.namespace(*self));
-        let (holder, name) = holders.find_map(|it| Some((it, it.label(USE_WAYPOINT)?)))?;
+        let (holder, name) =
+            holders.find_map(|holder| Some((holder, holder.label(USE_WAYPOINT)?)))?;
         let namespace = holder
             .label("istio.io/use-waypoint-namespace")
             .unwrap_or(self.namespace());
+
         (name != "none").then_some((name, namespace))
     }
 
@@ -32,12 +34,15 @@ impl<'m> Service<'m> {
 
 /// Whether gateways send the requests for a Service, which the set may lack, to its waypoint.
 pub fn ingress_uses_waypoint<'m>(index: &Index<'m>, name: &'m str, namespace: &'m str) -> bool {
-    let mut holders = [
+    let holders = [
         (Service::KIND, name, namespace),
         ("Namespace", namespace, ""),
-    ]
-    .into_iter();
-    holders.find_map(|id| index.find(id)?.label("istio.io/ingress-use-waypoint")) == Some("true")
+    ];
+    let label = holders
+        .into_iter()
+        .find_map(|id| index.find(id)?.label("istio.io/ingress-use-waypoint"));
+
+    label == Some("true")
 }
 
 impl<'m> Gateway<'m> {
@@ -54,39 +59,57 @@ impl<'m> Gateway<'m> {
 
     /// A waypoint has only the clusters of its routes, of extension providers, and of [`REFERENCED_SERVICES`].
     pub fn waypoint_may_have_cluster(self, index: &Index<'m>, host: &str) -> bool {
+        if index
+            .all::<EnvoyFilter>()
+            .any(|filter| references(filter, self, host))
+        {
+            return true;
+        }
+
         let kinds = [
             VirtualService::KIND,
             HttpRoute::KIND,
             "ConfigMap",
             "IstioOperator",
         ];
-        let mut others = kinds.into_iter().flat_map(|kind| index.with_kind(kind));
-        index
-            .all::<EnvoyFilter>()
-            .any(|it| references(it, self, host))
-            || others.any(|it| it.node().any(&|node| names_host(node, host)))
+        kinds
+            .into_iter()
+            .flat_map(|kind| index.with_kind(kind))
+            .any(|resource| resource.node().any(&|node| names_host(node, host)))
     }
 }
 
+/// Whether the `EnvoyFilter` gives the waypoint a cluster for this host.
 fn references(filter: EnvoyFilter<'_>, waypoint: Gateway<'_>, host: &str) -> bool {
-    let is_near = is_same_namespace(filter.namespace(), waypoint.namespace());
-    filter
+    let lists_host = filter
         .annotation(REFERENCED_SERVICES)
-        .is_some_and(|hosts| hosts.split([',', '/']).any(|it| it.trim() == host))
-        && filter.targets().any(|it| {
-            (it == (Gateway::KIND, waypoint.name()) && is_near) || it.0 == GatewayClass::KIND
-        })
+        .is_some_and(|hosts| hosts.split([',', '/']).any(|listed| listed.trim() == host));
+
+    let shares_namespace = is_same_namespace(filter.namespace(), waypoint.namespace());
+    let targets_waypoint = filter.targets().any(|(kind, name)| match kind {
+        Gateway::KIND => name == waypoint.name() && shares_namespace,
+        GatewayClass::KIND => true,
+        _ => false,
+    });
+
+    lists_host && targets_waypoint
 }
 
 fn names_host(node: &Node, host: &str) -> bool {
-    let short = host.split('.').next();
-    node.text().is_some_and(|text| {
-        text == host || (text.contains("extensionProviders") && text.contains(host))
-    }) || node
+    if let Some(text) = node.text()
+        && (text == host || (text.contains("extensionProviders") && text.contains(host)))
+    {
+        return true;
+    }
+
+    let short_host = host.split('.').next();
+    let is_destination = node
         .at(&["destination", "host"])
-        .is_some_and(|it| it.text() == short)
-        || node
-            .list("backendRefs")
-            .iter()
-            .any(|it| it.text_field("name") == short)
+        .is_some_and(|destination| destination.text() == short_host);
+    let is_backend = node
+        .list("backendRefs")
+        .iter()
+        .any(|backend| backend.text_field("name") == short_host);
+
+    is_destination || is_backend
 }

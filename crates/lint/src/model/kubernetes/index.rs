@@ -12,18 +12,31 @@ use super::workload::Workload;
 pub struct ById<'m, V>(BTreeMap<Id<'m>, Vec<V>>);
 
 impl<'m, V> ById<'m, V> {
-    pub fn get(&self, (kind, name, namespace): Id<'m>) -> impl Iterator<Item = &V> {
-        let entries = self
+    /// The values of a resource. An empty namespace, in `id` or in an entry, matches any.
+    pub fn get(&self, id: Id<'m>) -> impl Iterator<Item = &V> {
+        let (kind, name, namespace) = id;
+        let in_namespace = self
             .0
-            .range((kind, name, namespace)..)
-            .take_while(move |(id, _)| {
-                (id.0, id.1) == (kind, name) && (namespace.is_empty() || id.2 == namespace)
-            });
-        let left_open = self
-            .0
-            .get(&(kind, name, ""))
-            .filter(|_| !namespace.is_empty());
-        entries.map(|(_, values)| values).chain(left_open).flatten()
+            .range(id..)
+            .take_while(move |&(&(entry_kind, entry_name, entry_namespace), _)| {
+                entry_kind == kind
+                    && entry_name == name
+                    && (namespace.is_empty() || entry_namespace == namespace)
+            })
+            .map(|(_, values)| values);
+
+        // Without a namespace, the range has these already.
+        let without_namespace = if namespace.is_empty() {
+            None
+        } else {
+            self.0.get(&(kind, name, ""))
+        };
+
+        in_namespace.chain(without_namespace).flatten()
+    }
+
+    pub fn contains(&self, id: Id<'m>) -> bool {
+        self.get(id).next().is_some()
     }
 }
 
@@ -42,32 +55,49 @@ pub struct Index<'m> {
     by_label: BTreeMap<(&'m str, &'m str, &'m str), Vec<Resource<'m>>>,
     /// The resource of each instance of the module, by the instance's path.
     by_instance: BTreeMap<&'m str, Resource<'m>>,
+    /// The paths of the resources that load a filter.
     with_filter: BTreeSet<&'m str>,
 }
 
 impl<'m> Index<'m> {
     pub fn new(manifest: &'m Manifest) -> Self {
-        let all = || manifest.resources.iter().map(Resource::new);
-        let labelled = all().flat_map(|resource| {
-            let (kind, labels) = (resource.indexed_kind(), resource.labels().into_iter());
-            labels.map(move |(name, value)| ((kind, name, value), resource))
-        });
-        let instances = manifest.filters.iter().chain(&manifest.readers);
-        let by_instance: BTreeMap<_, _> = instances
-            .filter_map(|it| Some((it.path.as_str(), Resource::from_instance(manifest, it)?)))
-            .collect();
+        let resources = || manifest.resources.iter().map(Resource::new);
+
+        let mut by_label = BTreeMap::<_, Vec<_>>::new();
+        for resource in resources() {
+            let kind = resource.indexed_kind();
+            for (name, value) in resource.labels() {
+                by_label
+                    .entry((kind, name, value))
+                    .or_default()
+                    .push(resource);
+            }
+        }
+
+        let mut by_instance = BTreeMap::new();
+        for instance in manifest.filters.iter().chain(&manifest.readers) {
+            if let Some(resource) = Resource::from_instance(manifest, instance) {
+                by_instance.insert(instance.path.as_str(), resource);
+            }
+        }
+
         let with_filter = manifest
             .filters
             .iter()
-            .filter_map(|it| by_instance.get(it.path.as_str()));
+            .filter_map(|filter| by_instance.get(filter.path.as_str()))
+            .map(|resource| resource.path())
+            .collect();
+
         Self {
             manifest,
-            workloads: all().filter_map(Workload::from_resource).collect(),
-            by_kind: grouped(all().map(|it| (it.indexed_kind(), it))),
-            by_id: all().map(|it| (it.id(), it)).collect(),
-            by_label: grouped(labelled),
-            with_filter: with_filter.map(|it| it.path()).collect(),
+            workloads: resources().filter_map(Workload::from_resource).collect(),
+            by_kind: grouped(resources().map(|resource| (resource.indexed_kind(), resource))),
+            by_id: resources()
+                .map(|resource| (resource.id(), resource))
+                .collect(),
+            by_label,
             by_instance,
+            with_filter,
         }
     }
 
@@ -93,17 +123,18 @@ impl<'m> Index<'m> {
 
     /// The resources of a kind that have all these labels, in any namespace.
     pub fn labelled(&self, kind: &'m str, wanted: &Labels<'m>) -> Vec<Resource<'m>> {
-        let with_one = wanted
+        // The rarest label leaves the fewest resources to compare.
+        let candidates = wanted
             .iter()
-            .map(|(name, value)| self.by_label.get(&(kind, name, value)));
-        let fewest = with_one
-            .min_by_key(|found| found.map_or(0, Vec::len))
+            .map(|(name, value)| self.by_label.get(&(kind, name, value)))
+            .min_by_key(|resources| resources.map_or(0, Vec::len))
             .unwrap_or(self.by_kind.get(kind));
-        fewest
+
+        candidates
             .into_iter()
             .flatten()
             .copied()
-            .filter(|it| wanted.is_subset(&it.labels()))
+            .filter(|resource| wanted.is_subset(&resource.labels()))
             .collect()
     }
 

@@ -8,8 +8,8 @@ use idempotency_manifest::Node;
 pub type Labels<'m> = BTreeSet<(&'m str, &'m str)>;
 
 pub fn parse_labels(map: Option<&Node>) -> Labels<'_> {
-    let members = map.map_or(&[][..], Node::members).iter();
-    members
+    let entries = map.map_or(&[][..], Node::members).iter();
+    entries
         .map(|(name, value)| (name.as_str(), value.text().unwrap_or_default()))
         .collect()
 }
@@ -19,6 +19,15 @@ pub fn label_value<'m>(labels: &Labels<'m>, name: &str) -> Option<&'m str> {
         .iter()
         .find(|(known, _)| *known == name)
         .map(|(_, value)| *value)
+}
+
+/// Whether both have a label of the same name with different values, so that no pod has them all.
+pub fn labels_conflict(left: &Labels<'_>, right: &Labels<'_>) -> bool {
+    left.iter().any(|(name, value)| {
+        right
+            .iter()
+            .any(|(right_name, right_value)| right_name == name && right_value != value)
+    })
 }
 
 /// Whether these are labels of the Helm chart's store service.

@@ -21,7 +21,7 @@ mod workload;
 
 pub use self::index::{ById, Index};
 pub use self::known_fields::KnownFields;
-pub use self::labels::{Labels, label_value, parse_labels};
+pub use self::labels::{Labels, label_value, labels_conflict, parse_labels};
 pub(super) use self::resource::{ISTIO_GATEWAY, parse_duration, view};
 pub use self::resource::{Id, Kind, Location, Resource, is_same_namespace, resources};
 pub use self::scaling::{Autoscaler, Scaling};

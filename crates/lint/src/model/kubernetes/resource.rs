@@ -142,7 +142,9 @@ impl<'m> Resource<'m> {
     pub fn texts_in_containers_with(self, word: &str) -> Vec<&'m str> {
         let containers = find_all([self.node()], |node| {
             let mut words = node.list("command").iter().chain(node.list("args"));
-            words.any(|own| own.text() == Some(word)).then_some(node)
+            words
+                .any(|argument| argument.text() == Some(word))
+                .then_some(node)
         });
         find_all(containers, Node::text)
     }
@@ -227,9 +229,9 @@ pub fn resources<'m, T: Kind<'m>>(manifest: &'m Manifest) -> impl Iterator<Item 
         .filter_map(|placed| Resource(placed).cast())
 }
 
-/// An empty namespace is left to `kubectl`, and may be any.
-pub fn is_same_namespace(one: &str, other: &str) -> bool {
-    one == other || one.is_empty() || other.is_empty()
+/// Whether two namespaces may be the same. An empty one is left to `kubectl`, and may be any.
+pub fn is_same_namespace(left: &str, right: &str) -> bool {
+    left == right || left.is_empty() || right.is_empty()
 }
 
 /// Such as `1m30s`.

@@ -59,21 +59,21 @@ impl<'m> ServicePort<'m> {
         self.0.span_at(&["appProtocol"])
     }
 
-    /// Whether Istio knows its protocol, and needn't take that of each client.
+    /// Whether Istio knows the port's protocol, and needn't take that of each client.
     pub fn declares_protocol(self) -> bool {
         const KNOWN: &str =
             "http http2 https grpc grpc-web kubernetes.io/h2c tcp tls udp mongo mysql redis";
-        let own = self
+
+        let declared = self
             .app_protocol()
             .or_else(|| self.protocol_in_name())
             .unwrap_or_default();
-        KNOWN
+        let is_known = KNOWN
             .split(' ')
-            .any(|known| known.eq_ignore_ascii_case(own))
-            || self
-                .0
-                .text_field("protocol")
-                .is_some_and(|protocol| protocol != "TCP")
+            .any(|known| known.eq_ignore_ascii_case(declared));
+        let transport = self.0.text_field("protocol").unwrap_or("TCP");
+
+        is_known || transport != "TCP"
     }
 
     pub fn protocol_in_name(self) -> Option<&'m str> {

@@ -8,7 +8,7 @@ use super::resource::Resource;
 pub struct Workload<'m> {
     pub resource: Resource<'m>,
     pub namespace: &'m str,
-    /// Those of the pods.
+    /// The labels of the pods.
     pub labels: Labels<'m>,
     /// The pod, or its template.
     pub(in crate::model) pod: &'m Node,
@@ -22,8 +22,13 @@ impl<'m> Workload<'m> {
             "Deployment" | "StatefulSet" | "DaemonSet" | "Rollout" => resource.spec("template")?,
             _ => return None,
         };
+
         let labels = parse_labels(pod.at(&["metadata", "labels"]));
-        (!is_store(&labels)).then(|| Self {
+        if is_store(&labels) {
+            return None;
+        }
+
+        Some(Self {
             resource,
             namespace: resource.namespace(),
             pod,
@@ -41,14 +46,15 @@ impl<'m> Workload<'m> {
 
     /// For a single pod, the name of the resource that made it.
     pub fn pod_owner(&self) -> Option<&'m str> {
+        if self.resource.kind() != "Pod" {
+            return None;
+        }
+
         let owners = self
             .resource
             .node()
             .list_at(&["metadata", "ownerReferences"]);
-        owners
-            .first()
-            .filter(|_| self.resource.kind() == "Pod")?
-            .text_field("name")
+        owners.first()?.text_field("name")
     }
 
     /// Whether this is a pod as the cluster has it, after any injection.
@@ -76,10 +82,10 @@ impl<'m> Workload<'m> {
 }
 
 fn has_ended(pod: &Node) -> bool {
-    pod.at(&["metadata", "deletionTimestamp"])
-        .is_some_and(|time| !time.is_null())
-        || matches!(
-            pod.at(&["status", "phase"]).and_then(Node::text),
-            Some("Succeeded" | "Failed")
-        )
+    let is_deleted = pod
+        .at(&["metadata", "deletionTimestamp"])
+        .is_some_and(|time| !time.is_null());
+    let phase = pod.at(&["status", "phase"]).and_then(Node::text);
+
+    is_deleted || matches!(phase, Some("Succeeded" | "Failed"))
 }
