@@ -91,40 +91,41 @@ pub fn validate(options: &Options) -> Result<Validation, InputError> {
     validate_with(options, &mut |_, _| None)
 }
 
-/// The same, with a judge of the files that `idempotency run` completes.
+/// Like [`validate`], with a loader for the files that `idempotency run` completes.
 pub fn validate_with(
     options: &Options,
-    judge: &mut ConfigLoader<'_>,
+    config_loader: &mut ConfigLoader<'_>,
 ) -> Result<Validation, InputError> {
     let mut old = against::read(&options.against, &options.files, options.separately)?;
     let mut set = Set::read(&options.files, options.separately)?;
+
     if let Some(old) = &mut old {
-        loader::complete(old, judge);
+        loader::complete(old, config_loader);
     }
-    let judgements = loader::complete(&mut set, judge);
-    let has_filter = !options.separately && set.filters().next().is_some();
+    let completed_configs = loader::complete(&mut set, config_loader);
+
     let mut reports: Vec<Report> = set
         .groups
         .iter()
-        .zip(judgements)
-        .map(|(group, it)| check(&set, group, it.as_ref()))
+        .zip(completed_configs)
+        .map(|(group, completed)| check_group(&set, group, completed.as_ref()))
         .collect();
+
+    let has_filter = !options.separately && set.filters().next().is_some();
     for (group, report) in set.groups.iter().zip(&mut reports) {
-        presence::check_filter(
-            group,
-            has_filter && !set.needs_own_filter(group),
-            options.separately,
-            report,
-        );
+        let can_share_filter = has_filter && !set.needs_own_filter(group);
+        presence::check_filter(group, can_share_filter, options.separately, report);
         presence::check_kinds(&group.manifest, report);
         module_path::check(&set, group, options.require_module, report);
     }
+
     if !options.separately {
         presence::check_duplicates(&set, &mut reports);
     }
     if let Some(old) = &old {
         against::check(&set, old, options.is_store_given, &mut reports);
     }
+
     let outcome = Outcome::new(&set, reports, &options.allow);
     Ok(Validation {
         set,
@@ -139,19 +140,22 @@ pub fn findings(file: File) -> Result<Vec<Finding>, InputError> {
     let reports = set
         .groups
         .iter()
-        .map(|group| check(&set, group, None))
+        .map(|group| check_group(&set, group, None))
         .collect();
-    Ok(Outcome::new(&set, reports, &[])
+
+    let outcome = Outcome::new(&set, reports, &[]);
+    Ok(outcome
         .files
         .into_iter()
         .flat_map(|file| file.findings)
         .collect())
 }
 
-fn check(set: &Set, group: &Group, judgement: Option<&LoadedConfig>) -> Report {
+/// Runs the rules that look at one group of files.
+fn check_group(set: &Set, group: &Group, completed: Option<&LoadedConfig>) -> Report {
     let manifest = &group.manifest;
     let mut report = Report::default();
-    let mut loaded = Vec::new();
+
     for missing in &manifest.unread {
         report.warn(
             Code::UnreadFile,
@@ -164,29 +168,34 @@ fn check(set: &Set, group: &Group, judgement: Option<&LoadedConfig>) -> Report {
         );
         report.unchecked("files that can't be read");
     }
+
+    let mut loaded = Vec::new();
     for filter in &manifest.filters {
-        if let Some(config) = loader::load(filter, judgement, &mut report) {
-            config_rules::check(manifest, filter, &config, &mut report);
-            surroundings::check(manifest, filter, &config, &mut report);
-            order::check(manifest, filter, &config, &mut report);
-            matcher::check(filter, &config, &mut report);
-            routes::check(manifest, filter, &config, &mut report);
-            reroute::check(manifest, filter, &config, &mut report);
-            client_choices::check(manifest, filter, &config, &mut report);
-            if let Some(redis) = config.redis() {
-                link::check(manifest, filter, redis, &mut report);
-                service::check(manifest, filter, redis, &mut report);
-            }
-            listener::check(manifest, filter, &config, &mut report);
-            direct::check(manifest, filter, &config, &mut report);
-            grpc::check(manifest, filter, &config, &mut report);
-            native::check(manifest, filter, &config, &mut report);
-            presence::note_gaps(manifest, filter, &mut report);
-            loaded.push((filter, config));
-        } else {
+        let Some(config) = loader::load(filter, completed, &mut report) else {
             report.unchecked("all around a configuration with errors");
+            continue;
+        };
+
+        config_rules::check(manifest, filter, &config, &mut report);
+        surroundings::check(manifest, filter, &config, &mut report);
+        order::check(manifest, filter, &config, &mut report);
+        matcher::check(filter, &config, &mut report);
+        routes::check(manifest, filter, &config, &mut report);
+        reroute::check(manifest, filter, &config, &mut report);
+        client_choices::check(manifest, filter, &config, &mut report);
+        if let Some(redis) = config.redis() {
+            link::check(manifest, filter, redis, &mut report);
+            service::check(manifest, filter, redis, &mut report);
         }
+        listener::check(manifest, filter, &config, &mut report);
+        direct::check(manifest, filter, &config, &mut report);
+        grpc::check(manifest, filter, &config, &mut report);
+        native::check(manifest, filter, &config, &mut report);
+        presence::note_gaps(manifest, filter, &mut report);
+
+        loaded.push((filter, config));
     }
+
     order::check_pairs(&loaded, &mut report);
     reader::check(manifest, &loaded, &mut report);
     if loaded.iter().any(|(_, config)| config.redis().is_some()) {
@@ -196,5 +205,6 @@ fn check(set: &Set, group: &Group, judgement: Option<&LoadedConfig>) -> Report {
     istio::check_waypoint_context(manifest, &mut report);
     control_planes::check(manifest, &loaded, &mut report);
     link::warn_of_old_link(manifest, &mut report);
+
     report
 }

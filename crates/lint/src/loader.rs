@@ -9,71 +9,87 @@ use crate::report::{FilterSummary, Finding, Report};
 /// Says what `idempotency run` makes of a bare plugin configuration; `None` if the filter gets it as it is written.
 pub type ConfigLoader<'a> = dyn FnMut(&File, &Plugin) -> Option<LoadedConfig> + 'a;
 
-/// The configuration that the filter gets with its warnings, or all mistakes.
+/// The configuration that the filter gets with its warnings, or all errors.
 pub type LoadedConfig = Result<(String, Vec<ConfigWarning>), Vec<ConfigError>>;
 
-/// Replaces each configuration that the judge completes. Returns the judgement of each group.
-pub fn complete(set: &mut Set, judge: &mut ConfigLoader<'_>) -> Vec<Option<LoadedConfig>> {
-    let of_group = |group: &mut Group| {
-        let plugin = &mut group
-            .manifest
-            .filters
-            .first_mut()
-            .filter(|it| it.plugin.is_bare)?
-            .plugin;
-        let judgement = judge(set.files.get(*group.files.first()?)?, plugin)?;
-        if let Ok((json, _)) = &judgement {
-            plugin.json = json.clone().into_bytes();
-        }
-        Some(judgement)
-    };
-    set.groups.iter_mut().map(of_group).collect()
+/// Replaces each configuration that `loader` completes. Returns the loader's result for each group.
+pub fn complete(set: &mut Set, loader: &mut ConfigLoader<'_>) -> Vec<Option<LoadedConfig>> {
+    set.groups
+        .iter_mut()
+        .map(|group| complete_group(group, &set.files, loader))
+        .collect()
+}
+
+fn complete_group(
+    group: &mut Group,
+    files: &[File],
+    loader: &mut ConfigLoader<'_>,
+) -> Option<LoadedConfig> {
+    let plugin = &mut group.manifest.filters.first_mut()?.plugin;
+    if !plugin.is_bare {
+        return None;
+    }
+
+    let file = files.get(*group.files.first()?)?;
+    let completed = loader(file, plugin)?;
+    if let Ok((json, _)) = &completed {
+        plugin.json = json.clone().into_bytes();
+    }
+
+    Some(completed)
 }
 
 /// Adds the filter to the report. Returns its configuration, unless that has errors.
 pub fn load(
     filter: &Filter,
-    judgement: Option<&LoadedConfig>,
+    completed: Option<&LoadedConfig>,
     report: &mut Report,
 ) -> Option<Config> {
-    let plugin = &filter.plugin;
-    let loaded = match judgement {
+    let json = &filter.plugin.json;
+    let loaded = match completed {
         Some(Err(errors)) => Err(ConfigErrors(errors.clone())),
-        Some(Ok((_, warnings))) => {
-            config::load(&plugin.json).map(|config| (config, warnings.clone()))
-        }
-        None => config::load_with_warnings(&plugin.json),
+        Some(Ok((_, warnings))) => config::load(json).map(|config| (config, warnings.clone())),
+        None => config::load_with_warnings(json),
     };
+
     let config = match loaded {
         Ok((config, warnings)) => {
-            for warning in warnings {
-                let place = (
-                    &*setting_path(filter, &warning.path),
-                    plugin.span_at(&warning.path),
-                );
-                report.push(Finding::from_loader_warning(&warning, &config, place));
-            }
+            report_warnings(filter, &config, &warnings, report);
             check_numbers(filter, report);
             Some(config)
         }
         Err(errors) => {
-            for error in errors.0 {
-                let span = plugin.error_span(&error);
-                let advice = plugin.advice(&error);
-                report.error(
-                    Code::Config,
-                    (&setting_path(filter, &error.path), span),
-                    error.message,
-                    advice,
-                );
-            }
+            report_errors(filter, errors, report);
             None
         }
     };
+
     report
         .filters
         .push(FilterSummary::new(filter, config.as_ref()));
     config
+}
+
+fn report_warnings(
+    filter: &Filter,
+    config: &Config,
+    warnings: &[ConfigWarning],
+    report: &mut Report,
+) {
+    for warning in warnings {
+        let path = setting_path(filter, &warning.path);
+        let span = filter.plugin.span_at(&warning.path);
+        report.push(Finding::from_loader_warning(warning, config, (&path, span)));
+    }
+}
+
+fn report_errors(filter: &Filter, errors: ConfigErrors, report: &mut Report) {
+    for error in errors.0 {
+        let path = setting_path(filter, &error.path);
+        let span = filter.plugin.error_span(&error);
+        let advice = filter.plugin.advice(&error);
+        report.error(Code::Config, (&path, span), error.message, advice);
+    }
 }
 
 /// The path of a setting in the filter's file.
@@ -86,12 +102,10 @@ fn setting_path(filter: &Filter, setting: &str) -> String {
 
 fn check_numbers(filter: &Filter, report: &mut Report) {
     for number in filter.plugin.grouped_numbers() {
-        let (written, read) = (number.unquoted.as_deref(), number.integer());
-        let message = format!(
-            "{} is read as {}",
-            written.unwrap_or_default(),
-            read.unwrap_or_default()
-        );
+        let written = number.unquoted.as_deref().unwrap_or_default();
+        let read = number.integer().unwrap_or_default();
+
+        let message = format!("{written} is read as {read}");
         let at = (filter.path.as_str(), number.span());
         report.warn(
             Code::AmbiguousNumber,

@@ -5,7 +5,7 @@ use std::path::Path;
 use idempotency::config::{Config, ConfigWarning, Setting, settings};
 use idempotency_manifest::{File, Plugin};
 
-use super::{Finding, Severity};
+use super::{Finding, Resource, Severity};
 use crate::codes::Code;
 use crate::spelling::did_you_mean;
 
@@ -21,9 +21,11 @@ pub struct Allowance {
 
 impl Allowance {
     pub fn new(text: &str) -> Self {
-        let (code, place) = text
-            .split_once('@')
-            .map_or((text, None), |(code, place)| (code, Some(place)));
+        let (code, place) = match text.split_once('@') {
+            Some((code, place)) => (code, Some(place)),
+            None => (text, None),
+        };
+
         Self {
             code: code.to_owned(),
             place: place.map(str::to_owned),
@@ -42,40 +44,38 @@ impl Allowance {
             .collect()
     }
 
+    /// Whether the allowance suppresses this finding. If so, it counts as used.
     pub fn covers(&mut self, file: &str, finding: &Finding) -> bool {
         let covers = self.has_code(finding)
             && self
                 .place
                 .as_deref()
-                .is_none_or(|it| is_at(it, file, finding));
+                .is_none_or(|place| is_at(place, file, finding));
         self.is_used |= covers;
         covers
     }
 
-    /// What is wrong with it, once it has seen all findings.
-    pub fn mistake(&self) -> Option<String> {
-        let Self {
-            code,
-            place,
-            is_used: false,
-        } = self
-        else {
+    /// What is wrong with the allowance, once it has seen all findings.
+    pub fn error(&self) -> Option<String> {
+        if self.is_used {
             return None;
-        };
+        }
+
+        let code = &self.code;
         if code == Code::Config.name() {
             return Some(
                 "--allow config has no effect: name the setting, such as on_failure".to_owned(),
             );
         }
         if Code::from_name(code).is_none() && !is_setting(code, &settings()) {
-            let meant = did_you_mean(code, Code::names());
+            let suggestion = did_you_mean(code, Code::names());
             return Some(format!(
-                "--allow {code}: there is no such code or setting{meant}"
+                "--allow {code}: there is no such code or setting{suggestion}"
             ));
         }
-        place
-            .as_ref()
-            .map(|place| format!("--allow {code}@{place} matches no finding"))
+
+        let place = self.place.as_ref()?;
+        Some(format!("--allow {code}@{place} matches no finding"))
     }
 
     /// An error in the configuration can't be allowed: the filter does not load with it.
@@ -83,6 +83,7 @@ impl Allowance {
         if finding.code != Code::Config {
             return finding.code.name() == self.code;
         }
+
         finding.severity == Severity::Warning
             && finding.path.rsplit(['.', ' ']).next() == Some(&self.code)
     }
@@ -96,16 +97,15 @@ pub fn allowed_warnings(
     mut warnings: Vec<ConfigWarning>,
 ) -> Vec<ConfigWarning> {
     let mut allowances = Allowance::in_comments(&file.bytes);
+
     warnings.retain(|warning| {
-        let finding = Finding::from_loader_warning(
-            warning,
-            config,
-            (&warning.path, written.span_at(&warning.path)),
-        );
+        let span = written.span_at(&warning.path);
+        let finding = Finding::from_loader_warning(warning, config, (&warning.path, span));
         allowances
             .iter_mut()
             .any(|allowance| allowance.covers(&file.name, &finding))
     });
+
     warnings
 }
 
@@ -115,52 +115,68 @@ fn is_setting(name: &str, settings: &[Setting]) -> bool {
         .any(|setting| setting.name == name || is_setting(name, setting.kind.settings()))
 }
 
-/// A place is `FILE`, `FILE:PART` or `PART`.
+/// Whether the finding is at a place, which is `FILE`, `FILE:PART` or `PART`.
 fn is_at(place: &str, file: &str, finding: &Finding) -> bool {
-    let splits = place
+    if is_file(place, file) || is_part(place, finding) {
+        return true;
+    }
+
+    // Both a file's name and a part can contain colons.
+    place
         .match_indices(':')
-        .filter_map(|(at, _)| Some((place.get(..at)?, place.get(at + 1..)?)));
-    let is_line = |part: &str| {
-        part.parse()
-            .is_ok_and(|line| finding.span.known_line() == Some(line))
-    };
-    is_file(place, file) || is_part(place, finding) || { splits }
-        .any(|(name, part)| is_file(name, file) && (is_line(part) || is_part(part, finding)))
+        .filter_map(|(colon, _)| Some((place.get(..colon)?, place.get(colon + 1..)?)))
+        .any(|(name, part)| {
+            is_file(name, file) && (is_line(part, finding) || is_part(part, finding))
+        })
+}
+
+fn is_line(part: &str, finding: &Finding) -> bool {
+    part.parse()
+        .is_ok_and(|line| finding.span.known_line() == Some(line))
 }
 
 fn is_file(name: &str, file: &str) -> bool {
-    let real = |path: &str| Path::new(path).canonicalize().ok();
-    name == file || real(name).is_some_and(|name| Some(name) == real(file))
+    let canonical = |path: &str| Path::new(path).canonicalize().ok();
+    name == file || canonical(name).is_some_and(|name| Some(name) == canonical(file))
 }
 
-/// A part is a path, `KIND/NAME`, `KIND/NAMESPACE/NAME` or `rule/NAME`.
+/// Whether the finding is in a part, which is a path, `KIND/NAME`, `KIND/NAMESPACE/NAME` or `rule/NAME`.
 fn is_part(part: &str, finding: &Finding) -> bool {
     if part.is_empty() {
         return false;
     }
-    let inner = finding
-        .path
+
+    let is_resource = finding
+        .resource
+        .as_ref()
+        .is_some_and(|resource| names_resource(part, resource));
+    let is_rule = part
+        .strip_prefix("rule/")
+        .is_some_and(|name| finding.rule.as_deref() == Some(name));
+
+    is_resource || is_rule || is_below(&finding.path, part)
+}
+
+fn names_resource(part: &str, resource: &Resource) -> bool {
+    match *part.split('/').collect::<Vec<_>>() {
+        [kind, name] => kind.eq_ignore_ascii_case(&resource.kind) && name == resource.name,
+        [kind, namespace, name] => {
+            kind.eq_ignore_ascii_case(&resource.kind)
+                && namespace == resource.namespace
+                && name == resource.name
+        }
+        _ => false,
+    }
+}
+
+/// Whether `path`, or an inner path that follows a `: ` in it, is `ancestor` or lies below that.
+fn is_below(path: &str, ancestor: &str) -> bool {
+    let inner_paths = path
         .match_indices(": ")
-        .filter_map(|(at, _)| finding.path.get(at + 2..));
-    let mut rests = inner
-        .chain([finding.path.as_str()])
-        .filter_map(|path| path.strip_prefix(part));
-    let is_resource =
-        finding
-            .resource
-            .as_ref()
-            .is_some_and(|it| match *part.split('/').collect::<Vec<_>>() {
-                [kind, name] => kind.eq_ignore_ascii_case(&it.kind) && name == it.name,
-                [kind, namespace, name] => {
-                    kind.eq_ignore_ascii_case(&it.kind)
-                        && namespace == it.namespace
-                        && name == it.name
-                }
-                _ => false,
-            });
-    is_resource
-        || part
-            .strip_prefix("rule/")
-            .is_some_and(|name| finding.rule.as_deref() == Some(name))
-        || rests.any(|rest| rest.is_empty() || rest.starts_with(['.', '[', ':']))
+        .filter_map(|(colon, _)| path.get(colon + 2..));
+
+    inner_paths
+        .chain([path])
+        .filter_map(|path| path.strip_prefix(ancestor))
+        .any(|rest| rest.is_empty() || rest.starts_with(['.', '[', ':']))
 }

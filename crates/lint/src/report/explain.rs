@@ -30,6 +30,7 @@ pub fn explain(name: &str) -> Result<Explanation, UnknownCode> {
             suggestion: did_you_mean(name, Code::names()),
         });
     };
+
     Ok(Explanation {
         code,
         meaning: spell_out_links(code.meaning()),
@@ -43,26 +44,28 @@ impl Explanation {
     }
 
     pub fn to_text(&self, styles: &Styles) -> String {
-        let (
-            Self {
-                code,
-                meaning,
-                remedy,
-            },
-            Styles { strong, dim, .. },
-        ) = (self, styles);
+        let Self {
+            code,
+            meaning,
+            remedy,
+        } = self;
+        let Styles { strong, dim, .. } = styles;
+
         format!("{strong}{code}{strong:#}: {meaning}\n  {dim}->{dim:#} {remedy}\n")
     }
 }
 
 /// Turns `[body reader](body-reader.md)` into `body reader (docs/reference/execution.md#the-body-reader)`.
 fn spell_out_links(markdown: &str) -> String {
-    let (mut text, mut rest) = (String::new(), markdown);
+    let mut text = String::new();
+    let mut rest = markdown;
+
     while let Some((head, tail)) = rest.split_once("](")
         && let Some((before, label)) = head.rsplit_once('[')
     {
         text.extend([before, label, " (docs/"]);
         rest = tail;
     }
+
     text + rest
 }

@@ -11,7 +11,7 @@ use crate::codes::Code;
 pub enum Severity {
     Error,
     Warning,
-    /// It has no effect on the exit code.
+    /// A note has no effect on the exit code.
     Note,
 }
 
@@ -48,11 +48,11 @@ impl Finding {
         message: String,
         advice: String,
     ) -> Self {
-        let (path, span) = (at.0.to_owned(), at.1);
+        let (path, span) = at;
         Self {
             severity,
             code,
-            path,
+            path: path.to_owned(),
             span,
             message,
             advice,
@@ -63,28 +63,23 @@ impl Finding {
 
     /// A warning of the filter's loader about this configuration.
     pub fn from_loader_warning(warning: &ConfigWarning, config: &Config, at: (&str, Span)) -> Self {
-        let index = warning
-            .path
-            .strip_prefix("rules[")
-            .and_then(|rest| rest.split(']').next());
-        let rule = index.and_then(|index| config.rules.get(index.parse::<usize>().ok()?));
-        let finding = Self::new(
-            Severity::Warning,
-            Code::Config,
-            at,
-            warning.message.clone(),
-            String::new(),
-        );
-        Self {
-            rule: rule.map(|rule| rule.name.clone()),
-            ..finding
-        }
+        let rule = rule_index(&warning.path).and_then(|index| config.rules.get(index));
+
+        let message = warning.message.clone();
+        let mut finding = Self::new(Severity::Warning, Code::Config, at, message, String::new());
+        finding.rule = rule.map(|rule| rule.name.clone());
+        finding
     }
 
     /// Findings that agree in this are reported once.
     pub fn identity(&self) -> (Code, String, String) {
         (self.code, self.path.clone(), self.message.clone())
     }
+}
+
+/// The index in a setting's path such as `rules[2].ttl`.
+fn rule_index(path: &str) -> Option<usize> {
+    path.strip_prefix("rules[")?.split(']').next()?.parse().ok()
 }
 
 fn serialize_line<S: Serializer>(span: &Span, serializer: S) -> Result<S::Ok, S::Error> {

@@ -14,7 +14,7 @@ pub struct Outcome {
     pub files: Vec<FileOutcome>,
     pub unchecked: BTreeSet<String>,
     /// What is wrong with the arguments of `--allow`.
-    pub allow_mistakes: Vec<String>,
+    pub allow_errors: Vec<String>,
 }
 
 #[derive(Debug, Default)]
@@ -25,8 +25,8 @@ pub struct FileOutcome {
     pub filters: Vec<FilterSummary>,
     pub link_filters: usize,
     pub body_readers: usize,
-    /// A file that it is checked with leaves a doubt about the protection.
-    pub is_in_doubt: bool,
+    /// Whether a file in one of this file's groups leaves the protection uncertain.
+    pub is_group_uncertain: bool,
 }
 
 impl FileOutcome {
@@ -37,8 +37,8 @@ impl FileOutcome {
             .count()
     }
 
-    /// A warning of the filter's loader describes a choice, and no gap in what is known.
-    pub fn has_doubt(&self) -> bool {
+    /// Whether a finding leaves the protection uncertain. A warning of the filter's loader describes a choice, and no gap in what is known.
+    pub fn is_uncertain(&self) -> bool {
         self.findings.iter().any(|finding| match finding.severity {
             Severity::Error => true,
             Severity::Warning => finding.code != Code::Config,
@@ -50,46 +50,26 @@ impl FileOutcome {
 impl Outcome {
     /// `reports` has one report for each group of the set.
     pub fn new(set: &Set, reports: Vec<Report>, allowed: &[String]) -> Self {
-        let named = |file: &File| FileOutcome {
-            name: file.name.clone(),
-            ..FileOutcome::default()
-        };
-        let mut outcome = Self {
-            files: set.files.iter().map(named).collect(),
-            ..Self::default()
-        };
+        let mut outcome = Self::default();
+        for file in &set.files {
+            outcome.files.push(FileOutcome {
+                name: file.name.clone(),
+                ..FileOutcome::default()
+            });
+        }
+
         for (index, (group, report)) in set.groups.iter().zip(reports).enumerate() {
             outcome.take_instances(set, index, group, report.filters);
             outcome.take_findings(set, group, report.findings);
             outcome.unchecked.extend(report.unchecked);
         }
-        for (file, cause) in &set.unreadable {
-            let message = format!("it can't be read, so it is not checked: {cause}");
-            let finding = Finding::new(
-                Severity::Warning,
-                Code::UnreadFile,
-                ("", Span::NONE),
-                message,
-                String::new(),
-            );
-            outcome.edit(*file, |file| file.findings.push(finding));
-            outcome
-                .unchecked
-                .insert("files that can't be read".to_owned());
-        }
+        outcome.warn_of_unreadable_files(set);
+
         outcome.allow(allowed);
         for group in &set.groups {
-            let files = || {
-                group
-                    .files
-                    .iter()
-                    .copied()
-                    .chain(group.referred.iter().filter_map(|it| it.file))
-            };
-            if files().any(|file| outcome.files.get(file).is_some_and(FileOutcome::has_doubt)) {
-                files().for_each(|file| outcome.edit(file, |file| file.is_in_doubt = true));
-            }
+            outcome.spread_uncertainty(group);
         }
+
         outcome
     }
 
@@ -103,161 +83,220 @@ impl Outcome {
         }
     }
 
-    /// An instance in an xDS file counts for the file that refers to it, and a filter also for its own.
+    /// Counts the group's instances for their files. One in an xDS file counts for the file that refers to it, and a filter also for its own.
     fn take_instances(
         &mut self,
         set: &Set,
-        index: usize,
+        group_index: usize,
         group: &Group,
         filters: Vec<FilterSummary>,
     ) {
-        let home = |path: &str| {
-            Some(group.holder(path, Span::NONE)).filter(|file| set.is_home(index, *file))
+        let home_file = |path: &str| {
+            let file = group.holder(path, Span::NONE);
+            set.is_home(group_index, file).then_some(file)
         };
-        for found in filters {
-            let Some(file) = home(&found.path) else {
-                continue;
-            };
-            let origin = group.origin(&found.path, Span::NONE);
-            let Some(FileOutcome { filters: own, .. }) = self.files.get_mut(origin.file) else {
-                continue;
-            };
-            if origin.file == file || own.iter().all(|known| known.path != origin.path) {
-                own.push(FilterSummary {
-                    path: origin.path.to_owned(),
-                    ..found.clone()
-                });
-            }
-            if origin.file != file {
-                self.edit(file, |file| file.filters.push(found));
+
+        for filter in filters {
+            if let Some(file) = home_file(&filter.path) {
+                self.take_filter(group, file, filter);
             }
         }
-        for file in group
-            .manifest
-            .link_filters
-            .iter()
-            .filter_map(|filter| home(&filter.path))
-        {
-            self.edit(file, |file| file.link_filters += 1);
+
+        for link_filter in &group.manifest.link_filters {
+            if let Some(file) = home_file(&link_filter.path) {
+                self.edit(file, |file| file.link_filters += 1);
+            }
         }
-        for file in group
-            .manifest
-            .readers
-            .iter()
-            .filter_map(|reader| home(&reader.path))
-        {
-            self.edit(file, |file| file.body_readers += 1);
+
+        for reader in &group.manifest.readers {
+            if let Some(file) = home_file(&reader.path) {
+                self.edit(file, |file| file.body_readers += 1);
+            }
         }
     }
 
+    /// Lists a filter under the file in which it is written, and under `holder` if that only refers to it.
+    fn take_filter(&mut self, group: &Group, holder: usize, filter: FilterSummary) {
+        let origin = group.origin(&filter.path, Span::NONE);
+        let Some(origin_file) = self.files.get_mut(origin.file) else {
+            return;
+        };
+
+        let is_referred = origin.file != holder;
+        let is_listed = origin_file
+            .filters
+            .iter()
+            .any(|listed| listed.path == origin.path);
+        if !is_referred || !is_listed {
+            origin_file.filters.push(FilterSummary {
+                path: origin.path.to_owned(),
+                ..filter.clone()
+            });
+        }
+
+        if is_referred {
+            self.edit(holder, |file| file.filters.push(filter));
+        }
+    }
+
+    /// Moves each finding to the file and line where it is written, unless a comment allows it.
     fn take_findings(&mut self, set: &Set, group: &Group, findings: Vec<Finding>) {
         let mut resources: Vec<&Placed> = group.manifest.resources.iter().collect();
         resources.sort_by_key(|resource| resource.node.span());
-        let referred = group
-            .referred
-            .iter()
-            .filter_map(|referred| File::read(&referred.path).ok());
-        let referred_text: Vec<u8> = referred
-            .flat_map(|file| [file.bytes, vec![b'\n']].concat())
-            .collect();
-        let mut comments = HashMap::new();
+        let referred_text = read_referred_files(group);
+        let mut allowances_by_holder = HashMap::new();
+
         for mut finding in findings {
-            let span = finding.span;
-            let holder = group.holder(&finding.path, span);
-            let before = resources.partition_point(|resource| resource.node.span() <= span);
-            finding.resource =
-                before
-                    .checked_sub(1)
-                    .and_then(|it| resources.get(it))
-                    .map(|resource| Resource {
-                        kind: resource.kind().to_owned(),
-                        namespace: namespace(resource).to_owned(),
-                        name: resource.identity().0.to_owned(),
-                    });
-            let origin = group.origin(&finding.path, span);
+            let holder = group.holder(&finding.path, finding.span);
+            let origin = group.origin(&finding.path, finding.span);
             let Some(file) = self.files.get_mut(origin.file) else {
                 continue;
             };
+
+            finding.resource = resource_at(&resources, finding.span);
             finding.span = Span {
                 file: Some(origin.file),
                 line: origin.line,
             };
             finding.path = origin.path.to_owned();
-            let comments = comments.entry(holder).or_insert_with(|| {
-                let texts = set
-                    .files
-                    .get(holder)
-                    .map(|file| &file.bytes)
-                    .into_iter()
-                    .chain([&referred_text]);
-                texts
-                    .flat_map(|text| Allowance::in_comments(text))
-                    .collect::<Vec<_>>()
-            });
+
+            let allowances = allowances_by_holder
+                .entry(holder)
+                .or_insert_with(|| allowances_in_comments(set.files.get(holder), &referred_text));
             // A file can't hide its own errors.
-            if finding.severity == Severity::Error
-                || !comments
+            let is_allowed = finding.severity != Severity::Error
+                && allowances
                     .iter_mut()
-                    .any(|it| it.covers(&file.name, &finding))
-            {
+                    .any(|allowance| allowance.covers(&file.name, &finding));
+            if !is_allowed {
                 file.findings.push(finding);
             }
         }
     }
 
+    fn warn_of_unreadable_files(&mut self, set: &Set) {
+        for (file, cause) in &set.unreadable {
+            let message = format!("it can't be read, so it is not checked: {cause}");
+            let finding = Finding::new(
+                Severity::Warning,
+                Code::UnreadFile,
+                ("", Span::NONE),
+                message,
+                String::new(),
+            );
+
+            self.edit(*file, |file| file.findings.push(finding));
+            self.unchecked.insert("files that can't be read".to_owned());
+        }
+    }
+
+    /// Marks all files of the group if one of them leaves the protection uncertain.
+    fn spread_uncertainty(&mut self, group: &Group) {
+        let mut files = group.files.clone();
+        files.extend(group.referred.iter().filter_map(|referred| referred.file));
+
+        let is_uncertain = files
+            .iter()
+            .filter_map(|file| self.files.get(*file))
+            .any(FileOutcome::is_uncertain);
+        if is_uncertain {
+            for file in files {
+                self.edit(file, |file| file.is_group_uncertain = true);
+            }
+        }
+    }
+
+    /// Drops the findings that `--allow` covers, and sorts and merges the rest.
     fn allow(&mut self, allowed: &[String]) {
         let mut allowances: Vec<Allowance> =
             allowed.iter().map(|text| Allowance::new(text)).collect();
+
         for FileOutcome { name, findings, .. } in &mut self.files {
             // A file can be in several groups.
-            let mut known = HashSet::new();
+            let mut seen = HashSet::new();
             findings.retain(|finding| {
-                let covering = allowances
-                    .iter_mut()
-                    .map(|allowance| allowance.covers(name, finding));
-                covering.filter(|covers| *covers).count() == 0 && known.insert(finding.identity())
+                // Every allowance is asked, so that each one that fits counts as used.
+                let mut is_allowed = false;
+                for allowance in &mut allowances {
+                    is_allowed |= allowance.covers(name, finding);
+                }
+
+                !is_allowed && seen.insert(finding.identity())
             });
+
             findings.sort_by_key(|finding| finding.severity);
             *findings = one_for_each_line(std::mem::take(findings));
         }
-        self.allow_mistakes = allowances.iter().filter_map(Allowance::mistake).collect();
+
+        self.allow_errors = allowances.iter().filter_map(Allowance::error).collect();
     }
 }
 
 /// Many routes can take one setting, from their virtual host or by a YAML alias. The first of their findings stands for all.
 /// This comes after `--allow`, whose places may name single routes.
 fn one_for_each_line(findings: Vec<Finding>) -> Vec<Finding> {
-    let (mut kept, mut places) = (Vec::<(Finding, usize)>::new(), HashMap::new());
+    let mut kept: Vec<(Finding, usize)> = Vec::new();
+    let mut first_positions = HashMap::new();
+
     for finding in findings {
-        // A doubt about the route follows the semicolon.
-        let fault = finding
-            .message
-            .split("; ")
-            .next()
-            .unwrap_or_default()
-            .to_owned();
-        let place = *places
-            .entry((
-                finding.code,
-                finding.span.line,
-                fault,
-                finding.advice.clone(),
-            ))
-            .or_insert(kept.len());
-        match kept
-            .get_mut(place)
-            .filter(|_| finding.span.known_line().is_some() && finding.code != Code::Config)
-        {
-            Some((_, others)) => *others += 1,
-            None => kept.push((finding, 0)),
+        // Any uncertainty about the route follows the semicolon.
+        let problem = finding.message.split("; ").next().unwrap_or_default();
+        let key = (
+            finding.code,
+            finding.span.line,
+            problem.to_owned(),
+            finding.advice.clone(),
+        );
+        let first_position = *first_positions.entry(key).or_insert(kept.len());
+
+        let can_merge = finding.span.known_line().is_some() && finding.code != Code::Config;
+        match kept.get_mut(first_position) {
+            Some((_, repeats)) if can_merge => *repeats += 1,
+            _ => kept.push((finding, 0)),
         }
     }
-    let counted = |(finding, others): (Finding, usize)| match others {
-        0 => finding,
-        _ => Finding {
-            message: format!("{} (and {others} more with this line)", finding.message),
-            ..finding
-        },
+
+    for (finding, repeats) in &mut kept {
+        if *repeats > 0 {
+            finding.message = format!("{} (and {repeats} more with this line)", finding.message);
+        }
+    }
+
+    kept.into_iter().map(|(finding, _)| finding).collect()
+}
+
+/// The last resource that begins at or before `span`. `resources` is sorted by span.
+fn resource_at(resources: &[&Placed], span: Span) -> Option<Resource> {
+    let begun = resources.partition_point(|resource| resource.node.span() <= span);
+    let resource = resources.get(begun.checked_sub(1)?)?;
+
+    Some(Resource {
+        kind: resource.kind().to_owned(),
+        namespace: namespace(resource).to_owned(),
+        name: resource.identity().0.to_owned(),
+    })
+}
+
+/// The joined text of the readable files that the group refers to.
+fn read_referred_files(group: &Group) -> Vec<u8> {
+    let mut text = Vec::new();
+
+    for referred in &group.referred {
+        if let Ok(file) = File::read(&referred.path) {
+            text.extend(file.bytes);
+            text.push(b'\n');
+        }
+    }
+
+    text
+}
+
+fn allowances_in_comments(holder: Option<&File>, referred_text: &[u8]) -> Vec<Allowance> {
+    let mut allowances = match holder {
+        Some(file) => Allowance::in_comments(&file.bytes),
+        None => Vec::new(),
     };
-    kept.into_iter().map(counted).collect()
+
+    allowances.extend(Allowance::in_comments(referred_text));
+    allowances
 }

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use anstyle::Style;
-use idempotency_manifest::{Set, Span};
+use idempotency_manifest::{Manifest, Placed, Set, Span};
 use serde_json::json;
 
 use super::outcome::{FileOutcome, Outcome};
@@ -20,29 +20,33 @@ pub struct Styles {
 }
 
 pub fn to_json(set: &Set, outcome: &Outcome) -> serde_json::Value {
-    let files = outcome.files.iter().map(|file| {
-        // Programs that read `findings` know only errors and warnings.
-        let (notes, findings): (Vec<_>, Vec<_>) = file
-            .findings
-            .iter()
-            .partition(|finding| finding.severity == Severity::Note);
-        json!({
-            "file": file.name,
-            "filters": file.filters,
-            "link_filters": file.link_filters,
-            "body_readers": file.body_readers,
-            "errors": file.count(Severity::Error),
-            "warnings": file.count(Severity::Warning),
-            "findings": findings,
-            "notes": notes,
-        })
-    });
+    let files: Vec<_> = outcome.files.iter().map(file_to_json).collect();
+
     json!({
-        "files": files.collect::<Vec<_>>(),
+        "files": files,
         "skipped": set.skipped,
         "checked": checked(set, outcome),
         "not_checked": unchecked(set, outcome),
-        "allow_mistakes": outcome.allow_mistakes,
+        "allow_mistakes": outcome.allow_errors,
+    })
+}
+
+fn file_to_json(file: &FileOutcome) -> serde_json::Value {
+    // Programs that read `findings` know only errors and warnings.
+    let (notes, findings): (Vec<_>, Vec<_>) = file
+        .findings
+        .iter()
+        .partition(|finding| finding.severity == Severity::Note);
+
+    json!({
+        "file": file.name,
+        "filters": file.filters,
+        "link_filters": file.link_filters,
+        "body_readers": file.body_readers,
+        "errors": file.count(Severity::Error),
+        "warnings": file.count(Severity::Warning),
+        "findings": findings,
+        "notes": notes,
     })
 }
 
@@ -53,6 +57,7 @@ pub fn to_text(set: &Set, outcome: &Outcome, strict: bool, styles: &Styles) -> S
         .iter()
         .map(|file| file_to_text(file, strict, styles))
         .collect();
+
     for skipped in &set.skipped {
         let _ = writeln!(
             text,
@@ -60,9 +65,10 @@ pub fn to_text(set: &Set, outcome: &Outcome, strict: bool, styles: &Styles) -> S
             skipped.file, skipped.reason
         );
     }
-    for mistake in &outcome.allow_mistakes {
-        let _ = writeln!(text, "{warning}note{warning:#}: {mistake}");
+    for error in &outcome.allow_errors {
+        let _ = writeln!(text, "{warning}note{warning:#}: {error}");
     }
+
     let _ = writeln!(
         text,
         "Checked {}: {}, {}. Not checked: {}, which `idempotency verify` tests.",
@@ -74,160 +80,186 @@ pub fn to_text(set: &Set, outcome: &Outcome, strict: bool, styles: &Styles) -> S
     text
 }
 
-fn count(count: usize, one: &str) -> String {
-    format!("{count} {one}{}", if count == 1 { "" } else { "s" })
+/// A number with its noun, such as `1 file` or `2 files`.
+fn count(number: usize, noun: &str) -> String {
+    let plural = if number == 1 { "" } else { "s" };
+    format!("{number} {noun}{plural}")
 }
 
+/// How many things of each kind were checked.
 fn checked(set: &Set, outcome: &Outcome) -> Vec<String> {
-    let mut parts = [0; 4];
-    for (index, group) in set.groups.iter().enumerate() {
-        let it = &group.manifest;
-        for (sum, all) in
-            parts
-                .iter_mut()
-                .zip([&it.resources, &it.listeners, &it.routes, &it.clusters])
-        {
-            *sum += all
-                .iter()
-                .filter(|part| set.is_home(index, group.holder(&part.path, Span::NONE)))
-                .count();
+    let mut counts = vec![
+        count(set.files.len() - set.unreadable.len(), "file"),
+        count(set.filters().count(), "filter"),
+    ];
+
+    let body_readers = outcome.files.iter().map(|file| file.body_readers).sum();
+    for (number, noun) in [
+        (body_readers, "body reader"),
+        (
+            count_parts(set, |manifest| &manifest.resources),
+            "Kubernetes resource",
+        ),
+        (count_parts(set, |manifest| &manifest.listeners), "listener"),
+        (count_parts(set, |manifest| &manifest.routes), "route table"),
+        (count_parts(set, |manifest| &manifest.clusters), "cluster"),
+    ] {
+        if number > 0 {
+            counts.push(count(number, noun));
         }
     }
-    let readers = outcome.files.iter().map(|file| file.body_readers).sum();
-    let parts =
-        parts
-            .into_iter()
-            .zip(["Kubernetes resource", "listener", "route table", "cluster"]);
-    let parts = [(readers, "body reader")]
-        .into_iter()
-        .chain(parts)
-        .filter(|(number, _)| *number > 0);
-    let always = [
-        (set.files.len() - set.unreadable.len(), "file"),
-        (set.filters().count(), "filter"),
-    ];
-    always
-        .into_iter()
-        .chain(parts)
-        .map(|(number, one)| count(number, one))
-        .collect()
+
+    counts
+}
+
+/// Counts the parts of one kind. A file that is in several groups counts only in its home group.
+fn count_parts(set: &Set, parts_of: fn(&Manifest) -> &[Placed]) -> usize {
+    let mut total = 0;
+
+    for (index, group) in set.groups.iter().enumerate() {
+        total += parts_of(&group.manifest)
+            .iter()
+            .filter(|part| set.is_home(index, group.holder(&part.path, Span::NONE)))
+            .count();
+    }
+
+    total
 }
 
 fn unchecked(set: &Set, outcome: &Outcome) -> Vec<String> {
-    let skipped = (!set.skipped.is_empty()).then(|| count(set.skipped.len(), "skipped path"));
-    outcome
-        .unchecked
-        .iter()
-        .cloned()
-        .chain(skipped)
-        .chain(["the running system".to_owned()])
-        .collect()
+    let mut unchecked: Vec<String> = outcome.unchecked.iter().cloned().collect();
+
+    if !set.skipped.is_empty() {
+        unchecked.push(count(set.skipped.len(), "skipped path"));
+    }
+    unchecked.push("the running system".to_owned());
+
+    unchecked
 }
 
-fn file_to_text(report: &FileOutcome, strict: bool, styles: &Styles) -> String {
-    let Styles {
-        error,
-        warning,
-        good,
-        strong,
-        dim,
-    } = styles;
-    let (file, mut text) = (&report.name, String::new());
-    let names: Vec<&str> = report
-        .filters
-        .iter()
-        .map(|found| found.name.as_str())
-        .filter(|name| !name.is_empty())
-        .collect();
-    let named = if names.is_empty() {
-        String::new()
-    } else {
-        format!(": {}", names.join(", "))
-    };
-    let readers = match report.body_readers {
-        0 => String::new(),
-        readers => format!(", and {}", count(readers, "body reader")),
-    };
-    let _ = writeln!(
-        text,
-        "{strong}{file}{strong:#}: found {}{named}{readers}",
-        count(report.filters.len(), "filter")
-    );
-    for Finding {
-        severity,
-        code,
-        path,
-        span,
-        message,
-        advice,
-        ..
-    } in &report.findings
-    {
-        let (style, word) = match severity {
-            Severity::Error => (error, "error"),
-            Severity::Warning => (warning, "warning"),
-            Severity::Note => (strong, "note"),
-        };
-        let line = span
-            .known_line()
-            .map(|line| format!("line {line}, "))
-            .unwrap_or_default();
-        let path = if path.is_empty() {
-            "the file"
-        } else {
-            path.trim_end_matches(": ")
-        };
-        let _ = writeln!(
-            text,
-            "{style}{word}[{code}]{style:#} {dim}{line}{dim:#}{path}: {message}"
-        );
-        if !advice.is_empty() {
-            let _ = writeln!(text, "  {dim}->{dim:#} {advice}");
-        }
+fn file_to_text(file: &FileOutcome, strict: bool, styles: &Styles) -> String {
+    let mut text = String::new();
+    write_heading(&mut text, file, styles);
+
+    for finding in &file.findings {
+        write_finding(&mut text, finding, styles);
     }
-    for found in &report.filters {
-        if let (Some(rate), Some(note)) = (found.sustained_keys_per_second, &found.capacity_note) {
+
+    for filter in &file.filters {
+        if let Some(rate) = filter.sustained_keys_per_second
+            && let Some(note) = &filter.capacity_note
+        {
             let _ = writeln!(
                 text,
-                "{file}: the embedded store sustains {rate:.1} new keys per second {note}"
+                "{}: the embedded store sustains {rate:.1} new keys per second {note}",
+                file.name
             );
         }
     }
-    let (errors, warnings) = (
-        report.count(Severity::Error),
-        report.count(Severity::Warning),
-    );
-    let rules: Vec<_> = report
+
+    let _ = writeln!(text, "{}: {}", file.name, summary(file, strict, styles));
+    text
+}
+
+/// Writes the line that says which filters the file has.
+fn write_heading(text: &mut String, file: &FileOutcome, styles: &Styles) {
+    let strong = styles.strong;
+    let filters = count(file.filters.len(), "filter");
+    let _ = write!(text, "{strong}{}{strong:#}: found {filters}", file.name);
+
+    let names: Vec<&str> = file
         .filters
         .iter()
-        .filter_map(|found| found.rules.clone())
-        .flatten()
+        .map(|filter| filter.name.as_str())
+        .filter(|name| !name.is_empty())
         .collect();
-    let rules = match rules.as_slice() {
-        [] => String::new(),
-        [one] => format!(", rule {one}"),
-        all => format!(", rules {}", all.join(", ")),
+    if !names.is_empty() {
+        let _ = write!(text, ": {}", names.join(", "));
+    }
+    if file.body_readers > 0 {
+        let _ = write!(text, ", and {}", count(file.body_readers, "body reader"));
+    }
+
+    text.push('\n');
+}
+
+fn write_finding(text: &mut String, finding: &Finding, styles: &Styles) {
+    let Finding {
+        code,
+        path,
+        message,
+        advice,
+        ..
+    } = finding;
+    let dim = styles.dim;
+    let (style, severity) = match finding.severity {
+        Severity::Error => (styles.error, "error"),
+        Severity::Warning => (styles.warning, "warning"),
+        Severity::Note => (styles.strong, "note"),
     };
-    if errors + warnings == 0 && report.is_in_doubt {
-        let _ = writeln!(
-            text,
-            "{file}: no findings here, but in files that it is used with"
-        );
-    } else if !(report.is_in_doubt || report.has_doubt() || strict && warnings > 0) {
-        let warned = if warnings > 0 {
-            format!(", {}", count(warnings, "warning"))
-        } else {
-            String::new()
-        };
-        let _ = writeln!(text, "{file}: {good}ok{good:#}{rules}{warned}");
+
+    let line = match finding.span.known_line() {
+        Some(line) => format!("line {line}, "),
+        None => String::new(),
+    };
+    let path = if path.is_empty() {
+        "the file"
     } else {
-        let style = if errors > 0 || strict { error } else { warning };
-        let _ = writeln!(
-            text,
-            "{file}: {style}{}{style:#}, {}{rules}",
+        path.trim_end_matches(": ")
+    };
+
+    let _ = writeln!(
+        text,
+        "{style}{severity}[{code}]{style:#} {dim}{line}{dim:#}{path}: {message}"
+    );
+    if !advice.is_empty() {
+        let _ = writeln!(text, "  {dim}->{dim:#} {advice}");
+    }
+}
+
+/// The last line about a file, which says whether it is ok.
+fn summary(file: &FileOutcome, strict: bool, styles: &Styles) -> String {
+    let errors = file.count(Severity::Error);
+    let warnings = file.count(Severity::Warning);
+    if errors + warnings == 0 && file.is_group_uncertain {
+        return "no findings here, but in files that it is used with".to_owned();
+    }
+
+    let rules = rule_list(file);
+    let has_problems = file.is_group_uncertain || file.is_uncertain() || (strict && warnings > 0);
+    if has_problems {
+        let style = if errors > 0 || strict {
+            styles.error
+        } else {
+            styles.warning
+        };
+        return format!(
+            "{style}{}{style:#}, {}{rules}",
             count(errors, "error"),
             count(warnings, "warning")
         );
     }
-    text
+
+    let good = styles.good;
+    if warnings > 0 {
+        format!("{good}ok{good:#}{rules}, {}", count(warnings, "warning"))
+    } else {
+        format!("{good}ok{good:#}{rules}")
+    }
+}
+
+/// The rules of the file's filters, such as `, rules a, b`.
+fn rule_list(file: &FileOutcome) -> String {
+    let names: Vec<String> = file
+        .filters
+        .iter()
+        .filter_map(|filter| filter.rules.clone())
+        .flatten()
+        .collect();
+
+    match names.as_slice() {
+        [] => String::new(),
+        [name] => format!(", rule {name}"),
+        names => format!(", rules {}", names.join(", ")),
+    }
 }
