@@ -30,13 +30,20 @@ pub struct Address {
 }
 
 impl Protocol {
-    /// The scheme and its default port.
-    const fn scheme(self, is_tls: bool) -> (&'static str, u16) {
+    const fn scheme(self, is_tls: bool) -> &'static str {
         match (self, is_tls) {
-            (Self::Http, false) => ("http", 80),
-            (Self::Http, true) => ("https", 443),
-            (Self::Redis, false) => ("redis", 6379),
-            (Self::Redis, true) => ("rediss", 6379),
+            (Self::Http, false) => "http",
+            (Self::Http, true) => "https",
+            (Self::Redis, false) => "redis",
+            (Self::Redis, true) => "rediss",
+        }
+    }
+
+    const fn default_port(self, is_tls: bool) -> u16 {
+        match (self, is_tls) {
+            (Self::Http, false) => 80,
+            (Self::Http, true) => 443,
+            (Self::Redis, _) => 6379,
         }
     }
 }
@@ -54,32 +61,33 @@ impl Address {
     /// Parses a URL or HOST:PORT. No error repeats the text, which may contain a password.
     pub fn parse_http(text: &str) -> Result<Self, &'static str> {
         const MALFORMED: &str = "expected HOST:PORT, http://HOST:PORT or https://HOST:PORT";
+
         if let Some(address) = Self::verbatim(text, Protocol::Http) {
-            return parse_host(&address.host).map(|_| address).ok_or(MALFORMED);
+            parse_host(&address.host).ok_or(MALFORMED)?;
+            return Ok(address);
         }
-        let url = Url::parse(text)
-            .ok()
-            .filter(|url| matches!(url.scheme(), "http" | "https"))
-            .ok_or(MALFORMED)?;
+
+        let url = Url::parse(text).map_err(|_| MALFORMED)?;
+        let is_tls = match url.scheme() {
+            "http" => false,
+            "https" => true,
+            _ => return Err(MALFORMED),
+        };
         if url.query().is_some() || url.fragment().is_some() {
             return Err(NO_OPTIONS);
         }
         if !url.path().trim_matches('/').is_empty() {
             return Err("leave out the path: each request keeps its own");
         }
-        let is_tls = url.scheme() == "https";
-        let port = url.port().unwrap_or(Protocol::Http.scheme(is_tls).1);
-        let address = url
-            .host_str()
-            .and_then(|host| Self::new(Protocol::Http, is_tls, host, port));
-        let decode = |text: &str| {
-            Some(percent_decode_str(text).decode_utf8_lossy().into_owned())
-                .filter(|text| !text.is_empty())
-        };
+
+        let host = url.host_str().ok_or(MALFORMED)?;
+        let port = url.port().unwrap_or(Protocol::Http.default_port(is_tls));
+        let address = Self::new(Protocol::Http, is_tls, host, port).ok_or(MALFORMED)?;
+
         Ok(Self {
-            user: decode(url.username()),
-            password: url.password().and_then(decode),
-            ..address.ok_or(MALFORMED)?
+            user: decode_credential(url.username()),
+            password: url.password().and_then(decode_credential),
+            ..address
         })
     }
 
@@ -97,22 +105,27 @@ impl Address {
 
     /// Parses HOST:PORT, where the host may be any word, such as `${HOST}` for a template.
     pub fn verbatim(text: &str, protocol: Protocol) -> Option<Self> {
-        let (host, port) = text
-            .rsplit_once(':')
-            .filter(|_| !text.contains("://") && !text.contains('@'))?;
-        let (host, port) = (host.trim_matches(['[', ']']).to_owned(), port.parse().ok()?);
-        let is_word = !host.is_empty() && !host.contains(char::is_whitespace);
-        is_word.then_some(Self {
+        if text.contains("://") || text.contains('@') {
+            return None;
+        }
+
+        let (host, port) = text.rsplit_once(':')?;
+        let host = host.trim_matches(['[', ']']);
+        if host.is_empty() || host.contains(char::is_whitespace) {
+            return None;
+        }
+
+        Some(Self {
             protocol,
             is_tls: false,
-            host,
-            port,
+            host: host.to_owned(),
+            port: port.parse().ok()?,
             user: None,
             password: None,
         })
     }
 
-    /// The same server under another name, if that is a host.
+    /// This server under another name, if that is a host.
     pub fn with_host(&self, host: &str) -> Option<Self> {
         Some(Self {
             host: parse_host(host)?,
@@ -131,8 +144,9 @@ impl Address {
         } else {
             self.host.clone()
         };
+
         let is_default =
-            self.protocol == Protocol::Http && self.port == self.protocol.scheme(self.is_tls).1;
+            self.protocol == Protocol::Http && self.port == self.protocol.default_port(self.is_tls);
         if is_default {
             host
         } else {
@@ -146,7 +160,7 @@ impl fmt::Display for Address {
         write!(
             f,
             "{}://{}",
-            self.protocol.scheme(self.is_tls).0,
+            self.protocol.scheme(self.is_tls),
             self.authority()
         )
     }
@@ -157,6 +171,13 @@ fn parse_host(text: &str) -> Option<String> {
     let is_name = !host.is_empty()
         && host
             .chars()
-            .all(|one| one.is_alphanumeric() || "-._".contains(one));
+            .all(|character| character.is_alphanumeric() || "-._".contains(character));
+
     (is_name || host.parse::<IpAddr>().is_ok()).then(|| host.to_owned())
+}
+
+/// Decodes the user or the password of a URL; `None` if it is empty.
+fn decode_credential(encoded: &str) -> Option<String> {
+    let decoded = percent_decode_str(encoded).decode_utf8_lossy();
+    (!decoded.is_empty()).then(|| decoded.into_owned())
 }

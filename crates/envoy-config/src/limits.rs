@@ -7,11 +7,11 @@ use idempotency::config::{Config, OnStoreError};
 /// Envoy's default for the timeout of a route.
 pub const ROUTE_SECONDS: f64 = 15.0;
 /// The listener's buffer for a request, unless a rule needs more.
-pub const USUAL_BUFFER_BYTES: u64 = 2_097_152;
+pub const DEFAULT_BUFFER_BYTES: u64 = 2_097_152;
 /// How many header lines `run` takes in a request or a response. Envoy's default is 100, and a Wasm module can read 1,024.
 pub const MAX_HEADERS: u32 = 500;
 /// Envoy's default for the window of an HTTP/2 stream.
-const USUAL_HTTP2_WINDOW: u64 = 16 << 20;
+const DEFAULT_HTTP2_WINDOW: u64 = 16 << 20;
 const MAX_HTTP2_WINDOW: u64 = (1 << 31) - 1;
 
 /// The longest request body that a rule makes Envoy hold.
@@ -27,17 +27,17 @@ pub fn largest_body(config: &Config) -> u64 {
 /// How many bytes of a request Envoy must be able to hold.
 pub fn buffer_limit(config: &Config) -> u64 {
     let largest = largest_body(config);
-    if largest >= USUAL_BUFFER_BYTES {
+    if largest >= DEFAULT_BUFFER_BYTES {
         largest.saturating_mul(2)
     } else {
-        USUAL_BUFFER_BYTES
+        DEFAULT_BUFFER_BYTES
     }
 }
 
 /// The window that a gRPC call needs to fill the buffer, if Envoy's default is too small.
 pub fn http2_window(config: &Config) -> Option<u64> {
     let buffer = buffer_limit(config);
-    (config.protects_grpc() && buffer > USUAL_HTTP2_WINDOW).then(|| buffer.min(MAX_HTTP2_WINDOW))
+    (config.protects_grpc() && buffer > DEFAULT_HTTP2_WINDOW).then(|| buffer.min(MAX_HTTP2_WINDOW))
 }
 
 /// The route times out just before the filter would, and so tells it how the execution ended.
@@ -49,13 +49,12 @@ pub fn route_timeout(execute_timeout: Duration) -> Duration {
 pub fn client_limit(config: &Config) -> Option<(Duration, &'static str)> {
     // A request that runs without a claim gets no early 504, because its retry would run again.
     let is_claimed = config.on_store_error != OnStoreError::Allow;
-    let limits = config.active_rules().filter_map(|rule| {
-        match rule.respond_timeout.filter(|_| is_claimed) {
-            Some(limit) => Some((limit, "respond_timeout")),
-            None => rule
-                .execute_timeout()
-                .map(|limit| (limit, "execute_timeout")),
-        }
-    });
-    limits.max()
+
+    config
+        .active_rules()
+        .filter_map(|rule| match rule.respond_timeout {
+            Some(limit) if is_claimed => Some((limit, "respond_timeout")),
+            _ => Some((rule.execute_timeout()?, "execute_timeout")),
+        })
+        .max()
 }

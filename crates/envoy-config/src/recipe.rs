@@ -6,7 +6,7 @@ use serde_json::json;
 /// Begins a comment that allows a warning of `idempotency validate`.
 const ALLOWANCE: &str = "# validate --allow ";
 /// The longest value that stays on one line of JSON.
-const WIDTH: usize = 110;
+const MAX_LINE_BYTES: usize = 110;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Recipe {
@@ -54,26 +54,28 @@ pub fn rules_as_json(recipes: &[Recipe]) -> Result<String, ScanError> {
 
 /// The comments that allow the warnings about these recipes.
 pub(crate) fn allowances(recipes: &[Recipe]) -> String {
-    let lines = recipes
+    let comments: Vec<&str> = recipes
         .iter()
         .flat_map(|recipe| recipe.yaml.lines())
-        .map(str::trim_start);
-    lines
+        .map(str::trim_start)
         .filter(|line| line.starts_with(ALLOWANCE))
-        .collect::<Vec<_>>()
-        .join("\n")
+        .collect();
+
+    comments.join("\n")
 }
 
 fn as_json(node: &Yaml<'_>) -> String {
     match node {
         Yaml::Mapping(members) => {
-            let members = members
+            let members: Vec<String> = members
                 .iter()
-                .map(|(name, value)| format!("{}: {}", as_json(name), as_json(value)));
-            enclosed(('{', '}'), &members.collect::<Vec<_>>())
+                .map(|(name, value)| format!("{}: {}", as_json(name), as_json(value)))
+                .collect();
+            enclosed('{', &members, '}')
         }
         Yaml::Sequence(items) => {
-            enclosed(('[', ']'), &items.iter().map(as_json).collect::<Vec<_>>())
+            let items: Vec<String> = items.iter().map(as_json).collect();
+            enclosed('[', &items, ']')
         }
         Yaml::Value(Scalar::String(text)) => json!(text).to_string(),
         Yaml::Value(Scalar::Integer(number)) => number.to_string(),
@@ -88,16 +90,17 @@ fn as_json(node: &Yaml<'_>) -> String {
     }
 }
 
-fn enclosed((open, close): (char, char), items: &[String]) -> String {
-    let line = items.join(", ");
+/// Puts the items in brackets: on one line if they fit, and otherwise indented on a line each.
+fn enclosed(open: char, items: &[String], close: char) -> String {
     if items.is_empty() {
-        format!("{open}{close}")
-    } else if line.len() <= WIDTH {
-        format!("{open} {line} {close}")
-    } else {
-        format!(
-            "{open}\n  {}\n{close}",
-            items.join(",\n").replace('\n', "\n  ")
-        )
+        return format!("{open}{close}");
     }
+
+    let line = items.join(", ");
+    if line.len() <= MAX_LINE_BYTES {
+        return format!("{open} {line} {close}");
+    }
+
+    let indented = items.join(",\n").replace('\n', "\n  ");
+    format!("{open}\n  {indented}\n{close}")
 }

@@ -6,7 +6,7 @@ use saphyr::{LoadableYamlNode as _, MarkedYaml};
 
 use crate::recipe::Recipe;
 
-/// Its text is an item for the list `rules`.
+/// A recipe's rule, whose text is an item for the list `rules`.
 pub struct RecipeRule {
     pub recipe: &'static Recipe,
     /// The first is the name.
@@ -16,11 +16,40 @@ pub struct RecipeRule {
 }
 
 struct Setting {
-    /// The lines above it, each with its `#`.
+    /// The lines above the setting, each with its `#`.
     comments: Vec<String>,
     name: String,
     /// All that follows the colon.
     value: String,
+}
+
+impl Setting {
+    /// Takes the last setting, which begins at `key`, and the comments above it from the end of `lines`.
+    fn split_off(lines: &mut Vec<&str>, key: &MarkedYaml<'_>) -> Option<Self> {
+        let first_line = key.span.start.line().checked_sub(1)?;
+        if first_line >= lines.len() {
+            return None;
+        }
+
+        let text = lines.split_off(first_line).join("\n");
+        let (_, value) = text.split_once(':')?;
+
+        let comment_count = lines
+            .iter()
+            .rev()
+            .take_while(|line| line.trim_start().starts_with('#'))
+            .count();
+        let comments = lines.split_off(lines.len() - comment_count);
+
+        Some(Self {
+            comments: comments
+                .iter()
+                .map(|line| line.trim_start().to_owned())
+                .collect(),
+            name: key.data.as_str()?.to_owned(),
+            value: value.to_owned(),
+        })
+    }
 }
 
 impl RecipeRule {
@@ -30,47 +59,19 @@ impl RecipeRule {
         let [rule] = documents.first()?.data.as_sequence()?.as_slice() else {
             return None;
         };
-        let (_, path) = rule
-            .data
-            .as_mapping_get("match")?
-            .data
-            .as_mapping_get("path")?
-            .data
-            .as_mapping()?
-            .front()?;
+
+        let matcher = rule.data.as_mapping_get("match")?;
+        let path_matcher = matcher.data.as_mapping_get("path")?;
+        let (_kind, path) = path_matcher.data.as_mapping()?.front()?;
+
+        // From the end, so that each setting has the lines that the one below has left.
         let mut lines: Vec<&str> = recipe.yaml.lines().collect();
         let mut settings = Vec::new();
-        // From the end, so that each setting has the lines that the one below has left.
         for key in rule.data.as_mapping()?.keys().rev() {
-            let own = lines
-                .split_off(
-                    key.span
-                        .start
-                        .line()
-                        .checked_sub(1)
-                        .filter(|line| *line < lines.len())?,
-                )
-                .join("\n");
-            let comments = lines
-                .iter()
-                .rev()
-                .take_while(|line| line.trim_start().starts_with('#'))
-                .count();
-            let comments = lines
-                .split_off(lines.len() - comments)
-                .iter()
-                .map(|line| line.trim_start().to_owned())
-                .collect();
-            let value = own.split_once(':')?.1.to_owned();
-            settings.insert(
-                0,
-                Setting {
-                    comments,
-                    name: key.data.as_str()?.to_owned(),
-                    value,
-                },
-            );
+            settings.push(Setting::split_off(&mut lines, key)?);
         }
+        settings.reverse();
+
         Some(Self {
             recipe,
             settings,
@@ -98,21 +99,22 @@ impl RecipeRule {
         }
     }
 
+    /// Adds a setting below the one named `above`, or else at the end.
     pub fn insert_below(&mut self, above: &str, name: &str, value: &str, comment: Option<&str>) {
-        let at = self
+        let setting = Setting {
+            comments: Vec::from_iter(comment.map(|text| format!("# {text}"))),
+            name: name.to_owned(),
+            value: format!(" {value}"),
+        };
+
+        match self
             .settings
             .iter()
             .position(|setting| setting.name == above)
-            .map_or(self.settings.len(), |at| at + 1);
-        let comments = Vec::from_iter(comment.map(|text| format!("# {text}")));
-        self.settings.insert(
-            at,
-            Setting {
-                comments,
-                name: name.to_owned(),
-                value: format!(" {value}"),
-            },
-        );
+        {
+            Some(index) => self.settings.insert(index + 1, setting),
+            None => self.settings.push(setting),
+        }
     }
 
     /// Removes the setting and its comments.
@@ -130,34 +132,29 @@ impl RecipeRule {
     }
 
     pub fn set_path(&mut self, path: &str) {
-        self.replace_in(
-            "match",
-            &self.path.clone(),
-            &serde_json::json!(path).to_string(),
-        );
+        let old_path = self.path.clone();
+        let quoted = serde_json::json!(path).to_string();
+        self.replace_in("match", &old_path, &quoted);
     }
 }
 
 impl fmt::Display for RecipeRule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (
-            index,
-            Setting {
-                comments,
-                name,
-                value,
-            },
-        ) in self.settings.iter().enumerate()
-        {
-            let (before_comment, before_name) = if index == 0 { ("", "- ") } else { ("  ", "  ") };
-            if index > 0 {
+        for (index, setting) in self.settings.iter().enumerate() {
+            let is_first = index == 0;
+            if !is_first {
                 writeln!(f)?;
             }
-            comments
-                .iter()
-                .try_for_each(|comment| writeln!(f, "{before_comment}{comment}"))?;
-            write!(f, "{before_name}{name}:{value}")?;
+
+            let indent = if is_first { "" } else { "  " };
+            for comment in &setting.comments {
+                writeln!(f, "{indent}{comment}")?;
+            }
+
+            let dash = if is_first { "- " } else { "" };
+            write!(f, "{indent}{dash}{}:{}", setting.name, setting.value)?;
         }
+
         Ok(())
     }
 }

@@ -32,7 +32,7 @@ pub struct Snippet<'a> {
     pub store: Option<Store>,
     /// The service.
     pub upstream: Address,
-    /// The file with the authorities of the service's certificate.
+    /// The file with the CAs of the service's certificate.
     pub authorities: &'a str,
     pub port: u16,
     pub admin_port: u16,
@@ -46,7 +46,9 @@ struct Excerpt {
 
 impl Entries<'_> {
     pub fn filters(&self) -> Vec<HttpFilter> {
-        let (module, plugin) = (Scalar::quoted(self.module), Plugin::new(self.json.trim()));
+        let module = Scalar::quoted(self.module);
+        let plugin = Plugin::new(self.json.trim());
+
         if self.is_native {
             let filter = NativeFilter {
                 module: NativeModule::File(module),
@@ -54,6 +56,7 @@ impl Entries<'_> {
             };
             return vec![self.skipping(Filter::Native(filter))];
         }
+
         let vm = Vm::from_config(module, self.config);
         let mut filters = Vec::new();
         if self.config.body_from == BodyFrom::Reader {
@@ -63,9 +66,11 @@ impl Entries<'_> {
         if self.config.protects_grpc() {
             filters.push(HttpFilter::GrpcLua);
         }
+
         filters
     }
 
+    /// Wraps the filter in a matcher by which requests that no rule can cover skip it.
     fn skipping(&self, filter: Filter) -> HttpFilter {
         let mut prefixes: BTreeSet<&str> = self
             .config
@@ -77,32 +82,40 @@ impl Entries<'_> {
         if !self.skips_uncovered || prefixes.iter().any(|prefix| prefix.len() < 2) {
             prefixes.clear();
         }
+
         HttpFilter::Skipping(Skipping::new(filter, prefixes))
     }
 
     /// The execution listener, if a rule needs one. The names of several have their `number`, from the second on.
     pub fn execution(&self, routes: Routes, number: usize) -> Option<Execution> {
         self.config.rules_through_listener().next()?;
-        let (plain, suffix) = (Execution::default(), |mark| {
-            if number > 1 {
-                format!("{mark}{number}")
-            } else {
-                String::new()
-            }
-        });
-        let socket = Scalar::quoted(&format!("/tmp/idempotency-execute{}.sock", suffix('-')));
+        let cluster = self.config.execute_cluster.as_ref()?;
+
+        let address = if self.is_native {
+            let socket = numbered("/tmp/idempotency-execute", '-', number) + ".sock";
+            ExecutionAddress::Pipe(Scalar::quoted(&socket))
+        } else {
+            ExecutionAddress::Internal
+        };
+
+        let defaults = Execution::default();
         Some(Execution {
-            cluster_name: self.config.execute_cluster.clone()? + &suffix('-'),
-            name: plain.name + &suffix('_'),
-            address: if self.is_native {
-                ExecutionAddress::Pipe(socket)
-            } else {
-                ExecutionAddress::Internal
-            },
+            cluster_name: numbered(cluster, '-', number),
+            name: numbered(&defaults.name, '_', number),
+            address,
             idle_timeout: idle_timeout(self.config),
             routes,
-            ..plain
+            ..defaults
         })
+    }
+}
+
+/// The name with its number, from the second on.
+fn numbered(name: &str, separator: char, number: usize) -> String {
+    if number > 1 {
+        format!("{name}{separator}{number}")
+    } else {
+        name.to_owned()
     }
 }
 
@@ -114,28 +127,26 @@ impl Snippet<'_> {
 
     /// The blocks to paste into a bootstrap.
     pub fn excerpt(self) -> String {
-        format!(
-            "{}\n",
-            Excerpt {
-                bootstrap: self.bootstrap()
-            }
-        )
+        let bootstrap = self.bootstrap();
+        format!("{}\n", Excerpt { bootstrap })
     }
 
     fn bootstrap(self) -> Bootstrap {
-        let oldest = if self.filter.is_native {
+        let min_envoy_version = if self.filter.is_native {
             "1.39"
         } else {
             "1.36"
         };
         let about = format!(
-            "# Made by `idempotency envoy-snippet --whole`: Envoy {oldest} or newer with the idempotency filter."
+            "# Made by `idempotency envoy-snippet --whole`: Envoy {min_envoy_version} or newer with the idempotency filter."
         );
+
         let service = Service {
             removes_internal_mark: has_direct_rule(self.filter.config),
             ..Service::from_address(&self.upstream, self.authorities)
         };
         let plain = Bootstrap::new(&about, self.listener(), service);
+
         Bootstrap {
             admin: Admin::Port(Socket::local(self.admin_port)),
             has_grpc: self.filter.config.protects_grpc(),
@@ -156,6 +167,7 @@ impl Snippet<'_> {
         } else {
             LongestIdle::Route
         };
+
         Listener {
             buffer_limit: buffer_limit(config),
             http2_window: http2_window(config),
@@ -170,17 +182,15 @@ impl Snippet<'_> {
     }
 
     fn virtual_host(&self) -> VirtualHost {
+        let config = self.filter.config;
+
         // A rule that distrusts retries would record a failure after one, even if nothing executed.
-        let retries = self
-            .filter
-            .config
-            .active_rules()
-            .all(|rule| rule.trust_route_retries)
-            .then_some(Retries::Http);
-        let action = RouteAction::new(&self.upstream, timeout(self.filter.config), retries);
+        let trusts_retries = config.active_rules().all(|rule| rule.trust_route_retries);
+        let retries = trusts_retries.then_some(Retries::Http);
+
         VirtualHost {
-            action,
-            has_grpc: self.filter.config.protects_grpc(),
+            action: RouteAction::new(&self.upstream, timeout(config), retries),
+            has_grpc: config.protects_grpc(),
             slow_route: None,
         }
     }
@@ -200,10 +210,15 @@ pub fn shortest_execution(config: &Config) -> Option<Duration> {
 }
 
 fn timeout(config: &Config) -> Timeout {
-    match (shortest_execution(config), longest_wait(config)) {
-        (Some(shortest), _) => Timeout::BelowExecution(route_timeout(shortest).into()),
-        (None, wait) if wait.as_secs_f64() > ROUTE_SECONDS => Timeout::Waiting(wait.into()),
-        (None, _) => Timeout::DEFAULT,
+    if let Some(shortest) = shortest_execution(config) {
+        return Timeout::BelowExecution(route_timeout(shortest).into());
+    }
+
+    let wait = longest_wait(config);
+    if wait.as_secs_f64() > ROUTE_SECONDS {
+        Timeout::Waiting(wait.into())
+    } else {
+        Timeout::DEFAULT
     }
 }
 
@@ -215,18 +230,17 @@ pub fn longest_silence(config: &Config) -> Duration {
         .max(longest_wait(config))
 }
 
-/// It outlasts every execution, and a duplicate that still waits.
+/// An idle timeout that outlasts every execution, and a duplicate that still waits.
 pub fn idle_timeout(config: &Config) -> Seconds {
-    let (for_executions, wait) = (
-        idle_seconds(longest_execution(config)),
-        longest_wait(config).as_secs(),
-    );
-    Duration::from_secs(if wait >= for_executions {
+    let for_executions = idle_seconds(longest_execution(config));
+    let wait = longest_wait(config).as_secs();
+
+    let seconds = if wait >= for_executions {
         idle_seconds(wait)
     } else {
         for_executions
-    })
-    .into()
+    };
+    Duration::from_secs(seconds).into()
 }
 
 /// The idle timeout for requests that may be idle for so many seconds.
@@ -234,7 +248,7 @@ fn idle_seconds(longest: u64) -> u64 {
     longest.saturating_add(10).max(20)
 }
 
-/// In seconds, rounded up.
+/// The longest `execute_timeout` in seconds, rounded up.
 fn longest_execution(config: &Config) -> u64 {
     let longest = config.longest_execute_timeout().unwrap_or_default();
     u64::try_from(longest.as_millis().div_ceil(1000)).unwrap_or(u64::MAX)

@@ -13,9 +13,10 @@ use crate::defaults::{FAILED_TTL, Size};
 use crate::timeouts::Timeouts;
 
 /// The range of `wait_timeout`.
-const WAIT: (Duration, Duration) = (Duration::from_secs(1), Duration::from_mins(5));
-/// It leaves room for a number within the 64 characters of a rule's name.
-const MAX_NAME: usize = 56;
+const MIN_WAIT: Duration = Duration::from_secs(1);
+const MAX_WAIT: Duration = Duration::from_mins(5);
+/// This length leaves room for a number within the 64 characters of a rule's name.
+const MAX_NAME_BYTES: usize = 56;
 
 #[derive(Template)]
 #[template(path = "starter/plain.yaml", escape = "none")]
@@ -57,7 +58,7 @@ pub struct LabelList {
 #[derive(Template)]
 #[template(path = "starter/head.yaml", escape = "none")]
 pub struct Head {
-    /// The member `run`; empty for none.
+    /// The section `run`; empty for none.
     pub run: Vec<RunSetting>,
     /// `None` if `run` names the store.
     pub memory: Option<Memory>,
@@ -71,7 +72,7 @@ pub struct Memory {
 }
 
 pub struct RunSetting {
-    /// The comment above it, if not empty.
+    /// The comment above the setting, if not empty.
     pub about: &'static str,
     pub name: &'static str,
     pub value: Value,
@@ -173,29 +174,40 @@ impl Starter<'_> {
     fn wait_timeout(&self) -> Duration {
         self.respond_timeout()
             .unwrap_or(self.execute_timeout())
-            .clamp(WAIT.0, WAIT.1)
+            .clamp(MIN_WAIT, MAX_WAIT)
     }
 
-    /// The name and the prefix of each rule. The name is the path's words.
+    /// The name and the prefix of each rule.
     fn rules(&self) -> Vec<(Scalar, Option<Scalar>)> {
         if self.paths.is_empty() {
             return vec![(Scalar::plain("default"), None)];
         }
+
         let mut taken = BTreeSet::from(["grpc-tools".to_owned()]);
-        let rule = |(number, path): (usize, &String)| {
-            let words = path
-                .split(|one: char| !one.is_ascii_alphanumeric())
-                .filter(|word| !word.is_empty());
-            let mut name = words.collect::<Vec<_>>().join("-");
-            name.truncate(MAX_NAME);
-            if name.is_empty() {
-                name.push_str("default");
-            }
+        let mut rules = Vec::new();
+        for (number, path) in (1usize..).zip(self.paths) {
+            let mut name = rule_name(path);
             if !taken.insert(name.clone()) {
                 name = format!("{name}.{number}");
             }
-            (Scalar::json(&name), Some(Scalar::json(path)))
-        };
-        (1..).zip(self.paths).map(rule).collect()
+            rules.push((Scalar::json(&name), Some(Scalar::json(path))));
+        }
+
+        rules
     }
+}
+
+/// Names a rule after the words of its path.
+fn rule_name(path: &str) -> String {
+    let words: Vec<&str> = path
+        .split(|character: char| !character.is_ascii_alphanumeric())
+        .filter(|word| !word.is_empty())
+        .collect();
+    if words.is_empty() {
+        return "default".to_owned();
+    }
+
+    let mut name = words.join("-");
+    name.truncate(MAX_NAME_BYTES);
+    name
 }

@@ -23,29 +23,29 @@ impl Timeouts {
 
     /// The `respond_timeout` of a rule with this `execute_timeout`; `None` if its clients wait for the end.
     pub fn respond_timeout(self, execute_timeout: Duration) -> Option<Duration> {
-        self.execution
-            .map(|_| self.client.unwrap_or(TIMEOUT))
-            .filter(|client| *client < execute_timeout)
+        let client = self.client.unwrap_or(TIMEOUT);
+        let outlasts_client = self.execution.is_some() && client < execute_timeout;
+        outlasts_client.then_some(client)
     }
 
-    /// These, and unless it is given, a limit for the execution that is beyond the client's.
+    /// Adds a limit for the execution that is beyond the client's, unless one is given.
     #[must_use]
     pub fn with_late_answers(self) -> Self {
         let twice = self.client.unwrap_or(TIMEOUT).saturating_mul(2);
+        let late = twice.clamp(LATE_EXECUTION, LONGEST);
+
         Self {
-            execution: self
-                .execution
-                .or(Some(twice.clamp(LATE_EXECUTION, LONGEST))),
+            execution: self.execution.or(Some(late)),
             ..self
         }
     }
 
-    /// These, and for each that is not given that of `other`.
+    /// Takes each timeout that is not given from `fallback`.
     #[must_use]
-    pub fn or(self, other: Self) -> Self {
+    pub fn or(self, fallback: Self) -> Self {
         Self {
-            client: self.client.or(other.client),
-            execution: self.execution.or(other.execution),
+            client: self.client.or(fallback.client),
+            execution: self.execution.or(fallback.execution),
         }
     }
 }

@@ -11,7 +11,7 @@ use super::service::Service;
 use super::socket::Socket;
 use super::store::Store;
 
-/// The member of a bootstrap without which Envoy has no internal listeners.
+/// The field of a bootstrap without which Envoy has no internal listeners.
 pub const INTERNAL_LISTENERS: &str = include_str!("../../templates/blocks/internal-listeners.yaml");
 
 #[derive(Template)]
@@ -40,7 +40,7 @@ pub struct Bootstrap<L: Display = Listener> {
 pub enum Node {
     ForRds,
     ForEcds,
-    /// It comes with the runtime layers by which `run` stops Envoy, and with its limit of connections.
+    /// This node comes with the runtime layers by which `run` stops Envoy, and with its limit of connections.
     Run {
         max_connections: u64,
     },

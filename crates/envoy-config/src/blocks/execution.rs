@@ -8,7 +8,7 @@ use super::guard::RetryGuard;
 use super::routes::{Routes, VirtualHost};
 use super::scalar::{Scalar, Seconds};
 
-/// Its text is the listener.
+/// An execution listener. `Display` writes the listener, and [`Self::cluster`] its cluster.
 #[derive(Template)]
 #[template(path = "blocks/execution/listener.yaml", escape = "none")]
 pub struct Execution {

@@ -6,7 +6,7 @@ use super::filter::HttpFilter;
 use super::routes::Routes;
 use super::scalar::Seconds;
 use super::socket::Socket;
-use crate::limits::USUAL_BUFFER_BYTES;
+use crate::limits::DEFAULT_BUFFER_BYTES;
 
 #[derive(Template)]
 #[template(path = "blocks/listener.yaml", escape = "none")]
@@ -37,7 +37,7 @@ impl Listener {
     pub const fn new(address: Socket, filters: Vec<HttpFilter>, routes: Routes) -> Self {
         Self {
             address,
-            buffer_limit: USUAL_BUFFER_BYTES,
+            buffer_limit: DEFAULT_BUFFER_BYTES,
             http2_window: None,
             idle_timeout: Seconds::Short(20.0),
             longest_idle: LongestIdle::Route,

@@ -10,17 +10,17 @@ use crate::limits::ROUTE_SECONDS;
 #[derive(Clone, Template)]
 #[template(path = "blocks/routes/source.yaml", escape = "none")]
 pub enum Routes {
-    /// They stand in the listener for clients.
+    /// The routes stand in the listener for clients.
     Inline(VirtualHost),
-    /// They stand in the execution listener once more.
+    /// The routes stand in the execution listener once more.
     Repeated(VirtualHost),
     /// As `Inline`, with a YAML anchor.
     Anchored(VirtualHost),
     /// The execution listener refers to that anchor.
     Alias,
-    /// They are added later, from the user's own file.
+    /// The routes are added later, from the user's own file.
     Copied,
-    /// They are in a [`RoutesFile`], which Envoy reads again when it is replaced.
+    /// The routes are in a [`RoutesFile`], which Envoy reads again when it is replaced.
     File {
         name: &'static str,
         path: Scalar,
@@ -80,9 +80,9 @@ impl Default for RouteAction {
 #[template(path = "blocks/routes/timeout.yaml", escape = "none")]
 pub enum Timeout {
     Plain(Seconds),
-    /// It follows from `execute_timeout`.
+    /// The limit follows from `execute_timeout`.
     BelowExecution(Seconds),
-    /// It follows from `wait_timeout`.
+    /// The limit follows from `wait_timeout`.
     Waiting(Seconds),
 }
 

@@ -11,7 +11,7 @@ use crate::limits::MAX_HEADERS;
 #[derive(Clone, Template)]
 #[template(path = "blocks/service.yaml", escape = "none")]
 pub struct Service {
-    /// The routes know the cluster by it.
+    /// The name by which the routes know the cluster.
     pub(crate) name: &'static str,
     pub address: Socket,
     /// Whether Envoy tries the IPv4 and IPv6 addresses of a name in turn.
@@ -22,7 +22,7 @@ pub struct Service {
     pub version: HttpVersion,
     /// Whether requests lose `x-envoy-internal`, as a `detached_direct` rule needs it.
     pub removes_internal_mark: bool,
-    /// Whether it has what `run`'s listener counts on. It needs `removes_internal_mark`, whose filter does both.
+    /// Whether the cluster has what `run`'s listener counts on. It needs `removes_internal_mark`, whose filter does both.
     pub is_of_run: bool,
     pub tls: Option<Tls>,
 }
@@ -59,19 +59,18 @@ impl Service {
         }
     }
 
-    /// With TLS, the service's certificate must come from an authority in the file `authorities`.
-    pub fn from_address(address: &Address, authorities: &str) -> Self {
-        let tls = address.is_tls.then(|| {
-            Tls::new(
+    /// With TLS, the service's certificate must come from a CA in `ca_file`.
+    pub fn from_address(address: &Address, ca_file: &str) -> Self {
+        let mut service = Self::new(address.into());
+        if address.is_tls {
+            service.tls = Some(Tls::new(
                 Peer::Service,
                 &[address.into()],
-                Scalar::quoted(authorities),
-            )
-        });
-        Self {
-            tls,
-            ..Self::new(address.into())
+                Scalar::quoted(ca_file),
+            ));
         }
+
+        service
     }
 
     /// A second cluster for the same service, over HTTP/2.

@@ -11,8 +11,8 @@ use super::socket::Socket;
 pub struct Tls {
     pub peer: Peer,
     pub server_name: Option<String>,
-    /// The file with the authorities that Envoy trusts.
-    pub authorities: Scalar,
+    /// The file with the CA certificates that Envoy trusts.
+    pub ca_file: Scalar,
     /// The server's certificate must have one of these hosts.
     pub names: Vec<Socket>,
     /// Whether the server may have any key that curl accepts. A build of Envoy for FIPS refuses that.
@@ -35,11 +35,11 @@ pub struct ClientCertificate {
 }
 
 impl Tls {
-    pub fn new(peer: Peer, servers: &[Socket], authorities: Scalar) -> Self {
+    pub fn new(peer: Peer, servers: &[Socket], ca_file: Scalar) -> Self {
         Self {
             peer,
             server_name: servers.iter().find_map(Socket::server_name),
-            authorities,
+            ca_file,
             names: servers.to_vec(),
             allows_any_key: false,
             client: None,

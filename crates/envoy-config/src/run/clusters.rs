@@ -18,7 +18,7 @@ pub struct Redis {
     pub names: Vec<Address>,
     /// The environment variable in which Envoy gets the password, if there is one.
     pub password_variable: Option<&'static str>,
-    /// The file with the authorities of its certificate, if they are not the machine's.
+    /// The file with the CAs of Redis's certificate, if they are not the machine's.
     pub authorities: Option<PathBuf>,
     /// The files with Envoy's own certificate chain and key.
     pub client_certificate: Option<(PathBuf, PathBuf)>,
@@ -45,54 +45,48 @@ pub fn key_server(address: &Address, roots: &Path) -> Service {
 }
 
 fn server(address: &Address, roots: &Path) -> Service {
-    let server = Service::from_address(address, &roots.to_string_lossy());
-    Service {
-        tls: server.tls.map(|tls| Tls {
-            allows_any_key: true,
-            ..tls
-        }),
-        ..server
+    let mut server = Service::from_address(address, &roots.to_string_lossy());
+    if let Some(tls) = &mut server.tls {
+        tls.allows_any_key = true;
     }
+
+    server
 }
 
 pub fn link(redis: &Redis, store: &RedisConfig, roots: &Path) -> Link {
     let topology = if redis.is_cluster {
-        // It includes the TLS handshake with a remote node.
+        // The timeout includes the TLS handshake with a remote node.
         Topology::Cluster {
             connect_timeout: Seconds::Short(1.0),
         }
     } else {
         Topology::Refreshed
     };
-    let user = redis.address.user.as_deref().map(Scalar::quoted);
+    let login = redis.password_variable.map(|name| Login {
+        user: redis.address.user.as_deref().map(Scalar::quoted),
+        password: Password::Variable(name),
+    });
+
     Link {
-        login: redis.password_variable.map(|name| Login {
-            user,
-            password: Password::Variable(name),
-        }),
+        login,
         tls: redis.address.is_tls.then(|| tls(redis, roots)),
         ..Link::from_config(store, topology, Nodes::new([&redis.address]))
     }
 }
 
 fn tls(redis: &Redis, roots: &Path) -> Tls {
-    let authorities = Scalar::quoted(
-        &redis
-            .authorities
-            .as_deref()
-            .unwrap_or(roots)
-            .to_string_lossy(),
-    );
-    Tls {
-        names: redis.names.iter().map(Socket::from).collect(),
-        allows_any_key: true,
-        client: redis
-            .client_certificate
-            .as_ref()
-            .map(|(chain, key)| ClientCertificate {
-                chain: Scalar::from_path(chain),
-                key: Scalar::from_path(key),
-            }),
-        ..Tls::new(Peer::Store, &[Socket::from(&redis.address)], authorities)
+    let ca_path = redis.authorities.as_deref().unwrap_or(roots);
+    let trusted_ca = Scalar::quoted(&ca_path.to_string_lossy());
+
+    let mut tls = Tls::new(Peer::Store, &[Socket::from(&redis.address)], trusted_ca);
+    tls.names = redis.names.iter().map(Socket::from).collect();
+    tls.allows_any_key = true;
+    if let Some((chain, key)) = &redis.client_certificate {
+        tls.client = Some(ClientCertificate {
+            chain: Scalar::from_path(chain),
+            key: Scalar::from_path(key),
+        });
     }
+
+    tls
 }

@@ -34,16 +34,18 @@ pub enum Keys {
     Server { url: String, address: Address },
 }
 
-/// A string of Lua.
+/// Quotes a text for Lua. Each byte but letters and digits becomes a decimal escape.
 pub fn lua_text(text: &str) -> String {
-    let escaped = |byte: u8| {
-        if byte.is_ascii_alphanumeric() {
-            char::from(byte).to_string()
-        } else {
-            format!("\\{byte:03}")
-        }
-    };
-    format!("\"{}\"", text.bytes().map(escaped).collect::<String>())
+    let escaped: String = text.bytes().map(lua_byte).collect();
+    format!("\"{escaped}\"")
+}
+
+fn lua_byte(byte: u8) -> String {
+    if byte.is_ascii_alphanumeric() {
+        char::from(byte).to_string()
+    } else {
+        format!("\\{byte:03}")
+    }
 }
 
 impl Keys {
@@ -51,18 +53,20 @@ impl Keys {
     pub fn parse(text: &str) -> Result<Self, &'static str> {
         const EXPECTED: &str =
             "expected an https:// URL, an http:// URL on this machine, or a file";
-        if !text.contains("://") {
-            return if text.is_empty() {
-                Err(EXPECTED)
-            } else {
-                Ok(Self::File(text.into()))
-            };
+
+        if text.is_empty() {
+            return Err(EXPECTED);
         }
+        if !text.contains("://") {
+            return Ok(Self::File(text.into()));
+        }
+
         let url = Url::parse(text).map_err(|_| EXPECTED)?;
         let address = Address::parse_http(&url[..Position::AfterPort]).map_err(|_| EXPECTED)?;
         if address.user.is_some() || address.password.is_some() {
             return Err("leave out the user and the password: the keys are public");
         }
+
         let is_local = url.host().is_some_and(|host| match host {
             Host::Domain(name) => name == "localhost",
             Host::Ipv4(ip) => ip.is_loopback(),
@@ -71,6 +75,7 @@ impl Keys {
         if !address.is_tls && !is_local {
             return Err("without TLS, the network could replace the keys: use https://, or a file");
         }
+
         Ok(Self::Server {
             url: url[..Position::AfterQuery].to_owned(),
             address,

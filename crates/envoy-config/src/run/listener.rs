@@ -48,33 +48,40 @@ enum Peers<'a> {
 
 /// The listener for clients.
 pub fn ingress(run: &Run) -> impl Display {
-    let with_loopback = |others: &[IpNet]| {
-        let loopback = LOOPBACK.iter().filter_map(|range| range.parse().ok());
-        Peers::Trusted(others.iter().map(IpNet::trunc).chain(loopback).collect())
-    };
     let none_kept = Peers::Others {
         kept: BTreeSet::new(),
     };
-    let peers = match &run.trust {
+    let peer_groups = match &run.trust {
         Trust::Unstated => vec![
-            with_loopback(&[]),
+            loopback_and(&[]),
             Peers::Others {
                 kept: forwarded_names(&run.config),
             },
         ],
-        Trust::LoopbackAnd(others) => vec![with_loopback(others), none_kept],
+        Trust::LoopbackAnd(ranges) => vec![loopback_and(ranges), none_kept],
         Trust::Nobody => vec![none_kept],
     };
-    let chain = |peers| Chain {
-        run,
-        peers,
-        routes: routes::from_file(INGRESS, &run.paths.routes),
-    };
+
+    let chains = peer_groups
+        .into_iter()
+        .map(|peers| Chain {
+            run,
+            peers,
+            routes: routes::from_file(INGRESS, &run.paths.routes),
+        })
+        .collect();
+
     Ingress {
         address: run.listen.into(),
         buffer_limit: buffer_limit(&run.config),
-        chains: peers.into_iter().map(chain).collect(),
+        chains,
     }
+}
+
+/// Trusts the peers on this machine and in these ranges.
+fn loopback_and<'a>(ranges: &[IpNet]) -> Peers<'a> {
+    let loopback = LOOPBACK.iter().filter_map(|range| range.parse().ok());
+    Peers::Trusted(ranges.iter().map(IpNet::trunc).chain(loopback).collect())
 }
 
 /// The listener for detached requests. It is always there, because a change of the configuration may add a detached rule.
@@ -110,50 +117,51 @@ fn usual_names(kept: &BTreeSet<&str>) -> impl Iterator<Item = &'static str> {
 
 /// Whether a scope has `x-forwarded-for`, in which Envoy puts the peer's address.
 pub fn has_peer_as_caller(config: &Config) -> bool {
-    let is_peer =
-        |part: &ScopePart| matches!(part, ScopePart::Header(name) if name == "x-forwarded-for");
     config
         .active_rules()
-        .any(|rule| matches!(&rule.scope, Scope::Parts(parts) if parts.iter().any(is_peer)))
+        .flat_map(scope_parts)
+        .any(|part| matches!(part, ScopePart::Header(name) if name == "x-forwarded-for"))
 }
 
 /// The forwarding headers that rules read, such as `x-forwarded-user` of an authenticating proxy.
 pub fn forwarded_names(config: &Config) -> BTreeSet<&str> {
-    let is_plain = |name: &str| {
-        name.bytes()
-            .all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
-    };
-    let names = config.active_rules().flat_map(header_names);
-    names
-        .filter(|name| needs_trust(name) && is_plain(name))
+    config
+        .active_rules()
+        .flat_map(header_names)
+        .filter(|name| needs_trust(name) && is_plain_name(name))
         .collect()
 }
 
+fn is_plain_name(name: &str) -> bool {
+    name.bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+}
+
 /// The headers in a rule's scope, key and fingerprint.
-fn header_names(rule: &Rule) -> impl Iterator<Item = &str> {
-    let scope = if let Scope::Parts(parts) = &rule.scope {
-        parts.as_slice()
+fn header_names(rule: &Rule) -> Vec<&str> {
+    let mut names = Vec::new();
+
+    for part in scope_parts(rule) {
+        if let ScopePart::Header(name) = part {
+            names.push(name.as_str());
+        }
+    }
+
+    for part in rule.key_from.iter().flat_map(|source| &source.0) {
+        if let KeyPart::Header(name) = part {
+            names.push(name.as_str());
+        }
+    }
+
+    names.push(&rule.header);
+    names.extend(rule.fingerprint.headers.iter().map(String::as_str));
+    names
+}
+
+fn scope_parts(rule: &Rule) -> &[ScopePart] {
+    if let Scope::Parts(parts) = &rule.scope {
+        parts
     } else {
         &[]
-    };
-    let of_scope = scope.iter().filter_map(|part| {
-        if let ScopePart::Header(name) = part {
-            Some(name)
-        } else {
-            None
-        }
-    });
-    let key = rule.key_from.iter().flat_map(|source| &source.0);
-    let of_key = key.filter_map(|part| {
-        if let KeyPart::Header(name) = part {
-            Some(name)
-        } else {
-            None
-        }
-    });
-    of_scope
-        .chain(of_key)
-        .chain([&rule.header])
-        .chain(&rule.fingerprint.headers)
-        .map(String::as_str)
+    }
 }

@@ -86,7 +86,7 @@ pub struct Paths {
     pub admin_socket: PathBuf,
     /// The store service that the runner has for a database.
     pub store_socket: PathBuf,
-    /// The authorities that the machine trusts.
+    /// The CA certificates that the machine trusts.
     pub roots: PathBuf,
 }
 
@@ -96,14 +96,9 @@ impl Run {
             Some(address) => Admin::Port(address.into()),
             None => Admin::Pipe(Scalar::from_path(&self.paths.admin_socket)),
         };
-        let redis = self.redis.as_ref().zip(self.config.redis());
-        let link = redis.map(|(redis, store)| clusters::link(redis, store, &self.paths.roots));
-        let database = self.config.redis().map(|store| Store::Service {
-            name: store.cluster.clone(),
-            nodes: Endpoints::Pipe(Scalar::from_path(&self.paths.store_socket)),
-        });
         let service = clusters::service(&self.upstream, &self.paths.roots);
         let key_server = self.jwt.as_ref().and_then(|jwt| jwt.keys.server());
+
         let bootstrap = Bootstrap {
             node: Some(Node::Run {
                 max_connections: self.max_connections,
@@ -112,7 +107,7 @@ impl Run {
             key_server: key_server.map(|address| clusters::key_server(address, &self.paths.roots)),
             has_grpc: self.has_grpc(),
             execution: Some(listener::execution(self)),
-            store: link.map(Store::Link).or(database),
+            store: self.store(),
             ..Bootstrap::new(
                 "# Made by `idempotency run`.",
                 listener::ingress(self),
@@ -122,33 +117,44 @@ impl Run {
         bootstrap.to_string()
     }
 
+    /// The link to Redis, or the runner's store service for a database; `None` for the embedded store.
+    fn store(&self) -> Option<Store> {
+        let store = self.config.redis()?;
+
+        Some(match &self.redis {
+            Some(redis) => Store::Link(clusters::link(redis, store, &self.paths.roots)),
+            None => Store::Service {
+                name: store.cluster.clone(),
+                nodes: Endpoints::Pipe(Scalar::from_path(&self.paths.store_socket)),
+            },
+        })
+    }
+
     /// The filter with this plugin configuration.
     pub fn filter(&self, json: &str) -> String {
         let vm = Vm::from_config(Scalar::from_path(&self.paths.module), &self.config);
-        FilterFile {
-            filter: WasmFilter::new(vm, Plugin::new(json)),
-        }
-        .to_string()
+        let filter = WasmFilter::new(vm, Plugin::new(json));
+        FilterFile { filter }.to_string()
     }
 
     /// Where the certificate for clients is, if there is one.
     pub fn certificate(&self) -> Option<String> {
-        Some(
-            CertificateFile {
-                tls: self.tls.as_ref()?,
-                renewals: &self.paths.renewals,
-            }
-            .to_string(),
-        )
+        let file = CertificateFile {
+            tls: self.tls.as_ref()?,
+            renewals: &self.paths.renewals,
+        };
+        Some(file.to_string())
     }
 
     /// The routes of the listener for clients. The service has `timeout` to begin its response.
     pub fn routes(&self, timeout: Duration, idle: Duration) -> String {
-        let uncovered = self.is_transparent.then_some(Limit::NoneIfUncovered);
-        let limits = uncovered
-            .into_iter()
-            .chain([Limit::UntilResponse(Seconds::Millis(timeout))]);
-        self.routes_file(routes::INGRESS, limits.collect(), idle)
+        let mut limits = Vec::new();
+        if self.is_transparent {
+            limits.push(Limit::NoneIfUncovered);
+        }
+        limits.push(Limit::UntilResponse(Seconds::Millis(timeout)));
+
+        self.routes_file(routes::INGRESS, limits, idle)
     }
 
     /// The routes of the execution listener.
@@ -163,6 +169,7 @@ impl Run {
         } else {
             &[false]
         };
+
         RoutesFile {
             name,
             upstream: &self.upstream,

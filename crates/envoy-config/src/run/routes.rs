@@ -24,7 +24,7 @@ pub struct RoutesFile<'a> {
 
 /// How long the service may take.
 pub enum Limit {
-    /// It applies once the filter has let the request pass.
+    /// No limit, once the filter has let the request pass.
     NoneIfUncovered,
     UntilResponse(Seconds),
     Whole(Seconds),

@@ -44,6 +44,7 @@ pub fn native() -> Bootstrap {
         module: NativeModule::SearchPath,
         plugin: plugins::payments(JsonStore::for_payments()),
     };
+
     let mut bootstrap = example(
         about!("native"),
         HttpFilter::Idempotency(Filter::Native(filter)),
@@ -57,6 +58,7 @@ pub fn native() -> Bootstrap {
 pub fn grpc() -> Bootstrap {
     let mut host = payments_host();
     host.action.retries = Some(Retries::Grpc);
+
     let mut bootstrap = example(about!("grpc"), wasm(plugins::grpc()));
     bootstrap.listener.filters.push(HttpFilter::GrpcLua);
     bootstrap.listener.routes = Routes::Anchored(host);
@@ -83,13 +85,10 @@ pub fn ecds() -> Bootstrap {
 }
 
 pub fn ecds_filter() -> String {
-    format!(
-        "{}\n{}",
-        about!("ecds-filter"),
-        FilterFile {
-            filter: embedded_filter()
-        }
-    )
+    let file = FilterFile {
+        filter: embedded_filter(),
+    };
+    format!("{}\n{file}", about!("ecds-filter"))
 }
 
 pub fn detached() -> Bootstrap {
@@ -103,6 +102,7 @@ pub fn detached_rds() -> Bootstrap {
         path,
         names_api_version: true,
     };
+
     let mut bootstrap = example(
         about!("detached-rds"),
         wasm(plugins::payments_and_streams()),
@@ -116,14 +116,11 @@ pub fn detached_rds() -> Bootstrap {
 }
 
 pub fn rds_routes() -> String {
-    format!(
-        "{}\n{}",
-        about!("routes"),
-        RoutesFile {
-            name: RDS_ROUTES,
-            host: payments_host()
-        }
-    )
+    let file = RoutesFile {
+        name: RDS_ROUTES,
+        host: payments_host(),
+    };
+    format!("{}\n{file}", about!("routes"))
 }
 
 pub fn redis() -> Bootstrap {
@@ -137,9 +134,10 @@ pub fn redis_tls() -> Bootstrap {
         user: Some(Scalar::plain("idempotency")),
         password,
     });
-    let authorities = Scalar::plain("/etc/ssl/certs/ca-certificates.crt");
-    link.tls = Some(Tls::new(Peer::Store, &link.nodes.sockets, authorities));
+    let ca_file = Scalar::plain("/etc/ssl/certs/ca-certificates.crt");
+    link.tls = Some(Tls::new(Peer::Store, &link.nodes.sockets, ca_file));
     link.has_numbered_steps = true;
+
     linked(about!("redis-tls"), link)
 }
 
@@ -173,6 +171,7 @@ pub fn webhooks() -> Result<Bootstrap, ScanError> {
         ..VirtualHost::default()
     };
     host.action.timeout = Timeout::Plain(Seconds::Short(25.0));
+
     let mut bootstrap = with_recipes(
         about!("webhooks"),
         &Recipes::new(store, recipe::WEBHOOKS)?,
@@ -190,6 +189,7 @@ pub fn apis() -> Result<Bootstrap, ScanError> {
         slow_route: Some(SlowRoute::OpenAi),
         ..VirtualHost::default()
     };
+
     let mut bootstrap = with_recipes(
         about!("apis"),
         &Recipes::new(JsonStore::EMBEDDED, recipe::APIS)?,
@@ -262,6 +262,7 @@ fn with_recipes(about: &str, recipes: &Recipes, host: VirtualHost) -> Bootstrap 
     if !recipes.is_detached {
         return plain(about, filter, Routes::Inline(host));
     }
+
     let execution = Execution {
         routes: Routes::Alias,
         ..Execution::default()

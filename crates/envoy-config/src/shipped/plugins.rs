@@ -79,16 +79,15 @@ struct Grpc {
 }
 
 pub fn grpc() -> Plugin {
-    Plugin::new(
-        &Grpc {
-            store: JsonStore::for_payments(),
-        }
-        .to_string(),
-    )
-    .with_notes(concat!(
+    let json = Grpc {
+        store: JsonStore::for_payments(),
+    };
+    let notes = concat!(
         include_str!("../../templates/shipped/plugin/for-payments-notes.yaml"),
         include_str!("../../templates/shipped/plugin/grpc-notes.yaml")
-    ))
+    );
+
+    Plugin::new(&json.to_string()).with_notes(notes)
 }
 
 #[derive(Template)]
@@ -98,9 +97,8 @@ struct Istio {
 }
 
 pub fn istio(store: JsonStore) -> Plugin {
-    Plugin::new(&Istio { store }.to_string()).with_notes(include_str!(
-        "../../templates/shipped/plugin/istio-notes.yaml"
-    ))
+    let notes = include_str!("../../templates/shipped/plugin/istio-notes.yaml");
+    Plugin::new(&Istio { store }.to_string()).with_notes(notes)
 }
 
 /// A configuration whose rules are those of `recipes/`.

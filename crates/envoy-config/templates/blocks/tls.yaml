@@ -28,7 +28,7 @@ transport_socket:
         {%- if peer.is_store() %}
         # Debian's public CAs. For a private CA, use its file.
         {%- endif %}
-        trusted_ca: { filename: {{ authorities }} }
+        trusted_ca: { filename: {{ ca_file }} }
         {%- if !peer.is_store() %}
         # Without this, Envoy accepts any certificate of the CA.
         {%- endif %}
