@@ -1,7 +1,7 @@
 //! Finds the file of `init` in the current folder.
 
 use std::os::unix::fs::MetadataExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use crate::exit::Failure;
 use crate::output::Output;
@@ -17,6 +17,7 @@ pub fn find(missing: &str, output: &Output) -> Result<PathBuf, Failure> {
             "{missing} is missing, and this folder has no {NAME}: give it, or write that file with `idempotency init --upstream URL`"
         )));
     };
+
     // Whoever writes the file chooses the servers that get this user's requests and passwords.
     let user = rustix::process::geteuid().as_raw();
     if entry.uid() != user || path.metadata().is_ok_and(|target| target.uid() != user) {
@@ -24,6 +25,12 @@ pub fn find(missing: &str, output: &Output) -> Result<PathBuf, Failure> {
             "{missing} is missing, and the {NAME} in this folder belongs to another user: name it if you trust it"
         )));
     }
+
     output.print_error(&format!("using {NAME} in this folder"));
     Ok(path)
+}
+
+/// Whether `path` is standard input, a pipe or anything else that can't be read again.
+pub fn is_not_regular(path: &Path) -> bool {
+    path.as_os_str() == "-" || path.metadata().is_ok_and(|metadata| !metadata.is_file())
 }

@@ -11,6 +11,7 @@ pub fn confirm(question: &str, yes: bool, is_stdin_taken: bool) -> Result<(), Fa
     if yes {
         return Ok(());
     }
+
     let terminal = if is_stdin_taken {
         File::open("/dev/tty").ok()
     } else {
@@ -21,6 +22,7 @@ pub fn confirm(question: &str, yes: bool, is_stdin_taken: bool) -> Result<(), Fa
             "standard input is not a terminal, so this can't be confirmed. Nothing was changed. Use --yes to skip the confirmation",
         ));
     }
+
     let mut stderr = io::stderr();
     let _ = write!(stderr, "{question} Type yes: ").and_then(|()| stderr.flush());
     let mut answer = String::new();
@@ -28,6 +30,7 @@ pub fn confirm(question: &str, yes: bool, is_stdin_taken: bool) -> Result<(), Fa
         Some(terminal) => BufReader::new(terminal).read_line(&mut answer),
         None => io::stdin().read_line(&mut answer),
     };
+
     if answer.trim() == "yes" {
         return Ok(());
     }

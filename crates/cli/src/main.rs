@@ -75,7 +75,8 @@ enum Command {
 fn main() -> ExitCode {
     let cli = Cli::parse();
     let output = Output::new(cli.json, cli.color);
-    let ended = match &cli.command {
+
+    let result = match &cli.command {
         Command::Run(args) => run::run(args, &output),
         Command::Init(args) => init::run(args, &output),
         Command::Validate(args) => validate::run(args, &output),
@@ -94,7 +95,8 @@ fn main() -> ExitCode {
         Command::Completions(args) => completions::run(args, &output),
         Command::Man(args) => man::run(args, &output),
     };
-    ended
+
+    result
         .unwrap_or_else(|failure| output.failure(&failure))
         .into()
 }

@@ -91,9 +91,9 @@ impl Output {
     }
 
     pub fn warn_of(&self, warnings: impl IntoIterator<Item = impl Display>) {
-        warnings
-            .into_iter()
-            .for_each(|warning| self.warn(&warning.to_string()));
+        for warning in warnings {
+            self.warn(&warning.to_string());
+        }
     }
 
     /// Reports a failure and returns its exit code.

@@ -4,7 +4,7 @@ use std::io::{self, IsTerminal as _, Write as _};
 use std::time::{Duration, Instant};
 
 pub struct Progress {
-    told: Instant,
+    last_shown: Instant,
     on_terminal: bool,
     line_open: bool,
 }
@@ -12,7 +12,7 @@ pub struct Progress {
 impl Default for Progress {
     fn default() -> Self {
         Self {
-            told: now(),
+            last_shown: now(),
             on_terminal: io::stderr().is_terminal(),
             line_open: false,
         }
@@ -21,12 +21,13 @@ impl Default for Progress {
 
 impl Progress {
     /// Shows `text`, unless something was shown a moment ago.
-    pub fn tell(&mut self, text: impl FnOnce() -> String) {
+    pub fn show(&mut self, text: impl FnOnce() -> String) {
         let pause = Duration::from_millis(if self.on_terminal { 200 } else { 5_000 });
-        if now().duration_since(self.told) < pause {
+        if now().duration_since(self.last_shown) < pause {
             return;
         }
-        self.told = now();
+        self.last_shown = now();
+
         let mut stderr = io::stderr();
         if self.on_terminal {
             let _ = write!(stderr, "\r\x1b[K{}", text()).and_then(|()| stderr.flush());

@@ -10,7 +10,7 @@ use idempotency_options::Handling;
 use crate::exit::Failure;
 
 /// The limit of `max_request_body_bytes`.
-const MAX_BODY: u64 = 16 << 20;
+const MAX_BODY_BYTES: u64 = 16 << 20;
 const REQUESTS: &str = "Covered requests";
 
 #[derive(Debug, Clone, clap::Args)]
@@ -57,25 +57,27 @@ pub enum OnAbandoned {
 }
 
 impl RuleArgs {
-    /// The configuration with these options. A file with the member `run` has the safer defaults.
+    /// The configuration with these options. A file with the field `run` has the safer defaults.
     pub fn starter(&self, scope: &Caller, head: Head, record_ttl: Duration) -> String {
-        let usual = if head.run.is_empty() {
-            OnAbandoned::Takeover
-        } else {
+        let has_run = !head.run.is_empty();
+        let default_on_abandoned = if has_run {
             OnAbandoned::Retain
+        } else {
+            OnAbandoned::Takeover
         };
-        let is_late = !head.run.is_empty() && !self.inline;
+        let timeouts = if has_run && !self.inline {
+            self.timeouts().with_late_answers()
+        } else {
+            self.timeouts()
+        };
+
         let starter = Starter {
             labels: self.labels_or(&head, &[LabelWord::Method, LabelWord::Path, LabelWord::Key]),
             head,
             scope,
             record_ttl,
-            timeouts: if is_late {
-                self.timeouts().with_late_answers()
-            } else {
-                self.timeouts()
-            },
-            on_abandoned: self.on_abandoned.unwrap_or(usual).setting(),
+            timeouts,
+            on_abandoned: self.on_abandoned.unwrap_or(default_on_abandoned).setting(),
             is_inline: self.inline,
             has_grpc: self.grpc,
             is_key_optional: self.optional_key,
@@ -89,14 +91,13 @@ impl RuleArgs {
         self.handling.timeouts()
     }
 
-    /// The labels that are given, each once. Without any, a file with the member `run` has the `usual` ones.
-    pub fn labels_or(&self, head: &Head, usual: &[LabelWord]) -> LabelList {
+    /// The labels that are given, each once. Without any, a file with the field `run` has the `defaults`.
+    pub fn labels_or(&self, head: &Head, defaults: &[LabelWord]) -> LabelList {
         let mut words = if self.labels.is_empty() && !head.run.is_empty() {
-            usual
+            defaults.to_vec()
         } else {
-            &self.labels
-        }
-        .to_vec();
+            self.labels.clone()
+        };
         words.sort();
         words.dedup();
         LabelList { words }
@@ -104,9 +105,13 @@ impl RuleArgs {
 
     /// Whether an option besides the scope says what a rule would.
     pub const fn makes_rules(&self) -> bool {
-        let is_given =
-            !self.path.is_empty() || self.max_body.is_some() || self.on_abandoned.is_some();
-        is_given || !self.labels.is_empty() || self.optional_key || self.inline || self.grpc
+        !self.path.is_empty()
+            || self.max_body.is_some()
+            || self.on_abandoned.is_some()
+            || !self.labels.is_empty()
+            || self.optional_key
+            || self.inline
+            || self.grpc
     }
 
     /// Fails if the scope is a claim of a token that nothing verifies.
@@ -146,17 +151,20 @@ fn parse_prefix(text: &str) -> Result<String, &'static str> {
     if text.contains(['*', '{']) {
         return Err("a prefix has no wildcard: /api/ covers every path below it");
     }
+
     let is_path = text.starts_with('/')
         && text
             .bytes()
             .all(|byte| byte.is_ascii_graphic() && !b"?#".contains(&byte));
-    is_path
-        .then(|| text.to_owned())
-        .ok_or("expected the beginning of a path as clients send it, such as /api/")
+    if !is_path {
+        return Err("expected the beginning of a path as clients send it, such as /api/");
+    }
+
+    Ok(text.to_owned())
 }
 
 fn parse_max_body(text: &str) -> Result<String, &'static str> {
-    if parse_size(text)? > MAX_BODY {
+    if parse_size(text)? > MAX_BODY_BYTES {
         return Err(
             "expected at most 16MiB, because Envoy holds the body; docs/reference/settings.md has \"unlimited\" for more",
         );

@@ -1,7 +1,7 @@
 //! `idempotency completions`: generates shell completion scripts.
 
 use clap::builder::Resettable::Reset;
-use clap::{Arg, Command, CommandFactory};
+use clap::{Command, CommandFactory};
 use clap_complete::Shell;
 
 use crate::Cli;
@@ -33,21 +33,19 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
 /// The command without its hidden options, which `clap_complete` would offer too.
 fn visible(command: &Command) -> Command {
     // The groups are left behind, and so is what refers to them.
-    let unrelated = |arg: &Arg| arg.clone().conflicts_with(Reset).requires(Reset);
-    let shown = Command::new(command.get_name().to_owned())
-        .args(
-            command
-                .get_arguments()
-                .filter(|arg| !arg.is_hide_set())
-                .map(unrelated),
-        )
+    let args = command
+        .get_arguments()
+        .filter(|arg| !arg.is_hide_set())
+        .map(|arg| arg.clone().conflicts_with(Reset).requires(Reset));
+    let mut shown = Command::new(command.get_name().to_owned())
+        .args(args)
         .subcommands(command.get_subcommands().map(visible));
-    let shown = command
-        .get_version()
-        .into_iter()
-        .fold(shown, |shown, version| shown.version(version.to_owned()));
-    command
-        .get_about()
-        .into_iter()
-        .fold(shown, |shown, about| shown.about(about.clone()))
+
+    if let Some(version) = command.get_version() {
+        shown = shown.version(version.to_owned());
+    }
+    if let Some(about) = command.get_about() {
+        shown = shown.about(about.clone());
+    }
+    shown
 }

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use idempotency::config::Config;
-use idempotency_console::{Listener, Options, ReadStats, TRACE_ID, Token};
+use idempotency_console::{Listener, LoadConfig, Options, ReadStats, TRACE_ID, Token};
 use idempotency_manifest::limits;
 use idempotency_options::{ConfigFile, Settings, parse_local};
 use idempotency_records::audit::WriteAudit;
@@ -15,6 +15,7 @@ use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
 use url::Url;
 
+use crate::config_file;
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, STRONG, error_line};
 use crate::records::source::{self, Rules, Wanted};
@@ -63,14 +64,16 @@ pub struct Args {
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let stats = args.admin.as_deref().map(stats_reader).transpose()?;
-    let is_pipe = |file: &Path| {
-        file.as_os_str() == "-" || file.metadata().is_ok_and(|found| !found.is_file())
-    };
-    if args.config.as_deref().is_some_and(is_pipe) {
+    if args
+        .config
+        .as_deref()
+        .is_some_and(config_file::is_not_regular)
+    {
         return Err(Failure::usage(
             "--config: each page reads it again, so name a regular file",
         ));
     }
+
     let wanted = Wanted {
         path: args.config.as_deref(),
         filter: args.filter.as_deref(),
@@ -82,19 +85,18 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         .as_deref()
         .unwrap_or(source.key_prefix())
         .to_owned();
+    let config = source
+        .rules
+        .map(|rules| config_loader(rules.path, args.filter.clone(), source.settings));
     let options = Options {
         store: source.store,
         key_prefix,
-        config: source.rules.map(|Rules { path, .. }| {
-            let filter = args.filter.clone();
-            Box::new(move || {
-                load(&path, filter.as_deref(), &source.settings).map_err(|failure| failure.message)
-            }) as _
-        }),
+        config,
         stats,
         trace_url: args.trace_url.clone(),
         audit: audit(args.audit_log.as_deref())?,
     };
+
     let token = args.token_file.as_deref().map(read_token).transpose()?;
     let console = Listener::bind(args.listen, token, args.allow_host.clone())
         .map_err(|error| Failure::usage(format!("--listen {}: {error}", args.listen)))?;
@@ -103,38 +105,47 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
             "the console has no TLS, so the network can read its token: use a tunnel, or a proxy with TLS",
         );
     }
+
     let url = console.url.clone();
-    // Once the address is known, a signal must end the console in order.
-    let stop = async {
-        let [Ok(mut terminate), Ok(mut interrupt), Ok(mut hangup)] = [
-            SignalKind::terminate(),
-            SignalKind::interrupt(),
-            SignalKind::hangup(),
-        ]
-        .map(signal) else {
-            return output.print_error(&error_line("the console can't wait for signals"));
-        };
-        if output.json {
-            output.print_json_line(&json!({ "event": "console", "url": url }));
-        } else {
-            output.print(&format!("The console is at {STRONG}{url}{STRONG:#}\n"));
-        }
-        tokio::select! {
-            _ = terminate.recv() => {}
-            _ = interrupt.recv() => {}
-            _ = hangup.recv() => {}
-        }
-        // The wait for an audit line has no end if the reader of the output stalls.
-        Signals::exit_at_next(Exit::Findings as i32);
-    };
     console
-        .serve(options, stop)
+        .serve(options, announce_and_wait_for_signal(&url, output))
         .map_err(|error| Failure::usage(format!("can't start: {error}")))?;
     Ok(Exit::Ok)
 }
 
+async fn announce_and_wait_for_signal(url: &str, output: &Output) {
+    // Once the address is known, a signal must end the console in order.
+    let kinds = [
+        SignalKind::terminate(),
+        SignalKind::interrupt(),
+        SignalKind::hangup(),
+    ];
+    let [Ok(mut terminate), Ok(mut interrupt), Ok(mut hangup)] = kinds.map(signal) else {
+        return output.print_error(&error_line("the console can't wait for signals"));
+    };
+
+    if output.json {
+        output.print_json_line(&json!({ "event": "console", "url": url }));
+    } else {
+        output.print(&format!("The console is at {STRONG}{url}{STRONG:#}\n"));
+    }
+
+    tokio::select! {
+        _ = terminate.recv() => {}
+        _ = interrupt.recv() => {}
+        _ = hangup.recv() => {}
+    }
+    // The wait for an audit line has no end if the reader of the output stalls.
+    Signals::exit_at_next(Exit::Findings as i32);
+}
+
+fn config_loader(path: PathBuf, filter: Option<String>, settings: Settings) -> LoadConfig {
+    Box::new(move || load(&path, filter.as_deref(), &settings).map_err(|failure| failure.message))
+}
+
 fn load(path: &Path, filter: Option<&str>, settings: &Settings) -> Result<Config, Failure> {
-    Ok(Rules::new(path.to_owned(), &ConfigFile::read(path, filter)?, settings)?.config)
+    let file = ConfigFile::read(path, filter)?;
+    Ok(Rules::new(path.to_owned(), &file, settings)?.config)
 }
 
 fn read_token(file: &Path) -> Result<Token, Failure> {
@@ -148,6 +159,7 @@ fn audit(log: Option<&Path>) -> Result<WriteAudit, Failure> {
         file.map_err(|error| Failure::usage(format!("--audit-log {}: {error}", path.display())))
     };
     let log = log.map(open).transpose()?;
+
     Ok(Box::new(move |line| {
         let line = format!("{line}\n");
         // The file is first, because a reader of the output can stall.
@@ -166,13 +178,13 @@ fn stats_reader(url: &str) -> Result<ReadStats, Failure> {
 }
 
 fn parse_admin(text: &str) -> Result<Url, &'static str> {
-    let url = Url::parse(&if text.contains("://") {
-        text.to_owned()
+    let url = if text.contains("://") {
+        Url::parse(text)
     } else {
-        format!("http://{text}")
-    })
-    .ok();
-    url.filter(|url| url.scheme() == "http" && !url.authority().contains('@'))
+        Url::parse(&format!("http://{text}"))
+    };
+    url.ok()
+        .filter(|url| url.scheme() == "http" && !url.authority().contains('@'))
         .ok_or("expected http://HOST:PORT, such as http://127.0.0.1:9901")
 }
 
@@ -182,12 +194,12 @@ fn parse_trace_url(text: &str) -> Result<String, &'static str> {
             "expected http:// or https://, such as https://jaeger.internal/trace/{trace_id}",
         );
     }
-    let end = match () {
-        () if text.contains(TRACE_ID) => return Ok(text.to_owned()),
-        () if text.ends_with(['/', '=']) => "",
-        () => "/",
-    };
-    Ok([text, end, TRACE_ID].concat())
+
+    if text.contains(TRACE_ID) {
+        return Ok(text.to_owned());
+    }
+    let separator = if text.ends_with(['/', '=']) { "" } else { "/" };
+    Ok([text, separator, TRACE_ID].concat())
 }
 
 fn parse_host(text: &str) -> Result<String, &'static str> {

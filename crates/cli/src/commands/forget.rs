@@ -30,15 +30,14 @@ pub struct Args {
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let source = args.source.source(args.target.wanted(false), output)?;
     let keys = args.target.keys(&source, args.change.is_unseen(), output)?;
+
     let job = Job {
         change: Change::Forget { force: args.force },
         refuses: &|_| None,
-        questions: [
-            "Remove this record, so that a retry with its key runs again?",
-            "remove them, so that retries with their keys run again?",
-        ],
+        question: "Remove this record, so that a retry with its key runs again?",
+        batch_question: "remove them, so that retries with their keys run again?",
         // Scripts for version 0.1.0 read this member, which warned of its near cache.
-        more: serde_json::json!({ "warning": null }),
+        extra_fields: serde_json::json!({ "warning": null }),
         label_keys: source.label_keys(),
         rules: source.rules.as_ref(),
     };

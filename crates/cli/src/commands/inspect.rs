@@ -40,21 +40,19 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         .source
         .source(args.target.wanted(args.reveal), output)?;
     let keys = if args.reveal {
-        Some(seal::keys(
-            args.target
-                .settings(&source)?
-                .and_then(|settings| settings.protect)
-                .as_ref(),
-        )?)
+        let settings = args.target.settings(&source)?;
+        let protect = settings.and_then(|settings| settings.protect);
+        Some(seal::keys(protect.as_ref())?)
     } else {
         None
     };
+
     let (redis_key, searched) = if args.find.is_given() {
         let (found, searched) = search(args, &source)?;
         match found.as_slice() {
-            [] => return searched.nothing(output),
-            [one] => (one.redis_key.clone(), Some(searched)),
-            all => return several(all, &searched, output),
+            [] => return searched.report_no_match(output),
+            [record] => (record.redis_key.clone(), Some(searched)),
+            all => return report_ambiguous(all, &searched, output),
         }
     } else {
         (args.target.key(&source)?, None)
@@ -63,6 +61,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         Some(searched) => show::print_json(output, &searched.annotate(json)),
         None => show::print_json(output, &json),
     };
+
     let found = source.open()?.read(&redis_key)?;
     let Some(mut found) = found else {
         if output.json {
@@ -75,6 +74,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         }
         return Ok(Exit::Findings);
     };
+
     seal::reveal_labels(&mut found, &source.label_keys());
     if let Some(keys) = &keys {
         seal::reveal(&mut found, keys)
@@ -84,6 +84,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
                 ..failure
             })?;
     }
+
     if output.json {
         print_json(show::to_json(&found, args.show_body));
     } else {
@@ -94,8 +95,9 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
 
 /// The records that fit, oldest first.
 fn search(args: &Args, source: &source::Source) -> Result<(Vec<Found>, Searched), Failure> {
-    // It refuses an unknown rule.
+    // Reading the settings refuses an unknown rule.
     args.target.settings(source)?;
+
     let selection = Selection {
         only_open: true,
         ..Selection::all(source.key_prefix())
@@ -105,13 +107,18 @@ fn search(args: &Args, source: &source::Source) -> Result<(Vec<Found>, Searched)
     let searched = args
         .find
         .search(source, selection, is_wanted, |record| found.push(record))?;
+
     found.sort_by_key(|found| found.created_ms);
-    searched.tell_blind_spots();
+    searched.print_blind_spots();
     Ok((found, searched))
 }
 
 /// Shows the records to choose from.
-fn several(found: &[Found], searched: &Searched, output: &Output) -> Result<Exit, Failure> {
+fn report_ambiguous(
+    found: &[Found],
+    searched: &Searched,
+    output: &Output,
+) -> Result<Exit, Failure> {
     let message = format!(
         "{} records fit: name one of them, or add another --find",
         found.len()
@@ -120,6 +127,7 @@ fn several(found: &[Found], searched: &Searched, output: &Output) -> Result<Exit
         output.print(&show::table(found));
         return Err(Failure::usage(message));
     }
+
     let records: Vec<_> = found
         .iter()
         .map(|found| show::to_json(found, false))

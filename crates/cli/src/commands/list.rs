@@ -35,7 +35,7 @@ pub struct Args {
     find: find::Args,
     /// Only records in these states, separated by commas.
     #[arg(long, value_enum, value_delimiter = ',')]
-    state: Vec<Wanted>,
+    state: Vec<StateFilter>,
     /// Only failed records with these reasons, such as timeout, separated by commas.
     #[arg(long, value_name = "REASON", value_delimiter = ',', value_parser = parse_reason)]
     reason: Vec<&'static str>,
@@ -74,7 +74,7 @@ pub struct Args {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Wanted {
+enum StateFilter {
     /// The execution failed, or its outcome is unknown.
     Failed,
     /// The request is running, or its lease has not expired yet.
@@ -86,8 +86,8 @@ enum Wanted {
     Unreadable,
 }
 
-impl Wanted {
-    fn is(self, state: &State) -> bool {
+impl StateFilter {
+    fn matches(self, state: &State) -> bool {
         self == match state {
             State::InFlight { .. } => Self::InFlight,
             State::Abandoned { .. } => Self::Abandoned,
@@ -118,15 +118,19 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     if args.find.is_given() {
         return search(args, &source, selection, output);
     }
-    let (mut listing, keys, mut denied) = (Listing::default(), source.label_keys(), 0_usize);
+
+    let label_keys = source.label_keys();
+    let mut listing = Listing::default();
+    let mut denied = 0_usize;
     let scanned = scan::scan(source.open()?, selection, |mut record| {
         denied += usize::from(record.is_denied());
         listing.unreadable += usize::from(matches!(record.state, State::Unreadable { .. }));
         if args.wants(&record) {
-            reveal_labels(&mut record, &keys);
+            reveal_labels(&mut record, &label_keys);
             listing.add(args, record);
         }
     })?;
+
     if denied > 0 {
         output.warn(&format!(
             "{denied} may be compact records, which the user needs the permission +getrange to read"
@@ -136,6 +140,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     if args.object {
         return Ok(Exit::Ok);
     }
+
     if listing.unreadable > 0 {
         output.warn(&format!(
             "{} unreadable: --state unreadable lists them",
@@ -148,7 +153,9 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
             scanned.moved
         ));
     }
-    if let (0, Some(digits)) = (listing.listed, &args.digits) {
+    if listing.listed == 0
+        && let Some(digits) = &args.digits
+    {
         return Err(Failure::findings(format!(
             "no record's key begins with {digits}: it expired, was released, or is in another {}. {HINT}",
             source.store.kind().noun()
@@ -171,13 +178,15 @@ fn search(
         |found| listing.add(args, found),
     )?;
     listing.unreadable = searched.unreadable;
+
     listing.print(args, &searched.scanned, Some(&searched), output);
     if args.object {
         return Ok(Exit::Ok);
     }
-    searched.tell_blind_spots();
+
+    searched.print_blind_spots();
     if listing.listed == 0 {
-        searched.nothing(output)
+        searched.report_no_match(output)
     } else {
         Ok(Exit::Ok)
     }
@@ -200,9 +209,11 @@ impl Listing {
                 .groups
                 .entry((record.state.words(), record.rule))
                 .or_default();
-            *group = (group.0 + 1, group.1.max(record.age));
+            group.count += 1;
+            group.oldest = group.oldest.max(record.age);
             return;
         }
+
         self.found.push(record);
         // Truncating during the scan bounds memory use.
         if let Some(limit) = args.limit
@@ -227,11 +238,11 @@ impl Listing {
             unreadable,
         } = &*self;
         let left_out = listed.saturating_sub(found.len());
-        let annotated = |json: Value| {
-            searched
-                .into_iter()
-                .fold(json, |json, it| it.annotate(json))
+        let annotated = |json: Value| match searched {
+            Some(searched) => searched.annotate(json),
+            None => json,
         };
+
         let records = found.iter().map(|found| show::to_json(found, false));
         if args.object {
             let object = json!({
@@ -243,18 +254,23 @@ impl Listing {
             });
             return show::print_json(output, &annotated(object));
         }
+
         if output.json {
-            let groups = groups.iter().map(|((state, rule), (count, oldest))| {
-                json!({ "state": state, "rule": rule, "count": count, "oldest_ms": oldest.as_millis() as u64 })
-            });
-            records
-                .chain(groups)
-                .for_each(|line| show::print_json_line(output, &annotated(line)));
+            for record in records {
+                show::print_json_line(output, &annotated(record));
+            }
+            for ((state, rule), Group { count, oldest }) in groups {
+                let oldest_ms = oldest.as_millis() as u64;
+                let line =
+                    json!({ "state": state, "rule": rule, "count": count, "oldest_ms": oldest_ms });
+                show::print_json_line(output, &annotated(line));
+            }
         } else if args.summary {
             output.print(&summary(groups));
         } else if !found.is_empty() {
             output.print(&show::table(found));
         }
+
         let limited = if left_out > 0 && !args.summary {
             format!(", {left_out} more left out by --limit")
         } else {
@@ -269,32 +285,33 @@ impl Listing {
     }
 }
 
-/// The record count and the greatest age, by state and rule.
-type Groups = BTreeMap<(String, String), (usize, Duration)>;
+/// The summary, by state and rule.
+type Groups = BTreeMap<(String, String), Group>;
+
+#[derive(Default)]
+struct Group {
+    count: usize,
+    /// The greatest age of a record.
+    oldest: Duration,
+}
 
 impl Args {
     fn source(&self, output: &Output) -> Result<Source, Failure> {
-        let source = |path| {
-            self.source.source(
-                source::Wanted {
-                    path,
-                    filter: None,
-                    is_needed: false,
-                },
-                output,
-            )
+        let mut wanted = source::Wanted {
+            path: self.config.as_deref(),
+            filter: None,
+            is_needed: false,
         };
         if self.key_prefix.is_none() || !self.source.store.is_named() || self.find.is_given() {
-            return source(self.config.as_deref());
+            return self.source.source(wanted, output);
         }
+
         // This command line is complete, so a configuration can only add the keys of sealed labels.
-        let rules = self
-            .config
-            .as_deref()
-            .and_then(|path| self.source.resolve(Some(path), None).ok()?.rules);
+        let config = wanted.path.take();
+        let rules = config.and_then(|path| self.source.resolve(Some(path), None).ok()?.rules);
         Ok(Source {
             rules,
-            ..source(None)?
+            ..self.source.source(wanted, output)?
         })
     }
 
@@ -303,6 +320,7 @@ impl Args {
         let Some(digits) = &self.digits else {
             return Ok(String::new());
         };
+
         let digits = pasted(digits);
         let whole = digits.strip_prefix(prefix).unwrap_or(digits);
         if whole.is_empty() || !whole.bytes().all(|byte| byte.is_ascii_hexdigit()) {
@@ -314,10 +332,18 @@ impl Args {
     }
 
     fn wants_only_open(&self) -> bool {
-        let is_open =
-            |state: &Wanted| matches!(state, Wanted::Failed | Wanted::InFlight | Wanted::Abandoned);
-        !self.reason.is_empty()
-            || ((self.find.is_given() || !self.state.is_empty()) && self.state.iter().all(is_open))
+        if !self.reason.is_empty() {
+            return true;
+        }
+        if self.state.is_empty() {
+            return self.find.is_given();
+        }
+        self.state.iter().all(|state| {
+            matches!(
+                state,
+                StateFilter::Failed | StateFilter::InFlight | StateFilter::Abandoned
+            )
+        })
     }
 
     fn wants(&self, found: &Found) -> bool {
@@ -326,11 +352,11 @@ impl Args {
         } else {
             ""
         };
-        (self.state.is_empty() || self.state.iter().any(|wanted| wanted.is(&found.state)))
+        (self.state.is_empty() || self.state.iter().any(|filter| filter.matches(&found.state)))
             && (self.reason.is_empty() || self.reason.contains(&reason))
             && self.rule.as_ref().is_none_or(|rule| *rule == found.rule)
-            && self.older_than.is_none_or(|least| found.age >= least)
-            && self.newer_than.is_none_or(|most| found.age <= most)
+            && self.older_than.is_none_or(|min_age| found.age >= min_age)
+            && self.newer_than.is_none_or(|max_age| found.age <= max_age)
     }
 
     /// Sorts the records for display and applies the limit.
@@ -354,7 +380,8 @@ fn summary(groups: &Groups) -> String {
         "{STRONG}{:>8}  {:>8}  {:<width$}  RULE{STRONG:#}\n",
         "RECORDS", "OLDEST", "STATE"
     );
-    for ((state, rule), (count, oldest)) in groups {
+
+    for ((state, rule), Group { count, oldest }) in groups {
         let rule = if rule.is_empty() { "-" } else { rule };
         let _ = writeln!(
             out,

@@ -23,14 +23,14 @@ pub struct Args {
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let name = args.file.display().to_string();
     let failed = |error: io::Error| Failure::usage(format!("{name}: {error}"));
+
     if name == "-" {
         return print().map(|()| Exit::Ok).map_err(failed);
     }
     write(&args.file).map_err(failed)?;
-    let (version, sha256) = (
-        env!("CARGO_PKG_VERSION"),
-        hex::encode(Sha256::digest(MODULE)),
-    );
+
+    let version = env!("CARGO_PKG_VERSION");
+    let sha256 = hex::encode(Sha256::digest(MODULE));
     if output.json {
         output.print_json(
             &json!({ "file": name, "version": version, "bytes": MODULE.len(), "sha256": sha256 }),
@@ -61,6 +61,7 @@ fn write(file: &Path) -> io::Result<()> {
             "it exists and is not a Wasm module; name another file",
         ));
     }
+
     let mut new = tempfile::NamedTempFile::new_in(file.parent().unwrap_or(&file))
         .map_err(|error| io::Error::from(error.kind()))?;
     new.write_all(MODULE)?;
@@ -72,5 +73,9 @@ fn write(file: &Path) -> io::Result<()> {
 }
 
 fn is_replaceable(file: &Path) -> io::Result<bool> {
-    Ok(file.is_file() && fs::read(file).map(|old| old.is_empty() || old.starts_with(b"\0asm"))?)
+    if !file.is_file() {
+        return Ok(false);
+    }
+    let content = fs::read(file)?;
+    Ok(content.is_empty() || content.starts_with(b"\0asm"))
 }

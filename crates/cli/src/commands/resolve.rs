@@ -1,15 +1,15 @@
 //! `idempotency resolve`: sets the result of an execution with an unknown outcome.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
 use std::rc::Rc;
 
 use idempotency::config::Rule;
+use idempotency_records::answer::Answer;
 use idempotency_records::change::Change;
 use idempotency_records::record::Found;
 use idempotency_records::seal;
 use idempotency_records::store::Records;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
@@ -47,79 +47,46 @@ pub struct Args {
 }
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
-    let is_stdin = |file: &PathBuf| matches!(file.to_str(), Some("-" | "/dev/stdin" | "/dev/fd/0"));
-    if args.target.reads_stdin() && args.answer.body.as_ref().is_some_and(is_stdin) {
-        return Err(Failure::usage(
-            "--body: standard input is used for the records, so name a file or use --data",
-        ));
-    }
-    if args
-        .answer
-        .body
-        .as_ref()
-        .is_some_and(|file| file.as_os_str() == "-")
-        && !args.change.yes
-    {
-        return Err(Failure::usage(
-            "--body -: standard input is used for the body, so add --yes",
-        ));
-    }
+    check_stdin(args)?;
     let source = args
         .source
         .source(args.target.wanted(!args.release), output)?;
     let settings = args.target.settings(&source)?;
-    let chosen = settings
+    let chosen_rule = settings
         .as_ref()
         .and_then(|settings| settings.rule.as_ref());
-    // With a known rule, mistakes in the response are named before the store is asked.
-    let mut answer = chosen
-        .filter(|_| !args.release)
-        .map(|rule| args.answer.answer(rule))
-        .transpose()?;
-    let protection = seal::keys(
-        settings
-            .as_ref()
-            .filter(|_| !args.release)
-            .and_then(|settings| settings.protect.as_ref()),
-    )?;
+
+    // With a known rule, errors in the response are named before the store is asked.
+    let mut answer = match chosen_rule {
+        Some(rule) if !args.release => Some(args.answer.answer(rule)?),
+        _ => None,
+    };
+    let protect = match &settings {
+        Some(settings) if !args.release => settings.protect.as_ref(),
+        _ => None,
+    };
+    let protection = seal::keys(protect)?;
+
     let keys = args.target.keys(&source, args.change.is_unseen(), output)?;
     let mut records = source.open()?;
-    if let (None, Some(settings), false) = (&answer, &settings, args.release) {
-        answer = Some(
-            args.answer
-                .answer(rule_of_records(settings, &keys, &mut *records)?)?,
-        );
+    if answer.is_none()
+        && !args.release
+        && let Some(settings) = &settings
+    {
+        let rule = rule_of_records(settings, &keys, &mut *records)?;
+        answer = Some(args.answer.answer(rule)?);
     }
-    let rule = answer.as_ref().map(|answer| &answer.rule).or(chosen);
-    let refuses = |found: &Found| {
-        // Any rule may stand in for one that the configuration no longer has.
-        let (own, rule) = (settings.as_ref()?.rule_named(&found.rule)?, rule?);
-        (own.name != rule.name).then(|| {
-            format!(
-                "--rule: the record belongs to the rule {}, not to {}",
-                own.name, rule.name
-            )
-        })
-    };
+
+    let rule = answer.as_ref().map(|answer| &answer.rule).or(chosen_rule);
+    let refuses = |found: &Found| rule_mismatch(found, rule?, settings.as_ref()?);
     let question;
     let job = if let Some(answer) = &answer {
         for name in &answer.left_out {
             output.warn(&format!("{name}: not kept by the rule, left out"));
         }
-        answer.doubt.iter().for_each(|doubt| output.warn(doubt));
-        let mut more = json!({ "status": answer.status, "body_bytes": answer.body_bytes, "left_out": answer.left_out });
-        let mut status = format!("status {}", answer.status);
-        if let (Some(code), Some(more)) = (answer.grpc_status, more.as_object_mut()) {
-            more.insert(
-                "grpc".to_owned(),
-                json!({ "status": code.number(), "name": code.name() }),
-            );
-            status = format!("the gRPC status {code}");
-        }
-        question = format!(
-            "Answer retries with {status}, {} header lines and a body of {} bytes?",
-            answer.lines, answer.body_bytes
-        );
+        output.warn_of(&answer.doubt);
+
+        question = confirmation_question(answer);
         Job {
             change: Change::Resolve {
                 answer,
@@ -127,8 +94,9 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
                 replaces: args.replace,
             },
             refuses: &refuses,
-            questions: [&question; 2],
-            more,
+            question: &question,
+            batch_question: &question,
+            extra_fields: answer_fields(answer),
             label_keys: source.label_keys(),
             rules: source.rules.as_ref(),
         }
@@ -136,16 +104,73 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         Job {
             change: Change::Release,
             refuses: &refuses,
-            questions: [
-                "Release this record, so that a retry runs the request again?",
-                "release them, so that retries run the requests again?",
-            ],
-            more: serde_json::Value::Null,
+            question: "Release this record, so that a retry runs the request again?",
+            batch_question: "release them, so that retries run the requests again?",
+            extra_fields: Value::Null,
             label_keys: source.label_keys(),
             rules: source.rules.as_ref(),
         }
     };
+
     change::run(&args.change, &job, &keys, &mut *records, output)
+}
+
+/// Fails if the body is on standard input, and the records or the confirmation need that too.
+fn check_stdin(args: &Args) -> Result<(), Failure> {
+    let Some(body) = &args.answer.body else {
+        return Ok(());
+    };
+
+    let is_stdin = matches!(body.to_str(), Some("-" | "/dev/stdin" | "/dev/fd/0"));
+    if is_stdin && args.target.reads_stdin() {
+        return Err(Failure::usage(
+            "--body: standard input is used for the records, so name a file or use --data",
+        ));
+    }
+    if body.as_os_str() == "-" && !args.change.yes {
+        return Err(Failure::usage(
+            "--body -: standard input is used for the body, so add --yes",
+        ));
+    }
+    Ok(())
+}
+
+/// The reason to refuse a record that belongs to another rule than `rule`.
+fn rule_mismatch(found: &Found, rule: &Rule, settings: &target::Settings) -> Option<String> {
+    // Any rule may stand in for one that the configuration no longer has.
+    let record_rule = settings.rule_named(&found.rule)?;
+    if record_rule.name == rule.name {
+        return None;
+    }
+    Some(format!(
+        "--rule: the record belongs to the rule {}, not to {}",
+        record_rule.name, rule.name
+    ))
+}
+
+fn confirmation_question(answer: &Answer) -> String {
+    let status = match answer.grpc_status {
+        Some(code) => format!("the gRPC status {code}"),
+        None => format!("status {}", answer.status),
+    };
+    format!(
+        "Answer retries with {status}, {} header lines and a body of {} bytes?",
+        answer.lines, answer.body_bytes
+    )
+}
+
+/// What the JSON output says about the response.
+fn answer_fields(answer: &Answer) -> Value {
+    let mut fields = json!({ "status": answer.status, "body_bytes": answer.body_bytes, "left_out": answer.left_out });
+    if let Some(code) = answer.grpc_status
+        && let Some(fields) = fields.as_object_mut()
+    {
+        fields.insert(
+            "grpc".to_owned(),
+            json!({ "status": code.number(), "name": code.name() }),
+        );
+    }
+    fields
 }
 
 /// The one rule that the records name.
@@ -158,18 +183,19 @@ fn rule_of_records<'a>(
     for key in &keys.keys {
         names.extend(records.read(key)?.map(|found| found.rule));
     }
-    let why = match (names.pop_first(), names.is_empty()) {
-        (None, _) => {
-            return Err(Failure::findings(format!(
-                "{}: no record",
-                keys.keys.join(", ")
-            )));
-        }
-        (Some(name), true) => match settings.rule_named(&name) {
-            Some(rule) => return Ok(rule),
-            None => "the record names no rule of this configuration",
-        },
-        (Some(_), false) => "the records belong to several rules",
+
+    let Some(name) = names.pop_first() else {
+        return Err(Failure::findings(format!(
+            "{}: no record",
+            keys.keys.join(", ")
+        )));
+    };
+    let why = if !names.is_empty() {
+        "the records belong to several rules"
+    } else if let Some(rule) = settings.rule_named(&name) {
+        return Ok(rule);
+    } else {
+        "the record names no rule of this configuration"
     };
     Err(Failure::usage(format!(
         "--rule is needed, which says what is kept and how long: {why}"

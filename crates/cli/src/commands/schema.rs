@@ -38,6 +38,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
 
 fn schema() -> Value {
     let mut root = object(&settings(), Members::Any);
+
     if let Some(redis) = root.pointer_mut("/properties/store/properties/redis") {
         let names = OBSOLETE_REDIS_SETTINGS
             .iter()
@@ -47,6 +48,7 @@ fn schema() -> Value {
         // As a pattern, editors accept these names but don't offer them.
         extend(redis, json!({ "patternProperties": { pattern: obsolete } }));
     }
+
     // A scope is required, in the rule or in the defaults.
     let everywhere = json!({ "properties": { "rules": { "items": { "required": ["scope"] } } } });
     let in_defaults = json!({ "required": ["defaults"], "properties": { "defaults": { "required": ["scope"] } } });
@@ -56,7 +58,7 @@ fn schema() -> Value {
             "$schema": "https://json-schema.org/draft/2020-12/schema",
             "title": "envoy-idempotency plugin configuration",
             "$comment": "A pattern can't express bounds, so durations, and numbers in strings, are checked for their form only.",
-            "patternProperties": { "^\\$schema$": { "description": "Where an editor finds this schema." }, "^run$": run_member() },
+            "patternProperties": { "^\\$schema$": { "description": "Where an editor finds this schema." }, "^run$": run_section() },
             // `idempotency run` provides a store.
             "required": ["rules"],
             "if": { "not": { "required": ["run"] } },
@@ -68,30 +70,29 @@ fn schema() -> Value {
 }
 
 /// The options of `idempotency run`, with the help of their flags.
-fn run_member() -> Value {
+fn run_section() -> Value {
     let command = Cli::command();
-    let flags = || {
-        command
-            .find_subcommand("run")
-            .into_iter()
-            .flat_map(clap::Command::get_arguments)
-    };
-    let spellings = |(name, comment): (&str, &str)| {
-        let help = flags()
-            .find(|flag| flag.get_id() == name)
-            .and_then(clap::Arg::get_help);
-        let schema = json!({ "description": help.map_or(comment.to_owned(), ToString::to_string) });
-        [
-            (name.to_owned(), schema.clone()),
-            (camel_case(name), schema),
-        ]
-    };
+    let mut properties = Map::new();
+    for (name, comment) in RunSection::names() {
+        let description = flag_help(&command, name).unwrap_or_else(|| comment.to_owned());
+        let schema = json!({ "description": description });
+        properties.insert(name.to_owned(), schema.clone());
+        properties.insert(camel_case(name), schema);
+    }
+
     json!({
         "description": "The options of `idempotency run`, by the names of its flags. The filter doesn't get them.",
         "type": "object",
-        "properties": RunSection::names().into_iter().flat_map(spellings).collect::<Map<_, _>>(),
+        "properties": properties,
         "additionalProperties": false,
     })
+}
+
+/// The help text of a flag of `run`.
+fn flag_help(command: &clap::Command, id: &str) -> Option<String> {
+    let run = command.find_subcommand("run")?;
+    let flag = run.get_arguments().find(|flag| flag.get_id() == id)?;
+    Some(flag.get_help()?.to_string())
 }
 
 /// Adds members to an object.
@@ -106,7 +107,8 @@ fn object(settings: &[Setting], members: Members) -> Value {
     let mut properties = Map::new();
     let mut exclusive = Map::new();
     for setting in settings {
-        let (value, camel) = (described(setting), camel_case(setting.name));
+        let value = setting_schema(setting);
+        let camel = camel_case(setting.name);
         if camel != setting.name {
             exclusive.insert(
                 camel.clone(),
@@ -116,11 +118,13 @@ fn object(settings: &[Setting], members: Members) -> Value {
         }
         properties.insert(setting.name.to_owned(), value);
     }
+
     let mut schema =
         json!({ "type": "object", "properties": properties, "additionalProperties": false });
     if !exclusive.is_empty() {
         extend(&mut schema, json!({ "dependentSchemas": exclusive }));
     }
+
     let required: Vec<_> = settings
         .iter()
         .filter(|setting| setting.is_required)
@@ -129,6 +133,7 @@ fn object(settings: &[Setting], members: Members) -> Value {
     if !required.is_empty() {
         extend(&mut schema, json!({ "required": required }));
     }
+
     let given = |name: &str| json!({ "anyOf": [{ "required": [name] }, { "required": [camel_case(name)] }] });
     match members {
         Members::Any => {}
@@ -136,8 +141,8 @@ fn object(settings: &[Setting], members: Members) -> Value {
             &mut schema,
             json!({ "minProperties": 1, "maxProperties": 1 }),
         ),
-        Members::OneOrPair(one, other) => {
-            let pair = [given(one), given(other)];
+        Members::OneOrPair(first, second) => {
+            let pair = [given(first), given(second)];
             extend(
                 &mut schema,
                 json!({
@@ -154,8 +159,8 @@ fn object(settings: &[Setting], members: Members) -> Value {
 }
 
 /// Builds the annotated schema of a setting.
-fn described(setting: &Setting) -> Value {
-    let mut value = shaped(&setting.kind);
+fn setting_schema(setting: &Setting) -> Value {
+    let mut value = kind_schema(&setting.kind);
     let mut description = plain(setting.description);
     if matches!(
         setting.kind,
@@ -164,6 +169,7 @@ fn described(setting: &Setting) -> Value {
         let _ = write!(description, " Allowed: {}", plain(&allowed(&setting.kind)));
     }
     extend(&mut value, json!({ "description": description }));
+
     if let Some(default) = setting
         .default
         .and_then(|text| serde_json::from_str::<Value>(text).ok())
@@ -173,7 +179,7 @@ fn described(setting: &Setting) -> Value {
     value
 }
 
-fn shaped(kind: &Kind) -> Value {
+fn kind_schema(kind: &Kind) -> Value {
     match kind {
         Kind::Boolean => json!({ "type": "boolean" }),
         Kind::True => json!({ "const": true }),
@@ -215,7 +221,7 @@ fn shaped(kind: &Kind) -> Value {
         } => {
             let mut list = json!({
                 "type": "array",
-                "items": shaped(items),
+                "items": kind_schema(items),
                 "minItems": least,
                 "uniqueItems": distinct,
             });
@@ -225,7 +231,7 @@ fn shaped(kind: &Kind) -> Value {
             list
         }
         Kind::Object(settings, members) => object(settings, *members),
-        Kind::Either(one, other) => json!({ "anyOf": [shaped(one), shaped(other)] }),
+        Kind::Either(left, right) => json!({ "anyOf": [kind_schema(left), kind_schema(right)] }),
     }
 }
 
@@ -253,16 +259,20 @@ fn plain(markdown: &str) -> String {
 /// The tables of the settings, each between its marker comments.
 fn reference() -> String {
     let top = settings();
-    let rule = inner(&top, "rules");
+    let rule = nested_settings(&top, "rules");
     let tables = [
         ("top", &*top),
-        ("store", inner(&top, "store")),
+        ("store", nested_settings(&top, "store")),
         ("rule", rule),
-        ("match", inner(rule, "match")),
-        ("statuses", inner(&top, "statuses")),
-        ("refusals", inner(inner(&top, "refusals"), "default")),
-        ("limits", inner(&top, "limits")),
+        ("match", nested_settings(rule, "match")),
+        ("statuses", nested_settings(&top, "statuses")),
+        (
+            "refusals",
+            nested_settings(nested_settings(&top, "refusals"), "default"),
+        ),
+        ("limits", nested_settings(&top, "limits")),
     ];
+
     let tables = tables.map(|(name, settings)| {
         let headers = if name == "rule" {
             headers()
@@ -278,7 +288,7 @@ fn reference() -> String {
 }
 
 /// Returns the nested settings of the named object or list.
-fn inner<'a>(settings: &'a [Setting], name: &str) -> &'a [Setting] {
+fn nested_settings<'a>(settings: &'a [Setting], name: &str) -> &'a [Setting] {
     settings
         .iter()
         .find(|setting| setting.name == name)
@@ -289,13 +299,17 @@ fn inner<'a>(settings: &'a [Setting], name: &str) -> &'a [Setting] {
 fn headers() -> String {
     let mut text =
         "\n### Headers\n\n| header | treatment | defined in |\n|---|---|---|\n".to_owned();
+
     for row in TABLE {
         let is_prefix = row.traits.contains(&Trait::NotKeptPrefix);
-        let names = row
+        let wildcard = if is_prefix { "*" } else { "" };
+        let names: Vec<_> = row
             .names
             .iter()
-            .map(|name| format!("`{name}{}`", if is_prefix { "*" } else { "" }));
-        let treatment = row.traits.iter().map(|known| match known {
+            .map(|name| format!("`{name}{wildcard}`"))
+            .collect();
+
+        let treatments = row.traits.iter().map(|known| match known {
             Trait::HopByHop => "hop-by-hop",
             Trait::NotKept | Trait::NotKeptPrefix => "not kept",
             Trait::NotExecuted => "not sent on",
@@ -303,7 +317,7 @@ fn headers() -> String {
             Trait::Removed => "removed",
             Trait::Copies => "removed from covered requests",
         });
-        let (names, mut treatment) = (names.collect::<Vec<_>>(), treatment.collect::<Vec<_>>());
+        let mut treatment: Vec<_> = treatments.collect();
         if treatment.is_empty() {
             treatment.push("sent on");
         }
@@ -354,6 +368,7 @@ fn add_rows(settings: &[Setting], parent: &str, text: &mut String) {
             None if setting.is_required => "**required**".to_owned(),
             None => String::new(),
         };
+
         let has_table = SECTIONS.contains(&setting.name);
         let mut allowed = if has_table {
             String::new()
@@ -370,6 +385,7 @@ fn add_rows(settings: &[Setting], parent: &str, text: &mut String) {
                 &format!("the other fields of `{parent}`"),
             );
         }
+
         let row = [
             &format!("`{name}`"),
             &type_name(&setting.kind),
@@ -382,6 +398,7 @@ fn add_rows(settings: &[Setting], parent: &str, text: &mut String) {
             text.push_str(if cell.is_empty() { "" } else { " " });
         }
         text.push_str("|\n");
+
         if !has_table && nested.is_none() {
             add_rows(setting.kind.settings(), &format!("{name}."), text);
         }
@@ -398,12 +415,13 @@ fn type_name(kind: &Kind) -> String {
         Kind::Words(_) | Kind::Text { .. } => "string",
         Kind::List { .. } => "list",
         Kind::Object(..) => "object",
-        Kind::Either(one, other) => {
-            let (one, other) = (type_name(one), type_name(other));
-            return if one == other {
-                one
+        Kind::Either(left, right) => {
+            let left = type_name(left);
+            let right = type_name(right);
+            return if left == right {
+                left
             } else {
-                format!("{one} or {other}")
+                format!("{left} or {right}")
             };
         }
     };
@@ -419,19 +437,18 @@ fn allowed(kind: &Kind) -> String {
         Kind::Integer(range) | Kind::Size(range) => format!("{} to {}", range.start(), range.end()),
         Kind::Duration(least, most) => format!("`\"{least}\"` to `\"{most}\"`"),
         Kind::Words(words) => {
-            let have_meanings = words.iter().all(|(_, meaning)| !meaning.is_empty());
-            let word = |(word, meaning): &(&str, &str)| {
-                if have_meanings {
-                    format!("`\"{word}\"`:{meaning}")
-                } else {
-                    format!("`\"{word}\"`")
-                }
-            };
-            words
+            if words.iter().all(|(_, meaning)| !meaning.is_empty()) {
+                let lines: Vec<_> = words
+                    .iter()
+                    .map(|(word, meaning)| format!("`\"{word}\"`:{meaning}"))
+                    .collect();
+                return lines.join("<br>");
+            }
+            let words: Vec<_> = words
                 .iter()
-                .map(word)
-                .collect::<Vec<_>>()
-                .join(if have_meanings { "<br>" } else { ", " })
+                .map(|(word, _)| format!("`\"{word}\"`"))
+                .collect();
+            words.join(", ")
         }
         Kind::Text {
             allowed, refused, ..
@@ -458,6 +475,6 @@ fn allowed(kind: &Kind) -> String {
         Kind::Object(_, Members::One | Members::OneOrPair(..)) => {
             "exactly one of the fields below".to_owned()
         }
-        Kind::Either(one, other) => [allowed(one), allowed(other)].join(", or "),
+        Kind::Either(left, right) => [allowed(left), allowed(right)].join(", or "),
     }
 }

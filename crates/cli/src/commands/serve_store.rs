@@ -10,7 +10,7 @@ use idempotency_redis_client::Redis;
 use idempotency_sql_store::Purpose;
 use idempotency_store_service::{Limits, Settings, Store, Token, block_on, serve};
 use log::{LevelFilter, Log, Metadata, Record};
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use rustix::process::{Resource, getrlimit, setrlimit};
 use serde_json::json;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
@@ -60,19 +60,13 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         max_connection_age: args.max_connection_age,
         limits: Limits::default(),
     };
+
     if log::set_logger(&StandardError).is_ok() {
         log::set_max_level(LevelFilter::Info);
     }
-    // The usual soft limit of 1,024 files is below the bound for connections.
-    let files = getrlimit(Resource::Nofile);
-    let _ = setrlimit(
-        Resource::Nofile,
-        Rlimit {
-            current: files.maximum,
-            ..files
-        },
-    );
+    raise_open_file_limit();
     let store = args.open(output)?;
+
     let cannot_start = |error: io::Error| Failure::usage(format!("can't start: {error}"));
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -94,8 +88,16 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         };
         Ok::<_, Failure>(serve(listener, admin, store, settings, Box::pin(stop)))
     })?;
+
     block_on(&runtime, service);
     Ok(Exit::Ok)
+}
+
+/// The usual soft limit of 1,024 files is below the bound for connections.
+fn raise_open_file_limit() {
+    let mut limit = getrlimit(Resource::Nofile);
+    limit.current = limit.maximum;
+    let _ = setrlimit(Resource::Nofile, limit);
 }
 
 impl Args {
@@ -103,6 +105,7 @@ impl Args {
         let settings =
             resolved::Settings::resolve(&Given::from(&self.store), None, Client::Service)?;
         output.warn_of(&settings.warnings);
+
         let Database {
             location,
             size_limit,
@@ -120,26 +123,25 @@ impl Args {
                 ));
             }
         };
+
         if self.min_replicas > 0 {
             return Err(Failure::usage(
                 "--min-replicas: only for Redis; PostgreSQL has synchronous_standby_names",
             ));
         }
+
         let opened = location
             .serve(Purpose::Service, size_limit)
             .map_err(idempotency_runner::Error::from)?;
-        log::info!(
-            "records are in {location}{}",
-            if opened.is_new {
-                ", in a new table"
-            } else {
-                ""
-            }
-        );
-        opened
-            .risks
-            .iter()
-            .for_each(|risk| log::warn!("the database: {risk}"));
+        let table = if opened.is_new {
+            ", in a new table"
+        } else {
+            ""
+        };
+        log::info!("records are in {location}{table}");
+        for risk in &opened.risks {
+            log::warn!("the database: {risk}");
+        }
         Ok(Store::Database(opened.engine))
     }
 
@@ -154,12 +156,14 @@ impl Args {
                     "--no-token: {name} is set; leave out one of the two"
                 )));
             }
-            tokens.push(Token::parse(text.as_encoded_bytes()).ok_or_else(|| {
-                Failure::usage(format!(
+            let Some(token) = Token::parse(text.as_encoded_bytes()) else {
+                return Err(Failure::usage(format!(
                     "{name}: expected visible ASCII characters, without a space or a final newline"
-                ))
-            })?);
+                )));
+            };
+            tokens.push(token);
         }
+
         if tokens.is_empty() && !self.no_token && !self.listen.ip().to_canonical().is_loopback() {
             return Err(Failure::usage(format!(
                 "--listen {} is no loopback address: set {TOKEN}, or give --no-token if a mesh's mTLS and policy protect it",
@@ -171,7 +175,10 @@ impl Args {
 }
 
 fn parse_drain_time(text: &str) -> Result<Duration, String> {
-    idempotency::config::parse_duration(text).map_or_else(|| parse_duration(text), Ok)
+    match idempotency::config::parse_duration(text) {
+        Some(duration) => Ok(duration),
+        None => parse_duration(text),
+    }
 }
 
 /// Opens the address of a flag, and prints it.
@@ -179,6 +186,7 @@ async fn listen(flag: &str, address: SocketAddr, output: &Output) -> Result<TcpL
     let failure = |error| Failure::usage(format!("--{flag} {address}: {error}"));
     let listener = TcpListener::bind(address).await.map_err(failure)?;
     let address = listener.local_addr().map_err(failure)?;
+
     if output.json {
         output.print_json_line(&json!({ flag.replace('-', "_"): address.to_string() }));
     } else {

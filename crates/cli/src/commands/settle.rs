@@ -15,14 +15,15 @@ use serde_json::json;
 use tokio::net::TcpListener;
 use tokio::time::{interval, sleep};
 
+use crate::config_file;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use crate::records::source::{self, Wanted};
 
 /// How often the configuration is read again.
-const RELOAD: Duration = Duration::from_secs(2);
+const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
 /// How soon a signal is noticed.
-const POLL: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Ask the service about each failed record, and store its answer.
 ///
@@ -54,7 +55,7 @@ pub struct Args {
 }
 
 /// The configuration's file, and what it has said last.
-struct Watched<'a> {
+struct WatchedConfig<'a> {
     path: &'a Path,
     filter: Option<&'a str>,
     settings: &'a Settings,
@@ -62,17 +63,19 @@ struct Watched<'a> {
 }
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
-    let wrong_url = |why: String| Failure::usage(format!("--url: {why}"));
-    let endpoint = Endpoint::parse(&args.url).map_err(|why| wrong_url(why.to_owned()))?;
+    let invalid_url = |why: String| Failure::usage(format!("--url: {why}"));
+    let endpoint = Endpoint::parse(&args.url).map_err(|why| invalid_url(why.to_owned()))?;
     let secret = Secret::from_environment().map_err(Failure::usage)?;
-    let is_pipe = |file: &Path| {
-        file.as_os_str() == "-" || file.metadata().is_ok_and(|found| !found.is_file())
-    };
-    if args.config.as_deref().is_some_and(is_pipe) {
+    if args
+        .config
+        .as_deref()
+        .is_some_and(config_file::is_not_regular)
+    {
         return Err(Failure::usage(
             "--config: its changes are followed, so name a regular file",
         ));
     }
+
     let wanted = Wanted {
         path: args.config.as_deref(),
         filter: args.filter.as_deref(),
@@ -83,7 +86,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         .rules
         .ok_or_else(|| Failure::usage("--config FILE is missing"))?;
     let bytes = limits::read(&rules.path).ok();
-    let mut file = Watched {
+    let mut file = WatchedConfig {
         path: &rules.path,
         filter: wanted.filter,
         settings: &source.settings,
@@ -91,7 +94,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     };
     let config = file.load()?;
     if let Ok(proxy) = source.settings.proxy() {
-        endpoint.check_not(proxy.listen).map_err(wrong_url)?;
+        endpoint.check_not(proxy.listen).map_err(invalid_url)?;
     }
 
     let cannot_start = |error: io::Error| Failure::usage(format!("can't start: {error}"));
@@ -107,14 +110,10 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let signals = Signals::register()?;
 
     let started = if output.json {
-        let (url, admin) = (
-            endpoint.to_string(),
-            admin.map(|address| address.to_string()),
-        );
-        format!(
-            "{}\n",
-            json!({ "event": "settle", "url": url, "admin_listen": admin })
-        )
+        let admin = admin.map(|address| address.to_string());
+        let event =
+            json!({ "event": "settle", "url": endpoint.to_string(), "admin_listen": admin });
+        format!("{event}\n")
     } else {
         let admin = admin.map(|address| format!("The metrics are at http://{address}/metrics\n"));
         format!(
@@ -132,6 +131,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         audit: Box::new(|line| io::stdout().write_all(format!("{line}\n").as_bytes())),
         warn: Box::new(move |text| warner.warn(text)),
     };
+
     // The lock keeps an audit line behind the first one.
     let stdout = io::stdout().lock();
     let settler = Settler::start(options).map_err(Failure::usage)?;
@@ -139,13 +139,13 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     drop(stdout);
 
     runtime.block_on(async {
-        let mut reload = interval(RELOAD);
+        let mut reload = interval(RELOAD_INTERVAL);
         while !settler.has_ended() {
             if signals.take() {
                 return Ok(());
             }
             tokio::select! {
-                () = sleep(POLL) => {}
+                () = sleep(POLL_INTERVAL) => {}
                 _ = reload.tick() => file.pass_change_to(&settler, output),
             }
         }
@@ -153,24 +153,25 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
             "its work has ended unexpectedly".to_owned(),
         ))
     })?;
+
     // The wait for an audit line has no end if the reader of the output stalls.
     Signals::exit_at_next(Exit::Findings as i32);
     Ok(Exit::Ok)
 }
 
-impl Watched<'_> {
+impl WatchedConfig<'_> {
     fn load(&self) -> Result<String, Failure> {
-        Ok(self
-            .settings
-            .load(&ConfigFile::read(self.path, self.filter)?)?
-            .json)
+        let file = ConfigFile::read(self.path, self.filter)?;
+        Ok(self.settings.load(&file)?.json)
     }
 
     fn pass_change_to(&mut self, settler: &Settler, output: &Output) {
         let bytes = limits::read(self.path).ok();
-        if std::mem::replace(&mut self.bytes, bytes) == self.bytes {
+        if bytes == self.bytes {
             return;
         }
+        self.bytes = bytes;
+
         match self.load() {
             Ok(config) => settler.follow(&config),
             Err(failure) => output.warn(&format!("it keeps the rules that it has: {failure}")),

@@ -90,8 +90,9 @@ fn explain_code(code: &str, output: &Output) -> Result<Exit, Failure> {
 
 fn check_files(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let store = StoreArgs::from_addresses(args.store.clone(), args.redis.clone());
-    let of_flags = Settings::resolve(&Given::from(&store), None, Client::Envoy)?;
-    of_flags.store.check_files()?;
+    let flag_settings = Settings::resolve(&Given::from(&store), None, Client::Envoy)?;
+    flag_settings.store.check_files()?;
+
     let options = Options {
         files: if args.files.is_empty() {
             vec![config_file::find("FILE", output)?]
@@ -105,14 +106,15 @@ fn check_files(args: &Args, output: &Output) -> Result<Exit, Failure> {
         require_module: args.require_module,
         is_store_given: store.is_named(),
     };
-    // They are about the command line, so they are no findings that could fail a check of the file.
+
+    // These warnings are about the command line, so they are no findings that could fail a check of the file.
     let mut warnings = BTreeSet::new();
     let mut is_store_used = false;
     let validation = validate_with(&options, &mut |file, plugin| {
         is_store_used = true;
         let settings = match RunSection::read(plugin, &file.name) {
             Ok(None) if !store.is_named() => return None,
-            Ok(None) => Ok(of_flags.clone()),
+            Ok(None) => Ok(flag_settings.clone()),
             Ok(Some(run)) => under_run(&run, plugin, &store),
             Err(errors) => Err(errors),
         };
@@ -123,12 +125,14 @@ fn check_files(args: &Args, output: &Output) -> Result<Exit, Failure> {
                 .map(|Completed { json, warnings, .. }| (json, warnings))
         }))
     })?;
+
     output.warn_of(warnings);
-    if let Some(flag) = of_flags.store.named_by().filter(|_| !is_store_used) {
+    if !is_store_used && let Some(flag) = flag_settings.store.named_by() {
         output.warn(&format!(
             "{flag} has no effect: a file of Envoy or of a mesh names its own store"
         ));
     }
+
     if output.json {
         output.print_json(&validation.to_json());
     } else {
@@ -141,7 +145,7 @@ fn check_files(args: &Args, output: &Output) -> Result<Exit, Failure> {
     })
 }
 
-/// The settings that `run` would have with this member, after the checks that need no server.
+/// The settings that `run` would have with this section, after the checks that need no server.
 fn under_run(
     run: &RunSection,
     plugin: &Plugin,
@@ -158,11 +162,12 @@ fn under_run(
         "store"
     };
     let in_store = |InputError(why)| vec![InvalidOption::new(setting, why).in_file()];
+
     let settings =
         Settings::resolve(&Given::from(&store), Some(run), Client::Envoy).map_err(in_store)?;
     settings
         .check_proxy()
-        .map_err(|mistake| vec![mistake.in_file()])?;
+        .map_err(|error| vec![error.in_file()])?;
     settings.store.check_files().map_err(in_store)?;
     Ok(settings)
 }

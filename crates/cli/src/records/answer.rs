@@ -56,7 +56,7 @@ pub struct Args {
 
 impl Args {
     pub fn answer(&self, rule: &Rc<Rule>) -> Result<Answer, Failure> {
-        // This refusal has its own exit code, and comes before any mistake in the options.
+        // This refusal has its own exit code, and comes before any error in the options.
         Answer::check_rule(rule)?;
         if self.grpc_status.is_none() && rule.grpc_calls.is_some() && !self.plain_http {
             return Err(Failure::usage(format!(
@@ -65,6 +65,7 @@ impl Args {
                 rule.name
             )));
         }
+
         let draft = Draft {
             status: self.status.unwrap_or_default(),
             grpc_status: self.grpc_status,

@@ -32,43 +32,33 @@ impl Name {
     /// A row of a table has one record, in its first column. Other lines may be a list of records.
     fn parse(line: &str, key_prefix: &str) -> Result<Vec<Self>, Failure> {
         let json = serde_json::from_str::<serde_json::Value>(line).ok();
-        if let Some(listed) = json
-            .as_ref()
-            .and_then(|record| record.get("redis_key")?.as_str())
+        if let Some(record) = &json
+            && let Some(key) = record.get("redis_key").and_then(serde_json::Value::as_str)
         {
-            return Ok(vec![Self::new(listed, key_prefix, false)]);
+            return Ok(vec![Self::new(key, key_prefix, false)]);
         }
+
         let words: Vec<_> = line.split_whitespace().collect();
-        let all: Vec<_> = words
+        let names: Vec<_> = words
             .iter()
             .map(|word| Self::new(word, key_prefix, true))
             .collect();
-        let is_whole = |word: &str| {
-            word.strip_prefix(key_prefix)
-                .is_some_and(|it| it.len() == DIGITS && is_hexadecimal(it))
-        };
-        if all
+        let is_list = names
             .iter()
-            .all(|it| it.beginning.is_some() || is_whole(&it.word))
-        {
-            return Ok(all);
+            .all(|name| name.beginning.is_some() || is_whole_key(&name.word, key_prefix));
+        if is_list {
+            return Ok(names);
         }
-        let may_be_record = |word: &str| {
-            let word = word.trim_matches([',', ';', '.']);
-            is_whole(word)
-                || pasted(word) != word
-                || (word.len() >= LOGGED_DIGITS - 1 && is_hexadecimal(word))
+
+        let Some((first, rest)) = words.split_first() else {
+            return Ok(Vec::new());
         };
-        if words.iter().skip(1).any(|word| may_be_record(word)) {
+        if rest.iter().any(|word| may_name_record(word, key_prefix)) {
             return Err(Failure::usage(
                 "--redis-key -: a line has several records, and words that are none: give one on each line. Nothing was changed",
             ));
         }
-        Ok(words
-            .first()
-            .map(|first| Self::new(first, key_prefix, false))
-            .into_iter()
-            .collect())
+        Ok(vec![Self::new(first, key_prefix, false)])
     }
 
     /// Digits stand for a record only `in_list`, since a count in the first column of a table looks like them.
@@ -78,7 +68,7 @@ impl Name {
         let beginning = shortened(&[key_prefix, word].concat(), key_prefix);
         Self {
             word: word.to_owned(),
-            beginning: beginning.filter(|_| is_meant),
+            beginning: if is_meant { beginning } else { None },
         }
     }
 }
@@ -86,29 +76,30 @@ impl Name {
 /// The keys that the lines name. A line that fits no record is kept, and gets its warning when it is read.
 pub fn keys(lines: &str, source: &Source, output: &Output) -> Result<Keys, Failure> {
     let key_prefix = source.key_prefix();
-    let lines: Result<Vec<_>, _> = lines
-        .split(['\n', '\r'])
-        .map(|line| Name::parse(line, key_prefix))
-        .collect();
-    let names: Vec<Name> = lines?.into_iter().flatten().collect();
+    let mut names = Vec::new();
+    for line in lines.split(['\n', '\r']) {
+        names.extend(Name::parse(line, key_prefix)?);
+    }
+
     let beginnings: BTreeSet<&str> = names
         .iter()
         .filter_map(|name| name.beginning.as_deref())
         .collect();
-    let found = if beginnings.is_empty() {
+    let completions = if beginnings.is_empty() {
         BTreeMap::new()
     } else {
         scan::completions(source.open()?, key_prefix, &beginnings)?
     };
-    let (mut keys, mut ambiguous) = (Vec::new(), 0);
+
+    let mut keys = Vec::new();
+    let mut ambiguous = 0;
     for Name { word, beginning } in &names {
-        match beginning
+        let matches = beginning
             .as_deref()
-            .and_then(|beginning| found.get(beginning))
-            .map(Vec::as_slice)
-        {
+            .and_then(|beginning| completions.get(beginning));
+        match matches.map(Vec::as_slice) {
             None => keys.push(word.clone()),
-            Some([one]) => keys.push(one.clone()),
+            Some([key]) => keys.push(key.clone()),
             Some(all) => {
                 output.warn(&format!(
                     "{word}: several records have this short ID: {}",
@@ -118,14 +109,28 @@ pub fn keys(lines: &str, source: &Source, output: &Output) -> Result<Keys, Failu
             }
         }
     }
+
     let mut seen = BTreeSet::new();
     keys.retain(|key| seen.insert(key.clone()));
     if keys.is_empty() && ambiguous > 0 {
         return Err(Failure::refused("none of these records can be changed"));
     }
+
     Ok(Keys {
         keys,
         from_stdin: true,
         ambiguous,
     })
+}
+
+fn is_whole_key(word: &str, key_prefix: &str) -> bool {
+    word.strip_prefix(key_prefix)
+        .is_some_and(|digits| digits.len() == DIGITS && is_hexadecimal(digits))
+}
+
+fn may_name_record(word: &str, key_prefix: &str) -> bool {
+    let word = word.trim_matches([',', ';', '.']);
+    is_whole_key(word, key_prefix)
+        || pasted(word) != word
+        || (word.len() >= LOGGED_DIGITS - 1 && is_hexadecimal(word))
 }

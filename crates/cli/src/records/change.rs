@@ -61,10 +61,12 @@ pub struct Job<'a> {
     pub change: Change<'a>,
     /// Returns the reason if an option doesn't fit the record.
     pub refuses: &'a dyn Fn(&Found) -> Option<String>,
-    /// The question for one record, and for several.
-    pub questions: [&'a str; 2],
+    /// The confirmation prompt for one record.
+    pub question: &'a str,
+    /// The confirmation prompt for several records.
+    pub batch_question: &'a str,
     /// Further fields of the JSON output.
-    pub more: serde_json::Value,
+    pub extra_fields: serde_json::Value,
     pub label_keys: Protection,
     pub rules: Option<&'a Rules>,
 }
@@ -77,35 +79,32 @@ pub fn run(
     records: &mut dyn Records,
     output: &Output,
 ) -> Result<Exit, Failure> {
-    let several = keys.from_stdin;
-    let (mut wanted, mut refused) = (Vec::new(), keys.ambiguous);
+    let is_batch = keys.from_stdin;
+    let mut wanted = Vec::new();
+    let mut refused = keys.ambiguous;
     for key in &keys.keys {
         match read(args, job, key, records) {
             Ok(Some(found)) => wanted.push(found),
-            Ok(None) if several => {
+            Ok(None) if is_batch => {
                 output.warn(&format!("{key}: no record"));
                 refused += 1;
             }
             Ok(None) => return Err(Failure::findings(format!("{key}: no record"))),
-            Err(failure) if several && failure.exit != Exit::StoreUnreachable => {
+            Err(failure) if is_batch && failure.exit != Exit::StoreUnreachable => {
                 output.warn(&format!("{key}: {failure}"));
                 refused += 1;
             }
             Err(failure) => return Err(failure),
         }
     }
-    for found in wanted.iter().filter(|it| {
-        job.rules
-            .is_some_and(|rules| is_foreign(it, &rules.config.rules))
-    }) {
-        output.warn(&format!(
-            "{}: no rule of this configuration has made it: it is another application's, or of an earlier namespace or scope",
-            found.redis_key
-        ));
+
+    if let Some(rules) = job.rules {
+        warn_of_foreign_records(&wanted, rules, output);
     }
+
     // The user must see what they confirm, so with --json this goes to standard error.
     let text = match wanted.as_slice() {
-        [one] if !several => show::to_text(one, false),
+        [found] if !is_batch => show::to_text(found, false),
         [] => return Err(Failure::refused("none of these records can be changed")),
         all => show::table(all),
     };
@@ -118,16 +117,17 @@ pub fn run(
         eprintln!("--dry-run: nothing was changed");
         return Ok(Exit::Ok);
     }
-    let [one, many] = job.questions;
-    let question = if several {
-        format!("{} records: {many}", wanted.len())
+
+    let question = if is_batch {
+        format!("{} records: {}", wanted.len(), job.batch_question)
     } else {
-        one.to_owned()
+        job.question.to_owned()
     };
-    confirm(&question, args.yes, several)?;
+    confirm(&question, args.yes, is_batch)?;
+
     let mut progress = Progress::default();
     for (index, found) in wanted.iter().enumerate() {
-        progress.tell(|| format!("{index} of {} records", wanted.len()));
+        progress.show(|| format!("{index} of {} records", wanted.len()));
         let signature = Signature {
             by: &args.by,
             note: &args.note,
@@ -136,8 +136,8 @@ pub fn run(
             .apply(found, &job.change, signature)
             .map_err(Failure::from)
         {
-            Ok(()) => report(args, job, found, several, output),
-            Err(failure) if several && failure.exit != Exit::StoreUnreachable => {
+            Ok(()) => report(args, job, found, is_batch, output),
+            Err(failure) if is_batch && failure.exit != Exit::StoreUnreachable => {
                 progress.end();
                 output.warn(&format!("{}: {failure}", found.redis_key));
                 refused += 1;
@@ -146,11 +146,23 @@ pub fn run(
         }
     }
     progress.end();
-    if several {
+
+    if is_batch {
         let named = keys.keys.len() + keys.ambiguous;
         eprintln!("{} of {named} records changed", named - refused);
     }
     Ok(if refused > 0 { Exit::Refused } else { Exit::Ok })
+}
+
+fn warn_of_foreign_records(records: &[Found], rules: &Rules, output: &Output) {
+    for found in records {
+        if is_foreign(found, &rules.config.rules) {
+            output.warn(&format!(
+                "{}: no rule of this configuration has made it: it is another application's, or of an earlier namespace or scope",
+                found.redis_key
+            ));
+        }
+    }
 }
 
 /// Reads a record and checks that it can be changed.
@@ -163,16 +175,17 @@ fn read(
     let Some(mut found) = records.read(key)? else {
         return Ok(None);
     };
-    if !found.is_denied()
-        && args
-            .owner
-            .as_ref()
-            .is_some_and(|owner| *owner != found.owner)
-    {
+
+    let has_other_owner = args
+        .owner
+        .as_ref()
+        .is_some_and(|owner| *owner != found.owner);
+    if !found.is_denied() && has_other_owner {
         return Err(Failure::changed(
             "changed meanwhile: the record has another owner. Nothing was changed",
         ));
     }
+
     job.change.check(&found)?;
     reveal_labels(&mut found, &job.label_keys);
     match (job.refuses)(&found) {
@@ -181,15 +194,16 @@ fn read(
     }
 }
 
-fn report(args: &Args, job: &Job<'_>, found: &Found, several: bool, output: &Output) {
-    let (word, sentence) = (job.change.done(), job.change.result());
+fn report(args: &Args, job: &Job<'_>, found: &Found, is_batch: bool, output: &Output) {
     if output.json {
-        let mut line = json!({ "done": word, "by": args.by, "note": args.note, "was": show::to_json(found, false) });
-        if let (Some(line), Some(more)) = (line.as_object_mut(), job.more.as_object()) {
-            line.extend(more.clone());
+        let mut line = json!({ "done": job.change.done(), "by": args.by, "note": args.note, "was": show::to_json(found, false) });
+        if let Some(line) = line.as_object_mut()
+            && let Some(fields) = job.extra_fields.as_object()
+        {
+            line.extend(fields.clone());
         }
         show::print_json_line(output, &line);
-    } else if !several {
-        output.print(&format!("{sentence}\n"));
+    } else if !is_batch {
+        output.print(&format!("{}\n", job.change.result()));
     }
 }

@@ -52,14 +52,13 @@ impl Args {
             .as_ref()
             .map_or(&[][..], |rules| &rules.config.rules);
         let mut search = Search::new(self.find.clone(), rules, selection.prefix);
-        let (computed, needs_scan, keys) = (
-            search.store_keys(),
-            search.needs_scan(),
-            source.label_keys(),
-        );
+        let computed_keys = search.store_keys();
+        let needs_scan = search.needs_scan();
+        let label_keys = source.label_keys();
+
         let mut unreadable = 0;
         let mut offer = |mut found: Found| {
-            reveal_labels(&mut found, &keys);
+            reveal_labels(&mut found, &label_keys);
             let is_unreadable = matches!(found.state, State::Unreadable { .. });
             unreadable += usize::from(is_unreadable);
             // An unreadable record may be in any state and of any rule, so it is a blind spot of every search.
@@ -68,8 +67,10 @@ impl Args {
                 take(found);
             }
         };
-        let (mut records, mut read) = (source.open()?, 0);
-        for key in &computed {
+
+        let mut records = source.open()?;
+        let mut read = 0;
+        for key in &computed_keys {
             if let Some(found) = records.read(key)? {
                 read += 1;
                 offer(Found {
@@ -78,34 +79,21 @@ impl Args {
                 });
             }
         }
+
         let mut scanned = if needs_scan {
-            scan::scan_where(
-                records,
-                selection,
-                |key| !computed.iter().any(|known| known == key),
-                offer,
-            )?
+            let is_unread = |key: &str| !computed_keys.iter().any(|computed| computed == key);
+            scan::scan_where(records, selection, is_unread, offer)?
         } else {
             Scanned::default()
         };
         scanned.records += read;
-        let advice = match (needs_scan, &source.rules) {
-            (false, _) => {
-                "Check the spelling of key and caller; or the record has expired or was released"
-            }
-            (true, Some(_)) if search.has_key_and_caller() => {
-                "Check the spelling of key and caller, and give a --find caller=… for each part of the scope"
-            }
-            (true, None) if search.has_key_and_caller() => {
-                "With --config, this search needs no labels, and finds completed records too"
-            }
-            (true, Some(_)) => {
-                "--find key=KEY --find caller=CALLER, with a caller for each part of the scope, needs no labels, and finds completed records too"
-            }
-            (true, None) => {
-                "With --config, --find key=KEY --find caller=CALLER needs no labels, and finds completed records too"
-            }
-        };
+
+        let advice = advice(
+            needs_scan,
+            source.rules.is_some(),
+            search.has_key_and_caller(),
+        );
+
         Ok(Searched {
             blind_spots: search.blind_spots(scanned.moved, scanned.is_only_open),
             scanned,
@@ -127,14 +115,14 @@ impl Searched {
         json
     }
 
-    pub fn tell_blind_spots(&self) {
-        self.blind_spots
-            .iter()
-            .for_each(|spot| eprintln!("not searched: {spot}"));
+    pub fn print_blind_spots(&self) {
+        for spot in &self.blind_spots {
+            eprintln!("not searched: {spot}");
+        }
     }
 
     /// Reports that no record fits, which doesn't mean that there is none.
-    pub fn nothing(&self, output: &Output) -> Result<Exit, Failure> {
+    pub fn report_no_match(&self, output: &Output) -> Result<Exit, Failure> {
         let message = format!(
             "none of the searched records fits, but it may be among the others. {}",
             self.advice
@@ -142,8 +130,31 @@ impl Searched {
         if !output.json {
             return Err(Failure::findings(message));
         }
+
         show::print_json(output, &self.annotate(json!({ "error": message })));
         Ok(Exit::Findings)
+    }
+}
+
+/// What to try if a search finds nothing.
+fn advice(needs_scan: bool, has_config: bool, has_key_and_caller: bool) -> &'static str {
+    if !needs_scan {
+        return "Check the spelling of key and caller; or the record has expired or was released";
+    }
+
+    match (has_config, has_key_and_caller) {
+        (true, true) => {
+            "Check the spelling of key and caller, and give a --find caller=… for each part of the scope"
+        }
+        (false, true) => {
+            "With --config, this search needs no labels, and finds completed records too"
+        }
+        (true, false) => {
+            "--find key=KEY --find caller=CALLER, with a caller for each part of the scope, needs no labels, and finds completed records too"
+        }
+        (false, false) => {
+            "With --config, --find key=KEY --find caller=CALLER needs no labels, and finds completed records too"
+        }
     }
 }
 

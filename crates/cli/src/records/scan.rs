@@ -40,6 +40,7 @@ pub fn completions<'a>(
             .filter_map(|length| beginnings.get(key.get(..*length)?).copied())
             .collect()
     };
+
     let mut found = BTreeMap::<_, Vec<_>>::new();
     let take = |record: Found| {
         for beginning in beginnings_of(&record.redis_key) {
@@ -49,6 +50,7 @@ pub fn completions<'a>(
                 .push(record.redis_key.clone());
         }
     };
+
     let digits: Vec<&str> = beginnings
         .iter()
         .filter_map(|beginning| beginning.strip_prefix(prefix))
@@ -73,17 +75,22 @@ pub fn scan_where(
     is_wanted: impl Fn(&str) -> bool,
     mut take: impl FnMut(Found),
 ) -> Result<Scanned, Failure> {
-    let (mut scanned, mut seen, mut progress) =
-        (Scanned::default(), HashSet::new(), Progress::default());
+    let mut scanned = Scanned::default();
+    let mut seen = HashSet::new();
+    let mut progress = Progress::default();
+
     for mut scan in records.scans(selection)? {
         scanned.is_only_open |= scan.is_only_open();
         while !scan.is_done() {
             let read = scan.step(&mut |key| is_wanted(key) && seen.insert(key.to_owned()))?;
             scanned.moved = scanned.moved.saturating_add(read.moved);
             scanned.records = scanned.records.saturating_add(read.found.len());
-            read.found.into_iter().for_each(&mut take);
+            for record in read.found {
+                take(record);
+            }
+
             let (passed, keys) = scan.progress();
-            progress.tell(|| {
+            progress.show(|| {
                 format!(
                     "{}: {passed} of about {keys} keys, {} records",
                     scan.server(),
@@ -92,6 +99,7 @@ pub fn scan_where(
             });
         }
     }
+
     progress.end();
     Ok(scanned)
 }

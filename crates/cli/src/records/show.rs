@@ -31,6 +31,7 @@ pub fn to_json(found: &Found, show_body: bool) -> Value {
         State::Unreadable { why } => (Value::Null, Some(why.as_str())),
         State::Completed => (Value::Null, None),
     };
+
     let mut json = json!({
         "redis_key": found.redis_key,
         "state": found.state.word(),
@@ -46,16 +47,19 @@ pub fn to_json(found: &Found, show_body: bool) -> Value {
         "fingerprint": found.fingerprint,
         "fingerprint_version": found.fingerprint_version,
         "format": found.format,
-        "rule": named(&found.rule),
-        "trace_id": named(&found.trace),
-        "request_id": named(&found.request),
+        "rule": non_empty(&found.rule),
+        "trace_id": non_empty(&found.trace),
+        "request_id": non_empty(&found.request),
         "labels": found.labels.values,
         "labels_sealed_with": found.labels.sealed_with(),
         "resolved": found.resolved.as_ref().map(|Resolved { at_ms, from, by, note }| {
             json!({ "at_ms": at_ms, "from": from, "by": by, "note": note })
         }),
     });
-    if let (Some(response), Some(object)) = (&found.response, json.as_object_mut()) {
+
+    if let Some(response) = &found.response
+        && let Some(object) = json.as_object_mut()
+    {
         object.insert(
             "response".to_owned(),
             show_response::to_json(response, show_body),
@@ -65,131 +69,149 @@ pub fn to_json(found: &Found, show_body: bool) -> Value {
 }
 
 /// Maps an empty field to `null`.
-fn named(text: &str) -> Option<&str> {
+fn non_empty(text: &str) -> Option<&str> {
     (!text.is_empty()).then_some(text)
 }
 
 pub fn to_text(found: &Found, show_body: bool) -> String {
     let mut out = format!("{STRONG}{}{STRONG:#}\n", found.redis_key);
-    let mut line = |name: &str, value: &str| {
-        let _ = writeln!(out, "  {DIM}{name:<12}{DIM:#} {value}");
-    };
-    line("state", &state(&found.state));
+    write_field(&mut out, "state", &state(&found.state));
+    write_request(&mut out, found);
+    write_claim(&mut out, found);
+
+    if !found.fingerprint.is_empty() {
+        let fingerprint = format!(
+            "{} (version {})",
+            found.fingerprint, found.fingerprint_version
+        );
+        write_field(&mut out, "fingerprint", &fingerprint);
+    }
+    if !found.format.is_empty() {
+        write_field(&mut out, "format", &found.format);
+    }
+
+    if let Some(resolved) = &found.resolved {
+        write_resolution(&mut out, resolved);
+    }
+    write_response(&mut out, found, show_body);
+    out
+}
+
+fn write_field(out: &mut String, name: &str, value: &str) {
+    let _ = writeln!(out, "  {DIM}{name:<12}{DIM:#} {value}");
+}
+
+/// Writes what identifies the request: its rule, its ids and its labels.
+fn write_request(out: &mut String, found: &Found) {
     for (name, value) in [
         ("rule", &found.rule),
         ("trace", &found.trace),
         ("request", &found.request),
     ] {
         if !value.is_empty() {
-            line(name, &plain::text(value));
+            write_field(out, name, &plain::text(value));
         }
     }
+
     for (index, label) in labels(found).iter().enumerate() {
-        line(if index == 0 { "labels" } else { "" }, label);
+        write_field(out, if index == 0 { "labels" } else { "" }, label);
     }
+}
+
+/// Writes who claimed the key, and when the lease and the record end.
+fn write_claim(out: &mut String, found: &Found) {
     if !found.owner.is_empty() {
-        line("attempt", &found.attempt.to_string());
-        line("owner", &found.owner);
-        line(
-            "claimed",
-            &format!("{}, {} ago", moment(found.created_ms), span(found.age)),
-        );
+        write_field(out, "attempt", &found.attempt.to_string());
+        write_field(out, "owner", &found.owner);
+        let claimed = format!("{}, {} ago", moment(found.created_ms), span(found.age));
+        write_field(out, "claimed", &claimed);
     }
+
     match &found.state {
         State::InFlight { remaining } => {
-            line("lease", &format!("holds for {} more", span(*remaining)))
+            write_field(
+                out,
+                "lease",
+                &format!("holds for {} more", span(*remaining)),
+            );
         }
-        State::Abandoned { since } => line("lease", &format!("ended {} ago", span(*since))),
+        State::Abandoned { since } => {
+            write_field(out, "lease", &format!("ended {} ago", span(*since)))
+        }
         State::Completed | State::Failed { .. } | State::Unreadable { .. } => {}
     }
-    line(
-        "expires",
-        &found
-            .expires_in
-            .map_or_else(|| "never".to_owned(), |left| format!("in {}", span(left))),
-    );
-    if !found.fingerprint.is_empty() {
-        line(
-            "fingerprint",
-            &format!(
-                "{} (version {})",
-                found.fingerprint, found.fingerprint_version
-            ),
-        );
+
+    match found.expires_in {
+        Some(left) => write_field(out, "expires", &format!("in {}", span(left))),
+        None => write_field(out, "expires", "never"),
     }
-    if !found.format.is_empty() {
-        line("format", &found.format);
-    }
-    if let Some(Resolved {
+}
+
+fn write_resolution(out: &mut String, resolved: &Resolved) {
+    let Resolved {
         at_ms,
         from,
         by,
         note,
-    }) = &found.resolved
-    {
-        let by = if by.is_empty() { "an operator" } else { by };
-        line(
-            "resolved",
-            &format!(
-                "{} by {}; it was: {from}",
-                moment(*at_ms),
-                text(by.as_bytes())
-            ),
-        );
-        if !note.is_empty() {
-            line("note", &text(note.as_bytes()));
-        }
+    } = resolved;
+    let by = if by.is_empty() { "an operator" } else { by };
+    let summary = format!(
+        "{} by {}; it was: {from}",
+        moment(*at_ms),
+        text(by.as_bytes())
+    );
+
+    write_field(out, "resolved", &summary);
+    if !note.is_empty() {
+        write_field(out, "note", &text(note.as_bytes()));
     }
-    if let Some(response) = &found.response {
-        let inflated = inflated(response);
-        match show_response::decode(&inflated) {
-            Ok(response) if let Some(left) = found.response_pending => {
-                let (status, left, store) = (response.status, span(left), found.store.name());
-                line(
-                    "response",
-                    &format!(
-                        "{status}, still on its way to {store}: retries get 409 for up to {left}"
-                    ),
-                );
-            }
-            Ok(response) if response.seal.is_some() => {
-                let key = text(sealed_with(&response).unwrap_or_default().as_bytes());
-                line(
-                    "response",
-                    &format!(
-                        "{}, encrypted with the key {key}: see --reveal",
-                        response.status
-                    ),
-                );
-            }
-            Ok(response) => {
-                for (name, value) in show_response::lines(&response) {
-                    line(name, &value);
-                }
-                if show_body && let Some(body) = show_response::body(&response) {
-                    let _ = writeln!(out, "\n{body}");
-                }
-            }
-            Err(error) => line("response", &error.to_string()),
-        }
+}
+
+fn write_response(out: &mut String, found: &Found, show_body: bool) {
+    let Some(stored) = &found.response else {
+        return;
+    };
+    let inflated = inflated(stored);
+    let response = match show_response::decode(&inflated) {
+        Ok(response) => response,
+        Err(error) => return write_field(out, "response", &error.to_string()),
+    };
+
+    let status = response.status;
+    if let Some(left) = found.response_pending {
+        let left = span(left);
+        let store = found.store.name();
+        let summary =
+            format!("{status}, still on its way to {store}: retries get 409 for up to {left}");
+        return write_field(out, "response", &summary);
     }
-    out
+    if response.seal.is_some() {
+        let key = text(sealed_with(&response).unwrap_or_default().as_bytes());
+        let summary = format!("{status}, encrypted with the key {key}: see --reveal");
+        return write_field(out, "response", &summary);
+    }
+
+    for (name, value) in show_response::lines(&response) {
+        write_field(out, name, &value);
+    }
+    if show_body && let Some(body) = show_response::body(&response) {
+        let _ = writeln!(out, "\n{body}");
+    }
 }
 
 /// Each label as `NAME=VALUE`, which `--find` takes, and a note if some are sealed.
 fn labels(found: &Found) -> Vec<String> {
-    let labels = &found.labels;
-    let names = labels.shown().into_iter().map(|(name, _)| name);
-    let pairs = names.flat_map(|name| {
-        labels
-            .texts(name)
-            .into_iter()
-            .map(move |value| pair(name, value))
-    });
-    let sealed = labels
-        .sealed_with()
-        .map(|id| format!("(encrypted with the key {})", plain::text(id)));
-    pairs.chain(sealed).collect()
+    let mut lines = Vec::new();
+    for (name, _) in found.labels.shown() {
+        for value in found.labels.texts(name) {
+            lines.push(pair(name, value));
+        }
+    }
+
+    if let Some(id) = found.labels.sealed_with() {
+        lines.push(format!("(encrypted with the key {})", plain::text(id)));
+    }
+    lines
 }
 
 /// Quotes a value that could pass for several labels, or for an escape.
@@ -220,51 +242,38 @@ pub fn state(state: &State) -> String {
 
 /// Formats one line per record: `--redis-key -` takes the first word of a line, which no client may choose.
 pub fn table(records: &[Found]) -> String {
-    let width = |of: fn(&Found) -> usize| records.iter().map(of).max().unwrap_or_default();
-    let (key, rule) = (
-        width(|found| found.redis_key.len()),
-        width(|found| found.rule.len()).max(4),
-    );
-    let states = width(state_width).max(5);
+    let widest = |width: fn(&Found) -> usize| records.iter().map(width).max().unwrap_or_default();
+    let key_width = widest(|found| found.redis_key.len());
+    let rule_width = widest(|found| found.rule.len()).max("RULE".len());
+    let state_width = widest(visible_state_len).max("STATE".len());
     let requests: Vec<String> = records.iter().map(request).collect();
-    let has_requests = requests.iter().any(|request| !request.is_empty());
-    let last = if has_requests {
-        format!("{:<states$}  REQUEST", "STATE")
+
+    let store = records.first().map_or("", |found| found.store.name());
+    let key_heading = format!("KEY IN {}", store.to_uppercase());
+    let last_headings = if requests.iter().any(|request| !request.is_empty()) {
+        format!("{:<state_width$}  REQUEST", "STATE")
     } else {
         "STATE".to_owned()
     };
     let mut out = format!(
-        "{STRONG}{:<key$}  {:>11}  {:>8}  {:>7}  {:<rule$}  {last}{STRONG:#}\n",
-        format!(
-            "KEY IN {}",
-            records
-                .first()
-                .map_or("", |found| found.store.name())
-                .to_uppercase()
-        ),
-        "CLAIMED",
-        "EXPIRES",
-        "ATTEMPT",
-        "RULE"
+        "{STRONG}{key_heading:<key_width$}  {:>11}  {:>8}  {:>7}  {:<rule_width$}  {last_headings}{STRONG:#}\n",
+        "CLAIMED", "EXPIRES", "ATTEMPT", "RULE"
     );
+
     for (found, request) in records.iter().zip(requests) {
+        let ago = format!("{} ago", coarse(found.age));
+        let expires = found.expires_in.map_or_else(|| "never".to_owned(), coarse);
+        let rule = non_empty(&found.rule).unwrap_or("-");
         let gap = if request.is_empty() {
             0
         } else {
-            states + 2 - state_width(found)
+            state_width + 2 - visible_state_len(found)
         };
-        let ago = format!("{} ago", coarse(found.age));
-        let expires = found.expires_in.map_or_else(|| "never".to_owned(), coarse);
         let _ = writeln!(
             out,
-            "{:<key$}  {ago:>11}  {expires:>8}  {:>7}  {:<rule$}  {}{:gap$}{request}",
+            "{:<key_width$}  {ago:>11}  {expires:>8}  {:>7}  {rule:<rule_width$}  {}{:gap$}{request}",
             found.redis_key,
             found.attempt,
-            if found.rule.is_empty() {
-                "-"
-            } else {
-                &found.rule
-            },
             state(&found.state),
             ""
         );
@@ -272,7 +281,7 @@ pub fn table(records: &[Found]) -> String {
     out
 }
 
-fn state_width(found: &Found) -> usize {
+fn visible_state_len(found: &Found) -> usize {
     anstream::adapter::strip_str(&state(&found.state))
         .map(str::len)
         .sum()
@@ -281,7 +290,7 @@ fn state_width(found: &Found) -> usize {
 /// What tells people which request it was.
 fn request(found: &Found) -> String {
     let mut words = labels(found);
-    words.extend(named(&found.request).map(|id| pair("request_id", id)));
+    words.extend(non_empty(&found.request).map(|id| pair("request_id", id)));
     words.join(" ")
 }
 

@@ -53,7 +53,7 @@ pub struct Rules {
 }
 
 impl Args {
-    /// It looks for a file in the current folder only if the command line is not complete without one.
+    /// Finds the store and the rules. Looks for a file in the current folder only if the command line is not complete without one.
     pub fn source(&self, wanted: Wanted<'_>, output: &Output) -> Result<Source, Failure> {
         let path = match (wanted.path, self.store.is_named()) {
             (Some(path), _) => Some(path.to_owned()),
@@ -64,43 +64,46 @@ impl Args {
             (None, true) => None,
         };
         let source = self.resolve(path.as_deref(), wanted.filter)?;
-        output.warn_of(
-            source
-                .settings
-                .warnings
-                .iter()
-                .chain(source.rules.iter().flat_map(|rules| &rules.warning)),
-        );
+
+        output.warn_of(&source.settings.warnings);
+        if let Some(rules) = &source.rules {
+            output.warn_of(&rules.warning);
+        }
         Ok(source)
     }
 
-    /// The same with this file or none. It prints nothing.
+    /// Like [`Self::source`], but with the file at `path` or none, and without printing anything.
     pub fn resolve(&self, path: Option<&Path>, filter: Option<&str>) -> Result<Source, Failure> {
         let file = path
             .map(|path| ConfigFile::read(path, filter))
             .transpose()?;
         let run = file.as_ref().and_then(|file| file.run.as_ref());
         let settings = Settings::resolve(&Given::from(&self.store), run, Client::Reader)?;
-        let missing = || {
-            Failure::usage(path.map_or_else(
-                || format!("{STORE_OPTION} is missing"),
-                |path| format!(
-                    "{STORE_OPTION} is missing, and {} has no `redis` under `run`, nor a `store`. Records in Envoy's memory can't be read from outside",
-                    path.display()
-                ),
-            ))
+
+        let Some(store) = settings.store.records(self.timeout)? else {
+            return Err(missing_store(path));
         };
-        let store = settings.store.records(self.timeout)?.ok_or_else(missing)?;
-        let rules = path
-            .zip(file)
-            .map(|(path, file)| Rules::new(path.to_owned(), &file, &settings))
-            .transpose()?;
+        let rules = match path.zip(file) {
+            Some((path, file)) => Some(Rules::new(path.to_owned(), &file, &settings)?),
+            None => None,
+        };
+
         Ok(Source {
             settings,
             store,
             rules,
         })
     }
+}
+
+fn missing_store(config_path: Option<&Path>) -> Failure {
+    let Some(path) = config_path else {
+        return Failure::usage(format!("{STORE_OPTION} is missing"));
+    };
+    Failure::usage(format!(
+        "{STORE_OPTION} is missing, and {} has no `redis` under `run`, nor a `store`. Records in Envoy's memory can't be read from outside",
+        path.display()
+    ))
 }
 
 impl Source {
@@ -133,6 +136,7 @@ impl Rules {
                 path.display()
             )));
         };
+
         Ok(Self {
             path,
             config,

@@ -96,21 +96,13 @@ impl Args {
 
     /// The selected records: one, or those on standard input.
     pub fn keys(&self, source: &Source, is_unseen: bool, output: &Output) -> Result<Keys, Failure> {
-        let is_number = |name: &&String| {
-            (1..LOGGED_DIGITS).contains(&name.len()) && name.bytes().all(|it| it.is_ascii_digit())
-        };
-        if let Some(number) = self
-            .record
-            .iter()
-            .chain(&self.redis_key)
-            .find(is_number)
-            .filter(|_| is_unseen)
-        {
+        if is_unseen && let Some(number) = self.short_number() {
             return Err(Failure::usage(format!(
                 "{number} may be an order's number, and would select whichever record's hash begins so: with --yes, give at least \
                  {LOGGED_DIGITS} digits of the record. {HINT}"
             )));
         }
+
         if !self.reads_stdin() {
             return Ok(Keys {
                 keys: vec![self.key(source)?],
@@ -118,9 +110,18 @@ impl Args {
                 ambiguous: 0,
             });
         }
+
         let lines = String::from_utf8(File::read("-".as_ref())?.text_bytes()?.to_vec());
         let lines = lines.map_err(|error| Failure::usage(format!("--redis-key -: {error}")))?;
         batch::keys(&lines, source, output)
+    }
+
+    /// The record's name, if it is a number with fewer digits than a short ID.
+    fn short_number(&self) -> Option<&String> {
+        self.record.iter().chain(&self.redis_key).find(|name| {
+            (1..LOGGED_DIGITS).contains(&name.len())
+                && name.bytes().all(|byte| byte.is_ascii_digit())
+        })
     }
 
     /// The selected record. This queries the store only to complete a shortened key.
@@ -146,12 +147,14 @@ impl Args {
             }
             return Ok(redis_key.to_owned());
         }
+
         let (Some(settings), Some(key)) = (settings, &self.key) else {
             return Err(Failure::usage("--config and --key, or --redis-key"));
         };
         let Some(rule) = &settings.rule else {
             return Err(Failure::usage("--rule: there are several"));
         };
+
         let key = parse_key([key.as_bytes()], &rule.key)
             .map_err(|error| Failure::usage(format!("--key: {error}")))?
             .ok_or_else(|| Failure::usage("--key: the key is empty"))?;
@@ -161,11 +164,9 @@ impl Args {
                 needed(rule).join(", ")
             ))
         })?;
-        Ok([
-            &*settings.redis.key_prefix,
-            &StoreKey::under(rule, &scope, &key).hex(),
-        ]
-        .concat())
+
+        let store_key = StoreKey::under(rule, &scope, &key).hex();
+        Ok([&*settings.redis.key_prefix, &store_key].concat())
     }
 
     /// What the configuration says, if there is one.
@@ -179,34 +180,28 @@ impl Args {
         else {
             return Ok(None);
         };
-        let names = || {
-            config
-                .rules
-                .iter()
-                .map(|rule| rule.name.as_str())
-                .collect::<Vec<_>>()
-                .join(", ")
-        };
+
         let rule = match (&self.rule, config.rules.as_slice()) {
             (Some(name), rules) => {
-                let rule = rules.iter().find(|rule| rule.name == *name);
-                Some(Rc::clone(rule.ok_or_else(|| {
-                    Failure::usage(format!(
+                let Some(rule) = rules.iter().find(|rule| rule.name == *name) else {
+                    return Err(Failure::usage(format!(
                         "--rule: {} has no rule of this name; its rules are {}",
                         file.display(),
-                        names()
-                    ))
-                })?))
+                        rule_names(rules)
+                    )));
+                };
+                Some(Rc::clone(rule))
             }
             (None, [only]) => Some(Rc::clone(only)),
-            (None, _) if self.key.is_some() => {
+            (None, rules) if self.key.is_some() => {
                 return Err(Failure::usage(format!(
                     "--rule is needed: one of {}. {HINT}",
-                    names()
+                    rule_names(rules)
                 )));
             }
             (None, _) => None,
         };
+
         Ok(Some(Settings {
             redis: redis.clone(),
             protect: config.protect.clone(),
@@ -217,37 +212,52 @@ impl Args {
 
     /// The values that the original request had.
     fn caller_values(&self, rule: &Rule) -> Result<CallerValues, Failure> {
-        let mut open = caller_parts(rule);
+        let mut missing_parts = caller_parts(rule);
         let mut caller = CallerValues::default();
         let values = self.scope.iter().map(|argument| ("--scope", argument));
         let files = self
             .scope_file
             .iter()
             .map(|argument| ("--scope-file", argument));
+
         for (option, argument) in values.chain(files) {
-            let found = open.iter().enumerate().find_map(|(at, part)| {
+            let found = missing_parts.iter().enumerate().find_map(|(index, part)| {
                 let (kind, value) = parse_scope_argument(&part_name(part), argument)?;
-                Some((at, kind, value))
+                Some((index, kind, value))
             });
-            let Some((at, kind, value)) = found else {
+            let Some((index, kind, value)) = found else {
                 return Err(Failure::usage(format!(
                     "{option}: expected NAME=VALUE, each once, of {}",
                     needed(rule).join(", ")
                 )));
             };
+
             let value = if option == "--scope-file" {
-                let mut value = File::read(value.as_ref())
-                    .and_then(|file| Ok(file.text_bytes()?.to_vec()))
-                    .map_err(|failure| Failure::usage(format!("--scope-file: {failure}")))?;
-                while value.pop_if(|last| matches!(last, b'\r' | b'\n')).is_some() {}
-                value
+                read_scope_file(value)?
             } else {
                 value.as_bytes().to_vec()
             };
-            caller.put(open.remove(at), kind, value)?;
+            caller.put(missing_parts.remove(index), kind, value)?;
         }
         Ok(caller)
     }
+}
+
+fn rule_names(rules: &[Rc<Rule>]) -> String {
+    let names: Vec<_> = rules.iter().map(|rule| rule.name.as_str()).collect();
+    names.join(", ")
+}
+
+/// Reads the value of `--scope-file`, without the line breaks at its end.
+fn read_scope_file(path: &str) -> Result<Vec<u8>, Failure> {
+    let mut value = File::read(path.as_ref())
+        .and_then(|file| Ok(file.text_bytes()?.to_vec()))
+        .map_err(|failure| Failure::usage(format!("--scope-file: {failure}")))?;
+
+    while matches!(value.last(), Some(b'\r' | b'\n')) {
+        value.pop();
+    }
+    Ok(value)
 }
 
 /// Finds the record whose key begins with these digits; `None` if `key` is not shortened.
@@ -255,6 +265,7 @@ fn complete(key: &str, source: &Source) -> Result<Option<String>, Failure> {
     let Some(beginning) = shortened(key, source.key_prefix()) else {
         return Ok(None);
     };
+
     let mut found = Vec::new();
     let prefix = source.key_prefix();
     let selection = Selection {
@@ -264,8 +275,9 @@ fn complete(key: &str, source: &Source) -> Result<Option<String>, Failure> {
     scan::scan(source.open()?, selection, |record| {
         found.push(record.redis_key)
     })?;
+
     match found.as_slice() {
-        [one] => Ok(Some(one.clone())),
+        [key] => Ok(Some(key.clone())),
         [] => {
             let hint = if source.rules.is_none() {
                 "; for another key_prefix, add --config"
@@ -289,6 +301,7 @@ fn needed(rule: &Rule) -> Vec<String> {
     if rule.scope == Scope::Shared {
         return vec!["nothing: the scope is shared".to_owned()];
     }
+
     let needed: Vec<String> = caller_parts(rule)
         .into_iter()
         .map(|part| format!("{}=VALUE ({})", part_name(part), label(part)))
@@ -301,16 +314,18 @@ fn needed(rule: &Rule) -> Vec<String> {
 }
 
 fn parse_scope_argument<'a>(name: &str, argument: &'a str) -> Option<(ValueKind, &'a str)> {
-    let (begin, rest) = argument.split_at_checked(name.len())?;
-    if !begin.eq_ignore_ascii_case(name) {
+    let (given_name, rest) = argument.split_at_checked(name.len())?;
+    if !given_name.eq_ignore_ascii_case(name) {
         return None;
     }
-    [
+
+    let separators = [
         ("=", ValueKind::Text),
         (":number=", ValueKind::Number),
         (":integer=", ValueKind::Integer),
         (":boolean=", ValueKind::Boolean),
-    ]
-    .into_iter()
-    .find_map(|(mark, kind)| Some((kind, rest.strip_prefix(mark)?)))
+    ];
+    separators
+        .into_iter()
+        .find_map(|(separator, kind)| Some((kind, rest.strip_prefix(separator)?)))
 }

@@ -97,7 +97,7 @@ pub enum Topology {
 }
 
 impl Args {
-    pub fn authorities(&self) -> &str {
+    pub fn ca_file(&self) -> &str {
         self.ca.as_deref().unwrap_or(DEFAULT_CA)
     }
 }

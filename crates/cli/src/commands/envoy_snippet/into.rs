@@ -18,7 +18,8 @@ pub fn print(path: &Path, insertion: &Insertion<'_>, output: &Output) -> Result<
             "{name} is also the output: it stays the source, so write to another file"
         )));
     }
-    let in_file = |remark: &Diagnostic| format!("{name}: {remark}");
+
+    let in_file = |diagnostic: &Diagnostic| format!("{name}: {diagnostic}");
     let Inserted {
         text,
         changes,
@@ -26,34 +27,37 @@ pub fn print(path: &Path, insertion: &Insertion<'_>, output: &Output) -> Result<
     } = insert(&file, insertion).map_err(|error| match error {
         Error::Input(error) => error.into(),
         Error::Choice(message) => Failure::usage(format!("{name}: {message}")),
-        Error::Refused(remarks) => {
-            Failure::refused(remarks.iter().map(in_file).collect::<Vec<_>>().join("\n"))
+        Error::Refused(diagnostics) => {
+            let lines: Vec<_> = diagnostics.iter().map(in_file).collect();
+            Failure::refused(lines.join("\n"))
         }
     })?;
+
     if output.json {
         output.print_json(&json!({ "yaml": text, "changes": changes, "warnings": warnings }));
         return Ok(Exit::Ok);
     }
+
     output.print(&text);
-    changes
-        .iter()
-        .for_each(|change| output.print_error(&format!("changed: {}", in_file(change))));
-    output.warn_of(warnings.iter().map(|it| {
-        if it.line.is_some() {
-            in_file(it)
+    for change in &changes {
+        output.print_error(&format!("changed: {}", in_file(change)));
+    }
+    for warning in &warnings {
+        if warning.line.is_some() {
+            output.warn(&in_file(warning));
         } else {
-            it.to_string()
+            output.warn(&warning.to_string());
         }
-    }));
+    }
     Ok(Exit::Ok)
 }
 
 fn is_standard_output(path: &Path) -> bool {
-    let identity = |path: &Path| {
-        path.metadata()
-            .ok()
-            .filter(|it| it.is_file())
-            .map(|it| (it.dev(), it.ino()))
-    };
-    identity(path).is_some_and(|own| identity(Path::new("/dev/stdout")) == Some(own))
+    file_id(path).is_some_and(|id| file_id(Path::new("/dev/stdout")) == Some(id))
+}
+
+/// The device and inode of a regular file.
+fn file_id(path: &Path) -> Option<(u64, u64)> {
+    let metadata = path.metadata().ok()?;
+    metadata.is_file().then(|| (metadata.dev(), metadata.ino()))
 }

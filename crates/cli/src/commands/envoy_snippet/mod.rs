@@ -25,6 +25,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let Loaded { json, config } = load(args, output)?;
     let has_url = config.redis().is_some_and(|redis| redis.server.is_some());
     let is_native = args.host.map_or(has_url, |host| host == Build::Native);
+
     let file = args.file.display().to_string();
     if has_url && !is_native {
         let message =
@@ -36,17 +37,24 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
             "{file}: {NEEDS_URL}; {NEEDS_URL_ADVICE}"
         )));
     }
-    let store = store::way(args, &config, is_native, output)?;
-    let built = if is_native {
+
+    let store = store::from_args(args, &config, is_native, output)?;
+    let module_name = if is_native {
         "libidempotency.so"
     } else {
         "idempotency.wasm"
     };
-    let module = args.module.clone().unwrap_or_else(|| module(built));
-    let upstream = Address::verbatim(&args.upstream, Protocol::Http);
-    let upstream = upstream.map_or_else(|| Address::parse_upstream(&args.upstream), Ok);
-    let upstream = upstream.map_err(|why| Failure::usage(format!("--upstream: {why}")))?;
+    let module = args
+        .module
+        .clone()
+        .unwrap_or_else(|| module_path(module_name));
+    let upstream = match Address::verbatim(&args.upstream, Protocol::Http) {
+        Some(address) => address,
+        None => Address::parse_upstream(&args.upstream)
+            .map_err(|why| Failure::usage(format!("--upstream: {why}")))?,
+    };
     warnings::of_unused_options(args, store.as_ref(), is_native, &upstream, output);
+
     let filter = Entries {
         config: &config,
         json: &json,
@@ -55,22 +63,20 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         skips_uncovered: args.skip_uncovered,
     };
     if let Some(path) = &args.into {
-        return into::print(
-            path,
-            &Insertion {
-                filter,
-                store,
-                listeners: &args.listener,
-            },
-            output,
-        );
+        let insertion = Insertion {
+            filter,
+            store,
+            listeners: &args.listener,
+        };
+        return into::print(path, &insertion, output);
     }
+
     warnings::of_missing_parts(args, &config, output);
     let snippet = Snippet {
         filter,
         store,
         upstream,
-        authorities: args.authorities(),
+        authorities: args.ca_file(),
         port: args.port,
         admin_port: args.admin_port,
     };
@@ -79,6 +85,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     } else {
         snippet.excerpt()
     };
+
     if output.json {
         output.print_json(&serde_json::json!({ "yaml": text }));
     } else {
@@ -92,19 +99,22 @@ fn load(args: &Args, output: &Output) -> Result<Loaded, Failure> {
     let file = ConfigFile::read(&args.file, args.filter.as_deref())?;
     let settings = Settings::for_rules(&StoreArgs::default(), &file)?;
     output.warn_of(settings.warnings.iter().chain(&file.warning()));
+
     // Under `--into`, the command adds what the file leaves to it, as `run` does.
     let loaded = match settings.load(&file) {
         Err(_) if args.into.is_some() => None,
         loaded => Some(loaded?),
     };
     let is_on_database = matches!(settings.store, resolved::Store::Database(_));
+    let has_redis = loaded
+        .as_ref()
+        .is_some_and(|loaded| loaded.config.redis().is_some());
     let moves_to_redis = !args.redis.is_empty()
         && args.topology != Some(Topology::Embedded)
-        && (is_on_database
-            || loaded
-                .as_ref()
-                .is_none_or(|loaded| loaded.config.redis().is_none()));
-    if args.into.is_some() && args.redis.is_empty() && args.store_service.is_none() {
+        && (is_on_database || !has_redis);
+
+    let has_store_address = !args.redis.is_empty() || args.store_service.is_some();
+    if args.into.is_some() && !has_store_address {
         check_store_of_run(&settings.store)?;
     }
     if file.run.is_some() {
@@ -120,30 +130,41 @@ fn load(args: &Args, output: &Output) -> Result<Loaded, Failure> {
             );
         }
     }
-    if args.redis.is_empty() && args.store_service.is_none() {
+    if !has_store_address {
         output.warn_of(StoreArgs::unread_variables("envoy-snippet"));
     }
+
     if !moves_to_redis {
-        return Ok(loaded.map_or_else(|| settings.complete(&file), Ok)?);
+        return match loaded {
+            Some(loaded) => Ok(loaded),
+            None => Ok(settings.complete(&file)?),
+        };
     }
+    let store = redis_from_flags(args)?;
+    Ok(settings.with_store(store).complete(&file)?)
+}
+
+/// The store that `--redis` and `--topology` describe.
+fn redis_from_flags(args: &Args) -> Result<resolved::Store, Failure> {
     if args.host == Some(Build::Native) {
         return Err(Failure::usage(
             "--redis: the native module has its own client: put the address into store.redis.url",
         ));
     }
-    args.redis
-        .iter()
-        .try_for_each(|text| store::redis_address(text).map(drop))?;
-    let cluster = args.topology.map_or(args.redis.len() > 1, |topology| {
-        topology == Topology::RedisCluster
-    });
+    for address in &args.redis {
+        store::redis_address(address)?;
+    }
+
+    let cluster = match args.topology {
+        Some(topology) => topology == Topology::RedisCluster,
+        None => args.redis.len() > 1,
+    };
     let flags = StoreArgs::from_flags(StoreOptions {
         redis: args.redis.clone(),
         cluster,
         ..StoreOptions::default()
     });
-    let store = Settings::resolve(&Given::from(&flags), None, Client::Service)?.store;
-    Ok(settings.with_store(store).complete(&file)?)
+    Ok(Settings::resolve(&Given::from(&flags), None, Client::Service)?.store)
 }
 
 /// The store of `run` has a login and paths of its own, so Envoy's way to it is not guessed.
@@ -161,19 +182,19 @@ fn check_store_of_run(store: &resolved::Store) -> Result<(), Failure> {
 }
 
 /// The module's absolute path, because Envoy may have another working directory.
-fn module(name: &str) -> String {
+fn module_path(name: &str) -> String {
     let beside = std::env::current_exe()
         .ok()
-        .and_then(|own| Some(own.parent()?.join(name)));
+        .and_then(|program| Some(program.parent()?.join(name)));
     let built = Path::new("dist").join(name);
     let found = beside
         .filter(|path| path.is_file())
         .or_else(|| built.canonicalize().ok());
-    if found.is_none()
-        && built
-            .extension()
-            .is_some_and(|extension| extension == "wasm")
-    {
+
+    let is_wasm = built
+        .extension()
+        .is_some_and(|extension| extension == "wasm");
+    if found.is_none() && is_wasm {
         eprintln!(
             "note: there is no {}: write the module with `idempotency module FILE`, and add --module FILE",
             built.display()

@@ -16,8 +16,8 @@ use crate::output::Output;
 
 const DEFAULT_REDIS: &str = "127.0.0.1:6379";
 
-/// `None` for the embedded store, and for the native module, which has its own client.
-pub fn way(
+/// How Envoy reaches the store. `None` for the embedded store, and for the native module, which has its own client.
+pub fn from_args(
     args: &Args,
     config: &Config,
     is_native: bool,
@@ -29,14 +29,19 @@ pub fn way(
         topology(args, config)?
     };
     let service = store_service(args.store_service.as_deref(), config)?;
-    Ok(match (config.redis().filter(|_| !is_native), service) {
-        (None, _) => None,
-        (Some(redis), Some(address)) => Some(Store::Service {
+
+    let redis = match config.redis() {
+        Some(redis) if !is_native => redis,
+        _ => return Ok(None),
+    };
+    let store = match service {
+        Some(address) => Store::Service {
             name: redis.cluster.clone(),
             nodes: Endpoints::Nodes(Nodes::new([&address])),
-        }),
-        (Some(redis), None) => Some(redis_store(args, redis, topology, output)?),
-    })
+        },
+        None => redis_store(args, redis, topology, output)?,
+    };
+    Ok(Some(store))
 }
 
 /// The way to Redis or to its HTTP gateway, with the addresses, the password and TLS.
@@ -47,22 +52,20 @@ fn redis_store(
     output: &Output,
 ) -> Result<Store, Failure> {
     let has_gateway = redis.gateway.is_some();
-    let parse = |text: &str| match Address::verbatim(text, Protocol::Http) {
-        _ if !has_gateway => redis_address(text),
-        Some(address) => Ok(address),
-        None => parse_http("--redis", text),
+    let addresses = if args.redis.is_empty() {
+        vec![parse_address(DEFAULT_REDIS, has_gateway)?]
+    } else {
+        args.redis
+            .iter()
+            .map(|text| parse_address(text, has_gateway))
+            .collect::<Result<Vec<_>, _>>()?
     };
-    let texts = args
-        .redis
-        .iter()
-        .map(String::as_str)
-        .chain(args.redis.is_empty().then_some(DEFAULT_REDIS));
-    let addresses: Vec<Address> = texts.map(parse).collect::<Result<_, _>>()?;
     if addresses.iter().any(|address| address.password.is_some()) {
         return Err(Failure::usage(
             "--redis has a password, which doesn't belong in arguments or in Envoy's configuration: use --password-file",
         ));
     }
+
     let user = args
         .user
         .as_deref()
@@ -80,15 +83,10 @@ fn redis_store(
         }
         None => None,
     };
+
     let is_tls = args.tls || addresses.iter().any(|address| address.is_tls);
     let nodes = Nodes::new(&addresses);
-    let tls = is_tls.then(|| {
-        Tls::new(
-            Peer::Store,
-            &nodes.sockets,
-            Scalar::quoted(args.authorities()),
-        )
-    });
+    let tls = is_tls.then(|| Tls::new(Peer::Store, &nodes.sockets, Scalar::quoted(args.ca_file())));
     if has_gateway {
         return Ok(Store::Gateway {
             name: redis.cluster.clone(),
@@ -96,6 +94,7 @@ fn redis_store(
             tls,
         });
     }
+
     let is_cluster = topology == Topology::RedisCluster;
     if !is_cluster && addresses.len() > 1 {
         output.warn("--topology redis: Envoy sends each command to any of these addresses, so retries run again unless all lead to one Redis");
@@ -168,9 +167,21 @@ fn store_service(given: Option<&str>, config: &Config) -> Result<Option<Address>
     }
 }
 
+fn parse_address(text: &str, is_gateway: bool) -> Result<Address, Failure> {
+    if !is_gateway {
+        return redis_address(text);
+    }
+    match Address::verbatim(text, Protocol::Http) {
+        Some(address) => Ok(address),
+        None => parse_http("--redis", text),
+    }
+}
+
 pub fn redis_address(text: &str) -> Result<Address, Failure> {
-    let address = Address::verbatim(text, Protocol::Redis).map_or_else(|| envoy_address(text), Ok);
-    address.map_err(|why| Failure::usage(format!("--redis: {why}")))
+    match Address::verbatim(text, Protocol::Redis) {
+        Some(address) => Ok(address),
+        None => envoy_address(text).map_err(|why| Failure::usage(format!("--redis: {why}"))),
+    }
 }
 
 fn parse_http(option: &str, text: &str) -> Result<Address, Failure> {

@@ -19,6 +19,7 @@ pub fn of_unused_options(
     if args.socket.is_some() {
         output.warn("--socket has no effect: the Redis listener has no socket");
     }
+
     let (has_address, has_login, has_tls) = match store {
         Some(Store::Link(link)) => (true, true, link.tls.is_some()),
         Some(Store::Gateway { tls, .. }) => (true, false, tls.is_some()),
@@ -30,6 +31,7 @@ pub fn of_unused_options(
         None if is_native => "the native module takes its store from the configuration",
         None => "the records are in Envoy's memory",
     };
+
     let has_nodes = args.topology == Some(Topology::RedisCluster)
         || (is_native && args.topology == Some(Topology::Redis));
     let unused = [
@@ -43,12 +45,15 @@ pub fn of_unused_options(
         ("--topology", has_nodes && !has_login),
         ("--ca", args.ca.is_some() && !has_tls && !upstream.is_tls),
     ];
-    for (flag, _) in unused.iter().filter(|(_, is_unused)| *is_unused) {
-        output.warn(&format!("{flag} has no effect: {why}"));
+
+    for (flag, is_unused) in unused {
+        if is_unused {
+            output.warn(&format!("{flag} has no effect: {why}"));
+        }
     }
 }
 
-/// For a snippet, which knows neither the user's routes nor their clusters.
+/// Warns of what the user must add to a snippet, which knows neither the user's routes nor their clusters.
 pub fn of_missing_parts(args: &Args, config: &Config, output: &Output) {
     if snippet::has_direct_rule(config) && !args.whole {
         output
@@ -57,6 +62,7 @@ pub fn of_missing_parts(args: &Args, config: &Config, output: &Output) {
     if config.protects_grpc() && !args.whole {
         eprintln!("note: gRPC also needs HTTP/2 in the service's cluster: --whole shows it");
     }
+
     let Some(shortest) = snippet::shortest_execution(config) else {
         return;
     };

@@ -11,7 +11,7 @@ use idempotency::request::fingerprint::FingerprintHasher;
 use idempotency::request::grpc::{is_call, unary_message};
 use idempotency::request::key::parse_key;
 use idempotency::request::key_sources::{places, read_key};
-use idempotency::request::payload::{CanonicalizeError, Kind, Pointer, Selection};
+use idempotency::request::payload::{CanonicalizeError, Kind, Selection};
 use idempotency::request::scope::resolve_scope;
 use serde::Serialize;
 
@@ -63,19 +63,13 @@ pub struct Terms {
 
 impl Covered {
     pub fn new(config: &Config, rule: &Rc<Rule>, request: &Request) -> Self {
-        let lines: Vec<&[u8]> = request.headers.lines(&rule.header).collect();
-        let key = if rule.key_from.is_empty() {
-            parse_key(lines.iter().copied(), &rule.key)
+        let scope = scope(rule, request);
+        let body = if is_call(rule, &request.headers) {
+            compared_message(rule, request)
         } else {
-            read_key(rule, &request.head(), &request.body)
+            compared_body(rule, request)
         };
-        let (error, scope) = (
-            key.as_ref().err().map(ToString::to_string),
-            scope(rule, request),
-        );
-        let quoted = lines
-            .first()
-            .is_some_and(|line| line.trim_ascii_start().starts_with(b"\""));
+
         Self {
             rule: rule.name.clone(),
             mode: match rule.mode {
@@ -83,57 +77,86 @@ impl Covered {
                 Mode::Shadow => "shadow",
                 Mode::Off => "off",
             },
-            key: Key {
-                header: if rule.key_from.is_empty() {
-                    rule.header.clone()
-                } else {
-                    places(rule)
-                },
-                value: key
-                    .ok()
-                    .flatten()
-                    .map(|key| String::from_utf8_lossy(key.as_bytes()).into_owned()),
-                error,
-                syntax: match (quoted, rule.key.syntax) {
-                    _ if !rule.key_from.is_empty() => "the value as it is",
-                    (true, _) => "an RFC 9651 String",
-                    (false, KeySyntax::Lenient) => "a bare token, the same key as the String",
-                    (false, KeySyntax::Strict) => "not an RFC 9651 String, which the rule asks for",
-                },
-            },
+            key: Key::new(rule, request),
             scope_error: scope.as_ref().err().cloned(),
             scope: scope.ok(),
             fingerprint_parts: fingerprint_parts(rule, request),
-            body: if is_call(rule, &request.headers) {
-                compared_message(rule, request)
+            body,
+            terms: Terms::new(config, rule),
+        }
+    }
+}
+
+impl Key {
+    fn new(rule: &Rule, request: &Request) -> Self {
+        let lines: Vec<&[u8]> = request.headers.lines(&rule.header).collect();
+        let is_in_header = rule.key_from.is_empty();
+        let key = if is_in_header {
+            parse_key(lines.iter().copied(), &rule.key)
+        } else {
+            read_key(rule, &request.head(), &request.body)
+        };
+
+        let is_quoted = lines
+            .first()
+            .is_some_and(|line| line.trim_ascii_start().starts_with(b"\""));
+        let syntax = match rule.key.syntax {
+            _ if !is_in_header => "the value as it is",
+            _ if is_quoted => "an RFC 9651 String",
+            KeySyntax::Lenient => "a bare token, the same key as the String",
+            KeySyntax::Strict => "not an RFC 9651 String, which the rule asks for",
+        };
+
+        Self {
+            header: if is_in_header {
+                rule.header.clone()
             } else {
-                compared_body(rule, request)
+                places(rule)
             },
-            terms: Terms {
-                execution: match rule.execution {
-                    Execution::Inline => "inline".to_owned(),
-                    Execution::Detached { timeout } => {
-                        let kind = if rule.is_direct {
-                            "detached_direct, to the route's cluster"
-                        } else {
-                            "detached"
-                        };
-                        format!(
-                            "{kind}, for at most {}{}",
-                            shown(timeout),
-                            late_answer(rule)
-                        )
-                    }
-                },
-                lock_ttl: shown(rule.lock_ttl),
-                record_ttl: shown(rule.record_ttl),
-                failed_ttl: shown(rule.failed_ttl),
-                service_headers: service_headers(rule),
-                labels: if config.redis().is_some() {
-                    labels(rule)
+            error: key.as_ref().err().map(ToString::to_string),
+            value: key.ok().flatten().map(|key| text(key.as_bytes())),
+            syntax,
+        }
+    }
+}
+
+impl Part {
+    fn new(source: impl Into<String>, value: impl Into<String>) -> Self {
+        Self {
+            source: source.into(),
+            value: value.into(),
+        }
+    }
+}
+
+impl Terms {
+    fn new(config: &Config, rule: &Rule) -> Self {
+        let execution = match rule.execution {
+            Execution::Inline => "inline".to_owned(),
+            Execution::Detached { timeout } => {
+                let kind = if rule.is_direct {
+                    "detached_direct, to the route's cluster"
                 } else {
-                    Vec::new()
-                },
+                    "detached"
+                };
+                format!(
+                    "{kind}, for at most {}{}",
+                    shown(timeout),
+                    late_answer(rule)
+                )
+            }
+        };
+
+        Self {
+            execution,
+            lock_ttl: shown(rule.lock_ttl),
+            record_ttl: shown(rule.record_ttl),
+            failed_ttl: shown(rule.failed_ttl),
+            service_headers: service_headers(rule),
+            labels: if config.redis().is_some() {
+                labels(rule)
+            } else {
+                Vec::new()
             },
         }
     }
@@ -141,13 +164,13 @@ impl Covered {
 
 /// What follows the limit of an execution that outlasts its client's.
 pub fn late_answer(rule: &Rule) -> String {
-    let note = |limit| {
-        format!(
+    match rule.respond_timeout {
+        Some(limit) => format!(
             " (after {} the client is told to retry, and it goes on)",
             shown(limit)
-        )
-    };
-    rule.respond_timeout.map(note).unwrap_or_default()
+        ),
+        None => String::new(),
+    }
 }
 
 fn labels(rule: &Rule) -> Vec<String> {
@@ -166,23 +189,25 @@ fn labels(rule: &Rule) -> Vec<String> {
 }
 
 fn service_headers(rule: &Rule) -> Vec<String> {
-    let control = rule
-        .control
-        .iter()
-        .map(|it| format!("the service can decide about the record with {}", it.header));
-    let not_processed = rule.not_processed.iter().map(|it| {
-        format!(
+    let mut lines = Vec::new();
+    if let Some(control) = &rule.control {
+        lines.push(format!(
+            "the service can decide about the record with {}",
+            control.header
+        ));
+    }
+    if let Some(marker) = &rule.not_processed {
+        lines.push(format!(
             "the service can say \"not processed\" with {}: {}",
-            it.header, it.value
-        )
-    });
-    control.chain(not_processed).collect()
+            marker.header, marker.value
+        ));
+    }
+    lines
 }
 
 /// Lists the fingerprint's inputs, showing only the size of the body.
 fn fingerprint_parts(rule: &Rule, request: &Request) -> Vec<String> {
     let head = request.head();
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let mut parts = vec![text(head.method())];
     match rule.fingerprint.authority {
         AuthorityPart::Whole => parts.push(text(&head.authority().normalized())),
@@ -190,6 +215,7 @@ fn fingerprint_parts(rule: &Rule, request: &Request) -> Vec<String> {
         AuthorityPart::Ignored => {}
     }
     parts.push(text(head.path_and_query()));
+
     for name in &rule.fingerprint.headers {
         let value = request
             .headers
@@ -197,6 +223,7 @@ fn fingerprint_parts(rule: &Rule, request: &Request) -> Vec<String> {
             .map_or_else(|| "absent".to_owned(), text);
         parts.push(format!("{name}: {value}"));
     }
+
     parts.push(match rule.fingerprint.body {
         BodyPart::Ignored => "no body".to_owned(),
         BodyPart::Bytes => format!("a body of {} bytes", request.body.len()),
@@ -210,25 +237,23 @@ fn compared_message(rule: &Rc<Rule>, request: &Request) -> Vec<Part> {
     let Ok(message) = unary_message(&request.body) else {
         return Vec::new();
     };
-    let part = |source: &str, value: &str| Part {
-        source: source.to_owned(),
-        value: value.to_owned(),
-    };
+
     let compression = if message.is_compressed {
         ", compressed"
     } else {
         ""
     };
-    let mut parts = vec![part(
+    let mut parts = vec![Part::new(
         "gRPC message",
-        &format!("{} bytes{compression}", message.bytes.len()),
+        format!("{} bytes{compression}", message.bytes.len()),
     )];
+
     if matches!(rule.fingerprint.body, BodyPart::Value(_)) {
         let mut hasher = FingerprintHasher::start(rule, &request.head());
         hasher.update_body(&request.body);
         parts.push(match hasher.finish().unfit {
-            Some(unfit) => part("compared byte by byte", unfit.as_str()),
-            None => part("compared as", "protobuf, whatever the order of its maps"),
+            Some(unfit) => Part::new("compared byte by byte", unfit.as_str()),
+            None => Part::new("compared as", "protobuf, whatever the order of its maps"),
         });
     }
     parts
@@ -242,88 +267,77 @@ fn compared_body(rule: &Rule, request: &Request) -> Vec<Part> {
     if request.body.is_empty() {
         return Vec::new();
     }
-    let kind = Kind::of(&request.headers);
-    let form = |selection: &Selection| {
-        let mut form = Vec::new();
-        kind.read(&request.body, selection, &[])?
-            .write(&mut |piece| form.extend_from_slice(piece));
-        Ok::<_, CanonicalizeError>(String::from_utf8_lossy(&form).into_owned())
-    };
-    let part = |source: &str, value: String| Part {
-        source: source.to_owned(),
-        value,
-    };
-    let compared = match form(selection) {
-        Ok(form) if !form.is_empty() => part("compared as", form),
-        read => {
-            let unfit = read.err().unwrap_or(CanonicalizeError::NothingSelected);
-            return vec![part("compared byte by byte", unfit.as_str().to_owned())];
+
+    let compared = match canonical_form(request, selection) {
+        Ok(form) if !form.is_empty() => Part::new("compared as", form),
+        result => {
+            let error = result.err().unwrap_or(CanonicalizeError::NothingSelected);
+            return vec![Part::new("compared byte by byte", error.as_str())];
         }
     };
+
     let (pointers, verb) = match selection {
         Selection::All => return vec![compared],
         Selection::Only(pointers) => (pointers, "counts"),
         Selection::AllBut(pointers) => (pointers, "is left out"),
     };
-    let hit = |pointer: &Pointer| {
-        let found = form(&Selection::Only(vec![pointer.clone()])).unwrap_or_default();
-        part(
-            &format!("{} {verb}", pointer.as_str()),
-            if found.is_empty() {
-                "absent".to_owned()
-            } else {
-                found
-            },
-        )
-    };
-    std::iter::once(compared)
-        .chain(pointers.iter().map(hit))
-        .collect()
+    let mut parts = vec![compared];
+    for pointer in pointers {
+        let selection = Selection::Only(vec![pointer.clone()]);
+        let form = canonical_form(request, &selection).unwrap_or_default();
+        let value = if form.is_empty() { "absent" } else { &form };
+        parts.push(Part::new(format!("{} {verb}", pointer.as_str()), value));
+    }
+    parts
+}
+
+fn canonical_form(request: &Request, selection: &Selection) -> Result<String, CanonicalizeError> {
+    let mut form = Vec::new();
+    Kind::of(&request.headers)
+        .read(&request.body, selection, &[])?
+        .write(&mut |piece| form.extend_from_slice(piece));
+    Ok(text(&form))
 }
 
 /// The parts of the scope; secret values are shown by their length only.
 fn scope(rule: &Rule, request: &Request) -> Result<Vec<Part>, String> {
-    let head = request.head();
-    resolve_scope(rule, &head).map_err(|error| error.to_string())?;
-    let text = |bytes: Option<Vec<u8>>| {
-        bytes
-            .map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
-            .unwrap_or_default()
-    };
+    resolve_scope(rule, &request.head()).map_err(|error| error.to_string())?;
+
     let Scope::Parts(parts) = &rule.scope else {
-        return Ok(vec![Part {
-            source: "shared".to_owned(),
-            value: "by all callers".to_owned(),
-        }]);
+        return Ok(vec![Part::new("shared", "by all callers")]);
     };
-    let shown = parts.iter().map(|part| match part {
-        ScopePart::Header(name) => (
-            format!("header {name}"),
-            text(head.headers.first(name).map(<[u8]>::to_vec)),
-        ),
+    Ok(parts.iter().map(|part| scope_part(part, request)).collect())
+}
+
+fn scope_part(part: &ScopePart, request: &Request) -> Part {
+    let head = request.head();
+    match part {
+        ScopePart::Header(name) => {
+            let value = head.headers.first(name).unwrap_or_default();
+            Part::new(format!("header {name}"), text(value))
+        }
         ScopePart::Authorization => {
             let length = head.headers.first("authorization").map_or(0, <[u8]>::len);
-            (
-                "authorization".to_owned(),
-                format!("({length} bytes, hashed)"),
-            )
+            Part::new("authorization", format!("({length} bytes, hashed)"))
         }
-        ScopePart::Cookie(name) => (format!("cookie {name}"), "(hashed)".to_owned()),
-        ScopePart::JwtClaim { claim, .. } => (
-            format!("jwt_claim {claim}"),
-            text(head.attributes.attribute(&["metadata", claim])),
-        ),
-        ScopePart::PeerCertificate(field) => ("peer_certificate".to_owned(), format!("{field:?}")),
+        ScopePart::Cookie(name) => Part::new(format!("cookie {name}"), "(hashed)"),
+        ScopePart::JwtClaim { claim, .. } => {
+            let value = head
+                .attributes
+                .attribute(&["metadata", claim])
+                .unwrap_or_default();
+            Part::new(format!("jwt_claim {claim}"), text(&value))
+        }
+        ScopePart::PeerCertificate(field) => Part::new("peer_certificate", format!("{field:?}")),
         ScopePart::Property(path) => {
             let names: Vec<&str> = path.iter().map(String::as_str).collect();
-            (
-                format!("property {}", path.join("/")),
-                text(head.attributes.attribute(&names)),
-            )
+            let value = head.attributes.attribute(&names).unwrap_or_default();
+            Part::new(format!("property {}", path.join("/")), text(&value))
         }
-        ScopePart::Constant(value) => ("constant".to_owned(), value.clone()),
-    });
-    Ok(shown
-        .map(|(source, value)| Part { source, value })
-        .collect())
+        ScopePart::Constant(value) => Part::new("constant", value),
+    }
+}
+
+fn text(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
 }

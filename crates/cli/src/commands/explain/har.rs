@@ -11,56 +11,64 @@ use crate::exit::Failure;
 /// Parses one HAR entry. From a whole file, it takes the last request with an unsafe method.
 pub fn read(path: &Path, has_other_body: bool) -> Result<ClientRequest, Failure> {
     let file = File::read(path)?;
-    let wrong = |what: &str| Failure::usage(format!("{}: {what}", file.name));
+    let invalid = |what: &str| Failure::usage(format!("{}: {what}", file.name));
     let har: Value =
-        serde_json::from_slice(file.text_bytes()?).map_err(|error| wrong(&error.to_string()))?;
-    let is_unsafe = |entry: &&Value| {
-        !matches!(
-            entry.pointer("/request/method").and_then(Value::as_str),
-            Some("GET" | "HEAD" | "OPTIONS")
-        )
-    };
-    let entries = har.pointer("/log/entries").and_then(Value::as_array);
-    let entry = entries.map_or(Some(&har), |entries| entries.iter().rfind(is_unsafe));
-    let request = entry.and_then(|entry| entry.get("request"));
-    let request = request.ok_or_else(|| {
-        wrong("expected an entry of a HAR file, or a file with a POST or another unsafe request")
+        serde_json::from_slice(file.text_bytes()?).map_err(|error| invalid(&error.to_string()))?;
+    let request = find_request(&har).ok_or_else(|| {
+        invalid("expected an entry of a HAR file, or a file with a POST or another unsafe request")
     })?;
-    let text = |pointer: &str| {
-        request
-            .pointer(pointer)
-            .and_then(Value::as_str)
-            .unwrap_or_default()
-    };
-    let mut given = ClientRequest {
-        method: text("/method").to_owned(),
+
+    let mut parsed = ClientRequest {
+        method: text_at(request, "/method").to_owned(),
         ..ClientRequest::default()
     };
-    given
-        .url(text("/url"))
-        .ok_or_else(|| wrong("the request has no URL with a host"))?;
-    for header in request
-        .get("headers")
-        .and_then(Value::as_array)
-        .into_iter()
-        .flatten()
-    {
-        let part = |name| header.get(name).and_then(Value::as_str).unwrap_or_default();
+    parsed
+        .url(text_at(request, "/url"))
+        .ok_or_else(|| invalid("the request has no URL with a host"))?;
+
+    let headers = request.get("headers").and_then(Value::as_array);
+    for header in headers.into_iter().flatten() {
+        let name = text_at(header, "/name");
         // Browsers list the pseudo headers of HTTP/2 too.
-        if !part("name").starts_with(':') {
-            given
+        if !name.starts_with(':') {
+            let value = text_at(header, "/value");
+            parsed
                 .headers
-                .push((part("name").to_ascii_lowercase(), part("value").to_owned()));
+                .push((name.to_ascii_lowercase(), value.to_owned()));
         }
     }
-    given.body = text("/postData/text").as_bytes().to_vec();
+
+    parsed.body = text_at(request, "/postData/text").as_bytes().to_vec();
     let had_body = request.pointer("/postData/params/0").is_some()
         || request.get("bodySize").and_then(Value::as_i64) > Some(0);
-    let is_coded = !text("/postData/encoding").is_empty();
-    if !has_other_body && (is_coded || (had_body && given.body.is_empty())) {
-        return Err(wrong(
+    let is_encoded = !text_at(request, "/postData/encoding").is_empty();
+    if !has_other_body && (is_encoded || (had_body && parsed.body.is_empty())) {
+        return Err(invalid(
             "postData.text is not the request's body: give that with --body FILE",
         ));
     }
-    Ok(given)
+    Ok(parsed)
+}
+
+fn find_request(har: &Value) -> Option<&Value> {
+    let entry = match har.pointer("/log/entries").and_then(Value::as_array) {
+        Some(entries) => entries.iter().rfind(|entry| !has_safe_method(entry))?,
+        None => har,
+    };
+    entry.get("request")
+}
+
+fn has_safe_method(entry: &Value) -> bool {
+    matches!(
+        text_at(entry, "/request/method"),
+        "GET" | "HEAD" | "OPTIONS"
+    )
+}
+
+/// The string at a JSON pointer, or an empty one.
+fn text_at<'a>(value: &'a Value, pointer: &str) -> &'a str {
+    value
+        .pointer(pointer)
+        .and_then(Value::as_str)
+        .unwrap_or_default()
 }

@@ -31,11 +31,11 @@ use idempotency_options::{ConfigFile, Settings, Store, StoreArgs};
 
 use self::covered::Covered;
 use self::outcomes::outcomes;
-use self::proxy::{Done, Proxy};
+use self::proxy::{Actions, Proxy};
 use self::refusal::Refusal;
 use self::report::{Answer, Claimed, Report, Verdict};
 use self::request::Request;
-use self::rules::{judge_rules, why_bypassed};
+use self::rules::{check_rules, why_bypassed};
 use crate::config_file;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
@@ -43,13 +43,14 @@ use crate::output::Output;
 pub use self::args::Args;
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
-    let path = args
-        .file
-        .clone()
-        .map_or_else(|| config_file::find("FILE", output), Ok)?;
+    let path = match &args.file {
+        Some(path) => path.clone(),
+        None => config_file::find("FILE", output)?,
+    };
     let file = ConfigFile::read(&path, args.filter.as_deref())?;
     let flags = StoreArgs::from_addresses(args.store.clone(), args.redis.clone());
     let settings = Settings::for_rules(&flags, &file)?;
+
     output.warn_of(settings.warnings.iter().chain(&file.warning()));
     match settings.store.named_by() {
         Some(flag) if !settings.completes(&file) => output.warn(&format!(
@@ -60,25 +61,26 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         }
         _ => {}
     }
+
     let mut config = settings.load(&file)?.config;
     // There is no reader here, and the body gives the same result on either way.
     config.body_from = idempotency::config::BodyFrom::Envoy;
+
     let request = Request::new(args)?;
-    request
-        .check_variables(&config.rules)?
-        .iter()
-        .for_each(|warning| output.warn(warning));
+    output.warn_of(request.check_variables(&config.rules)?);
     let report = explain(&config, &request)?;
+
     if output.json {
         output.print_json(&serde_json::json!(report));
     } else {
         let is_database = matches!(settings.store, Store::Database(_))
             && config.redis().is_some_and(|redis| redis.service.is_some());
-        output.print(&report.to_text(if is_database {
+        let key_label = if is_database {
             "database key"
         } else {
             "Redis key"
-        }));
+        };
+        output.print(&report.to_text(key_label));
     }
     Ok(if matches!(report.verdict, Verdict::Refused { .. }) {
         Exit::Findings
@@ -93,14 +95,16 @@ fn explain(config: &Config, request: &Request) -> Result<Report, Failure> {
         protect: None,
         ..config.clone()
     };
-    let (done, claim) = send(config, request, None)?;
+    let (actions, claim) = send(config, request, None)?;
+
     let (rule, bypass) = match request.covered_by(&config.rules, &request.route) {
         Coverage::Covered(rule) if is_call(rule, &request.headers) => (Some(rule), None),
         Coverage::Covered(rule) => (Some(rule), protocol_bypass(&request.headers)),
         Coverage::Bypass(bypass) => (None, Some(bypass)),
         Coverage::Misconfigured => (None, None),
     };
-    let verdict = match (&claim, &done.reply, bypass) {
+
+    let verdict = match (&claim, &actions.reply, bypass) {
         (Some(_), ..) => Verdict::Claims,
         (None, Some(reply), _) => {
             let (plain, _) = send(&with_problem_details(config), request, None)?;
@@ -122,22 +126,26 @@ fn explain(config: &Config, request: &Request) -> Result<Report, Failure> {
             }
         }
     };
-    let covered = rule.filter(|_| bypass.is_none());
-    let claimed = covered.zip(claim.as_ref());
-    let enforced = claimed.filter(|(rule, _)| rule.mode == Mode::Enforce);
-    Ok(Report {
-        rules: judge_rules(config, request),
+
+    let covering_rule = if bypass.is_none() { rule } else { None };
+    let mut report = Report {
+        rules: check_rules(config, request),
         verdict,
-        covered: covered.map(|rule| Covered::new(config, rule, request)),
+        covered: covering_rule.map(|rule| Covered::new(config, rule, request)),
         claim: claim.as_ref().map(|claim| shown_claim(config, claim)),
-        answers: enforced
-            .map(|(rule, claim)| answers(config, rule, request, claim))
-            .transpose()?
-            .unwrap_or_default(),
-        upstream_answers: claimed
-            .map(|(rule, _)| outcomes(rule, &request.headers))
-            .unwrap_or_default(),
-    })
+        answers: Vec::new(),
+        upstream_answers: Vec::new(),
+    };
+
+    if let Some(rule) = covering_rule
+        && let Some(claim) = &claim
+    {
+        if rule.mode == Mode::Enforce {
+            report.answers = answers(config, rule, request, claim)?;
+        }
+        report.upstream_answers = outcomes(rule, &request.headers);
+    }
+    Ok(report)
 }
 
 fn with_problem_details(config: &Config) -> Config {
@@ -158,31 +166,39 @@ fn send(
     config: &Config,
     request: &Request,
     answer: Option<Result<ClaimReply, StoreError>>,
-) -> Result<(Done, Option<Claim>), Failure> {
+) -> Result<(Actions, Option<Claim>), Failure> {
     let proxy = Proxy {
         request,
-        done: Done::default(),
+        actions: Actions::default(),
     };
     let mut worker =
         Worker::with_remote_store(proxy, config.clone(), "none").map_err(Failure::usage)?;
-    let end = request.body.is_empty();
-    let (_, exchange) = worker.on_request_head(StreamId(1), end);
-    if let Some(exchange) = exchange.filter(|_| !end) {
+
+    let end_of_stream = request.body.is_empty();
+    let (_, exchange) = worker.on_request_head(StreamId(1), end_of_stream);
+    if !end_of_stream && let Some(exchange) = exchange {
         worker.on_request_body(exchange, request.body.len(), true);
     }
-    let asked = worker.next_request();
-    if let (Some(asked), Some(answer)) = (&asked, answer) {
-        worker.on_store_answer(asked.ticket, redis::Answer::Claim(answer));
+
+    let store_request = worker.next_request();
+    if let Some(store_request) = &store_request
+        && let Some(answer) = answer
+    {
+        worker.on_store_answer(store_request.ticket, redis::Answer::Claim(answer));
         // Reports that no internal redirect led to the record.
-        if let Some(asked) = worker.next_request() {
-            worker.on_store_answer(asked.ticket, redis::Answer::Write(Ok(WriteReply::Applied)));
+        if let Some(store_request) = worker.next_request() {
+            worker.on_store_answer(
+                store_request.ticket,
+                redis::Answer::Write(Ok(WriteReply::Applied)),
+            );
         }
     }
-    let claim = asked.and_then(|asked| match asked.operation {
+
+    let claim = store_request.and_then(|store_request| match store_request.operation {
         Operation::Claim(claim) => Some(claim),
         Operation::Write(..) | Operation::Probe(..) => None,
     });
-    Ok((std::mem::take(&mut worker.host().done), claim))
+    Ok((std::mem::take(&mut worker.host().actions), claim))
 }
 
 fn shown_claim(config: &Config, claim: &Claim) -> Claimed {
@@ -206,12 +222,13 @@ fn answers(
     claim: &Claim,
 ) -> Result<Vec<Answer>, Failure> {
     let fingerprint = claim.terms.fingerprint;
-    let mut other = *fingerprint.bytes();
-    other[0] ^= 1;
-    let other = Fingerprint::from_bytes(other);
-    let (completed, response) = some_response(is_call(rule, &request.headers));
+    let mut other_bytes = *fingerprint.bytes();
+    other_bytes[0] ^= 1;
+    let other_fingerprint = Fingerprint::from_bytes(other_bytes);
+
+    let (completed, response) = sample_response(is_call(rule, &request.headers));
     let response = response.unwrap_or_default();
-    let in_flight = |fingerprint| ClaimReply::InFlight {
+    let in_flight = ClaimReply::InFlight {
         fingerprint,
         elapsed: Duration::ZERO,
         remaining: rule.lock_ttl,
@@ -223,9 +240,10 @@ fn answers(
             request: String::new(),
         },
     };
+
     let mut cases = vec![
         ("no record", Ok(ClaimReply::Claimed { attempt: 1 })),
-        ("in flight, with a valid lease", Ok(in_flight(fingerprint))),
+        ("in flight, with a valid lease", Ok(in_flight)),
         ("abandoned: its lease has expired", Ok(abandoned)),
         (
             completed,
@@ -245,7 +263,7 @@ fn answers(
         (
             "that of a different request",
             Ok(ClaimReply::Completed {
-                fingerprint: other,
+                fingerprint: other_fingerprint,
                 response,
             }),
         ),
@@ -258,73 +276,58 @@ fn answers(
             Err(StoreError::OverShare),
         ));
     }
-    cases
-        .into_iter()
-        .map(|(record, answer)| {
-            let (done, _) = send(config, request, Some(answer))?;
-            Ok(Answer {
-                record,
-                answer: what_happens(rule, &done),
-            })
-        })
-        .collect()
+
+    let mut answers = Vec::new();
+    for (record, reply) in cases {
+        let (actions, _) = send(config, request, Some(reply))?;
+        answers.push(Answer {
+            record,
+            answer: what_happens(rule, &actions),
+        });
+    }
+    Ok(answers)
 }
 
 /// A stored response that this client can be given, and the name of such a record.
-fn some_response(is_call: bool) -> (&'static str, Option<Vec<u8>>) {
+fn sample_response(is_call: bool) -> (&'static str, Option<Vec<u8>>) {
     if !is_call {
-        return (
-            "completed (with 201, say)",
-            ResponseEncoder::begin(201, [], None).map(ResponseEncoder::finish),
-        );
+        let response = ResponseEncoder::begin(201, [], None).map(ResponseEncoder::finish);
+        return ("completed (with 201, say)", response);
     }
-    let head = ResponseEncoder::begin(
-        200,
-        [(&b"content-type"[..], grpc::CONTENT_TYPE.as_bytes())],
-        None,
-    );
-    (
-        "completed (with OK, say)",
-        head.and_then(|head| {
-            head.finish_with_trailers([(idempotency::http::grpc::STATUS.as_bytes(), &b"0"[..])])
-        }),
-    )
+
+    let headers = [(&b"content-type"[..], grpc::CONTENT_TYPE.as_bytes())];
+    let trailers = [(idempotency::http::grpc::STATUS.as_bytes(), &b"0"[..])];
+    let response = ResponseEncoder::begin(200, headers, None)
+        .and_then(|head| head.finish_with_trailers(trailers));
+    ("completed (with OK, say)", response)
 }
 
-fn what_happens(rule: &Rule, done: &Done) -> String {
-    let line = |wanted| {
-        done.lines
-            .iter()
-            .find(|(name, _)| name == wanted)
-            .map(|(_, value)| value.as_str())
-    };
-    let (attempt, is_protected) = (
-        line("x-idempotency-attempt"),
-        line("idempotency-protection").is_none(),
-    );
-    match (&done.reply, done.execution, attempt) {
-        (Some(reply), ..) => Refusal::from_reply(reply).to_string(),
-        (None, Some(timeout), attempt) => format!(
-            "executed detached as attempt {}{}, for at most {}{}",
-            attempt.unwrap_or("1"),
-            if is_protected { "" } else { ", unprotected" },
-            shown(timeout),
-            if is_protected {
-                covered::late_answer(rule)
-            } else {
-                String::new()
-            }
-        ),
-        (None, None, _) if !done.is_resumed => {
-            format!(
-                "waits for the first to end, at most {}, and gets its answer",
-                shown(rule.wait_timeout)
-            )
-        }
-        (None, None, Some(attempt)) => format!("forwarded with x-idempotency-attempt: {attempt}"),
-        (None, None, None) if is_protected => "forwarded; this request gets the claim".to_owned(),
-        (None, None, None) => {
-            "forwarded without protection, marked idempotency-protection: none".to_owned()
-        }
+fn what_happens(rule: &Rule, actions: &Actions) -> String {
+    if let Some(reply) = &actions.reply {
+        return Refusal::from_reply(reply).to_string();
+    }
+
+    let attempt = actions.header("x-idempotency-attempt");
+    let is_protected = actions.header("idempotency-protection").is_none();
+    if let Some(timeout) = actions.execution {
+        let attempt = attempt.unwrap_or("1");
+        let timeout = shown(timeout);
+        return if is_protected {
+            let late_answer = covered::late_answer(rule);
+            format!("executed detached as attempt {attempt}, for at most {timeout}{late_answer}")
+        } else {
+            format!("executed detached as attempt {attempt}, unprotected, for at most {timeout}")
+        };
+    }
+
+    if !actions.is_resumed {
+        let timeout = shown(rule.wait_timeout);
+        return format!("waits for the first to end, at most {timeout}, and gets its answer");
+    }
+
+    match attempt {
+        Some(attempt) => format!("forwarded with x-idempotency-attempt: {attempt}"),
+        None if is_protected => "forwarded; this request gets the claim".to_owned(),
+        None => "forwarded without protection, marked idempotency-protection: none".to_owned(),
     }
 }

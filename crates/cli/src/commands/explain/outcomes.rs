@@ -20,6 +20,7 @@ pub fn outcomes(rule: &Rule, request: &HeaderBlock) -> Vec<Outcome> {
         let ends = Code::ALL.map(|code| (code.name(), claim_end(rule, grpc_outcome(rule, code))));
         return grouped(rule, ends, |names| names.join(", "));
     }
+
     let ends = (200..600).map(|status| {
         (
             status,
@@ -49,6 +50,7 @@ fn grouped<T>(
             None => groups.push((what, vec![status])),
         }
     }
+
     groups
         .into_iter()
         .map(|(what, statuses)| Outcome {
@@ -60,10 +62,10 @@ fn grouped<T>(
 
 fn ranges(statuses: &[u16]) -> String {
     let ranges = statuses
-        .chunk_by(|one, next| one + 1 == *next)
+        .chunk_by(|status, next| status + 1 == *next)
         .map(|range| match range {
             [first, .., last] => format!("{first}-{last}"),
-            one => one.iter().map(u16::to_string).collect(),
+            single => single.iter().map(u16::to_string).collect(),
         });
     ranges.collect::<Vec<_>>().join(", ")
 }

@@ -19,12 +19,12 @@ use super::request::Request;
 
 pub struct Proxy<'r> {
     pub request: &'r Request,
-    pub done: Done,
+    pub actions: Actions,
 }
 
 /// What the worker did with the request.
 #[derive(Default)]
-pub struct Done {
+pub struct Actions {
     pub reply: Option<LocalReply>,
     pub is_resumed: bool,
     /// The timeout of the detached execution, if one started.
@@ -33,10 +33,17 @@ pub struct Done {
     pub lines: Vec<(String, String)>,
 }
 
-/// Stores nothing, because `explain` needs no state after the decision.
-pub struct Nothing;
+impl Actions {
+    pub fn header(&self, wanted: &str) -> Option<&str> {
+        let (_, value) = self.lines.iter().find(|(name, _)| name == wanted)?;
+        Some(value)
+    }
+}
 
-impl Cas for Nothing {
+/// Stores nothing, because `explain` needs no state after the decision.
+pub struct NoSharedData;
+
+impl Cas for NoSharedData {
     fn load(&self, _: &str) -> Result<Slot, CasError> {
         Err(CasError::Host)
     }
@@ -46,14 +53,14 @@ impl Cas for Nothing {
     }
 }
 
-type Changed = Result<(), HostError>;
+type HostResult = Result<(), HostError>;
 
 impl Host for Proxy<'_> {
-    type SharedData = Nothing;
-    type Table = SharedDataStore<Nothing>;
+    type SharedData = NoSharedData;
+    type Table = SharedDataStore<NoSharedData>;
 
-    fn shared_data(&self) -> Nothing {
-        Nothing
+    fn shared_data(&self) -> NoSharedData {
+        NoSharedData
     }
 
     fn open_table(
@@ -85,8 +92,8 @@ impl Host for Proxy<'_> {
         _: &[u8],
         timeout: Duration,
     ) -> Result<CalloutId, CalloutError> {
-        self.done.execution = Some(timeout);
-        self.done.lines = lines
+        self.actions.execution = Some(timeout);
+        self.actions.lines = lines
             .iter()
             .map(|(name, value)| ((*name).into(), (*value).into()))
             .collect();
@@ -118,7 +125,7 @@ impl Host for Proxy<'_> {
     }
 
     fn attribute(&self, _: StreamId, path: &[&str]) -> Result<Option<Vec<u8>>, HostError> {
-        let route = match path {
+        let route_field = match path {
             [
                 "xds",
                 "route_metadata",
@@ -128,15 +135,13 @@ impl Host for Proxy<'_> {
             ] => field,
             // The command has no route table, so it assumes a route that leads to a service.
             ["xds", "cluster_name"] => {
-                return Ok(self
-                    .request
-                    .attributes
-                    .attribute(path)
-                    .or_else(|| Some(b"service".to_vec())));
+                let cluster = self.request.attributes.attribute(path);
+                return Ok(Some(cluster.unwrap_or_else(|| b"service".to_vec())));
             }
             _ => return Ok(self.request.attributes.attribute(path)),
         };
-        Ok(match (&self.request.route, route) {
+
+        Ok(match (&self.request.route, route_field) {
             (RouteOverride::Off, ["off"]) => Some(vec![1]),
             (RouteOverride::Rule(name), ["rule"]) => Some(name.clone()),
             (RouteOverride::Off | RouteOverride::Rule(_), []) => Some(Vec::new()),
@@ -148,36 +153,36 @@ impl Host for Proxy<'_> {
         None
     }
 
-    fn set_header(&mut self, _: StreamId, _: HeaderMap, name: &str, value: &[u8]) -> Changed {
-        self.done
+    fn set_header(&mut self, _: StreamId, _: HeaderMap, name: &str, value: &[u8]) -> HostResult {
+        self.actions
             .lines
             .push((name.to_owned(), String::from_utf8_lossy(value).into_owned()));
         Ok(())
     }
 
-    fn remove_header(&mut self, _: StreamId, _: HeaderMap, _: &str) -> Changed {
+    fn remove_header(&mut self, _: StreamId, _: HeaderMap, _: &str) -> HostResult {
         Ok(())
     }
 
-    fn replace_response_head(&mut self, _: StreamId, _: &[u8]) -> Changed {
+    fn replace_response_head(&mut self, _: StreamId, _: &[u8]) -> HostResult {
         Ok(())
     }
 
-    fn publish(&mut self, _: StreamId, _: &str, _: &str) -> Changed {
+    fn publish(&mut self, _: StreamId, _: &str, _: &str) -> HostResult {
         Ok(())
     }
 
-    fn offer(&mut self, _: StreamId, _: &Owner) -> Changed {
+    fn offer(&mut self, _: StreamId, _: &Owner) -> HostResult {
         Ok(())
     }
 
-    fn reply(&mut self, _: StreamId, reply: LocalReply) -> Changed {
-        self.done.reply = Some(reply);
+    fn reply(&mut self, _: StreamId, reply: LocalReply) -> HostResult {
+        self.actions.reply = Some(reply);
         Ok(())
     }
 
-    fn resume(&mut self, _: StreamId, _: Direction) -> Changed {
-        self.done.is_resumed = true;
+    fn resume(&mut self, _: StreamId, _: Direction) -> HostResult {
+        self.actions.is_resumed = true;
         Ok(())
     }
 

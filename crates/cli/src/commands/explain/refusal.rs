@@ -38,11 +38,13 @@ impl Refusal {
                 .first(name)
                 .map(|value| String::from_utf8_lossy(value).into_owned())
         };
+
         let problem: Option<Value> = serde_json::from_slice(reply.body()).ok();
         let detail = problem
             .as_ref()
             .and_then(|problem| problem.get("detail")?.as_str().map(str::to_owned));
         let grpc = Status::read(|name| headers.first(name));
+
         Self {
             status: reply.status,
             kind: line(REFUSAL_HEADER),
@@ -76,11 +78,13 @@ impl fmt::Display for Refusal {
             Some(kind) => write!(f, "{status} {kind}")?,
             None => write!(f, "{status}, replayed from the record")?,
         }
-        self.pushback_ms
-            .iter()
-            .try_for_each(|millis| write!(f, ", grpc-retry-pushback-ms: {millis}"))?;
-        self.retry_after
-            .iter()
-            .try_for_each(|seconds| write!(f, ", Retry-After: {seconds}"))
+
+        if let Some(millis) = self.pushback_ms {
+            write!(f, ", grpc-retry-pushback-ms: {millis}")?;
+        }
+        if let Some(seconds) = &self.retry_after {
+            write!(f, ", Retry-After: {seconds}")?;
+        }
+        Ok(())
     }
 }

@@ -56,100 +56,15 @@ impl Report {
     /// `key_label` names the line of `redis_key`, which a database has too.
     pub fn to_text(&self, key_label: &str) -> String {
         let mut text = String::new();
-        let mut line = |name: &str, value: &str| {
-            let _ = writeln!(text, "{STRONG}{name:<13}{STRONG:#} {value}");
-        };
-        match &self.covered {
-            Some(covered) => line("rule", &format!("{} ({})", covered.rule, covered.mode)),
-            None => line("rule", "none"),
-        }
-        for rule in &self.rules {
-            if let Some(why) = &rule.why_not {
-                line("", &format!("{DIM}not {}: {why}{DIM:#}", rule.name));
-            }
-        }
+        self.write_rules(&mut text);
         if let Some(covered) = &self.covered {
-            let Key {
-                header,
-                value,
-                error,
-                syntax,
-            } = &covered.key;
-            match (value, error) {
-                (_, Some(error)) => line("key", &format!("{ERROR}{error}{ERROR:#} ({header})")),
-                (Some(key), None) => line("key", &format!("{key} ({syntax}; from {header})")),
-                (None, None) => line("key", &format!("none: not in {header}")),
-            }
-            for (index, Part { source, value }) in covered.scope.iter().flatten().enumerate() {
-                line(
-                    if index == 0 { "scope" } else { "" },
-                    &format!("{source} {value}"),
-                );
-            }
-            if let Some(error) = &covered.scope_error {
-                line("scope", &format!("{ERROR}{error}{ERROR:#}"));
-            }
-            let Terms {
-                execution,
-                lock_ttl,
-                record_ttl,
-                failed_ttl,
-                service_headers,
-                labels,
-            } = &covered.terms;
-            let leases =
-                format!("lock_ttl {lock_ttl}, record_ttl {record_ttl}, failed_ttl {failed_ttl}");
-            line("terms", &format!("execution {execution}, {leases}"));
-            service_headers.iter().for_each(|header| line("", header));
-            if !labels.is_empty() {
-                line(
-                    "labels",
-                    &format!("{}, until the request has completed", labels.join(", ")),
-                );
-            }
+            write_key(&mut text, &covered.key);
+            write_scope(&mut text, covered);
+            write_terms(&mut text, &covered.terms);
         }
-        if let Some(claim) = &self.claim {
-            line("fingerprint", &claim.fingerprint);
-            if let Some(covered) = &self.covered {
-                line(
-                    "",
-                    &format!("{DIM}of {}{DIM:#}", covered.fingerprint_parts.join(", ")),
-                );
-                for Part { source, value } in &covered.body {
-                    line("", &format!("{source}: {value}"));
-                }
-            }
-            line(
-                "store key",
-                &format!(
-                    "{} (key={} in the access log)",
-                    claim.store_key, claim.log_key
-                ),
-            );
-            if let Some(key) = &claim.redis_key {
-                line(key_label, key);
-            }
-        }
-        match &self.verdict {
-            Verdict::Claims => line(
-                "verdict",
-                &format!("{GOOD}protected{GOOD:#}: the record decides"),
-            ),
-            Verdict::Bypassed { why, text } => {
-                line(
-                    "verdict",
-                    &format!("{WARNING}passes without protection{WARNING:#} ({why}): {text}"),
-                );
-            }
-            Verdict::Refused { reply } => {
-                let detail = reply.detail.as_deref().unwrap_or_default();
-                line(
-                    "verdict",
-                    &format!("{ERROR}refused{ERROR:#}: {reply}; {detail}"),
-                );
-                reply.body.iter().for_each(|body| line("body", body));
-            }
-        }
+        self.write_claim(&mut text, key_label);
+        write_verdict(&mut text, &self.verdict);
+
         if !self.answers.is_empty() {
             let _ = writeln!(
                 text,
@@ -159,6 +74,7 @@ impl Report {
                 let _ = writeln!(text, "  {:<33} {}", answer.record, answer.answer);
             }
         }
+
         if !self.upstream_answers.is_empty() {
             let _ = writeln!(text, "\nThe upstream answers");
             for Outcome { what, statuses } in &self.upstream_answers {
@@ -167,4 +83,108 @@ impl Report {
         }
         text
     }
+
+    fn write_rules(&self, out: &mut String) {
+        match &self.covered {
+            Some(covered) => line(out, "rule", &format!("{} ({})", covered.rule, covered.mode)),
+            None => line(out, "rule", "none"),
+        }
+
+        for rule in &self.rules {
+            if let Some(why) = &rule.why_not {
+                line(out, "", &format!("{DIM}not {}: {why}{DIM:#}", rule.name));
+            }
+        }
+    }
+
+    fn write_claim(&self, out: &mut String, key_label: &str) {
+        let Some(claim) = &self.claim else {
+            return;
+        };
+
+        line(out, "fingerprint", &claim.fingerprint);
+        if let Some(covered) = &self.covered {
+            let parts = covered.fingerprint_parts.join(", ");
+            line(out, "", &format!("{DIM}of {parts}{DIM:#}"));
+            for Part { source, value } in &covered.body {
+                line(out, "", &format!("{source}: {value}"));
+            }
+        }
+
+        let store_key = format!(
+            "{} (key={} in the access log)",
+            claim.store_key, claim.log_key
+        );
+        line(out, "store key", &store_key);
+        if let Some(key) = &claim.redis_key {
+            line(out, key_label, key);
+        }
+    }
+}
+
+fn write_key(out: &mut String, key: &Key) {
+    let Key { header, syntax, .. } = key;
+    let text = match (&key.value, &key.error) {
+        (_, Some(error)) => format!("{ERROR}{error}{ERROR:#} ({header})"),
+        (Some(value), None) => format!("{value} ({syntax}; from {header})"),
+        (None, None) => format!("none: not in {header}"),
+    };
+    line(out, "key", &text);
+}
+
+fn write_scope(out: &mut String, covered: &Covered) {
+    for (index, Part { source, value }) in covered.scope.iter().flatten().enumerate() {
+        let name = if index == 0 { "scope" } else { "" };
+        line(out, name, &format!("{source} {value}"));
+    }
+    if let Some(error) = &covered.scope_error {
+        line(out, "scope", &format!("{ERROR}{error}{ERROR:#}"));
+    }
+}
+
+fn write_terms(out: &mut String, terms: &Terms) {
+    let Terms {
+        execution,
+        lock_ttl,
+        record_ttl,
+        failed_ttl,
+        service_headers,
+        labels,
+    } = terms;
+
+    let ttls = format!("lock_ttl {lock_ttl}, record_ttl {record_ttl}, failed_ttl {failed_ttl}");
+    line(out, "terms", &format!("execution {execution}, {ttls}"));
+    for header in service_headers {
+        line(out, "", header);
+    }
+
+    if !labels.is_empty() {
+        let text = format!("{}, until the request has completed", labels.join(", "));
+        line(out, "labels", &text);
+    }
+}
+
+fn write_verdict(out: &mut String, verdict: &Verdict) {
+    match verdict {
+        Verdict::Claims => {
+            let summary = format!("{GOOD}protected{GOOD:#}: the record decides");
+            line(out, "verdict", &summary);
+        }
+        Verdict::Bypassed { why, text } => {
+            let summary = format!("{WARNING}passes without protection{WARNING:#} ({why}): {text}");
+            line(out, "verdict", &summary);
+        }
+        Verdict::Refused { reply } => {
+            let detail = reply.detail.as_deref().unwrap_or_default();
+            let summary = format!("{ERROR}refused{ERROR:#}: {reply}; {detail}");
+            line(out, "verdict", &summary);
+            if let Some(body) = &reply.body {
+                line(out, "body", body);
+            }
+        }
+    }
+}
+
+fn line(out: &mut String, name: &str, value: &str) {
+    let _ = writeln!(out, "{STRONG}{name:<13}{STRONG:#} {value}");
 }

@@ -16,7 +16,7 @@ use crate::exit::Failure;
 pub struct Request {
     pub headers: HeaderBlock,
     pub body: Vec<u8>,
-    pub attributes: ConnectionFacts,
+    pub attributes: GivenAttributes,
     pub route: RouteOverride,
     /// As in [`Curl`].
     unexpanded: Vec<(String, String)>,
@@ -24,27 +24,22 @@ pub struct Request {
 
 /// Attributes from the command line.
 #[derive(Debug, Default)]
-pub struct ConnectionFacts {
+pub struct GivenAttributes {
     claims: Vec<(String, String)>,
     certificates: Vec<(String, String)>,
     properties: Vec<(String, String)>,
 }
 
-impl Attributes for ConnectionFacts {
+impl Attributes for GivenAttributes {
     fn attribute(&self, path: &[&str]) -> Option<Vec<u8>> {
-        let find = |list: &[(String, String)], wanted: &dyn Fn(&str) -> bool| {
-            list.iter()
-                .find(|(name, _)| wanted(name))
-                .map(|(_, value)| value.clone().into_bytes())
-        };
-        let named = match path {
-            ["metadata", .., claim] => find(&self.claims, &|name| name == *claim),
+        let specific = match path {
+            ["metadata", .., claim] => find_value(&self.claims, |name| name == *claim),
             // connection.uri_san_peer_certificate and the like
-            ["connection", field] => find(&self.certificates, &|name| field.starts_with(name)),
+            ["connection", field] => find_value(&self.certificates, |name| field.starts_with(name)),
             _ => None,
         };
-        named.or_else(|| {
-            find(&self.properties, &|name| {
+        specific.or_else(|| {
+            find_value(&self.properties, |name| {
                 name.split('/').eq(path.iter().copied())
             })
         })
@@ -69,6 +64,7 @@ impl Request {
                 ..ClientRequest::default()
             },
         };
+
         let body = match (&args.body, &args.data) {
             (Some(path), _) => File::read(path)?.bytes,
             (None, Some(text)) => text.clone().into_bytes(),
@@ -79,6 +75,7 @@ impl Request {
                 .header(line)
                 .ok_or_else(|| Failure::usage(format!("-H {line:?}: expected NAME: VALUE")))?;
         }
+
         let ClientRequest {
             method,
             scheme,
@@ -89,14 +86,16 @@ impl Request {
         } = given;
         let host = lines.extract_if(.., |(name, _)| name == "host").last();
         let authority = host.map_or(authority, |(_, value)| value);
-        let says_length =
-            |(name, _): &(String, String)| name == "content-length" || name == "transfer-encoding";
-        if !body.is_empty() && !lines.iter().any(says_length) {
+        let has_framing = lines
+            .iter()
+            .any(|(name, _)| name == "content-length" || name == "transfer-encoding");
+        if !body.is_empty() && !has_framing {
             lines.push(("content-length".to_owned(), body.len().to_string()));
         }
-        let mut properties = pairs("--property", &args.properties)?;
+
+        let mut properties = parse_pairs("--property", &args.properties)?;
         let (url_path, query) = path.split_once('?').unwrap_or((&path, ""));
-        let of_request = [
+        let request_properties = [
             ("host", &*authority),
             ("method", &method),
             ("scheme", &scheme),
@@ -104,24 +103,27 @@ impl Request {
             ("url_path", url_path),
             ("query", query),
         ];
-        properties
-            .extend(of_request.map(|(name, value)| (format!("request/{name}"), value.to_owned())));
+        properties.extend(
+            request_properties.map(|(name, value)| (format!("request/{name}"), value.to_owned())),
+        );
+
         let pseudo = [
             (":method", &method),
             (":scheme", &scheme),
             (":authority", &authority),
             (":path", &path),
         ];
-        let all = pseudo
+        let headers = pseudo
             .map(|(name, value)| (name.to_owned(), value.clone()))
             .into_iter()
             .chain(lines);
+
         Ok(Self {
-            headers: HeaderBlock::from_pairs(all),
+            headers: HeaderBlock::from_pairs(headers),
             body,
-            attributes: ConnectionFacts {
-                claims: pairs("--claim", &args.claims)?,
-                certificates: pairs("--certificate", &args.certificates)?,
+            attributes: GivenAttributes {
+                claims: parse_pairs("--claim", &args.claims)?,
+                certificates: parse_pairs("--certificate", &args.certificates)?,
                 properties,
             },
             route: match &args.route_rule {
@@ -135,20 +137,21 @@ impl Request {
 
     /// Fails if a variable of the shell stands in a header that the filter reads. Returns a warning for each other one.
     pub fn check_variables(&self, rules: &[Rc<Rule>]) -> Result<Vec<String>, Failure> {
-        let rule = if let Coverage::Covered(rule) = self.covered_by(rules, &self.route) {
-            Some(rule)
-        } else {
-            None
+        let rule = match self.covered_by(rules, &self.route) {
+            Coverage::Covered(rule) => Some(rule),
+            Coverage::Bypass(_) | Coverage::Misconfigured => None,
         };
-        let check = |(name, why): &(String, String)| {
-            if is_of_protocol(name) || rule.is_some_and(|rule| reads(rule, name)) {
+
+        let mut warnings = Vec::new();
+        for (name, why) in &self.unexpanded {
+            if is_protocol_header(name) || rule.is_some_and(|rule| rule_reads_header(rule, name)) {
                 return Err(Failure::usage(format!("--curl: {why}")));
             }
-            Ok(format!(
+            warnings.push(format!(
                 "--curl: the header {name} has something that only a shell can expand, but no rule reads it"
-            ))
-        };
-        self.unexpanded.iter().map(check).collect()
+            ));
+        }
+        Ok(warnings)
     }
 
     pub fn head(&self) -> RequestHead<'_> {
@@ -170,43 +173,60 @@ impl Request {
     }
 }
 
-fn is_of_protocol(name: &str) -> bool {
-    ["content-", "grpc-", "mcp-", "ce-"]
-        .iter()
-        .any(|start| name.starts_with(start))
-        || [
-            "host",
-            "origin",
-            "upgrade",
-            "connection",
-            "transfer-encoding",
-        ]
-        .contains(&name)
+fn find_value(pairs: &[(String, String)], is_wanted: impl Fn(&str) -> bool) -> Option<Vec<u8>> {
+    let (_, value) = pairs.iter().find(|(name, _)| is_wanted(name))?;
+    Some(value.clone().into_bytes())
 }
 
-fn reads(rule: &Rule, name: &str) -> bool {
-    let in_property = |path: &[String]| matches!(path, [of, all, rest @ ..] if of == "request" && all == "headers" && rest.first().is_none_or(|it| it == name));
-    let in_scope = |part: &ScopePart| match part {
-        ScopePart::Header(own) => own == name,
+fn is_protocol_header(name: &str) -> bool {
+    let prefixes = ["content-", "grpc-", "mcp-", "ce-"];
+    let names = [
+        "host",
+        "origin",
+        "upgrade",
+        "connection",
+        "transfer-encoding",
+    ];
+    prefixes.iter().any(|prefix| name.starts_with(prefix)) || names.contains(&name)
+}
+
+/// Whether the key, the fingerprint, the scope or a label of `rule` depends on this header.
+fn rule_reads_header(rule: &Rule, name: &str) -> bool {
+    if rule.header == name || rule.fingerprint.headers.iter().any(|header| header == name) {
+        return true;
+    }
+    if let Scope::Parts(parts) = &rule.scope
+        && parts.iter().any(|part| scope_reads_header(part, name))
+    {
+        return true;
+    }
+
+    let key_parts = rule.key_from.iter().flat_map(|source| &source.0);
+    let label_parts = rule.labels.values.iter().map(|label| &label.from);
+    key_parts.chain(label_parts).any(|part| match part {
+        KeyPart::Header(header) => header == name,
+        KeyPart::Property(path) => property_reads_header(path, name),
+        KeyPart::Query(_) | KeyPart::Body(_) | KeyPart::Protobuf(_) => false,
+    })
+}
+
+fn scope_reads_header(part: &ScopePart, name: &str) -> bool {
+    match part {
+        ScopePart::Header(header) => header == name,
         ScopePart::Authorization => name == "authorization",
         ScopePart::Cookie(_) => name == "cookie",
-        ScopePart::Property(path) => in_property(path),
+        ScopePart::Property(path) => property_reads_header(path, name),
         ScopePart::JwtClaim { .. } | ScopePart::PeerCertificate(_) | ScopePart::Constant(_) => {
             false
         }
+    }
+}
+
+fn property_reads_header(path: &[String], name: &str) -> bool {
+    let [root, map, rest @ ..] = path else {
+        return false;
     };
-    let mut parts = rule
-        .key_from
-        .iter()
-        .flat_map(|source| &source.0)
-        .chain(rule.labels.values.iter().map(|label| &label.from));
-    rule.header == name
-        || rule.fingerprint.headers.iter().any(|own| own == name)
-        || matches!(&rule.scope, Scope::Parts(parts) if parts.iter().any(in_scope))
-        || parts.any(|part| {
-            matches!(part, KeyPart::Header(own) if own == name)
-                || matches!(part, KeyPart::Property(path) if in_property(path))
-        })
+    root == "request" && map == "headers" && rest.first().is_none_or(|header| header == name)
 }
 
 fn parse_curl(line: &str) -> Result<Curl, String> {
@@ -223,7 +243,7 @@ fn parse_curl(line: &str) -> Result<Curl, String> {
     Ok(curl)
 }
 
-fn pairs(option: &str, given: &[String]) -> Result<Vec<(String, String)>, Failure> {
+fn parse_pairs(option: &str, given: &[String]) -> Result<Vec<(String, String)>, Failure> {
     given
         .iter()
         .map(|pair| {

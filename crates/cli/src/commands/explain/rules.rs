@@ -17,88 +17,114 @@ pub struct RuleVerdict {
 }
 
 /// Explains why each rule matches or not. Each matcher condition is tested as a rule of its own.
-pub fn judge_rules(config: &Config, request: &Request) -> Vec<RuleVerdict> {
+pub fn check_rules(config: &Config, request: &Request) -> Vec<RuleVerdict> {
     let coverage = request.covered_by(&config.rules, &request.route);
-    let first = config
+    let first_match = config
         .rules
         .iter()
         .find(|rule| mismatch(rule, request).is_none());
-    let why_not = |rule: &Rc<Rule>| match (&coverage, &request.route) {
-        (Coverage::Covered(covering), _) if Rc::ptr_eq(covering, rule) => None,
-        (_, RouteOverride::Off) => Some("the route switches the filter off".to_owned()),
-        (_, RouteOverride::Rule(name)) if rule.name.as_bytes() != name.as_slice() => {
-            Some("the route names another rule".to_owned())
-        }
-        (Coverage::Bypass(bypass @ (Bypass::SafeMethod | Bypass::Upgrade)), _) => {
-            Some(why_bypassed(*bypass).to_owned())
-        }
-        _ => mismatch(rule, request).or_else(|| match first {
-            Some(first) if !Rc::ptr_eq(first, rule) => {
-                Some(format!("it matches, but {} comes first", first.name))
-            }
-            Some(_) | None => Some("it matches, and its mode is off".to_owned()),
-        }),
-    };
-    let judge = |rule| {
-        let why_not = why_not(rule);
-        RuleVerdict {
+
+    let mut verdicts = Vec::new();
+    for rule in &config.rules {
+        let covers = matches!(&coverage, Coverage::Covered(covering) if Rc::ptr_eq(covering, rule));
+        verdicts.push(RuleVerdict {
             name: rule.name.clone(),
-            covers: why_not.is_none(),
-            why_not,
+            covers,
+            why_not: (!covers).then(|| why_not(rule, request, &coverage, first_match)),
+        });
+    }
+    verdicts
+}
+
+/// Why `rule` doesn't cover the request.
+fn why_not(
+    rule: &Rc<Rule>,
+    request: &Request,
+    coverage: &Coverage<'_>,
+    first_match: Option<&Rc<Rule>>,
+) -> String {
+    match &request.route {
+        RouteOverride::Off => return "the route switches the filter off".to_owned(),
+        RouteOverride::Rule(name) if rule.name.as_bytes() != name.as_slice() => {
+            return "the route names another rule".to_owned();
         }
-    };
-    config.rules.iter().map(judge).collect()
+        RouteOverride::Rule(_) | RouteOverride::None => {}
+    }
+    if let Coverage::Bypass(bypass @ (Bypass::SafeMethod | Bypass::Upgrade)) = coverage {
+        return why_bypassed(*bypass).to_owned();
+    }
+    if let Some(reasons) = mismatch(rule, request) {
+        return reasons;
+    }
+
+    match first_match {
+        Some(first) if !Rc::ptr_eq(first, rule) => {
+            format!("it matches, but {} comes first", first.name)
+        }
+        Some(_) | None => "it matches, and its mode is off".to_owned(),
+    }
 }
 
 /// The parts of the rule's matcher that don't match.
 fn mismatch(rule: &Rc<Rule>, request: &Request) -> Option<String> {
     let head = request.head();
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    let alone = |methods: Vec<String>, hosts: Vec<HostPattern>, path: PathMatcher| {
-        let rule = Rule {
-            matcher: Matcher {
-                methods,
-                hosts,
-                path,
-            },
-            mode: Mode::Enforce,
-            ..(**rule).clone()
-        };
-        matches!(
-            request.covered_by(&[Rc::new(rule)], &RouteOverride::None),
-            Coverage::Covered(_)
-        )
-    };
-    let any_method = || vec![text(head.method())];
+    let method = String::from_utf8_lossy(head.method());
     let Matcher {
         methods,
         hosts,
         path,
     } = &rule.matcher;
+    let match_all = || Matcher {
+        methods: vec![method.to_string()],
+        hosts: Vec::new(),
+        path: PathMatcher::Any,
+    };
     let mut reasons = Vec::new();
-    if !alone(methods.clone(), Vec::new(), PathMatcher::Any) {
+
+    let by_method = Matcher {
+        methods: methods.clone(),
+        ..match_all()
+    };
+    if !covers_with(rule, by_method, request) {
         reasons.push(format!(
-            "method {} is not one of {}",
-            text(head.method()),
+            "method {method} is not one of {}",
             methods.join(", ")
         ));
     }
-    if !alone(any_method(), hosts.clone(), PathMatcher::Any) {
+
+    let by_host = Matcher {
+        hosts: hosts.clone(),
+        ..match_all()
+    };
+    if !covers_with(rule, by_host, request) {
+        let host = String::from_utf8_lossy(head.authority().host);
         let hosts: Vec<String> = hosts.iter().map(shown_host).collect();
-        reasons.push(format!(
-            "host {} is not one of {}",
-            text(head.authority().host),
-            hosts.join(", ")
-        ));
+        reasons.push(format!("host {host} is not one of {}", hosts.join(", ")));
     }
-    if !alone(any_method(), Vec::new(), path.clone()) {
-        reasons.push(format!(
-            "path {} does not match {}",
-            text(head.path_and_query()),
-            shown_path(path)
-        ));
+
+    let by_path = Matcher {
+        path: path.clone(),
+        ..match_all()
+    };
+    if !covers_with(rule, by_path, request) {
+        let target = String::from_utf8_lossy(head.path_and_query());
+        reasons.push(format!("path {target} does not match {}", shown_path(path)));
     }
+
     (!reasons.is_empty()).then(|| reasons.join("; "))
+}
+
+/// Whether `rule` would cover the request if it were enforced and had this matcher.
+fn covers_with(rule: &Rule, matcher: Matcher, request: &Request) -> bool {
+    let rules = [Rc::new(Rule {
+        matcher,
+        mode: Mode::Enforce,
+        ..rule.clone()
+    })];
+    matches!(
+        request.covered_by(&rules, &RouteOverride::None),
+        Coverage::Covered(_)
+    )
 }
 
 pub const fn why_bypassed(bypass: Bypass) -> &'static str {

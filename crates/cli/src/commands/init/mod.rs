@@ -72,7 +72,8 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     args.rules
         .handling
         .check()
-        .map_err(|mistake| mistake.on_command_line())?;
+        .map_err(|error| error.on_command_line())?;
+
     let mut rules = Rules::named(&args.recipe)?;
     let yaml = if args.recipe.is_empty() {
         plain(args)?
@@ -81,32 +82,21 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     };
     let name = args.file.display().to_string();
     let config = check(&name, &yaml, output)?;
+
     let text = if name == "-" {
         yaml.clone()
     } else {
         write(args, &yaml)?;
-        let is_forgetful = rules.has_webhooks() && !args.has_run();
-        let note = if is_forgetful {
-            format!("{}\n", recipe::NEEDS_STORE)
-        } else {
-            String::new()
-        };
-        let shared = if args.may_share_store() {
-            format!("{OWN_NAMESPACE}\n")
-        } else {
-            String::new()
-        };
-        format!(
-            "wrote {name}\n{note}{shared}next: {}\n",
-            args.next_command(&name)
-        )
+        next_steps(args, &rules, &name)
     };
+
     if args.proxy.settle.is_some() {
         for gap in idempotency_settle::gaps(&config) {
             output.warn(&format!("--settle: {gap}: see docs/operate/resolve.md#labels. --labels method,path,key,caller adds them, unless the caller is a secret such as an API key"));
         }
     }
     output.warn_of(StoreArgs::unread_variables("init"));
+
     if output.json {
         let rate = config
             .sustained_keys_per_100_seconds()
@@ -119,6 +109,19 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     Ok(Exit::Ok)
 }
 
+/// What to tell the user after the file `name` was written.
+fn next_steps(args: &Args, rules: &Rules, name: &str) -> String {
+    let mut lines = vec![format!("wrote {name}")];
+    if rules.has_webhooks() && !args.has_run() {
+        lines.push(recipe::NEEDS_STORE.to_owned());
+    }
+    if args.may_share_store() {
+        lines.push(OWN_NAMESPACE.to_owned());
+    }
+    lines.push(format!("next: {}\n", args.next_command(name)));
+    lines.join("\n")
+}
+
 fn plain(args: &Args) -> Result<String, Failure> {
     let scope = args
         .rules
@@ -127,6 +130,7 @@ fn plain(args: &Args) -> Result<String, Failure> {
         .unwrap_or_else(|| Caller::Header("x-account-id".to_owned()));
     let record_ttl = args.record_ttl.unwrap_or(RECORD_TTL);
     let memory = Memory::plain(Size::sustaining(args.rate.unwrap_or(RATE), record_ttl));
+
     let mut rules = args.rules.clone();
     // `settle` needs the caller. A claim is no secret, but a header may be.
     if args.proxy.settle.is_some() && rules.labels.is_empty() && matches!(scope, Caller::Jwt(_)) {
@@ -137,7 +141,9 @@ fn plain(args: &Args) -> Result<String, Failure> {
             LabelWord::Caller,
         ];
     }
-    Ok(rules.starter(&scope, args.head(memory, rules.inline)?, record_ttl))
+
+    let head = args.head(memory, rules.inline)?;
+    Ok(rules.starter(&scope, head, record_ttl))
 }
 
 fn from_recipes(args: &Args, rules: &mut Rules) -> Result<String, Failure> {
@@ -145,45 +151,42 @@ fn from_recipes(args: &Args, rules: &mut Rules) -> Result<String, Failure> {
         rules.set_record_ttl(record_ttl)?;
     }
     rules.apply(&args.rules, args.proxy.upstream.is_some())?;
-    Ok(rules.yaml(
-        &args.rules,
-        args.head(rules.memory(args.rate), !rules.has_detached())?,
-    ))
+
+    let head = args.head(rules.memory(args.rate), !rules.has_detached())?;
+    Ok(rules.yaml(&args.rules, head))
 }
 
 /// Loads the text as `run` would. The files that it names may come later.
 fn check(name: &str, yaml: &str, output: &Output) -> Result<Config, Failure> {
-    let wrong = |why: String| {
+    let invalid = |why: String| {
         Failure::usage(format!(
             "these options give a configuration with an error: {why}"
         ))
     };
-    let file = ConfigFile::parse(
-        manifest::File {
-            name: name.to_owned(),
-            bytes: yaml.into(),
-        },
-        None,
-    )?;
+
+    let file = manifest::File {
+        name: name.to_owned(),
+        bytes: yaml.into(),
+    };
+    let file = ConfigFile::parse(file, None)?;
     let settings = Settings::resolve(&Given::default(), file.run.as_ref(), Client::Envoy)?;
     output.warn_of(&settings.warnings);
+
     if file.run.is_none() {
         return settings
             .load(&file)
             .map(|loaded| loaded.config)
-            .map_err(|error| wrong(error.0));
+            .map_err(|error| invalid(error.0));
     }
-    settings
-        .proxy()
-        .map_err(|mistake| mistake.on_command_line())?;
+    settings.proxy().map_err(|error| error.on_command_line())?;
     settings
         .judge(&file.plugin)
-        .map(|judged| judged.config)
-        .map_err(|errors| wrong(ConfigErrors(errors).to_string()))
+        .map(|completed| completed.config)
+        .map_err(|errors| invalid(ConfigErrors(errors).to_string()))
 }
 
 impl Args {
-    /// Whether the file gets the member `run`, which names the store.
+    /// Whether the file gets the field `run`, which names the store.
     fn has_run(&self) -> bool {
         self.proxy != ProxyOptions::default() || self.store != StoreArgs::default()
     }
@@ -211,6 +214,7 @@ impl Args {
                 memory.size.max_records
             )));
         }
+
         Ok(Head {
             run: self.run_settings(is_inline)?,
             memory: (!self.has_run()).then_some(memory),
@@ -221,29 +225,35 @@ impl Args {
         if !self.has_run() {
             return Ok(Vec::new());
         }
+
         let is_here = self
             .file
             .parent()
             .is_none_or(|folder| ["", "."].map(Path::new).contains(&folder));
         let place = |path: &Path| {
-            std::path::absolute(path)
-                .ok()
-                .filter(|_| !is_here)
-                .unwrap_or(path.to_owned())
+            if is_here {
+                return path.to_owned();
+            }
+            std::path::absolute(path).unwrap_or(path.to_owned())
         };
+
         // A detached rule has its limits itself.
-        let timeout = self.rules.handling.timeout.filter(|_| is_inline);
+        let timeout = if is_inline {
+            self.rules.handling.timeout
+        } else {
+            None
+        };
         let handling = Handling {
             timeout,
             execute_timeout: None,
             transparent: true,
         };
-        Ok(Given {
+        let given = Given {
             proxy: self.proxy.clone(),
             store: self.store.clone(),
             handling,
-        }
-        .write(place)?)
+        };
+        Ok(given.write(place)?)
     }
 
     fn next_command(&self, name: &str) -> String {
@@ -262,6 +272,7 @@ fn write(args: &Args, yaml: &str) -> Result<(), Failure> {
     } else {
         File::create_new(&args.file)
     };
+
     file.and_then(|mut file| file.write_all(yaml.as_bytes()))
         .map_err(|error| {
             let name = args.file.display();

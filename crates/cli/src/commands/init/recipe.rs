@@ -48,11 +48,12 @@ impl Rules {
         self.0.iter().any(Rule::is_detached)
     }
 
-    /// `has_run` says that the file gets the member `run`.
+    /// `has_run` says that the file gets the field `run`.
     pub fn apply(&mut self, args: &RuleArgs, has_run: bool) -> Result<(), Failure> {
         if let Some(scope) = &args.scope {
             self.set_scope(scope)?;
         }
+
         if args
             .labels
             .iter()
@@ -62,6 +63,7 @@ impl Rules {
                 "--labels: the key and the caller of a recipe can hold a token: choose among method, path and error",
             ));
         }
+
         self.set_path(&args.path)?;
         for rule in &mut self.0 {
             if args.optional_key {
@@ -93,6 +95,7 @@ impl Rules {
         for rule in &mut self.0 {
             has_caller |= rule.0.replace_in("scope", CALLER, &part);
         }
+
         if !has_caller {
             return Err(Failure::usage(
                 "--scope: a recipe for webhooks has the scope that its sender needs: leave it out",
@@ -110,6 +113,7 @@ impl Rules {
                 );
                 return Err(rule.contradicts("--record-ttl", &why));
             }
+
             rule.0.set("record_ttl", &shown(record_ttl));
             // A webhook's failure leaves no record.
             if record_ttl > FAILED_TTL && !rule.is_webhook() {
@@ -120,39 +124,42 @@ impl Rules {
         Ok(())
     }
 
-    fn set_execution(&mut self, execution: &RuleArgs, has_run: bool) -> Result<(), Failure> {
-        if execution.grpc {
+    fn set_execution(&mut self, args: &RuleArgs, has_run: bool) -> Result<(), Failure> {
+        if args.grpc {
             return Err(Failure::usage(
                 "--grpc: a recipe has the rule that its requests need: leave the option out",
             ));
         }
-        if execution.inline {
-            self.0
-                .iter_mut()
-                .filter(|rule| rule.is_webhook())
-                .for_each(Rule::make_inline);
+        if args.inline {
+            for rule in &mut self.0 {
+                if rule.is_webhook() {
+                    rule.make_inline();
+                }
+            }
         }
-        if execution.handling.execute_timeout.is_some() && !self.has_detached() {
+
+        if args.handling.execute_timeout.is_some() && !self.has_detached() {
             return Err(Failure::usage(
                 "--execute-timeout: the rules of these recipes are inline, so a request ends with its client: leave the option out",
             ));
         }
-        if execution.handling.timeout.is_some() && !self.has_detached() && !has_run {
+        if args.handling.timeout.is_some() && !self.has_detached() && !has_run {
             return Err(Failure::usage(
                 "--timeout: the rules of these recipes are inline, so the file has no time limit: give it to `idempotency run`",
             ));
         }
+
         for rule in &mut self.0 {
-            if execution.inline && rule.is_detached() {
+            if args.inline && rule.is_detached() {
                 return Err(rule.contradicts(
                     "--inline",
                     "is detached, so that a retry after a time-out gets the response",
                 ));
             }
             if rule.is_detached() {
-                rule.set_timeouts(execution.timeouts(), has_run);
+                rule.set_timeouts(args.timeouts(), has_run);
             }
-            match execution.on_abandoned {
+            match args.on_abandoned {
                 Some(OnAbandoned::Retain) if rule.is_webhook() => {
                     return Err(rule.contradicts(
                         "--on-abandoned",
@@ -172,6 +179,7 @@ impl Rules {
             Some(rate) => Size::sustaining(rate, self.record_ttl()),
             None => Size::sustaining(RATE, self.record_ttl().min(RECORD_TTL)),
         };
+
         let per_day = size.keys_per_day(self.record_ttl());
         let restart = if self.has_webhooks() {
             NEEDS_STORE
@@ -181,6 +189,7 @@ impl Rules {
         let capacity = format!(
             "In Envoy's memory. It takes {per_day} new keys a day, and up to max_bytes of memory."
         );
+
         Memory {
             size,
             notes: [capacity, restart.to_owned()],
@@ -216,12 +225,13 @@ impl Rule {
         if given == Timeouts::default() && !is_late {
             return;
         }
-        let own = self
+
+        let recipe_timeout = self
             .0
             .get("execute_timeout")
             .and_then(|text| parse_duration(text).ok());
         let timeouts = given.or(Timeouts {
-            client: own,
+            client: recipe_timeout,
             execution: None,
         });
         let timeouts = if is_late {
@@ -229,6 +239,7 @@ impl Rule {
         } else {
             timeouts
         };
+
         let execute_timeout = timeouts.execute_timeout();
         self.0.set("execute_timeout", &shown(execute_timeout));
         if let Some(limit) = timeouts.respond_timeout(execute_timeout) {

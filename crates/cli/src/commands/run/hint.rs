@@ -13,19 +13,23 @@ struct Sample {
     form: Vec<String>,
     /// JSON; null for none.
     body: Value,
-    /// The same for the message of a gRPC call.
+    /// The message of a gRPC call, as JSON; null for none.
     message: Value,
 }
 
 /// `None` for a rule of gRPC calls, and if a client can't choose the key.
 pub fn curl(rule: &Rule, address: SocketAddr, is_tls: bool) -> Option<String> {
+    if rule.grpc_calls.is_some() {
+        return None;
+    }
     let Sample {
         mut headers,
         query,
         form,
         body,
         ..
-    } = Sample::all(rule).find(|_| rule.grpc_calls.is_none())?;
+    } = Sample::all(rule).next()?;
+
     let methods = &rule.matcher.methods;
     let method = methods
         .iter()
@@ -39,13 +43,15 @@ pub fn curl(rule: &Rule, address: SocketAddr, is_tls: bool) -> Option<String> {
         query.join("&")
     );
     let body = (!body.is_null()).then(|| body.to_string());
-    headers.extend(
-        body.as_ref()
-            .map(|_| "Content-Type: application/json".to_owned()),
-    );
+    if body.is_some() {
+        headers.push("Content-Type: application/json".to_owned());
+    }
+
     let mut words = vec!["curl", "-i", "-X", method, &url];
     // The certificate has a name, and the line has an address.
-    words.extend(is_tls.then_some("--insecure"));
+    if is_tls {
+        words.push("--insecure");
+    }
     words.extend(headers.iter().flat_map(|header| ["-H", header]));
     words.extend(body.iter().chain(&form).flat_map(|body| ["-d", body]));
     shlex::try_join(words).ok()
@@ -53,23 +59,27 @@ pub fn curl(rule: &Rule, address: SocketAddr, is_tls: bool) -> Option<String> {
 
 /// For a rule of gRPC calls. Words in capitals stand for what only the service's descriptor knows.
 pub fn grpcurl(rule: &Rule, address: SocketAddr, is_tls: bool) -> Option<String> {
-    let fits = |it: &Sample| {
-        rule.grpc_calls.is_some() && it.query.is_empty() && it.form.is_empty() && it.body.is_null()
-    };
+    let protects_grpc = rule.grpc_calls.is_some();
+    if !protects_grpc {
+        return None;
+    }
     let Sample {
         headers, message, ..
-    } = Sample::all(rule).find(fits)?;
+    } = Sample::all(rule).find(|sample| {
+        sample.query.is_empty() && sample.form.is_empty() && sample.body.is_null()
+    })?;
+
     let message = if message.is_null() {
-        json!({})
+        "{}".to_owned()
     } else {
-        message
-    }
-    .to_string();
+        message.to_string()
+    };
     let method = match path(rule).split_once('/') {
         Some((service, "")) => format!("{service}/METHOD"),
         Some((service, method)) => format!("{service}/{method}"),
         None => "PACKAGE.SERVICE/METHOD".to_owned(),
     };
+
     let address = address.to_string();
     let mut words = vec![
         "grpcurl",
@@ -88,14 +98,12 @@ pub const fn scheme(is_tls: bool) -> &'static str {
 impl Sample {
     /// One for each source of the key that a client can fill.
     fn all(rule: &Rule) -> impl Iterator<Item = Self> {
-        let usual = rule
-            .key_from
-            .is_empty()
-            .then(|| KeySource(vec![KeyPart::Header(rule.header.clone())]));
-        rule.key_from
-            .iter()
-            .cloned()
-            .chain(usual)
+        let mut sources = rule.key_from.to_vec();
+        if sources.is_empty() {
+            sources.push(KeySource(vec![KeyPart::Header(rule.header.clone())]));
+        }
+        sources
+            .into_iter()
             .filter_map(|source| Self::new(rule, &source))
     }
 
@@ -111,6 +119,7 @@ impl Sample {
         } else {
             ""
         };
+
         let mut sample = Self::default();
         for part in parts {
             match part {
@@ -133,21 +142,11 @@ impl Sample {
                 KeyPart::Property(_) => return None,
             }
         }
-        let callers = if let Scope::Parts(parts) = &rule.scope {
-            parts.as_slice()
-        } else {
-            &[]
-        };
-        for part in callers {
-            if let ScopePart::Header(name) = part {
-                sample.headers.push(format!("{name}: alice"));
-            } else if let ScopePart::Cookie(name) = part {
-                sample.headers.push(format!("Cookie: {name}=SESSION"));
-            } else if matches!(part, ScopePart::Authorization | ScopePart::JwtClaim { .. }) {
-                sample
-                    .headers
-                    .push("Authorization: Bearer TOKEN".to_owned());
-            }
+
+        if let Scope::Parts(parts) = &rule.scope {
+            sample
+                .headers
+                .extend(parts.iter().filter_map(caller_header));
         }
         Some(sample)
     }
@@ -155,17 +154,27 @@ impl Sample {
 
 /// The place of a JSON pointer, with the objects above it added.
 fn member<'v>(top: &'v mut Value, pointer: &str) -> Option<&'v mut Value> {
-    pointer.split('/').skip(1).try_fold(top, |parent, name| {
-        if parent.is_null() {
-            *parent = json!({});
+    let mut value = top;
+    for token in pointer.split('/').skip(1) {
+        if value.is_null() {
+            *value = json!({});
         }
-        Some(
-            parent
-                .as_object_mut()?
-                .entry(name.replace("~1", "/").replace("~0", "~"))
-                .or_insert(Value::Null),
-        )
-    })
+        let name = token.replace("~1", "/").replace("~0", "~");
+        value = value.as_object_mut()?.entry(name).or_insert(Value::Null);
+    }
+    Some(value)
+}
+
+/// The header line that gives a part of the scope, if a client sends one.
+fn caller_header(part: &ScopePart) -> Option<String> {
+    match part {
+        ScopePart::Header(name) => Some(format!("{name}: alice")),
+        ScopePart::Cookie(name) => Some(format!("Cookie: {name}=SESSION")),
+        ScopePart::Authorization | ScopePart::JwtClaim { .. } => {
+            Some("Authorization: Bearer TOKEN".to_owned())
+        }
+        ScopePart::PeerCertificate(_) | ScopePart::Property(_) | ScopePart::Constant(_) => None,
+    }
 }
 
 fn path(rule: &Rule) -> &str {

@@ -65,9 +65,13 @@ pub struct Args {
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let report = Report::new(output.clone());
-    let ended = options(args, output, &report)
+    let result = options(args, output, &report)
         .and_then(|options| Ok(idempotency_runner::run(&options, &report)?));
-    let exit = ended.map_or_else(|failure| report.failure(&failure), |()| Exit::Ok);
+    let exit = match result {
+        Ok(()) => Exit::Ok,
+        Err(failure) => report.failure(&failure),
+    };
+
     report.finish();
     Ok(exit)
 }
@@ -82,7 +86,8 @@ fn options(args: &Args, output: &Output, report: &Report) -> Result<Options, Fai
     let settings = Settings::resolve(&given, file.run.as_ref(), Client::Envoy)?;
     let proxy = settings
         .check_proxy()
-        .map_err(|mistake| settings.locate(&mistake, &file))?;
+        .map_err(|error| settings.locate(&error, &file))?;
+
     for warning in &settings.warnings {
         report.event(Event::Warning(&warning.to_string()));
     }
@@ -119,6 +124,7 @@ fn configuration(args: &Args, output: &Output) -> Result<(Option<PathBuf>, Confi
         }
         (None, None) => config_file::find("--scope or --config", output)?,
     };
+
     let file = ConfigFile::read(&path, None)?;
     Ok((Some(path), file))
 }

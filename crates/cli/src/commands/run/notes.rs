@@ -11,27 +11,41 @@ const GIBIBYTE: f64 = 1024.0 * 1024.0 * 1024.0;
 
 /// The name of the store in JSON, and the line that says where the records are.
 pub fn store(started: &Started<'_>) -> (&'static str, String) {
-    match (started.redis, started.database) {
-        (Some(redis), _) if redis.is_cluster => {
-            ("redis", format!("records are in the Redis Cluster at {}", redis.address))
-        }
-        (Some(redis), _) => ("redis", format!("records are in Redis at {}", redis.address)),
-        (None, Some(Database { location, is_new, size_limit, .. })) => {
-            let (name, what) = if matches!(location, Location::File(_)) {
-                ("sqlite", "file")
-            } else {
-                ("postgres", "table")
-            };
-            let age = if *is_new { "a new" } else { "an existing" };
-            let limit = size_limit.map(|bytes| format!(", up to {}", size(bytes))).unwrap_or_default();
-            (name, format!("records are in {location} ({age} {what}{limit})"))
-        }
-        (None, None) => (
-            "embedded",
-            "records are in memory, so a retry after a restart runs again; --store records.db keeps them"
-                .to_owned(),
-        ),
+    if let Some(redis) = started.redis {
+        let kind = if redis.is_cluster {
+            "the Redis Cluster"
+        } else {
+            "Redis"
+        };
+        return (
+            "redis",
+            format!("records are in {kind} at {}", redis.address),
+        );
     }
+    let Some(Database {
+        location,
+        is_new,
+        size_limit,
+        ..
+    }) = started.database
+    else {
+        let line = "records are in memory, so a retry after a restart runs again; --store records.db keeps them";
+        return ("embedded", line.to_owned());
+    };
+
+    let (name, container) = if matches!(location, Location::File(_)) {
+        ("sqlite", "file")
+    } else {
+        ("postgres", "table")
+    };
+    let age = if *is_new { "a new" } else { "an existing" };
+    let limit = size_limit
+        .map(|bytes| format!(", up to {}", size(bytes)))
+        .unwrap_or_default();
+    (
+        name,
+        format!("records are in {location} ({age} {container}{limit})"),
+    )
 }
 
 fn size(bytes: u64) -> String {
@@ -43,20 +57,19 @@ fn size(bytes: u64) -> String {
 }
 
 /// The ways in which the store can lose records.
-pub fn risks(started: &Started<'_>) -> impl Iterator<Item = String> {
-    let of_redis = started
-        .redis
-        .into_iter()
-        .flat_map(|redis| &redis.risks)
-        .map(|risk| ("Redis", risk));
-    let of_database = started
-        .database
-        .into_iter()
-        .flat_map(|database| &database.risks)
-        .map(|risk| ("the store", risk));
-    of_redis
-        .chain(of_database)
-        .map(|(name, risk)| format!("{WARNING_LABEL} {name}: {risk}"))
+pub fn risks(started: &Started<'_>) -> Vec<String> {
+    let mut lines = Vec::new();
+    if let Some(redis) = started.redis {
+        for risk in &redis.risks {
+            lines.push(format!("{WARNING_LABEL} Redis: {risk}"));
+        }
+    }
+    if let Some(database) = started.database {
+        for risk in &database.risks {
+            lines.push(format!("{WARNING_LABEL} the store: {risk}"));
+        }
+    }
+    lines
 }
 
 /// What a record takes in Redis with a response of 1 KiB that doesn't compress: see docs/reference/benchmarks.md.
@@ -69,53 +82,49 @@ const fn redis_record_bytes(format: RecordFormat) -> f64 {
 
 /// How many new keys per second the store sustains, as a number if that is known, and as a sentence.
 pub fn capacity(Started { redis, config, .. }: &Started<'_>) -> (Option<f64>, Option<String>) {
-    let sentence = |rate: f64, note: &str| {
-        let digits = if rate < 0.1 { 3 } else { 1 };
-        format!("the store sustains {rate:.digits$} new keys per second {note}")
-    };
     let Some(store) = config.redis() else {
         let rate = config
             .sustained_keys_per_100_seconds()
             .map(|keys| keys as f64 / 100.0);
-        return (
-            rate,
-            rate.zip(config.capacity_note())
-                .map(|(rate, note)| sentence(rate, &note)),
-        );
+        let sentence = rate
+            .zip(config.capacity_note())
+            .map(|(rate, note)| capacity_sentence(rate, &note));
+        return (rate, sentence);
     };
     let Some(record_ttl) = config.active_rules().map(|rule| rule.record_ttl).max() else {
         return (None, None);
     };
+
     let rate_of = |records: f64| records / record_ttl.as_secs_f64();
     let record_bytes = redis_record_bytes(store.format);
-    let limits = [
+    let by_maxmemory = redis
+        .and_then(|redis| redis.max_bytes)
+        .map(|bytes| bytes as f64 / record_bytes);
+    let by_max_bytes = store.max_bytes.map(|bytes| bytes as f64 / 1024.0);
+    let by_max_records = store.max_records.map(f64::from);
+    let record_limits = [
+        (by_maxmemory, "with responses of 1 KiB (maxmemory of Redis)"),
         (
-            redis
-                .and_then(|redis| redis.max_bytes)
-                .map(|bytes| bytes as f64 / record_bytes),
-            "with responses of 1 KiB (maxmemory of Redis)",
-        ),
-        (
-            store.max_bytes.map(|bytes| bytes as f64 / 1024.0),
+            by_max_bytes,
             "with responses of 1 KiB (store.redis.max_bytes)",
         ),
-        (
-            store.max_records.map(f64::from),
-            "(store.redis.max_records)",
-        ),
+        (by_max_records, "(store.redis.max_records)"),
     ];
-    let known = limits
+
+    let tightest = record_limits
         .into_iter()
-        .filter_map(|(records, note)| Some((rate_of(records?), note)));
-    if let Some((rate, note)) = known.min_by(|one, other| one.0.total_cmp(&other.0)) {
+        .filter_map(|(records, note)| Some((rate_of(records?), note)))
+        .min_by(|(a, _), (b, _)| a.total_cmp(b));
+    if let Some((rate, note)) = tightest {
         // The quotas of a database follow from its limit.
         let note = if redis.is_some() {
             note
         } else {
             "with responses of 1 KiB (--store-limit)"
         };
-        return (Some(rate), Some(sentence(rate, note)));
+        return (Some(rate), Some(capacity_sentence(rate, note)));
     }
+
     if redis.is_none() {
         return (None, None);
     }
@@ -123,7 +132,12 @@ pub fn capacity(Started { redis, config, .. }: &Started<'_>) -> (Option<f64>, Op
     let needed = rate / rate_of(GIBIBYTE / record_bytes);
     let note =
         format!("for each {needed:.2} GiB of memory that Redis has, with responses of 1 KiB");
-    (None, Some(sentence(rate, &note)))
+    (None, Some(capacity_sentence(rate, &note)))
+}
+
+fn capacity_sentence(rate: f64, note: &str) -> String {
+    let digits = if rate < 0.1 { 3 } else { 1 };
+    format!("the store sustains {rate:.digits$} new keys per second {note}")
 }
 
 pub fn after_a_crash(config: &Config) -> Option<String> {
@@ -132,18 +146,21 @@ pub fn after_a_crash(config: &Config) -> Option<String> {
             .enforced_rules()
             .filter(|rule| rule.on_abandoned == OnAbandoned::Takeover)
     };
-    let mishap = match config.store {
+    let failure = match config.store {
         StoreConfig::Redis(_) => {
             "Envoy crashes during a request, or loses the store for longer than lock_ttl"
         }
         StoreConfig::SharedData(_) => "Envoy crashes during a request",
     };
+
     let Some(lease) = taking_over().map(|rule| rule.lock_ttl).min() else {
         let note = format!(
-            "on_abandoned is retain: if {mishap}, its retries get 424 while its record is kept"
+            "on_abandoned is retain: if {failure}, its retries get 424 while its record is kept"
         );
-        return config.enforced_rules().next().map(|_| note);
+        let has_enforced_rules = config.enforced_rules().next().is_some();
+        return has_enforced_rules.then_some(note);
     };
+
     // A rule for webhooks wants another run after any unknown outcome, and would lose events with `retain`.
     let is_wanted = taking_over().all(|rule| rule.on_unknown == OnFailure::Release);
     let advice = if is_wanted {
@@ -157,8 +174,9 @@ pub fn after_a_crash(config: &Config) -> Option<String> {
     } else {
         format!(" ({})", names.join(", "))
     };
+
     Some(format!(
-        "on_abandoned is takeover{rules}: if {mishap}, a retry after {} runs it again{advice}",
+        "on_abandoned is takeover{rules}: if {failure}, a retry after {} runs it again{advice}",
         humantime::format_duration(lease)
     ))
 }
@@ -169,11 +187,13 @@ pub fn after_a_disconnect(config: &Config) -> Option<String> {
         .filter(|rule| rule.execute_timeout().is_none())
         .map(|rule| rule.name.as_str())
         .collect();
-    (!inline.is_empty()).then(|| {
-        format!(
-            "execution is inline ({}): a client that times out cancels its request, and only `execution: detached` gives its \
-             retry the response",
-            inline.join(", ")
-        )
-    })
+    if inline.is_empty() {
+        return None;
+    }
+
+    Some(format!(
+        "execution is inline ({}): a client that times out cancels its request, and only `execution: detached` gives its \
+         retry the response",
+        inline.join(", ")
+    ))
 }

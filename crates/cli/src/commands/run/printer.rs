@@ -14,7 +14,7 @@ const READER_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct Printer<T> {
     priority: PrioritySender<T>,
     dropped: Arc<AtomicUsize>,
-    /// It is disconnected when the thread has ended.
+    /// This channel is disconnected when the thread has ended.
     running: Receiver<()>,
 }
 
@@ -34,22 +34,32 @@ impl<T: Send + 'static> Printer<T> {
         let (alive, running) = mpsc::channel();
         let dropped = Arc::new(AtomicUsize::new(0));
         let unreported = Arc::clone(&dropped);
+
         std::thread::spawn(move || {
             let _alive = alive;
             let mut print = |event: Option<T>| {
-                priority_lines.try_iter().for_each(|write| write());
-                event.into_iter().for_each(&mut print);
+                for write in priority_lines.try_iter() {
+                    write();
+                }
+                if let Some(event) = event {
+                    print(event);
+                }
             };
+
             for event in &events {
                 print(event);
                 // One report for each backlog leaves most of a slow reader's time to the events.
-                events.try_iter().take(BACKLOG).for_each(&mut print);
-                match unreported.swap(0, Ordering::SeqCst) {
-                    0 => {}
-                    count => print(Some(loss(count))),
+                for event in events.try_iter().take(BACKLOG) {
+                    print(event);
+                }
+
+                let count = unreported.swap(0, Ordering::SeqCst);
+                if count > 0 {
+                    print(Some(loss(count)));
                 }
             }
         });
+
         Self {
             priority: PrioritySender {
                 events: queue,
@@ -68,7 +78,7 @@ impl<T: Send + 'static> Printer<T> {
         }
     }
 
-    /// Drop it before [`Self::finish`].
+    /// Drop the sender before [`Self::finish`].
     pub fn priority_sender(&self) -> PrioritySender<T> {
         let PrioritySender {
             events,
@@ -110,13 +120,15 @@ impl<T> PrioritySender<T> {
         &self,
         write: impl FnOnce() -> io::Result<()> + Send + 'static,
     ) -> Receiver<io::Result<()>> {
-        let ((result, written), unprinted) = (mpsc::channel(), Arc::clone(&self.unprinted));
+        let (result, written) = mpsc::channel();
+        let unprinted = Arc::clone(&self.unprinted);
         unprinted.fetch_add(1, Ordering::SeqCst);
         let _ = self.lines.send(Box::new(move || {
             let outcome = write();
             unprinted.fetch_sub(1, Ordering::SeqCst);
             let _ = result.send(outcome);
         }));
+
         // If the queue is full, one of its events does the same.
         let _ = self.events.try_send(None);
         written

@@ -32,7 +32,7 @@ struct Line {
     name: &'static str,
     fields: Value,
     text: String,
-    /// Its text belongs on standard error.
+    /// Whether the text belongs on standard error.
     is_problem: bool,
 }
 
@@ -48,7 +48,9 @@ impl Line {
     }
 
     fn print(mut self, output: &Output) {
-        if let (true, Value::Object(members)) = (output.json, &mut self.fields) {
+        if output.json
+            && let Value::Object(members) = &mut self.fields
+        {
             members.insert("event".to_owned(), json!(self.name));
             output.print_json_line(&self.fields);
         } else if self.is_problem {
@@ -66,7 +68,7 @@ impl Reporter for Report {
             Event::Downloading { received, total } => {
                 self.download
                     .borrow_mut()
-                    .tell(|| format!("{} of {} MB", received / MEGABYTE, total / MEGABYTE));
+                    .show(|| format!("{} of {} MB", received / MEGABYTE, total / MEGABYTE));
             }
             Event::DownloadEnded => self.download.borrow_mut().end(),
             Event::Started(started) => self.started(&started),
@@ -154,12 +156,11 @@ impl Report {
             config,
             ..
         } = *started;
-        let (url, upstream) = (
-            format!("{}://{listen}", hint::scheme(is_tls)),
-            upstream.to_string(),
-        );
-        let [admin, probes] =
-            [admin, probes].map(|address| address.map(|address| format!("http://{address}")));
+        let url = format!("{}://{listen}", hint::scheme(is_tls));
+        let upstream = upstream.to_string();
+        let admin = admin.map(|address| format!("http://{address}"));
+        let probes = probes.map(|address| format!("http://{address}"));
+
         let address = reachable(listen);
         let curl = config
             .enforced_rules()
@@ -167,36 +168,29 @@ impl Report {
         let grpcurl = config
             .enforced_rules()
             .find_map(|rule| hint::grpcurl(rule, address, is_tls));
+
         let (rate, capacity) = capacity(started);
         let (store, place) = store(started);
         let mut notes = vec![place];
-        notes.extend(
-            started
-                .settle
-                .map(|endpoint| format!("{endpoint} is asked about failed requests")),
-        );
+        if let Some(endpoint) = started.settle {
+            notes.push(format!("{endpoint} is asked about failed requests"));
+        }
         notes.extend(risks(started));
-        notes.extend(
-            capacity
-                .into_iter()
-                .chain(after_a_crash(config))
-                .chain(after_a_disconnect(config)),
-        );
+        notes.extend(capacity);
+        notes.extend(after_a_crash(config));
+        notes.extend(after_a_disconnect(config));
 
         let mut text = format!("{GOOD}listening on {url}{GOOD:#}\n  forwarding to {upstream}");
-        let admin_note = admin
-            .as_ref()
-            .map(|admin| format!("Envoy's admin interface is at {admin}"));
-        let console_note = console.map(|url| format!("the console is at {STRONG}{url}{STRONG:#}"));
-        let probes_note = probes
-            .as_ref()
-            .map(|url| format!("/healthz, /readyz and /metrics are at {url}"));
-        for note in admin_note
-            .iter()
-            .chain(&probes_note)
-            .chain(&console_note)
-            .chain(&notes)
-        {
+        if let Some(url) = &admin {
+            let _ = write!(text, "\n  Envoy's admin interface is at {url}");
+        }
+        if let Some(url) = &probes {
+            let _ = write!(text, "\n  /healthz, /readyz and /metrics are at {url}");
+        }
+        if let Some(url) = console {
+            let _ = write!(text, "\n  the console is at {STRONG}{url}{STRONG:#}");
+        }
+        for note in &notes {
             let _ = write!(text, "\n  {note}");
         }
         if let Some(curl) = &curl {
@@ -208,6 +202,10 @@ impl Report {
                 "\nfill in a unary method and its message, and send this twice:\n  {STRONG}{grpcurl}{STRONG:#}"
             );
         }
+
+        let database = started.database.map(|database| {
+            json!({ "location": database.location.to_string(), "is_new": database.is_new })
+        });
         let fields = json!({
             "url": url,
             "admin": admin,
@@ -215,7 +213,7 @@ impl Report {
             "console": console,
             "upstream": upstream,
             "store": store,
-            "database": started.database.map(|it| json!({ "location": it.location.to_string(), "is_new": it.is_new })),
+            "database": database,
             "sustained_keys_per_second": rate,
             "curl": curl,
             "grpcurl": grpcurl,
@@ -225,10 +223,11 @@ impl Report {
     }
 
     fn request(&self, request: &Request<'_>) {
-        // It runs for each request, so only the form that is printed is made.
+        // This runs for each request, so only the form that is printed is made.
         if self.is_json {
             return self.print("request", json!(request), "");
         }
+
         let [dim, strong] = if self.has_colors {
             [DIM, STRONG]
         } else {
@@ -246,12 +245,13 @@ impl Report {
         let status = request
             .grpc_status
             .map(str::to_owned)
-            .or_else(|| status.map(|it| it.to_string()));
+            .or_else(|| status.map(|code| code.to_string()));
         let status = status.as_deref().unwrap_or("---");
         let mut text = format!(
             "{dim}{time}{dim:#} {method} {} {status} {strong}{outcome}{strong:#}",
             path.escape_debug()
         );
+
         if *outcome == "executing" {
             text.push_str(match request.status {
                 None => " (the client left, and the request goes on)",
@@ -261,6 +261,7 @@ impl Report {
         if let Some(why) = request.token_failure {
             let _ = write!(text, " ({})", why.escape_debug());
         }
+
         let _ = write!(text, " {dim}{duration_ms}ms");
         let attempt = request
             .attempt
@@ -276,6 +277,7 @@ impl Report {
                 let _ = write!(text, " {name}={value}");
             }
         }
+
         self.print("request", Value::Null, &format!("{text}{dim:#}"));
     }
 
@@ -336,10 +338,16 @@ impl Report {
                 "event streams or WebSockets",
             ),
         ];
-        let named = parts.iter().filter(|(count, ..)| *count > 0);
-        let named: Vec<_> = named
-            .map(|(count, one, many)| format!("{count} {}", if *count == 1 { one } else { many }))
-            .collect();
+
+        let mut named = Vec::new();
+        for (count, singular, plural) in parts {
+            match count {
+                0 => {}
+                1 => named.push(format!("1 {singular}")),
+                _ => named.push(format!("{count} {plural}")),
+            }
+        }
+
         let text = format!(
             "waiting for {}: {} s at most",
             named.join(", "),

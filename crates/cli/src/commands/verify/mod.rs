@@ -23,6 +23,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let loaded = args.config.as_deref().map(load).transpose()?;
     let config = loaded.as_ref().map(|loaded| &loaded.config);
     let verification = Verification::plan(&args.options(), config).map_err(Failure::usage)?;
+
     let preview = verification.preview();
     output.print_error(&text::statement(&preview));
     if args.dry_run {
@@ -33,13 +34,8 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         }
         return Ok(Exit::Ok);
     }
-    let is_stdin_taken = [&args.curl]
-        .into_iter()
-        .chain(&args.failing)
-        .chain(&args.other_caller)
-        .any(|text| text.contains("@-"))
-        || args.config.as_deref() == Some(Path::new("-"));
-    confirm("Send them?", args.yes, is_stdin_taken)?;
+
+    confirm("Send them?", args.yes, reads_stdin(args))?;
     // A wrong path must not cost any executions.
     write_junit(args.junit.as_deref(), || Ok(String::new()))?;
 
@@ -50,11 +46,21 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         output.print(&text::report(&report));
     }
     write_junit(args.junit.as_deref(), || report.to_junit())?;
+
     Ok(match (report.is_ok(), report.findings.is_unreachable) {
         (true, _) => Exit::Ok,
         (false, true) => Exit::StoreUnreachable,
         (false, false) => Exit::Findings,
     })
+}
+
+/// Whether an option reads standard input, which is then not available for the confirmation.
+fn reads_stdin(args: &Args) -> bool {
+    let names_stdin = |text: &String| text.contains("@-");
+    names_stdin(&args.curl)
+        || args.failing.as_ref().is_some_and(names_stdin)
+        || args.other_caller.iter().any(names_stdin)
+        || args.config.as_deref() == Some(Path::new("-"))
 }
 
 fn send(verification: Verification) -> Result<Report, Failure> {
@@ -63,13 +69,15 @@ fn send(verification: Verification) -> Result<Report, Failure> {
         .build();
     let runtime =
         runtime.map_err(|error| Failure::usage(format!("the HTTP client can't start: {error}")))?;
+
     let mut line = progress::Progress::default();
     let report = runtime.block_on(verification.run(&mut |progress| match progress {
         Progress::Running { check, elapsed } => {
-            line.tell(|| format!("checking {}: {} s", check.name(), elapsed.as_secs()));
+            line.show(|| format!("checking {}: {} s", check.name(), elapsed.as_secs()));
         }
         Progress::Ended => std::mem::take(&mut line).end(),
     }));
+
     // A name lookup that has timed out may still be running.
     runtime.shutdown_background();
     report.map_err(Failure::store)

@@ -33,6 +33,7 @@ pub fn dry_run(preview: &Preview) -> String {
             .map(|reason| format!(": nothing; {reason}"))
             .unwrap_or_default();
         lines.push(format!("{STRONG}{}{STRONG:#}{reason}", check.name()));
+
         for PlannedRequest {
             label,
             times,
@@ -76,8 +77,10 @@ pub fn report(report: &Report) -> String {
                 .map(|line| format!("    {line}")),
         );
     }
+
     lines.push(String::new());
     lines.extend(report.findings.notes.iter().cloned());
+
     let (style, result) = match (report.is_ok(), report.findings.count(Verdict::Fail)) {
         (true, _) => (GOOD, "ok"),
         (false, 0) => (ERROR, "not shown"),
