@@ -4,7 +4,7 @@ use idempotency::response::replay::EXECUTED;
 use serde::{Deserialize, Serialize};
 
 /// The longest request id that a record stores.
-const MAX_ID: usize = 128;
+const MAX_REQUEST_ID_BYTES: usize = 128;
 
 /// An entry of either listener. That of the execution listener only tells how the service was reached.
 #[derive(Debug, Default, Deserialize)]
@@ -56,7 +56,7 @@ pub struct Request<'a> {
     pub attempt: Option<u32>,
     /// The digits by which `inspect` finds the record.
     pub record: Option<&'a str>,
-    /// Its `x-request-id`, unless a trusted peer has sent one that no record would store.
+    /// The request's `x-request-id`, unless a trusted peer has sent one that no record would store.
     pub request_id: Option<&'a str>,
     /// Why its token was not accepted, such as `Jwt is expired`.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -73,35 +73,29 @@ pub enum Contact {
 
 impl Entry {
     pub fn request(&self) -> Option<Request<'_>> {
-        let words = self.idempotency.as_deref()?.split(' ');
-        let field = |name| {
-            words
-                .clone()
-                .find_map(|word| word.strip_prefix(name))
-                .filter(|value| *value != "-")
-        };
+        let summary = self.idempotency.as_deref()?;
+        let outcome = summary.split(' ').next()?;
         // Envoy keeps the status of its "100 Continue" until there is a response.
         let status = self.status.filter(|status| !matches!(status, 0 | 100));
+        let token_failure = if outcome.starts_with("refused.") {
+            self.token_failure.as_deref()
+        } else {
+            None
+        };
+
         Some(Request {
             time: &self.time,
             method: self.method.as_deref()?,
             path: self.path.as_deref()?,
             status,
-            grpc_status: self.grpc_status.as_deref().filter(|_| status.is_some()),
+            grpc_status: status.and(self.grpc_status.as_deref()),
             duration_ms: self.duration_ms.unwrap_or_default(),
-            outcome: words.clone().next()?,
-            rule: field("rule="),
-            attempt: field("attempt=").and_then(|attempt| attempt.parse().ok()),
-            record: field("key="),
-            request_id: self.request_id.as_deref().filter(|id| {
-                (1..=MAX_ID).contains(&id.len()) && id.bytes().all(|byte| byte.is_ascii_graphic())
-            }),
-            token_failure: self.token_failure.as_deref().filter(|_| {
-                words
-                    .clone()
-                    .next()
-                    .is_some_and(|it| it.starts_with("refused."))
-            }),
+            outcome,
+            rule: summary_field(summary, "rule="),
+            attempt: summary_field(summary, "attempt=").and_then(|attempt| attempt.parse().ok()),
+            record: summary_field(summary, "key="),
+            request_id: self.request_id.as_deref().filter(|id| is_storable_id(id)),
+            token_failure,
         })
     }
 
@@ -110,30 +104,34 @@ impl Entry {
         let is_uncovered = !self.is_execution && self.idempotency.is_none();
         let has_passed =
             self.method.as_deref() == Some("POST") && self.contact() == Some(Contact::Answered);
-        self.path.as_deref().filter(|_| is_uncovered && has_passed)
+        if !is_uncovered || !has_passed {
+            return None;
+        }
+        self.path.as_deref()
     }
 
     /// The path of a detached request whose response was an event stream.
     pub fn buffered_stream(&self) -> Option<&str> {
-        self.path
-            .as_deref()
-            .filter(|_| self.is_execution && self.is_event_stream())
+        if !self.is_execution || !self.is_event_stream() {
+            return None;
+        }
+        self.path.as_deref()
     }
 
     /// The name of an event stream or a WebSocket, and whether it is still open.
     pub fn stream(&self) -> Option<(&str, bool)> {
-        let name = self
-            .stream
-            .as_deref()
-            .filter(|_| self.status == Some(101) || self.is_event_stream())?;
-        Some((name, self.occasion != "DownstreamEnd"))
+        let name = self.stream.as_deref()?;
+        let is_stream = self.status == Some(101) || self.is_event_stream();
+        let is_open = self.occasion != "DownstreamEnd";
+        is_stream.then_some((name, is_open))
     }
 
     /// The path of a request whose response Envoy took for invalid HTTP.
     pub fn refused_response(&self) -> Option<&str> {
-        self.path
-            .as_deref()
-            .filter(|_| self.flags.split(',').any(|flag| flag == "UPE"))
+        if !self.has_flag("UPE") {
+            return None;
+        }
+        self.path.as_deref()
     }
 
     pub const fn sets_cookie(&self) -> bool {
@@ -146,10 +144,11 @@ impl Entry {
 
     /// Whether a browser keeps a refusal or a replay from the page that has asked.
     pub fn is_hidden_from_page(&self) -> bool {
-        let is_own = self
+        let is_from_filter = self
             .details
             .as_deref()
-            .is_some_and(|it| it.starts_with("idempotency_") && it != EXECUTED);
+            .is_some_and(|details| details.starts_with("idempotency_") && details != EXECUTED);
+
         let host = self
             .origin
             .as_deref()
@@ -159,33 +158,52 @@ impl Entry {
             Some(site) => site != "same-origin",
             None => host != self.authority.as_deref(),
         };
+
         let needs_cors = self.fetch_mode.as_deref().is_none_or(|mode| mode == "cors");
-        is_own && needs_cors && self.allow_origin.is_none() && host.is_some() && is_elsewhere
+        is_from_filter
+            && needs_cors
+            && self.allow_origin.is_none()
+            && host.is_some()
+            && is_elsewhere
     }
 
     fn is_event_stream(&self) -> bool {
-        let media_type = self
-            .content_type
-            .as_deref()
-            .and_then(|it| it.split(';').next());
-        media_type.is_some_and(|it| it.trim().eq_ignore_ascii_case("text/event-stream"))
+        let content_type = self.content_type.as_deref().unwrap_or_default();
+        let media_type = content_type.split(';').next().unwrap_or_default();
+        media_type.trim().eq_ignore_ascii_case("text/event-stream")
     }
 
-    /// `None` if the entry says nothing about it.
+    /// Whether Envoy has set this response flag.
+    fn has_flag(&self, wanted: &str) -> bool {
+        self.flags.split(',').any(|flag| flag == wanted)
+    }
+
+    /// How the attempt to reach the service ended. `None` if the entry doesn't say.
     pub fn contact(&self) -> Option<Contact> {
-        let failure = self.transport_failure.as_deref().unwrap_or_default();
         if self.details.as_deref() == Some("via_upstream") {
-            Some(Contact::Answered)
-        } else if !self
-            .flags
-            .split(',')
-            .any(|flag| ["UF", "UH"].contains(&flag))
-        {
-            None
-        } else if failure.contains("TLS_error") {
+            return Some(Contact::Answered);
+        }
+        if !self.has_flag("UF") && !self.has_flag("UH") {
+            return None;
+        }
+
+        let failure = self.transport_failure.as_deref().unwrap_or_default();
+        if failure.contains("TLS_error") {
             Some(Contact::NoHandshake)
         } else {
             Some(Contact::NoConnection)
         }
     }
+}
+
+/// The value after `prefix`, such as `rule=`, in the filter's field of an entry.
+fn summary_field<'a>(summary: &'a str, prefix: &str) -> Option<&'a str> {
+    let value = summary
+        .split(' ')
+        .find_map(|word| word.strip_prefix(prefix))?;
+    (value != "-").then_some(value)
+}
+
+fn is_storable_id(id: &str) -> bool {
+    (1..=MAX_REQUEST_ID_BYTES).contains(&id.len()) && id.bytes().all(|byte| byte.is_ascii_graphic())
 }

@@ -53,28 +53,30 @@ impl Admin {
 
     /// The address of a listener, once Envoy accepts clients.
     pub fn listener_address(&self, name: &str) -> Option<SocketAddr> {
-        self.stats("^listener_manager.workers_started$")
-            .filter(|stats| stats.sum("workers_started") > 0)?;
+        let stats = self.stats("^listener_manager.workers_started$")?;
+        if stats.sum("workers_started") == 0 {
+            return None;
+        }
+
         let listeners = self.call(Method::GET, "/listeners").ok()?;
-        listeners
+        let address = listeners
             .lines()
-            .find_map(|line| line.strip_prefix(name)?.strip_prefix("::"))?
-            .parse()
-            .ok()
+            .find_map(|line| line.strip_prefix(name)?.strip_prefix("::"))?;
+        address.parse().ok()
     }
 
     /// The statistics whose names match a regular expression.
     pub fn stats(&self, pattern: &str) -> Option<Stats> {
         let text = self.stats_text(pattern).ok()?;
-        let pairs = text.lines().filter_map(|line| line.split_once(": "));
-        Some(Stats(
-            pairs
-                .filter_map(|(name, value)| Some((name.to_owned(), value.parse().ok()?)))
-                .collect(),
-        ))
+        let values = text
+            .lines()
+            .filter_map(|line| line.split_once(": "))
+            .filter_map(|(name, value)| Some((name.to_owned(), value.parse().ok()?)))
+            .collect();
+        Some(Stats(values))
     }
 
-    /// The same as Envoy prints them.
+    /// The statistics whose names match a regular expression, as Envoy prints them.
     pub fn stats_text(&self, pattern: &str) -> Result<String, String> {
         let pattern =
             percent_encoding::utf8_percent_encode(pattern, percent_encoding::NON_ALPHANUMERIC);
@@ -95,9 +97,10 @@ impl Admin {
             "/runtime_modify?stopping=100",
             "/drain_listeners?inboundonly",
         ];
-        steps
-            .into_iter()
-            .try_for_each(|step| self.call(Method::POST, step).ok().map(drop))
+        for step in steps {
+            self.call(Method::POST, step).ok()?;
+        }
+        Some(())
     }
 
     /// Switches the debug lines of the HTTP client to the service on or off.
@@ -122,11 +125,11 @@ impl Admin {
 }
 
 impl Stats {
-    /// The sum of those whose names end like this.
-    pub fn sum(&self, end: &str) -> u64 {
+    /// The sum of the statistics whose names end with `suffix`.
+    pub fn sum(&self, suffix: &str) -> u64 {
         self.0
             .iter()
-            .filter(|(name, _)| name.ends_with(end))
+            .filter(|(name, _)| name.ends_with(suffix))
             .map(|(_, value)| value)
             .sum()
     }

@@ -13,34 +13,27 @@ pub enum Advice {
 }
 
 impl Advice {
-    pub fn for_entry(entry: &Entry, config: &Config, trust: &Trust) -> impl Iterator<Item = Self> {
+    pub fn for_entry(entry: &Entry, config: &Config, trust: &Trust) -> Vec<Self> {
         let request = entry.request();
-        let rule = || {
-            config.rules.iter().find(|rule| {
-                request
-                    .as_ref()
-                    .is_some_and(|it| it.rule == Some(&rule.name))
-            })
-        };
         let is_stored = request
             .as_ref()
             .is_some_and(|request| request.outcome == "executed");
-        let all = [
-            (
-                Self::KeepCookies,
-                is_stored && entry.sets_cookie() && rule().is_some_and(|it| drops_cookies(it)),
-            ),
-            (
-                Self::SetCors,
-                entry.is_hidden_from_page() && rule().is_some_and(|it| it.refusals.cors.is_none()),
-            ),
-            (
-                Self::TrustProxy,
-                entry.has_lost_forwarding_headers() && !matches!(trust, Trust::Nobody),
-            ),
-        ];
-        all.into_iter()
-            .filter_map(|(advice, is_due)| is_due.then_some(advice))
+        let rule = || {
+            let name = request.as_ref()?.rule?;
+            config.rules.iter().find(|rule| rule.name == name)
+        };
+
+        let mut advice = Vec::new();
+        if is_stored && entry.sets_cookie() && rule().is_some_and(|rule| drops_cookies(rule)) {
+            advice.push(Self::KeepCookies);
+        }
+        if entry.is_hidden_from_page() && rule().is_some_and(|rule| rule.refusals.cors.is_none()) {
+            advice.push(Self::SetCors);
+        }
+        if entry.has_lost_forwarding_headers() && !matches!(trust, Trust::Nobody) {
+            advice.push(Self::TrustProxy);
+        }
+        advice
     }
 
     pub const fn text(self) -> &'static str {

@@ -15,7 +15,7 @@ pub struct History(Vec<Replaced>);
 struct Replaced {
     config: Config,
     at: Instant,
-    /// How long after that its last record expires.
+    /// How long after `at` its last record expires.
     life: Duration,
 }
 
@@ -35,14 +35,19 @@ impl History {
     /// What `new` does to the records of any configuration so far, unless `current` does that already.
     fn changes(&self, current: &Config, new: &Config) -> Vec<Change> {
         let mut all = changes(current, new);
-        for Replaced { config, .. } in self.0.iter().rev().filter(|it| it.has_records()) {
-            let known = changes(config, current);
-            for change in changes(config, new) {
-                if known
+        let with_records = self
+            .0
+            .iter()
+            .rev()
+            .filter(|replaced| replaced.has_records());
+        for replaced in with_records {
+            let known = changes(&replaced.config, current);
+            for change in changes(&replaced.config, new) {
+                let is_known = known
                     .iter()
                     .chain(&all)
-                    .all(|it| it.message != change.message)
-                {
+                    .any(|seen| seen.message == change.message);
+                if !is_known {
                     all.push(change);
                 }
             }
@@ -90,19 +95,15 @@ pub fn hidden_records(earlier: &[String], new: &Config) -> BTreeSet<String> {
 
 /// How retries of the requests that ran under `old` or before it fare worse under `new`.
 pub fn consequences(history: &History, old: &Config, new: &Config) -> Vec<String> {
-    let warning = |Change {
-                       kind,
-                       message,
-                       advice,
-                       ..
-                   }| {
-        if kind == Kind::Fingerprint {
-            format!("{message}: {advice}")
+    let mut warnings = Vec::new();
+    for change in history.changes(old, new) {
+        if change.kind == Kind::Fingerprint {
+            warnings.push(format!("{}: {}", change.message, change.advice));
         } else {
-            message
+            warnings.push(change.message);
         }
-    };
-    let mut warnings: Vec<String> = history.changes(old, new).into_iter().map(warning).collect();
+    }
+
     warnings.dedup();
     warnings
 }
@@ -140,27 +141,37 @@ const fn is_refused(kind: Kind) -> bool {
 fn fixed_setting(first: &Config, new: &Config) -> Option<&'static str> {
     let timeout = |config: &Config| config.redis().map(|redis| redis.timeout);
     if timeout(first) != timeout(new) {
-        Some("another store.redis.timeout")
-    } else if new
+        return Some("another store.redis.timeout");
+    }
+
+    if new
         .rules
         .iter()
         .any(|rule| rule.held_bytes() > buffer_limit(first))
     {
-        Some("so large a max_request_body_bytes")
-    } else if new
+        return Some("so large a max_request_body_bytes");
+    }
+
+    let passed_variables = first.environment_variables();
+    if new
         .environment_variables()
         .iter()
-        .any(|name| !first.environment_variables().contains(name))
+        .any(|name| !passed_variables.contains(name))
     {
-        Some("a new environment variable in protect")
-    } else if metadata_key(first).is_ok_and(|key| metadata_key(new).is_ok_and(|other| other != key))
-    {
-        Some("another metadata_key")
-    } else if new.protects_grpc() && !first.protects_grpc() {
-        Some("the first rule with `grpc: protect`")
-    } else {
-        None
+        return Some("a new environment variable in protect");
     }
+
+    if let Ok(first_key) = metadata_key(first)
+        && let Ok(new_key) = metadata_key(new)
+        && new_key != first_key
+    {
+        return Some("another metadata_key");
+    }
+
+    if new.protects_grpc() && !first.protects_grpc() {
+        return Some("the first rule with `grpc: protect`");
+    }
+    None
 }
 
 #[cfg(test)]

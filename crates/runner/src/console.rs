@@ -27,7 +27,7 @@ pub struct Console {
     pub url: String,
     /// The configuration that Envoy runs with, as JSON, because a `Config` can't pass to another thread.
     config: Arc<Mutex<String>>,
-    /// Its drop stops the console.
+    /// Dropping this sender stops the console.
     open: Option<oneshot::Sender<()>>,
     thread: Option<JoinHandle<io::Result<()>>>,
 }
@@ -44,6 +44,7 @@ impl ReservedConsole {
             listener,
             records: Records { store, key_prefix },
         } = self;
+
         let config = Arc::new(Mutex::new(plugin.json.clone()));
         let current = Arc::clone(&config);
         let load = move || {
@@ -66,20 +67,23 @@ impl ReservedConsole {
             trace_url: None,
             audit,
         };
-        let (url, (open, closed), (serves, serving)) =
-            (listener.url.clone(), oneshot::channel(), mpsc::channel());
+
+        let url = listener.url.clone();
+        let (open, closed) = oneshot::channel();
+        let (started_tx, started_rx) = mpsc::channel();
         let stop = async move {
-            let _ = serves.send(());
+            let _ = started_tx.send(());
             closed.await
         };
+
         let thread = thread::Builder::new().spawn(move || listener.serve(options, stop))?;
-        if serving.recv().is_err() {
-            return Err(thread
-                .join()
-                .ok()
-                .and_then(Result::err)
-                .unwrap_or_else(|| io::ErrorKind::Other.into()));
+        if started_rx.recv().is_err() {
+            return match thread.join() {
+                Ok(Err(error)) => Err(error),
+                Ok(Ok(())) | Err(_) => Err(io::ErrorKind::Other.into()),
+            };
         }
+
         Ok(Console {
             url,
             config,
@@ -90,7 +94,7 @@ impl ReservedConsole {
 }
 
 impl Console {
-    /// Call it when Envoy has taken this configuration.
+    /// Gives the console a configuration that Envoy has taken.
     pub fn follow(&self, plugin: &Plugin) {
         self.config
             .lock()
@@ -111,6 +115,8 @@ impl Console {
 impl Drop for Console {
     fn drop(&mut self) {
         self.close();
-        let _ = self.thread.take().map(JoinHandle::join);
+        if let Some(thread) = self.thread.take() {
+            let _ = thread.join();
+        }
     }
 }

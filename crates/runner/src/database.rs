@@ -31,16 +31,19 @@ impl Database {
         options: &idempotency_options::Database,
         plugin: &Plugin,
     ) -> Result<Self, Error> {
-        let (location, size_limit) = (options.location.clone(), options.size_limit);
+        let location = options.location.clone();
+        let size_limit = options.size_limit;
         let Opened {
             engine,
             is_new,
             risks,
         } = location.serve(Purpose::Run, size_limit)?;
+
         // A store that takes no write says so itself.
         let earlier = location
             .follow_configuration(&plugin.json)
             .unwrap_or_default();
+
         Ok(Self {
             location,
             is_new,
@@ -63,16 +66,16 @@ impl Database {
     }
 
     pub(crate) fn serve(&self, socket: &Path) -> Result<Option<Local>, Error> {
-        let started = self
-            .engine
-            .clone()
-            .map(|engine| Local::start(socket, engine))
-            .transpose();
-        started.map_err(|error| Error::usage(format!("can't open {}: {error}", socket.display())))
+        let Some(engine) = self.engine.clone() else {
+            return Ok(None);
+        };
+        let service = Local::start(socket, engine)
+            .map_err(|error| Error::usage(format!("can't open {}: {error}", socket.display())))?;
+        Ok(Some(service))
     }
 
     /// Why requests get 503 at the moment, if they do.
-    pub(crate) fn trouble(&self) -> Option<String> {
+    pub(crate) fn outage(&self) -> Option<String> {
         Some(self.engine.as_ref()?.trouble()?.message)
     }
 }

@@ -25,7 +25,7 @@ pub enum Line {
     Log(String),
 }
 
-/// It is killed on drop.
+/// The Envoy process. It is killed on drop.
 pub struct Envoy {
     child: Child,
     lines: Receiver<Line>,
@@ -64,27 +64,36 @@ impl Envoy {
             "--log-format",
             "%v",
         ]);
+
         command
             .env_remove(URL)
             .env_remove(sql::URL)
             .env_remove(sql::PASSWORD)
             .env_remove(SECRET);
-        command.envs(redis_password.map(|password| (PASSWORD, password)));
+        if let Some(password) = redis_password {
+            command.env(PASSWORD, password);
+        }
+
         command
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped());
+
         // The terminal sends Ctrl-C to a whole group, and Envoy would drop its requests at once.
         command.process_group(0);
         end_with_parent(&mut command);
+
         let mut child = command.spawn().map_err(|error| {
             Error::usage(format!(
                 "can't start {} ({error}): set ENVOY_PATH to an Envoy 1.36 or newer",
                 binary.display()
             ))
         })?;
+
         let (sender, lines) = mpsc::sync_channel(BACKLOG);
-        if let (Some(stdout), Some(stderr)) = (child.stdout.take(), child.stderr.take()) {
+        if let Some(stdout) = child.stdout.take()
+            && let Some(stderr) = child.stderr.take()
+        {
             forward(stdout, Line::Access, sender.clone());
             forward(stderr, Line::Log, sender);
         }
@@ -145,7 +154,11 @@ fn end_with_parent(_: &mut Command) {}
 
 fn forward(output: impl Read + Send + 'static, kind: fn(String) -> Line, sender: SyncSender<Line>) {
     std::thread::spawn(move || {
-        let mut lines = BufReader::new(output).split(b'\n').map_while(Result::ok);
-        lines.try_for_each(|line| sender.send(kind(String::from_utf8_lossy(&line).into_owned())))
+        for bytes in BufReader::new(output).split(b'\n').map_while(Result::ok) {
+            let line = kind(String::from_utf8_lossy(&bytes).into_owned());
+            if sender.send(line).is_err() {
+                break;
+            }
+        }
     });
 }

@@ -31,9 +31,9 @@ const RENEWALS: &str = "renewals";
 const KEY_SET: &str = "keys.json";
 const ROOTS: &str = "roots.pem";
 /// The path of a Unix socket has about 100 bytes, of which the folder's name and the socket's take 30.
-const MAX_PARENT: usize = 64;
+const MAX_PARENT_PATH_BYTES: usize = 64;
 
-/// The folder is removed on drop.
+/// Envoy's private folder. It is removed on drop.
 pub struct EnvoyFiles {
     directory: TempDir,
     /// `systemd-tmpfiles` deletes old files in /tmp, but not those in a locked folder.
@@ -44,15 +44,12 @@ pub struct EnvoyFiles {
 impl EnvoyFiles {
     /// Writes everything that Envoy needs to start.
     pub fn create(setup: &Setup<'_>, plugin: &Plugin, envoy: &Path) -> Result<Self, Error> {
-        let parent =
-            Some(std::env::temp_dir()).filter(|parent| parent.as_os_str().len() <= MAX_PARENT);
-        let parent = parent.unwrap_or_else(|| "/tmp".into());
-        let mut builder = tempfile::Builder::new();
-        let directory = builder
+        let parent = temp_parent();
+        let directory = tempfile::Builder::new()
             .prefix("idempotency-")
             .permissions(Permissions::from_mode(0o700))
-            .tempdir_in(&parent);
-        let directory = directory.map_err(|error| unwritable(&parent, &error))?;
+            .tempdir_in(&parent)
+            .map_err(|error| unwritable(&parent, &error))?;
         let lock = File::open(directory.path())
             .ok()
             .filter(|opened| opened.try_lock().is_ok());
@@ -61,7 +58,8 @@ impl EnvoyFiles {
             directory,
             _lock: lock,
         };
-        files.mend_key_set()?;
+
+        files.strip_key_set_bom()?;
         let key_server = files.run.jwt.as_ref().and_then(|jwt| jwt.keys.server());
         if key_server.is_some_and(|server| server.is_tls)
             || files.run.upstream.is_tls
@@ -74,6 +72,7 @@ impl EnvoyFiles {
                 .map_err(|error| unwritable(&parent, &error))?;
             files.write(CERTIFICATE, certificate)?;
         }
+
         files.write(MODULE, setup.options.module)?;
         files.write(BOOTSTRAP, files.run.bootstrap())?;
         files.write_filter(plugin, 0)?;
@@ -90,7 +89,7 @@ impl EnvoyFiles {
     }
 
     /// Gives Envoy a copy of a key set whose file has a byte order mark.
-    fn mend_key_set(&mut self) -> Result<(), Error> {
+    fn strip_key_set_bom(&mut self) -> Result<(), Error> {
         let copy = self.path(KEY_SET);
         let Some(Jwt {
             keys: Keys::File(path),
@@ -99,6 +98,7 @@ impl EnvoyFiles {
         else {
             return Ok(());
         };
+
         let text = read_key_set(path).map_err(Error::usage)?;
         if path
             .metadata()
@@ -106,6 +106,7 @@ impl EnvoyFiles {
         {
             return Ok(());
         }
+
         *path = copy;
         self.write(KEY_SET, text)
     }
@@ -154,7 +155,16 @@ impl EnvoyFiles {
     }
 }
 
-/// What stays the same while Envoy runs.
+/// The folder for temporary files, unless its path is too long for a Unix socket.
+fn temp_parent() -> PathBuf {
+    let parent = std::env::temp_dir();
+    if parent.as_os_str().len() > MAX_PARENT_PATH_BYTES {
+        return "/tmp".into();
+    }
+    parent
+}
+
+/// The part of Envoy's configuration that stays the same while Envoy runs.
 fn describe(setup: &Setup<'_>, plugin: &Plugin, envoy: &Path, folder: &Path) -> Run {
     let proxy = &setup.options.proxy;
     Run {
@@ -203,7 +213,7 @@ fn needs_system_roots(redis: &Redis) -> bool {
     redis.address.is_tls && redis.certificates().authorities.is_none()
 }
 
-/// The authorities that this machine trusts, as PEM. `SSL_CERT_FILE` and `SSL_CERT_DIR` replace them.
+/// The CAs that this machine trusts, as PEM. `SSL_CERT_FILE` and `SSL_CERT_DIR` replace them.
 fn system_roots() -> Result<String, Error> {
     let roots = rustls_native_certs::load_native_certs().certs;
     if roots.is_empty() {
@@ -211,18 +221,20 @@ fn system_roots() -> Result<String, Error> {
             "no CA was found: install the package ca-certificates, or name a PEM file in SSL_CERT_FILE",
         ));
     }
-    let pem = |der: &[u8]| {
-        // 48 bytes make a line of 64 characters (RFC 7468 section 2).
-        let lines: Vec<String> = der
-            .chunks(48)
-            .map(|line| BASE64_STANDARD.encode(line))
-            .collect();
-        format!(
-            "-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n",
-            lines.join("\n")
-        )
-    };
-    Ok(roots.iter().map(|root| pem(root)).collect())
+
+    Ok(roots.iter().map(|root| to_pem(root)).collect())
+}
+
+fn to_pem(der: &[u8]) -> String {
+    // 48 bytes make a line of 64 characters (RFC 7468 section 2).
+    let lines: Vec<String> = der
+        .chunks(48)
+        .map(|line| BASE64_STANDARD.encode(line))
+        .collect();
+    format!(
+        "-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n",
+        lines.join("\n")
+    )
 }
 
 fn unwritable(folder: &Path, error: &io::Error) -> Error {

@@ -3,7 +3,7 @@
 use idempotency_manifest::InputError;
 use idempotency_sql_store as sql;
 
-/// Its message is for the user, and says what to do.
+/// An error of the runner. Its message is for the user, and says what to do.
 #[derive(Debug, thiserror::Error)]
 #[error("{message}")]
 pub struct Error {

@@ -56,7 +56,7 @@ pub enum Event<'a> {
         path: &'a str,
         more: u64,
     },
-    /// The same for an event stream that a detached rule held back.
+    /// A detached rule has held back an event stream. `more` were held back since the last of these events.
     BufferedStream {
         path: &'a str,
         more: u64,

@@ -12,6 +12,7 @@
 //! The crate prints nothing: all that the user should know goes to a [`Reporter`] as an [`Event`].
 
 mod access_log;
+mod acl;
 mod admin;
 mod advice;
 mod change;
@@ -29,7 +30,6 @@ mod plugin;
 mod probes;
 mod records;
 mod redis;
-mod rights;
 mod settle;
 mod signals;
 mod supervisor;
@@ -57,7 +57,7 @@ use crate::supervisor::{Supervisor, Watches};
 /// Everything that stays the same while Envoy runs.
 struct Setup<'a> {
     options: &'a Options,
-    /// Those of the options, with what Redis has said about itself.
+    /// The settings of `options`, with what Redis has said about itself.
     settings: Settings,
     redis: Option<Redis>,
     database: Option<Database>,
@@ -70,8 +70,11 @@ pub fn run(options: &Options, reporter: &dyn Reporter) -> Result<(), Error> {
     let mut settings = options.settings.clone();
     let mut redis = None;
     if let Store::Redis(store) = &mut settings.store {
-        store.is_cluster = redis.insert(Redis::connect(store.login()?)?).is_cluster;
+        let connected = Redis::connect(store.login()?)?;
+        store.is_cluster = connected.is_cluster;
+        redis = Some(connected);
     }
+
     let probes = proxy.probes.map(Probes::start).transpose()?;
     let mut setup = Setup {
         options,
@@ -80,36 +83,44 @@ pub fn run(options: &Options, reporter: &dyn Reporter) -> Result<(), Error> {
         database: None,
         probes,
     };
+
     // Before Envoy reads the files, so that no change is missed.
     let watches = Watches::new(options);
     let redis = setup.redis.as_ref();
     let plugin = Plugin::load(&options.config, &setup)?;
-    rights::check(redis, &plugin.config)?;
+    acl::check(redis, &plugin.config)?;
+
     let records = |option| Records::find(option, redis, options.database(), &plugin);
-    let prepare = |endpoint| PreparedSettle::new(endpoint, records("--settle")?);
-    let settle = proxy.settle.as_ref().map(prepare).transpose()?;
-    let reserve = |address| ReservedConsole::bind(address, records("--console")?);
-    let console = proxy.console.map(reserve).transpose()?;
+    let settle = match &proxy.settle {
+        Some(endpoint) => Some(PreparedSettle::new(endpoint, records("--settle")?)?),
+        None => None,
+    };
+    let console = match proxy.console {
+        Some(address) => Some(ReservedConsole::bind(address, records("--console")?)?),
+        None => None,
+    };
+
     network::check_free(proxy.listen, proxy.admin)?;
     network::check_no_loop(proxy.listen, &proxy.upstream)?;
     let binary = envoy_binary::find(&|event| reporter.event(event))?;
+
     // After all checks, so that a start that fails leaves no new file.
-    setup.database = options
-        .database()
-        .map(|it| Database::open(it, &plugin))
-        .transpose()?;
+    if let Some(database) = options.database() {
+        setup.database = Some(Database::open(database, &plugin)?);
+    }
 
     // From here on there is something to clean up, so a signal must not end the process.
     let signals = Signals::register()?;
     let files = EnvoyFiles::create(&setup, &plugin, &binary)?;
     let socket = files.path(envoy_files::STORE_SOCKET);
-    let _service = setup
-        .database
-        .as_ref()
-        .map(|database| database.serve(&socket))
-        .transpose()?;
+    let _service = match &setup.database {
+        Some(database) => database.serve(&socket)?,
+        None => None,
+    };
+
     let admin = Admin::from_socket(&files.path(envoy_files::ADMIN_SOCKET)).map_err(Error::usage)?;
     let envoy = Envoy::start(&binary, &files, redis.and_then(Redis::password))?;
+
     Supervisor::new(&setup, plugin, envoy, &files, signals, admin, reporter)
         .run(console, settle, watches)
 }

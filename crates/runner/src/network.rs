@@ -5,7 +5,7 @@ use std::net::{SocketAddr, TcpStream, ToSocketAddrs as _};
 use std::time::Duration;
 
 use envoy_config::address::Address;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use rustix::process::{Resource, getrlimit, setrlimit};
 use tokio::net::TcpSocket;
 
 use crate::error::Error;
@@ -13,13 +13,14 @@ use crate::error::Error;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// As in Envoy's advice for edge proxies.
 const MAX_CONNECTIONS: u64 = 50_000;
-/// What Envoy needs for itself, with many workers.
-const OWN_FILES: u64 = 256;
+/// The open files that Envoy needs for itself, with many workers.
+const RESERVED_FILES: u64 = 256;
 const MIN_CONNECTIONS: u64 = 64;
 
 /// Fails unless Envoy can listen on both addresses at once.
 pub fn check_free(listen: SocketAddr, admin: Option<SocketAddr>) -> Result<(), Error> {
     check_bind("--listen", listen)?;
+
     let Some(admin) = admin else { return Ok(()) };
     let overlaps =
         admin.ip() == listen.ip() || admin.ip().is_unspecified() || listen.ip().is_unspecified();
@@ -31,38 +32,40 @@ pub fn check_free(listen: SocketAddr, admin: Option<SocketAddr>) -> Result<(), E
 
 /// Raises the limit of open files, which Envoy inherits, and returns how many connections of clients it allows.
 pub fn allow_connections() -> u64 {
-    let files = getrlimit(Resource::Nofile);
-    let _ = setrlimit(
-        Resource::Nofile,
-        Rlimit {
-            current: files.maximum,
-            ..files
-        },
-    );
-    // Each may need one to the service.
+    let mut limit = getrlimit(Resource::Nofile);
+    limit.current = limit.maximum;
+    let _ = setrlimit(Resource::Nofile, limit);
+
+    // Each client's connection may need one to the service.
     let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-    (files.saturating_sub(OWN_FILES) / 2).clamp(MIN_CONNECTIONS, MAX_CONNECTIONS)
+    (files.saturating_sub(RESERVED_FILES) / 2).clamp(MIN_CONNECTIONS, MAX_CONNECTIONS)
 }
 
 /// Opens a connection to the service, and sends nothing.
 pub fn reach(upstream: &Address) -> io::Result<()> {
-    let mut result = Err(ErrorKind::NotFound.into());
+    let mut last_error = ErrorKind::NotFound.into();
     for address in (upstream.host.as_str(), upstream.port).to_socket_addrs()? {
-        result =
-            result.or_else(|_| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).map(drop));
+        match TcpStream::connect_timeout(&address, CONNECT_TIMEOUT) {
+            Ok(_) => return Ok(()),
+            Err(error) => last_error = error,
+        }
     }
-    result
+    Err(last_error)
 }
 
 /// Fails if the service's address is Envoy's own, so that each request would come back.
 pub fn check_no_loop(listen: SocketAddr, upstream: &Address) -> Result<(), Error> {
-    let is_own = |address: SocketAddr| {
-        address.ip() == listen.ip() || (listen.ip().is_unspecified() && address.ip().is_loopback())
+    if upstream.port != listen.port() {
+        return Ok(());
+    }
+    let Ok(mut addresses) = (upstream.host.as_str(), upstream.port).to_socket_addrs() else {
+        return Ok(());
     };
-    let addresses = || (upstream.host.as_str(), upstream.port).to_socket_addrs();
-    if upstream.port == listen.port()
-        && addresses().is_ok_and(|mut addresses| addresses.any(is_own))
-    {
+
+    let is_loop = addresses.any(|address| {
+        address.ip() == listen.ip() || (listen.ip().is_unspecified() && address.ip().is_loopback())
+    });
+    if is_loop {
         return Err(Error::usage(format!(
             "--upstream and --listen are both {listen}: choose another --listen"
         )));
@@ -81,7 +84,7 @@ pub fn unavailable(option: &str, address: SocketAddr, error: &io::Error) -> Erro
     })
 }
 
-/// It doesn't listen, or a client that waits for the port would get a connection that ends at once.
+/// Binds the address without listening, or a client that waits for the port would get a connection that ends at once.
 fn check_bind(option: &str, address: SocketAddr) -> Result<(), Error> {
     let socket = if address.is_ipv4() {
         TcpSocket::new_v4()
@@ -89,9 +92,8 @@ fn check_bind(option: &str, address: SocketAddr) -> Result<(), Error> {
         TcpSocket::new_v6()
     };
     let bound = socket.and_then(|socket| {
-        socket
-            .set_reuseaddr(true)
-            .and_then(|()| socket.bind(address))
+        socket.set_reuseaddr(true)?;
+        socket.bind(address)
     });
     bound.map_err(|error| unavailable(option, address, &error))
 }

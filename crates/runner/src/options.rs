@@ -7,7 +7,7 @@ use idempotency_options::{Database, Proxy, Settings, Store};
 
 pub struct Options {
     pub settings: Settings,
-    /// What those settings say about the surroundings of the filter.
+    /// What `settings` say about the proxy around the filter.
     pub proxy: Proxy,
     /// A plugin configuration, or a file that contains one.
     pub config: File,

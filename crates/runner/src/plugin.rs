@@ -16,9 +16,9 @@ use crate::error::Error;
 pub struct Plugin {
     pub json: String,
     pub config: Config,
-    /// The file's member `run`, from which the options were taken at the start.
+    /// The file's field `run`, from which the options were taken at the start.
     pub run: Option<serde_json::Value>,
-    /// Without those that comments in the file allow.
+    /// The warnings, without those that comments in the file allow.
     pub warnings: Vec<String>,
     /// How long the service may take to begin a response that passes the main listener.
     pub timeout: Duration,
@@ -29,54 +29,36 @@ pub struct Plugin {
 impl Plugin {
     pub fn load(file: &File, setup: &Setup<'_>) -> Result<Self, Error> {
         let source = file.plugin(None)?;
-        let completed = setup.settings.judge(&source);
+        let has_file = setup.options.config_path.is_some();
+        let completed = setup
+            .settings
+            .judge(&source)
+            .map_err(|errors| match errors.first() {
+                // Without a file, a line and a setting would mean nothing to the user.
+                Some(error) if !has_file => {
+                    Error::usage(format!("{}: {}", file.name, error.message))
+                }
+                _ => file.mistakes(&source, &errors).into(),
+            });
         let Completed {
             json,
             config,
             warnings,
-        } = completed.map_err(
-            |errors| match (&setup.options.config_path, errors.first()) {
-                // Without a file, a line and a setting would mean nothing to the user.
-                (None, Some(error)) => Error::usage(format!("{}: {}", file.name, error.message)),
-                _ => file.mistakes(&source, &errors).into(),
-            },
-        )?;
-        if let Some(unset) = config
-            .environment_variables()
-            .into_iter()
-            .find(|name| std::env::var_os(name).is_none())
-        {
-            return Err(Error::usage(format!(
-                "{}: the environment variable {unset} is not set: set it, and start the command",
-                file.name
-            )));
-        }
+        } = completed?;
+        check_environment(&config, file)?;
+
         let allowed = allowed_warnings(file, &source, &config, warnings.clone());
-        let shown =
-            |warning: &ConfigWarning| match (&setup.options.config_path, warning.path.as_str()) {
-                (None, "defaults.labels") if config.redis().is_none() => {
-                    "--labels has no effect while the records are in memory: add --store records.db"
-                        .to_owned()
-                }
-                (None, "defaults.labels") => format!("--labels: {}", warning.message),
-                _ => warning.to_string(),
-            };
         let mut warnings: Vec<String> = warnings
             .iter()
             .filter(|warning| !allowed.contains(warning))
-            .map(shown)
+            .map(|warning| warning_text(warning, &config, has_file))
             .collect();
         warnings.dedup();
+
         let execute_timeout = config.longest_execute_timeout();
-        let of_rules = config
-            .active_rules()
-            .filter_map(|rule| rule.respond_timeout.or(rule.execute_timeout()));
-        let timeout = setup
-            .options
-            .proxy
-            .timeouts
-            .client
-            .unwrap_or_else(|| of_rules.fold(TIMEOUT, Duration::max));
+        let client_timeout = setup.options.proxy.timeouts.client;
+        let timeout = client_timeout.unwrap_or_else(|| default_timeout(&config));
+
         Ok(Self {
             json,
             config,
@@ -89,16 +71,16 @@ impl Plugin {
 
     /// The time after which a request without any progress hangs, also one whose client has left or has had its 504.
     pub fn hang_timeout(&self) -> Duration {
-        self.beyond(self.execute_timeout)
+        self.max_request_time(self.execute_timeout)
     }
 
-    /// The same for a request whose client still waits.
+    /// The time after which a request without any progress hangs while its client still waits.
     pub fn idle_timeout(&self) -> Duration {
-        self.beyond(client_limit(&self.config).map(|(limit, _)| limit))
+        self.max_request_time(client_limit(&self.config).map(|(limit, _)| limit))
     }
 
     /// A request may wait for another one, and then run itself: inline, or detached for this long.
-    fn beyond(&self, detached: Option<Duration>) -> Duration {
+    fn max_request_time(&self, detached: Option<Duration>) -> Duration {
         let waiting = self
             .config
             .active_rules()
@@ -109,4 +91,37 @@ impl Plugin {
             .unwrap_or_default();
         wait + self.timeout.max(detached.unwrap_or_default()) + Duration::from_secs(10)
     }
+}
+
+/// Fails if an environment variable that the configuration names is not set.
+fn check_environment(config: &Config, file: &File) -> Result<(), Error> {
+    for name in config.environment_variables() {
+        if std::env::var_os(name).is_none() {
+            return Err(Error::usage(format!(
+                "{}: the environment variable {name} is not set: set it, and start the command",
+                file.name
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Without a file, a warning names the flag in place of the setting.
+fn warning_text(warning: &ConfigWarning, config: &Config, has_file: bool) -> String {
+    if has_file || warning.path.as_str() != "defaults.labels" {
+        return warning.to_string();
+    }
+    if config.redis().is_none() {
+        return "--labels has no effect while the records are in memory: add --store records.db"
+            .to_owned();
+    }
+    format!("--labels: {}", warning.message)
+}
+
+/// The longest time that a rule lets a client wait, and at least [`TIMEOUT`].
+fn default_timeout(config: &Config) -> Duration {
+    config
+        .active_rules()
+        .filter_map(|rule| rule.respond_timeout.or(rule.execute_timeout()))
+        .fold(TIMEOUT, Duration::max)
 }

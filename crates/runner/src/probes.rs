@@ -13,7 +13,7 @@ use crate::admin::Admin;
 use crate::error::Error;
 use crate::network;
 
-/// They answer until the process ends.
+/// The probe endpoints. They answer until the process ends.
 pub struct Probes {
     pub address: SocketAddr,
     state: Arc<State>,
@@ -21,7 +21,7 @@ pub struct Probes {
 
 #[derive(Default)]
 struct State {
-    /// It is set when Envoy serves clients.
+    /// The admin client, which is set when Envoy serves clients.
     admin: OnceLock<Admin>,
     settle: OnceLock<Arc<Metrics>>,
     lacks_keys: AtomicBool,
@@ -41,6 +41,7 @@ impl Probes {
             address: listener.local_addr()?,
             state: Arc::default(),
         };
+
         // One scrape at a time keeps Envoy's main thread free.
         let runtime = tokio::runtime::Builder::new_current_thread()
             .max_blocking_threads(1)
@@ -94,8 +95,11 @@ impl Probed for State {
                     let _ = sender.send(admin.prometheus());
                 }
             });
+
             let mut text = text.await.ok()?.ok()?;
-            text.extend(self.settle.get().map(|settle| settle.text()));
+            if let Some(settle) = self.settle.get() {
+                text.push_str(&settle.text());
+            }
             Some((PROMETHEUS, text))
         })
     }

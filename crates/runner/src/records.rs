@@ -9,17 +9,17 @@ use crate::error::Error;
 use crate::plugin::Plugin;
 use crate::redis::Redis;
 
-/// How long they wait for a database.
+/// How long the console and `settle` wait for a database.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 pub struct Records {
     pub store: Store,
-    /// A reload can't change it.
+    /// A reload can't change the prefix.
     pub key_prefix: String,
 }
 
 impl Records {
-    /// `option` is the one that needs them.
+    /// `option` is the flag that needs the records.
     pub fn find(
         option: &str,
         redis: Option<&Redis>,
@@ -31,12 +31,14 @@ impl Records {
             location: database.location.clone(),
             timeout: TIMEOUT,
         });
+
         let (Some(store), Some(settings)) = (in_redis.or(in_database), plugin.config.redis())
         else {
             return Err(Error::usage(format!(
                 "{option} can't read the records in Envoy's memory: add --store records.db"
             )));
         };
+
         Ok(Self {
             store,
             key_prefix: settings.key_prefix.clone(),

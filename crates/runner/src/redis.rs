@@ -15,7 +15,7 @@ use crate::error::Error;
 
 /// A Redis that has accepted the credentials.
 pub struct Redis {
-    /// It has the user and the password, wherever they came from.
+    /// The address, with the user and the password, wherever they came from.
     pub address: Address,
     pub is_cluster: bool,
     /// `address` under each name by which a node is known.
@@ -32,15 +32,15 @@ struct Info(String);
 
 impl Redis {
     /// Checks that the filter can work with Redis.
-    pub(crate) fn connect(
-        RedisLogin {
+    pub(crate) fn connect(login: RedisLogin) -> Result<Self, Error> {
+        let RedisLogin {
             address,
             session: mut store,
-        }: RedisLogin,
-    ) -> Result<Self, Error> {
+        } = login;
         let mut session = Session::open_seed(store.clone())?;
         let seed = session.seed();
         check_scripts(seed)?;
+
         let is_cluster = store.access.role == Role::ClusterNodes
             || Info::read(seed, "cluster").get("cluster_enabled") == Some("1");
         if is_cluster {
@@ -48,7 +48,9 @@ impl Redis {
             session.find_shards()?;
         }
         let names = names(&address, session.shards());
-        let (mut limits, mut risks) = (Vec::new(), Vec::new());
+
+        let mut limits = Vec::new();
+        let mut risks = Vec::new();
         for node in &mut session.into_nodes()? {
             if Info::read(node, "replication").get("role") == Some("slave") {
                 let name = node.name();
@@ -56,21 +58,23 @@ impl Redis {
                     "Redis at {name} is a replica: give the primary's address"
                 )));
             }
+
             let memory = Info::read(node, "memory");
             for risk in find_risks(node, &memory) {
                 if !risks.contains(&risk) {
                     risks.push(risk);
                 }
             }
-            limits.push(
-                memory
-                    .get("maxmemory")
-                    .and_then(|bytes| bytes.parse::<u64>().ok()),
-            );
+            let limit = memory
+                .get("maxmemory")
+                .and_then(|bytes| bytes.parse::<u64>().ok());
+            limits.push(limit);
         }
+
         // Keys spread evenly, so the smallest shard fills first.
         let smallest = limits.iter().flatten().filter(|bytes| **bytes > 0).min();
         let max_bytes = smallest.map(|bytes| bytes.saturating_mul(limits.len() as u64));
+
         Ok(Self {
             names,
             address,
@@ -138,16 +142,19 @@ fn names<'a>(seed: &Address, shards: impl Iterator<Item = &'a Shard>) -> Vec<Add
 }
 
 fn find_risks(node: &mut Node, memory: &Info) -> Vec<String> {
-    let [bytes, policy] =
-        ["maxmemory", "maxmemory_policy"].map(|field| memory.get(field).unwrap_or_default());
     let mut risks = Vec::new();
+
+    let bytes = memory.get("maxmemory").unwrap_or_default();
+    let policy = memory.get("maxmemory_policy").unwrap_or_default();
     let eviction = Eviction::of(bytes.as_bytes(), policy.as_bytes());
     if eviction != Eviction::Keeps {
         risks.push(eviction.to_string());
     }
+
     if Info::read(node, "persistence").get("aof_enabled") == Some("0") {
         risks.push(WITHOUT_AOF.to_owned());
     }
+
     if Info::read(node, "server")
         .get("redis_version")
         .is_some_and(ignores_min_replicas)

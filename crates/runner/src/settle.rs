@@ -12,7 +12,7 @@ use crate::error::Error;
 use crate::plugin::Plugin;
 use crate::records::Records;
 
-/// It has passed its checks, and waits for Envoy.
+/// A settler that has passed its checks, and waits for Envoy.
 pub struct PreparedSettle {
     client: Client,
     store: Store,
@@ -36,7 +36,9 @@ impl PreparedSettle {
     }
 
     pub fn start(self, plugin: &Plugin, audit: WriteAudit) -> Result<Settle, String> {
-        let (metrics, (sender, warnings)) = (Arc::new(Metrics::default()), mpsc::channel());
+        let metrics = Arc::new(Metrics::default());
+        let (sender, warnings) = mpsc::channel();
+
         let settler = Settler::start(Options {
             store: self.store,
             config: plugin.json.clone(),
@@ -45,6 +47,7 @@ impl PreparedSettle {
             audit,
             warn: Box::new(move |text| drop(sender.send(format!("--settle: {text}")))),
         })?;
+
         Ok(Settle {
             settler,
             metrics,

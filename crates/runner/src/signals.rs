@@ -38,9 +38,8 @@ impl Signals {
 
 /// Under `nohup`, a closed terminal must not stop the command.
 fn stop_signals() -> impl Iterator<Item = libc::c_int> {
-    [SIGINT, SIGQUIT, SIGTERM]
-        .into_iter()
-        .chain((!is_ignored(SIGHUP)).then_some(SIGHUP))
+    let hangup = (!is_ignored(SIGHUP)).then_some(SIGHUP);
+    [SIGINT, SIGQUIT, SIGTERM].into_iter().chain(hangup)
 }
 
 fn is_ignored(signal: libc::c_int) -> bool {

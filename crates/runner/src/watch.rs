@@ -53,6 +53,7 @@ impl Watch {
             0
         };
         self.latest = content;
+
         if self.steady_polls < STEADY_POLLS || self.latest == self.reported {
             return None;
         }
@@ -62,6 +63,9 @@ impl Watch {
 }
 
 fn read_all(paths: &[PathBuf]) -> Content {
-    let each: Result<Vec<_>, _> = paths.iter().map(|path| read(path)).collect();
-    each.map(|each| each.concat()).map_err(|error| error.0)
+    let mut content = Vec::new();
+    for path in paths {
+        content.extend(read(path).map_err(|error| error.0)?);
+    }
+    Ok(content)
 }

@@ -33,15 +33,12 @@ impl Index {
             .ok()
             .filter(|url| matches!(url.scheme(), "http" | "https"))
             .ok_or("PIP_INDEX_URL is not an http:// or https:// URL")?;
-        let authorization = (!url.username().is_empty() || url.password().is_some()).then(|| {
-            let pair = format!("{}:{}", url.username(), url.password().unwrap_or_default());
-            format!(
-                "Basic {}",
-                BASE64_STANDARD.encode(percent_decode_str(&pair).collect::<Vec<_>>())
-            )
-        });
+
+        let authorization = basic_authorization(&url);
         // Only a URL without a host refuses these.
-        let _ = (url.set_username(""), url.set_password(None));
+        let _ = url.set_username("");
+        let _ = url.set_password(None);
+
         Ok(Self {
             client: client(url.scheme())?,
             url,
@@ -61,12 +58,15 @@ impl Index {
             "{}/{package}/",
             self.url.path().trim_end_matches('/')
         ));
+
         let response = self.get(&listing)?;
-        let (redirected, mut page) = (response.url().clone(), Vec::new());
+        let redirected = response.url().clone();
+        let mut page = Vec::new();
         response
             .take(MAX_PAGE_BYTES)
             .read_to_end(&mut page)
             .map_err(|error| idempotency_transport::innermost_cause(&error))?;
+
         let link = link_to(file, &String::from_utf8_lossy(&page), &redirected)
             .ok_or_else(|| format!("it doesn't list {file}"))?;
         self.get(&link)
@@ -77,10 +77,8 @@ impl Index {
             .client
             .get(url.as_str())
             .header("accept", "text/html, */*;q=0.1");
-        if let Some(authorization) = self
-            .authorization
-            .as_ref()
-            .filter(|_| url.origin() == self.url.origin())
+        if let Some(authorization) = &self.authorization
+            && url.origin() == self.url.origin()
         {
             request = request.header("authorization", authorization);
         }
@@ -91,20 +89,31 @@ impl Index {
     }
 }
 
-/// Trusts the system's authorities, or those of `SSL_CERT_FILE` and `SSL_CERT_DIR`.
+/// The `authorization` header for the user and the password of `url`, if it has either.
+fn basic_authorization(url: &Url) -> Option<String> {
+    if url.username().is_empty() && url.password().is_none() {
+        return None;
+    }
+
+    let encoded = format!("{}:{}", url.username(), url.password().unwrap_or_default());
+    let credentials: Vec<u8> = percent_decode_str(&encoded).collect();
+    Some(format!("Basic {}", BASE64_STANDARD.encode(credentials)))
+}
+
+/// Trusts the system's CAs, or those of `SSL_CERT_FILE` and `SSL_CERT_DIR`.
 fn client(scheme: &str) -> Result<Client, String> {
     let roots = rustls_native_certs::load_native_certs().certs;
-    // One that can't be used must not spoil the others.
+    // A certificate that can't be used must not spoil the others.
     let usable = roots
         .iter()
         .filter(|root| RootCertStore::empty().add((*root).clone()).is_ok());
-    let builder =
+
+    let mut builder =
         http::client().tls_certs_only(usable.filter_map(|root| Certificate::from_der(root).ok()));
-    let builder = if has_socks_proxy(scheme) {
-        builder.no_proxy()
-    } else {
-        builder
-    };
+    if has_socks_proxy(scheme) {
+        builder = builder.no_proxy();
+    }
+
     // The referrer of a redirect would tell another host the path of the index.
     builder
         .referer(false)

@@ -18,20 +18,21 @@ impl Version {
         major: 1,
         minor: 36,
     };
-    /// The first whose `set_filter_state` has `clear_route_cache`.
+    /// The first Envoy whose `set_filter_state` has `clear_route_cache`.
     pub const CLEARS_ROUTES: Self = Self {
         major: 1,
         minor: 38,
     };
 
     pub fn from_binary(envoy: &Path) -> Result<Self, String> {
-        let answer = Command::new(envoy)
+        let output = Command::new(envoy)
             .arg("--version")
             .stdin(Stdio::null())
             .output();
-        let answer = answer.map_err(|error| format!("it doesn't start ({error})"))?;
-        Self::parse(&String::from_utf8_lossy(&answer.stdout)).ok_or_else(|| {
-            match first_line(&answer.stderr).as_str() {
+        let output = output.map_err(|error| format!("it doesn't start ({error})"))?;
+
+        Self::parse(&String::from_utf8_lossy(&output.stdout)).ok_or_else(|| {
+            match first_line(&output.stderr).as_str() {
                 "" => "it reports no version".to_owned(),
                 complaint => format!("it reports no version ({complaint})"),
             }

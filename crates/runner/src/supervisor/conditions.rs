@@ -3,7 +3,6 @@
 use std::time::Instant;
 
 use super::Supervisor;
-use crate::probes::Probes;
 
 const STATS: &str = "jwks_fetch_success$|downstream_global_cx_overflow$";
 
@@ -12,14 +11,17 @@ impl Supervisor<'_> {
         let Some(stats) = self.admin.stats(STATS) else {
             return;
         };
+
         if self.lacks_keys && stats.sum("jwks_fetch_success") > 0 {
             self.lacks_keys = false;
-            self.setup.probes.iter().for_each(Probes::set_has_keys);
+            if let Some(probes) = &self.setup.probes {
+                probes.set_has_keys();
+            }
         }
+
         let refused = stats.sum("downstream_global_cx_overflow");
-        if std::mem::replace(&mut self.refused_connections, refused) < refused
-            && self.at_limit.admit(Instant::now()).is_some()
-        {
+        let refused_before = std::mem::replace(&mut self.refused_connections, refused);
+        if refused > refused_before && self.at_limit.admit(Instant::now()).is_some() {
             self.warn(&format!(
                 "{} connections are open, which is the limit, so new ones are refused: add an instance. Below \
                  50,000, a higher limit of open files helps too (ulimit -Hn, or LimitNOFILE)",

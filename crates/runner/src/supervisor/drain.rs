@@ -7,80 +7,60 @@ use crate::admin::Stats;
 use crate::console::Console;
 use crate::error::Error;
 use crate::event::{Event, Work};
-use crate::probes::Probes;
 
 /// Requests at either listener, claims, and results that the store has not accepted.
 const WORK_STATS: &str = r"^http.(ingress|idempotency_execute).downstream_rq_active$|^wasmcustom.idempotency.(in_flight|outbox|outbox_releases)$";
 
 /// How long event streams and WebSockets alone hold up a stop. They have no end to wait for, and their clients reconnect.
 const STREAM_GRACE: Duration = Duration::from_secs(3);
-/// The same for the keys that the store has yet to release. They have no result that could be lost.
+/// How long the keys that the store has yet to release hold up a stop. They have no result that could be lost.
 const RELEASE_GRACE: Duration = Duration::from_secs(5);
 /// The least time between two lines that say what a stop waits for.
 const REPORT_PAUSE: Duration = Duration::from_secs(1);
+
+/// What a stop remembers from one poll to the next.
+struct Drain {
+    start: Instant,
+    /// Whether Envoy has closed its port for clients.
+    is_closed: bool,
+    was_idle: bool,
+    /// The work that was reported last, and when.
+    reported: Option<(Work, Instant)>,
+}
 
 impl Supervisor<'_> {
     /// Lets the running requests finish and be stored, and ends Envoy.
     pub(super) fn stop(mut self) -> Result<(), Error> {
         self.held_log = None;
-        self.setup.probes.iter().for_each(Probes::set_stopping);
+        if let Some(probes) = &self.setup.probes {
+            probes.set_stopping();
+        }
         let mut console = self.console.take();
-        console.iter_mut().for_each(Console::close);
-        self.settle.iter().for_each(|settle| settle.settler.close());
-        let mut is_closed = self.admin.close_for_clients().is_some();
+        if let Some(console) = &mut console {
+            console.close();
+        }
+        if let Some(settle) = &self.settle {
+            settle.settler.close();
+        }
+        let is_closed = self.admin.close_for_clients().is_some();
+
         // A program that passes a signal on, such as `make` or `timeout`, makes the first one arrive twice.
         let _ = self.relay(TICK);
         self.signals.take();
         self.reporter.event(Event::Stopping);
-        // Two polls in a row, because the workers learn a moment later that they must refuse requests.
-        let (mut was_idle, reporter) = (false, self.reporter);
-        let (start, mut reported) = (Instant::now(), None::<(Work, Instant)>);
-        let drained = self.wait_on(Some(self.longest), |own| {
-            is_closed = is_closed || own.admin.close_for_clients().is_some();
-            let work = own.work().filter(|_| is_closed);
-            let is_idle = work.is_some_and(|work| {
-                let streams = if start.elapsed() < STREAM_GRACE {
-                    work.streams
-                } else {
-                    0
-                };
-                let releases = if start.elapsed() < RELEASE_GRACE {
-                    work.releases
-                } else {
-                    0
-                };
-                Work {
-                    streams,
-                    releases,
-                    ..work
-                } == Work::default()
-            });
-            if let Some(work) = work.filter(|_| !is_idle)
-                && reported.is_none_or(|(last, at)| last != work && at.elapsed() >= REPORT_PAUSE)
-            {
-                reported = Some((work, Instant::now()));
-                let limit = match work {
-                    _ if (Work {
-                        streams: 0,
-                        releases: 0,
-                        ..work
-                    }) != Work::default() =>
-                    {
-                        own.longest
-                    }
-                    Work { releases: 0, .. } => STREAM_GRACE,
-                    _ => RELEASE_GRACE,
-                };
-                reporter.event(Event::Waiting {
-                    work,
-                    limit: limit.saturating_sub(start.elapsed()),
-                });
-            }
-            let is_audited = console.iter().all(Console::has_ended)
-                && own.settle.iter().all(|settle| settle.settler.has_ended())
-                && !reporter.owes_audit_lines();
-            (std::mem::replace(&mut was_idle, is_idle) && is_idle && is_audited).then_some(())
+
+        let mut drain = Drain {
+            start: Instant::now(),
+            is_closed,
+            was_idle: false,
+            reported: None,
+        };
+        let drained = self.wait_on(Some(self.max_request_time), |supervisor| {
+            let is_drained = drain.poll(supervisor);
+            let is_audited = supervisor.is_audited(console.as_ref());
+            (is_drained && is_audited).then_some(())
         });
+
         let left = self.admin.stats(WORK_STATS);
         let is_stored = match drained {
             Ok(()) => true,
@@ -96,26 +76,42 @@ impl Supervisor<'_> {
                  claimed count as abandoned after lock_ttl"
             ));
         }
+
         self.envoy.terminate();
         let _ = self.wait(Some(Duration::from_secs(5)), |_| None::<()>);
         if !is_stored {
             let message = "stopped before all results were stored: those requests may have run, as after a crash";
             return Err(Error::interrupted(message.to_owned()));
         }
-        drop((console, self.settle.take()));
+
+        let settle = self.settle.take();
+        drop(console);
+        drop(settle);
         if self.reporter.owes_audit_lines() {
             return Err(Error::interrupted(
                 "stopped before all audit lines were printed".to_owned(),
             ));
         }
+
         self.reporter.event(Event::Stopped);
         Ok(())
+    }
+
+    /// Whether the console and the settler have ended, and all their audit lines are written.
+    fn is_audited(&self, console: Option<&Console>) -> bool {
+        console.is_none_or(Console::has_ended)
+            && self
+                .settle
+                .as_ref()
+                .is_none_or(|settle| settle.settler.has_ended())
+            && !self.reporter.owes_audit_lines()
     }
 
     fn work(&self) -> Option<Work> {
         let stats = self.admin.stats(WORK_STATS)?;
         let open = stats.sum("ingress.downstream_rq_active");
         let streams = open.min(self.streams.len() as u64);
+
         Some(Work {
             executions: stats
                 .sum(".in_flight")
@@ -125,6 +121,67 @@ impl Supervisor<'_> {
             requests: open - streams,
             streams,
         })
+    }
+}
+
+impl Drain {
+    /// Asks Envoy what it still has to do, and returns whether it is done.
+    fn poll(&mut self, supervisor: &Supervisor<'_>) -> bool {
+        if !self.is_closed {
+            self.is_closed = supervisor.admin.close_for_clients().is_some();
+        }
+
+        let mut is_idle = false;
+        if let Some(work) = supervisor.work()
+            && self.is_closed
+        {
+            is_idle = self.is_idle(work);
+            if !is_idle {
+                self.report(work, supervisor);
+            }
+        }
+
+        // Two polls in a row, because the workers learn a moment later that they must refuse requests.
+        let was_idle = std::mem::replace(&mut self.was_idle, is_idle);
+        was_idle && is_idle
+    }
+
+    /// Whether nothing is left but streams and releases whose grace is over.
+    fn is_idle(&self, mut work: Work) -> bool {
+        if self.start.elapsed() >= STREAM_GRACE {
+            work.streams = 0;
+        }
+        if self.start.elapsed() >= RELEASE_GRACE {
+            work.releases = 0;
+        }
+        work == Work::default()
+    }
+
+    /// Says what the stop waits for, if that has changed and the last line is old enough.
+    fn report(&mut self, work: Work, supervisor: &Supervisor<'_>) {
+        if let Some((last, at)) = self.reported
+            && (last == work || at.elapsed() < REPORT_PAUSE)
+        {
+            return;
+        }
+        self.reported = Some((work, Instant::now()));
+
+        let without_grace = Work {
+            streams: 0,
+            releases: 0,
+            ..work
+        };
+        let limit = if without_grace != Work::default() {
+            supervisor.max_request_time
+        } else if work.releases == 0 {
+            STREAM_GRACE
+        } else {
+            RELEASE_GRACE
+        };
+        supervisor.reporter.event(Event::Waiting {
+            work,
+            limit: limit.saturating_sub(self.start.elapsed()),
+        });
     }
 }
 

@@ -33,6 +33,7 @@ impl Supervisor<'_> {
         let Ok(entry) = serde_json::from_str::<Entry>(line) else {
             return;
         };
+
         if let Some(request) = entry.request() {
             self.reporter.event(Event::Request(request));
         }
@@ -46,17 +47,17 @@ impl Supervisor<'_> {
         {
             self.reporter.event(Event::BufferedStream { path, more });
         }
-        for advice in
-            Advice::for_entry(&entry, &self.plugin.config, &self.setup.options.proxy.trust)
-        {
+
+        let trust = &self.setup.options.proxy.trust;
+        for advice in Advice::for_entry(&entry, &self.plugin.config, trust) {
             if self.given_advice.insert(advice) {
                 self.warn(advice.text());
             }
         }
-        entry
-            .refused_response()
-            .into_iter()
-            .for_each(|path| self.report_refused_response(path));
+        if let Some(path) = entry.refused_response() {
+            self.report_refused_response(path);
+        }
+
         match entry.stream() {
             Some((name, true)) => drop(self.streams.insert(name.to_owned())),
             Some((name, false)) => drop(self.streams.remove(name)),
@@ -71,11 +72,12 @@ impl Supervisor<'_> {
         if std::mem::replace(&mut self.contact, contact) == contact {
             return;
         }
+
         // Of several addresses of a name, Envoy only reports how the last one failed.
         let upstream = &self.setup.options.proxy.upstream;
-        let is_tls =
+        let is_tls_failure =
             contact == Contact::NoConnection && upstream.is_tls && network::reach(upstream).is_ok();
-        let contact = if is_tls {
+        let contact = if is_tls_failure {
             Contact::NoHandshake
         } else {
             contact
@@ -87,15 +89,18 @@ impl Supervisor<'_> {
         if self.take_line_of_client(line) {
             return;
         }
+
         // Envoy puts `wasm log NAME ROOT_ID VM_ID: ` before the filter's lines.
-        let own = line
+        let filter_message = line
             .strip_prefix("wasm log")
-            .and_then(|rest| rest.split_once(": "));
-        self.has_filter_run |= own.is_some();
-        let message = own.map_or(line, |(_, own)| own);
+            .and_then(|rest| rest.split_once(": "))
+            .map(|(_, message)| message);
+        self.has_filter_run |= filter_message.is_some();
+        let message = filter_message.unwrap_or(line);
         if message.trim().is_empty() || self.is_expected(message) {
             return;
         }
+
         match &mut self.held_log {
             Some(held) if held.iter().any(|earlier| earlier == message) => {}
             Some(held) => held.push(message.to_owned()),
@@ -116,20 +121,19 @@ impl Supervisor<'_> {
             ),
             StoreConfig::Redis(_) => None,
         };
+
         config.warnings.iter().any(|warning| warning == message)
             || namespace.is_some_and(|namespace| other_rules_warning(&namespace) == message)
     }
 
     /// Reports the warnings about the configuration in use, except for those that are `known`.
     pub(super) fn report_warnings(&mut self, known: &[String]) {
-        for warning in self
-            .plugin
-            .warnings
-            .iter()
-            .filter(|warning| !known.contains(warning))
-        {
-            self.warn(warning);
+        for warning in &self.plugin.warnings {
+            if !known.contains(warning) {
+                self.warn(warning);
+            }
         }
+
         for line in self.held_log.take().unwrap_or_default() {
             self.report_log(&line);
         }

@@ -58,11 +58,11 @@ pub struct Supervisor<'a> {
     /// How many filters Envoy was given after the first.
     version: usize,
     /// The longest time that a request may take, under any configuration so far.
-    longest: Duration,
+    max_request_time: Duration,
     /// The latest contact with the service, so that an outage is reported once.
     contact: Contact,
-    /// The same for the database.
-    trouble: Option<String>,
+    /// Why the database doesn't work, as last reported.
+    outage: Option<String>,
     /// While Envoy loads a configuration, its log is kept here, as the reason of a failure.
     held_log: Option<Vec<String>>,
     /// The filter has logged something, so this Envoy can run it.
@@ -106,7 +106,11 @@ impl<'a> Supervisor<'a> {
         admin: Admin,
         reporter: &'a dyn Reporter,
     ) -> Self {
-        let (first, longest) = (plugin.config.clone(), plugin.hang_timeout());
+        let first = plugin.config.clone();
+        let max_request_time = plugin.hang_timeout();
+        let tokens = setup.options.proxy.tokens.as_ref();
+        let lacks_keys = tokens.is_some_and(|tokens| tokens.keys.server().is_some());
+
         Self {
             setup,
             files,
@@ -120,21 +124,16 @@ impl<'a> Supervisor<'a> {
             history: History::default(),
             plugin,
             version: 0,
-            longest,
+            max_request_time,
             contact: Contact::Answered,
-            trouble: None,
+            outage: None,
             held_log: Some(Vec::new()),
             has_filter_run: false,
             uncovered: Pace::default(),
             buffered: Pace::default(),
             given_advice: BTreeSet::new(),
             refused: RefusedResponses::default(),
-            lacks_keys: setup
-                .options
-                .proxy
-                .tokens
-                .as_ref()
-                .is_some_and(|tokens| tokens.keys.server().is_some()),
+            lacks_keys,
             refused_connections: 0,
             at_limit: Pace::default(),
             streams: BTreeSet::new(),
@@ -148,10 +147,10 @@ impl<'a> Supervisor<'a> {
         settle: Option<PreparedSettle>,
         watches: Watches,
     ) -> Result<(), Error> {
-        match self
+        let served = self
             .start(console, settle)
-            .and_then(|()| self.serve(watches))
-        {
+            .and_then(|()| self.serve(watches));
+        match served {
             Ok(()) | Err(Interruption::Signal) => self.stop(),
             Err(Interruption::Deadline) => Err(Error::usage(format!(
                 "Envoy did not start within {} s{}",
@@ -173,10 +172,10 @@ impl<'a> Supervisor<'a> {
         limit: Option<Duration>,
         mut probe: impl FnMut(&Admin) -> Option<T>,
     ) -> Result<T, Interruption> {
-        self.wait_on(limit, |own| probe(&own.admin))
+        self.wait_on(limit, |supervisor| probe(&supervisor.admin))
     }
 
-    /// The same for a probe that needs more than the admin interface.
+    /// Like [`Self::wait`], for a probe that needs more than the admin interface.
     fn wait_on<T>(
         &mut self,
         limit: Option<Duration>,
@@ -193,34 +192,39 @@ impl<'a> Supervisor<'a> {
             if limit.is_some_and(|limit| start.elapsed() > limit) {
                 return Err(Interruption::Deadline);
             }
-            self.report_trouble();
+
+            self.report_database();
             self.report_settle();
             self.relay(TICK)?;
         }
     }
 
-    fn report_trouble(&mut self) {
+    fn report_database(&mut self) {
         let Some(database) = &self.setup.database else {
             return;
         };
-        database
-            .take_new_risks()
-            .iter()
-            .for_each(|risk| self.warn(&format!("the store: {risk}")));
-        let trouble = database.trouble();
-        match &trouble {
-            same if *same == self.trouble => {}
+        for risk in database.take_new_risks() {
+            self.warn(&format!("the store: {risk}"));
+        }
+
+        let outage = database.outage();
+        if outage == self.outage {
+            return;
+        }
+        match &outage {
             Some(why) => self.warn(&format!("{why}; requests with a new key get 503")),
             None => self.reporter.event(Event::StoreRecovered),
         }
-        self.trouble = trouble;
+        self.outage = outage;
     }
 
     fn report_settle(&self) {
-        self.settle
-            .iter()
-            .flat_map(|settle| settle.warnings.try_iter())
-            .for_each(|text| self.warn(&text));
+        let Some(settle) = &self.settle else {
+            return;
+        };
+        for warning in settle.warnings.try_iter() {
+            self.warn(&warning);
+        }
     }
 
     fn warn(&self, message: &str) {
@@ -237,6 +241,7 @@ impl<'a> Supervisor<'a> {
             .envoy
             .kill()
             .map_or_else(|error| error.to_string(), |status| status.to_string());
+
         if self.held_log.is_some() && self.version == 0 {
             return Error::usage(format!(
                 "Envoy did not start ({status}){}{}",

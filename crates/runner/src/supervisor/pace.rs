@@ -24,6 +24,7 @@ impl Pace {
             Some((_, pause)) => MAX_PAUSE.min(pause * 2),
             None => FIRST_PAUSE,
         };
+
         self.last = Some((now, pause));
         Some(std::mem::take(&mut self.skipped))
     }

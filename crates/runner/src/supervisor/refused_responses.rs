@@ -10,15 +10,15 @@ use super::pace::Pace;
 
 const CAUSE: &str = "Error dispatching received data: ";
 /// How the lines about a connection begin.
-const OF_CONNECTION: &str = "[Tags: \"ConnectionId\"";
+const CONNECTION_PREFIX: &str = "[Tags: \"ConnectionId\"";
 const MAX_LINES: u32 = 10_000;
 
 #[derive(Default)]
 pub struct RefusedResponses {
     pace: Pace,
-    /// While the client logs.
+    /// How many more lines the client may log. `None` while its log is off.
     lines_left: Option<u32>,
-    /// Some of its lines are still on their way after it was switched off.
+    /// Whether the client has ever logged. Some of its lines are still on their way after it was switched off.
     has_logged: bool,
 }
 
@@ -27,8 +27,10 @@ impl Supervisor<'_> {
         if self.refused.pace.admit(Instant::now()).is_none() {
             return;
         }
+
         self.refused.has_logged = true;
         self.refused.lines_left = self.admin.log_client(true).map(|()| MAX_LINES);
+
         self.warn(&format!(
             "Envoy has refused the service's response for {} as invalid HTTP, so the client got 502 although the request has run. \
              A usual cause is a 204 with Content-Length or Transfer-Encoding; the next such response gets a line with its cause",
@@ -38,17 +40,23 @@ impl Supervisor<'_> {
 
     /// Returns whether the line is one of the HTTP client's.
     pub(super) fn take_line_of_client(&mut self, line: &str) -> bool {
-        if !self.refused.has_logged || !line.starts_with(OF_CONNECTION) {
+        if !self.refused.has_logged || !line.starts_with(CONNECTION_PREFIX) {
             return false;
         }
         let Some(left) = self.refused.lines_left else {
             return true;
         };
+
         let cause = line.split_once(CAUSE).map(|(_, cause)| cause);
-        self.refused.lines_left = left.checked_sub(1).filter(|_| cause.is_none());
+        self.refused.lines_left = if cause.is_some() {
+            None
+        } else {
+            left.checked_sub(1)
+        };
         if self.refused.lines_left.is_none() {
             self.admin.log_client(false);
         }
+
         if let Some(cause) = cause {
             self.warn(&format!(
                 "Envoy has refused a response of the service: {}",

@@ -11,7 +11,7 @@ use crate::event::Event;
 use crate::options::Options;
 use crate::plugin::Plugin;
 use crate::watch::{Content, Watch};
-use crate::{change, rights};
+use crate::{acl, change};
 
 const ROUTE_STATS: &str = r"\.rds\.(ingress|execution)\.update_attempt$";
 const CERTIFICATE_STATS: &str =
@@ -30,6 +30,13 @@ enum Changed {
     Certificate(Content),
 }
 
+/// How many certificates Envoy has taken, and how many it has not.
+#[derive(PartialEq, Eq)]
+struct CertificateAnswers {
+    loaded: u64,
+    rejected: u64,
+}
+
 impl Watches {
     pub fn new(options: &Options) -> Self {
         Self {
@@ -46,12 +53,10 @@ impl Watches {
     }
 
     fn poll(&mut self) -> Option<Changed> {
-        let certificate = self
-            .certificate
-            .as_mut()
-            .and_then(Watch::poll)
-            .map(Changed::Certificate);
-        certificate.or_else(|| self.config.as_mut()?.poll().map(Changed::Config))
+        if let Some(content) = self.certificate.as_mut().and_then(Watch::poll) {
+            return Some(Changed::Certificate(content));
+        }
+        self.config.as_mut()?.poll().map(Changed::Config)
     }
 }
 
@@ -83,11 +88,16 @@ impl Supervisor<'_> {
 
     fn reload(&mut self, content: Content) -> Result<(), Interruption> {
         let name = self.setup.options.config.name.clone();
-        let file = content
-            .map(|bytes| File { name, bytes })
-            .map_err(Error::usage);
-        match file.and_then(|file| Ok((self.prepare(&file)?, file.name))) {
-            Ok((plugin, name)) => self.apply(plugin, &name)?,
+        let prepared = content.map_err(Error::usage).and_then(|bytes| {
+            let file = File {
+                name: name.clone(),
+                bytes,
+            };
+            self.prepare(&file)
+        });
+
+        match prepared {
+            Ok(plugin) => self.apply(plugin, &name)?,
             Err(error) => self.reporter.event(Event::NotReloaded(&error)),
         }
         Ok(())
@@ -95,29 +105,22 @@ impl Supervisor<'_> {
 
     /// Gives Envoy the certificate, and waits until it has taken or refused it.
     fn renew_certificate(&mut self) -> Result<Result<(), String>, Interruption> {
-        if let Err(mistake) = self
-            .setup
-            .options
-            .proxy
-            .tls
-            .iter()
-            .try_for_each(idempotency_options::check_pair)
+        if let Some(tls) = &self.setup.options.proxy.tls
+            && let Err(error) = idempotency_options::check_pair(tls)
         {
-            return Ok(Err(mistake.why));
+            return Ok(Err(error.why));
         }
-        let answers = |admin: &Admin| {
-            admin
-                .stats(CERTIFICATE_STATS)
-                .map(|it| (it.sum("by_sds"), it.sum("failed")))
-        };
-        let before = self.wait(None, answers)?;
+
+        let before = self.wait(None, certificate_answers)?;
         if let Err(error) = self.files.renew_certificate() {
             return Ok(Err(error.message));
         }
-        match self.wait(Some(ENVOY_TIMEOUT), |admin| {
-            answers(admin).filter(|now| *now != before)
-        }) {
-            Ok((_, failures)) if failures == before.1 => Ok(Ok(())),
+
+        let after = self.wait(Some(ENVOY_TIMEOUT), |admin| {
+            certificate_answers(admin).filter(|now| *now != before)
+        });
+        match after {
+            Ok(after) if after.rejected == before.rejected => Ok(Ok(())),
             Ok(_) => Ok(Err(
                 "Envoy has refused the new one: check each certificate of the chain, and the key"
                     .to_owned(),
@@ -130,36 +133,11 @@ impl Supervisor<'_> {
     /// Loads a changed file, unless the running Envoy can't take it.
     fn prepare(&self, file: &File) -> Result<Plugin, Error> {
         let plugin = Plugin::load(file, self.setup)?;
-        // A restart applies the whole edit, so what can run a retry again comes before the advice to restart.
-        let store = |plugin: &Plugin| {
-            ["store", "redis"].map(|name| plugin.run.as_ref()?.get(name).cloned())
-        };
-        let moved = (store(&plugin) != store(&self.plugin)).then(|| {
-            "a change of the store under `run` needs a new Envoy, and retries run again if that store lacks their records: undo \
-             it, or restart the command to apply it"
-                .to_owned()
-        });
-        let of_rules = change::refusal(
-            &self.first,
-            &self.history,
-            &self.plugin.config,
-            &plugin.config,
-        );
-        let of_run = (plugin.run != self.plugin.run).then(|| {
-            "a change under `run` needs a new Envoy: undo it, or restart the command to apply it".to_owned()
-        });
-        let all: Vec<_> = match moved {
-            Some(moved) => [moved].into_iter().chain(of_rules).collect(),
-            None => of_rules.or(of_run).into_iter().collect(),
-        };
-        if !all.is_empty() {
-            return Err(Error::refused(format!(
-                "{}: {}",
-                file.name,
-                all.join(". Also, ")
-            )));
+        if let Some(why) = self.refusal(&plugin) {
+            return Err(Error::refused(format!("{}: {why}", file.name)));
         }
-        rights::check_change(
+
+        acl::check_change(
             self.setup.redis.as_ref(),
             &self.plugin.config,
             &plugin.config,
@@ -167,9 +145,34 @@ impl Supervisor<'_> {
         Ok(plugin)
     }
 
+    /// Why the running Envoy can't take `new`, if it can't.
+    fn refusal(&self, new: &Plugin) -> Option<String> {
+        let rule_refusal =
+            change::refusal(&self.first, &self.history, &self.plugin.config, &new.config);
+
+        // A restart applies the whole edit, so what can run a retry again comes before the advice to restart.
+        if store_under_run(new) != store_under_run(&self.plugin) {
+            let moved = "a change of the store under `run` needs a new Envoy, and retries run again if that store lacks their records: undo \
+                         it, or restart the command to apply it";
+            return Some(match rule_refusal {
+                Some(why) => format!("{moved}. Also, {why}"),
+                None => moved.to_owned(),
+            });
+        }
+        if rule_refusal.is_some() {
+            return rule_refusal;
+        }
+        if new.run != self.plugin.run {
+            let why = "a change under `run` needs a new Envoy: undo it, or restart the command to apply it";
+            return Some(why.to_owned());
+        }
+        None
+    }
+
     fn apply(&mut self, plugin: Plugin, name: &str) -> Result<(), Interruption> {
-        self.longest = self.longest.max(plugin.hang_timeout());
+        self.max_request_time = self.max_request_time.max(plugin.hang_timeout());
         self.held_log = Some(Vec::new());
+
         let pushed = match self.push(&plugin) {
             Err(Interruption::Deadline) => Err(Error::usage("Envoy did not answer")),
             pushed => pushed?,
@@ -180,23 +183,24 @@ impl Supervisor<'_> {
                 .event(Event::NotReloaded(&Error { message, ..error }));
             return Ok(());
         }
+
         let old = std::mem::replace(&mut self.plugin, plugin);
-        self.setup
-            .database
-            .iter()
-            .for_each(|database| database.follow(&self.plugin));
+        if let Some(database) = &self.setup.database {
+            database.follow(&self.plugin);
+        }
         if let Some(console) = &self.console {
             console.follow(&self.plugin);
         }
         if let Some(settle) = &self.settle {
             settle.settler.follow(&self.plugin.json);
         }
+
         self.reporter.event(Event::Reloaded { file: name });
         for consequence in change::consequences(&self.history, &old.config, &self.plugin.config) {
             self.warn(&consequence);
         }
         self.report_warnings(&old.warnings);
-        self.history.add(old.config, self.longest);
+        self.history.add(old.config, self.max_request_time);
         Ok(())
     }
 
@@ -206,6 +210,7 @@ impl Supervisor<'_> {
         let (before, routes_before) = self.wait(Some(ENVOY_TIMEOUT), |admin| {
             filter_answers(admin).zip(route_updates(admin))
         })?;
+
         self.version += 1;
         if let Err(error) = self.files.write_filter(plugin, self.version) {
             return Ok(Err(error));
@@ -218,6 +223,7 @@ impl Supervisor<'_> {
             self.relay(TICK)?;
             return Ok(Err(Error::usage("Envoy rejected it")));
         }
+
         if let Err(error) = self.files.write_routes(plugin) {
             self.warn(&format!("the time limits stay as they were: {error}"));
             return Ok(Ok(()));
@@ -227,4 +233,17 @@ impl Supervisor<'_> {
         })?;
         Ok(Ok(()))
     }
+}
+
+/// The fields under `run` that name the store.
+fn store_under_run(plugin: &Plugin) -> [Option<&serde_json::Value>; 2] {
+    ["store", "redis"].map(|name| plugin.run.as_ref()?.get(name))
+}
+
+fn certificate_answers(admin: &Admin) -> Option<CertificateAnswers> {
+    let stats = admin.stats(CERTIFICATE_STATS)?;
+    Some(CertificateAnswers {
+        loaded: stats.sum("by_sds"),
+        rejected: stats.sum("failed"),
+    })
 }

@@ -19,6 +19,59 @@ impl Supervisor<'_> {
         console: Option<ReservedConsole>,
         settle: Option<PreparedSettle>,
     ) -> Result<(), Interruption> {
+        let listen = self.wait_until_serving()?;
+        let proxy = &self.setup.options.proxy;
+
+        let opened = console
+            .map(|console| console.open(&self.plugin, self.admin.clone(), self.reporter.audit()));
+        let console_url = match &opened {
+            Some(Ok(console)) => Some(console.url.as_str()),
+            Some(Err(_)) | None => None,
+        };
+
+        // Envoy has asked for the keys before it opened its port.
+        self.check_conditions();
+        let probes = self.setup.probes.as_ref();
+        if let Some(probes) = probes {
+            probes.set_ready(self.admin.clone(), self.lacks_keys);
+        }
+
+        self.reporter.event(Event::Started(Started {
+            listen,
+            is_tls: proxy.tls.is_some(),
+            probes: probes.map(|probes| probes.address),
+            admin: self.files.admin_address(),
+            console: console_url,
+            settle: proxy.settle.as_ref(),
+            upstream: &proxy.upstream,
+            config: &self.plugin.config,
+            redis: self.setup.redis.as_ref(),
+            database: self.setup.database.as_ref(),
+        }));
+
+        match opened {
+            Some(Ok(console)) => self.console = Some(console),
+            // The service is protected without the console, too.
+            Some(Err(error)) => self.warn(&format!("the console can't start: {error}")),
+            None => {}
+        }
+        if let Some(settle) = settle {
+            self.start_settle(settle);
+        }
+
+        self.report_warnings(&[]);
+        self.warn_of_hidden_records();
+        self.warn_of_open_ports();
+        self.warn_of_missing_keys();
+        self.warn_of_forwarding_headers();
+        if network::reach(&proxy.upstream).is_err() {
+            self.report_contact(Contact::NoConnection);
+        }
+        Ok(())
+    }
+
+    /// Returns the address for clients, once Envoy has its filter and knows its store.
+    fn wait_until_serving(&mut self) -> Result<SocketAddr, Interruption> {
         if self.setup.options.proxy.admin.is_some() {
             // Only Envoy knows which port 0 stands for.
             let files = self.files;
@@ -26,6 +79,7 @@ impl Supervisor<'_> {
                 Admin::from_address(reachable(files.admin_address()?)).ok()
             })?;
         }
+
         let listen = self.wait(Some(ENVOY_TIMEOUT), |admin| {
             admin.listener_address("ingress")
         })?;
@@ -33,6 +87,7 @@ impl Supervisor<'_> {
             self.relay(TICK)?;
             return Err(Interruption::NoFilter);
         }
+
         if self.setup.redis.is_some() {
             // Envoy doesn't wait for the slots of a Redis Cluster.
             self.wait(Some(ENVOY_TIMEOUT), |admin| {
@@ -41,58 +96,15 @@ impl Supervisor<'_> {
                     .filter(|stats| stats.sum("membership_total") > 0)
             })?;
         }
-        let opened = console
-            .map(|console| console.open(&self.plugin, self.admin.clone(), self.reporter.audit()));
-        let url = opened
-            .iter()
-            .flatten()
-            .map(|console| console.url.as_str())
-            .next();
-        // Envoy has asked for the keys before it opened its port.
-        self.check_conditions();
-        let probes = self
-            .setup
-            .probes
-            .as_ref()
-            .inspect(|probes| probes.set_ready(self.admin.clone(), self.lacks_keys));
-        self.reporter.event(Event::Started(Started {
-            listen,
-            is_tls: self.setup.options.proxy.tls.is_some(),
-            probes: probes.map(|probes| probes.address),
-            admin: self.files.admin_address(),
-            console: url,
-            settle: self.setup.options.proxy.settle.as_ref(),
-            upstream: &self.setup.options.proxy.upstream,
-            config: &self.plugin.config,
-            redis: self.setup.redis.as_ref(),
-            database: self.setup.database.as_ref(),
-        }));
-        // The service is protected without it, too.
-        self.console = opened.transpose().unwrap_or_else(|error| {
-            self.warn(&format!("the console can't start: {error}"));
-            None
-        });
-        settle
-            .into_iter()
-            .for_each(|settle| self.start_settle(settle));
-        self.report_warnings(&[]);
-        self.warn_of_hidden_records();
-        self.warn_of_open_ports();
-        self.warn_of_missing_keys();
-        self.warn_of_forwarding_headers();
-        if network::reach(&self.setup.options.proxy.upstream).is_err() {
-            self.report_contact(Contact::NoConnection);
-        }
-        Ok(())
+        Ok(listen)
     }
 
     fn start_settle(&mut self, prepared: PreparedSettle) {
         match prepared.start(&self.plugin, self.reporter.audit()) {
             Ok(settle) => {
-                self.setup
-                    .probes
-                    .iter()
-                    .for_each(|probes| probes.add_metrics(&settle.metrics));
+                if let Some(probes) = &self.setup.probes {
+                    probes.add_metrics(&settle.metrics);
+                }
                 self.settle = Some(settle);
             }
             Err(why) => self.warn(&format!("--settle: no record is settled: {why}")),
@@ -113,14 +125,10 @@ impl Supervisor<'_> {
     }
 
     fn warn_of_missing_keys(&self) {
-        let server = self
-            .setup
-            .options
-            .proxy
-            .tokens
-            .as_ref()
-            .and_then(|it| it.keys.server());
-        if let Some(server) = server.filter(|_| self.lacks_keys) {
+        if self.lacks_keys
+            && let Some(tokens) = &self.setup.options.proxy.tokens
+            && let Some(server) = tokens.keys.server()
+        {
             self.warn(&format!(
                 "{server} gives no keys, so covered requests get 503: start it, or correct --jwks"
             ));
@@ -128,7 +136,8 @@ impl Supervisor<'_> {
     }
 
     fn warn_of_forwarding_headers(&self) {
-        let (proxy, config) = (&self.setup.options.proxy, &self.plugin.config);
+        let proxy = &self.setup.options.proxy;
+        let config = &self.plugin.config;
         if has_peer_as_caller(config) {
             self.warn("x-forwarded-for gets the peer's address, so all clients behind one proxy are one caller: use another scope");
         }

@@ -19,9 +19,10 @@ pub fn check(redis: Option<&Redis>, config: &Config) -> Result<(), Error> {
     let (Some(redis), Some(prefix)) = (redis, compact_prefix(config)) else {
         return Ok(());
     };
+
     // Each node of a cluster has its own users.
     for node in &mut redis.primaries()? {
-        let missing = missing(node, prefix)?;
+        let missing = missing_rights(node, prefix)?;
         if !missing.is_empty() {
             return Err(Error::store(format!(
                 "Redis at {}: the user lacks {} for compact records: grant that with ACL SETUSER, or set \
@@ -50,20 +51,22 @@ fn compact_prefix(config: &Config) -> Option<&str> {
 }
 
 /// The rights that the user lacks, in the words of `ACL SETUSER`.
-fn missing(node: &mut Node, prefix: &str) -> Result<Vec<String>, Error> {
-    // It has the form of a record's name, which the user's key pattern may demand, but is no request's hash.
+fn missing_rights(node: &mut Node, prefix: &str) -> Result<Vec<String>, Error> {
+    // The key has the form of a record's name, which the user's key pattern may demand, but is no request's hash.
     let key = format!("{prefix}{}", "0".repeat(64));
     let replies = node.query_each(|probes| {
         for (command, arguments) in PROBES {
             probes.cmd(command).arg(&key).arg(arguments);
         }
     })?;
+
     let mut missing = Vec::new();
     for ((command, _), answer) in PROBES.iter().zip(replies.each) {
         // Redis checks rights first, so a redirect or a full memory means that they are granted.
         let Some(denial) = answer.err().filter(|error| error.code() == Some("NOPERM")) else {
             continue;
         };
+
         let is_for_command = denial.to_string().contains("to run the");
         let right = if is_for_command {
             format!("+{command}")
